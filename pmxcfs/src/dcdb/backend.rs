@@ -1,6 +1,6 @@
 //! Interface between the file system and the replicated database.
 
-use std::sync::{Arc, mpsc::sync_channel};
+use std::sync::{Arc, Mutex, mpsc::sync_channel};
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -85,6 +85,11 @@ pub trait Observer: Send + Sync {
     fn published(&self, old: &Arc<Tree>, new: &Arc<Tree>, step: Step<'_>);
     /// The result of [`Backend::writable`] may have changed.
     fn writability_changed(&self);
+    /// Calls `done`, on any thread, as soon as every read that begins afterwards sees the last
+    /// published tree. Never blocks, and never waits for a change of this node to be answered.
+    fn when_seen(&self, done: Box<dyn FnOnce() + Send>) {
+        done();
+    }
 }
 
 /// Several observers, told in this order.
@@ -98,6 +103,25 @@ impl Observer for Vec<Arc<dyn Observer>> {
     fn writability_changed(&self) {
         for observer in self {
             observer.writability_changed();
+        }
+    }
+
+    fn when_seen(&self, done: Box<dyn FnOnce() + Send>) {
+        let last = Arc::new(OnDrop(Mutex::new(Some(done))));
+        for observer in self {
+            let share = Arc::clone(&last);
+            observer.when_seen(Box::new(move || drop(share)));
+        }
+    }
+}
+
+/// Makes a call when it is dropped.
+struct OnDrop(Mutex<Option<Box<dyn FnOnce() + Send>>>);
+
+impl Drop for OnDrop {
+    fn drop(&mut self) {
+        if let Ok(Some(call)) = self.0.get_mut().map(Option::take) {
+            call();
         }
     }
 }
@@ -146,6 +170,16 @@ pub trait Backend: Send + Sync + 'static {
     fn submit_for(&self, _seen: &Tree, op: Op, done: Done) {
         self.submit(op, done);
     }
+
+    /// Like [`Backend::submit_for`], for an [`Op::Write`] whose data goes to the end of the file as it
+    /// is when the change is applied. The offset is used only next to daemons that cannot do that.
+    fn append(&self, seen: &Tree, op: Op, done: Done) {
+        self.submit_for(seen, op, done);
+    }
+
+    /// Returns at once, except right after the process was paused: then it waits, 2 s at most, until
+    /// this node has caught up. To be called before a read is answered.
+    fn catch_up(&self) {}
 
     /// Stores all submitted changes in one transaction, waits for it, and answers them. If another
     /// thread is running a transaction, returns at once and leaves them to that thread.
