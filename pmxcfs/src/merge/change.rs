@@ -1,0 +1,170 @@
+//! One offline change, and the row in which it is saved: see `docs/internals/formats.md`.
+
+use bytes::{Buf, BufMut, Bytes};
+use sha2::{Digest as _, Sha256};
+
+use super::record::Version;
+use crate::memdb::{Digest, TreeEntry};
+
+/// First byte of a row.
+const FORMAT: u8 = 1;
+
+/// What is at a path, without the content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Absent,
+    Directory,
+    File(Digest),
+}
+
+impl State {
+    pub(super) fn new(entry: Option<&TreeEntry>) -> Self {
+        match entry {
+            None => Self::Absent,
+            Some(entry) if entry.is_dir() => Self::Directory,
+            Some(entry) => Self::File(Sha256::digest(entry.data()).into()),
+        }
+    }
+}
+
+/// How far a change has come.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Nothing was submitted.
+    Pending,
+    /// The empty file may have been created, after that version of the tree; the content was not
+    /// submitted.
+    Creating { since: u64 },
+    /// The change may have been applied to the entry of version `seen` (0: none), after version
+    /// `since` of the tree.
+    Attempted { seen: u64, since: u64 },
+    /// It will not be applied, for this reason.
+    Conflict(String),
+}
+
+/// A change of one path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Change {
+    pub path: Bytes,
+    /// For a guest that was moved: where the cluster has it.
+    pub from: Option<Bytes>,
+    /// What the cluster must have, at `from` or else at `path`, for the change to apply.
+    pub expected: State,
+    /// What the change leaves at `path`.
+    pub wanted: Version,
+    pub phase: Phase,
+    /// When it was found, seconds since 1970.
+    pub time: u32,
+    /// A quorate cluster made it, so other nodes may be submitting it too.
+    pub is_takeover: bool,
+    /// It is part of the deletion of a node's whole directory.
+    pub is_with_node: bool,
+}
+
+impl Change {
+    pub(super) fn is_conflict(&self) -> bool {
+        matches!(self.phase, Phase::Conflict(_))
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        let mut row = vec![FORMAT];
+        row.put_u8(u8::from(self.is_takeover) | u8::from(self.is_with_node) << 1);
+        row.put_u32_le(self.time);
+        put_bytes(&mut row, &self.path);
+        put_bytes(&mut row, self.from.as_deref().unwrap_or_default());
+        match &self.expected {
+            State::Absent => row.put_u8(0),
+            State::Directory => row.put_u8(1),
+            State::File(digest) => {
+                row.put_u8(2);
+                row.put_slice(digest);
+            }
+        }
+        match &self.wanted {
+            Version::Absent => row.put_u8(0),
+            Version::Directory => row.put_u8(1),
+            Version::File(data) => {
+                row.put_u8(2);
+                put_bytes(&mut row, data);
+            }
+        }
+        match &self.phase {
+            Phase::Pending => row.put_u8(0),
+            Phase::Creating { since } => {
+                row.put_u8(1);
+                row.put_u64_le(*since);
+            }
+            Phase::Attempted { seen, since } => {
+                row.put_u8(2);
+                row.put_u64_le(*seen);
+                row.put_u64_le(*since);
+            }
+            Phase::Conflict(reason) => {
+                row.put_u8(3);
+                put_bytes(&mut row, reason.as_bytes());
+            }
+        }
+        row.put_u32_le(crc32fast::hash(&row));
+        row.into()
+    }
+
+    /// `None` for a damaged row, or one of another format.
+    pub(super) fn decode(mut row: Bytes) -> Option<Self> {
+        let checksum = row.split_off(row.len().checked_sub(4)?).get_u32_le();
+        if checksum != crc32fast::hash(&row) || row.try_get_u8().ok()? != FORMAT {
+            return None;
+        }
+        let flags = row.try_get_u8().ok()?;
+        let time = row.try_get_u32_le().ok()?;
+        let path = take_bytes(&mut row)?;
+        let from = Some(take_bytes(&mut row)?).filter(|from| !from.is_empty());
+        let expected = match row.try_get_u8().ok()? {
+            0 => State::Absent,
+            1 => State::Directory,
+            2 => {
+                let mut digest = Digest::default();
+                row.try_copy_to_slice(&mut digest).ok()?;
+                State::File(digest)
+            }
+            _ => return None,
+        };
+        let wanted = match row.try_get_u8().ok()? {
+            0 => Version::Absent,
+            1 => Version::Directory,
+            2 => Version::File(take_bytes(&mut row)?),
+            _ => return None,
+        };
+        let phase = match row.try_get_u8().ok()? {
+            0 => Phase::Pending,
+            1 => Phase::Creating {
+                since: row.try_get_u64_le().ok()?,
+            },
+            2 => Phase::Attempted {
+                seen: row.try_get_u64_le().ok()?,
+                since: row.try_get_u64_le().ok()?,
+            },
+            3 => Phase::Conflict(String::from_utf8(take_bytes(&mut row)?.into()).ok()?),
+            _ => return None,
+        };
+        (row.is_empty() && !path.is_empty()).then_some(Self {
+            path,
+            from,
+            expected,
+            wanted,
+            phase,
+            time,
+            is_takeover: flags & 1 != 0,
+            is_with_node: flags & 2 != 0,
+        })
+    }
+}
+
+fn put_bytes(row: &mut Vec<u8>, bytes: &[u8]) {
+    row.put_u64_le(bytes.len() as u64);
+    row.put_slice(bytes);
+}
+
+fn take_bytes(row: &mut Bytes) -> Option<Bytes> {
+    let len = usize::try_from(row.try_get_u64_le().ok()?).ok()?;
+    (len <= row.len()).then(|| row.split_to(len))
+}

@@ -1,0 +1,201 @@
+//! Decides what to do with one change, given the cluster's current tree.
+
+use bytes::Bytes;
+
+use super::Context;
+use super::change::{Change, Phase, State};
+use super::detect::{CHANGED, DELETED, vmid_taken};
+use super::paths::{CONF, ancestors, guest_elsewhere, is_status, node_dir};
+use super::record::{self, Version};
+use crate::confwatch;
+use crate::memdb::{GuestPath, MAX_TOTAL_BYTES, Op, Tree, TreeEntry, printable, split};
+
+const UNCERTAIN: &str =
+    "its merge was interrupted, and the cluster may have changed it after it was applied";
+
+/// What becomes of a change.
+#[derive(Debug)]
+pub(super) enum Verdict {
+    /// Nothing is left to do.
+    Done,
+    /// It is not applied, for this reason.
+    Conflict(String),
+    /// Save the change in this state, then submit the operation.
+    Submit(Box<Change>, Attempt),
+}
+
+/// An operation for a change.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub op: Op,
+    /// Version of the entry that it is meant for; 0 if there must be none.
+    pub seen: u64,
+    /// Whether it completes the change.
+    pub is_last: bool,
+}
+
+/// `promised` is the number of bytes that other changes are about to add to the tree.
+pub(super) fn decide(change: &Change, tree: &Tree, node: &Context, promised: u64) -> Verdict {
+    match examine(change, tree, node, promised) {
+        Ok(None) => Verdict::Done,
+        Ok(Some((change, attempt))) => Verdict::Submit(change.into(), attempt),
+        Err(_) if change.wanted == Version::Absent && is_status(&change.path) => Verdict::Done,
+        // The cluster has this conflict already, or has resolved it.
+        Err(why) if record::is_part(&change.path) && [CHANGED, DELETED].contains(&&*why) => {
+            Verdict::Done
+        }
+        Err(reason) => Verdict::Conflict(reason),
+    }
+}
+
+fn examine(
+    change: &Change,
+    tree: &Tree,
+    node: &Context,
+    promised: u64,
+) -> Result<Option<(Change, Attempt)>, String> {
+    let mut change = change.clone();
+    let elsewhere = guest_elsewhere(tree, &change.path);
+    if let Some(place) = elsewhere.as_ref().filter(|_| elsewhere != change.from) {
+        return Err(vmid_taken(place));
+    }
+    let found = tree.find(elsewhere.as_ref().unwrap_or(&change.path));
+    let found = found.map(|entry| &**entry);
+    if elsewhere.is_none() {
+        if Version::new(found) == change.wanted {
+            return Ok(None);
+        }
+        // The guest has arrived, and its content was not submitted yet.
+        if change.from.take().is_some() {
+            change.phase = Phase::Pending;
+        }
+    }
+    if found.is_some_and(|entry| is_placeholder(&change, entry, node)) {
+        change.expected = State::new(found);
+    }
+    let (seen, since) = (found.map_or(0, |entry| entry.version), tree.root().version);
+    if State::new(found) != change.expected {
+        return Err(if found.is_some() { CHANGED } else { DELETED }.to_owned());
+    }
+    // An absent entry has no version that would show a creation and a deletion in between.
+    if let Phase::Attempted {
+        seen: was,
+        since: then,
+    } = change.phase
+        && (was != seen || (seen == 0 && then != since))
+    {
+        return Err(UNCERTAIN.to_owned());
+    }
+    check(&change, found, tree, node, promised)?;
+    change.phase = Phase::Attempted { seen, since };
+    let path = change.path.clone();
+    let (op, is_last) = match (&change.wanted, elsewhere) {
+        (wanted, Some(from)) => (
+            Op::Rename { from, to: path },
+            Version::new(found) == *wanted,
+        ),
+        (Version::Absent, _) => (Op::Delete { path }, true),
+        (Version::Directory, _) => (Op::Mkdir { path }, true),
+        (Version::File(data), _) if found.is_some() => (write(path, data.clone()), true),
+        (Version::File(data), _) => {
+            if !data.is_empty() {
+                change.phase = Phase::Creating { since };
+            }
+            (Op::Create { path }, data.is_empty())
+        }
+    };
+    Ok(Some((change, Attempt { op, seen, is_last })))
+}
+
+/// The operation that replaces the content of a file.
+pub(super) fn write(path: Bytes, data: Bytes) -> Op {
+    Op::Write {
+        path,
+        offset: 0,
+        data,
+        truncate: true,
+    }
+}
+
+/// Whether an entry is the empty file that was created for this change.
+fn is_placeholder(change: &Change, entry: &TreeEntry, node: &Context) -> bool {
+    let is_fresh = !entry.is_dir() && entry.size() == 0 && entry.inode.0 == entry.version;
+    let is_ours = match change.phase {
+        Phase::Creating { since } if entry.writer == node.id && entry.version > since => true,
+        Phase::Pending | Phase::Creating { .. } => change.is_takeover,
+        Phase::Attempted { .. } | Phase::Conflict(_) => false,
+    };
+    is_fresh
+        && is_ours
+        && change.expected == State::Absent
+        && matches!(change.wanted, Version::File(_))
+}
+
+/// Finds reasons against a change of a path that the cluster has left alone.
+fn check(
+    change: &Change,
+    found: Option<&TreeEntry>,
+    tree: &Tree,
+    node: &Context,
+    promised: u64,
+) -> Result<(), String> {
+    if change.wanted == Version::Absent {
+        return check_deletion(change, found, tree, node);
+    }
+    let is_file = |dir: &&[u8]| tree.find(dir).is_some_and(|entry| !entry.is_dir());
+    if let Some(file) = ancestors(&change.path).find(is_file) {
+        return Err(format!("'{}' is a file in the cluster", printable(file)));
+    }
+    let (old, new) = (found.map_or(0, TreeEntry::size), change.wanted.data().len());
+    let growth = (new as u64).saturating_sub(old.into());
+    if growth > 0 && tree.total_bytes() + promised + growth > MAX_TOTAL_BYTES {
+        return Err("the cluster file system is full".to_owned());
+    }
+    if change.path == CONF {
+        let active = found.map(TreeEntry::data).unwrap_or_default();
+        return check_conf(change.wanted.data(), &active, &node.name);
+    }
+    Ok(())
+}
+
+fn check_deletion(
+    change: &Change,
+    found: Option<&TreeEntry>,
+    tree: &Tree,
+    node: &Context,
+) -> Result<(), String> {
+    if change.path == CONF {
+        return Err("the cluster needs its configuration".to_owned());
+    }
+    let path = &change.path;
+    let is_vital =
+        change.is_with_node || GuestPath::parse(path).is_some() || GuestPath::is_folder(path);
+    if let Some(dir) = node_dir(path).filter(|_| is_vital && !change.is_takeover) {
+        let owner = printable(split(dir).1);
+        let is_owner = |name: &String| name.split('.').next() == Some(&owner);
+        // Without a node list, every node may be a member.
+        if owner != node.name && (node.members.is_empty() || node.members.iter().any(is_owner)) {
+            return Err(format!("it belongs to {owner}, a member of the cluster"));
+        }
+    }
+    if found.is_some_and(|entry| tree.has_children(entry.inode)) {
+        return Err("the directory is not empty in the cluster".to_owned());
+    }
+    Ok(())
+}
+
+/// A repair may keep the version, and may change what a running cluster cannot.
+fn check_conf(new: &[u8], active: &[u8], name: &str) -> Result<(), String> {
+    confwatch::check(new, None, name)
+        .or_else(|error| confwatch::check(new, Some(active), name).or(Err(error)))
+        .map_err(|error| error.to_string())?;
+    match (
+        confwatch::config_version(new),
+        confwatch::config_version(active),
+    ) {
+        (Some(new), Some(active)) if new < active => Err(format!(
+            "its config_version {new} is below the cluster's, {active}"
+        )),
+        _ => Ok(()),
+    }
+}

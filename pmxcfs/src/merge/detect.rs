@@ -1,0 +1,269 @@
+//! Finds the offline changes: compares two trees with their common base.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::change::{Change, Phase, State};
+use super::paths::{CONF, guest_elsewhere, is_lock, is_status, node_dir};
+use super::record::{self, Version};
+use super::{Divergence, Scope};
+use crate::memdb::{GuestPath, Tree, TreeEntry, components, printable, split};
+
+pub(super) const CHANGED: &str = "the cluster changed it too";
+pub(super) const DELETED: &str = "the cluster deleted it";
+const DAMAGED: &str = "it was missing after a repair: deleted, or lost to the damage";
+const OVERRULED: &str = "a node that was away overwrote the cluster's version with it";
+const RESTORED: &str = "a node that was away deleted it, and the cluster restored it";
+
+/// The reason for a conflict with the same guest at another path.
+pub(super) fn vmid_taken(place: &[u8]) -> String {
+    format!("the cluster has this VMID at '{}'", printable(place))
+}
+
+/// The highest version of an entry that is identical in both trees; 0 if there is none.
+pub(crate) fn estimate_fork(own: &Tree, cluster: &Tree) -> u64 {
+    let entries = own.entries().values();
+    let common = entries.filter(|entry| cluster.get(entry.inode) == Some(entry));
+    common.map(|entry| entry.version).max().unwrap_or(0)
+}
+
+/// The changes, in the order in which they can be applied.
+pub(super) fn changes(trees: &Divergence<'_>, now: u32) -> Vec<Change> {
+    let mut search = Search {
+        trees: *trees,
+        now,
+        found: Vec::new(),
+    };
+    for (path, entry) in listed(trees.own, |entry| trees.is_own_change(entry)) {
+        search.written(&path, entry);
+    }
+    for (path, entry) in listed(trees.cluster, |entry| !trees.is_shared(entry)) {
+        search.deleted(&path, entry);
+    }
+    if trees.scope == Scope::Takeover {
+        let is_lost = |entry: &TreeEntry| {
+            entry.version <= trees.fork
+                && trees.cluster.get(entry.inode).is_none_or(|e| **e != *entry)
+        };
+        for (path, entry) in listed(trees.own, is_lost) {
+            search.restore(&path, entry);
+        }
+    }
+    let mut found = search.found;
+    // The files of a conflict are named by their content: the cluster has this one, or resolved it.
+    found.retain(|change| !(change.is_conflict() && record::is_part(&change.path)));
+    drop_implied_directories(&mut found);
+    found.sort_by_cached_key(|change| {
+        let (rank, depth) = match &change.wanted {
+            _ if change.path == CONF => (0, 0),
+            _ if change.from.is_some() => (1, 0),
+            Version::Absent => (2, components(&change.path).count()),
+            _ => (3, 0),
+        };
+        (rank, Reverse(depth), change.path.clone())
+    });
+    found
+}
+
+/// The selected entries of a tree with their paths, except locks.
+fn listed(
+    tree: &Tree,
+    is_selected: impl Fn(&TreeEntry) -> bool,
+) -> impl Iterator<Item = (Bytes, &TreeEntry)> {
+    let selected = tree.entries().values().filter(move |e| is_selected(e));
+    selected
+        .filter_map(|entry| Some((Bytes::from(tree.path_of(entry.inode)?), &**entry)))
+        .filter(|(path, _)| !is_lock(path))
+}
+
+/// A new directory needs no change if something is created in it.
+fn drop_implied_directories(found: &mut Vec<Change>) {
+    let parents: BTreeSet<Bytes> = found
+        .iter()
+        .filter(|change| !change.is_conflict() && change.wanted != Version::Absent)
+        .map(|change| change.path.slice_ref(split(&change.path).0))
+        .collect();
+    found.retain(|change| change.wanted != Version::Directory || !parents.contains(&change.path));
+}
+
+fn find<'a>(tree: &'a Tree, path: &[u8]) -> Option<&'a TreeEntry> {
+    tree.find(path).map(|entry| &**entry)
+}
+
+fn is_alike(one: &TreeEntry, other: &TreeEntry) -> bool {
+    one.is_dir() == other.is_dir() && one.data() == other.data()
+}
+
+impl Divergence<'_> {
+    fn is_own_change(&self, entry: &TreeEntry) -> bool {
+        entry.version > self.fork
+            && match self.scope {
+                Scope::All | Scope::Takeover => true,
+                Scope::Repaired { until } => entry.version <= until,
+                Scope::Unverified { until } => entry.version <= until || entry.writer == 0,
+            }
+    }
+
+    /// Whether neither side has touched an entry of the cluster.
+    fn is_shared(&self, entry: &TreeEntry) -> bool {
+        entry.version <= self.fork && self.own.get(entry.inode).is_some_and(|own| **own == *entry)
+    }
+
+    /// What was at a path at the fork, if one of the trees still has that.
+    fn common(&self, path: &[u8]) -> Option<&TreeEntry> {
+        let trees = [Some(self.cluster), Some(self.own), self.base];
+        let mut entries = trees.into_iter().filter_map(|tree| find(tree?, path));
+        entries.find(|entry| entry.version <= self.fork)
+    }
+
+    /// Whether an entry has the content that its path had at the fork.
+    fn is_unchanged(&self, path: &[u8], entry: &TreeEntry) -> bool {
+        self.common(path).is_some_and(|old| is_alike(old, entry))
+    }
+
+    /// Whether the path, or the guest, of an own entry that the cluster lacks existed at the fork.
+    fn existed(&self, path: &[u8], own: &TreeEntry) -> bool {
+        let moved_from = self.base.and_then(|base| guest_elsewhere(base, path));
+        if self.common(moved_from.as_deref().unwrap_or(path)).is_some() {
+            return true;
+        }
+        // An old inode that had another path at the fork was renamed to this one.
+        let mut trees = [Some(self.cluster), self.base].into_iter().flatten();
+        let was_elsewhere =
+            |tree: &Tree| tree.get(own.inode).is_some_and(|e| e.version <= self.fork);
+        own.inode.0 <= self.fork && !trees.any(was_elsewhere)
+    }
+
+    /// Whether the own tree had, and then lost, an entry of the cluster whose path it lacks.
+    fn has_deleted(&self, path: &[u8], theirs: &TreeEntry) -> bool {
+        let is_in_base = self
+            .base
+            .is_some_and(|base| base.find(path).is_some() || guest_elsewhere(base, path).is_some());
+        let is_old = theirs.version <= self.fork
+            || (self.base.is_none()
+                && theirs.inode.0 <= self.fork
+                && self.own.get(theirs.inode).is_none());
+        is_in_base || (is_old && matches!(self.scope, Scope::All | Scope::Takeover))
+    }
+}
+
+struct Search<'a> {
+    trees: Divergence<'a>,
+    now: u32,
+    found: Vec<Change>,
+}
+
+impl Search<'_> {
+    fn is_takeover(&self) -> bool {
+        self.trees.scope == Scope::Takeover
+    }
+
+    fn change(&self, path: &Bytes, old: Option<&TreeEntry>, new: Option<&TreeEntry>) -> Change {
+        let is_gone = |dir| self.trees.own.find(dir).is_none();
+        Change {
+            path: path.clone(),
+            from: None,
+            expected: State::new(old),
+            wanted: Version::new(new),
+            phase: Phase::Pending,
+            time: self.now,
+            is_takeover: self.is_takeover(),
+            is_with_node: new.is_none() && node_dir(path).is_some_and(is_gone),
+        }
+    }
+
+    fn apply(&mut self, path: &Bytes, old: Option<&TreeEntry>, new: Option<&TreeEntry>) {
+        self.found.push(self.change(path, old, new));
+    }
+
+    fn conflict(&mut self, path: &Bytes, kept: Option<&TreeEntry>, reason: &str) {
+        let phase = Phase::Conflict(reason.to_owned());
+        let change = self.change(path, None, kept);
+        self.found.push(Change { phase, ..change });
+    }
+
+    /// An own entry was created, written or renamed.
+    fn written(&mut self, path: &Bytes, own: &TreeEntry) {
+        let trees = self.trees;
+        if !own.is_dir() && is_status(path) {
+            return;
+        }
+        if trees.is_unchanged(path, own) {
+            if self.is_takeover() {
+                self.restore(path, own);
+            }
+            return;
+        }
+        let from = guest_elsewhere(trees.cluster, path);
+        let place = from.as_ref().unwrap_or(path);
+        let Some(theirs) = find(trees.cluster, place) else {
+            let existed = trees.existed(path, own);
+            if existed && !self.is_takeover() {
+                return self.conflict(path, Some(own), DELETED);
+            }
+            if existed {
+                self.conflict(path, None, RESTORED);
+            }
+            return self.apply(path, None, Some(own));
+        };
+        if from.is_none() && is_alike(own, theirs) {
+            return;
+        }
+        if !trees.is_unchanged(place, theirs) {
+            if !self.is_takeover() {
+                let reason = from.as_deref().map_or(CHANGED.to_owned(), vmid_taken);
+                return self.conflict(path, Some(own), &reason);
+            }
+            self.conflict(place, Some(theirs), OVERRULED);
+        }
+        if own.is_dir() == theirs.is_dir() {
+            let change = self.change(path, Some(theirs), Some(own));
+            self.found.push(Change { from, ..change });
+        } else {
+            self.apply(place, Some(theirs), None);
+            self.apply(path, None, Some(own));
+        }
+    }
+
+    /// The own tree may lack an entry of the cluster.
+    fn deleted(&mut self, path: &Bytes, theirs: &TreeEntry) {
+        let trees = self.trees;
+        let is_there = trees.own.find(path).is_some() || guest_elsewhere(trees.own, path).is_some();
+        if is_there || !trees.has_deleted(path, theirs) {
+            return;
+        }
+        let is_repaired = matches!(trees.scope, Scope::Repaired { .. });
+        if !theirs.is_dir() && is_status(path) {
+            // It only goes with its directory, which could not be removed otherwise.
+            if !is_repaired && trees.own.lookup(split(path).0).is_none() {
+                self.apply(path, Some(theirs), None);
+            }
+        } else if is_repaired {
+            self.conflict(path, None, DAMAGED);
+        } else if trees.is_unchanged(path, theirs) {
+            self.apply(path, Some(theirs), None);
+        } else if self.is_takeover() {
+            self.conflict(path, Some(theirs), OVERRULED);
+            self.apply(path, Some(theirs), None);
+        } else {
+            self.conflict(path, None, CHANGED);
+        }
+    }
+
+    /// After a takeover: the other side may have deleted an entry that the cluster needs.
+    fn restore(&mut self, path: &Bytes, own: &TreeEntry) {
+        let other = self.trees.cluster;
+        if other.find(path).is_some() || guest_elsewhere(other, path).is_some() || is_status(path) {
+            return;
+        }
+        let is_needed = path == CONF
+            || GuestPath::parse(path).is_some()
+            || node_dir(path).is_some_and(|dir| other.find(dir).is_none());
+        if is_needed {
+            self.conflict(path, None, RESTORED);
+            self.apply(path, None, Some(own));
+        }
+    }
+}

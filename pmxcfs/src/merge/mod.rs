@@ -1,0 +1,99 @@
+//! Merges the changes that a node made away from the cluster into the cluster's tree. Does no I/O.
+//!
+//! [`Rebase::add`] compares the two trees and keeps each offline change as a row of the node's
+//! database. [`Rebase::next`] then submits the rows as ordinary changes. What cannot be applied
+//! becomes a conflict: files in `priv/conflicts`, in the format of [`record`].
+//!
+//! Invariants: a row is removed only after a quorum has its change, or its conflict, on disk. A row
+//! is saved as attempted before it is submitted, and submitted again only if the first attempt
+//! cannot have been applied.
+
+mod change;
+mod decide;
+mod detect;
+mod paths;
+mod rebase;
+pub(crate) mod record;
+mod shelf;
+
+use bytes::Bytes;
+
+pub(crate) use self::{detect::estimate_fork, rebase::Rebase};
+use crate::memdb::{Op, Tree};
+
+/// Two trees with a common past.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Divergence<'a> {
+    /// The tree that this node gives up.
+    pub own: &'a Tree,
+    /// The tree that replaces it.
+    pub cluster: &'a Tree,
+    /// The last version that both have in common.
+    pub fork: u64,
+    /// `own` when it went offline, if known. Its entries above `fork` are not common history.
+    pub base: Option<&'a Tree>,
+    /// Which differences are changes.
+    pub scope: Scope,
+}
+
+/// How far the own tree can be trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// It is intact: what it lacks was deleted.
+    All,
+    /// It was repaired: only versions up to `until` are changes. A path that only `base` has may
+    /// have been deleted or lost, so it becomes a conflict.
+    Repaired { until: u64 },
+    /// Another program changed it: versions up to `until` are changes, and those of local mode.
+    /// Only `base` shows deletions.
+    Unverified { until: u64 },
+    /// It was the quorate cluster's, and lost to a higher counter: its changes stand, and those of
+    /// the other tree become the conflicts.
+    Takeover,
+}
+
+/// The node that merges.
+#[derive(Clone, Debug)]
+pub(crate) struct Context {
+    /// Its node ID.
+    pub id: u32,
+    /// Its name.
+    pub name: String,
+    /// The names in the node list.
+    pub members: Vec<String>,
+    /// Seconds since 1970.
+    pub now: u32,
+}
+
+/// Rows to put (`Some`) or delete (`None`), in one transaction.
+pub(crate) type Rows = Vec<(u64, Option<Bytes>)>;
+
+/// What the caller must do before it asks for the next step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Store these rows on this node, and sync them.
+    Save(Rows),
+    /// Submit these in order, each only if the entry at its path has that version (0: is absent).
+    /// Then call [`Rebase::submitted`].
+    Submit(Vec<(Op, Option<u64>)>),
+    /// Wait until a quorum has everything so far on disk.
+    Sync,
+    /// Write this to the daemon's log and the cluster log.
+    Log { is_warning: bool, text: String },
+    /// Nothing can be done until the tree changes.
+    Idle,
+}
+
+/// Result of a submitted operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// It was applied.
+    Done,
+    /// It had no effect, for this reason.
+    Refused(String),
+    /// It may have been applied.
+    Unknown,
+}
+
+#[cfg(test)]
+mod tests;

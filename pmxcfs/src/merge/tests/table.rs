@@ -1,0 +1,306 @@
+//! What becomes of each kind of offline change.
+
+use super::super::estimate_fork;
+use super::*;
+
+const GUEST_1: &str = "nodes/n1/qemu-server/100.conf";
+const MOVED_2: &str = "nodes/n2/qemu-server/100.conf";
+const MOVED_3: &str = "nodes/n3/qemu-server/100.conf";
+const GUEST_3: &str = "nodes/n3/qemu-server/300.conf";
+const NONE: [&str; 0] = [];
+
+fn conf(version: u32, address: u8) -> String {
+    format!(
+        "quorum {{\n provider: corosync_votequorum\n}}\ntotem {{\n cluster_name: c\n version: 2\n \
+         config_version: {version}\n}}\nnodelist {{\n node {{\n name: n3\n nodeid: 3\n \
+         ring0_addr: 10.0.0.{address}\n }}\n}}\n"
+    )
+}
+
+pub(super) fn world() -> World {
+    let mut base = Tree::new();
+    Editor(&mut base, 1)
+        .put("corosync.conf", conf(5, 3))
+        .put(GUEST_1, "guest")
+        .put("nodes/n1/pve-ssl.pem", "cert")
+        .put("nodes/n1/lrm_status", "idle")
+        .put("nodes/n2/lxc/200.conf", "container")
+        .put(GUEST_3, "own guest")
+        .put("nodes/gone/lxc/900.conf", "old guest")
+        .put("nodes/gone/lrm_status", "idle")
+        .mkdir("priv/lock/held")
+        .put("dir/file", "old")
+        .put("a", "old")
+        .put("b", "old");
+    World::new(base)
+}
+
+/// The merged worlds with and without a known base.
+fn merged(scope: Scope, change: impl Fn(&mut World)) -> [World; 2] {
+    [true, false].map(|has_base| {
+        let mut world = world();
+        change(&mut world);
+        world.merge(scope, has_base);
+        world
+    })
+}
+
+#[test]
+fn change_of_one_side_stands() {
+    for w in merged(Scope::All, |w| {
+        w.offline()
+            .put("a", "own")
+            .put("x/y/new", "new")
+            .rm(GUEST_3);
+        w.offline()
+            .mkdir("empty")
+            .put("zero", "")
+            .mv("dir/file", "renamed");
+        w.online().put("b", "theirs").put("other", "theirs");
+    }) {
+        let texts = ["a", "x/y/new", "zero", "renamed", "b", "other"].map(|p| w.text(p).unwrap());
+        assert_eq!(texts, ["own", "new", "", "old", "theirs", "theirs"]);
+        assert_eq!((w.text(GUEST_3), w.text("dir/file")), (None, None));
+        assert!(w.cluster.find(b"empty").unwrap().is_dir());
+        assert_eq!(w.conflicts(), NONE);
+        assert_eq!(w.log, ["offline changes: 7 merged"]);
+    }
+}
+
+#[test]
+fn alike_changes_need_nothing() {
+    let mut w = world();
+    w.offline().put("a", "same").rm("b").put("new", "same");
+    w.online().put("new", "same").rm("b").put("a", "same");
+    w.add(Scope::All, true);
+    assert!(w.rows.is_empty());
+    assert_eq!(w.next(), Step::Idle);
+}
+
+#[test]
+fn rewrite_with_same_text_is_no_change() {
+    let mut w = world();
+    w.offline().put("a", "old").put("b", "own");
+    w.online().put("a", "theirs").put("b", "old");
+    w.merge(Scope::All, true);
+    assert_eq!(
+        [w.text("a").unwrap(), w.text("b").unwrap()],
+        ["theirs", "own"]
+    );
+    assert_eq!(w.conflicts(), NONE);
+}
+
+#[test]
+fn different_changes_conflict() {
+    for w in merged(Scope::All, |w| {
+        w.offline().put("a", "own").put("b", "own").rm("dir/file");
+        w.online()
+            .put("a", "theirs")
+            .rm("b")
+            .put("dir/file", "theirs");
+    }) {
+        assert_eq!(
+            (w.text("a").unwrap().as_str(), w.text("b")),
+            ("theirs", None)
+        );
+        assert_eq!(w.text("dir/file").unwrap(), "theirs");
+        assert_eq!(
+            w.conflicts(),
+            ["delete dir/file", "write a own", "write b own"]
+        );
+        assert!(w.log.last().unwrap().contains("0 merged, 3 kept"));
+    }
+}
+
+#[test]
+fn vmid_in_two_places_conflicts() {
+    for w in merged(Scope::All, |w| {
+        w.offline()
+            .put("nodes/n3/lxc/101.conf", "own")
+            .mv(GUEST_1, MOVED_3);
+        w.online()
+            .put("nodes/n1/qemu-server/101.conf", "theirs")
+            .mv(GUEST_1, MOVED_2);
+    }) {
+        assert_eq!(w.text(MOVED_2).unwrap(), "guest");
+        let moved = format!("write {MOVED_3} guest");
+        assert_eq!(w.conflicts(), ["write nodes/n3/lxc/101.conf own", &moved]);
+    }
+}
+
+#[test]
+fn guest_of_another_member_moves() {
+    for w in merged(Scope::All, |w| {
+        w.offline()
+            .mv(GUEST_1, MOVED_3)
+            .put("edit", "edited")
+            .mv("edit", MOVED_3);
+        w.offline()
+            .mv("nodes/n2/lxc/200.conf", "nodes/n3/lxc/200.conf");
+    }) {
+        assert_eq!(
+            (w.text(GUEST_1), w.text(MOVED_3).unwrap().as_str()),
+            (None, "edited")
+        );
+        assert_eq!(w.text("nodes/n3/lxc/200.conf").unwrap(), "container");
+        assert_eq!(w.conflicts(), NONE);
+    }
+}
+
+#[test]
+fn moved_guest_stays_deleted() {
+    for w in merged(Scope::All, |w| {
+        w.offline().mv(GUEST_1, MOVED_3);
+        w.online().rm(GUEST_1);
+    }) {
+        assert_eq!(w.conflicts(), [format!("write {MOVED_3} guest")]);
+    }
+}
+
+#[test]
+fn deletion_of_members_waits() {
+    for w in merged(Scope::All, |w| {
+        w.offline().rm("nodes/n1").rm("nodes/n2/lxc/200.conf");
+        w.offline().rm("corosync.conf").rm("nodes/gone");
+    }) {
+        let kept = [
+            "corosync.conf",
+            "nodes/n1",
+            "nodes/n1/pve-ssl.pem",
+            "nodes/n1/qemu-server",
+            GUEST_1,
+            "nodes/n2/lxc/200.conf",
+        ];
+        assert_eq!(w.conflicts(), kept.map(|path| format!("delete {path}")));
+        assert!(
+            kept.iter()
+                .all(|path| w.cluster.find(path.as_bytes()).is_some())
+        );
+        assert!(w.text("nodes/n1/lrm_status").is_some());
+        assert!(w.cluster.find(b"nodes/gone").is_none());
+    }
+}
+
+#[test]
+fn locks_and_status_files_are_ignored() {
+    let mut w = world();
+    w.offline().rm("priv/lock/held").mkdir("priv/lock/own");
+    w.offline()
+        .put("nodes/n1/lrm_status", "own")
+        .put("a.tmp.77", "half");
+    w.online().put("nodes/n1/lrm_status", "theirs");
+    w.add(Scope::All, true);
+    assert!(w.rows.is_empty());
+}
+
+#[test]
+fn repaired_conf_reaches_cluster() {
+    for version in [5, 6] {
+        let mut w = world();
+        w.offline().put("corosync.conf", conf(version, 33));
+        w.add(Scope::All, true);
+        assert!(w.rebase.has_conf());
+        w.finish();
+        assert!(!w.rebase.has_conf());
+        assert_eq!(w.text("corosync.conf").unwrap(), conf(version, 33));
+    }
+}
+
+#[test]
+fn broken_or_older_conf_conflicts() {
+    for text in [conf(4, 33), "totem {".to_owned(), String::new()] {
+        let mut w = world();
+        w.offline().put("corosync.conf", &text);
+        w.merge(Scope::All, true);
+        assert_eq!(w.text("corosync.conf").unwrap(), conf(5, 3));
+        assert_eq!(w.records()[0].kept.data(), text.as_bytes());
+    }
+}
+
+#[test]
+fn files_and_directories_swap() {
+    for w in merged(Scope::All, |w| {
+        w.offline()
+            .rm("a")
+            .put("a/in", "new")
+            .rm("dir")
+            .put("dir", "file");
+    }) {
+        assert_eq!(
+            [w.text("a/in").unwrap(), w.text("dir").unwrap()],
+            ["new", "file"]
+        );
+        assert_eq!(w.conflicts(), NONE);
+    }
+}
+
+#[test]
+fn missing_parents_are_created() {
+    for w in merged(Scope::All, |w| {
+        w.offline().put("dir/new", "own");
+        w.online().rm("dir");
+    }) {
+        assert_eq!(
+            (w.text("dir/new").unwrap().as_str(), w.text("dir/file")),
+            ("own", None)
+        );
+    }
+}
+
+#[test]
+fn damage_is_no_change() {
+    for has_base in [false, true] {
+        let mut w = world();
+        w.offline().put("a", "own");
+        let until = w.own.root().version;
+        w.offline().rm(GUEST_3).put("b", "from a backup");
+        w.merge(Scope::Repaired { until }, has_base);
+        let texts = ["a", "b", GUEST_3].map(|path| w.text(path).unwrap());
+        assert_eq!(texts, ["own", "old", "own guest"]);
+        assert_eq!(w.records().len(), usize::from(has_base));
+    }
+}
+
+#[test]
+fn unverified_tree_gives_local_changes_only() {
+    let mut w = world();
+    let until = w.own.root().version;
+    Editor(&mut w.own, 2).put("b", "stale");
+    w.offline().put("a", "own").rm(GUEST_3);
+    w.merge(Scope::Unverified { until }, false);
+    let texts = ["a", "b", GUEST_3].map(|path| w.text(path).unwrap());
+    assert_eq!(texts, ["own", "old", "own guest"]);
+}
+
+#[test]
+fn takeover_swaps_roles() {
+    for w in merged(Scope::Takeover, |w| {
+        w.offline()
+            .put("a", "quorate")
+            .put("new", "quorate")
+            .rm("nodes/n2/lxc/200.conf");
+        w.online().put("a", "away").put("b", "away").rm("dir/file");
+        w.online().rm("nodes/n1").rm("corosync.conf");
+    }) {
+        let texts = ["a", "new", "b", GUEST_1, "nodes/n1/pve-ssl.pem"].map(|p| w.text(p).unwrap());
+        assert_eq!(texts, ["quorate", "quorate", "away", "guest", "cert"]);
+        assert_eq!(w.text("corosync.conf").unwrap(), conf(5, 3));
+        assert_eq!(
+            (w.text("dir/file"), w.text("nodes/n2/lxc/200.conf")),
+            (None, None)
+        );
+        let conflicts = w.conflicts();
+        assert_eq!(conflicts.len(), 6, "{conflicts:?}");
+        assert!(conflicts.contains(&format!("delete {GUEST_1}")));
+        assert!(conflicts.contains(&"write a away".to_owned()));
+    }
+}
+
+#[test]
+fn fork_is_highest_common_entry() {
+    let mut w = world();
+    w.offline().put("a", "own");
+    w.online().put("c", "theirs");
+    assert_eq!(estimate_fork(&w.own, &w.cluster), w.base.root().version);
+    assert_eq!(estimate_fork(&w.own, &Tree::new()), 0);
+}
