@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use imbl::ordmap::DiffItem;
 
 use crate::{
     dfsm::{App, Delivery, Evaluation, Violation},
@@ -43,7 +44,7 @@ pub enum Effect {
         old: Box<Tree>,
         /// The new tree.
         new: Box<Tree>,
-        /// Whether changes are lost that only this node had, so that a backup is needed.
+        /// Whether changes may be lost that only this node had, so that a backup is needed.
         diverged: bool,
     },
     /// The cluster configuration may have changed.
@@ -287,8 +288,32 @@ impl Replica {
             let first = issues.first().map(ToString::to_string).unwrap_or_default();
             Violation(format!("cannot load the tree of {}: {first}", round.leader))
         })?;
+        let diverged = diverged || drops_unexplained(&self.tree, &tree);
         Ok((tree, diverged))
     }
+}
+
+/// Whether the new tree lacks a text of the old one, and has no later change of the cluster in its
+/// place. A tree does not show who removed a file, so that counts as well. Locks do not.
+fn drops_unexplained(old: &Tree, new: &Tree) -> bool {
+    let is_later = |entry: &Arc<TreeEntry>| entry.version > old.root().version && entry.writer != 0;
+    let is_dropped = |entry: &TreeEntry| {
+        let path = old.path_of(entry.inode).unwrap_or_default();
+        let successors = [new.find(&path), new.get(entry.inode)];
+        // Only this node may have what was changed last in local mode.
+        let is_local = entry.writer == 0 && old.root().writer == 0;
+        let follows = |other: &&Arc<TreeEntry>| {
+            other.content == entry.content || (is_later(other) && !is_local)
+        };
+        !is_lock_path(&path) && !successors.iter().flatten().any(follows)
+    };
+    old.entries().diff(new.entries()).any(|item| match item {
+        DiffItem::Add(..) => false,
+        DiffItem::Remove(_, entry)
+        | DiffItem::Update {
+            old: (_, entry), ..
+        } => is_dropped(entry),
+    })
 }
 
 /// The entry of an update, matching the leader's state.
@@ -613,5 +638,31 @@ mod tests {
         assert!(!diverged(first));
         let (first, _) = join_with(imported(10, b"mine"), imported(12, b"conf"));
         assert!(diverged(first), "another text");
+    }
+
+    fn rewrite(tree: &mut Tree, path: &'static [u8], writer: u32, times: u32) {
+        for mtime in 0..times {
+            let op = Op::Write {
+                path: Bytes::from_static(path),
+                offset: 0,
+                data: format!("{writer} {mtime}").into(),
+                truncate: true,
+            };
+            tree.apply(&op, Stamp { writer, mtime }).result.unwrap();
+        }
+    }
+
+    #[test]
+    fn files_that_leader_lacks_are_kept_in_copy() {
+        let mut base = Tree::new();
+        write(&mut base, b"motd", 0, b"text");
+        let (mut majority, mut local) = (base.clone(), base.clone());
+        write(&mut majority, b"guest", 0, b"memory: 512");
+        rewrite(&mut local, b"motd", 0, 5);
+        assert!(diverged(join_with(majority, local).0));
+
+        let mut later = base.clone();
+        rewrite(&mut later, b"motd", 1, 5);
+        assert!(!diverged(join_with(base, later).0), "merely behind");
     }
 }
