@@ -16,7 +16,6 @@ pub mod group;
 pub mod history;
 pub mod memdb;
 pub mod memory;
-#[allow(dead_code, unused_imports)]
 mod merge;
 pub mod metrics;
 mod reports;

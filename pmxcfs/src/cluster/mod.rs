@@ -1,51 +1,53 @@
 //! The configuration database of a cluster node: the I/O shell around both groups' state machines.
 //!
+//! What happens when is decided in [`crate::dcdb::commit`]. Any thread that has input for those rules
+//! runs them, and sends, publishes and answers what they decide.
+//!
 //! | thread | task |
 //! |---|---|
-//! | cluster | waits for group messages, feeds both state machines, sends their messages, stores, publishes, answers callers |
-//! | disk | stores what other nodes have as well, and what would make the cluster thread wait |
-//! | callers | check and send their changes; the thread that has the answer delivers it |
+//! | cluster | waits for group messages, and for time to pass |
+//! | disk | runs the transactions |
+//! | sync | syncs the database, and writes the host's `corosync.conf` |
+//! | callers | check their changes, and pass them on |
 //!
-//! | lock | guards | held |
-//! |---|---|---|
-//! | `storage` | the database file | during a transaction |
-//! | `core` | state machine and working tree | while messages are handled or a proposal is sent |
-//! | `disk.queue` | items to be stored | to add or take items |
-//! | `waiters` | waiting callers | to add or answer them |
-//! | `writable` | whether changes are accepted | to read or update it |
-//!
-//! Lock order: as in the table. The status service has its own lock, taken last.
+//! The lock `core` is held while the rules run, and never while a disk is waited for or a caller is
+//! answered. The status service has its own lock, taken last.
 
-mod disk;
-mod propose;
+mod drive;
+mod freshness;
+mod report;
 mod run;
 mod service;
 mod unsent;
-mod waiters;
+mod workers;
 
 use std::{
     fmt, io,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, atomic::AtomicBool},
+    sync::{
+        Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak, atomic::AtomicBool,
+        mpsc,
+    },
     thread::JoinHandle,
 };
 
 use bytes::Bytes;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use self::{disk::DiskQueue, propose::PendingProposals, waiters::Waiters};
-pub use self::{propose::PROPOSE_LIMIT, service::StatusService};
+pub(crate) use self::report::{REPORT_FILE, write_report};
+pub use self::service::StatusService;
+use self::{drive::Core, freshness::Freshness};
+pub use crate::dcdb::commit::PROPOSE_LIMIT;
 use crate::{
     clock,
-    confwatch::{Reload, Reloader, TREE_NAME},
+    confwatch::{self, Reload, Reloader, TREE_NAME},
     dcdb::{
-        Backend, Caller, Closed, Done, Observer, ProposeError, Published, Replica, Storage, Syncer,
-        wait_for,
+        Author, Backend, Caller, Done, Observer, ProposeError, Published, Storage, Syncer,
+        commit::{Committer, Request},
+        guard, wait_for,
     },
-    dfsm::{Dfsm, Mode},
     group::{Group, Sender, corosync::CorosyncGroup},
     memdb::{Op, Tree},
-    wire::MemberId,
 };
 
 /// What the cluster shell must know about this node.
@@ -59,62 +61,28 @@ pub struct ClusterOptions {
     pub alive: fn(),
 }
 
-struct Core {
-    dfsm: Dfsm<Replica>,
-    /// Why nothing can be stored.
-    fault: Option<ProposeError>,
-    stopping: bool,
-    proposals: PendingProposals,
-}
-
-impl Core {
-    /// Returns why changes are rejected, if they are.
-    fn refusal(&self) -> Result<(), ProposeError> {
-        if let Some(fault) = &self.fault {
-            return Err(fault.clone());
-        }
-        if self.stopping {
-            return Err(ProposeError::Busy);
-        }
-        match self.dfsm.mode() {
-            Mode::Error | Mode::VersionError => {
-                let text = "this node cannot take part in the cluster, see the log";
-                return Err(ProposeError::Storage(text.into()));
-            }
-            _ => {}
-        }
-        if self.dfsm.app().is_quorate() {
-            Ok(())
-        } else {
-            Err(ProposeError::NoQuorum)
-        }
-    }
-}
-
 struct Shared {
+    own: Weak<Self>,
     options: ClusterOptions,
-    storage: Mutex<Box<dyn Storage>>,
     syncer: Arc<dyn Syncer>,
     core: Mutex<Core>,
-    disk: DiskQueue,
-    waiters: Waiters,
+    /// Tells of every step while the daemon stops.
+    changed: Condvar,
     published: Published,
     writable: RwLock<Result<(), ProposeError>>,
+    freshness: Freshness,
     sender: Sender,
     status: Arc<StatusService>,
     reloader: Mutex<Reloader>,
+    report: OnceLock<PathBuf>,
     wake: Arc<EventFd>,
-    /// Whether the cluster thread lets messages collect, and must be woken for a caller.
-    is_collecting: AtomicBool,
+    /// Whether the cluster thread sleeps for long, and must be woken for a timer.
+    is_dozing: AtomicBool,
 }
 
 impl Shared {
     fn lock_core(&self) -> MutexGuard<'_, Core> {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_storage(&self) -> MutexGuard<'_, Box<dyn Storage>> {
-        self.storage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes Corosync reload its configuration later.
@@ -132,27 +100,22 @@ impl Shared {
         }
     }
 
-    /// Updates `writable` from the core, and notifies the observer of a change.
-    fn refresh_writable(&self) {
-        let changed = {
-            // Locked until the end, so that the latest state is the one that stays.
-            let core = self.lock_core();
-            let now = core.refusal();
-            let mut writable = self
-                .writable
-                .write()
-                .unwrap_or_else(PoisonError::into_inner);
-            let changed = writable.is_ok() != now.is_ok();
-            *writable = now;
-            changed
-        };
-        if changed {
-            self.published.writability_changed();
+    /// Has a change ordered, stored and confirmed. It was made for the tree `seen`.
+    fn submit(&self, seen: &Tree, op: Op, request: impl FnOnce(Op) -> Request, done: Done) {
+        // The check may have to resolve names, so it runs without a lock.
+        let name = &self.options.node_name;
+        let check = |new: &[u8], old: Option<&[u8]>| confwatch::check_here(new, old, name);
+        if let Err(ProposeError::InvalidContent(text)) = guard::check_conf(seen, &op, check) {
+            tracing::error!("{text}");
+            self.status.log(4, "cluster", &text);
+            return done(Err(ProposeError::InvalidContent(text)));
         }
+        let author = Author::of(&op);
+        self.request(request(op), author, Box::new(Caller::keep(done)));
     }
 }
 
-/// See the module documentation.
+/// The configuration database of a cluster member.
 pub struct ClusterDb {
     shared: Arc<Shared>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -163,7 +126,7 @@ impl ClusterDb {
     /// that the storage holds.
     ///
     /// # Errors
-    /// If a thread or descriptor cannot be created.
+    /// If a thread or descriptor cannot be created, or the lineage cannot be read.
     pub fn start(
         tree: Tree,
         storage: Box<dyn Storage>,
@@ -175,48 +138,56 @@ impl ClusterDb {
         let wake = EventFd::from_flags(EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC)?;
         let wake = Arc::new(wake);
         status.connect(Arc::clone(&wake));
-        let replica = Replica::new(tree.clone(), clock::steady_seconds());
-        let own = MemberId {
-            node: 0,
-            pid: std::process::id(),
-        };
-        let core = Core {
-            dfsm: Dfsm::new(replica, own),
-            fault: None,
-            stopping: false,
-            proposals: PendingProposals::default(),
-        };
-        let shared = Arc::new(Shared {
+        let rows = storage.ledger().map_err(io::Error::other)?;
+        let (now, seed) = (drive::now(), getrandom::u64().map_err(io::Error::other)?);
+        let committer = Committer::new(now, &options.node_name, tree.clone(), &rows, seed);
+        let conf = tree.file(TREE_NAME.as_bytes());
+        let conf = conf.filter(|_| !committer.has_unmerged_conf());
+        let ((to_store, jobs), (to_sync, errands)) = (mpsc::channel(), mpsc::channel());
+        let reloader = Mutex::new(Reloader::spawn()?);
+        let shared = Arc::new_cyclic(|own| Shared {
+            own: Weak::clone(own),
             options,
             syncer: storage.syncer(),
-            storage: Mutex::new(storage),
-            core: Mutex::new(core),
-            disk: DiskQueue::default(),
-            waiters: Waiters::default(),
+            core: Mutex::new(Core::new(committer, to_store, to_sync)),
+            changed: Condvar::new(),
             published: Published::new(tree),
             writable: RwLock::new(Err(ProposeError::NoQuorum)),
+            freshness: Freshness::new(now.at),
             sender,
             status,
-            reloader: Mutex::new(Reloader::spawn()?),
+            reloader,
+            report: OnceLock::new(),
             wake,
-            is_collecting: AtomicBool::new(false),
+            is_dozing: AtomicBool::new(false),
         });
         // Before connecting to Corosync: a node that was offline has an outdated file.
-        if let Some(content) = shared.published.snapshot().file(TREE_NAME.as_bytes()) {
-            disk::update_host_conf(&shared, &content, true);
+        if let Some(content) = conf {
+            workers::update_host_conf(&shared, &content, true);
         }
-        let for_disk = Arc::clone(&shared);
-        let disk = std::thread::Builder::new()
-            .name("disk".into())
-            .spawn(move || disk::run(&for_disk))?;
-        let for_group = Arc::clone(&shared);
-        let cluster = std::thread::Builder::new()
-            .name("cluster".into())
-            .spawn(move || run::Runner::new(for_group, group).run())?;
+        let spawn = |name: &str, body: Box<dyn FnOnce(Arc<Shared>) + Send>| {
+            let shared = Arc::clone(&shared);
+            let thread = std::thread::Builder::new().name(name.into());
+            thread.spawn(move || body(shared))
+        };
+        let threads = vec![
+            spawn(
+                "disk",
+                Box::new(move |it| workers::store(&it, storage, &jobs)),
+            )?,
+            spawn("sync", Box::new(move |it| workers::sync(&it, &errands)))?,
+            spawn("cluster", Box::new(|it| run::Runner::new(it, group).run()))?,
+        ];
         Ok(Self {
             shared,
-            threads: Mutex::new(vec![cluster, disk]),
+            threads: Mutex::new(threads),
         })
+    }
+
+    /// Keeps this file up to date with what limits the guarantees on this node.
+    pub(crate) fn report_to(&self, path: PathBuf) {
+        drop(self.shared.report.set(path));
+        self.shared.wake();
     }
 
     /// Sets the observer of the published trees.
@@ -226,25 +197,31 @@ impl ClusterDb {
 
     /// Rejects changes from now on, and answers the waiting callers.
     pub fn refuse(&self) {
-        self.shared.lock_core().stopping = true;
-        self.shared.refresh_writable();
+        self.shared.drive(|core, _| {
+            core.is_stopping = true;
+            core.committer.stop();
+        });
         self.shared.wake();
     }
 
     /// Leaves the groups and stores what is queued; waits until both are done.
     pub fn stop(&self) {
         self.refuse();
-        let threads =
+        let mut threads =
             std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
-        for (at, thread) in threads.into_iter().enumerate() {
-            if at == 1 {
-                self.shared.disk.stop();
-            }
+        let join = |thread: JoinHandle<()>| {
             if thread.join().is_err() {
                 tracing::error!("a thread of the cluster shell ended in a panic");
             }
-        }
-        *self.shared.lock_storage() = Box::new(Closed);
+        };
+        threads.pop().map(join);
+        let is_storing = |core: &mut Core| core.workers.is_some() && !core.committer.is_stored();
+        let stored = self
+            .shared
+            .changed
+            .wait_while(self.shared.lock_core(), is_storing);
+        stored.unwrap_or_else(PoisonError::into_inner).workers = None;
+        threads.into_iter().for_each(join);
     }
 }
 
@@ -274,17 +251,25 @@ impl Backend for ClusterDb {
     }
 
     fn submit_for(&self, seen: &Tree, op: Op, done: Done) {
-        let done = Box::new(Caller::keep(done));
-        self.shared.submit(seen, op, done);
+        let change = |op| Request::Change(op, seen.generation());
+        self.shared.submit(seen, op, change, done);
+    }
+
+    fn append(&self, seen: &Tree, op: Op, done: Done) {
+        self.shared.submit(seen, op, Request::Append, done);
+    }
+
+    fn catch_up(&self) {
+        self.shared.freshness.wait(clock::monotonic());
     }
 
     fn sync(&self) -> Result<(), ProposeError> {
-        disk::catch_up(&self.shared)?;
-        Ok(self.shared.syncer.sync()?)
+        wait_for(|done| self.shared.request(Request::Sync, None, done)).map(drop)
     }
 
     fn request_unlock(&self, path: &Bytes) -> Result<(), ProposeError> {
-        self.shared.request_unlock(path)
+        self.shared
+            .drive(|core, now| core.committer.request_unlock(now, path))
     }
 }
 

@@ -9,30 +9,22 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    Shared,
-    disk::{self, Item},
-};
+use super::{Core, Shared, drive, write_report};
 use crate::{
     clock,
-    confwatch::TREE_NAME,
-    dcdb::{Effect, ProposeError, Replica},
-    dfsm::{Action, App, Dfsm, Mode},
-    group::{
-        Group, GroupEvent, GroupName, McastError, NodeList, corosync::wait_ready, retry,
-        retry::Busy,
-    },
-    memdb::OpError,
+    dcdb::commit::{Now, QuorumState, Summary},
+    dfsm::{Action, Mode},
+    group::{Group, GroupEvent, GroupName, McastError, NodeList, retry, retry::Busy},
     metrics::METRICS,
     status::{ClusterConfig, NodeInfo, Outgoing},
-    wire::{MemberId, fuse_msg::FuseMessage},
+    wire::MemberId,
 };
 
 /// Interval between attempts to connect to Corosync. Both services start together, and everything
 /// that needs quorum waits for the first successful attempt.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Pause between leaving a group because of a fault and rejoining it: a node that fails repeatedly
+/// Pause between leaving the status group because of a fault and rejoining it: a node that fails repeatedly
 /// must not keep the others busy with synchronization.
 const REJOIN_PAUSE: Duration = Duration::from_secs(5);
 
@@ -43,27 +35,22 @@ const JOIN_RETRY: Duration = Duration::from_millis(100);
 /// them.
 const STATUS_OUTBOX_MAX: usize = 64;
 
-/// How often the state machines are told the time.
+/// How often the status group is told the time.
 const TICK: Duration = Duration::from_secs(1);
 
 /// How often the service manager is notified that this thread works.
 const ALIVE: Duration = Duration::from_secs(10);
 
-/// While messages of other nodes follow each other closely and no caller on this node waits, they are
-/// collected for this long: they share a wake-up and a transaction.
-const COLLECT: Duration = Duration::from_millis(2);
-
-/// After a batch with more bytes, the next one is taken at once: queues must not fill up.
-const COLLECT_MAX: usize = 64 << 10;
+/// How often the file for `pvecm` is looked at while messages arrive.
+const REPORT: Duration = Duration::from_millis(100);
 
 struct Queued {
     message: Bytes,
     or_leave: bool,
 }
 
-/// State of one group, as this thread sees it.
+/// State of the status group, as this thread sees it.
 struct Membership {
-    name: GroupName,
     joined: bool,
     join_at: Instant,
     outbox: VecDeque<Queued>,
@@ -72,9 +59,8 @@ struct Membership {
 }
 
 impl Membership {
-    fn new(name: GroupName, now: Instant) -> Self {
+    fn new(now: Instant) -> Self {
         Self {
-            name,
             joined: false,
             join_at: now,
             outbox: VecDeque::new(),
@@ -82,42 +68,20 @@ impl Membership {
             busy: Busy::default(),
         }
     }
-
-    /// Takes the actions of a state machine: fills the outbox and returns the reason to leave, if
-    /// any.
-    fn take_actions<A: App>(
-        &mut self,
-        dfsm: &mut Dfsm<A>,
-        mut answer: impl FnMut(u64, Result<u32, OpError>),
-    ) -> Option<String> {
-        let mut leave = None;
-        while let Some(action) = dfsm.poll_action() {
-            match action {
-                Action::Send { message, or_leave } => {
-                    self.outbox.push_back(Queued { message, or_leave });
-                }
-                Action::Answer { count, result } => answer(count, result),
-                Action::Leave { reason } => leave = Some(reason),
-                Action::Log(text) => tracing::warn!(group = %self.name, "{text}"),
-            }
-        }
-        leave
-    }
 }
 
 pub(super) struct Runner<G> {
     shared: Arc<Shared>,
     group: G,
-    config: Membership,
     status: Membership,
     connect_at: Instant,
     tick_at: Instant,
     alive_at: Instant,
-    /// When the last messages had been handled.
-    delivered_at: Instant,
+    /// What the file for `pvecm` says, and when that was last compared.
+    reported: Option<(Summary, Instant)>,
     connect_failure: Option<String>,
     nodes: NodeList,
-    online: Vec<u32>,
+    is_quorate: bool,
 }
 
 impl<G: Group> Runner<G> {
@@ -126,25 +90,21 @@ impl<G: Group> Runner<G> {
         Self {
             shared,
             group,
-            config: Membership::new(GroupName::Config, now),
-            status: Membership::new(GroupName::Status, now),
+            status: Membership::new(now),
             connect_at: now,
             tick_at: now,
             alive_at: now,
-            delivered_at: now,
+            reported: None,
             connect_failure: None,
             nodes: NodeList::default(),
-            online: Vec::new(),
+            is_quorate: false,
         }
     }
 
     pub(super) fn run(mut self) {
         let mut events = Vec::new();
-        while !self.shared.lock_core().stopping {
-            self.connect();
-            self.join();
-            let timeout = self.timeout();
-            let shared = Arc::clone(&self.shared);
+        let shared = Arc::clone(&self.shared);
+        while let Some(timeout) = self.prepare() {
             if self
                 .group
                 .wait(Some(timeout), shared.wake.as_fd(), &mut events)
@@ -152,69 +112,91 @@ impl<G: Group> Runner<G> {
             {
                 tracing::debug!("the wake-up was spurious: {error}");
             }
-            let can_collect = self.follows_others(&events);
-            for event in events.drain(..) {
-                self.handle(event);
-            }
+            shared.is_dozing.store(false, Ordering::SeqCst);
+            events.retain(|event| self.handle_status(event));
+            shared.drive(|core, now| {
+                if shared.freshness.turn(now.at) {
+                    core.committer.handle_pause();
+                }
+                for event in events.drain(..) {
+                    self.handle_config(core, now, event);
+                }
+            });
             self.tick();
-            self.drain();
-            if can_collect {
-                self.collect();
-            }
+            self.drain_status();
         }
         // Log entries of the shutdown.
         self.drain_status();
-        self.flush(GroupName::Status);
         self.group.disconnect();
-        self.shared.send_parked();
-        self.shared.waiters.abort(&ProposeError::Busy);
     }
 
-    /// Whether these events are a few short messages of other nodes.
-    fn follows_others(&self, events: &[GroupEvent]) -> bool {
-        let own = self.group.local_node_id();
-        let mut bytes = 0;
-        let is_other = |event: &GroupEvent| match event {
-            GroupEvent::Deliver { from, payload, .. } => {
-                bytes += payload.len();
-                Some(from.node) != own
-            }
-            _ => false,
+    /// Connects, leaves and joins as needed. Returns how long to wait, or `None` to stop.
+    fn prepare(&mut self) -> Option<Duration> {
+        self.connect();
+        let now = drive::now();
+        let (leave, wants_join) = {
+            let mut core = self.shared.lock_core();
+            (core.leave.take(), core.committer.wants_join(now))
         };
-        events.iter().all(is_other) && (1..=COLLECT_MAX).contains(&bytes)
-    }
-
-    /// Lets messages collect while they follow each other closely.
-    fn collect(&mut self) {
-        let now = clock::monotonic();
-        let last = std::mem::replace(&mut self.delivered_at, now);
-        if now.saturating_duration_since(last) > 2 * COLLECT {
-            return;
-        }
-        self.shared.is_collecting.store(true, Ordering::SeqCst);
-        // A caller whose message was sent before is seen here; a later one wakes this thread.
-        if self.shared.waiters.is_empty() {
-            wait_ready(&[self.shared.wake.as_fd()], Some(COLLECT));
-        }
-        self.shared.is_collecting.store(false, Ordering::SeqCst);
-    }
-
-    fn timeout(&self) -> Duration {
-        let now = clock::monotonic();
-        let mut next = self.tick_at;
-        if !self.group.is_connected() {
-            next = next.min(self.connect_at);
-        }
-        for membership in [&self.config, &self.status] {
-            if !membership.joined && self.group.is_connected() && membership.join_at > now {
-                next = next.min(membership.join_at);
+        if let Some(last) = leave {
+            if let Some(Err(error)) =
+                last.map(|it| self.shared.sender.mcast(GroupName::Config, &it))
+            {
+                tracing::debug!("the last message to the group was not sent: {error}");
             }
-            next = membership.send_at.map_or(next, |at| next.min(at));
+            self.group.leave(GroupName::Config);
         }
-        if self.shared.lock_core().proposals.busy.is_busy() {
-            next = next.min(now + retry::PAUSE);
+        if self.group.is_connected() {
+            if wants_join {
+                let has_joined = self.join(GroupName::Config);
+                self.shared
+                    .lock_core()
+                    .committer
+                    .handle_join(now, has_joined);
+            }
+            if !self.status.joined && now.at >= self.status.join_at {
+                self.status.joined = self.join(GroupName::Status);
+                self.status.join_at = now.at + JOIN_RETRY;
+            }
         }
-        next.saturating_duration_since(now)
+        let report_at = self.report(now.at);
+        let core = self.shared.lock_core();
+        let status = &self.status;
+        let times = [
+            Some(core.committer.deadline(now)),
+            (!self.group.is_connected()).then_some(self.connect_at),
+            (self.group.is_connected() && !status.joined).then_some(status.join_at),
+            status.send_at,
+            report_at,
+        ];
+        let next = times.into_iter().flatten().fold(self.tick_at, Instant::min);
+        let timeout = next.saturating_duration_since(now.at);
+        // With the core locked: a thread that starts a timer afterwards sees it.
+        let is_dozing = !core.committer.is_waiting() && timeout > retry::PAUSE;
+        self.shared.is_dozing.store(is_dozing, Ordering::SeqCst);
+        (!core.is_stopping).then_some(timeout)
+    }
+
+    fn join(&mut self, group: GroupName) -> bool {
+        let joined = self.group.join(group);
+        joined
+            .inspect_err(|error| tracing::debug!(%group, "unable to join: {error}"))
+            .is_ok()
+    }
+
+    /// Updates the file for `pvecm`. Returns when to do so, if it is too early.
+    fn report(&mut self, now: Instant) -> Option<Instant> {
+        let path = self.shared.report.get()?;
+        let due = self.reported.as_ref().map(|(_, at)| *at + REPORT);
+        if due.is_some_and(|due| now < due) {
+            return due;
+        }
+        let summary = self.shared.lock_core().committer.summary();
+        if self.reported.as_ref().is_none_or(|it| it.0 != summary) {
+            write_report(path, "cluster", &summary);
+        }
+        self.reported = Some((summary, now));
+        None
     }
 
     fn connect(&mut self) {
@@ -232,11 +214,11 @@ impl<G: Group> Runner<G> {
                     node,
                     pid: std::process::id(),
                 };
-                self.shared.lock_core().dfsm.set_own(own);
+                self.shared
+                    .drive(|core, now| core.committer.handle_connected(now, own));
                 let mut status = self.shared.status.lock();
                 status.set_own(own);
                 status.app_mut().set_node_id(node);
-                self.config.join_at = now;
                 self.status.join_at = now;
             }
             Err(error) => {
@@ -249,51 +231,20 @@ impl<G: Group> Runner<G> {
         }
     }
 
-    fn join(&mut self) {
-        let now = clock::monotonic();
-        let (mode, faulty) = {
-            let core = self.shared.lock_core();
-            (core.dfsm.mode(), core.fault.is_some())
-        };
-        for membership in [&mut self.config, &mut self.status] {
-            let wanted = membership.name == GroupName::Status || (mode == Mode::Start && !faulty);
-            if membership.joined
-                || !self.group.is_connected()
-                || now < membership.join_at
-                || !wanted
-            {
-                continue;
-            }
-            match self.group.join(membership.name) {
-                Ok(()) => membership.joined = true,
-                Err(error) => {
-                    tracing::debug!(group = %membership.name, "unable to join: {error}");
-                    membership.join_at = now + JOIN_RETRY;
-                }
-            }
-        }
-    }
-
-    fn handle(&mut self, event: GroupEvent) {
-        let now = clock::steady_seconds();
+    /// Handles an event as far as the status group and the log are concerned. Returns whether it
+    /// concerns the configuration group.
+    fn handle_status(&mut self, event: &GroupEvent) -> bool {
+        let (now, status) = (clock::steady_seconds, &self.shared.status);
         match event {
-            GroupEvent::Deliver {
-                group: GroupName::Config,
-                from,
-                payload,
-            } => {
-                self.drive_config(|dfsm| dfsm.handle_message(now, from, &payload));
-            }
             GroupEvent::Deliver {
                 group: GroupName::Status,
                 from,
                 payload,
             } => {
-                self.shared
-                    .status
-                    .lock()
-                    .handle_message(now, from, &payload);
+                status.lock().handle_message(now(), *from, payload);
+                return false;
             }
+            GroupEvent::Deliver { .. } => {}
             GroupEvent::Confchg {
                 group,
                 members,
@@ -301,96 +252,79 @@ impl<G: Group> Runner<G> {
                 left,
             } => {
                 tracing::info!(%group, ?members, ?joined, ?left, "members of the group changed");
-                let new = !joined.is_empty();
-                match group {
-                    GroupName::Config => {
-                        METRICS.members.set(members.len());
-                        self.drive_config(|dfsm| dfsm.handle_membership(now, &members, new));
-                    }
-                    GroupName::Status => {
-                        self.shared
-                            .status
-                            .lock()
-                            .handle_membership(now, &members, new);
-                    }
+                if *group == GroupName::Status {
+                    let new = !joined.is_empty();
+                    status.lock().handle_membership(now(), members, new);
+                    return false;
                 }
+                METRICS.members.set(members.len());
             }
-            GroupEvent::Quorum { quorate, members } => self.quorum(quorate, members),
+            GroupEvent::Quorum { quorate, members } => self.log_quorum(*quorate, members),
             GroupEvent::NodeList(nodes) => {
-                self.shared
-                    .status
-                    .lock()
-                    .app_mut()
-                    .set_cluster(cluster_config(&nodes));
-                self.nodes = nodes;
+                status.lock().app_mut().set_cluster(cluster_config(nodes));
+                self.nodes = nodes.clone();
             }
-            GroupEvent::Disconnected { reason } => self.disconnected(&reason),
+            GroupEvent::Disconnected { reason } => {
+                tracing::warn!("lost the connection to corosync ({reason}): no quorum, read-only");
+                METRICS.members.set(0);
+                let mut status = status.lock();
+                status.restart();
+                status.app_mut().disconnected();
+                self.is_quorate = false;
+                self.connect_at = clock::monotonic();
+                self.status = Membership::new(self.connect_at);
+            }
+        }
+        true
+    }
+
+    fn handle_config(&self, core: &mut Core, now: Now, event: GroupEvent) {
+        let committer = &mut core.committer;
+        match event {
+            GroupEvent::Deliver { from, payload, .. } => {
+                committer.handle_message(now, from, &payload);
+            }
+            GroupEvent::Confchg {
+                members, joined, ..
+            } => committer.handle_membership(now, &members, &joined),
+            GroupEvent::Quorum { quorate, members } => {
+                let quorum = QuorumState {
+                    is_quorate: quorate,
+                    is_forced: self.group.is_quorum_forced(),
+                    ring: members,
+                };
+                committer.handle_quorum(now, quorum);
+                // Who sees quorum in `.members` finds the mount writable, and the other way round.
+                self.shared.set_writable(committer.writable());
+                self.shared.status.set_quorate(quorate);
+            }
+            GroupEvent::NodeList(nodes) => committer.handle_nodes(now, nodes),
+            GroupEvent::Disconnected { .. } => {
+                committer.handle_disconnected(now);
+                self.shared.status.set_quorate(false);
+            }
         }
     }
 
-    fn drive_config(&self, input: impl FnOnce(&mut Dfsm<Replica>)) {
-        let mut core = self.shared.lock_core();
-        let was_synced = core.dfsm.mode() == Mode::Synced;
-        input(&mut core.dfsm);
-        if !was_synced && core.dfsm.mode() == Mode::Synced {
-            METRICS.synchronizations.count();
-        }
-    }
-
-    fn quorum(&mut self, quorate: bool, members: Vec<u32>) {
-        let before = {
-            let mut core = self.shared.lock_core();
-            let before = core.dfsm.app().is_quorate();
-            core.dfsm.app_mut().set_quorate(quorate);
-            before
-        };
-        self.shared.status.set_quorate(quorate);
-        self.online = members;
-        self.shared.refresh_writable();
-        if before == quorate {
+    fn log_quorum(&mut self, quorate: bool, online: &[u32]) {
+        if std::mem::replace(&mut self.is_quorate, quorate) == quorate {
             return;
         }
         if quorate {
-            tracing::info!("node has quorum");
-        } else {
-            let missing: Vec<&str> = self
-                .nodes
-                .nodes
-                .iter()
-                .filter(|node| !self.online.contains(&node.id))
-                .map(|node| node.name.as_str())
-                .collect();
-            tracing::warn!(
-                "node lost quorum: no connection to {}; /etc/pve is read-only until a majority \
-                 of the nodes is connected again",
-                if missing.is_empty() {
-                    "a majority".to_owned()
-                } else {
-                    missing.join(", ")
-                }
-            );
+            return tracing::info!("node has quorum");
         }
-    }
-
-    fn disconnected(&mut self, reason: &str) {
-        tracing::warn!("lost the connection to corosync ({reason}): no quorum, read-only");
-        METRICS.members.set(0);
-        {
-            let mut core = self.shared.lock_core();
-            core.dfsm.app_mut().set_quorate(false);
-            core.dfsm.restart();
-            let mut status = self.shared.status.lock();
-            status.restart();
-            status.app_mut().disconnected();
-        }
-        self.shared.status.set_quorate(false);
-        self.shared.waiters.abort(&ProposeError::Busy);
-        let now = clock::monotonic();
-        for membership in [&mut self.config, &mut self.status] {
-            *membership = Membership::new(membership.name, now);
-        }
-        self.connect_at = now;
-        self.shared.refresh_writable();
+        let missing = self.nodes.nodes.iter();
+        let missing = missing.filter(|node| !online.contains(&node.id));
+        let missing: Vec<&str> = missing.map(|node| node.name.as_str()).collect();
+        tracing::warn!(
+            "node lost quorum: no connection to {}; /etc/pve is read-only until a majority of the \
+             nodes is connected again",
+            if missing.is_empty() {
+                "a majority".to_owned()
+            } else {
+                missing.join(", ")
+            }
+        );
     }
 
     fn tick(&mut self) {
@@ -403,113 +337,37 @@ impl<G: Group> Runner<G> {
             self.alive_at = now + ALIVE;
             (self.shared.options.alive)();
         }
-        self.shared.waiters.expire(now);
-        self.shared.probe_lost();
         let seconds = clock::steady_seconds();
-        self.shared.lock_core().dfsm.handle_tick(seconds);
         self.shared.status.lock().handle_tick(seconds);
     }
 
-    /// Carries out the actions and effects of the state machines.
-    fn drain(&mut self) {
-        loop {
-            self.drain_config();
-            self.drain_status();
-            let failed_config = self.flush(GroupName::Config);
-            let failed_status = self.flush(GroupName::Status);
-            if !failed_config && !failed_status {
-                break;
-            }
-        }
-        METRICS
-            .message_queue
-            .set(self.config.outbox.len() + self.status.outbox.len());
-    }
-
-    fn drain_config(&mut self) {
-        let shared = Arc::clone(&self.shared);
-        let (leave, pushed, is_shared) = {
-            let mut core = shared.lock_core();
-            let mut items = Vec::new();
-            while let Some(effect) = core.dfsm.app_mut().poll_effect() {
-                self.take_effect(&mut core.dfsm, effect, &mut items);
-            }
-            let leave = self.config.take_actions(&mut core.dfsm, |count, result| {
-                items.push(Item::Answer {
-                    count,
-                    answer: result.map_err(ProposeError::from),
-                });
-            });
-            // With the core locked, so that a disk failure can drop what is queued.
-            let pushed =
-                (!items.is_empty()).then(|| shared.disk.push(items, core.dfsm.app().tree()));
-            (leave, pushed, core.dfsm.members().nth(1).is_some())
-        };
-        if let Some(fits) = pushed {
-            if !fits {
-                // From here on this thread waits for the disk; the other nodes must not.
-                self.leave_config("too many changes wait for the disk of this node");
-            }
-            disk::store_now(&shared, fits, is_shared);
-        }
-        if let Some(reason) = leave {
-            self.leave_config(&reason);
-        }
-        shared.send_parked();
-    }
-
-    fn take_effect(&mut self, dfsm: &mut Dfsm<Replica>, effect: Effect, items: &mut Vec<Item>) {
-        match effect {
-            Effect::Applied { change, own } => items.push(Item::Change { change, own }),
-            Effect::Replaced { old, new, diverged } => {
-                items.push(Item::Replace { old, new, diverged });
-            }
-            Effect::Conf { reload } => {
-                if let Some(content) = dfsm.app().tree().file(TREE_NAME.as_bytes()) {
-                    items.push(Item::Conf { content, reload });
-                }
-            }
-            Effect::GrantUnlock { path, checksum } => {
-                let message = FuseMessage::Unlock { checksum, path };
-                let (_, message) = dfsm.make_normal(
-                    clock::unix_seconds_u32(),
-                    message.subtype(),
-                    message.encode(),
-                );
-                self.config.outbox.push_back(Queued {
-                    message,
-                    or_leave: false,
-                });
-            }
-        }
-    }
-
-    fn leave_config(&mut self, reason: &str) {
-        tracing::error!("leaving the configuration group: {reason}");
-        self.group.leave(GroupName::Config);
-        self.config = Membership::new(GroupName::Config, clock::monotonic() + REJOIN_PAUSE);
-        let quorate = {
-            let mut core = self.shared.lock_core();
-            core.dfsm.restart();
-            core.dfsm.app().is_quorate()
-        };
-        let error = if quorate {
-            ProposeError::Busy
-        } else {
-            ProposeError::NoQuorum
-        };
-        self.shared.waiters.abort(&error);
-        self.shared.refresh_writable();
-    }
-
+    /// Carries out the actions of the status group.
     fn drain_status(&mut self) {
+        self.take_status_actions();
+        while self.flush_status() {
+            self.take_status_actions();
+        }
+        let unsent = self.shared.lock_core().committer.unsent();
+        METRICS.message_queue.set(unsent + self.status.outbox.len());
+    }
+
+    fn take_status_actions(&mut self) {
         let shared = Arc::clone(&self.shared);
         let mut dfsm = shared.status.lock();
-        if let Some(reason) = self.status.take_actions(&mut dfsm, |_, _| {}) {
-            tracing::error!("leaving the status group: {reason}");
-            self.group.leave(GroupName::Status);
-            dfsm.restart();
-            self.status = Membership::new(GroupName::Status, clock::monotonic() + REJOIN_PAUSE);
+        while let Some(action) = dfsm.poll_action() {
+            match action {
+                Action::Send { message, or_leave } => {
+                    self.status.outbox.push_back(Queued { message, or_leave });
+                }
+                Action::Answer { .. } => {}
+                Action::Leave { reason } => {
+                    tracing::error!("leaving the status group: {reason}");
+                    self.group.leave(GroupName::Status);
+                    dfsm.restart();
+                    self.status = Membership::new(clock::monotonic() + REJOIN_PAUSE);
+                }
+                Action::Log(text) => tracing::warn!(group = %GroupName::Status, "{text}"),
+            }
         }
         // After the messages of a synchronization, which have the older values.
         if dfsm.mode() != Mode::Synced || self.status.outbox.len() >= STATUS_OUTBOX_MAX {
@@ -525,43 +383,30 @@ impl<G: Group> Runner<G> {
     }
 
     /// Sends queued messages in order. Returns true if a failure has created new actions.
-    fn flush(&mut self, name: GroupName) -> bool {
-        let membership = match name {
-            GroupName::Config => &mut self.config,
-            GroupName::Status => &mut self.status,
-        };
+    fn flush_status(&mut self) -> bool {
+        let (group, membership) = (GroupName::Status, &mut self.status);
         membership.send_at = None;
         while let Some(queued) = membership.outbox.front() {
-            let error = match self.shared.sender.mcast(name, &queued.message) {
-                Ok(()) => {
-                    membership.outbox.pop_front();
-                    membership.busy.end();
-                    continue;
-                }
-                Err(error) => error,
+            let Err(error) = self.shared.sender.mcast(group, &queued.message) else {
+                membership.outbox.pop_front();
+                membership.busy.end();
+                continue;
             };
             let now = clock::monotonic();
             membership.busy.refused(now);
             // No caller waits for a status message, and nothing repeats it.
-            let is_patient = name == GroupName::Status && !queued.or_leave;
-            if error == McastError::Backpressure
-                && (is_patient || !membership.busy.is_hopeless(now))
+            let or_leave = queued.or_leave;
+            if error == McastError::Backpressure && !(or_leave && membership.busy.is_hopeless(now))
             {
                 membership.send_at = Some(now + retry::PAUSE);
                 return false;
             }
             membership.busy.end();
-            let or_leave = queued.or_leave;
             membership.outbox.pop_front();
-            tracing::warn!(group = %name, "a message could not be sent: {error}");
+            tracing::warn!(%group, "a message could not be sent: {error}");
             if or_leave {
                 let text = error.to_string();
-                match name {
-                    GroupName::Config => {
-                        self.shared.lock_core().dfsm.handle_send_failure(&text);
-                    }
-                    GroupName::Status => self.shared.status.lock().handle_send_failure(&text),
-                }
+                self.shared.status.lock().handle_send_failure(&text);
                 return true;
             }
         }

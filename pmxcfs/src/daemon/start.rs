@@ -36,9 +36,9 @@ use super::{
 };
 use crate::{
     clock,
-    cluster::{ClusterDb, ClusterOptions, StatusService},
+    cluster::{ClusterDb, ClusterOptions, REPORT_FILE, StatusService, write_report},
     confwatch,
-    dcdb::{Backend, LocalDb, Observer},
+    dcdb::{Backend, LocalDb, Observer, commit::Summary, offline_storage},
     fs::{Fs, FsConfig},
     fuse::{self, MountConfig},
     history::{History, Limits},
@@ -425,10 +425,19 @@ impl Database {
         if cli.local && conf.is_some() {
             tracing::info!("forcing local mode (although corosync.conf exists)");
         }
+        let report = cli.runtime_dir.join(REPORT_FILE);
         if conf.is_none() || cli.local {
+            let storage = offline_storage(&tree, Box::new(storage), getrandom::u64()?)
+                .context("cannot read the lineage of the database")?;
+            let mode = if conf.is_some() {
+                "local"
+            } else {
+                "standalone"
+            };
+            write_report(&report, mode, &Summary::default());
             METRICS.quorate.set(1);
             METRICS.members.set(1);
-            return Ok(Self::Local(Arc::new(LocalDb::new(tree, Box::new(storage)))));
+            return Ok(Self::Local(Arc::new(LocalDb::new(tree, storage))));
         }
         let options = ClusterOptions {
             node_name: name.to_owned(),
@@ -437,6 +446,7 @@ impl Database {
         };
         let cluster = ClusterDb::start(tree, Box::new(storage), Arc::clone(status), options)
             .context("cannot start the threads of the cluster")?;
+        cluster.report_to(report);
         Ok(Self::Cluster(Arc::new(cluster)))
     }
 

@@ -185,7 +185,7 @@ pub trait Backend: Send + Sync + 'static {
     /// thread is running a transaction, returns at once and leaves them to that thread.
     fn commit_submitted(&self) {}
 
-    /// Makes everything published so far durable on this node's disk.
+    /// Makes everything published so far durable: in a cluster, on the disks of a majority.
     ///
     /// # Errors
     /// [`ProposeError::Storage`] if the disk fails to store it.

@@ -7,8 +7,10 @@
 use bytes::Bytes;
 
 use super::ProposeError;
+use crate::confwatch::{ConfError, TREE_NAME};
 use crate::memdb::{
-    Content, GuestPath, MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, OpError, Tree, TreeEntry,
+    Content, GuestPath, MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, OpError, Stamp, Tree,
+    TreeEntry,
 };
 
 /// The operation to submit instead of `op`, based on this node's tree.
@@ -30,6 +32,33 @@ pub fn checked(tree: &Tree, op: Op) -> Result<Op, ProposeError> {
         Op::Delete { .. } | Op::Mtime { .. } | Op::Unlock { .. } => {}
     }
     Ok(op)
+}
+
+/// Rejects a cluster configuration that would break the cluster or isolate this node. `check` gets the
+/// new text and the old one.
+pub(crate) fn check_conf(
+    tree: &Tree,
+    op: &Op,
+    check: impl Fn(&[u8], Option<&[u8]>) -> Result<(), ConfError>,
+) -> Result<(), ProposeError> {
+    let touches = match op {
+        Op::Write { path, .. } => path == TREE_NAME.as_bytes(),
+        Op::Rename { to, .. } => to == TREE_NAME.as_bytes(),
+        _ => false,
+    };
+    if !touches {
+        return Ok(());
+    }
+    let mut after = tree.clone();
+    let (writer, mtime) = (0, 0);
+    after.apply(op, Stamp { writer, mtime }).result?;
+    let content = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
+    let old = content(tree).filter(|old| !old.is_empty());
+    check(&content(&after).unwrap_or_default(), old.as_deref()).map_err(|error| {
+        ProposeError::InvalidContent(format!(
+            "the new corosync.conf was rejected; the previous one stays active: {error}"
+        ))
+    })
 }
 
 fn no_directory_as_guest(path: &[u8]) -> Result<(), ProposeError> {
@@ -171,7 +200,6 @@ fn resize(path: Bytes, entry: &TreeEntry, len: u32) -> Op {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memdb::Stamp;
 
     fn bytes(text: &str) -> Bytes {
         Bytes::copy_from_slice(text.as_bytes())

@@ -104,8 +104,16 @@ impl LocalDb {
 
     /// Applies an operation and queues it. Returns the answer if there is nothing to store.
     fn apply(&self, op: Op, own: bool, done: Done) -> Option<Answer> {
+        self.apply_at(op, false, own, done)
+    }
+
+    /// `is_append`: whether a write goes to the end of the file.
+    fn apply_at(&self, mut op: Op, is_append: bool, own: bool, done: Done) -> Option<Answer> {
         let author = own.then(|| Author::of(&op)).flatten();
         let mut working = Self::lock(&self.working);
+        if let (Op::Write { path, offset, .. }, true) = (&mut op, is_append) {
+            *offset = working.tree.find(path).map_or(0, |entry| entry.size());
+        }
         let op = match guard::checked(&working.tree, op) {
             Ok(op) => op,
             Err(error) => return Some((done, Err(error))),
@@ -252,6 +260,12 @@ impl Backend for LocalDb {
 
     fn submit(&self, op: Op, done: Done) {
         if let Some((done, answer)) = self.apply(op, true, Box::new(Caller::keep(done))) {
+            done(answer);
+        }
+    }
+
+    fn append(&self, _: &Tree, op: Op, done: Done) {
+        if let Some((done, answer)) = self.apply_at(op, true, true, Box::new(Caller::keep(done))) {
             done(answer);
         }
     }

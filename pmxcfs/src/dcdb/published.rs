@@ -10,7 +10,7 @@ use crate::memdb::Tree;
 
 /// The last published tree and its observer.
 ///
-/// Invariant: what is published is in the database, or other members have it as well. The lock is
+/// Invariant: what is published is in the database; in a cluster, in those of a majority. The lock is
 /// held only to copy or swap one reference, so readers never wait.
 pub struct Published {
     tree: RwLock<Arc<Tree>>,
@@ -47,6 +47,14 @@ impl Published {
         };
         if let Some(observer) = self.observer.get() {
             observer.published(&old, &new, step);
+        }
+    }
+
+    /// Calls `done`, on any thread, once all readers see the last published tree.
+    pub(crate) fn when_seen(&self, done: Box<dyn FnOnce() + Send>) {
+        match self.observer.get() {
+            Some(observer) => observer.when_seen(done),
+            None => done(),
         }
     }
 

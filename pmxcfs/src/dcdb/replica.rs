@@ -25,6 +25,7 @@ use crate::{
         DecodeError, MemberId,
         fuse_msg::FuseMessage,
         index::{EntryKind, IndexEntry, MemdbIndex, UpdateEntry},
+        note::Mark,
     },
 };
 
@@ -88,6 +89,7 @@ pub struct Replica {
     is_alone: bool,
     lowest: bool,
     round: Option<Round>,
+    mark: Mark,
     effects: VecDeque<Effect>,
 }
 
@@ -103,6 +105,7 @@ impl Replica {
             is_alone: false,
             lowest: false,
             round: None,
+            mark: Mark::None,
             effects: VecDeque::new(),
         }
     }
@@ -199,6 +202,49 @@ impl Replica {
         }
     }
 
+    /// The leader of the last evaluation, and its state.
+    pub(super) fn leader(&self) -> Option<(MemberId, &MemdbIndex)> {
+        let round = self.round.as_ref()?;
+        Some((round.leader, &round.index))
+    }
+
+    /// Skips versions, so that this tree leads.
+    pub(super) fn raise_version(&mut self, version: u64) {
+        self.tree.raise_version(version);
+        let change = Change {
+            upsert: None,
+            delete: None,
+            root: self.tree.root(),
+        };
+        self.effects
+            .push_back(Effect::Applied { change, own: None });
+    }
+
+    /// The operation as its mark wants it; `None` if its condition does not hold.
+    pub(super) fn marked(&self, mut op: Op, mark: Mark) -> Option<Op> {
+        let entry = || self.tree.find(op.path());
+        match mark {
+            Mark::None => {}
+            Mark::Append => {
+                let end = entry().map_or(0, |entry| entry.size());
+                if let Op::Write { offset, .. } = &mut op {
+                    *offset = end;
+                }
+            }
+            Mark::IfVersion(_) => {
+                if mark != Mark::if_version(entry().map_or(0, |entry| entry.version)) {
+                    return None;
+                }
+            }
+        }
+        Some(op)
+    }
+
+    /// Applies a mark to the next message that is delivered.
+    pub(super) fn mark_next(&mut self, mark: Mark) {
+        self.mark = mark;
+    }
+
     fn index(&self) -> MemdbIndex {
         let root = self.tree.root();
         let entry = |(inode, digest): (Inode, Digest)| IndexEntry {
@@ -219,21 +265,7 @@ impl Replica {
             Inode::ROOT => Arc::new(self.tree.root_entry()),
             inode => Arc::clone(self.tree.get(inode)?),
         };
-        let update = UpdateEntry {
-            parent: entry.parent.0,
-            inode: entry.inode.0,
-            version: entry.version,
-            writer: entry.writer,
-            mtime: entry.mtime,
-            kind: if entry.is_dir() {
-                EntryKind::Directory
-            } else {
-                EntryKind::File
-            },
-            name: Bytes::copy_from_slice(&entry.name),
-            data: entry.data(),
-        };
-        Some(update.encode())
+        Some(update_of(&entry).encode())
     }
 
     /// Applies the leader's updates to this node's tree. Also returns whether the trees had
@@ -316,12 +348,30 @@ fn drops_unexplained(old: &Tree, new: &Tree) -> bool {
     })
 }
 
+/// An entry as the leader sends it.
+pub(super) fn update_of(entry: &TreeEntry) -> UpdateEntry {
+    UpdateEntry {
+        parent: entry.parent.0,
+        inode: entry.inode.0,
+        version: entry.version,
+        writer: entry.writer,
+        mtime: entry.mtime,
+        kind: if entry.is_dir() {
+            EntryKind::Directory
+        } else {
+            EntryKind::File
+        },
+        name: Bytes::copy_from_slice(&entry.name),
+        data: entry.data(),
+    }
+}
+
 /// The entry of an update, matching the leader's state.
 ///
 /// A leader with a file that has a length but no data sends zeros, as there is no other way to send
 /// it. Unless the leader is the lowest node, its state describes the file without data, and only
 /// such a file gives the same tree.
-fn entry_from(update: UpdateEntry, described: Option<Digest>) -> TreeEntry {
+pub(super) fn entry_from(update: UpdateEntry, described: Option<Digest>) -> TreeEntry {
     let size = u32::try_from(update.data.len()).unwrap_or(u32::MAX);
     let is_zero = size > 0 && update.data.iter().all(|byte| *byte == 0);
     let name = Name::from(&update.name[..]);
@@ -480,6 +530,7 @@ impl App for Replica {
         own: Option<u64>,
         (subtype, time, payload): (u16, u32, Bytes),
     ) -> Delivery {
+        let mark = std::mem::take(&mut self.mark);
         if !self.quorate {
             // Another member may have applied the message with quorum; a synchronization will show
             // that. A lone member must not leave: that would only keep its tree out of the
@@ -534,7 +585,13 @@ impl App for Replica {
             writer: from.node,
             mtime: time,
         };
-        self.apply(now, &op, stamp, own)
+        match self.marked(op, mark) {
+            Some(op) => self.apply(now, &op, stamp, own),
+            None => Delivery {
+                result: Err(OpError::Exists),
+                ok: true,
+            },
+        }
     }
 
     fn checksum(&mut self) -> Digest {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use thiserror::Error;
 
 use super::ProposeError;
@@ -37,6 +38,28 @@ pub enum BusyTimeout {
     None,
     /// Some seconds, like other users of the database.
     Usual,
+}
+
+/// A row of the ledger: what a member keeps next to its tree, where other daemons ignore it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LedgerRow {
+    /// What the row holds.
+    pub kind: u8,
+    /// Tells rows of one kind apart.
+    pub number: u64,
+    /// The content.
+    pub value: Bytes,
+}
+
+/// A change of the ledger.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LedgerEdit {
+    /// Adds or replaces a row.
+    Put(LedgerRow),
+    /// Removes the row with this kind and number.
+    Delete(u8, u64),
+    /// Removes all rows of this kind.
+    Clear(u8),
 }
 
 /// Operations that do not need the [`Storage`] itself, so that they block no other thread.
@@ -76,6 +99,36 @@ pub trait Storage: Send {
     /// # Errors
     /// If `new` could not be stored, or does not read back correctly.
     fn replace(&mut self, old: &Tree, new: &Tree) -> Result<(), StorageError>;
+
+    /// Like [`Storage::commit`], and changes the ledger in the same transaction. A storage without a
+    /// ledger is a database without lineage.
+    ///
+    /// # Errors
+    /// If the changes could not be stored.
+    fn commit_with(&mut self, changes: &[Change], _: &[LedgerEdit]) -> Result<(), StorageError> {
+        self.commit(changes)
+    }
+
+    /// Like [`Storage::replace`], and changes the ledger in the same transaction.
+    ///
+    /// # Errors
+    /// As for [`Storage::replace`].
+    fn replace_with(
+        &mut self,
+        old: &Tree,
+        new: &Tree,
+        _: &[LedgerEdit],
+    ) -> Result<(), StorageError> {
+        self.replace(old, new)
+    }
+
+    /// Reads the ledger.
+    ///
+    /// # Errors
+    /// If it cannot be read.
+    fn ledger(&self) -> Result<Vec<LedgerRow>, StorageError> {
+        Ok(Vec::new())
+    }
 
     /// The handle that makes stored changes durable.
     fn syncer(&self) -> Arc<dyn Syncer>;

@@ -59,6 +59,15 @@ pub struct Evaluation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation(pub String);
 
+/// The first thing that a member says in a synchronization.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Opening {
+    /// Its [claim](App::claim); its state follows.
+    Claim(Bytes),
+    /// Its state: the member makes no claims.
+    State(Bytes),
+}
+
 /// The part that is specific to a group.
 pub trait App {
     /// Protocol version in the headers of this group.
@@ -72,6 +81,36 @@ pub trait App {
 
     /// State of this process for a synchronization.
     fn state(&mut self, now: u64) -> Bytes;
+
+    /// A synchronization starts. A claim is sent in place of the state, unnoticed by members that
+    /// make none; [`Self::state_among`] follows when every member has sent one or the other.
+    fn claim(&mut self, _now: u64) -> Option<Bytes> {
+        None
+    }
+
+    /// State of this process, given what all members have said, in member order.
+    ///
+    /// # Errors
+    /// If this process cannot take part: it then leaves.
+    fn state_among(
+        &mut self,
+        now: u64,
+        _openings: &[(MemberId, Opening)],
+        _own: usize,
+    ) -> Result<Bytes, Violation> {
+        Ok(self.state(now))
+    }
+
+    /// Whether all members drop the messages that have waited for the last evaluation.
+    fn drops_waiting(&self) -> bool {
+        false
+    }
+
+    /// Handles a message that members without claims ignore; in any mode, in the order of arrival.
+    fn note(&mut self, _from: MemberId, _note: Bytes) {}
+
+    /// Called before [`Self::deliver`], with the message as it was sent.
+    fn announce(&mut self, _raw: &[u8]) {}
 
     /// Evaluates the states of all members, in member order; `own` is the index of this process.
     ///

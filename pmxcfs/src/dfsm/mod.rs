@@ -17,6 +17,7 @@
 //! - each queue is bounded by what members can have in flight during one synchronization
 //!   ([`QUEUE_LIMIT`]); a member that exceeds the limit leaves.
 
+mod claims;
 mod interface;
 mod patience;
 mod queue;
@@ -28,7 +29,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 pub use self::{
-    interface::{Action, App, Delivery, Evaluation, Mode, Violation},
+    interface::{Action, App, Delivery, Evaluation, Mode, Opening, Violation},
     patience::{PATIENCE_SECS, SILENT_MEMBER_SECS},
 };
 use self::{
@@ -40,6 +41,7 @@ use crate::{
     wire::{
         DecodeError, MemberId,
         dfsm::{Epoch, Message},
+        note::Aside,
     },
 };
 
@@ -57,6 +59,7 @@ pub const VERIFY_SETTLE_SECS: u64 = 10;
 struct Member {
     id: MemberId,
     synced: bool,
+    claim: Option<Bytes>,
     state: Option<Bytes>,
 }
 
@@ -77,6 +80,8 @@ pub struct Dfsm<A> {
     /// Sorted by node, then process.
     members: Vec<Member>,
     is_member: bool,
+    /// Whether this process has sent a claim, and not yet its state.
+    owes_state: bool,
     epoch: Epoch,
     epoch_counter: u32,
     count: u64,
@@ -105,6 +110,7 @@ impl<A: App> Dfsm<A> {
             mode: Mode::Start,
             members: Vec::new(),
             is_member: false,
+            owes_state: false,
             epoch: Epoch::default(),
             epoch_counter: 0,
             count: 0,
@@ -236,6 +242,7 @@ impl<A: App> Dfsm<A> {
         let new = |id| Member {
             id,
             synced: false,
+            claim: None,
             state: None,
         };
         self.members = sorted.iter().copied().map(new).collect();
@@ -302,6 +309,9 @@ impl<A: App> Dfsm<A> {
             }
             message => message,
         };
+        if let Some(aside) = Aside::of(&message) {
+            return self.handle_aside(now, from, aside);
+        }
         let is_start = matches!(message, Message::SyncStart { .. });
         if !is_start && message.epoch() != Some(self.epoch) {
             return;
@@ -330,7 +340,9 @@ impl<A: App> Dfsm<A> {
         if verdict == Verdict::Wait {
             return;
         }
-        let silent = self.members.iter().filter(|it| it.state.is_none());
+        let silent = self.members.iter().filter(|member| {
+            member.state.is_none() && !(self.owes_state && member.claim.is_some())
+        });
         let silent: Vec<String> = silent.map(|member| member.id.to_string()).collect();
         let text = format!("still waiting for the state of {}", silent.join(", "));
         if verdict == Verdict::Leave {
@@ -436,15 +448,17 @@ impl<A: App> Dfsm<A> {
         self.epoch = epoch;
         self.patience.started();
         self.drop_round();
+        if let Some(claim) = self.app.claim(now) {
+            self.owes_state = true;
+            return self.send(&Aside::Claim(epoch, claim).into_message(), true);
+        }
         let blob = self.app.state(now);
-        self.send(
-            &Message::State {
-                time: seconds(now),
-                epoch,
-                blob,
-            },
-            true,
-        );
+        self.send_state(now, blob);
+    }
+
+    fn send_state(&mut self, now: u64, blob: Bytes) {
+        let (time, epoch) = (seconds(now), self.epoch);
+        self.send(&Message::State { time, epoch, blob }, true);
     }
 
     fn collect_state(&mut self, now: u64, from: MemberId, blob: Bytes) {
@@ -457,6 +471,7 @@ impl<A: App> Dfsm<A> {
         if member.state.replace(blob).is_some() {
             return self.leave(format!("second state from {from} in one round"));
         }
+        self.state_if_opened(now);
         let collected = |member: &Member| Some((member.id, member.state.clone()?));
         let states: Option<Vec<_>> = self.members.iter().map(collected).collect();
         if let Some(states) = states {
@@ -474,6 +489,9 @@ impl<A: App> Dfsm<A> {
         };
         for (member, synced) in self.members.iter_mut().zip(&evaluation.synced) {
             member.synced = *synced;
+        }
+        if self.app.drops_waiting() {
+            self.queue.clear();
         }
         if let Some(updates) = evaluation.updates {
             let (time, epoch) = (seconds(now), self.epoch);
@@ -570,8 +588,9 @@ impl<A: App> Dfsm<A> {
             subtype,
             time,
             payload,
-            ..
+            raw,
         } = message;
+        self.app.announce(&raw);
         let own = (from == self.own).then_some(count);
         let delivery = self.app.deliver(now, from, own, (subtype, time, payload));
         if own.is_some() {
@@ -655,7 +674,9 @@ impl<A: App> Dfsm<A> {
     }
 
     fn drop_states(&mut self) {
+        self.owes_state = false;
         for member in &mut self.members {
+            member.claim = None;
             member.state = None;
         }
     }

@@ -201,6 +201,12 @@ pub trait Group {
     /// ID of this node; known while connected.
     fn local_node_id(&self) -> Option<u32>;
 
+    /// Whether another partition may be quorate together with this one, as of the last
+    /// [`GroupEvent::Quorum`]: expected votes were lowered by hand, or `two_node` is set.
+    fn is_quorum_forced(&self) -> bool {
+        true
+    }
+
     /// A handle for sending. It remains valid without a connection: it then returns
     /// [`McastError::Disconnected`].
     fn sender(&self) -> Sender;

@@ -80,6 +80,23 @@ impl Tree {
         self.root.mtime = mtime;
     }
 
+    /// Skips versions, up to this one.
+    pub(crate) fn raise_version(&mut self, version: u64) {
+        self.root.version = self.root.version.max(version);
+    }
+
+    /// Repeats a change that was made to an equal tree. The guest list and the counters of observed
+    /// files do not follow.
+    pub(crate) fn redo(&mut self, change: &super::Change) {
+        if let Some(inode) = change.delete {
+            self.remove(inode);
+        }
+        if let Some(entry) = &change.upsert {
+            self.put(Arc::clone(entry));
+        }
+        self.root = change.root;
+    }
+
     /// The guest list.
     #[must_use]
     pub fn guests(&self) -> &Guests {

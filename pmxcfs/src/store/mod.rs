@@ -23,6 +23,7 @@ mod dump;
 mod error;
 mod files;
 mod install;
+mod ledger;
 mod lock;
 mod offline;
 mod pages;
@@ -52,11 +53,13 @@ pub use backup::new_backup;
 pub use check::{Note, Report, check, check_on};
 pub use error::{Evidence, Problem, Refusal, StoreError};
 pub use install::{finish_install, install, write_tree};
+pub(crate) use ledger::{readable_ledger, write_ledger};
 pub use lock::{InstanceLock, LockError};
 pub use offline::{Source, StoredRows, backup_folder, backups, copy, scratch, stored_rows};
 pub use rows::StoredRow;
 pub use sqlite_storage::SqliteStorage;
 
+use crate::dcdb::{LedgerEdit, LedgerRow};
 use crate::memdb::{Change, Content, Inode, LoadIssue, Op, Root, Stamp, Tree, TreeEntry};
 use files::{resolved, sidecar, tighten_modes};
 use install::Way;
@@ -202,12 +205,28 @@ impl Store {
     /// # Errors
     /// [`StoreError::Sqlite`]; a later commit may succeed.
     pub fn commit(&mut self, changes: &[Change]) -> Result<(), StoreError> {
-        let Some(batch) = Batch::new(changes) else {
+        self.commit_with(changes, &[])
+    }
+
+    /// Like [`Store::commit`], and changes the ledger in the same transaction.
+    fn commit_with(&mut self, changes: &[Change], edits: &[LedgerEdit]) -> Result<(), StoreError> {
+        if changes.is_empty() && edits.is_empty() {
             return Ok(());
-        };
-        self.transaction("write to", |writer, _| batch.write(writer).map(Ok))?;
-        self.remember(changes.last().map_or(0, |change| change.root.version));
+        }
+        let mut version = changes.last().map(|change| change.root.version);
+        self.transaction("write to", |writer, _| {
+            match Batch::new(changes) {
+                Some(batch) => batch.write(writer)?,
+                None => version = Some(rows::read_root(writer.conn)?.version),
+            }
+            ledger::write(writer.conn, edits).map(Ok)
+        })?;
+        self.remember(version.unwrap_or(0));
         Ok(())
+    }
+
+    fn ledger(&self) -> Result<Vec<LedgerRow>, StoreError> {
+        ledger::read(&self.conn).map_err(StoreError::sqlite("read", &self.path))
     }
 
     /// Updates the record next to the database.

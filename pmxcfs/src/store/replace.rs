@@ -9,10 +9,14 @@ use super::{
     Store, StoreError,
     check::refuse,
     error::Problem,
+    ledger,
     rows::{self, Decoded, KIND_DIRECTORY},
     write::RowWriter,
 };
-use crate::memdb::{Tree, TreeEntry};
+use crate::{
+    dcdb::LedgerEdit,
+    memdb::{Tree, TreeEntry},
+};
 
 impl Store {
     /// Replaces the stored rows with those of `new`, in one transaction.
@@ -25,7 +29,18 @@ impl Store {
     /// [`StoreError::Refused`] if `new` would not load, [`StoreError::Mismatch`] if the rows read
     /// back differ, [`StoreError::Sqlite`]. The database is then unchanged.
     pub fn replace(&mut self, old: &Tree, new: &Tree) -> Result<(), StoreError> {
+        self.replace_with(old, new, &[])
+    }
+
+    /// Like [`Store::replace`], and changes the ledger in the same transaction.
+    pub(super) fn replace_with(
+        &mut self,
+        old: &Tree,
+        new: &Tree,
+        edits: &[LedgerEdit],
+    ) -> Result<(), StoreError> {
         self.transaction("replace the content of", |writer, path| {
+            ledger::write(writer.conn, edits)?;
             write_difference(writer, old, new)?;
             if let Some(detail) = first_difference(writer.conn, new)? {
                 tracing::warn!(%detail, "stored rows are not what they should be, writing all");

@@ -96,7 +96,7 @@ pub(super) fn has_sparse_table(conn: &Connection) -> rusqlite::Result<bool> {
     Ok(kind_of(conn, "pmxcfs_hollow")?.is_some())
 }
 
-fn kind_of(conn: &Connection, name: &str) -> rusqlite::Result<Option<String>> {
+pub(super) fn kind_of(conn: &Connection, name: &str) -> rusqlite::Result<Option<String>> {
     let sql = "SELECT type FROM pragma_table_list \
                WHERE schema = 'main' AND name = ?1 COLLATE NOCASE";
     conn.query_row(sql, [name], |row| row.get(0)).optional()

@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use super::{Store, StoreError, Syncer};
 use crate::{
     clock,
-    dcdb::{self, BusyTimeout, Storage, StorageError},
+    dcdb::{self, BusyTimeout, LedgerEdit, LedgerRow, Storage, StorageError},
     memdb::{Change, Tree},
 };
 
@@ -65,6 +65,27 @@ impl Storage for SqliteStorage {
 
     fn replace(&mut self, old: &Tree, new: &Tree) -> Result<(), StorageError> {
         Ok(self.store.replace(old, new)?)
+    }
+
+    fn commit_with(
+        &mut self,
+        changes: &[Change],
+        edits: &[LedgerEdit],
+    ) -> Result<(), StorageError> {
+        Ok(self.store.commit_with(changes, edits)?)
+    }
+
+    fn replace_with(
+        &mut self,
+        old: &Tree,
+        new: &Tree,
+        edits: &[LedgerEdit],
+    ) -> Result<(), StorageError> {
+        Ok(self.store.replace_with(old, new, edits)?)
+    }
+
+    fn ledger(&self) -> Result<Vec<LedgerRow>, StorageError> {
+        Ok(self.store.ledger()?)
     }
 
     fn syncer(&self) -> Arc<dyn dcdb::Syncer> {

@@ -135,7 +135,8 @@ pub(super) fn import(
         );
     }
     let opened = Store::open(database.dir(), clock::unix_seconds_u32())?;
-    let (mut store, mut tree) = (opened.store, opened.tree);
+    let (store, mut tree) = (opened.store, opened.tree);
+    let before = tree.clone();
     let mut changes = Vec::new();
     for member in &members {
         for op in operations(&tree, member) {
@@ -152,17 +153,18 @@ pub(super) fn import(
             changes.extend(outcome.change);
         }
     }
-    if !changes.is_empty() {
-        let kept = store.backup(
-            &store::backup_folder(&database.path)?,
-            clock::unix_seconds(),
-            None,
-        )?;
-        store.commit(&changes)?;
-        store.sync()?;
+    if changes.is_empty() {
+        store.close()?;
+    } else {
+        let backups = store::backup_folder(&database.path)?;
+        let kept = store.backup(&backups, clock::unix_seconds(), None)?;
+        // On a member, these are offline changes.
+        let storage = Box::new(store::SqliteStorage::new(store, backups));
+        let mut storage = crate::dcdb::offline_storage(&before, storage, getrandom::u64()?)?;
+        storage.commit(&changes)?;
+        storage.syncer().sync()?;
         writeln!(out, "the database as it was is in '{}'", kept.display())?;
     }
-    store.close()?;
     let (count, path) = (members.len(), database.path.display());
     Ok(writeln!(out, "imported {count} entries into '{path}'")?)
 }

@@ -8,6 +8,8 @@
 //! | [`dfsm`] | headers of the generic state machine, both groups |
 //! | [`fuse_msg`] | changes of the configuration tree (`dcdb`, subtypes 1 to 8) |
 //! | [`index`] | state blob and update entries of the configuration tree |
+//! | `lineage` | where a tree comes from, and the claim that tells it |
+//! | `note` | confirmations and other messages that only this implementation reads |
 //! | [`kv`] | key and value of the status group |
 //! | [`clusterlog`] | one entry of the cluster log |
 //! | [`ring`] | the ring of log entries, which is also the state blob of the status group |
@@ -22,6 +24,8 @@ pub mod dfsm;
 pub mod fuse_msg;
 pub mod index;
 pub mod kv;
+pub(crate) mod lineage;
+pub(crate) mod note;
 pub mod ring;
 
 use std::fmt;

@@ -57,6 +57,8 @@ pub(super) struct Votes {
     /// `None`: another provider of quorum is in use.
     service: Option<Votequorum>,
     held: Held,
+    /// Whether another partition may have quorum as well.
+    pub(super) is_forced: bool,
 }
 
 impl Votes {
@@ -69,6 +71,7 @@ impl Votes {
         Ok(Self {
             service,
             held: Held::default(),
+            is_forced: true,
         })
     }
 
@@ -88,6 +91,7 @@ impl Votes {
             self.held = Held::default();
             return false;
         };
+        self.is_forced = info.flags & flags::TWO_NODE != 0;
         // These lower the number by themselves.
         if info.flags & (flags::LAST_MAN_STANDING | flags::ALLOW_DOWNSCALE) != 0 {
             return false;
@@ -102,6 +106,7 @@ impl Votes {
             .iter()
             .map(|node| node.votes)
             .fold(0, u32::saturating_add);
+        self.is_forced |= info.expected_votes < listed;
         let Some(expected) = self.held.handle(count, listed) else {
             return false;
         };

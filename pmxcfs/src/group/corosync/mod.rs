@@ -127,6 +127,10 @@ impl Group for CorosyncGroup {
         self.link.as_ref().map(|link| link.local)
     }
 
+    fn is_quorum_forced(&self) -> bool {
+        self.link.as_ref().is_none_or(|link| link.votes.is_forced)
+    }
+
     fn sender(&self) -> Sender {
         Sender::new(Arc::clone(&self.slots) as _)
     }

@@ -19,6 +19,8 @@ pub use plan::{Plan, plan};
 use super::Database;
 use crate::{
     clock,
+    confwatch::TREE_NAME,
+    dcdb,
     memdb::Inode,
     store::{self, KIND_FILE, Problem, Source, StoreError, StoredRow, StoredRows},
 };
@@ -116,8 +118,15 @@ fn from_rows(
     for step in steps {
         writeln!(out, "{step}")?;
     }
+    // What the repair has lost or made up is no change that the cluster should get.
+    let ledger = if tree.find(TREE_NAME.as_bytes()).is_some() {
+        dcdb::after_repair(&tree, stored.state().version, &store::readable_ledger(path))
+    } else {
+        Vec::new()
+    };
     store::install(path, clock::unix_seconds(), |new| {
-        store::write_tree(new, &tree)
+        store::write_tree(new, &tree)?;
+        store::write_ledger(new, &ledger)
     })
     .with_context(|| format!("cannot replace '{}'", path.display()))
 }

@@ -1,0 +1,205 @@
+//! Runs the commit rules on whichever thread has input for them, and carries out what they decide.
+
+use std::{
+    collections::BTreeMap,
+    sync::{MutexGuard, PoisonError, atomic::Ordering, mpsc},
+};
+
+use bytes::Bytes;
+
+use super::{Shared, workers::Errand};
+use crate::{
+    clock,
+    dcdb::{
+        Applied, Author, Done, ProposeError, Step,
+        commit::{Committer, Job, Now, Output, Publication, Request, Severity, Ticket},
+    },
+    group::GroupName,
+    metrics::METRICS,
+};
+
+/// The commit rules, and what the shell keeps for them.
+pub(super) struct Core {
+    pub(super) committer: Committer,
+    callers: BTreeMap<Ticket, (Done, Option<Author>)>,
+    last_ticket: Ticket,
+    /// `None` once the threads are to end.
+    pub(super) workers: Option<(mpsc::Sender<Box<Job>>, mpsc::Sender<Errand>)>,
+    /// The cluster thread must leave the group, after this last message if any.
+    pub(super) leave: Option<Option<Bytes>>,
+    pub(super) is_stopping: bool,
+}
+
+impl Core {
+    pub(super) fn new(
+        committer: Committer,
+        jobs: mpsc::Sender<Box<Job>>,
+        errands: mpsc::Sender<Errand>,
+    ) -> Self {
+        Self {
+            committer,
+            callers: BTreeMap::new(),
+            last_ticket: 0,
+            workers: Some((jobs, errands)),
+            leave: None,
+            is_stopping: false,
+        }
+    }
+
+    fn errand(&self, errand: Errand) {
+        // The threads end only after their channels are closed.
+        if let Some((_, errands)) = &self.workers {
+            drop(errands.send(errand));
+        }
+    }
+}
+
+/// What is done once the core is unlocked, because it may lead to more input.
+#[derive(Default)]
+struct Afterwards {
+    answers: Vec<(Done, Result<u32, ProposeError>)>,
+    /// Generation and version of the last tree that was published.
+    published: Option<(u64, u64)>,
+}
+
+pub(super) fn now() -> Now {
+    Now {
+        at: clock::monotonic(),
+        steady: clock::steady_seconds(),
+        unix: clock::unix_seconds_u32(),
+    }
+}
+
+impl Shared {
+    /// Passes on a request; `done` gets the answer, on any thread.
+    pub(super) fn request(&self, request: Request, author: Option<Author>, done: Done) {
+        self.drive(|core, now| {
+            core.last_ticket += 1;
+            core.callers.insert(core.last_ticket, (done, author));
+            core.committer
+                .handle_request(now, core.last_ticket, request);
+        });
+    }
+
+    /// Gives the commit rules some input, and takes all steps that follow from it.
+    pub(super) fn drive<T>(&self, input: impl FnOnce(&mut Core, Now) -> T) -> T {
+        let mut core = self.lock_core();
+        let now = now();
+        let result = input(&mut core, now);
+        self.advance(core, now);
+        result
+    }
+
+    fn advance(&self, mut core: MutexGuard<'_, Core>, now: Now) {
+        let mut afterwards = Afterwards::default();
+        let send = &mut |message: &Bytes| self.sender.mcast(GroupName::Config, message);
+        core.committer.advance(now, send);
+        while let Some(output) = core.committer.poll() {
+            self.carry_out(&mut core, output, &mut afterwards);
+        }
+        METRICS
+            .database_queue
+            .set(usize::try_from(core.committer.unstored()).unwrap_or(0));
+        self.set_writable(core.committer.writable());
+        if core.is_stopping {
+            self.changed.notify_all();
+        }
+        self.freshness.follow(core.committer.is_catching_up());
+        let needs_thread = core.leave.is_some() || core.committer.is_waiting();
+        drop(core);
+        if needs_thread && self.is_dozing.swap(false, Ordering::SeqCst) {
+            self.wake();
+        }
+        for (done, answer) in afterwards.answers {
+            done(answer);
+        }
+        if let (Some((generation, version)), Some(shared)) =
+            (afterwards.published, self.own.upgrade())
+        {
+            self.published.when_seen(Box::new(move || {
+                shared.drive(|core, _| core.committer.handle_seen(generation, version));
+            }));
+        }
+    }
+
+    fn carry_out(&self, core: &mut Core, output: Output, afterwards: &mut Afterwards) {
+        match output {
+            Output::Publish(publication) => {
+                let tree = &publication.tree;
+                afterwards.published = Some((tree.generation(), tree.root().version));
+                self.publish(core, *publication);
+            }
+            Output::Answer(ticket, answer) => {
+                let caller = core.callers.remove(&ticket);
+                afterwards
+                    .answers
+                    .extend(caller.map(|(done, _)| (done, answer)));
+            }
+            Output::Store(job) => {
+                if let Some((jobs, _)) = &core.workers {
+                    drop(jobs.send(job));
+                }
+            }
+            Output::Sync => core.errand(Errand::Sync),
+            Output::Conf(content, reload) => core.errand(Errand::Conf(content, reload)),
+            Output::Leave(last) => {
+                core.leave = Some(last);
+                self.wake();
+            }
+            Output::Synchronized => METRICS.synchronizations.count(),
+            Output::Log(severity, text) => self.log(severity, &text),
+        }
+    }
+
+    fn publish(&self, core: &Core, Publication { tree, changes }: Publication) {
+        let Some(changes) = changes else {
+            return self.published.publish(tree, Step::Replaced);
+        };
+        let applied = changes.into_iter().map(|(change, ticket)| {
+            let caller = ticket.and_then(|ticket| core.callers.get(&ticket));
+            Applied {
+                change,
+                own: caller.is_some(),
+                author: caller.and_then(|(_, author)| *author),
+            }
+        });
+        let applied: Vec<Applied> = applied.collect();
+        self.published.publish(tree, Step::Changes(&applied));
+    }
+
+    fn log(&self, severity: Severity, text: &str) {
+        let priority = match severity {
+            Severity::Detail => return tracing::warn!("{text}"),
+            Severity::Notice => {
+                tracing::info!("{text}");
+                5
+            }
+            Severity::Warning => {
+                tracing::warn!("{text}");
+                4
+            }
+            Severity::Error => {
+                tracing::error!("{text}");
+                3
+            }
+        };
+        self.status.log(priority, "database", text);
+    }
+
+    /// To be called with the core locked, so that the latest state is the one that stays.
+    pub(super) fn set_writable(&self, now: Result<(), ProposeError>) {
+        let read = self.writable.read().unwrap_or_else(PoisonError::into_inner);
+        if *read == now {
+            return;
+        }
+        let has_changed = read.is_ok() != now.is_ok();
+        drop(read);
+        *self
+            .writable
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = now;
+        if has_changed {
+            self.published.writability_changed();
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! The threads that wait for the disk, so that no other one does.
+
+use std::sync::mpsc::Receiver;
+
+use bytes::Bytes;
+
+use super::Shared;
+use crate::{
+    confwatch::{self, Outcome, Reload},
+    dcdb::{Storage, commit::Job},
+};
+
+/// Work for the thread that syncs.
+pub(super) enum Errand {
+    Sync,
+    Conf(Bytes, bool),
+}
+
+/// Body of the thread that stores.
+pub(super) fn store(shared: &Shared, mut storage: Box<dyn Storage>, jobs: &Receiver<Box<Job>>) {
+    for job in jobs {
+        let result = job.run(&mut *storage);
+        shared.drive(|core, now| core.committer.handle_stored(now, result));
+    }
+}
+
+/// Body of the thread that syncs, and writes the host's `corosync.conf`.
+pub(super) fn sync(shared: &Shared, errands: &Receiver<Errand>) {
+    for errand in errands {
+        match errand {
+            Errand::Sync => {
+                let result = shared.syncer.sync();
+                shared.drive(|core, now| core.committer.handle_synced(now, result));
+            }
+            Errand::Conf(content, reload) => update_host_conf(shared, &content, reload),
+        }
+    }
+}
+
+pub(super) fn update_host_conf(shared: &Shared, content: &[u8], reload: bool) {
+    match confwatch::sync_host_file(content, &shared.options.host_conf) {
+        Ok(outcome) => {
+            match &outcome {
+                Outcome::Empty | Outcome::Unchanged => {}
+                Outcome::NoVersion => tracing::error!(
+                    "corosync.conf in the cluster has no config_version, this host keeps its own"
+                ),
+                Outcome::HostNewer { tree, host } => tracing::error!(
+                    "this host's corosync.conf is newer (version {host}) than the cluster's \
+                     ({tree}) and stays"
+                ),
+                Outcome::Unusable(error) => tracing::error!(
+                    "corosync does not start with the corosync.conf of the cluster, this host keeps \
+                     its own: {error}; correct /etc/pve/corosync.conf"
+                ),
+                Outcome::Written { version, .. } => tracing::info!(
+                    "wrote new corosync config '{}' (version = {version})",
+                    shared.options.host_conf.display()
+                ),
+            }
+            // Without a previous version, Corosync could not have been running with the file.
+            if let Outcome::Written {
+                version,
+                before: 1..,
+            } = outcome
+            {
+                shared.reload_corosync(if reload {
+                    Reload::Always
+                } else {
+                    Reload::IfMissed(version)
+                });
+            }
+        }
+        Err(error) => tracing::error!("{error}"),
+    }
+}

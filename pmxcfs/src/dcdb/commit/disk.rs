@@ -1,0 +1,370 @@
+//! What is stored next, and whether the disk keeps up.
+//!
+//! A job takes the database from the state that it has to the working state, whatever lies between.
+//! So a slow disk gets larger transactions instead of a queue, and a job that failed is simply tried
+//! again. Meanwhile the node follows the cluster in memory, and is read-only.
+
+use std::time::{Duration, Instant};
+
+use super::{Committer, LEASE, Now, Output, Severity, TICK};
+use crate::{
+    dcdb::{
+        LedgerEdit, Storage, StorageError,
+        ledger::{Ledger, differences},
+    },
+    memdb::{Change, Tree},
+    wire::lineage::Lineage,
+};
+
+/// Time between two attempts to write to a disk that failed.
+const RETRY: Duration = Duration::from_secs(2);
+
+/// How long a job may take that copies or replaces the whole database.
+const WHOLE_LEASE: Duration = Duration::from_secs(10);
+
+/// One transaction.
+#[derive(Clone, Debug)]
+pub struct Job {
+    /// The tree that the database has.
+    pub old: Tree,
+    /// The tree that it gets.
+    pub new: Tree,
+    edits: Vec<LedgerEdit>,
+    /// Whether a copy of the database is kept first.
+    keeps_copy: bool,
+    /// Whether the writes of the disk are tested first, because it has failed.
+    probes: bool,
+}
+
+impl Job {
+    /// Carries it out.
+    ///
+    /// # Errors
+    /// Those of the storage, whose content is then unchanged.
+    pub fn run(&self, storage: &mut dyn Storage) -> Result<(), StorageError> {
+        if self.probes {
+            storage.probe()?;
+        }
+        if self.keeps_copy {
+            storage.backup()?;
+        }
+        if self.old.generation() != self.new.generation() {
+            return storage.replace_with(&self.old, &self.new, &self.edits);
+        }
+        let root = self.new.root();
+        let change = |upsert, delete| Change {
+            upsert,
+            delete,
+            root,
+        };
+        let differences = differences(&self.old, &self.new);
+        let mut changes: Vec<Change> = differences
+            .map(|(old, new)| {
+                change(
+                    new.cloned(),
+                    old.filter(|_| new.is_none()).map(|it| it.inode),
+                )
+            })
+            .collect();
+        if changes.is_empty() && root != self.old.root() {
+            changes.push(change(None, None));
+        }
+        storage.commit_with(&changes, &self.edits)
+    }
+}
+
+/// A state of the database.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Level {
+    /// Grows with everything that has to be stored.
+    pub(super) state: u64,
+    pub(super) generation: u64,
+    pub(super) version: u64,
+}
+
+#[derive(Debug)]
+struct Running {
+    level: Level,
+    ledger: Ledger,
+    /// How many of the edits it has.
+    edits: usize,
+    keeps_copy: bool,
+    confirmed: u64,
+    since: Instant,
+    limit: Duration,
+}
+
+#[derive(Debug)]
+pub(super) struct Disk {
+    ledger: Ledger,
+    /// The state that the database is to have.
+    wanted: u64,
+    /// The last state with a change that other members may have.
+    shared: u64,
+    /// The lineage when a session last asked for it.
+    lineage: Option<Lineage>,
+    edits: Vec<LedgerEdit>,
+    keeps_copy: bool,
+    running: Option<Running>,
+    stored: Level,
+    confirmed: u64,
+    /// The state that has to be on the disk.
+    wanted_synced: u64,
+    syncing: Option<Level>,
+    synced: Level,
+    trouble: Option<StorageError>,
+    retry_at: Option<Instant>,
+    /// Since when there are changes that cannot be committed.
+    blocked_since: Option<Instant>,
+}
+
+impl Disk {
+    pub(super) fn new(ledger: Ledger) -> Self {
+        let stored = Level {
+            state: 1,
+            generation: ledger.tree.generation(),
+            version: ledger.tree.root().version,
+        };
+        Self {
+            lineage: ledger.lineage().cloned(),
+            ledger,
+            wanted: 1,
+            shared: 0,
+            edits: Vec::new(),
+            keeps_copy: false,
+            running: None,
+            stored,
+            confirmed: 0,
+            wanted_synced: 0,
+            syncing: None,
+            synced: Level::default(),
+            trouble: None,
+            retry_at: None,
+            blocked_since: None,
+        }
+    }
+
+    pub(super) fn stored(&self) -> Level {
+        self.stored
+    }
+
+    pub(super) fn synced(&self) -> Level {
+        self.synced
+    }
+
+    pub(super) fn trouble(&self) -> Option<&StorageError> {
+        self.trouble.as_ref()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.stored.state == self.wanted && self.syncing.is_none()
+    }
+
+    /// Whether a job is under way whose end is likely to be near.
+    pub(super) fn is_busy_briefly(&self, now: Instant) -> bool {
+        self.running
+            .as_ref()
+            .is_some_and(|it| now < it.since + TICK)
+    }
+
+    /// The working tree has changed.
+    pub(super) fn changed(&mut self, is_shared: bool) {
+        self.wanted += 1;
+        self.lineage = None;
+        if is_shared {
+            self.shared = self.wanted;
+        }
+    }
+
+    pub(super) fn replaced(&mut self) {
+        self.changed(true);
+    }
+
+    pub(super) fn keep_copy(&mut self) {
+        self.keeps_copy = true;
+    }
+
+    /// Returns the state of the database that has these edits.
+    pub(super) fn edit(&mut self, edits: Vec<LedgerEdit>) -> u64 {
+        self.edits.extend(edits);
+        self.wanted += 1;
+        self.wanted
+    }
+
+    /// Returns the state of the database that has the working tree, with this lineage. What is not
+    /// stored by now is never rolled back.
+    pub(super) fn begin_session(&mut self, lineage: &Lineage) -> u64 {
+        if self.lineage.as_ref() != Some(lineage) {
+            self.lineage = Some(lineage.clone());
+            self.wanted += 1;
+        }
+        self.shared = self.wanted;
+        self.wanted
+    }
+
+    pub(super) fn want_synced(&mut self, state: u64) {
+        self.wanted_synced = self.wanted_synced.max(state);
+    }
+
+    /// The daemon stops: the seal gets the last confirmation.
+    pub(super) fn finish(&mut self, confirmed: u64) {
+        if confirmed > self.confirmed && self.stored.state > 1 {
+            self.wanted += 1;
+        }
+        self.retry_at = None;
+    }
+}
+
+impl Committer {
+    /// Whether everything is stored, or cannot be.
+    #[must_use]
+    pub fn is_stored(&self) -> bool {
+        let disk = &self.disk;
+        disk.running.is_none() && (disk.stored.state == disk.wanted || disk.retry_at.is_some())
+    }
+
+    /// How many changes wait for the database.
+    #[must_use]
+    pub fn unstored(&self) -> u64 {
+        self.disk.wanted - self.disk.stored.state
+    }
+
+    /// The job has ended.
+    pub fn handle_stored(&mut self, now: Now, result: Result<(), StorageError>) {
+        let Some(running) = self.disk.running.take() else {
+            return;
+        };
+        if let Err(error) = result {
+            self.disk.keeps_copy |= running.keeps_copy;
+            return self.store_failed(now, error);
+        }
+        let disk = &mut self.disk;
+        disk.edits.drain(..running.edits);
+        (disk.ledger, disk.stored) = (running.ledger, running.level);
+        disk.confirmed = running.confirmed;
+        if disk.trouble.take().is_some() {
+            self.log(Severity::Notice, "the database is writable again");
+        }
+    }
+
+    /// The sync has ended.
+    pub fn handle_synced(&mut self, now: Now, result: Result<(), StorageError>) {
+        let level = self.disk.syncing.take();
+        match result {
+            Ok(()) => self.disk.synced = level.unwrap_or(self.disk.synced),
+            Err(error) => {
+                self.fail_syncing(&error.clone().into());
+                self.disk.wanted += 1;
+                self.disk_failed(now, error);
+            }
+        }
+    }
+
+    fn store_failed(&mut self, now: Now, error: StorageError) {
+        let disk = &mut self.disk;
+        let has_changes = disk.ledger.tree.root() != self.dfsm.app().tree().root();
+        if disk.shared > disk.stored.state || !has_changes {
+            return self.disk_failed(now, error);
+        }
+        // No other node has these changes, so they can be refused, as on a standalone node.
+        let tree = disk.ledger.tree.clone();
+        disk.keeps_copy = false;
+        if disk.edits.is_empty() {
+            disk.wanted = disk.stored.state;
+        }
+        self.publisher.roll_back(&tree);
+        self.fail_after(tree.root().version, &error.clone().into());
+        self.dfsm.app_mut().replica.reset(tree, now.steady);
+        let text = format!("the database could not be written: {error}");
+        self.log(Severity::Detail, text);
+    }
+
+    fn disk_failed(&mut self, now: Now, error: StorageError) {
+        self.disk.retry_at = Some(now.at + RETRY);
+        let text = format!(
+            "the database of this node could not be written; the node is read-only until a write \
+             succeeds: {error}"
+        );
+        if self.disk.trouble.replace(error).is_none() {
+            self.log(Severity::Error, text);
+        }
+    }
+
+    /// Notices a disk that hangs, and leaves if the other members cannot go on because of this one.
+    pub(super) fn watch_disk(&mut self, now: Now) {
+        let running = self.disk.running.as_ref();
+        if self.disk.trouble.is_none() && running.is_some_and(|it| now.at >= it.since + it.limit) {
+            let cause = "its disk hangs, or another process has it locked";
+            self.disk_failed(now, StorageError::Busy(cause.into()));
+            self.disk.retry_at = None;
+        }
+        if self.disk.trouble.is_none() {
+            self.disk.blocked_since = None;
+            return;
+        }
+        let session = self.session().filter(|it| !it.is_alone());
+        let version = self.dfsm.app().version();
+        let is_blocked = session.is_some_and(|it| it.committed() < version);
+        let since = self
+            .disk
+            .blocked_since
+            .filter(|_| !self.publisher.has_moved());
+        self.disk.blocked_since = is_blocked.then(|| since.unwrap_or(now.at));
+        if self
+            .disk
+            .blocked_since
+            .is_some_and(|it| now.at >= it + LEASE)
+        {
+            self.leave(now, "the other nodes wait for the disk of this node");
+        }
+    }
+
+    /// Starts the next job and the next sync.
+    pub(super) fn store(&mut self, now: Now) {
+        let app = self.dfsm.app();
+        let asked = app.session.as_ref().map_or(0, super::Session::wanted);
+        let asked = asked.max(self.callers.wanted());
+        let disk = &mut self.disk;
+        if disk.retry_at.is_some_and(|at| now.at < at) {
+            return;
+        }
+        let ready = self.part.and_then(|part| part.ready).unwrap_or(0);
+        let has = |level: Level| {
+            let is_current = level.generation == app.tree().generation() && level.state >= ready;
+            is_current && level.version >= asked
+        };
+        let is_due = (asked > 0 && !has(disk.synced) && has(disk.stored))
+            || (disk.synced.state < disk.wanted_synced && disk.wanted_synced <= disk.stored.state);
+        if is_due && disk.syncing.is_none() {
+            disk.syncing = Some(disk.stored);
+            self.outputs.push_back(Output::Sync);
+        }
+        if disk.running.is_some() || disk.stored.state == disk.wanted {
+            return;
+        }
+        let (ledger, mut edits) = disk.ledger.next(app.tree(), &app.standing);
+        edits.extend_from_slice(&disk.edits);
+        let job = Job {
+            old: disk.ledger.tree.clone(),
+            new: app.tree().clone(),
+            edits,
+            keeps_copy: std::mem::take(&mut disk.keeps_copy),
+            probes: disk.retry_at.take().is_some(),
+        };
+        let is_whole = job.keeps_copy || job.old.generation() != job.new.generation();
+        disk.running = Some(Running {
+            level: Level {
+                state: disk.wanted,
+                generation: job.new.generation(),
+                version: app.version(),
+            },
+            ledger,
+            edits: disk.edits.len(),
+            keeps_copy: job.keeps_copy,
+            confirmed: app.standing.confirmed,
+            since: now.at,
+            limit: if is_whole { WHOLE_LEASE } else { LEASE },
+        });
+        self.outputs.push_back(Output::Store(job.into()));
+    }
+}

@@ -1,0 +1,106 @@
+//! What goes into the commit rules and what comes out.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::disk::Job;
+use crate::{
+    dcdb::ProposeError,
+    memdb::{Change, Op, Tree},
+};
+
+/// The time, on each of the clocks.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// For timeouts.
+    pub at: Instant,
+    /// Seconds, for the age of locks.
+    pub steady: u64,
+    /// Seconds since 1970, for the times of changes.
+    pub unix: u32,
+}
+
+/// Identifies a caller; chosen by the shell.
+pub type Ticket = u64;
+
+/// What a caller asks for.
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// A change, made for the tree of that generation.
+    Change(Op, u64),
+    /// A write at the end of the file, wherever that is when it is applied.
+    Append(Op),
+    /// That everything published so far survives a power cut.
+    Sync,
+}
+
+/// Quorum, as the messaging daemon reports it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QuorumState {
+    /// Whether this partition has quorum.
+    pub is_quorate: bool,
+    /// Whether another partition may have it too: expected votes were lowered, or `two_node` is set.
+    pub is_forced: bool,
+    /// IDs of the nodes in this partition.
+    pub ring: Vec<u32>,
+}
+
+/// Where a message is logged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Severity {
+    /// A warning in the log of the daemon.
+    Detail,
+    /// A remark there, and in the cluster log.
+    Notice,
+    /// A warning in both.
+    Warning,
+    /// An error in both.
+    Error,
+}
+
+/// A tree to show to readers.
+#[derive(Clone, Debug)]
+pub struct Publication {
+    /// The tree.
+    pub tree: Tree,
+    /// The changes since the last one, each with its caller on this node; `None` if the tree was
+    /// replaced as a whole.
+    pub changes: Option<Vec<(Change, Option<Ticket>)>>,
+}
+
+/// What the shell must do, in order.
+#[derive(Clone, Debug)]
+pub enum Output {
+    /// Publish, and call `handle_seen` with the tree once all readers see it.
+    Publish(Box<Publication>),
+    /// Answer a caller: bytes written, or 0.
+    Answer(Ticket, Result<u32, ProposeError>),
+    /// Run the job, and call `handle_stored`. No other one is under way.
+    Store(Box<Job>),
+    /// Bring what is stored to the disk, and call `handle_synced`. No other sync is under way.
+    Sync,
+    /// Give the host this `corosync.conf`, and whether to request the reload.
+    Conf(Bytes, bool),
+    /// Send this last message, if any, and leave the group. `wants_join` tells when to join again.
+    Leave(Option<Bytes>),
+    /// A synchronization has ended.
+    Synchronized,
+    /// Log a message.
+    Log(Severity, String),
+}
+
+/// What limits the guarantees on a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// Names of the members that run a C daemon or an older version.
+    pub limited_by: Vec<String>,
+    /// Whether changes are made without a majority of the copies.
+    pub is_offline: bool,
+    /// How many offline changes wait to be merged.
+    pub unmerged: usize,
+    /// Why the cluster refuses this node's database.
+    pub refused: Option<String>,
+    /// Why this node is read-only, if not for lack of quorum.
+    pub read_only: Option<String>,
+}

@@ -1,0 +1,219 @@
+//! The membership in the group: joining, leaving, and the messages that wait to be sent.
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+
+use super::{Committer, Now, Output, Participant, QuorumState, Severity};
+use crate::{
+    dcdb::ProposeError,
+    dfsm::{Action, Dfsm, Mode},
+    group::{
+        McastError,
+        retry::{self, Busy},
+    },
+    memdb::is_lock_path,
+    wire::{MemberId, fuse_msg::FuseMessage, note::Note},
+};
+
+/// Pause between leaving the group because of a fault and rejoining it: a node that fails repeatedly
+/// must not keep the others busy with synchronization.
+const REJOIN_PAUSE: Duration = Duration::from_secs(5);
+
+/// The same for a node whose database is not from this cluster.
+const REFUSED_PAUSE: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct Link {
+    pub(super) is_joined: bool,
+    join_at: Instant,
+    /// Each with whether the process must leave if it cannot be sent.
+    outbox: VecDeque<(Bytes, bool)>,
+    pub(super) busy: Busy,
+    /// Nothing is sent before, because the messaging daemon was busy.
+    retry_at: Instant,
+    /// The pause and the last message of a member that is about to leave for being refused.
+    refusal: Option<(Duration, Bytes)>,
+}
+
+impl Link {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            is_joined: false,
+            join_at: now,
+            outbox: VecDeque::new(),
+            busy: Busy::default(),
+            retry_at: now,
+            refusal: None,
+        }
+    }
+
+    pub(super) fn join_at(&self) -> Option<Instant> {
+        (!self.is_joined).then_some(self.join_at)
+    }
+
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.outbox.is_empty()
+    }
+
+    pub(super) fn may_send(&self, now: Instant) -> bool {
+        self.is_joined && now >= self.retry_at
+    }
+
+    pub(super) fn was_refused(&mut self, now: Instant) {
+        self.busy.refused(now);
+        self.retry_at = now + retry::PAUSE;
+    }
+
+    pub(super) fn send_note(&mut self, note: &Note) {
+        let message = Dfsm::<Participant>::make_note(note.encode());
+        self.outbox.push_back((message, false));
+    }
+}
+
+impl Committer {
+    /// How many messages wait for the messaging daemon.
+    #[must_use]
+    pub fn unsent(&self) -> usize {
+        self.link.outbox.len()
+    }
+
+    /// The messaging daemon is connected, and knows this process by that ID.
+    pub fn handle_connected(&mut self, now: Now, own: MemberId) {
+        self.dfsm.set_own(own);
+        self.dfsm.app_mut().own = own;
+        self.link.join_at = now.at;
+    }
+
+    /// The connection to the messaging daemon is lost.
+    pub fn handle_disconnected(&mut self, now: Now) {
+        self.handle_quorum(now, QuorumState::default());
+        self.start_over(now.at);
+    }
+
+    /// Whether the shell should join the group now.
+    #[must_use]
+    pub fn wants_join(&self, now: Now) -> bool {
+        let is_ready = self.mode() == Mode::Start && self.disk.trouble().is_none();
+        is_ready && !self.is_stopping && self.link.join_at().is_some_and(|at| at <= now.at)
+    }
+
+    /// The shell has joined the group, or must try again shortly.
+    pub fn handle_join(&mut self, now: Now, has_joined: bool) {
+        self.link.is_joined = has_joined;
+        self.link.join_at = now.at + retry::PAUSE;
+    }
+
+    fn start_over(&mut self, join_at: Instant) {
+        self.dfsm.restart();
+        let app = self.dfsm.app_mut();
+        app.end_session();
+        app.steady.clear();
+        self.part = None;
+        self.link = Link {
+            retry_at: self.link.retry_at,
+            ..Link::new(join_at)
+        };
+        self.abort_sent();
+    }
+
+    pub(super) fn leave(&mut self, now: Now, reason: &str) {
+        let text = format!("leaving the configuration group: {reason}");
+        self.log(Severity::Detail, text);
+        let (pause, last) = self.link.refusal.take().unzip();
+        self.outputs.push_back(Output::Leave(last));
+        self.start_over(now.at + pause.unwrap_or(REJOIN_PAUSE));
+    }
+
+    /// This member is about to leave, because its database is not of this cluster.
+    pub(super) fn refuse(&mut self, is_tie: bool) {
+        let text = "the database of this node is from another cluster, or from a standalone node, and \
+                    is refused; if this host is meant to be a member, run 'systemctl stop pve-cluster', \
+                    move /var/lib/pve-cluster/config.db* away and start it again: it then gets the \
+                    files of the cluster";
+        // After a tie, members return one by one, so that two of the same cluster meet first.
+        let stagger = Duration::from_millis(700) * (self.dfsm.own().node % 8);
+        let pause = if is_tie {
+            REJOIN_PAUSE + stagger
+        } else {
+            REFUSED_PAUSE
+        };
+        let note = Dfsm::<Participant>::make_note(Note::Refused.encode());
+        self.link.refusal = Some((pause, note));
+        if self.refused.replace(text.to_owned()).is_none() {
+            self.log(Severity::Error, text);
+        }
+    }
+
+    pub(super) fn take_actions(&mut self, now: Now) {
+        let mut leave = None;
+        while let Some(action) = self.dfsm.poll_action() {
+            match action {
+                Action::Send { message, or_leave } => {
+                    self.link.outbox.push_back((message, or_leave));
+                }
+                // The participant reports results, with the version that must be confirmed.
+                Action::Answer { .. } => {}
+                Action::Leave { reason } => leave = Some(reason),
+                Action::Log(text) => self.log(Severity::Detail, text),
+            }
+        }
+        if let Some(reason) = leave {
+            self.leave(now, &reason);
+        }
+    }
+
+    /// Sends a message for which no caller waits.
+    pub(super) fn send_aside(&mut self, now: Now, message: &FuseMessage) {
+        let (subtype, payload) = (message.subtype(), message.encode());
+        let (_, message) = self.dfsm.make_normal(now.unix, subtype, payload);
+        self.link.outbox.push_back((message, false));
+    }
+
+    /// Asks the lowest node to release an old lock; does not wait for it.
+    ///
+    /// # Errors
+    /// If this node is read-only.
+    pub fn request_unlock(&mut self, now: Now, path: &Bytes) -> Result<(), ProposeError> {
+        let entry = self.tree().find(path);
+        let lock = entry.filter(|entry| entry.is_dir() && is_lock_path(path));
+        let Some(checksum) = lock.map(|entry| entry.lock_checksum()) else {
+            return Ok(());
+        };
+        self.writable()?;
+        if self.part.is_some() {
+            let path = path.clone();
+            self.send_aside(now, &FuseMessage::UnlockRequest { checksum, path });
+        }
+        Ok(())
+    }
+
+    /// Sends the messages that wait, in order.
+    pub(super) fn flush(
+        &mut self,
+        now: Now,
+        send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
+    ) {
+        while self.link.may_send(now.at)
+            && let Some((message, or_leave)) = self.link.outbox.pop_front()
+        {
+            let Err(error) = send(&message) else {
+                self.link.busy.end();
+                continue;
+            };
+            if error == McastError::Backpressure && !self.link.busy.is_hopeless(now.at) {
+                self.link.outbox.push_front((message, or_leave));
+                return self.link.was_refused(now.at);
+            }
+            self.link.busy.end();
+            let text = format!("a message to the configuration group could not be sent: {error}");
+            self.log(Severity::Detail, text);
+            if or_leave {
+                self.drive(now, |dfsm| dfsm.handle_send_failure(&error.to_string()));
+            }
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Takes the steps by which the offline changes of this node reach the cluster, one at a time.
+
+use super::{
+    Committer, Now, PROPOSE_LIMIT, Severity,
+    callers::{Proposal, Who},
+};
+use crate::{
+    dcdb::{ProposeError, ledger},
+    merge::{Context, Outcome, Rebase, Step},
+    wire::note::Mark,
+};
+
+#[derive(Debug, Default)]
+enum State {
+    /// The next step can be asked for.
+    #[default]
+    Ready,
+    /// Nothing was possible with the tree of this version.
+    Idle(u64),
+    /// Until the database has this state on disk.
+    Saving(u64),
+    Submitting(Vec<Option<Outcome>>),
+    Syncing(Option<bool>),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Merging {
+    state: State,
+    /// Tells the answers to this step from those to earlier ones.
+    step: u64,
+    /// Whether callers wait, so that their changes follow the merged ones.
+    is_active: bool,
+}
+
+impl Merging {
+    pub(super) fn is_active(&self) -> bool {
+        self.is_active
+    }
+
+    pub(super) fn syncing(&self) -> Who {
+        Who::Merge(self.step, 0)
+    }
+
+    pub(super) fn wake(&mut self) {
+        if let State::Idle(_) = self.state {
+            self.state = State::Ready;
+        }
+    }
+
+    /// Changes may have made room for what could not be merged.
+    pub(super) fn look_again(&mut self, version: u64) {
+        if !matches!(self.state, State::Idle(tried) if tried == version) {
+            self.wake();
+        }
+    }
+
+    pub(super) fn interrupt(&mut self, rebase: &mut Rebase) {
+        self.step += 1;
+        // What is being saved must be on disk before anything else is submitted.
+        if !matches!(self.state, State::Saving(_)) {
+            self.state = State::Ready;
+        }
+        rebase.interrupted();
+    }
+
+    pub(super) fn is_current(&self, who: Who) -> bool {
+        !matches!(who, Who::Merge(step, _) if step != self.step)
+    }
+
+    pub(super) fn answered(&mut self, step: u64, at: usize, result: Result<u32, ProposeError>) {
+        match &mut self.state {
+            _ if step != self.step => {}
+            State::Syncing(is_done) => *is_done = Some(result.is_ok()),
+            State::Submitting(outcomes) => {
+                let outcome = match result {
+                    Ok(_) => Outcome::Done,
+                    Err(
+                        error @ (ProposeError::Op(_)
+                        | ProposeError::NoSpace(_)
+                        | ProposeError::Forbidden(_)
+                        | ProposeError::InvalidContent(_)),
+                    ) => Outcome::Refused(error.to_string()),
+                    // These say nothing about the change, which is looked at again.
+                    Err(_) => Outcome::Unknown,
+                };
+                if let Some(place) = outcomes.get_mut(at) {
+                    *place = Some(outcome);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Committer {
+    pub(super) fn merge(&mut self, now: Now) {
+        if self.dfsm.app().rebase.is_empty() && !self.merging.is_active {
+            return;
+        }
+        let is_ready = self.part.is_some_and(|part| part.ready.is_some())
+            && self.writable().is_ok()
+            && self.publisher.generation() == self.tree().generation();
+        loop {
+            let rebase = &mut self.dfsm.app_mut().rebase;
+            match &mut self.merging.state {
+                State::Saving(state) if self.disk.synced().state >= *state => {}
+                State::Submitting(outcomes) if outcomes.iter().all(Option::is_some) => {
+                    rebase.submitted(outcomes.drain(..).flatten().collect());
+                }
+                State::Syncing(Some(true)) | State::Ready => {}
+                State::Syncing(Some(false)) => rebase.interrupted(),
+                State::Idle(_) => return self.merging.is_active = false,
+                _ => return,
+            }
+            self.merging.state = State::Ready;
+            self.merging.is_active = true;
+            if !is_ready {
+                return;
+            }
+            self.merging.step += 1;
+            self.merging.state = self.next_step(now);
+        }
+    }
+
+    fn next_step(&mut self, now: Now) -> State {
+        let context = Context {
+            id: self.dfsm.own().node,
+            name: self.node_name.clone(),
+            members: self.nodes.nodes.iter().map(|it| it.name.clone()).collect(),
+            now: now.unix,
+        };
+        let app = self.dfsm.app_mut();
+        let version = app.version();
+        match app.rebase.next(app.replica.tree(), &context) {
+            Step::Save(rows) => {
+                let state = self
+                    .disk
+                    .edit(rows.into_iter().map(ledger::unmerged_edit).collect());
+                self.disk.want_synced(state);
+                State::Saving(state)
+            }
+            Step::Submit(ops) => {
+                let step = self.merging.step;
+                let proposal = |(at, (op, condition)): (usize, (_, Option<u64>))| Proposal {
+                    who: Who::Merge(step, at),
+                    op,
+                    mark: condition.map_or(Mark::None, Mark::if_version),
+                    generation: None,
+                    deadline: now.at + PROPOSE_LIMIT,
+                };
+                let outcomes = ops.iter().map(|_| None).collect();
+                self.callers
+                    .park_first(ops.into_iter().enumerate().map(proposal).collect());
+                State::Submitting(outcomes)
+            }
+            Step::Sync => {
+                self.await_durable(now, self.merging.syncing(), version);
+                State::Syncing(None)
+            }
+            Step::Log { is_warning, text } => {
+                let severity = if is_warning {
+                    Severity::Warning
+                } else {
+                    Severity::Notice
+                };
+                self.log(severity, text);
+                State::Ready
+            }
+            Step::Idle => State::Idle(version),
+        }
+    }
+}

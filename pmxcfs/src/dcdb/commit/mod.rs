@@ -1,0 +1,494 @@
+//! The way of a change through a cluster node: when it is sent, stored, published and answered.
+//!
+//! A core without socket, clock, thread or random source, which the daemon and the simulator both
+//! run. Input comes in through the `handle_*` methods; [`Committer::advance`] then takes every step
+//! that is possible, and [`Committer::poll`] returns what the shell must do, in order.
+//!
+//! | module | decides |
+//! |---|---|
+//! | `callers` | when a change is sent, and when its caller is answered |
+//! | `disk` | what is stored next, and whether the disk keeps up |
+//! | `notes` | what this member tells the others, and whom it stops waiting for |
+//! | `publisher` | which tree readers see |
+//! | `merging` | the steps by which offline changes reach the cluster |
+//!
+//! What counts as committed, confirmed and durable is in `dcdb::session`.
+
+mod callers;
+mod disk;
+mod interface;
+mod link;
+mod merging;
+mod notes;
+mod publisher;
+
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+
+use self::{
+    callers::Callers, disk::Disk, link::Link, merging::Merging, notes::Notes, publisher::Publisher,
+};
+pub use self::{
+    disk::Job,
+    interface::{Now, Output, Publication, QuorumState, Request, Severity, Summary, Ticket},
+};
+use super::{
+    ProposeError,
+    election::Votes,
+    ledger::{self, Ledger},
+    participant::{Event, Participant},
+    replica::Replica,
+    session::{Kind, Session},
+    storage::LedgerRow,
+};
+use crate::{
+    dfsm::{Dfsm, Mode},
+    group::{McastError, NodeList},
+    memdb::Tree,
+    merge::Rebase,
+    wire::{MemberId, fuse_msg::FuseMessage, lineage::OfflineKind},
+};
+
+/// How long it may take to order and confirm a change.
+///
+/// Longer than it takes to detect failed nodes, so that writes of the majority succeed.
+pub const PROPOSE_LIMIT: Duration = Duration::from_secs(60);
+
+/// How long callers wait for a member that does not keep up, and a member for its disk.
+const LEASE: Duration = Duration::from_secs(3);
+
+/// How long a node with quorum waits for the daemons of the other nodes before it accepts changes
+/// without a majority of the copies.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// How often the time is looked at while something is under way, and otherwise.
+const BRISK: Duration = Duration::from_millis(20);
+const TICK: Duration = Duration::from_secs(1);
+
+/// Creating this directory makes every member keep a copy of its database.
+const BACKUP_REQUEST: &[u8] = b"priv/lock/pmxcfs-backup";
+
+/// This member's own steps in a session.
+#[derive(Clone, Copy, Debug)]
+struct Part {
+    /// The state of the disk with its promise.
+    promise: u64,
+    /// The state of the disk from which on what is stored counts.
+    ready: Option<u64>,
+    /// Since when the session lacks members that its ring has.
+    since: Instant,
+}
+
+/// The commit rules of one node.
+#[derive(Debug)]
+pub struct Committer {
+    dfsm: Dfsm<Participant>,
+    link: Link,
+    callers: Callers,
+    disk: Disk,
+    publisher: Publisher,
+    notes: Notes,
+    merging: Merging,
+    part: Option<Part>,
+    quorum: QuorumState,
+    nodes: NodeList,
+    node_name: String,
+    /// Why this node is kept out of the cluster.
+    refused: Option<String>,
+    is_stopping: bool,
+    tick_at: Instant,
+    outputs: VecDeque<Output>,
+}
+
+impl Committer {
+    /// For the tree and the ledger that the database holds. `seed`: a random number.
+    #[must_use]
+    pub fn new(now: Now, node_name: &str, tree: Tree, rows: &[LedgerRow], seed: u64) -> Self {
+        let (stored, standing) = Ledger::load(tree.clone(), rows);
+        let rebase = Rebase::load(ledger::unmerged(rows));
+        let replica = Replica::new(tree.clone(), now.steady);
+        let participant = Participant::new(replica, standing, rebase, seed);
+        let own = participant.own;
+        Self {
+            dfsm: Dfsm::new(participant, own),
+            link: Link::new(now.at),
+            callers: Callers::default(),
+            disk: Disk::new(stored),
+            publisher: Publisher::new(&tree),
+            notes: Notes::default(),
+            merging: Merging::default(),
+            part: None,
+            quorum: QuorumState::default(),
+            nodes: NodeList::default(),
+            node_name: node_name.to_owned(),
+            refused: None,
+            is_stopping: false,
+            tick_at: now.at,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// The working tree: all that was delivered, committed or not.
+    #[must_use]
+    pub fn tree(&self) -> &Tree {
+        self.dfsm.app().tree()
+    }
+
+    /// State of this process in the group.
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        self.dfsm.mode()
+    }
+
+    /// Processes of the group, in member order.
+    pub fn members(&self) -> impl Iterator<Item = MemberId> + '_ {
+        self.dfsm.members()
+    }
+
+    /// Takes the next thing to do.
+    #[must_use]
+    pub fn poll(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Quorum or the ring has changed.
+    pub fn handle_quorum(&mut self, now: Now, quorum: QuorumState) {
+        let was_quorate = self.quorum.is_quorate;
+        self.dfsm.app_mut().is_quorate = quorum.is_quorate;
+        self.quorum = quorum;
+        if !self.quorum.is_quorate {
+            self.abort_sent();
+        }
+        let is_minority = self.session().is_some_and(|it| it.kind == Kind::Minority);
+        if let Some(part) = &mut self.part
+            && is_minority
+            && !(was_quorate && self.quorum.is_quorate && part.ready.is_some())
+        {
+            (part.ready, part.since) = (None, now.at);
+            self.dfsm.app_mut().offline_kind = OfflineKind::Tentative;
+        }
+    }
+
+    /// The configured nodes have changed.
+    pub fn handle_nodes(&mut self, now: Now, nodes: NodeList) {
+        let votes = Votes(nodes.nodes.iter().map(|it| (it.id, it.votes)).collect());
+        let app = self.dfsm.app_mut();
+        (app.config_version, app.votes) = (nodes.config_version, votes);
+        self.nodes = nodes;
+        self.notes.has_recounted = false;
+        self.recount(now);
+    }
+
+    /// Starts another session if the votes are not those of this one.
+    fn recount(&mut self, now: Now) {
+        let (Some(session), Some(_)) = (self.session(), self.part) else {
+            return;
+        };
+        let is_alone = session.is_alone();
+        if session.votes == self.dfsm.app().votes
+            || !session.legacy().is_empty()
+            || !self.dfsm.is_lowest()
+            || std::mem::replace(&mut self.notes.has_recounted, true)
+        {
+            return;
+        }
+        if is_alone {
+            let own = [self.dfsm.own()];
+            self.drive(now, |dfsm| dfsm.handle_membership(now.steady, &own, false));
+        } else {
+            self.drive(now, |dfsm| dfsm.synchronize_again(now.steady));
+        }
+    }
+
+    /// The members of the group have changed.
+    pub fn handle_membership(&mut self, now: Now, members: &[MemberId], joined: &[MemberId]) {
+        if !self.link.is_joined {
+            return;
+        }
+        let stays = |node: &u32| {
+            let on_node = |member: &MemberId| member.node == *node;
+            members.iter().any(on_node) && !joined.iter().any(on_node)
+        };
+        self.dfsm.app_mut().steady.retain(stays);
+        let has_joined = !joined.is_empty();
+        self.drive(now, |it| {
+            it.handle_membership(now.steady, members, has_joined)
+        });
+    }
+
+    /// A message of the group.
+    pub fn handle_message(&mut self, now: Now, from: MemberId, message: &Bytes) {
+        if self.link.is_joined {
+            self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, message));
+        }
+    }
+
+    /// Rejects changes from now on, answers all callers, and has the last state stored.
+    pub fn stop(&mut self) {
+        self.is_stopping = true;
+        self.abort_sent();
+        self.disk.finish(self.dfsm.app().standing.confirmed);
+    }
+
+    /// Takes every step that is possible. `send` sends a message to the group.
+    pub fn advance(&mut self, now: Now, send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>) {
+        if now.at >= self.tick_at {
+            self.tick_at = now.at + TICK;
+            self.drive(now, |dfsm| dfsm.handle_tick(now.steady));
+            self.recount(now);
+            self.look_for_lost(now);
+            self.merging.look_again(self.dfsm.app().version());
+        }
+        self.watch_disk(now);
+        self.take_part(now);
+        self.publish();
+        self.answer(now);
+        self.merge(now);
+        self.tell(now);
+        self.flush(now, send);
+        self.send_parked(now, send);
+        self.store(now);
+    }
+
+    /// When [`Self::advance`] is due if nothing happens before.
+    #[must_use]
+    pub fn deadline(&self, now: Now) -> Instant {
+        let is_brisk = self.is_waiting() || self.disk.is_busy_briefly(now.at);
+        let next = if is_brisk {
+            now.at + BRISK
+        } else {
+            self.tick_at
+        };
+        let join = self.link.join_at().filter(|at| *at > now.at);
+        join.map_or(next, |at| at.min(next)).min(self.tick_at)
+    }
+
+    /// Whether something waits that only time will move.
+    #[must_use]
+    pub fn is_waiting(&self) -> bool {
+        self.callers.has_parked() || self.link.has_unsent() || self.notes.is_deferring()
+    }
+
+    /// Whether this node is in sync, and has nothing left to send, store, publish or answer.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.part.is_some_and(|part| part.ready.is_some())
+            && !self.is_waiting()
+            && self.callers.is_empty()
+            && self.disk.is_idle()
+            && self.publisher.is_empty()
+            && !self.merging.is_active()
+    }
+
+    /// Whether changes are accepted.
+    ///
+    /// # Errors
+    /// Why not.
+    pub fn writable(&self) -> Result<(), ProposeError> {
+        if self.is_stopping {
+            return Err(ProposeError::Busy);
+        }
+        if matches!(self.mode(), Mode::Error | Mode::VersionError) {
+            let text = "this node cannot take part in the cluster, see the log";
+            return Err(ProposeError::Storage(text.into()));
+        }
+        if let Some(text) = &self.refused {
+            return Err(ProposeError::Storage(text.clone()));
+        }
+        if let Some(error) = self.disk.trouble() {
+            return Err(error.clone().into());
+        }
+        if !self.quorum.is_quorate {
+            return Err(ProposeError::NoQuorum);
+        }
+        if self.notes.is_left_behind {
+            let text = "this node does not keep up with the cluster";
+            return Err(ProposeError::Storage(text.into()));
+        }
+        Ok(())
+    }
+
+    /// What limits the guarantees on this node.
+    #[must_use]
+    pub fn summary(&self) -> Summary {
+        let legacy = self.session().map_or(&[][..], Session::legacy);
+        let is_minority = self.session().is_some_and(|it| it.kind == Kind::Minority);
+        let read_only = match self.writable() {
+            Err(ProposeError::Storage(text) | ProposeError::NoSpace(text)) => Some(text),
+            _ => None,
+        };
+        Summary {
+            limited_by: legacy.iter().map(|it| self.name_of(it.node)).collect(),
+            is_offline: is_minority && self.part.is_some_and(|part| part.ready.is_some()),
+            unmerged: self.dfsm.app().rebase.len(),
+            read_only: read_only.filter(|_| self.refused.is_none()),
+            refused: self.refused.clone(),
+        }
+    }
+
+    /// Whether a `corosync.conf` waits to be merged, which the host's file must not give way to.
+    #[must_use]
+    pub fn has_unmerged_conf(&self) -> bool {
+        self.dfsm.app().rebase.has_conf()
+    }
+
+    fn session(&self) -> Option<&Session> {
+        self.dfsm.app().session.as_ref()
+    }
+
+    fn name_of(&self, id: u32) -> String {
+        let node = self.nodes.nodes.iter().find(|node| node.id == id);
+        node.map_or_else(|| format!("node {id}"), |node| node.name.clone())
+    }
+
+    fn log(&mut self, severity: Severity, text: impl Into<String>) {
+        self.outputs.push_back(Output::Log(severity, text.into()));
+    }
+
+    /// Gives the state machine an input, and follows what that leads to.
+    fn drive(&mut self, now: Now, input: impl FnOnce(&mut Dfsm<Participant>)) {
+        self.dfsm.app_mut().unix = now.unix;
+        input(&mut self.dfsm);
+        if self.mode() != Mode::Synced {
+            self.part = None;
+        }
+        while let Some(event) = self.dfsm.app_mut().events.pop_front() {
+            self.follow(now, event);
+        }
+        self.take_actions(now);
+    }
+
+    fn follow(&mut self, now: Now, event: Event) {
+        match event {
+            Event::Applied(change, own, tree) => {
+                let is_request = |entry: &Arc<_>| tree.find(BACKUP_REQUEST) == Some(entry);
+                let is_alone = self.session().is_some_and(Session::is_alone);
+                self.disk.changed(!is_alone);
+                if change.upsert.as_ref().is_some_and(is_request) {
+                    self.disk.keep_copy();
+                }
+                let ticket = own.and_then(|count| self.callers.ticket(count));
+                self.publisher.applied(change, ticket, *tree);
+            }
+            Event::Delivered {
+                from,
+                own,
+                delivery,
+                version,
+            } => {
+                if self.session().is_some_and(|it| it.legacy().contains(&from)) {
+                    // Its caller has been answered already.
+                    self.publisher.unconfirmed_until = version;
+                }
+                match own {
+                    Some(count) => self.delivered(now, count, delivery.result, version),
+                    None => self.notes.awaited = version,
+                }
+            }
+            Event::Replaced(tree, warning) => {
+                self.abort_sent();
+                self.merging.interrupt(&mut self.dfsm.app_mut().rebase);
+                self.disk.replaced();
+                self.publisher.replaced(*tree);
+                if let Some(text) = warning {
+                    self.disk.keep_copy();
+                    self.log(Severity::Warning, text);
+                }
+            }
+            Event::Conf { reload } => self.publisher.conf_changed(reload),
+            Event::GrantUnlock { path, checksum } => {
+                self.send_aside(now, &FuseMessage::Unlock { checksum, path });
+            }
+            Event::Ledger(edits) => drop(self.disk.edit(edits)),
+            Event::Dropped { keeps_tree: true } => self.callers.send_again(u64::MAX),
+            Event::Dropped { keeps_tree: false } => self.abort_sent(),
+            Event::Began(version) => self.begin(now, version),
+            Event::Refused { is_tie } => self.refuse(is_tie),
+            Event::Stranger(member) => {
+                let text = format!(
+                    "the host at the address of {} has the database of another cluster, or of a \
+                     standalone node; it is refused and changes nothing",
+                    self.name_of(member.node)
+                );
+                self.log(Severity::Warning, text);
+            }
+        }
+    }
+
+    fn begin(&mut self, now: Now, version: u64) {
+        let Some(kind) = self.session().map(|session| session.kind) else {
+            return;
+        };
+        if !self.session().is_some_and(Session::is_alone) {
+            self.refused = None;
+        }
+        if kind == Kind::Mixed {
+            self.dfsm.app_mut().establish(kind);
+        }
+        let state = self.disk.begin_session(&self.dfsm.app().standing.lineage);
+        if let Kind::Majority(_) = kind {
+            self.disk.want_synced(state);
+        }
+        self.part = Some(Part {
+            promise: state,
+            ready: (kind == Kind::Mixed).then_some(state),
+            since: now.at,
+        });
+        self.notes.begin(version);
+        self.callers.begin_session();
+        self.merging.wake();
+        self.outputs.push_back(Output::Synchronized);
+    }
+
+    /// Lets what this member stores count, as soon as it may.
+    fn take_part(&mut self, now: Now) {
+        self.note_progress();
+        let (Some(session), Some(part @ Part { ready: None, .. })) = (self.session(), self.part)
+        else {
+            return;
+        };
+        let kind = session.kind;
+        if kind == Kind::Minority {
+            let has_copy = |node: &u32| session.members().any(|member| member.node == *node);
+            let is_whole = self.quorum.ring.iter().all(has_copy);
+            if !self.quorum.is_quorate || !(is_whole || now.at >= part.since + GRACE) {
+                return;
+            }
+            self.open_offline(is_whole);
+        } else if session.is_promised() && self.disk.synced().state >= part.promise {
+            self.dfsm.app_mut().establish(kind);
+        } else {
+            return;
+        }
+        let ready = Some(self.disk.begin_session(&self.dfsm.app().standing.lineage));
+        self.part = Some(Part { ready, ..part });
+        self.note_progress();
+    }
+
+    /// Accepts changes without a majority of the copies.
+    fn open_offline(&mut self, is_whole: bool) {
+        let kind = if is_whole && !self.quorum.is_forced {
+            OfflineKind::Witnessed
+        } else {
+            OfflineKind::Forced
+        };
+        let app = self.dfsm.app_mut();
+        app.offline_kind = kind;
+        // Changes of local mode stay what they are, until this session adds to them.
+        if let Some(offline) = &mut app.standing.lineage.offline
+            && offline.kind == OfflineKind::Tentative
+        {
+            offline.kind = kind;
+        }
+        if !is_whole {
+            let text = "pmxcfs runs on too few nodes: changes are accepted here, and merged when the \
+                        other nodes are back";
+            self.log(Severity::Warning, text);
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Which tree readers see: the working tree as far as it is committed.
+
+use std::collections::VecDeque;
+
+use super::{Committer, Kind, Output, Publication, Ticket};
+use crate::{
+    confwatch::TREE_NAME,
+    memdb::{Change, Tree},
+};
+
+/// A state of the working tree that is not published yet.
+#[derive(Debug)]
+struct Pending {
+    tree: Tree,
+    /// `None` if the tree was replaced.
+    change: Option<(Change, Option<Ticket>)>,
+    /// Whether `corosync.conf` may have changed, and then whether this node requests the reload.
+    conf: Option<bool>,
+}
+
+#[derive(Debug)]
+pub(super) struct Publisher {
+    pending: VecDeque<Pending>,
+    /// Generation and version of the published tree, and of the one that all readers see.
+    published: (u64, u64),
+    seen: (u64, u64),
+    /// Changes of legacy members up to this version do not wait for a commit.
+    pub(super) unconfirmed_until: u64,
+    /// A change of `corosync.conf` that the host has not got, since an unmerged one stands in its way.
+    held_conf: Option<(bytes::Bytes, bool)>,
+    has_moved: bool,
+}
+
+fn place(tree: &Tree) -> (u64, u64) {
+    (tree.generation(), tree.root().version)
+}
+
+impl Publisher {
+    pub(super) fn new(tree: &Tree) -> Self {
+        Self {
+            pending: VecDeque::new(),
+            published: place(tree),
+            seen: place(tree),
+            unconfirmed_until: 0,
+            held_conf: None,
+            has_moved: false,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.is_empty() && self.seen == self.published
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.published.0
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        self.published.1
+    }
+
+    /// Whether the last attempt published something.
+    pub(super) fn has_moved(&self) -> bool {
+        self.has_moved
+    }
+
+    /// How far readers see the tree of this generation.
+    pub(super) fn seen(&self, generation: u64) -> u64 {
+        if self.seen.0 == generation {
+            self.seen.1
+        } else {
+            0
+        }
+    }
+
+    pub(super) fn applied(&mut self, change: Change, ticket: Option<Ticket>, tree: Tree) {
+        self.pending.push_back(Pending {
+            tree,
+            change: Some((change, ticket)),
+            conf: None,
+        });
+    }
+
+    pub(super) fn replaced(&mut self, tree: Tree) {
+        self.unconfirmed_until = 0;
+        self.pending = VecDeque::from([Pending {
+            tree,
+            change: None,
+            conf: None,
+        }]);
+    }
+
+    pub(super) fn conf_changed(&mut self, reload: bool) {
+        if let Some(last) = self.pending.back_mut() {
+            last.conf = Some(reload);
+        }
+    }
+
+    pub(super) fn roll_back(&mut self, tree: &Tree) {
+        self.pending.retain(|it| place(&it.tree) <= place(tree));
+    }
+
+    /// Takes what is pending up to a version: a replaced tree, or else all changes.
+    fn take(&mut self, version: u64) -> Option<Publication> {
+        let mut last = None;
+        let mut changes = Vec::new();
+        while let Some(first) = self.pending.front()
+            && first.tree.root().version <= version
+            && let Some(Pending { tree, change, conf }) = self.pending.pop_front()
+        {
+            if let Some((reload, content)) = conf.zip(tree.file(TREE_NAME.as_bytes())) {
+                let earlier = self.held_conf.take().is_some_and(|it| it.1);
+                self.held_conf = Some((content, reload || earlier));
+            }
+            self.published = place(&tree);
+            let Some(change) = change else {
+                let changes = None;
+                return Some(Publication { tree, changes });
+            };
+            changes.push(change);
+            last = Some(tree);
+        }
+        let changes = Some(changes);
+        last.map(|tree| Publication { tree, changes })
+    }
+}
+
+impl Committer {
+    /// All readers see the published tree of this generation and version, or a later one.
+    pub fn handle_seen(&mut self, generation: u64, version: u64) {
+        self.publisher.seen = self.publisher.seen.max((generation, version));
+    }
+
+    pub(super) fn publish(&mut self) {
+        let app = self.dfsm.app_mut();
+        let session = app.session.as_ref().filter(|_| self.part.is_some());
+        let publisher = &mut self.publisher;
+        let committed = session.map_or(0, super::Session::committed);
+        let mut version = committed.max(publisher.unconfirmed_until);
+        // Members without quorum show the newest tree that they have, unless that would hide changes
+        // that wait to be merged.
+        if session.is_some_and(|it| it.kind == Kind::Minority)
+            && !self.quorum.is_quorate
+            && app.rebase.is_empty()
+            && let Some(Pending {
+                tree, change: None, ..
+            }) = publisher.pending.front()
+        {
+            version = version.max(tree.root().version);
+        }
+        publisher.has_moved = false;
+        while let Some(publication) = publisher.take(version) {
+            publisher.has_moved = true;
+            app.answered = app.answered.max(publisher.version());
+            self.outputs.push_back(Output::Publish(publication.into()));
+        }
+        if publisher.generation() == app.tree().generation() {
+            let shown = publisher.version().min(committed);
+            app.standing.confirmed = app.standing.confirmed.max(shown);
+        }
+        if !app.rebase.has_conf()
+            && let Some((content, reload)) = publisher.held_conf.take()
+        {
+            self.outputs.push_back(Output::Conf(content, reload));
+        }
+    }
+}

@@ -1,0 +1,257 @@
+//! The ledger: the rows in which a member keeps the lineage of its tree, the entries from before
+//! its offline changes, and the changes that wait to be merged.
+//!
+//! Invariant: every transaction on the tree also renews the seal, which has the version and the
+//! combined digests of the tree. If they do not match, another program has changed the database.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use imbl::ordmap::DiffItem;
+
+use super::storage::{LedgerEdit, LedgerRow};
+use crate::{
+    memdb::{Digest, Root, Tree, TreeEntry},
+    wire::{
+        DecodeError, Reader,
+        index::UpdateEntry,
+        lineage::{Lineage, Span, Trust},
+    },
+};
+
+const SEAL: u8 = 1;
+const LINEAGE: u8 = 2;
+/// By inode.
+const BASE: u8 = 3;
+const UNMERGED: u8 = 4;
+
+/// Where a tree stands.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Standing {
+    pub(super) lineage: Lineage,
+    /// The tree before the offline changes, if this node had it.
+    pub(super) base: Option<Tree>,
+    /// The changes up to this version have been shown to readers.
+    pub(super) confirmed: u64,
+}
+
+/// What a database holds.
+#[derive(Clone, Debug)]
+pub(super) struct Ledger {
+    pub(super) tree: Tree,
+    sum: u128,
+    /// `None` if the rows are missing or outdated.
+    lineage: Option<Lineage>,
+    base: Option<Root>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Seal {
+    version: u64,
+    sum: u128,
+    confirmed: u64,
+    has_base: bool,
+}
+
+impl Seal {
+    fn encode(self) -> Bytes {
+        let mut out = BytesMut::with_capacity(33);
+        out.put_u64_le(self.version);
+        out.put_u128_le(self.sum);
+        out.put_u64_le(self.confirmed);
+        out.put_u8(self.has_base.into());
+        out.freeze()
+    }
+
+    fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(bytes);
+        Ok(Self {
+            version: reader.u64()?,
+            sum: u128::from_le_bytes(reader.array()?),
+            confirmed: reader.u64()?,
+            has_base: reader.u8()? != 0,
+        })
+    }
+}
+
+/// The share of one entry in the sum of a tree.
+fn share(digest: &Digest) -> u128 {
+    digest.first_chunk().copied().map_or(0, u128::from_le_bytes)
+}
+
+/// Combines the digests of all entries but the root, so that a change costs no more than its entries.
+pub(super) fn sum_of(tree: &Tree) -> u128 {
+    let entries = tree.entries().values();
+    entries.fold(0, |sum, entry| sum ^ share(&entry.digest()))
+}
+
+/// The entries that differ between two trees, before and after.
+pub(super) fn differences<'a>(
+    old: &'a Tree,
+    new: &'a Tree,
+) -> impl Iterator<Item = (Option<&'a Arc<TreeEntry>>, Option<&'a Arc<TreeEntry>>)> {
+    old.entries().diff(new.entries()).map(|item| match item {
+        DiffItem::Add(_, entry) => (None, Some(entry)),
+        DiffItem::Remove(_, entry) => (Some(entry), None),
+        DiffItem::Update { old, new } => (Some(old.1), Some(new.1)),
+    })
+}
+
+/// The rows of the changes that wait to be merged.
+pub(super) fn unmerged(rows: &[LedgerRow]) -> impl Iterator<Item = (u64, Bytes)> + '_ {
+    let rows = rows.iter().filter(|row| row.kind == UNMERGED);
+    rows.map(|row| (row.number, row.value.clone()))
+}
+
+/// Adds or removes a change that waits to be merged.
+pub(super) fn unmerged_edit((number, value): (u64, Option<Bytes>)) -> LedgerEdit {
+    value.map_or(LedgerEdit::Delete(UNMERGED, number), |value| {
+        put(UNMERGED, number, value)
+    })
+}
+
+fn put(kind: u8, number: u64, value: Bytes) -> LedgerEdit {
+    LedgerEdit::Put(LedgerRow {
+        kind,
+        number,
+        value,
+    })
+}
+
+impl Ledger {
+    /// Reads the rows next to a tree. Rows that are damaged count as missing.
+    pub(super) fn load(tree: Tree, rows: &[LedgerRow]) -> (Self, Standing) {
+        let value = |kind| Some(rows.iter().find(|row| row.kind == kind)?.value.clone());
+        let seal = value(SEAL).and_then(|value| Seal::decode(value).ok());
+        let lineage = value(LINEAGE).and_then(|value| Lineage::decode(value).ok());
+        let mut ledger = Self {
+            sum: sum_of(&tree),
+            tree,
+            lineage: None,
+            base: None,
+        };
+        let mut standing = Standing::default();
+        let version = ledger.tree.root().version;
+        match (seal, lineage) {
+            (Some(seal), Some(lineage)) if (seal.version, seal.sum) == (version, ledger.sum) => {
+                let offline = lineage.offline.filter(|_| seal.has_base);
+                standing.base = offline.and_then(|it| base_of(&ledger.tree, it.base, rows));
+                standing.confirmed = seal.confirmed;
+                standing.lineage = lineage.clone();
+                ledger.base = standing.base.as_ref().map(Tree::root);
+                ledger.lineage = Some(lineage);
+            }
+            (Some(seal), Some(lineage)) => standing.lineage = ledger.outdated(lineage, seal),
+            _ => standing.lineage.trust = Trust::Unverified { until: 0 },
+        }
+        (ledger, standing)
+    }
+
+    /// What a lineage still tells after another program has changed the tree.
+    fn outdated(&self, mut lineage: Lineage, seal: Seal) -> Lineage {
+        let until = match (lineage.trust, lineage.offline.take()) {
+            (_, Some(_)) => seal.version,
+            (Trust::Verified, None) => seal.confirmed,
+            (Trust::Unverified { until } | Trust::Repaired { until }, None) => until,
+        };
+        lineage.trust = Trust::Unverified { until };
+        if self.tree.root().version < seal.version {
+            lineage.spans.clear();
+        } else {
+            lineage.enter(Span {
+                // Nodes with the same number have the same entries.
+                session: u64::try_from(self.sum >> 64).unwrap_or(0) ^ self.tree.root().version,
+                start: seal.version,
+                term: 0,
+            });
+        }
+        lineage
+    }
+
+    /// Whether the database has a lineage.
+    pub(super) fn is_kept(rows: &[LedgerRow]) -> bool {
+        rows.iter().any(|row| row.kind == LINEAGE)
+    }
+
+    /// The lineage in the rows, if it is that of the tree.
+    pub(super) fn lineage(&self) -> Option<&Lineage> {
+        self.lineage.as_ref()
+    }
+
+    /// The ledger after a transaction that stores `tree`, and the edits for that transaction.
+    pub(super) fn next(&self, tree: &Tree, standing: &Standing) -> (Self, Vec<LedgerEdit>) {
+        let base = standing.base.as_ref();
+        let mut next = Self {
+            tree: tree.clone(),
+            sum: self.sum,
+            lineage: Some(standing.lineage.clone()),
+            base: base.map(Tree::root),
+        };
+        let mut edits = Vec::new();
+        let keep = |entry: &TreeEntry| {
+            let value = super::replica::update_of(entry).encode();
+            put(BASE, entry.inode.0, value)
+        };
+        let has_same_base = self.lineage.is_some() && next.base == self.base;
+        if !has_same_base {
+            edits.push(LedgerEdit::Clear(BASE));
+            let changed = base.into_iter().flat_map(|base| differences(base, tree));
+            edits.extend(changed.filter_map(|(old, _)| Some(keep(old?))));
+        }
+        for (old, new) in differences(&self.tree, tree) {
+            for entry in old.iter().chain(&new) {
+                next.sum ^= share(&entry.digest());
+            }
+            if let (Some(old), Some(base), true) = (old, base, has_same_base)
+                && base.get(old.inode) == Some(old)
+            {
+                edits.push(keep(old));
+            }
+        }
+        if next.lineage != self.lineage {
+            edits.push(put(LINEAGE, 0, standing.lineage.encode()));
+        }
+        let seal = Seal {
+            version: tree.root().version,
+            sum: next.sum,
+            confirmed: standing.confirmed,
+            has_base: base.is_some(),
+        };
+        edits.push(put(SEAL, 0, seal.encode()));
+        (next, edits)
+    }
+}
+
+/// The tree as it was at `version`: the entries that have not changed since, and those in the rows.
+fn base_of(tree: &Tree, version: u64, rows: &[LedgerRow]) -> Option<Tree> {
+    let mut entries = tree.entries().clone();
+    for entry in tree.entries().values().filter(|it| it.version > version) {
+        entries.remove(&entry.inode);
+    }
+    for row in rows.iter().filter(|row| row.kind == BASE) {
+        let update = UpdateEntry::decode(row.value.clone()).ok()?;
+        let entry = super::replica::entry_from(update, None);
+        entries.insert(entry.inode, Arc::new(entry));
+    }
+    // Writer and time of the last change only break ties, and the base must lose them.
+    let root = Root {
+        version,
+        writer: 0,
+        mtime: 0,
+    };
+    let loaded = Tree::load(root, entries.values().cloned().collect());
+    loaded.ok().map(|(tree, _)| tree)
+}
+
+/// The edits that give a repaired tree what is left of its lineage. `rows`: those that could be read.
+#[must_use]
+pub fn after_repair(tree: &Tree, version: u64, rows: &[LedgerRow]) -> Vec<LedgerEdit> {
+    let (mut ledger, mut standing) = Ledger::load(tree.clone(), rows);
+    standing.lineage.trust = Trust::Repaired { until: version };
+    standing.lineage.offline = None;
+    standing.base = None;
+    ledger.lineage = None;
+    let mut edits = ledger.next(tree, &standing).1;
+    edits.extend(unmerged(rows).map(|(number, value)| put(UNMERGED, number, value)));
+    edits
+}

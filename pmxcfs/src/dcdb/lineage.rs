@@ -1,0 +1,135 @@
+//! What the lineage of a tree tells: which sessions made it, and where it forked from another one.
+//!
+//! Invariant: a session and a version name the same tree on every node.
+
+use crate::{
+    memdb::Tree,
+    wire::lineage::{Lineage, Offline, OfflineKind, Span},
+};
+
+/// How many spans a lineage keeps.
+const SPANS_MAX: usize = 64;
+
+/// The last state that two trees have in common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Fork {
+    pub(super) version: u64,
+    /// The first term in which the other tree went on from there.
+    pub(super) next_term: Option<u64>,
+}
+
+impl Lineage {
+    /// Notes that the changes after `span.start` are made in that session. Does nothing if the last
+    /// ones were made in it as well.
+    pub(super) fn enter(&mut self, span: Span) {
+        if let [.., last] = self.spans[..]
+            && last.session == span.session
+        {
+            return;
+        }
+        // Sessions without changes must not push out the others. The first one has the next term.
+        if let [.., first, _] = self.spans[..]
+            && first.start == span.start
+        {
+            self.spans.pop();
+        }
+        if self.spans.len() >= SPANS_MAX {
+            self.spans.remove(0);
+        }
+        self.spans.push(span);
+    }
+
+    /// Notes that offline changes of this kind follow `tree`, which becomes the base of the first.
+    pub(super) fn go_offline(&mut self, kind: OfflineKind, tree: &Tree, base: &mut Option<Tree>) {
+        let offline = self.offline.get_or_insert_with(|| {
+            *base = Some(tree.clone());
+            Offline {
+                kind,
+                base: tree.root().version,
+            }
+        });
+        offline.kind = offline.kind.max(kind);
+    }
+
+    /// Where the tree with this lineage and version forked from another one, if the lineages tell.
+    pub(super) fn fork(&self, version: u64, other: &Self, other_version: u64) -> Option<Fork> {
+        let end = |spans: &[Span], at: usize, version: u64| {
+            spans.get(at + 1).map_or(version, |next| next.start)
+        };
+        let common = self.spans.iter().enumerate().rev().find_map(|(at, span)| {
+            let is_same = |theirs: &Span| theirs.session == span.session;
+            Some((at, other.spans.iter().position(is_same)?))
+        });
+        let Some((own, theirs)) = common else {
+            return self.fork_before(version, other);
+        };
+        let mut later = other.spans.iter().skip(theirs + 1).map(|span| span.term);
+        Some(Fork {
+            version: end(&self.spans, own, version).min(end(&other.spans, theirs, other_version)),
+            next_term: later.find(|term| *term > 0),
+        })
+    }
+
+    /// The fork if the other lineage has forgotten all sessions of this one.
+    fn fork_before(&self, version: u64, other: &Self) -> Option<Fork> {
+        let oldest = other.spans.first()?;
+        let version = self.offline.map_or(version, |offline| offline.base);
+        let is_forgotten = other.spans.len() >= SPANS_MAX
+            && (self.cluster, self.is_mixed) == (other.cluster, false)
+            && self.term < other.term
+            && version <= oldest.start;
+        is_forgotten.then_some(Fork {
+            version,
+            next_term: Some(other.term),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lineage(spans: impl IntoIterator<Item = (u64, u64)>) -> Lineage {
+        let mut lineage = Lineage::default();
+        for (session, start) in spans {
+            lineage.term = session;
+            lineage.enter(Span {
+                session,
+                start,
+                term: session,
+            });
+        }
+        lineage
+    }
+
+    #[test]
+    fn fork_is_where_first_tree_left_common_session() {
+        let (away, cluster) = (
+            lineage([(1, 3), (2, 10)]),
+            lineage([(1, 3), (2, 10), (3, 15)]),
+        );
+        let fork = |version| away.fork(version, &cluster, 40).unwrap();
+        assert_eq!((fork(12).version, fork(17).version), (12, 15));
+        assert_eq!(fork(17).next_term, Some(3));
+        let offline = lineage([(1, 3), (2, 10), (9, 12)]);
+        assert_eq!(offline.fork(50, &cluster, 40).unwrap().version, 12);
+        assert_eq!(lineage([(8, 3)]).fork(5, &cluster, 40), None);
+    }
+
+    #[test]
+    fn idle_sessions_push_out_nothing() {
+        let away = lineage([(1, 3)]);
+        let cluster = lineage([(1, 3)].into_iter().chain((2..500).map(|it| (it, 7))));
+        let fork = away.fork(9, &cluster, 7).unwrap();
+        assert_eq!((fork.version, fork.next_term), (7, Some(2)));
+    }
+
+    #[test]
+    fn node_that_was_away_for_long_is_behind() {
+        let away = lineage([(1, 10)]);
+        let cluster = lineage((1..500).map(|session| (session, 10 * session)));
+        assert_eq!(cluster.spans.len(), SPANS_MAX);
+        assert_eq!(away.fork(15, &cluster, 5000).unwrap().version, 15);
+        assert_eq!(away.fork(4990, &cluster, 5000), None);
+    }
+}

@@ -1,0 +1,97 @@
+//! The storage of a member that is changed away from its cluster: in local mode, without its
+//! `corosync.conf`, or by a command. It records the changes as offline changes.
+
+use std::sync::Arc;
+
+use super::{
+    ledger::{Ledger, Standing},
+    storage::{BusyTimeout, Storage, StorageError, Syncer},
+};
+use crate::{
+    confwatch::TREE_NAME,
+    memdb::{Change, Tree},
+    wire::lineage::{OfflineKind, Span},
+};
+
+struct OfflineStorage {
+    storage: Box<dyn Storage>,
+    ledger: Ledger,
+    standing: Standing,
+    /// Stands for the changes of this process in the lineage.
+    session: u64,
+}
+
+/// The storage for changes to `tree` that the cluster does not order. A node that has never been in
+/// a cluster keeps no lineage. `session`: a random number.
+///
+/// # Errors
+/// If the ledger cannot be read.
+pub fn offline_storage(
+    tree: &Tree,
+    storage: Box<dyn Storage>,
+    session: u64,
+) -> Result<Box<dyn Storage>, StorageError> {
+    let rows = storage.ledger()?;
+    if !Ledger::is_kept(&rows) && tree.find(TREE_NAME.as_bytes()).is_none() {
+        return Ok(storage);
+    }
+    let (ledger, standing) = Ledger::load(tree.clone(), &rows);
+    Ok(Box::new(OfflineStorage {
+        storage,
+        ledger,
+        standing,
+        session,
+    }))
+}
+
+impl OfflineStorage {
+    fn standing_with(&self, tree: &Tree) -> Standing {
+        let (old, mut standing) = (&self.ledger.tree, self.standing.clone());
+        let lineage = &mut standing.lineage;
+        lineage.go_offline(OfflineKind::Local, old, &mut standing.base);
+        lineage.enter(Span {
+            session: self.session,
+            start: old.root().version,
+            term: 0,
+        });
+        lineage.is_detached |= tree.find(TREE_NAME.as_bytes()).is_none();
+        standing.confirmed = tree.root().version;
+        standing
+    }
+}
+
+impl Storage for OfflineStorage {
+    fn set_busy_timeout(&mut self, patience: BusyTimeout) {
+        self.storage.set_busy_timeout(patience);
+    }
+
+    fn commit(&mut self, changes: &[Change]) -> Result<(), StorageError> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let mut tree = self.ledger.tree.clone();
+        changes.iter().for_each(|change| tree.redo(change));
+        let standing = self.standing_with(&tree);
+        let (ledger, edits) = self.ledger.next(&tree, &standing);
+        self.storage.commit_with(changes, &edits)?;
+        (self.ledger, self.standing) = (ledger, standing);
+        Ok(())
+    }
+
+    fn replace(&mut self, _: &Tree, _: &Tree) -> Result<(), StorageError> {
+        let text = "only the cluster replaces the tree of a member";
+        Err(StorageError::Failed(text.into()))
+    }
+
+    fn syncer(&self) -> Arc<dyn Syncer> {
+        self.storage.syncer()
+    }
+
+    fn backup(&mut self) -> Result<(), StorageError> {
+        self.storage.backup()
+    }
+
+    fn probe(&mut self) -> Result<(), StorageError> {
+        self.storage.probe()
+    }
+}

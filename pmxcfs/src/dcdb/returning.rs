@@ -1,0 +1,120 @@
+//! Decides what becomes of a member's own tree when it takes over the leader's.
+
+use super::ledger::Standing;
+use crate::{
+    memdb::Tree,
+    merge::{Scope, estimate_fork},
+    wire::lineage::{Claim, Lineage, OfflineKind, Trust},
+};
+
+/// What a member knows about the tree that it takes over.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Leader {
+    /// `None` if only legacy members have it.
+    pub(super) claim: Option<Claim>,
+    /// Whether it is that of a running majority.
+    pub(super) is_live: bool,
+    /// Whether a legacy member overrules the running majority to which this member belongs.
+    pub(super) is_takeover: bool,
+    /// Whether this member is the first of those that give up the same tree. Only that one merges.
+    pub(super) is_first: bool,
+}
+
+/// See [`verdict`].
+#[derive(Debug)]
+pub(super) struct Verdict {
+    /// The fork, and which of the changes after it are merged.
+    pub(super) merge: Option<(u64, Scope)>,
+    /// The new tree is known to have all changes of the old one up to this version.
+    pub(super) kept: u64,
+    /// Whether the lineages show that every change which a caller may know of is kept.
+    is_proven: bool,
+    /// Whether the old tree is known to have such changes, or may have, that the new one lacks.
+    is_ahead: bool,
+}
+
+/// Compares a member's tree with the leader's. `answered`: no caller was told of a later change.
+pub(super) fn verdict(
+    own: &Tree,
+    standing: &Standing,
+    answered: u64,
+    new: &Tree,
+    leader: &Leader,
+) -> Verdict {
+    let (lineage, version) = (&standing.lineage, own.root().version);
+    let theirs = leader.claim.as_ref().map(|claim| &claim.lineage);
+    let known = theirs.and_then(|theirs| lineage.fork(version, theirs, new.root().version));
+    let kept = known.map_or(0, |fork| fork.version);
+    let estimate = || estimate_fork(own, new);
+    let offline = lineage
+        .offline
+        .filter(|it| it.kind > OfflineKind::Tentative);
+    // The other nodes have lost their databases, and begun anew.
+    let is_other = |theirs: &Lineage| theirs.cluster != 0 && theirs.cluster != lineage.cluster;
+    let is_reborn = lineage.term > 0 && theirs.is_some_and(is_other);
+    let merge = match (lineage.trust, offline, known) {
+        _ if leader.is_takeover => Some((estimate(), Scope::Takeover)),
+        (Trust::Verified, _, Some(fork)) if offline.is_none() => {
+            // A majority that uses a term again has lost its databases. Else it would have
+            // committed what was answered.
+            let has_forgotten = fork.next_term.is_some_and(|term| term <= lineage.term);
+            let is_missing = standing.confirmed > kept || (has_forgotten && answered > kept);
+            is_missing.then_some((kept, Scope::All))
+        }
+        (Trust::Verified, Some(_), Some(_)) => Some((kept, Scope::All)),
+        (Trust::Verified, _, None) if is_reborn => {
+            Some((estimate(), Scope::Unverified { until: version }))
+        }
+        (_, Some(offline), _) if lineage.trust == Trust::Verified || standing.base.is_some() => {
+            // Of the changes up to the base, the leader cannot have more than its version.
+            let fork = offline.base.min(new.root().version);
+            let until = version;
+            (estimate() > 0).then_some((fork, Scope::Unverified { until }))
+        }
+        (Trust::Verified, ..) => None,
+        (Trust::Repaired { until }, ..) => {
+            let is_behind = leader.is_live || new.root().version >= until;
+            let fork = kept.max(estimate());
+            (fork > 0 && (known.is_some() || !is_behind))
+                .then_some((fork, Scope::Repaired { until }))
+        }
+        (Trust::Unverified { until }, ..) => {
+            // Without a common entry, these are two trees that never had a common base.
+            let fork = kept.max(estimate());
+            let until = if known.is_some() { until } else { 0 };
+            (fork > 0).then_some((fork, Scope::Unverified { until }))
+        }
+    };
+    let is_verified = lineage.trust == Trust::Verified;
+    Verdict {
+        is_proven: is_verified
+            && known.is_some()
+            && merge.is_none()
+            && answered.min(version) <= kept,
+        is_ahead: is_verified && (merge.is_some() || known.is_some()),
+        merge,
+        kept,
+    }
+}
+
+impl Verdict {
+    pub(super) fn merging(count: usize) -> String {
+        format!(
+            "this node has {count} changes that the cluster does not have; they are merged as soon \
+             as it has quorum, and a copy of its database is kept in the backup directory"
+        )
+    }
+
+    /// The warning with which a copy of the old tree is kept, if it is. `is_doubtful`: whether the
+    /// trees themselves suggest a loss. `merged`: how many changes were set aside.
+    pub(super) fn warning(&self, is_doubtful: bool, merged: usize) -> Option<String> {
+        if merged > 0 {
+            return Some(Self::merging(merged));
+        }
+        (!self.is_proven && (is_doubtful || self.is_ahead)).then(|| {
+            "this node's tree may hold changes that the cluster does not have; the cluster's tree \
+             replaces it, a copy of the old database is kept in the backup directory"
+                .to_owned()
+        })
+    }
+}

@@ -1,0 +1,321 @@
+//! Decides when a change is confirmed.
+//!
+//! A session lasts from one synchronization to the next. Its members tell each other how far they
+//! have come, in versions of the tree:
+//!
+//! | a version is | when |
+//! |---|---|
+//! | committed, and shown to readers | a majority has it in its database, under the term of the session |
+//! | confirmed, and its caller answered | it is committed, and every member shows it or was skipped |
+//! | durable, and `fsync` answered | a majority has it on disk |
+//!
+//! Invariant: nothing counts as stored under a term before a majority has promised that term, so no
+//! two sessions store under the same one.
+
+use std::collections::BTreeMap;
+
+use super::election::Votes;
+use crate::wire::{
+    MemberId,
+    note::{Note, Progress},
+};
+
+/// What the members of a session can vouch for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// Members that confirm changes are a majority; with the term of the session.
+    Majority(u64),
+    /// A majority only with legacy members, which confirm nothing. They are taken to have what was
+    /// sent before a note that came back.
+    Mixed,
+    /// No majority. With quorum all the same, its changes are offline changes.
+    Minority,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Peer {
+    progress: Progress,
+    /// The version that it must have seen before callers wait for it again.
+    skipped: Option<u64>,
+}
+
+/// See the table above.
+#[derive(Clone, Debug)]
+pub(super) struct Session {
+    pub(super) id: u64,
+    pub(super) kind: Kind,
+    pub(super) votes: Votes,
+    own: MemberId,
+    /// The members that confirm changes, this one included.
+    peers: BTreeMap<MemberId, Peer>,
+    legacy: Vec<MemberId>,
+    /// What legacy members are taken to have.
+    presumed: u64,
+    /// The last progress of this member that has come back.
+    pub(super) returned: Progress,
+    /// How many notes of this member have come back.
+    pub(super) echoes: u64,
+}
+
+impl Session {
+    /// `members`: each with whether it confirms changes. `term`: above all their promises.
+    pub(super) fn new(
+        id: u64,
+        term: u64,
+        own: MemberId,
+        members: &[(MemberId, bool)],
+        votes: Votes,
+    ) -> Self {
+        let ids = |confirms| {
+            members
+                .iter()
+                .filter(move |it| it.1 == confirms)
+                .map(|it| it.0)
+        };
+        let kind = if votes.is_majority(ids(true).map(|member| member.node)) {
+            Kind::Majority(term)
+        } else if votes.is_majority(members.iter().map(|it| it.0.node)) {
+            Kind::Mixed
+        } else {
+            Kind::Minority
+        };
+        Self {
+            id,
+            kind,
+            votes,
+            own,
+            peers: ids(true).map(|id| (id, Peer::default())).collect(),
+            legacy: ids(false).collect(),
+            presumed: 0,
+            returned: Progress::default(),
+            echoes: 0,
+        }
+    }
+
+    pub(super) fn members(&self) -> impl Iterator<Item = MemberId> + '_ {
+        self.peers.keys().chain(&self.legacy).copied()
+    }
+
+    pub(super) fn legacy(&self) -> &[MemberId] {
+        &self.legacy
+    }
+
+    pub(super) fn is_alone(&self) -> bool {
+        self.peers.len() + self.legacy.len() == 1
+    }
+
+    /// The progress of this member counts before its note comes back.
+    pub(super) fn set_own(&mut self, progress: Progress) {
+        if let Some(peer) = self.peers.get_mut(&self.own) {
+            peer.progress = progress;
+        }
+    }
+
+    pub(super) fn handle(&mut self, from: MemberId, note: Note) {
+        match note {
+            Note::Ack { session, progress } if session == self.id => {
+                let Some(peer) = self.peers.get_mut(&from) else {
+                    return;
+                };
+                peer.skipped = peer.skipped.filter(|version| progress.seen < *version);
+                self.presumed = self.presumed.max(progress.stored);
+                if from == self.own {
+                    self.returned = progress;
+                    self.echoes += 1;
+                } else {
+                    peer.progress = progress;
+                }
+            }
+            Note::Skip {
+                session,
+                member,
+                version,
+            } if session == self.id => {
+                let (is_own, returned) = (member == self.own, self.returned);
+                if let Some(peer) = self.peers.get_mut(&member) {
+                    // Decided by delivered notes alone, as on every other member.
+                    let seen = if is_own { returned } else { peer.progress }.seen;
+                    if seen < version {
+                        peer.skipped = peer.skipped.max(Some(version));
+                    }
+                }
+            }
+            Note::Ack { .. } | Note::Skip { .. } | Note::Refused => {}
+        }
+    }
+
+    /// Whether a majority has promised the term.
+    pub(super) fn is_promised(&self) -> bool {
+        let promised = self.peers.iter().filter(|it| it.1.progress.has_promised);
+        self.votes.is_majority(promised.map(|it| it.0.node))
+    }
+
+    /// The highest version that a majority has reached.
+    fn of_majority(&self, reached: impl Fn(&Progress) -> u64) -> u64 {
+        let presumed = self.legacy.iter().filter(|_| self.kind == Kind::Mixed);
+        let peers = self.peers.iter();
+        let mut all: Vec<(u64, u32)> = peers
+            .map(|(member, peer)| (reached(&peer.progress), member.node))
+            .chain(presumed.map(|member| (self.presumed, member.node)))
+            .collect();
+        all.sort_unstable_by(|a, b| b.cmp(a));
+        let lacks = |count: &usize| !self.votes.is_majority(all[..*count].iter().map(|it| it.1));
+        let counts: Vec<usize> = (1..=all.len()).collect();
+        all.get(counts.partition_point(lacks)).map_or(0, |it| it.0)
+    }
+
+    fn own_progress(&self) -> Progress {
+        self.peers
+            .get(&self.own)
+            .copied()
+            .unwrap_or_default()
+            .progress
+    }
+
+    /// The highest version that may be shown to readers.
+    pub(super) fn committed(&self) -> u64 {
+        match self.kind {
+            Kind::Minority => self.own_progress().stored,
+            Kind::Majority(_) | Kind::Mixed => self.of_majority(|it| it.stored),
+        }
+    }
+
+    fn awaited(&self) -> impl Iterator<Item = (MemberId, &Progress)> {
+        let peers = self.peers.iter();
+        let awaited = peers.filter(|(id, peer)| **id == self.own || peer.skipped.is_none());
+        awaited.map(|(id, peer)| (*id, &peer.progress))
+    }
+
+    /// The highest version whose callers may be answered.
+    pub(super) fn confirmed(&self) -> u64 {
+        let seen = self.awaited().map(|(_, progress)| progress.seen);
+        let presumed = (!self.legacy.is_empty()).then_some(self.presumed);
+        seen.chain(presumed).fold(self.committed(), u64::min)
+    }
+
+    /// The highest version that survives a power cut of all nodes.
+    pub(super) fn durable(&self) -> u64 {
+        match self.kind {
+            Kind::Minority => self.awaited().map(|it| it.1.synced).min().unwrap_or(0),
+            Kind::Majority(_) | Kind::Mixed => self.of_majority(|it| it.synced),
+        }
+    }
+
+    /// The highest version that a member wants to be durable.
+    pub(super) fn wanted(&self) -> u64 {
+        let peers = self.peers.values();
+        peers.map(|peer| peer.progress.wanted).max().unwrap_or(0)
+    }
+
+    /// The other members for which a caller of this version waits.
+    pub(super) fn late(&self, version: u64) -> Vec<MemberId> {
+        let late = self.awaited().filter(|(_, it)| it.seen < version);
+        late.map(|it| it.0).filter(|id| *id != self.own).collect()
+    }
+
+    /// The version that this member has to see before callers wait for it again.
+    pub(super) fn skipped(&self) -> Option<u64> {
+        self.peers.get(&self.own)?.skipped
+    }
+
+    /// Whether this member and any other one are a majority. It then learns of a commit from the
+    /// note of the writer, and can report `stored` and `seen` at once.
+    pub(super) fn commits_in_pairs(&self) -> bool {
+        let pair = |other: &MemberId| self.votes.is_majority([self.own.node, other.node]);
+        matches!(self.kind, Kind::Majority(_))
+            && self.peers.keys().all(|id| *id == self.own || pair(id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(node: u32) -> MemberId {
+        MemberId { node, pid: 1 }
+    }
+
+    /// As node 1 of five sees it.
+    fn session(confirming: &[u32], legacy: &[u32]) -> Session {
+        let members = confirming.iter().map(|node| (member(*node), true));
+        let members = members.chain(legacy.iter().map(|node| (member(*node), false)));
+        let votes = Votes((1..=5).map(|node| (node, 1)).collect());
+        Session::new(7, 2, member(1), &members.collect::<Vec<_>>(), votes)
+    }
+
+    fn ack(session: &mut Session, node: u32, [stored, seen, synced]: [u64; 3]) {
+        let progress = Progress {
+            has_promised: true,
+            stored,
+            seen,
+            synced,
+            wanted: 0,
+        };
+        if node == 1 {
+            session.set_own(progress);
+        }
+        let note = Note::Ack {
+            session: 7,
+            progress,
+        };
+        session.handle(member(node), note);
+    }
+
+    #[test]
+    fn majority_commits_and_all_confirm() {
+        let mut session = session(&[1, 2, 3, 4], &[]);
+        ack(&mut session, 1, [10, 9, 9]);
+        ack(&mut session, 2, [10, 9, 9]);
+        assert!(!session.is_promised());
+        assert_eq!(session.committed(), 0);
+        ack(&mut session, 3, [9, 9, 4]);
+        assert!(session.is_promised());
+        let all = |it: &Session| [it.committed(), it.confirmed(), it.durable()];
+        assert_eq!(all(&session), [9, 0, 4]);
+        ack(&mut session, 4, [10, 8, 8]);
+        assert_eq!(all(&session), [10, 8, 8]);
+    }
+
+    #[test]
+    fn skipped_member_is_awaited_again_when_it_has_caught_up() {
+        let mut session = session(&[1, 2, 3, 4], &[]);
+        for node in 1..=3 {
+            ack(&mut session, node, [20, 20, 0]);
+        }
+        assert_eq!(session.late(10), [member(4)]);
+        let skip = Note::Skip {
+            session: 7,
+            member: member(4),
+            version: 10,
+        };
+        session.handle(member(2), skip);
+        assert_eq!(session.confirmed(), 20);
+        ack(&mut session, 4, [9, 9, 0]);
+        assert_eq!(session.confirmed(), 20);
+        ack(&mut session, 4, [12, 12, 0]);
+        assert_eq!(session.confirmed(), 12);
+    }
+
+    #[test]
+    fn legacy_members_count_once_note_has_come_back() {
+        let mut session = session(&[1], &[2, 3]);
+        assert_eq!(session.kind, Kind::Mixed);
+        session.set_own(Progress {
+            stored: 10,
+            ..Progress::default()
+        });
+        assert_eq!(session.committed(), 0);
+        ack(&mut session, 1, [10, 10, 0]);
+        assert_eq!(session.confirmed(), 10);
+    }
+
+    #[test]
+    fn notes_of_other_sessions_do_not_count() {
+        let mut session = session(&[1, 2, 3], &[]);
+        session.id = 8;
+        for node in 1..=3 {
+            ack(&mut session, node, [10, 10, 10]);
+        }
+        assert_eq!((session.committed(), session.durable()), (0, 0));
+    }
+}

@@ -1,0 +1,59 @@
+//! Claims and notes: the messages that members without them ignore.
+//!
+//! A member that makes a claim holds back its state until every member has sent a claim or a state.
+//! All of them reach that point with the same message, and so with the same knowledge.
+
+use bytes::Bytes;
+
+use super::{App, Dfsm, Member, Message, Mode, Opening, Violation, seconds};
+use crate::wire::{MemberId, note::Aside};
+
+impl<A: App> Dfsm<A> {
+    /// Creates a message for [`App::note`].
+    pub(crate) fn make_note(note: Bytes) -> Bytes {
+        Aside::Note(note).into_message().encode(A::PROTOCOL)
+    }
+
+    /// Starts a synchronization without a change of membership. All members must make claims: a C
+    /// daemon would not take part.
+    pub(crate) fn synchronize_again(&mut self, now: u64) {
+        self.epoch_counter = self.epoch_counter.wrapping_add(1);
+        let epoch = super::Epoch::new(self.epoch_counter, seconds(now), self.own);
+        let time = seconds(now);
+        self.send(&Message::SyncStart { time, epoch }, false);
+    }
+
+    pub(super) fn handle_aside(&mut self, now: u64, from: MemberId, aside: Aside) {
+        match aside {
+            Aside::Note(note) => self.app.note(from, note),
+            Aside::Claim(epoch, claim) if epoch == self.epoch && self.owes_state => {
+                if let Some(member) = self.members.iter_mut().find(|member| member.id == from) {
+                    member.claim = Some(claim);
+                }
+                self.state_if_opened(now);
+            }
+            Aside::Claim(..) => {}
+        }
+    }
+
+    pub(super) fn state_if_opened(&mut self, now: u64) {
+        if !self.owes_state || self.mode != Mode::StartSync {
+            return;
+        }
+        let opening = |member: &Member| {
+            let claim = member.claim.clone().map(Opening::Claim);
+            let opening = claim.or_else(|| member.state.clone().map(Opening::State))?;
+            Some((member.id, opening))
+        };
+        let openings: Option<Vec<_>> = self.members.iter().map(opening).collect();
+        let own = self.members.iter().position(|member| member.id == self.own);
+        let (Some(openings), Some(own)) = (openings, own) else {
+            return;
+        };
+        self.owes_state = false;
+        match self.app.state_among(now, &openings, own) {
+            Ok(blob) => self.send_state(now, blob),
+            Err(Violation(reason)) => self.leave(reason),
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! The lineage of a tree, as members store it, and the claim in which they tell it to each other.
+//!
+//! Decoders ignore bytes after the last known field, so that later versions can add fields.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::{DecodeError, Reader, length_field};
+
+/// Where a tree comes from.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Lineage {
+    /// Identifies the cluster, whatever its name; 0 if unknown.
+    pub(crate) cluster: u64,
+    /// The highest term that this node has agreed to.
+    pub(crate) promised: u64,
+    /// Term of the last majority whose tree this is; 0 if there was none.
+    pub(crate) term: u64,
+    /// Whether daemons that keep no terms may have changed the tree since.
+    pub(crate) is_mixed: bool,
+    /// Whether the tree has served a standalone node since.
+    pub(crate) is_detached: bool,
+    pub(crate) trust: Trust,
+    pub(crate) offline: Option<Offline>,
+    /// The last sessions in which the tree was changed, oldest first.
+    pub(crate) spans: Vec<Span>,
+    /// Nodes that have stored this lineage.
+    pub(crate) nodes: Vec<u32>,
+}
+
+/// The versions that one session made: from its start to that of the next span.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Span {
+    pub(crate) session: u64,
+    /// Version of the tree before its first change.
+    pub(crate) start: u64,
+    /// Term of the session; 0 if it had none of its own.
+    pub(crate) term: u64,
+}
+
+/// Whether the lineage describes all of the tree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Trust {
+    #[default]
+    Verified,
+    /// Another program has changed the database after this version.
+    Unverified { until: u64 },
+    /// The database was damaged at this version; entries may be missing.
+    Repaired { until: u64 },
+}
+
+/// Changes that were made without a majority of the copies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Offline {
+    pub(crate) kind: OfflineKind,
+    /// Version of the tree before the first of them.
+    pub(crate) base: u64,
+}
+
+/// How offline changes were made, in ascending order of their authority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum OfflineKind {
+    /// They were delivered while the cluster fell apart, and no caller was told of success.
+    Tentative,
+    /// In local mode, or by a command on the database.
+    Local,
+    /// With a quorum that another partition may have had as well.
+    Forced,
+    /// With the only quorum, which a device or a tie breaker gave to half of the nodes or less.
+    Witnessed,
+}
+
+/// What a member says about its tree before a synchronization.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Claim {
+    /// Differs from that of every other claim.
+    pub(crate) nonce: u64,
+    pub(crate) version: u64,
+    pub(crate) mtime: u32,
+    /// Combined digests of all entries.
+    pub(crate) sum: u128,
+    /// Stands for the text of the `corosync.conf` in the tree.
+    pub(crate) conf: u32,
+    /// Whether the tree has nothing but the configuration that a first start imports.
+    pub(crate) is_blank: bool,
+    /// No caller was told of the success of a later change.
+    pub(crate) answered: u64,
+    /// Version of the `corosync.conf` that lists the votes.
+    pub(crate) config_version: u64,
+    /// Node ID and votes of all nodes.
+    pub(crate) votes: Vec<(u32, u32)>,
+    /// Nodes that have been in the group, without a break, since this member's last majority.
+    pub(crate) steady: Vec<u32>,
+    pub(crate) lineage: Lineage,
+}
+
+impl Lineage {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        out.put_u64_le(self.cluster);
+        out.put_u64_le(self.promised);
+        out.put_u64_le(self.term);
+        out.put_u8(u8::from(self.is_mixed) | u8::from(self.is_detached) << 1);
+        let (trust, until) = match self.trust {
+            Trust::Verified => (0, 0),
+            Trust::Unverified { until } => (1, until),
+            Trust::Repaired { until } => (2, until),
+        };
+        out.put_u8(trust);
+        out.put_u64_le(until);
+        out.put_u8(self.offline.map_or(0, |offline| offline.kind as u8 + 1));
+        out.put_u64_le(self.offline.map_or(0, |offline| offline.base));
+        put_list(&mut out, &self.spans, |out, span| {
+            out.put_u64_le(span.session);
+            out.put_u64_le(span.start);
+            out.put_u64_le(span.term);
+        });
+        put_list(&mut out, &self.nodes, |out, node| out.put_u32_le(*node));
+        out.freeze()
+    }
+
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let reader = &mut Reader::new(bytes);
+        let (cluster, promised, term) = (reader.u64()?, reader.u64()?, reader.u64()?);
+        let flags = reader.u8()?;
+        let trust = match (reader.u8()?, reader.u64()?) {
+            (0, _) => Trust::Verified,
+            (1, until) => Trust::Unverified { until },
+            (2, until) => Trust::Repaired { until },
+            _ => return Err(DecodeError::Malformed("unknown trust in a lineage")),
+        };
+        let kind = match reader.u8()? {
+            0 => None,
+            1 => Some(OfflineKind::Tentative),
+            2 => Some(OfflineKind::Local),
+            3 => Some(OfflineKind::Forced),
+            4 => Some(OfflineKind::Witnessed),
+            _ => return Err(DecodeError::Malformed("unknown kind of offline changes")),
+        };
+        let base = reader.u64()?;
+        let span = |reader: &mut Reader| {
+            Ok(Span {
+                session: reader.u64()?,
+                start: reader.u64()?,
+                term: reader.u64()?,
+            })
+        };
+        Ok(Self {
+            cluster,
+            promised,
+            term,
+            is_mixed: flags & 1 != 0,
+            is_detached: flags & 2 != 0,
+            trust,
+            offline: kind.map(|kind| Offline { kind, base }),
+            spans: list(reader, span)?,
+            nodes: list(reader, Reader::u32)?,
+        })
+    }
+}
+
+impl Claim {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        out.put_u64_le(self.nonce);
+        out.put_u64_le(self.version);
+        out.put_u32_le(self.mtime);
+        out.put_u128_le(self.sum);
+        out.put_u32_le(self.conf);
+        out.put_u8(self.is_blank.into());
+        out.put_u64_le(self.answered);
+        out.put_u64_le(self.config_version);
+        put_list(&mut out, &self.votes, |out, (node, votes)| {
+            out.put_u32_le(*node);
+            out.put_u32_le(*votes);
+        });
+        put_list(&mut out, &self.steady, |out, node| out.put_u32_le(*node));
+        let lineage = self.lineage.encode();
+        out.put_u32_le(length_field(lineage.len()));
+        out.put_slice(&lineage);
+        out.freeze()
+    }
+
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let reader = &mut Reader::new(bytes);
+        Ok(Self {
+            nonce: reader.u64()?,
+            version: reader.u64()?,
+            mtime: reader.u32()?,
+            sum: u128::from_le_bytes(reader.array()?),
+            conf: reader.u32()?,
+            is_blank: reader.u8()? != 0,
+            answered: reader.u64()?,
+            config_version: reader.u64()?,
+            votes: list(reader, |reader| Ok((reader.u32()?, reader.u32()?)))?,
+            steady: list(reader, Reader::u32)?,
+            lineage: {
+                let len = super::size_of_field(reader.u32()?);
+                Lineage::decode(reader.take(len)?)?
+            },
+        })
+    }
+}
+
+fn put_list<T>(out: &mut BytesMut, items: &[T], put: impl Fn(&mut BytesMut, &T)) {
+    out.put_u32_le(length_field(items.len()));
+    for item in items {
+        put(out, item);
+    }
+}
+
+/// The count is not trusted with an allocation: each item consumes input.
+fn list<T>(
+    reader: &mut Reader,
+    item: impl Fn(&mut Reader) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    (0..reader.u32()?).map(|_| item(reader)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn sample() -> Claim {
+        Claim {
+            nonce: 1,
+            version: 2,
+            mtime: 3,
+            sum: 4,
+            conf: 16,
+            is_blank: false,
+            answered: 5,
+            config_version: 6,
+            votes: vec![(1, 1), (2, 3)],
+            steady: vec![2],
+            lineage: Lineage {
+                cluster: 7,
+                promised: 9,
+                term: 8,
+                is_mixed: false,
+                is_detached: true,
+                trust: Trust::Repaired { until: 10 },
+                offline: Some(Offline {
+                    kind: OfflineKind::Forced,
+                    base: 11,
+                }),
+                spans: vec![Span {
+                    session: 12,
+                    start: 13,
+                    term: 14,
+                }],
+                nodes: vec![15],
+            },
+        }
+    }
+
+    /// Databases hold these bytes.
+    #[test]
+    fn lineage_keeps_its_format() {
+        let encoded = sample().lineage.encode();
+        let text: String = encoded.iter().map(|byte| format!("{byte:02x}")).collect();
+        let fields = "0700000000000000 0900000000000000 0800000000000000 02 02 0a00000000000000 \
+                      03 0b00000000000000 01000000 0c00000000000000 0d00000000000000 \
+                      0e00000000000000 01000000 0f000000";
+        assert_eq!(text, fields.replace(' ', ""));
+    }
+
+    #[test]
+    fn claim_may_grow_but_not_shrink() {
+        let bytes = sample().encode();
+        let longer = [&bytes[..], b"later field"].concat();
+        assert_eq!(Claim::decode(longer.into()), Ok(sample()));
+        for len in 0..bytes.len() {
+            assert!(Claim::decode(bytes.slice(..len)).is_err(), "{len}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn damaged_claim_is_rejected_or_stable(at in 0usize..150, byte: u8) {
+            let mut bytes = sample().encode().to_vec();
+            bytes[at] = byte;
+            if let Ok(claim) = Claim::decode(bytes.into()) {
+                prop_assert_eq!(Claim::decode(claim.encode()), Ok(claim));
+            }
+        }
+    }
+}
