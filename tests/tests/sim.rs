@@ -20,9 +20,10 @@ fn run_all(histories: impl Fn(u64) -> Options + Sync, count: u64) -> Counts {
 fn with_faults(seed: u64, nodes: usize, faults: &[Fault]) -> Options {
     Options {
         nodes,
-        steps: 2500,
+        steps: 5000,
         faults: faults.to_vec(),
-        fault_gap: 120,
+        fault_gap: 300,
+        legacy: 0,
         clients: 2,
         ..Options::draw(seed)
     }
@@ -35,7 +36,8 @@ fn histories_keep_rules() {
     assert!(counts.acknowledged > HISTORIES * 5, "{counts:?}");
     assert!(counts.replaced > HISTORIES, "{counts:?}");
     assert!(counts.refused > HISTORIES / 20, "{counts:?}");
-    assert!(counts.superseded > 0, "{counts:?}");
+    assert!(counts.offline > HISTORIES / 20, "{counts:?}");
+    assert!(counts.strict > HISTORIES / 5, "{counts:?}");
 }
 
 #[test]
@@ -88,8 +90,11 @@ fn quorum_is_lost_between_proposal_and_delivery() {
 
 #[test]
 fn cluster_survives_disk_failure_at_commit() {
-    let counts = run_all(|at| with_faults(at, 3, &[Fault::DiskFull]), 40);
-    assert!(counts.leaves > 0, "{counts:?}");
+    let counts = run_all(
+        |at| with_faults(at, 3, &[Fault::DiskFull, Fault::DiskHangs]),
+        40,
+    );
+    assert_eq!(counts.superseded, 0, "{counts:?}");
 }
 
 #[test]
@@ -107,16 +112,33 @@ fn cluster_survives_node_that_nobody_hears() {
 
 #[test]
 fn acknowledged_changes_survive_network_faults() {
-    // If messages are delivered only once all members have them, and no node leaves or loses its
-    // disk, no acknowledged change may lose to another history.
-    let options = |at| Options {
-        safe_delivery: true,
-        uneven_start: false,
-        unchecked_writers: false,
-        ..with_faults(at, 5, &[Fault::Pause, Fault::Backpressure])
-    };
-    let counts = run_all(options, 60);
-    assert_eq!(counts.superseded, 0, "{counts:?}");
+    let faults = [
+        Fault::Partition,
+        Fault::OneWay,
+        Fault::Pause,
+        Fault::Freeze,
+        Fault::CrashAll,
+    ];
+    for nodes in [3, 5] {
+        let counts = run_all(|at| with_faults(at, nodes, &faults), 100);
+        assert_eq!(counts.superseded, 0, "{counts:?}");
+        assert!(counts.strict > 50 && counts.late > 0, "{counts:?}");
+    }
+}
+
+#[test]
+fn offline_changes_are_merged_or_listed() {
+    let faults = [
+        Fault::Partition,
+        Fault::ForcedQuorum,
+        Fault::LocalMode,
+        Fault::Stopped,
+    ];
+    for nodes in [2, 3, 5] {
+        let counts = run_all(|at| with_faults(at, nodes, &faults), 100);
+        assert_eq!(counts.superseded, 0, "{counts:?}");
+        assert!(counts.offline > 0, "{counts:?}");
+    }
 }
 
 /// Returns the first history in which a defect is detected.
@@ -124,9 +146,10 @@ fn noticed(defect: Defect) -> Option<Report> {
     let history = |seed| {
         let mut options = Options::draw(seed);
         options.nodes = 3;
-        options.steps = 3000;
+        options.steps = 6000;
+        options.legacy = 0;
         options.faults = vec![Fault::Partition, Fault::Crash, Fault::Pause];
-        options.fault_gap = 150;
+        options.fault_gap = 400;
         options.clients = 2;
         options.defect = Some((defect, usize::try_from(seed % 3).expect("small")));
         World::new(options).run()
@@ -142,11 +165,15 @@ fn checkers_detect_defects() {
             .map(|failure| failure.checker);
         let expected: &[&str] = match defect {
             Defect::IgnoreQuorum => &["no change without quorum"],
-            Defect::SwapOrder => &["synchronized members are equal", "same changes, same tree"],
-            Defect::KeepDeleted => &["synchronized members are equal", "same changes, same tree"],
+            Defect::SwapOrder => &["synchronized members are equal", "one committed history"],
             Defect::AnswerEarly => &["stored before acknowledged"],
             Defect::DropRow => &["database equals tree"],
-            Defect::StaleState | Defect::NoRounds => &["highest version wins"],
+            Defect::HighestWins => &[
+                "the healed cluster recovers",
+                "acknowledged changes survive",
+            ],
+            Defect::StaleCache => &["seen when acknowledged", "acknowledged changes survive"],
+            Defect::NoSync => &["durable when synced"],
         };
         let is_expected = checker.is_some_and(|checker| expected.contains(&checker));
         assert!(is_expected, "{defect:?}: {checker:?}");

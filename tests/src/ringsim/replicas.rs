@@ -52,22 +52,23 @@ impl Replicas {
         let nodes = usize::try_from(options.nodes).unwrap_or(1);
         let mut inner = sim::Options::draw(options.seed);
         inner.nodes = nodes;
-        inner.unchecked_writers = false;
+        inner.legacy = 0;
+        let tree = sim::grown(&workload::skeleton(nodes));
+        let disks: Vec<Disk> = (0..nodes).map(|_| Disk::new(&tree)).collect();
         let mut env = Env {
             net: Net::new(nodes, false, false),
-            check: Checker::new(nodes, true),
+            check: Checker::new(&disks, false),
             rng: Rng::new(options.seed ^ 0x7265_706c_6963_6173),
             trace: Trace::default(),
             now_ms: 0,
             last_pid: 1 << 20,
             options: inner,
         };
-        let (tree, line) = sim::grow(&mut env.check, &workload::skeleton(nodes));
         let daemons = (0..nodes)
             .map(|node| {
                 env.net.daemon_gone(node);
                 let ahead = env.rng.below(env.options.skew_secs + 1);
-                Daemon::start(node, Disk::new(&tree, line), &mut env, ahead)
+                Daemon::start(node, disks[node].clone(), &mut env, ahead)
             })
             .collect();
         Self {
@@ -130,7 +131,6 @@ impl Replicas {
                 let event = Event::Deliver {
                     from: MemberId { node: nodeid, pid },
                     payload: data,
-                    quorate: self.quorate[node] == Some(true),
                 };
                 self.env.net.tell(node, group, event);
             }
@@ -149,7 +149,7 @@ impl Replicas {
                 let event = Event::Members {
                     view: self.view(ring, &members, &left),
                     members,
-                    joined: !joined.is_empty(),
+                    joined: joined.iter().map(member).collect(),
                 };
                 self.env.net.tell(node, group, event);
             }
@@ -177,8 +177,9 @@ impl Replicas {
             return;
         }
         let nodes = self.env.options.nodes;
-        if let Deed::Change(op) = workload::deed(&mut self.env.rng, node, nodes, false) {
-            self.daemons[node].propose(&self.env, 0, op, false);
+        let deed = workload::deed(&mut self.env.rng, node, nodes, false);
+        if !matches!(deed, Deed::Key(..) | Deed::Log(_)) {
+            self.daemons[node].serve(&mut self.env, 0, deed);
         }
     }
 
@@ -291,15 +292,16 @@ impl World {
         if let Some(replicas) = &mut self.replicas {
             for node in 0..replicas.daemons.len() {
                 let path = Bytes::from(format!("fresh-{node}"));
-                replicas.daemons[node].propose(&replicas.env, 0, Op::Create { path }, false);
+                let deed = Deed::Change(Op::Create { path });
+                replicas.daemons[node].serve(&mut replicas.env, 0, deed);
             }
         }
         self.settle_once()?;
-        let Some(replicas) = &self.replicas else {
+        let Some(replicas) = &mut self.replicas else {
             return Ok(());
         };
-        sim::compare(&replicas.daemons)?;
-        let tree = replicas.daemons[0].config.app().tree();
+        sim::compare(&replicas.daemons, &mut replicas.env.check)?;
+        let tree = replicas.daemons[0].tree();
         let there = |node: usize| tree.find(format!("fresh-{node}").as_bytes()).is_some();
         if !(0..replicas.daemons.len()).all(there) {
             return Err(Failure::new(

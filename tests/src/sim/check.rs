@@ -1,31 +1,30 @@
 //! Checkers that observe all nodes from outside.
 //!
-//! Which acknowledged changes may be lost depends only on how a synchronization selects the winning
-//! state: the highest version wins, then the latest time, then the lowest node ID. A change can
-//! lose only to another history of at least the same length. Such histories arise if only some
-//! members received messages before the network broke, if databases lost transactions, or if
-//! daemons were down while their hosts counted for quorum. The checkers verify that:
+//! Some changes of the clients are *traced*: they create a file or append a line with a token that is
+//! used once, and nothing removes it. As long as a history has only faults under which the guarantees
+//! hold in full, it is *strict*:
 //!
-//! - every member ends a synchronization with the history of the winner ([`Checker::evaluated`]);
-//! - a synchronization never goes back to an earlier state of the same history;
-//! - a change that a majority had, and that none of them lost on its own, stays in the history that
-//!   a majority agrees on in every later synchronization, unless an earlier one selected another
-//!   history by the rule above ([`Checker::evaluated`]);
-//! - an acknowledged change is on disk on its node and was ordered in a quorate ring
-//!   ([`Checker::acknowledged`]);
-//! - synchronized members of one configuration that processed the same messages have equal trees,
-//!   and equal histories mean equal trees everywhere.
+//! - there is one committed history: readers anywhere see the same tree at the same version;
+//! - a node that answers a call shows every change that was acknowledged before the call began;
+//! - when a change is acknowledged, a majority has stored it and every member that keeps up shows it;
+//! - an append arrives once if it was acknowledged, and never if it was refused.
+//!
+//! In every history:
+//!
+//! - an acknowledged change is in the final tree or among its conflicts. If faults took it from a
+//!   disk, a copy in a backup is enough; if they took it from all, it is gone;
+//! - what `fsync` has acknowledged is on the disks of a majority;
+//! - synchronized members that processed the same messages have equal trees.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-use pmxcfs::{
-    memdb::{Root, Tree},
-    wire::{MemberId, dfsm::Epoch},
-};
+use bytes::Bytes;
+use pmxcfs::memdb::{Tree, TreeEntry};
 
 use super::{
-    lines::{LineId, Lines},
+    disk::{Disk, mentions},
     net::Node,
+    workload::{JOURNAL, TRACED},
 };
 
 /// A violated invariant.
@@ -45,47 +44,27 @@ impl Failure {
     }
 }
 
-/// The state that a member sent at the start of a synchronization.
-#[derive(Clone, Debug)]
-struct Stated {
-    root: Root,
-    line: LineId,
-    tree: Tree,
-}
-
-/// A synchronization.
-#[derive(Clone, Debug, Default)]
-struct Round {
-    states: BTreeMap<MemberId, Stated>,
-    /// Acknowledged changes that a majority had when the first state was sent.
-    safe: Vec<Acknowledged>,
-}
-
-/// An acknowledged change.
-#[derive(Clone, Copy, Debug)]
-struct Acknowledged {
-    line: LineId,
-    node: Node,
-}
-
 /// Counters of rare events, so that tests can check that they occurred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Completed synchronizations of two or more members, summed over the members.
+    /// Completed synchronizations, summed over the members.
     pub rounds: u64,
     /// Trees replaced by the leader's.
     pub replaced: u64,
-    /// Acknowledged changes that lost to another history in a synchronization.
+    /// Acknowledged changes that only a backup has in the end, or no disk at all.
     pub superseded: u64,
     /// Acknowledged changes.
     pub acknowledged: u64,
-    /// Messages rejected for lack of quorum.
+    /// Changes rejected for lack of quorum.
     pub refused: u64,
-    /// Changes acknowledged although ordered without quorum, because quorum returned before their
-    /// delivery.
+    /// Calls whose outcome is unknown.
     pub late: u64,
     /// How often a node left a group.
     pub leaves: u64,
+    /// Changes acknowledged without a majority of the copies.
+    pub offline: u64,
+    /// Histories that were strict to their end.
+    pub strict: u64,
 }
 
 impl Counts {
@@ -98,44 +77,81 @@ impl Counts {
         self.refused += other.refused;
         self.late += other.late;
         self.leaves += other.leaves;
+        self.offline += other.offline;
+        self.strict += other.strict;
     }
+}
+
+/// An acknowledged change with a token.
+#[derive(Clone, Debug)]
+struct Traced {
+    token: Bytes,
+    node: Node,
+    /// Whether a fault took it from a disk, or a daemon of the old protocol may have dropped it.
+    is_eroded: bool,
+    /// Whether no disk had it after that.
+    is_destroyed: bool,
+}
+
+/// What the checkers know of a node.
+#[derive(Clone, Debug)]
+pub struct Observed {
+    /// Its disk.
+    pub disk: Disk,
+    /// The tree that all of its readers see.
+    pub seen: Tree,
+    /// Whether the other members have gone on without it since it last caught up.
+    pub is_skipped: bool,
 }
 
 /// See the module documentation.
 #[derive(Debug)]
 pub struct Checker {
-    /// The histories of all trees.
-    pub lines: Lines,
     /// Event counters.
     pub counts: Counts,
-    /// Number of nodes in the cluster.
-    nodes: usize,
+    /// By node.
+    pub nodes: Vec<Observed>,
+    /// Whether some members keep to the old protocol.
+    has_legacy: bool,
+    is_strict: bool,
     failure: Option<Failure>,
-    rounds: BTreeMap<[u32; 4], Round>,
-    order: Vec<[u32; 4]>,
     synced: BTreeMap<(u64, u64), (Node, Tree)>,
-    acknowledged: Vec<Acknowledged>,
-    compare_lines: bool,
+    committed: BTreeMap<u64, Tree>,
+    traced: Vec<Traced>,
+    refused: Vec<Bytes>,
+    tokens: u64,
 }
 
-/// Maximum number of synchronizations and positions to remember.
+/// Maximum number of positions and versions to remember.
 const REMEMBERED: usize = 4096;
 
+/// Whether a tree has the file or the line with this token, where a client has put it.
+fn shows(tree: &Tree, token: &[u8]) -> bool {
+    let path = [TRACED.as_bytes(), b"/", token].concat();
+    let journal = || tree.find(JOURNAL.as_bytes());
+    tree.find(&path).is_some() || journal().is_some_and(|entry| mentions(entry, token))
+}
+
 impl Checker {
-    /// Creates the checkers for a cluster. Set `compare_lines` if every write changes the version
-    /// of the tree.
+    /// Creates the checkers for a cluster with these disks.
     #[must_use]
-    pub fn new(nodes: usize, compare_lines: bool) -> Self {
+    pub fn new(disks: &[Disk], has_legacy: bool) -> Self {
+        let observed = |disk: &Disk| Observed {
+            disk: disk.clone(),
+            seen: Tree::new(),
+            is_skipped: false,
+        };
         Self {
-            lines: Lines::default(),
             counts: Counts::default(),
-            nodes,
+            nodes: disks.iter().map(observed).collect(),
+            has_legacy,
+            is_strict: !has_legacy,
             failure: None,
-            rounds: BTreeMap::new(),
-            order: Vec::new(),
             synced: BTreeMap::new(),
-            acknowledged: Vec::new(),
-            compare_lines,
+            committed: BTreeMap::new(),
+            traced: Vec::new(),
+            refused: Vec::new(),
+            tokens: 0,
         }
     }
 
@@ -150,149 +166,35 @@ impl Checker {
         self.failure.take()
     }
 
-    fn majority(&self) -> usize {
-        self.nodes / 2 + 1
+    /// Something has happened under which only the rules for every history hold.
+    pub fn relax(&mut self) {
+        self.is_strict = false;
     }
 
-    /// Records that a node has reached the given history.
-    pub fn holds(&mut self, node: Node, line: LineId, tree: &Tree) {
-        self.lines.hold(node, line);
-        if self.compare_lines && !self.lines.same_tree(line, tree) {
-            let text = format!("node {}: same changes, different tree", node + 1);
-            self.fail("same changes, same tree", text);
-        }
+    /// Returns a token that no other change has, and that is no part of another one.
+    pub fn token(&mut self) -> Bytes {
+        self.tokens += 1;
+        format!("T{}T", self.tokens).into()
     }
 
-    /// Records the state that a member sends for a synchronization.
-    pub fn stated(&mut self, epoch: Epoch, member: MemberId, line: LineId, tree: &Tree) {
-        let key = key_of(epoch);
-        if !self.rounds.contains_key(&key) {
-            self.order.push(key);
-            let majority = self.majority();
-            let safe = |change: &&Acknowledged| self.lines.is_safe(change.line, majority);
-            let round = Round {
-                states: BTreeMap::new(),
-                safe: self.acknowledged.iter().filter(safe).copied().collect(),
-            };
-            self.rounds.insert(key, round);
-        }
-        let stated = Stated {
-            root: tree.root(),
-            line,
-            tree: tree.clone(),
-        };
-        self.rounds
-            .entry(key)
-            .or_default()
-            .states
-            .insert(member, stated);
-        if self.order.len() > REMEMBERED / 64 {
-            let oldest = self.order.remove(0);
-            self.rounds.remove(&oldest);
-        }
+    /// How many traced changes have been acknowledged.
+    #[must_use]
+    pub fn traced(&self) -> usize {
+        self.traced.len()
     }
 
-    /// Returns the history that wins a synchronization.
-    fn winner(&self, epoch: Epoch, members: &[MemberId]) -> Option<(LineId, Tree)> {
-        let round = self.rounds.get(&key_of(epoch))?;
-        let mut best: Option<&Stated> = None;
-        for member in members {
-            let stated = round.states.get(member)?;
-            let rank = |stated: &Stated| (stated.root.version, stated.root.mtime);
-            if best.is_none_or(|best| rank(stated) > rank(best)) {
-                best = Some(stated);
+    /// Runs a fault that may take changes from the disk of a node.
+    pub fn erode(&mut self, node: Node, fault: impl FnOnce(&Disk)) {
+        self.relax();
+        let disk = &self.nodes[node].disk;
+        let had: Vec<bool> = self.traced.iter().map(|it| disk.has(&it.token)).collect();
+        fault(disk);
+        for (traced, had) in self.traced.iter_mut().zip(had) {
+            if had && !disk.has(&traced.token) {
+                traced.is_eroded = true;
+                traced.is_destroyed |= !self.nodes.iter().any(|it| it.disk.has(&traced.token));
             }
         }
-        best.map(|best| (best.line, best.tree.clone()))
-    }
-
-    /// Checks a member that has received all states. `own` is its history if it does not wait for
-    /// updates.
-    pub fn evaluated(
-        &mut self,
-        epoch: Epoch,
-        node: Node,
-        members: &[MemberId],
-        own: Option<LineId>,
-    ) {
-        self.counts.rounds += 1;
-        let Some((winner, _)) = self.winner(epoch, members) else {
-            let text = format!("node {}: evaluated a state that no node sent", node + 1);
-            return self.fail("states are sent before use", text);
-        };
-        if own.is_some_and(|line| line != winner) {
-            let text = format!("node {}: synchronized without the winning tree", node + 1);
-            return self.fail("highest version wins", text);
-        }
-        self.judge_losers(epoch, members, winner);
-        if members.len() >= self.majority() {
-            self.look_for_lost(epoch, node, winner);
-        }
-    }
-
-    fn judge_losers(&mut self, epoch: Epoch, members: &[MemberId], winner: LineId) {
-        let round = self.rounds.get(&key_of(epoch));
-        let line = |member| {
-            let stated = round.and_then(|round| round.states.get(member));
-            stated.map(|stated| stated.line)
-        };
-        let lines: Vec<LineId> = members.iter().filter_map(line).collect();
-        for line in lines {
-            let is_lost = |change: &&Acknowledged| {
-                self.lines.contains(line, change.line)
-                    && !self.lines.contains(winner, change.line)
-                    && !self.lines.is_superseded(change.line)
-            };
-            let lost = self.acknowledged.iter().filter(is_lost).count();
-            self.counts.superseded += lost as u64;
-            let fork = self.lines.fork(line, winner);
-            if fork == winner && self.lines.version(line) > self.lines.version(winner) {
-                self.fail(
-                    "synchronization never goes back",
-                    "the winner is an earlier state of a loser",
-                );
-            }
-            self.lines.supersede(line, winner);
-        }
-    }
-
-    fn look_for_lost(&mut self, epoch: Epoch, node: Node, winner: LineId) {
-        let majority = self.majority();
-        let lines = &self.lines;
-        let round = self.rounds.get(&key_of(epoch));
-        let safe = round.into_iter().flat_map(|round| &round.safe);
-        let lost = safe.copied().find(|change| {
-            lines.is_safe(change.line, majority) && !lines.contains(winner, change.line)
-        });
-        if let Some(lost) = lost {
-            let text = format!(
-                "node {} and a majority agree on a tree without a change acknowledged on node {}",
-                node + 1,
-                lost.node + 1
-            );
-            self.fail("acknowledged changes survive", text);
-        }
-    }
-
-    /// Returns the history of a member that took over the leader's tree.
-    pub fn committed(
-        &mut self,
-        epoch: Epoch,
-        node: Node,
-        members: &[MemberId],
-        tree: &Tree,
-    ) -> LineId {
-        self.counts.replaced += 1;
-        let Some((line, winner)) = self.winner(epoch, members) else {
-            let text = format!("node {}: adopted a tree that no node sent", node + 1);
-            self.fail("states are sent before use", text);
-            return LineId::EMPTY;
-        };
-        if winner != *tree {
-            let text = format!("node {}: adopted a tree other than the winner's", node + 1);
-            self.fail("highest version wins", text);
-        }
-        line
     }
 
     /// Checks a synchronized member after it processed `at` messages of a configuration.
@@ -318,31 +220,138 @@ impl Checker {
         }
     }
 
-    /// Records that a node applied a change that was ordered in a ring without quorum. `overtaken`
-    /// means that the node learned of the return of quorum before the change was delivered.
-    pub fn applied_without_quorum(&mut self, node: Node, overtaken: bool) {
-        if overtaken {
-            self.counts.late += 1;
-        } else {
-            let text = format!("node {} applied a change without quorum", node + 1);
-            self.fail("no change without quorum", text);
+    /// Checks a tree that a node shows as committed.
+    pub fn committed(&mut self, node: Node, tree: &Tree) {
+        let version = tree.root().version;
+        let known = self
+            .committed
+            .entry(version)
+            .or_insert_with(|| tree.clone());
+        // Changes that fail halfway, and files without data, differ at one version.
+        let is_other = |entry: &Arc<TreeEntry>| {
+            let theirs = known.get(entry.inode);
+            theirs.is_some_and(|theirs| {
+                (theirs.version, &theirs.name) != (entry.version, &entry.name)
+            })
+        };
+        let differs = known.root() != tree.root() || tree.entries().values().any(is_other);
+        if self.is_strict && differs {
+            let text = format!("node {} shows another tree of version {version}", node + 1);
+            self.fail("one committed history", text);
+        }
+        if self.committed.len() > REMEMBERED {
+            self.committed.pop_first();
         }
     }
 
-    /// Checks a change that is reported to a client as successful.
-    pub fn acknowledged(&mut self, node: Node, line: LineId, stored: LineId) {
+    /// Checks a call that has succeeded on a node. `before`: [`Self::traced`] when it began.
+    pub fn acknowledged(&mut self, node: Node, before: usize) {
         self.counts.acknowledged += 1;
-        if !self.lines.contains(stored, line) {
-            let text = format!(
-                "node {} acknowledged a change that it has not stored",
-                node + 1
-            );
-            self.fail("stored before acknowledged", text);
+        let seen = &self.nodes[node].seen;
+        let mut earlier = self.traced[..before].iter().rev().take(20);
+        if self.is_strict
+            && let Some(lost) = earlier.find(|it| !shows(seen, &it.token))
+        {
+            let text = format!("node {} answers without {}", node + 1, lost.describe());
+            self.fail("acknowledged changes survive", text);
         }
-        self.acknowledged.push(Acknowledged { line, node });
+    }
+
+    /// Checks a traced change that has succeeded. `members`: the nodes that must show it.
+    pub fn acknowledged_token(&mut self, node: Node, token: Bytes, members: &[Node]) {
+        let traced = Traced {
+            token,
+            node,
+            is_eroded: self.has_legacy,
+            is_destroyed: false,
+        };
+        let holders = self.nodes.iter().filter(|it| it.disk.has(&traced.token));
+        let holders = holders.count();
+        let is_stale = |at: &&Node| {
+            let other = &self.nodes[**at];
+            !other.is_skipped && !shows(&other.seen, &traced.token)
+        };
+        if !self.is_strict {
+            // A disk may have lost it between its note and this answer.
+            let is_destroyed = holders == 0;
+            let is_eroded = traced.is_eroded || (members.len() > 1 && holders < members.len());
+            return self.traced.push(Traced {
+                is_eroded,
+                is_destroyed,
+                ..traced
+            });
+        }
+        if 2 * holders <= self.nodes.len() {
+            let text = format!("only {holders} nodes have {}", traced.describe());
+            self.fail("stored before acknowledged", text);
+        } else if let Some(stale) = members.iter().find(is_stale) {
+            let text = format!("node {} does not show {}", stale + 1, traced.describe());
+            self.fail("seen when acknowledged", text);
+        }
+        self.traced.push(traced);
+    }
+
+    /// Records a traced change that has failed, and is said to have had no effect.
+    pub fn refused_token(&mut self, token: Bytes) {
+        self.refused.push(token);
+    }
+
+    /// Checks an `fsync` that has succeeded on a node with quorum, after it had shown `tree`.
+    pub fn synced(&mut self, node: Node, tree: &Tree) {
+        let mut shown = self.traced.iter().rev().filter(|it| shows(tree, &it.token));
+        let Some(last) = shown.next().filter(|_| self.is_strict) else {
+            return;
+        };
+        let holders = self
+            .nodes
+            .iter()
+            .filter(|it| it.disk.has_synced(&last.token));
+        if 2 * holders.count() <= self.nodes.len() {
+            let text = format!("fsync on node {} without {}", node + 1, last.describe());
+            self.fail("durable when synced", text);
+        }
+    }
+
+    /// Checks the tree that all nodes have in the end.
+    ///
+    /// # Errors
+    /// The first change that is missing, or there although it must not be.
+    pub fn conclude(&mut self, tree: &Tree) -> Result<(), Failure> {
+        let journal = tree.file(JOURNAL.as_bytes()).unwrap_or_default();
+        let mut lines: Vec<&[u8]> = journal.split(|byte| *byte == b'\n').collect();
+        lines.sort_unstable();
+        let twice = lines
+            .windows(2)
+            .find(|it| it[0] == it[1] && !it[0].is_empty());
+        if let (Some(twice), false) = (twice, self.has_legacy) {
+            let text = format!("{} is there twice", twice[0].escape_ascii());
+            return Err(Failure::new("changes are applied once", text));
+        }
+        if let Some(token) = self.refused.iter().find(|token| shows(tree, token)) {
+            let text = format!("{} was refused", token.escape_ascii());
+            return Err(Failure::new("refused changes have no effect", text));
+        }
+        for traced in self.traced.iter().filter(|it| !shows(tree, &it.token)) {
+            let token = &traced.token;
+            let is_conflict = || tree.entries().values().any(|entry| mentions(entry, token));
+            if !self.is_strict && is_conflict() {
+                continue;
+            }
+            let is_copied = || self.nodes.iter().any(|it| it.disk.has_in_backup(token));
+            if !(traced.is_destroyed || (traced.is_eroded && is_copied())) {
+                let text = format!("the final tree lacks {}", traced.describe());
+                return Err(Failure::new("acknowledged changes survive", text));
+            }
+            self.counts.superseded += 1;
+        }
+        self.counts.strict = self.is_strict.into();
+        Ok(())
     }
 }
 
-fn key_of(epoch: Epoch) -> [u32; 4] {
-    [epoch.counter, epoch.time, epoch.node_id, epoch.pid]
+impl Traced {
+    fn describe(&self) -> String {
+        let token = self.token.escape_ascii();
+        format!("{token}, which node {} acknowledged", self.node + 1)
+    }
 }

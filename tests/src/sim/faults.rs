@@ -1,11 +1,21 @@
 //! Fault injection: which faults occur and when they end.
 
-use pmxcfs::{dfsm::Mode, wire::MemberId};
+use std::sync::Arc;
+
+use pmxcfs::{
+    dcdb::{Storage as _, after_repair, guard, offline_storage},
+    dfsm::Mode,
+    memdb::{Stamp, Tree, TreeEntry},
+    wire::MemberId,
+};
 
 use super::{
+    disk::Disk,
     net::{Group, Node},
     node::Daemon,
     options::Fault,
+    rng::Rng,
+    workload,
     world::World,
 };
 
@@ -46,8 +56,23 @@ impl World {
             Fault::Partition => self.partition(),
             Fault::OneWay => self.later(1500, Repair::Toggle(node, 3)),
             Fault::Crash | Fault::DieInRound => self.crash(fault, node),
-            Fault::PowerLoss | Fault::LostDatabase | Fault::OldDatabase => {
-                self.crash(fault, node);
+            Fault::DiskFull | Fault::DiskHangs | Fault::LocalMode | Fault::Repair
+                if self.env.options.is_legacy(node) => {}
+            Fault::PowerLoss
+            | Fault::LostDatabase
+            | Fault::OldDatabase
+            | Fault::LocalMode
+            | Fault::Repair => self.crash(fault, node),
+            Fault::CrashAll | Fault::Stopped => {
+                let spared = (fault == Fault::Stopped).then_some(node);
+                for node in (0..self.env.options.nodes).filter(|it| Some(*it) != spared) {
+                    self.crash(fault, node);
+                }
+            }
+            Fault::ForcedQuorum => self.env.net.force_quorum(node),
+            Fault::DiskHangs => {
+                self.daemons[node].disk_hangs = true;
+                self.later(12_000, Repair::DiskWorks(node));
             }
             Fault::Pause => {
                 self.daemons[node].paused = self.daemons[node].is_up;
@@ -64,7 +89,7 @@ impl World {
                 self.later(8000, Repair::StartMessaging(node));
             }
             Fault::DiskFull => {
-                self.daemons[node].disk.full = true;
+                self.daemons[node].disk.set_full(true);
                 self.later(12_000, Repair::DiskWorks(node));
             }
             Fault::Backpressure => {
@@ -94,11 +119,11 @@ impl World {
     fn crash(&mut self, fault: Fault, node: Node) {
         let node = if fault == Fault::DieInRound {
             let in_round = |daemon: &&Daemon| {
-                matches!(daemon.config.mode(), Mode::StartSync | Mode::Update)
+                matches!(daemon.mode(), Mode::StartSync | Mode::Update)
                     || self
                         .daemons
                         .iter()
-                        .any(|other| other.config.mode() == Mode::Update)
+                        .any(|other| other.mode() == Mode::Update)
             };
             match self
                 .daemons
@@ -115,22 +140,82 @@ impl World {
             return;
         }
         self.daemons[node].crash(&mut self.env);
-        let before = self.daemons[node].disk.line();
-        let disk = &mut self.daemons[node].disk;
+        let (check, rng) = (&mut self.env.check, &mut self.env.rng);
         match fault {
             Fault::PowerLoss => {
-                disk.lose_power(&mut self.env.rng);
+                check.erode(node, |disk| disk.lose_power(rng));
                 self.env.net.crash_daemon(node);
                 self.later(3000, Repair::StartMessaging(node));
             }
-            Fault::LostDatabase => disk.lose_everything(),
-            Fault::OldDatabase => disk.restore_copy(),
+            Fault::LostDatabase => check.erode(node, |disk| disk.install(&Tree::new(), &[])),
+            Fault::OldDatabase => check.erode(node, Disk::restore_copy),
+            Fault::Repair => check.erode(node, |disk| damage_and_repair(disk, rng)),
+            Fault::LocalMode => self.change_locally(node),
             _ => {}
         }
-        let after = self.daemons[node].disk.line();
-        self.env.check.lines.erode(before, after);
-        self.daemons[node].line = after;
-        self.later(8000, Repair::Restart(node));
+        let pause = match fault {
+            Fault::CrashAll => 2000,
+            Fault::Stopped => 25_000,
+            _ => 8000,
+        };
+        self.later(pause, Repair::Restart(node));
+    }
+
+    /// Does what an administrator is told to do with a database that the cluster refuses.
+    pub(super) fn replace_refused(&mut self) {
+        let is_refused = |daemon: &Daemon| daemon.is_up && daemon.is_refused;
+        let Some(node) = self.daemons.iter().position(is_refused) else {
+            return;
+        };
+        if ![Fault::LostDatabase, Fault::OldDatabase]
+            .iter()
+            .any(|it| self.env.options.has(*it))
+        {
+            let text = format!("node {} is", node + 1);
+            self.env.check.fail("no member is refused", text);
+        }
+        self.daemons[node].disk.clone().backup().ok();
+        self.crash(Fault::LostDatabase, node);
+    }
+
+    /// Changes the database of a stopped daemon, as `pmxcfs -l` does.
+    fn change_locally(&mut self, node: Node) {
+        let (env, disk) = (&mut self.env, self.daemons[node].disk.clone());
+        let has_conf = |tree: &Tree| tree.find(b"corosync.conf").is_some();
+        let Some(mut tree) = disk.load().ok().filter(has_conf) else {
+            return;
+        };
+        let Ok(mut storage) = offline_storage(&tree, Box::new(disk), env.rng.below(u64::MAX))
+        else {
+            return;
+        };
+        env.check.relax();
+        for _ in 0..env.rng.between(1, 30) {
+            let token = env.rng.chance(300).then(|| env.check.token());
+            let op = match &token {
+                Some(token) => workload::traced_file(token),
+                None => workload::change(&mut env.rng, node, env.options.nodes),
+            };
+            let stamp = Stamp {
+                writer: 0,
+                mtime: 1_700_000_000,
+            };
+            let outcome = guard::checked(&tree, op).map(|op| tree.apply(&op, stamp));
+            let Some(change) = outcome.ok().and_then(|outcome| outcome.change) else {
+                continue;
+            };
+            if storage.commit(&[change]).is_err() {
+                return;
+            }
+            if let Some(token) = token {
+                env.trace.say(
+                    env.now_ms,
+                    node,
+                    format!("locally {}", token.escape_ascii()),
+                );
+                env.check.acknowledged_token(node, token, &[]);
+            }
+        }
     }
 
     fn silent_member(&mut self, node: Node) {
@@ -173,7 +258,10 @@ impl World {
             Repair::Restart(node) => self.restart(node),
             Repair::Unpause(node) => self.daemons[node].paused = false,
             Repair::StartMessaging(node) => self.env.net.start_daemon(node),
-            Repair::DiskWorks(node) => self.daemons[node].disk.full = false,
+            Repair::DiskWorks(node) => {
+                self.daemons[node].disk.set_full(false);
+                self.daemons[node].disk_hangs = false;
+            }
             Repair::NotBusy(node) => self.env.net.set_busy(node, false),
             Repair::EndSilent(member) => {
                 for group in Group::ALL {
@@ -208,6 +296,20 @@ impl World {
             self.env.net.fail_sends(node, 0);
             self.restart(node);
         }
+    }
+}
+
+/// Loses some files, and perhaps the ledger, and leaves what `pmxcfs repair` makes of the rest.
+fn damage_and_repair(disk: &Disk, rng: &mut Rng) {
+    let Ok(tree) = disk.load() else { return };
+    let is_read = |entry: &&Arc<TreeEntry>| entry.is_dir() || entry.inode.0 < 4 || rng.chance(800);
+    let rows = tree.entries().values().filter(is_read).cloned().collect();
+    let ledger = disk.ledger().ok().filter(|_| rng.chance(700));
+    // The command keeps the files as they were.
+    disk.clone().backup().ok();
+    if let Ok((repaired, _)) = Tree::load(tree.root(), rows) {
+        let edits = after_repair(&repaired, tree.root().version, &ledger.unwrap_or_default());
+        disk.install(&repaired, &edits);
     }
 }
 

@@ -12,18 +12,16 @@
 pub mod check;
 pub mod disk;
 mod faults;
-pub mod lines;
 pub mod net;
 pub mod node;
 pub mod options;
 pub mod report;
 pub mod rng;
-pub mod subject;
 pub mod trace;
 pub mod workload;
 mod world;
 
-pub(crate) use self::world::{compare, grow};
+pub(crate) use self::world::{compare, grown};
 
 pub use self::{
     options::{Defect, Fault, Options},

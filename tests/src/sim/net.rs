@@ -17,7 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use pmxcfs::wire::MemberId;
+use pmxcfs::{dcdb::commit::QuorumState, wire::MemberId};
 
 pub use self::outside::Asked;
 use super::rng::Rng;
@@ -48,8 +48,6 @@ pub enum Event {
         from: MemberId,
         /// The contents.
         payload: Bytes,
-        /// Whether it was ordered in a quorate ring.
-        quorate: bool,
     },
     /// The ring is breaking: other members may not get the messages that follow.
     Breaking,
@@ -57,8 +55,8 @@ pub enum Event {
     Members {
         /// All current members.
         members: Vec<MemberId>,
-        /// Whether a member joined.
-        joined: bool,
+        /// The members that joined.
+        joined: Vec<MemberId>,
         /// Identifies the change; equal for all members that see the same change.
         view: u64,
     },
@@ -88,6 +86,8 @@ struct Ring {
     members: BTreeSet<Node>,
     log: Vec<Entry>,
     quorate: bool,
+    /// Whether an administrator has given it quorum.
+    is_forced: bool,
     /// Whether the membership is about to change, so that no more messages are ordered.
     is_stalled: bool,
 }
@@ -117,7 +117,7 @@ struct Host {
     outgoing: VecDeque<Entry>,
     groups: [BTreeSet<MemberId>; 2],
     locals: Vec<Local>,
-    quorum: VecDeque<bool>,
+    quorum: VecDeque<QuorumState>,
     events: [VecDeque<Event>; 2],
     /// The members before the last event, if a new ring caused it.
     before: [Option<BTreeSet<MemberId>>; 2],
@@ -125,7 +125,18 @@ struct Host {
     is_busy: bool,
     fails: u32,
     /// The last reported quorum state, if it comes from outside.
-    is_quorate: bool,
+    reported: QuorumState,
+}
+
+impl Ring {
+    fn quorum(&self) -> QuorumState {
+        let id = |node: &Node| u32::try_from(node + 1).unwrap_or(0);
+        QuorumState {
+            is_quorate: self.quorate,
+            is_forced: self.is_forced,
+            ring: self.members.iter().map(id).collect(),
+        }
+    }
 }
 
 /// Maximum number of queued messages before flow control starts.
@@ -194,13 +205,27 @@ impl Net {
     pub fn connect(&mut self, node: Node) -> bool {
         let ring = self.hosts[node].ring;
         let host = &mut self.hosts[node];
-        let quorate = ring.map_or(host.is_quorate, |ring| self.rings[ring].quorate);
+        let quorum = ring.map_or(host.reported.clone(), |ring| self.rings[ring].quorum());
         if host.is_up {
             host.is_disconnected = false;
             host.quorum.clear();
-            host.quorum.push_back(quorate);
+            host.quorum.push_back(quorum);
         }
         host.is_up
+    }
+
+    /// Gives the ring of a host quorum, as lowering its expected votes does.
+    pub fn force_quorum(&mut self, node: Node) {
+        let Some(at) = self.hosts[node].ring else {
+            return;
+        };
+        let ring = &mut self.rings[at];
+        if !ring.quorate && !ring.is_stalled {
+            (ring.quorate, ring.is_forced) = (true, true);
+            for member in &ring.members {
+                self.hosts[*member].quorum.push_back(ring.quorum());
+            }
+        }
     }
 
     /// Joins a group. Returns `false` while an earlier leave is pending.
@@ -374,19 +399,18 @@ impl Net {
                     host.events[*group as usize].push_back(Event::Deliver {
                         from: *from,
                         payload: payload.clone(),
-                        quorate: ring.quorate,
                     });
                 }
             }
             Entry::Join(group, member) => {
                 host.groups[*group as usize].insert(*member);
-                host.tell(*group, true, (ring.id, seq, 0));
+                host.tell(*group, vec![*member], (ring.id, seq, 0));
             }
             Entry::Leave(group, member) => {
                 host.groups[*group as usize].remove(member);
                 host.locals
                     .retain(|local| local.group != *group || local.member != *member);
-                host.tell(*group, false, (ring.id, seq, 0));
+                host.tell(*group, Vec::new(), (ring.id, seq, 0));
             }
         }
     }
@@ -433,6 +457,14 @@ impl Net {
             |at: &Node| old_rings[*at].is_some_and(|ring| self.rings[ring].log.is_empty());
         let pasts: BTreeSet<_> = members.iter().map(|at| self.hosts[*at].past).collect();
         let can_omit = self.omits_changes && pasts.len() == 1 && members.iter().all(is_unused);
+        let ring = Ring {
+            id,
+            members: members.clone(),
+            log: Vec::new(),
+            quorate,
+            is_forced: false,
+            is_stalled: false,
+        };
         for at in &members {
             // A process that was in another ring in the meantime has left and rejoined, even if the
             // list of members is the same.
@@ -446,7 +478,7 @@ impl Net {
             host.ring = Some(self.rings.len());
             host.received = 0;
             host.delivered = 0;
-            host.quorum.push_back(quorate);
+            host.quorum.push_back(ring.quorum());
             for group in Group::ALL {
                 if can_omit && host.take_back(group, &views[group as usize]) {
                     continue;
@@ -461,13 +493,7 @@ impl Net {
                 );
             }
         }
-        self.rings.push(Ring {
-            id,
-            members,
-            log: Vec::new(),
-            quorate,
-            is_stalled: false,
-        });
+        self.rings.push(ring);
         (id, quorate)
     }
 
@@ -515,7 +541,7 @@ impl Net {
     }
 
     /// Returns the next quorum change.
-    pub fn next_quorum(&mut self, node: Node) -> Option<bool> {
+    pub fn next_quorum(&mut self, node: Node) -> Option<QuorumState> {
         self.hosts[node].quorum.pop_front()
     }
 
@@ -575,7 +601,7 @@ impl Host {
             .then_some(member)
     }
 
-    fn tell(&mut self, group: Group, joined: bool, place: impl Hash) {
+    fn tell(&mut self, group: Group, joined: Vec<MemberId>, place: impl Hash) {
         self.before[group as usize] = None;
         if self.active(group).is_some() {
             let members: Vec<MemberId> = self.groups[group as usize].iter().copied().collect();
@@ -596,18 +622,19 @@ impl Host {
         ring: u64,
         split: bool,
     ) {
-        let is_joined = new.difference(&stayed).next().is_some();
+        let joined: Vec<MemberId> = new.difference(&stayed).copied().collect();
+        let is_joined = !joined.is_empty();
         let is_left = self.groups[group as usize]
             .difference(&stayed)
             .next()
             .is_some();
         if is_left && is_joined && split {
             self.groups[group as usize] = stayed;
-            self.tell(group, false, (ring, 0, 1));
+            self.tell(group, Vec::new(), (ring, 0, 1));
         }
         let before = std::mem::replace(&mut self.groups[group as usize], new.clone());
         if is_left || is_joined {
-            self.tell(group, is_joined, (ring, 0, 2));
+            self.tell(group, joined, (ring, 0, 2));
             self.before[group as usize] = (!is_joined).then_some(before);
         }
     }
@@ -626,6 +653,8 @@ impl Host {
     }
 }
 
-fn node_of(member: MemberId) -> Node {
+/// The node on which a process runs.
+#[must_use]
+pub fn node_of(member: MemberId) -> Node {
     usize::try_from(member.node).unwrap_or(0).saturating_sub(1)
 }

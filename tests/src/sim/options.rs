@@ -12,16 +12,16 @@ pub enum Defect {
     IgnoreQuorum,
     /// A node applies two messages in the wrong order.
     SwapOrder,
-    /// A node keeps entries that are not in the leader's tree.
-    KeepDeleted,
-    /// A node answers its clients before the change is stored.
+    /// A node says that a change is stored before it is.
     AnswerEarly,
     /// A database loses a row of a transaction.
     DropRow,
-    /// A node sends an older state than its own in synchronizations.
-    StaleState,
-    /// A node does not synchronize.
-    NoRounds,
+    /// A node presents its tree with a high version although it has lost the election.
+    HighestWins,
+    /// A node says that its readers see a change before they do.
+    StaleCache,
+    /// A node says that its disk is synced, and does not sync it.
+    NoSync,
 }
 
 impl Defect {
@@ -29,11 +29,11 @@ impl Defect {
     pub const ALL: [Self; 7] = [
         Self::IgnoreQuorum,
         Self::SwapOrder,
-        Self::KeepDeleted,
         Self::AnswerEarly,
         Self::DropRow,
-        Self::StaleState,
-        Self::NoRounds,
+        Self::HighestWins,
+        Self::StaleCache,
+        Self::NoSync,
     ];
 }
 
@@ -70,11 +70,23 @@ pub enum Fault {
     DieInRound,
     /// Many clients connect at once.
     Burst,
+    /// The disk of a node finishes nothing for a while.
+    DiskHangs,
+    /// All daemons die at once.
+    CrashAll,
+    /// The daemons of most nodes are stopped for long, while their hosts count for quorum.
+    Stopped,
+    /// A daemon is stopped, and its database changed in local mode or by an import.
+    LocalMode,
+    /// A partition without quorum is given quorum by hand.
+    ForcedQuorum,
+    /// A database loses rows, and is repaired.
+    Repair,
 }
 
 impl Fault {
     /// All faults.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 21] = [
         Self::Partition,
         Self::OneWay,
         Self::Crash,
@@ -90,6 +102,12 @@ impl Fault {
         Self::SilentMember,
         Self::DieInRound,
         Self::Burst,
+        Self::DiskHangs,
+        Self::CrashAll,
+        Self::Stopped,
+        Self::LocalMode,
+        Self::ForcedQuorum,
+        Self::Repair,
     ];
 }
 
@@ -112,7 +130,9 @@ pub struct Options {
     pub split_changes: bool,
     /// Whether the status group is simulated.
     pub status: bool,
-    /// Whether some clients behave like daemons that check nothing before they send.
+    /// How many nodes keep to the old protocol, as C daemons do.
+    pub legacy: usize,
+    /// Whether some clients of those nodes check nothing before they send.
     pub unchecked_writers: bool,
     /// Largest difference between the clocks of the nodes, in seconds.
     pub skew_secs: u64,
@@ -140,20 +160,27 @@ impl Options {
         Self {
             seed,
             nodes,
-            steps: rng.between(500, 5000),
+            steps: rng.between(1000, 10_000),
             faults,
-            fault_gap: *rng.pick(&[80, 150, 300, 600]),
+            fault_gap: *rng.pick(&[200, 400, 800, 1600]),
             safe_delivery: rng.chance(300),
             split_changes: rng.chance(500),
             status: rng.chance(400),
-            unchecked_writers: rng.chance(150),
+            legacy: if rng.chance(250) { rng.index(nodes) } else { 0 },
+            unchecked_writers: rng.chance(500),
             skew_secs: *rng.pick(&[0, 0, 3, 1000]),
             clients: *rng.pick(&[1, 2, 4]),
-            disk_weight: *rng.pick(&[3, 30, 100, 300]),
+            disk_weight: *rng.pick(&[30, 100, 200, 300]),
             uneven_start: rng.chance(200),
             omits_changes: rng.chance(200),
             defect: None,
         }
+    }
+
+    /// Returns whether a node keeps to the old protocol.
+    #[must_use]
+    pub fn is_legacy(&self, node: usize) -> bool {
+        (node as u64 + self.seed % 11) % (self.nodes as u64) < self.legacy as u64
     }
 
     /// Returns whether a fault can occur.

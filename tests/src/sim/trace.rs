@@ -27,31 +27,14 @@ impl fmt::Display for Happened {
         let (secs, ms) = (self.at_ms / 1000, self.at_ms % 1000);
         write!(f, "{secs:5}.{ms:03} n{} ", self.node + 1)?;
         match self.what {
-            "message" => write!(f, "message {} from n{b}", kind_name(a)),
+            "change" => write!(f, "gets a change from n{b} at version {a}"),
             "mode" => write!(f, "mode {} at version {b}", mode_name(a)),
-            "members" => write!(
-                f,
-                "members: {a}, {}",
-                if b == 1 { "some new" } else { "none new" }
-            ),
+            "members" => write!(f, "members: {a}, new: {b}"),
             "quorum" => write!(f, "quorum: {}", if a == 1 { "yes" } else { "no" }),
             "" => f.write_str(&self.text),
             what => write!(f, "{what} {a} {b}"),
         }
     }
-}
-
-fn kind_name(kind: u64) -> &'static str {
-    let names = [
-        "normal",
-        "sync start",
-        "state",
-        "update",
-        "update complete",
-        "verify request",
-    ];
-    let at = usize::try_from(kind).unwrap_or(usize::MAX);
-    names.get(at).copied().unwrap_or("verify")
 }
 
 fn mode_name(mode: u64) -> &'static str {

@@ -12,6 +12,12 @@ pub enum Deed {
     Change(Op),
     /// A change by a daemon that does not check anything.
     Unchecked(Op),
+    /// Creates a file that the checkers trace.
+    Trace,
+    /// Appends a line that the checkers trace.
+    Append,
+    /// `fsync`.
+    Sync,
     /// A request to release a lock.
     Unlock(Bytes),
     /// Sets a status key, or removes it if the value is empty.
@@ -19,6 +25,10 @@ pub enum Deed {
     /// Writes an entry to the cluster log.
     Log(Bytes),
 }
+
+/// The directory of the traced files, and the file of the traced lines. Nothing else changes them.
+pub(super) const TRACED: &str = "traced";
+pub(super) const JOURNAL: &str = "journal";
 
 const DIRS: [&str; 5] = ["", "d1", "d2", "d1/sub", "priv"];
 const FILES: [&str; 6] = ["a.cfg", "b.cfg", "c.cfg", "storage.cfg", "user.cfg", "x"];
@@ -28,7 +38,7 @@ const KINDS: [&str; 2] = ["qemu-server", "lxc"];
 /// Returns the changes that every cluster starts with.
 #[must_use]
 pub fn skeleton(nodes: usize) -> Vec<Op> {
-    let mut dirs: Vec<String> = ["priv", "priv/lock", "nodes", "d1", "d2"]
+    let mut dirs: Vec<String> = [TRACED, "priv", "priv/lock", "nodes", "d1", "d2"]
         .map(String::from)
         .into();
     for node in 0..nodes {
@@ -36,9 +46,23 @@ pub fn skeleton(nodes: usize) -> Vec<Op> {
         dirs.push(format!("nodes/{name}"));
         dirs.extend(KINDS.map(|kind| format!("nodes/{name}/{kind}")));
     }
-    dirs.into_iter()
-        .map(|path| Op::Mkdir { path: path.into() })
-        .collect()
+    let files = ["corosync.conf", JOURNAL].map(|path| Op::Create { path: path.into() });
+    let dirs = dirs.into_iter().map(|path| Op::Mkdir { path: path.into() });
+    files.into_iter().chain(dirs).collect()
+}
+
+pub(super) fn traced_file(token: &[u8]) -> Op {
+    let path = [TRACED.as_bytes(), b"/", token].concat().into();
+    Op::Create { path }
+}
+
+pub(super) fn traced_line(token: &[u8]) -> Op {
+    Op::Write {
+        path: JOURNAL.into(),
+        offset: 0,
+        data: [token, b"\n"].concat().into(),
+        truncate: false,
+    }
 }
 
 fn file(rng: &mut Rng) -> Bytes {
@@ -90,6 +114,9 @@ pub fn deed(rng: &mut Rng, node: Node, nodes: usize, unchecked: bool) -> Deed {
             };
             Deed::Key(key, value)
         }
+        24..40 => Deed::Trace,
+        40..50 => Deed::Append,
+        50..55 => Deed::Sync,
         _ => Deed::Change(change(rng, node, nodes)),
     }
 }
@@ -106,7 +133,7 @@ fn lock(rng: &mut Rng) -> Op {
     }
 }
 
-fn change(rng: &mut Rng, node: Node, nodes: usize) -> Op {
+pub(super) fn change(rng: &mut Rng, node: Node, nodes: usize) -> Op {
     let path = any_file(rng, nodes);
     match rng.below(20) {
         0..5 => Op::Create { path },

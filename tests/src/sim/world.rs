@@ -7,7 +7,6 @@ use super::{
     check::{Checker, Counts, Failure},
     disk::Disk,
     faults::Repairs,
-    lines::LineId,
     net::{Group, Net, Node},
     node::{Answer, Daemon, Env},
     options::Options,
@@ -50,7 +49,18 @@ impl World {
     #[must_use]
     pub fn new(options: Options) -> Self {
         let mut rng = Rng::new(options.seed);
-        let check = Checker::new(options.nodes, !options.unchecked_writers);
+        let skeleton = workload::skeleton(options.nodes);
+        let disk = |_| {
+            let is_uneven = options.uneven_start && rng.chance(300);
+            let known = if is_uneven {
+                rng.index(skeleton.len())
+            } else {
+                skeleton.len()
+            };
+            Disk::new(&grown(&skeleton[..known]))
+        };
+        let disks: Vec<Disk> = (0..options.nodes).map(disk).collect();
+        let check = Checker::new(&disks, options.legacy > 0);
         let mut net = Net::new(options.nodes, options.safe_delivery, options.split_changes);
         net.set_omits_changes(options.omits_changes);
         let mut env = Env {
@@ -62,18 +72,9 @@ impl World {
             last_pid: 1000,
             options,
         };
-        let skeleton = workload::skeleton(env.options.nodes);
         let mut daemons = Vec::new();
-        for node in 0..env.options.nodes {
-            let uneven = env.options.uneven_start && rng.chance(300);
-            let known = if uneven {
-                rng.index(skeleton.len())
-            } else {
-                skeleton.len()
-            };
-            let (tree, line) = grow(&mut env.check, &skeleton[..known]);
+        for (node, disk) in disks.into_iter().enumerate() {
             let ahead = rng.below(env.options.skew_secs + 1);
-            let disk = Disk::new(&tree, line);
             daemons.push(Daemon::start(node, disk, &mut env, ahead));
         }
         let mut world = Self {
@@ -147,6 +148,7 @@ impl World {
             (false, _) => env.rng.below(2),
         };
         self.repair();
+        self.replace_refused();
         let roll = self.env.rng.below(1000);
         let disk_weight = self.env.options.disk_weight;
         let done = if roll < disk_weight {
@@ -229,7 +231,7 @@ impl World {
         self.daemons[node].store(&mut self.env);
         match self.env.rng.below(40) {
             0 => self.daemons[node].disk.make_copy(),
-            1..5 => self.daemons[node].disk.sync(),
+            1 => self.daemons[node].disk.sync(),
             _ => {}
         }
         true
@@ -268,25 +270,11 @@ impl World {
             return true;
         }
         let nodes = self.env.options.nodes;
-        let unchecked = self.env.options.unchecked_writers;
+        let unchecked = self.env.options.unchecked_writers && self.env.options.is_legacy(node);
         let deed = workload::deed(&mut self.env.rng, node, nodes, unchecked);
         let daemon = &mut self.daemons[node];
-        match deed {
-            Deed::Change(op) => {
-                self.clients[at].next_ms = None;
-                daemon.propose(&self.env, at, op, false);
-            }
-            Deed::Unchecked(op) => {
-                self.clients[at].next_ms = None;
-                daemon.propose(&self.env, at, op, true);
-            }
-            Deed::Unlock(path) => {
-                self.clients[at].next_ms = None;
-                daemon.request_unlock(&mut self.env, &path);
-                daemon.propose(&self.env, at, Op::Mtime { path, mtime: 0 }, false);
-            }
-            Deed::Key(key, value) => daemon.set_key(&mut self.env, &key, value),
-            Deed::Log(text) => daemon.log(&mut self.env, &text),
+        if daemon.serve(&mut self.env, at, deed) {
+            self.clients[at].next_ms = None;
         }
         if !daemon.paused {
             daemon.run(&mut self.env);
@@ -340,7 +328,11 @@ impl World {
             self.add_clients(node, 1);
             let path = Bytes::from(format!("fresh-{node}"));
             self.clients[first + node].next_ms = None;
-            self.daemons[node].propose(&self.env, first + node, Op::Create { path }, false);
+            self.daemons[node].serve(
+                &mut self.env,
+                first + node,
+                Deed::Change(Op::Create { path }),
+            );
         }
         for _ in 0..STEP_LIMIT {
             if self.clients[first..]
@@ -375,8 +367,8 @@ impl World {
         self.settle("the cluster recovers from a short partition")
     }
 
-    fn compare(&self) -> Result<(), Failure> {
-        compare(&self.daemons)?;
+    fn compare(&mut self) -> Result<(), Failure> {
+        compare(&self.daemons, &mut self.env.check)?;
         if self.env.options.status {
             self.compare_status()?;
         }
@@ -445,12 +437,12 @@ impl Drop for Named {
     }
 }
 
-/// Checks that all daemons have the same tree, and have stored it.
-pub(crate) fn compare(daemons: &[Daemon]) -> Result<(), Failure> {
-    let tree = daemons[0].config.app().tree();
+/// Checks that all daemons have the same tree, have stored it, and that it has what it must.
+pub(crate) fn compare(daemons: &[Daemon], check: &mut Checker) -> Result<(), Failure> {
+    let tree = daemons[0].tree();
     for daemon in daemons {
         let name = daemon.node + 1;
-        if daemon.config.app().tree() != tree {
+        if daemon.tree() != tree {
             let text = format!("nodes 1 and {name} differ");
             return Err(Failure::new("trees are equal in the end", text));
         }
@@ -465,21 +457,18 @@ pub(crate) fn compare(daemons: &[Daemon]) -> Result<(), Failure> {
             return Err(Failure::new("databases are equal in the end", text));
         }
     }
-    Ok(())
+    check.conclude(tree)
 }
 
-/// Returns the tree that results from some changes, and its line.
-pub(crate) fn grow(check: &mut Checker, ops: &[Op]) -> (Tree, LineId) {
+/// Returns the tree that results from some changes.
+pub(crate) fn grown(ops: &[Op]) -> Tree {
     let mut tree = Tree::new();
-    let mut line = LineId::EMPTY;
     let stamp = Stamp {
-        writer: 0,
+        writer: 1,
         mtime: 1_699_999_000,
     };
     for op in ops {
-        if let Some(change) = tree.apply(op, stamp).change {
-            line = check.lines.extend(line, &change);
-        }
+        tree.apply(op, stamp);
     }
-    (tree, line)
+    tree
 }

@@ -1,7 +1,7 @@
 //! An alternative mode in which another simulator carries the messages: the requests of the
 //! processes are handed to it, and it provides their events. Nothing is ordered here.
 
-use pmxcfs::wire::MemberId;
+use pmxcfs::{dcdb::commit::QuorumState, wire::MemberId};
 
 use super::{Entry, Event, Group, Host, Net, Node, node_of};
 
@@ -44,8 +44,13 @@ impl Net {
 
     /// Reports a quorum state to the process on a host.
     pub fn tell_quorum(&mut self, node: Node, quorate: bool) {
-        self.hosts[node].is_quorate = quorate;
-        self.hosts[node].quorum.push_back(quorate);
+        let quorum = QuorumState {
+            is_quorate: quorate,
+            is_forced: true,
+            ring: (1..).take(self.hosts.len()).collect(),
+        };
+        self.hosts[node].reported = quorum.clone();
+        self.hosts[node].quorum.push_back(quorum);
     }
 
     /// Records that all hosts know that a process has left.

@@ -2,114 +2,94 @@
 
 use bytes::Bytes;
 use pmxcfs::{
-    dcdb::{Replica, guard},
+    dcdb::commit::Request,
     dfsm::Mode,
-    memdb::Op,
+    memdb::{Op, Tree},
     status::LogRequest,
-    wire::fuse_msg::FuseMessage,
 };
 
-use super::{Answer, Daemon, Env, PROPOSE_LIMIT_MS, Proposal, RETRY_MS, Waiter};
-use crate::sim::net::{Group, Refused};
+use super::{Daemon, Engine, Env};
+use crate::sim::{
+    net::Group,
+    workload::{self, Deed},
+};
+
+/// A call that waits for its answer.
+#[derive(Clone, Debug)]
+pub(super) struct Call {
+    pub(super) client: usize,
+    /// How many traced changes had been acknowledged when it began.
+    pub(super) before: usize,
+    pub(super) token: Option<Bytes>,
+    /// For `fsync`: the tree that was published when it began.
+    pub(super) synced: Option<Tree>,
+}
 
 impl Daemon {
-    /// Queues a change requested by a client.
-    pub fn propose(&mut self, env: &Env, client: usize, op: Op, unchecked: bool) {
-        self.proposals.push_back(Proposal {
+    /// Does what a client wants. Returns whether the client waits for an answer.
+    pub fn serve(&mut self, env: &mut Env, client: usize, deed: Deed) -> bool {
+        let mut call = Call {
             client,
-            op,
-            unchecked,
-            deadline_ms: env.now_ms + PROPOSE_LIMIT_MS,
-            retry_ms: 0,
-        });
-    }
-
-    pub(super) fn propose_waiting(&mut self, env: &mut Env) {
-        let waiting = std::mem::take(&mut self.proposals);
-        for mut proposal in waiting {
-            let is_over = proposal.deadline_ms <= env.now_ms;
-            if self.is_faulty || !self.quorate || is_over {
-                self.answers.push((proposal.client, Answer::Refused));
-            } else if self.config.mode() != Mode::Synced || proposal.retry_ms > env.now_ms {
-                self.proposals.push_back(proposal);
-            } else if !self.send_proposal(env, &proposal) {
-                proposal.retry_ms = env.now_ms + RETRY_MS;
-                self.proposals.push_back(proposal);
+            before: env.check.traced(),
+            token: None,
+            synced: None,
+        };
+        let generation = self.published.generation();
+        let is_checked = !matches!(deed, Deed::Unchecked(_));
+        let request = match deed {
+            Deed::Change(op) | Deed::Unchecked(op) => Request::Change(op, generation),
+            Deed::Unlock(path) => {
+                // Not waited for: the client asks again.
+                self.with_committer(env, |it, now| drop(it.request_unlock(now, &path)));
+                Request::Change(Op::Mtime { path, mtime: 0 }, generation)
             }
-        }
-    }
-
-    /// Sends a proposal. Returns `false` if it has to be retried.
-    fn send_proposal(&mut self, env: &mut Env, proposal: &Proposal) -> bool {
-        let client = proposal.client;
-        let op = if proposal.unchecked {
-            proposal.op.clone()
-        } else {
-            match guard::checked(self.config.app().tree(), proposal.op.clone()) {
-                Ok(op) => op,
-                Err(_) => {
-                    self.answers.push((client, Answer::Refused));
-                    return true;
-                }
+            Deed::Trace => {
+                let token = call.token.insert(env.check.token());
+                Request::Change(workload::traced_file(token), generation)
+            }
+            // Next to daemons of the old protocol, appends may overwrite each other.
+            Deed::Append if env.options.legacy > 0 => return false,
+            Deed::Append => {
+                Request::Append(workload::traced_line(call.token.insert(env.check.token())))
+            }
+            Deed::Sync => {
+                call.synced = Some(self.published.clone());
+                Request::Sync
+            }
+            Deed::Key(key, value) => {
+                self.set_key(env, &key, value);
+                return false;
+            }
+            Deed::Log(text) => {
+                self.log(env, &text);
+                return false;
             }
         };
-        let message = Replica::message_for(op);
-        let now = self.seconds32(env);
-        let (count, bytes) = self
-            .config
-            .make_normal(now, message.subtype(), message.encode());
-        match env.net.send(Group::Config, self.member, &bytes) {
-            Ok(()) => {
-                let waiter = Waiter {
-                    client,
-                    deadline_ms: proposal.deadline_ms,
-                    line: None,
-                };
-                self.waiters.insert(count, waiter);
-                true
+        self.tickets += 1;
+        let now = self.now(env);
+        match (&mut self.config, request) {
+            (Engine::Current(it), request) => it.handle_request(now, self.tickets, request),
+            (Engine::Legacy(it), Request::Change(op, _)) => {
+                it.propose(now.unix, self.tickets, op, is_checked);
             }
-            Err(Refused::Busy) => false,
-            Err(_) => {
-                self.answers.push((client, Answer::Unknown));
-                true
-            }
+            (Engine::Legacy(_), _) => return false,
         }
-    }
-
-    /// Requests the release of a lock for a client, as setting its mtime to 0 does.
-    pub fn request_unlock(&mut self, env: &mut Env, path: &Bytes) {
-        let entry = self
-            .config
-            .app()
-            .tree()
-            .find(path)
-            .filter(|entry| entry.is_dir());
-        let Some(checksum) = entry.map(|entry| entry.lock_checksum()) else {
-            return;
-        };
-        if self.quorate && self.config.mode() == Mode::Synced {
-            let path = path.clone();
-            let message = FuseMessage::UnlockRequest { checksum, path };
-            let now = self.seconds32(env);
-            let (_, bytes) = self
-                .config
-                .make_normal(now, message.subtype(), message.encode());
-            // Not waited for: the client asks again.
-            env.net.send(Group::Config, self.member, &bytes).ok();
-        }
+        self.calls.insert(self.tickets, call);
+        self.has_input = true;
+        true
     }
 
     /// Sets a status key for a client; an empty value removes the key.
-    pub fn set_key(&mut self, env: &mut Env, key: &[u8], value: Bytes) {
-        let now = self.seconds32(env);
+    fn set_key(&mut self, env: &mut Env, key: &[u8], value: Bytes) {
+        let now = self.now(env).unix;
         if let Ok(message) = self.status.app_mut().set(now, key, value) {
             self.send_status(env, message.subtype, message.payload);
         }
     }
 
     /// Writes a client's entry to the cluster log.
-    pub fn log(&mut self, env: &mut Env, text: &[u8]) {
-        let now = self.seconds32(env);
+    fn log(&mut self, env: &mut Env, text: &[u8]) {
+        let now = self.now(env).unix;
         let request = LogRequest {
             pid: 1,
             priority: 6,
@@ -124,7 +104,7 @@ impl Daemon {
 
     fn send_status(&mut self, env: &mut Env, subtype: u16, payload: Bytes) {
         if self.status.mode() == Mode::Synced {
-            let now = self.seconds32(env);
+            let now = self.now(env).unix;
             let (_, bytes) = self.status.make_normal(now, subtype, payload);
             // If this fails, the next synchronization transfers the value.
             env.net.send(Group::Status, self.member, &bytes).ok();

@@ -1,47 +1,41 @@
-//! A node: the production state machines of both groups, inside a model of the daemon's shell.
-//!
-//! The model follows the rules of the real shell. Changes are proposed only while synchronized and
-//! quorate, are checked first, and are answered only once they are stored. A node that has to leave
-//! a group rejoins after a pause. A node whose disk fails returns to the stored state and stays out
-//! of the group until the disk works. Messages rejected by flow control are sent later, in order.
+//! A node: the commit rules and the status group as the daemon ships them, with models of the
+//! threads that serve them.
 
 mod clients;
-mod outbox;
-mod store;
+mod legacy;
+mod membership;
+mod outputs;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use pmxcfs::{
-    dcdb::{Effect, Replica},
-    dfsm::{App, Dfsm, Mode},
-    memdb::{Change, Op, Tree},
-    status::{ClusterConfig, NodeInfo, Status},
-    wire::{
-        MemberId,
-        dfsm::{Epoch, Message},
-        fuse_msg::FuseMessage,
+    dcdb::{
+        Storage as _,
+        commit::{Committer, Job, Now, Ticket},
     },
+    dfsm::{Dfsm, Mode},
+    group::{self, NodeList},
+    memdb::Tree,
+    status::{ClusterConfig, NodeInfo, Status},
+    wire::MemberId,
 };
 
+use self::{clients::Call, legacy::Legacy, membership::Membership};
 use super::{
     check::Checker,
     disk::Disk,
-    lines::LineId,
     net::{Event, Group, Net, Node},
     options::{Defect, Options},
     rng::Rng,
-    subject::{Note, Subject},
     trace::Trace,
 };
 
-const REJOIN_PAUSE_MS: u64 = 5_000;
-const RETRY_MS: u64 = 100;
-const ATTEMPTS: u32 = 100;
 const CONNECT_MS: u64 = 1_000;
 const TICK_MS: u64 = 1_000;
-const PROBE_MS: u64 = 2_000;
-const PROPOSE_LIMIT_MS: u64 = 60_000;
 /// Maximum queue length; a longer queue is a failure.
 const QUEUE_MAX: usize = 4_000;
 /// Wall-clock time at the start of the simulation, in seconds since 1970.
@@ -77,74 +71,55 @@ pub enum Answer {
     Unknown,
 }
 
-#[derive(Clone, Debug)]
-struct Proposal {
-    client: usize,
-    op: Op,
-    unchecked: bool,
-    deadline_ms: u64,
-    retry_ms: u64,
+/// What runs in the configuration group.
+#[derive(Debug)]
+enum Engine {
+    Current(Box<Committer>),
+    Legacy(Box<Legacy>),
 }
 
-#[derive(Clone, Debug)]
-struct Waiter {
-    client: usize,
-    deadline_ms: u64,
-    line: Option<LineId>,
-}
-
-#[derive(Clone, Debug)]
-enum Item {
-    Change(Change, LineId),
-    Replace(Box<Tree>, LineId),
-    Answer(u64, Result<u32, pmxcfs::memdb::OpError>),
-    /// A snapshot of the working tree at this point.
-    Mark(Box<Tree>),
-}
-
-#[derive(Clone, Debug, Default)]
-struct Membership {
-    joined: bool,
-    join_ms: u64,
-    outbox: VecDeque<(Bytes, bool, u32)>,
-    send_ms: u64,
-}
-
-/// See the module documentation.
+/// A process of the daemon.
 #[derive(Debug)]
 pub struct Daemon {
     /// Index of the node.
     pub node: Node,
     /// The member ID of this process.
     pub member: MemberId,
-    /// The state machine of the configuration group.
-    pub config: Dfsm<Subject>,
     /// The state machine of the status group.
     pub status: Dfsm<Status>,
     /// The database.
     pub disk: Disk,
+    /// Whether the disk finishes nothing.
+    pub disk_hangs: bool,
     /// Whether the process is paused.
     pub paused: bool,
     /// Whether the process is running.
     pub is_up: bool,
+    /// Whether the cluster refuses its database.
+    pub is_refused: bool,
     /// How many seconds the clock of this node is ahead.
     pub clock_ahead: u64,
-    /// The history of the working tree.
-    pub line: LineId,
     /// Answers to clients.
     pub answers: Vec<(usize, Answer)>,
+    config: Engine,
+    status_group: Membership,
+    /// Stands for the start of the simulation.
+    origin: Instant,
     connected: bool,
     connect_ms: u64,
     quorate: bool,
-    is_faulty: bool,
     tick_ms: u64,
-    probe_ms: u64,
-    members: [Membership; 2],
-    proposals: VecDeque<Proposal>,
-    waiters: BTreeMap<u64, Waiter>,
-    items: VecDeque<Item>,
+    has_input: bool,
+    tickets: Ticket,
+    calls: BTreeMap<Ticket, Call>,
+    jobs: VecDeque<Job>,
+    is_syncing: bool,
+    published: Tree,
+    /// The published tree, while the kernel may have an older one.
+    unseen: Option<Tree>,
     defect: Option<Defect>,
-    epoch: Epoch,
+    /// The message that [`Defect::SwapOrder`] holds back.
+    held: Option<(MemberId, Bytes)>,
     view: (u64, u64),
 }
 
@@ -161,43 +136,50 @@ impl Daemon {
             env.check.fail("databases load", text);
             Tree::new()
         });
-        let now = EPOCH_SECS + clock_ahead + env.now_ms / 1000;
-        let wanted = env.options.defect.filter(|(_, at)| *at == node);
-        let defect = wanted.map(|(defect, _)| defect);
-        let line = disk.line();
-        let subject = Subject::new(Replica::new(tree, now), defect);
+        let origin = pmxcfs::clock::monotonic();
+        let now = time_of(origin, clock_ahead, env);
         let name = name_of(node);
-        let now32 = u32::try_from(now).unwrap_or(u32::MAX);
-        let mut status = Status::new(now32, member, &name, Some(&format!("10.0.0.{}", node + 1)));
+        let address = format!("10.0.0.{}", node + 1);
+        let mut status = Status::new(now.unix, member, &name, Some(&address));
         status.set_cluster(cluster_of(env.options.nodes));
-        let mut daemon = Self {
+        let config = if env.options.is_legacy(node) {
+            Engine::Legacy(Legacy::new(tree.clone(), member, now.steady).into())
+        } else {
+            let (rows, seed) = (disk.ledger().unwrap_or_default(), env.rng.below(u64::MAX));
+            Engine::Current(Committer::new(now, &name, tree.clone(), &rows, seed).into())
+        };
+        let wanted = env.options.defect.filter(|(_, at)| *at == node);
+        // What a node shows before it has synchronized is not promised to be new.
+        env.check.nodes[node].seen = tree.clone();
+        Self {
             node,
             member,
-            config: Dfsm::new(subject, member),
             status: Dfsm::new(status, member),
             disk,
+            disk_hangs: false,
             paused: false,
             is_up: true,
+            is_refused: false,
             clock_ahead,
-            line,
             answers: Vec::new(),
+            config,
+            status_group: Membership::default(),
+            origin,
             connected: false,
             connect_ms: env.now_ms,
             quorate: false,
-            is_faulty: false,
             tick_ms: env.now_ms,
-            probe_ms: 0,
-            members: Default::default(),
-            proposals: VecDeque::new(),
-            waiters: BTreeMap::new(),
-            items: VecDeque::new(),
-            defect,
-            epoch: Epoch::default(),
+            has_input: false,
+            tickets: 0,
+            calls: BTreeMap::new(),
+            jobs: VecDeque::new(),
+            is_syncing: false,
+            published: tree,
+            unseen: None,
+            defect: wanted.map(|(defect, _)| defect),
+            held: None,
             view: (0, 0),
-        };
-        daemon.config.app_mut().set_quorate(false);
-        env.check.holds(node, line, daemon.config.app().tree());
-        daemon
+        }
     }
 
     /// Kills the process.
@@ -205,99 +187,107 @@ impl Daemon {
         self.is_up = false;
         self.paused = false;
         env.net.kill_process(self.member);
-        env.check.lines.erode(self.line, self.disk.line());
-        self.line = self.disk.line();
-        self.abort(Answer::Unknown);
-        self.items.clear();
+        env.check.nodes[self.node].is_skipped = true;
+        let calls = std::mem::take(&mut self.calls).into_values();
+        self.answers
+            .extend(calls.map(|call| (call.client, Answer::Unknown)));
     }
 
-    fn seconds(&self, env: &Env) -> u64 {
-        EPOCH_SECS + self.clock_ahead + env.now_ms / 1000
+    fn now(&self, env: &Env) -> Now {
+        time_of(self.origin, self.clock_ahead, env)
     }
 
-    fn seconds32(&self, env: &Env) -> u32 {
-        u32::try_from(self.seconds(env)).unwrap_or(u32::MAX)
+    /// The working tree.
+    #[must_use]
+    pub fn tree(&self) -> &Tree {
+        match &self.config {
+            Engine::Current(committer) => committer.tree(),
+            Engine::Legacy(legacy) => legacy.dfsm.app().tree(),
+        }
+    }
+
+    /// The state of the process in the configuration group.
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        match &self.config {
+            Engine::Current(committer) => committer.mode(),
+            Engine::Legacy(legacy) => legacy.dfsm.mode(),
+        }
+    }
+
+    fn members(&self) -> Vec<MemberId> {
+        match &self.config {
+            Engine::Current(committer) => committer.members().collect(),
+            Engine::Legacy(legacy) => legacy.dfsm.members().collect(),
+        }
     }
 
     /// Returns whether the process has something to do now.
     #[must_use]
     pub fn is_runnable(&self, env: &Env) -> bool {
-        let due = self.next_ms(env) <= env.now_ms;
-        self.is_up && !self.paused && (due || env.net.has_events(self.node))
+        let is_due = || self.has_input || self.next_ms(env) <= env.now_ms;
+        self.is_up && !self.paused && (env.net.has_events(self.node) || is_due())
     }
 
     /// Returns when the process next has something to do without an event.
     #[must_use]
     pub fn next_ms(&self, env: &Env) -> u64 {
-        let mut next = self.tick_ms;
         if !self.connected {
-            next = next.min(self.connect_ms);
+            return self.tick_ms.min(self.connect_ms);
         }
-        for group in Group::ALL {
-            let membership = &self.members[group as usize];
-            if self.connected && !membership.joined && self.wants(group, env) {
-                next = next.min(membership.join_ms);
-            }
-            if !membership.outbox.is_empty() {
-                next = next.min(membership.send_ms);
-            }
-        }
-        if self.is_faulty {
-            next = next.min(self.probe_ms);
-        }
-        if let Some(proposal) = self.proposals.front()
-            && self.config.mode() == Mode::Synced
-        {
-            next = next.min(proposal.retry_ms);
-        }
-        next
-    }
-
-    fn wants(&self, group: Group, env: &Env) -> bool {
-        match group {
-            Group::Config => self.config.mode() == Mode::Start && !self.is_faulty,
-            Group::Status => env.options.status,
-        }
-    }
-
-    /// Returns whether something is waiting to be stored.
-    #[must_use]
-    pub fn has_items(&self) -> bool {
-        self.is_up && !self.items.is_empty()
+        let status = env.options.status.then(|| self.status_group.next_ms());
+        let legacy = match &self.config {
+            Engine::Current(_) => None,
+            Engine::Legacy(legacy) => Some(legacy.membership.next_ms()),
+        };
+        status
+            .into_iter()
+            .chain(legacy)
+            .fold(self.tick_ms, u64::min)
     }
 
     /// Returns whether the process is synchronized and has no pending work.
     #[must_use]
     pub fn is_settled(&self, env: &Env) -> bool {
-        let is_joined = |group| {
-            let mode = match group {
-                Group::Config => self.config.mode(),
-                Group::Status => self.status.mode(),
-            };
-            mode == Mode::Synced && self.members[group as usize].outbox.is_empty()
+        let is_idle = match &self.config {
+            Engine::Current(it) => {
+                it.is_idle() && it.writable().is_ok() && it.summary().unmerged == 0
+            }
+            Engine::Legacy(it) => it.membership.outbox.is_empty(),
         };
+        let has_status = self.status.mode() == Mode::Synced
+            && self.status_group.outbox.is_empty()
+            && self.status.members().count() == env.options.nodes;
         self.is_up
             && self.quorate
-            && self.items.is_empty()
-            && self.waiters.is_empty()
-            && self.proposals.is_empty()
-            && is_joined(Group::Config)
-            && (!env.options.status || is_joined(Group::Status))
-            && self.config.members().count() == env.options.nodes
-            && (!env.options.status || self.status.members().count() == env.options.nodes)
+            && is_idle
+            && self.calls.is_empty()
+            && self.mode() == Mode::Synced
+            && self.members().len() == env.options.nodes
+            && (has_status || !env.options.status)
     }
 
     /// Runs one iteration of the main loop.
     pub fn run(&mut self, env: &mut Env) {
+        self.has_input = false;
         self.connect(env);
         self.join(env);
         for _ in 0..=env.rng.below(3) {
             self.take_event(env);
         }
-        self.tick(env);
-        self.drain(env);
-        self.propose_waiting(env);
-        self.expire(env);
+        let now = self.now(env);
+        self.status.handle_tick(now.steady);
+        if let Engine::Legacy(legacy) = &mut self.config {
+            legacy.dfsm.handle_tick(now.steady);
+        }
+        self.advance(env);
+        let group = (Group::Status, self.member);
+        self.status_group.drain(env, group, &mut self.status, drop);
+        self.tick_ms = env.now_ms + TICK_MS;
+        if let Engine::Current(committer) = &self.config {
+            let pause = committer.deadline(now).saturating_duration_since(now.at);
+            self.tick_ms = env.now_ms + u64::try_from(pause.as_millis()).unwrap_or(TICK_MS).max(1);
+        }
         self.check_limits(env);
     }
 
@@ -306,26 +296,30 @@ impl Daemon {
             return;
         }
         self.connect_ms = env.now_ms + CONNECT_MS;
-        if env.net.connect(self.node) {
-            self.connected = true;
-            for membership in &mut self.members {
-                membership.join_ms = env.now_ms;
-            }
+        self.connected = env.net.connect(self.node);
+        if self.connected {
+            let member = self.member;
+            self.with_committer(env, |committer, now| {
+                committer.handle_connected(now, member);
+                committer.handle_nodes(now, node_list(env.options.nodes));
+            });
         }
     }
 
     fn join(&mut self, env: &mut Env) {
-        for group in Group::ALL {
-            let wanted = self.connected && self.wants(group, env);
-            let membership = &mut self.members[group as usize];
-            if membership.joined || env.now_ms < membership.join_ms || !wanted {
-                continue;
+        if !self.connected {
+            return;
+        }
+        let now = self.now(env);
+        match &mut self.config {
+            Engine::Current(committer) if committer.wants_join(now) => {
+                committer.handle_join(now, env.net.join(Group::Config, self.member));
             }
-            if env.net.join(group, self.member) {
-                membership.joined = true;
-            } else {
-                membership.join_ms = env.now_ms + RETRY_MS;
-            }
+            Engine::Current(_) => {}
+            Engine::Legacy(legacy) => legacy.membership.join(env, Group::Config, self.member),
+        }
+        if env.options.status {
+            self.status_group.join(env, Group::Status, self.member);
         }
     }
 
@@ -336,27 +330,24 @@ impl Daemon {
         if env.net.is_disconnected(self.node) {
             return self.disconnected(env);
         }
-        while let Some(quorate) = env.net.next_quorum(self.node) {
-            env.trace
-                .add(env.now_ms, self.node, "quorum", [u64::from(quorate), 0]);
-            self.quorate = quorate;
-            self.config.app_mut().set_quorate(quorate);
+        while let Some(mut quorum) = env.net.next_quorum(self.node) {
+            let data = [quorum.is_quorate.into(), quorum.ring.len() as u64];
+            env.trace.add(env.now_ms, self.node, "quorum", data);
+            self.quorate = quorum.is_quorate;
+            quorum.is_quorate |= self.defect == Some(Defect::IgnoreQuorum);
+            let now = self.now(env);
+            match &mut self.config {
+                Engine::Current(committer) => committer.handle_quorum(now, quorum),
+                Engine::Legacy(legacy) => legacy.dfsm.app_mut().set_quorate(quorum.is_quorate),
+            }
         }
-        let [first, second] = if env.rng.chance(500) {
+        let groups = if env.rng.chance(500) {
             Group::ALL
         } else {
             [Group::Status, Group::Config]
         };
-        let event = env
-            .net
-            .next_event(self.node, first)
-            .map(|event| (first, event));
-        let event = event.or_else(|| {
-            env.net
-                .next_event(self.node, second)
-                .map(|event| (second, event))
-        });
-        match event {
+        let next = |group| Some((group, env.net.next_event(self.node, group)?));
+        match groups.into_iter().find_map(next) {
             Some((Group::Config, event)) => self.handle_config(env, event),
             Some((Group::Status, event)) => self.handle_status(env, event),
             None => {}
@@ -368,44 +359,49 @@ impl Daemon {
         self.connected = false;
         self.connect_ms = env.now_ms;
         self.quorate = false;
-        self.config.app_mut().set_quorate(false);
-        self.config.restart();
+        self.with_committer(env, Committer::handle_disconnected);
+        if let Engine::Legacy(legacy) = &mut self.config {
+            legacy.dfsm.app_mut().set_quorate(false);
+            legacy.dfsm.restart();
+            legacy.membership = Membership::default();
+            legacy.abort();
+        }
         self.status.restart();
         self.status.app_mut().disconnected();
-        self.members = Default::default();
-        self.abort(Answer::Unknown);
+        self.status_group = Membership::default();
     }
 
     fn handle_status(&mut self, env: &mut Env, event: Event) {
-        let now = self.seconds(env);
+        let now = self.now(env).steady;
         match event {
-            Event::Deliver { from, payload, .. } => {
-                self.status.handle_message(now, from, &payload);
-            }
+            Event::Deliver { from, payload } => self.status.handle_message(now, from, &payload),
             Event::Members {
                 members, joined, ..
-            } => {
-                self.status.handle_membership(now, &members, joined);
-            }
+            } => self
+                .status
+                .handle_membership(now, &members, !joined.is_empty()),
             Event::Breaking => {}
         }
     }
 
     fn handle_config(&mut self, env: &mut Env, event: Event) {
-        let now = self.seconds(env);
-        let mut was_quorate = true;
-        let before = self.config.mode();
+        let (now, before) = (self.now(env), self.mode());
         match event {
             Event::Members {
                 members,
                 joined,
                 view,
             } => {
-                let count = members.len() as u64;
-                env.trace
-                    .add(env.now_ms, self.node, "members", [count, u64::from(joined)]);
+                let data = [members.len() as u64, joined.len() as u64];
+                env.trace.add(env.now_ms, self.node, "members", data);
                 self.view = (view, 0);
-                self.config.handle_membership(now, &members, joined);
+                match &mut self.config {
+                    Engine::Current(it) => it.handle_membership(now, &members, &joined),
+                    Engine::Legacy(it) => {
+                        it.dfsm
+                            .handle_membership(now.steady, &members, !joined.is_empty());
+                    }
+                }
             }
             Event::Breaking => {
                 // From here on, the node may receive other messages than the rest, so it gets its
@@ -413,150 +409,56 @@ impl Daemon {
                 let mixed = self.view.0.wrapping_mul(0x9E37_79B9_7F4A_7C15);
                 self.view = (mixed.wrapping_add(self.member.pid.into()), 0);
             }
-            Event::Deliver {
-                from,
-                payload,
-                quorate,
-            } => {
-                was_quorate = quorate;
-                let kind = payload.first().copied().unwrap_or(0);
-                let data = [u64::from(kind), u64::from(from.node)];
-                env.trace.add(env.now_ms, self.node, "message", data);
+            Event::Deliver { from, payload } => {
                 self.view.1 += 1;
-                if matches!(before, Mode::StartSync | Mode::Synced)
-                    && let Ok(Message::SyncStart { epoch, .. }) =
-                        Message::decode(Subject::PROTOCOL, payload.clone())
-                {
-                    self.epoch = epoch;
-                }
-                self.config.handle_message(now, from, &payload);
+                self.deliver(env, from, payload);
             }
         }
-        self.take_notes(env);
-        self.take_effects(env, was_quorate);
         // After a change of membership that was left out, members may differ until they are verified.
-        if self.config.mode() == Mode::Synced && !env.options.omits_changes {
+        if self.mode() == Mode::Synced && !env.options.omits_changes {
             let (view, at) = self.view;
-            env.check
-                .in_sync(self.node, view, at, self.config.app().tree());
+            env.check.in_sync(self.node, view, at, self.tree());
         }
-        if before != self.config.mode() {
-            let mode = self.config.mode() as u64;
-            let version = self.config.app().tree().root().version;
-            env.trace
-                .add(env.now_ms, self.node, "mode", [mode, version]);
-        }
-    }
-
-    fn take_notes(&mut self, env: &mut Env) {
-        for note in self.config.app_mut().take_notes() {
-            let tree = self.config.app().tree();
-            match note {
-                Note::Stated => env.check.stated(self.epoch, self.member, self.line, tree),
-                Note::Evaluated(is_synced) => {
-                    let members: Vec<MemberId> = self.config.members().collect();
-                    // The tree as it was before the queued messages were applied.
-                    let own = is_synced.then_some(self.line);
-                    env.check.evaluated(self.epoch, self.node, &members, own);
-                }
+        if before != self.mode() {
+            let data = [self.mode() as u64, self.tree().root().version];
+            env.trace.add(env.now_ms, self.node, "mode", data);
+            if self.mode() == Mode::Synced {
+                env.check.nodes[self.node].is_skipped = false;
             }
         }
     }
 
-    fn take_effects(&mut self, env: &mut Env, was_quorate: bool) {
-        let before = self.items.len();
-        while let Some(effect) = self.config.app_mut().poll_effect() {
-            match effect {
-                Effect::Applied { change, own } => {
-                    let known = env.check.lines.version(self.line);
-                    // Writing data to a file that so far only has a length is local to this node.
-                    if change.root.version > known || change.delete.is_some() {
-                        self.line = env.check.lines.extend(self.line, &change);
-                        env.check.lines.hold(self.node, self.line);
-                        if !was_quorate || !self.quorate {
-                            env.check.applied_without_quorum(self.node, self.quorate);
-                        }
-                    }
-                    if let Some(waiter) = own.and_then(|own| self.waiters.get_mut(&own)) {
-                        waiter.line = Some(self.line);
-                    }
-                    self.items.push_back(Item::Change(change, self.line));
-                }
-                Effect::Replaced { new, .. } => {
-                    let members: Vec<MemberId> = self.config.members().collect();
-                    self.line = env.check.committed(self.epoch, self.node, &members, &new);
-                    env.check.lines.hold(self.node, self.line);
-                    self.items.push_back(Item::Replace(new, self.line));
-                }
-                Effect::Conf { .. } => {}
-                Effect::GrantUnlock { path, checksum } => {
-                    let message = FuseMessage::Unlock { checksum, path };
-                    let now = self.seconds32(env);
-                    let (_, bytes) =
-                        self.config
-                            .make_normal(now, message.subtype(), message.encode());
-                    let outbox = &mut self.members[Group::Config as usize].outbox;
-                    outbox.push_back((bytes, false, 0));
-                }
+    fn deliver(&mut self, env: &mut Env, from: MemberId, payload: Bytes) {
+        let is_change = payload.starts_with(&[0, 0]);
+        if is_change {
+            let data = [self.tree().root().version, u64::from(from.node)];
+            env.trace.add(env.now_ms, self.node, "change", data);
+        }
+        let swaps = self.defect == Some(Defect::SwapOrder) && is_change && self.held.is_none();
+        if swaps && self.view.1.is_multiple_of(7) {
+            self.held = Some((from, payload));
+            return;
+        }
+        let now = self.now(env);
+        for (from, payload) in [(from, payload)].into_iter().chain(self.held.take()) {
+            match &mut self.config {
+                Engine::Current(it) => it.handle_message(now, from, &payload),
+                Engine::Legacy(it) => it.dfsm.handle_message(now.steady, from, &payload),
             }
         }
-        let tree = self.config.app().tree();
-        env.check.holds(self.node, self.line, tree);
-        if self.items.len() > before {
-            self.items.push_back(Item::Mark(Box::new(tree.clone())));
-        }
     }
 
-    fn tick(&mut self, env: &mut Env) {
-        if env.now_ms >= self.tick_ms {
-            self.tick_ms = env.now_ms + TICK_MS;
-            let now = self.seconds(env);
-            self.config.handle_tick(now);
-            self.status.handle_tick(now);
-        }
-        if self.is_faulty && env.now_ms >= self.probe_ms {
-            self.probe_ms = env.now_ms + PROBE_MS;
-            self.is_faulty = self.disk.full;
-        }
-    }
-
-    fn expire(&mut self, env: &Env) {
-        let over = |waiter: &Waiter| waiter.deadline_ms <= env.now_ms;
-        let answers = &mut self.answers;
-        self.waiters.retain(|_, waiter| {
-            if over(waiter) {
-                answers.push((waiter.client, Answer::Unknown));
-            }
-            !over(waiter)
-        });
-    }
-
-    fn abort_waiters(&mut self, answer: Answer) {
-        for (_, waiter) in std::mem::take(&mut self.waiters) {
-            self.answers.push((waiter.client, answer));
-        }
-    }
-
-    fn abort(&mut self, answer: Answer) {
-        self.abort_waiters(answer);
-        for proposal in std::mem::take(&mut self.proposals) {
-            self.answers.push((proposal.client, Answer::Refused));
-        }
-    }
-
-    fn check_limits(&mut self, env: &mut Env) {
-        let lens = [
-            self.config.queued(),
-            self.status.queued(),
-            self.items.len(),
-            self.members[0].outbox.len(),
-            self.members[1].outbox.len(),
-        ];
+    fn check_limits(&self, env: &mut Env) {
+        let unsent = match &self.config {
+            Engine::Current(committer) => committer.unsent(),
+            Engine::Legacy(legacy) => legacy.dfsm.queued() + legacy.membership.outbox.len(),
+        };
+        let lens = [unsent, self.status.queued(), self.status_group.outbox.len()];
         if lens.iter().any(|len| *len > QUEUE_MAX) {
             let text = format!("node {}: queue lengths {lens:?}", self.node + 1);
             env.check.fail("queues are bounded", text);
         }
-        if matches!(self.config.mode(), Mode::Error | Mode::VersionError) {
+        if matches!(self.mode(), Mode::Error | Mode::VersionError) {
             env.check
                 .fail("no node gives up", format!("node {} did", self.node + 1));
         }
@@ -565,29 +467,51 @@ impl Daemon {
     /// Describes the node in one line.
     #[must_use]
     pub fn describe(&self, env: &Env) -> String {
-        let root = self.config.app().tree().root();
-        let members: Vec<String> = self.config.members().map(|id| id.to_string()).collect();
+        let members: Vec<String> = self.members().iter().map(MemberId::to_string).collect();
+        let rules = match &self.config {
+            Engine::Current(it) => format!("idle={} {:?}", u8::from(it.is_idle()), it.summary()),
+            Engine::Legacy(_) => "legacy".to_owned(),
+        };
         format!(
-            "n{} {} up={} paused={} mode={:?} status={:?} quorate={} faulty={} members=[{}] \
-             version={} mtime={} entries={} items={} queued={} proposals={} waiters={} | {}",
+            "n{} {} up={} paused={} mode={:?} status={:?} quorate={} members=[{}] version={} \
+             published={} entries={} calls={} {rules} | {}",
             self.node + 1,
             self.member,
             u8::from(self.is_up),
             u8::from(self.paused),
-            self.config.mode(),
+            self.mode(),
             self.status.mode(),
             u8::from(self.quorate),
-            u8::from(self.is_faulty),
             members.join(" "),
-            root.version,
-            root.mtime,
-            self.config.app().tree().entry_count(),
-            self.items.len(),
-            self.config.queued(),
-            self.proposals.len(),
-            self.waiters.len(),
+            self.tree().root().version,
+            self.published.root().version,
+            self.tree().entry_count(),
+            self.calls.len(),
             env.net.describe(self.node),
         )
+    }
+}
+
+fn time_of(origin: Instant, clock_ahead: u64, env: &Env) -> Now {
+    let seconds = EPOCH_SECS + clock_ahead + env.now_ms / 1000;
+    Now {
+        at: origin + Duration::from_millis(env.now_ms),
+        steady: seconds,
+        unix: u32::try_from(seconds).unwrap_or(u32::MAX),
+    }
+}
+
+fn node_list(nodes: usize) -> NodeList {
+    let node = |node: NodeInfo| group::NodeInfo {
+        id: node.id,
+        name: node.name,
+        votes: 1,
+        ring0_addr: None,
+    };
+    NodeList {
+        cluster_name: "sim".into(),
+        config_version: 1,
+        nodes: cluster_of(nodes).nodes.into_iter().map(node).collect(),
     }
 }
 
