@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod common;
+#[path = "mount_cache/seen.rs"]
+mod seen;
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -37,7 +39,7 @@ fn remote_changes_invalidate_all_caches() {
     mounted.backend.remote_write("d/f", b"one");
     changed("created", &mut || path.exists());
     assert_eq!((fs::read(&path).unwrap(), list()), (b"one".to_vec(), 1));
-    let open = File::open(&path).unwrap();
+    let open = File::options().read(true).write(true).open(&path).unwrap();
     for content in ["two", "longer", "s", ""] {
         mounted.backend.remote_write("d/f", content.as_bytes());
         changed("open and read", &mut || {
@@ -46,9 +48,11 @@ fn remote_changes_invalidate_all_caches() {
         changed("size", &mut || {
             fs::metadata(&path).unwrap().len() == content.len() as u64
         });
-        let mut buffer = [0; 10];
-        let read = open.read_at(&mut buffer, 0).unwrap();
-        assert_eq!(&buffer[..read], content.as_bytes(), "open descriptor");
+        changed("writable descriptor", &mut || {
+            let mut buffer = [0; 10];
+            let read = open.read_at(&mut buffer, 0).unwrap();
+            &buffer[..read] == content.as_bytes()
+        });
     }
     mounted.backend.remote(Op::Mtime {
         path: bytes("d/f"),
@@ -115,11 +119,11 @@ fn modes_show_loss_of_quorum() {
 }
 
 #[test]
-fn mmap_shows_file_and_its_changes() {
+fn writable_mapping_shows_file_and_its_changes() {
     let mounted = Mounted::new();
     mounted.sh("printf old > f");
     let script = "import mmap,sys
-f=open('f','rb'); m=mmap.mmap(f.fileno(),0,prot=mmap.PROT_READ,flags=mmap.MAP_SHARED)
+f=open('f','r+b'); m=mmap.mmap(f.fileno(),0,prot=mmap.PROT_READ,flags=mmap.MAP_SHARED)
 print(m[:3].decode(),flush=True)
 while m[:3]!=b'new': pass
 print('seen',flush=True)";
@@ -134,13 +138,10 @@ print('seen',flush=True)";
     mounted.backend.remote_write("f", b"new");
     assert_eq!(lines.next().unwrap().unwrap(), "seen");
     assert!(child.wait().unwrap().success());
-    let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-    let kernel: Vec<u32> = kernel.split('.').map_while(|n| n.parse().ok()).collect();
-    if kernel >= vec![6, 6] {
-        // The same for a file that is opened while it changes.
-        let shown = mounted.sh(&format!("python3 -c \"{script}\" < /dev/null"));
-        assert_eq!(shown, "new\nseen\n");
-    }
+    // The same for a reader that opens the file afterwards.
+    let script = script.replace("r+b", "rb");
+    let shown = mounted.sh(&format!("python3 -c \"{script}\" < /dev/null"));
+    assert_eq!(shown, "new\nseen\n");
 }
 
 #[test]
@@ -180,7 +181,7 @@ fn while_blocked(mounted: &Mounted, change: impl FnOnce() + Send, meanwhile: imp
 
 #[test]
 fn invalidation_beside_blocked_change_cannot_deadlock() {
-    let mounted = Mounted::new();
+    let mounted = Mounted::standalone();
     mounted
         .sh("mkdir d e; echo x > d/f; echo x > d/r; echo x > e/f; cat d/* e/*; ! ls d/none e/none");
     let path = |name: &str| mounted.path(name);
@@ -192,7 +193,11 @@ fn invalidation_beside_blocked_change_cannot_deadlock() {
         ("rename", &rename),
         ("unlink", &unlink),
     ];
-    let open = File::open(path("d/f")).unwrap();
+    let open = File::options()
+        .read(true)
+        .write(true)
+        .open(path("d/f"))
+        .unwrap();
     for (what, change) in changes {
         while_blocked(&mounted, change, || {
             // In the blocked directory, invalidating names waits for the change, invalidating

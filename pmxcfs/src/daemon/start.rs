@@ -105,17 +105,18 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
         status: Arc::clone(&status),
         log: Arc::new(log),
     });
-    let file_system = Arc::new(Fs::new(FsConfig {
+    let file_system = Fs::new(FsConfig {
         backend: database.backend(),
         status: texts,
         node: name,
         gid: gid.as_raw(),
         clock: clock::unix_seconds_u32,
-    }));
+    });
+    let file_system = database.adapt(file_system);
     let history = start_history(cli);
     database.observe(&file_system, history.as_ref());
-    let (session, unmounted) = mount(cli, file_system)?;
-    let service = serve_clients(gid, Arc::clone(&status), database.backend());
+    let (session, unmounted) = mount(cli, Arc::clone(&file_system))?;
+    let service = serve_clients(gid, Arc::clone(&status), file_system);
     metrics::serve(&cli.runtime_dir.join(metrics::SOCKET), cli.metrics);
     drop(flag);
     write_pid(&cli.pid_path())?;
@@ -204,13 +205,9 @@ fn start_history(cli: &Cli) -> Option<History> {
 }
 
 /// Starts the service for local clients. Files are served without it, too.
-fn serve_clients(
-    gid: Gid,
-    status: Arc<StatusService>,
-    backend: Arc<dyn Backend>,
-) -> Option<Service> {
+fn serve_clients(gid: Gid, status: Arc<StatusService>, file_system: Arc<Fs>) -> Option<Service> {
     let options = service::Options::new(gid.as_raw());
-    Service::start(options, status, backend)
+    Service::start_beside(options, status, file_system)
         .inspect_err(|error| tracing::error!("cannot serve local clients: {error}"))
         .ok()
 }
@@ -455,6 +452,14 @@ impl Database {
             Self::Local(database) => Arc::clone(database) as Arc<dyn Backend>,
             Self::Cluster(database) => Arc::clone(database) as Arc<dyn Backend>,
         }
+    }
+
+    /// Tells the file system whether there are other nodes.
+    fn adapt(&self, file_system: Fs) -> Arc<Fs> {
+        Arc::new(match self {
+            Self::Local(_) => file_system.standalone(),
+            Self::Cluster(_) => file_system,
+        })
     }
 
     /// Notifies the file system and the history of published trees.

@@ -1,15 +1,18 @@
 //! File attributes: reading them, and setting those that can be set.
 
+use std::sync::Weak;
+
 use bytes::Bytes;
 
 use super::{
-    Fs, FsError, Invalidation, Node, ROOT_INO, Virtual,
+    Fs, FsError, Node, ROOT_INO, Virtual,
     draft::changes_nothing,
     ino_of,
+    known::{Known, Retired},
     perm::{dir_mode, file_mode, link_mode},
 };
 use crate::memdb::{
-    Inode, MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, Tree, TreeEntry, is_lock_path,
+    Inode, MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, Tree, TreeEntry, is_lock_path, join,
 };
 
 /// Block size for `statfs` in bytes.
@@ -29,10 +32,9 @@ pub enum Kind {
 /// Attributes of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attr {
-    /// Inode number, as the kernel knows it.
+    /// Inode number. Together with a name, the number by which the kernel is to know the entry.
     pub ino: u64,
-    /// Distinguishes entries that used the same inode number one after another. Only set together
-    /// with a name.
+    /// Always 0: a number is not used again while the kernel knows it.
     pub generation: u64,
     /// Type.
     pub kind: Kind,
@@ -46,7 +48,7 @@ pub struct Attr {
     pub gid: u32,
     /// Seconds since 1970, for all three times.
     pub mtime: u32,
-    /// Whether the attributes are valid until [`super::InvalidationQueue`] invalidates them.
+    /// Whether the kernel may cache the attributes.
     pub lasting: bool,
 }
 
@@ -99,12 +101,25 @@ impl Fs {
     /// Attributes of an inode.
     ///
     /// # Errors
-    /// [`FsError::Stale`] if the entry was removed and is not open.
+    /// [`FsError::Stale`] or [`FsError::NotFound`] if it is a directory that was removed, or unknown.
     pub fn getattr(&self, ino: u64) -> Result<Attr, FsError> {
-        match Node::from_ino(ino) {
-            Node::Virtual(entry) => Ok(self.virtual_attr(entry, &self.snapshot())),
-            Node::Entry(Inode::ROOT) => Ok(self.root_attr()),
-            Node::Entry(inode) => self.inode_attr(inode),
+        match Virtual::from_ino(ino) {
+            Some(entry) => Ok(self.virtual_attr(entry, &self.snapshot())),
+            None => self.attr_in(&self.known(), ino),
+        }
+    }
+
+    pub(super) fn attr_in(&self, known: &Known, ino: u64) -> Result<Attr, FsError> {
+        match (known.reachable(ino)?, known.retired(ino)) {
+            (Node::Virtual(entry), _) => Ok(self.virtual_attr(entry, &self.snapshot())),
+            (Node::Entry(Inode::ROOT), _) => Ok(self.root_attr()),
+            (Node::Entry(_), Some(old)) => Ok(self.retired_attr(old)),
+            (Node::Entry(inode), None) => {
+                let tree = self.snapshot();
+                let mut attr = self.entry_attr(&tree, tree.get(inode).ok_or(FsError::Stale)?);
+                attr.lasting &= !known.get(ino).is_some_and(|known| known.is_shared);
+                Ok(attr)
+            }
         }
     }
 
@@ -127,24 +142,26 @@ impl Fs {
     /// match the path.
     pub fn setattr(&self, ino: u64, handle: Option<u64>, set: &SetAttr) -> Result<Attr, FsError> {
         let now = self.getattr(ino)?;
+        let node = self.node_to_change(ino, set.size.is_some())?;
         self.check_owner(set)?;
         if let Some(mode) = set.mode {
-            self.set_mode(ino, &now, mode, set)?;
+            self.set_mode(node, &now, mode, set)?;
         }
         if set.size.is_none() && (set.uid, set.gid) != (None, None) {
-            self.finish_draft(ino);
+            self.finish_draft(node);
         }
         if let Some(size) = set.size {
-            self.set_size(ino, handle, size)?;
+            self.set_size(node, handle, size)?;
         } else if let Some(time) = set.mtime {
             let mtime = match time {
                 TimeChange::Now => (self.clock)(),
                 TimeChange::At(mtime) => mtime,
             };
             let wants_release = set.atime == Some(TimeChange::At(0)) && mtime == 0;
-            self.set_mtime(ino, handle, &now, mtime, wants_release)?;
+            self.set_mtime(node, handle, &now, mtime, wants_release)?;
         }
-        let mut attr = self.getattr(ino)?;
+        // The change was made, even if a directory has been removed since.
+        let mut attr = self.getattr(ino).unwrap_or(now);
         // The kernel accepts this answer even if a newer change has overtaken it.
         attr.lasting = false;
         Ok(attr)
@@ -203,9 +220,6 @@ impl Fs {
 
     /// Attributes of an entry of `tree`.
     pub(super) fn entry_attr(&self, tree: &Tree, entry: &TreeEntry) -> Attr {
-        // Read first: if writability changes afterwards, the invalidation follows this answer.
-        let writable = self.is_writable();
-        let path = tree.path_of(entry.inode).unwrap_or_default();
         let kind = if entry.is_dir() {
             Kind::Directory
         } else {
@@ -216,10 +230,7 @@ impl Fs {
             generation: 0,
             kind,
             size: u64::from(entry.size()),
-            mode: match kind {
-                Kind::Directory => dir_mode(&path, writable),
-                Kind::File | Kind::Link => file_mode(&path, writable),
-            },
+            mode: self.mode_of(tree, entry),
             nlink: if kind == Kind::Directory { 2 } else { 1 },
             gid: self.gid,
             mtime: entry.mtime,
@@ -242,29 +253,43 @@ impl Fs {
         attr
     }
 
-    fn inode_attr(&self, inode: Inode) -> Result<Attr, FsError> {
-        // Check the open file first: if it were checked last, its edits could be published in
-        // between, and the older entry would be taken for lasting.
-        let open = self.open.find(inode);
-        let dirty = open.as_ref().is_some_and(|open| open.state().is_dirty());
-        let tree = self.snapshot();
-        if let Some(entry) = tree.get(inode) {
-            let mut attr = self.entry_attr(&tree, entry);
-            attr.lasting &= !dirty;
-            return Ok(attr);
-        }
-        let state = open.as_ref().ok_or(FsError::Stale)?.state();
-        Ok(Attr {
-            ino: ino_of(inode),
+    fn retired_attr(&self, old: &Retired) -> Attr {
+        let written = old.written.as_ref().and_then(Weak::upgrade);
+        let size = written.map(|open| open.state().len() as u64);
+        Attr {
+            ino: ino_of(old.entry.inode),
             generation: 0,
             kind: Kind::File,
-            size: state.len() as u64,
-            mode: file_mode(b"", true),
-            nlink: 0,
+            size: size.unwrap_or(old.entry.size().into()),
+            mode: old.mode,
+            nlink: u32::from(!old.is_removed),
             gid: self.gid,
-            mtime: state.entry.mtime,
+            mtime: old.entry.mtime,
             lasting: false,
-        })
+        }
+    }
+
+    /// The mode that its path gives an entry.
+    pub(super) fn mode_of(&self, tree: &Tree, entry: &TreeEntry) -> u16 {
+        let path = join(&tree.path_of(entry.parent).unwrap_or_default(), &entry.name);
+        if entry.is_dir() {
+            dir_mode(&path, self.is_writable())
+        } else {
+            file_mode(&path, self.is_writable())
+        }
+    }
+
+    /// The entry that attributes are set for.
+    fn node_to_change(&self, ino: u64, sets_size: bool) -> Result<Node, FsError> {
+        let mut known = self.known();
+        match (known.retired(ino), known.get(ino)) {
+            (Some(old), Some(it)) if old.is_removed && it.handles == 0 => Err(FsError::Stale),
+            (Some(old), _) if sets_size && !old.is_removed => {
+                self.revive(&mut known, ino);
+                Ok(known.node(ino))
+            }
+            _ => Ok(known.node(ino)),
+        }
     }
 
     fn check_owner(&self, set: &SetAttr) -> Result<(), FsError> {
@@ -279,11 +304,11 @@ impl Fs {
 
     /// Accepts a mode that has no effect, or a more private one while no other node has the content
     /// of the file.
-    fn set_mode(&self, ino: u64, now: &Attr, mode: u32, set: &SetAttr) -> Result<(), FsError> {
+    fn set_mode(&self, node: Node, now: &Attr, mode: u32, set: &SetAttr) -> Result<(), FsError> {
         // The kernel includes the file type.
         let mode = mode & 0o7777;
         let tree = self.snapshot();
-        let (inode, path) = match Node::from_ino(ino) {
+        let (inode, path) = match node {
             Node::Virtual(_) => (Inode::ROOT, Vec::new()),
             Node::Entry(inode) => (inode, tree.path_of(inode).unwrap_or_default()),
         };
@@ -314,8 +339,8 @@ impl Fs {
         }
     }
 
-    fn finish_draft(&self, ino: u64) {
-        if let Node::Entry(inode) = Node::from_ino(ino)
+    fn finish_draft(&self, node: Node) {
+        if let Node::Entry(inode) = node
             && let Some(open) = self.open.find(inode)
             && let Some(draft) = open.state().draft()
         {
@@ -325,13 +350,13 @@ impl Fs {
 
     fn set_mtime(
         &self,
-        ino: u64,
+        node: Node,
         handle: Option<u64>,
         now: &Attr,
         mtime: u32,
         wants_release: bool,
     ) -> Result<(), FsError> {
-        let Node::Entry(inode) = Node::from_ino(ino) else {
+        let Node::Entry(inode) = node else {
             return Err(FsError::Immutable);
         };
         if inode == Inode::ROOT {
@@ -358,8 +383,8 @@ impl Fs {
         Ok(())
     }
 
-    fn set_size(&self, ino: u64, handle: Option<u64>, size: u64) -> Result<(), FsError> {
-        let inode = match Node::from_ino(ino) {
+    fn set_size(&self, node: Node, handle: Option<u64>, size: u64) -> Result<(), FsError> {
+        let inode = match node {
             Node::Virtual(Virtual::Debug) => return Ok(()),
             Node::Virtual(_) => return Err(FsError::VirtualFile),
             Node::Entry(inode) => inode,
@@ -400,9 +425,10 @@ impl Fs {
             for edits in state.edits.values_mut() {
                 edits.pending.truncate(base, size);
             }
-            if state.rebuild() {
-                self.invalidations
-                    .inode(ino_of(inode), Invalidation::Content, &tree);
+            let differs = state.rebuild();
+            drop(state);
+            if differs {
+                self.pages_are_stale(&mut self.known(), inode);
             }
         }
         Ok(())

@@ -11,12 +11,12 @@ use bytes::Bytes;
 
 use super::{
     Attr, Fs, FsError, Invalidation, ino_of,
-    names::{Found, check_name, directory, find, path_in},
+    names::{Found, check_name, find, path_in},
     perm::file_mode,
 };
 use crate::{
     dcdb::ProposeError,
-    memdb::{Op, Tree},
+    memdb::{Inode, Op, Tree},
 };
 
 /// Callback for the result of a change; may run on any thread.
@@ -58,7 +58,7 @@ impl Fs {
             ino,
             dirs,
             mode_changes,
-        } = match plan_rename(&tree, from, to) {
+        } = match plan_rename(self, &tree, from, to) {
             Ok(rename) => rename,
             Err(error) => return done(Err(error)),
         };
@@ -110,7 +110,7 @@ impl Fs {
     pub(super) fn free_path(&self, dir: u64, name: &[u8]) -> Result<Bytes, FsError> {
         check_name(name)?;
         let tree = self.snapshot();
-        let parent = directory(&tree, dir)?;
+        let parent = self.directory(&tree, dir)?;
         if find(&tree, parent, name).is_some() {
             return Err(FsError::Exists);
         }
@@ -118,7 +118,9 @@ impl Fs {
     }
 
     fn remove(self: &Arc<Self>, dir: u64, name: &[u8], is_dir: bool, done: ChangeDone<()>) {
-        let path = match removable_path(&self.snapshot(), dir, name, is_dir) {
+        let tree = self.snapshot();
+        let parent = self.directory(&tree, dir);
+        let path = match parent.and_then(|dir| removable_path(&tree, dir, name, is_dir)) {
             Ok(path) => path,
             Err(error) => return done(Err(error)),
         };
@@ -134,21 +136,22 @@ impl Fs {
 /// A rename that passed the local checks.
 struct Rename {
     op: Op,
-    /// Inode number of the moved entry, as the kernel knows it.
+    /// Inode number of the moved entry.
     ino: u64,
-    /// Old and new directory, likewise.
+    /// Old and new directory, as the kernel knows them.
     dirs: [u64; 2],
     /// Whether the mode may change with the path.
     mode_changes: bool,
 }
 
 fn plan_rename(
+    fs: &Fs,
     tree: &Tree,
     (dir, name): (u64, &[u8]),
     (new_dir, new_name): (u64, &[u8]),
 ) -> Result<Rename, FsError> {
     check_name(new_name)?;
-    let (from_dir, to_dir) = (directory(tree, dir)?, directory(tree, new_dir)?);
+    let (from_dir, to_dir) = (fs.directory(tree, dir)?, fs.directory(tree, new_dir)?);
     let entry = match find(tree, from_dir, name) {
         None => return Err(FsError::NotFound),
         Some(Found::Virtual(_)) => return Err(FsError::Immutable),
@@ -174,8 +177,7 @@ fn plan_rename(
     })
 }
 
-fn removable_path(tree: &Tree, dir: u64, name: &[u8], is_dir: bool) -> Result<Bytes, FsError> {
-    let dir = directory(tree, dir)?;
+fn removable_path(tree: &Tree, dir: Inode, name: &[u8], is_dir: bool) -> Result<Bytes, FsError> {
     match find(tree, dir, name) {
         None => return Err(FsError::NotFound),
         Some(Found::Virtual(_)) if is_dir => return Err(FsError::NotDirectory),

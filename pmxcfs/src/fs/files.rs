@@ -6,8 +6,9 @@ use bytes::Bytes;
 
 use super::{
     Attr, ChangeDone, Fs, FsError, Invalidation, Node, Virtual, ino_of,
-    names::{Found, check_name, directory, find, path_in},
-    open::{FileHandle, Handle, State},
+    known::Known,
+    names::{check_name, find, path_in},
+    open::{FileHandle, Handle, State, can_write},
 };
 use crate::{
     dcdb::ProposeError,
@@ -42,7 +43,11 @@ impl OpenRequest {
     }
 
     fn can_write(self) -> bool {
-        self.flags & libc::O_ACCMODE != libc::O_RDONLY
+        can_write(self.flags)
+    }
+
+    fn changes(self) -> bool {
+        self.can_write() || self.has(libc::O_TRUNC)
     }
 }
 
@@ -51,8 +56,8 @@ impl OpenRequest {
 pub struct Opened {
     /// Handle for all further calls.
     pub handle: u64,
-    /// Whether the content must not be cached: it was generated for this handle, or other nodes are
-    /// changing it.
+    /// Whether the content must not be cached: it was generated for this handle, or this node and
+    /// others may be changing it.
     pub uncached: bool,
     /// Whether the file is open for writing, so that closing it matters.
     pub can_write: bool,
@@ -62,35 +67,95 @@ impl Fs {
     /// Opens a file.
     ///
     /// # Errors
-    /// [`FsError::Stale`] if it was removed; with `O_TRUNC` also the reason if the tree is
-    /// read-only.
+    /// [`FsError::Stale`] if it was removed and is to be written; with `O_TRUNC` also the reason if
+    /// the tree is read-only.
     pub fn open(&self, ino: u64, request: OpenRequest) -> Result<Opened, FsError> {
-        let inode = match Node::from_ino(ino) {
-            Node::Virtual(entry) => return self.open_virtual(entry, request),
-            Node::Entry(inode) => inode,
-        };
+        if let Some(entry) = Virtual::from_ino(ino) {
+            return self.open_virtual(entry, request);
+        }
+        self.may_truncate(request)?;
+        self.open_in(&mut self.known(), ino, request)
+    }
+
+    fn may_truncate(&self, request: OpenRequest) -> Result<(), FsError> {
         if request.has(libc::O_TRUNC) {
             self.backend.writable()?;
             self.backend.check_room(0)?;
         }
-        let entry = || {
-            let tree = self.snapshot();
-            let entry = tree.get(inode).ok_or(FsError::Stale)?;
-            if entry.is_dir() {
-                return Err(FsError::IsDirectory);
-            }
-            Ok(Arc::clone(entry))
+        Ok(())
+    }
+
+    fn open_in(
+        &self,
+        known: &mut Known,
+        ino: u64,
+        request: OpenRequest,
+    ) -> Result<Opened, FsError> {
+        let inode = match known.reachable(ino)? {
+            Node::Virtual(entry) => return self.open_virtual(entry, request),
+            Node::Entry(inode) => inode,
         };
-        let handle = self.open.open(entry, request.pid, request.kept())?;
+        let tree = self.snapshot();
+        let removed = known.retired(ino).filter(|old| old.is_removed);
+        let is_removed = removed.is_some();
+        let entry = match removed {
+            Some(_) if request.changes() => return Err(FsError::Stale),
+            Some(old) => Arc::clone(&old.entry),
+            None => Arc::clone(tree.get(inode).ok_or(FsError::Stale)?),
+        };
+        if entry.is_dir() {
+            return Err(FsError::IsDirectory);
+        }
+        if request.changes() {
+            self.revive(known, ino);
+        }
+        // An inode that is being written becomes shared as soon as another node changes the file.
+        let is_exposed =
+            !self.is_standalone && known.retired(ino).is_none() && known.is_written(inode);
+        let is_shared = known.get(ino).is_some_and(|known| known.is_shared);
+        // Writes are merged with the kernel's cache.
+        let uncached = !request.can_write() && (is_shared || is_exposed);
+        let file = (&entry, is_removed);
+        let handle = self
+            .open
+            .open(file, ino, request.pid, request.kept(), uncached);
+        known.opened(ino, request.can_write());
         if request.has(libc::O_TRUNC) {
             self.truncate_handle(&handle, 0);
         }
         Ok(Opened {
             handle: handle.id,
-            // Writes through this handle are merged with the kernel's cache.
-            uncached: !request.can_write() && self.recently_changed.contains(ino, (self.clock)()),
+            uncached,
             can_write: request.can_write(),
         })
+    }
+
+    /// Whether the pages that the kernel has of an inode are good for a handle that was just opened.
+    pub(crate) fn keeps_pages(&self, ino: u64) -> bool {
+        !self.known().get(ino).is_some_and(|known| known.is_shared)
+    }
+
+    /// A file is about to be changed through this inode. If that is retired, the caller found it just
+    /// before, and means the file as it is now.
+    pub(super) fn revive(&self, known: &mut Known, ino: u64) {
+        let Some(it) = known.get_mut(ino) else {
+            return;
+        };
+        let (inode, was_retired) = (it.inode, it.retired.take().is_some());
+        if was_retired || known.current(inode) != Some(ino) {
+            known.share(inode);
+            self.pages_are_stale(known, inode);
+        }
+    }
+
+    /// The content of a file differs from what the kernel has seen being written.
+    pub(super) fn pages_are_stale(&self, known: &mut Known, inode: Inode) {
+        if !self.is_standalone {
+            known.share(inode);
+        }
+        let tree = self.snapshot();
+        self.invalidations
+            .inode(ino_of(inode), Invalidation::Content, &tree);
     }
 
     /// Creates and opens a file; a file that exists by then is opened, unless `O_EXCL` is set:
@@ -135,7 +200,7 @@ impl Fs {
     ) -> Result<Option<Bytes>, FsError> {
         check_name(name)?;
         let tree = self.snapshot();
-        let parent = directory(&tree, dir)?;
+        let parent = self.directory(&tree, dir)?;
         if find(&tree, parent, name).is_none() {
             return path_in(&tree, parent, name).map(Some);
         }
@@ -151,25 +216,22 @@ impl Fs {
         name: &[u8],
         request: OpenRequest,
     ) -> Result<(Attr, Opened), FsError> {
-        let tree = self.snapshot();
-        let ino = match find(&tree, directory(&tree, dir)?, name) {
-            None => return Err(FsError::NotFound),
-            Some(Found::Virtual(entry)) => entry.ino(),
-            Some(Found::Entry(entry)) => ino_of(entry.inode),
-        };
-        let generation = self.lookup_counts.add(ino);
-        let opened = self.open(ino, request).map_err(|error| match error {
-            FsError::Stale => FsError::NotFound,
-            error => error,
+        self.may_truncate(request)?;
+        let mut known = self.known();
+        let found = self.lookup_in(&mut known, dir, name)?;
+        let Attr { ino, lasting, .. } = found.ok_or(FsError::NotFound)?;
+        let both = self.open_in(&mut known, ino, request).and_then(|opened| {
+            let attr = self.attr_in(&known, ino)?;
+            Ok((
+                Attr {
+                    ino,
+                    lasting,
+                    ..attr
+                },
+                opened,
+            ))
         });
-        let both = opened.and_then(|opened| {
-            let attr = self.getattr(ino)?;
-            Ok((Attr { generation, ..attr }, opened))
-        });
-        if both.is_err() {
-            self.lookup_counts.forget(ino, 1);
-        }
-        both
+        both.inspect_err(|_| known.forget(ino, 1))
     }
 
     /// Reads from an open file; returns fewer bytes than requested only at the end.
@@ -180,21 +242,21 @@ impl Fs {
         let file = match self.open.get(handle)? {
             Handle::Virtual(_, text) => return Ok(slice(&text, offset, size)),
             Handle::Directory(_) => return Err(FsError::IsDirectory),
-            Handle::File(file) => file.file,
+            Handle::File(file) => file,
         };
-        let state = file.state();
+        let known = self.known();
+        let state = file.file.state();
+        if let Some(kept) = state.handles.get(&handle).and_then(|it| it.kept.as_ref()) {
+            return Ok(slice(kept, offset, size));
+        }
+        if let Some(old) = known.retired(file.ino).filter(|old| old.written.is_none()) {
+            return Ok(slice(&old.latest().data(), offset, size));
+        }
         if let Some(view) = &state.view {
             let (start, end) = range(view.len(), offset, size);
             return Ok(Bytes::copy_from_slice(&view[start..end]));
         }
-        let last = Arc::clone(&state.entry);
-        let gone = state.gone.is_some();
-        drop(state);
-        let entry = match self.snapshot().get(file.inode) {
-            Some(entry) if !gone && !entry.is_dir() => Arc::clone(entry),
-            _ => last,
-        };
-        Ok(slice(&entry.data(), offset, size))
+        Ok(slice(&state.entry.data(), offset, size))
     }
 
     /// Writes to an open file; other nodes get the data when the file is closed or synced.
@@ -221,7 +283,6 @@ impl Fs {
             return Ok(0);
         }
         self.backend.writable()?;
-        let tree = self.snapshot();
         let mut state = file.file.state();
         let asked = usize::try_from(offset).unwrap_or(usize::MAX);
         let offset = if append { state.len() } else { asked };
@@ -250,8 +311,7 @@ impl Fs {
         drop(state);
         if offset != asked {
             // The kernel has cached the bytes at the offset where it expected the end.
-            let ino = ino_of(file.file.inode);
-            self.invalidations.inode(ino, Invalidation::Content, &tree);
+            self.pages_are_stale(&mut self.known(), file.file.inode);
         }
         Ok(written)
     }

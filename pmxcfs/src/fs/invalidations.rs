@@ -28,7 +28,7 @@ pub enum Invalidation {
 /// Inodes to invalidate.
 #[derive(Debug, Default)]
 pub struct InodeBatch {
-    /// By inode number, as the kernel knows it.
+    /// By inode number, as `stat` shows it.
     pub inodes: BTreeMap<u64, Invalidation>,
     /// If set, also every inode that differs from that tree.
     pub since: Option<Arc<Tree>>,
@@ -39,7 +39,7 @@ pub struct InodeBatch {
 /// Names to invalidate.
 #[derive(Debug, Default)]
 pub struct NameBatch {
-    /// Inode number of the directory, as the kernel knows it, and name in it.
+    /// Inode number of the directory, as `stat` shows it, and name in it.
     pub names: BTreeSet<(u64, Name)>,
     /// If set, every name, or at least those that differ from that tree.
     pub since: Option<Arc<Tree>>,

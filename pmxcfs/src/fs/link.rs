@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Attr, ChangeDone, Fs, FsError, Node, ino_of, open::OpenFile};
+use super::{Attr, ChangeDone, Fs, FsError, Node, open::OpenFile};
 use crate::{
     dcdb::ProposeError,
     memdb::{Op, OpError},
@@ -46,13 +46,14 @@ impl Fs {
 
     /// Path and content of the copy.
     fn plan_link(&self, ino: u64, dir: u64, name: &[u8]) -> Result<(Bytes, Bytes), FsError> {
-        let Node::Entry(inode) = Node::from_ino(ino) else {
+        let Node::Entry(inode) = self.known().node(ino) else {
             return Err(FsError::NotPermitted);
         };
         let new = self.free_path(dir, name)?;
         let tree = self.snapshot();
         let entry = tree.get(inode).ok_or(FsError::NotFound)?;
-        let is_backup = ino_of(entry.parent) == dir && name.starts_with(&entry.name);
+        let is_backup =
+            entry.parent == self.directory(&tree, dir)? && name.starts_with(&entry.name);
         let is_written = |open: Arc<OpenFile>| open.state().can_be_written();
         if entry.is_dir() || !is_backup || self.open.find(inode).is_some_and(is_written) {
             return Err(FsError::NotPermitted);

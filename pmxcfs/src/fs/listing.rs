@@ -6,7 +6,6 @@ use super::{
     Fs, FsError, Kind, Virtual,
     directory::{Directory, Pass},
     ino_of,
-    names::directory,
     open::Handle,
 };
 use crate::memdb::{Inode, Name};
@@ -31,7 +30,7 @@ impl Fs {
     /// [`FsError::Stale`] if the directory was removed, [`FsError::NotDirectory`] if it is not a
     /// directory.
     pub fn opendir(&self, ino: u64) -> Result<u64, FsError> {
-        let inode = directory(&self.snapshot(), ino)?;
+        let inode = self.directory(&self.snapshot(), ino)?;
         let pass = Mutex::default();
         let directory = Arc::new(Directory { inode, pass });
         Ok(self.open.open_other(Handle::Directory(directory)))

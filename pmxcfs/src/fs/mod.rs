@@ -7,7 +7,10 @@
 //! Invariants:
 //! * reads use a published snapshot and never wait for a change;
 //! * a file is published with one operation per close or fsync, never in between;
-//! * the kernel may only keep data for long if [`InvalidationQueue`] can invalidate it.
+//! * a tree is shown, to the kernel and to `pve2`, only when nothing that the kernel has cached can
+//!   contradict it (`known`, `observe`). That takes no lock in the kernel, so it never waits.
+//!
+//! Lock order: `known` before the locks of `open`; `shown` last.
 
 mod attr;
 mod change;
@@ -16,27 +19,30 @@ mod draft;
 mod error;
 mod files;
 mod invalidations;
+mod known;
 mod link;
 mod listing;
-mod lookup_counts;
 mod names;
 mod observe;
 mod open;
 mod pending_writes;
 mod perm;
 mod publish;
-mod recently_changed;
 #[doc(hidden)]
 pub mod testing;
 mod virt;
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+};
 
 pub use attr::{Attr, Kind, SetAttr, Stats, TimeChange};
 pub use change::ChangeDone;
 pub use error::FsError;
 pub use files::{OpenRequest, Opened};
 pub use invalidations::{InodeBatch, Invalidation, InvalidationQueue, NameBatch};
+pub(crate) use known::Kernel;
 pub use listing::Listed;
 pub use observe::{differences, differing_names};
 pub use pending_writes::PendingWrites;
@@ -80,8 +86,10 @@ pub struct Fs {
     open: open::OpenFiles,
     invalidations: Arc<InvalidationQueue>,
     changing: change::Changing,
-    lookup_counts: lookup_counts::LookupCounts,
-    recently_changed: recently_changed::RecentlyChanged,
+    known: Mutex<known::Known>,
+    /// The last tree that the observer has dealt with.
+    shown: RwLock<Arc<Tree>>,
+    is_standalone: bool,
     reserved: draft::ReservedNames,
     memory: Peak,
 }
@@ -110,6 +118,7 @@ impl Fs {
     #[must_use]
     pub fn new(config: FsConfig) -> Self {
         Self {
+            shown: RwLock::new(config.backend.snapshot()),
             backend: config.backend,
             status: config.status,
             node: config.node,
@@ -118,11 +127,39 @@ impl Fs {
             open: open::OpenFiles::default(),
             invalidations: Arc::new(InvalidationQueue::default()),
             changing: change::Changing::default(),
-            lookup_counts: lookup_counts::LookupCounts::default(),
-            recently_changed: recently_changed::RecentlyChanged::default(),
+            known: Mutex::default(),
+            is_standalone: false,
             reserved: draft::ReservedNames::default(),
             memory: Peak::default(),
         }
+    }
+
+    /// For a backend without other nodes: the kernel may cache more, and for longer.
+    #[must_use]
+    pub fn standalone(self) -> Self {
+        Self {
+            is_standalone: true,
+            ..self
+        }
+    }
+
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.is_standalone
+    }
+
+    /// Connects the kernel before its first request, or disconnects it.
+    pub(crate) fn attach(&self, kernel: Option<Box<dyn Kernel>>) {
+        let mut known = self.known();
+        if kernel.is_some() {
+            // Trees may have been published before this became their observer.
+            self.show(self.backend.snapshot());
+        }
+        known.attach(kernel);
+    }
+
+    /// See [`Backend::catch_up`].
+    pub(crate) fn catch_up(&self) {
+        self.backend.catch_up();
     }
 
     /// Invalidations for the kernel.
@@ -131,10 +168,10 @@ impl Fs {
         &self.invalidations
     }
 
-    /// The last published tree.
+    /// The last published tree that every access to the mount sees.
     #[must_use]
     pub fn snapshot(&self) -> Arc<Tree> {
-        self.backend.snapshot()
+        Arc::clone(&self.shown.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Stores, publishes and answers submitted changes that are waiting for it.
@@ -151,7 +188,22 @@ impl Fs {
 
     /// Handles a FORGET: the kernel has dropped `times` references to an inode.
     pub fn forget(&self, ino: u64, times: u64) {
-        self.lookup_counts.forget(ino, times);
+        self.known().forget(ino, times);
+    }
+
+    fn show(&self, tree: Arc<Tree>) {
+        let mut shown = self.shown.write().unwrap_or_else(PoisonError::into_inner);
+        let _freed_without_lock = std::mem::replace(&mut *shown, tree);
+        drop(shown);
+    }
+
+    fn known(&self) -> MutexGuard<'_, known::Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The directory that the kernel knows by this number.
+    fn directory(&self, tree: &Tree, ino: u64) -> Result<Inode, FsError> {
+        names::directory(&self.known(), tree, ino)
     }
 
     fn is_writable(&self) -> bool {
@@ -177,7 +229,8 @@ impl Node {
     }
 }
 
-/// The inode number by which the kernel knows an entry of the tree.
+/// The inode number that `stat` shows for an entry of the tree. The kernel knows the entry by the same
+/// number, unless that stands for an earlier version.
 #[must_use]
 pub fn ino_of(inode: Inode) -> u64 {
     inode.0.wrapping_add(1)

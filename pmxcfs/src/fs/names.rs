@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Attr, Fs, FsError, MAX_NAME, Node, ROOT_INO, Virtual, ino_of};
+use super::{
+    Attr, Fs, FsError, MAX_NAME, Node, ROOT_INO, Virtual,
+    known::{Known, Retired},
+};
 use crate::memdb::{Inode, Tree, TreeEntry, join};
 
 /// Result of a lookup in a snapshot.
@@ -14,44 +17,98 @@ pub(super) enum Found<'a> {
 }
 
 impl Fs {
-    /// Looks up a name; `None` if it does not exist, which is valid until [`super::InvalidationQueue`]
-    /// invalidates it.
+    /// Looks up a name; `None` if it does not exist.
     ///
     /// The kernel then holds a reference to the entry, until [`Fs::forget`].
     ///
     /// # Errors
-    /// [`FsError::Stale`] if the directory was removed.
+    /// [`FsError::Stale`] or [`FsError::NotFound`] if the directory was removed.
     pub fn lookup(&self, dir: u64, name: &[u8]) -> Result<Option<Attr>, FsError> {
+        self.lookup_in(&mut self.known(), dir, name)
+    }
+
+    /// Like [`Self::lookup`]; also tells whether the name may get a lifetime.
+    pub(crate) fn lookup_name(
+        &self,
+        dir: u64,
+        name: &[u8],
+    ) -> Result<Option<(Attr, bool)>, FsError> {
+        let mut known = self.known();
+        let Some(attr) = self.lookup_in(&mut known, dir, name)? else {
+            return Ok(None);
+        };
+        let tree = self.snapshot();
+        let lasts = match known.node(attr.ino) {
+            Node::Virtual(_) => true,
+            Node::Entry(_) if self.is_standalone => true,
+            Node::Entry(inode) => match tree.children(inode) {
+                // Only empty directories are removed or renamed, and locks are all the time.
+                Some(children) => !children.is_empty(),
+                None => known.is_busy(attr.ino),
+            },
+        };
+        if lasts {
+            known.name(attr.ino);
+        }
+        Ok(Some((attr, lasts)))
+    }
+
+    pub(super) fn lookup_in(
+        &self,
+        known: &mut Known,
+        dir: u64,
+        name: &[u8],
+    ) -> Result<Option<Attr>, FsError> {
         check_name(name)?;
-        loop {
-            let tree = self.snapshot();
-            let parent = directory(&tree, dir)?;
-            let ino = match name {
-                b"." => dir,
-                b".." => tree
-                    .get(parent)
-                    .map_or(ROOT_INO, |entry| ino_of(entry.parent)),
-                _ => match find(&tree, parent, name) {
-                    None => return Ok(None),
-                    Some(Found::Virtual(entry)) => {
-                        return Ok(Some(self.virtual_attr(entry, &tree)));
-                    }
-                    Some(Found::Entry(entry)) => ino_of(entry.inode),
-                },
-            };
-            let generation = self.lookup_counts.add(ino);
-            match self.getattr(ino) {
-                Ok(attr) if attr.nlink > 0 => return Ok(Some(Attr { generation, ..attr })),
-                // The entry was removed in the meantime; another one may have the name now.
-                _ => self.lookup_counts.forget(ino, 1),
-            }
+        let tree = self.snapshot();
+        let parent = directory(known, &tree, dir)?;
+        let inode = match name {
+            b"." => parent,
+            b".." => tree.get(parent).map_or(Inode::ROOT, |entry| entry.parent),
+            _ => match find(&tree, parent, name) {
+                None => return Ok(None),
+                Some(Found::Virtual(entry)) => return Ok(Some(self.virtual_attr(entry, &tree))),
+                Some(Found::Entry(entry)) => {
+                    self.end_sharing(known, &tree, entry);
+                    entry.inode
+                }
+            },
+        };
+        let ino = match inode {
+            Inode::ROOT => ROOT_INO,
+            inode => known.introduce(inode),
+        };
+        let attr = self
+            .attr_in(known, ino)
+            .inspect_err(|_| known.forget(ino, 1))?;
+        // The kernel shows the number in this reply until it asks again. And it would keep the
+        // attributes of a directory although they were dropped before it knew the inode.
+        let lasting =
+            attr.lasting && attr.ino == ino && (self.is_standalone || !tree.is_dir(inode));
+        Ok(Some(Attr {
+            ino,
+            lasting,
+            ..attr
+        }))
+    }
+
+    /// Retires a shared inode that is not in use, so that the file can be cached again.
+    fn end_sharing(&self, known: &mut Known, tree: &Tree, entry: &Arc<TreeEntry>) {
+        if let Some(ino) = known.current(entry.inode)
+            && known
+                .get(ino)
+                .is_some_and(|it| it.is_shared && it.handles == 0)
+            && !known.is_written(entry.inode)
+            && !known.is_named(ino)
+        {
+            known.retire(ino, Retired::new(entry, self.mode_of(tree, entry)));
         }
     }
 }
 
 /// The directory with this inode number.
-pub(super) fn directory(tree: &Tree, ino: u64) -> Result<Inode, FsError> {
-    let Node::Entry(dir) = Node::from_ino(ino) else {
+pub(super) fn directory(known: &Known, tree: &Tree, ino: u64) -> Result<Inode, FsError> {
+    let Node::Entry(dir) = known.reachable(ino)? else {
         return Err(FsError::NotDirectory);
     };
     if tree.is_dir(dir) {

@@ -1,5 +1,15 @@
-//! Follows the published trees: keeps removed files for their open handles, and queues
-//! invalidations for the kernel. Runs on the publishing thread, so it must not block.
+//! Follows the published trees: updates open files, and takes from the kernel what would contradict
+//! a tree before that is shown. Runs on the publishing thread, so it must not block.
+//!
+//! | what the kernel has cached | why it does no harm |
+//! |---|---|
+//! | a missing name | it had no lifetime |
+//! | the name of a file | it had no lifetime, or all names are dropped |
+//! | the name of a directory | its attributes are dropped; asking for them fails with `ESTALE`, and the kernel looks up the name again |
+//! | attributes and pages | the inode is retired or shared (`known`) |
+//!
+//! All of it is done when [`Observer::published`] returns, so [`Observer::when_seen`] has nothing to
+//! wait for. What is queued only serves descriptors that are open already, and frees memory.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,8 +19,9 @@ use std::{
 use imbl::ordmap::DiffItem;
 
 use super::{
-    Fs, Invalidation, ino_of,
-    open::{OpenFile, RemovedBy},
+    Fs, Invalidation, ROOT_INO, ino_of,
+    known::{Known, Retired},
+    open::RemovedBy,
 };
 use crate::{
     dcdb::{Applied, Observer, Step},
@@ -19,32 +30,24 @@ use crate::{
 
 impl Observer for Fs {
     fn published(&self, old: &Arc<Tree>, new: &Arc<Tree>, step: Step<'_>) {
+        let mut known = self.known();
+        let mut follower = Follower {
+            fs: self,
+            known: &mut known,
+            tree: old,
+        };
         match step {
             Step::Changes(changes) => {
                 let mut before = Before::new(old);
-                for published in changes {
-                    self.follow(&mut before, published);
+                for applied in changes {
+                    follower.change(&before, applied);
+                    before.follow(&applied.change);
                 }
             }
-            Step::Replaced => {
-                let reused = reused(old, new);
-                for inode in &reused {
-                    self.lookup_counts.renew(ino_of(*inode));
-                }
-                for open in self.open.all() {
-                    match new.get(open.inode) {
-                        Some(_) if reused.contains(&open.inode) => {
-                            file_gone(&open, RemovedBy::OtherNode);
-                            self.open.detach(&open);
-                        }
-                        Some(entry) => self.file_changed(old, &open, entry, false),
-                        None => file_gone(&open, RemovedBy::OtherNode),
-                    }
-                }
-                self.recently_changed.add_all((self.clock)());
-                self.invalidations.everything(old);
-            }
+            Step::Replaced => follower.replacement(new),
         }
+        self.show(Arc::clone(new));
+        drop(known);
         self.memory.observe(new.total_bytes() + self.open.claimed());
     }
 
@@ -54,94 +57,238 @@ impl Observer for Fs {
 }
 
 impl Fs {
-    fn follow(&self, before: &mut Before<'_>, published: &Applied) {
-        let Applied { change, own, .. } = published;
-        if let Some(entry) = &change.upsert
-            && let Some(open) = self.open.find(entry.inode)
-        {
-            self.file_changed(before.tree, &open, entry, *own);
+    /// The kernel's inode for a directory, by the number that `stat` shows.
+    pub(crate) fn known_directory(&self, ino: u64) -> Option<u64> {
+        match ino {
+            ROOT_INO => Some(ino),
+            _ => self.known().current(Inode(ino.wrapping_sub(1))),
         }
-        if let Some(inode) = change.delete
-            && let Some(open) = self.open.find(inode)
-        {
-            file_gone(
-                &open,
-                if *own {
-                    RemovedBy::ThisNode
-                } else {
-                    RemovedBy::OtherNode
-                },
-            );
-        }
-        if !own {
-            self.note_foreign(before, change);
-        }
-        before.follow(change);
     }
 
-    fn note_foreign(&self, before: &Before<'_>, change: &Change) {
-        let tree = before.tree;
-        if let Some(inode) = change.delete {
-            if let Some(entry) = before.get(inode) {
-                self.note_name(tree, entry);
+    /// Has `invalidate` called for each of the kernel's inodes that is concerned by a queued
+    /// invalidation. It may wait.
+    pub(crate) fn invalidate(
+        &self,
+        ino: u64,
+        stale: Invalidation,
+        invalidate: impl Fn(u64, Invalidation),
+    ) {
+        let all = self.known().all_of(Inode(ino.wrapping_sub(1)));
+        for ino in all {
+            let longer = self.known().retired(ino).map(|old| old.longer.clone());
+            match longer {
+                None => invalidate(ino, stale),
+                Some(None) => {}
+                Some(Some(longer)) => {
+                    invalidate(ino, Invalidation::Content);
+                    let mut known = self.known();
+                    if let Some(old) = known.get_mut(ino).and_then(|it| it.retired.as_mut()) {
+                        old.longer.take_if(|it| Arc::ptr_eq(it, &longer));
+                        old.entry = longer;
+                    }
+                }
             }
-            self.note_inode(tree, inode, Invalidation::Attributes);
         }
-        let Some(entry) = &change.upsert else {
+    }
+}
+
+/// Deals with one published tree.
+struct Follower<'a> {
+    fs: &'a Fs,
+    known: &'a mut Known,
+    /// The tree before it.
+    tree: &'a Arc<Tree>,
+}
+
+impl Follower<'_> {
+    fn change(&mut self, before: &Before<'_>, applied: &Applied) {
+        let Applied { change, own, .. } = applied;
+        if let Some(old) = change.delete.and_then(|inode| before.get(inode)) {
+            self.removed(old, *own);
+        }
+        if let Some(new) = &change.upsert {
+            let old = before.get(new.inode);
+            match old {
+                Some(old) if *own => self.changed_here(old, new),
+                Some(old) => self.changed_elsewhere(old, new),
+                None => {}
+            }
+            if self.fs.is_standalone && !own && old.is_none_or(|old| !same_name(old, new)) {
+                self.queue_name(new);
+            }
+        }
+    }
+
+    fn replacement(&mut self, tree: &Tree) {
+        let reused = reused(self.tree, tree);
+        let mut inodes = self.known.entries();
+        inodes.extend(self.fs.open.all().iter().map(|open| open.inode));
+        for inode in inodes {
+            let Some(old) = self.tree.get(inode) else {
+                continue;
+            };
+            match tree.get(inode) {
+                Some(new) if !reused.contains(&inode) && new.is_dir() == old.is_dir() => {
+                    self.changed_elsewhere(old, new);
+                }
+                _ => self.removed(old, false),
+            }
+        }
+        if self.fs.is_standalone {
+            self.fs.invalidations.everything(self.tree);
+        }
+    }
+
+    fn removed(&mut self, old: &Arc<TreeEntry>, own: bool) {
+        let open = self.fs.open.find(old.inode);
+        if let Some(open) = &open {
+            let by = if own {
+                RemovedBy::ThisNode
+            } else {
+                RemovedBy::OtherNode
+            };
+            open.state().gone.get_or_insert(by);
+            self.fs.open.detach(open);
+        }
+        let written = open.filter(|open| open.state().can_be_written());
+        let all = self.known.all_of(old.inode);
+        if !own && !all.is_empty() {
+            self.queue_name(old);
+        }
+        for ino in all {
+            let is_written = written.is_some() && self.known.retired(ino).is_none();
+            let retired = Retired {
+                written: written.as_ref().map(Arc::downgrade),
+                ..Retired::new(old, self.fs.mode_of(self.tree, old))
+            };
+            self.known.retire(ino, retired);
+            self.known.unlist(ino);
+            let Some(it) = self.known.get_mut(ino) else {
+                continue;
+            };
+            it.is_shared |= is_written;
+            if let Some(retired) = &mut it.retired {
+                retired.is_removed = true;
+            }
+            // Its own change the kernel follows when it is answered, which in a cluster is later than
+            // others learn of it.
+            if own && self.fs.is_standalone {
+                continue;
+            }
+            if old.is_dir() || it.handles > 0 {
+                self.known.drop_attributes(ino);
+            }
+            if !old.is_dir() {
+                self.known.drop_name(ino);
+            }
+        }
+    }
+
+    fn changed_here(&mut self, old: &Arc<TreeEntry>, new: &Arc<TreeEntry>) {
+        let same = same_content(old, new);
+        if let Some(open) = self.fs.open.find(new.inode) {
+            let mut state = open.state();
+            state.entry = Arc::clone(new);
+            if !same {
+                // This is the operation that a handle waits for: its edits are in the tree now, and
+                // must not be applied a second time.
+                for edits in state.edits.values_mut() {
+                    edits.publishing = None;
+                }
+            }
+            let differs = !same && state.rebuild();
+            drop(state);
+            if differs {
+                self.fs.pages_are_stale(self.known, new.inode);
+            }
+        }
+        if self.fs.is_standalone {
             return;
-        };
-        let old = before.get(entry.inode);
-        if old.is_none_or(|old| !same_name(old, entry)) {
-            self.note_name(tree, entry);
-            if let Some(old) = old {
-                self.note_name(tree, old);
+        }
+        let all = self.known.all_of(new.inode);
+        for &ino in &all {
+            if all.len() > 1 && self.known.retired(ino).is_none() {
+                // The change may have come through another inode.
+                self.known.drop_attributes(ino);
+            }
+            if !same_name(old, new) && !new.is_dir() {
+                self.known.drop_name(ino);
             }
         }
-        let same_content = old.is_some_and(|old| same_content(old, entry));
-        let stale = if same_content {
-            Invalidation::Attributes
-        } else {
-            Invalidation::Content
-        };
-        if stale == Invalidation::Content {
-            self.recently_changed
-                .add(ino_of(entry.inode), (self.clock)());
-        }
-        self.note_inode(tree, entry.inode, stale);
-    }
-
-    fn note_inode(&self, old: &Arc<Tree>, inode: Inode, stale: Invalidation) {
-        let ino = ino_of(inode);
-        if self.lookup_counts.contains(ino) {
-            self.invalidations.inode(ino, stale, old);
+        if !same {
+            self.extend_retired(new);
         }
     }
 
-    fn note_name(&self, old: &Arc<Tree>, entry: &TreeEntry) {
-        let dir = ino_of(entry.parent);
-        if self.lookup_counts.contains(dir) {
-            self.invalidations.name(dir, Arc::clone(&entry.name), old);
+    fn changed_elsewhere(&mut self, old: &Arc<TreeEntry>, new: &Arc<TreeEntry>) {
+        let (all, open) = (self.known.all_of(new.inode), self.fs.open.find(new.inode));
+        if all.is_empty() && open.is_none() {
+            return;
         }
-    }
-
-    /// An open file has a new published state.
-    fn file_changed(&self, old: &Arc<Tree>, open: &OpenFile, entry: &Arc<TreeEntry>, own: bool) {
-        let mut state = open.state();
-        let same = same_content(&state.entry, entry);
-        state.entry = Arc::clone(entry);
-        if own && !same {
-            // This is the operation that a handle waits for: its edits are in the tree now, and
-            // must not be applied a second time.
-            for edits in state.edits.values_mut() {
-                edits.publishing = None;
+        let is_rewritten = !same_content(old, new) && old.content != new.content;
+        let is_moved = !same_name(old, new);
+        match open {
+            Some(open) if is_rewritten => open.state().overwrite(new),
+            Some(open) => open.state().entry = Arc::clone(new),
+            None => {}
+        }
+        if !is_rewritten && !is_moved && old.mtime == new.mtime {
+            return;
+        }
+        let is_written = self.known.is_written(new.inode);
+        for ino in all {
+            let Some(it) = self.known.get(ino).filter(|it| it.retired.is_none()) else {
+                continue;
+            };
+            let retires = if new.is_dir() {
+                is_moved && self.known.was_named(ino)
+            } else {
+                // A moved file too: a kernel that finds one inode under both names takes the same
+                // rename for done. The attributes of an inode that is not open may be under way.
+                !is_written && (is_rewritten || is_moved || it.handles == 0)
+            };
+            if retires {
+                self.known
+                    .retire(ino, Retired::new(old, self.fs.mode_of(self.tree, old)));
+            }
+            if new.is_dir() || !retires {
+                self.known.drop_attributes(ino);
+            }
+            if !new.is_dir() && (retires || is_moved) {
+                self.known.drop_name(ino);
             }
         }
-        if !same && state.rebuild() && own {
-            self.invalidations
-                .inode(ino_of(entry.inode), Invalidation::Content, old);
+        if is_moved || self.fs.is_standalone {
+            self.queue_name(old);
         }
-        drop(state);
-        open.observed();
+        if is_rewritten {
+            if is_written {
+                self.known.share(new.inode);
+                self.fs.pages_are_stale(self.known, new.inode);
+            }
+            self.extend_retired(new);
+        }
+    }
+
+    /// Lets readers of earlier versions see what was appended.
+    fn extend_retired(&mut self, new: &Arc<TreeEntry>) {
+        for ino in self.known.all_of(new.inode) {
+            if let Some(it) = self.known.get_mut(ino).filter(|it| it.handles > 0)
+                && let Some(old) = &mut it.retired
+                && new.data().starts_with(&old.latest().data())
+            {
+                old.longer = Some(Arc::clone(new));
+                let ino = ino_of(new.inode);
+                self.fs
+                    .invalidations
+                    .inode(ino, Invalidation::Attributes, self.tree);
+            }
+        }
+    }
+
+    fn queue_name(&self, entry: &TreeEntry) {
+        let (dir, name) = (ino_of(entry.parent), Arc::clone(&entry.name));
+        self.fs.invalidations.name(dir, name, self.tree);
     }
 }
 
@@ -169,11 +316,6 @@ impl<'a> Before<'a> {
             self.since.insert(entry.inode, Arc::clone(entry));
         }
     }
-}
-
-fn file_gone(open: &OpenFile, by: RemovedBy) {
-    open.state().gone.get_or_insert(by);
-    open.observed();
 }
 
 fn same_name(a: &TreeEntry, b: &TreeEntry) -> bool {

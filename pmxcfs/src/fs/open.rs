@@ -3,7 +3,7 @@
 //!
 //! | lock | guards | held while |
 //! |---|---|---|
-//! | `OpenFiles::by_inode` | the set of open files | a snapshot is taken, never during a change |
+//! | `OpenFiles::by_inode` | the set of open files | it is searched, never during a change |
 //! | [`Publication`] | one publication of a file at a time | a change is ordered, which takes long |
 //! | `OpenFile::state` | sessions, view, last published entry | bytes are copied |
 //!
@@ -17,16 +17,12 @@ use std::{
         Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
 };
 
 use bytes::Bytes;
 
 use super::{FsError, Virtual, directory::Directory, draft::Draft, pending_writes::PendingWrites};
 use crate::memdb::{Inode, TreeEntry};
-
-/// How long [`OpenFile::wait_until_observed`] waits for the observer to report a change.
-const OBSERVER_GRACE: Duration = Duration::from_secs(5);
 
 /// Which node removed an open file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +56,17 @@ impl Edits {
     }
 }
 
+/// What a handle keeps besides its edits.
+#[derive(Debug, Default)]
+pub(super) struct Use {
+    /// Access mode and `O_APPEND`.
+    flags: i32,
+    /// Whether it only reads, and bypasses the kernel's pages.
+    is_direct: bool,
+    /// What such a handle saw before another node overwrote the file.
+    pub(super) kept: Option<Bytes>,
+}
+
 /// State of an open file.
 #[derive(Debug)]
 pub(super) struct State {
@@ -74,7 +81,7 @@ pub(super) struct State {
     pub(super) mtime: u32,
     /// Set while the file is new, and while a requested mode is not published.
     pub(super) draft: Option<Draft>,
-    handles: BTreeMap<u64, i32>,
+    pub(super) handles: BTreeMap<u64, Use>,
     writes: u64,
     /// Space that the file takes beyond what the tree counts.
     pub(super) claimed: u64,
@@ -183,17 +190,43 @@ impl State {
 
     /// Whether a handle is open for writing.
     pub(super) fn can_be_written(&self) -> bool {
-        let mut flags = self.handles.values();
-        flags.any(|flags| flags & libc::O_ACCMODE != libc::O_RDONLY)
+        self.handles.values().any(|it| can_write(it.flags))
+    }
+
+    /// The content that processes on this node see.
+    pub(super) fn content(&self) -> Bytes {
+        let view = self.view.as_deref().map(Bytes::copy_from_slice);
+        view.unwrap_or_else(|| self.entry.data())
+    }
+
+    /// Takes a version from another node. Readers keep theirs, unless it only grows.
+    pub(super) fn overwrite(&mut self, entry: &Arc<TreeEntry>) {
+        let before = self
+            .handles
+            .values()
+            .any(|it| it.is_direct)
+            .then(|| self.content());
+        self.entry = Arc::clone(entry);
+        self.rebuild();
+        if let Some(before) = before.filter(|before| !self.content().starts_with(before)) {
+            for reader in self.handles.values_mut().filter(|it| it.is_direct) {
+                reader.kept.get_or_insert_with(|| before.clone());
+            }
+        }
     }
 
     /// Number of other handles with the same open flags.
     pub(super) fn others_like(&self, handle: u64, flags: i32) -> usize {
         let others = self.handles.iter();
         others
-            .filter(|(id, other)| **id != handle && **other == flags)
+            .filter(|(id, other)| **id != handle && other.flags == flags)
             .count()
     }
+}
+
+/// Whether open flags allow writing.
+pub(super) fn can_write(flags: i32) -> bool {
+    flags & libc::O_ACCMODE != libc::O_RDONLY
 }
 
 /// A file that a process on this node has open.
@@ -204,7 +237,6 @@ pub(super) struct OpenFile {
     publishing: Mutex<bool>,
     published: Condvar,
     state: Mutex<State>,
-    observed: Condvar,
     /// Total space claimed by all open files.
     claimed: Arc<AtomicU64>,
 }
@@ -227,7 +259,6 @@ impl OpenFile {
                 writes: 0,
                 claimed: 0,
             }),
-            observed: Condvar::new(),
         }
     }
 
@@ -235,28 +266,6 @@ impl OpenFile {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let claimed = &self.claimed;
         StateGuard { state, claimed }
-    }
-
-    /// Wakes threads in [`Self::wait_until_observed`].
-    pub(super) fn observed(&self) {
-        self.observed.notify_all();
-    }
-
-    /// Returns which node removed the file. Waits until the observer has reported the published
-    /// state that a reader may already see: `published`, or the removal.
-    pub(super) fn wait_until_observed(
-        &self,
-        published: Option<&Arc<TreeEntry>>,
-    ) -> Option<RemovedBy> {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_behind = |state: &mut State| {
-            let is_known = published.is_some_and(|entry| Arc::ptr_eq(entry, &state.entry));
-            state.gone.is_none() && !is_known
-        };
-        let waited = self
-            .observed
-            .wait_timeout_while(state, OBSERVER_GRACE, is_behind);
-        waited.unwrap_or_else(PoisonError::into_inner).0.gone
     }
 
     /// Starts a publication, after waiting for one in progress.
@@ -362,6 +371,8 @@ pub(super) enum Handle {
 pub(super) struct FileHandle {
     pub(super) id: u64,
     pub(super) file: Arc<OpenFile>,
+    /// The inode of the kernel through which it was opened.
+    pub(super) ino: u64,
     /// ID of the process that opened it.
     pub(super) pid: u32,
     /// Open flags that the descriptor shows.
@@ -378,28 +389,42 @@ pub(super) struct OpenFiles {
 }
 
 impl OpenFiles {
-    /// Opens a file. `entry` is evaluated while no observer can run in between.
+    /// Opens the file of `entry`; one that `is_removed` belongs to the new handle alone. The caller
+    /// keeps the observer out.
     pub(super) fn open(
         &self,
-        entry: impl FnOnce() -> Result<Arc<TreeEntry>, FsError>,
+        (entry, is_removed): (&Arc<TreeEntry>, bool),
+        ino: u64,
         pid: u32,
         flags: i32,
-    ) -> Result<FileHandle, FsError> {
+        is_direct: bool,
+    ) -> FileHandle {
         let mut by_inode = self.by_inode();
-        let entry = entry()?;
-        let file = by_inode
-            .entry(entry.inode)
-            .or_insert_with(|| Arc::new(OpenFile::new(&entry, Arc::clone(&self.claimed))));
+        let new = || Arc::new(OpenFile::new(entry, Arc::clone(&self.claimed)));
+        let file = if is_removed {
+            let file = new();
+            file.state().gone = Some(RemovedBy::OtherNode);
+            file
+        } else {
+            Arc::clone(by_inode.entry(entry.inode).or_insert_with(new))
+        };
+        let id = self.next_handle();
+        let used = Use {
+            flags,
+            is_direct,
+            ..Use::default()
+        };
+        file.state().handles.insert(id, used);
+        drop(by_inode);
         let handle = FileHandle {
-            id: self.next_handle(),
-            file: Arc::clone(file),
+            id,
+            file,
+            ino,
             pid,
             flags,
         };
-        handle.file.state().handles.insert(handle.id, flags);
-        drop(by_inode);
-        self.insert(handle.id, Handle::File(handle.clone()));
-        Ok(handle)
+        self.insert(id, Handle::File(handle.clone()));
+        handle
     }
 
     /// Opens something other than a file of the tree.

@@ -6,8 +6,8 @@ use std::{ops::ControlFlow, sync::Arc};
 use bytes::Bytes;
 
 use super::{
-    Fs, FsError, Invalidation, ino_of,
-    open::{FileHandle, Handle, Publication, RemovedBy, State},
+    Fs, FsError, ino_of,
+    open::{FileHandle, Handle, Publication, RemovedBy, State, can_write},
     pending_writes::PendingWrites,
 };
 use crate::{
@@ -120,9 +120,14 @@ impl Fs {
                 String::from_utf8_lossy(&path)
             ));
         }
+        let mut known = self.known();
+        if let Ok(file) = self.open.file(handle) {
+            known.closed(file.ino, can_write(file.flags));
+        }
         if let Some((entry, pid)) = self.open.close(handle) {
             self.reserved.add(&entry, pid);
         }
+        drop(known);
         let used = self.snapshot().total_bytes() + self.open.claimed();
         self.memory.observe(used);
     }
@@ -262,11 +267,10 @@ impl Fs {
         pending: &PendingWrites,
         last_path: Option<&Bytes>,
     ) -> ControlFlow<Result<(), FsError>, (Bytes, Option<Planned>)> {
-        let tree = self.snapshot();
+        let without_observer = self.known();
+        let (tree, gone) = (self.snapshot(), handle.file.state().gone);
+        drop(without_observer);
         let live = Self::live_entry(&tree, handle.file.inode);
-        let gone = handle
-            .file
-            .wait_until_observed(live.as_ref().map(|(_, entry)| entry));
         let Some((path, entry)) = live.filter(|_| gone.is_none()) else {
             return ControlFlow::Break(match gone {
                 Some(RemovedBy::ThisNode) => Ok(()),
@@ -305,9 +309,10 @@ impl Fs {
                 edits.pending = pending;
             }
         }
-        if state.rebuild() {
-            let ino = ino_of(handle.file.inode);
-            self.invalidations.inode(ino, Invalidation::Content, &tree);
+        let differs = state.rebuild();
+        drop(state);
+        if differs {
+            self.pages_are_stale(&mut self.known(), handle.file.inode);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::{
     os::{fd::OwnedFd, unix::ffi::OsStrExt},
     path::Path,
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::SystemTime,
 };
 
 use fuser::{
@@ -16,7 +16,12 @@ use fuser::{
     ReplyWrite, Request, TimeOrNow, Version, WriteFlags,
 };
 
-use super::{blocking::Blocking, descriptors, reply, serve::Turns};
+use super::{
+    blocking::Blocking,
+    descriptors,
+    reply::{self, Lifetimes},
+    serve::Turns,
+};
 use crate::{
     clock,
     dcdb::Caller,
@@ -24,12 +29,6 @@ use crate::{
     memdb::MAX_FILE_SIZE,
     metrics::METRICS,
 };
-
-/// How long the kernel caches names if it does not support invalidating all of them at once.
-const LASTING_WITHOUT_EPOCH: Duration = Duration::from_secs(1);
-
-/// First protocol version that supports invalidating all names at once.
-const EPOCH_VERSION: Version = Version(7, 44);
 
 /// Oldest supported protocol version.
 const OLDEST_VERSION: Version = Version(7, 23);
@@ -50,16 +49,21 @@ pub(super) struct Adapter {
     fs: Arc<Fs>,
     blocking: Blocking,
     turns: Turns,
-    lasting_names: Duration,
+    lifetimes: Lifetimes,
 }
 
 impl Adapter {
     pub(super) fn new(fs: Arc<Fs>, blocking: Blocking, device: OwnedFd) -> Self {
+        let lifetimes = if fs.is_standalone() {
+            Lifetimes::STANDALONE
+        } else {
+            Lifetimes::CLUSTER
+        };
         Self {
             fs,
             blocking,
             turns: Turns::new(device),
-            lasting_names: LASTING_WITHOUT_EPOCH,
+            lifetimes,
         }
     }
 
@@ -83,6 +87,9 @@ impl Adapter {
         let commit_submitted = || self.fs.commit_submitted();
         let request = || {
             let start = clock::monotonic();
+            if has_reply {
+                self.fs.catch_up();
+            }
             request();
             METRICS.requests.record(clock::monotonic() - start);
         };
@@ -102,7 +109,7 @@ impl Adapter {
 
     /// Returns a callback that replies when an entry has been created.
     fn made(&self, reply: ReplyEntry) -> Box<dyn FnOnce(Result<Attr, FsError>) + Send> {
-        let (ttl, under_way) = (self.lasting_names, self.blocking.call());
+        let (ttl, under_way) = (self.lifetimes.new_name, self.blocking.call());
         let start = clock::monotonic();
         Box::new(move |result| {
             match result {
@@ -125,12 +132,13 @@ impl Adapter {
     }
 
     fn set_attr(&self, ino: u64, handle: Option<u64>, set: SetAttr, reply: ReplyAttr) {
+        let lifetimes = self.lifetimes;
         if set.mtime.is_none() && (set.size.is_none() || handle.is_some()) {
-            return reply::attr(reply, self.fs.setattr(ino, handle, &set));
+            return reply::attr(reply, self.fs.setattr(ino, handle, &set), lifetimes);
         }
         let fs = Arc::clone(&self.fs);
         self.blocking
-            .run(move || reply::attr(reply, fs.setattr(ino, handle, &set)));
+            .run(move || reply::attr(reply, fs.setattr(ino, handle, &set), lifetimes));
     }
 
     fn close(&self, handle: u64, pid: u32, reply: ReplyEmpty) {
@@ -185,9 +193,6 @@ impl Filesystem for Adapter {
         config
             .set_max_write(MAX_FILE_SIZE)
             .map_err(|nearest| io::Error::other(format!("at most {nearest} bytes per write")))?;
-        if version >= EPOCH_VERSION {
-            self.lasting_names = reply::LASTING;
-        }
         Ok(())
     }
 
@@ -196,11 +201,8 @@ impl Filesystem for Adapter {
     }
 
     fn lookup(&self, _: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        self.serve(|| match self.fs.lookup(dir.0, name.as_bytes()) {
-            Ok(Some(attr)) => reply::entry(reply, &attr, self.lasting_names),
-            Ok(None) => reply::absent(reply, self.lasting_names),
-            Err(error) => reply.error(reply::errno(&error)),
-        });
+        let name = name.as_bytes();
+        self.serve(|| reply::found(reply, self.fs.lookup_name(dir.0, name), self.lifetimes));
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, times: u64) {
@@ -208,7 +210,7 @@ impl Filesystem for Adapter {
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        self.serve(|| reply::attr(reply, self.fs.getattr(ino.0)));
+        self.serve(|| reply::attr(reply, self.fs.getattr(ino.0), self.lifetimes));
     }
 
     fn setattr(
@@ -332,7 +334,10 @@ impl Filesystem for Adapter {
             mode: 0,
         };
         self.serve(|| match self.fs.open(ino.0, request) {
-            Ok(opened) => reply.opened(FileHandle(opened.handle), reply::open_flags(opened)),
+            Ok(opened) => {
+                let flags = reply::open_flags(opened, self.fs.keeps_pages(ino.0));
+                reply.opened(FileHandle(opened.handle), flags);
+            }
             Err(error) => reply.error(reply::errno(&error)),
         });
     }
@@ -352,6 +357,7 @@ impl Filesystem for Adapter {
         let pid = from.pid();
         let request = OpenRequest { flags, pid, mode };
         let under_way = self.blocking.call();
+        let (fs, lifetime) = (Arc::clone(&self.fs), self.lifetimes.new_name);
         let answer = move |result: Result<(Attr, Opened), FsError>| {
             match result {
                 Ok((attr, opened)) => {
@@ -359,11 +365,11 @@ impl Filesystem for Adapter {
                     let generation = Generation(attr.generation);
                     // Of the name as well: there is only one time for both.
                     reply.created(
-                        &reply::FRESH,
+                        &lifetime,
                         &reply::attr_of(&attr),
                         generation,
                         handle,
-                        reply::open_flags(opened),
+                        reply::open_flags(opened, fs.keeps_pages(attr.ino)),
                     );
                 }
                 Err(error) => reply.error(reply::errno(&error)),

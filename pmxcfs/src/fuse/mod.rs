@@ -4,15 +4,8 @@
 //! (`serve`), the mount itself (`mount`), the threads that invalidate the kernel's cache
 //! (`notify`), and the threads for blocking calls (`blocking`).
 //!
-//! What the kernel caches, and why it is never stale:
-//! * names, present and absent ones, for an hour, but a created file for a second at first. A name
-//!   that another node changes is invalidated under the kernel's lock of its directory, so a lookup
-//!   answered from an older tree has finished by then;
-//! * attributes for an hour, but only from GETATTR: the kernel drops such a reply if an invalidation
-//!   has overtaken it. It does not do so for other replies, whose attributes therefore expire almost
-//!   immediately;
-//! * file content until it is invalidated: pages are locked while they are read. Files that other
-//!   nodes are changing are read without the cache, whose pages could be from two versions.
+//! The kernel caches names and attributes for the times in `reply::Lifetimes`, where [`crate::fs`]
+//! allows it, and pages for as long as it knows their inode.
 //!
 //! Threads: one thread at a time reads and handles requests, and passes on whatever depends on the
 //! cluster without waiting for it; others are ready to take over if it is delayed. The few calls
@@ -29,4 +22,4 @@ mod notify;
 mod reply;
 mod serve;
 
-pub use mount::{MountConfig, MountError, Session, clear_stale_mount, mount};
+pub use mount::{MountConfig, MountError, Session, clear_stale_mount, mount, mount_without_epoch};

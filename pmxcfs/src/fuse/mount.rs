@@ -19,7 +19,11 @@ use nix::{
 };
 use thiserror::Error;
 
-use super::{adapter::Adapter, blocking::Blocking, notify::Invalidator};
+use super::{
+    adapter::Adapter,
+    blocking::Blocking,
+    notify::{AtOnce, Invalidator},
+};
 use crate::{fs::Fs, memory};
 
 const MOUNTS: &str = "/proc/self/mountinfo";
@@ -146,6 +150,28 @@ pub fn mount(
     fs: Arc<Fs>,
     on_unmount: impl FnOnce() + Send + 'static,
 ) -> Result<Session, MountError> {
+    mount_using(config, fs, true, on_unmount)
+}
+
+/// For tests: like [`mount`] on a kernel before Linux 6.16, which cannot drop all names at once.
+///
+/// # Errors
+/// See [`MountError`].
+#[doc(hidden)]
+pub fn mount_without_epoch(
+    config: &MountConfig,
+    fs: Arc<Fs>,
+    on_unmount: impl FnOnce() + Send + 'static,
+) -> Result<Session, MountError> {
+    mount_using(config, fs, false, on_unmount)
+}
+
+fn mount_using(
+    config: &MountConfig,
+    fs: Arc<Fs>,
+    uses_epoch: bool,
+    on_unmount: impl FnOnce() + Send + 'static,
+) -> Result<Session, MountError> {
     // Canonical, as in the mount table. Resolved before mounting: later, accessing the path would
     // send requests to this process.
     let path = config.mountpoint.canonicalize();
@@ -154,7 +180,7 @@ pub fn mount(
     let device = OpenOptions::new().read(true).write(true).open(DEVICE);
     let device = device.map_err(MountError::io("open", Path::new(DEVICE)))?;
     mount_device(path, &device)?;
-    let started = serve(config, path, fs, device.into(), on_unmount);
+    let started = serve(config, path, fs, device.into(), uses_epoch, on_unmount);
     if started.is_err()
         && let Err(error) = umount2(path, MntFlags::MNT_FORCE | MntFlags::MNT_DETACH)
     {
@@ -284,6 +310,7 @@ fn serve(
     mountpoint: &Path,
     fs: Arc<Fs>,
     device: OwnedFd,
+    uses_epoch: bool,
     on_unmount: impl FnOnce() + Send + 'static,
 ) -> io::Result<Session> {
     memory::limit_free();
@@ -293,6 +320,8 @@ fn serve(
     options.n_threads = Some(config.threads.max(THREADS_MIN));
     let connection = fuser::Session::from_fd(adapter, device, SessionACL::All, options)?;
     let notifier = connection.notifier();
+    let kernel = notifier.clone();
+    fs.attach(Some(Box::new(AtOnce { kernel, uses_epoch })));
     let life = Arc::new(Life::default());
     let on_unmount = OnUnmount::new(on_unmount);
     let workers = run_workers(|| connection.run(), &life, &on_unmount)?;

@@ -1,6 +1,6 @@
 //! Invalidates the kernel's cache after changes.
 //!
-//! Runs on threads that serve no requests and hold no lock, since the kernel may block them: a name
+//! What new calls depend on is done by [`AtOnce`]. The rest runs on threads that serve no requests and hold no lock, since the kernel may block them: a name
 //! can only be invalidated under the lock of its directory, which a change of this node holds until
 //! it is answered. Inodes are invalidated by a separate thread, which only waits for pages that are
 //! being read or written, and names in directories with changes in progress by another, so that
@@ -17,13 +17,38 @@ use std::{
 use fuser::{INodeNo, Notifier};
 
 use crate::{
-    fs::{Fs, Invalidation, InvalidationQueue, NameBatch, differences, differing_names, ino_of},
+    fs::{
+        Fs, Invalidation, InvalidationQueue, Kernel, NameBatch, differences, differing_names,
+        ino_of,
+    },
     metrics::METRICS,
 };
+
+/// Notifications for the thread that publishes a tree.
+#[derive(Debug)]
+pub(super) struct AtOnce {
+    pub(super) kernel: Notifier,
+    pub(super) uses_epoch: bool,
+}
+
+impl Kernel for AtOnce {
+    fn drop_attributes(&self, ino: u64) {
+        inval_inode(&self.kernel, ino, Invalidation::Attributes);
+    }
+
+    fn drop_names(&self) -> bool {
+        let is_done = self.uses_epoch && self.kernel.inc_epoch().is_ok();
+        if is_done {
+            METRICS.invalidations.count();
+        }
+        is_done
+    }
+}
 
 /// Sends invalidations to the kernel until it is stopped.
 #[derive(Debug)]
 pub(super) struct Invalidator {
+    fs: Arc<Fs>,
     invalidations: Arc<InvalidationQueue>,
     /// Names in directories in which a change of this node is in progress.
     late: Arc<InvalidationQueue>,
@@ -35,6 +60,7 @@ impl Invalidator {
         let invalidations = Arc::clone(fs.invalidations());
         let late = Arc::new(InvalidationQueue::default());
         let mut started = Self {
+            fs: Arc::clone(fs),
             invalidations: Arc::clone(&invalidations),
             late: Arc::clone(&late),
             threads: Vec::new(),
@@ -58,6 +84,7 @@ impl Invalidator {
 
     /// Stops the threads. The connection is closed by now, so none of them waits for the kernel.
     pub(super) fn stop(&mut self) {
+        self.fs.attach(None);
         self.invalidations.close();
         self.late.close();
         for thread in self.threads.drain(..) {
@@ -84,9 +111,11 @@ fn inval_inode(kernel: &Notifier, ino: u64, stale: Invalidation) {
 }
 
 fn inval_inodes(fs: &Fs, kernel: &Notifier) {
+    let invalidate =
+        |ino, stale| fs.invalidate(ino, stale, |ino, stale| inval_inode(kernel, ino, stale));
     while let Some(batch) = fs.invalidations().next_inodes() {
         for (ino, stale) in batch.inodes {
-            inval_inode(kernel, ino, stale);
+            invalidate(ino, stale);
         }
         if batch.since.is_none() && !batch.all_attributes {
             continue;
@@ -94,12 +123,12 @@ fn inval_inodes(fs: &Fs, kernel: &Notifier) {
         let tree = fs.snapshot();
         if let Some(since) = batch.since {
             for (ino, stale) in differences(&since, &tree) {
-                inval_inode(kernel, ino, stale);
+                invalidate(ino, stale);
             }
         }
         if batch.all_attributes {
             for (inode, _) in tree.entries() {
-                inval_inode(kernel, ino_of(*inode), Invalidation::Attributes);
+                invalidate(ino_of(*inode), Invalidation::Attributes);
             }
         }
     }
@@ -115,9 +144,12 @@ fn inval_names(fs: &Fs, kernel: &Notifier, batch: NameBatch, late: Option<&Inval
         names.extend(differing_names(&since, &fs.snapshot()));
     }
     for (dir, name) in names {
+        let Some(known) = fs.known_directory(dir) else {
+            continue;
+        };
         match late {
-            Some(late) if fs.is_changing(dir) => late.name(dir, name, &fs.snapshot()),
-            _ => note(kernel.inval_entry(INodeNo(dir), OsStr::from_bytes(&name))),
+            Some(late) if fs.is_changing(known) => late.name(dir, name, &fs.snapshot()),
+            _ => note(kernel.inval_entry(INodeNo(known), OsStr::from_bytes(&name))),
         }
     }
 }

@@ -9,12 +9,37 @@ use fuser::{
 
 use crate::fs::{Attr, FsError, Kind, Opened};
 
-/// How long the kernel caches data that is invalidated on change.
-pub(super) const LASTING: Duration = Duration::from_secs(3600);
+/// How long the kernel caches what may be cached.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lifetimes {
+    attributes: Duration,
+    name: Duration,
+    missing_name: Duration,
+    /// Of a name that this node has just made.
+    pub(super) new_name: Duration,
+}
 
-/// How long the kernel caches attributes that may have missed an invalidation: those of an inode
-/// that it did not know before the reply.
-pub(super) const FRESH: Duration = Duration::from_secs(1);
+impl Lifetimes {
+    /// In a cluster. Writers stop waiting for a silent node after 3 s; by then, its kernel must not
+    /// answer without the daemon.
+    pub(super) const CLUSTER: Self = Self {
+        attributes: SHORT,
+        name: SHORT,
+        missing_name: Duration::ZERO,
+        new_name: Duration::ZERO,
+    };
+
+    /// Without other nodes, where nearly all changes pass through the kernel.
+    pub(super) const STANDALONE: Self = Self {
+        attributes: LONG,
+        name: LONG,
+        missing_name: LONG,
+        new_name: SHORT,
+    };
+}
+
+const LONG: Duration = Duration::from_secs(3600);
+const SHORT: Duration = Duration::from_secs(1);
 
 pub(super) fn errno(error: &FsError) -> Errno {
     Errno::from_i32(error.errno())
@@ -34,11 +59,11 @@ pub(super) fn data(reply: ReplyData, result: Result<bytes::Bytes, FsError>) {
     }
 }
 
-pub(super) fn attr(reply: ReplyAttr, result: Result<Attr, FsError>) {
+pub(super) fn attr(reply: ReplyAttr, result: Result<Attr, FsError>, lifetimes: Lifetimes) {
     match result {
         Ok(attr) => {
             let ttl = if attr.lasting {
-                LASTING
+                lifetimes.attributes
             } else {
                 Duration::ZERO
             };
@@ -51,12 +76,26 @@ pub(super) fn attr(reply: ReplyAttr, result: Result<Attr, FsError>) {
 /// Attributes returned with a name expire soon: the kernel would keep them even if an invalidation
 /// arrived before it knew the inode.
 pub(super) fn entry(reply: ReplyEntry, attr: &Attr, name: Duration) {
-    let ttl = if attr.lasting { FRESH } else { Duration::ZERO };
+    let ttl = if attr.lasting { SHORT } else { Duration::ZERO };
     reply.entry_with_ttls(&ttl, &name, &attr_of(attr), Generation(attr.generation));
 }
 
+/// Replies to a lookup, which has found attributes and whether the name may be cached.
+pub(super) fn found(
+    reply: ReplyEntry,
+    result: Result<Option<(Attr, bool)>, FsError>,
+    lifetimes: Lifetimes,
+) {
+    match result {
+        Ok(Some((attr, true))) => entry(reply, &attr, lifetimes.name),
+        Ok(Some((attr, false))) => entry(reply, &attr, Duration::ZERO),
+        Ok(None) => absent(reply, lifetimes.missing_name),
+        Err(error) => reply.error(errno(&error)),
+    }
+}
+
 /// Replies that a name does not exist, which the kernel may cache: inode number 0.
-pub(super) fn absent(reply: ReplyEntry, name: Duration) {
+fn absent(reply: ReplyEntry, name: Duration) {
     let none = attr_of(&Attr {
         ino: 0,
         generation: 0,
@@ -71,8 +110,9 @@ pub(super) fn absent(reply: ReplyEntry, name: Duration) {
     reply.entry_with_ttls(&Duration::ZERO, &name, &none, Generation(0));
 }
 
-pub(super) fn open_flags(opened: Opened) -> FopenFlags {
-    let mut flags = FopenFlags::FOPEN_KEEP_CACHE;
+pub(super) fn open_flags(opened: Opened, keeps_pages: bool) -> FopenFlags {
+    let mut flags = FopenFlags::empty();
+    flags.set(FopenFlags::FOPEN_KEEP_CACHE, keeps_pages);
     flags.set(FopenFlags::FOPEN_DIRECT_IO, opened.uncached);
     flags.set(FopenFlags::FOPEN_NOFLUSH, !opened.can_write);
     flags

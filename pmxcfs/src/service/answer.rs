@@ -14,7 +14,6 @@ use super::{
 };
 use crate::{
     cluster::StatusService,
-    dcdb::Backend,
     fs::is_private,
     memdb::Tree,
     status::{LogRequest, SetError},
@@ -32,20 +31,23 @@ pub(super) struct Caller {
     pub(super) is_read_only: bool,
 }
 
+/// Returns the tree to answer from.
+pub(super) type Source = Box<dyn Fn() -> Arc<Tree> + Send>;
+
 /// Answers requests. Never waits for other nodes or the disk.
 pub(super) struct Answers {
     status: Arc<StatusService>,
-    backend: Arc<dyn Backend>,
+    tree: Source,
     properties: PropertyCache,
     /// Whether the log says that clients cannot receive the guest list.
     has_too_many_guests: bool,
 }
 
 impl Answers {
-    pub(super) fn new(status: Arc<StatusService>, backend: Arc<dyn Backend>) -> Self {
+    pub(super) fn new(status: Arc<StatusService>, tree: Source) -> Self {
         Self {
             status,
-            backend,
+            tree,
             properties: PropertyCache::default(),
             has_too_many_guests: false,
         }
@@ -61,7 +63,7 @@ impl Answers {
         if caller.is_read_only && request::is_change(id) {
             return Err(Errno::EPERM);
         }
-        let tree = self.backend.snapshot();
+        let tree = (self.tree)();
         let text = match Request::decode(id, message)? {
             Request::Version => self.status.version_text(&tree),
             Request::Members => self.status.members_text(),

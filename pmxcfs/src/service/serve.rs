@@ -17,8 +17,8 @@ use nix::{
     sys::eventfd::{EfdFlags, EventFd},
 };
 
-use super::answer::{Answers, Caller};
-use crate::{clock, cluster::StatusService, dcdb::Backend, metrics::METRICS};
+use super::answer::{Answers, Caller, Source};
+use crate::{clock, cluster::StatusService, dcdb::Backend, fs::Fs, metrics::METRICS};
 
 /// Directory for the memory shared with clients.
 pub const SHARED_MEMORY: &str = "/dev/shm";
@@ -72,6 +72,27 @@ impl Service {
         status: Arc<StatusService>,
         backend: Arc<dyn Backend>,
     ) -> io::Result<Self> {
+        let tree = move || {
+            backend.catch_up();
+            backend.snapshot()
+        };
+        Self::serve(options, status, Box::new(tree))
+    }
+
+    /// Like [`Self::start`], but answers from the tree that a mount shows, so that both agree.
+    pub(crate) fn start_beside(
+        options: Options,
+        status: Arc<StatusService>,
+        fs: Arc<Fs>,
+    ) -> io::Result<Self> {
+        let tree = move || {
+            fs.catch_up();
+            fs.snapshot()
+        };
+        Self::serve(options, status, Box::new(tree))
+    }
+
+    fn serve(options: Options, status: Arc<StatusService>, tree: Source) -> io::Result<Self> {
         let server = Server::new(qb::Options {
             directory: options.directory.clone(),
             sends_events: false,
@@ -81,7 +102,7 @@ impl Service {
         let mut serving = Serving {
             options,
             server,
-            answers: Answers::new(status, backend),
+            answers: Answers::new(status, tree),
             arrivals: VecDeque::new(),
             readers: 0,
             callers: BTreeMap::new(),

@@ -15,6 +15,7 @@ use self::vectors::{Direction, frames};
 use super::answer::{Answers, Caller};
 use crate::{
     cluster::StatusService,
+    dcdb::Backend,
     fs::testing::MemBackend,
     memdb::{Op, Tree},
     status::{ClusterConfig, NodeInfo},
@@ -36,6 +37,10 @@ const OWN: MemberId = MemberId {
 
 fn service(address: Option<&str>) -> Arc<StatusService> {
     Arc::new(StatusService::new(1_795_298_011, OWN, "n1", address))
+}
+
+fn answers_from(status: Arc<StatusService>, backend: Arc<MemBackend>) -> Answers {
+    Answers::new(status, Box::new(move || backend.snapshot()))
 }
 
 /// The files that the captured daemon had.
@@ -159,7 +164,7 @@ fn mask(text: &str, key: &str) -> String {
 
 #[test]
 fn captured_requests_of_root_match() {
-    let mut answers = Answers::new(service(None), files());
+    let mut answers = answers_from(service(None), files());
     let different = replay("ipc/pve2-ops.hex", ROOT, &mut answers);
     // A backslash in a log entry made all entries unreadable.
     let [by_user, all] = &different[..] else {
@@ -177,7 +182,7 @@ fn captured_requests_of_root_match() {
 
 #[test]
 fn captured_requests_of_readers_match() {
-    let mut answers = Answers::new(service(None), files());
+    let mut answers = answers_from(service(None), files());
     let different = replay("ipc/pve2-readonly.hex", WWW_DATA, &mut answers);
     let expected = r#"ro-06-get-config-double-slash-bypass: ok, 3 bytes: Err(EPERM) != Ok("np\n")"#;
     assert_eq!(different, [expected]);
@@ -219,14 +224,14 @@ fn captured_requests_in_cluster_match() {
     status.set(b"kv/a", Bytes::from("first\0")).unwrap();
     let backend = MemBackend::new();
     backend.replace(|tree| tree.continue_counters(&Tree::new()));
-    let mut answers = Answers::new(status, backend);
+    let mut answers = answers_from(status, backend);
     let different = replay("ipc/pve2-clustered.hex", ROOT, &mut answers);
     assert_eq!(different, Vec::<String>::new());
 }
 
 #[test]
 fn private_files_need_root_for_any_spelling() {
-    let mut answers = Answers::new(service(None), files());
+    let mut answers = answers_from(service(None), files());
     let mut read = |caller, path: &str| {
         let message = [&[0; 16], path.as_bytes(), b"\0"].concat();
         answers.answer(caller, 6, &message)

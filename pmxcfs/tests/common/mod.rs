@@ -24,7 +24,7 @@ use pmxcfs::{
         Fs, FsConfig,
         testing::{FixedStatus, MemBackend},
     },
-    fuse::{MountConfig, Session, mount},
+    fuse::{MountConfig, Session, mount, mount_without_epoch},
     memdb::Op,
 };
 
@@ -48,17 +48,30 @@ impl Mounted {
         Self::with_threads(4)
     }
 
+    /// As on a kernel before Linux 6.16.
+    pub fn without_epoch() -> Self {
+        Self::start(4, |fs| fs, false)
+    }
+
+    pub fn standalone() -> Self {
+        Self::start(4, Fs::standalone, true)
+    }
+
     pub fn with_threads(threads: usize) -> Self {
+        Self::start(threads, |fs| fs, true)
+    }
+
+    fn start(threads: usize, adapt: fn(Fs) -> Fs, uses_epoch: bool) -> Self {
         require_mounts();
         let backend = MemBackend::new();
         let status = Arc::new(FixedStatus::default());
-        let fs = Arc::new(Fs::new(FsConfig {
+        let fs = Arc::new(adapt(Fs::new(FsConfig {
             backend: backend.clone(),
             status: status.clone(),
             node: "n1".to_owned(),
             gid: GID,
             clock: now,
-        }));
+        })));
         backend.observe(&fs);
         let dir = tempfile::tempdir().unwrap();
         let mut config = MountConfig::new(dir.path());
@@ -67,6 +80,11 @@ impl Mounted {
         let lost = Arc::clone(&losses);
         let on_unmount = move || {
             lost.fetch_add(1, Ordering::SeqCst);
+        };
+        let mount = if uses_epoch {
+            mount
+        } else {
+            mount_without_epoch
         };
         let session = mount(&config, fs, on_unmount).unwrap();
         Self {

@@ -1,73 +1,120 @@
 //! What the kernel must forget after a change.
 
+use std::sync::Mutex;
+
 use super::*;
 
-#[test]
-fn remote_changes_are_invalidated() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"x");
-    rename(&fs, "f", "g").unwrap();
-    backend.remote(Op::Mkdir { path: bytes("d") });
-    let names = fs.invalidations().next_names().unwrap();
-    assert_eq!(
-        names
-            .names
-            .into_iter()
-            .map(|(_, name)| name.to_vec())
-            .collect::<Vec<_>>(),
-        [b"d"]
-    );
-    let (d, g) = (ino(&fs, "d"), Name::from(&b"g"[..]));
-    backend.remote(Op::Rename {
-        from: bytes("g"),
-        to: bytes("d/h"),
-    });
-    let names = fs.invalidations().next_names().unwrap();
-    let expected = [(ROOT_INO, g), (d, Name::from(&b"h"[..]))];
-    assert_eq!(names.names.into_iter().collect::<Vec<_>>(), expected);
-    let inodes = fs.invalidations().next_inodes().unwrap().inodes;
-    assert_eq!(
-        inodes.into_values().collect::<Vec<_>>(),
-        [Invalidation::Attributes]
-    );
+/// Records inodes whose attributes are dropped, and `None` for all names.
+#[derive(Clone, Debug, Default)]
+struct Notified(Arc<Mutex<Vec<Option<u64>>>>);
+
+impl Notified {
+    fn attached_to(fs: &Fs) -> Self {
+        let kernel = Self::default();
+        fs.attach(Some(Box::new(kernel.clone())));
+        kernel.take();
+        kernel
+    }
+
+    fn take(&self) -> Vec<Option<u64>> {
+        std::mem::take(&mut self.0.lock().unwrap())
+    }
+}
+
+impl Kernel for Notified {
+    fn drop_attributes(&self, ino: u64) {
+        self.0.lock().unwrap().push(Some(ino));
+    }
+
+    fn drop_names(&self) -> bool {
+        self.0.lock().unwrap().push(None);
+        true
+    }
+}
+
+fn name_lasts(fs: &Fs, name: &str) -> bool {
+    fs.lookup_name(ROOT_INO, name.as_bytes())
+        .unwrap()
+        .unwrap()
+        .1
 }
 
 #[test]
-fn unknown_inodes_need_no_invalidation() {
+fn names_are_dropped_only_for_busy_files() {
     let (backend, fs) = setup();
-    backend.remote(Op::Mkdir { path: bytes("d") });
-    fs.invalidations().next_names().unwrap();
-    backend.remote_write("d/unknown", b"1");
-    let d = ino(&fs, "d");
-    backend.remote_write("d/f", b"1");
-    let names = fs.invalidations().next_names().unwrap();
-    assert_eq!(
-        names.names.into_iter().collect::<Vec<_>>(),
-        [(d, Name::from(&b"f"[..]))]
-    );
-    let f = fs.lookup(d, b"f").unwrap().unwrap().ino;
-    backend.remote_write("d/f", b"2");
-    let inodes = fs.invalidations().next_inodes().unwrap().inodes;
-    assert_eq!(
-        inodes.into_iter().collect::<Vec<_>>(),
-        [(f, Invalidation::Content)]
-    );
-    fs.forget(f, 1);
-    backend.remote_write("d/f", b"3");
-    fs.lookup(d, b"unknown").unwrap().unwrap();
-    backend.remote_write("d/unknown", b"2");
-    let inodes = fs.invalidations().next_inodes().unwrap().inodes;
-    assert!(!inodes.contains_key(&f), "{inodes:?}");
+    let kernel = Notified::attached_to(&fs);
+    backend.remote_write("f", b"1");
+    assert!(!name_lasts(&fs, "f"));
+    backend.remote_write("f", b"2");
+    assert_eq!(kernel.take(), []);
+    assert!((0..100).any(|_| name_lasts(&fs, "f")));
+    backend.remote_write("other", b"1");
+    assert_eq!(kernel.take(), []);
+    backend.remote_write("f", b"3");
+    backend.remote_write("f", b"4");
+    assert_eq!(kernel.take(), [None]);
 }
 
 #[test]
-fn concurrently_changed_file_is_read_uncached() {
+fn removed_directory_is_stale_if_its_name_was_cached() {
     let (backend, fs) = setup();
-    put(&fs, &backend, "own", b"x");
-    assert!(!open(&fs, "own", libc::O_RDONLY).uncached);
-    backend.remote_write("f", b"x");
-    assert!(open(&fs, "f", libc::O_RDONLY).uncached);
-    assert!(!open(&fs, "f", libc::O_RDWR).uncached, "merged with writes");
-    backend.replace(|_| {});
-    assert!(open(&fs, "own", libc::O_RDONLY).uncached);
+    let kernel = Notified::attached_to(&fs);
+    let [empty, full] = ["empty", "full"].map(|name| mkdir(&fs, ROOT_INO, name).unwrap());
+    backend.remote_write("full/f", b"");
+    assert!(name_lasts(&fs, "full") && !name_lasts(&fs, "empty"));
+    for path in ["full/f", "full", "empty"] {
+        backend.remote(Op::Delete { path: bytes(path) });
+    }
+    assert_eq!(kernel.take(), [Some(full), Some(empty)]);
+    assert_eq!(fs.getattr(full), Err(FsError::Stale));
+    assert_eq!(fs.getattr(empty), Err(FsError::NotFound));
+}
+
+#[test]
+fn moved_file_gets_another_inode() {
+    let (backend, fs) = setup();
+    backend.remote_write("a", b"x");
+    let before = ino(&fs, "a");
+    let (from, to) = (bytes("a"), bytes("b"));
+    backend.remote(Op::Rename { from, to });
+    let after = ino(&fs, "b");
+    assert_ne!(before, after);
+    assert_eq!(fs.getattr(after).unwrap().ino, before);
+    let names = fs.invalidations().next_names().unwrap().names;
+    assert_eq!(names, [(ROOT_INO, Name::from(&b"a"[..]))].into());
+}
+
+#[test]
+fn replaced_file_can_be_read_until_it_is_forgotten() {
+    let (backend, fs) = setup();
+    put(&fs, &backend, "f", b"old");
+    put(&fs, &backend, "tmp", b"newer");
+    let found = ino(&fs, "f");
+    rename(&fs, "tmp", "f").unwrap();
+    assert_eq!(fs.getattr(found).unwrap().size, 3);
+    assert_eq!(fs.open(found, request(libc::O_WRONLY)), Err(FsError::Stale));
+    let file = fs.open(found, request(libc::O_RDONLY)).unwrap();
+    assert_eq!(read(&fs, file), "old");
+    release(&fs, file);
+    fs.forget(found, 2);
+    assert_eq!(fs.getattr(found), Err(FsError::Stale));
+}
+
+#[test]
+fn writer_that_found_old_version_writes_to_new_one() {
+    let (backend, fs) = setup();
+    let kernel = Notified::attached_to(&fs);
+    backend.remote_write("f", b"old");
+    let found = ino(&fs, "f");
+    backend.remote_write("f", b"newer");
+    let current = ino(&fs, "f");
+    let writer = fs.open(found, request(libc::O_RDWR)).unwrap();
+    assert_eq!(kernel.take(), [Some(found), Some(current)]);
+    write(&fs, writer, 0, b"N");
+    let reader = open(&fs, "f", libc::O_RDONLY);
+    assert!(reader.uncached && !fs.keeps_pages(found));
+    assert_eq!(read(&fs, reader), "Newer");
+    release(&fs, writer);
+    release(&fs, reader);
+    assert!(!open(&fs, "f", libc::O_RDONLY).uncached);
 }

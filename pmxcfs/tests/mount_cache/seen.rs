@@ -1,0 +1,243 @@
+//! A published change is seen by the very next call, and readers get whole versions.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{ErrorKind, Read},
+    os::unix::fs::MetadataExt,
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
+    thread,
+};
+
+use pmxcfs::memdb::Op;
+
+use super::{
+    common::{Mounted, bytes, eventually},
+    rename, while_blocked,
+};
+
+fn on_both_kernels(test: impl Fn(&Mounted)) {
+    test(&Mounted::new());
+    test(&Mounted::without_epoch());
+}
+
+/// Checks a path by `stat` and by reading it, often enough for the kernel to cache all it may.
+#[track_caller]
+fn expect(mounted: &Mounted, name: &str, content: Option<&str>) {
+    let path = mounted.path(name);
+    for _ in 0..5 {
+        let size = fs::metadata(&path).map(|found| found.len());
+        let expected = content.ok_or(ErrorKind::NotFound);
+        let length = expected.map(|content| content.len() as u64);
+        assert_eq!(size.map_err(|error| error.kind()), length, "{name}");
+        let text = fs::read_to_string(&path).map_err(|error| error.kind());
+        assert_eq!(text, expected.map(str::to_owned), "{name}");
+    }
+}
+
+#[test]
+fn next_call_sees_change() {
+    on_both_kernels(|mounted| {
+        let remote = &mounted.backend;
+        mounted.sh("mkdir a b");
+        for round in 0..60 {
+            // With the file open for reading, for writing, or not at all.
+            let hold = |name: &str| {
+                let mut options = OpenOptions::new();
+                let options = options.read(true).write(round % 3 == 1);
+                (round % 3 > 0).then(|| options.open(mounted.path(name)).unwrap())
+            };
+            expect(mounted, "a/f", None);
+            remote.remote_write("a/f", b"one");
+            expect(mounted, "a/f", Some("one"));
+            let number = fs::metadata(mounted.path("a/f")).unwrap().ino();
+            let _held = hold("a/f");
+            for text in ["two", "longer", "longer still", "s"] {
+                remote.remote_write("a/f", text.as_bytes());
+                expect(mounted, "a/f", Some(text));
+                assert_eq!(fs::metadata(mounted.path("a/f")).unwrap().ino(), number);
+            }
+            let (path, mtime) = (bytes("a/f"), 77);
+            remote.remote(Op::Mtime { path, mtime });
+            assert_eq!(fs::metadata(mounted.path("a/f")).unwrap().mtime(), 77);
+            expect(mounted, "b/f", None);
+            remote.remote(rename("a/f", "b/f"));
+            expect(mounted, "a/f", None);
+            expect(mounted, "b/f", Some("s"));
+            let _held = hold("b/f");
+            remote.remote_write("b/tmp", b"new");
+            remote.remote(rename("b/tmp", "b/f"));
+            expect(mounted, "b/f", Some("new"));
+            let _held = hold("b/f");
+            remote.remote(Op::Delete { path: bytes("b/f") });
+            expect(mounted, "b/f", None);
+        }
+    });
+}
+
+/// The kernel holds the lock of the directory all the time, so no name in it can be invalidated.
+#[test]
+fn change_is_seen_while_own_change_waits() {
+    on_both_kernels(|mounted| {
+        let remote = &mounted.backend;
+        mounted.sh("mkdir d d/full d/lock; echo -n x | tee d/f d/g d/full/f");
+        for name in ["d/f", "d/g", "d/full/f"] {
+            expect(mounted, name, Some("x"));
+        }
+        expect(mounted, "d/new", None);
+        assert!(mounted.path("d/lock").exists());
+        thread::scope(|scope| {
+            let create = || drop(File::create(mounted.path("d/own")).unwrap());
+            while_blocked(mounted, create, || {
+                remote.remote_write("d/new", b"new");
+                remote.remote(rename("d/g", "d/f2"));
+                for path in ["d/f", "d/full/f", "d/full", "d/lock"] {
+                    remote.remote(Op::Delete { path: bytes(path) });
+                }
+                // These may wait for the lock, but must not answer from the cache meanwhile.
+                let asking = [("d/new", Some("new")), ("d/f2", Some("x"))]
+                    .into_iter()
+                    .chain(["d/f", "d/g", "d/full", "d/lock"].map(|name| (name, None)));
+                for (name, content) in asking {
+                    let (sender, id) = std::sync::mpsc::channel();
+                    let asks = scope.spawn(move || {
+                        sender.send(nix::unistd::gettid()).unwrap();
+                        expect(mounted, name, content);
+                    });
+                    let stat = format!("/proc/self/task/{}/stat", id.recv().unwrap());
+                    eventually("an answer or the wait for the lock", || {
+                        let state = fs::read_to_string(&stat).unwrap_or_default();
+                        asks.is_finished() || state.contains(") D ")
+                    });
+                }
+            });
+        });
+    });
+}
+
+#[test]
+fn renamed_directory_is_gone_at_once() {
+    on_both_kernels(|mounted| {
+        for round in 0..50 {
+            let [from, to] = ["from", "to"].map(|name| format!("{name}{round}"));
+            let (remote, file) = (&mounted.backend, format!("{from}/f"));
+            remote.remote(Op::Mkdir { path: bytes(&from) });
+            remote.remote_write(&file, b"x");
+            expect(mounted, &file, Some("x"));
+            remote.remote(Op::Delete { path: bytes(&file) });
+            remote.remote(rename(&from, &to));
+            expect(mounted, &from, None);
+            fs::write(mounted.path(&to).join("g"), "y").unwrap();
+        }
+    });
+}
+
+fn version(number: usize) -> String {
+    format!("{number:06}\n").repeat(1 + number % 7 * 500)
+}
+
+#[test]
+fn reader_keeps_its_version() {
+    on_both_kernels(|mounted| {
+        for (old, new, is_written) in [(3, 5, false), (5, 1, false), (3, 5, true), (5, 1, true)] {
+            mounted.backend.remote_write("f", version(old).as_bytes());
+            let path = mounted.path("f");
+            let _writer = is_written.then(|| File::options().append(true).open(&path).unwrap());
+            let mut reader = File::open(&path).unwrap();
+            let mut text = vec![0; 10];
+            reader.read_exact(&mut text).unwrap();
+            mounted.backend.remote_write("f", version(new).as_bytes());
+            expect(mounted, "f", Some(&version(new)));
+            reader.read_to_end(&mut text).unwrap();
+            assert!(text == version(old).as_bytes(), "{old} {new} {is_written}");
+        }
+    });
+}
+
+#[test]
+fn reader_sees_what_is_appended() {
+    on_both_kernels(|mounted| {
+        let mut all = String::from("first\n");
+        mounted.backend.remote_write("log", all.as_bytes());
+        let mut reader = File::open(mounted.path("log")).unwrap();
+        let mut read = String::new();
+        for round in 0..20 {
+            all.push_str("line\n");
+            if round % 3 == 2 {
+                mounted.sh("echo line >> log");
+            } else {
+                mounted.backend.remote_write("log", all.as_bytes());
+            }
+            eventually("the line", || {
+                reader.read_to_string(&mut read).unwrap();
+                assert!(all.starts_with(&read), "{read:?}");
+                read == all
+            });
+        }
+    });
+}
+
+/// Reads `f` in three ways while `replace` makes one version after the other.
+fn read_while_replaced(mounted: &Mounted, replace: impl Fn(&[u8]) + Sync) {
+    const READS: usize = 1500;
+    replace(version(0).as_bytes());
+    let (end, done) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let read = |way: usize| {
+        let least = done.load(Ordering::SeqCst);
+        let mut file = File::open(mounted.path("f")).unwrap();
+        let mut text = Vec::new();
+        match way {
+            0 => drop(file.read_to_end(&mut text).unwrap()),
+            1 => while (&file).take(3000).read_to_end(&mut text).unwrap() > 0 {},
+            _ => {
+                text.resize(file.metadata().unwrap().len().try_into().unwrap(), 0);
+                file.read_exact(&mut text).unwrap();
+            }
+        }
+        let number: usize = std::str::from_utf8(&text[..6]).unwrap().parse().unwrap();
+        assert!(number >= least, "version {number} after {least}");
+        assert!(text == version(number).as_bytes(), "mixed, way {way}");
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            for number in (1..1_000_000).take_while(|_| !end.load(Ordering::Relaxed)) {
+                replace(version(number).as_bytes());
+                done.store(number, Ordering::SeqCst);
+                thread::yield_now();
+            }
+        });
+        let readers = [0, 1, 2].map(|way| scope.spawn(move || (0..READS).for_each(|_| read(way))));
+        let results = readers.map(|reader| reader.join().is_ok());
+        end.store(true, Ordering::Relaxed);
+        assert_eq!(results, [true; 3]);
+    });
+}
+
+#[test]
+fn reads_are_whole_while_other_node_overwrites() {
+    on_both_kernels(|mounted| {
+        read_while_replaced(mounted, |text| mounted.backend.remote_write("f", text));
+    });
+}
+
+#[test]
+fn reads_are_whole_while_other_node_renames() {
+    on_both_kernels(|mounted| {
+        read_while_replaced(mounted, |text| {
+            mounted.backend.remote_write("tmp", text);
+            mounted.backend.remote(rename("tmp", "f"));
+        });
+    });
+}
+
+#[test]
+fn reads_are_whole_while_this_node_renames() {
+    let test = |mounted: &Mounted| {
+        read_while_replaced(mounted, |text| {
+            fs::write(mounted.path("tmp"), text).unwrap();
+            fs::rename(mounted.path("tmp"), mounted.path("f")).unwrap();
+            mounted.backend.take_log();
+        });
+    };
+    on_both_kernels(test);
+    test(&Mounted::standalone());
+}
