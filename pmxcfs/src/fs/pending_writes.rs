@@ -59,6 +59,11 @@ impl PendingWrites {
         self.fixed == Some(0)
     }
 
+    /// Whether all edits are appends, whose place does not depend on the length of the base.
+    pub(super) fn is_append(&self) -> bool {
+        self.fixed.is_none() && self.extents.is_empty() && !self.tail.is_empty()
+    }
+
     /// Writes at an offset. `base` is the length of the underlying file.
     pub fn write(&mut self, base: usize, offset: usize, data: &[u8]) {
         self.place_tail(base);

@@ -11,7 +11,7 @@ use super::{
     pending_writes::PendingWrites,
 };
 use crate::{
-    dcdb::{ProposeError, wait_for},
+    dcdb::{Done, ProposeError, wait_for},
     memdb::{Content, Op, OpError, Tree, TreeEntry},
 };
 
@@ -238,7 +238,7 @@ impl Fs {
             };
             let result = op.map_or(Ok(0), |(tree, op)| {
                 wait_for(|done| {
-                    self.backend.submit_for(&tree, op, done);
+                    self.send(pending.is_append(), &tree, op, done);
                     self.backend.commit_submitted();
                 })
             });
@@ -257,6 +257,14 @@ impl Fs {
             }
         }
         Err(FsError::Removed)
+    }
+
+    fn send(&self, is_append: bool, seen: &Tree, op: Op, done: Done) {
+        if is_append {
+            self.backend.append(seen, op, done);
+        } else {
+            self.backend.submit_for(seen, op, done);
+        }
     }
 
     /// Path and operation to propose, if any, or the final result. `last_path` is the path where
@@ -338,7 +346,7 @@ impl Flush {
             ControlFlow::Continue(_) => return self.end(Err(FsError::Removed)),
             ControlFlow::Break(result) => return self.end(result),
         };
-        let backend = Arc::clone(&self.fs.backend);
+        let (fs, is_append) = (Arc::clone(&self.fs), pending.is_append());
         let answer = move |result| match result {
             Ok(_) => self.set_time(&path, mtime),
             Err(ProposeError::Op(OpError::NotFound)) => {
@@ -348,7 +356,7 @@ impl Flush {
             Err(error) => self.end(Err(error.into())),
         };
         match op {
-            Some((tree, op)) => backend.submit_for(&tree, op, Box::new(answer)),
+            Some((tree, op)) => fs.send(is_append, &tree, op, Box::new(answer)),
             None => answer(Ok(0)),
         }
     }

@@ -32,6 +32,13 @@ struct Orders {
     replace_first: Option<Op>,
 }
 
+/// Where the data of a write goes.
+#[derive(Clone, Copy)]
+enum Place {
+    Offset,
+    End,
+}
+
 /// An in-memory tree that accepts operations.
 #[derive(Default)]
 pub struct MemBackend {
@@ -162,6 +169,21 @@ impl MemBackend {
         });
     }
 
+    /// Appends to a file as another node would.
+    ///
+    /// # Panics
+    /// If the tree rejects it.
+    pub fn remote_append(&self, path: &str, data: &[u8]) {
+        let op = Op::Write {
+            path: Bytes::from(path.to_owned()),
+            offset: 0,
+            data: Bytes::copy_from_slice(data),
+            truncate: false,
+        };
+        let result = self.apply_at(op, false, Place::End);
+        assert!(result.is_ok(), "{path}: {result:?}");
+    }
+
     /// Replaces the whole tree with the result of `change`.
     pub fn replace(&self, change: impl FnOnce(&mut Tree)) {
         let mut working = lock(&self.working);
@@ -195,13 +217,63 @@ impl MemBackend {
         self.syncs.load(Ordering::Relaxed)
     }
 
+    fn propose_at(&self, op: Op, place: Place) -> Result<u32, ProposeError> {
+        self.writable()?;
+        self.pass_gate()?;
+        lock(&self.log).push(op.clone());
+        let op = guard::checked(&self.snapshot(), op)?;
+        self.apply_at(op, true, place)
+    }
+
+    fn submit_at(&self, op: Op, place: Place, done: Done) {
+        match self.me.upgrade() {
+            Some(me) if lock(&self.orders).blocked => {
+                thread::spawn(move || done(me.propose_at(op, place)));
+            }
+            _ => done(self.propose_at(op, place)),
+        }
+    }
+
+    /// Whether the tree was replaced since it was `seen`.
+    fn is_outdated(&self, seen: &Tree) -> bool {
+        let first = lock(&self.orders).replace_first.take();
+        if let Some(first) = first {
+            self.replace(|tree| {
+                let old = tree.clone();
+                let stamp = Stamp {
+                    writer: 1,
+                    mtime: 0,
+                };
+                tree.apply(&first, stamp);
+                tree.continue_counters(&old);
+            });
+        }
+        seen.generation() != self.snapshot().generation()
+    }
+
     fn apply(&self, op: &Op, own: bool) -> Result<u32, ProposeError> {
+        self.apply_at(op.clone(), own, Place::Offset)
+    }
+
+    fn apply_at(&self, mut op: Op, own: bool, place: Place) -> Result<u32, ProposeError> {
         let mut working = lock(&self.working);
+        if let (
+            Op::Write {
+                path,
+                offset,
+                truncate,
+                ..
+            },
+            Place::End,
+        ) = (&mut op, place)
+        {
+            (*offset, *truncate) = (working.find(path).map_or(0, |entry| entry.size()), false);
+        }
         let stamp = Stamp {
             writer: u32::from(!own),
             mtime: 1_000_000 + self.clock.fetch_add(1, Ordering::Relaxed),
         };
-        let outcome = working.apply(op, stamp);
+        let outcome = working.apply(&op, stamp);
         if let Some(change) = outcome.change {
             let (old, new) = self.swap(&working);
             let published = [Applied {
@@ -268,40 +340,25 @@ impl Backend for MemBackend {
     }
 
     fn propose(&self, op: Op) -> Result<u32, ProposeError> {
-        self.writable()?;
-        self.pass_gate()?;
-        lock(&self.log).push(op.clone());
-        let op = guard::checked(&self.snapshot(), op)?;
-        self.apply(&op, true)
+        self.propose_at(op, Place::Offset)
     }
 
     fn submit(&self, op: Op, done: Done) {
-        match self.me.upgrade() {
-            Some(me) if lock(&self.orders).blocked => {
-                thread::spawn(move || done(me.propose(op)));
-            }
-            _ => done(self.propose(op)),
-        }
+        self.submit_at(op, Place::Offset, done);
     }
 
     fn submit_for(&self, seen: &Tree, op: Op, done: Done) {
-        let first = lock(&self.orders).replace_first.take();
-        if let Some(first) = first {
-            self.replace(|tree| {
-                let old = tree.clone();
-                let stamp = Stamp {
-                    writer: 1,
-                    mtime: 0,
-                };
-                tree.apply(&first, stamp);
-                tree.continue_counters(&old);
-            });
+        if self.is_outdated(seen) {
+            return done(Err(ProposeError::Outdated));
         }
-        if seen.generation() == self.snapshot().generation() {
-            self.submit(op, done);
-        } else {
-            done(Err(ProposeError::Outdated));
+        self.submit(op, done);
+    }
+
+    fn append(&self, seen: &Tree, op: Op, done: Done) {
+        if self.is_outdated(seen) {
+            return done(Err(ProposeError::Outdated));
         }
+        self.submit_at(op, Place::End, done);
     }
 
     fn commit_submitted(&self) {

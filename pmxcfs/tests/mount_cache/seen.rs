@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::{ErrorKind, Read},
+    io::{ErrorKind, Read, Write},
     os::unix::fs::MetadataExt,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     thread,
@@ -240,4 +240,48 @@ fn reads_are_whole_while_this_node_renames() {
     };
     on_both_kernels(test);
     test(&Mounted::standalone());
+}
+
+#[test]
+fn appends_of_all_nodes_arrive() {
+    const LINES: usize = 300;
+    on_both_kernels(|mounted| {
+        mounted.sh("touch log");
+        let append = |line: String| {
+            let mut log = File::options()
+                .append(true)
+                .open(mounted.path("log"))
+                .unwrap();
+            log.write_all(line.as_bytes()).unwrap();
+            nix::unistd::close(log).unwrap();
+            let text = fs::read_to_string(mounted.path("log")).unwrap();
+            assert!(text.contains(&line) && !text.contains('\0'), "{line}");
+        };
+        thread::scope(|scope| {
+            scope.spawn(|| (0..LINES).for_each(|line| append(format!("own {line}\n"))));
+            for line in 0..LINES {
+                mounted
+                    .backend
+                    .remote_append("log", format!("other {line}\n").as_bytes());
+                // At the pace of the mount.
+                fs::read(mounted.path("log")).unwrap();
+            }
+        });
+        let text = fs::read_to_string(mounted.path("log")).unwrap();
+        assert_eq!(text.lines().count(), 2 * LINES);
+        assert_eq!(text, mounted.backend.content("log").unwrap());
+    });
+}
+
+#[test]
+fn append_lands_behind_one_that_overtook_it() {
+    on_both_kernels(|mounted| {
+        mounted.sh("echo one > log");
+        expect(mounted, "log", Some("one\n"));
+        let append = || drop(mounted.sh("echo own >> log"));
+        while_blocked(mounted, append, || {
+            mounted.backend.remote_append("log", b"other\n");
+        });
+        expect(mounted, "log", Some("one\nother\nown\n"));
+    });
 }
