@@ -284,6 +284,7 @@ impl Fs {
         }
         self.backend.writable()?;
         let mut state = file.file.state();
+        state.check_whole(file.id)?;
         let asked = usize::try_from(offset).unwrap_or(usize::MAX);
         let offset = if append { state.len() } else { asked };
         let end = offset.saturating_add(data.len());
@@ -323,6 +324,7 @@ impl Fs {
             Handle::Directory(_) => Err(FsError::BadHandle),
             Handle::File(file) => {
                 let state = file.file.state();
+                state.check_whole(handle)?;
                 self.check_room(&state, size, state.held_after(handle, 0, size))?;
                 drop(state);
                 self.truncate_handle(&file, size);

@@ -65,6 +65,8 @@ pub(super) struct Use {
     is_direct: bool,
     /// What such a handle saw before another node overwrote the file.
     pub(super) kept: Option<Bytes>,
+    /// Why its edits were dropped. What it writes later would be a file without its start.
+    pub(super) refused: Option<FsError>,
 }
 
 /// State of an open file.
@@ -191,6 +193,20 @@ impl State {
     /// Whether a handle is open for writing.
     pub(super) fn can_be_written(&self) -> bool {
         self.handles.values().any(|it| can_write(it.flags))
+    }
+
+    /// Fails if edits of the handle were dropped.
+    pub(super) fn check_whole(&self, handle: u64) -> Result<(), FsError> {
+        let refused = self.handles.get(&handle).and_then(|it| it.refused.clone());
+        refused.map_or(Ok(()), Err)
+    }
+
+    /// Drops all edits of a handle, and any that it makes later.
+    pub(super) fn refuse(&mut self, handle: u64, error: &FsError) {
+        self.edits.remove(&handle);
+        if let Some(it) = self.handles.get_mut(&handle) {
+            it.refused = Some(error.clone());
+        }
     }
 
     /// The content that processes on this node see.

@@ -54,12 +54,13 @@ impl Fs {
     /// What to check before [`Self::flush`]; `None` if there is nothing to publish.
     ///
     /// # Errors
-    /// [`FsError::BadHandle`] if the handle is not open.
+    /// [`FsError::BadHandle`] if the handle is not open; the error of an earlier flush.
     pub fn flush_probe(&self, handle: u64) -> Result<Option<FlushProbe>, FsError> {
         let Handle::File(file) = self.open.get(handle)? else {
             return Ok(None);
         };
         let state = file.file.state();
+        state.check_whole(handle)?;
         let Some(edits) = state.edits.get(&handle) else {
             return Ok(None);
         };
@@ -73,7 +74,8 @@ impl Fs {
         }))
     }
 
-    /// Publishes the edits of a handle on `close`; on failure they are dropped.
+    /// Publishes the edits of a handle on `close`; on failure they are dropped, and the handle
+    /// accepts no more.
     ///
     /// # Errors
     /// Any error of the change; [`FsError::Removed`].
@@ -85,7 +87,8 @@ impl Fs {
     }
 
     /// Publishes the edits of a handle and makes them durable; on failure they are kept, so that a
-    /// retry cannot report success for lost data.
+    /// retry cannot report success for lost data. Only an append that may have been made is dropped as
+    /// by [`Self::flush`]: a retry could add it twice.
     ///
     /// # Errors
     /// Any error of the change; [`FsError::Removed`].
@@ -150,7 +153,8 @@ impl Fs {
             }
         };
         if !handle.file.state().edits.contains_key(&handle.id) {
-            done(Ok(()));
+            let whole = handle.file.state().check_whole(handle.id);
+            done(whole);
             return Ok(());
         }
         let Some(publication) = handle.file.try_publication() else {
@@ -173,7 +177,7 @@ impl Fs {
 
     fn publish(&self, handle: &FileHandle, on_failure: OnFailure) -> Result<(), FsError> {
         if !handle.file.state().edits.contains_key(&handle.id) {
-            return Ok(());
+            return handle.file.state().check_whole(handle.id);
         }
         let _alone = handle.file.begin_publication();
         let result = self.begin(handle).and_then(|begun| match begun {
@@ -193,13 +197,14 @@ impl Fs {
             // Another process on this node removed the file while the operation was in progress.
             result = Ok(());
         }
-        self.finish(handle, result.is_ok() || on_failure == OnFailure::Discard);
+        self.finish(handle, result.as_ref().err(), on_failure);
         result
     }
 
     /// Takes the edits to publish; `None` if nothing is left to do.
     fn begin(&self, handle: &FileHandle) -> Result<Option<(PendingWrites, Option<u32>)>, FsError> {
         let mut state = handle.file.state();
+        state.check_whole(handle.id)?;
         let gone = state.gone;
         let Some(edits) = state.edits.get_mut(&handle.id) else {
             return Ok(None);
@@ -208,8 +213,7 @@ impl Fs {
             return Ok(None);
         }
         if let Some(error) = edits.failed.take() {
-            // The caller has been told; all edits of the handle are dropped.
-            edits.pending = PendingWrites::default();
+            state.refuse(handle.id, &error);
             return Err(error);
         }
         let mtime = edits.mtime;
@@ -304,17 +308,25 @@ impl Fs {
     }
 
     /// Ends a publication: its edits are applied, dropped, or pending again.
-    fn finish(&self, handle: &FileHandle, done: bool) {
+    fn finish(&self, handle: &FileHandle, error: Option<&FsError>, on_failure: OnFailure) {
         let tree = self.snapshot();
         let mut state = handle.file.state();
-        if done && state.gone == Some(RemovedBy::ThisNode) {
+        if error.is_none() && state.gone == Some(RemovedBy::ThisNode) {
             keep_to_itself(&mut state);
         } else if let Some(edits) = state.edits.get_mut(&handle.id) {
-            let published = edits.publishing.take();
-            if let Some(mut pending) = published.filter(|_| !done) {
-                let later = std::mem::take(&mut edits.pending);
-                pending.extend(tree_len(&tree, handle), later);
-                edits.pending = pending;
+            let sent = edits.publishing.take();
+            let is_unknown = error == Some(&FsError::Change(ProposeError::Busy));
+            let may_repeat = |sent: &PendingWrites| {
+                on_failure == OnFailure::Keep && !(is_unknown && sent.is_append())
+            };
+            match (error, sent.filter(may_repeat)) {
+                (None, _) => {}
+                (Some(_), Some(mut pending)) => {
+                    let later = std::mem::take(&mut edits.pending);
+                    pending.extend(tree_len(&tree, handle), later);
+                    edits.pending = pending;
+                }
+                (Some(error), None) => state.refuse(handle.id, error),
             }
         }
         let differs = state.rebuild();

@@ -127,7 +127,6 @@ fn remote_replacement_keeps_readers_fails_writers() {
         to: bytes("f"),
     });
     assert_eq!(fs.flush(writer.handle), Err(FsError::Removed));
-    assert_eq!(fs.flush(writer.handle), Ok(()), "reported once");
     assert_eq!(read(&fs, reader), "old");
     assert_eq!(read(&fs, open(&fs, "f", libc::O_RDONLY)), "theirs");
 }
@@ -216,12 +215,41 @@ fn failed_close_drops_writes_fsync_keeps_them() {
     assert_eq!(read(&fs, file), "old");
     let invalidations = fs.invalidations().next_inodes().unwrap();
     assert_eq!(invalidations.inodes[&ino(&fs, "f")], Invalidation::Content);
+    let file = open(&fs, "f", libc::O_RDWR);
     write(&fs, file, 0, b"NEW");
     fs.fsync(file.handle).unwrap();
     assert_eq!(
         (backend.content("f").unwrap(), backend.syncs()),
         (bytes("NEW"), 1)
     );
+}
+
+#[test]
+fn nothing_is_published_after_failed_close() {
+    let (backend, fs) = setup();
+    put(&fs, &backend, "f", b"the old text");
+    let file = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
+    write(&fs, file, 0, b"one");
+    let error = ProposeError::InvalidContent("half".to_owned());
+    backend.fail_next(error.clone());
+    let failed = Err(FsError::from(error));
+    assert_eq!(fs.flush(file.handle), failed);
+    assert_eq!(fs.write(file.handle, 3, b"two", false, 0).map(drop), failed);
+    assert_eq!(fs.fsync(file.handle), failed);
+    assert_eq!(fs.flush(file.handle), failed);
+    assert_eq!(backend.content("f").unwrap(), "the old text");
+}
+
+#[test]
+fn append_of_unknown_outcome_is_not_sent_again() {
+    let (backend, fs) = setup();
+    put(&fs, &backend, "log", b"one\n");
+    let file = open(&fs, "log", libc::O_WRONLY | libc::O_APPEND);
+    fs.write(file.handle, 4, b"two\n", true, 0).unwrap();
+    backend.fail_next(ProposeError::Busy);
+    assert_eq!(fs.fsync(file.handle).unwrap_err().errno(), libc::EBUSY);
+    assert_eq!(fs.flush(file.handle).unwrap_err().errno(), libc::EBUSY);
+    assert_eq!(backend.take_log(), []);
 }
 
 #[test]
