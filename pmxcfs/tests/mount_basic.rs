@@ -236,6 +236,33 @@ fn shell_redirection_never_publishes_empty_file() {
 }
 
 #[test]
+fn shell_publishes_no_part_of_what_it_writes() {
+    let mounted = Mounted::new();
+    for shell in ["bash", "sh"] {
+        for script in [
+            "{ echo one; echo note >&2; echo two; } > f",
+            "{ echo one; echo note > /dev/null; echo two; } >> f",
+            "exec 3> f; echo one >&3; echo two >&3; exec 3>&-",
+            "echo x > g; exec 3>> f; echo one >&3; echo two >&3",
+        ] {
+            mounted.backend.remote_write("f", b"old\n");
+            mounted.sh(&format!("{shell} -c '{script}'"));
+            assert_eq!(mounted.writes_of("f"), ["one\ntwo\n"], "{shell}: {script}");
+        }
+    }
+}
+
+#[test]
+fn same_inode_in_other_mount_is_no_copy() {
+    let [one, other] = [Mounted::new(), Mounted::new()];
+    let _held = File::create(other.path("f")).unwrap();
+    one.sh("echo x > f");
+    one.backend.fail_next(ProposeError::Busy);
+    let emptied = File::create(one.path("f")).unwrap();
+    assert_eq!(nix::unistd::close(emptied), Err(nix::errno::Errno::EBUSY));
+}
+
+#[test]
 fn writes_are_visible_locally_at_once() {
     let mounted = Mounted::new();
     mounted.sh("echo 0123456789 > f");

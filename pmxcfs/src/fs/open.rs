@@ -67,6 +67,8 @@ pub(super) struct Use {
     pub(super) kept: Option<Bytes>,
     /// Why its edits were dropped. What it writes later would be a file without its start.
     pub(super) refused: Option<FsError>,
+    /// Whether one of its descriptors was closed.
+    pub(super) was_flushed: bool,
 }
 
 /// State of an open file.
@@ -84,6 +86,8 @@ pub(super) struct State {
     /// Set while the file is new, and while a requested mode is not published.
     pub(super) draft: Option<Draft>,
     pub(super) handles: BTreeMap<u64, Use>,
+    /// The handle that was opened last.
+    pub(super) newest: u64,
     writes: u64,
     /// Space that the file takes beyond what the tree counts.
     pub(super) claimed: u64,
@@ -272,6 +276,7 @@ impl OpenFile {
                 mtime: 0,
                 draft: None,
                 handles: BTreeMap::new(),
+                newest: 0,
                 writes: 0,
                 claimed: 0,
             }),
@@ -430,7 +435,10 @@ impl OpenFiles {
             is_direct,
             ..Use::default()
         };
-        file.state().handles.insert(id, used);
+        let mut state = file.state();
+        state.handles.insert(id, used);
+        state.newest = id;
+        drop(state);
         drop(by_inode);
         let handle = FileHandle {
             id,

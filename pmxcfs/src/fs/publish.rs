@@ -74,6 +74,23 @@ impl Fs {
         }))
     }
 
+    /// Records that a descriptor of a handle is closed; returns whether it is the first one.
+    pub(crate) fn note_flush(&self, handle: u64) -> bool {
+        self.open.file(handle).is_ok_and(|file| {
+            let mut state = file.file.state();
+            let it = state.handles.get_mut(&handle);
+            it.is_some_and(|it| !std::mem::replace(&mut it.was_flushed, true))
+        })
+    }
+
+    /// The number by which the kernel knows the file of a handle, and the handle that was opened last
+    /// for that file.
+    pub(crate) fn inode_and_newest(&self, handle: u64) -> Option<(u64, u64)> {
+        let file = self.open.file(handle).ok()?;
+        let newest = file.file.state().newest;
+        Some((file.ino, newest))
+    }
+
     /// Publishes the edits of a handle on `close`; on failure they are dropped, and the handle
     /// accepts no more.
     ///

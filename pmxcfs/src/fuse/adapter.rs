@@ -18,7 +18,7 @@ use fuser::{
 
 use super::{
     blocking::Blocking,
-    descriptors,
+    descriptors::{self, Copies},
     reply::{self, Lifetimes},
     serve::Turns,
 };
@@ -49,11 +49,12 @@ pub(super) struct Adapter {
     fs: Arc<Fs>,
     blocking: Blocking,
     turns: Turns,
+    copies: Copies,
     lifetimes: Lifetimes,
 }
 
 impl Adapter {
-    pub(super) fn new(fs: Arc<Fs>, blocking: Blocking, device: OwnedFd) -> Self {
+    pub(super) fn new(fs: Arc<Fs>, blocking: Blocking, device: OwnedFd, copies: Copies) -> Self {
         let lifetimes = if fs.is_standalone() {
             Lifetimes::STANDALONE
         } else {
@@ -63,6 +64,7 @@ impl Adapter {
             fs,
             blocking,
             turns: Turns::new(device),
+            copies,
             lifetimes,
         }
     }
@@ -142,13 +144,9 @@ impl Adapter {
     }
 
     fn close(&self, handle: u64, pid: u32, reply: ReplyEmpty) {
-        let probe = match self.fs.flush_probe(handle) {
-            Ok(Some(probe)) => probe,
-            Ok(None) => return reply.ok(),
-            Err(error) => return reply.error(reply::errno(&error)),
-        };
-        if descriptors::remains(&probe, pid) {
-            return reply.ok();
+        match self.copies.is_last(&self.fs, handle, pid) {
+            Ok(true) => {}
+            result => return reply::empty(reply, result.map(drop)),
         }
         let answer = self.changed(reply);
         if let Err(answer) = self.fs.flush_then(handle, answer) {

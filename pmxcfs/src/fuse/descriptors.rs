@@ -15,13 +15,18 @@
 //! there that closes a copy while another one is still writing publishes the file too early.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::Read,
     path::Path,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
 };
 
-use crate::fs::FlushProbe;
+use crate::{
+    clock,
+    fs::{FlushProbe, Fs, FsError},
+};
 
 /// How many descriptors of a process are checked, lowest first: shells redirect low ones, and each
 /// check takes some microseconds.
@@ -40,23 +45,90 @@ const ANCESTORS_MAX: usize = 4;
 /// How many processes are checked before an empty file is published.
 const RELATIVES_MAX: usize = 64;
 
-/// Whether another descriptor of the probed open file remains in the closing process `pid`, in the
-/// process that opened or wrote it, or, if the file would be left empty, in a relative of these.
-///
-/// If the process that opened and wrote the file closes it, the close is intentional, and nothing
-/// is checked.
-pub(super) fn remains(probe: &FlushProbe, pid: u32) -> bool {
-    let known = [probe.opener, probe.writer].map(|known| if known == 0 { pid } else { known });
-    if !probe.emptied && known == [pid; 2] {
-        return false;
+/// How long the descriptors of a thread are not searched after it has opened, written and closed a
+/// file without copying one. A search takes about as long as the rest of a write, and shells, which
+/// are the ones to copy, never get here: they do it for every file.
+const TRUSTED_FOR: Duration = Duration::from_secs(1);
+
+/// How often a search is made if the file is opened meanwhile, which looks like a copy.
+const SEARCHES_MAX: usize = 3;
+
+/// Finds copies of descriptors of one mount.
+#[derive(Debug)]
+pub(super) struct Copies {
+    /// Device number in the mount table, `major:minor`.
+    device: String,
+    /// Threads that need no search, and since when.
+    trusted: Mutex<BTreeMap<u32, Instant>>,
+}
+
+/// The open file that is searched for.
+struct Wanted<'a> {
+    probe: &'a FlushProbe,
+    /// The number by which the kernel knows it; it may show that instead of the inode number.
+    known_as: u64,
+    device: &'a str,
+}
+
+impl Copies {
+    pub(super) fn new(device: String) -> Self {
+        let trusted = Mutex::default();
+        Self { device, trusted }
     }
+
+    /// Whether the thread `pid` has closed the last descriptor of a handle with edits.
+    pub(super) fn is_last(&self, fs: &Fs, handle: u64, pid: u32) -> Result<bool, FsError> {
+        let is_first = fs.note_flush(handle);
+        for _ in 0..SEARCHES_MAX {
+            let before = fs.inode_and_newest(handle);
+            let (Some(probe), Some((known_as, _))) = (&fs.flush_probe(handle)?, before) else {
+                return Ok(false);
+            };
+            let is_plain = is_first && !probe.emptied && [probe.opener, probe.writer] == [pid; 2];
+            let is_recent = |since: &Instant| clock::monotonic() - *since < TRUSTED_FOR;
+            if is_plain && self.trusted().get(&pid).is_some_and(is_recent) {
+                return Ok(true);
+            }
+            let device = &self.device;
+            if !remains(
+                &Wanted {
+                    probe,
+                    known_as,
+                    device,
+                },
+                pid,
+            ) {
+                if is_plain {
+                    let mut trusted = self.trusted();
+                    trusted.retain(|_, since| is_recent(since));
+                    trusted.insert(pid, clock::monotonic());
+                }
+                return Ok(true);
+            }
+            self.trusted().remove(&pid);
+            if fs.inode_and_newest(handle) == before {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn trusted(&self) -> MutexGuard<'_, BTreeMap<u32, Instant>> {
+        self.trusted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Whether another descriptor of the open file remains in the closing process `pid`, in the process
+/// that opened or wrote it, or, if the file would be left empty, in a relative of these.
+fn remains(wanted: &Wanted<'_>, pid: u32) -> bool {
+    let probe = wanted.probe;
     let editor = if probe.writer == 0 {
         probe.opener
     } else {
         probe.writer
     };
     if editor != 0 && !is_same_process(editor, pid) {
-        let held = matching(probe, editor, DESCRIPTORS_MAX_CAREFUL).next();
+        let held = matching(wanted, editor, DESCRIPTORS_MAX_CAREFUL).next();
         if held.is_some() {
             return true;
         }
@@ -72,7 +144,7 @@ pub(super) fn remains(probe: &FlushProbe, pid: u32) -> bool {
     let mut is_enough = |pids: &[u32]| {
         let new = pids.iter().filter(|pid| checked.insert(**pid));
         found += new
-            .map(|pid| matching(probe, *pid, max).count())
+            .map(|pid| matching(wanted, *pid, max).count())
             .sum::<usize>();
         found > probe.others
     };
@@ -113,32 +185,44 @@ fn relatives(pids: Vec<u32>) -> Vec<u32> {
 /// Only `fdinfo` is read. The links in `fd` would show the path, but following them blocks while
 /// the process is in `execve`, and that process may be waiting for this reply: it closes its
 /// close-on-exec descriptors then.
-fn matching(probe: &FlushProbe, pid: u32, max: usize) -> impl Iterator<Item = fs::DirEntry> {
+fn matching(wanted: &Wanted<'_>, pid: u32, max: usize) -> impl Iterator<Item = fs::DirEntry> {
     let infos = Path::new("/proc").join(pid.to_string()).join("fdinfo");
     let infos = fs::read_dir(infos).into_iter().flatten().flatten();
-    infos.take(max).filter(|info| {
+    infos.take(max).filter(move |info| {
         let mut start = [0; INFO_BYTES];
         let read = File::open(info.path()).and_then(|mut info| info.read(&mut start));
-        read.is_ok_and(|len| is_same(&start[..len], probe))
+        let info = String::from_utf8_lossy(&start[..read.unwrap_or(0)]);
+        is_same(&info, wanted)
+            && field(&info, "mnt_id:").is_some_and(|mount| is_mount_of(mount, pid, wanted.device))
     })
 }
 
+fn field<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+    let mut lines = text.lines();
+    lines.find_map(|line| line.strip_prefix(key).map(str::trim))
+}
+
 /// Compares the `flags` (octal) and `ino` lines of a descriptor.
-fn is_same(info: &[u8], probe: &FlushProbe) -> bool {
-    let info = String::from_utf8_lossy(info);
-    let field = |key: &str| {
-        let mut lines = info.lines();
-        lines.find_map(|line| line.strip_prefix(key).map(str::trim))
-    };
-    let flags = field("flags:").and_then(|flags| i32::from_str_radix(flags, 8).ok());
+fn is_same(info: &str, wanted: &Wanted<'_>) -> bool {
+    let flags = field(info, "flags:").and_then(|flags| i32::from_str_radix(flags, 8).ok());
     let same_flags = flags.is_some_and(|flags| {
         let kept = flags & (libc::O_ACCMODE | libc::O_APPEND);
-        kept == probe.flags
+        kept == wanted.probe.flags
     });
-    // The file system is not checked: another file with the same inode number only causes a delay.
-    // Kernels before 5.14 do not report the inode; there, each writable descriptor causes a delay.
-    let ino = field("ino:").and_then(|ino| ino.parse::<u64>().ok());
-    same_flags && ino.is_none_or(|ino| ino == probe.ino)
+    // Kernels before 5.14 do not report the inode; there, each such file in the mount causes a delay.
+    let ino = field(info, "ino:").and_then(|ino| ino.parse::<u64>().ok());
+    same_flags && ino.is_none_or(|ino| ino == wanted.probe.ino || ino == wanted.known_as)
+}
+
+/// Whether a mount, in the namespace of a process or in this one, is of that device.
+fn is_mount_of(mount: &str, pid: u32, device: &str) -> bool {
+    let found = [&pid.to_string(), "self"].into_iter().find_map(|process| {
+        let table = fs::read(Path::new("/proc").join(process).join("mountinfo")).ok()?;
+        let table = String::from_utf8_lossy(&table);
+        let line = field(&table, &format!("{mount} "))?;
+        Some(line.split(' ').nth(1) == Some(device))
+    });
+    found.unwrap_or(false)
 }
 
 /// Whether a process is a common program that copies files. Such programs remove permissions of a
@@ -156,8 +240,7 @@ fn parent(pid: u32) -> Option<u32> {
 fn status(pid: u32, key: &str) -> Option<u32> {
     let status = Path::new("/proc").join(pid.to_string()).join("status");
     let status = fs::read_to_string(status).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix(key))?;
-    line.trim().parse().ok()
+    field(&status, key)?.parse().ok()
 }
 
 fn children(pid: u32) -> Vec<u32> {
@@ -191,6 +274,21 @@ mod tests {
             emptied: true,
         };
         let me = std::process::id();
+        let number = file.metadata().unwrap().dev();
+        let device = format!("{}:{}", libc::major(number), libc::minor(number));
+        let remains_on = |probe: &FlushProbe, device: &str, pid| {
+            let known_as = probe.ino;
+            remains(
+                &Wanted {
+                    probe,
+                    known_as,
+                    device,
+                },
+                pid,
+            )
+        };
+        assert!(!remains_on(&probe, "0:0", me));
+        let remains = |probe: &FlushProbe, pid| remains_on(probe, &device, pid);
         assert!(remains(&probe, me));
         assert!(!remains(&probe, 0));
         probe.others = 1;
@@ -212,18 +310,24 @@ mod tests {
             others: 0,
             emptied: false,
         };
+        let probe = Wanted {
+            probe: &probe,
+            known_as: 7,
+            device: "",
+        };
+        assert!(is_same("flags:\t02001\nino:\t7\n", &probe));
         assert!(is_same(
-            b"pos:\t0\nflags:\t02102001\nmnt_id:\t5\nino:\t5\n",
+            "pos:\t0\nflags:\t02102001\nmnt_id:\t5\nino:\t5\n",
             &probe
         ));
         assert!(!is_same(
-            b"pos:\t0\nflags:\t0100001\nmnt_id:\t5\nino:\t5\n",
+            "pos:\t0\nflags:\t0100001\nmnt_id:\t5\nino:\t5\n",
             &probe
         ));
         assert!(!is_same(
-            b"pos:\t0\nflags:\t02102001\nmnt_id:\t5\nino:\t6\n",
+            "pos:\t0\nflags:\t02102001\nmnt_id:\t5\nino:\t6\n",
             &probe
         ));
-        assert!(is_same(b"pos:\t0\nflags:\t02102001\n", &probe));
+        assert!(is_same("pos:\t0\nflags:\t02102001\n", &probe));
     }
 }

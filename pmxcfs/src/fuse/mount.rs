@@ -22,6 +22,7 @@ use thiserror::Error;
 use super::{
     adapter::Adapter,
     blocking::Blocking,
+    descriptors::Copies,
     notify::{AtOnce, Invalidator},
 };
 use crate::{fs::Fs, memory};
@@ -315,7 +316,14 @@ fn serve(
 ) -> io::Result<Session> {
     memory::limit_free();
     let blocking = Blocking::default();
-    let adapter = Adapter::new(Arc::clone(&fs), blocking.clone(), device.try_clone()?);
+    let number = device_of(mountpoint)?;
+    let copies = Copies::new(number.clone());
+    let adapter = Adapter::new(
+        Arc::clone(&fs),
+        blocking.clone(),
+        device.try_clone()?,
+        copies,
+    );
     let mut options = fuser::Config::default();
     options.n_threads = Some(config.threads.max(THREADS_MIN));
     let connection = fuser::Session::from_fd(adapter, device, SessionACL::All, options)?;
@@ -329,7 +337,7 @@ fn serve(
     let stop_watching = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
     let mut session = Session {
         mountpoint: mountpoint.to_path_buf(),
-        device: device_of(mountpoint)?,
+        device: number,
         life,
         blocking,
         invalidator,
