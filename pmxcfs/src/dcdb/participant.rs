@@ -56,6 +56,8 @@ pub(super) enum Event {
     Dropped {
         keeps_tree: bool,
     },
+    /// A synchronization begins.
+    Ended,
     /// This member has the tree of a new session, at this version.
     Began(u64),
     /// This member must leave, since its database is not of this cluster. With a tie, that is not
@@ -372,6 +374,7 @@ impl App for Participant {
     const VERIFIES: bool = Replica::VERIFIES;
 
     fn membership(&mut self, members: &[MemberId], lowest: bool) {
+        self.events.push_back(Event::Ended);
         self.end_session();
         self.is_alone = members.len() == 1;
         self.replica.membership(members, lowest);
@@ -384,6 +387,9 @@ impl App for Participant {
     }
 
     fn claim(&mut self, now: u64) -> Option<Bytes> {
+        if self.session.is_some() || self.election.is_some() {
+            self.events.push_back(Event::Ended);
+        }
         self.end_session();
         self.return_to_base(now);
         Some(self.make_claim().encode())

@@ -61,19 +61,19 @@ fn edited_configuration_applies_to_all_or_none() {
     cluster.await_equal().unwrap();
 }
 
-/// Nodes that write their files after the reload have them read later.
+/// A node that writes its file after the reload has it read later.
 #[test]
 fn late_nodes_follow() {
     let Some(cluster) = three_nodes() else {
         return;
     };
-    let late = || cluster.pmxcfs[1..].iter().flatten().map(Pmxcfs::program);
-    late().for_each(|daemon| daemon.freeze().unwrap());
+    let late = cluster.pmxcfs[2].as_ref().unwrap().program();
+    late.freeze().unwrap();
     let mut settings = Settings::new(3);
     settings.config_version += 1;
     install(&cluster, 1, settings.render().as_bytes()).unwrap();
-    in_force_on(&cluster, &NODES[..1], &settings);
-    late().for_each(|daemon| daemon.thaw().unwrap());
+    in_force_on(&cluster, &NODES[..2], &settings);
+    late.thaw().unwrap();
     in_force(&cluster, &settings);
 }
 
@@ -129,7 +129,10 @@ fn equal_configurations_form_new_cluster() {
     for (host, daemon) in lab.hosts().iter().zip(daemons) {
         let log = daemon.program().log();
         assert!(log.contains("imported '"), "{log}");
-        assert!(!log.contains("held changes"), "{log}");
+        assert!(
+            !log.contains("changes that the cluster does not have"),
+            "{log}"
+        );
         let copies = host.disk("var/lib/pve-cluster").join("backup");
         assert!(!copies.exists(), "{}", host.name());
     }

@@ -30,16 +30,16 @@ fn is_stored(cluster: &Cluster, id: usize, name: &str) -> bool {
     rows.values().any(|row| row["name"] == name)
 }
 
-/// Other members keep a change if this node's daemon is killed before it has stored it.
 #[test]
-fn change_is_stored_at_once_where_it_must() {
+fn change_is_stored_before_it_is_answered() {
     let Some(mut cluster) = three_nodes() else {
         return;
     };
-    let mut file = fs::File::create(cluster.path(1, "synced")).unwrap();
-    file.write_all(b"text").unwrap();
-    file.sync_all().unwrap();
-    assert!(is_stored(&cluster, 1, "synced"));
+    for name in (0..20).map(|number| format!("closed-{number}")) {
+        fs::write(cluster.path(1, &name), "text").unwrap();
+        assert!(is_stored(&cluster, 1, &name));
+        assert!(is_stored(&cluster, 2, &name) || is_stored(&cluster, 3, &name));
+    }
 
     for id in [2, 3] {
         let daemon = cluster.pmxcfs[id - 1].take().unwrap();

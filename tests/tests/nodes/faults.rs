@@ -132,7 +132,7 @@ pub(crate) fn apart_and_back(cluster: &mut Cluster) {
 }
 
 fn cold_start(cluster: &mut Cluster) {
-    // The last changes are stored a moment after they are visible.
+    // Only what is synced survives a power cut.
     let file = fs::File::open(cluster.path(1, "f")).unwrap();
     file.sync_all().unwrap();
     drop(file);

@@ -1,7 +1,7 @@
 //! The callers of this node: their changes are parked, sent, delivered, and answered when confirmed.
 //!
-//! Changes are sent only in sync: the other members would apply them in a different order. Once a
-//! change is sent, every failure but its own result is `EBUSY`, since other members may have it.
+//! Changes are sent only in sync: the other members would apply them in a different order. A change
+//! that another member may have applied fails with `EBUSY`, whatever the reason.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,6 +22,9 @@ use crate::{
 /// A change that is not delivered after this time may be lost.
 const LATE: Duration = Duration::from_secs(2);
 
+/// Members sync by themselves within 5 s, and a loss of quorum is noticed within as many.
+const SYNCED_AFTER: Duration = Duration::from_secs(10);
+
 /// Who waits for an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Who {
@@ -38,6 +41,20 @@ pub(super) struct Proposal {
     /// Generation of the tree in which the caller saw the file, if the change depends on that.
     pub(super) generation: Option<u64>,
     pub(super) deadline: Instant,
+    /// How many synchronizations began while it was under way. It was delivered after the first one
+    /// began, and to its members only; those may have finished it before a second one cut this node off.
+    pub(super) rounds: u8,
+}
+
+impl Proposal {
+    /// The error for a change that this node will not apply.
+    fn failure(&self, error: ProposeError) -> ProposeError {
+        if self.rounds > 1 {
+            ProposeError::Busy
+        } else {
+            error
+        }
+    }
 }
 
 /// A caller that waits for a version to be confirmed, or to be durable.
@@ -62,6 +79,10 @@ pub(super) struct Callers {
     syncing: Vec<Awaiting>,
     /// The version for which the first caller waits, and since when that is committed.
     pub(super) held: Option<(u64, Instant)>,
+    /// When a change of this node was last answered.
+    answered_at: Option<Instant>,
+    /// Whether that was so shortly before the loss of quorum that the others may not have synced it.
+    may_be_unsynced: bool,
 }
 
 impl Callers {
@@ -95,8 +116,16 @@ impl Callers {
         self.park_first(lost.into_values().map(|it| it.0).collect());
     }
 
-    pub(super) fn begin_session(&mut self) {
+    pub(super) fn lose_quorum(&mut self, now: Instant) {
+        self.may_be_unsynced = self.answered_at.is_some_and(|at| now < at + SYNCED_AFTER);
+    }
+
+    /// A synchronization begins.
+    pub(super) fn end_session(&mut self) {
         self.held = None;
+        for (proposal, _) in self.sent.values_mut() {
+            proposal.rounds = proposal.rounds.saturating_add(1);
+        }
     }
 
     /// The highest version that a caller wants to be durable.
@@ -122,6 +151,7 @@ impl Committer {
             mark,
             generation,
             deadline: now.at + PROPOSE_LIMIT,
+            rounds: 0,
         });
     }
 
@@ -151,15 +181,20 @@ impl Committer {
 
     /// The outcome of everything that was sent is unknown.
     pub(super) fn abort_sent(&mut self) {
-        let callers = &mut self.callers;
-        let sent = std::mem::take(&mut callers.sent).into_values();
-        let waiting = callers.delivered.drain(..).chain(callers.syncing.drain(..));
-        let all: Vec<Who> = waiting
-            .map(|it| it.who)
-            .chain(sent.map(|it| it.0.who))
-            .collect();
-        for who in all {
-            self.reply(who, Err(ProposeError::Busy));
+        self.abort_delivered();
+        for (proposal, _) in std::mem::take(&mut self.callers.sent).into_values() {
+            self.reply(proposal.who, Err(ProposeError::Busy));
+        }
+    }
+
+    /// The outcome of everything that waits for other members is unknown.
+    pub(super) fn abort_delivered(&mut self) {
+        let delivered = std::mem::take(&mut self.callers.delivered);
+        for waiting in delivered
+            .into_iter()
+            .chain(std::mem::take(&mut self.callers.syncing))
+        {
+            self.reply(waiting.who, Err(ProposeError::Busy));
         }
     }
 
@@ -197,15 +232,25 @@ impl Committer {
             self.callers.send_again(count);
         }
         self.notes.written = version;
-        if let Some((proposal, _)) = self.callers.sent.remove(&count) {
-            self.callers.delivered.push_back(Awaiting {
-                who: proposal.who,
-                version,
-                result: result.map_err(ProposeError::from),
-                since: now.at,
-                deadline: proposal.deadline,
-            });
+        let Some((proposal, _)) = self.callers.sent.remove(&count) else {
+            return;
+        };
+        if !self.quorum.is_quorate {
+            let is_rejected = result.is_err() && self.session().is_some_and(Session::is_alone);
+            let error = if is_rejected {
+                proposal.failure(ProposeError::NoQuorum)
+            } else {
+                ProposeError::Busy
+            };
+            return self.reply(proposal.who, Err(error));
         }
+        self.callers.delivered.push_back(Awaiting {
+            who: proposal.who,
+            version,
+            result: result.map_err(ProposeError::from),
+            since: now.at,
+            deadline: proposal.deadline,
+        });
     }
 
     /// Sends a message whose delivery shows whether earlier changes are lost, and gives up on callers
@@ -258,6 +303,7 @@ impl Committer {
             && first.version <= confirmed
             && let Some(done) = self.callers.delivered.pop_front()
         {
+            self.callers.answered_at = Some(now.at);
             self.reply(done.who, done.result);
         }
         let first = self.callers.delivered.front().map(|it| it.version);
@@ -271,7 +317,7 @@ impl Committer {
         let own = (own.generation == self.tree().generation()).then_some(own.version);
         let durable = self.session().filter(|_| self.part.is_some());
         let durable = durable.map_or(0, Session::durable);
-        // Without quorum no change is under way, and there is only this node's disk.
+        // Without quorum no change is under way, and only this node's disk can be asked.
         let is_cut_off = !self.quorum.is_quorate || self.refused.is_some();
         let trouble = self.disk.trouble().cloned().map(ProposeError::from);
         for waiting in std::mem::take(&mut self.callers.syncing) {
@@ -279,7 +325,15 @@ impl Committer {
             let is_slow = trouble.is_some() || now.at >= waiting.since + LEASE;
             let result = match &trouble {
                 _ if durable >= waiting.version && (is_here || is_slow) => Ok(0),
-                _ if is_cut_off && is_here && waiting.who != self.merging.syncing() => Ok(0),
+                _ if is_cut_off && is_here => {
+                    let is_unsure =
+                        self.callers.may_be_unsynced || matches!(waiting.who, Who::Merge(..));
+                    if is_unsure {
+                        Err(ProposeError::Busy)
+                    } else {
+                        Ok(0)
+                    }
+                }
                 Some(error) if is_cut_off || self.part.is_none() => Err(error.clone()),
                 _ => {
                     self.callers.syncing.push(waiting);
@@ -310,7 +364,7 @@ impl Committer {
             let message = match refusal.and_then(|()| self.message_for(&proposal)) {
                 Ok(message) => message,
                 Err(error) => {
-                    self.reply(proposal.who, Err(error));
+                    self.reply(proposal.who, Err(proposal.failure(error)));
                     continue;
                 }
             };

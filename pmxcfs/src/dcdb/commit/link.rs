@@ -131,9 +131,8 @@ impl Committer {
     /// This member is about to leave, because its database is not of this cluster.
     pub(super) fn refuse(&mut self, is_tie: bool) {
         let text = "the database of this node is from another cluster, or from a standalone node, and \
-                    is refused; if this host is meant to be a member, run 'systemctl stop pve-cluster', \
-                    move /var/lib/pve-cluster/config.db* away and start it again: it then gets the \
-                    files of the cluster";
+                    is refused; to give this host the files of the cluster that it meets, run 'systemctl \
+                    stop pve-cluster', move /var/lib/pve-cluster/config.db* away and start it again";
         // After a tie, members return one by one, so that two of the same cluster meet first.
         let stagger = Duration::from_millis(700) * (self.dfsm.own().node % 8);
         let pause = if is_tie {

@@ -37,10 +37,6 @@ impl Merging {
         self.is_active
     }
 
-    pub(super) fn syncing(&self) -> Who {
-        Who::Merge(self.step, 0)
-    }
-
     pub(super) fn wake(&mut self) {
         if let State::Idle(_) = self.state {
             self.state = State::Ready;
@@ -147,6 +143,7 @@ impl Committer {
                     mark: condition.map_or(Mark::None, Mark::if_version),
                     generation: None,
                     deadline: now.at + PROPOSE_LIMIT,
+                    rounds: 0,
                 };
                 let outcomes = ops.iter().map(|_| None).collect();
                 self.callers
@@ -154,7 +151,7 @@ impl Committer {
                 State::Submitting(outcomes)
             }
             Step::Sync => {
-                self.await_durable(now, self.merging.syncing(), version);
+                self.await_durable(now, Who::Merge(self.merging.step, 0), version);
                 State::Syncing(None)
             }
             Step::Log { is_warning, text } => {

@@ -158,11 +158,15 @@ impl Committer {
 
     /// Quorum or the ring has changed.
     pub fn handle_quorum(&mut self, now: Now, quorum: QuorumState) {
+        self.settle(now);
         let was_quorate = self.quorum.is_quorate;
         self.dfsm.app_mut().is_quorate = quorum.is_quorate;
         self.quorum = quorum;
         if !self.quorum.is_quorate {
-            self.abort_sent();
+            self.abort_delivered();
+            if was_quorate {
+                self.callers.lose_quorum(now.at);
+            }
         }
         let is_minority = self.session().is_some_and(|it| it.kind == Kind::Minority);
         if let Some(part) = &mut self.part
@@ -210,6 +214,7 @@ impl Committer {
         if !self.link.is_joined {
             return;
         }
+        self.settle(now);
         let stays = |node: &u32| {
             let on_node = |member: &MemberId| member.node == *node;
             members.iter().any(on_node) && !joined.iter().any(on_node)
@@ -246,13 +251,19 @@ impl Committer {
         }
         self.watch_disk(now);
         self.take_part(now);
-        self.publish();
-        self.answer(now);
+        self.settle(now);
         self.merge(now);
         self.tell(now);
         self.flush(now, send);
         self.send_parked(now, send);
         self.store(now);
+    }
+
+    /// Publishes what is committed and answers what is confirmed, also before a session ends.
+    fn settle(&mut self, now: Now) {
+        self.note_progress();
+        self.publish();
+        self.answer(now);
     }
 
     /// When [`Self::advance`] is due if nothing happens before.
@@ -407,6 +418,7 @@ impl Committer {
             Event::Ledger(edits) => drop(self.disk.edit(edits)),
             Event::Dropped { keeps_tree: true } => self.callers.send_again(u64::MAX),
             Event::Dropped { keeps_tree: false } => self.abort_sent(),
+            Event::Ended => self.callers.end_session(),
             Event::Began(version) => self.begin(now, version),
             Event::Refused { is_tie } => self.refuse(is_tie),
             Event::Stranger(member) => {
@@ -440,7 +452,6 @@ impl Committer {
             since: now.at,
         });
         self.notes.begin(version);
-        self.callers.begin_session();
         self.merging.wake();
         self.outputs.push_back(Output::Synchronized);
     }
@@ -467,7 +478,6 @@ impl Committer {
         }
         let ready = Some(self.disk.begin_session(&self.dfsm.app().standing.lineage));
         self.part = Some(Part { ready, ..part });
-        self.note_progress();
     }
 
     /// Accepts changes without a majority of the copies.
