@@ -13,11 +13,10 @@
 //! of each counts. So a ring with a node that does not ask keeps to Corosync's rule. That is also the
 //! case on a slow network, which must be measured.
 //!
-//! A few short messages in a row leave with the same token, which goes round afterwards.
-//!
 //! Invariants: a message leaves with a held token only on a node that has just sent, and only while
 //! the token is [`FRESH`]: a node that was isolated in the meantime would deliver the message to
-//! itself alone. No token is held after a member has asked for it, until it has gone round.
+//! itself alone. A token goes round after it has carried messages, so a node that gets a message back
+//! knows that the token has visited all members since the one before. No token is held after a member has asked for it, until it has gone round.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -32,9 +31,6 @@ pub(super) const ASKS: u32 = u32::from_le_bytes(*b"asks");
 /// How long the node that has just sent holds the token, and how old a held token may be that
 /// carries a message: longer than a program needs from one change to the next.
 const FRESH: Duration = Duration::from_millis(5);
-/// How many messages may leave in a row with a token that is held. A node that has been isolated
-/// delivers them to itself alone, so they are few.
-const IN_A_ROW: u32 = 4;
 /// Visits since the services were synchronized: after the first number, members ask for the token;
 /// after the second, it is held. The members count almost alike.
 const VISITS_ASKING: u32 = 10;
@@ -43,12 +39,9 @@ const VISITS_HOLDING: u32 = 30;
 /// A token that this node holds.
 #[derive(Debug)]
 struct Held {
-    /// As it arrived, or as it was after the last message.
     token: OrfToken,
     /// Until when it may carry messages.
     fresh_until: Instant,
-    /// Whether it has carried any.
-    is_used: bool,
 }
 
 /// The token of a visit, before this node sends with it.
@@ -66,8 +59,6 @@ pub(super) struct Hold {
     pub(super) is_likely: bool,
     /// The token that this node holds.
     held: Option<Held>,
-    /// Until when the held token is fresh that is being used.
-    used_until: Option<Instant>,
     /// Since when a message waits for the token that this node holds.
     wanted: Option<Instant>,
     /// Whether each member asks for the token, and the message that says so.
@@ -92,7 +83,6 @@ impl Hold {
     /// The ring is being left.
     pub(super) fn end(&mut self) {
         self.held = None;
-        self.used_until = None;
         self.wanted = None;
         self.is_likely = false;
     }
@@ -100,11 +90,9 @@ impl Hold {
     /// This node keeps the token.
     pub(super) fn keep(&mut self, now: Instant, token: OrfToken) {
         let fresh = if self.had_sent { FRESH } else { Duration::ZERO };
-        let used = self.used_until.take();
         self.held = Some(Held {
             token,
-            fresh_until: used.unwrap_or(now + fresh),
-            is_used: used.is_some(),
+            fresh_until: now + fresh,
         });
     }
 }
@@ -143,7 +131,6 @@ impl Srp {
     /// rule says.
     pub(super) fn holding_time(
         &mut self,
-        now: Instant,
         token: &OrfToken,
         before: Arrived,
         sent: u32,
@@ -151,8 +138,6 @@ impl Srp {
     ) -> Option<Duration> {
         let is_ready = matches!(self.state, State::Operational) && !self.synchronizing;
         let (has_more, is_sending) = (self.next_len().is_some(), self.pace.is_sending());
-        let is_little = self.rotation.sent_before < IN_A_ROW && self.pace.is_light();
-        let may_continue = is_ready && !has_more && is_little;
         let (all_ask, is_rep) = (self.all_ask(), self.is_rep());
         let hold = &mut self.rotation.hold;
         hold.visits = if is_ready {
@@ -168,12 +153,9 @@ impl Srp {
             && hold.visits >= VISITS_HOLDING
             && is_unchanged
             && before.is_complete;
-        let used_until = hold.used_until.take();
         if sent > 0 || has_more {
             hold.is_likely = false;
-            let until = used_until.or_else(|| is_settled.then_some(now + FRESH));
-            hold.used_until = until.filter(|until| may_continue && now < *until);
-            return hold.used_until.map(|until| until - now);
+            return None;
         }
         if !forward && !is_asked {
             return Some(self.config.hold);
@@ -229,12 +211,7 @@ impl Srp {
         {
             self.timers.stop(Timer::Hold);
             self.rotation.hold.is_asked = true;
-            self.rotation.hold.used_until = Some(held.fresh_until);
-            if held.is_used {
-                self.pace.draw_out_visit(now);
-            } else {
-                self.pace.begin_visit(now);
-            }
+            self.pace.begin_visit(now);
             // The visit continues, and what was sent in it counts.
             let sent = self.rotation.sent_before;
             let allowed = self.flow_control(&held.token, self.backlog());

@@ -76,8 +76,8 @@ struct Visit {
     is_full: bool,
     /// Whether the token was held because the ring is idle.
     is_kept: bool,
-    /// Whether messages left one by one while the token was held, so that its rotation does not show
-    /// how long they took.
+    /// Whether the token was held after messages had left, so that its rotation does not show how long
+    /// they took.
     is_drawn_out: bool,
     /// Number of token retransmissions, and the time of the last one.
     resent: u32,
@@ -290,12 +290,7 @@ impl Pace {
         self.visit.is_some_and(|visit| visit.bytes > 0)
     }
 
-    /// Whether so little is leaving at this visit that any network carries it.
-    pub(super) fn is_light(&self) -> bool {
-        self.visit.is_some_and(|visit| visit.bytes <= WINDOW_START)
-    }
-
-    /// The token has been held since messages left with it, and more of them or the token follow.
+    /// The token has been held since the visit began, and leaves now.
     pub(super) fn draw_out_visit(&mut self, now: Instant) {
         if let Some(visit) = self.visit.as_mut().filter(|visit| visit.bytes > 0) {
             visit.at = now;

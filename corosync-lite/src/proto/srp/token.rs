@@ -189,7 +189,7 @@ impl Srp {
             return false;
         }
         self.rotation.token_seq = token.token_seq;
-        let holding_time = self.holding_time(now, &token, before, new, forward);
+        let holding_time = self.holding_time(&token, before, new, forward);
         if self.rotation.hold.is_likely {
             self.pace.token_kept();
         }

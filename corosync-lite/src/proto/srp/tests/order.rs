@@ -86,6 +86,25 @@ fn isolated_node_with_held_token_delivers_nothing() {
     }
 }
 
+/// A client may take a message that comes back as a sign that the ring had the one before.
+#[test]
+fn isolated_node_delivers_one_message_at_most() {
+    for (sender, pause) in (1..=3).flat_map(|sender| (0..5).map(move |pause| (sender, pause))) {
+        let (mut sim, sender) = (ring_of(3, Config::default()), NodeId(sender));
+        sim.submit(sender, 10).unwrap();
+        sim.run(ms(pause)).unwrap();
+        sim.side.insert(sender, 1);
+        sim.run(ms(1)).unwrap();
+        let delivered = sim.nodes[&sender].delivered;
+        for _ in 0..4 {
+            sim.submit(sender, 10).unwrap();
+            sim.run(Duration::from_micros(100)).unwrap();
+        }
+        let alone = sim.nodes[&sender].delivered - delivered;
+        assert!(alone <= 1, "{sender:?} after {pause} ms: {alone}");
+    }
+}
+
 #[test]
 fn paused_node_with_old_token_delivers_nothing() {
     let mut sim = ring_of(3, Config::default());
