@@ -101,6 +101,7 @@ impl Shared {
             .database_queue
             .set(usize::try_from(core.committer.unstored()).unwrap_or(0));
         self.set_writable(core.committer.writable());
+        self.status.set_quorate(core.committer.is_quorate());
         if core.is_stopping {
             self.changed.notify_all();
         }
@@ -187,7 +188,7 @@ impl Shared {
     }
 
     /// To be called with the core locked, so that the latest state is the one that stays.
-    pub(super) fn set_writable(&self, now: Result<(), ProposeError>) {
+    fn set_writable(&self, now: Result<(), ProposeError>) {
         let read = self.writable.read().unwrap_or_else(PoisonError::into_inner);
         if *read == now {
             return;

@@ -294,15 +294,9 @@ impl<G: Group> Runner<G> {
                     ring: members,
                 };
                 committer.handle_quorum(now, quorum);
-                // Who sees quorum in `.members` finds the mount writable, and the other way round.
-                self.shared.set_writable(committer.writable());
-                self.shared.status.set_quorate(quorate);
             }
             GroupEvent::NodeList(nodes) => committer.handle_nodes(now, nodes),
-            GroupEvent::Disconnected { .. } => {
-                committer.handle_disconnected(now);
-                self.shared.status.set_quorate(false);
-            }
+            GroupEvent::Disconnected { .. } => committer.handle_disconnected(now),
         }
     }
 

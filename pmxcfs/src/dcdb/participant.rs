@@ -204,7 +204,7 @@ impl Participant {
             warning = Some(Verdict::merging(self.rebase.len()));
         }
         let lineage = &mut self.standing.lineage;
-        lineage.offline = None;
+        (lineage.offline, lineage.is_detached) = (None, false);
         lineage.spans.retain(|span| span.start <= offline.base);
         self.standing.confirmed = self.standing.confirmed.min(offline.base);
         base.continue_counters(self.tree());

@@ -5,7 +5,7 @@
 //! hold in full, it is *strict*:
 //!
 //! - there is one committed history: readers anywhere see the same tree at the same version;
-//! - a node that answers a call shows every change that was acknowledged before the call began;
+//! - a node that answers a call, or becomes writable, shows every change acknowledged before;
 //! - when a change is acknowledged, a majority has stored it and every member that keeps up shows it;
 //! - an append arrives once if it was acknowledged, and never if it was refused.
 //!
@@ -100,7 +100,7 @@ pub struct Observed {
     pub disk: Disk,
     /// The tree that all of its readers see.
     pub seen: Tree,
-    /// Whether the other members have gone on without it since it last caught up.
+    /// Whether the other members have gone on without it since all nodes were last idle.
     pub is_skipped: bool,
 }
 
@@ -247,12 +247,17 @@ impl Checker {
     /// Checks a call that has succeeded on a node. `before`: [`Self::traced`] when it began.
     pub fn acknowledged(&mut self, node: Node, before: usize) {
         self.counts.acknowledged += 1;
+        self.is_current(node, before);
+    }
+
+    /// Checks a node that says that it is writable. `before`: [`Self::traced`] when it got quorum.
+    pub fn is_current(&mut self, node: Node, before: usize) {
         let seen = &self.nodes[node].seen;
         let mut earlier = self.traced[..before].iter().rev().take(20);
         if self.is_strict
             && let Some(lost) = earlier.find(|it| !shows(seen, &it.token))
         {
-            let text = format!("node {} answers without {}", node + 1, lost.describe());
+            let text = format!("node {} is writable without {}", node + 1, lost.describe());
             self.fail("acknowledged changes survive", text);
         }
     }

@@ -165,6 +165,13 @@ impl World {
             self.jump();
         }
         self.take_answers();
+        if self.env.check.nodes.iter().any(|node| node.is_skipped) && self.is_settled() {
+            self.env
+                .check
+                .nodes
+                .iter_mut()
+                .for_each(|node| node.is_skipped = false);
+        }
         match self.env.check.take_failure() {
             None => Ok(()),
             Some(failure) => Err(failure),
@@ -303,15 +310,15 @@ impl World {
         self.repair_all();
     }
 
+    fn is_settled(&self) -> bool {
+        let mut daemons = self.daemons.iter();
+        daemons.all(|daemon| daemon.is_settled(&self.env)) && self.env.net.is_quiet()
+    }
+
     fn settle(&mut self, what: &'static str) -> Result<(), Failure> {
         let deadline = self.env.now_ms + HEAL_LIMIT_MS;
         for _ in 0..STEP_LIMIT {
-            let settled = self.env.net.is_quiet()
-                && self
-                    .daemons
-                    .iter()
-                    .all(|daemon| daemon.is_settled(&self.env));
-            if settled {
+            if self.is_settled() {
                 return Ok(());
             }
             if self.env.now_ms > deadline {

@@ -354,12 +354,12 @@ impl Committer {
             if !self.merging.is_current(proposal.who) {
                 continue;
             }
-            let refusal = match self.writable() {
+            let refusal = match self.accepts() {
                 Ok(()) if self.link.busy.is_hopeless(now.at) => Err(ProposeError::Busy),
                 Ok(()) if !self.may_send(now, proposal.who) => {
                     return self.callers.parked.push_front(proposal);
                 }
-                writable => writable,
+                accepted => accepted,
             };
             let message = match refusal.and_then(|()| self.message_for(&proposal)) {
                 Ok(message) => message,

@@ -112,7 +112,7 @@ impl Committer {
         let app = self.dfsm.app_mut();
         app.end_session();
         app.steady.clear();
-        self.part = None;
+        (self.part, self.has_arrived) = (None, false);
         self.link = Link {
             retry_at: self.link.retry_at,
             ..Link::new(join_at)
@@ -182,7 +182,7 @@ impl Committer {
         let Some(checksum) = lock.map(|entry| entry.lock_checksum()) else {
             return Ok(());
         };
-        self.writable()?;
+        self.accepts()?;
         if self.part.is_some() {
             let path = path.clone();
             self.send_aside(now, &FuseMessage::UnlockRequest { checksum, path });

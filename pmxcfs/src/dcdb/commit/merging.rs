@@ -94,7 +94,7 @@ impl Committer {
             return;
         }
         let is_ready = self.part.is_some_and(|part| part.ready.is_some())
-            && self.writable().is_ok()
+            && self.accepts().is_ok()
             && self.publisher.generation() == self.tree().generation();
         loop {
             let rebase = &mut self.dfsm.app_mut().rebase;

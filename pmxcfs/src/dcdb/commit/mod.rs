@@ -80,6 +80,8 @@ struct Part {
     promise: u64,
     /// The state of the disk from which on what is stored counts.
     ready: Option<u64>,
+    /// The version of the tree with which it began.
+    start: u64,
     /// Since when the session lacks members that its ring has.
     since: Instant,
 }
@@ -100,6 +102,8 @@ pub struct Committer {
     node_name: String,
     /// Why this node is kept out of the cluster.
     refused: Option<String>,
+    /// Whether readers have seen the cluster's tree since this node was last away.
+    has_arrived: bool,
     is_stopping: bool,
     tick_at: Instant,
     outputs: VecDeque<Output>,
@@ -127,6 +131,7 @@ impl Committer {
             nodes: NodeList::default(),
             node_name: node_name.to_owned(),
             refused: None,
+            has_arrived: false,
             is_stopping: false,
             tick_at: now.at,
             outputs: VecDeque::new(),
@@ -163,6 +168,7 @@ impl Committer {
         self.dfsm.app_mut().is_quorate = quorum.is_quorate;
         self.quorum = quorum;
         if !self.quorum.is_quorate {
+            self.has_arrived = false;
             self.abort_delivered();
             if was_quorate {
                 self.callers.lose_quorum(now.at);
@@ -253,10 +259,25 @@ impl Committer {
         self.take_part(now);
         self.settle(now);
         self.merge(now);
+        self.arrive();
         self.tell(now);
         self.flush(now, send);
         self.send_parked(now, send);
         self.store(now);
+    }
+
+    fn arrive(&mut self) {
+        let is_shown = self
+            .part
+            .is_some_and(|part| self.progress().seen >= part.start);
+        self.has_arrived |= is_shown && self.quorum.is_quorate && !self.merging.is_active();
+    }
+
+    /// Whether this node has quorum, and shows the tree of the nodes that give it. Programs take
+    /// quorum as the sign that they may act on what they read.
+    #[must_use]
+    pub fn is_quorate(&self) -> bool {
+        self.has_arrived
     }
 
     /// Publishes what is committed and answers what is confirmed, also before a session ends.
@@ -296,11 +317,17 @@ impl Committer {
             && !self.merging.is_active()
     }
 
-    /// Whether changes are accepted.
+    /// Whether the mount is writable.
     ///
     /// # Errors
     /// Why not.
     pub fn writable(&self) -> Result<(), ProposeError> {
+        self.accepts()?;
+        self.has_arrived.then_some(()).ok_or(ProposeError::NoQuorum)
+    }
+
+    /// Whether changes are accepted; they may have to wait.
+    fn accepts(&self) -> Result<(), ProposeError> {
         if self.is_stopping {
             return Err(ProposeError::Busy);
         }
@@ -448,6 +475,7 @@ impl Committer {
         }
         self.part = Some(Part {
             promise: state,
+            start: version,
             ready: (kind == Kind::Mixed).then_some(state),
             since: now.at,
         });

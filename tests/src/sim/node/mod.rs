@@ -110,6 +110,8 @@ pub struct Daemon {
     quorate: bool,
     tick_ms: u64,
     has_input: bool,
+    /// How many traced changes were acknowledged when it last got quorum, until it shows that.
+    returning: Option<usize>,
     tickets: Ticket,
     calls: BTreeMap<Ticket, Call>,
     jobs: VecDeque<Job>,
@@ -170,6 +172,7 @@ impl Daemon {
             quorate: false,
             tick_ms: env.now_ms,
             has_input: false,
+            returning: None,
             tickets: 0,
             calls: BTreeMap::new(),
             jobs: VecDeque::new(),
@@ -333,6 +336,9 @@ impl Daemon {
         while let Some(mut quorum) = env.net.next_quorum(self.node) {
             let data = [quorum.is_quorate.into(), quorum.ring.len() as u64];
             env.trace.add(env.now_ms, self.node, "quorum", data);
+            if quorum.is_quorate && !self.quorate {
+                self.returning = Some(env.check.traced());
+            }
             self.quorate = quorum.is_quorate;
             quorum.is_quorate |= self.defect == Some(Defect::IgnoreQuorum);
             let now = self.now(env);
@@ -395,6 +401,8 @@ impl Daemon {
                 let data = [members.len() as u64, joined.len() as u64];
                 env.trace.add(env.now_ms, self.node, "members", data);
                 self.view = (view, 0);
+                // What is answered in the old group is checked against its members.
+                self.advance(env);
                 match &mut self.config {
                     Engine::Current(it) => it.handle_membership(now, &members, &joined),
                     Engine::Legacy(it) => {
@@ -422,9 +430,6 @@ impl Daemon {
         if before != self.mode() {
             let data = [self.mode() as u64, self.tree().root().version];
             env.trace.add(env.now_ms, self.node, "mode", data);
-            if self.mode() == Mode::Synced {
-                env.check.nodes[self.node].is_skipped = false;
-            }
         }
     }
 

@@ -38,6 +38,10 @@ impl Daemon {
         let summary = committer.summary();
         let outputs: Vec<Output> = std::iter::from_fn(|| committer.poll()).collect();
         self.is_refused = summary.refused.is_some();
+        let is_current = committer.writable().is_ok() && !summary.is_offline;
+        if let Some(before) = self.returning.take_if(|_| is_current) {
+            env.check.is_current(self.node, before);
+        }
         for output in outputs {
             self.carry_out(env, output, summary.is_offline);
         }
