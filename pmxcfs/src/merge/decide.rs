@@ -10,8 +10,7 @@ use super::record::{self, Version};
 use crate::confwatch;
 use crate::memdb::{GuestPath, MAX_TOTAL_BYTES, Op, Tree, TreeEntry, printable, split};
 
-const UNCERTAIN: &str =
-    "its merge was interrupted, and the cluster may have changed it after it was applied";
+const UNCERTAIN: &str = "the cluster may have changed it while it was merged";
 
 /// What becomes of a change.
 #[derive(Debug)]
@@ -75,7 +74,12 @@ fn examine(
     }
     let (seen, since) = (found.map_or(0, |entry| entry.version), tree.root().version);
     if State::new(found) != change.expected {
-        return Err(if found.is_some() { CHANGED } else { DELETED }.to_owned());
+        let reason = match (found, &change.phase) {
+            (Some(_), _) => CHANGED,
+            (None, Phase::Attempted { .. }) => UNCERTAIN,
+            (None, _) => DELETED,
+        };
+        return Err(reason.to_owned());
     }
     // An absent entry has no version that would show a creation and a deletion in between.
     if let Phase::Attempted {

@@ -1,5 +1,7 @@
 //! A node and a cluster in memory, for the tests of the merge.
 
+mod limits;
+mod random;
 mod table;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,202 @@
+//! Large, odd and damaged input; merges on top of each other; the cost.
+
+use super::super::record::Version;
+use super::super::shelf::{MAX_BYTES, MAX_COUNT};
+use super::table::world;
+use super::*;
+use crate::clock;
+use crate::memdb::MAX_FILE_SIZE;
+
+/// Removes the files of a conflict.
+fn resolve(world: &mut World, record: &Record) {
+    let path = format!("{DIR}/{}", record.id());
+    world.online().rm(&path).rm(&format!("{path}{DATA_SUFFIX}"));
+}
+
+#[test]
+fn odd_names_and_largest_file_are_kept() {
+    let path = [b"priv/\xff\n%41: ", &[b'x'; 240][..]].concat();
+    let data = vec![0xfe; MAX_FILE_SIZE as usize];
+    let mut w = world();
+    w.offline().put(&path, &data);
+    w.online().put(&path, "theirs");
+    w.merge(Scope::All, true);
+    let record = w.records().remove(0);
+    assert_eq!(record.path, path);
+    assert!(record.kept == Version::File(data.into()));
+    assert!(
+        w.log[0].ends_with("did not write a private file"),
+        "{:?}",
+        w.log
+    );
+}
+
+#[test]
+fn conflicts_beyond_limits_wait_on_node() {
+    let large = usize::try_from(MAX_BYTES).unwrap() / 100;
+    for (size, fitting) in [(large, 99), (1, usize::try_from(MAX_COUNT).unwrap())] {
+        let mut w = world();
+        for n in 0..fitting + 2 {
+            w.offline().put(format!("f{n}"), vec![b'o'; size]);
+            w.online().put(format!("f{n}"), "theirs");
+        }
+        w.add(Scope::All, true);
+        w.finish();
+        let records = w.records();
+        assert_eq!((records.len(), w.rebase.len()), (fitting, 2));
+        let is_full = |line: &&String| line.contains("it is full");
+        assert_eq!(w.log.iter().filter(is_full).count(), 1);
+        assert!(w.log.len() < 15, "{}", w.log.len());
+        w.online().put("a", "other change");
+        assert_eq!(w.next(), Step::Idle);
+
+        records[..2]
+            .iter()
+            .for_each(|record| resolve(&mut w, record));
+        w.finish();
+        assert_eq!((w.records().len(), w.rebase.len()), (fitting, 0));
+    }
+}
+
+#[test]
+fn file_in_place_of_directory_blocks_conflicts() {
+    let mut w = world();
+    w.offline().put("a", "own");
+    w.online().put("a", "theirs").put(DIR, "in the way");
+    w.add(Scope::All, true);
+    w.finish();
+    assert!(w.log[0].contains("'priv/conflicts' is not a directory"));
+    w.online().rm(DIR);
+    w.finish();
+    assert_eq!(w.conflicts(), ["write a own"]);
+}
+
+#[test]
+fn conflicts_about_conflicts_do_not_nest() {
+    let mut w = world();
+    w.offline().put("a", "own");
+    w.online().put("a", "theirs");
+    let mut again = w.clone();
+    w.merge(Scope::All, true);
+    // Both sides have the same conflict, found by different nodes.
+    let record = Record {
+        node: "n2".to_owned(),
+        ..w.records().remove(0)
+    };
+    again
+        .offline()
+        .put(format!("{DIR}/{}", record.id()), record.description());
+    again.offline().put(format!("{DIR}/notes"), "own");
+    again.cluster = w.cluster;
+    again.online().put(format!("{DIR}/notes"), "theirs");
+    again.merge(Scope::All, true);
+    assert_eq!(
+        again.conflicts(),
+        ["write a own", "write priv/conflicts/notes own"]
+    );
+}
+
+#[test]
+fn rejected_change_becomes_conflict() {
+    let mut w = world();
+    w.offline().put("a", "own");
+    w.add(Scope::All, true);
+    for _ in 0..100 {
+        match w.next() {
+            Step::Submit(ops) if ops[0].0.path() == "a" => {
+                w.rebase
+                    .submitted(vec![Outcome::Refused("no space".to_owned())]);
+            }
+            step => drop(w.run(step)),
+        }
+    }
+    assert_eq!(w.records()[0].reason, "the cluster rejected it: no space");
+}
+
+#[test]
+fn damaged_row_is_kept_and_reported() {
+    let mut w = world();
+    w.offline().put("a", "own").put("b", "own");
+    w.add(Scope::All, true);
+    let row = w.rows[&1].clone();
+    for at in 0..row.len() {
+        let mut damaged = row.to_vec();
+        damaged[at] ^= 1;
+        for damaged in [damaged.into(), row.slice(..at)] {
+            let mut w = w.clone();
+            w.rows.insert(1, damaged);
+            w.rebase = Rebase::load(w.rows.clone());
+            w.finish();
+            assert_eq!([w.text("a").unwrap(), w.text("b").unwrap()], ["own", "old"]);
+            assert!(w.log[0].starts_with("cannot read 1 saved") && w.rows.contains_key(&1));
+        }
+    }
+}
+
+#[test]
+fn second_return_during_merge_repeats_nothing() {
+    for steps in 0..6 {
+        let mut w = world();
+        w.offline().put("a", "own").put("new", "own");
+        w.add(Scope::All, true);
+        // The node applies these steps alone, and then takes the cluster's tree again.
+        let cluster = w.cluster.clone();
+        for _ in 0..steps {
+            let step = w.next();
+            w.run(step);
+        }
+        w.own = std::mem::replace(&mut w.cluster, cluster);
+        w.offline().put("b", "later");
+        w.merge(Scope::All, true);
+        let texts = ["a", "b"].map(|path| w.text(path).unwrap());
+        assert_eq!(texts, ["own", "later"]);
+        if steps < 5 {
+            assert_eq!(w.text("new").as_deref(), Some("own"), "{steps}");
+            assert!(w.records().is_empty(), "{steps}: {:?}", w.conflicts());
+        } else {
+            // The content was submitted: the cluster may have had the file, and deleted it.
+            assert_eq!(w.conflicts(), ["write new own"]);
+        }
+    }
+}
+
+#[test]
+fn nodes_restore_together_after_takeover() {
+    let mut w = world();
+    w.offline().put("new", "quorate");
+    w.add(Scope::Takeover, true);
+    // Another node has come as far as the empty file.
+    w.online().run(&Op::Create { path: bytes("new") });
+    w.finish();
+    assert_eq!(w.text("new").unwrap(), "quorate");
+    assert!(w.records().is_empty());
+}
+
+#[test]
+#[ignore = "a measurement: run with --ignored --nocapture"]
+fn cost() {
+    println!("files    changed  compare  merge    saves  syncs");
+    for (files, every) in [(10_000, 100), (100_000, 100), (10_000, 1), (100_000, 1)] {
+        let path = |n: usize| format!("dir{}/file{n}", n % 100);
+        let mut base = Tree::new();
+        for n in 0..files {
+            Editor(&mut base, 1).put(path(n), [b'b'; 500]);
+        }
+        let mut w = World::new(base);
+        for n in (0..files).step_by(every) {
+            w.offline().put(path(n), [b'o'; 500]);
+        }
+        let start = clock::monotonic();
+        w.add(Scope::All, true);
+        let (compared, changed) = (clock::monotonic(), w.rebase.len());
+        let (mut saves, mut syncs) = (0, 0);
+        while !w.rebase.is_empty() {
+            let step = w.next();
+            saves += usize::from(matches!(step, Step::Save(_)));
+            syncs += usize::from(step == Step::Sync);
+            w.run(step);
+        }
+        let [compare, merge] = [compared - start, clock::monotonic() - compared];
+        println!("{files:<8} {changed:<8} {compare:<8.0?} {merge:<8.0?} {saves:<6} {syncs}");
+    }
+}
