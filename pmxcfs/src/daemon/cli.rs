@@ -44,7 +44,8 @@ Files:
   /run/pve-cluster/metrics.sock         metrics for Prometheus
 
 Recovery: when the cluster is gone, stop the service and start 'pmxcfs -l': the tree of this node \
-can then be read and changed without the others. When the daemon refuses the database, run 'pmxcfs \
+can then be read and changed without the others. The changes are merged when the node returns; \
+'pmxcfs conflicts' lists those that were not. When the daemon refuses the database, run 'pmxcfs \
 check' and 'pmxcfs repair'.";
 
 /// The options.

@@ -66,6 +66,11 @@ const RESTART_FLAG: &str = "cfs-restart-flag";
 /// Where status keys are kept during a restart.
 const SAVED_KEYS: &str = "status-keys";
 
+/// Logged before the daemon detaches, so it reaches the terminal too.
+const LOCAL_MODE: &str = "changes stay on this node until it returns to the cluster, and are merged \
+    then; changes of files that the cluster has changed too, and deletions of corosync.conf or of \
+    other members' guests, are not applied but listed by 'pmxcfs conflicts'";
+
 /// Runs the daemon until a signal stops it. Notifies `parent` when the file system is served.
 ///
 /// # Errors
@@ -421,6 +426,7 @@ impl Database {
         let conf = conf_of(&tree);
         if cli.local && conf.is_some() {
             tracing::info!("forcing local mode (although corosync.conf exists)");
+            tracing::warn!("{LOCAL_MODE}");
         }
         let report = cli.runtime_dir.join(REPORT_FILE);
         if conf.is_none() || cli.local {
