@@ -19,3 +19,4 @@ pub use self::check::{ConfError, Problem, check, check_here};
 pub use self::host::{HOST_FILE, Outcome, SyncError, TREE_NAME, sync_host_file};
 pub use self::reload::{DELAY, Reload, Reloader};
 pub use self::version::config_version;
+pub(crate) use self::version::with_version;

@@ -19,6 +19,26 @@ pub fn config_version(text: &[u8]) -> Option<u64> {
     None
 }
 
+/// The text with `version` in place of every number that [`config_version`] could find.
+pub(crate) fn with_version(text: &[u8], version: u64) -> Vec<u8> {
+    let (mut new, mut rest) = (Vec::new(), text);
+    while let Some(at) = rest.windows(KEY.len()).position(|window| window == KEY) {
+        let (before, after) = rest.split_at(at + KEY.len());
+        new.extend_from_slice(before);
+        rest = after;
+        if number_after_colon(after).is_some() {
+            let blanks = after.iter().take_while(|b| !b.is_ascii_digit()).count();
+            let (blanks, number) = after.split_at(blanks);
+            let digits = number.iter().take_while(|b| b.is_ascii_digit()).count();
+            new.extend_from_slice(blanks);
+            new.extend_from_slice(version.to_string().as_bytes());
+            rest = number.split_at(digits).1;
+        }
+    }
+    new.extend_from_slice(rest);
+    new
+}
+
 fn number_after_colon(text: &[u8]) -> Option<u64> {
     let text = skip_blanks(skip_blanks(text).strip_prefix(b":")?);
     let end = text
@@ -59,6 +79,15 @@ mod tests {
             Some(77)
         );
         assert_eq!(config_version(b"my_config_version:5x"), Some(5));
+    }
+
+    #[test]
+    fn with_version_changes_only_numbers() {
+        let text =
+            b"# config_version, config_version:7\ntotem {\n config_version : 7\n version: 2\n}";
+        let new =
+            b"# config_version, config_version:12\ntotem {\n config_version : 12\n version: 2\n}";
+        assert_eq!(with_version(text, 12), new);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 
 /// A command on a database, run instead of the daemon.
 #[derive(Clone, Debug, Subcommand)]
@@ -116,6 +116,105 @@ pub enum Command {
         #[command(flatten)]
         database: Named,
     },
+    /// List offline changes that were not merged, compare and resolve them
+    ///
+    /// When a node that was changed away from the cluster returns, its changes are merged. One that
+    /// collides with the cluster's is not applied, and is kept as a conflict until you take one side.
+    /// All nodes have the same conflicts.
+    #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
+    Conflicts {
+        /// Print the list as JSON
+        #[arg(long)]
+        json: bool,
+        /// List those of a database file or its directory instead of the mounted tree
+        #[arg(long, value_name = "FILE", conflicts_with = "mountpoint")]
+        database: Option<PathBuf>,
+        /// The mounted tree.
+        #[command(flatten)]
+        mount: Mountpoint,
+        /// What to do with conflicts instead.
+        #[command(subcommand)]
+        action: Option<ConflictAction>,
+    },
+    /// Replace the files of the running cluster with those of a database or backup
+    ///
+    /// Writes and deletes files in the mounted tree until it equals FILE; this needs quorum and reaches
+    /// all nodes. Each node keeps a copy of its database first. Locks, status files of the HA services,
+    /// open conflicts and corosync.conf stay. If it is interrupted, run it again.
+    Replace(Replace),
+}
+
+/// Arguments of [`Command::Replace`].
+#[derive(Args, Clone, Debug)]
+pub struct Replace {
+    /// Database file, its directory, or a dump (.sql, .sql.gz)
+    pub file: PathBuf,
+    /// Print the changes without making them
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    pub yes: bool,
+    /// Replace corosync.conf too, under the next config_version
+    #[arg(long)]
+    pub with_corosync_conf: bool,
+    /// The mounted tree.
+    #[command(flatten)]
+    pub mount: Mountpoint,
+    /// Its database.
+    #[command(flatten)]
+    pub database: Named,
+}
+
+/// What to do with conflicts.
+#[derive(Clone, Debug, Subcommand)]
+pub enum ConflictAction {
+    /// Show what the offline version would change, as a unified diff
+    Show {
+        /// ID in the list, or path of a file or directory in the tree [default: all]
+        #[arg(value_name = "ID|PATH")]
+        conflicts: Vec<OsString>,
+        /// The mounted tree.
+        #[command(flatten)]
+        mount: Mountpoint,
+    },
+    /// Resolve conflicts by taking one side
+    ///
+    /// This is a change like any other: it needs quorum and reaches all nodes. 'pmxcfs history' has the
+    /// versions that it replaces.
+    Take {
+        /// The version that stands
+        side: Side,
+        /// ID in the list, or path of a file or directory in the tree
+        #[arg(value_name = "ID|PATH", required_unless_present = "all")]
+        conflicts: Vec<OsString>,
+        /// Resolve all conflicts
+        #[arg(long, conflicts_with = "conflicts")]
+        all: bool,
+        /// Skip the confirmation prompt before guests are deleted
+        #[arg(long)]
+        yes: bool,
+        /// The mounted tree.
+        #[command(flatten)]
+        mount: Mountpoint,
+    },
+}
+
+/// A side of a conflict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Side {
+    /// Keep what the cluster has, and discard the offline change
+    Cluster,
+    /// Apply the offline change
+    Offline,
+}
+
+/// Option that selects a mount other than the usual one.
+#[derive(Args, Clone, Debug)]
+pub struct Mountpoint {
+    /// Where the tree is mounted
+    #[arg(long, value_name = "DIR", default_value = "/etc/pve")]
+    pub mountpoint: PathBuf,
 }
 
 /// What to do with earlier versions of a file.

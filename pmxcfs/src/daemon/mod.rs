@@ -9,7 +9,7 @@ mod start;
 mod syslog;
 mod texts;
 
-pub use commands::{Command, HistoryAction, Named};
+pub use commands::{Command, ConflictAction, HistoryAction, Mountpoint, Named, Replace, Side};
 pub(crate) use node::{group_id, name as node_name};
 pub use start::run;
 pub use texts::Texts;

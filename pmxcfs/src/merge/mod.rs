@@ -11,7 +11,7 @@
 mod change;
 mod decide;
 mod detect;
-mod paths;
+pub(crate) mod paths;
 mod rebase;
 pub(crate) mod record;
 mod shelf;

@@ -13,7 +13,7 @@ pub(crate) fn is_lock(path: &[u8]) -> bool {
 }
 
 /// Whether services rewrite a file all the time, or it is the temporary file of such a write.
-pub(super) fn is_status(path: &[u8]) -> bool {
+pub(crate) fn is_status(path: &[u8]) -> bool {
     let (dir, name) = split(path);
     let digits = name.iter().rev().take_while(|b| b.is_ascii_digit()).count();
     let is_temporary = digits > 0 && name[..name.len() - digits].ends_with(b".tmp.");
@@ -29,13 +29,13 @@ pub(super) fn node_dir(path: &[u8]) -> Option<&[u8]> {
 }
 
 /// The directories that lead to a path, outermost first, without the root.
-pub(crate) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(super) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     let slashes = (0..path.len()).filter(|at| path[*at] == b'/');
     slashes.map(|at| &path[..at])
 }
 
 /// Where a tree has the guest that `path` configures, if that is another path.
-pub(crate) fn guest_elsewhere(tree: &Tree, path: &[u8]) -> Option<Bytes> {
+pub(super) fn guest_elsewhere(tree: &Tree, path: &[u8]) -> Option<Bytes> {
     let id = GuestPath::parse(path)?.id;
     let guest = tree.guests().get(id)?;
     let found = format!("nodes/{}/{}/{id}.conf", guest.node, guest.kind.folder());

@@ -1,27 +1,16 @@
 //! `pmxcfs history`: lists, compares and restores earlier versions of files.
 
-use std::{
-    collections::BTreeMap,
-    ffi::OsStr,
-    fs::{self, File},
-    io::{self, IsTerminal as _, Write},
-    os::unix::ffi::OsStrExt as _,
-    path::Path,
-    time::Duration,
-};
+use std::{collections::BTreeMap, ffi::OsStr, io::Write, os::unix::ffi::OsStrExt as _, path::Path};
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
-use corosync_lite::{config::Document, text};
-use nix::{
-    sys::statfs::{FUSE_SUPER_MAGIC, statfs},
-    unistd::{Uid, User, close},
-};
-use similar::TextDiff;
+use corosync_lite::config::Document;
+use nix::unistd::{Uid, User};
 
 use super::{
-    Database,
+    Database, diff,
     inspect::{tree, utc},
+    mount::{is_mounted, write},
     tree_path,
 };
 use crate::{
@@ -30,9 +19,6 @@ use crate::{
     history::{self, Event, Record},
     memdb::{Tree, printable},
 };
-
-/// After this time, a diff of large files may be longer than necessary.
-const DIFF_TIME: Duration = Duration::from_secs(2);
 
 pub(super) fn run(
     path: Option<&OsStr>,
@@ -228,25 +214,13 @@ impl Versions {
             };
             return Ok(writeln!(out, "'{}' {differs}; it is not text", self.name)?);
         }
-        let diff = TextDiff::configure()
-            .timeout(DIFF_TIME)
-            .diff_lines(old, new);
-        let mut text = Vec::new();
-        let mut unified = diff.unified_diff();
-        unified.header(&old_name, &new_name).to_writer(&mut text)?;
-        if io::stdout().is_terminal() {
-            text = text::printable(&String::from_utf8_lossy(&text))
-                .into_owned()
-                .into_bytes();
-        }
-        Ok(out.write_all(&text)?)
+        diff::print((&old_name, old), (&new_name, new), out)
     }
 
     fn restore(&self, number: &str, mountpoint: &Path, out: &mut dyn Write) -> Result<()> {
         let (name, data) = (&self.name, self.content(number)?);
         let mount = mountpoint.display();
-        let kind = statfs(mountpoint).map(|mounted| mounted.filesystem_type());
-        if kind != Ok(FUSE_SUPER_MAGIC) {
+        if !is_mounted(mountpoint) {
             bail!(
                 "cannot restore '{name}': the daemon is not running, or has not mounted '{mount}'; \
                  'pmxcfs history show' prints the content"
@@ -262,14 +236,6 @@ impl Versions {
         })?;
         Ok(writeln!(out, "restored '{name}' to version {number}")?)
     }
-}
-
-/// Writes a file as one change. The file system reports some errors only when it is closed.
-fn write(path: &Path, data: &[u8]) -> io::Result<()> {
-    fs::create_dir_all(path.parent().unwrap_or(path))?;
-    let mut file = File::create(path)?;
-    file.write_all(data)?;
-    Ok(close(file)?)
 }
 
 fn numbered(records: Vec<Record>) -> Vec<Version> {

@@ -1,13 +1,17 @@
 //! Commands on an unmounted database: `pmxcfs check`, `repair`, `backup` and others.
 //!
 //! Read-only commands work while the daemon runs. The others take the lock of the daemon first, and
-//! keep the files that they replace.
+//! keep the files that they replace; or they make ordinary changes in the mounted tree.
 
 mod archive;
+mod conflicts;
 mod copies;
+mod diff;
 mod history;
 mod inspect;
+mod mount;
 mod repair;
+mod replace;
 
 use std::{
     ffi::OsStr,
@@ -20,6 +24,7 @@ use std::{
 use anyhow::{Result, anyhow};
 use corosync_lite::text;
 
+pub use self::conflicts::count as count_conflicts;
 use crate::{
     daemon::{Command, cli::EXIT_FAILURE, node_name},
     memdb::components,
@@ -137,6 +142,17 @@ pub fn run(command: &Command) -> u8 {
             let database = Database::new(database.path());
             archive::import(&database, file, *any_mode, &mut out).map(|()| 0)
         }
+        Command::Conflicts {
+            json,
+            database,
+            mount,
+            action,
+        } => match action {
+            None => conflicts::list(&mount.mountpoint, database.as_deref(), *json, &mut out),
+            Some(action) => conflicts::run(action, &mut out),
+        }
+        .map(|()| 0),
+        Command::Replace(args) => replace::run(args, &mut out).map(|()| 0),
     };
     match done.and_then(|code| Ok(out.flush().map(|()| code)?)) {
         Ok(code) => code,

@@ -7,6 +7,7 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+mod conflicts;
 mod history;
 
 use std::{

@@ -1,0 +1,382 @@
+//! `pmxcfs conflicts`: lists, compares and resolves the offline changes that were not merged.
+
+use std::{
+    collections::BTreeSet,
+    ffi::OsString,
+    fs,
+    io::{self, Write},
+    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    path::Path,
+};
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use bytes::Bytes;
+use corosync_lite::text;
+
+use super::{
+    Database, diff,
+    inspect::{tree, utc},
+    mount::{Mount, confirm, is_absent, order},
+    tree_path,
+};
+use crate::{
+    clock,
+    daemon::{ConflictAction, Side},
+    memdb::{GuestPath, printable, split},
+    merge::record::{DATA_SUFFIX, DIR, Record, Version, is_id, is_part},
+    status::json::escape,
+};
+
+/// After this many seconds, no node is still writing the description for a file with content.
+const ORPHAN_AGE: u64 = 3600;
+
+/// An open conflict.
+struct Conflict {
+    id: String,
+    /// What it says, or why it cannot be read.
+    record: Result<Record, String>,
+}
+
+/// Number of open conflicts in the tree that is mounted at `mountpoint`.
+///
+/// # Errors
+/// If their directory cannot be read; only root can.
+pub fn count(mountpoint: &Path) -> io::Result<usize> {
+    let entries = match fs::read_dir(mountpoint.join(DIR)) {
+        Err(error) if is_absent(&error) => return Ok(0),
+        entries => entries?,
+    };
+    let mut count = 0;
+    for entry in entries {
+        let entry = entry?;
+        let is_written = || {
+            entry
+                .metadata()
+                .is_ok_and(|file| file.is_file() && file.len() > 0)
+        };
+        count += usize::from(is_id(entry.file_name().as_bytes()) && is_written());
+    }
+    Ok(count)
+}
+
+/// The conflicts among the names in their directory, by path.
+fn read<'a>(
+    names: impl Iterator<Item = &'a [u8]>,
+    file: impl Fn(&[u8]) -> Result<Option<Bytes>>,
+) -> Result<Vec<Conflict>> {
+    let mut conflicts = Vec::new();
+    for id in names.filter(|name| is_id(name)).map(printable) {
+        let description = file(format!("{DIR}/{id}").as_bytes())?.unwrap_or_default();
+        if !description.is_empty() {
+            let data = file(format!("{DIR}/{id}{DATA_SUFFIX}").as_bytes())?;
+            let record = Record::parse(&id, &description, data);
+            conflicts.push(Conflict { id, record });
+        }
+    }
+    conflicts.sort_by_cached_key(|conflict| {
+        let record = conflict.record.as_ref().ok();
+        (
+            record.map(|it| (it.path.clone(), it.time)),
+            conflict.id.clone(),
+        )
+    });
+    Ok(conflicts)
+}
+
+fn read_mount(mount: &Mount<'_>) -> Result<Vec<Conflict>> {
+    let paths = mount.list(DIR.as_bytes())?;
+    read(paths.iter().map(|path| split(path).1), |path| {
+        Ok(match mount.read(path)? {
+            Version::File(data) => Some(data),
+            Version::Absent | Version::Directory => None,
+        })
+    })
+}
+
+pub(super) fn list(
+    mountpoint: &Path,
+    database: Option<&Path>,
+    is_json: bool,
+    out: &mut dyn Write,
+) -> Result<()> {
+    let conflicts = if database.is_some() {
+        let tree = tree(&Database::new(database))?;
+        let names = tree
+            .find(DIR.as_bytes())
+            .and_then(|dir| tree.children(dir.inode));
+        let names = names.into_iter().flatten().map(|(name, _)| &**name);
+        read(names, |path| Ok(tree.file(path)))?
+    } else {
+        let mount = Mount::open(mountpoint)
+            .map_err(|error| anyhow!("cannot list conflicts: {error}, or use --database"))?;
+        read_mount(&mount)?
+    };
+    if is_json {
+        let objects: Vec<_> = conflicts.iter().map(Conflict::json).collect();
+        return Ok(writeln!(out, "[{}]", objects.join(",\n "))?);
+    }
+    if conflicts.is_empty() {
+        return Ok(writeln!(out, "no conflicts")?);
+    }
+    let head = ["id", "time", "node", "change", "path", "reason"].map(str::to_owned);
+    let rows: Vec<_> = [head]
+        .into_iter()
+        .chain(conflicts.iter().map(Conflict::row))
+        .collect();
+    // One very long name must not widen all lines.
+    let width = |column: usize| {
+        rows.iter()
+            .map(|row| row[column].chars().count().min(60))
+            .max()
+    };
+    let [a, b, c, d, e] = std::array::from_fn(|column| width(column).unwrap_or(0));
+    for [id, time, node, change, path, reason] in &rows {
+        writeln!(
+            out,
+            "{id:a$}  {time:b$}  {node:c$}  {change:d$}  {path:e$}  {reason}"
+        )?;
+    }
+    let advice = "'pmxcfs conflicts show ID' compares; 'pmxcfs conflicts take cluster ID' or 'take offline \
+                  ID' resolves\n";
+    Ok(text::write(&mut io::stderr(), advice)?)
+}
+
+pub(super) fn run(action: &ConflictAction, out: &mut dyn Write) -> Result<()> {
+    match action {
+        ConflictAction::Show { conflicts, mount } => {
+            let mount = Mount::open(&mount.mountpoint).context("cannot show conflicts")?;
+            let selected = select(read_mount(&mount)?, conflicts)?;
+            selected
+                .iter()
+                .try_for_each(|conflict| conflict.show(&mount, out))
+        }
+        ConflictAction::Take {
+            side,
+            conflicts,
+            yes,
+            mount,
+            ..
+        } => {
+            let mount = Mount::open(&mount.mountpoint)
+                .and_then(|mount| mount.check_writable().map(|()| mount))
+                .context("cannot resolve conflicts")?;
+            let mut selected = select(read_mount(&mount)?, conflicts)?;
+            if *side == Side::Offline {
+                prepare_offline(&mut selected, &mount, *yes)?;
+            }
+            take(&selected, *side, &mount, out)
+        }
+    }
+}
+
+/// The conflicts with these IDs, or at or below these paths; all if there are none.
+fn select(mut conflicts: Vec<Conflict>, names: &[OsString]) -> Result<Vec<Conflict>> {
+    let names: Vec<_> = names.iter().map(|name| tree_path(name)).collect();
+    for name in &names {
+        if !conflicts.iter().any(|conflict| conflict.matches(name)) {
+            bail!(
+                "there is no conflict '{}'; 'pmxcfs conflicts' lists them",
+                printable(name)
+            );
+        }
+    }
+    conflicts.retain(|it| names.is_empty() || names.iter().any(|name| it.matches(name)));
+    Ok(conflicts)
+}
+
+/// Checks that the offline changes can be applied together, and puts them in order.
+fn prepare_offline(
+    conflicts: &mut [Conflict],
+    mount: &Mount<'_>,
+    is_confirmed: bool,
+) -> Result<()> {
+    let (mut subjects, mut deleted) = (BTreeSet::new(), 0);
+    for record in conflicts.iter().filter_map(|it| it.record.as_ref().ok()) {
+        let guest = GuestPath::parse(&record.path).map(|guest| guest.id);
+        if !subjects.insert(guest.ok_or(&record.path)) {
+            bail!(
+                "cannot take the offline side: '{}' has several offline versions; name one by its ID",
+                printable(&record.path)
+            );
+        }
+        let is_deleted = record.kept == Version::Absent && mount.at(&record.path).exists();
+        deleted += usize::from(guest.is_some() && is_deleted);
+    }
+    if deleted > 0 && !is_confirmed {
+        confirm(&format!(
+            "This deletes guest configurations on all nodes: {deleted}. Continue?"
+        ))?;
+    }
+    conflicts.sort_by_cached_key(|it| it.record.as_ref().ok().map(|r| order(&r.path, &r.kept)));
+    Ok(())
+}
+
+/// A conflict that cannot be resolved stays open, and does not hold up the others.
+fn take(conflicts: &[Conflict], side: Side, mount: &Mount<'_>, out: &mut dyn Write) -> Result<()> {
+    let (mut lines, mut failed) = (String::new(), 0);
+    for conflict in conflicts {
+        match conflict.resolve(side, mount) {
+            Ok(line) => lines += &format!("{}: {line}\n", conflict.id),
+            Err(error) => {
+                failed += 1;
+                text::write(&mut io::stderr(), &format!("{}: {error:#}\n", conflict.id)).ok();
+            }
+        }
+    }
+    if conflicts.is_empty() {
+        lines += "no conflicts\n";
+    }
+    // Printed at the end, so that a closed pipe cannot stop the work halfway.
+    let printed = out.write_all(lines.as_bytes());
+    if failed > 0 {
+        bail!("{failed} of {} conflicts stay open", conflicts.len());
+    }
+    remove_orphans(mount)?;
+    Ok(printed?)
+}
+
+/// Removes contents whose conflict was resolved by a command that was interrupted.
+fn remove_orphans(mount: &Mount<'_>) -> Result<()> {
+    for path in mount.list(DIR.as_bytes())? {
+        let Some(description) = path.strip_suffix(DATA_SUFFIX.as_bytes()) else {
+            continue;
+        };
+        let limit = clock::unix_seconds()
+            .saturating_sub(ORPHAN_AGE)
+            .cast_signed();
+        let is_old = || {
+            mount
+                .at(&path)
+                .metadata()
+                .is_ok_and(|file| file.mtime() < limit)
+        };
+        if is_part(&path) && !mount.at(description).exists() && is_old() {
+            mount.put(&path, &Version::Absent)?;
+        }
+    }
+    Ok(())
+}
+
+impl Conflict {
+    fn matches(&self, name: &[u8]) -> bool {
+        let rest = self
+            .record
+            .as_ref()
+            .ok()
+            .and_then(|it| it.path.strip_prefix(name));
+        self.id.as_bytes() == name || rest.is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
+    }
+
+    fn row(&self) -> [String; 6] {
+        let id = self.id.clone();
+        match &self.record {
+            Ok(record) => [
+                id,
+                utc(record.time),
+                printable(record.node.as_bytes()),
+                record.kept.verb().to_owned(),
+                printable(&record.path),
+                printable(record.reason.as_bytes()),
+            ],
+            Err(why) => {
+                let none = || "-".to_owned();
+                [
+                    id,
+                    none(),
+                    none(),
+                    none(),
+                    none(),
+                    format!("unreadable: {why}"),
+                ]
+            }
+        }
+    }
+
+    fn json(&self) -> String {
+        let id = &self.id;
+        match &self.record {
+            Ok(record) => format!(
+                r#"{{"id":"{id}","path":"{}","change":"{}","node":"{}","time":{},"reason":"{}"}}"#,
+                escape(&record.path),
+                record.kept.verb(),
+                escape(record.node.as_bytes()),
+                record.time,
+                escape(record.reason.as_bytes())
+            ),
+            Err(why) => format!(r#"{{"id":"{id}","error":"{}"}}"#, escape(why.as_bytes())),
+        }
+    }
+
+    fn show(&self, mount: &Mount<'_>, out: &mut dyn Write) -> Result<()> {
+        let [id, time, node, change, path, reason] = self.row();
+        let Ok(record) = &self.record else {
+            return Ok(writeln!(out, "conflict {id}: {reason}")?);
+        };
+        writeln!(
+            out,
+            "conflict {id}, {time} on {node}: {change} '{path}': {reason}"
+        )?;
+        let moved = match record.kept {
+            Version::File(_) => mount.guest_elsewhere(&record.path)?,
+            Version::Absent | Version::Directory => None,
+        };
+        let place = moved.as_deref().unwrap_or(&record.path);
+        let (cluster, offline) = (mount.read(place)?, &record.kept);
+        if moved.is_some() {
+            writeln!(out, "the guest would move here from '{}'", printable(place))?;
+        }
+        let (old, new) = (cluster.data(), offline.data());
+        if old == new || old.contains(&0) || new.contains(&0) {
+            let describe = |version: &Version| match version {
+                Version::Absent => "nothing".to_owned(),
+                Version::Directory => "a directory".to_owned(),
+                Version::File(data) => format!("a file of {} bytes", data.len()),
+            };
+            let note = if cluster == *offline {
+                "; they are equal"
+            } else {
+                ""
+            };
+            let (cluster, offline) = (describe(&cluster), describe(offline));
+            return Ok(writeln!(
+                out,
+                "cluster: {cluster}; offline: {offline}{note}"
+            )?);
+        }
+        let name = |version: &Version, path: &[u8], side: &str| match version {
+            Version::File(_) => format!("{}\t{side}", printable(path)),
+            Version::Absent | Version::Directory => format!("/dev/null\t{side}"),
+        };
+        let names = (
+            name(&cluster, place, "cluster"),
+            name(offline, &record.path, "offline"),
+        );
+        diff::print((&names.0, old), (&names.1, new), out)
+    }
+
+    /// Returns what was done.
+    fn resolve(&self, side: Side, mount: &Mount<'_>) -> Result<String> {
+        let line = match (&self.record, side) {
+            (Ok(record), Side::Offline) => {
+                mount.put(&record.path, &record.kept)?;
+                format!("took the offline side of '{}'", printable(&record.path))
+            }
+            (Ok(record), Side::Cluster) => {
+                format!("kept the cluster's side of '{}'", printable(&record.path))
+            }
+            (Err(why), Side::Offline) => {
+                bail!(
+                    "cannot read it: {why}; see its files in '{DIR}', then take the cluster's side"
+                )
+            }
+            (Err(_), Side::Cluster) => "removed".to_owned(),
+        };
+        for suffix in ["", DATA_SUFFIX] {
+            mount.put(
+                format!("{DIR}/{}{suffix}", self.id).as_bytes(),
+                &Version::Absent,
+            )?;
+        }
+        Ok(line)
+    }
+}

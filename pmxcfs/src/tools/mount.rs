@@ -1,0 +1,219 @@
+//! Reads and changes the mounted tree, with the calls that any program would use.
+
+use std::{
+    cmp::Reverse,
+    ffi::OsStr,
+    fs::{self, File},
+    io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _},
+    os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use nix::{
+    sys::statfs::{FUSE_SUPER_MAGIC, statfs},
+    unistd::{close, geteuid},
+};
+
+use crate::{
+    confwatch,
+    daemon::node_name,
+    memdb::{GuestKind, GuestPath, VIRTUAL_NAMES, components, join, printable},
+    merge::{
+        paths::{CONF, is_status},
+        record::Version,
+    },
+};
+
+pub(super) fn is_mounted(mountpoint: &Path) -> bool {
+    statfs(mountpoint).is_ok_and(|mounted| mounted.filesystem_type() == FUSE_SUPER_MAGIC)
+}
+
+/// Writes a file as one change. The file system reports some errors only when it is closed.
+pub(super) fn write(path: &Path, data: &[u8]) -> io::Result<()> {
+    fs::create_dir_all(path.parent().unwrap_or(path))?;
+    let mut file = File::create(path)?;
+    file.write_all(data)?;
+    Ok(close(file)?)
+}
+
+/// Asks on the terminal; only `yes` continues.
+pub(super) fn confirm(question: &str) -> Result<()> {
+    let input = io::stdin();
+    if !input.is_terminal() {
+        bail!("cannot ask for confirmation without a terminal: {question} Use --yes if so");
+    }
+    write!(io::stderr(), "{question} (yes/no) ")?;
+    let mut answer = Vec::new();
+    input.lock().take(4096).read_until(b'\n', &mut answer)?;
+    if answer.trim_ascii() != b"yes" {
+        bail!("nothing was changed");
+    }
+    Ok(())
+}
+
+/// Sort key under which [`Mount::put`] can apply several changes: guests move before their
+/// directories are removed, and directories are emptied before they are removed or replaced. The
+/// cluster configuration is last, because it can cost the quorum.
+pub(super) fn order(path: &[u8], version: &Version) -> impl Ord + use<> {
+    let (rank, depth) = match version {
+        _ if path == CONF => (3, 0),
+        Version::Absent => (1, components(path).count()),
+        _ if GuestPath::parse(path).is_some() => (0, 0),
+        _ => (2, 0),
+    };
+    (rank, Reverse(depth), path.to_vec())
+}
+
+/// The mounted tree. Paths are those of the tree.
+pub(super) struct Mount<'a>(&'a Path);
+
+impl<'a> Mount<'a> {
+    pub(super) fn open(mountpoint: &'a Path) -> Result<Self> {
+        let mount = mountpoint.display();
+        if !geteuid().is_root() {
+            bail!("only root can read all of '{mount}': use sudo");
+        }
+        if !is_mounted(mountpoint) || !mountpoint.join(".members").exists() {
+            bail!("the daemon has not mounted '{mount}'; run 'systemctl start pve-cluster'");
+        }
+        Ok(Self(mountpoint))
+    }
+
+    pub(super) fn check_writable(&self) -> Result<()> {
+        let link = self.0.join("local").symlink_metadata()?;
+        if link.mode() & 0o200 == 0 {
+            bail!(
+                "'{}' is read-only; 'pvecm status' says why, and any node with quorum will do",
+                self.0.display()
+            );
+        }
+        Ok(())
+    }
+
+    /// Waits until all changes so far are on disk.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        File::open(self.0)?.sync_all()
+    }
+
+    pub(super) fn at(&self, path: &[u8]) -> PathBuf {
+        self.0.join(OsStr::from_bytes(path))
+    }
+
+    pub(super) fn read(&self, path: &[u8]) -> Result<Version> {
+        match fs::read(self.at(path)) {
+            Ok(data) => Ok(Version::File(data.into())),
+            Err(error) if error.kind() == io::ErrorKind::IsADirectory => Ok(Version::Directory),
+            Err(error) if is_absent(&error) => Ok(Version::Absent),
+            Err(error) => Err(error).with_context(|| format!("cannot read '{}'", printable(path))),
+        }
+    }
+
+    /// The paths in a directory, without virtual files; none if there is no such directory.
+    pub(super) fn list(&self, dir: &[u8]) -> Result<Vec<Vec<u8>>> {
+        let listed = fs::read_dir(self.at(dir)).and_then(|entries| {
+            let paths = entries.map(|entry| Ok(join(dir, entry?.file_name().as_bytes())));
+            paths.collect::<io::Result<Vec<_>>>()
+        });
+        match listed {
+            Ok(mut paths) => {
+                paths.retain(|path| !is_virtual(path));
+                Ok(paths)
+            }
+            Err(error) if is_absent(&error) => Ok(Vec::new()),
+            Err(error) => Err(error).with_context(|| format!("cannot list '{}'", printable(dir))),
+        }
+    }
+
+    /// Where the guest that `path` configures is, if that is another path.
+    pub(super) fn guest_elsewhere(&self, path: &[u8]) -> Result<Option<Vec<u8>>> {
+        let Some(guest) = GuestPath::parse(path).filter(|_| !self.at(path).exists()) else {
+            return Ok(None);
+        };
+        let names = GuestKind::ALL.map(|kind| format!("{}/{}.conf", kind.folder(), guest.id));
+        let nodes = self.list(b"nodes")?;
+        let mut places = nodes
+            .iter()
+            .flat_map(|node| names.iter().map(|name| join(node, name.as_bytes())));
+        Ok(places.find(|place| GuestPath::parse(place).is_some() && self.at(place).is_file()))
+    }
+
+    /// Makes `path` that version. A guest is moved there, so that its VMID is never free.
+    pub(super) fn put(&self, path: &[u8], version: &Version) -> Result<()> {
+        let done = match version {
+            _ if is_virtual(path) => Err(anyhow!("the name is that of a virtual file")),
+            _ if path == CONF => self
+                .next_conf(version)
+                .and_then(|text| Ok(write(&self.at(path), &text)?)),
+            _ => self.change(path, version),
+        };
+        done.map_err(|error| {
+            let advice = match error.downcast_ref().map(io::Error::kind) {
+                Some(io::ErrorKind::DirectoryNotEmpty) => "; move or delete what is in it first",
+                Some(_) => "; see 'pvecm status' and 'journalctl -u pve-cluster'",
+                None => "",
+            };
+            let (verb, path) = (version.verb(), printable(path));
+            anyhow!("cannot {verb} '{path}': {error:#}{advice}")
+        })
+    }
+
+    fn change(&self, path: &[u8], version: &Version) -> Result<()> {
+        let target = self.at(path);
+        if let Version::File(_) = version
+            && let Some(from) = self.guest_elsewhere(path)?
+        {
+            fs::create_dir_all(target.parent().unwrap_or(&target))?;
+            fs::rename(self.at(&from), &target)?;
+        }
+        match (self.read(path)?, version) {
+            (found, version) if found == *version => return Ok(()),
+            (Version::Directory, _) => {
+                let left = self.list(path)?;
+                if left.iter().all(|path| is_status(path)) {
+                    left.iter()
+                        .try_for_each(|path| fs::remove_file(self.at(path)))?;
+                }
+                fs::remove_dir(&target)?;
+            }
+            (Version::File(_), Version::Absent | Version::Directory) => fs::remove_file(&target)?,
+            _ => {}
+        }
+        match version {
+            Version::Absent => {}
+            Version::Directory => fs::create_dir_all(&target)?,
+            Version::File(data) => write(&target, data)?,
+        }
+        Ok(())
+    }
+
+    /// A `corosync.conf` as the cluster can take it: with a version above the active one.
+    pub(super) fn next_conf(&self, version: &Version) -> Result<Vec<u8>> {
+        let Version::File(text) = version else {
+            bail!("the cluster needs it; 'pvecm leave' separates a node");
+        };
+        let active = self.read(CONF)?;
+        let active = active.data();
+        let [old, new] = [active, text].map(|text| confwatch::config_version(text).unwrap_or(0));
+        if confwatch::with_version(text, old) == active {
+            return Ok(active.to_vec());
+        }
+        let text = confwatch::with_version(text, new.max(old.saturating_add(1)));
+        confwatch::check(&text, Some(active), &node_name()?)?;
+        Ok(text)
+    }
+}
+
+/// Whether the mount hides a path of the tree behind a virtual file or link.
+pub(super) fn is_virtual(path: &[u8]) -> bool {
+    components(path)
+        .next()
+        .is_some_and(|name| VIRTUAL_NAMES.contains(&name))
+}
+
+pub(super) fn is_absent(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+    )
+}

@@ -1,0 +1,254 @@
+//! `pmxcfs conflicts` and `pmxcfs replace` on a mount.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    process::{Command, Output, Stdio},
+};
+
+use sha2::{Digest as _, Sha256};
+
+use super::{BINARY, Daemon, good, text};
+
+const GUEST: &str = "nodes/n1/lxc/100.conf";
+const MOVED: &str = "nodes/n2/qemu-server/100.conf";
+
+fn start(files: &[(&str, &str)]) -> Daemon {
+    let daemon = Daemon::start(tempfile::tempdir().unwrap());
+    files
+        .iter()
+        .for_each(|(path, data)| put(&daemon, path, data));
+    daemon
+}
+
+fn put(daemon: &Daemon, path: &str, data: &str) {
+    let path = daemon.path("mnt").join(path);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, data).unwrap();
+}
+
+fn get(daemon: &Daemon, path: &str) -> Option<String> {
+    fs::read_to_string(daemon.path("mnt").join(path)).ok()
+}
+
+/// Writes a conflict in the documented format; returns its ID.
+fn conflict(daemon: &Daemon, change: &str, path: &str, data: &str) -> String {
+    let digest = Sha256::digest(format!("{path}\0{change}{data}"));
+    let id = format!(
+        "{:016x}",
+        u64::from_be_bytes(digest[..8].try_into().unwrap())
+    );
+    if change == "write" {
+        put(daemon, &format!("priv/conflicts/{id}.data"), data);
+    }
+    let path = path.replace('\n', "%0A");
+    let description = format!(
+        "pmxcfs conflict 1\npath: {path}\nchange: {change}\nreason: why\nnode: n3\ntime: 9\n"
+    );
+    put(daemon, &format!("priv/conflicts/{id}"), &description);
+    id
+}
+
+fn run(daemon: &Daemon, args: &[&str]) -> Output {
+    let mut command = Command::new(BINARY);
+    command
+        .args(args)
+        .arg("--mountpoint")
+        .arg(daemon.path("mnt"));
+    command.stdin(Stdio::null()).output().unwrap()
+}
+
+fn succeeds(daemon: &Daemon, args: &[&str]) -> String {
+    let output = run(daemon, args);
+    assert!(output.status.success(), "{args:?}: {}", text(&output));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[track_caller]
+fn fails(daemon: &Daemon, args: &[&str], words: &str) {
+    let output = run(daemon, args);
+    assert_eq!(output.status.code(), Some(255), "{}", text(&output));
+    assert!(text(&output).contains(words), "{}", text(&output));
+}
+
+fn conf(version: u32, token: u32) -> String {
+    let host = nix::unistd::gethostname().unwrap().into_string().unwrap();
+    format!(
+        "quorum {{\n provider: corosync_votequorum\n}}\ntotem {{\n cluster_name: c\n version: 2\n \
+         config_version: {version}\n token: {token}\n}}\nnodelist {{\n node {{\n name: {host}\n \
+         nodeid: 1\n ring0_addr: 10.0.0.1\n }}\n}}\n"
+    )
+}
+
+#[test]
+fn conflicts_are_listed_shown_and_taken() {
+    let daemon = start(&[
+        ("motd", "cluster\n"),
+        ("other", "cluster\n"),
+        (GUEST, "a\n"),
+    ]);
+    assert_eq!(succeeds(&daemon, &["conflicts"]), "no conflicts\n");
+    assert_eq!(succeeds(&daemon, &["conflicts", "--json"]), "[]\n");
+    let motd = conflict(&daemon, "write", "motd", "offline\n");
+    let older = conflict(&daemon, "write", "motd", "older\n");
+    conflict(&daemon, "write", MOVED, "b\n");
+    conflict(&daemon, "write", "odd\"\nname", "x");
+    conflict(&daemon, "delete", "other", "");
+
+    let list = succeeds(&daemon, &["conflicts"]);
+    assert_eq!(list.lines().count(), 6, "{list}");
+    assert_eq!(good(&daemon.database(), &["conflicts"]), list);
+    let json = succeeds(&daemon, &["conflicts", "--json"]);
+    let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+    assert_eq!(json[3]["path"], "odd\"\nname");
+    assert_eq!(json[4]["change"], "delete");
+    let diff = succeeds(&daemon, &["conflicts", "show", &motd]);
+    assert!(
+        diff.ends_with("@@ -1 +1 @@\n-cluster\n+offline\n"),
+        "{diff}"
+    );
+    let diff = succeeds(&daemon, &["conflicts", "show", "/etc/pve/nodes"]);
+    assert!(diff.contains(GUEST) && diff.ends_with("-a\n+b\n"), "{diff}");
+
+    fails(
+        &daemon,
+        &["conflicts", "take", "cluster", "mot"],
+        "no conflict 'mot'",
+    );
+    fails(
+        &daemon,
+        &["conflicts", "take", "offline", "--all"],
+        "several offline versions",
+    );
+    succeeds(&daemon, &["conflicts", "take", "cluster", &older, "other"]);
+    assert_eq!(get(&daemon, "motd").unwrap(), "cluster\n");
+    succeeds(&daemon, &["conflicts", "take", "offline", "--all"]);
+    let texts = ["motd", "other", MOVED].map(|path| get(&daemon, path).unwrap());
+    assert_eq!(texts, ["offline\n", "cluster\n", "b\n"]);
+    assert_eq!(get(&daemon, GUEST), None);
+    assert_eq!(
+        fs::read_dir(daemon.path("mnt/priv/conflicts"))
+            .unwrap()
+            .count(),
+        0
+    );
+}
+
+#[test]
+fn dangerous_and_damaged_conflicts_are_guarded() {
+    let active = conf(7, 3000);
+    let daemon = start(&[
+        ("corosync.conf", &active),
+        (GUEST, "a"),
+        ("nodes/n1/lrm_status", "x"),
+    ]);
+    for path in ["corosync.conf", "nodes/n1", "nodes/n1/lxc", GUEST] {
+        conflict(&daemon, "delete", path, "");
+    }
+    conflict(&daemon, "write", "../outside", "x");
+    let modified = conflict(&daemon, "write", "motd", "x");
+    put(&daemon, &format!("priv/conflicts/{modified}.data"), "y");
+    assert_eq!(
+        succeeds(&daemon, &["conflicts"])
+            .matches("unreadable")
+            .count(),
+        2
+    );
+
+    fails(&daemon, &["conflicts", "take", "offline", "--all"], "--yes");
+    assert!(get(&daemon, GUEST).is_some());
+    fails(
+        &daemon,
+        &["conflicts", "take", "offline", "--all", "--yes"],
+        "3 of 6 conflicts stay",
+    );
+    assert!(!daemon.path("mnt/nodes/n1").exists() && !daemon.path("outside").exists());
+    assert_eq!(get(&daemon, "corosync.conf").unwrap(), active);
+    succeeds(&daemon, &["conflicts", "take", "cluster", "--all"]);
+
+    conflict(&daemon, "write", "corosync.conf", &conf(3, 5000));
+    succeeds(&daemon, &["conflicts", "take", "offline", "corosync.conf"]);
+    assert_eq!(get(&daemon, "corosync.conf").unwrap(), conf(8, 5000));
+}
+
+/// Paths and contents of a mount, by way of its database.
+fn content(daemon: &Daemon) -> BTreeMap<String, Option<String>> {
+    let listing = good(&daemon.database(), &["ls", "-r"]);
+    let paths = listing.lines().map(|line| line.rsplit(' ').next().unwrap());
+    paths
+        .map(|path| (path.to_owned(), get(daemon, path)))
+        .collect()
+}
+
+#[test]
+fn replace_makes_trees_equal_and_can_be_undone() {
+    let source = start(&[
+        ("corosync.conf", &conf(2, 5000)),
+        (MOVED, "moved"),
+        ("was-dir", "file"),
+        ("was-file/in", "new"),
+        ("same", "same"),
+        ("priv/key", "new"),
+        ("priv/lock/theirs/x", ""),
+    ]);
+    let daemon = start(&[
+        ("corosync.conf", &conf(7, 3000)),
+        (GUEST, "guest"),
+        ("nodes/n1/lrm_status", "idle"),
+        ("was-dir/deep/in", "old"),
+        ("was-file", "old"),
+        ("same", "same"),
+        ("priv/lock/ours/x", ""),
+    ]);
+    let (file, database) = (source.database(), daemon.database());
+    let replace = [
+        "replace",
+        file.to_str().unwrap(),
+        "--database",
+        database.to_str().unwrap(),
+    ];
+    let with = |more: &[&'static str]| [&replace[..], more].concat();
+    let mut before = content(&daemon);
+
+    let plan = succeeds(&daemon, &with(&["--dry-run"]));
+    assert!(
+        plan.contains(&format!("move    {GUEST} to {MOVED}, and write it")),
+        "{plan}"
+    );
+    assert!(
+        plan.contains("corosync.conf differs and stays") && !plan.contains("same"),
+        "{plan}"
+    );
+    fails(&daemon, &replace, "--yes");
+    let log = daemon.path("log");
+    fails(
+        &daemon,
+        &["replace", log.to_str().unwrap(), "--yes"],
+        "cannot replace",
+    );
+    assert_eq!(content(&daemon), before);
+
+    let done = succeeds(&daemon, &with(&["--yes", "--with-corosync-conf"]));
+    let (mut wanted, mut found) = (content(&source), content(&daemon));
+    assert!(found.contains_key("priv/lock/ours") && !found.contains_key("priv/lock/theirs"));
+    wanted.insert("corosync.conf".to_owned(), Some(conf(8, 5000)));
+    for files in [&mut wanted, &mut found] {
+        files.retain(|path, _| !path.starts_with("priv/lock/"));
+    }
+    assert_eq!(found, wanted);
+    assert_eq!(
+        succeeds(&daemon, &with(&["--with-corosync-conf"])),
+        "nothing to change\n"
+    );
+
+    let copy = done
+        .trim_end()
+        .trim_end_matches('\'')
+        .rsplit(' ')
+        .next()
+        .unwrap();
+    succeeds(&daemon, &["replace", copy, "--yes", "--with-corosync-conf"]);
+    before.insert("corosync.conf".to_owned(), Some(conf(9, 3000)));
+    before.remove("nodes/n1/lrm_status");
+    assert_eq!(content(&daemon), before);
+}
