@@ -52,7 +52,8 @@ function rounded(node) {
 function summaryOf(state) {
   const { sentence } = condition(state);
   const { votes, summary } = state;
-  const steps = [...summary.links, ...summary.possible];
+  const notes = state.notes.map(({ what, remedy }) => `${what}; ${remedy}`);
+  const steps = [...notes, ...summary.links, ...summary.possible];
   return [
     element('h1', {}, sentence),
     element('p', {}, summary.quorum),

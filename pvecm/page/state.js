@@ -9,6 +9,7 @@ import { ApiError, get, Unreachable } from './api.js';
  *   qdevice: {name: string, votes: number, alive: boolean} | null}} ClusterNode
  * @typedef {{quorum: string, missing: string[], links: string[], possible: string[]}} Summary
  * @typedef {{expected: number, total: number, needed: number}} Votes
+ * @typedef {{title: string, is_failure: boolean, what: string, remedy: string}} Note
  * @typedef {object} State
  * @property {string} node Name of this node.
  * @property {string | null} cluster Name of its cluster.
@@ -18,6 +19,7 @@ import { ApiError, get, Unreachable } from './api.js';
  * @property {Votes} votes
  * @property {ClusterNode[]} nodes
  * @property {Summary} summary
+ * @property {Note[]} notes On replication, such as open conflicts; the most urgent first.
  * @property {{host: string, state: string} | null} device The server with an external vote.
  */
 
@@ -38,6 +40,7 @@ export async function readState(last) {
     votes: NO_VOTES,
     nodes: [],
     summary: NO_SUMMARY,
+    notes: [],
     device: null,
   };
   try {
@@ -58,6 +61,7 @@ export async function readState(last) {
       votes: found.votes ?? NO_VOTES,
       nodes: found.nodes ?? [],
       summary: found.words ?? NO_SUMMARY,
+      notes: found.replication?.notes ?? [],
       device: device.State ? { host: device['QNetd host'], state: device.State } : null,
     };
   } catch (failure) {
@@ -75,6 +79,10 @@ export async function readState(last) {
 export function condition(state) {
   const { node, cluster, nodes } = state;
   const offline = nodes.filter((other) => !other.online);
+  const [note] = state.notes;
+  if (note?.is_failure) {
+    return { level: 'fail', text: note.title, sentence: `${node}: ${note.title.toLowerCase()}` };
+  }
   if (state.problem) return { level: 'fail', text: 'Not available', sentence: state.problem };
   if (!state.mounted) {
     return { level: 'fail', text: 'Not mounted', sentence: `/etc/pve is not mounted on ${node}` };
@@ -95,6 +103,9 @@ export function condition(state) {
   }
   if (state.summary.links.length > 0) {
     return { level: 'warn', text: 'Link problem', sentence: `${cluster} has a link problem` };
+  }
+  if (note) {
+    return { level: 'warn', text: note.title, sentence: `${cluster}: ${note.title.toLowerCase()}` };
   }
   const count = nodes.length === 1 ? 'The node' : `All ${nodes.length} nodes`;
   return { level: 'ok', text: 'Healthy', sentence: `${count} of ${cluster} online` };

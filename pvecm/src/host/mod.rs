@@ -7,6 +7,7 @@
 //! | [`journal`], [`rollback`] | how to roll a change back, and doing it |
 //! | [`lock`] | one change at a time |
 //! | [`clusterconf`], [`pve`] | the cluster configuration; the cluster file system's state |
+//! | [`replication`] | local mode, conflicts, and what limits the guarantees |
 //! | [`vmid`] | free and reserved VMIDs |
 //! | [`ring`], [`state`], [`qdevice`] | the running Corosync; quorum and members; the QDevice |
 //! | [`running`] | offline nodes whose hosts answer |
@@ -38,6 +39,7 @@ pub mod pve;
 pub mod qdevice;
 pub mod question;
 pub mod remote;
+pub mod replication;
 pub mod ring;
 pub mod rollback;
 pub mod running;

@@ -11,6 +11,7 @@ use super::nodes;
 use crate::cli::Status;
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::output::{Format, notice, show, show_as_is};
+use crate::host::replication::{LEAVE_LOCAL_MODE, LOCAL_MODE, Replication};
 use crate::host::state::{self, NoState, State, summary};
 use crate::host::{Host, running, unix_time, wait};
 
@@ -102,7 +103,13 @@ struct View {
 
 impl View {
     fn new(host: &Host, format: Format, has_words: bool) -> CommandResult<Self> {
-        let found = conf::read(&host.paths)?;
+        let found = conf::read(&host.paths).map_err(|error| {
+            match Replication::read(&host.paths, false).is_local() {
+                true => CommandError::refused(format!("{error}\n{LOCAL_MODE}")),
+                false => error,
+            }
+        })?;
+        let replication = Replication::read(&host.paths, found.mounted);
         let header = state::header(&found.conf);
         let mut asked = state::query();
         if let Ok((state, nodes)) = &mut asked {
@@ -125,16 +132,24 @@ impl View {
                     &host.name,
                     Some(state.node),
                 ));
+                let notes = replication.notes().into_iter();
+                let notes = notes.map(|note| format!("{}; {}", note.what, note.remedy));
                 if has_words {
                     view.words = summary::summarize(state, nodes, Some(&found.conf)).block();
+                    view.words += &summary::labelled("Files:", &Vec::from_iter(notes));
+                } else {
+                    view.complaints.extend(notes);
                 }
             }
             (Format::Text, Err(_)) => {}
             (Format::Json, _) => {
-                view.text = format!("{:#}\n", document(&found, &asked));
+                view.text = format!("{:#}\n", document(&found, &asked, &replication));
             }
         }
         view.outcome = match asked {
+            Err(error) if replication.is_local() => {
+                Err(CommandError::failed(in_local_mode(&error)))
+            }
             Err(error) => Err(error.into()),
             Ok(_) if !found.mounted => Err(CommandError::quiet(code::FAILED)),
             Ok((state, _)) if state.quorate => Ok(()),
@@ -145,7 +160,20 @@ impl View {
     }
 }
 
-fn document(found: &ActiveConf, asked: &Result<(State, Vec<Node>), NoState>) -> Value {
+/// Corosync is stopped on purpose in local mode, so the advice on reaching it does not apply.
+fn in_local_mode(error: &NoState) -> String {
+    let what = match error {
+        NoState::Connect { what, .. } => (*what).to_owned(),
+        other => other.to_string(),
+    };
+    format!("{what}: {LOCAL_MODE}; {LEAVE_LOCAL_MODE}")
+}
+
+fn document(
+    found: &ActiveConf,
+    asked: &Result<(State, Vec<Node>), NoState>,
+    replication: &Replication,
+) -> Value {
     let conf = &found.conf;
     let setting = |key| conf.setting("totem", key);
     let mut value = json!({
@@ -156,8 +184,11 @@ fn document(found: &ActiveConf, asked: &Result<(State, Vec<Node>), NoState>) -> 
             "secure_auth": setting("secauth") == Some("on"),
         },
         "mounted": found.mounted,
+        "replication": replication,
     });
+    value["replication"]["notes"] = json!(replication.notes());
     match asked {
+        Err(error) if replication.is_local() => value["error"] = in_local_mode(error).into(),
         Err(error) => value["error"] = error.to_string().into(),
         Ok((state, nodes)) => {
             value["quorum"] = quorum(state);

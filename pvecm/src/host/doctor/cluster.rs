@@ -24,6 +24,9 @@ pub(super) fn quorum(facts: &Facts) -> Vec<Finding> {
     let node = facts.node.as_str();
     let messaging = match &facts.messaging {
         Ok(messaging) => messaging,
+        Err(_) if facts.replication.is_local() => {
+            return vec![Finding::unknown(CHECK, node, "not counted in local mode")];
+        }
         Err(why) if facts.conf().is_some() => {
             let remedy = "'systemctl start corosync', and see 'journalctl -u corosync -u corosync-lite' if that \
                           fails; if its configuration version is not that of the others, copy \

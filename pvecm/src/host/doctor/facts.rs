@@ -11,6 +11,7 @@ use ipnet::IpNet;
 
 use crate::host::pve::Members;
 use crate::host::qdevice::Report;
+use crate::host::replication::Replication;
 use crate::host::state::{Peer, State};
 
 /// All facts.
@@ -28,6 +29,8 @@ pub struct Facts {
     pub mount: Mount,
     /// Its content, if it responds.
     pub files: Option<ClusterFiles>,
+    /// How it replicates.
+    pub replication: Replication,
     /// `/etc/corosync/corosync.conf`.
     pub local_conf: Text,
     /// Owner and mode of `/etc/corosync/authkey`.

@@ -26,6 +26,7 @@ use crate::host::cert::days_left;
 use crate::host::command::{is_installed, program};
 use crate::host::network::{ip, packets, resolve};
 use crate::host::pve::{self, State as Mounted};
+use crate::host::replication::Replication;
 use crate::host::state::{self, State};
 use crate::host::{Host, Paths, files, journal, qdevice, running, unix_time, wait};
 
@@ -60,6 +61,7 @@ pub fn gather(host: &Host) -> Facts {
         interfaces: interfaces(),
         mount: mount.unwrap_or(Mount::Hanging),
         files: None,
+        replication: Replication::default(),
         local_conf: Text::Absent,
         authkey: None,
         resolved: BTreeMap::new(),
@@ -103,6 +105,7 @@ pub(super) fn read_files(paths: &Paths, facts: &mut Facts) {
         wait::with_timeout(TIMEOUT, move || cluster_files(&paths))
     });
     facts.files = files.flatten();
+    facts.replication = Replication::read(paths, facts.files.is_some());
     facts.local_conf = text(&paths.corosync("corosync.conf"));
     facts.authkey = mode(&paths.corosync("authkey"));
     facts.hosts = text(&paths.at("etc/hosts"));

@@ -6,7 +6,7 @@
 //! | `gather` | gathering them from files, Corosync and other nodes |
 //! | `services` | queries to the API services of other nodes |
 //! | `certificates` | reading and checking certificates |
-//! | `node`, `cluster`, `files`, `qdevice` | the other checks |
+//! | `node`, `cluster`, `files`, `qdevice`, `replication` | the other checks |
 //!
 //! Invariants: checks are pure functions of the facts; nothing is changed; every wait has a time
 //! limit; what could not be checked is reported as unknown, never as good.
@@ -18,6 +18,7 @@ mod files;
 mod gather;
 mod node;
 mod qdevice;
+mod replication;
 mod services;
 #[cfg(test)]
 mod tests;
@@ -144,8 +145,9 @@ pub fn refuse_storage_network(host: &Host, addresses: &[IpAddr]) -> CommandResul
 /// Runs all checks.
 #[must_use]
 pub fn examine(facts: &Facts) -> Vec<Finding> {
-    let checks: [fn(&Facts) -> Vec<Finding>; 18] = [
+    let checks: [fn(&Facts) -> Vec<Finding>; 19] = [
         node::mount,
+        replication::check,
         node::names,
         node::database,
         node::disk,

@@ -59,24 +59,26 @@ impl Summary {
     #[must_use]
     pub fn block(&self) -> String {
         let mut text = "\nSummary\n-------\n".to_owned();
-        let lines = |label: &str, values: &[String]| {
-            let mut out = String::new();
-            for (position, value) in values.iter().enumerate() {
-                let label = if position == 0 { label } else { "" };
-                out += &format!("{label:<17} {value}\n");
-            }
-            out
-        };
-        text += &lines("Quorum:", std::slice::from_ref(&self.quorum));
+        text += &labelled("Quorum:", std::slice::from_ref(&self.quorum));
         let missing: Vec<String> = if self.missing.is_empty() {
             vec!["none".to_owned()]
         } else {
             vec![self.missing.join(", ")]
         };
-        text += &lines("Missing nodes:", &missing);
-        text += &lines("Links:", &self.links);
-        text + &lines("Next steps:", &self.possible)
+        text += &labelled("Missing nodes:", &missing);
+        text += &labelled("Links:", &self.links);
+        text + &labelled("Next steps:", &self.possible)
     }
+}
+
+/// Lines of the summary; the first one has the label.
+pub(crate) fn labelled(label: &str, values: &[String]) -> String {
+    let mut out = String::new();
+    for (position, value) in values.iter().enumerate() {
+        let label = if position == 0 { label } else { "" };
+        out += &format!("{label:<17} {value}\n");
+    }
+    out
 }
 
 fn is_here(state: &State, node: &Node) -> bool {

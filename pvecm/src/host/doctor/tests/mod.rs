@@ -16,6 +16,7 @@ use super::facts::*;
 use super::gather::{storages_of, version_of};
 use super::*;
 use crate::host::pve::{Member as Known, Members};
+use crate::host::replication::Replication;
 use crate::host::state::{Info, Member, Peer, State, Votes};
 
 const CONF: &str = "\
@@ -153,6 +154,13 @@ fn interface(link: u8) -> Interface {
     }
 }
 
+fn no_conflicts() -> Replication {
+    Replication {
+        conflicts: Some(0),
+        ..Replication::default()
+    }
+}
+
 /// A healthy node in a cluster of three.
 fn healthy() -> Facts {
     let now = Duration::from_secs(1_700_000_000);
@@ -193,6 +201,7 @@ fn healthy() -> Facts {
             storages: Vec::new(),
             newest: Some((PathBuf::from("/etc/pve/user.cfg"), now)),
         }),
+        replication: no_conflicts(),
         local_conf: Text::Found(CONF.into()),
         authkey: Some(Mode {
             mode: 0o400,

@@ -177,3 +177,32 @@ fn links_only_on_storage_network_are_refused() {
     );
     assert_eq!(refuse_storage_network(&host, &[]), Ok(()));
 }
+
+#[test]
+fn replication_names_conflicts_and_limiting_nodes() {
+    one(
+        &["warn replication", "2 open conflicts", "'pmxcfs conflicts'"],
+        |facts| {
+            facts.replication.conflicts = Some(2);
+        },
+    );
+    one(&["warn replication", "limited by n2, n3"], |facts| {
+        facts.replication.limited_by = vec!["n2".to_owned(), "n3".to_owned()];
+    });
+    one(&["unknown replication"], |facts| {
+        facts.replication.conflicts = None
+    });
+}
+
+#[test]
+fn local_mode_replaces_advice_on_corosync() {
+    let found = after(|facts| {
+        facts.replication.mode = Some("local".to_owned());
+        facts.messaging = Err("enter its network namespace".to_owned());
+    });
+    assert!(
+        found[0].starts_with("FAIL replication n1: this node is in local mode"),
+        "{found:?}"
+    );
+    assert!(!found.concat().contains("namespace"), "{found:?}");
+}

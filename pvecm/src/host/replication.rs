@@ -1,0 +1,170 @@
+//! How the cluster file system replicates: what its daemon reports, and the open conflicts.
+
+use std::fs;
+use std::time::Duration;
+
+use corosync_lite::text::one_line;
+use serde::{Deserialize, Serialize};
+
+use super::{Paths, wait};
+
+/// Written by the daemon; that of Proxmox VE does not write it.
+const FILE: &str = "run/pve-cluster/replication.json";
+/// Time limit for counting the conflicts.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What local mode is, and how it ends.
+pub(crate) const LOCAL_MODE: &str =
+    "this node is in local mode ('pmxcfs -l'): changes stay here, and are merged when it returns";
+pub(crate) const LEAVE_LOCAL_MODE: &str =
+    "to return, 'kill $(cat /run/pve-cluster.pid)', then 'systemctl start corosync pve-cluster'";
+
+/// The state of replication on this node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub struct Replication {
+    #[serde(skip_serializing)]
+    pub(crate) pid: u32,
+    /// `cluster`, `local` or `standalone`; none if no running daemon reports.
+    pub(crate) mode: Option<String>,
+    /// Members with the daemon of Proxmox VE, or an older one.
+    pub(crate) limited_by: Vec<String>,
+    /// Whether changes are made without a majority of the copies.
+    pub(crate) offline: bool,
+    /// Offline changes that wait on this node.
+    pub(crate) unmerged: u64,
+    /// Why the cluster does not accept this node's database.
+    pub(crate) refused: Option<String>,
+    /// Why this node accepts no changes.
+    pub(crate) read_only: Option<String>,
+    /// Open conflicts; none if they cannot be read.
+    #[serde(skip_deserializing)]
+    pub(crate) conflicts: Option<usize>,
+}
+
+/// Something that the admin should know.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Note {
+    /// A few words.
+    pub title: String,
+    /// Whether this node does not work as a member.
+    pub is_failure: bool,
+    pub what: String,
+    pub remedy: String,
+}
+
+impl Replication {
+    /// Reads the daemon's report, and the conflicts if the file system is mounted.
+    pub(crate) fn read(paths: &Paths, is_mounted: bool) -> Self {
+        let text = fs::read(paths.at(FILE)).unwrap_or_default();
+        let is_running = |it: &Self| paths.at(format!("proc/{}", it.pid)).exists();
+        let report = serde_json::from_slice(&text).ok().filter(is_running);
+        let mountpoint = paths.pve("");
+        let count = move || pmxcfs::tools::count_conflicts(&mountpoint).ok();
+        Self {
+            conflicts: is_mounted
+                .then(|| wait::with_timeout(TIMEOUT, count)?)
+                .flatten(),
+            ..report.unwrap_or_default()
+        }
+    }
+
+    pub(crate) fn is_local(&self) -> bool {
+        self.mode.as_deref() == Some("local")
+    }
+
+    /// The most urgent first.
+    pub(crate) fn notes(&self) -> Vec<Note> {
+        let mut notes = Vec::new();
+        let mut add = |is_failure, title: &str, what: &str, remedy: &str| {
+            notes.push(Note {
+                title: title.to_owned(),
+                is_failure,
+                what: one_line(what).into_owned(),
+                remedy: remedy.to_owned(),
+            });
+        };
+        if self.is_local() {
+            add(true, "Local mode", LOCAL_MODE, LEAVE_LOCAL_MODE);
+        }
+        if let Some(why) = &self.refused {
+            let what = format!("this node's database is not the cluster's: {why}");
+            let remedy = "to take the cluster's files: 'systemctl stop pve-cluster', 'mv \
+                          /var/lib/pve-cluster/config.db* /root/', then 'systemctl start pve-cluster'";
+            add(true, "Other cluster", &what, remedy);
+        }
+        if let Some(why) = &self.read_only {
+            let what = format!("/etc/pve is read-only: {why}");
+            add(true, "Read-only", &what, "see 'journalctl -u pve-cluster'");
+        }
+        if let Some(count) = self.conflicts.filter(|count| *count > 0) {
+            let title = counted(count as u64, "open conflict");
+            let what = format!("{title}: offline changes that were not applied");
+            let remedy = "'pmxcfs conflicts' lists them; take one side of each";
+            add(false, &title, &what, remedy);
+        }
+        if self.offline && !self.is_local() {
+            let what = "changes are made without a majority of the nodes, and are merged when those return";
+            let remedy = "start pve-cluster on the other nodes, or remove those that are gone";
+            add(false, "No majority", what, remedy);
+        }
+        if self.unmerged > 0 {
+            let title = counted(self.unmerged, "unmerged change");
+            let what = format!("{title} on this node, waiting for the cluster");
+            let remedy = "they need quorum; if they stay, see 'journalctl -u pve-cluster'";
+            add(false, &title, &what, remedy);
+        }
+        if !self.limited_by.is_empty() {
+            let what = format!(
+                "the guarantees are limited by {}, with Proxmox VE's or an older pmxcfs: a failure can \
+                 lose the last changes",
+                self.limited_by.join(", ")
+            );
+            let remedy = "install this version of pmxcfs there";
+            add(false, "Mixed versions", &what, remedy);
+        }
+        notes
+    }
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::test_node::test_node;
+
+    #[test]
+    fn report_counts_only_while_daemon_runs() {
+        let dirs = ["run/pve-cluster", "proc/7", "etc/pve/priv/conflicts"];
+        let (_directory, host) = test_node("n1", &dirs);
+        let paths = &host.paths;
+        let titles = |report: &str| {
+            fs::write(paths.at(FILE), report).unwrap();
+            let notes = Replication::read(paths, true).notes();
+            notes.into_iter().map(|it| it.title).collect::<Vec<_>>()
+        };
+        let local = r#"{"pid":7,"mode":"local","offline":true,"refused":null,"later":1}"#;
+        assert_eq!(titles(local), ["Local mode"]);
+        assert!(titles(&local.replace('7', "8")).is_empty());
+        assert!(titles("{").is_empty());
+
+        // Only a written description is a conflict.
+        for (name, text) in [
+            ("0123456789abcdef", "x"),
+            ("0123456789abcdef.data", "x"),
+            ("1123456789abcdef", ""),
+        ] {
+            fs::write(paths.pve("priv/conflicts").join(name), text).unwrap();
+        }
+        assert_eq!(titles(""), ["1 open conflict"]);
+        let all = r#"{"pid":7,"mode":"cluster","limited_by":["n2"],"offline":true,"unmerged":2,
+                      "refused":"a","read_only":"b"}"#;
+        assert_eq!(
+            titles(all).join(", "),
+            "Other cluster, Read-only, 1 open conflict, No majority, 2 unmerged changes, Mixed versions"
+        );
+    }
+}
