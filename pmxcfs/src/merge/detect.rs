@@ -113,6 +113,10 @@ impl Divergence<'_> {
 
     /// What was at a path at the fork, if one of the trees still has that.
     fn common(&self, path: &[u8]) -> Option<&TreeEntry> {
+        // It is exact, whereas a version in the cluster's tree may be from another history.
+        if let Some(base) = self.base.filter(|base| base.root().version == self.fork) {
+            return find(base, path);
+        }
         let trees = [Some(self.cluster), Some(self.own), self.base];
         let mut entries = trees.into_iter().filter_map(|tree| find(tree?, path));
         entries.find(|entry| entry.version <= self.fork)

@@ -273,6 +273,17 @@ fn unverified_tree_gives_local_changes_only() {
 }
 
 #[test]
+fn base_overrules_versions_of_other_history() {
+    let mut w = world();
+    w.offline().put("a", "own").put("new", "own");
+    w.cluster = Tree::new();
+    w.online().put("a", "theirs").put("new", "theirs");
+    let until = w.own.root().version;
+    w.merge(Scope::Unverified { until }, true);
+    assert_eq!(w.conflicts(), ["write a own", "write new own"]);
+}
+
+#[test]
 fn takeover_swaps_roles() {
     for w in merged(Scope::Takeover, |w| {
         w.offline()
