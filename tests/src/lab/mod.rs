@@ -24,6 +24,7 @@ mod network;
 mod program;
 mod requirements;
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -33,6 +34,7 @@ use dir::LabDir;
 pub use host::Host;
 use namespaces::Namespaces;
 pub use network::{LINKS, Limit, Limited, address};
+pub(crate) use program::in_time;
 pub use program::{Program, Programs};
 pub use requirements::{Requirement, available, require};
 
@@ -96,6 +98,26 @@ impl Lab {
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.path()
+    }
+
+    /// Copies the logs of all hosts, and the files in the directory that `more` names for each, to a
+    /// new directory that stays.
+    pub(crate) fn keep(&self, prefix: &str, more: impl Fn(&Host) -> PathBuf) -> Result<PathBuf> {
+        let mut builder = tempfile::Builder::new();
+        let kept = builder.prefix(prefix).tempdir_in("/var/tmp")?.keep();
+        for host in &self.hosts {
+            let target = kept.join(host.name());
+            fs::create_dir(&target)?;
+            for source in [self.dir().join(host.name()), more(host)] {
+                // A host that is powered off may lack it.
+                for entry in fs::read_dir(source).into_iter().flatten().flatten() {
+                    if entry.file_type()?.is_file() {
+                        fs::copy(entry.path(), target.join(entry.file_name()))?;
+                    }
+                }
+            }
+        }
+        Ok(kept)
     }
 
     /// Starts a host that was powered off. Its files are unchanged; no daemon runs.

@@ -3,11 +3,12 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, ExitStatus};
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -48,6 +49,30 @@ impl Programs {
             process.end();
         }
     }
+}
+
+/// Does `work`. If it takes too long, a call to a daemon does not return: then ends the programs, so
+/// that `work` fails.
+pub(crate) fn in_time<T>(
+    limit: Duration,
+    programs: &[Programs],
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    let (working, watched) = channel::<()>();
+    thread::scope(|scope| {
+        let watch = scope.spawn(move || {
+            let hangs = watched.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
+            if hangs {
+                programs.iter().for_each(Programs::kill);
+            }
+            hangs
+        });
+        let result = work();
+        drop(working);
+        let hangs = watch.join().map_err(|_| anyhow!("the watch panicked"))?;
+        ensure!(!hangs, "a daemon did not respond for {limit:?}");
+        result
+    })
 }
 
 /// The child process, shared with the host, which waits for it at a power cut.

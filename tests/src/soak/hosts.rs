@@ -179,26 +179,9 @@ impl Hosts {
 
     /// Copies logs and databases to a directory that stays, together with the error.
     pub(super) fn keep_logs(&self, error: &str) -> Result<PathBuf> {
-        let builder = tempfile::Builder::new()
-            .prefix("pmxcfs-soak-")
-            .tempdir_in("/var/tmp")?;
-        let kept = builder.keep();
+        let lab = &self.cluster.lab;
+        let kept = lab.keep("pmxcfs-soak-", |host| host.disk(DATABASE_DIR))?;
         fs::write(kept.join("error.txt"), error)?;
-        for host in self.cluster.lab.hosts() {
-            let target = kept.join(host.name());
-            fs::create_dir(&target)?;
-            for source in [
-                self.cluster.lab.dir().join(host.name()),
-                host.disk(DATABASE_DIR),
-            ] {
-                for entry in fs::read_dir(source)? {
-                    let entry = entry?;
-                    if entry.file_type()?.is_file() {
-                        fs::copy(entry.path(), target.join(entry.file_name()))?;
-                    }
-                }
-            }
-        }
         Ok(kept)
     }
 }

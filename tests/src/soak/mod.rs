@@ -18,13 +18,11 @@ mod memory;
 mod report;
 
 use std::path::PathBuf;
-use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 
-use crate::lab::Programs;
+use crate::lab::in_time;
 use crate::wait::{now, rest};
 use crate::writers::Writers;
 use faults::{Faults, Sequence};
@@ -97,8 +95,10 @@ fn rounds(plan: &Plan, hosts: &mut Hosts, report: &mut Report, say: impl Fn(&str
             break;
         }
         let programs = NODES.map(|id| hosts.cluster.lab.host(id).programs());
-        let took = in_time(&programs, || round(hosts, &mut writers, &locks, &faults))
-            .with_context(|| format!("{:.0} s: {faults}", start.elapsed().as_secs_f64()))?;
+        let took = in_time(ROUND, &programs, || {
+            round(hosts, &mut writers, &locks, &faults)
+        })
+        .with_context(|| format!("{:.0} s: {faults}", start.elapsed().as_secs_f64()))?;
         report.add(&faults, took, writers.acknowledged());
         memory.sample(start.elapsed(), &hosts.own_programs())?;
         say(&format!(
@@ -113,26 +113,6 @@ fn rounds(plan: &Plan, hosts: &mut Hosts, report: &mut Report, say: impl Fn(&str
     let grown = report.memory.iter().find(|it| it.is_leak());
     ensure!(grown.is_none(), "memory grows: {grown:?}");
     Ok(())
-}
-
-/// Does `work`. If it takes too long, a call to a daemon does not return: then ends the programs, so
-/// that `work` fails.
-fn in_time<T>(programs: &[Programs], work: impl FnOnce() -> Result<T>) -> Result<T> {
-    let (working, watched) = channel::<()>();
-    thread::scope(|scope| {
-        let watch = scope.spawn(move || {
-            let hangs = watched.recv_timeout(ROUND) == Err(RecvTimeoutError::Timeout);
-            if hangs {
-                programs.iter().for_each(Programs::kill);
-            }
-            hangs
-        });
-        let result = work();
-        drop(working);
-        let hangs = watch.join().map_err(|_| anyhow!("the watch panicked"))?;
-        ensure!(!hangs, "a daemon did not respond for {ROUND:?}");
-        result
-    })
 }
 
 /// Causes faults under load, compares everything afterwards, and returns how long it took until
