@@ -47,6 +47,7 @@ install_missing() {
         need_package nsenter util-linux
         need_package mount mount
         need_package umount mount
+        need_package mkfs.ext4 e2fsprogs
         need_package bash bash
     fi
     if [ "${1:-}" = tests ]; then

@@ -18,6 +18,7 @@
 //! | everything else | the machine's |
 
 mod dir;
+mod disk;
 mod host;
 mod namespaces;
 mod network;
@@ -31,6 +32,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 
 use dir::LabDir;
+pub use disk::{Disk, Frozen};
 pub use host::Host;
 use namespaces::Namespaces;
 pub use network::{LINKS, Limit, Limited, address};

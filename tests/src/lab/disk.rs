@@ -1,0 +1,154 @@
+//! A disk that can be full, hang, and lose what was not synced: ext4 on a loop device.
+//!
+//! It is mounted only inside its host, so it is released when the host is powered off. Its files are
+//! at [`Host::path`], not at [`Host::disk`].
+//!
+//! Invariant: a frozen disk is thawed, however this process ends. Faults only address [`MOUNTED`],
+//! which is on a file system in memory if the disk is missing, so they never hit the machine's disks.
+
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use nix::errno::Errno;
+use nix::fcntl::posix_fallocate;
+
+use super::Host;
+use super::namespaces::{command, run};
+use crate::wait::eventually;
+
+/// Where a host has its disk.
+const MOUNTED: &str = "/run/disk";
+/// Room for a history of files, which leaves 64 MiB free.
+const SIZE: u64 = 128 << 20;
+/// The kernel releases the mounts of a host in the background.
+const RELEASE_DEADLINE: Duration = Duration::from_secs(60);
+/// `EXT4_IOC_SHUTDOWN`, and its flag that writes neither data nor journal.
+const SHUTDOWN: libc::Ioctl = 0x8004_587d;
+const WITHOUT_FLUSH: u32 = 2;
+/// Keeps a disk frozen until its input ends.
+const FREEZE: &str = r#"exec 3<"$0" && fsfreeze -f /proc/self/fd/3 || exit
+trap '' HUP INT PIPE TERM; echo frozen; read -r _; fsfreeze -u /proc/self/fd/3"#;
+
+/// The disk of a host.
+#[derive(Debug)]
+pub struct Disk {
+    image: PathBuf,
+    dirs: Vec<&'static str>,
+}
+
+/// A disk on which all writes wait, until this is dropped.
+#[derive(Debug)]
+pub struct Frozen(Child);
+
+impl Disk {
+    /// Creates an empty disk for these directories of a running host, and mounts it.
+    ///
+    /// # Errors
+    /// If the machine has no loop devices or no `mkfs.ext4`.
+    pub fn new(host: &Host, dirs: &[&'static str]) -> Result<Self> {
+        let image = host.disk("image");
+        File::create(&image)?.set_len(SIZE)?;
+        let mut mkfs = command("mkfs.ext4");
+        mkfs.args(["-q", "-m0", "-b4096"]).arg(&image);
+        run(mkfs, "")?;
+        let dirs = dirs.to_vec();
+        let disk = Self { image, dirs };
+        disk.mount(host)?;
+        Ok(disk)
+    }
+
+    /// Mounts the disk again after a boot.
+    ///
+    /// # Errors
+    /// If the kernel does not release or mount it.
+    pub fn mount(&self, host: &Host) -> Result<()> {
+        eventually(RELEASE_DEADLINE, "the release of a disk", || {
+            !is_attached(&self.image)
+        })?;
+        let (image, dirs) = (self.image.display(), self.dirs.join(" "));
+        host.sh_ok(&format!(
+            "set -e; mkdir {MOUNTED}; mount -o loop,noinit_itable '{image}' {MOUNTED}
+             for dir in {dirs}; do mkdir -p {MOUNTED}$dir; mount --bind {MOUNTED}$dir $dir; done
+             sync -f {MOUNTED}"
+        ))?;
+        Ok(())
+    }
+
+    /// Takes all free space.
+    ///
+    /// # Errors
+    /// If the disk is not mounted.
+    pub fn fill(&self, host: &Host) -> Result<()> {
+        let mut file = File::options()
+            .append(true)
+            .create(true)
+            .open(host.path(MOUNTED).join("filler"))?;
+        for block in [1 << 20, 1 << 12] {
+            while posix_fallocate(&file, file.metadata()?.len().try_into()?, block).is_ok() {}
+        }
+        while file.write_all(&[0; 1 << 10]).is_ok() {}
+        Ok(())
+    }
+
+    /// Undoes [`fill`](Self::fill).
+    ///
+    /// # Errors
+    /// If the disk was not filled.
+    pub fn free(&self, host: &Host) -> Result<()> {
+        Ok(fs::remove_file(host.path(MOUNTED).join("filler"))?)
+    }
+
+    /// Makes the disk hang. Drop the result before the host is powered off: a process that waits for
+    /// the disk cannot be killed.
+    ///
+    /// # Errors
+    /// If the disk is not mounted.
+    pub fn freeze(&self, host: &Host) -> Result<Frozen> {
+        let mut shell = command("bash");
+        shell.args(["-c", FREEZE]).arg(host.path(MOUNTED));
+        shell.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut frozen = Frozen(shell.process_group(0).spawn()?);
+        let mut line = String::new();
+        BufReader::new(frozen.0.stdout.take().context("no output")?).read_line(&mut line)?;
+        ensure!(line == "frozen\n", "cannot freeze {}", self.image.display());
+        Ok(frozen)
+    }
+
+    /// Drops everything that has not reached the disk. Power the host off next.
+    ///
+    /// # Errors
+    /// If the disk is not mounted.
+    #[expect(unsafe_code, reason = "the ioctl has no safe form")]
+    pub fn cut_power(&self, host: &Host) -> Result<()> {
+        let root = File::open(host.path(MOUNTED))?;
+        // SAFETY: the descriptor is open, and the request reads one u32 from the pointer.
+        let result = unsafe { libc::ioctl(root.as_raw_fd(), SHUTDOWN, &WITHOUT_FLUSH) };
+        Errno::result(result).context("cannot shut the disk down")?;
+        Ok(())
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        // `wait` closes the input first.
+        if !self.0.wait().is_ok_and(|status| status.success()) {
+            eprintln!("cannot thaw the disk of a test host");
+        }
+    }
+}
+
+/// Whether a loop device uses the image.
+fn is_attached(image: &Path) -> bool {
+    let mut devices = fs::read_dir("/sys/block").into_iter().flatten().flatten();
+    devices.any(|device| {
+        let file = fs::read_to_string(device.path().join("loop/backing_file"));
+        // The path is relative to a mount of the host once that is gone.
+        file.is_ok_and(|file| image.ends_with(file.trim().trim_start_matches('/')))
+    })
+}
