@@ -8,6 +8,7 @@ pub mod corosync;
 pub mod daemon;
 pub mod files;
 pub mod fuzz;
+pub mod guarantees;
 pub mod histories;
 pub mod lab;
 #[cfg(test)]
@@ -16,6 +17,7 @@ pub mod load;
 pub mod member;
 pub mod mixed;
 pub mod process;
+pub mod pve2;
 pub mod quorum;
 pub mod ringbench;
 pub mod ringsim;

@@ -144,6 +144,11 @@ impl Host {
         Ok(program)
     }
 
+    /// Runs `work` on a thread that has the network and the files of the host.
+    pub(crate) fn inside<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+        self.namespaces()?.inside(work)
+    }
+
     /// The programs started with [`start`](Self::start), now and later.
     #[must_use]
     pub fn programs(&self) -> Programs {

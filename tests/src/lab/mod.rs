@@ -194,6 +194,11 @@ impl Lab {
         self.network.partition(groups)
     }
 
+    /// Drops all packets from some hosts to others, in this direction only.
+    pub(crate) fn block(&mut self, from: &[usize], to: &[usize]) -> Result<()> {
+        self.network.block(from, to)
+    }
+
     /// Drops a percentage of the packets from one host to another, on one link or on all.
     ///
     /// # Errors

@@ -170,6 +170,15 @@ impl Network {
         self.apply_losses()
     }
 
+    pub(super) fn block(&mut self, senders: &[usize], receivers: &[usize]) -> Result<()> {
+        for from in senders {
+            for to in receivers {
+                self.set_loss(*from, *to, None, 100)?;
+            }
+        }
+        self.apply_losses()
+    }
+
     pub(super) fn lose(
         &mut self,
         from: usize,

@@ -1,0 +1,108 @@
+//! Checks the guarantees of real clusters under faults. See module `tests::guarantees`.
+
+use std::process::ExitCode;
+use std::sync::atomic::AtomicI64;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow};
+use clap::Parser;
+
+use tests::agent::run_if_asked;
+use tests::daemon::peer_binary;
+use tests::guarantees::{CLIENT_OPTION, Plan, Report, run, run_clients};
+use tests::lab::{Requirement, require};
+
+/// Run clients on the mounts of real clusters while nodes, networks and disks fail, and check that
+/// what was acknowledged is kept and seen. Requires root. `PMXCFS_BIN` and `COROSYNC_BIN` select
+/// the daemons.
+#[derive(Debug, Parser)]
+struct Arguments {
+    /// Number of faults in all clusters together
+    #[arg(long, default_value_t = 100, value_name = "N")]
+    faults: i64,
+    /// Number of nodes of each cluster; the clusters run at the same time
+    #[arg(
+        long,
+        default_value = "3,5",
+        value_name = "N,...",
+        value_delimiter = ','
+    )]
+    #[arg(value_parser = clap::value_parser!(u8).range(3..=9))]
+    nodes: Vec<u8>,
+    /// Determines the faults of the first cluster; the others get the next numbers
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Cause only these faults
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    only: Vec<String>,
+    /// Run the daemon in `PMXCFS_PEER_BIN` on these nodes
+    #[arg(long, value_name = "ID,...", value_delimiter = ',')]
+    peers: Vec<usize>,
+    /// Token timeout in milliseconds
+    #[arg(long, default_value_t = 1000, value_name = "MS")]
+    token: u64,
+    /// Milliseconds from one burst of calls to the next
+    #[arg(long, default_value_t = 200, value_name = "MS")]
+    beat: u64,
+    /// Count violations instead of stopping a cluster at its first
+    #[arg(long)]
+    keep_going: bool,
+}
+
+fn main() -> ExitCode {
+    let result = match run_if_asked(CLIENT_OPTION, run_clients) {
+        Some(result) => result.map(|()| true),
+        None => check(&Arguments::parse()),
+    };
+    match result {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("guarantees: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Returns whether all clusters were correct.
+fn check(arguments: &Arguments) -> Result<bool> {
+    require(&[Requirement::Root, Requirement::Fuse, Requirement::Network])?;
+    let (plans, left) = (plans(arguments)?, &AtomicI64::new(arguments.faults));
+    let results: Vec<_> = thread::scope(|scope| {
+        let start = |plan| scope.spawn(move || run(plan, left, |line| println!("{line}")));
+        let running: Vec<_> = plans.iter().map(start).collect();
+        running.into_iter().map(|it| it.join()).collect()
+    });
+    let (mut all, mut errors) = (Report::default(), Vec::new());
+    for result in results {
+        match result.unwrap_or_else(|_| Err(anyhow!("a thread panicked"))) {
+            Ok(report) => all.add(report),
+            Err(error) => errors.push(error),
+        }
+    }
+    print!("\n{all}");
+    errors.pop().map_or(Ok(all.failures.is_empty()), Err)
+}
+
+fn plans(arguments: &Arguments) -> Result<Vec<Plan>> {
+    let peer = match arguments.peers.as_slice() {
+        [] => None,
+        nodes => Some((
+            peer_binary().context("--peers needs a daemon")?,
+            nodes.to_vec(),
+        )),
+    };
+    let clients = std::env::current_exe()?;
+    let plan = |(nodes, index): (&u8, u64)| Plan {
+        nodes: usize::from(*nodes),
+        peer: peer.clone(),
+        token: Duration::from_millis(arguments.token),
+        beat: Duration::from_millis(arguments.beat),
+        seed: arguments.seed.wrapping_add(index),
+        only: arguments.only.clone(),
+        keeps_going: arguments.keep_going,
+        clients: clients.clone(),
+    };
+    Ok(arguments.nodes.iter().zip(0..).map(plan).collect())
+}

@@ -1,0 +1,171 @@
+//! Checks the guarantees of a cluster from outside, on real mounts, with any daemons.
+//!
+//! A run consists of rounds. In each, clients on all nodes work on the same few objects while
+//! faults begin and end. Their calls and answers are recorded, and must be linearizable.
+//!
+//! | module | owns |
+//! |---|---|
+//! | `plan`, `report` | parameters and result |
+//! | `faults` | the sequence of faults, determined by the seed |
+//! | `round` | the course of a round |
+//! | `nodes` | daemons and disks |
+//! | `client`, `mount` | which calls are made, and how |
+//! | `call` | their record |
+//! | `judge` | what is excused, and the verdict |
+//! | `model`, `shrink` | what an object does; the calls that prove a violation |
+
+mod call;
+mod client;
+mod faults;
+mod judge;
+mod model;
+mod mount;
+mod nodes;
+mod plan;
+mod report;
+mod round;
+mod shrink;
+
+use std::fs;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use anyhow::Result;
+use nix::errno::Errno;
+
+use crate::lab::{Host, in_time};
+use call::{Answer, Call};
+pub use client::{CLIENT_OPTION, run_clients};
+use faults::Sequence;
+use nodes::Nodes;
+pub use plan::Plan;
+pub use report::Report;
+
+/// Maximum time of a round. Usually, something else times out before.
+const ROUND: Duration = Duration::from_secs(240);
+
+/// Runs rounds on a cluster as long as faults are `left`, a number that clusters share. Each round
+/// and each failure is reported to `say`.
+///
+/// # Errors
+/// If the plan is invalid, or the cluster does not start.
+pub fn run(plan: &Plan, left: &AtomicI64, say: impl Fn(&str)) -> Result<Report> {
+    let mut sequence = Sequence::new(plan)?;
+    let mut run = Run {
+        plan,
+        nodes: Nodes::start(plan)?,
+        report: Report::default(),
+        say: &say,
+        round: 0,
+        journal: Vec::new(),
+    };
+    while plan.keeps_going || run.report.failures.is_empty() {
+        let faults = sequence.round();
+        if left.fetch_sub(faults.len().try_into()?, Ordering::Relaxed) <= 0 {
+            break;
+        }
+        let names: Vec<_> = faults.iter().map(|it| it.kind.name()).collect();
+        let (number, title) = (run.round, faults.iter().map(ToString::to_string));
+        let title = title.collect::<Vec<_>>().join(", then ");
+        let round =
+            |nodes: &mut _, journal: &mut _| round::run(plan, nodes, number, &faults, journal);
+        if let Some(history) = run.round(&names, &title, round)? {
+            run.judge(&history)?;
+        }
+        run.round += 1;
+    }
+    Ok(run.report)
+}
+
+/// A cluster and its results so far.
+struct Run<'a> {
+    plan: &'a Plan,
+    nodes: Nodes,
+    report: Report,
+    say: &'a dyn Fn(&str),
+    round: u32,
+    /// What was done in this round.
+    journal: Vec<String>,
+}
+
+impl Run<'_> {
+    /// Does a round with faults of these names. If the cluster does not get through it, that is a
+    /// violation, and the result is `None`.
+    fn round<T>(
+        &mut self,
+        faults: &[&'static str],
+        title: &str,
+        work: impl FnOnce(&mut Nodes, &mut Vec<String>) -> Result<T>,
+    ) -> Result<Option<T>> {
+        (self.say)(&format!("{}: {title}", self.name()));
+        for name in faults {
+            *self.report.faults.entry(name).or_default() += 1;
+        }
+        self.journal.clear();
+        let hosts = self.nodes.cluster.lab.hosts();
+        let programs: Vec<_> = hosts.iter().map(Host::programs).collect();
+        let work = || work(&mut self.nodes, &mut self.journal);
+        let result = in_time(ROUND, &programs, work);
+        if let Some(id) = std::mem::take(&mut self.nodes.survivors).first() {
+            let proof = || format!("  pmxcfs on n{id} ended only after 'umount --force'\n");
+            self.fail("daemon survives its kill", proof, &[])?;
+        }
+        match result {
+            Ok(result) => Ok(Some(result)),
+            Err(error) => {
+                self.fail("no recovery", || format!("{error:#}\n"), &[])?;
+                if self.plan.keeps_going {
+                    self.nodes = Nodes::start(self.plan)?;
+                }
+                Ok(None)
+            }
+        }
+    }
+
+    fn name(&self) -> String {
+        let Plan { seed, nodes, .. } = self.plan;
+        format!("seed {seed}, {nodes} nodes, round {}", self.round)
+    }
+
+    fn judge(&mut self, history: &judge::History) -> Result<()> {
+        for call in &history.calls {
+            let name = |errno: &i32| Errno::from_raw(*errno);
+            let outcome = match &call.answer {
+                Answer::Done | Answer::Synced => "acknowledged changes".to_owned(),
+                Answer::Unknown(0) => "ended by a power cut".to_owned(),
+                Answer::Unknown(it) | Answer::Failed(it) => format!("failed with {:?}", name(it)),
+                _ => "reads".to_owned(),
+            };
+            *self.report.calls.entry(outcome).or_default() += 1;
+        }
+        for violation in history.judge() {
+            let kind = format!("{}: {:?}", violation.kind, violation.object);
+            self.fail(&kind, || violation.proof(history.nodes), &history.calls)?;
+        }
+        Ok(())
+    }
+
+    /// Counts a violation. For the first of its kind, keeps logs, databases and calls.
+    fn fail(&mut self, kind: &str, proof: impl FnOnce() -> String, calls: &[Call]) -> Result<()> {
+        let count = self.report.violations.entry(kind.to_owned()).or_default();
+        *count += 1;
+        if *count > 1 {
+            (self.say)(&format!("{}: FAILED again: {kind}", self.name()));
+            return Ok(());
+        }
+        let kept = self.nodes.keep()?;
+        let text = format!(
+            "{}: FAILED: {kind}\n{}what was done:\n  {}\nlogs, databases and calls: {}\n",
+            self.name(),
+            proof(),
+            self.journal.join("\n  "),
+            kept.display()
+        );
+        let calls: Vec<_> = calls.iter().map(Call::to_string).collect();
+        fs::write(kept.join("calls.txt"), calls.join("\n"))?;
+        fs::write(kept.join("error.txt"), &text)?;
+        (self.say)(&text);
+        self.report.failures.push(text);
+        Ok(())
+    }
+}

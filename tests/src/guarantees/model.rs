@@ -1,0 +1,158 @@
+//! What one object does if calls come one at a time, for the linearizability checker.
+//!
+//! A change with an unknown outcome and a power cut leave several values possible, so the state is a
+//! set of values, and a call is legal if it fits one of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
+
+use super::call::{Answer, Call, LINE, Object, Request, repeats};
+
+/// The numbers in a file, or the place of another object.
+type Value = Vec<u32>;
+
+/// Something that happens at one moment between two times.
+#[derive(Clone, Debug)]
+pub(super) struct Event {
+    pub(super) from: Duration,
+    pub(super) to: Duration,
+    pub(super) step: Step,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Step {
+    /// A call, and whether a power cut may undo it.
+    Call(Call, bool),
+    /// All nodes lose power.
+    PowerCut,
+    /// The nodes that were the last to start after that bring what only they had stored.
+    Return,
+    /// The calls before are left out: the object is in any of this many places, or in none.
+    Anywhere(u32),
+}
+
+impl Event {
+    pub(super) fn call(&self) -> Option<&Call> {
+        match &self.step {
+            Step::Call(call, _) => Some(call),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+struct State {
+    possible: BTreeSet<Value>,
+    /// What a power cut may bring back.
+    earlier: BTreeSet<Value>,
+    /// What nodes may have stored at a power cut, until the object is changed again.
+    stored: BTreeSet<Value>,
+}
+
+#[derive(Clone, Debug)]
+struct Sequential;
+
+impl Model for Sequential {
+    type State = State;
+    /// With the position at which a read has seen an appended line. That only saves the checker
+    /// from trying all orders of concurrent appends.
+    type Op = (Step, Option<usize>);
+    type Metadata = ();
+
+    fn init() -> State {
+        State {
+            possible: BTreeSet::from([Vec::new()]),
+            ..State::default()
+        }
+    }
+
+    fn step(state: &State, (step, position): &Self::Op) -> (bool, State) {
+        let mut next = State::default();
+        match step {
+            Step::PowerCut => {
+                next.possible = &state.possible | &state.earlier;
+                next.stored.clone_from(&next.possible);
+            }
+            Step::Return => next.possible = &state.possible | &state.stored,
+            Step::Anywhere(places) => {
+                next.possible = (1..=*places).map(|it| vec![it]).chain([vec![]]).collect();
+            }
+            Step::Call(call, is_volatile) => {
+                let fitting = state.possible.iter();
+                let fitting = fitting.filter(|old| position.is_none_or(|at| at == old.len()));
+                next.possible = fitting.filter_map(|old| after(old, call)).collect();
+                if *is_volatile {
+                    next.earlier = &state.earlier | &state.possible;
+                } else if !call.is_done() {
+                    next.earlier.clone_from(&state.earlier);
+                }
+                if !call.is_done() {
+                    next.stored.clone_from(&state.stored);
+                }
+                if matches!(call.answer, Answer::Unknown(_)) {
+                    next.possible.extend(state.possible.iter().cloned());
+                }
+            }
+        }
+        (!next.possible.is_empty(), next)
+    }
+}
+
+/// The value after a call that has taken effect; `None` if its answer does not fit the value.
+pub(super) fn after(old: &Value, call: &Call) -> Option<Value> {
+    let keep = |fits: bool| fits.then(|| old.clone());
+    match (call.request, &call.answer) {
+        (_, Answer::Value(value)) => keep(value == old),
+        (_, Answer::Size(size)) => {
+            let lines = match call.object {
+                Object::Appended => old.len() as u64,
+                _ => old.first().map_or(0, |number| repeats(*number)),
+            };
+            keep(lines * LINE == *size)
+        }
+        (Request::Create(_), Answer::Present(_)) => keep(!old.is_empty()),
+        (
+            Request::Remove(at) | Request::Move(at, _) | Request::Stat(at) | Request::List(at),
+            Answer::Present(is_present),
+        ) => keep((*old == [at]) == *is_present),
+        (Request::Write(number), _) => Some(vec![number]),
+        (Request::Append(number), _) => Some([old.as_slice(), &[number]].concat()),
+        (Request::Create(at), _) => old.is_empty().then(|| vec![at]),
+        (Request::Remove(at), _) => (*old == [at]).then(Vec::new),
+        (Request::Move(from, to), _) => (*old == [from]).then(|| vec![to]),
+        (Request::Read(_) | Request::Size | Request::Stat(_) | Request::List(_), _) => None,
+    }
+}
+
+/// Whether the events have an order that fits their times and the model; `None` if the checker does
+/// not find out in time.
+pub(super) fn is_linearizable(events: &[Event], limit: Duration) -> Option<bool> {
+    let mut positions = BTreeMap::new();
+    for call in events.iter().filter_map(Event::call) {
+        if let Answer::Value(numbers) = &call.answer {
+            positions.extend(numbers.iter().copied().zip(0..));
+        }
+    }
+    let time = |time: Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
+    let operation = |event: &Event| {
+        let position = event.call().and_then(|call| match call.request {
+            Request::Append(number) => positions.get(&number).copied(),
+            _ => None,
+        });
+        Operation::<Sequential> {
+            client_id: None,
+            call_time: time(event.from),
+            return_time: time(event.to),
+            op: (event.step.clone(), position),
+            metadata: None,
+        }
+    };
+    let operations: Vec<_> = events.iter().map(operation).collect();
+    match check_operations_timeout(&operations, limit) {
+        CheckResult::Ok => Some(true),
+        CheckResult::Illegal => Some(false),
+        CheckResult::Unknown => None,
+    }
+}

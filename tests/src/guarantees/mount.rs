@@ -1,0 +1,183 @@
+//! Makes calls on a node, and tells from their errors what is known about the outcome.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use libc::{EBUSY, ECONNABORTED, EEXIST, ENOENT, ENOTCONN};
+
+use super::call::{Answer, Object, Request, Source, line, parse, repeats};
+use crate::files;
+use crate::pve2::Service;
+
+/// Directory of the objects that may be anywhere.
+pub(super) const DIRECTORY: &str = "checked";
+
+/// The objects of a round on one node.
+#[derive(Debug)]
+pub(super) struct Mount {
+    root: PathBuf,
+    round: u32,
+    service: Option<Service>,
+}
+
+impl Mount {
+    /// [`Source::Pve2`] only works in a process on the node.
+    pub(super) fn new(root: impl Into<PathBuf>, round: u32) -> Self {
+        Self {
+            root: root.into(),
+            round,
+            service: None,
+        }
+    }
+
+    fn vmid(&self) -> u32 {
+        100 + self.round
+    }
+
+    /// Path of an object in a place, relative to the mount.
+    fn name(&self, object: Object, place: u32) -> String {
+        match object {
+            Object::Lock => format!("priv/lock/{}", self.round),
+            Object::Guest => format!("nodes/n{place}/qemu-server/{}.conf", self.vmid()),
+            _ => format!("{DIRECTORY}/{}-{object:?}", self.round),
+        }
+    }
+
+    pub(super) fn path(&self, object: Object, place: u32) -> PathBuf {
+        self.root.join(self.name(object, place))
+    }
+
+    /// Makes a call; with `sync`, a change is followed by `fsync`.
+    pub(super) fn call(&mut self, object: Object, request: Request, sync: bool) -> Answer {
+        let at = |place| self.path(object, place);
+        let result = match request {
+            Request::Write(number) => {
+                let count = usize::try_from(repeats(number)).unwrap_or_default();
+                let text = line(number).repeat(count);
+                return match object {
+                    Object::Replaced => replace(&at(1), number, &text, sync),
+                    _ => write(File::options().truncate(true), &at(1), &text, sync),
+                };
+            }
+            Request::Append(number) => {
+                return write(File::options().append(true), &at(1), &line(number), sync);
+            }
+            Request::Create(place) => {
+                let result = match object {
+                    Object::Lock => fs::create_dir(at(place)),
+                    _ => File::create_new(at(place)).map(drop),
+                };
+                return changed(result, EEXIST, &at(place), sync);
+            }
+            Request::Remove(place) => {
+                let result = match object {
+                    Object::Lock => fs::remove_dir(at(place)),
+                    _ => fs::remove_file(at(place)),
+                };
+                return changed(result, ENOENT, &at(place), sync);
+            }
+            Request::Move(from, to) => {
+                return changed(fs::rename(at(from), at(to)), ENOENT, &at(to), sync);
+            }
+            Request::Read(source) => self.read(object, source),
+            Request::Size => fs::metadata(at(1)).map(|it| Answer::Size(it.len())),
+            Request::Stat(place) => fs::exists(at(place)).map(Answer::Present),
+            Request::List(place) => is_listed(&at(place)).map(Answer::Present),
+        };
+        result.unwrap_or_else(|error| Answer::Failed(errno(&error)))
+    }
+
+    fn read(&mut self, object: Object, source: Source) -> io::Result<Answer> {
+        if object.is_file() {
+            let data = match source {
+                Source::Mount => fs::read(self.path(object, 1))?,
+                Source::Pve2 => {
+                    let name = self.name(object, 1);
+                    self.service()?.file(&name)?
+                }
+            };
+            return Ok(parse(object, &data));
+        }
+        let text = match source {
+            Source::Mount => fs::read_to_string(self.root.join(".vmlist"))?,
+            Source::Pve2 => self.service()?.guests()?,
+        };
+        let Ok(list) = serde_json::from_str::<serde_json::Value>(&text) else {
+            return Ok(Answer::Torn(text));
+        };
+        let node = list["ids"][self.vmid().to_string()]["node"].as_str();
+        let place = node.and_then(|node| node.strip_prefix('n')?.parse().ok());
+        Ok(Answer::Value(place.into_iter().collect()))
+    }
+
+    /// After a restart of the daemon, its clients connect again.
+    fn service(&mut self) -> io::Result<&mut Service> {
+        let connected = self.service.take().filter(Service::is_connected);
+        Ok(self
+            .service
+            .insert(connected.map_or_else(Service::connect, Ok)?))
+    }
+}
+
+fn errno(error: &io::Error) -> i32 {
+    error.raw_os_error().unwrap_or(libc::EIO)
+}
+
+/// `EBUSY` is the daemon's word for an unknown outcome. The others are the kernel's, if the daemon
+/// has ended.
+fn refusal(error: &io::Error) -> Answer {
+    match errno(error) {
+        errno @ (EBUSY | ECONNABORTED | ENOTCONN) => Answer::Unknown(errno),
+        errno => Answer::Failed(errno),
+    }
+}
+
+/// The answer to a change of a directory. The errno `telling` says where the object is.
+fn changed(result: io::Result<()>, telling: i32, path: &Path, sync: bool) -> Answer {
+    let sync_dir = || File::open(path.parent().unwrap_or(path))?.sync_all();
+    match result {
+        Ok(()) if sync && sync_dir().is_ok() => Answer::Synced,
+        Ok(()) => Answer::Done,
+        Err(error) if errno(&error) == telling => Answer::Present(telling == EEXIST),
+        Err(error) => refusal(&error),
+    }
+}
+
+fn write(options: &mut OpenOptions, path: &Path, text: &str, sync: bool) -> Answer {
+    let mut file = match options.write(true).open(path) {
+        Ok(file) => file,
+        Err(error) => return Answer::Failed(errno(&error)),
+    };
+    if let Err(error) = file.write_all(text.as_bytes()) {
+        return refusal(&error);
+    }
+    let synced = sync.then(|| file.sync_all().map_err(|error| refusal(&error)));
+    match (synced, files::close(file)) {
+        (Some(Ok(())), _) => Answer::Synced,
+        (None, Ok(())) => Answer::Done,
+        // The close may have published what `fsync` could not.
+        (Some(Err(Answer::Failed(errno))), Ok(())) => Answer::Unknown(errno),
+        (Some(Err(unknown @ Answer::Unknown(_))), _) | (Some(Err(unknown)), Ok(())) => unknown,
+        (_, Err(error)) => refusal(&error),
+    }
+}
+
+fn replace(path: &Path, number: u32, text: &str, sync: bool) -> Answer {
+    let temporary = path.with_extension(format!("tmp.{number}"));
+    match write(File::options().create_new(true), &temporary, text, sync) {
+        Answer::Unknown(errno) | Answer::Failed(errno) => Answer::Failed(errno),
+        _ => match changed(fs::rename(&temporary, path), ENOENT, path, sync) {
+            Answer::Present(_) => Answer::Failed(ENOENT),
+            answer => answer,
+        },
+    }
+}
+
+fn is_listed(path: &Path) -> io::Result<bool> {
+    let mut is_listed = false;
+    for entry in fs::read_dir(path.parent().unwrap_or(path))? {
+        is_listed |= entry?.path() == path;
+    }
+    Ok(is_listed)
+}

@@ -1,0 +1,188 @@
+//! A cluster whose nodes have disks that can fail, and the ways to stop and start its daemons.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, ensure};
+use nix::sys::signal::Signal;
+
+use super::mount::DIRECTORY;
+use super::plan::Plan;
+use crate::cluster::{Cluster, SYNC_DEADLINE};
+use crate::corosync::{Corosync, Settings, await_quorate, program_of};
+use crate::daemon::{MOUNT_POINT, Pmxcfs, STOP_DEADLINE, binary};
+use crate::lab::{Disk, Lab, Program};
+use crate::wait::{eventually, eventually_ok};
+
+pub(super) const DATABASE_DIR: &str = "/var/lib/pve-cluster";
+const RING_DIR: &str = "/var/lib/corosync";
+
+/// A running cluster.
+pub(super) struct Nodes {
+    pub(super) cluster: Cluster,
+    pub(super) disks: Vec<Disk>,
+    /// The nodes with another implementation.
+    pub(super) peers: Vec<usize>,
+    /// The nodes whose pmxcfs did not end when it was killed.
+    pub(super) survivors: Vec<usize>,
+}
+
+impl Nodes {
+    pub(super) fn start(plan: &Plan) -> Result<Self> {
+        let lab = Lab::new(plan.nodes)?;
+        let mut settings = Settings::new(plan.nodes);
+        settings.token = plan.token;
+        let (mut disks, mut binaries, mut peers) = (Vec::new(), Vec::new(), Vec::new());
+        for host in lab.hosts() {
+            // Corosync exits if it cannot store the number of its ring.
+            let is_lite = program_of(&settings.messaging, host.id())?.ends_with("corosync-lite");
+            let dirs = [DATABASE_DIR, RING_DIR];
+            disks.push(Disk::new(host, &dirs[..=usize::from(is_lite)])?);
+            binaries.push(match &plan.peer {
+                Some((peer, nodes)) if nodes.contains(&host.id()) => {
+                    peers.push(host.id());
+                    peer.clone()
+                }
+                _ => binary()?,
+            });
+        }
+        let corosync = Corosync::start_cluster(&lab, &settings)?;
+        let cluster = Cluster::over(lab, corosync, &binaries)?;
+        Ok(Self {
+            cluster,
+            disks,
+            peers,
+            survivors: Vec::new(),
+        })
+    }
+
+    pub(super) fn all(&self) -> Vec<usize> {
+        (1..=self.disks.len()).collect()
+    }
+
+    pub(super) fn pmxcfs(&self, id: usize) -> Result<&Program> {
+        let daemon = self.cluster.pmxcfs[id - 1].as_ref().map(Pmxcfs::program);
+        daemon.context("pmxcfs is not running")
+    }
+
+    pub(super) fn messaging(&self, id: usize) -> Result<&Program> {
+        let daemon = self.cluster.corosync[id - 1].as_ref();
+        daemon
+            .map(Corosync::program)
+            .context("Corosync is not running")
+    }
+
+    /// Kills pmxcfs if it runs.
+    pub(super) fn kill_pmxcfs(&mut self, id: usize) -> Result<()> {
+        let Some(daemon) = self.cluster.pmxcfs[id - 1].take() else {
+            return Ok(());
+        };
+        // An error means that it has exited.
+        drop(daemon.program().signal(Signal::SIGKILL));
+        let is_dead = || daemon.program().check_running().is_err();
+        if eventually(STOP_DEADLINE, "the end of pmxcfs", is_dead).is_err() {
+            // One of its threads waits in the kernel for a call that the others would have answered.
+            self.survivors.push(id);
+            let host = self.cluster.lab.host(id);
+            host.sh(&format!("umount --force --no-canonicalize {MOUNT_POINT}"))?;
+        }
+        Ok(())
+    }
+
+    /// Stops pmxcfs cleanly if it runs. The C daemon may have to be killed.
+    pub(super) fn stop_pmxcfs(&mut self, id: usize) -> Result<()> {
+        let ended = self.cluster.pmxcfs[id - 1].take().map(Pmxcfs::stop);
+        if let Some(status) = ended.filter(|_| !self.peers.contains(&id)).transpose()? {
+            ensure!(status.success(), "pmxcfs on n{id} exited with {status}");
+        }
+        Ok(())
+    }
+
+    /// Kills both daemons of these nodes, so that none can react to the end of another.
+    pub(super) fn kill(&mut self, ids: &[usize]) -> Result<()> {
+        for id in ids {
+            self.pmxcfs(*id)?.freeze()?;
+            self.messaging(*id)?.freeze()?;
+        }
+        for id in ids {
+            self.kill_pmxcfs(*id)?;
+            drop(self.cluster.corosync[id - 1].take());
+        }
+        Ok(())
+    }
+
+    /// Cuts the power of these nodes.
+    pub(super) fn cut_power(&mut self, ids: &[usize]) -> Result<()> {
+        self.kill(ids)?;
+        for id in ids {
+            self.disks[id - 1].cut_power(self.cluster.lab.host(*id))?;
+        }
+        ids.iter().for_each(|id| self.cluster.lab.power_off(*id));
+        Ok(())
+    }
+
+    /// Starts the hosts and daemons of these nodes that do not run.
+    pub(super) fn start_missing(&mut self, ids: &[usize]) -> Result<()> {
+        let cluster = &mut self.cluster;
+        for id in ids {
+            if cluster.lab.host(*id).pid().is_err() {
+                cluster.lab.boot(*id)?;
+                self.disks[id - 1].mount(cluster.lab.host(*id))?;
+            }
+        }
+        for id in ids {
+            if cluster.corosync[id - 1].is_none() {
+                cluster.start_corosync(*id)?;
+            }
+        }
+        for id in ids {
+            if cluster.pmxcfs[id - 1].is_none() {
+                // The C daemon only starts in a ring that exists.
+                if self.peers.contains(id) {
+                    await_quorate(cluster.lab.host(*id), true)?;
+                }
+                cluster.start_pmxcfs(*id, &[])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until all nodes are in sync, and checks that no daemon has exited.
+    pub(super) fn await_whole(&self) -> Result<()> {
+        // Its last step fails if the ring forms again just then.
+        let in_sync = || self.cluster.await_in_sync();
+        let result = eventually_ok(SYNC_DEADLINE, "a whole cluster", in_sync);
+        for id in self.all() {
+            self.pmxcfs(id)?.check_running()?;
+            self.messaging(id)?.check_running()?;
+        }
+        result
+    }
+
+    /// Removes the files of earlier rounds, and creates the directories for new ones.
+    pub(super) fn clear(&self) -> Result<()> {
+        let guests = self
+            .all()
+            .into_iter()
+            .map(|id| format!("nodes/n{id}/qemu-server"));
+        for dir in guests.chain([DIRECTORY, "priv/lock", "priv/conflicts"].map(str::to_owned)) {
+            let dir = self.cluster.path(1, dir);
+            fs::create_dir_all(&dir)?;
+            for entry in fs::read_dir(dir)? {
+                let path = entry?.path();
+                fs::remove_file(&path).or_else(|_| fs::remove_dir(&path))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies logs and databases to a directory that stays.
+    pub(super) fn keep(&self) -> Result<PathBuf> {
+        self.cluster
+            .lab
+            .keep("pmxcfs-guarantees-", |host| match host.pid() {
+                Ok(_) => host.path(DATABASE_DIR),
+                Err(_) => host.disk("."),
+            })
+    }
+}

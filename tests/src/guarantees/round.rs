@@ -1,0 +1,315 @@
+//! A round: clients work on new objects, faults begin and end, and all nodes are in sync again.
+
+use std::fs::{self, File};
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::call::{Call, Object, Request, Source};
+use super::client::Orders;
+use super::faults::{Fault, Kind};
+use super::judge::{Down, History, SYNCED_AFTER};
+use super::mount::{DIRECTORY, Mount};
+use super::nodes::Nodes;
+use super::plan::Plan;
+use crate::cluster::SYNC_DEADLINE;
+use crate::compare::equal_trees;
+use crate::files;
+use crate::lab::{Frozen, Program};
+use crate::wait::{eventually_ok, machine_clock, rest};
+
+/// Share of lost packets on a lossy link.
+const LOSS_PERCENT: u8 = 30;
+
+/// A round in progress.
+pub(super) struct Round<'a> {
+    frozen: Vec<Frozen>,
+    plan: &'a Plan,
+    nodes: &'a mut Nodes,
+    orders: Orders,
+    clients: Vec<Option<Program>>,
+    /// The nodes with a fault.
+    hit: Vec<usize>,
+    history: History,
+    /// What was done and when, for the report.
+    journal: &'a mut Vec<String>,
+}
+
+/// Runs a round with these faults, and returns what happened.
+pub(super) fn run(
+    plan: &Plan,
+    nodes: &mut Nodes,
+    number: u32,
+    faults: &[Fault],
+    journal: &mut Vec<String>,
+) -> Result<History> {
+    let dir = tempfile::tempdir_in(nodes.cluster.lab.dir())?;
+    let count = plan.nodes.try_into()?;
+    let orders = Orders {
+        dir: dir.path().to_owned(),
+        round: number,
+        nodes: count,
+        seed: plan.seed.wrapping_mul(1 << 32) ^ u64::from(number) << 8,
+        beat: plan.beat,
+        syncs: faults.iter().all(|it| it.kind != Kind::PowerCutIdle),
+        started: 0,
+    };
+    let mut round = Round {
+        frozen: Vec::new(),
+        plan,
+        clients: nodes.all().iter().map(|_| None).collect(),
+        nodes,
+        orders,
+        hit: Vec::new(),
+        history: History {
+            nodes: count,
+            ..History::default()
+        },
+        journal,
+    };
+    round.run(faults)
+}
+
+impl Round<'_> {
+    fn run(&mut self, faults: &[Fault]) -> Result<History> {
+        eventually_ok(SYNC_DEADLINE, "new objects", || self.prepare())?;
+        self.await_equal()?;
+        let all = self.nodes.all();
+        self.start(&all)?;
+        rest(self.plan.beat);
+        for fault in faults {
+            if fault.kind == Kind::PowerCutIdle {
+                rest(3 * self.plan.beat);
+                self.stop_clients()?;
+                rest(SYNCED_AFTER);
+            }
+            self.orders
+                .clone()
+                .in_rush(|| self.begin(fault, faults.len() == 1))?;
+            self.last(fault)?;
+        }
+        self.end(faults)?;
+        self.nodes.await_whole()?;
+        self.history.whole = machine_clock();
+        self.note("all nodes are in sync");
+        rest(self.plan.beat);
+        self.stop_clients()?;
+        self.await_equal()?;
+        self.history.quiet = machine_clock();
+        self.collect()?;
+        Ok(std::mem::take(&mut self.history))
+    }
+
+    fn note(&mut self, what: &str) {
+        let (time, unix) = (machine_clock().as_secs_f64(), pmxcfs::clock::unix_seconds());
+        let (hour, minute, second) = (unix / 3600 % 24, unix / 60 % 60, unix % 60);
+        let line = format!("{time:.4} ({hour:02}:{minute:02}:{second:02} UTC) {what}");
+        self.journal.push(line);
+    }
+
+    /// Removes the objects of earlier rounds, and creates the files of this one durably.
+    fn prepare(&self) -> Result<()> {
+        let root = self.nodes.cluster.path(1, "");
+        self.nodes.clear()?;
+        let mount = Mount::new(&root, self.orders.round);
+        for object in Object::ALL.into_iter().filter(|it| it.is_file()) {
+            files::create_new(&mount.path(object, 1))?;
+        }
+        Ok(File::open(root.join(DIRECTORY))?.sync_all()?)
+    }
+
+    fn await_equal(&self) -> Result<()> {
+        let ids = self.nodes.all().into_iter();
+        let roots: Vec<_> = ids.map(|id| self.nodes.cluster.path(id, "")).collect();
+        eventually_ok(SYNC_DEADLINE, "equal trees", || equal_trees(&roots))
+    }
+
+    /// Starts the daemons and clients of these nodes that do not run.
+    fn start(&mut self, ids: &[usize]) -> Result<()> {
+        self.nodes.start_missing(ids)?;
+        for down in &mut self.history.down {
+            if ids.contains(&down.node) && *down.span.end() == Duration::MAX {
+                down.span = *down.span.start()..=machine_clock();
+            }
+        }
+        for (node, span) in &mut self.history.away {
+            if ids.contains(node) && *span.end() == Duration::MAX {
+                *span = *span.start()..=machine_clock();
+            }
+        }
+        for id in ids {
+            if self.clients[id - 1].is_none() {
+                let host = self.nodes.cluster.lab.host(*id);
+                self.clients[id - 1] = Some(self.orders.start(&self.plan.clients, host)?);
+            }
+        }
+        Ok(())
+    }
+
+    fn stop_clients(&mut self) -> Result<()> {
+        let clients = self.clients.iter_mut().filter_map(Option::take);
+        self.orders.stop(clients)
+    }
+
+    fn begin(&mut self, fault: &Fault, is_alone: bool) -> Result<()> {
+        self.note(&format!("begins: {fault}"));
+        let (ids, begun) = (&fault.nodes, machine_clock());
+        self.hit.extend(ids);
+        // A full disk excuses nothing, unless the others have failed as well.
+        if fault.kind != Kind::FullDisk || !is_alone {
+            let away = ids.iter().map(|id| (*id, begun..=Duration::MAX));
+            self.history.away.extend(away);
+        }
+        let mut others = self.nodes.all();
+        others.retain(|id| !ids.contains(id));
+        let lab = &mut self.nodes.cluster.lab;
+        match fault.kind {
+            Kind::Cut => lab.partition(&[ids, &others])?,
+            Kind::Split => lab.partition(&ids.chunks(1).collect::<Vec<_>>())?,
+            Kind::Deaf => lab.block(&others, ids)?,
+            Kind::Mute => lab.block(ids, &others)?,
+            Kind::OneWay => lab.block(&ids[..1], &ids[1..])?,
+            Kind::KillAll => self.nodes.kill(ids)?,
+            Kind::PowerCut | Kind::PowerCutAll | Kind::PowerCutIdle => {
+                self.nodes.cut_power(ids)?;
+                ids.iter().for_each(|id| self.clients[id - 1] = None);
+                if others.is_empty() {
+                    self.history.power_cut = Some(begun..=machine_clock());
+                }
+            }
+            kind => ids.iter().try_for_each(|id| self.begin_on(kind, *id))?,
+        }
+        for id in ids {
+            if self.nodes.pmxcfs(*id).is_err() {
+                self.history.down.push(Down {
+                    node: *id,
+                    span: begun..=Duration::MAX,
+                    dead: machine_clock(),
+                });
+            }
+        }
+        self.note("has begun");
+        Ok(())
+    }
+
+    fn begin_on(&mut self, kind: Kind, id: usize) -> Result<()> {
+        for program in self.paused(kind, id)? {
+            program.freeze()?;
+        }
+        let (cluster, disk) = (&mut self.nodes.cluster, &self.nodes.disks[id - 1]);
+        match kind {
+            Kind::Lossy => cluster.lab.lose_around(id, LOSS_PERCENT)?,
+            Kind::StopPmxcfs => self.nodes.stop_pmxcfs(id)?,
+            Kind::KillPmxcfs => self.nodes.kill_pmxcfs(id)?,
+            Kind::KillMessaging => drop(cluster.corosync[id - 1].take()),
+            Kind::FullDisk => disk.fill(cluster.lab.host(id))?,
+            Kind::FrozenDisk => self.frozen.push(disk.freeze(cluster.lab.host(id))?),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The daemons of a node that a fault suspends.
+    fn paused(&self, kind: Kind, id: usize) -> Result<Vec<&Program>> {
+        Ok(match kind {
+            Kind::PausePmxcfs => vec![self.nodes.pmxcfs(id)?],
+            Kind::PauseMessaging => vec![self.nodes.messaging(id)?],
+            Kind::PauseBoth => vec![self.nodes.pmxcfs(id)?, self.nodes.messaging(id)?],
+            _ => Vec::new(),
+        })
+    }
+
+    /// Lets a fault take its course.
+    fn last(&mut self, fault: &Fault) -> Result<()> {
+        rest(fault.lasts);
+        if fault.kind.stops_all() {
+            let majority = &fault.nodes[..=self.plan.nodes / 2];
+            self.start(majority)?;
+            self.note(&format!("{majority:?} are running"));
+            self.await_progress(majority[0])?;
+        } else if fault.outlasts_failover {
+            let is_spared = |id: &usize| !self.hit.contains(id);
+            if let Some(id) = self.nodes.all().into_iter().find(is_spared) {
+                self.await_progress(id)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until a node accepts changes, and lets its clients make some.
+    fn await_progress(&mut self, id: usize) -> Result<()> {
+        let path = self.nodes.cluster.path(id, DIRECTORY).join("progress");
+        eventually_ok(SYNC_DEADLINE, &format!("a change on n{id}"), || {
+            fs::create_dir_all(&path)?;
+            Ok(fs::remove_dir(&path)?)
+        })?;
+        self.note(&format!("n{id} accepts changes"));
+        rest(3 * self.plan.beat);
+        Ok(())
+    }
+
+    fn end(&mut self, faults: &[Fault]) -> Result<()> {
+        self.note("faults end");
+        self.history.healed = machine_clock();
+        self.nodes.cluster.lab.heal()?;
+        self.frozen.clear();
+        for (kind, ids) in faults.iter().map(|fault| (fault.kind, &fault.nodes)) {
+            for id in ids {
+                self.paused(kind, *id)?
+                    .into_iter()
+                    .try_for_each(Program::thaw)?;
+                if kind == Kind::FullDisk {
+                    self.nodes.disks[id - 1].free(self.nodes.cluster.lab.host(*id))?;
+                }
+            }
+        }
+        self.start(&self.nodes.all())
+    }
+
+    /// Collects the calls of the clients, and reads every object on every node.
+    fn collect(&mut self) -> Result<()> {
+        let history = &mut self.history;
+        history.calls = self.orders.calls()?;
+        for call in history
+            .calls
+            .iter_mut()
+            .filter(|it| it.ended == Duration::MAX)
+        {
+            let down = history.down.iter().find(|down| down.node == call.node);
+            call.ended = down.map_or(call.ended, |down| down.dead);
+        }
+        for node in self.nodes.all() {
+            let mut mount = Mount::new(self.nodes.cluster.path(node, ""), self.orders.round);
+            for object in Object::ALL {
+                let request = match object {
+                    Object::Lock | Object::Exclusive => Request::Stat(1),
+                    _ => Request::Read(Source::Mount),
+                };
+                let begun = machine_clock();
+                let answer = mount.call(object, request, false);
+                history.calls.push(Call {
+                    node,
+                    object,
+                    request,
+                    answer,
+                    begun,
+                    ended: machine_clock(),
+                });
+            }
+        }
+        history.calls.sort_by_key(|call| call.begun);
+        Ok(())
+    }
+}
+
+impl Drop for Round<'_> {
+    /// After an error, clients may wait for a daemon, and cannot be killed before it has answered.
+    fn drop(&mut self) {
+        self.frozen.clear();
+        for id in self.nodes.all() {
+            if self.clients[id - 1].is_some() {
+                drop(self.nodes.kill_pmxcfs(id));
+            }
+        }
+    }
+}
