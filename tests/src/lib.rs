@@ -4,6 +4,7 @@ pub mod agent;
 pub mod bench;
 pub mod cluster;
 pub mod compare;
+pub mod conflicts;
 pub mod corosync;
 pub mod daemon;
 pub mod files;

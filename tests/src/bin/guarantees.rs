@@ -10,7 +10,7 @@ use clap::Parser;
 
 use tests::agent::run_if_asked;
 use tests::daemon::peer_binary;
-use tests::guarantees::{CLIENT_OPTION, Plan, Report, run, run_clients};
+use tests::guarantees::{CLIENT_OPTION, Plan, Report, run, run_clients, run_offline};
 use tests::lab::{Requirement, require};
 
 /// Run clients on the mounts of real clusters while nodes, networks and disks fail, and check that
@@ -33,6 +33,9 @@ struct Arguments {
     /// Determines the faults of the first cluster; the others get the next numbers
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// Change nodes away from their cluster instead: local mode, forced quorum, repair and the like
+    #[arg(long)]
+    offline: bool,
     /// Cause only these faults
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     only: Vec<String>,
@@ -69,8 +72,9 @@ fn main() -> ExitCode {
 fn check(arguments: &Arguments) -> Result<bool> {
     require(&[Requirement::Root, Requirement::Fuse, Requirement::Network])?;
     let (plans, left) = (plans(arguments)?, &AtomicI64::new(arguments.faults));
+    let run = if arguments.offline { run_offline } else { run };
     let results: Vec<_> = thread::scope(|scope| {
-        let start = |plan| scope.spawn(move || run(plan, left, |line| println!("{line}")));
+        let start = |plan| scope.spawn(move || run(plan, left, say));
         let running: Vec<_> = plans.iter().map(start).collect();
         running.into_iter().map(|it| it.join()).collect()
     });
@@ -83,6 +87,10 @@ fn check(arguments: &Arguments) -> Result<bool> {
     }
     print!("\n{all}");
     errors.pop().map_or(Ok(all.failures.is_empty()), Err)
+}
+
+fn say(line: &str) {
+    println!("{line}");
 }
 
 fn plans(arguments: &Arguments) -> Result<Vec<Plan>> {

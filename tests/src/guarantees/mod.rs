@@ -8,6 +8,7 @@
 //! | `plan`, `report` | parameters and result |
 //! | `faults` | the sequence of faults, determined by the seed |
 //! | `round` | the course of a round |
+//! | `offline` | rounds of another kind, in which a node is changed away from the cluster |
 //! | `nodes` | daemons and disks |
 //! | `client`, `mount` | which calls are made, and how |
 //! | `call` | their record |
@@ -21,6 +22,7 @@ mod judge;
 mod model;
 mod mount;
 mod nodes;
+mod offline;
 mod plan;
 mod report;
 mod round;
@@ -34,9 +36,10 @@ use anyhow::Result;
 use nix::errno::Errno;
 
 use crate::lab::{Host, in_time};
+use crate::sim::rng::Rng;
 use call::{Answer, Call};
 pub use client::{CLIENT_OPTION, run_clients};
-use faults::Sequence;
+use faults::{Deck, Sequence};
 use nodes::Nodes;
 pub use plan::Plan;
 pub use report::Report;
@@ -51,18 +54,11 @@ const ROUND: Duration = Duration::from_secs(240);
 /// If the plan is invalid, or the cluster does not start.
 pub fn run(plan: &Plan, left: &AtomicI64, say: impl Fn(&str)) -> Result<Report> {
     let mut sequence = Sequence::new(plan)?;
-    let mut run = Run {
-        plan,
-        nodes: Nodes::start(plan)?,
-        report: Report::default(),
-        say: &say,
-        round: 0,
-        journal: Vec::new(),
-    };
-    while plan.keeps_going || run.report.failures.is_empty() {
+    let mut run = Run::start(plan, &say)?;
+    loop {
         let faults = sequence.round();
-        if left.fetch_sub(faults.len().try_into()?, Ordering::Relaxed) <= 0 {
-            break;
+        if !run.takes(faults.len(), left)? {
+            return Ok(run.report);
         }
         let names: Vec<_> = faults.iter().map(|it| it.kind.name()).collect();
         let (number, title) = (run.round, faults.iter().map(ToString::to_string));
@@ -71,6 +67,31 @@ pub fn run(plan: &Plan, left: &AtomicI64, say: impl Fn(&str)) -> Result<Report> 
             |nodes: &mut _, journal: &mut _| round::run(plan, nodes, number, &faults, journal);
         if let Some(history) = run.round(&names, &title, round)? {
             run.judge(&history)?;
+        }
+        run.round += 1;
+    }
+}
+
+/// Like [`run`], with nodes that are changed away from the cluster. Every acknowledged change must be
+/// in the final tree, be superseded by a change that saw it, or be a listed conflict.
+///
+/// # Errors
+/// If the plan is invalid, or the cluster does not start.
+pub fn run_offline(plan: &Plan, left: &AtomicI64, say: impl Fn(&str)) -> Result<Report> {
+    let kinds = offline::KINDS.map(|(kind, name)| ((kind, name), name));
+    let (mut deck, mut random) = (Deck::new(&kinds, &plan.only)?, Rng::new(plan.seed));
+    let mut run = Run::start(plan, &say)?;
+    while run.takes(1, left)? {
+        let ((kind, name), away) = (deck.draw(&mut random), 1 + random.index(plan.nodes));
+        let draws = (run.round, random.below(u64::MAX));
+        let round =
+            |nodes: &mut _, journal: &mut _| offline::run(nodes, (kind, away), draws, journal);
+        if let Some(outcome) = run.round(&[name], &format!("{name} of n{away}"), round)? {
+            run.count("acknowledged changes", outcome.acknowledged);
+            run.count("conflicts", outcome.conflicts);
+            if let Some(loss) = outcome.loss {
+                run.fail(&format!("change lost after {name}"), || loss, &[])?;
+            }
         }
         run.round += 1;
     }
@@ -88,7 +109,28 @@ struct Run<'a> {
     journal: Vec<String>,
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    fn start(plan: &'a Plan, say: &'a dyn Fn(&str)) -> Result<Self> {
+        Ok(Self {
+            plan,
+            nodes: Nodes::start(plan)?,
+            report: Report::default(),
+            say,
+            round: 0,
+            journal: Vec::new(),
+        })
+    }
+
+    /// Whether the cluster goes on with that many of the faults that are left.
+    fn takes(&self, count: usize, left: &AtomicI64) -> Result<bool> {
+        let is_wanted = self.plan.keeps_going || self.report.failures.is_empty();
+        Ok(is_wanted && left.fetch_sub(count.try_into()?, Ordering::Relaxed) > 0)
+    }
+
+    fn count(&mut self, outcome: &str, calls: usize) {
+        *self.report.calls.entry(outcome.to_owned()).or_default() += calls as u64;
+    }
+
     /// Does a round with faults of these names. If the cluster does not get through it, that is a
     /// violation, and the result is `None`.
     fn round<T>(
@@ -136,7 +178,7 @@ impl Run<'_> {
                 Answer::Unknown(it) | Answer::Failed(it) => format!("failed with {:?}", name(it)),
                 _ => "reads".to_owned(),
             };
-            *self.report.calls.entry(outcome).or_default() += 1;
+            self.count(&outcome, 1);
         }
         for violation in history.judge() {
             let kind = format!("{}: {:?}", violation.kind, violation.object);

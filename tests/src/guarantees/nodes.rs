@@ -9,6 +9,7 @@ use nix::sys::signal::Signal;
 use super::mount::DIRECTORY;
 use super::plan::Plan;
 use crate::cluster::{Cluster, SYNC_DEADLINE};
+use crate::conflicts;
 use crate::corosync::{Corosync, Settings, await_quorate, program_of};
 use crate::daemon::{MOUNT_POINT, Pmxcfs, STOP_DEADLINE, binary};
 use crate::lab::{Disk, Lab, Program};
@@ -165,7 +166,7 @@ impl Nodes {
             .all()
             .into_iter()
             .map(|id| format!("nodes/n{id}/qemu-server"));
-        for dir in guests.chain([DIRECTORY, "priv/lock", "priv/conflicts"].map(str::to_owned)) {
+        for dir in guests.chain([DIRECTORY, "priv/lock", conflicts::DIRECTORY].map(str::to_owned)) {
             let dir = self.cluster.path(1, dir);
             fs::create_dir_all(&dir)?;
             for entry in fs::read_dir(dir)? {

@@ -1,0 +1,274 @@
+//! Changes on both sides of a separation, and the rule that they must meet afterwards.
+//!
+//! A change reads its file first, and writes it back with one more number. So a file names all the
+//! changes that it supersedes.
+
+use std::fmt::{self, Write as _};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use anyhow::Result;
+
+use super::super::mount::DIRECTORY;
+use crate::conflicts::Conflict;
+use crate::files;
+use crate::sim::rng::Rng;
+
+/// Number of files, and of guests, in a round.
+const EACH: u32 = 4;
+
+/// A file or a guest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Item {
+    File(u32),
+    Guest(u32),
+}
+
+impl Item {
+    fn path(self, node: usize) -> String {
+        match self {
+            Self::File(number) => format!("{DIRECTORY}/{number}.cfg"),
+            Self::Guest(vmid) => format!("nodes/n{node}/qemu-server/{vmid}.conf"),
+        }
+    }
+}
+
+/// An item that exists.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Found {
+    path: String,
+    numbers: Vec<u32>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Action {
+    Write(u32),
+    Delete,
+    Move(String),
+}
+
+/// Where a change is made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Side {
+    /// With a quorum of copies. It must not become a conflict.
+    Cluster,
+    Offline,
+}
+
+#[derive(Clone, Debug)]
+struct Change {
+    side: Side,
+    item: Item,
+    saw: Option<Found>,
+    action: Action,
+    /// Otherwise its outcome is unknown.
+    is_acknowledged: bool,
+}
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {:?} of ", self.side, self.action)?;
+        match &self.saw {
+            Some(Found { path, numbers }) => write!(f, "{path} {numbers:?}")?,
+            None => write!(f, "absent {:?}", self.item)?,
+        }
+        match self.is_acknowledged {
+            true => Ok(()),
+            false => write!(f, ", outcome unknown"),
+        }
+    }
+}
+
+/// The changes of a round.
+#[derive(Debug)]
+pub(super) struct Ledger {
+    nodes: usize,
+    items: Vec<Item>,
+    changes: Vec<Change>,
+    number: u32,
+}
+
+impl Ledger {
+    pub(super) fn new(nodes: usize, round: u32) -> Self {
+        let numbers = (0..EACH).map(|index| 100 + round * EACH + index);
+        let items = numbers.flat_map(|it| [Item::File(it), Item::Guest(it)]);
+        Self {
+            nodes,
+            items: items.collect(),
+            changes: Vec::new(),
+            number: 0,
+        }
+    }
+
+    pub(super) fn acknowledged(&self) -> usize {
+        self.changes.iter().filter(|it| it.is_acknowledged).count()
+    }
+
+    fn find(&self, root: &Path, item: Item) -> io::Result<Option<Found>> {
+        for path in (1..=self.nodes).map(|node| item.path(node)) {
+            match fs::read_to_string(root.join(&path)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                text => {
+                    let numbers = numbers(&text?);
+                    return Ok(Some(Found { path, numbers }));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Makes a random change in a tree.
+    pub(super) fn change(&mut self, root: &Path, side: Side, random: &mut Rng) -> io::Result<()> {
+        let item = *random.pick(&self.items);
+        let saw = self.find(root, item)?;
+        let other = item.path(1 + random.index(self.nodes));
+        let path = root.join(saw.as_ref().map_or(&other, |it| &it.path));
+        let (action, result) = match (&saw, random.below(6)) {
+            (Some(_), 0) => (Action::Delete, fs::remove_file(path)),
+            (Some(found), 1 | 2) if found.path != other => {
+                let result = fs::rename(path, root.join(&other));
+                (Action::Move(other), result)
+            }
+            (_, way) => {
+                let text = self.next_text(saw.as_ref());
+                let result = if saw.is_some() && way == 3 {
+                    files::rewrite(&path, text.as_bytes())
+                } else {
+                    let temporary = path.with_extension(format!("tmp.{}", self.number));
+                    files::replace(&temporary, text.as_bytes())?;
+                    fs::rename(temporary, path)
+                };
+                (Action::Write(self.number), result)
+            }
+        };
+        let errno = result.as_ref().err().and_then(io::Error::raw_os_error);
+        if matches!(errno, None | Some(libc::EBUSY)) {
+            self.changes.push(Change {
+                side,
+                item,
+                saw,
+                action,
+                is_acknowledged: result.is_ok(),
+            });
+        }
+        result
+    }
+
+    /// Records an offline change of a random file of this tree, and returns its path and content.
+    /// The caller makes it.
+    pub(super) fn promise(&mut self, root: &Path, random: &mut Rng) -> Result<(String, String)> {
+        let item = self.items[2 * random.index(EACH as usize)];
+        let saw = self.find(root, item)?;
+        let text = self.next_text(saw.as_ref());
+        self.changes.push(Change {
+            side: Side::Offline,
+            item,
+            saw,
+            action: Action::Write(self.number),
+            is_acknowledged: true,
+        });
+        Ok((item.path(1), text))
+    }
+
+    fn next_text(&mut self, saw: Option<&Found>) -> String {
+        self.number += 1;
+        let numbers = saw.into_iter().flat_map(|it| &it.numbers);
+        let lines = numbers.chain([&self.number]).map(|it| format!("{it}\n"));
+        lines.collect()
+    }
+
+    /// Describes the first acknowledged change that is not in the tree, was not superseded by a
+    /// change that saw it, and is not a conflict. With `cluster_stands`, conflicts only excuse
+    /// offline changes.
+    pub(super) fn loss(
+        &self,
+        root: &Path,
+        conflicts: &[Conflict],
+        cluster_stands: bool,
+    ) -> Result<Option<String>> {
+        for item in &self.items {
+            let end = self.find(root, *item)?;
+            let is_item = |it: &&Conflict| (1..=self.nodes).any(|node| item.path(node) == it.path);
+            let conflicts: Vec<_> = conflicts.iter().filter(is_item).collect();
+            let changes: Vec<_> = self.changes.iter().filter(|it| it.item == *item).collect();
+            let is_lost = |at: &usize| {
+                let (change, later) = (changes[*at], &changes[at + 1..]);
+                let may_conflict = change.side == Side::Offline || !cluster_stands;
+                let conflicts = if may_conflict { &conflicts[..] } else { &[] };
+                change.is_acknowledged && !is_kept(change, later, end.as_ref(), conflicts)
+            };
+            if let Some(lost) = (0..changes.len()).find(is_lost) {
+                let mut text = String::new();
+                for (at, change) in changes.iter().enumerate() {
+                    let mark = if at == lost { "   <- lost" } else { "" };
+                    writeln!(text, "  {change}{mark}")?;
+                }
+                writeln!(text, "  in the end: {end:?}\n  conflicts: {conflicts:?}")?;
+                return Ok(Some(text));
+            }
+        }
+        Ok(None)
+    }
+}
+
+fn numbers(text: &str) -> Vec<u32> {
+    text.lines().filter_map(|line| line.parse().ok()).collect()
+}
+
+fn is_kept(
+    change: &Change,
+    later: &[&Change],
+    end: Option<&Found>,
+    conflicts: &[&Conflict],
+) -> bool {
+    let has = |found: Option<&Found>, number| found.is_some_and(|it| it.numbers.contains(number));
+    match &change.action {
+        Action::Write(number) => {
+            let mut kept = conflicts.iter().filter_map(|it| it.content.as_deref());
+            let deleted =
+                |it: &&Change| it.action == Action::Delete && has(it.saw.as_ref(), number);
+            has(end, number)
+                || later.iter().any(deleted)
+                || kept.any(|text| numbers(text).contains(number))
+        }
+        Action::Delete => {
+            let mut deleted = change.saw.iter().flat_map(|it| &it.numbers);
+            !conflicts.is_empty() || !deleted.any(|number| has(end, number))
+        }
+        Action::Move(to) => {
+            let is_there = |found: Option<&Found>| found.is_some_and(|it| it.path == *to);
+            let leaves =
+                |it: &&Change| !matches!(it.action, Action::Write(_)) && is_there(it.saw.as_ref());
+            is_there(end) || later.iter().any(leaves) || !conflicts.is_empty()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replaced_tree_is_loss_unless_listed() {
+        let [cluster, offline] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (cluster, offline) = (cluster.path(), offline.path());
+        for dir in [DIRECTORY, "nodes/n1/qemu-server", "nodes/n2/qemu-server"] {
+            fs::create_dir_all(cluster.join(dir)).unwrap();
+        }
+        let (mut ledger, mut random) = (Ledger::new(2, 0), Rng::new(1));
+        for _ in 0..100 {
+            ledger.change(cluster, Side::Cluster, &mut random).unwrap();
+            assert_eq!(ledger.loss(cluster, &[], true).unwrap(), None);
+        }
+        assert!(ledger.loss(offline, &[], true).unwrap().is_some());
+
+        let (path, text) = ledger.promise(offline, &mut random).unwrap();
+        let listed = |text: &str| {
+            let (path, content) = (path.clone(), Some(text.to_owned()));
+            ledger.loss(cluster, &[Conflict { path, content }], true)
+        };
+        assert!(listed("0\n").unwrap().unwrap().contains("<- lost"));
+        assert_eq!(listed(&text).unwrap(), None);
+    }
+}
