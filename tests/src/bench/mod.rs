@@ -4,6 +4,7 @@
 //! and starts with a different directory, so that noise affects all of them equally. Everything
 //! happens in a dedicated directory in each target, which is removed at the end.
 
+mod etcd;
 mod nodes;
 mod op;
 mod report;
@@ -71,10 +72,30 @@ pub fn run(targets: &[Target], plan: &Plan, stop: &AtomicBool) -> Result<Report>
 /// Measures one kind of operation on one target: prepares, runs, checks and cleans up.
 fn measure(target: &Target, kind: Op, ops: u32, series: &mut Series) -> Result<()> {
     let count = kind.count(ops);
-    kind.prepare(target.work())?;
+    let Some(etcd) = target.etcd() else {
+        kind.prepare(target.work())?;
+        record(target, series, || kind.run(target.work(), count))?;
+        kind.check(target.work(), count)?;
+        return kind.tidy(target.work());
+    };
+    // Its only way to change a key is synced.
+    if matches!(kind, Op::Overwrite | Op::Fsync) {
+        let put = |i| op::timed(|| etcd.put(&op::content(i)));
+        record(target, series, || (0..count).map(put).collect())?;
+        etcd.check(&op::content(count - 1))?;
+    }
+    Ok(())
+}
+
+/// Adds the durations that `run` returns, and what the daemon needs for it.
+fn record(
+    target: &Target,
+    series: &mut Series,
+    run: impl FnOnce() -> Result<Vec<Duration>>,
+) -> Result<()> {
     let before = target.usage()?;
     let start = now();
-    let latencies = kind.run(target.work(), count)?;
+    let latencies = run()?;
     series.wall += start.elapsed();
     let used = target.usage()?.since(&before);
     series.latencies.extend(latencies);
@@ -82,8 +103,7 @@ fn measure(target: &Target, kind: Op, ops: u32, series: &mut Series) -> Result<(
     series.usage.wchar += used.wchar;
     series.usage.cpu += used.cpu;
     series.usage.rss = used.rss;
-    kind.check(target.work(), count)?;
-    kind.tidy(target.work())
+    Ok(())
 }
 
 #[cfg(test)]

@@ -52,14 +52,20 @@ pub enum Op {
     Parallel,
     /// Sixteen writers, each replacing its own file by tmp+rename, all in one directory.
     Replacers,
+    /// Replace the 400 bytes of a file (open, truncate, write, close); a put for etcd.
+    Overwrite,
+    /// The same with fsync; also a put for etcd.
+    Fsync,
 }
 
 impl Op {
     /// All kinds, in the order in which they are measured.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::Create,
         Self::Replace,
         Self::Append,
+        Self::Overwrite,
+        Self::Fsync,
         Self::Read,
         Self::Stat,
         Self::Readdir,
@@ -76,6 +82,8 @@ impl Op {
             Self::Create => "create",
             Self::Replace => "replace",
             Self::Append => "append",
+            Self::Overwrite => "overwrite",
+            Self::Fsync => "with fsync",
             Self::Read => "read",
             Self::Stat => "stat",
             Self::Readdir => "readdir",
@@ -104,7 +112,7 @@ impl Op {
     /// Creates what the operation needs.
     pub(super) fn prepare(self, work: &Path) -> Result<()> {
         match self {
-            Self::Replace => fs::write(file(work, 0), b"old")?,
+            Self::Replace | Self::Overwrite | Self::Fsync => fs::write(file(work, 0), b"old")?,
             Self::Append => fs::write(file(work, 0), b"")?,
             Self::Parallel | Self::Replacers => {
                 for writer in 0..WRITERS {
@@ -130,7 +138,8 @@ impl Op {
         match self {
             Self::Create => Ok(files::create_with(&file(work, i), &content(i))?),
             Self::Replace | Self::Replacers => replace(&file(work, 0), &content(i)),
-            Self::Parallel => rewrite(&file(work, 0), &content(i)),
+            Self::Overwrite | Self::Parallel => rewrite(&file(work, 0), &content(i)),
+            Self::Fsync => rewrite_synced(&file(work, 0), &content(i)),
             Self::Append => Ok(files::append(&file(work, 0), &line(i))?),
             Self::Read => read(&work.join(format!("read/{}", i % READ_FILES))),
             Self::Stat => stat(&work.join(format!("read/{}", i % READ_FILES))),
@@ -149,7 +158,7 @@ impl Op {
         let last = count.saturating_sub(1);
         match self {
             Self::Create => same(&file(work, last), &content(last)),
-            Self::Replace => same(&file(work, 0), &content(last)),
+            Self::Replace | Self::Overwrite | Self::Fsync => same(&file(work, 0), &content(last)),
             Self::Append => {
                 let lines: Vec<u8> = (0..count).flat_map(line).collect();
                 same(&file(work, 0), &lines)
@@ -175,7 +184,7 @@ impl Op {
     }
 }
 
-fn timed(operation: impl FnOnce() -> Result<()>) -> Result<Duration> {
+pub(super) fn timed(operation: impl FnOnce() -> Result<()>) -> Result<Duration> {
     let start = now();
     operation()?;
     Ok(start.elapsed())
@@ -211,7 +220,7 @@ fn file(work: &Path, i: u32) -> PathBuf {
 }
 
 /// Content that differs for each operation, so that each one is a change.
-fn content(i: u32) -> Vec<u8> {
+pub(super) fn content(i: u32) -> Vec<u8> {
     let mut text = format!("# change {i}\n").into_bytes();
     text.resize(SMALL, b'c');
     text
@@ -232,6 +241,13 @@ fn replace(path: &Path, data: &[u8]) -> Result<()> {
 
 fn rewrite(path: &Path, data: &[u8]) -> Result<()> {
     Ok(files::rewrite(path, data)?)
+}
+
+fn rewrite_synced(path: &Path, data: &[u8]) -> Result<()> {
+    let mut file = OpenOptions::new().write(true).truncate(true).open(path)?;
+    file.write_all(data)?;
+    file.sync_all()?;
+    Ok(files::close(file)?)
 }
 
 fn read(path: &Path) -> Result<()> {

@@ -59,7 +59,9 @@ impl Report {
     ) -> Result<Self> {
         let mut rows = Vec::new();
         for (kind, row) in plan.kinds.iter().zip(series) {
-            let first = row.first().map_or(0.0, Series::ops_per_second);
+            // etcd lacks most kinds.
+            let first = row.iter().find(|series| !series.latencies.is_empty());
+            let first = first.map_or(0.0, Series::ops_per_second);
             for (target, series) in targets.iter().zip(row) {
                 if !series.latencies.is_empty() {
                     rows.push(Row::new(*kind, target, series, first));

@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use anyhow::{Context, Error, Result, bail};
 
+use super::etcd::Etcd;
 use super::nodes::Nodes;
 use crate::process::Usage;
 
@@ -34,6 +35,8 @@ pub enum Source {
     /// A `pmxcfs` to be started on test hosts, and the messaging daemons of its cluster, as in
     /// [`Settings::messaging`](crate::corosync::Settings::messaging). Without them, it runs alone.
     Program(PathBuf, Option<String>),
+    /// A program named `etcd`, to be started as a cluster on test hosts.
+    Etcd(PathBuf),
 }
 
 impl FromStr for TargetSpec {
@@ -51,7 +54,9 @@ impl FromStr for TargetSpec {
         if name.is_empty() || path.is_empty() || after == Some("") {
             bail!("'{text}' is not {expected}");
         }
-        let source = if Path::new(path).is_file() {
+        let source = if Path::new(rest).is_file() && Path::new(rest).ends_with("etcd") {
+            Source::Etcd(Path::new(rest).canonicalize()?)
+        } else if Path::new(path).is_file() {
             // The hosts have a different working directory.
             Source::Program(Path::new(path).canonicalize()?, after.map(str::to_owned))
         } else {
@@ -75,6 +80,8 @@ pub struct Target {
     pid: Option<u32>,
     /// Serve the directory; they end with the target.
     _nodes: Option<Nodes>,
+    /// Measured instead of a directory.
+    etcd: Option<Etcd>,
 }
 
 impl Target {
@@ -91,6 +98,16 @@ impl Target {
                 let nodes = Nodes::start(program, messaging.as_deref(), count)?;
                 (nodes.dir(), Some(nodes.pid()?), Some(nodes))
             }
+            Source::Etcd(program) => {
+                let etcd = Etcd::start(program, count)?;
+                return Ok(Self {
+                    name: spec.name.clone(),
+                    work: PathBuf::new(),
+                    pid: Some(etcd.pid()),
+                    _nodes: None,
+                    etcd: Some(etcd),
+                });
+            }
         };
         let work = dir.join(format!("bench-{}", std::process::id()));
         fs::create_dir(&work).with_context(|| format!("cannot create {}", work.display()))?;
@@ -99,6 +116,7 @@ impl Target {
             work,
             pid,
             _nodes: nodes,
+            etcd: None,
         };
         target.fill()?;
         target.usage()?;
@@ -130,6 +148,10 @@ impl Target {
         self.pid.is_some()
     }
 
+    pub(super) fn etcd(&self) -> Option<&Etcd> {
+        self.etcd.as_ref()
+    }
+
     /// Directory in which the operations work.
     pub(super) fn work(&self) -> &Path {
         &self.work
@@ -143,7 +165,9 @@ impl Target {
 
 impl Drop for Target {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.work) {
+        if self.etcd.is_none()
+            && let Err(error) = fs::remove_dir_all(&self.work)
+        {
             eprintln!(
                 "cannot remove {}: {error}; remove it manually",
                 self.work.display()

@@ -31,7 +31,8 @@ struct Arguments {
     nodes: u8,
     /// NAME=PROGRAM starts this pmxcfs on a standalone node, NAME=PROGRAM:MESSAGING starts a cluster
     /// on 'corosync', 'corosync-lite' or the program at a path. NAME=DIR or NAME=DIR:PID is a
-    /// mounted directory, with the PID of the daemon that serves it
+    /// mounted directory, with the PID of the daemon that serves it. A PROGRAM named 'etcd' is
+    /// started as a cluster of etcd
     #[arg(required = true, value_name = "TARGET")]
     targets: Vec<TargetSpec>,
 }
