@@ -10,7 +10,8 @@
 //!   group.
 //! - All members of a ring agree on its members, and those that moved along together agree on who
 //!   did.
-//! - Rings that are quorate at the same time have a member in common.
+//! - Any two quorate rings have a member in common; with a tie breaker, those that are quorate at
+//!   the same time.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +28,7 @@ use corosync_lite::{
     wire::{NodeId, RingId},
 };
 
-use super::options::{Fault, Options};
+use super::options::{Fault, Options, Votes};
 use crate::sim::{check::Failure, rng::Rng};
 
 mod spans;
@@ -115,6 +116,8 @@ pub(super) struct Checker {
     /// An event held back by a defect.
     pub(super) held: Option<(ClientId, Event)>,
     is_safe: bool,
+    /// Half of the nodes may then be quorate after a majority of others was.
+    breaks_ties: bool,
     forgets: bool,
     failure: Option<Failure>,
     lives: BTreeMap<u32, Life>,
@@ -136,6 +139,7 @@ impl Checker {
             counts: Counts::default(),
             held: None,
             is_safe: options.votes.is_safe(),
+            breaks_ties: options.votes == Votes::TieBreaker,
             forgets: options.has(Fault::CrashAndForget),
             failure: None,
             lives: BTreeMap::new(),
@@ -498,7 +502,11 @@ impl Checker {
         };
         let lives = self.lives.values();
         let lives = lives.filter(|life| life.is_synchronized && life.is_quorate);
-        if let Some(other) = lives.filter_map(|life| life.ring).find(is_disjoint) {
+        let other = match self.breaks_ties {
+            true => lives.filter_map(|life| life.ring).find(is_disjoint),
+            false => self.quorate.iter().copied().find(is_disjoint),
+        };
+        if let Some(other) = other {
             let members = [ring, other].map(|ring| &self.members[&ring]);
             self.fail("only one partition is quorate", format!("{members:?}"));
         }
