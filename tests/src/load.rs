@@ -2,8 +2,8 @@
 //!
 //! Each writer has its own directory and knows its expected content. A change that failed may or
 //! may not have been applied: both are allowed then, but nothing in between, and the names involved
-//! are not changed until they have been checked. If a test expects it, the last changes acknowledged
-//! on a node before it was isolated may be lost: messages are ordered before it is known who has
+//! are not changed until they have been checked. Next to another implementation, the last changes
+//! acknowledged on a node before it was isolated may be lost: it answers before it is known who has
 //! received them. A change that fails or takes long shows that the node may have been isolated.
 //!
 //! Invariant: [`Writer::check`] accepts everything that a correct file system can show, regardless

@@ -44,8 +44,8 @@ const KINDS: [Kind; 8] = [
 ];
 
 impl Kind {
-    /// Whether the node may lose contact with the others, and with it the last change acknowledged
-    /// there.
+    /// Whether the node may lose contact with the others, and next to another implementation
+    /// the last change acknowledged there.
     pub(super) fn isolates(self) -> bool {
         use Kind::{Cut, FreezeMessaging, KillMessaging, PowerLoss};
         matches!(self, Cut | FreezeMessaging | KillMessaging | PowerLoss)
@@ -174,8 +174,8 @@ impl Faults {
         Ok(ended)
     }
 
-    /// The nodes that may lose contact with the others, and with it the last change acknowledged
-    /// there. If there are two, the third one is alone.
+    /// The nodes that may lose contact with the others, and next to another implementation
+    /// the last change acknowledged there. If there are two, the third one is alone.
     pub(super) fn isolated(&self) -> Vec<usize> {
         let all = self.all.iter().filter(|fault| fault.kind.isolates());
         let nodes: Vec<_> = all.map(|fault| fault.node).collect();

@@ -41,8 +41,8 @@ impl Locks {
         })
     }
 
-    /// Runs the clients while `work` runs. Nodes in `isolated` only read: their last change may be lost.
-    /// If that was taking the lock, they would release that of another node.
+    /// Runs the clients while `work` runs. Nodes in `isolated`, of a cluster with another
+    /// implementation, only read: if they lost the lock, they would release that of another node.
     pub(super) fn during(
         &self,
         roots: &[(usize, PathBuf)],

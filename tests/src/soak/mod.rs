@@ -96,7 +96,7 @@ fn rounds(plan: &Plan, hosts: &mut Hosts, report: &mut Report, say: impl Fn(&str
         }
         let programs = NODES.map(|id| hosts.cluster.lab.host(id).programs());
         let took = in_time(ROUND, &programs, || {
-            round(hosts, &mut writers, &locks, &faults)
+            round(plan, hosts, &mut writers, &locks, &faults)
         })
         .with_context(|| format!("{:.0} s: {faults}", start.elapsed().as_secs_f64()))?;
         report.add(&faults, took, writers.acknowledged());
@@ -118,12 +118,17 @@ fn rounds(plan: &Plan, hosts: &mut Hosts, report: &mut Report, say: impl Fn(&str
 /// Causes faults under load, compares everything afterwards, and returns how long it took until
 /// the nodes were in sync.
 fn round(
+    plan: &Plan,
     hosts: &mut Hosts,
     writers: &mut Writers,
     locks: &Locks,
     faults: &Faults,
 ) -> Result<Duration> {
-    let isolated = faults.isolated();
+    // Only the old protocol loses the last changes of an isolated node.
+    let isolated = match plan.peer {
+        Some(_) => faults.isolated(),
+        None => Vec::new(),
+    };
     writers.set_loses_last(&isolated);
     let mut in_sync = Ok(Duration::ZERO);
     let roots = hosts.roots();

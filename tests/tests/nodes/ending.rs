@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{self, Read as _, Write as _};
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
@@ -13,7 +12,6 @@ use nix::unistd::gettid;
 use tests::cluster::{Cluster, SYNC_DEADLINE};
 use tests::files;
 use tests::lab::Host;
-use tests::load::IN_A_ROW;
 use tests::quorum::QuorumView;
 use tests::wait::{eventually, now};
 
@@ -27,7 +25,7 @@ const STOP_LIMIT: Duration = Duration::from_secs(10);
 const ANSWER_LIMIT: Duration = Duration::from_secs(15);
 /// A token that has been away for so long does not come back: it goes round in a few milliseconds
 /// while changes are made.
-const TOKEN_LOST_MS: u64 = 500;
+const TOKEN_LOST: Duration = Duration::from_millis(500);
 
 #[test]
 fn shutdown_ignores_blocked_changes() {
@@ -53,15 +51,11 @@ fn a_cut_during_a_change(cluster: &mut Cluster) {
         let lone = cluster.path(1, "lone");
         let many = cluster.path(2, "many");
         let file = cluster.path(1, "f");
-        let create = scope.spawn(move || last_errno(|name| files::create_new(&lone.join(name))));
-        let rewrite = scope.spawn(move || last_errno(|_| files::rewrite(&file, b"lost")));
-        // More changes than the minority can make, so that this tree is the newer one.
-        let majority = scope.spawn(move || {
-            (0..IN_A_ROW).try_for_each(|_| files::replace(&many, b"first"))?;
-            files::replace(&many, b"kept")
-        });
-        assert_eq!(create.join().unwrap(), Errno::EACCES);
-        assert_eq!(rewrite.join().unwrap(), Errno::EACCES);
+        let create = scope.spawn(move || files::create_new(&lone.join("lost")));
+        let rewrite = scope.spawn(move || files::rewrite(&file, b"lost"));
+        let majority = scope.spawn(move || files::replace(&many, b"kept"));
+        assert_refused(create.join().unwrap());
+        assert_refused(rewrite.join().unwrap());
         majority.join().unwrap().unwrap();
     });
     assert!(start.elapsed() < ANSWER_LIMIT, "{:?}", start.elapsed());
@@ -79,23 +73,16 @@ fn a_cut_that_is_noticed_late(cluster: &mut Cluster) {
     let (tell, told) = mpsc::channel();
     let Cluster { lab, pmxcfs, .. } = cluster;
     let daemon = pmxcfs[2].as_ref().unwrap().program();
-    let accepted = AtomicU8::new(0);
     lab.isolate(3).unwrap();
     thread::scope(|scope| {
         let last = scope.spawn(|| {
             tell.send(gettid()).unwrap();
-            loop {
-                let number = accepted.load(Ordering::Relaxed);
-                files::create_new(&lone.join(number.to_string()))?;
-                accepted.store(number + 1, Ordering::Relaxed);
-            }
+            files::create_new(&lone.join("lost"))
         });
         let thread = told.recv().unwrap();
-        await_lost_token(lab.host(3));
-        let mut before = None;
+        await_token_away(lab.host(3), TOKEN_LOST);
         eventually(ANSWER_LIMIT, "a change that waits", || {
-            let last = before.replace(accepted.load(Ordering::Relaxed));
-            last == before && is_in(thread, libc::SYS_openat)
+            is_in(thread, libc::SYS_openat)
         })
         .unwrap();
         daemon.freeze().unwrap();
@@ -110,17 +97,14 @@ fn a_cut_that_is_noticed_late(cluster: &mut Cluster) {
             .unwrap();
         }
         daemon.thaw().unwrap();
-        let end: io::Result<()> = last.join().unwrap();
-        assert_eq!(files::errno(end), Errno::EACCES);
+        assert_refused(last.join().unwrap());
     });
-    assert!(accepted.into_inner() <= IN_A_ROW);
     cluster.await_in_sync().unwrap();
     cluster.await_equal().unwrap();
 }
 
-/// Waits until an isolated node has no token any more. With the last one it orders a few changes alone;
-/// later ones wait until a ring forms, and fail then.
-fn await_lost_token(host: &Host) {
+/// Waits until a node has not had the token for that long. From then on its changes wait for one.
+pub(crate) fn await_token_away(host: &Host, time: Duration) {
     eventually(ANSWER_LIMIT, "the loss of the token", || {
         let key = "stats.srp.time_since_token_last_received";
         let age = host.sh_ok(&format!("corosync-cmapctl -m stats -g {key}"));
@@ -128,17 +112,16 @@ fn await_lost_token(host: &Host) {
             .ok()
             .and_then(|age| age.rsplit(' ').next()?.trim().parse().ok());
         // If this process gets no CPU time for a while, the node has formed a ring of its own.
-        age.is_some_and(|age: u64| age > TOKEN_LOST_MS)
+        age.is_some_and(|age: u64| Duration::from_millis(age) > time)
             || QuorumView::of(host).is_ok_and(|state| !state.quorate)
     })
     .unwrap();
 }
 
-/// The error of a change that is repeated while it succeeds: the token that a node has at the moment of
-/// the cut orders a few more changes, which only this node receives. No other token comes.
-fn last_errno(mut change: impl FnMut(&str) -> io::Result<()>) -> Errno {
-    let accepted = (0..IN_A_ROW).try_for_each(|number| change(&number.to_string()));
-    files::errno(accepted.and_then(|()| change("last")))
+/// An isolated node acknowledges nothing. What it has ordered with its last token has an unknown outcome.
+fn assert_refused(result: io::Result<()>) {
+    let errno = files::errno(result);
+    assert!(matches!(errno, Errno::EACCES | Errno::EBUSY), "{errno}");
 }
 
 fn an_end_with_open_files(cluster: &mut Cluster) {
@@ -169,7 +152,7 @@ fn an_end_with_open_files(cluster: &mut Cluster) {
 
 fn an_end_during_a_change(cluster: &mut Cluster) {
     cluster.lab.isolate(3).unwrap();
-    await_lost_token(cluster.lab.host(3));
+    await_token_away(cluster.lab.host(3), TOKEN_LOST);
     let path = cluster.path(3, "blocked");
     thread::scope(|scope| {
         let (sender, receiver) = mpsc::channel();

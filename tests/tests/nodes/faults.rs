@@ -174,7 +174,7 @@ fn killed_daemons_lose_no_acknowledged_change() {
         load.check(&cluster);
     }
     for id in NODES {
-        load.during_loss_of(&[id], |progress| {
+        load.during(|progress| {
             drop(cluster.corosync[id - 1].take());
             cluster.await_writable(id, false).unwrap();
             progress.await_more(20).unwrap();
@@ -193,7 +193,7 @@ fn cut_links_lose_no_acknowledged_change() {
     };
     let mut load = Load::new(&cluster, &NODES);
     for id in NODES {
-        load.during_loss_of(&[id], |progress| {
+        load.during(|progress| {
             cluster.lab.isolate(id).unwrap();
             cluster.await_writable(id, false).unwrap();
             progress.await_more(20).unwrap();
@@ -202,9 +202,7 @@ fn cut_links_lose_no_acknowledged_change() {
         });
         load.check(&cluster);
     }
-    // With this much loss, node 1 may also be isolated, since there is little time for
-    // retransmissions.
-    load.during_loss_of(&[1, 2], |_| {
+    load.during(|_| {
         for id in NODES {
             cluster.lab.flap(id, 0, 5).unwrap();
             cluster.lab.flap(id, 1, 5).unwrap();
