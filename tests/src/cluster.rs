@@ -59,16 +59,7 @@ impl Cluster {
     /// # Errors
     /// If a daemon does not start.
     pub fn over(lab: Lab, corosync: Vec<Corosync>, binaries: &[PathBuf]) -> Result<Self> {
-        let messaging = corosync.iter().map(|it| it.path().to_owned()).collect();
-        let corosync = corosync.into_iter().map(Some).collect();
-        let pmxcfs = binaries.iter().map(|_| None).collect();
-        let mut cluster = Self {
-            pmxcfs,
-            corosync,
-            lab,
-            binaries: binaries.to_vec(),
-            messaging,
-        };
+        let mut cluster = Self::without_pmxcfs(lab, corosync, binaries);
         for (host, binary) in cluster.lab.hosts().iter().zip(binaries) {
             cluster.pmxcfs[host.id() - 1] = Some(Pmxcfs::spawn(host, binary, &[])?);
         }
@@ -77,6 +68,18 @@ impl Cluster {
         }
         cluster.await_in_sync()?;
         Ok(cluster)
+    }
+
+    /// Hosts that already run Corosync, for a test that starts each pmxcfs itself.
+    #[must_use]
+    pub fn without_pmxcfs(lab: Lab, corosync: Vec<Corosync>, binaries: &[PathBuf]) -> Self {
+        Self {
+            pmxcfs: binaries.iter().map(|_| None).collect(),
+            messaging: corosync.iter().map(|it| it.path().to_owned()).collect(),
+            corosync: corosync.into_iter().map(Some).collect(),
+            lab,
+            binaries: binaries.to_vec(),
+        }
     }
 
     /// Starts pmxcfs on a node where it is not running.

@@ -5,12 +5,16 @@
     reason = "functions that tests share fail the test as tests do"
 )]
 
+mod acknowledged;
 mod age_of_locks;
 mod conf;
 mod disk;
 mod ending;
+mod failed_disk;
 mod faults;
 mod mixed;
 mod operations;
+mod recipes;
 mod replacement;
+mod returning;
 mod support;

@@ -7,8 +7,10 @@ use anyhow::{Result, ensure};
 use nix::unistd::Pid;
 use tests::cluster::{Cluster, SYNC_DEADLINE};
 use tests::compare::equal_trees;
+use tests::conflicts::{self, Conflict, await_merged};
 use tests::corosync::Settings;
 use tests::daemon::binary;
+use tests::files;
 use tests::lab::{Requirement, available};
 use tests::wait::eventually_ok;
 use tests::writers::{Progress, Writers};
@@ -70,6 +72,84 @@ pub(crate) fn gone_on_all(cluster: &Cluster, path: &str) {
     });
 }
 
+/// Checks that a file has this content on every node.
+pub(crate) fn has_everywhere(cluster: &Cluster, path: &str, text: &str) {
+    for id in NODES {
+        let found = fs::read_to_string(cluster.path(id, path));
+        assert_eq!(found.ok().as_deref(), Some(text), "{path} on n{id}");
+    }
+}
+
+/// The file of a guest of `node` in the mount of node `on`. Its directory is created.
+pub(crate) fn guest(cluster: &Cluster, on: usize, node: usize, vmid: u32) -> PathBuf {
+    let dir = cluster.path(on, format!("nodes/n{node}/qemu-server"));
+    fs::create_dir_all(&dir).unwrap();
+    dir.join(format!("{vmid}.conf"))
+}
+
+/// Writes a file on a node, and creates its directory.
+pub(crate) fn write(cluster: &Cluster, id: usize, path: &str, text: &str) {
+    let path = cluster.path(id, path);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    files::unshared(|| files::replace(&path, text.as_bytes())).unwrap();
+}
+
+/// As [`write`], after so many other versions that this tree has the highest counter.
+pub(crate) fn write_often(cluster: &Cluster, id: usize, path: &str, text: &str) {
+    (0..50).for_each(|number| write(cluster, id, path, &number.to_string()));
+    write(cluster, id, path, text);
+}
+
+/// Runs a script on a node, with the `pmxcfs` under test, and returns its output.
+pub(crate) fn sh(cluster: &Cluster, id: usize, script: &str) -> String {
+    let pmxcfs = format!("pmxcfs() {{ '{}' \"$@\"; }}", binary().unwrap().display());
+    let script = format!("set -e; {pmxcfs}; {script}");
+    cluster.lab.host(id).sh_ok(&script).unwrap()
+}
+
+/// The log of a node's pmxcfs.
+pub(crate) fn log(cluster: &Cluster, id: usize) -> String {
+    cluster.pmxcfs[id - 1].as_ref().unwrap().program().log()
+}
+
+/// Stops a node's pmxcfs if it runs.
+pub(crate) fn stop(cluster: &mut Cluster, id: usize) {
+    if let Some(daemon) = cluster.pmxcfs[id - 1].take() {
+        assert!(daemon.stop().unwrap().success());
+    }
+}
+
+/// Does `work` while a node is in local mode. Its pmxcfs is stopped afterwards.
+pub(crate) fn in_local_mode(cluster: &mut Cluster, id: usize, work: impl FnOnce(&Cluster)) {
+    stop(cluster, id);
+    cluster.start_pmxcfs(id, &["-l"]).unwrap();
+    work(cluster);
+    stop(cluster, id);
+}
+
+/// Makes a node that is alone writable, as `pvecm expected 1` does.
+pub(crate) fn force_quorum(cluster: &Cluster, id: usize) {
+    cluster.await_writable(id, false).unwrap();
+    let host = cluster.lab.host(id);
+    let force = || host.sh_ok("corosync-quorumtool -e 1");
+    eventually_ok(SYNC_DEADLINE, "one expected vote", force).unwrap();
+    cluster.await_writable(id, true).unwrap();
+}
+
+/// Starts all stopped daemons, waits until everything is merged, and returns the conflicts.
+pub(crate) fn merged(cluster: &mut Cluster) -> Vec<Conflict> {
+    for id in NODES {
+        if cluster.corosync[id - 1].is_none() {
+            cluster.start_corosync(id).unwrap();
+        }
+        if cluster.pmxcfs[id - 1].is_none() {
+            cluster.start_pmxcfs(id, &[]).unwrap();
+        }
+    }
+    await_merged(cluster).unwrap();
+    conflicts::open(cluster.lab.host(2)).unwrap()
+}
+
 /// Returns whether a thread of this process is blocked in a system call, or has exited.
 pub(crate) fn is_in(thread: Pid, call: i64) -> bool {
     let current = fs::read_to_string(format!("/proc/self/task/{thread}/syscall"));
@@ -90,8 +170,8 @@ impl Load {
         Self(Writers::new(roots).unwrap().with_peers(peers))
     }
 
-    /// As [`Load::during`], while some nodes lose contact with the others. The last changes
-    /// acknowledged there before the loss may be lost.
+    /// As [`Load::during`], while some nodes of a mixed cluster lose contact with the others. The
+    /// old protocol may lose the last changes that were acknowledged there.
     pub(crate) fn during_loss_of(&mut self, cut: &[usize], disturb: impl FnOnce(&Progress)) {
         self.0.set_loses_last(cut);
         self.during(disturb);

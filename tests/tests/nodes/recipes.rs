@@ -1,0 +1,161 @@
+//! The recovery recipes of the manual and of Proxmox VE's documentation.
+
+use std::fs;
+
+use tests::cluster::{Cluster, SYNC_DEADLINE};
+use tests::corosync::{Corosync, Settings};
+use tests::daemon::{Pmxcfs, binary};
+use tests::files;
+use tests::lab::{Lab, available};
+use tests::sample::{sample_tree, write_sample_tree};
+use tests::wait::eventually;
+
+use crate::support::{
+    ALL, NODES, force_quorum, guest, has_everywhere, in_local_mode, merged, sh, stop, three_nodes,
+    write, write_often,
+};
+
+fn has_sample_tree(cluster: &Cluster) {
+    for (path, text) in sample_tree() {
+        has_everywhere(cluster, path, &text);
+    }
+}
+
+/// Stops both daemons of a node.
+fn shut_down(cluster: &mut Cluster, id: usize) {
+    stop(cluster, id);
+    cluster.corosync[id - 1].take().unwrap().stop().unwrap();
+}
+
+fn start(cluster: &mut Cluster, id: usize) {
+    cluster.start_corosync(id).unwrap();
+    cluster.start_pmxcfs(id, &[]).unwrap();
+}
+
+#[test]
+fn locally_repaired_configuration_reaches_cluster() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    let mut settings = Settings::new(3);
+    settings.config_version += 1;
+    settings.totem = vec!["token_retransmits_before_loss_const: 6".to_owned()];
+    let text = settings.render();
+    in_local_mode(&mut cluster, 3, |cluster| {
+        write(cluster, 3, "corosync.conf", &text);
+        write_often(cluster, 1, "f", "text");
+    });
+    assert_eq!(merged(&mut cluster), []);
+    has_everywhere(&cluster, "corosync.conf", &text);
+    has_everywhere(&cluster, "f", "text");
+    for host in cluster.lab.hosts() {
+        let file = host.path("/etc/corosync/corosync.conf");
+        let is_new = || fs::read_to_string(&file).is_ok_and(|found| found == text);
+        eventually(SYNC_DEADLINE, "the file of Corosync", is_new).unwrap();
+    }
+}
+
+#[test]
+fn separated_node_is_standalone() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    write_sample_tree(&cluster.path(1, "")).unwrap();
+    shut_down(&mut cluster, 3);
+    in_local_mode(&mut cluster, 3, |cluster| {
+        sh(
+            cluster,
+            3,
+            "rm /etc/pve/corosync.conf; rm -r /etc/corosync/*",
+        );
+    });
+    cluster.start_pmxcfs(3, &[]).unwrap();
+    sh(&cluster, 3, "rm -r /etc/pve/nodes/n[12]");
+    write(&cluster, 3, "f", "alone");
+    write(&cluster, 1, "f", "cluster");
+    stop(&mut cluster, 3);
+    cluster.start_pmxcfs(3, &[]).unwrap();
+    assert_eq!(
+        sh(&cluster, 3, "cat /etc/pve/f; ls /etc/pve/nodes"),
+        "alonen3\n"
+    );
+    assert!(guest(&cluster, 3, 3, 104).exists());
+    assert!(guest(&cluster, 2, 1, 100).exists());
+    write(&cluster, 3, "f", "still writable");
+}
+
+#[test]
+fn guests_moved_from_dead_nodes_stay_moved() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    write_sample_tree(&cluster.path(1, "")).unwrap();
+    for index in [0, 1] {
+        (cluster.corosync[index], cluster.pmxcfs[index]) = (None, None);
+    }
+    force_quorum(&cluster, 3);
+    let moved = [(1, 100), (2, 102)];
+    for (node, vmid) in moved {
+        fs::rename(guest(&cluster, 3, node, vmid), guest(&cluster, 3, 3, vmid)).unwrap();
+    }
+    // The dead nodes find each other first, and their services write.
+    cluster.lab.isolate(3).unwrap();
+    [1, 2].into_iter().for_each(|id| start(&mut cluster, id));
+    cluster.await_writable(1, true).unwrap();
+    write_often(&cluster, 1, "nodes/n1/lrm_status", "active");
+    cluster.lab.heal().unwrap();
+    assert_eq!(merged(&mut cluster), []);
+    for (on, (node, vmid)) in NODES.into_iter().flat_map(|on| moved.map(|it| (on, it))) {
+        assert!(guest(&cluster, on, 3, vmid).exists(), "{vmid} on n{on}");
+        assert!(!guest(&cluster, on, node, vmid).exists(), "{vmid} on n{on}");
+    }
+}
+
+#[test]
+fn backup_restores_cluster_after_total_loss() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    write_sample_tree(&cluster.path(1, "")).unwrap();
+    sh(&cluster, 1, "pmxcfs backup /root/pve.db");
+    for id in NODES {
+        shut_down(&mut cluster, id);
+        sh(
+            &cluster,
+            id,
+            "rm -r /var/lib/pve-cluster/* /var/lib/corosync/*",
+        );
+    }
+    sh(&cluster, 1, "pmxcfs restore /root/pve.db");
+    start(&mut cluster, 1);
+    force_quorum(&cluster, 1);
+    write(&cluster, 1, "f", "restored");
+    assert_eq!(merged(&mut cluster), []);
+    has_sample_tree(&cluster);
+    has_everywhere(&cluster, "f", "restored");
+}
+
+/// A standalone node gets a `corosync.conf`. New nodes start after it, or are a majority before.
+#[test]
+fn first_cluster_keeps_standalone_tree() {
+    if !available(&ALL) {
+        return;
+    }
+    for is_first in [true, false] {
+        let (lab, settings) = (Lab::new(NODES.len()).unwrap(), Settings::new(NODES.len()));
+        let standalone = Pmxcfs::start(lab.host(1), &[]).unwrap();
+        write_sample_tree(standalone.root()).unwrap();
+        let text = settings.render();
+        files::replace(&standalone.path("corosync.conf"), text.as_bytes()).unwrap();
+        standalone.stop().unwrap();
+        let corosync = Corosync::start_cluster(&lab, &settings).unwrap();
+        let mut cluster = Cluster::without_pmxcfs(lab, corosync, &NODES.map(|_| binary().unwrap()));
+        let early: &[usize] = if is_first { &[1] } else { &[2, 3] };
+        for id in early {
+            cluster.start_pmxcfs(*id, &[]).unwrap();
+        }
+        cluster.await_writable(early[0], true).unwrap();
+        assert_eq!(merged(&mut cluster), []);
+        has_sample_tree(&cluster);
+    }
+}

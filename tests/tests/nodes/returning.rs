@@ -1,0 +1,254 @@
+//! A node that was changed away from the cluster returns, and erases nothing.
+
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+
+use tests::cluster::{Cluster, SYNC_DEADLINE};
+use tests::compare::{Tree, read_tree};
+use tests::conflicts::Conflict;
+use tests::corosync::Settings;
+use tests::daemon::{Pmxcfs, binary, peer_binary};
+use tests::files;
+use tests::lab::{Host, Lab};
+use tests::wait::eventually;
+
+use crate::support::{
+    NODES, force_quorum, guest, has_everywhere, in_local_mode, log, merged, sh, stop, three_nodes,
+    three_nodes_with, write, write_often,
+};
+
+const DATABASE: &str = "var/lib/pve-cluster/config.db";
+
+fn guest_name(node: usize, vmid: u32) -> String {
+    format!("nodes/n{node}/qemu-server/{vmid}.conf")
+}
+
+fn create_guests(cluster: &Cluster, node: usize, vmids: std::ops::Range<u32>) {
+    for vmid in vmids {
+        files::create_with(&guest(cluster, node, node, vmid), text(vmid).as_bytes()).unwrap();
+    }
+}
+
+fn has_guests(cluster: &Cluster, node: usize, vmids: std::ops::Range<u32>) {
+    vmids.for_each(|vmid| has_everywhere(cluster, &guest_name(node, vmid), &text(vmid)));
+}
+
+fn text(vmid: u32) -> String {
+    format!("name: guest-{vmid}\n{}", "# remark\n".repeat(40))
+}
+
+#[test]
+fn local_edits_join_guests_of_majority() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    write(&cluster, 1, "f", "before");
+    in_local_mode(&mut cluster, 3, |cluster| {
+        write_often(cluster, 3, "f", "edited");
+        create_guests(cluster, 1, 100..105);
+    });
+    assert_eq!(merged(&mut cluster), []);
+    has_guests(&cluster, 1, 100..105);
+    has_everywhere(&cluster, "f", "edited");
+}
+
+#[test]
+fn local_guest_survives_busier_majority() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    in_local_mode(&mut cluster, 3, |cluster| {
+        create_guests(cluster, 3, 100..101);
+        write_often(cluster, 1, "nodes/n1/lrm_status", "active");
+    });
+    assert_eq!(merged(&mut cluster), []);
+    has_guests(&cluster, 3, 100..101);
+    has_everywhere(&cluster, "nodes/n1/lrm_status", "active");
+}
+
+#[test]
+fn forced_quorum_is_merged_with_majority() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    let mut conflicts = Vec::new();
+    for busier in [3, 1] {
+        let name = |what: &str| format!("{what}-{busier}");
+        write(&cluster, 1, &name("both"), "before");
+        cluster.lab.isolate(3).unwrap();
+        force_quorum(&cluster, 3);
+        cluster.await_online(1, 2).unwrap();
+        for (id, side) in [(3, "forced"), (1, "majority")] {
+            write(&cluster, id, &name(side), side);
+            write(&cluster, id, &name("both"), side);
+        }
+        write_often(&cluster, busier, &name("busy"), "last");
+        cluster.lab.heal().unwrap();
+        let (path, content) = (name("both"), Some("forced".to_owned()));
+        conflicts.insert(0, Conflict { path, content });
+        assert_eq!(merged(&mut cluster), conflicts);
+        has_everywhere(&cluster, &name("forced"), "forced");
+        has_everywhere(&cluster, &name("majority"), "majority");
+        has_everywhere(&cluster, &name("both"), "majority");
+        has_everywhere(&cluster, &name("busy"), "last");
+    }
+}
+
+#[test]
+fn half_separation_deletes_no_guests() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    create_guests(&cluster, 1, 100..102);
+    create_guests(&cluster, 2, 102..104);
+    in_local_mode(&mut cluster, 3, |cluster| {
+        sh(cluster, 3, "rm -r /etc/pve/nodes/n[12]");
+    });
+    let conflicts = merged(&mut cluster);
+    has_guests(&cluster, 1, 100..102);
+    has_guests(&cluster, 2, 102..104);
+    for dir in ["nodes/n1", "nodes/n2"] {
+        let waits = |it: &Conflict| it.path.starts_with(dir) && it.content.is_none();
+        assert!(conflicts.iter().any(waits), "{conflicts:?}");
+    }
+}
+
+#[test]
+fn repaired_node_gets_lost_guests_back() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    create_guests(&cluster, 1, 100..140);
+    stop(&mut cluster, 1);
+    let path = cluster.lab.host(1).disk(DATABASE);
+    let data = fs::read(&path).unwrap();
+    let is_in = |page: &[u8]| page.windows(9).any(|it| it == b"guest-120");
+    let database = fs::File::options().write(true).open(path).unwrap();
+    for (page, number) in data.chunks(4096).zip(0..) {
+        if is_in(page) {
+            database.write_all_at(&[0; 4096], number * 4096).unwrap();
+        }
+    }
+    drop(database);
+    sh(&cluster, 1, "pmxcfs repair");
+    let left = sh(&cluster, 1, "pmxcfs ls -r");
+    assert!(!left.contains("qemu-server/120.conf"), "{left}");
+    assert_eq!(merged(&mut cluster), []);
+    has_guests(&cluster, 1, 100..140);
+}
+
+#[test]
+fn import_adds_only_its_file() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    // The counter of the majority is lower than that of the import at first, then higher.
+    for (name, write) in [("one", write as fn(&_, _, &_, &_)), ("two", write_often)] {
+        write(&cluster, 1, "f", "before");
+        stop(&mut cluster, 3);
+        write(&cluster, 1, "f", name);
+        let import = format!("printf text > /run/{name}; tar -cC /run {name} | pmxcfs import -");
+        sh(&cluster, 3, &import);
+        let mut expected = contents(&cluster, 1);
+        expected.push((name.to_owned(), b"text".to_vec()));
+        expected.sort();
+        assert_eq!(merged(&mut cluster), []);
+        for id in NODES {
+            assert_eq!(contents(&cluster, id), expected, "n{id}");
+        }
+    }
+}
+
+fn contents(cluster: &Cluster, id: usize) -> Vec<(String, Vec<u8>)> {
+    let tree: Tree = read_tree(&cluster.path(id, "")).unwrap();
+    tree.into_iter()
+        .map(|(path, it)| (path, it.content))
+        .collect()
+}
+
+#[test]
+fn standalone_tree_is_refused() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    create_guests(&cluster, 1, 100..102);
+    let lab = Lab::new(1).unwrap();
+    let standalone = Pmxcfs::start(lab.host(1), &[]).unwrap();
+    for number in 0..100 {
+        files::create_new(&standalone.path(format!("foreign-{number}"))).unwrap();
+    }
+    standalone.stop().unwrap();
+    stop(&mut cluster, 3);
+    let dump = lab.host(1).disk(DATABASE);
+    sh(&cluster, 3, &format!("pmxcfs restore {}", dump.display()));
+    in_local_mode(&mut cluster, 3, |cluster| {
+        sh(cluster, 3, "cp /etc/corosync/corosync.conf /etc/pve/");
+    });
+    is_refused(&mut cluster);
+}
+
+#[test]
+fn host_of_another_cluster_is_refused() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    create_guests(&cluster, 1, 100..102);
+    let mut settings = Settings::new(3);
+    "other".clone_into(&mut settings.cluster_name);
+    let mut other = three_nodes_with(&settings).unwrap();
+    write_often(&other, 3, "foreign", "text");
+    stop(&mut other, 3);
+    stop(&mut cluster, 3);
+    cluster.corosync[2].take().unwrap().stop().unwrap();
+    let database = |host: &Host| host.disk(DATABASE);
+    fs::copy(database(other.lab.host(3)), database(cluster.lab.host(3))).unwrap();
+    drop(other);
+    settings.install(cluster.lab.host(3)).unwrap();
+    cluster.start_corosync(3).unwrap();
+    is_refused(&mut cluster);
+}
+
+/// Starts node 3 with a foreign tree, and then without it, as its log advises.
+fn is_refused(cluster: &mut Cluster) {
+    let expected = contents(cluster, 1);
+    cluster.start_pmxcfs(3, &[]).unwrap();
+    for (id, words) in [
+        (1, ["another cluster", "n3"]),
+        (3, ["another cluster", "config.db"]),
+    ] {
+        let says_it = |line: &str| words.iter().all(|word| line.contains(word));
+        let is_logged = || log(cluster, id).lines().any(says_it);
+        let logged = eventually(SYNC_DEADLINE, "the refusal", is_logged);
+        assert!(logged.is_ok(), "{}", log(cluster, id));
+    }
+    assert!(files::create_new(&cluster.path(3, "new")).is_err());
+    fs::create_dir(cluster.path(2, "new")).unwrap();
+    fs::remove_dir(cluster.path(1, "new")).unwrap();
+    assert_eq!(contents(cluster, 1), expected);
+
+    stop(cluster, 3);
+    sh(cluster, 3, "rm /var/lib/pve-cluster/config.db*");
+    Settings::new(3).install(cluster.lab.host(3)).unwrap();
+    assert_eq!(merged(cluster), []);
+    assert_eq!(contents(cluster, 3), expected);
+}
+
+#[test]
+fn local_edits_of_other_implementation_are_merged() {
+    let Some(peer) = peer_binary() else { return };
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    for first in [100, 110] {
+        let name = format!("edited-{first}");
+        cluster.binaries[2] = peer.clone();
+        in_local_mode(&mut cluster, 3, |cluster| {
+            write_often(cluster, 3, &name, "text");
+            create_guests(cluster, 1, first..first + 3);
+        });
+        cluster.binaries[2] = binary().unwrap();
+        assert_eq!(merged(&mut cluster), []);
+        has_guests(&cluster, 1, first..first + 3);
+        has_everywhere(&cluster, &name, "text");
+    }
+}
