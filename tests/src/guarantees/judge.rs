@@ -51,7 +51,7 @@ pub(super) struct History {
 #[derive(Debug)]
 pub(super) struct Down {
     pub(super) node: usize,
-    /// From before the signal until the next daemon has mounted.
+    /// From before the signal until the next daemon serves its mount and `pve2`.
     pub(super) span: Span,
     /// The daemon had exited by then.
     pub(super) dead: Duration,

@@ -155,7 +155,8 @@ impl<'a> Run<'a> {
         match result {
             Ok(result) => Ok(Some(result)),
             Err(error) => {
-                self.fail("no recovery", || format!("{error:#}\n"), &[])?;
+                let kind = format!("no recovery from {}", faults.join(" and "));
+                self.fail(&kind, || format!("{error:#}\n"), &[])?;
                 if self.plan.keeps_going {
                     self.nodes = Nodes::start(self.plan)?;
                 }

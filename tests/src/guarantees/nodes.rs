@@ -13,6 +13,7 @@ use crate::conflicts;
 use crate::corosync::{Corosync, Settings, await_quorate, program_of};
 use crate::daemon::{MOUNT_POINT, Pmxcfs, STOP_DEADLINE, binary};
 use crate::lab::{Disk, Lab, Program};
+use crate::pve2::Service;
 use crate::wait::{eventually, eventually_ok};
 
 pub(super) const DATABASE_DIR: &str = "/var/lib/pve-cluster";
@@ -143,6 +144,8 @@ impl Nodes {
                     await_quorate(cluster.lab.host(*id), true)?;
                 }
                 cluster.start_pmxcfs(*id, &[])?;
+                let connect = || Service::on(cluster.lab.host(*id));
+                eventually_ok(SYNC_DEADLINE, "the service of pmxcfs", connect)?;
             }
         }
         Ok(())
