@@ -173,6 +173,9 @@ impl Committer {
             if was_quorate {
                 self.callers.lose_quorum(now.at);
             }
+        } else if !was_quorate {
+            // The news may have overtaken the end of this session.
+            self.handle_pause();
         }
         let is_minority = self.session().is_some_and(|it| it.kind == Kind::Minority);
         if let Some(part) = &mut self.part
@@ -259,8 +262,8 @@ impl Committer {
         self.take_part(now);
         self.settle(now);
         self.merge(now);
-        self.arrive();
         self.tell(now);
+        self.arrive();
         self.flush(now, send);
         self.send_parked(now, send);
         self.store(now);
@@ -270,7 +273,8 @@ impl Committer {
         let is_shown = self
             .part
             .is_some_and(|part| self.progress().seen >= part.start);
-        self.has_arrived |= is_shown && self.quorum.is_quorate && !self.merging.is_active();
+        let is_busy = self.is_catching_up() || self.merging.is_active();
+        self.has_arrived |= is_shown && self.quorum.is_quorate && !is_busy;
     }
 
     /// Whether this node has quorum, and shows the tree of the nodes that give it. Programs take

@@ -38,8 +38,8 @@ impl Daemon {
         let summary = committer.summary();
         let outputs: Vec<Output> = std::iter::from_fn(|| committer.poll()).collect();
         self.is_refused = summary.refused.is_some();
-        let is_current = committer.writable().is_ok() && !summary.is_offline;
-        if let Some(before) = self.returning.take_if(|_| is_current) {
+        let returned = self.returning.take_if(|_| committer.writable().is_ok());
+        if let Some(before) = returned.filter(|_| !summary.is_offline) {
             env.check.is_current(self.node, before);
         }
         for output in outputs {
