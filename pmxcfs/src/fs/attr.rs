@@ -253,7 +253,7 @@ impl Fs {
         attr
     }
 
-    fn retired_attr(&self, old: &Retired) -> Attr {
+    pub(super) fn retired_attr(&self, old: &Retired) -> Attr {
         let written = old.written.as_ref().and_then(Weak::upgrade);
         let size = written.map(|open| open.state().len() as u64);
         Attr {

@@ -10,7 +10,8 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Attr, Fs, FsError, Invalidation, ino_of,
+    Attr, Fs, FsError, Invalidation, Kind, ino_of,
+    known::Retired,
     names::{Found, check_name, find, path_in},
     perm::file_mode,
 };
@@ -69,10 +70,24 @@ impl Fs {
                 // The kernel updates the name itself, but keeps the mode of the old path.
                 fs.invalidations.inode(ino, Invalidation::Attributes, &tree);
             }
+            if result == Err(ProposeError::Busy) {
+                fs.doubt_directory(&tree, Inode(ino - 1));
+            }
             drop(changing);
             done(result.map(drop).map_err(FsError::from));
         };
         self.backend.submit(op, Box::new(answer));
+    }
+
+    /// A directory may have been renamed although the kernel is told otherwise.
+    fn doubt_directory(&self, before: &Tree, inode: Inode) {
+        let mut known = self.known();
+        if let Some(entry) = before.get(inode).filter(|entry| entry.is_dir())
+            && let Some(ino) = known.current(inode).filter(|ino| known.was_named(*ino))
+        {
+            known.retire(ino, Retired::new(entry, self.mode_of(before, entry)));
+            known.drop_attributes(ino);
+        }
     }
 
     /// Makes published changes durable on this node.
@@ -96,14 +111,17 @@ impl Fs {
         };
         let changing = self.changing.enter(dir);
         let (fs, name) = (Arc::clone(self), name.to_vec());
-        let answer = move |result: Result<u32, ProposeError>| {
-            let found = result
-                .map_err(FsError::from)
-                .and_then(|_| fs.lookup(dir, &name));
-            drop(changing);
-            done(found.and_then(|found| found.ok_or(FsError::NotFound)));
+        let op = op(path);
+        let kind = match op {
+            Op::Mkdir { .. } => Kind::Directory,
+            _ => Kind::File,
         };
-        self.backend.submit(op(path), Box::new(answer));
+        let answer = move |result: Result<u32, ProposeError>| {
+            let made = result.map(|_| fs.find_made(&mut fs.known(), dir, &name, kind));
+            drop(changing);
+            done(made.map_err(FsError::from));
+        };
+        self.backend.submit(op, Box::new(answer));
     }
 
     /// The path of a name that must not exist yet.

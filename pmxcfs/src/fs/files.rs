@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    Attr, ChangeDone, Fs, FsError, Invalidation, Node, Virtual, ino_of,
+    Attr, ChangeDone, Fs, FsError, Invalidation, Kind, Node, Virtual, ino_of,
     known::Known,
     names::{check_name, find, path_in},
     open::{FileHandle, Handle, State, can_write},
@@ -74,7 +74,11 @@ impl Fs {
             return self.open_virtual(entry, request);
         }
         self.may_truncate(request)?;
-        self.open_in(&mut self.known(), ino, request)
+        let mut known = self.known();
+        if request.changes() && known.retired(ino).is_some_and(|old| old.is_removed) {
+            return Err(FsError::Stale);
+        }
+        self.open_in(&mut known, ino, request)
     }
 
     fn may_truncate(&self, request: OpenRequest) -> Result<(), FsError> {
@@ -99,14 +103,13 @@ impl Fs {
         let removed = known.retired(ino).filter(|old| old.is_removed);
         let is_removed = removed.is_some();
         let entry = match removed {
-            Some(_) if request.changes() => return Err(FsError::Stale),
             Some(old) => Arc::clone(&old.entry),
             None => Arc::clone(tree.get(inode).ok_or(FsError::Stale)?),
         };
         if entry.is_dir() {
             return Err(FsError::IsDirectory);
         }
-        if request.changes() {
+        if request.changes() && !is_removed {
             self.revive(known, ino);
         }
         // An inode that is being written becomes shared as soon as another node changes the file.
@@ -120,7 +123,7 @@ impl Fs {
             .open
             .open(file, ino, request.pid, request.kept(), uncached);
         known.opened(ino, request.can_write());
-        if request.has(libc::O_TRUNC) {
+        if request.has(libc::O_TRUNC) && !is_removed {
             self.truncate_handle(&handle, 0);
         }
         Ok(Opened {
@@ -169,7 +172,7 @@ impl Fs {
     ) {
         let path = match self.path_to_create(dir, name, request) {
             Ok(Some(path)) => path,
-            Ok(None) => return done(self.open_made(dir, name, request)),
+            Ok(None) => return done(self.open_existing(dir, name, request)),
             Err(error) => return done(Err(error)),
         };
         let changing = self.changing.enter(dir);
@@ -181,7 +184,7 @@ impl Fs {
                 }),
                 // Another node created the file first. A VMID that is in use is a different error.
                 Err(ProposeError::Op(OpError::Exists)) if !request.has(libc::O_EXCL) => {
-                    fs.open_made(dir, &name, request)
+                    fs.open_existing(dir, &name, request)
                 }
                 Err(error) => Err(error.into()),
             };
@@ -216,12 +219,35 @@ impl Fs {
         name: &[u8],
         request: OpenRequest,
     ) -> Result<(Attr, Opened), FsError> {
+        let mut known = self.known();
+        let made = self.find_made(&mut known, dir, name, Kind::File);
+        self.open_found(&mut known, made, request)
+    }
+
+    fn open_existing(
+        &self,
+        dir: u64,
+        name: &[u8],
+        request: OpenRequest,
+    ) -> Result<(Attr, Opened), FsError> {
         self.may_truncate(request)?;
         let mut known = self.known();
-        let found = self.lookup_in(&mut known, dir, name)?;
-        let Attr { ino, lasting, .. } = found.ok_or(FsError::NotFound)?;
-        let both = self.open_in(&mut known, ino, request).and_then(|opened| {
-            let attr = self.attr_in(&known, ino)?;
+        // If it is gone again, the kernel starts over.
+        let found = self
+            .lookup_in(&mut known, dir, name)?
+            .ok_or(FsError::Stale)?;
+        self.open_found(&mut known, found, request)
+    }
+
+    fn open_found(
+        &self,
+        known: &mut Known,
+        found: Attr,
+        request: OpenRequest,
+    ) -> Result<(Attr, Opened), FsError> {
+        let Attr { ino, lasting, .. } = found;
+        let both = self.open_in(known, ino, request).and_then(|opened| {
+            let attr = self.attr_in(known, ino)?;
             Ok((
                 Attr {
                     ino,

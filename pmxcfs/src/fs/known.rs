@@ -174,6 +174,12 @@ impl Known {
         ino
     }
 
+    /// An inode for an entry that is in no tree.
+    pub(super) fn spare_entry(&mut self) -> Inode {
+        self.spares += 1;
+        Inode(SPARE_MAX - self.spares)
+    }
+
     fn add(&mut self, inode: Inode) -> u64 {
         let mut ino = ino_of(inode);
         while self.inodes.contains_key(&ino) {

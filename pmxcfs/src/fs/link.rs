@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Attr, ChangeDone, Fs, FsError, Node, open::OpenFile};
+use super::{Attr, ChangeDone, Fs, FsError, Kind, Node, open::OpenFile};
 use crate::{
     dcdb::ProposeError,
     memdb::{Op, OpError},
@@ -29,11 +29,9 @@ impl Fs {
         let changing = self.changing.enter(dir);
         let (fs, name) = (Arc::clone(self), name.to_vec());
         let answer = move |result: Result<u32, ProposeError>| {
-            let found = result
-                .map_err(FsError::from)
-                .and_then(|_| fs.lookup(dir, &name));
+            let made = result.map(|_| fs.find_made(&mut fs.known(), dir, &name, Kind::File));
             drop(changing);
-            done(found.and_then(|found| found.ok_or(FsError::NotFound)));
+            done(made.map_err(FsError::from));
         };
         let fs = Arc::clone(self);
         let op = Op::Create { path: path.clone() };

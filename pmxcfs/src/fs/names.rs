@@ -5,10 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    Attr, Fs, FsError, MAX_NAME, Node, ROOT_INO, Virtual,
+    Attr, Fs, FsError, Kind, MAX_NAME, Node, ROOT_INO, Virtual,
     known::{Known, Retired},
+    perm::{dir_mode, file_mode},
 };
-use crate::memdb::{Inode, Tree, TreeEntry, join};
+use crate::memdb::{Content, Inode, Tree, TreeEntry, join};
 
 /// Result of a lookup in a snapshot.
 pub(super) enum Found<'a> {
@@ -90,6 +91,43 @@ impl Fs {
             lasting,
             ..attr
         }))
+    }
+
+    /// Looks up an entry that this node has made. If another node has removed it before the caller is
+    /// answered, that gets a removed one: the call has succeeded all the same.
+    pub(super) fn find_made(&self, known: &mut Known, dir: u64, name: &[u8], kind: Kind) -> Attr {
+        match self.lookup_in(known, dir, name) {
+            Ok(Some(attr)) if attr.kind == kind => return attr,
+            Ok(Some(other)) => known.forget(other.ino, 1),
+            Ok(None) | Err(_) => {}
+        }
+        let (content, mode) = match kind {
+            Kind::Directory => (Content::Directory, dir_mode(name, true)),
+            Kind::File | Kind::Link => (Content::File(Bytes::new()), file_mode(name, true)),
+        };
+        let inode = known.spare_entry();
+        let entry = TreeEntry::new(
+            inode,
+            Inode::ROOT,
+            0,
+            0,
+            (self.clock)(),
+            name.into(),
+            content,
+        );
+        let old = Retired {
+            is_removed: true,
+            ..Retired::new(&Arc::new(entry), mode)
+        };
+        let (ino, attr) = (known.introduce(inode), self.retired_attr(&old));
+        known.retire(ino, old);
+        known.unlist(ino);
+        Attr {
+            ino,
+            kind,
+            nlink: 1,
+            ..attr
+        }
     }
 
     /// Retires a shared inode that is not in use, so that the file can be cached again.

@@ -186,6 +186,7 @@ impl Follower<'_> {
 
     fn changed_here(&mut self, old: &Arc<TreeEntry>, new: &Arc<TreeEntry>) {
         let same = same_content(old, new);
+        let mut is_awaited = false;
         if let Some(open) = self.fs.open.find(new.inode) {
             let mut state = open.state();
             state.entry = Arc::clone(new);
@@ -193,7 +194,7 @@ impl Follower<'_> {
                 // This is the operation that a handle waits for: its edits are in the tree now, and
                 // must not be applied a second time.
                 for edits in state.edits.values_mut() {
-                    edits.publishing = None;
+                    is_awaited |= edits.publishing.take().is_some();
                 }
             }
             let differs = !same && state.rebuild();
@@ -207,8 +208,8 @@ impl Follower<'_> {
         }
         let all = self.known.all_of(new.inode);
         for &ino in &all {
-            if all.len() > 1 && self.known.retired(ino).is_none() {
-                // The change may have come through another inode.
+            // The change may have come through another inode, or its caller may get `EBUSY`.
+            if (same || all.len() > 1) && self.known.retired(ino).is_none() {
                 self.known.drop_attributes(ino);
             }
             if !same_name(old, new) && !new.is_dir() {
@@ -216,6 +217,9 @@ impl Follower<'_> {
             }
         }
         if !same {
+            if !is_awaited {
+                self.fs.pages_are_stale(self.known, new.inode);
+            }
             self.extend_retired(new);
         }
     }

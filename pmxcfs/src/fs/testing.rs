@@ -30,6 +30,7 @@ struct Orders {
     waiting: usize,
     remote_first: Option<Op>,
     replace_first: Option<Op>,
+    before_answer: Option<(Option<Op>, Option<ProposeError>)>,
 }
 
 /// Where the data of a write goes.
@@ -103,6 +104,12 @@ impl MemBackend {
     /// Replaces the tree by one with this change just before the next write is submitted.
     pub fn replace_first(&self, op: Op) {
         lock(&self.orders).replace_first = Some(op);
+    }
+
+    /// After the next local change is published, applies that of another node, and answers with an
+    /// error.
+    pub fn before_answer(&self, remote: Option<Op>, error: Option<ProposeError>) {
+        lock(&self.orders).before_answer = Some((remote, error));
     }
 
     /// Blocks local changes until [`Self::unblock`].
@@ -222,7 +229,12 @@ impl MemBackend {
         self.pass_gate()?;
         lock(&self.log).push(op.clone());
         let op = guard::checked(&self.snapshot(), op)?;
-        self.apply_at(op, true, place)
+        let written = self.apply_at(op, true, place)?;
+        let (remote, error) = lock(&self.orders).before_answer.take().unwrap_or_default();
+        if let Some(op) = remote {
+            self.remote(op);
+        }
+        error.map_or(Ok(written), Err)
     }
 
     fn submit_at(&self, op: Op, place: Place, done: Done) {

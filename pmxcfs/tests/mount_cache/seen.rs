@@ -8,7 +8,7 @@ use std::{
     thread,
 };
 
-use pmxcfs::memdb::Op;
+use pmxcfs::{dcdb::ProposeError, memdb::Op};
 
 use super::{
     common::{Mounted, bytes, eventually},
@@ -128,6 +128,47 @@ fn renamed_directory_is_gone_at_once() {
             expect(mounted, &from, None);
             fs::write(mounted.path(&to).join("g"), "y").unwrap();
         }
+    });
+}
+
+#[test]
+fn change_that_was_made_despite_ebusy_is_seen() {
+    on_both_kernels(|mounted| {
+        mounted.sh("mkdir d; echo -n text | tee f d/f");
+        let busy = |script: &str| {
+            mounted
+                .backend
+                .before_answer(None, Some(ProposeError::Busy));
+            assert!(!mounted.try_sh(script).status.success(), "{script}");
+        };
+        expect(mounted, "f", Some("text"));
+        busy("perl -e 'truncate(q(f), 2) or die'");
+        expect(mounted, "f", Some("te"));
+        busy("mv f g");
+        expect(mounted, "f", None);
+        expect(mounted, "g", Some("te"));
+        expect(mounted, "d/f", Some("text"));
+        busy("rm d/f");
+        expect(mounted, "d/f", None);
+        busy("mv d e");
+        expect(mounted, "d", None);
+    });
+}
+
+#[test]
+fn creation_succeeds_if_removed_before_its_answer() {
+    on_both_kernels(|mounted| {
+        let remove = || {
+            mounted
+                .backend
+                .before_answer(Some(Op::Delete { path: bytes("x") }), None)
+        };
+        remove();
+        fs::create_dir(mounted.path("x")).unwrap();
+        expect(mounted, "x", None);
+        remove();
+        nix::unistd::close(File::create_new(mounted.path("x")).unwrap()).unwrap();
+        expect(mounted, "x", None);
     });
 }
 
