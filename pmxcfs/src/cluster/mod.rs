@@ -103,8 +103,9 @@ impl Shared {
     /// Has a change ordered, stored and confirmed. It was made for the tree `seen`.
     fn submit(&self, seen: &Tree, op: Op, request: impl FnOnce(Op) -> Request, done: Done) {
         // The check may have to resolve names, so it runs without a lock.
-        let name = &self.options.node_name;
-        let check = |new: &[u8], old: Option<&[u8]>| confwatch::check_here(new, old, name);
+        let (name, host) = (&self.options.node_name, &self.options.host_conf);
+        let check =
+            |new: &[u8], old: Option<&[u8]>| confwatch::check_in_force(new, old, name, host);
         if let Err(ProposeError::InvalidContent(text)) = guard::check_conf(seen, &op, check) {
             tracing::error!("{text}");
             self.status.log(4, "cluster", &text);

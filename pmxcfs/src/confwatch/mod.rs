@@ -2,6 +2,7 @@
 //!
 //! - [`check()`] decides whether the cluster may get a new file; it runs on the node where the file is
 //!   written, before it is sent. Pure.
+//! - `in_force` takes the host's file for the active one while the tree has none.
 //! - [`config_version`] finds the version of a delivered file. All nodes must agree on it, including
 //!   those with Proxmox VE's pmxcfs, so it searches in the same way. Pure.
 //! - [`sync_host_file`] updates the host's file from the tree. Every member does this.
@@ -12,11 +13,13 @@
 
 mod check;
 mod host;
+mod in_force;
 mod reload;
 mod version;
 
 pub use self::check::{ConfError, Problem, check, check_here};
 pub use self::host::{HOST_FILE, Outcome, SyncError, TREE_NAME, sync_host_file};
+pub(crate) use self::in_force::{check_in_force, deleted_in_cluster};
 pub use self::reload::{DELAY, Reload, Reloader};
 pub use self::version::config_version;
 pub(crate) use self::version::with_version;

@@ -92,7 +92,7 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
     raise_descriptor_limit();
     let start = lock.start_time(clock::unix_seconds_u32());
     let (storage, tree) = open_database(cli, &name)?;
-    let conf = conf_of(&tree).filter(|_| !cli.local);
+    let conf = conf_in_force(cli, &tree).filter(|_| !cli.local);
     let address = own_address(&name, conf.as_deref(), &signals)?;
     let own = MemberId {
         node: 0,
@@ -384,6 +384,16 @@ fn open_database(cli: &Cli, name: &str) -> Result<(SqliteStorage, Tree)> {
                 .with_context(|| format!("cannot import '{}'", cli.corosync_conf.display()))?;
             tracing::info!("imported '{}'", cli.corosync_conf.display());
         }
+        Ok(_)
+            if !cli.local && confwatch::deleted_in_cluster(&tree, &cli.corosync_conf).is_some() =>
+        {
+            tracing::error!(
+                "corosync.conf was deleted in the cluster; this node stays a member with '{}': copy \
+                 that file to '{}', or remove it and restart to make this node standalone",
+                cli.corosync_conf.display(),
+                cli.mountpoint.join(confwatch::TREE_NAME).display()
+            );
+        }
         Ok(_) if !cli.local && conf_of(&tree).is_none() => tracing::warn!(
             "'{}' exists, but the database has no corosync.conf: this node is standalone; to join \
              the cluster, copy the file to '{}' and run 'systemctl restart pve-cluster'",
@@ -409,6 +419,11 @@ fn conf_of(tree: &Tree) -> Option<Bytes> {
     tree.file(confwatch::TREE_NAME.as_bytes())
 }
 
+/// The configuration of the cluster of which this node is a member.
+fn conf_in_force(cli: &Cli, tree: &Tree) -> Option<Bytes> {
+    conf_of(tree).or_else(|| confwatch::deleted_in_cluster(tree, &cli.corosync_conf))
+}
+
 /// The database of a standalone node or of a cluster member.
 enum Database {
     Local(Arc<LocalDb>),
@@ -423,7 +438,7 @@ impl Database {
         status: &Arc<StatusService>,
         name: &str,
     ) -> Result<Self> {
-        let conf = conf_of(&tree);
+        let conf = conf_in_force(cli, &tree);
         if cli.local && conf.is_some() {
             tracing::info!("forcing local mode (although corosync.conf exists)");
             tracing::warn!("{LOCAL_MODE}");

@@ -1,0 +1,90 @@
+//! The configuration in force while the tree has none: the host's file.
+
+use std::{fs, path::Path};
+
+use bytes::Bytes;
+
+use super::{ConfError, TREE_NAME, check_here};
+use crate::memdb::Tree;
+
+/// Like [`check_here`], but without an `old` file, the new one is compared with the host's: editors
+/// move the old one away before they write.
+pub(crate) fn check_in_force(
+    new: &[u8],
+    old: Option<&[u8]>,
+    node_name: &str,
+    host_file: &Path,
+) -> Result<(), ConfError> {
+    match old {
+        Some(old) if !old.is_empty() => check_here(new, Some(old), node_name),
+        _ => check_here(new, fs::read(host_file).ok().as_deref(), node_name),
+    }
+}
+
+/// The host's configuration, if that of the tree was deleted while this node was in the cluster.
+///
+/// A node is separated in local mode, whose changes have no writer, and loses the host's file too.
+pub(crate) fn deleted_in_cluster(tree: &Tree, host_file: &Path) -> Option<Bytes> {
+    let is_deleted = tree.file(TREE_NAME.as_bytes()).is_none() && tree.root().writer != 0;
+    is_deleted
+        .then(|| fs::read(host_file).ok().map(Bytes::from))
+        .flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        confwatch::Problem,
+        memdb::{Op, Stamp},
+    };
+
+    fn conf(version: u32, note: &str) -> Bytes {
+        Bytes::from(format!(
+            "# {note}\ntotem {{\n version: 2\n cluster_name: c\n config_version: {version}\n \
+             crypto_cipher: none\n crypto_hash: none\n}}\nquorum {{\n provider: corosync_votequorum\n}}\n\
+             nodelist {{\n node {{\n name: n1\n nodeid: 1\n ring0_addr: 127.0.0.1\n }}\n}}\n"
+        ))
+    }
+
+    fn apply(tree: &mut Tree, op: Op, writer: u32) {
+        tree.apply(&op, Stamp { writer, mtime: 0 }).result.unwrap();
+    }
+
+    #[test]
+    fn file_that_was_moved_away_still_sets_the_version() {
+        let host = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&host, conf(5, "old")).unwrap();
+        let check = |new: Bytes| {
+            check_in_force(&new, None, "n1", host.path()).map_err(|error| error.problem)
+        };
+        for new in [4, 5] {
+            let (old, wanted) = (5, 6);
+            let problem = Problem::VersionNotGrown {
+                new: new.into(),
+                old,
+                wanted,
+            };
+            assert_eq!(check(conf(new, "edited")), Err(problem));
+        }
+        assert_eq!(check(conf(5, "old")), Ok(()));
+        assert_eq!(check(conf(6, "edited")), Ok(()));
+    }
+
+    #[test]
+    fn deletion_in_local_mode_separates() {
+        let host = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&host, conf(5, "")).unwrap();
+        let deleted_by = |writer| {
+            let (mut tree, path) = (Tree::new(), Bytes::from(TREE_NAME));
+            apply(&mut tree, Op::Create { path: path.clone() }, 1);
+            assert_eq!(deleted_in_cluster(&tree, host.path()), None);
+            apply(&mut tree, Op::Delete { path }, writer);
+            deleted_in_cluster(&tree, host.path())
+        };
+        assert_eq!(deleted_by(2), Some(conf(5, "")));
+        assert_eq!(deleted_by(0), None);
+        fs::remove_file(&host).unwrap();
+        assert_eq!(deleted_by(2), None);
+    }
+}
