@@ -11,7 +11,7 @@
 //!   it: same schema, same conventions, in WAL mode.
 //!
 //! Not durable at once: a commit survives the end of the process; [`Syncer::sync`] makes it survive
-//! a power failure.
+//! a power failure. [`SqliteStorage`] does that by itself within seconds.
 //!
 //! Threads: [`Store`] can move between threads and is used by one at a time. [`Syncer`] is
 //! independent of it, so that waiting for the disk blocks no other work.
@@ -34,6 +34,7 @@ mod rows;
 mod salvage;
 mod schema;
 mod sqlite_storage;
+mod unsynced;
 mod wal_vfs;
 mod write;
 
@@ -181,6 +182,7 @@ impl Store {
                 log: Arc::new(file),
                 index: Arc::new(room::LogIndex::open(&path)),
                 path: Arc::from(log),
+                unsynced: Arc::default(),
             },
             recorder,
             path,
@@ -350,6 +352,8 @@ impl Store {
         action: &'static str,
         body: impl FnOnce(&mut RowWriter<'_>, &Path) -> rusqlite::Result<Result<(), StoreError>>,
     ) -> Result<(), StoreError> {
+        let synced = self.syncer.unsynced.check();
+        synced.map_err(StoreError::io("sync", &self.path))?;
         let run = |sql: &str| self.conn.prepare_cached(sql)?.execute([]).map(|_| ());
         run("BEGIN IMMEDIATE").map_err(StoreError::sqlite(action, &self.path))?;
         let mut writer = RowWriter {
@@ -374,6 +378,7 @@ impl Store {
             return Err(error);
         }
         self.sparse = sparse;
+        self.syncer.unsynced.committed();
         Ok(())
     }
 }
@@ -386,6 +391,7 @@ pub struct Syncer {
     log: Arc<File>,
     index: Arc<room::LogIndex>,
     path: Arc<Path>,
+    unsynced: Arc<unsynced::Unsynced>,
 }
 
 impl Syncer {
@@ -398,8 +404,8 @@ impl Syncer {
     /// [`StoreError::Io`] if the disk fails to store them. What was not yet durable may be lost in
     /// the next crash, even if a later call succeeds.
     pub fn sync(&self) -> Result<(), StoreError> {
-        self.log
-            .sync_data()
+        self.unsynced
+            .sync(|| self.log.sync_data())
             .map_err(StoreError::io("sync", &self.path))
     }
 

@@ -2,7 +2,10 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use super::{Store, StoreError, Syncer};
+use super::{
+    Store, StoreError, Syncer,
+    unsynced::{SYNC_AFTER, SyncThread},
+};
 use crate::{
     clock,
     dcdb::{self, BusyTimeout, LedgerEdit, LedgerRow, Storage, StorageError},
@@ -12,9 +15,11 @@ use crate::{
 /// How many backup copies are kept.
 const BACKUPS_KEPT: usize = 10;
 
-/// A [`Store`] and the directory for its backups.
+/// A [`Store`] whose commits are synced within five seconds, and the directory for its backups.
 #[derive(Debug)]
 pub struct SqliteStorage {
+    /// Declared first, so that it syncs before the store is closed.
+    _syncing: Option<SyncThread>,
     store: Store,
     backups: PathBuf,
 }
@@ -23,7 +28,16 @@ impl SqliteStorage {
     /// Wraps an open database; backups go to the directory `backups`.
     #[must_use]
     pub fn new(store: Store, backups: PathBuf) -> Self {
-        Self { store, backups }
+        let Syncer { log, unsynced, .. } = store.syncer();
+        let syncing = SyncThread::start(unsynced, SYNC_AFTER, move || log.sync_data());
+        let syncing = syncing.inspect_err(|error| {
+            tracing::error!("cannot start the thread that syncs the database: {error}");
+        });
+        Self {
+            _syncing: syncing.ok(),
+            store,
+            backups,
+        }
     }
 }
 
