@@ -264,10 +264,10 @@ impl Store {
     /// [`StoreError::Sqlite`].
     pub fn probe(&mut self) -> Result<(), StoreError> {
         self.transaction("write to", |writer, _| {
-            writer
-                .conn
-                .execute("UPDATE tree SET mtime = mtime WHERE inode = 0", [])
-                .map(|_| Ok(()))
+            // SQLite writes no page for an update that changes nothing.
+            let flip = "UPDATE tree SET mtime = ~mtime WHERE inode = 0";
+            writer.conn.execute(flip, [])?;
+            writer.conn.execute(flip, []).map(|_| Ok(()))
         })
     }
 

@@ -502,3 +502,17 @@ fn commit_of_many_pages_is_one_write() {
         assert_eq!(usize::try_from(stored), Ok(len));
     }
 }
+
+#[test]
+fn probe_writes_but_changes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = Store::open(dir.path(), 77).unwrap().store;
+    let log = sidecar(store.path(), "-wal");
+    let (root, before) = (
+        store.reload().unwrap().root(),
+        log.metadata().unwrap().len(),
+    );
+    store.probe().unwrap();
+    assert!(log.metadata().unwrap().len() > before);
+    assert_eq!(store.reload().unwrap().root(), root);
+}
