@@ -341,6 +341,9 @@ fn make_folder(path: &Path, gid: Option<Gid>) -> Result<()> {
 
 fn lock(cli: &Cli) -> Result<InstanceLock> {
     let waiting = |holder: Option<u32>| {
+        if let Some(pid) = holder {
+            fuse::abort_killed(pid, &cli.mountpoint);
+        }
         let by = holder.map_or_else(String::new, |pid| format!(" by process {pid}"));
         tracing::warn!(
             "the database is locked{by}; waiting {} seconds for it to end",

@@ -122,7 +122,7 @@ impl Fs {
         let handle = self
             .open
             .open(file, ino, request.pid, request.kept(), uncached);
-        known.opened(ino, request.can_write());
+        known.opened(&handle);
         if request.has(libc::O_TRUNC) && !is_removed {
             self.truncate_handle(&handle, 0);
         }

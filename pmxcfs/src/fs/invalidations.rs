@@ -9,6 +9,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use crate::memdb::{Name, Tree};
@@ -57,6 +58,7 @@ struct State {
 pub struct InvalidationQueue {
     state: Mutex<State>,
     changed: Condvar,
+    closing: Condvar,
 }
 
 impl InvalidationQueue {
@@ -117,9 +119,18 @@ impl InvalidationQueue {
         })
     }
 
+    /// Waits for that long, or until the queue is closed.
+    pub(crate) fn pause(&self, time: Duration) {
+        let waited = self
+            .closing
+            .wait_timeout_while(self.lock(), time, |state| !state.closed);
+        drop(waited);
+    }
+
     /// Ends all waits; pending invalidations are dropped.
     pub fn close(&self) {
         self.lock().closed = true;
+        self.closing.notify_all();
         self.changed.notify_all();
     }
 

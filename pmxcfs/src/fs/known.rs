@@ -21,7 +21,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{FsError, Node, ino_of, open::OpenFile};
+use super::{
+    FsError, Node, ino_of,
+    open::{FileHandle, OpenFile, can_write},
+};
 use crate::{
     clock,
     memdb::{Inode, TreeEntry},
@@ -87,6 +90,8 @@ pub(super) struct KnownInode {
     pub(super) handles: usize,
     /// Those of the handles that can write.
     pub(super) writers: usize,
+    /// Those that read its pages.
+    pub(super) page_readers: usize,
     pub(super) retired: Option<Retired>,
     pub(super) is_shared: bool,
     /// When its name last got a lifetime, and how often all names had been dropped by then.
@@ -191,6 +196,7 @@ impl Known {
             lookups: 0,
             handles: 0,
             writers: 0,
+            page_readers: 0,
             retired: None,
             // The kernel does not know what is written through another inode.
             is_shared: self.is_written(inode),
@@ -215,19 +221,21 @@ impl Known {
         }
     }
 
-    pub(super) fn opened(&mut self, ino: u64, can_write: bool) {
-        if let Some(known) = self.get_mut(ino) {
+    pub(super) fn opened(&mut self, handle: &FileHandle) {
+        if let Some(known) = self.get_mut(handle.ino) {
             known.handles += 1;
-            known.writers += usize::from(can_write);
+            known.writers += usize::from(can_write(handle.flags));
+            known.page_readers += usize::from(handle.reads_pages);
         }
     }
 
-    pub(super) fn closed(&mut self, ino: u64, can_write: bool) {
-        if let Some(known) = self.get_mut(ino) {
+    pub(super) fn closed(&mut self, handle: &FileHandle) {
+        if let Some(known) = self.get_mut(handle.ino) {
             known.handles = known.handles.saturating_sub(1);
-            known.writers = known.writers.saturating_sub(usize::from(can_write));
+            known.writers = known.writers.saturating_sub(can_write(handle.flags).into());
+            known.page_readers = known.page_readers.saturating_sub(handle.reads_pages.into());
         }
-        self.forget(ino, 0);
+        self.forget(handle.ino, 0);
     }
 
     /// From here on the inode shows `old`, and lookups get another one.

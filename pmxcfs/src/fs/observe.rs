@@ -75,11 +75,19 @@ impl Fs {
     ) {
         let all = self.known().all_of(Inode(ino.wrapping_sub(1)));
         for ino in all {
-            let longer = self.known().retired(ino).map(|old| old.longer.clone());
+            let known = self.known();
+            let Some(it) = known.get(ino) else {
+                continue;
+            };
+            // Who opens a shared inode later drops its pages.
+            let drops_pages = it.page_readers > 0 || !it.is_shared;
+            let longer = it.retired.as_ref().map(|old| old.longer.clone());
+            let handles = it.handles;
+            drop(known);
             match longer {
-                None => invalidate(ino, stale),
-                Some(None) => {}
-                Some(Some(longer)) => {
+                None if drops_pages => invalidate(ino, stale),
+                None => invalidate(ino, Invalidation::Attributes),
+                Some(Some(longer)) if handles > 0 => {
                     invalidate(ino, Invalidation::Content);
                     let mut known = self.known();
                     if let Some(old) = known.get_mut(ino).and_then(|it| it.retired.as_mut()) {
@@ -87,6 +95,7 @@ impl Fs {
                         old.entry = longer;
                     }
                 }
+                Some(_) => {}
             }
         }
     }

@@ -394,6 +394,8 @@ pub(super) struct FileHandle {
     pub(super) file: Arc<OpenFile>,
     /// The inode of the kernel through which it was opened.
     pub(super) ino: u64,
+    /// Whether it can read, and does so from the pages of that inode.
+    pub(super) reads_pages: bool,
     /// ID of the process that opened it.
     pub(super) pid: u32,
     /// Open flags that the descriptor shows.
@@ -444,6 +446,7 @@ impl OpenFiles {
             id,
             file,
             ino,
+            reads_pages: !is_direct && flags & libc::O_ACCMODE != libc::O_WRONLY,
             pid,
             flags,
         };

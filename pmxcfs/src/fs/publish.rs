@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{
     Fs, FsError, ino_of,
-    open::{FileHandle, Handle, Publication, RemovedBy, State, can_write},
+    open::{FileHandle, Handle, Publication, RemovedBy, State},
     pending_writes::PendingWrites,
 };
 use crate::{
@@ -142,7 +142,7 @@ impl Fs {
         }
         let mut known = self.known();
         if let Ok(file) = self.open.file(handle) {
-            known.closed(file.ino, can_write(file.flags));
+            known.closed(&file);
         }
         if let Some((entry, pid)) = self.open.close(handle) {
             self.reserved.add(&entry, pid);

@@ -22,4 +22,5 @@ mod notify;
 mod reply;
 mod serve;
 
+pub(crate) use mount::abort_killed;
 pub use mount::{MountConfig, MountError, Session, clear_stale_mount, mount, mount_without_epoch};

@@ -208,6 +208,17 @@ pub fn clear_stale_mount(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Ends the mount at `path` if the process `pid` was killed while it notified the kernel. Its last
+/// thread then waits for a request that waits for it, and keeps the connection and the database.
+pub(crate) fn abort_killed(pid: u32, path: &Path) {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    if status.contains("\nState:\tZ")
+        && let Err(error) = umount2(path, MntFlags::MNT_FORCE | MntFlags::MNT_DETACH)
+    {
+        tracing::debug!(%error, "the mount of the killed process {pid} is not aborted");
+    }
+}
+
 impl Session {
     /// Whether the session has ended, for any reason.
     #[must_use]

@@ -5,6 +5,10 @@
 //! it is answered. Inodes are invalidated by a separate thread, which only waits for pages that are
 //! being read or written, and names in directories with changes in progress by another, so that
 //! neither delays the rest.
+//!
+//! A thread that waits in the kernel for a request cannot be killed, and keeps the connection open on
+//! which that request waits. So in a cluster, where requests wait for long and no new call depends on
+//! these notifications, they are put off until most are unnecessary.
 
 use std::{
     ffi::OsStr,
@@ -12,6 +16,7 @@ use std::{
     os::unix::ffi::OsStrExt,
     sync::Arc,
     thread::{self, JoinHandle},
+    time::Duration,
 };
 
 use fuser::{INodeNo, Notifier};
@@ -23,6 +28,12 @@ use crate::{
     },
     metrics::METRICS,
 };
+
+/// In a cluster, how long pages wait: by then, most readers have closed the file.
+const PAGES_AFTER: Duration = Duration::from_millis(10);
+
+/// In a cluster, how long names wait. They are invalidated only to free their inodes.
+const NAMES_AFTER: Duration = Duration::from_secs(5);
 
 /// Notifications for the thread that publishes a tree.
 #[derive(Debug)]
@@ -70,9 +81,17 @@ impl Invalidator {
         let (of, to, busy) = (Arc::clone(fs), kernel.clone(), Arc::clone(&late));
         started.spawn("pmxcfs-names", move || {
             while let Some(batch) = invalidations.next_names() {
-                inval_names(&of, &to, batch, Some(&busy));
+                if of.is_standalone() {
+                    inval_names(&of, &to, batch, Some(&busy));
+                } else {
+                    invalidations.pause(NAMES_AFTER);
+                    inval_names(&of, &to, batch, Some(&invalidations));
+                }
             }
         })?;
+        if !fs.is_standalone() {
+            return Ok(started);
+        }
         let of = Arc::clone(fs);
         started.spawn("pmxcfs-late", move || {
             while let Some(batch) = late.next_names() {
@@ -114,6 +133,9 @@ fn inval_inodes(fs: &Fs, kernel: &Notifier) {
     let invalidate =
         |ino, stale| fs.invalidate(ino, stale, |ino, stale| inval_inode(kernel, ino, stale));
     while let Some(batch) = fs.invalidations().next_inodes() {
+        if !fs.is_standalone() && !batch.all_attributes {
+            fs.invalidations().pause(PAGES_AFTER);
+        }
         for (ino, stale) in batch.inodes {
             invalidate(ino, stale);
         }

@@ -118,3 +118,22 @@ fn writer_that_found_old_version_writes_to_new_one() {
     release(&fs, reader);
     assert!(!open(&fs, "f", libc::O_RDONLY).uncached);
 }
+
+/// Invalidating pages waits for writes, and cannot be interrupted by a kill.
+#[test]
+fn pages_are_invalidated_only_for_their_readers() {
+    for (flags, expected) in [
+        (libc::O_WRONLY, Invalidation::Attributes),
+        (libc::O_RDWR, Invalidation::Content),
+    ] {
+        let (backend, fs) = setup();
+        backend.remote_write("f", b"old");
+        open(&fs, "f", flags);
+        backend.remote_write("f", b"new");
+        let sent = Mutex::new(Vec::new());
+        for (ino, stale) in fs.invalidations().next_inodes().unwrap().inodes {
+            fs.invalidate(ino, stale, |_, stale| sent.lock().unwrap().push(stale));
+        }
+        assert_eq!(sent.into_inner().unwrap(), [expected]);
+    }
+}
