@@ -9,6 +9,9 @@
 //! [`StateStore::store_ring`] has returned, every later process on this host reads the new one. Only on
 //! a full disk are the few bytes overwritten in place.
 //!
+//! A running daemon does not wait for the disk at all. It puts numbers into a second directory of the
+//! same form, in memory, where they stay until another thread has stored them.
+//!
 //! As in Corosync, writes are not synced to the disk: forming a ring would have to wait for that,
 //! and a disk busy with other writes can take most of a minute. A number lost in a power failure is
 //! no longer needed: the nodes that continued without this one have a higher number, which it
@@ -63,6 +66,8 @@ pub struct StateStore {
     ring: PathBuf,
     votes: PathBuf,
     names: PathBuf,
+    /// Holds numbers that are not in these files yet.
+    pending: Option<Box<Self>>,
 }
 
 impl StateStore {
@@ -88,15 +93,47 @@ impl StateStore {
     /// If the directory cannot be used.
     pub fn open(directory: &Path, node: NodeId) -> Result<Self, StoreError> {
         Self::make_directory(directory)?;
-        let this = Self {
-            ring: directory.join(format!("ringid_{}", node.0)),
-            votes: directory.join("ev_tracking"),
-            names: directory.join(NAMES),
-        };
+        let this = Self::at(directory, node);
         for path in [&this.ring, &this.votes, &this.names] {
             fs::remove_file(temporary(path)).ok();
         }
         Ok(this)
+    }
+
+    fn at(directory: &Path, node: NodeId) -> Self {
+        Self {
+            ring: directory.join(format!("ringid_{}", node.0)),
+            votes: directory.join("ev_tracking"),
+            names: directory.join(NAMES),
+            pending: None,
+        }
+    }
+
+    /// Names a directory in memory for numbers on their way to the disk. It exists only while it
+    /// holds some.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn with_pending(self, directory: &Path, node: NodeId) -> Self {
+        let pending = Some(Box::new(Self::at(directory, node)));
+        Self { pending, ..self }
+    }
+
+    /// Where numbers can wait for the disk.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn pending(&self) -> Option<&Self> {
+        self.pending.as_deref()
+    }
+
+    /// All numbers that were pending have been stored.
+    pub(crate) fn clear_pending(&self) {
+        let Some(pending) = &self.pending else {
+            return;
+        };
+        for path in [&pending.ring, &pending.votes] {
+            fs::remove_file(path).ok();
+        }
+        if let Some(directory) = pending.ring.parent() {
+            fs::remove_dir(directory).ok();
+        }
     }
 
     /// Loads the state of an earlier run. As in Corosync, a missing or truncated ring ID counts as
@@ -108,11 +145,19 @@ impl StateStore {
     /// # Errors
     /// If an existing file cannot be read, or the ring ID cannot be written.
     pub fn load(&self) -> Result<Stored, StoreError> {
-        let ring_seq = read(&self.ring)?
-            .map(u64::from_ne_bytes)
-            .filter(|seq| *seq < RING_SEQ_LIMIT)
-            .unwrap_or(0);
+        let ring = |store: &Self| {
+            let seq = read(&store.ring)?.map(u64::from_ne_bytes);
+            Ok(seq.filter(|seq| *seq < RING_SEQ_LIMIT).unwrap_or(0))
+        };
+        let mut ring_seq = ring(self)?;
+        if let Some(pending) = &self.pending {
+            ring_seq = ring_seq.max(ring(pending)?);
+            if let Some(votes) = read(&pending.votes)? {
+                self.store_expected_votes(u32::from_ne_bytes(votes))?;
+            }
+        }
         self.store_ring(ring_seq)?;
+        self.clear_pending();
         Ok(Stored {
             ring_seq,
             expected_votes: read(&self.votes)?.map(u32::from_ne_bytes),

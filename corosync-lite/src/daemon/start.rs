@@ -318,6 +318,8 @@ fn open_store(cli: &Cli, config: &Config) -> Result<(StateStore, Stored, Instanc
     StateStore::make_directory(&directory).map_err(failure)?;
     let lock = InstanceLock::of_state(&directory).map_err(in_use)?;
     let store = StateStore::open(&directory, NodeId(id)).map_err(failure)?;
+    let pending = absolute(&cli.pid_file).with_extension("pending");
+    let store = store.with_pending(&pending, NodeId(id));
     // The daemon must not keep another file system from being unmounted.
     std::env::set_current_dir(&directory).map_err(|error| {
         Failure::new(code::STATE_DIR, format!("{}: {error}", directory.display()))

@@ -10,6 +10,7 @@
 //! | `names` | repeated lookups of node names |
 //! | `reload` | reading a changed configuration outside the loop |
 //! | `signals` | signals as a descriptor |
+//! | `state` | storing ring numbers, votes and names outside the loop |
 //! | `sys` | waiting for descriptors, and the scheduling of threads: the only `unsafe` code |
 //! | `waiter` | the descriptors to wait for |
 //! | `words` | log lines |
@@ -21,8 +22,7 @@
 //! Invariant: data that the node wants stored is written before any datagram that it outputs later
 //! is sent.
 //!
-//! Threads: the loop runs in one thread. It waits only for its own descriptors, and for the disk
-//! when a ring ID is stored.
+//! Threads: the loop runs in one thread. It waits only for its own descriptors.
 
 mod background;
 mod buffers;
@@ -31,6 +31,7 @@ mod names;
 mod outbox;
 mod reload;
 mod signals;
+mod state;
 mod sys;
 mod waiter;
 mod words;
@@ -44,6 +45,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
+use self::state::StateWriter;
 use crate::clock;
 use crate::config::Reload;
 use crate::logging::{Log, Settings};
@@ -122,7 +124,7 @@ pub struct Parts {
 #[derive(Debug)]
 pub struct Runtime {
     node: Node,
-    store: StateStore,
+    store: StateWriter,
     clients: Clients,
     waiter: Waiter,
     sockets: Sockets,
@@ -179,7 +181,7 @@ impl Runtime {
             .map_err(system("no descriptor available"))?;
         let mut this = Self {
             node: parts.node,
-            store: parts.store,
+            store: StateWriter::start(parts.store).map_err(system("cannot start a thread"))?,
             clients,
             waiter,
             sockets: Sockets::default(),
@@ -354,12 +356,8 @@ impl Runtime {
         while let Some(output) = self.node.poll_output() {
             match output {
                 Output::Transmit(transmit) => self.outbox.push(transmit),
-                Output::PersistRing(sequence) => self.persist(now, sequence)?,
-                Output::PersistExpectedVotes(votes) => {
-                    if let Err(error) = self.store.store_expected_votes(votes) {
-                        tracing::error!(target: "VOTEQ", "{error}");
-                    }
-                }
+                Output::PersistRing(sequence) => self.store.store_ring(sequence)?,
+                Output::PersistExpectedVotes(votes) => self.store.store_expected_votes(votes),
                 Output::Respond(client, response) => {
                     self.clients.respond(client, &response.encode());
                 }
@@ -385,22 +383,6 @@ impl Runtime {
                 }
                 Output::Log(log) => words::say(&log),
             }
-        }
-        Ok(())
-    }
-
-    fn persist(&mut self, started: Instant, sequence: u64) -> Result<(), RuntimeError> {
-        /// Beyond this, the disk delays the ring.
-        const SLOW: Duration = Duration::from_millis(100);
-        let before = clock::now().max(started);
-        self.store.store_ring(sequence)?;
-        let took = clock::now().saturating_duration_since(before);
-        if took > SLOW {
-            tracing::warn!(
-                target: "TOTEM",
-                "storing the ring id took {} ms: the disk of the state directory is slow",
-                took.as_millis()
-            );
         }
         Ok(())
     }

@@ -6,9 +6,9 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
 use super::background::Background;
+use super::state::StateWriter;
 use crate::config::Config;
 use crate::names::{self, Addresses};
-use crate::store::StateStore;
 
 /// Pause between a lookup and the next one.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -41,16 +41,11 @@ impl Lookups {
 
     /// Follows a configuration change: stores its addresses for the next start, and schedules a
     /// lookup if needed.
-    pub(super) fn follow(&mut self, config: &Config, store: &StateStore, now: Instant) {
+    pub(super) fn follow(&mut self, config: &Config, store: &StateWriter, now: Instant) {
         let known = names::known(config);
         if known != self.stored {
-            match store.store_names(&known) {
-                Ok(()) => self.stored = known,
-                Err(error) => tracing::warn!(
-                    target: "TOTEM",
-                    "{error}; after a power cut this node may have to wait for a name server"
-                ),
-            }
+            store.store_names(known.clone());
+            self.stored = known;
         }
         let is_open = !self.open(config).is_empty() && !self.work.is_busy();
         self.next = is_open.then(|| now + PAUSE);
