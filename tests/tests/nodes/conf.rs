@@ -61,6 +61,33 @@ fn edited_configuration_applies_to_all_or_none() {
     cluster.await_equal().unwrap();
 }
 
+#[test]
+fn configuration_stays_in_force_without_its_file() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    let mut settings = Settings::new(3);
+    let path = cluster.path(1, "corosync.conf");
+    // As vim does.
+    fs::rename(&path, cluster.path(1, "corosync.conf~")).unwrap();
+    fs::File::create(&path).unwrap();
+    let edited = format!("# the same version\n{}", settings.render());
+    assert_eq!(
+        files::errno(files::rewrite(&path, edited.as_bytes())),
+        Errno::EINVAL
+    );
+
+    fs::remove_file(&path).unwrap();
+    cluster.pmxcfs[2].take().unwrap().stop().unwrap();
+    cluster.start_pmxcfs(3, &[]).unwrap();
+    cluster.await_in_sync().unwrap();
+    let log = cluster.pmxcfs[2].as_ref().unwrap().program().log();
+    assert!(log.contains("this node stays a member"), "{log}");
+    settings.config_version += 1;
+    install(&cluster, 3, settings.render().as_bytes()).unwrap();
+    in_force(&cluster, &settings);
+}
+
 /// A node that writes its file after the reload has it read later.
 #[test]
 fn late_nodes_follow() {
