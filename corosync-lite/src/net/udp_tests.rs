@@ -53,17 +53,22 @@ fn oversized_datagram_reports_fitting_size() {
         Outgoing { to, bytes: &small },
     ];
     assert_eq!(socket.send(&both, false, &mut failures), 2);
-    // The loopback interface reports it in two ways.
     let own: Vec<_> = failures
         .iter()
         .filter(|failure| failure.index.is_some())
         .collect();
     assert_eq!(own.len(), 1, "{failures:?}");
     assert_eq!((own[0].index, own[0].to), (Some(0), to));
-    // The loopback interface reports like a router, which is not trusted at once.
-    for failure in &failures {
-        assert_eq!(failure.failure, SendFailure::ReportedTooLarge);
-    }
+    // The MTU of the loopback interface is one more than an IP packet can have. Newer kernels reject
+    // the datagram in the call and name the size that fits. Older ones build the packet, and then
+    // report it like a router, whose size is not trusted.
+    let kinds: Vec<_> = failures.iter().map(|failure| failure.failure).collect();
+    let by_host = [SendFailure::TooLarge { mtu: Some(65_535) }];
+    let is_reported = |kind: &SendFailure| *kind == SendFailure::ReportedTooLarge;
+    assert!(
+        kinds == by_host || kinds.iter().all(is_reported),
+        "{failures:?}"
+    );
     wait_readable(&other);
     let mut inbox = Inbox::default();
     other.receive(&mut inbox, &mut failures).unwrap();
