@@ -9,7 +9,7 @@ install_missing tests
 export PMXCFS_TEST_ALL=1
 if [ $# -gt 0 ]; then
     cargo build --locked --workspace --bins
-    exec cargo test --locked --workspace "$@"
+    exec cargo test --no-fail-fast --locked --workspace "$@"
 fi
 # Programs and tests at once, so that no core waits for the last program.
 cargo build --locked --workspace --bins --test '*'
@@ -24,60 +24,33 @@ cargo test $unit_tests --no-run
 
 # Cluster tests mostly wait for tokens, timeouts and locks, so they run in parallel lanes. The output of
 # each lane is shown when it has finished.
-logs=$(mktemp -d)
-lanes=""
-end_lanes() {
-    for lane in $lanes; do kill -- "-$lane" 2>/dev/null || :; done
-    rm -rf "$logs"
-}
-trap end_lanes EXIT
-trap 'exit 130' INT TERM
-
-lane() {
-    # $1: name; standard input: its commands
-    script="set -eu
-$(cat)"
-    setsid sh -c "$script" >"$logs/$1" 2>&1 &
-    lanes="$lanes $!"
-    eval "lane_$1=$!"
-}
+. tests/lanes.sh
 
 lane rings <<'END'
 # This lane and the next one mostly wait.
-cargo test --locked --package tests --test ring -- --test-threads=3
-cargo test --locked --package tests --test corosync_lite --test pvecm_state --test rings --test sim
+cargo test --no-fail-fast --locked --package tests --test ring -- --test-threads=3
+cargo test --no-fail-fast --locked --package tests --test corosync_lite --test pvecm_state --test rings --test sim
 END
 lane pvecm <<'END'
-cargo test --locked --package tests --test pvecm -- --test-threads=4 --skip page:: --skip remedies::
+cargo test --no-fail-fast --locked --package tests --test pvecm -- --test-threads=4 --skip page:: --skip remedies::
 END
 lane nodes <<'END'
-cargo test --locked --package tests --test cluster --test nodes
+cargo test --no-fail-fast --locked --package tests --test cluster --test nodes
 # Repeat the cluster tests with corosync-lite, except for the slow test of lock expiry, which does not
 # depend on it.
-COROSYNC_BIN=corosync-lite cargo test --locked --package tests \
+COROSYNC_BIN=corosync-lite cargo test --no-fail-fast --locked --package tests \
     --test cluster --test nodes -- --skip age_of_locks
 # And with a mixed ring. To run all of them there, set the variable and run 'tests/all.sh --test nodes'.
-COROSYNC_BIN=corosync-lite:corosync cargo test --locked --package tests --test cluster
+COROSYNC_BIN=corosync-lite:corosync cargo test --no-fail-fast --locked --package tests --test cluster
 # The other lanes are longer.
-cargo test --locked --package tests --test pvecm -- page:: remedies::
-cargo test --locked --package tests \
+cargo test --no-fail-fast --locked --package tests --test pvecm -- page:: remedies::
+cargo test --no-fail-fast --locked --package tests \
     --test certificates --test crash --test daemon --test harness --test serve
 END
 lane units <<'END'
-cargo test $unit_tests
-cargo test --locked --workspace --exclude tests --bins --test '*'
-cargo test --locked --package tests --test fuzz
+cargo test --no-fail-fast $unit_tests
+cargo test --no-fail-fast --locked --workspace --exclude tests --bins --test '*'
+cargo test --no-fail-fast --locked --package tests --test fuzz
 END
 
-failed=""
-for name in rings pvecm nodes units; do
-    pid="" # set by eval; this line is for shellcheck
-    eval "pid=\$lane_$name"
-    wait "$pid" || failed="$failed $name"
-    echo "=== tests: $name"
-    cat "$logs/$name"
-done
-if [ -n "$failed" ]; then
-    echo "tests failed in:$failed" >&2
-    exit 1
-fi
+await_lanes

@@ -298,3 +298,34 @@ fn in_use(namespaces: &[File]) -> usize {
     let all = processes.flat_map(|process| of(&process.path())).flatten();
     all.filter(|found| numbers.contains(&found.ino())).count()
 }
+
+#[test]
+fn lane_runs_all_commands_and_names_those_that_fail() {
+    let script = "set -eu; . ./lanes.sh
+lane one <<'END'
+false first
+# A comment.
+WORD=second sh -c \\
+    'echo $WORD; exit 3'
+echo third
+END
+lane two <<'END'
+echo fourth
+END
+await_lanes";
+    let output = Command::new("sh")
+        .args(["-c", script])
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout),
+        "=== tests: one\nsecond\nthird\n=== tests: two\nfourth\n"
+    );
+    assert_eq!(
+        String::from_utf8_lossy(&output.stderr),
+        "failed in one: false first\nfailed in one: WORD=second sh -c 'echo $WORD; exit 3'\n\
+         tests failed in: one\n"
+    );
+}

@@ -1,0 +1,42 @@
+#!/bin/sh
+# Runs lists of commands in parallel. Sourced by tests/all.sh.
+
+logs=$(mktemp -d)
+lanes=""
+end_lanes() {
+    for lane in $lanes; do kill -- "-${lane#*:}" 2>/dev/null || :; done
+    rm -rf "$logs"
+}
+trap end_lanes EXIT
+trap 'exit 130' INT TERM
+
+# lane NAME: starts the commands on standard input, one per line. A failure does not stop the others.
+lane() {
+    cat >"$logs/$1.commands"
+    # shellcheck disable=SC2016 # for the shell of the lane
+    setsid sh -uc 'while read command; do
+        (eval "$command") </dev/null || echo "$command" >>"$0.failed"
+    done <"$0.commands"' "$logs/$1" >"$logs/$1" 2>&1 &
+    lanes="$lanes $1:$!"
+}
+
+# Shows the output of each lane when it has finished, and then all commands that have failed.
+await_lanes() {
+    for lane in $lanes; do
+        name=${lane%:*}
+        wait "${lane#*:}" || echo "the lane was killed" >>"$logs/$name.failed"
+        echo "=== tests: $name"
+        cat "$logs/$name"
+    done
+    failed=""
+    for lane in $lanes; do
+        name=${lane%:*}
+        [ -e "$logs/$name.failed" ] || continue
+        failed="$failed $name"
+        sed "s/^/failed in $name: /; s/  */ /g" "$logs/$name.failed" >&2
+    done
+    if [ -n "$failed" ]; then
+        echo "tests failed in:$failed" >&2
+        return 1
+    fi
+}
