@@ -3,6 +3,9 @@
 //! The PAM service is `proxmox-ve-auth`; if `/etc/pam.d` has no file of that name, PAM uses
 //! `other`.
 //!
+//! Invariant: a login succeeds only if a module has asked for the password. So an account without
+//! one is refused, and so is everybody if the modules only look at the caller, which is root.
+//!
 //! Safety: only this module calls libpam. Everything passed to PAM (names, conversation, password)
 //! outlives the handle, which `Session` ends. Responses of the conversation are allocated with
 //! `calloc` and `strdup`, as PAM frees them. By default, PAM sleeps after a failure; that is
@@ -10,6 +13,7 @@
 
 #![expect(unsafe_code, reason = "libpam is a C library")]
 
+use std::cell::Cell;
 use std::ffi::{CStr, CString, c_char, c_int, c_uint, c_void};
 use std::net::IpAddr;
 use std::ptr;
@@ -24,6 +28,9 @@ const CONVERSATION_FAILED: c_int = 19;
 const ITEM_REMOTE_HOST: c_int = 4;
 const ITEM_FAIL_DELAY: c_int = 10;
 const SILENT: c_int = 0x8000;
+/// Overrides `nullok`, with which `pam_unix` admits an account without a password unasked.
+const DISALLOW_NULL_AUTHTOK: c_int = 0x1;
+const FLAGS: c_int = SILENT | DISALLOW_NULL_AUTHTOK;
 const PROMPT_ECHO_OFF: c_int = 1;
 const PROMPT_ECHO_ON: c_int = 2;
 /// Maximum number of messages in one call; modules never send more.
@@ -57,6 +64,13 @@ type Converse = unsafe extern "C" fn(
 struct Conversation {
     converse: Converse,
     data: *mut c_void,
+}
+
+/// The data of a conversation.
+struct Answer {
+    /// The password and a zero byte.
+    password: Zeroizing<Vec<u8>>,
+    is_asked: Cell<bool>,
 }
 
 #[link(name = "pam")]
@@ -123,9 +137,13 @@ pub fn authenticate(user: &str, password: &str, from: IpAddr) -> Result<(), Refu
     }
     password.push(0);
     let from = CString::new(from.to_string()).map_err(zero)?;
+    let answer = Answer {
+        password,
+        is_asked: Cell::new(false),
+    };
     let conversation = Conversation {
         converse,
-        data: password.as_mut_ptr().cast(),
+        data: (&raw const answer).cast_mut().cast(),
     };
     let mut handle = ptr::null_mut();
     // SAFETY: all texts end in zero and live until the session is dropped, below; so does the
@@ -150,17 +168,21 @@ pub fn authenticate(user: &str, password: &str, from: IpAddr) -> Result<(), Refu
     let status = unsafe { pam_set_item(handle, ITEM_FAIL_DELAY, no_delay as *const c_void) };
     session.done(status)?;
     // SAFETY: the handle is valid.
-    let status = unsafe { pam_authenticate(handle, SILENT) };
+    let status = unsafe { pam_authenticate(handle, FLAGS) };
     session.done(status)?;
+    if !answer.is_asked.get() {
+        let text = "no module of PAM has checked the password: see /etc/pam.d/proxmox-ve-auth";
+        return Err(Refused(text.to_owned()));
+    }
     // SAFETY: the handle is valid.
-    let status = unsafe { pam_acct_mgmt(handle, SILENT) };
+    let status = unsafe { pam_acct_mgmt(handle, FLAGS) };
     session.done(status)
 }
 
 /// Replaces PAM's sleep after a failure.
 extern "C" fn no_delay(_status: c_int, _microseconds: c_uint, _data: *mut c_void) {}
 
-/// Answers each prompt with the password, to which `data` points.
+/// Answers each prompt with the password of the [`Answer`] to which `data` points.
 unsafe extern "C" fn converse(
     count: c_int,
     messages: *mut *const Message,
@@ -180,11 +202,13 @@ unsafe extern "C" fn converse(
     }
     for place in 0..length {
         // SAFETY: Linux-PAM hands `count` pointers to messages, and `answers` has as many places;
-        // `data` is the password with its zero byte.
+        // `data` is the answer, which outlives the session and is only changed through its cell.
         unsafe {
             let message = *messages.add(place);
             if !message.is_null() && matches!((*message).style, PROMPT_ECHO_OFF | PROMPT_ECHO_ON) {
-                (*answers.add(place)).text = libc::strdup(data.cast());
+                let answer = &*data.cast::<Answer>();
+                answer.is_asked.set(true);
+                (*answers.add(place)).text = libc::strdup(answer.password.as_ptr().cast());
             }
         }
     }

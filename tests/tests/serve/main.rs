@@ -155,6 +155,47 @@ fn token_is_used_once_per_cluster() {
     }
 }
 
+#[test]
+fn only_usable_password_of_root_logs_in() {
+    if !available(&NEEDED) {
+        return;
+    }
+    let nodes = Nodes::start(1);
+    let host = nodes.cluster.lab.host(1);
+    let pam = host.path("/etc/pam.d/proxmox-ve-auth");
+    std::fs::copy(Path::new(PAM), &pam).unwrap();
+    host.sh_ok("echo root:right | chpasswd && cp /etc/shadow /run/shadow")
+        .unwrap();
+    // Each from an address of its own: one that has failed is held back.
+    let log_in = |from: usize, password: &str| {
+        let curl = format!(
+            "curl --silent --insecure --noproxy '*' --output /dev/null --write-out '%{{http_code}}' \
+             --interface 127.0.0.{} https://127.0.0.1:8006/api2/json/access/ticket \
+             --data username=root@pam --data password={password}",
+            from + 1
+        );
+        host.sh_ok(&curl).unwrap()
+    };
+    let permit = "printf '%s required pam_permit.so\\n' auth account >/etc/pam.d/proxmox-ve-auth";
+    let cases = [
+        ("true", "right", "200"),
+        ("passwd --delete root", "anything", "401"),
+        ("passwd --lock root", "right", "401"),
+        ("usermod --password '*' root", "%2A", "401"),
+        ("chage --expiredate 1 root", "right", "401"),
+        ("chage --lastday 0 root", "right", "401"),
+        ("chage --lastday 1 --maxdays 1 root", "right", "401"),
+        ("chage -d 1 -M 1 --inactive 1 root", "right", "401"),
+        ("true", "right", "200"),
+        (permit, "anything", "401"),
+    ];
+    for (number, (change, password, status)) in cases.into_iter().enumerate() {
+        host.sh_ok(&format!("cat /run/shadow >/etc/shadow && {change}"))
+            .unwrap();
+        assert_eq!(log_in(number, password), status, "{change}");
+    }
+}
+
 fn client_and(needed: &[Requirement]) -> Option<Client> {
     // Before any host is created, so that all hosts see the installed files.
     available(needed).then(Client::install).flatten()
