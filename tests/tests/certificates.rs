@@ -83,6 +83,62 @@ fn concurrent_updatecerts_lets_all_nodes_connect() {
     without_quorum_or_mount_nothing_is_written(&mut cluster);
 }
 
+#[test]
+fn root_logs_in_without_mount_until_key_is_removed() {
+    if !available(&NEEDED) {
+        return;
+    }
+    let mut cluster = Cluster::start(2).unwrap();
+    let pvecm = built("pvecm", "PVECM_BIN").unwrap();
+    let mut services = Vec::new();
+    for host in cluster.lab.hosts() {
+        reinstall(host);
+        // This leaves a link, as on a host with an earlier version.
+        assert_eq!(code(&updatecerts(host, "--silent")), 0);
+        services.push(serve(host));
+        services.push(
+            host.start("keys", &pvecm, &["ssh-keys", "--watch"])
+                .unwrap(),
+        );
+    }
+    let await_login = |cluster: &Cluster, works: bool| {
+        let address = cluster.lab.host(2).address(0);
+        let ssh = format!(
+            "ssh -F none -i /root/.ssh/admin -o IdentitiesOnly=yes -o BatchMode=yes \
+             -o StrictHostKeyChecking=accept-new {address} true"
+        );
+        eventually_ok(SERVER_DEADLINE, "the keys of n1 on n2", || {
+            let keys = |id| fs::read(cluster.lab.host(id).path("/root/.ssh/authorized_keys"));
+            ensure!(keys(1)? == keys(2)?, "they differ");
+            let output = cluster.lab.host(1).sh(&ssh)?;
+            let is_denied = String::from_utf8_lossy(&output.stderr).contains("Permission denied");
+            ensure!(
+                (output.status.success(), is_denied) == (works, !works),
+                "{output:?}"
+            );
+            Ok(())
+        })
+        .unwrap();
+    };
+    for host in cluster.lab.hosts() {
+        let is_copy = || host.sh_ok("test ! -L /root/.ssh/authorized_keys");
+        eventually_ok(SERVER_DEADLINE, "a regular file", is_copy).unwrap();
+    }
+    let add = "cd /root/.ssh && ssh-keygen -q -t ed25519 -N '' -C admin -f admin && \
+               cat admin.pub >>authorized_keys";
+    cluster.lab.host(1).sh_ok(add).unwrap();
+    await_login(&cluster, true);
+
+    cluster.pmxcfs[1].take().unwrap().stop().unwrap();
+    await_login(&cluster, true);
+
+    cluster.start_pmxcfs(2, &[]).unwrap();
+    cluster.await_equal().unwrap();
+    let remove = "sed -i '/ admin$/d' /etc/pve/priv/authorized_keys";
+    cluster.lab.host(1).sh_ok(remove).unwrap();
+    await_login(&cluster, false);
+}
+
 /// Puts a host in the state of a new installation: its own host keys and no SSH files of root.
 fn reinstall(host: &Host) {
     let script = "rm -rf /root/.ssh /etc/ssh/ssh_host_* && ssh-keygen -A && mkdir -p /run/sshd";

@@ -20,6 +20,7 @@ pub mod node;
 pub mod qdevice;
 pub mod readd;
 mod rollout;
+pub mod ssh_keys;
 pub mod step;
 pub mod task;
 #[cfg(test)]

@@ -15,6 +15,7 @@ use crate::change::link::LinkChange;
 use crate::change::node::NodeChange;
 use crate::change::qdevice;
 use crate::change::readd::Readd;
+use crate::change::ssh_keys::SshKeys;
 use crate::change::undo::Undo;
 use crate::change::updatecerts::Updatecerts;
 use crate::cluster::value::network;
@@ -134,6 +135,12 @@ pub enum Command {
     Nextid(Nextid),
     /// Wait until the cluster is quorate and /etc/pve is writable.
     WaitQuorum(WaitQuorum),
+    /// Keep root's authorized SSH keys equal to those of the cluster.
+    ///
+    /// Makes /root/.ssh/authorized_keys a regular file with the keys of /etc/pve/priv/authorized_keys, so
+    /// that they work while /etc/pve is not mounted. Keys that are added to or removed from one of the
+    /// files are added to or removed from the other. The service 'pvecm-ssh-keys' does this all the time.
+    SshKeys(SshKeys),
 }
 
 /// A command that shows something.

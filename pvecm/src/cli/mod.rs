@@ -181,6 +181,7 @@ pub fn run(cli: &Cli) -> CommandResult {
         Command::WaitQuorum(args) => commands::wait_quorum::run(&Host::this()?, args),
         Command::Create(args) => change::create::run(&Host::this()?, args),
         Command::Leave(args) => change::leave::run(&Host::this()?, args),
+        Command::SshKeys(args) => change::ssh_keys::run(&Host::this()?, *args),
         Command::Undo(args) => change::undo::run(&Host::this()?, *args),
         Command::Qdevice(args) => match &args.action {
             QdeviceAction::Setup(args) => change::qdevice::setup(&Host::this()?, args),

@@ -30,6 +30,7 @@ const GROUPS: [&[&str]; 4] = [
         "quorum",
         "readd",
         "serve",
+        "ssh-keys",
         "token",
         "undo",
         "wait-quorum",

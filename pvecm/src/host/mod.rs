@@ -99,6 +99,11 @@ impl Host {
         })
     }
 
+    /// Whether Proxmox VE is installed.
+    pub(crate) fn has_proxmox_ve(&self) -> bool {
+        self.paths.at("usr/bin/pveproxy").exists()
+    }
+
     /// The address by which other nodes know this one, as the cluster file system determines and
     /// announces it.
     ///

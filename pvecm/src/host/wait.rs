@@ -43,10 +43,11 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
+/// Waits between two looks.
 #[expect(
     clippy::disallowed_methods,
     reason = "the state of a cluster announces nothing to wait for"
 )]
-fn pause(duration: Duration) {
+pub(crate) fn pause(duration: Duration) {
     thread::sleep(duration);
 }

@@ -480,7 +480,12 @@ impl Join<'_> {
             unmerge_known_hosts: true,
             ..UpdateOptions::default()
         };
-        machine.cluster_files(host, options)
+        machine.cluster_files(host, options)?;
+        // What follows may log in to members, which announce nothing when they have copied the key.
+        if ssh::KeyFiles::read(host).is_ok_and(|keys| keys.is_copy()) {
+            crate::host::wait::pause(2 * ssh::KeyFiles::INTERVAL);
+        }
+        Ok(())
     }
 
     /// Gives this node the service of the cluster's QDevice. Without it, the node has its own vote.

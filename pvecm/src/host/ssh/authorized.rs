@@ -1,13 +1,13 @@
-//! Merges the authorized keys of all nodes into one file, to which root's own file is a link.
+//! Merges the authorized keys of all nodes into one file, of which root's own file is a copy or a link.
 //!
 //! Existing lines are kept in order; missing ones are appended. The same key with another type,
 //! comment or position is a duplicate. The same key with other options is not, as it has another
 //! meaning.
 
 use std::collections::BTreeSet;
-use std::fs;
 
 use super::ROOT_KEYS;
+use super::copy::{KeyFiles, SHARED};
 use super::keys::{Entry, Key, entries, lines};
 use crate::cluster::conf::ClusterConf;
 use crate::error::CommandResult;
@@ -15,20 +15,25 @@ use crate::host::Host;
 use crate::host::changes::Changes;
 use crate::host::files::{self, PUBLIC, SECRET};
 
-/// Root's keys from before the link was created, until they are merged.
+/// Root's keys from before a join, until they are merged.
 pub(super) const BACKUP: &str = "authorized_keys.org";
 
-/// Merges the keys and creates the link.
+/// Merges the keys, and updates the copy or creates the link.
 pub(super) fn merge(changes: &mut Changes<'_>) -> CommandResult {
     let host = changes.host();
     let (own, record) = (own_key(changes)?, own_record(host)?);
-    let shared = host.paths.pve("priv/authorized_keys");
+    let shared = host.paths.pve(SHARED);
     let (local, backup) = (host.paths.ssh("authorized_keys"), host.paths.ssh(BACKUP));
+    let found = KeyFiles::read(host)?;
     let mut add = Vec::new();
-    if !fs::read_link(&local).is_ok_and(|target| target == shared) {
-        // A dangling link has no keys.
-        add.extend(files::read(&local)?);
-    }
+    let present = match files::read(&shared)? {
+        Some(present) if found.is_copy() => found.edited(&present),
+        present => {
+            // A dangling link has no keys.
+            add.extend(files::read(&local)?);
+            present.unwrap_or_default()
+        }
+    };
     add.extend(files::read(&backup)?);
 
     let mut needed = own.clone().unwrap_or_default();
@@ -46,7 +51,6 @@ pub(super) fn merge(changes: &mut Changes<'_>) -> CommandResult {
         gone.extend(recorded.filter(|key| !present.contains(key) && !of_others.contains(key)));
     }
 
-    let present = files::read(&shared)?.unwrap_or_default();
     let merged = merged(&present, &add, &needed, &gone);
     changes.file(&shared, &merged, SECRET)?;
     if let Some(own) = own {
@@ -54,8 +58,12 @@ pub(super) fn merge(changes: &mut Changes<'_>) -> CommandResult {
         let path = host.paths.node(host.name.as_str(), ROOT_KEYS);
         changes.file(&path, &own, PUBLIC)?;
     }
-    changes.directory(&host.paths.ssh(""), super::root::DIRECTORY)?;
-    changes.link(&local, &shared)?;
+    if found.is_copy() {
+        found.store(changes, &merged, &merged)?;
+    } else {
+        changes.directory(&host.paths.ssh(""), super::root::DIRECTORY)?;
+        changes.link(&local, &shared)?;
+    }
     changes.absent(&backup)
 }
 
@@ -68,7 +76,7 @@ pub fn carry_over(host: &Host) -> CommandResult {
     let backup = host.paths.ssh(BACKUP);
     let old = files::read(&backup)?.unwrap_or_default();
     let now = files::read(&host.paths.ssh("authorized_keys"))?.unwrap_or_default();
-    let shared = files::read(&host.paths.pve("priv/authorized_keys"))?.unwrap_or_default();
+    let shared = files::read(&host.paths.pve(SHARED))?.unwrap_or_default();
     let kept = merged(&old, &[now, shared], b"", &BTreeSet::new());
     if kept.is_empty() || kept == old {
         return Ok(());

@@ -5,6 +5,7 @@
 //! | `keys` | keys and the lines that contain them |
 //! | `root` | root's own key and client settings |
 //! | `authorized` | authorized keys: one file for all nodes |
+//! | `copy` | root's copy of that file |
 //! | `hosts` | host keys: stored by each node, and the shared file of older clusters |
 //! | `sshd` | the server's settings |
 //! | `purge` | removal of a former node's keys |
@@ -16,6 +17,7 @@
 //! except for nodes that have a new key or were removed.
 
 mod authorized;
+mod copy;
 mod hosts;
 mod keys;
 mod purge;
@@ -26,6 +28,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 pub use authorized::carry_over;
+pub(crate) use copy::KeyFiles;
 pub use hosts::unmerge;
 pub use purge::{leftovers, purge};
 pub use sshd::permit_root_login;
@@ -48,7 +51,7 @@ pub fn prepare(changes: &mut Changes<'_>, silent: bool) -> CommandResult {
     root::config(changes)
 }
 
-/// Merges the keys of this node's root into the cluster's file, and links to it.
+/// Merges the keys of this node's root into the cluster's file, and makes root's file follow it.
 ///
 /// # Errors
 /// If a file cannot be read or written.
@@ -70,6 +73,7 @@ pub fn pin(changes: &mut Changes<'_>, address: Option<IpAddr>) -> CommandResult 
 pub fn local_files(host: &Host) -> Vec<PathBuf> {
     let root = ["id_rsa", "id_rsa.pub", "config", "authorized_keys"];
     let mut files: Vec<_> = root.map(|name| host.paths.ssh(name)).into();
+    files.push(copy::record_path(&host.paths));
     files.push(host.paths.ssh(authorized::BACKUP));
     files.push(host.paths.at("etc/ssh/sshd_config"));
     files.push(host.paths.at("etc/ssh/ssh_known_hosts"));

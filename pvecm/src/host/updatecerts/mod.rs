@@ -141,6 +141,22 @@ pub fn merge_keys(host: &Host) -> CommandResult {
     ssh::merge(&mut Changes::new(host, Mode::Apply, true).before(now() + LOCK_USE))
 }
 
+/// Brings root's copy of the authorized keys up to date, and then gives its edits to the cluster if
+/// that is writable. In this order, a removed key does not wait for the cluster's lock.
+///
+/// # Errors
+/// If a lock is not free in time, or a file cannot be read or written.
+pub(crate) fn sync_keys(host: &Host) -> CommandResult {
+    {
+        let _own = NodeLock::take(&node_lock(&host.paths))?;
+        ssh::KeyFiles::read(host)?.follow(&mut Changes::new(host, Mode::Apply, true))?;
+    }
+    if ssh::KeyFiles::read(host)?.differ() && pve::state(&host.paths) == State::Writable {
+        merge_keys(host)?;
+    }
+    Ok(())
+}
+
 /// Directories of a node in the cluster file system.
 #[must_use]
 pub fn directories_of(paths: &Paths, name: &NodeName) -> Vec<std::path::PathBuf> {

@@ -209,6 +209,102 @@ fn authorized_keys_of_all_nodes_are_merged() {
     assert_eq!(text, own(&hosts[0]) + &own(&hosts[1]));
 }
 
+/// Two nodes whose root has a copy of the cluster's keys, and two more keys.
+fn with_copies(nodes: &Nodes) -> ([Host; 2], [String; 2]) {
+    let hosts = ["n1", "n2"].map(|name| nodes.host(name));
+    for host in &hosts {
+        fs::create_dir_all(host.paths.database("")).unwrap();
+        // The first one has the link of an earlier version.
+        if host.name.as_str() == "n2" {
+            sync_keys(host).unwrap();
+        }
+        do_update(host);
+    }
+    sync_all(&hosts);
+    (hosts, ["ann", "bob"].map(|name| own(&nodes.host(name))))
+}
+
+fn sync_all(hosts: &[Host; 2]) {
+    for host in hosts.iter().chain(hosts) {
+        sync_keys(host).unwrap();
+    }
+}
+
+fn copy_of(host: &Host) -> String {
+    let path = host.paths.ssh("authorized_keys");
+    assert!(path.symlink_metadata().unwrap().is_file());
+    fs::read_to_string(path).unwrap()
+}
+
+fn set_copy(host: &Host, text: &str) {
+    fs::write(host.paths.ssh("authorized_keys"), text).unwrap();
+}
+
+#[test]
+fn copies_follow_changes_on_either_side() {
+    let nodes = nodes();
+    let (hosts, [ann, bob]) = with_copies(&nodes);
+    let roots = own(&hosts[0]) + &own(&hosts[1]);
+    let assert_everywhere = |keys: String| {
+        sync_all(&hosts);
+        hosts
+            .iter()
+            .for_each(|host| assert_eq!(copy_of(host), keys));
+        hosts
+            .iter()
+            .for_each(|host| assert_eq!(do_update(host).changes, 0));
+        assert_eq!(nodes.text("priv/authorized_keys"), keys);
+    };
+    assert_everywhere(roots.clone());
+    set_copy(&hosts[0], &format!("{roots}{ann}"));
+    assert_everywhere(format!("{roots}{ann}"));
+    // At the same time, one key leaves the cluster's file and another is added to a copy.
+    fs::write(hosts[0].paths.pve("priv/authorized_keys"), &roots).unwrap();
+    set_copy(&hosts[1], &format!("{roots}{ann}{bob}"));
+    assert_everywhere(format!("{roots}{bob}"));
+    // A copy that was replaced or deleted takes no key away.
+    set_copy(&hosts[0], &ann);
+    fs::remove_file(hosts[1].paths.ssh("authorized_keys")).unwrap();
+    assert_everywhere(format!("{roots}{bob}{ann}"));
+    set_copy(&hosts[1], &format!("{roots}{ann}"));
+    assert_everywhere(format!("{roots}{ann}"));
+}
+
+#[test]
+fn update_does_not_bring_back_removed_key() {
+    let nodes = nodes();
+    let (hosts, [ann, _]) = with_copies(&nodes);
+    let roots = copy_of(&hosts[0]);
+    set_copy(&hosts[0], &format!("{roots}{ann}"));
+    sync_all(&hosts);
+    fs::write(hosts[0].paths.pve("priv/authorized_keys"), &roots).unwrap();
+    do_update(&hosts[1]);
+    assert_eq!(nodes.text("priv/authorized_keys"), roots);
+    assert_eq!(copy_of(&hosts[1]), roots);
+}
+
+#[test]
+fn copy_keeps_its_keys_without_tree_and_during_join() {
+    let nodes = nodes();
+    let (hosts, [ann, bob]) = with_copies(&nodes);
+    let (host, shared) = (&hosts[0], hosts[0].paths.pve("priv/authorized_keys"));
+    let keys = copy_of(host) + &ann;
+    set_copy(host, &keys);
+    sync_all(&hosts);
+    fs::remove_file(&shared).unwrap();
+    sync_keys(host).unwrap();
+    assert_eq!(copy_of(host), keys);
+    do_update(host);
+    assert_eq!(nodes.text("priv/authorized_keys"), keys);
+
+    ssh::carry_over(host).unwrap();
+    fs::write(&shared, &bob).unwrap();
+    sync_keys(host).unwrap();
+    assert_eq!(copy_of(host), keys);
+    do_update(host);
+    assert_eq!(copy_of(host), bob + &keys);
+}
+
 #[test]
 fn new_key_replaces_old_one() {
     let nodes = nodes();

@@ -1,0 +1,93 @@
+//! `ssh-keys`: keeps root's authorized keys equal to those of the cluster.
+
+use std::time::Duration;
+
+use clap::Args;
+
+use super::need_root;
+use crate::error::{CommandError, CommandResult};
+use crate::host::changes::{Changes, Mode};
+use crate::host::output::{notice, show};
+use crate::host::pve::{self, State};
+use crate::host::ssh::KeyFiles;
+use crate::host::updatecerts::sync_keys;
+use crate::host::{Host, wait};
+
+/// For how long a change must stay, so that a file is not taken while it is written.
+const SETTLE: Duration = Duration::from_millis(100);
+
+/// `ssh-keys`.
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct SshKeys {
+    /// Continue until stopped, as the service 'pvecm-ssh-keys' does
+    #[arg(long)]
+    pub watch: bool,
+    /// Print the steps without changing anything
+    #[arg(long, conflicts_with = "watch")]
+    pub dry_run: bool,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// On a node of Proxmox VE; without `--watch` also if a file cannot be read or written.
+pub(crate) fn run(host: &Host, args: SshKeys) -> CommandResult {
+    need_root()?;
+    if host.has_proxmox_ve() {
+        return Err(CommandError::refused(
+            "Proxmox VE keeps root's keys in /etc/pve on this node: use 'pvecm updatecerts'",
+        ));
+    }
+    if args.dry_run {
+        return dry_run(host);
+    }
+    if !args.watch {
+        return sync_keys(host);
+    }
+    let mut last = sync_keys(host).err();
+    last.iter().for_each(warn);
+    // 'updatecerts' may start: it finds the copy, and makes no link.
+    drop(sd_notify::notify(&[sd_notify::NotifyState::Ready]));
+    let mut done = None;
+    loop {
+        wait::pause(KeyFiles::INTERVAL);
+        let failure = look(host, &mut done).err();
+        if failure != last {
+            failure.iter().for_each(warn);
+        }
+        last = failure;
+    }
+}
+
+fn warn(failure: &CommandError) {
+    notice(&format!("warning: {failure}"));
+}
+
+/// Synchronizes if the files or the state of the mount are not those for which that is `done`.
+fn look(host: &Host, done: &mut Option<(KeyFiles, State)>) -> CommandResult {
+    let read = || CommandResult::Ok((KeyFiles::read(host)?, pve::state(&host.paths)));
+    let found = read()?;
+    if !found.0.is_due() {
+        *done = None;
+    } else if done.as_ref() != Some(&found) {
+        wait::pause(SETTLE);
+        if read()? == found {
+            sync_keys(host)?;
+            *done = (read()? == found).then_some(found);
+        }
+    }
+    Ok(())
+}
+
+fn dry_run(host: &Host) -> CommandResult {
+    let mut changes = Changes::new(host, Mode::DryRun, false);
+    let found = KeyFiles::read(host)?;
+    found.follow(&mut changes)?;
+    if found.differ() {
+        crate::host::ssh::merge(&mut changes)?;
+    }
+    if changes.found().is_empty() {
+        show("nothing to do\n")?;
+    }
+    Ok(())
+}
