@@ -22,9 +22,10 @@ use crate::host::machine::{Machine, ThisMachine};
 use crate::host::output::{notice, progress};
 use crate::host::pve::{self, State};
 use crate::host::question::confirm;
-use crate::host::services::{FILE_SYSTEM, MESSAGING, Verb};
+use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::transaction::Transaction;
-use crate::host::{Host, ring, ssh, unix_time};
+use crate::host::updatecerts::{self, UpdateOptions};
+use crate::host::{Host, cert, ring, ssh, unix_time};
 
 /// `leave`.
 #[derive(Args, Debug)]
@@ -84,7 +85,7 @@ pub(crate) fn separated(host: &Host, args: &Leave) -> CommandResult<bool> {
         confirm("Separate this node from its cluster", unasked)?;
     }
     let machine = ThisMachine::watched()?;
-    let _lock = change::begin(host)?;
+    let lock = change::begin(host)?;
     let mut separation = Separation::new(host, &machine, leave_plan);
     let separated = run_on_node(separation.node, "pvecm leave", &mut separation);
     if separated.is_err() && separation.is_out {
@@ -93,6 +94,11 @@ pub(crate) fn separated(host: &Host, args: &Leave) -> CommandResult<bool> {
         );
     }
     separated?;
+    // Restarted services run commands that need the lock.
+    drop(lock);
+    for failure in services::reload_api(&|verb, units| machine.control(verb, units)) {
+        notice(&format!("warning: {failure}"));
+    }
     progress(&format!(
         "this node is no longer in a cluster; its old database is in '{}'",
         separation.backup.display()
@@ -330,6 +336,7 @@ impl<'a> Change<'a> for Separation<'a> {
                 format!("start {FILE_SYSTEM}, alone"),
                 |it: &mut Self, transaction| it.node.start_file_system(transaction),
             ),
+            Step::new("create keys and certificates of its own", Self::certify),
         ]);
         if self.leave_plan.conf.has_device() {
             let description = "remove the service and key of the QDevice";
@@ -368,6 +375,26 @@ impl Separation<'_> {
             }
         }
         Ok(())
+    }
+
+    fn certify(&mut self, transaction: &mut Transaction) -> CommandResult {
+        let Node { host, machine } = self.node;
+        let own = updatecerts::own_files(&host.paths);
+        for file in own.into_iter().chain(ssh::local_files(host)) {
+            transaction.save(&file)?;
+        }
+        let options = UpdateOptions {
+            silent: true,
+            ..UpdateOptions::default()
+        };
+        match machine.cluster_files(host, options) {
+            // A node may leave because its network is gone; without an address it gets no certificate.
+            Err(failure) if machine.own_address(host).is_err() => {
+                machine.progress(&format!("warning: {failure}; then run 'pvecm updatecerts'"));
+                Ok(())
+            }
+            made => made,
+        }
     }
 
     fn remove_device(&mut self) -> CommandResult {
@@ -413,6 +440,7 @@ fn forget_cluster(
     transaction: &mut Transaction,
 ) -> CommandResult {
     files::remove(&host.paths.cluster_conf())?;
+    cert::forget(host)?;
     let nodes = host.paths.pve("nodes");
     for entry in files::names(&nodes)? {
         let name = entry.to_string_lossy();

@@ -180,6 +180,37 @@ fn removed_running_partner_can_rejoin() {
 }
 
 #[test]
+fn node_that_leaves_shares_no_key_with_cluster() {
+    let Some(nodes) = cluster(&[Lite, Lite], 1) else {
+        return;
+    };
+    let keys = [
+        "priv/authkey.key",
+        "authkey.pub",
+        "pve-www.key",
+        "priv/pve-root-ca.key",
+        "pve-root-ca.pem",
+        "nodes/n2/pve-ssl.key",
+        "nodes/n2/pve-ssl.pem",
+    ];
+    let read = |id| keys.map(|key| fs::read(nodes.path(id, key)).unwrap());
+    nodes.pvecm(2, "updatecerts").unwrap();
+    nodes.pvecm(2, "token").unwrap();
+    fs::write(nodes.path(2, "authkey.pub.old"), "yesterday's").unwrap();
+    let before = read(2);
+    nodes.pvecm(2, "leave --yes").unwrap();
+    for ((key, old), new) in keys.iter().zip(&before).zip(read(2)) {
+        assert!(*old != new, "{key} is still that of the cluster");
+    }
+    assert!(!nodes.path(2, "authkey.pub.old").exists());
+    let tokens = nodes.pvecm(2, "token list --output-format json").unwrap();
+    assert_eq!(tokens.trim(), "[]");
+    let verify = "openssl verify -CAfile /etc/pve/pve-root-ca.pem /etc/pve/local/pve-ssl.pem";
+    nodes.host(2).sh_ok(verify).unwrap();
+    assert!(fs::read(nodes.path(1, keys[0])).unwrap() == before[0]);
+}
+
+#[test]
 fn failed_leave_restores_node() {
     let Some(nodes) = cluster(&[Lite, Corosync], 1) else {
         return;

@@ -271,7 +271,10 @@ impl Machine for Fake {
     fn cluster_files(&self, host: &Host, _: UpdateOptions) -> CommandResult {
         self.pass()?;
         self.write("etc/pve/nodes/n1/pve-ssl.pem", "new");
-        symlink("/etc/pve/vzdump.cron", host.paths.at("etc/cron.d/vzdump")).unwrap();
+        let link = host.paths.at("etc/cron.d/vzdump");
+        if !link.is_symlink() {
+            symlink("/etc/pve/vzdump.cron", link).unwrap();
+        }
         self.pass()
     }
 

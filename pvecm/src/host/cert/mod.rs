@@ -7,6 +7,7 @@
 //! | [`list`] | list of all certificates |
 //! | `node` | the certificate of a node |
 //! | [`authkey`] | the keys for tickets and CSRF tokens |
+//! | `forget` | removal of the keys of a former cluster |
 //! | `x509` | reading and creating keys and certificates |
 //!
 //! Invariant: a private key is written before its certificate or public key. Whatever a killed
@@ -14,6 +15,7 @@
 
 pub mod authkey;
 mod ca;
+mod forget;
 pub mod list;
 mod node;
 pub mod rollover;
@@ -25,6 +27,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 pub(crate) use ca::is_ours;
+pub(crate) use forget::forget;
 use openssl::error::ErrorStack;
 use openssl::sha::sha256;
 use openssl::x509::{GeneralNameRef, X509, X509Ref};

@@ -1,0 +1,38 @@
+//! Removes the keys that a node has shared with its former cluster.
+
+use super::{ca, x509};
+use crate::error::CommandResult;
+use crate::host::{Host, files};
+
+/// Keys in the tree with which one can log in, or issue certificates.
+const KEYS: [&str; 7] = [
+    "priv/authkey.key",
+    "authkey.pub",
+    "authkey.pub.old",
+    "pve-www.key",
+    "priv/pve-root-ca.key",
+    "priv/pve-root-ca-next.key",
+    "priv/pve-root-ca.srl",
+];
+
+/// Removes them, so that the next update creates others. An administrator's CA whose key is kept
+/// elsewhere stays, and so does the node's certificate: nothing here could replace it.
+///
+/// # Errors
+/// If a file cannot be read or removed.
+pub(crate) fn forget(host: &Host) -> CommandResult {
+    let paths = &host.paths;
+    let authority = x509::bundle(&ca::path(paths)).unwrap_or_default();
+    let is_elsewhere = !paths.pve("priv/pve-root-ca.key").exists()
+        && authority.first().is_some_and(|it| !ca::is_ours(it));
+    let mut old = KEYS.map(|key| paths.pve(key)).to_vec();
+    if !is_elsewhere {
+        old.push(ca::path(paths));
+        old.extend(["pve-ssl.key", "pve-ssl.pem"].map(|file| paths.node(host.name.as_str(), file)));
+    }
+    let tokens = paths.pve("priv/join-tokens");
+    if tokens.is_dir() {
+        old.extend(files::names(&tokens)?.iter().map(|name| tokens.join(name)));
+    }
+    old.iter().try_for_each(|path| files::remove(path))
+}
