@@ -55,6 +55,26 @@ fn command_requires_root() {
 }
 
 #[test]
+fn token_on_command_line_is_never_shown() {
+    let secret = "eyJpZCI6IjAxMjM0NTY3ODlhYmNkZWYi".repeat(10);
+    for line in [
+        "add --token TOKEN",
+        "add --token-file=TOKEN",
+        "add --fingerprint TOKEN",
+        "readd --info TOKEN",
+        "token revoke TOKEN",
+        "TOKEN",
+    ] {
+        let args = line.replace("TOKEN", &format!("PVEJOIN1-{secret}"));
+        let output = Command::new(PVECM).args(args.split(' ')).output().unwrap();
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!said.contains(&secret[..12]), "{line}: {said}");
+        assert!(said.contains("--token-file -"), "{line}: {said}");
+        assert_eq!(output.status.code(), Some(2), "{line}");
+    }
+}
+
+#[test]
 fn keygen_leaves_no_partial_key() {
     let directory = tempfile::tempdir().unwrap();
     let key = directory.path().join("deeper/authkey");

@@ -24,6 +24,12 @@ use self::usage::Fault;
 use crate::change;
 use crate::error::{CommandResult, code};
 use crate::host::Host;
+use crate::host::token::JoinToken;
+
+const TOKEN_AS_ARGUMENT: &str = "\
+a join token does not belong on the command line, which all users of this host can see: run
+'pvecm add --token-file -' and paste it there. To revoke it, give its ID from 'pvecm token list'.
+";
 
 /// A parsed command line.
 #[derive(Debug)]
@@ -60,6 +66,11 @@ impl Stop {
 /// # Errors
 /// If it requests help, or is invalid.
 pub fn parse(args: &[String]) -> Result<Parsed, Stop> {
+    // Wherever it stands, it would be quoted in a message or sent to a name server.
+    if args.iter().any(|word| JoinToken::is_in(word)) {
+        let (code, text) = (code::REFUSED, TOKEN_AS_ARGUMENT.to_owned());
+        return Err(Stop { code, text });
+    }
     let all = usage::built();
     let Some((word, given)) = args.split_first() else {
         let list = usage::list(&all);

@@ -127,12 +127,19 @@ pub fn from_file(path: &Path) -> CommandResult<Secret> {
         (files::line(io::stdin().lock(), SECRET_MAX), source)
     } else {
         let file = File::open(path).map(BufReader::new);
-        let source = format!("'{}'", path.display());
+        // What names no file may be the secret itself.
+        let source = match path.symlink_metadata() {
+            Ok(_) => format!("'{}'", path.display()),
+            Err(_) => "the given file".to_owned(),
+        };
         (file.and_then(|file| files::line(file, SECRET_MAX)), source)
     };
     let line = read.map_err(|error| {
         let hint = match error.kind() {
-            io::ErrorKind::NotFound => "; write the secret to it, readable only by root",
+            io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename => {
+                "; the option takes a file, not the secret: write that to a file that only root can \
+                 read, or give '-' and pass it on standard input"
+            }
             _ => "",
         };
         CommandError::refused(format!(
@@ -193,6 +200,14 @@ mod tests {
             from_file(&directory.path().join("no")).unwrap_err().code(),
             2
         );
+    }
+
+    #[test]
+    fn secret_in_place_of_file_is_not_shown() {
+        for secret in ["hunter2", "hunter2/x", &"hunter2".repeat(50)] {
+            let text = from_file(Path::new(secret)).unwrap_err().to_string();
+            assert!(!text.contains("hunter2") && text.contains("'-'"), "{text}");
+        }
     }
 
     #[test]

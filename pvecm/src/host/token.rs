@@ -78,6 +78,12 @@ struct Fields {
 }
 
 impl JoinToken {
+    /// Whether a text contains a token, or the start of one.
+    pub(crate) fn is_in(text: &str) -> bool {
+        // These letters encode the start of a JSON object.
+        text.split(PREFIX).skip(1).any(|it| it.starts_with("eyJ"))
+    }
+
     /// The value of the `Authorization` header.
     #[must_use]
     pub fn authorization(&self) -> Zeroizing<String> {

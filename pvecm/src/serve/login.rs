@@ -104,7 +104,8 @@ pub async fn login(server: &Arc<Server>, from: IpAddr, params: Params) -> Result
 /// Checks a login, and records the result.
 fn conclude(mut attempt: Attempt, login: &Login) -> Result<Answer, ApiError> {
     let from = attempt.from;
-    let user = login.user.escape_debug();
+    // Any other name may be a password that was typed into the wrong field.
+    let user = if login.user == ROOT { ROOT } else { "unknown" };
     match check(&attempt.server, from, login) {
         Ok(answer) => {
             attempt.ended = Ended::Succeeded;

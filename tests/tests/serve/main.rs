@@ -106,6 +106,9 @@ fn proxmoxer_client_uses_every_call() {
     std::fs::copy(Path::new(PAM), pam).unwrap();
     client.run(n2, "login.py", &[&n1.address(0), PASSWORD]);
     client.run(n2, "calls.py", &[&n1.address(0), &n2.address(0), PASSWORD]);
+    let slip = "curl --silent --insecure --noproxy '*' --data 'username=wrong-guess&password=x' \
+                https://127.0.0.1:8006/api2/json/access/ticket";
+    n2.sh_ok(slip).unwrap();
     let log = nodes.logs();
     assert!(log.contains("successful auth for user 'root@pam'"), "{log}");
     assert!(
