@@ -6,11 +6,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tests::cluster::Cluster;
+use tests::daemon::built;
 use tests::lab::Program;
 use tests::wait::eventually_ok;
 
-use crate::cluster::{NODES, on_clusters};
-use crate::support::{run, start};
+use crate::cluster::{NEEDED, NODES, on_clusters};
+use crate::support::{install, is_runnable, run, start};
 
 /// Time limit for a state that follows within some rounds of the services, which take ten seconds.
 const ROUNDS: Duration = Duration::from_secs(120);
@@ -149,4 +150,43 @@ fn guests_of_dead_master_start_elsewhere() {
         assert_ne!(managed.master(target), dead);
         managed.assert_calm(&alive);
     });
+}
+
+#[test]
+fn no_guest_is_recovered_to_host_without_proxmox_ve() {
+    if !is_runnable(&NEEDED) {
+        return;
+    }
+    let mut cluster = Cluster::start(NODES.len()).unwrap();
+    let pvecm = built("pvecm", "PVECM_BIN").unwrap();
+    let update = format!("{} updatecerts", pvecm.display());
+    cluster.lab.host(3).sh_ok(&update).unwrap();
+    let mut resources = String::new();
+    for id in [1, 2] {
+        install(cluster.lab.host(id));
+        let guest = cluster.path(id, format!("nodes/n{id}/qemu-server/{id}00.conf"));
+        fs::write(guest, format!("name: g{id}\nmemory: 512\n")).unwrap();
+        resources += &format!("vm: {id}00\n\tstate started\n\n");
+    }
+    fs::write(cluster.path(1, "ha/resources.cfg"), resources).unwrap();
+    let services = [1, 2].map(|id| start(cluster.lab.host(id), "ha", &[]));
+    let managed = Managed {
+        cluster: &mut cluster,
+        services: services.into(),
+    };
+    let await_on = |managed: &Managed<'_>, guest, node, limit| {
+        let running = || managed.place(&[node], &managed.state(node)?, guest);
+        eventually_ok(limit, "the guest running", running).unwrap();
+    };
+    await_on(&managed, 1, 1, ROUNDS);
+    await_on(&managed, 2, 2, ROUNDS);
+
+    // The master stays, with a guest of its own: n3 has none, and looks like the better place.
+    let master = managed.master(1);
+    let dead = 3 - master;
+    managed.cluster.lab.power_off(dead);
+    await_on(&managed, dead, master, RECOVERY);
+    let state = managed.state(master).unwrap();
+    assert_eq!(state["node_status"]["n3"], "maintenance");
+    managed.assert_calm(&[master]);
 }

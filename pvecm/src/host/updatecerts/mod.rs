@@ -6,6 +6,7 @@
 //!
 //! Invariant: without the mount, nothing is changed; without quorum, only local files of the node.
 
+mod ha;
 #[cfg(test)]
 mod tests;
 
@@ -309,6 +310,8 @@ fn shared_steps(
     changes.progress("(re)generate node files");
     let name = changes.host().name.clone();
     directories(changes, &name)?;
+    // Before keys are generated, which takes seconds: the HA manager sees a new node at once.
+    let declined = ha::decline_guests(changes);
     if options.force {
         changes.progress("generate new node certificate");
     }
@@ -331,7 +334,11 @@ fn shared_steps(
             changes.directory(&path, DIRECTORY)?;
         }
     }
-    merged.and(unmerged).and(pinned).and(schedule)?;
+    merged
+        .and(unmerged)
+        .and(pinned)
+        .and(schedule)
+        .and(declined)?;
     certificate
 }
 

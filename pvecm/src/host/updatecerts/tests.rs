@@ -144,6 +144,24 @@ fn repeated_update_writes_nothing() {
 }
 
 #[test]
+fn only_node_without_proxmox_ve_declines_ha_guests() {
+    let nodes = nodes();
+    let hosts = ["n1", "n2"].map(|name| nodes.host(name));
+    fs::create_dir_all(hosts[1].paths.at("usr/sbin")).unwrap();
+    fs::write(hosts[1].paths.at("usr/sbin/pve-ha-lrm"), "").unwrap();
+    let active = r#"{"mode":"active"}"#;
+    for host in &hosts {
+        let name = host.name.as_str();
+        fs::create_dir_all(host.paths.node(name, "")).unwrap();
+        fs::write(host.paths.node(name, "lrm_status"), active).unwrap();
+        do_update(host);
+    }
+    let status = nodes.text("nodes/n1/lrm_status");
+    assert!(status.contains(r#""mode":"maintenance""#), "{status}");
+    assert_eq!(nodes.text("nodes/n2/lrm_status"), active);
+}
+
+#[test]
 fn dry_run_changes_nothing() {
     let nodes = nodes();
     let host = nodes.host("n1");
