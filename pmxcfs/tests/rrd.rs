@@ -336,6 +336,26 @@ fn restart_of_rrdcached_loses_no_samples() {
 }
 
 #[test]
+fn all_samples_of_burst_are_stored() {
+    if !available() {
+        return;
+    }
+    let mut node = Node::new(Generation::Eight);
+    let _rrdcached = node.start_rrdcached();
+    let time = now();
+    let lines: Vec<_> = (0..14).map(|at| format!("{}:{at}:1", time + at)).collect();
+    // The file is new for the first burst, and exists for the second.
+    for end in [7, 14] {
+        lines[end - 7..end]
+            .iter()
+            .for_each(|line| node.set(STORAGE, line));
+        eventually("rrdcached has all", || {
+            node.pending(EIGHT[2].0) == lines[..end]
+        });
+    }
+}
+
+#[test]
 fn hung_rrdcached_delays_only_samples() {
     if !available() {
         return;
@@ -363,6 +383,6 @@ fn hung_rrdcached_delays_only_samples() {
     assert!(text.ends_with(&format!("{newest}\n")), "{text}");
     drop(first);
     let path = node.path("pve2-storage/n1/local");
-    let update = format!("UPDATE {} {newest}", path.display());
+    let update = format!("UPDATE {} {time}:1:1", path.display());
     assert_eq!(accept()(), update);
 }

@@ -1,7 +1,7 @@
 //! Statistics of nodes, guests and storages, in the RRD files from which Proxmox VE draws graphs.
 //!
-//! Samples arrive as keys `rrd/...` of the status group. [`Samples`] keeps the newest one of each
-//! key until the thread of [`Archive`] has written it: through `rrdcached` if it runs, otherwise
+//! Samples arrive as keys `rrd/...` of the status group. [`Samples`] keeps them, as far as it has
+//! room, until the thread of [`Archive`] has written them: through `rrdcached` if it runs, otherwise
 //! directly. Only this thread waits for the disk and for `rrdcached`; what happens to it delays
 //! statistics and nothing else.
 //!

@@ -1,4 +1,4 @@
-//! Samples that are not written yet: the newest line of each key.
+//! Samples that are not written yet: all of them while there is room, then the newest of each key.
 
 use std::{
     collections::BTreeMap,
@@ -12,8 +12,14 @@ use bytes::Bytes;
 /// as Proxmox VE's services can list, take 4 MB.
 const SIZE_MAX: usize = 32 << 20;
 
-/// Lines by key.
-pub(super) type Lines = BTreeMap<Bytes, Bytes>;
+/// Above this size a line replaces the older ones of its key, so that room stays for other keys.
+const BACKLOG_MAX: usize = SIZE_MAX / 2;
+
+/// What a line costs besides its text and key, in bytes.
+const OVERHEAD: usize = 2 * size_of::<Bytes>();
+
+/// Lines by key, oldest first.
+pub(super) type Lines = BTreeMap<Bytes, Vec<Bytes>>;
 
 /// Takes samples from the status group and never makes it wait for a disk.
 #[derive(Clone, Debug, Default)]
@@ -35,14 +41,21 @@ struct State {
 
 impl State {
     fn add(&mut self, key: Bytes, line: Bytes) {
-        let old = self.lines.get(&key).map(|old| key.len() + old.len());
-        let size = self.size - old.unwrap_or(0) + key.len() + line.len();
+        let cost = |line: &Bytes| key.len() + line.len() + OVERHEAD;
+        let mut size = self.size + cost(&line);
+        let older = self.lines.get_mut(&key).filter(|_| size > BACKLOG_MAX);
+        size -= older
+            .iter()
+            .flat_map(|it| it.iter())
+            .map(cost)
+            .sum::<usize>();
         if size > SIZE_MAX {
             self.dropped += 1;
             return;
         }
+        self.dropped += older.map_or(0, |older| std::mem::take(older).len() as u64);
         self.size = size;
-        self.lines.insert(key, line);
+        self.lines.entry(key).or_default().push(line);
     }
 }
 
@@ -51,7 +64,7 @@ impl Samples {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replaces the line of a key that was not written yet. `key` is without `rrd/`.
+    /// Adds a line of a key. `key` is without `rrd/`.
     pub fn push(&self, key: Bytes, line: Bytes) {
         let mut state = self.lock();
         let was_empty = state.lines.is_empty();
@@ -61,13 +74,17 @@ impl Samples {
         }
     }
 
-    /// Returns lines that could not be written, unless there are newer ones.
-    pub(super) fn put_back(&self, lines: Lines) {
+    /// Returns lines that could not be written, oldest first. They go before those that came since.
+    pub(super) fn put_back(&self, lines: impl IntoIterator<Item = (Bytes, Bytes)>) {
+        let mut lines = lines.into_iter().peekable();
+        if lines.peek().is_none() {
+            return;
+        }
         let mut state = self.lock();
-        for (key, line) in lines {
-            if !state.lines.contains_key(&key) {
-                state.add(key, line);
-            }
+        state.size = 0;
+        let newer = pairs(std::mem::take(&mut state.lines));
+        for (key, line) in lines.chain(newer) {
+            state.add(key, line);
         }
     }
 
@@ -102,31 +119,40 @@ impl Samples {
     }
 }
 
+/// Each line with its key.
+pub(super) fn pairs(lines: Lines) -> impl Iterator<Item = (Bytes, Bytes)> {
+    lines
+        .into_iter()
+        .flat_map(|(key, lines)| lines.into_iter().map(move |line| (key.clone(), line)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn lines(pairs: &[(&'static str, &'static str)]) -> Lines {
-        let pairs = pairs.iter();
-        pairs
-            .map(|(key, line)| (Bytes::from(*key), Bytes::from(*line)))
-            .collect()
-    }
-
     #[test]
-    fn newest_line_of_key_wins() {
+    fn all_lines_of_key_stay_in_order() {
         let samples = Samples::default();
         samples.push("a".into(), "1".into());
         samples.push("b".into(), "1".into());
         samples.push("a".into(), "2".into());
         let taken = samples.take(Duration::ZERO).unwrap();
-        assert_eq!(taken, lines(&[("a", "2"), ("b", "1")]));
-
         samples.push("a".into(), "3".into());
-        samples.put_back(taken);
+        samples.put_back(pairs(taken));
         let taken = samples.take(Duration::ZERO).unwrap();
-        assert_eq!(taken, lines(&[("a", "3"), ("b", "1")]));
+        assert_eq!(taken[&b"a"[..]], ["1", "2", "3"]);
+        assert_eq!(taken[&b"b"[..]], ["1"]);
         assert_eq!(samples.take_dropped(), 0);
+    }
+
+    #[test]
+    fn backlog_gives_way_to_newest_line() {
+        let samples = Samples::default();
+        let line = |number: u8| Bytes::from(vec![number; 1 << 20]);
+        (0..40).for_each(|number| samples.push("a".into(), line(number)));
+        let taken = samples.take(Duration::ZERO).unwrap();
+        assert!(taken[&b"a"[..]].iter().map(|line| line[0]).eq(30..40));
+        assert_eq!(samples.take_dropped(), 30);
     }
 
     #[test]
@@ -137,12 +163,12 @@ mod tests {
             samples.push(Bytes::copy_from_slice(&[key]), line.clone());
         }
         samples.push(Bytes::from_static(&[0]), "new".into());
-        assert_eq!(samples.take_dropped(), 9);
+        assert_eq!(samples.take_dropped(), 10);
         assert_eq!(samples.take_dropped(), 0);
         let taken = samples.take(Duration::ZERO).unwrap();
         assert_eq!(taken.len(), 31);
-        assert_eq!(taken[&[0][..]], "new");
-        samples.put_back(taken);
+        assert_eq!(taken[&[0][..]], ["new"]);
+        samples.put_back(pairs(taken));
         samples.push("x".into(), line);
         assert_eq!(samples.take(Duration::ZERO).unwrap().len(), 32);
     }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs::{self, DirBuilder, File},
-    io,
+    io, iter,
     os::unix::fs::DirBuilderExt as _,
     path::Path,
     time::{Duration, Instant},
@@ -16,7 +16,7 @@ use super::{
     Options,
     layout::{Generation, STEP, Sample, Subject},
     librrd::{Librrd, midnight_before},
-    queue::{Lines, Samples},
+    queue::{Lines, Samples, pairs},
     rrdcached::{Client, Update},
 };
 use crate::{clock, reports::Reports};
@@ -43,6 +43,9 @@ const ROOM_MIN: u64 = 256 << 20;
 /// from the future accepts no others until then.
 const AHEAD_MAX: u64 = 3600;
 
+/// RRDtool's words for a sample that is not newer than the last one of its file.
+const TOO_OLD: &str = "illegal attempt to update";
+
 #[derive(Debug)]
 struct Pending {
     key: Bytes,
@@ -67,6 +70,8 @@ pub(super) struct Writer {
     rrdcached: Option<Client>,
     /// When `rrdcached` last responded, unless it is no longer waited for.
     responded: Option<Instant>,
+    /// Whether the response to the last request was lost, so that files may have its samples.
+    may_repeat: bool,
     has_told_what_is_missing: bool,
     dropped: Reports,
     unknown: Reports,
@@ -83,6 +88,7 @@ impl Writer {
             library: None,
             rrdcached: None,
             responded: None,
+            may_repeat: false,
             has_told_what_is_missing: false,
             dropped: Reports::default(),
             unknown: Reports::default(),
@@ -134,11 +140,11 @@ impl Writer {
         }
     }
 
-    /// The newest sample of each file, in the order of their names: nodes, storages, guests.
+    /// The samples in the order of their files (nodes, storages, guests), and then of their times.
     fn parse(&mut self, generation: Generation, lines: Lines) -> Vec<Pending> {
         let latest = clock::unix_seconds() + AHEAD_MAX;
-        let mut newest: BTreeMap<String, Pending> = BTreeMap::new();
-        for (key, line) in lines {
+        let mut sorted: BTreeMap<(String, u64), Pending> = BTreeMap::new();
+        for (key, line) in pairs(lines) {
             let Some(sample) = Sample::parse(generation, &key, &line) else {
                 if let Some(count) = self.unknown.add(clock::monotonic(), 1) {
                     let key = String::from_utf8_lossy(&key);
@@ -153,12 +159,11 @@ impl Writer {
                 );
                 continue;
             }
-            let known = newest.get(&sample.file);
-            if known.is_none_or(|known| known.sample.time < sample.time) {
-                newest.insert(sample.file.clone(), Pending { key, line, sample });
-            }
+            // A file takes one sample per second.
+            let place = (sample.file.clone(), sample.time);
+            sorted.entry(place).or_insert(Pending { key, line, sample });
         }
-        newest.into_values().collect()
+        sorted.into_values().collect()
     }
 
     fn path(&self, sample: &Sample) -> String {
@@ -240,11 +245,13 @@ impl Writer {
                     if !is_end(&error) {
                         self.report_unresponsive(&error);
                     }
+                    self.may_repeat = true;
                     put_back(batch.into_iter().chain(left), queue);
                     return;
                 }
             }
         }
+        self.may_repeat = false;
         self.rrdcached = Some(client);
     }
 
@@ -264,10 +271,12 @@ impl Writer {
     ) -> Vec<Pending> {
         let start = clock::monotonic();
         let mut created = Vec::new();
-        let mut left = missing.into_iter();
-        for pending in left.by_ref() {
+        let mut left = missing.into_iter().peekable();
+        while let Some(pending) = left.next() {
+            let is_same = |next: &Pending| next.sample.file == pending.sample.file;
+            let later: Vec<Pending> = iter::from_fn(|| left.next_if(is_same)).collect();
             match self.create_file(library, generation, &pending.sample) {
-                Ok(()) => created.push(pending),
+                Ok(()) => created.extend(iter::once(pending).chain(later)),
                 Err(cause) => {
                     if let Some(count) = self.uncreated.add(clock::monotonic(), 1) {
                         let file = self.path(&pending.sample);
@@ -321,7 +330,7 @@ impl Writer {
     }
 
     fn reject(&mut self, sample: &Sample, reason: &str) {
-        if is_repetition(reason) {
+        if is_repetition(reason) || (self.may_repeat && reason.contains(TOO_OLD)) {
             return;
         }
         if let Some(count) = self.rejected.add(clock::monotonic(), 1) {
@@ -341,7 +350,7 @@ impl Writer {
 }
 
 fn put_back(all: impl IntoIterator<Item = Pending>, queue: &Samples) {
-    queue.put_back(all.into_iter().map(|one| (one.key, one.line)).collect());
+    queue.put_back(all.into_iter().map(|one| (one.key, one.line)));
 }
 
 /// Also true for an empty file, which a power failure can leave.
@@ -364,7 +373,7 @@ fn is_end(error: &io::Error) -> bool {
 fn is_repetition(reason: &str) -> bool {
     let words = reason.split(' ').filter(|word| word.parse::<f64>().is_ok());
     let times: Vec<&str> = words.collect();
-    reason.contains("illegal attempt to update") && matches!(times[..], [new, last] if new == last)
+    reason.contains(TOO_OLD) && matches!(times[..], [new, last] if new == last)
 }
 
 #[cfg(test)]
