@@ -9,7 +9,7 @@ use corosync_lite::{
 use pmxcfs::{
     daemon::{
         cli::{self, Cli, EXIT_FAILURE},
-        logging, run,
+        logging, run, settings,
     },
     tools,
 };
@@ -44,13 +44,13 @@ fn main() -> ExitCode {
             }
         }
     };
-    let code = serve(&cli, parent);
+    let code = serve(cli, parent);
     // Threads that wait for the kernel or for other nodes must not keep the process alive:
     // everything that must be stored has been stored by now.
     exit(i32::from(code))
 }
 
-fn serve(cli: &Cli, parent: Parent) -> u8 {
+fn serve(mut cli: Cli, parent: Parent) -> u8 {
     let log = match logging::start(cli.foreground, cli.debug) {
         Ok(log) => log,
         Err(error) => {
@@ -58,7 +58,10 @@ fn serve(cli: &Cli, parent: Parent) -> u8 {
             return EXIT_FAILURE;
         }
     };
-    match run(cli, log, parent) {
+    for warning in settings::add(&mut cli, std::env::args_os(), settings::PATH.as_ref()) {
+        tracing::warn!("{warning}");
+    }
+    match run(&cli, log, parent) {
         Ok(()) => 0,
         Err(error) => {
             // Some errors span several lines: a list of problems and how to fix them.

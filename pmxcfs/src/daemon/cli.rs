@@ -34,6 +34,8 @@ Signals:
   TERM, INT, HUP   unmount, store what is left, exit
 
 Files:
+  /etc/pmxcfs.conf                      lines 'NAME = VALUE' for the options group, metrics, threads,
+                                        history-size and history-days; the command line comes first
   /etc/pve                              the mounted tree
   /etc/pve/.debug                       write 1 for debug messages, 0 to stop them
   /var/lib/pve-cluster/config.db        the database

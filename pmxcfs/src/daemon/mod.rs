@@ -4,6 +4,7 @@ pub mod cli;
 mod commands;
 pub mod logging;
 pub mod node;
+pub mod settings;
 mod signals;
 mod start;
 mod syslog;
