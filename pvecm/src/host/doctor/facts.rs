@@ -1,6 +1,6 @@
 //! The facts about a node and its cluster. They are gathered once; the checks use nothing else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -35,6 +35,8 @@ pub struct Facts {
     pub local_conf: Text,
     /// Owner and mode of `/etc/corosync/authkey`.
     pub authkey: Option<Mode>,
+    /// Who has access besides root; none without the mount, and on Proxmox VE.
+    pub access: Option<Access>,
     /// Addresses of the host names in the configuration.
     pub resolved: BTreeMap<String, Vec<IpAddr>>,
     /// The state of Corosync, or why it is unknown.
@@ -100,6 +102,17 @@ pub enum Text {
     Unreadable(String),
     /// The content.
     Found(Vec<u8>),
+}
+
+/// Who has access besides root.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Access {
+    /// The group of `/etc/pve`.
+    pub group: String,
+    /// Programs that run in it, and not as root.
+    pub readers: BTreeSet<String>,
+    /// Whether root's authorized keys differ from the cluster's.
+    pub has_other_keys: bool,
 }
 
 /// Owner, mode and size of a file.

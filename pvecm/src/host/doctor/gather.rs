@@ -20,7 +20,7 @@ use super::facts::{
     ClusterFiles, Database, Disk, Facts, Interface, Journal, Lock, Messaging, Mode, Mount, Program,
     QDevice, Storage, Text,
 };
-use super::{certificates, services};
+use super::{access, certificates, services};
 use crate::cluster::conf::ClusterConf;
 use crate::host::cert::days_left;
 use crate::host::command::{is_installed, program};
@@ -64,6 +64,7 @@ pub fn gather(host: &Host) -> Facts {
         replication: Replication::default(),
         local_conf: Text::Absent,
         authkey: None,
+        access: None,
         resolved: BTreeMap::new(),
         messaging: messaging(),
         lost_packets: BTreeMap::new(),
@@ -77,6 +78,10 @@ pub fn gather(host: &Host) -> Facts {
         request_limit: None,
     };
     read_files(paths, &mut facts);
+    if facts.files.is_some() {
+        let host = host.clone();
+        facts.access = wait::with_timeout(TIMEOUT, move || access::gather(&host)).flatten();
+    }
     facts.resolved = resolved(&facts);
     facts.lost_packets = lost_packets(&facts);
     facts.services = services::query(others(&facts));

@@ -6,11 +6,13 @@
 //! | `gather` | gathering them from files, Corosync and other nodes |
 //! | `services` | queries to the API services of other nodes |
 //! | `certificates` | reading and checking certificates |
+//! | `access` | finding and checking who has access besides root |
 //! | `node`, `cluster`, `files`, `qdevice`, `replication` | the other checks |
 //!
 //! Invariants: checks are pure functions of the facts; nothing is changed; every wait has a time
 //! limit; what could not be checked is reported as unknown, never as good.
 
+mod access;
 mod certificates;
 mod cluster;
 pub mod facts;
@@ -145,7 +147,7 @@ pub fn refuse_storage_network(host: &Host, addresses: &[IpAddr]) -> CommandResul
 /// Runs all checks.
 #[must_use]
 pub fn examine(facts: &Facts) -> Vec<Finding> {
-    let checks: [fn(&Facts) -> Vec<Finding>; 19] = [
+    let checks: [fn(&Facts) -> Vec<Finding>; 20] = [
         node::mount,
         replication::check,
         node::names,
@@ -155,6 +157,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         node::programs,
         files::configuration,
         files::authkey,
+        access::check,
         certificates::check,
         files::directories,
         files::locks,

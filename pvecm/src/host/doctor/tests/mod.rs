@@ -203,6 +203,7 @@ fn healthy() -> Facts {
         }),
         replication: no_conflicts(),
         local_conf: Text::Found(CONF.into()),
+        access: None,
         authkey: Some(Mode {
             mode: 0o400,
             uid: 0,

@@ -206,3 +206,20 @@ fn local_mode_replaces_advice_on_corosync() {
     );
     assert!(!found.concat().contains("namespace"), "{found:?}");
 }
+
+#[test]
+fn web_server_and_stale_keys_are_reported() {
+    let with = |group: &str, readers: &[&str], has_other_keys| {
+        let access = Access {
+            group: group.to_owned(),
+            readers: readers.iter().map(|name| (*name).to_owned()).collect(),
+            has_other_keys,
+        };
+        move |facts: &mut Facts| facts.access = Some(access)
+    };
+    let words = ["warn access", "TLS keys", "nginx", "group = root"];
+    one(&words, with("www-data", &["nginx"], false));
+    assert_eq!(after(with("www-data", &[], false)), [""; 0]);
+    assert_eq!(after(with("backup", &["restic"], false)), [""; 0]);
+    one(&["pvecm-ssh-keys"], with("root", &[], true));
+}
