@@ -5,10 +5,12 @@ use std::process::ExitCode;
 use corosync_lite::text;
 use pvecm::cli;
 use pvecm::error::code;
+use pvecm::host::name;
 use pvecm::host::output::{notice, prompt};
 
 fn main() -> ExitCode {
-    let words = std::env::args_os().skip(1);
+    let mut words = std::env::args_os();
+    name::take_from(words.next().unwrap_or_default().as_ref());
     let words: Vec<String> = words
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
@@ -17,7 +19,10 @@ fn main() -> ExitCode {
         Err(stop) => {
             // If this fails, there is no way to report it.
             match stop.code {
-                code::OK => drop(text::write(&mut std::io::stdout(), &stop.text)),
+                code::OK => drop(text::write(
+                    &mut std::io::stdout(),
+                    &name::in_commands(&stop.text),
+                )),
                 _ => prompt(&stop.text),
             }
             return stop.code.into();

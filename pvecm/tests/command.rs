@@ -1,7 +1,7 @@
 //! Tests of the program that do not depend on the node.
 
 use std::fs;
-use std::os::unix::process::ExitStatusExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Command, Stdio};
 
 const PVECM: &str = env!("CARGO_BIN_EXE_pvecm");
@@ -72,6 +72,26 @@ fn token_on_command_line_is_never_shown() {
         assert!(said.contains("--token-file -"), "{line}: {said}");
         assert_eq!(output.status.code(), Some(2), "{line}");
     }
+}
+
+#[test]
+fn advice_has_name_by_which_program_was_started() {
+    let said = |args: &[&str]| {
+        let output = Command::new(PVECM)
+            .arg0("/usr/bin/pvecm-rs")
+            .args(args)
+            .output()
+            .unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    for args in [&["help"][..], &["help", "readd", "--verbose"], &["link"]] {
+        let said = said(args);
+        assert!(
+            said.contains("pvecm-rs ") && !said.contains("pvecm "),
+            "{said}"
+        );
+    }
+    assert!(said(&["--version"]).starts_with("pvecm "));
 }
 
 #[test]

@@ -32,7 +32,7 @@ if [ -n "$build" ]; then
 fi
 rm -rf "$target/release/manual"
 "$target/release/pages" "$target/release/manual"
-gzip --best --no-name "$target"/release/manual/man/*
+gzip --best --no-name "$target"/release/manual/man/* "$target"/release/manual/*/man/*
 pack() {
     # $1: directory, $2: package, $3: options
     rm -f "$1/$2"*.deb

@@ -19,6 +19,7 @@ use crate::host::command::program_line;
 use crate::host::database::{self, FILES};
 use crate::host::files::{self, SECRET, failed};
 use crate::host::machine::{Machine, ThisMachine};
+use crate::host::name::BESIDE;
 use crate::host::output::{notice, progress};
 use crate::host::pve::{self, State};
 use crate::host::question::confirm;
@@ -238,7 +239,7 @@ impl LeavePlan {
             let mut told = String::new();
             for _ in 0..2 {
                 machine.check_interrupt()?;
-                match run_on(name, command.as_str()) {
+                match remove_on(name, own, run_on) {
                     Ok(said) => {
                         progress(said.trim_end());
                         return Ok(true);
@@ -261,6 +262,27 @@ impl LeavePlan {
             }
         }
         Ok(false)
+    }
+}
+
+/// Has another node remove this one. On Proxmox VE this program has another name; if it is not there,
+/// Proxmox VE's own does what it can.
+fn remove_on(
+    name: &str,
+    own: &str,
+    run_on: &dyn Fn(&str, &str) -> CommandResult<String>,
+) -> CommandResult<String> {
+    let words = ShellCommand::new("delnode").arg(own);
+    let command = format!("$(command -v {BESIDE} || echo pvecm) {}", words.as_str());
+    match run_on(name, &format!("{command} --purge")) {
+        Err(failure) if failure.text().contains("Unknown option: purge") => {
+            let said = run_on(name, &command)?;
+            Ok(format!(
+                "{said}on '{name}', remove '/etc/pve/nodes/{own}', and the key of 'root@{own}' from \
+                 '/etc/pve/priv/authorized_keys'"
+            ))
+        }
+        ended => ended,
     }
 }
 
@@ -541,6 +563,20 @@ mod tests {
             "totem {\n config_version: 2\n}\nnodelist {\n node {\n name: n2\n nodeid: 2\n }\n}\n"
                 .to_owned();
         assert!(ask(&[broken(), broken()]).unwrap());
+    }
+
+    #[test]
+    fn node_with_only_proxmox_ve_removes_without_purge() {
+        let run_on = |_: &str, command: &str| match command.ends_with(" delnode n1") {
+            true => Ok("Killing node 1\n".to_owned()),
+            false => Err(CommandError::failed("ssh: 255: Unknown option: purge")),
+        };
+        let machine = ThisMachine::unwatched();
+        assert!(
+            leave_plan()
+                .request_removal("n1", &machine, &run_on)
+                .unwrap()
+        );
     }
 
     #[test]

@@ -19,6 +19,7 @@
 //! | [`network`] | interfaces, names, ports, and whether others are reachable |
 //! | [`doctor`] | diagnosis of the node and its cluster |
 //! | [`output`], [`question`], [`secret`] | messages to the user, and answers |
+//! | [`name`] | the name of this program in messages |
 //! | [`stop`], [`wait`] | signals; polling for conditions without a notification |
 
 pub mod cert;
@@ -32,6 +33,7 @@ pub mod info;
 pub mod journal;
 pub mod lock;
 pub mod machine;
+pub mod name;
 pub mod network;
 pub mod output;
 mod paths;

@@ -1,7 +1,7 @@
 //! Messages to the user while a command runs.
 //!
 //! Invariant: a closed terminal or pipe does not stop the command. Control characters in texts from
-//! elsewhere are escaped.
+//! elsewhere are escaped. Commands have the name by which this program was started.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -10,6 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use clap::ValueEnum;
 use corosync_lite::text::{self, printable};
 
+use super::name::in_commands;
 use crate::error::{CommandError, CommandResult};
 
 /// How results are shown.
@@ -42,17 +43,19 @@ fn write_copy(line: &str) {
 
 /// Prints a message on standard error, separate from the result.
 pub fn notice(line: &str) {
+    let line = &in_commands(line);
     drop(text::write(&mut std::io::stderr(), &format!("{line}\n")));
     write_copy(line);
 }
 
 /// Prints a question on standard error, without a line break.
 pub fn prompt(question: &str) {
-    drop(text::write(&mut std::io::stderr(), question));
+    drop(text::write(&mut std::io::stderr(), &in_commands(question)));
 }
 
 /// Prints the progress of a command that makes changes, on standard output.
 pub fn progress(line: &str) {
+    let line = &in_commands(line);
     drop(text::write(&mut std::io::stdout(), &format!("{line}\n")));
     write_copy(line);
 }
@@ -65,14 +68,14 @@ pub fn show(text: &str) -> CommandResult {
     show_as_is(&printable(text))
 }
 
-/// Prints a result for programs, unchanged.
+/// Prints a result for programs, without escapes.
 ///
 /// # Errors
 /// If the output is closed.
 pub fn show_as_is(text: &str) -> CommandResult {
     let mut output = std::io::stdout().lock();
     let written = output
-        .write_all(text.as_bytes())
+        .write_all(in_commands(text).as_bytes())
         .and_then(|()| output.flush());
     written.map_err(|error| CommandError::failed(format!("cannot write the result: {error}")))
 }

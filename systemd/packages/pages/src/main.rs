@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `man/` | `NAME.SECTION`: one page for each daemon; for `pvecm` one, and one for each of its commands |
 //! | `bash/NAME`, `zsh/_NAME`, `fish/NAME.fish` | completions |
+//! | `proxmox-ve/` | the same for `pvecm` under its name on Proxmox VE |
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -56,7 +57,10 @@ fn write(folder: &Path) -> Result<()> {
         completions(&command, folder)?;
         page(&command, section, &folder.join("man"))?;
     }
-    Ok(())
+    let beside = pvecm::cli::Cli::command().name(pvecm::host::name::BESIDE);
+    let folder = folder.join("proxmox-ve");
+    completions(&beside, &folder)?;
+    page(&beside, "1", &folder.join("man"))
 }
 
 fn completions(command: &Command, folder: &Path) -> Result<()> {
@@ -170,6 +174,8 @@ mod tests {
             "bash/pvecm",
             "zsh/_pvecm",
             "fish/pvecm.fish",
+            "proxmox-ve/man/pvecm-rs-doctor.1",
+            "proxmox-ve/bash/pvecm-rs",
             "bash/pmxcfs",
             "bash/corosync-lite",
         ] {
