@@ -47,10 +47,15 @@ check "an upgrade removes the alias of earlier versions" n3 'systemctl unmask co
     test "$(systemctl show --property=Id --value corosync)" = corosync-lite.service'
 
 log "corosync-lite is removed, Corosync stays"
-check "Corosync installs" n3 'apt-get -q -y --no-install-recommends install corosync </dev/null'
+check "Corosync installs, which restarts nothing" n3 "pgrep -x corosync-lite >/tmp/pid && \
+    apt-get -q -y --no-install-recommends install corosync </dev/null && $same"
+check "a switch leaves it disabled" n3 'systemctl disable --now corosync-lite && systemctl enable --now corosync && \
+    systemctl disable --now corosync && systemctl enable --now corosync-lite && pgrep -x corosync-lite'
 check "corosync-lite is removed" n3 'apt-get -q -y remove corosync-lite && ! pgrep -x corosync-lite'
-check "Corosync replaces it" n3 'systemctl enable --now corosync && pgrep -x corosync'
+check "Corosync has taken over" n3 'systemctl is-enabled corosync && pgrep -x corosync'
 await 30 "quorum of one" n3 "$quorate"
+check "it stays in use when corosync-lite returns" n3 'apt-get -q -y install corosync-lite && \
+    pgrep -x corosync && ! systemctl is-enabled corosync-lite && ! systemctl is-active corosync-lite'
 check "corosync-lite is purged, and Corosync keeps running" n3 'pgrep -x corosync >/tmp/pid && \
     apt-get -q -y purge corosync-lite && pgrep -x corosync | grep -q -x -f /tmp/pid'
 check "nothing has failed" n3 'test -z "$(systemctl --failed --quiet --plain)"'
