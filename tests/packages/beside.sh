@@ -28,10 +28,14 @@ same='test "$(pgrep -x corosync-lite)" = "$(cat /tmp/pid)" && ! pgrep -x corosyn
     && sha256sum --quiet --check /root/conf && systemctl is-active corosync corosync-lite'
 on n3 'pgrep -x corosync-lite >/tmp/pid; sha256sum /etc/corosync/corosync.conf /etc/corosync/authkey >/root/conf'
 check "an upgrade of Corosync restarts nothing" n3 "apt-get -q -y --reinstall install corosync && $same"
+check "the policy lets no disabled service start" n3 'test -e /usr/sbin/policy-rc.d && \
+    systemctl disable --now ssh && invoke-rc.d ssh start && invoke-rc.d ssh restart && \
+    ! systemctl is-active ssh && systemctl enable ssh && invoke-rc.d ssh start && systemctl is-active ssh'
 check "its removal stops nothing" n3 "apt-get -q -y remove corosync && $same"
 check "its reinstallation does not replace corosync-lite" n3 \
     "apt-get -q -y --no-install-recommends install corosync </dev/null && $same"
 check "its purge keeps the cluster's files" n3 "apt-get -q -y purge corosync && $same"
+check "no policy is left" n3 'test ! -L /usr/sbin/policy-rc.d'
 check "the daemon restarts without Corosync's files" n3 'systemctl restart corosync'
 await 30 "quorum of one" n3 "$quorate && pgrep -x corosync-lite"
 

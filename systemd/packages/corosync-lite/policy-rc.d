@@ -1,6 +1,7 @@
 #!/bin/sh
 # Asked before maintainer scripts start or stop a service; see README.policy-rc.d of init-system-helpers.
 # While corosync.service is a name of corosync-lite, what the package corosync wants is not for that unit.
+# It is the policy only while that package is there.
 while [ "${1#--}" != "$1" ]; do
     shift
 done
@@ -11,4 +12,8 @@ case "${DPKG_MAINTSCRIPT_PACKAGE:-} ${1:-}" in
         fi
         ;;
 esac
-exit 0
+# The rest is what invoke-rc.d does without a policy. It puts the start of a disabled service in brackets.
+case "${2:-}" in
+    "("*) exit 101 ;;
+esac
+[ -e /sbin/init ] || exit 101
