@@ -20,7 +20,7 @@ install_packages() {
     if [ -n "$missing" ]; then
         echo "installing:$missing"
         if [ "$(id -u)" != 0 ]; then
-            echo "run this script as root, or install these packages" >&2
+            echo "run this script as root, or first: sudo apt install$missing" >&2
             exit 1
         fi
         apt-get update
@@ -29,8 +29,53 @@ install_packages() {
     fi
 }
 
+# Whether a version of Rust can build the workspace.
+is_new_enough() {
+    [ "$(printf '%s\n' "$rust_needed" "$1" | sort --version-sort | head -n 1)" = "$rust_needed" ]
+}
+
+# Adds Debian's toolchain to the missing packages, or exits with the command that installs another.
+need_rust() {
+    rust_needed=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+    found=$(rustc --version 2>/dev/null | cut -d ' ' -f 2)
+    if command -v cargo >/dev/null 2>&1 && is_new_enough "$found"; then
+        return
+    fi
+    echo "this needs cargo and Rust $rust_needed or newer; found: ${found:-none}" >&2
+    if command -v rustup >/dev/null 2>&1; then
+        echo "run: rustup update stable && rustup default stable" >&2
+        exit 1
+    fi
+    if [ "$(id -u)" = 0 ]; then
+        apt-get update
+    fi
+    # A toolchain from elsewhere would hide Debian's.
+    case "$(command -v rustc || :)" in
+        "" | /usr/bin/* | /bin/*) variants="rustc rustc-web" ;;
+        *) variants="" ;;
+    esac
+    for name in $variants; do
+        if is_new_enough "$(candidate "$name")"; then
+            missing="$missing $name cargo${name#rustc}"
+            return
+        fi
+    done
+    if [ -n "$(candidate rustup)" ]; then
+        echo "run: apt install rustup && rustup default stable" >&2
+    else
+        echo "run: curl --proto =https -sSf https://sh.rustup.rs | sh" >&2
+    fi
+    exit 1
+}
+
+# The version of a package that apt would install.
+candidate() {
+    LC_ALL=C apt-cache policy "$1" 2>/dev/null | sed -n 's/^ *Candidate: \([0-9]\)/\1/p'
+}
+
 install_missing() {
     missing=""
+    need_rust
     need_package cc gcc
     if [ -n "${1:-}" ]; then
         # For pvecm.
@@ -40,6 +85,7 @@ install_missing() {
     fi
     if [ "${1:-}" = packages ]; then
         need_package dpkg-shlibdeps dpkg-dev
+        need_package xz xz-utils
     else
         need_package corosync corosync
         need_package ip iproute2
@@ -93,8 +139,4 @@ install_missing() {
         need_package zip zip
     fi
     install_packages
-    if ! command -v cargo >/dev/null 2>&1; then
-        echo "cargo not found; install Rust 1.89 or newer" >&2
-        exit 1
-    fi
 }
