@@ -1,23 +1,36 @@
 #!/bin/sh
 # Builds the Debian packages of the three programs and puts them into target/debian, and the package
 # for nodes of Proxmox VE into target/debian/proxmox-ve.
-# systemd/packages/build.sh [--deb-version VERSION] [--no-build]
-#   --deb-version  instead of that of the workspace
+# systemd/packages/build.sh [--deb-version VERSION] [--no-build] [--debug]
+#   --deb-version  instead of that of the workspace with the time of the last commit
 #   --no-build     pack the programs that are in target/release already
+#   --debug        for tests: the programs of target/debug, hardly compressed
 set -eu
 cd "$(dirname "$0")/../.."
 . tests/setup.sh
 
-version="" build=1
+version="" build=1 profile=release folder=release level=6
 while [ $# -gt 0 ]; do
-    case "$1" in
-        --deb-version) version=$2; shift 2 ;;
-        --no-build) build=""; shift ;;
-        *) sed -n '2,6s/^# //p' "$0" >&2; exit 64 ;;
+    case "$1 ${2:-}" in
+        "--deb-version "?*) version=$2; shift ;;
+        "--no-build "*) build="" ;;
+        "--debug "*) profile=dev folder=debug level=0 ;;
+        *) sed -n '2,7s/^# //p' "$0" >&2; exit 64 ;;
     esac
+    shift
 done
 
 install_missing packages
+SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
+export SOURCE_DATE_EPOCH
+if [ -z "$version" ]; then
+    workspace=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+    version=$workspace+$(date --utc --date "@$SOURCE_DATE_EPOCH" +%Y%m%d%H%M%S)-1
+fi
+if ! dpkg --validate-version "$version"; then
+    echo "use a version such as 1.2.3-1" >&2
+    exit 64
+fi
 target=${CARGO_TARGET_DIR:-target}
 # The same packer everywhere; it stays in the target folder.
 cargo_deb="cargo-deb 3.8.0"
@@ -27,20 +40,44 @@ if [ "$("$target/tools/bin/cargo-deb" --version 2>/dev/null)" != "$cargo_deb" ];
     rm -r "$target/tools/build"
 fi
 if [ -n "$build" ]; then
-    cargo build --release --locked \
+    cargo build --profile $profile --locked \
         --package corosync-lite --package pmxcfs --package pvecm --package pages
 fi
-rm -rf "$target/release/manual"
-"$target/release/pages" "$target/release/manual"
-gzip --best --no-name "$target"/release/manual/man/* "$target"/release/manual/*/man/*
-pack() {
-    # $1: directory, $2: package, $3: options
-    rm -f "$1/$2"*.deb
-    # shellcheck disable=SC2086 # options without spaces
-    "$target/tools/bin/cargo-deb" --package "$2" --no-build --locked --strip $3 \
-        --output "$1/" ${version:+--deb-version "$version"}
+manual=$target/$folder/manual
+rm -rf "$manual"
+"$target/$folder/pages" "$manual"
+gzip --best --no-name "$manual"/man/* "$manual"/*/man/*
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+# Adds to an unpacked package what cargo-deb does not write.
+add_rest() { # NAME TREE
+    maintainer=$(sed -n 's/^Maintainer: //p' "$2/DEBIAN/control")
+    printf '%s (%s) unstable; urgency=medium\n\n  * %s\n\n -- %s  %s\n' "$1" "$version" \
+        "Built from the repository, whose commits list the changes." "$maintainer" \
+        "$(date --utc --rfc-email --date "@$SOURCE_DATE_EPOCH")" \
+        | gzip --best --no-name >"$2/usr/share/doc/$1/changelog.Debian.gz"
+    mkdir -p "$2/usr/share/lintian/overrides"
+    for file in systemd/packages/lintian-overrides "systemd/packages/$1/lintian-overrides"; do
+        [ ! -e "$file" ] || cat "$file"
+    done >"$2/usr/share/lintian/overrides/$1"
+    (cd "$2" && find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum >DEBIAN/md5sums)
 }
-for name in corosync-lite pmxcfs pvecm; do
-    pack "$target/debian" "$name" ""
+
+pack() { # DIRECTORY NAME OPTION...
+    to=$1 name=$2; shift 2
+    "$target/tools/bin/cargo-deb" "$@" --no-build --locked --strip --profile $profile --fast \
+        --compress-system --deb-version "$version" --output "$work/$name.deb" >/dev/null
+    dpkg-deb --raw-extract "$work/$name.deb" "$work/$name"
+    add_rest "$name" "$work/$name"
+    mkdir -p "$to"
+    rm -f "$to/$name"_*.deb
+    dpkg-deb --root-owner-group -Zxz -z$level --build "$work/$name" "$to"
+}
+umask 022
+for package in corosync-lite pmxcfs pvecm; do
+    pack "$target/debian" "$package" --package "$package"
 done
-pack "$target/debian/proxmox-ve" pmxcfs --variant=pve
+pack "$target/debian/proxmox-ve" pmxcfs-pve --package pmxcfs --variant pve
+(cd "$target/debian" && sha256sum -- *.deb proxmox-ve/*.deb >SHA256SUMS)
