@@ -1,18 +1,20 @@
 #!/bin/sh
 # Tests the Debian packages on new hosts with a real systemd. Requires root and takes ten minutes.
 #
-# tests/packages.sh [--no-build] [--release NAME] [--part PART] [--shell]
+# tests/packages.sh [--no-build] [--debug] [--release NAME] [--part PART] [--shell]
 #   --no-build      use the existing packages in target/debian
+#   --debug         build them without optimization
 #   --release NAME  Debian release: bookworm (12, the default) or trixie (13)
 #   --part PART     run only 'cluster' (two hosts, from installation to removal), 'beside' (Corosync and
-#                   corosync-lite on one host), 'page' (all commands of docs/first-cluster.md) or
-#                   'proxmox' (in place of the daemon of Proxmox VE and back, with stand-ins for its
-#                   packages)
+#                   corosync-lite on one host), 'page' (all commands of docs/first-cluster.md),
+#                   'proxmox' (all commands of docs/proxmox.md, with stand-ins for the packages of Proxmox
+#                   VE) or 'access' (SSH logins from the released version to the purge)
 #   --shell         open a shell on the first host at the end
 #
 # PACKAGES_DIR     directory of the hosts and of the Debian base systems, which are kept for the next
 #                  run; default /var/tmp/pmxcfs-packages; must not be on an overlay file system
 # PACKAGES_MIRROR  Debian mirror, if not debootstrap's default
+# PMXCFS_PEER_BIN  Proxmox VE's daemon, built for that release; default: our released one stands in
 #
 # The hosts are systemd-nspawn containers on a bridge in a separate network namespace, with overlays on a
 # shared base system. Everything except the base systems is removed at the end.
@@ -21,14 +23,19 @@ cd "$(dirname "$0")/.."
 dir=${PACKAGES_DIR:-/var/tmp/pmxcfs-packages}
 target=${CARGO_TARGET_DIR:-target}
 
-build=1 shell="" release=bookworm parts="cluster beside page proxmox"
+# The commit from which hosts are upgraded.
+released=fcf0c29
+
+build=1 debug="" shell="" release=bookworm parts="cluster beside page proxmox access"
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--no-build "*) build="" ;;
+        "--debug "*) debug=--debug ;;
         "--shell "*) shell=1 ;;
         "--release bookworm" | "--release trixie") release=$2; shift ;;
-        "--part cluster" | "--part beside" | "--part page" | "--part proxmox") parts=$2; shift ;;
-        *) sed -n '2,22s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;
+        "--part cluster" | "--part beside" | "--part page" | "--part proxmox" | "--part access")
+            parts=$2; shift ;;
+        *) sed -n '2,/^set/s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;
     esac
     shift
 done
@@ -42,15 +49,30 @@ prepare() {
     command -v systemd-nspawn >/dev/null || missing="$missing systemd-container"
     command -v dpkg-scanpackages >/dev/null || missing="$missing dpkg-dev"
     command -v ip >/dev/null || missing="$missing iproute2"
+    command -v lintian >/dev/null || missing="$missing lintian"
+    command -v python3 >/dev/null || missing="$missing python3"
     if [ -n "$missing" ]; then
         apt-get update
         # shellcheck disable=SC2086 # one word per package
         DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends $missing
     fi
     if [ -n "$build" ]; then
-        systemd/packages/build.sh
+        systemd/packages/build.sh $debug
     fi
+    (cd "$target/debian" && sha256sum --quiet --check SHA256SUMS)
+    case "$parts" in
+        cluster*) lintian --allow-root --fail-on error --display-level '>=error' \
+            "$target"/debian/*.deb "$target"/debian/*/*.deb ;;
+    esac
     mkdir -p "$dir"
+    if [ ! -e "$dir/$released" ]; then
+        rm -rf "$dir/source"
+        git clone --quiet --no-checkout . "$dir/source"
+        git -C "$dir/source" checkout --quiet $released
+        CARGO_TARGET_DIR=$dir/source/target "$dir/source/systemd/packages/build.sh"
+        mv "$dir/source/target/debian" "$dir/$released"
+        rm -rf "$dir/source"
+    fi
     if [ ! -e "$base/done" ]; then
         rm -rf "$base"
         debootstrap --variant=minbase \
@@ -65,7 +87,7 @@ prepare() {
     for deb in "$dir/old"/*.deb; do
         dpkg-deb --raw-extract "$deb" "$dir/unpacked"
         sed -i 's/^Version: .*/&+next/' "$dir/unpacked/DEBIAN/control"
-        dpkg-deb --root-owner-group --build "$dir/unpacked" "$dir/new" >/dev/null
+        dpkg-deb --root-owner-group -Znone --build "$dir/unpacked" "$dir/new" >/dev/null
         rm -r "$dir/unpacked"
     done
     for archive in old new; do
@@ -79,7 +101,7 @@ prepare() {
     chroot "$base" apt-get -q -y --no-install-recommends --download-only install pvecm \
         >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
     chroot "$base" apt-get -q -y --no-install-recommends --download-only install chrony corosync faketime \
-        >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
+        python3 rrdcached >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
     umount "$base/packages"
 }
 
@@ -106,7 +128,7 @@ fail() {
         if [ -e "$dir/$name/init" ]; then
             echo "-- $name" >&2
             on $name 'systemctl --no-pager --failed; journalctl --no-pager -n 40 -u pve-cluster \
-                -u corosync-lite -u pvecm-serve -u pve-guests' >&2 || true
+                -u corosync-lite -u pvecm-serve -u pvecm-ssh-keys -u pve-guests' >&2 || true
         fi
     done
     exit 1
@@ -224,7 +246,6 @@ clean() {
 trap clean EXIT
 trap 'exit 1' INT TERM
 
-
 # ---- checks ----
 
 # The parts use these.
@@ -235,6 +256,20 @@ quorate='test "$(stat --format %a /etc/pve/local)" = 755'
 update='apt-get -q -o Dir::Etc::SourceList=/dev/null -o APT::Get::List-Cleanup=no update'
 # shellcheck disable=SC2034
 install="$update && apt-get -q -y --no-install-recommends install corosync-lite pmxcfs pvecm"
+
+# Replaces a host by a new one, and boots it.
+fresh() { # NUMBER
+    remove "n$1"
+    make "$1"
+    boot "n$1"
+    await 60 "n$1 is up" "n$1" 'systemctl is-active --quiet multi-user.target'
+}
+
+# Lets a host join the cluster of another.
+join() { # HOST MEMBER [COMMAND]
+    on "$2" 'pvecm token' >"$dir/$1/root/root/token" 2>/dev/null || fail "no token on $2"
+    check "$1 joins" "$1" "${3:-pvecm add} --token-file /root/token"
+}
 
 ip link set lo up
 ip link add hosts type bridge

@@ -4,6 +4,11 @@
 log "install on a new host"
 boot n1
 await 60 "n1 is up" n1 'systemctl is-active --quiet multi-user.target'
+mkdir "$dir/n1/root/source"
+cp --parents Cargo.toml tests/setup.sh systemd/packages/build.sh "$dir/n1/root/source"
+check "with Debian's default Rust, the build first says how to get another" n1 \
+    'printf "#!/bin/sh\necho rustc 1.63.0\n" >/usr/bin/rustc && chmod +x /usr/bin/rustc && ln /usr/bin/rustc /usr/bin/cargo && \
+    setpriv --reuid nobody /source/systemd/packages/build.sh 2>&1 | grep -E "apt install (rustc-web|rustup)"'
 check "packages install" n1 "$install"
 await 20 "the mount" n1 "$mounted"
 check "the file system is mounted, standalone and writable" n1 \
@@ -11,10 +16,12 @@ check "the file system is mounted, standalone and writable" n1 \
 check "the API service runs" n1 'systemctl is-active pvecm-serve'
 await 20 "port 8006" n1 'ss --listening --tcp --numeric | grep -q :8006'
 check "units are enabled" n1 'systemctl is-enabled corosync-lite pve-cluster pvecm-serve pve-guests'
+check "installed files have checksums" n1 'test -z "$(dpkg --verify corosync-lite pmxcfs pvecm)" && \
+    grep -q usr/bin/pvecm /var/lib/dpkg/info/pvecm.md5sums'
 check "corosync-lite waits for a configuration" n1 'test "$(systemctl is-active corosync-lite)" = inactive'
 check "nothing has failed" n1 'test -z "$(systemctl --failed --quiet --plain)"'
 check "units are valid" n1 'cd /usr/lib/systemd/system && systemd-analyze verify --man=no \
-    corosync-lite.service pve-cluster.service pvecm-serve.service pve-guests.service'
+    corosync-lite.service pve-cluster.service pvecm-serve.service pvecm-ssh-keys.service pve-guests.service'
 on n1 'systemd-analyze --no-pager security corosync-lite pve-cluster pvecm-serve pve-guests' 2>/dev/null \
     | grep 'Overall' || true
 check "directory for runtime files" n1 'test "$(stat --format "%a %U %G" /run/pve)" = "750 root www-data"'

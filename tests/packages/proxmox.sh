@@ -1,5 +1,6 @@
-# A node of Proxmox VE whose daemon is replaced and brought back. Stand-ins have the names, relations, files
-# and scripts of its packages; their daemon is this pmxcfs under another name.
+# All commands of docs/proxmox.md, on a node of Proxmox VE and a Debian host. Stand-ins have the names,
+# relations, files, unit and scripts of its packages; their programs are ours of the released version,
+# without what Proxmox VE's lack.
 # shellcheck shell=sh # sourced by tests/packages.sh
 
 # stand_in VERSION: builds the packages of a version in the host's /root/VERSION
@@ -7,10 +8,30 @@ stand_in() {
     version=$1 to=$dir/n1/root/root/$1 tree=$dir/n1/tree
     mkdir -p "$to" "$tree/DEBIAN" "$tree/usr/bin" "$tree/usr/lib/stand-in" "$tree/usr/lib/systemd/system" \
         "$tree/usr/share/man/man8" "$tree/usr/share/perl5/PVE"
-    dpkg-deb --fsys-tarfile "$target"/debian/proxmox-ve/*.deb | tar -x -C "$tree" ./usr/bin/pmxcfs
-    mv "$tree/usr/bin/pmxcfs" "$tree/usr/lib/stand-in/pmxcfs"
-    printf '#!/bin/sh\nexec /usr/lib/stand-in/pmxcfs "$@"\n' >"$tree/usr/bin/pmxcfs"
-    chmod 755 "$tree/usr/bin/pmxcfs"
+    for program in pmxcfs pvecm; do
+        dpkg-deb --fsys-tarfile "$dir/$released/$program"_*.deb | tar -x -C "$tree" "./usr/bin/$program"
+        mv "$tree/usr/bin/$program" "$tree/usr/lib/stand-in"
+    done
+    if [ -n "${PMXCFS_PEER_BIN:-}" ]; then
+        cp "$PMXCFS_PEER_BIN" "$tree/usr/lib/stand-in/pmxcfs"
+        ldd "$PMXCFS_PEER_BIN" | awk '$3 ~ /^\// && $1 !~ /^lib[cm]\.so/ { print $3 }' \
+            | xargs cp --target-directory "$tree/usr/lib/stand-in"
+    fi
+    cat >"$tree/usr/bin/pmxcfs" <<'END'
+#!/bin/sh
+case "$*" in *--metrics*) exit 1 ;; esac
+LD_LIBRARY_PATH=/usr/lib/stand-in exec /usr/lib/stand-in/pmxcfs "$@"
+END
+    cat >"$tree/usr/bin/pvecm" <<'END'
+#!/bin/sh
+case "$*" in doctor* | leave* | link* | "node "* | *--purge*) exit 255 ;; esac
+exec /usr/lib/stand-in/pvecm "$@"
+END
+    printf '#!/bin/sh\n' >"$tree/usr/bin/pveproxy"
+    chmod 755 "$tree"/usr/bin/*
+    cp tests/packages/pvestatd.py "$tree/usr/lib/stand-in"
+    printf '[Service]\nExecStart=python3 /usr/lib/stand-in/pvestatd.py\n' \
+        >"$tree/usr/lib/systemd/system/pvestatd.service"
     echo "$version" | gzip >"$tree/usr/share/man/man8/pmxcfs.8.gz"
     echo "# $version" >"$tree/usr/share/perl5/PVE/Cluster.pm"
     cat >"$tree/usr/lib/systemd/system/pve-cluster.service" <<'END'
@@ -35,7 +56,7 @@ PIDFile=/run/pve-cluster.pid
 [Install]
 WantedBy=multi-user.target
 END
-    control "$version" pve-cluster "systemd"
+    control "$version" pve-cluster "libssl3, systemd"
     cat >"$tree/DEBIAN/postinst" <<'END'
 #!/bin/sh
 set -e
@@ -49,11 +70,11 @@ set -e
 [ "$1" != remove ] || deb-systemd-invoke stop pve-cluster.service >/dev/null || true
 END
     chmod 755 "$tree/DEBIAN/postinst" "$tree/DEBIAN/prerm"
-    dpkg-deb --root-owner-group --build "$tree" "$to" >/dev/null
+    dpkg-deb --root-owner-group -Znone --build "$tree" "$to" >/dev/null
     rm -r "$tree"
     mkdir -p "$tree/DEBIAN"
     control "$version" pve-manager "pve-cluster (>= 8.0.5)"
-    dpkg-deb --root-owner-group --build "$tree" "$to" >/dev/null
+    dpkg-deb --root-owner-group -Znone --build "$tree" "$to" >/dev/null
     rm -r "$tree"
 }
 
@@ -62,14 +83,24 @@ control() { # VERSION NAME DEPENDS
         "$2" "$1" "$3" 'Description: stand-in for a package of Proxmox VE' >"$tree/DEBIAN/control"
 }
 
+# typed HOST COMMAND [CHECK]: runs a command of the page, whose output is then in /tmp/out
+typed() {
+    echo "$2" >>"$dir/typed.log"
+    check "$1: $2" "$1" "cd /root && { $(echo "$2" | sed s/VMID/100/); } >/tmp/out && ${3:-true}"
+}
+
 log "a node of Proxmox VE"
-remove n1
-make 1
+echo old >"$dir/archive"
+remove n3
+fresh 1
 stand_in 9.0.6
 stand_in 9.1.6
-cp "$target"/debian/proxmox-ve/*.deb "$dir/n1/root/root"
-boot n1
-await 60 "n1 is up" n1 'systemctl is-active --quiet multi-user.target'
+mkdir -p "$dir/n1/root/root/target/debian"
+cp -r "$target/debian/proxmox-ve" "$dir/n1/root/root/target/debian"
+package="./target/debian/proxmox-ve/pmxcfs-pve_*.deb"
+check "Corosync and rrdcached install" n1 'echo "APT::Get::Assume-Yes true;" >/etc/apt/apt.conf.d/yes && \
+    apt-get -q --no-install-recommends install corosync python3 rrdcached && \
+    systemctl stop corosync && rm /etc/corosync/corosync.conf'
 original='test "$(readlink "/proc/$(cat /run/pve-cluster.pid)/exe")" = /usr/lib/stand-in/pmxcfs'
 ours='test "$(readlink "/proc/$(cat /run/pve-cluster.pid)/exe")" = /usr/bin/pmxcfs'
 data='test "$(cat /etc/pve/nodes/n1/qemu-server/100.conf)" = "memory: 512" && test -e /usr/share/perl5/PVE/Cluster.pm'
@@ -81,20 +112,77 @@ check "it has a guest" n1 'mkdir -p /etc/pve/nodes/n1/qemu-server && \
     echo "memory: 512" >/etc/pve/nodes/n1/qemu-server/100.conf'
 
 log "pmxcfs-pve"
-check "it installs" n1 'apt-get -q -y install /root/*.deb'
+cp "$dir/$released"/proxmox-ve/*.deb "$dir/n1/root/root"
+check "the released version installs" n1 'apt-get -q install /root/*.deb'
+typed n1 "apt install $package" 'dpkg-query --show pmxcfs-pve | grep +'
 await 20 "the mount" n1 "$mounted && $ours"
 check "it serves the same files, and no package is missing" n1 "$data && $settled"
 check "pve-cluster is upgraded" n1 'apt-get -q -y install /root/9.1.6/*.deb'
 await 20 "the mount" n1 "$mounted && $ours"
 check "pmxcfs-pve stays in place" n1 "$data && $settled && grep -q 9.1.6 /usr/share/perl5/PVE/Cluster.pm"
-check "it is reinstalled" n1 'apt-get -q -y --reinstall install /root/*.deb'
+check "it is reinstalled" n1 "cd /root && apt-get -q --reinstall install $package"
 await 20 "the mount" n1 "$mounted && $ours"
 poweroff n1 60
 boot n1
 await 60 "the mount after a reboot" n1 "$mounted && $ours && $data"
 
+log "options"
+check "a bad one is only a warning" n1 "echo 'threads = many' >/etc/pmxcfs.conf && \
+    systemctl restart pve-cluster && $mounted && journalctl --sync && \
+    journalctl -u pve-cluster | grep 'line 1 of .* is ignored'"
+typed n1 "echo 'metrics = 127.0.0.1:9105' >> /etc/pmxcfs.conf"
+typed n1 "systemctl restart pve-cluster" "$mounted && $ours && ss -ltn | grep 127.0.0.1:9105"
+
+log "a cluster with a Debian host"
+fresh 2
+check "packages install" n2 "$install && pvecm create mixed && \
+    apt-get -q -y --no-install-recommends install corosync </dev/null"
+echo "pvecm add" >>"$dir/typed.log"
+join n1 n2 "pvecm-rs add --import-guests"
+typed n1 "pvecm status" 'grep "Quorate: *Yes" /tmp/out'
+typed n1 "pvecm nodes" 'grep n2 /tmp/out'
+typed n2 "pvecm updatecerts"
+check "only the Debian host declines HA guests" n1 \
+    'grep maintenance /etc/pve/nodes/n2/lrm_status && test ! -e /etc/pve/nodes/n1/lrm_status'
+typed n1 "pvecm-rs doctor" 'grep " 0 failures" /tmp/out'
+typed n1 "pvecm-rs status"
+typed n1 "pvecm-rs leave --dry-run" 'grep "pvecm-rs delnode n1" /tmp/out'
+typed n1 "pvecm-rs link set-priority 0 5"
+typed n1 "pvecm-rs node set-address n1 ${network}1 --dry-run"
+typed n1 "pvecm nextid" 'grep -x 101 /tmp/out'
+typed n1 "pvecm mtunnel --get_migration_ip --migration_network 10.0.0.0/24" "grep ${network}1 /tmp/out"
+
+log "statistics"
+on n1 'systemctl start pvestatd'
+await 30 "the file of the guest" n1 'test -s /var/lib/rrdcached/db/pve-vm-9.0/100'
+typed n1 "journalctl -u pve-cluster" '! grep -E "rrd|samples|statistics" /tmp/out'
+typed n1 "grep VMID /etc/pve/.rrd"
+typed n1 "systemctl status pvestatd"
+typed n1 "systemctl status rrdcached"
+typed n1 "ls -l /var/lib/rrdcached/db/*/VMID"
+typed n1 "date"
+
+log "a guest moves, and the Debian host changes its messaging daemon"
+typed n1 "mv /etc/pve/nodes/n1/qemu-server/100.conf /etc/pve/nodes/n2/qemu-server/"
+await 10 "it moves back" n2 'mv /etc/pve/nodes/n2/qemu-server/100.conf /etc/pve/nodes/n1/qemu-server/'
+typed n2 "systemctl disable --now corosync-lite && systemctl enable --now corosync" 'pgrep -x corosync'
+await 60 "quorum" n2 "$quorate"
+typed n2 "systemctl disable --now corosync && systemctl enable --now corosync-lite" 'pgrep -x corosync-lite'
+await 60 "quorum" n2 "$quorate"
+
+log "a frozen daemon is restarted"
+main_pid="systemctl show --property=MainPID --value pve-cluster"
+check "systemd watches it" n1 'systemctl show --property=WatchdogUSec pve-cluster | grep =1min'
+check "it is frozen" n1 "$main_pid >/tmp/pid && kill -STOP \"\$(cat /tmp/pid)\""
+await 120 "it runs again" n1 "systemctl is-active pve-cluster && ! $main_pid | grep -q -x -f /tmp/pid"
+await 60 "quorum" n1 "$mounted && $quorate"
+await 60 "quorum" n2 "$quorate"
+check "the Debian host leaves, with the help of pvecm-rs" n2 'pvecm leave --yes'
+await 30 "nothing is left of it" n1 "$quorate && test ! -e /etc/pve/nodes/n2"
+
 log "back to the original"
-check "pmxcfs-pve is removed" n1 'apt-get -q -y remove pmxcfs-pve'
+typed n1 "apt remove pmxcfs-pve" 'test ! -e /usr/bin/pvecm-rs && \
+    test "$(systemctl show --property=Type --value pve-cluster)" = forking'
 await 20 "the mount" n1 "$mounted && $original"
 check "the original serves the same files" n1 "$data && $settled"
 check "nothing is left of the diversion" n1 'test -z "$(dpkg-divert --list "*pmxcfs*")" && \
@@ -102,3 +190,11 @@ check "nothing is left of the diversion" n1 'test -z "$(dpkg-divert --list "*pmx
 check "purge after removal does nothing" n1 'apt-get -q -y purge pmxcfs-pve'
 check "the original still runs" n1 "$mounted && $original && $data"
 check "nothing has failed" n1 'test -z "$(systemctl --failed --quiet --plain)"'
+
+# Commands are the lines of blocks, and the texts in backticks that start with a program.
+{
+    sed -n 's/^    //p' docs/proxmox.md
+    grep -oE '`(date|(apt|grep|journalctl|ls|mv|pvecm|pvecm-rs|systemctl) [^`]*)`' docs/proxmox.md | tr -d '`'
+} | grep -v '^pvecm verifyapi' | while read -r command; do
+    grep -qF -- "$command" "$dir/typed.log" || fail "a command of docs/proxmox.md was not run: $command"
+done
