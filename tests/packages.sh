@@ -192,12 +192,26 @@ make() { # NUMBER
     systemctl --quiet --root="$root" enable guest
 }
 
+# The control groups of a host, below those of this script, in the hierarchies by which systemd tracks
+# processes. In a common one, a host that stops a unit would remove that of the others too.
+groups_of() { # NAME
+    unified=$(findmnt --noheadings --first-only --types cgroup2 --output TARGET || true)
+    named=$(findmnt --noheadings --first-only --types cgroup --options name=systemd --output TARGET || true)
+    sed -n "s|^0::|$unified|p; s|^[0-9]*:name=systemd:|$named|p" /proc/$$/cgroup \
+        | sed -n "s|^/sys/.*|&/pmxcfs-packages-$$-$1|p"
+}
+
 boot() { # NAME
     archive=$(cat "$dir/archive")
-    systemd-nspawn --quiet --register=no --keep-unit --machine="$1" --directory="$dir/$1/root" \
-        --network-bridge=hosts --bind=/dev/fuse --bind-ro="$dir/$archive:/packages" \
-        --capability=CAP_IPC_LOCK,CAP_SYS_NICE --resolv-conf=off --timezone=off --console=pipe \
-        --boot </dev/null >"$dir/$1/console" 2>&1 &
+    (
+        for group in $(groups_of "$1"); do
+            mkdir -p "$group"
+            echo 0 >"$group/cgroup.procs"
+        done
+        exec systemd-nspawn --quiet --register=no --keep-unit --machine="$1" --directory="$dir/$1/root" \
+            --network-bridge=hosts --bind=/dev/fuse --bind-ro="$dir/$archive:/packages" \
+            --capability=CAP_IPC_LOCK,CAP_SYS_NICE --resolv-conf=off --timezone=off --console=pipe --boot
+    ) </dev/null >"$dir/$1/console" 2>&1 &
     nspawn=$!
     echo "$nspawn" >"$dir/$1/nspawn"
     end=$(($(date +%s) + 60))
@@ -221,6 +235,9 @@ ended() { # NAME SECONDS
     done
     wait "$(cat "$dir/$1/nspawn")" || true
     rm -f "$dir/$1/init"
+    for group in $(groups_of "$1"); do
+        find "$group" -depth -type d -delete 2>/dev/null || true
+    done
 }
 
 poweroff() { # NAME SECONDS
