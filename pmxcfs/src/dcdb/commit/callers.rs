@@ -143,6 +143,7 @@ impl Committer {
             Request::Change(op @ Op::Write { .. }, seen) => (op, Mark::None, Some(seen)),
             Request::Change(op, _) => (op, Mark::None, None),
             Request::Append(op) => (op, Mark::Append, None),
+            Request::Sync if self.is_stopping => return self.reply(who, Err(ProposeError::Busy)),
             Request::Sync => return self.await_durable(now, who, self.publisher.version()),
         };
         self.callers.parked.push_back(Proposal {

@@ -19,7 +19,7 @@ use crate::{
 /// Time between two attempts to write to a disk that failed.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// How long a job may take that copies or replaces the whole database.
+/// How long a sync may take, and a job that copies or replaces the whole database.
 const WHOLE_LEASE: Duration = Duration::from_secs(10);
 
 /// One transaction.
@@ -110,9 +110,11 @@ pub(super) struct Disk {
     confirmed: u64,
     /// The state that has to be on the disk.
     wanted_synced: u64,
-    syncing: Option<Level>,
+    syncing: Option<(Level, Instant)>,
     synced: Level,
     trouble: Option<StorageError>,
+    /// Whether the last job or sync has failed.
+    has_failed: bool,
     retry_at: Option<Instant>,
     /// Since when there are changes that cannot be committed.
     blocked_since: Option<Instant>,
@@ -139,6 +141,7 @@ impl Disk {
             syncing: None,
             synced: Level::default(),
             trouble: None,
+            has_failed: false,
             retry_at: None,
             blocked_since: None,
         }
@@ -165,6 +168,12 @@ impl Disk {
         self.running
             .as_ref()
             .is_some_and(|it| now < it.since + TICK)
+    }
+
+    fn hangs(&self, now: Instant) -> bool {
+        let job = self.running.as_ref().map(|it| it.since + it.limit);
+        let sync = self.syncing.map(|(_, since)| since + WHOLE_LEASE);
+        job.into_iter().chain(sync).any(|limit| now >= limit)
     }
 
     /// The working tree has changed.
@@ -235,21 +244,21 @@ impl Committer {
             return;
         };
         if let Err(error) = result {
-            self.disk.keeps_copy |= running.keeps_copy;
+            // A copy that was merely asked for must not keep the node from storing.
+            let replaces = running.level.generation != self.disk.stored.generation;
+            self.disk.keeps_copy |= running.keeps_copy && replaces;
             return self.store_failed(now, error);
         }
         let disk = &mut self.disk;
         disk.edits.drain(..running.edits);
         (disk.ledger, disk.stored) = (running.ledger, running.level);
         disk.confirmed = running.confirmed;
-        if disk.trouble.take().is_some() {
-            self.log(Severity::Notice, "the database is writable again");
-        }
+        disk.has_failed &= disk.retry_at.is_some();
     }
 
     /// The sync has ended.
     pub fn handle_synced(&mut self, now: Now, result: Result<(), StorageError>) {
-        let level = self.disk.syncing.take();
+        let level = self.disk.syncing.take().map(|(level, _)| level);
         match result {
             Ok(()) => self.disk.synced = level.unwrap_or(self.disk.synced),
             Err(error) => {
@@ -280,7 +289,11 @@ impl Committer {
     }
 
     fn disk_failed(&mut self, now: Now, error: StorageError) {
-        self.disk.retry_at = Some(now.at + RETRY);
+        (self.disk.has_failed, self.disk.retry_at) = (true, Some(now.at + RETRY));
+        self.set_trouble(error);
+    }
+
+    fn set_trouble(&mut self, error: StorageError) {
         let text = format!(
             "the database of this node could not be written; the node is read-only until a write \
              succeeds: {error}"
@@ -292,11 +305,16 @@ impl Committer {
 
     /// Notices a disk that hangs, and leaves if the other members cannot go on because of this one.
     pub(super) fn watch_disk(&mut self, now: Now) {
-        let running = self.disk.running.as_ref();
-        if self.disk.trouble.is_none() && running.is_some_and(|it| now.at >= it.since + it.limit) {
-            let cause = "its disk hangs, or another process has it locked";
-            self.disk_failed(now, StorageError::Busy(cause.into()));
-            self.disk.retry_at = None;
+        match (self.disk.trouble.is_some(), self.disk.hangs(now.at)) {
+            (false, true) => {
+                let cause = "its disk hangs, or another process has it locked";
+                self.set_trouble(StorageError::Busy(cause.into()));
+            }
+            (true, false) if !self.disk.has_failed => {
+                self.disk.trouble = None;
+                self.log(Severity::Notice, "the database is writable again");
+            }
+            _ => {}
         }
         if self.disk.trouble.is_none() {
             self.disk.blocked_since = None;
@@ -336,7 +354,7 @@ impl Committer {
         let is_due = (asked > 0 && !has(disk.synced) && has(disk.stored))
             || (disk.synced.state < disk.wanted_synced && disk.wanted_synced <= disk.stored.state);
         if is_due && disk.syncing.is_none() {
-            disk.syncing = Some(disk.stored);
+            disk.syncing = Some((disk.stored, now.at));
             self.outputs.push_back(Output::Sync);
         }
         if disk.running.is_some() || disk.stored.state == disk.wanted {
