@@ -62,7 +62,9 @@ impl Election {
             members,
             votes: Votes::default(),
         };
-        let newest = election.claims().max_by_key(|(_, it)| it.config_version);
+        let newest = election
+            .claims()
+            .max_by_key(|(at, it)| (it.config_version, Reverse(*at)));
         election.votes = Votes(newest.iter().flat_map(|it| it.1.votes.clone()).collect());
         election
     }

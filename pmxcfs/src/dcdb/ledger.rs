@@ -11,6 +11,7 @@ use imbl::ordmap::DiffItem;
 
 use super::storage::{LedgerEdit, LedgerRow};
 use crate::{
+    confwatch::TREE_NAME,
     memdb::{Digest, Root, Tree, TreeEntry},
     wire::{
         DecodeError, Reader,
@@ -33,6 +34,22 @@ pub(super) struct Standing {
     pub(super) base: Option<Tree>,
     /// The changes up to this version have been shown to readers.
     pub(super) confirmed: u64,
+}
+
+impl Standing {
+    /// For a tree that starts as a member. If it has served a standalone node, it returns to its cluster
+    /// only with the configuration that it left; with another one it begins a new cluster.
+    pub(super) fn attach(&mut self, tree: &Tree) {
+        let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
+        let is_same = self
+            .base
+            .as_ref()
+            .is_some_and(|base| conf(base) == conf(tree));
+        if std::mem::take(&mut self.lineage.is_detached) && !is_same {
+            *self = Self::default();
+            self.lineage.trust = Trust::Unverified { until: 0 };
+        }
+    }
 }
 
 /// What a database holds.
@@ -254,4 +271,88 @@ pub fn after_repair(tree: &Tree, version: u64, rows: &[LedgerRow]) -> Vec<Ledger
     let mut edits = ledger.next(tree, &standing).1;
     edits.extend(unmerged(rows).map(|(number, value)| put(UNMERGED, number, value)));
     edits
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::{
+        memdb::{Op, Stamp},
+        wire::lineage::OfflineKind,
+    };
+
+    fn write(tree: &mut Tree, path: &'static str, text: &'static str) {
+        let (writer, mtime) = (0, 0);
+        let write = Op::Write {
+            path: path.into(),
+            offset: 0,
+            data: text.into(),
+            truncate: true,
+        };
+        for op in [Op::Create { path: path.into() }, write] {
+            tree.apply(&op, Stamp { writer, mtime });
+        }
+    }
+
+    /// A member's tree, the same after offline changes in two transactions, and the rows then.
+    fn changed_offline(conf: &'static str) -> (Tree, Tree, Vec<LedgerRow>) {
+        let mut base = Tree::new();
+        for path in [TREE_NAME, "a", "b"] {
+            write(&mut base, path, "old");
+        }
+        let (mut ledger, mut standing) = Ledger::load(base.clone(), &[]);
+        let Standing {
+            lineage,
+            base: kept,
+            ..
+        } = &mut standing;
+        (lineage.cluster, lineage.trust, lineage.is_detached) = (7, Trust::Verified, true);
+        lineage.go_offline(OfflineKind::Local, &base, kept);
+        let (mut tree, mut rows) = (base.clone(), BTreeMap::new());
+        for (path, text) in [("a", "new"), (TREE_NAME, conf)] {
+            write(&mut tree, path, text);
+            write(&mut tree, "c", text);
+            let edits;
+            (ledger, edits) = ledger.next(&tree, &standing);
+            for edit in edits {
+                if let LedgerEdit::Put(row) = edit {
+                    rows.insert((row.kind, row.number), row);
+                }
+            }
+        }
+        (base, tree, rows.into_values().collect())
+    }
+
+    #[test]
+    fn base_is_rebuilt_from_its_rows() {
+        let (base, tree, rows) = changed_offline("new");
+        let standing = Ledger::load(tree, &rows).1;
+        assert_eq!(standing.lineage.trust, Trust::Verified);
+        assert_eq!(standing.base.unwrap().entries(), base.entries());
+    }
+
+    #[test]
+    fn change_by_another_program_is_noticed() {
+        let (_, tree, rows) = changed_offline("new");
+        // With the same version, as after a statement in sqlite3.
+        let others = tree.entries().values().filter(|it| *it.name != *b"b");
+        let (edited, _) = Tree::load(tree.root(), others.cloned().collect()).unwrap();
+        let standing = Ledger::load(edited, &rows).1;
+        let until = tree.root().version;
+        assert_eq!(standing.lineage.trust, Trust::Unverified { until });
+        assert_eq!(standing.lineage.cluster, 7);
+    }
+
+    #[test]
+    fn separated_node_returns_only_with_its_old_configuration() {
+        for (conf, cluster) in [("old", 7), ("new", 0)] {
+            let (_, tree, rows) = changed_offline(conf);
+            let mut standing = Ledger::load(tree.clone(), &rows).1;
+            standing.attach(&tree);
+            assert_eq!(standing.lineage.cluster, cluster);
+            assert_eq!(standing.base.is_some(), cluster != 0);
+        }
+    }
 }

@@ -48,7 +48,11 @@ impl Lineage {
                 base: tree.root().version,
             }
         });
-        offline.kind = offline.kind.max(kind);
+        // No quorum has agreed to what local mode adds, so all of it has to pass the rules of the merge.
+        offline.kind = match kind {
+            OfflineKind::Local => kind,
+            _ => offline.kind.max(kind),
+        };
     }
 
     /// Where the tree with this lineage and version forked from another one, if the lineages tell.

@@ -32,10 +32,12 @@ pub fn offline_storage(
     session: u64,
 ) -> Result<Box<dyn Storage>, StorageError> {
     let rows = storage.ledger()?;
-    if !Ledger::is_kept(&rows) && tree.find(TREE_NAME.as_bytes()).is_none() {
+    let is_standalone = tree.find(TREE_NAME.as_bytes()).is_none();
+    if is_standalone && !Ledger::is_kept(&rows) {
         return Ok(storage);
     }
-    let (ledger, standing) = Ledger::load(tree.clone(), &rows);
+    let (ledger, mut standing) = Ledger::load(tree.clone(), &rows);
+    standing.lineage.is_detached |= is_standalone;
     Ok(Box::new(OfflineStorage {
         storage,
         ledger,
@@ -54,7 +56,6 @@ impl OfflineStorage {
             start: old.root().version,
             term: 0,
         });
-        lineage.is_detached |= tree.find(TREE_NAME.as_bytes()).is_none();
         standing.confirmed = tree.root().version;
         standing
     }

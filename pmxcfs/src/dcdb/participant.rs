@@ -182,7 +182,7 @@ impl Participant {
 
     /// Returns to the tree before the changes that no quorum has ordered. Those of local mode wait to
     /// be merged, even if this node has the newest tree.
-    fn return_to_base(&mut self, now: u64) {
+    pub(super) fn return_to_base(&mut self, now: u64) {
         let offline = self.standing.lineage.offline;
         let Some(offline) = offline.filter(|it| it.kind <= OfflineKind::Local) else {
             return;
@@ -204,7 +204,7 @@ impl Participant {
             warning = Some(Verdict::merging(self.rebase.len()));
         }
         let lineage = &mut self.standing.lineage;
-        (lineage.offline, lineage.is_detached) = (None, false);
+        lineage.offline = None;
         lineage.spans.retain(|span| span.start <= offline.base);
         self.standing.confirmed = self.standing.confirmed.min(offline.base);
         base.continue_counters(self.tree());
@@ -237,10 +237,9 @@ impl Participant {
         let named = claims().filter(|it| it.lineage.cluster != 0);
         let newest = named.max_by_key(|it| (!it.is_blank, it.lineage.term, it.lineage.promised));
         let named = claim.filter(|it| it.lineage.cluster != 0).or(newest);
-        let is_new = claim.is_some_and(|it| it.lineage.is_detached);
-        let cluster = named.filter(|_| !is_new).map(|it| it.lineage.cluster);
+        let cluster = named.map(|it| it.lineage.cluster);
         let known = named.iter().flat_map(|it| it.lineage.nodes.clone());
-        let mut nodes: Vec<u32> = known.filter(|_| !is_new).collect();
+        let mut nodes: Vec<u32> = known.collect();
         nodes.extend(election.claims().map(|(at, _)| election.node(at)));
         nodes.retain(|node| election.votes.0.contains_key(node));
         nodes.sort_unstable();
@@ -301,7 +300,6 @@ impl Participant {
             }
             (lineage.promised, span.term) = (term, term);
             (lineage.cluster, lineage.nodes) = (elected.cluster, elected.nodes);
-            lineage.is_detached = false;
         }
         if span.term > 0 || lineage.spans.is_empty() {
             lineage.enter(span);

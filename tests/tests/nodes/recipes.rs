@@ -55,6 +55,39 @@ fn locally_repaired_configuration_reaches_cluster() {
     }
 }
 
+/// No other node has changed anything, so the tree of this one leads.
+#[test]
+fn forced_quorum_does_not_endorse_local_deletions() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    write_sample_tree(&cluster.path(1, "")).unwrap();
+    cluster.lab.partition(&[&[1], &[2], &[3]]).unwrap();
+    cluster.await_writable(3, false).unwrap();
+    [1, 2]
+        .into_iter()
+        .for_each(|id| shut_down(&mut cluster, id));
+    in_local_mode(&mut cluster, 3, |cluster| {
+        sh(cluster, 3, "rm -r /etc/pve/nodes/n1");
+        // As vim saves a file.
+        sh(
+            cluster,
+            3,
+            "cd /etc/pve; mv corosync.conf old; cp old corosync.conf",
+        );
+    });
+    cluster.start_pmxcfs(3, &[]).unwrap();
+    force_quorum(&cluster, 3);
+    write(&cluster, 3, "f", "forced");
+    cluster.lab.heal().unwrap();
+    start(&mut cluster, 2);
+    cluster.await_writable(2, true).unwrap();
+    let conflicts = merged(&mut cluster);
+    assert!(conflicts.iter().any(|it| it.path.starts_with("nodes/n1")));
+    has_sample_tree(&cluster);
+    has_everywhere(&cluster, "f", "forced");
+}
+
 #[test]
 fn separated_node_is_standalone() {
     let Some(mut cluster) = three_nodes() else {

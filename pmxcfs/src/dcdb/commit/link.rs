@@ -130,9 +130,15 @@ impl Committer {
 
     /// This member is about to leave, because its database is not of this cluster.
     pub(super) fn refuse(&mut self, is_tie: bool) {
-        let text = "the database of this node is from another cluster, or from a standalone node, and \
-                    is refused; to give this host the files of the cluster that it meets, run 'systemctl \
-                    stop pve-cluster', move /var/lib/pve-cluster/config.db* away and start it again";
+        let text = if is_tie {
+            "this node meets a host with the database of another cluster, and is read-only until more \
+             members arrive or that host is gone; find out which of the two has the wrong address, key \
+             or /var/lib/pve-cluster/config.db"
+        } else {
+            "the database of this node is from another cluster, or from a standalone node, and is \
+             refused; to give this host the files of the cluster that it meets, run 'systemctl stop \
+             pve-cluster', move /var/lib/pve-cluster/config.db* away and start it again"
+        };
         // After a tie, members return one by one, so that two of the same cluster meet first.
         let stagger = Duration::from_millis(700) * (self.dfsm.own().node % 8);
         let pause = if is_tie {
@@ -142,7 +148,7 @@ impl Committer {
         };
         let note = Dfsm::<Participant>::make_note(Note::Refused.encode());
         self.link.refusal = Some((pause, note));
-        if self.refused.replace(text.to_owned()).is_none() {
+        if self.refused.replace(text.to_owned()).as_deref() != Some(text) {
             self.log(Severity::Error, text);
         }
     }

@@ -113,7 +113,8 @@ impl Committer {
     /// For the tree and the ledger that the database holds. `seed`: a random number.
     #[must_use]
     pub fn new(now: Now, node_name: &str, tree: Tree, rows: &[LedgerRow], seed: u64) -> Self {
-        let (stored, standing) = Ledger::load(tree.clone(), rows);
+        let (stored, mut standing) = Ledger::load(tree.clone(), rows);
+        standing.attach(&tree);
         let rebase = Rebase::load(ledger::unmerged(rows));
         let replica = Replica::new(tree.clone(), now.steady);
         let participant = Participant::new(replica, standing, rebase, seed);
@@ -502,18 +503,31 @@ impl Committer {
             if !self.quorum.is_quorate || !(is_whole || now.at >= part.since + GRACE) {
                 return;
             }
-            self.open_offline(is_whole);
+            self.open_offline(now, is_whole);
         } else if session.is_promised() && self.disk.synced().state >= part.promise {
             self.dfsm.app_mut().establish(kind);
         } else {
             return;
         }
         let ready = Some(self.disk.begin_session(&self.dfsm.app().standing.lineage));
-        self.part = Some(Part { ready, ..part });
+        let start = part.start.min(self.dfsm.app().version());
+        self.part = Some(Part {
+            ready,
+            start,
+            ..part
+        });
     }
 
     /// Accepts changes without a majority of the copies.
-    fn open_offline(&mut self, is_whole: bool) {
+    fn open_offline(&mut self, now: Now, is_whole: bool) {
+        let offline = self.dfsm.app().standing.lineage.offline;
+        if offline.is_some_and(|it| it.kind == OfflineKind::Local) {
+            self.drive(now, |dfsm| dfsm.app_mut().return_to_base(now.steady));
+        }
+        if is_whole {
+            // No host is left that could disagree.
+            self.refused = None;
+        }
         let kind = if is_whole && !self.quorum.is_forced {
             OfflineKind::Witnessed
         } else {
@@ -521,7 +535,6 @@ impl Committer {
         };
         let app = self.dfsm.app_mut();
         app.offline_kind = kind;
-        // Changes of local mode stay what they are, until this session adds to them.
         if let Some(offline) = &mut app.standing.lineage.offline
             && offline.kind == OfflineKind::Tentative
         {
