@@ -33,10 +33,9 @@ use crate::{
 /// Numbers for further inodes of an entry count down from here, below those of virtual entries.
 const SPARE_MAX: u64 = u64::MAX - 1024;
 
-/// After so many lookups within [`BUSY_WITHIN`], the name of a file gets a lifetime. Taking one back
-/// costs the kernel all its names, which is not worth it for a file that is read now and then.
-const BUSY_LOOKUPS: u32 = 4;
-const BUSY_WITHIN: Duration = Duration::from_secs(1);
+/// After so many lookups of one version, the name of a file gets a lifetime. Taking one back costs the
+/// kernel all its names, which is not worth it for a file that changes about as often as it is read.
+const BUSY_LOOKUPS: u64 = 4;
 
 /// How long a name may be cached after the reply. Far beyond its lifetime, which only starts when the
 /// process that asked is scheduled again.
@@ -96,8 +95,6 @@ pub(super) struct KnownInode {
     pub(super) is_shared: bool,
     /// When its name last got a lifetime, and how often all names had been dropped by then.
     named: Option<(Instant, u64)>,
-    /// Start of a series of lookups, and their number.
-    series: (Instant, u32),
 }
 
 /// See the module documentation.
@@ -201,7 +198,6 @@ impl Known {
             // The kernel does not know what is written through another inode.
             is_shared: self.is_written(inode),
             named: None,
-            series: (clock::monotonic(), 0),
         };
         self.inodes.insert(ino, known);
         self.of_entry.insert((inode, ino));
@@ -270,18 +266,10 @@ impl Known {
         }
     }
 
-    /// Counts a lookup of a file; returns whether its name can and should get a lifetime.
-    pub(super) fn is_busy(&mut self, ino: u64) -> bool {
-        let can_drop_names = self.can_drop_names;
-        let Some(known) = self.get_mut(ino).filter(|_| can_drop_names) else {
-            return false;
-        };
-        let now = clock::monotonic();
-        if now - known.series.0 > BUSY_WITHIN {
-            known.series = (now, 0);
-        }
-        known.series.1 = known.series.1.saturating_add(1);
-        known.series.1 >= BUSY_LOOKUPS && !known.is_shared
+    /// Whether the name of a file can and should get a lifetime.
+    pub(super) fn is_busy(&self, ino: u64) -> bool {
+        let is_busy = |known: &KnownInode| known.lookups >= BUSY_LOOKUPS && !known.is_shared;
+        self.can_drop_names && self.get(ino).is_some_and(is_busy)
     }
 
     /// The name of an inode is about to get a lifetime.
