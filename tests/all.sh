@@ -50,7 +50,7 @@ END
 lane units <<'END'
 cargo test --no-fail-fast $unit_tests
 cargo test --no-fail-fast --locked --workspace --exclude tests --bins --test '*'
-cargo test --no-fail-fast --locked --package tests --test fuzz --test guarantees
+cargo test --no-fail-fast --locked --package tests --test fuzz --test guarantees --test model
 END
 
 await_lanes
