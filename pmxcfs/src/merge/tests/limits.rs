@@ -1,10 +1,13 @@
 //! Large, odd and damaged input; merges on top of each other; the cost.
 
+use std::time::Duration;
+
+use nix::time::ClockId;
+
 use super::super::record::Version;
 use super::super::shelf::{MAX_BYTES, MAX_COUNT};
 use super::table::world;
 use super::*;
-use crate::clock;
 use crate::memdb::MAX_FILE_SIZE;
 
 /// Removes the files of a conflict.
@@ -172,6 +175,10 @@ fn nodes_restore_together_after_takeover() {
     assert!(w.records().is_empty());
 }
 
+fn cpu_time() -> Duration {
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap().into()
+}
+
 #[test]
 #[ignore = "a measurement: run with --ignored --nocapture"]
 fn cost() {
@@ -186,9 +193,9 @@ fn cost() {
         for n in (0..files).step_by(every) {
             w.offline().put(path(n), [b'o'; 500]);
         }
-        let start = clock::monotonic();
+        let start = cpu_time();
         w.add(Scope::All, true);
-        let (compared, changed) = (clock::monotonic(), w.rebase.len());
+        let (compared, changed) = (cpu_time(), w.rebase.len());
         let (mut saves, mut syncs) = (0, 0);
         while !w.rebase.is_empty() {
             let step = w.next();
@@ -196,7 +203,7 @@ fn cost() {
             syncs += usize::from(step == Step::Sync);
             w.run(step);
         }
-        let [compare, merge] = [compared - start, clock::monotonic() - compared];
+        let [compare, merge] = [compared - start, cpu_time() - compared];
         println!("{files:<8} {changed:<8} {compare:<8.0?} {merge:<8.0?} {saves:<6} {syncs}");
     }
 }
