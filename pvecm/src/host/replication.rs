@@ -18,6 +18,7 @@ pub(crate) const LOCAL_MODE: &str =
     "this node is in local mode ('pmxcfs -l'): changes stay here, and are merged when it returns";
 pub(crate) const LEAVE_LOCAL_MODE: &str =
     "to return, 'kill $(cat /run/pve-cluster.pid)', then 'systemctl start corosync pve-cluster'";
+const SEE_LOG: &str = "see 'journalctl -u pve-cluster'";
 
 /// The state of replication on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -81,21 +82,20 @@ impl Replication {
                 title: title.to_owned(),
                 is_failure,
                 what: one_line(what).into_owned(),
-                remedy: remedy.to_owned(),
+                remedy: one_line(remedy).into_owned(),
             });
         };
         if self.is_local() {
             add(true, "Local mode", LOCAL_MODE, LEAVE_LOCAL_MODE);
         }
         if let Some(why) = &self.refused {
-            let what = format!("this node's database is not the cluster's: {why}");
-            let remedy = "to take the cluster's files: 'systemctl stop pve-cluster', 'mv \
-                          /var/lib/pve-cluster/config.db* /root/', then 'systemctl start pve-cluster'";
-            add(true, "Other cluster", &what, remedy);
+            // The daemon's text ends with the way back.
+            let (what, remedy) = why.split_once("; ").unwrap_or((why, SEE_LOG));
+            add(true, "Other cluster", what, remedy);
         }
         if let Some(why) = &self.read_only {
             let what = format!("/etc/pve is read-only: {why}");
-            add(true, "Read-only", &what, "see 'journalctl -u pve-cluster'");
+            add(true, "Read-only", &what, SEE_LOG);
         }
         if let Some(count) = self.conflicts.filter(|count| *count > 0) {
             let title = counted(count as u64, "open conflict");
