@@ -42,8 +42,8 @@ pub enum Command {
     ///
     /// Takes a database file with the -wal file next to it, a directory that has them, or a dump
     /// (.sql, .sql.gz). The backup is checked first, and the replaced files are kept. Stop the daemon
-    /// first. In a cluster a database that is older than those of the other nodes is overwritten by
-    /// them.
+    /// first. A member of a running cluster gets the cluster's files again when it starts; 'pmxcfs
+    /// replace' sets the whole cluster back.
     Restore {
         /// The backup
         file: PathBuf,

@@ -73,7 +73,8 @@ pub(super) fn restore(database: &Database, file: &Path, out: &mut dyn Write) -> 
     if report.tree.find(confwatch::TREE_NAME.as_bytes()).is_some() {
         writeln!(
             out,
-            "the other nodes of the cluster overwrite it with their content, if theirs is newer"
+            "the other nodes of the cluster overwrite it with their content, if theirs is newer; \
+             'pmxcfs replace' sets a running cluster back"
         )?;
     }
     Ok(())
