@@ -91,7 +91,23 @@ async function create([first, second, third]) {
   await member.getByRole('link', { name: 'Overview' }).click();
   await heading(member, 'All 3 nodes of lab online');
   await pictures(member);
+  await notes(member);
   await edit(member);
+}
+
+/** A note on replication becomes the heading, until it is gone. */
+async function notes(page) {
+  const note = { title: '1 open conflict', is_failure: false, what: 'what', remedy: 'remedy' };
+  const add = async (route) => {
+    const json = await (await route.fetch()).json();
+    json.data.replication.notes.push(note);
+    await route.fulfill({ json });
+  };
+  await page.route('**/pvecm/status*', add);
+  await heading(page, 'lab: 1 open conflict');
+  await page.getByText('what; remedy').waitFor();
+  await page.unrouteAll({ behavior: 'wait' });
+  await heading(page, 'All 3 nodes of lab online');
 }
 
 /** Sets an option, and edits its file in two tabs at once. */

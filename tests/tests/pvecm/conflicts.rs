@@ -1,0 +1,121 @@
+//! What the admin sees of local mode and its conflicts, and how a tree is replaced on purpose.
+
+use std::fs;
+
+use anyhow::ensure;
+use serde_json::{Value, json};
+use tests::cluster::SYNC_DEADLINE;
+use tests::services::Messaging::Lite;
+use tests::services::PveLab;
+use tests::wait::eventually_ok;
+
+use crate::support::{await_text, cluster, join, link_args};
+
+/// Both outputs of a command.
+fn said(nodes: &PveLab, id: usize, script: &str) -> String {
+    let output = nodes.host(id).sh(script).unwrap();
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+/// Waits until `pvecm status` has notes with exactly these titles on each of the nodes.
+fn await_notes(nodes: &PveLab, ids: &[usize], titles: &[&str]) {
+    for id in ids {
+        eventually_ok(SYNC_DEADLINE, &format!("{titles:?} on n{id}"), || {
+            let output = nodes.try_pvecm(*id, "status --output-format json")?;
+            let status: Value = serde_json::from_slice(&output.stdout)?;
+            let notes = status["replication"]["notes"].as_array().unwrap();
+            let found: Vec<_> = notes.iter().map(|note| &note["title"]).collect();
+            ensure!(json!(found) == json!(titles), "{notes:?}");
+            Ok(())
+        })
+        .unwrap();
+    }
+}
+
+fn backups(nodes: &PveLab, id: usize) -> usize {
+    let directory = nodes.host(id).path("/var/lib/pve-cluster/backup");
+    fs::read_dir(directory).map_or(0, Iterator::count)
+}
+
+#[test]
+fn conflict_shows_and_is_resolved_everywhere() {
+    const ALL: [usize; 3] = [1, 2, 3];
+    let Some(nodes) = cluster(&[Lite, Lite, Lite], 1) else {
+        return;
+    };
+    fs::write(nodes.path(1, "motd"), "base\n").unwrap();
+    await_text(&nodes, &ALL, "/etc/pve/motd", "base");
+    await_notes(&nodes, &ALL, &[]);
+
+    let start = said(
+        &nodes,
+        3,
+        "systemctl stop pve-cluster corosync && pmxcfs -l",
+    );
+    assert!(start.contains("are merged then"), "{start}");
+    await_notes(&nodes, &[3], &["Local mode"]);
+    for command in ["pvecm status", "pvecm doctor"] {
+        let text = said(&nodes, 3, command);
+        assert!(
+            text.contains("in local mode") && !text.contains("namespace"),
+            "{text}"
+        );
+    }
+    fs::write(nodes.path(3, "motd"), "offline\n").unwrap();
+    nodes.await_online(&[1, 2]).unwrap();
+    fs::write(nodes.path(1, "motd"), "cluster\n").unwrap();
+    fs::write(nodes.path(1, "later"), "cluster\n").unwrap();
+    let back = "pmxcfs backup /root/n3.db && kill $(cat /run/pve-cluster.pid) && \
+                systemctl start corosync pve-cluster";
+    nodes.host(3).sh_ok(back).unwrap();
+
+    await_notes(&nodes, &ALL, &["1 open conflict"]);
+    for command in ["pvecm status", "pvecm doctor", "cat /etc/pve/.clusterlog"] {
+        eventually_ok(SYNC_DEADLINE, command, || {
+            let text = said(&nodes, 2, command);
+            ensure!(text.contains("pmxcfs conflicts"), "{text}");
+            Ok(())
+        })
+        .unwrap();
+    }
+    nodes
+        .host(2)
+        .sh_ok("pmxcfs conflicts take offline motd")
+        .unwrap();
+    await_text(&nodes, &ALL, "/etc/pve/motd", "offline");
+    await_notes(&nodes, &ALL, &[]);
+
+    let before = [1, 2].map(|id| backups(&nodes, id));
+    nodes
+        .host(3)
+        .sh_ok("pmxcfs replace --yes /root/n3.db")
+        .unwrap();
+    for (id, before) in [1, 2].into_iter().zip(before) {
+        eventually_ok(SYNC_DEADLINE, &format!("replacement on n{id}"), || {
+            ensure!(!nodes.path(id, "later").exists(), "the file is still there");
+            ensure!(backups(&nodes, id) > before, "no copy");
+            Ok(())
+        })
+        .unwrap();
+        let kept = "pmxcfs cat --database $(ls /var/lib/pve-cluster/backup/*.db | tail -n 1) later";
+        assert_eq!(said(&nodes, id, kept), "cluster\n");
+    }
+}
+
+/// `pvecm leave` deletes the other nodes in local mode. That must not return as an offline change.
+#[test]
+fn separated_node_founds_cluster_without_conflicts() {
+    let Some(nodes) = cluster(&[Lite, Lite], 1) else {
+        return;
+    };
+    nodes.pvecm(2, "leave --yes").unwrap();
+    let create = format!("create second {}", link_args(&nodes, 2, 1));
+    nodes.pvecm(2, &create).unwrap();
+    nodes.await_online(&[2]).unwrap();
+    await_notes(&nodes, &[1, 2], &[]);
+    fs::write(nodes.path(2, "motd"), "second\n").unwrap();
+    join(&nodes, 2, 1, 1);
+    nodes.await_online(&[1, 2]).unwrap();
+    await_text(&nodes, &[1, 2], "/etc/pve/motd", "second");
+    await_notes(&nodes, &[1, 2], &[]);
+}
