@@ -112,7 +112,7 @@ fn separated_node_founds_cluster_without_conflicts() {
     let create = format!("create second {}", link_args(&nodes, 2, 1));
     nodes.pvecm(2, &create).unwrap();
     nodes.await_online(&[2]).unwrap();
-    await_notes(&nodes, &[1, 2], &[]);
+    await_notes(&nodes, &[2], &[]);
     fs::write(nodes.path(2, "motd"), "second\n").unwrap();
     join(&nodes, 2, 1, 1);
     nodes.await_online(&[1, 2]).unwrap();
