@@ -105,6 +105,13 @@ impl Ledger {
         self.changes.iter().filter(|it| it.is_acknowledged).count()
     }
 
+    /// Lets the offline changes so far be kept or lost.
+    pub(super) fn give_up_offline(&mut self) {
+        for change in &mut self.changes {
+            change.is_acknowledged &= change.side == Side::Cluster;
+        }
+    }
+
     fn find(&self, root: &Path, item: Item) -> io::Result<Option<Found>> {
         for path in (1..=self.nodes).map(|node| item.path(node)) {
             match fs::read_to_string(root.join(&path)) {

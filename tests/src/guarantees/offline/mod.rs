@@ -86,6 +86,10 @@ pub(super) fn run(
     round.change(Side::Cluster)?;
     await_merged(&round.nodes.cluster)?;
     round.leave(kind)?;
+    if round.nodes.peers.contains(&away) {
+        // The C daemon drops its tree if its counter is lower, and no other node ever sees it.
+        round.ledger.give_up_offline();
+    }
     round.come_back()?;
     let cluster = &round.nodes.cluster;
     let conflicts = conflicts::open(cluster.lab.host(1))?;
