@@ -1,7 +1,8 @@
 //! Status messages that the cluster thread has yet to send.
 //!
 //! Whoever sets a key must not wait, even if Corosync does not respond for hours. The queue remains
-//! small: only the newest value of a key matters, and the number of log entries is limited.
+//! small: only the newest value of a key matters, and the numbers of log entries and of samples for the
+//! statistics are limited.
 
 use std::collections::VecDeque;
 
@@ -13,6 +14,9 @@ use crate::{
 /// Maximum number of log entries. The next synchronization sends those that were dropped.
 const LOG_ENTRIES_MAX: usize = 1000;
 
+/// With fewer messages than this, a sample does not replace an earlier one: the other nodes store all.
+const SAMPLES_MAX: usize = 4096;
+
 /// Messages in the order in which they must be sent.
 #[derive(Debug, Default)]
 pub(super) struct Unsent(VecDeque<Outgoing>);
@@ -21,6 +25,9 @@ impl Unsent {
     /// Adds a message in place of those that it makes obsolete.
     pub(super) fn push(&mut self, message: Outgoing) {
         if message.subtype == kv::SUBTYPE {
+            if message.payload.starts_with(b"rrd/") && self.0.len() < SAMPLES_MAX {
+                return self.0.push_back(message);
+            }
             let is_same = |old: &Outgoing| {
                 old.payload.get(..kv::KEY_FIELD_LEN) == message.payload.get(..kv::KEY_FIELD_LEN)
             };
@@ -77,6 +84,18 @@ mod tests {
         }
         assert_eq!(unsent.take(), [key("ab", "1"), entry(1), key("a", "")]);
         assert_eq!(unsent.take(), []);
+    }
+
+    #[test]
+    fn samples_are_all_sent_while_there_is_room() {
+        let mut unsent = Unsent::default();
+        let samples = ["1:5", "2:6", "3:7"].map(|line| key("rrd/pve2-node/n1", line));
+        samples.iter().for_each(|it| unsent.push(it.clone()));
+        assert_eq!(unsent.take(), samples);
+        for _ in 0..2 * SAMPLES_MAX {
+            unsent.push(samples[0].clone());
+        }
+        assert!(unsent.take().len() <= SAMPLES_MAX);
     }
 
     #[test]
