@@ -7,16 +7,13 @@
 use std::collections::BTreeSet;
 
 use super::ROOT_KEYS;
-use super::copy::{KeyFiles, SHARED};
+use super::copy::{BACKUP, KeyFiles, SHARED};
 use super::keys::{Entry, Key, entries, lines};
 use crate::cluster::conf::ClusterConf;
 use crate::error::CommandResult;
 use crate::host::Host;
 use crate::host::changes::Changes;
 use crate::host::files::{self, PUBLIC, SECRET};
-
-/// Root's keys from before a join, until they are merged.
-pub(super) const BACKUP: &str = "authorized_keys.org";
 
 /// Merges the keys, and updates the copy or creates the link.
 pub(super) fn merge(changes: &mut Changes<'_>) -> CommandResult {

@@ -11,7 +11,6 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::authorized::BACKUP;
 use super::keys::{Entry, entries, lines};
 use super::root::DIRECTORY;
 use crate::error::CommandResult;
@@ -21,6 +20,8 @@ use crate::host::files::{self, SECRET};
 use crate::host::pve::{self, State};
 use crate::host::{Host, Paths};
 
+/// Root's keys from before a join, until they are merged.
+pub(super) const BACKUP: &str = "authorized_keys.org";
 /// The cluster's file, in the tree.
 pub(super) const SHARED: &str = "priv/authorized_keys";
 

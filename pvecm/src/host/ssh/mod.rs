@@ -74,7 +74,7 @@ pub fn local_files(host: &Host) -> Vec<PathBuf> {
     let root = ["id_rsa", "id_rsa.pub", "config", "authorized_keys"];
     let mut files: Vec<_> = root.map(|name| host.paths.ssh(name)).into();
     files.push(copy::record_path(&host.paths));
-    files.push(host.paths.ssh(authorized::BACKUP));
+    files.push(host.paths.ssh(copy::BACKUP));
     files.push(host.paths.at("etc/ssh/sshd_config"));
     files.push(host.paths.at("etc/ssh/ssh_known_hosts"));
     files
