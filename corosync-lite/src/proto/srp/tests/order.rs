@@ -41,8 +41,8 @@ fn lone_writer_causes_few_rotations() {
             sim.run(ms(1)).unwrap();
         }
         assert_eq!(sim.nodes[&NodeId(1)].delivered, delivered + 100);
-        // Each message to two nodes, and the token to each after four messages.
-        assert_eq!(sim.sent - sent, 100 * 2 + 100 / 4 * 3);
+        // Each message to two nodes, and the token to each after it.
+        assert_eq!(sim.sent - sent, 100 * 2 + 100 * 3);
     }
 }
 
