@@ -53,8 +53,8 @@ pub(super) struct Session {
     presumed: u64,
     /// The last progress of this member that has come back.
     pub(super) returned: Progress,
-    /// How many notes of this member have come back.
-    pub(super) echoes: u64,
+    /// The number of that note.
+    pub(super) echoed: u64,
 }
 
 impl Session {
@@ -88,7 +88,7 @@ impl Session {
             legacy: ids(false).collect(),
             presumed: 0,
             returned: Progress::default(),
-            echoes: 0,
+            echoed: 0,
         }
     }
 
@@ -113,7 +113,11 @@ impl Session {
 
     pub(super) fn handle(&mut self, from: MemberId, note: Note) {
         match note {
-            Note::Ack { session, progress } if session == self.id => {
+            Note::Ack {
+                session,
+                count,
+                progress,
+            } if session == self.id => {
                 let Some(peer) = self.peers.get_mut(&from) else {
                     return;
                 };
@@ -121,7 +125,7 @@ impl Session {
                 self.presumed = self.presumed.max(progress.stored);
                 if from == self.own {
                     self.returned = progress;
-                    self.echoes += 1;
+                    self.echoed = count;
                 } else {
                     peer.progress = progress;
                 }
@@ -255,6 +259,7 @@ mod tests {
             session.set_own(progress);
         }
         let note = Note::Ack {
+            count: 1,
             session: 7,
             progress,
         };

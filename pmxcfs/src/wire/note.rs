@@ -100,8 +100,12 @@ pub(crate) struct Progress {
 /// A message about a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Note {
-    /// The sender's progress.
-    Ack { session: u64, progress: Progress },
+    /// The sender's progress. `count` numbers its notes in the session, from 1.
+    Ack {
+        session: u64,
+        count: u64,
+        progress: Progress,
+    },
     /// No caller waits for that member any more, until it has seen this version.
     Skip {
         session: u64,
@@ -114,11 +118,16 @@ pub(crate) enum Note {
 
 impl Note {
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(48);
+        let mut out = BytesMut::with_capacity(50);
         match self {
-            Self::Ack { session, progress } => {
+            Self::Ack {
+                session,
+                count,
+                progress,
+            } => {
                 out.put_u8(1);
                 out.put_u64_le(*session);
+                out.put_u64_le(*count);
                 out.put_u8(progress.has_promised.into());
                 out.put_u64_le(progress.stored);
                 out.put_u64_le(progress.seen);
@@ -147,6 +156,7 @@ impl Note {
         Ok(match reader.u8()? {
             1 => Self::Ack {
                 session: reader.u64()?,
+                count: reader.u64()?,
                 progress: Progress {
                     has_promised: reader.u8()? != 0,
                     stored: reader.u64()?,
@@ -230,7 +240,11 @@ mod tests {
         let (session, version) = (7, 9);
         let member = MemberId { node: 2, pid: 8 };
         for note in [
-            Note::Ack { session, progress },
+            Note::Ack {
+                session,
+                count: 6,
+                progress,
+            },
             Note::Skip {
                 session,
                 member,

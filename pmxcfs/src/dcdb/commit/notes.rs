@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{BRISK, Committer, LEASE, Now, Severity, disk::Level};
+use super::{BRISK, Committer, Kind, LEASE, Now, Severity, disk::Level};
 use crate::wire::note::{Note, Progress};
 
 /// A note that has not come back after this time is sent again.
@@ -74,10 +74,13 @@ impl Committer {
             _ => 0,
         };
         let seen = self.publisher.seen(self.tree().generation());
+        // A majority commits without this member's disk; a minority relies on all of its members.
+        let is_minority = self.session().is_some_and(|it| it.kind == Kind::Minority);
+        let is_shown = part.ready.is_some() || !is_minority;
         Progress {
             has_promised: self.disk.synced().state >= part.promise,
             stored: counts(self.disk.stored()),
-            seen: part.ready.map_or(0, |_| seen),
+            seen: if is_shown { seen } else { 0 },
             synced: counts(self.disk.synced()),
             wanted: self.callers.wanted(),
         }
@@ -121,17 +124,17 @@ impl Committer {
             || is_lost;
         notes.deferred = is_stored.then(|| notes.deferred.unwrap_or(now.at));
         if is_due && !self.link.has_unsent() {
-            // What is missing has been lost.
-            notes.count = if is_lost { session.echoes } else { notes.count } + 1;
+            notes.count += 1;
             (notes.sent, notes.sent_at, notes.deferred) = (progress, Some(now.at), None);
-            notes.probe = notes.probe.map(|probe| match probe {
-                Some(count) if !is_lost => Some(count),
-                _ => Some(notes.count),
+            let (session, count) = (session.id, notes.count);
+            notes.probe = notes.probe.map(|probe| probe.or(Some(count)));
+            self.link.send_note(&Note::Ack {
+                session,
+                count,
+                progress,
             });
-            let session = session.id;
-            self.link.send_note(&Note::Ack { session, progress });
         }
-        let has_returned = |count| session.echoes >= count && progress.seen >= session.committed();
+        let has_returned = |count| session.echoed >= count && progress.seen >= session.committed();
         if notes.probe.flatten().is_some_and(has_returned) {
             notes.probe = None;
         }
