@@ -46,6 +46,13 @@ pub(super) fn is_blank(version: u64, entries: usize) -> bool {
     version <= 3 && entries <= 1
 }
 
+/// Whether a tree is known to come from a majority without legacy members.
+fn has_term(claim: &Claim) -> bool {
+    let lineage = &claim.lineage;
+    let is_known = lineage.trust == Trust::Verified && !lineage.is_mixed;
+    is_known && lineage.term > 0 && !claim.is_blank
+}
+
 /// The members of a synchronization, in member order, and what they have said.
 #[derive(Clone, Debug)]
 pub(super) struct Election {
@@ -137,11 +144,6 @@ impl Election {
 
     /// The member whose tree is presented; `None` if that of a legacy member is better.
     pub(super) fn winner(&self) -> Option<usize> {
-        let has_term = |claim: &Claim| {
-            let lineage = &claim.lineage;
-            let is_known = lineage.trust == Trust::Verified && !lineage.is_mixed;
-            is_known && lineage.term > 0 && !claim.is_blank
-        };
         let by_term = |&(at, claim): &(usize, &Claim)| {
             let rank = (claim.lineage.term, self.tier(claim));
             (rank, claim.version, claim.mtime, Reverse(at))
@@ -199,6 +201,8 @@ impl Election {
                 OfflineKind::Forced => (offline.base, 2),
                 OfflineKind::Tentative | OfflineKind::Local => (offline.base, 0),
             },
+            // A majority may have committed changes that nobody has answered yet.
+            None if has_term(claim) => (claim.answered, 1),
             None => (claim.answered, u8::from(claim.answered >= claim.version)),
         };
         (class, weight, rest, claim.version, claim.mtime)
