@@ -65,7 +65,7 @@ pub(super) fn verdict(
         (Trust::Verified, _, None) if is_reborn => {
             Some((estimate(), Scope::Unverified { until: version }))
         }
-        (_, Some(offline), _) if lineage.trust == Trust::Verified || standing.base.is_some() => {
+        (_, Some(offline), _) => {
             // Of the changes up to the base, the leader cannot have more than its version.
             let fork = offline.base.min(new.root().version);
             let until = version;
@@ -75,8 +75,12 @@ pub(super) fn verdict(
         (Trust::Repaired { until }, ..) => {
             let is_behind = leader.is_live || new.root().version >= until;
             let fork = kept.max(estimate());
-            (fork > 0 && (known.is_some() || !is_behind))
-                .then_some((fork, Scope::Repaired { until }))
+            let fork = match known.is_none() && is_behind {
+                true => before_local_changes(own, fork, until),
+                false => Some(fork),
+            };
+            fork.filter(|fork| *fork > 0)
+                .map(|fork| (fork, Scope::Repaired { until }))
         }
         (Trust::Unverified { until }, ..) => {
             // Without a common entry, these are two trees that never had a common base.
@@ -95,6 +99,15 @@ pub(super) fn verdict(
         merge,
         kept,
     }
+}
+
+/// The version after which local mode has changed a tree, if it has between `fork` and `until`. No
+/// other tree has those changes, however far it has come.
+fn before_local_changes(own: &Tree, fork: u64, until: u64) -> Option<u64> {
+    let entries = || own.entries().values().filter(|it| it.version <= until);
+    let ordered = entries().filter(|it| it.writer != 0).map(|it| it.version);
+    let fork = ordered.fold(fork, u64::max);
+    entries().any(|it| it.version > fork).then_some(fork)
 }
 
 impl Verdict {
