@@ -540,6 +540,11 @@ impl Committer {
         {
             offline.kind = kind;
         }
+        // What the last session left open is answered in this one, so it must be merged as well.
+        if app.standing.confirmed < app.version() {
+            app.standing.confirmed = app.version();
+            self.disk.edit(Vec::new());
+        }
         if !is_whole {
             let text = "pmxcfs runs on too few nodes: changes are accepted here, and merged when the \
                         other nodes are back";
