@@ -98,12 +98,10 @@ async function create([first, second, third]) {
 /** A note on replication becomes the heading, until it is gone. */
 async function notes(page) {
   const note = { title: '1 open conflict', is_failure: false, what: 'what', remedy: 'remedy' };
-  const add = async (route) => {
-    const json = await (await route.fetch()).json();
-    json.data.replication.notes.push(note);
-    await route.fulfill({ json });
-  };
-  await page.route('**/pvecm/status*', add);
+  // Only the browser has accepted the certificate.
+  const json = await page.evaluate(async () => (await fetch('/api2/json/pvecm/status')).json());
+  json.data.replication.notes.push(note);
+  await page.route('**/pvecm/status*', (route) => route.fulfill({ json }));
   await heading(page, 'lab: 1 open conflict');
   await page.getByText('what; remedy').waitFor();
   await page.unrouteAll({ behavior: 'wait' });
