@@ -91,8 +91,9 @@ async function create([first, second, third]) {
   await member.getByRole('link', { name: 'Overview' }).click();
   await heading(member, 'All 3 nodes of lab online');
   await pictures(member);
-  await notes(member);
   await edit(member);
+  await member.getByRole('link', { name: 'Overview' }).click();
+  await notes(member);
 }
 
 /** A note on replication becomes the heading, until it is gone. */
