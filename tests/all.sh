@@ -25,6 +25,7 @@ cargo test $unit_tests --no-run
 # Cluster tests mostly wait for tokens, timeouts and locks, so they run in parallel lanes. The output of
 # each lane is shown when it has finished.
 . tests/lanes.sh
+export PMXCFS_LAB_SHARED=1
 
 lane rings <<'END'
 # This lane and the next one mostly wait.

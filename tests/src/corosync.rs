@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::daemon::built;
-use crate::lab::{Host, LINKS, Lab, Program, Requirement, address, require};
+use crate::lab::{Host, LINKS, Lab, Program, Requirement, address, require, start_messaging};
 use crate::quorum::QuorumView;
 use crate::wait::{eventually, eventually_ok};
 
@@ -217,7 +217,7 @@ impl Corosync {
     /// If it cannot be started.
     pub fn start_program(host: &Host, path: &Path) -> Result<Self> {
         Ok(Self {
-            program: host.start("corosync", path, &["-f"])?,
+            program: start_messaging(|| host.start("corosync", path, &["-f"]))?,
             path: path.to_owned(),
         })
     }

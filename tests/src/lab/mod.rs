@@ -17,6 +17,7 @@
 //! | `/run`, `/dev/shm` | empty after each boot |
 //! | everything else | the machine's |
 
+mod cores;
 mod dir;
 mod disk;
 mod host;
@@ -31,6 +32,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 
+pub(crate) use cores::start_messaging;
 use dir::LabDir;
 pub use disk::{Disk, Frozen};
 pub use host::Host;

@@ -13,12 +13,15 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::unit::{Kind, Unit};
+use crate::lab::start_messaging;
 use crate::wait::{eventually, eventually_ok};
 
 /// Directory on a host with the output of its services, in one file `NAME.log` each.
 pub const LOGS: &str = "/var/lib/lab";
 /// Directory with the PIDs of running services.
 const STATE: &str = "/run/lab";
+/// The services with real-time priority.
+const MESSAGING: [&str; 2] = ["corosync", "corosync-lite"];
 /// The default timeouts of systemd.
 const START_DEADLINE: Duration = Duration::from_secs(90);
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
@@ -206,7 +209,12 @@ impl Unit {
                 done?;
             }
         }
-        self.launch().with_context(|| {
+        let launched = if MESSAGING.contains(&self.name.as_str()) {
+            start_messaging(|| self.launch())
+        } else {
+            self.launch()
+        };
+        launched.with_context(|| {
             let log = Path::new(LOGS).join(format!("{}.log", self.name));
             let log = fs::read_to_string(log).unwrap_or_default();
             let tail: Vec<&str> = log.lines().rev().take(5).collect();
