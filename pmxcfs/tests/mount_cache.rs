@@ -365,6 +365,21 @@ fn busy_mount_is_unmounted_cleanly() {
 }
 
 #[test]
+fn copy_closed_after_unmount_publishes_nothing() {
+    let mounted = Mounted::new();
+    mounted.sh("echo old > f");
+    let open = File::create(mounted.path("f")).unwrap();
+    open.write_at(b"half", 0).unwrap();
+    let copy = open.try_clone().unwrap();
+    nix::mount::umount2(mounted.root(), nix::mount::MntFlags::MNT_DETACH).unwrap();
+    drop(copy);
+    assert_eq!(mounted.backend.content("f").unwrap(), "old\n");
+    open.write_at(b" and whole", 4).unwrap();
+    drop(open);
+    assert_eq!(mounted.backend.content("f").unwrap(), "half and whole");
+}
+
+#[test]
 fn external_unmount_is_detected() {
     for lazily in [false, true] {
         let mounted = Mounted::new();

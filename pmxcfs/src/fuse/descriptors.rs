@@ -214,15 +214,20 @@ fn is_same(info: &str, wanted: &Wanted<'_>) -> bool {
     same_flags && ino.is_none_or(|ino| ino == wanted.probe.ino || ino == wanted.known_as)
 }
 
-/// Whether a mount, in the namespace of a process or in this one, is of that device.
+/// Whether a mount, in the namespace of a process or in this one, is of that device. Once the device
+/// is unmounted, no table has the mounts of its open files.
 fn is_mount_of(mount: &str, pid: u32, device: &str) -> bool {
-    let found = [&pid.to_string(), "self"].into_iter().find_map(|process| {
-        let table = fs::read(Path::new("/proc").join(process).join("mountinfo")).ok()?;
-        let table = String::from_utf8_lossy(&table);
-        let line = field(&table, &format!("{mount} "))?;
-        Some(line.split(' ').nth(1) == Some(device))
-    });
-    found.unwrap_or(false)
+    let is_of_device = |rest: &str| rest.split(' ').nth(1) == Some(device);
+    let mut table = String::new();
+    for process in [&pid.to_string(), "self"] {
+        let read = fs::read(Path::new("/proc").join(process).join("mountinfo"));
+        table = String::from_utf8_lossy(&read.unwrap_or_default()).into_owned();
+        if let Some(rest) = field(&table, &format!("{mount} ")) {
+            return is_of_device(rest);
+        }
+    }
+    let mut lines = table.lines().filter_map(|line| line.split_once(' '));
+    !lines.any(|(_, rest)| is_of_device(rest))
 }
 
 /// Whether a process is a common program that copies files. Such programs remove permissions of a
