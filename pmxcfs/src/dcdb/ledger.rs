@@ -9,7 +9,10 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use imbl::ordmap::DiffItem;
 
-use super::storage::{LedgerEdit, LedgerRow};
+use super::{
+    storage::{LedgerEdit, LedgerRow},
+    update::{entry_from, update_of},
+};
 use crate::{
     confwatch::TREE_NAME,
     memdb::{Digest, Root, Tree, TreeEntry},
@@ -206,7 +209,7 @@ impl Ledger {
         };
         let mut edits = Vec::new();
         let keep = |entry: &TreeEntry| {
-            let value = super::replica::update_of(entry).encode();
+            let value = update_of(entry).encode();
             put(BASE, entry.inode.0, value)
         };
         let has_same_base = self.lineage.is_some() && next.base == self.base;
@@ -247,7 +250,7 @@ fn base_of(tree: &Tree, version: u64, rows: &[LedgerRow]) -> Option<Tree> {
     }
     for row in rows.iter().filter(|row| row.kind == BASE) {
         let update = UpdateEntry::decode(row.value.clone()).ok()?;
-        let entry = super::replica::entry_from(update, None);
+        let entry = entry_from(update, None);
         entries.insert(entry.inode, Arc::new(entry));
     }
     // Writer and time of the last change only break ties, and the base must lose them.

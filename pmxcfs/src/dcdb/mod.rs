@@ -15,6 +15,7 @@ mod replica;
 mod returning;
 mod session;
 mod storage;
+mod update;
 
 pub use author::{Author, Caller};
 pub(crate) use backend::wait_for;

@@ -13,18 +13,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use imbl::ordmap::DiffItem;
 
+use super::update::{drops_unexplained, entry_from, holds_the_same, update_of};
 use crate::{
     dfsm::{App, Delivery, Evaluation, Violation},
     memdb::{
-        Change, Content, Digest, Inode, LockEffect, LockTable, Name, Op, OpError, Root, Stamp,
-        Tree, TreeEntry, is_lock_path,
+        Change, Digest, Inode, LockEffect, LockTable, Op, OpError, Root, Stamp, Tree, is_lock_path,
     },
     wire::{
         DecodeError, MemberId,
         fuse_msg::FuseMessage,
-        index::{EntryKind, IndexEntry, MemdbIndex, UpdateEntry},
+        index::{IndexEntry, MemdbIndex, UpdateEntry},
         note::Mark,
     },
 };
@@ -323,91 +322,6 @@ impl Replica {
         let diverged = diverged || drops_unexplained(&self.tree, &tree);
         Ok((tree, diverged))
     }
-}
-
-/// Whether the new tree lacks a text of the old one, and has no later change of the cluster in its
-/// place. A tree does not show who removed a file, so that counts as well. Locks do not.
-fn drops_unexplained(old: &Tree, new: &Tree) -> bool {
-    let is_later = |entry: &Arc<TreeEntry>| entry.version > old.root().version && entry.writer != 0;
-    let is_dropped = |entry: &TreeEntry| {
-        let path = old.path_of(entry.inode).unwrap_or_default();
-        let successors = [new.find(&path), new.get(entry.inode)];
-        // Only this node may have what was changed last in local mode.
-        let is_local = entry.writer == 0 && old.root().writer == 0;
-        let follows = |other: &&Arc<TreeEntry>| {
-            other.content == entry.content || (is_later(other) && !is_local)
-        };
-        !is_lock_path(&path) && !successors.iter().flatten().any(follows)
-    };
-    old.entries().diff(new.entries()).any(|item| match item {
-        DiffItem::Add(..) => false,
-        DiffItem::Remove(_, entry)
-        | DiffItem::Update {
-            old: (_, entry), ..
-        } => is_dropped(entry),
-    })
-}
-
-/// An entry as the leader sends it.
-pub(super) fn update_of(entry: &TreeEntry) -> UpdateEntry {
-    UpdateEntry {
-        parent: entry.parent.0,
-        inode: entry.inode.0,
-        version: entry.version,
-        writer: entry.writer,
-        mtime: entry.mtime,
-        kind: if entry.is_dir() {
-            EntryKind::Directory
-        } else {
-            EntryKind::File
-        },
-        name: Bytes::copy_from_slice(&entry.name),
-        data: entry.data(),
-    }
-}
-
-/// The entry of an update, matching the leader's state.
-///
-/// A leader with a file that has a length but no data sends zeros, as there is no other way to send
-/// it. Unless the leader is the lowest node, its state describes the file without data, and only
-/// such a file gives the same tree.
-pub(super) fn entry_from(update: UpdateEntry, described: Option<Digest>) -> TreeEntry {
-    let size = u32::try_from(update.data.len()).unwrap_or(u32::MAX);
-    let is_zero = size > 0 && update.data.iter().all(|byte| *byte == 0);
-    let name = Name::from(&update.name[..]);
-    let entry = |content| {
-        TreeEntry::new(
-            Inode(update.inode),
-            Inode(update.parent),
-            update.version,
-            update.writer,
-            update.mtime,
-            Arc::clone(&name),
-            content,
-        )
-    };
-    let sent = entry(match update.kind {
-        EntryKind::Directory => Content::Directory,
-        EntryKind::File => Content::File(update.data),
-    });
-    if !is_zero || sent.is_dir() || described == Some(sent.digest()) {
-        return sent;
-    }
-    let sparse = entry(Content::Sparse(size));
-    if described == Some(sparse.digest()) {
-        sparse
-    } else {
-        sent
-    }
-}
-
-/// Whether replacing the old entry loses only its time and writer.
-///
-/// Each node of a new cluster has created its own entry for the same configuration, at its own
-/// time.
-fn holds_the_same(old: &TreeEntry, new: &TreeEntry) -> bool {
-    let place = |entry: &TreeEntry| (entry.inode, entry.parent, entry.version);
-    place(old) == place(new) && old.name == new.name && old.content == new.content
 }
 
 /// Collects entries of the leader that are missing or different on another member.

@@ -23,6 +23,7 @@ mod patience;
 mod queue;
 #[cfg(test)]
 mod tests;
+mod verification;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -31,10 +32,12 @@ use bytes::Bytes;
 pub use self::{
     interface::{Action, App, Delivery, Evaluation, Mode, Opening, Violation},
     patience::{PATIENCE_SECS, SILENT_MEMBER_SECS},
+    verification::{VERIFY_INTERVAL_SECS, VERIFY_SETTLE_SECS},
 };
 use self::{
     patience::{Patience, Verdict},
     queue::{MessageQueue, Waiting},
+    verification::{Verification, first_verification},
 };
 use crate::{
     memdb::Digest,
@@ -48,27 +51,12 @@ use crate::{
 /// How many messages may wait during a synchronization.
 pub const QUEUE_LIMIT: usize = 65_536;
 
-/// Seconds between two verifications.
-pub const VERIFY_INTERVAL_SECS: u64 = 3600;
-
-/// Seconds after a synchronization before a verification may be requested: members that are still
-/// finishing would take the request for a protocol violation.
-pub const VERIFY_SETTLE_SECS: u64 = 10;
-
 #[derive(Clone, Debug)]
 struct Member {
     id: MemberId,
     synced: bool,
     claim: Option<Bytes>,
     state: Option<Bytes>,
-}
-
-/// Checksum computed for a verification request.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Verification {
-    id: u64,
-    epoch: Epoch,
-    checksum: Digest,
 }
 
 /// See the module documentation.
@@ -352,23 +340,6 @@ impl<A: App> Dfsm<A> {
         }
     }
 
-    fn request_verification(&mut self, now: u64) {
-        let due = *self.next_verify.get_or_insert(now + VERIFY_INTERVAL_SECS);
-        let settled = now.saturating_sub(self.synced_since) >= VERIFY_SETTLE_SECS;
-        let is_verifier = self.updated_others || self.is_lowest();
-        if now < due || self.mode != Mode::Synced || !is_verifier || !settled {
-            return;
-        }
-        self.next_verify = Some(now + VERIFY_INTERVAL_SECS);
-        if self.verification.id != self.verify_counter {
-            // The last request is still unanswered.
-            return;
-        }
-        self.verify_counter += 1;
-        let (time, epoch, id) = (seconds(now), self.epoch, self.verify_counter);
-        self.send(&Message::VerifyRequest { time, epoch, id }, false);
-    }
-
     fn handle_normal(&mut self, now: u64, message: Waiting) {
         if self.mode == Mode::Synced {
             self.deliver(now, message);
@@ -607,39 +578,6 @@ impl<A: App> Dfsm<A> {
         delivery.ok
     }
 
-    fn verify_request(&mut self, now: u64, from: MemberId, id: u64) {
-        if !A::VERIFIES {
-            return;
-        }
-        let checksum = self.app.checksum();
-        self.verification = Verification {
-            id,
-            epoch: self.epoch,
-            checksum,
-        };
-        if from == self.own && id == self.verify_counter {
-            let (time, epoch) = (seconds(now), self.epoch);
-            self.send(
-                &Message::Verify {
-                    time,
-                    epoch,
-                    id,
-                    checksum,
-                },
-                true,
-            );
-        }
-    }
-
-    fn verify(&mut self, id: u64, checksum: &Digest) {
-        if self.verification.id != id || self.verification.epoch != self.epoch {
-            return;
-        }
-        if self.verification.checksum != *checksum {
-            self.leave("this node's tree differs from the one that was verified".into());
-        }
-    }
-
     fn resend_queue(&mut self) -> bool {
         for message in self.queue.take() {
             if message.from == self.own {
@@ -707,11 +645,6 @@ impl<A: App> Dfsm<A> {
 /// Maximum number of entries that a leader may send: as many as a tree may have, with room for
 /// trees that grew before limits were enforced.
 const UPDATE_LIMIT: usize = 4 * 262_144;
-
-/// Requests of different members must not have the same number.
-fn first_verification(own: MemberId) -> u64 {
-    u64::from(own.node) << 32
-}
 
 /// Truncates a time to the 32 bits of the wire format.
 #[expect(

@@ -1,0 +1,75 @@
+//! Verification: all members compare their checksums at the same point in the order.
+
+use super::{App, Dfsm, Digest, Epoch, MemberId, Message, Mode, seconds};
+
+/// Seconds between two verifications.
+pub const VERIFY_INTERVAL_SECS: u64 = 3600;
+
+/// Seconds after a synchronization before a verification may be requested: members that are still
+/// finishing would take the request for a protocol violation.
+pub const VERIFY_SETTLE_SECS: u64 = 10;
+
+/// Checksum computed for a verification request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Verification {
+    pub(super) id: u64,
+    pub(super) epoch: Epoch,
+    pub(super) checksum: Digest,
+}
+
+/// Requests of different members must not have the same number.
+pub(super) fn first_verification(own: MemberId) -> u64 {
+    u64::from(own.node) << 32
+}
+
+impl<A: App> Dfsm<A> {
+    pub(super) fn request_verification(&mut self, now: u64) {
+        let due = *self.next_verify.get_or_insert(now + VERIFY_INTERVAL_SECS);
+        let settled = now.saturating_sub(self.synced_since) >= VERIFY_SETTLE_SECS;
+        let is_verifier = self.updated_others || self.is_lowest();
+        if now < due || self.mode != Mode::Synced || !is_verifier || !settled {
+            return;
+        }
+        self.next_verify = Some(now + VERIFY_INTERVAL_SECS);
+        if self.verification.id != self.verify_counter {
+            // The last request is still unanswered.
+            return;
+        }
+        self.verify_counter += 1;
+        let (time, epoch, id) = (seconds(now), self.epoch, self.verify_counter);
+        self.send(&Message::VerifyRequest { time, epoch, id }, false);
+    }
+
+    pub(super) fn verify_request(&mut self, now: u64, from: MemberId, id: u64) {
+        if !A::VERIFIES {
+            return;
+        }
+        let checksum = self.app.checksum();
+        self.verification = Verification {
+            id,
+            epoch: self.epoch,
+            checksum,
+        };
+        if from == self.own && id == self.verify_counter {
+            let (time, epoch) = (seconds(now), self.epoch);
+            self.send(
+                &Message::Verify {
+                    time,
+                    epoch,
+                    id,
+                    checksum,
+                },
+                true,
+            );
+        }
+    }
+
+    pub(super) fn verify(&mut self, id: u64, checksum: &Digest) {
+        if self.verification.id != id || self.verification.epoch != self.epoch {
+            return;
+        }
+        if self.verification.checksum != *checksum {
+            self.leave("this node's tree differs from the one that was verified".into());
+        }
+    }
+}
