@@ -14,7 +14,10 @@ use std::{
 
 use bytes::Bytes;
 
-use super::update::{drops_unexplained, entry_from, holds_the_same, update_of};
+use super::{
+    election::is_blank,
+    update::{drops_unexplained, entry_from, holds_the_same, update_of},
+};
 use crate::{
     dfsm::{App, Delivery, Evaluation, Violation},
     memdb::{
@@ -319,7 +322,9 @@ impl Replica {
             let first = issues.first().map(ToString::to_string).unwrap_or_default();
             Violation(format!("cannot load the tree of {}: {first}", round.leader))
         })?;
-        let diverged = diverged || drops_unexplained(&self.tree, &tree);
+        // A new node has only imported its configuration; its versions were never the cluster's.
+        let is_new = is_blank(old_version, self.tree.entries().len());
+        let diverged = (diverged && !is_new) || drops_unexplained(&self.tree, &tree);
         Ok((tree, diverged))
     }
 }
@@ -609,6 +614,14 @@ mod tests {
         assert!(!diverged(first));
         let (first, _) = join_with(imported(10, b"mine"), imported(12, b"conf"));
         assert!(diverged(first), "another text");
+    }
+
+    #[test]
+    fn new_node_loses_nothing() {
+        let mut cluster = Tree::new();
+        write(&mut cluster, b"motd", 0, b"text");
+        write(&mut cluster, b"corosync.conf", 0, b"conf");
+        assert!(!diverged(join_with(imported(10, b"conf"), cluster).0));
     }
 
     fn rewrite(tree: &mut Tree, path: &'static [u8], writer: u32, times: u32) {
