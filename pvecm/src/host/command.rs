@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fmt;
+use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -9,6 +10,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::thread::{self, Builder};
 
 use corosync_lite::text::ShellCommand;
+use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::files::{CONTENT_MAX, read_limited};
 use crate::error::{CommandError, CommandResult};
@@ -127,6 +129,16 @@ impl Program {
     pub fn spawn(mut self) -> CommandResult<Child> {
         let spawned = self.command.stdout(io::stderr()).spawn();
         spawned.map_err(|error| CommandError::failed(format!("{self}: {error}")))
+    }
+
+    /// Starts it; returns it with a file in memory that gets its messages.
+    pub(crate) fn spawn_quietly(mut self) -> CommandResult<(Child, File)> {
+        let mut spawn = || {
+            let log = File::from(memfd_create("messages", MFdFlags::MFD_CLOEXEC)?);
+            let logged = self.command.stdout(Stdio::null()).stderr(log.try_clone()?);
+            io::Result::Ok((logged.spawn()?, log))
+        };
+        spawn().map_err(|error| CommandError::failed(format!("{self}: {error}")))
     }
 
     /// Starts it in the background, without output; it continues after this program has exited.

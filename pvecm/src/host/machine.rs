@@ -2,7 +2,7 @@
 //! interruption. Files are accessed directly.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind, Seek as _};
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::process::Child;
 use std::time::Duration;
@@ -325,10 +325,17 @@ impl Machine for ThisMachine {
     fn in_local_mode(&self, host: &Host, work: &mut dyn FnMut() -> CommandResult) -> CommandResult {
         // It exits with this process, even if that is killed.
         let args = ["--pdeathsig", "TERM", "pmxcfs", "-l", "-f"];
-        let mut local = program("setpriv", args).apart().spawn()?;
+        // What it says at its start is for admins whose node returns to the cluster.
+        let (mut local, mut log) = program("setpriv", args).apart().spawn_quietly()?;
         let done = wait_for_writable(host, self).and_then(|()| work());
         let ended = end(&mut local);
-        done.and(ended)
+        done.and(ended).inspect_err(|_| {
+            let shown = log
+                .rewind()
+                .and_then(|()| io::copy(&mut log, &mut io::stderr()));
+            // The error itself follows in any case.
+            drop(shown);
+        })
     }
 
     fn kill(&self, id: u32) -> CommandResult {
@@ -377,7 +384,7 @@ fn end(local: &mut Child) -> CommandResult {
         Ok(())
     } else {
         Err(CommandError::failed(format!(
-            "'pmxcfs -l' failed: {status}: see 'journalctl -t pmxcfs'"
+            "'pmxcfs -l' failed: {status}: see its messages above"
         )))
     }
 }

@@ -108,7 +108,9 @@ fn separated_node_founds_cluster_without_conflicts() {
     let Some(nodes) = cluster(&[Lite, Lite], 1) else {
         return;
     };
-    nodes.pvecm(2, "leave --yes").unwrap();
+    let left = nodes.try_pvecm(2, "leave --yes").unwrap();
+    let said = String::from_utf8_lossy(&left.stderr);
+    assert!(left.status.success() && !said.contains("merged"), "{said}");
     let create = format!("create second {}", link_args(&nodes, 2, 1));
     nodes.pvecm(2, &create).unwrap();
     nodes.await_online(&[2]).unwrap();
