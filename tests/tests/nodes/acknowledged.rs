@@ -72,7 +72,13 @@ fn synced_file_of_isolated_node_is_kept() {
         return;
     };
     let count = until_cut(&mut cluster, |root, number| {
-        let mut file = File::create(root.join("f"))?;
+        // Without truncation, so that one visit of the token is enough for it.
+        let mut options = File::options();
+        let mut file = options
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(root.join("f"))?;
         file.write_all(number.to_string().as_bytes())?;
         file.sync_all()?;
         files::close(file)
