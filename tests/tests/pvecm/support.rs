@@ -80,9 +80,8 @@ pub(crate) fn link_args(nodes: &PveLab, id: usize, links: usize) -> String {
     (0..links).map(link).collect::<Vec<_>>().join(" ")
 }
 
-/// Pause between two changes of a writer, since the test is about `pvecm`. The messaging daemons of all
-/// hosts run at real-time priority on the same cores, and must leave it time to generate keys.
-const REST: Duration = Duration::from_millis(250);
+/// Pause between two changes of a writer, since the test is about `pvecm`.
+const REST: Duration = Duration::from_millis(20);
 
 /// Joins a node manually: it is added on a member, and copies the key and the configuration from
 /// there.
