@@ -11,47 +11,50 @@ if [ $# -gt 0 ]; then
     cargo build --locked --workspace --bins
     exec cargo test --no-fail-fast --locked --workspace "$@"
 fi
-# Programs and tests at once, so that no core waits for the last program.
-cargo build --locked --workspace --bins --test '*'
-# To optimize the unit tests takes longer than they then save.
-unit_tests="--locked --workspace --lib"
-for package in corosync-lite pmxcfs tests; do
-    unit_tests="$unit_tests --config profile.test.package.$package.opt-level=0"
-done
-export unit_tests
-# shellcheck disable=SC2086 # one word per option
-cargo test $unit_tests --no-run
 
 # Cluster tests mostly wait for tokens, timeouts and locks, so they run in parallel lanes. The output of
 # each lane is shown when it has finished.
 . tests/lanes.sh
 export PMXCFS_LAB_SHARED=1
 
+# Programs and tests at once, so that no core waits for the last program.
+cargo build --locked --workspace --bins --test '*' --message-format json-render-diagnostics >"$logs/build"
+export TEST_PROGRAMS="$logs/programs"
+jq --raw-output 'select(.profile.test and .executable)
+    | "\(.manifest_path | split("/")[-2]) \(.target.name) \(.executable)"' "$logs/build" >"$TEST_PROGRAMS"
+
 lane rings <<'END'
-# This lane and the next one mostly wait.
-cargo test --no-fail-fast --locked --package tests --test ring -- --test-threads=3
-cargo test --no-fail-fast --locked --package tests --test corosync_lite --test pvecm_state --test rings --test sim
+tests/program.sh tests ring --test-threads=3
+tests/program.sh tests corosync_lite
+tests/program.sh tests pvecm_state
+tests/program.sh tests pvecm page:: remedies::
 END
 lane pvecm <<'END'
-cargo test --no-fail-fast --locked --package tests --test pvecm -- --test-threads=4 --skip page:: --skip remedies::
+tests/program.sh tests pvecm --test-threads=4 --skip page:: --skip remedies::
 END
 lane nodes <<'END'
-cargo test --no-fail-fast --locked --package tests --test cluster --test nodes
+tests/program.sh tests cluster
+tests/program.sh tests nodes
 # Repeat the cluster tests with corosync-lite, except for the slow test of lock expiry, which does not
 # depend on it.
-COROSYNC_BIN=corosync-lite cargo test --no-fail-fast --locked --package tests \
-    --test cluster --test nodes -- --skip age_of_locks
+COROSYNC_BIN=corosync-lite tests/program.sh tests cluster
+COROSYNC_BIN=corosync-lite tests/program.sh tests nodes --skip age_of_locks
 # And with a mixed ring. To run all of them there, set the variable and run 'tests/all.sh --test nodes'.
-COROSYNC_BIN=corosync-lite:corosync cargo test --no-fail-fast --locked --package tests --test cluster
-# The other lanes are longer.
-cargo test --no-fail-fast --locked --package tests --test pvecm -- page:: remedies::
-cargo test --no-fail-fast --locked --package tests \
-    --test certificates --test crash --test daemon --test harness --test serve
+COROSYNC_BIN=corosync-lite:corosync tests/program.sh tests cluster
 END
-lane units <<'END'
-cargo test --no-fail-fast $unit_tests
-cargo test --no-fail-fast --locked --workspace --exclude tests --bins --test '*'
-cargo test --no-fail-fast --locked --package tests --test fuzz --test guarantees --test model
-END
+
+# To optimize the unit tests takes longer than they then save.
+unit_tests="cargo test --no-fail-fast --locked --workspace --lib --bin pages"
+for package in corosync-lite pmxcfs tests; do
+    unit_tests="$unit_tests --config profile.test.package.$package.opt-level=0"
+done
+{
+    echo "$unit_tests"
+    # All programs that no lane above names.
+    while read -r package name _; do
+        grep -qE "program.sh $package $name( |$)" "$logs"/*.commands || echo "tests/program.sh $package $name"
+    done <"$TEST_PROGRAMS"
+} >"$logs/others"
+lane others <"$logs/others"
 
 await_lanes
