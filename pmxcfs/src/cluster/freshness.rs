@@ -64,7 +64,7 @@ impl Freshness {
         !std::mem::replace(&mut state.is_reported, true)
     }
 
-    /// Lets readers go on once the node has caught up.
+    /// Lets readers continue once the node has caught up.
     pub(super) fn follow(&self, is_catching_up: bool) {
         let mut state = self.lock();
         if state.is_reported && !is_catching_up && state.until.take().is_some() {

@@ -66,7 +66,7 @@ struct Shared {
     options: ClusterOptions,
     syncer: Arc<dyn Syncer>,
     core: Mutex<Core>,
-    /// Tells of every step while the daemon stops.
+    /// Signals every step while the daemon stops.
     changed: Condvar,
     published: Published,
     writable: RwLock<Result<(), ProposeError>>,

@@ -35,7 +35,7 @@ const JOIN_RETRY: Duration = Duration::from_millis(100);
 /// them.
 const STATUS_OUTBOX_MAX: usize = 64;
 
-/// How often the status group is told the time.
+/// Interval of the status group's timer.
 const TICK: Duration = Duration::from_secs(1);
 
 /// How often the service manager is notified that this thread works.

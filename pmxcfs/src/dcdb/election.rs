@@ -114,7 +114,7 @@ impl Election {
         };
         let mine = self.claim(at)?;
         let own = cluster_of(mine)?;
-        // With the same configuration it is this cluster, begun anew by nodes that lost their databases.
+        // With the same configuration it is this cluster, started over by nodes that lost their databases.
         let others = self.claims().filter(|(_, claim)| claim.conf != mine.conf);
         let others = others.filter_map(|(_, claim)| cluster_of(claim));
         let strongest = others.filter(|other| *other != own).map(weight).max()?;

@@ -167,7 +167,7 @@ impl Ledger {
         (ledger, standing)
     }
 
-    /// What a lineage still tells after another program has changed the tree.
+    /// What remains of a lineage after another program has changed the tree.
     fn outdated(&self, mut lineage: Lineage, seal: Seal) -> Lineage {
         let until = match (lineage.trust, lineage.offline.take()) {
             (_, Some(_)) => seal.version,

@@ -1,4 +1,4 @@
-//! What the lineage of a tree tells: which sessions made it, and where it forked from another one.
+//! What the lineage of a tree shows: which sessions made it, and where it forked from another one.
 //!
 //! Invariant: a session and a version name the same tree on every node.
 
@@ -55,7 +55,7 @@ impl Lineage {
         };
     }
 
-    /// Where the tree with this lineage and version forked from another one, if the lineages tell.
+    /// Where the tree with this lineage and version forked from another one, if the lineages show it.
     pub(super) fn fork(&self, version: u64, other: &Self, other_version: u64) -> Option<Fork> {
         let end = |spans: &[Span], at: usize, version: u64| {
             spans.get(at + 1).map_or(version, |next| next.start)

@@ -17,7 +17,7 @@ struct OfflineStorage {
     storage: Box<dyn Storage>,
     ledger: Ledger,
     standing: Standing,
-    /// Stands for the changes of this process in the lineage.
+    /// Identifies the changes of this process in the lineage.
     session: u64,
 }
 

@@ -49,7 +49,7 @@ pub(super) fn verdict(
     let offline = lineage
         .offline
         .filter(|it| it.kind > OfflineKind::Tentative);
-    // The other nodes have lost their databases, and begun anew.
+    // The other nodes have lost their databases, and started over.
     let is_other = |theirs: &Lineage| theirs.cluster != 0 && theirs.cluster != lineage.cluster;
     let is_reborn = lineage.term > 0 && theirs.is_some_and(is_other);
     let merge = match (lineage.trust, offline, known) {

@@ -45,7 +45,7 @@ pub enum BusyTimeout {
 pub struct LedgerRow {
     /// What the row holds.
     pub kind: u8,
-    /// Tells rows of one kind apart.
+    /// Distinguishes rows of one kind.
     pub number: u64,
     /// The content.
     pub value: Bytes,

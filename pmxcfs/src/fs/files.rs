@@ -133,7 +133,7 @@ impl Fs {
         })
     }
 
-    /// Whether the pages that the kernel has of an inode are good for a handle that was just opened.
+    /// Whether the pages that the kernel has of an inode are valid for a handle that was just opened.
     pub(crate) fn keeps_pages(&self, ino: u64) -> bool {
         !self.known().get(ino).is_some_and(|known| known.is_shared)
     }

@@ -28,7 +28,7 @@ impl Fs {
         self.lookup_in(&mut self.known(), dir, name)
     }
 
-    /// Like [`Self::lookup`]; also tells whether the name may get a lifetime.
+    /// Like [`Self::lookup`]; also returns whether the name may get a lifetime.
     pub(crate) fn lookup_name(
         &self,
         dir: u64,

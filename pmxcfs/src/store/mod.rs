@@ -11,7 +11,7 @@
 //!   it: same schema, same conventions, in WAL mode.
 //!
 //! Not durable at once: a commit survives the end of the process; [`Syncer::sync`] makes it survive
-//! a power failure. [`SqliteStorage`] does that by itself within seconds.
+//! a power failure. [`SqliteStorage`] does that automatically within seconds.
 //!
 //! Threads: [`Store`] can move between threads and is used by one at a time. [`Syncer`] is
 //! independent of it, so that waiting for the disk blocks no other work.

@@ -1,4 +1,4 @@
-//! The lineage of a tree, as members store it, and the claim in which they tell it to each other.
+//! The lineage of a tree, as members store it, and the claim in which they exchange it.
 //!
 //! Decoders ignore bytes after the last known field, so that later versions can add fields.
 
@@ -78,7 +78,7 @@ pub(crate) struct Claim {
     pub(crate) mtime: u32,
     /// Combined digests of all entries.
     pub(crate) sum: u128,
-    /// Stands for the text of the `corosync.conf` in the tree.
+    /// Checksum of the text of the `corosync.conf` in the tree.
     pub(crate) conf: u32,
     /// Whether the tree has nothing but the configuration that a first start imports.
     pub(crate) is_blank: bool,

@@ -8,7 +8,7 @@
 //! | [`dfsm`] | headers of the generic state machine, both groups |
 //! | [`fuse_msg`] | changes of the configuration tree (`dcdb`, subtypes 1 to 8) |
 //! | [`index`] | state blob and update entries of the configuration tree |
-//! | `lineage` | where a tree comes from, and the claim that tells it |
+//! | `lineage` | where a tree comes from, and the claim that carries it |
 //! | `note` | confirmations and other messages that only this implementation reads |
 //! | [`kv`] | key and value of the status group |
 //! | [`clusterlog`] | one entry of the cluster log |

@@ -21,7 +21,7 @@ use crate::wait::{machine_clock, rest};
 
 /// First argument that makes the program run the clients of a node.
 pub const CLIENT_OPTION: &str = "--clients";
-/// Clients of a node. The last one only reads, so it goes on while changes wait.
+/// Clients of a node. The last one only reads, so it continues while changes wait.
 const CLIENTS: u32 = 3;
 /// Calls of each client in a burst.
 const BURST: u32 = 3;

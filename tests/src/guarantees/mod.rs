@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `plan`, `report` | parameters and result |
 //! | `faults` | the sequence of faults, determined by the seed |
-//! | `round` | the course of a round |
+//! | `round` | the steps of a round |
 //! | `offline` | rounds of another kind, in which a node is changed away from the cluster |
 //! | `nodes` | daemons and disks |
 //! | `client`, `mount` | which calls are made, and how |
@@ -121,7 +121,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Whether the cluster goes on with that many of the faults that are left.
+    /// Whether the cluster continues with that many of the faults that are left.
     fn takes(&self, count: usize, left: &AtomicI64) -> Result<bool> {
         let is_wanted = self.plan.keeps_going || self.report.failures.is_empty();
         Ok(is_wanted && left.fetch_sub(count.try_into()?, Ordering::Relaxed) > 0)

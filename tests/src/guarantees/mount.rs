@@ -1,4 +1,4 @@
-//! Makes calls on a node, and tells from their errors what is known about the outcome.
+//! Makes calls on a node, and derives from their errors what is known about the outcome.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};

@@ -18,7 +18,7 @@ pub struct Plan {
     pub seed: u64,
     /// Names of the faults to choose from; all if empty.
     pub only: Vec<String>,
-    /// Whether the cluster goes on after a violation, to count them.
+    /// Whether the cluster continues after a violation, to count them.
     pub keeps_going: bool,
     /// The program that runs clients if its first argument is [`CLIENT_OPTION`](super::CLIENT_OPTION).
     pub clients: PathBuf,

@@ -238,7 +238,7 @@ impl Committer {
         self.disk.wanted - self.disk.stored.state
     }
 
-    /// The job has ended.
+    /// The job has finished.
     pub fn handle_stored(&mut self, now: Now, result: Result<(), StorageError>) {
         let Some(running) = self.disk.running.take() else {
             return;
@@ -256,7 +256,7 @@ impl Committer {
         disk.has_failed &= disk.retry_at.is_some();
     }
 
-    /// The sync has ended.
+    /// The sync has finished.
     pub fn handle_synced(&mut self, now: Now, result: Result<(), StorageError>) {
         let level = self.disk.syncing.take().map(|(level, _)| level);
         match result {
@@ -303,7 +303,7 @@ impl Committer {
         }
     }
 
-    /// Notices a disk that hangs, and leaves if the other members cannot go on because of this one.
+    /// Notices a disk that hangs, and leaves if the other members are blocked by this one.
     pub(super) fn watch_disk(&mut self, now: Now) {
         match (self.disk.trouble.is_some(), self.disk.hangs(now.at)) {
             (false, true) => {

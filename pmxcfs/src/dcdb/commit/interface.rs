@@ -84,7 +84,7 @@ pub enum Output {
     Conf(Bytes, bool),
     /// Send this last message, if any, and leave the group. `wants_join` tells when to join again.
     Leave(Option<Bytes>),
-    /// A synchronization has ended.
+    /// A synchronization has finished.
     Synchronized,
     /// Log a message.
     Log(Severity, String),

@@ -26,7 +26,7 @@ enum State {
 #[derive(Debug, Default)]
 pub(super) struct Merging {
     state: State,
-    /// Tells the answers to this step from those to earlier ones.
+    /// Distinguishes the answers to this step from those to earlier ones.
     step: u64,
     /// Whether callers wait, so that their changes follow the merged ones.
     is_active: bool,

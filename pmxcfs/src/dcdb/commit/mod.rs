@@ -1,4 +1,4 @@
-//! The way of a change through a cluster node: when it is sent, stored, published and answered.
+//! The path of a change through a cluster node: when it is sent, stored, published and answered.
 //!
 //! A core without socket, clock, thread or random source, which the daemon and the simulator both
 //! run. Input comes in through the `handle_*` methods; [`Committer::advance`] then takes every step
@@ -66,7 +66,7 @@ const LEASE: Duration = Duration::from_secs(3);
 /// without a majority of the copies.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// How often the time is looked at while something is under way, and otherwise.
+/// How often timers are checked while something is under way, and otherwise.
 const BRISK: Duration = Duration::from_millis(20);
 const TICK: Duration = Duration::from_secs(1);
 

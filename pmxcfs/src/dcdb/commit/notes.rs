@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::{BRISK, Committer, Kind, LEASE, Now, Severity, disk::Level};
 use crate::wire::note::{Note, Progress};
 
-/// A note that has not come back after this time is sent again.
+/// A note that has not come back after this time is retransmitted.
 const REPEAT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]

@@ -43,7 +43,7 @@ pub(crate) struct KeyFiles {
 }
 
 impl KeyFiles {
-    /// Time between two looks at them: no notification tells of a change on another node.
+    /// Interval between checks: no notification reports a change on another node.
     pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
 
     /// # Errors
