@@ -521,6 +521,7 @@ impl App for Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::memdb::Content;
 
     fn member(node: u32) -> MemberId {
         MemberId { node, pid: 1 }
