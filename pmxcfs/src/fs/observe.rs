@@ -241,7 +241,10 @@ impl Follower<'_> {
         let is_rewritten = !same_content(old, new) && old.content != new.content;
         let is_moved = !same_name(old, new);
         match open {
-            Some(open) if is_rewritten => open.state().overwrite(new),
+            Some(open) if is_rewritten => {
+                let is_retired = |ino| self.known.retired(ino).is_some();
+                open.state().overwrite(new, is_retired);
+            }
             Some(open) => open.state().entry = Arc::clone(new),
             None => {}
         }

@@ -61,8 +61,8 @@ impl Edits {
 pub(super) struct Use {
     /// Access mode and `O_APPEND`.
     flags: i32,
-    /// Whether it only reads, and bypasses the kernel's pages.
-    is_direct: bool,
+    /// If it only reads, and bypasses the kernel's pages: the inode through which it was opened.
+    direct: Option<u64>,
     /// What such a handle saw before another node overwrote the file.
     pub(super) kept: Option<Bytes>,
     /// Why its edits were dropped. What it writes later would be a file without its start.
@@ -219,17 +219,15 @@ impl State {
         view.unwrap_or_else(|| self.entry.data())
     }
 
-    /// Takes a version from another node. Readers keep theirs, unless it only grows.
-    pub(super) fn overwrite(&mut self, entry: &Arc<TreeEntry>) {
-        let before = self
-            .handles
-            .values()
-            .any(|it| it.is_direct)
-            .then(|| self.content());
+    /// Takes a version from another node. Readers keep theirs, unless it only grows. Those of a
+    /// retired inode read the version that it has, which may be older than the last one here.
+    pub(super) fn overwrite(&mut self, entry: &Arc<TreeEntry>, is_retired: impl Fn(u64) -> bool) {
+        let follows = |it: &Use| it.direct.is_some_and(|ino| !is_retired(ino));
+        let before = self.handles.values().any(follows).then(|| self.content());
         self.entry = Arc::clone(entry);
         self.rebuild();
         if let Some(before) = before.filter(|before| !self.content().starts_with(before)) {
-            for reader in self.handles.values_mut().filter(|it| it.is_direct) {
+            for reader in self.handles.values_mut().filter(|it| follows(it)) {
                 reader.kept.get_or_insert_with(|| before.clone());
             }
         }
@@ -434,7 +432,7 @@ impl OpenFiles {
         let id = self.next_handle();
         let used = Use {
             flags,
-            is_direct,
+            direct: is_direct.then_some(ino),
             ..Use::default()
         };
         let mut state = file.state();

@@ -137,3 +137,19 @@ fn pages_are_invalidated_only_for_their_readers() {
         assert_eq!(sent.into_inner().unwrap(), [expected]);
     }
 }
+
+#[test]
+fn reader_that_found_old_version_keeps_it() {
+    let (backend, fs) = setup();
+    backend.remote_write("f", b"first");
+    let writer = open(&fs, "f", libc::O_WRONLY);
+    backend.remote_write("f", b"second");
+    release(&fs, writer);
+    let found = ino(&fs, "f");
+    backend.remote_write("f", b"third, and longer");
+    let reader = fs.open(found, request(libc::O_RDONLY)).unwrap();
+    assert!(reader.uncached);
+    assert_eq!(read(&fs, reader), "second");
+    backend.remote_write("f", b"fourth");
+    assert_eq!(read(&fs, reader), "second");
+}
