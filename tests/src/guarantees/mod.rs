@@ -13,7 +13,7 @@
 //! | `client`, `mount` | which calls are made, and how |
 //! | `call` | their record |
 //! | `judge` | what is excused, and the verdict |
-//! | `model`, `shrink` | what an object does; the calls that prove a violation |
+//! | `model`, `unseen`, `shrink` | what an object does; the orders that need no trial; the calls that prove a violation |
 
 mod call;
 mod client;
@@ -27,6 +27,7 @@ mod plan;
 mod report;
 mod round;
 mod shrink;
+mod unseen;
 
 use std::fs;
 use std::sync::atomic::{AtomicI64, Ordering};

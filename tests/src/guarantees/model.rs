@@ -9,6 +9,7 @@ use std::time::Duration;
 use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 
 use super::call::{Answer, Call, LINE, Object, Request, repeats};
+use super::unseen::{Turn, with_turns};
 
 /// The numbers in a file, or the place of another object.
 type Value = Vec<u32>;
@@ -49,6 +50,8 @@ struct State {
     earlier: BTreeSet<Value>,
     /// What nodes may have stored at a power cut, until the object is changed again.
     stored: BTreeSet<Value>,
+    /// The numbers of the next turns.
+    turns: [usize; 2],
 }
 
 #[derive(Clone, Debug)]
@@ -58,7 +61,7 @@ impl Model for Sequential {
     type State = State;
     /// With the position at which a read has seen an appended line. That only saves the checker
     /// from trying all orders of concurrent appends.
-    type Op = (Step, Option<usize>);
+    type Op = (Step, Option<usize>, Option<Turn>);
     type Metadata = ();
 
     fn init() -> State {
@@ -68,8 +71,18 @@ impl Model for Sequential {
         }
     }
 
-    fn step(state: &State, (step, position): &Self::Op) -> (bool, State) {
-        let mut next = State::default();
+    fn step(state: &State, (step, position, turn): &Self::Op) -> (bool, State) {
+        let mut next = State {
+            turns: state.turns,
+            ..State::default()
+        };
+        if let Some(turn) = turn {
+            let due = &mut next.turns[usize::from(turn.is_volatile)];
+            if *due != turn.number {
+                return (false, next);
+            }
+            *due += 1;
+        }
         match step {
             Step::PowerCut => {
                 next.possible = &state.possible | &state.earlier;
@@ -129,14 +142,21 @@ pub(super) fn after(old: &Value, call: &Call) -> Option<Value> {
 /// Whether the events have an order that fits their times and the model; `None` if the checker does
 /// not find out in time.
 pub(super) fn is_linearizable(events: &[Event], limit: Duration) -> Option<bool> {
+    is_linearizable_with(with_turns(events), limit)
+}
+
+pub(super) fn is_linearizable_with(
+    events: Vec<(&Event, Option<Turn>)>,
+    limit: Duration,
+) -> Option<bool> {
     let mut positions = BTreeMap::new();
-    for call in events.iter().filter_map(Event::call) {
+    for call in events.iter().filter_map(|(event, _)| event.call()) {
         if let Answer::Value(numbers) = &call.answer {
             positions.extend(numbers.iter().copied().zip(0..));
         }
     }
     let time = |time: Duration| i64::try_from(time.as_nanos()).unwrap_or(i64::MAX);
-    let operation = |event: &Event| {
+    let operation = |(event, turn): (&Event, Option<Turn>)| {
         let position = event.call().and_then(|call| match call.request {
             Request::Append(number) => positions.get(&number).copied(),
             _ => None,
@@ -145,11 +165,11 @@ pub(super) fn is_linearizable(events: &[Event], limit: Duration) -> Option<bool>
             client_id: None,
             call_time: time(event.from),
             return_time: time(event.to),
-            op: (event.step.clone(), position),
+            op: (event.step.clone(), position, turn),
             metadata: None,
         }
     };
-    let operations: Vec<_> = events.iter().map(operation).collect();
+    let operations: Vec<_> = events.into_iter().map(operation).collect();
     match check_operations_timeout(&operations, limit) {
         CheckResult::Ok => Some(true),
         CheckResult::Illegal => Some(false),

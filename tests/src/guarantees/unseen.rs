@@ -1,0 +1,143 @@
+//! Spares the checker the orders of overwrites that no read has seen: fifteen at a time have more than
+//! it can try.
+//!
+//! Such overwrites differ only in their times. One that lasts from before another until after it can take
+//! effect just before that one, and is left out. Of the others, the one that began first also ended first,
+//! so any valid order stays valid if they are put into that one.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::call::{Answer, LINE, Request, repeats};
+use super::model::{Event, Step};
+
+/// The place of an overwrite among those that a power cut may undo, or among the others.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Turn {
+    pub(super) is_volatile: bool,
+    pub(super) number: usize,
+}
+
+/// The events that decide, each with its turn if it has one.
+pub(super) fn with_turns(events: &[Event]) -> Vec<(&Event, Option<Turn>)> {
+    let (mut numbers, mut sizes) = (BTreeSet::<u32>::new(), BTreeSet::new());
+    for call in events.iter().filter_map(Event::call) {
+        match &call.answer {
+            Answer::Value(value) => numbers.extend(value),
+            Answer::Size(size) => sizes.extend([*size]),
+            _ => {}
+        }
+    }
+    let is_unseen = |request| {
+        matches!(request, Request::Write(number)
+            if !numbers.contains(&number) && !sizes.contains(&(repeats(number) * LINE)))
+    };
+    let (mut all, mut unseen) = (Vec::new(), [Vec::new(), Vec::new()]);
+    for event in events {
+        match &event.step {
+            // One whose outcome is unknown may as well not have happened.
+            Step::Call(call, is_volatile) if is_unseen(call.request) => {
+                unseen[usize::from(*is_volatile)].extend(call.is_done().then_some(event));
+            }
+            _ => all.push((event, None)),
+        }
+    }
+    for (mut writes, is_volatile) in unseen.into_iter().zip([false, true]) {
+        writes.sort_by_key(|event| (event.to, Reverse(event.from)));
+        let mut latest: Option<Duration> = None;
+        writes.retain(|event| {
+            let contains_none = latest < Some(event.from);
+            latest = latest.max(Some(event.from));
+            contains_none
+        });
+        let turns = (0..).map(|number| Turn {
+            is_volatile,
+            number,
+        });
+        all.extend(writes.into_iter().zip(turns.map(Some)));
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::call::{Call, Object, Source};
+    use super::super::model::{is_linearizable, is_linearizable_with};
+    use super::*;
+    use crate::sim::rng::Rng;
+
+    const LIMIT: Duration = Duration::from_secs(60);
+
+    fn event(request: Request, answer: Answer, [from, length]: [u64; 2], volatile: bool) -> Event {
+        let is_open = matches!(answer, Answer::Unknown(_));
+        let call = Call {
+            node: 1,
+            object: Object::Replaced,
+            request,
+            answer,
+            begun: Duration::from_millis(from),
+            ended: Duration::from_millis(from + length),
+        };
+        Event {
+            from: call.begun,
+            to: if is_open { Duration::MAX } else { call.ended },
+            step: Step::Call(call, volatile),
+        }
+    }
+
+    fn read(number: u32, time: [u64; 2]) -> Event {
+        let answer = Answer::Value(vec![number]);
+        event(Request::Read(Source::Mount), answer, time, false)
+    }
+
+    #[test]
+    fn verdicts_are_those_of_all_orders() {
+        let mut verdicts = [0; 2];
+        for seed in 0..2000 {
+            let mut random = Rng::new(seed);
+            let mut draw = |limit| random.below(limit);
+            let mut events = Vec::new();
+            for number in 0..6 {
+                let is_done = draw(5) > 0;
+                let answer = if is_done {
+                    Answer::Done
+                } else {
+                    Answer::Unknown(0)
+                };
+                let time = [draw(20), draw(15)];
+                events.push(event(Request::Write(number), answer, time, draw(2) == 0));
+            }
+            for _ in 0..2 {
+                events.push(read(draw(6).try_into().unwrap(), [10 + draw(30), draw(5)]));
+            }
+            for step in [Step::PowerCut, Step::Return]
+                .into_iter()
+                .take(draw(3).try_into().unwrap())
+            {
+                let from = Duration::from_millis(draw(40));
+                events.push(Event {
+                    from,
+                    to: from,
+                    step,
+                });
+            }
+            let all = events.iter().map(|event| (event, None)).collect();
+            let expected = is_linearizable_with(all, LIMIT).unwrap();
+            assert_eq!(is_linearizable(&events, LIMIT), Some(expected), "{seed}");
+            verdicts[usize::from(expected)] += 1;
+        }
+        assert!(verdicts.iter().all(|count| *count > 200), "{verdicts:?}");
+    }
+
+    #[test]
+    fn many_concurrent_overwrites_are_decided() {
+        let write = |at: u32| event(Request::Write(at), Answer::Done, [at.into(), 100], false);
+        let mut events: Vec<Event> = (0..60).map(write).collect();
+        events.push(read(0, [200, 1]));
+        assert_eq!(is_linearizable(&events, LIMIT), Some(true));
+        events.push(write(120));
+        events.push(read(0, [300, 1]));
+        assert_eq!(is_linearizable(&events, LIMIT), Some(false));
+    }
+}
