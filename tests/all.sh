@@ -24,8 +24,9 @@ jq --raw-output 'select(.profile.test and .executable)
     | "\(.manifest_path | split("/")[-2]) \(.target.name) \(.executable)"' "$logs/build" >"$TEST_PROGRAMS"
 
 lane rings <<'END'
-tests/program.sh tests ring --test-threads=3
-tests/program.sh tests corosync_lite
+# The tests of the messaging daemons leave them their real-time priority.
+PMXCFS_LAB_SHARED= tests/program.sh tests ring --test-threads=3
+PMXCFS_LAB_SHARED= tests/program.sh tests corosync_lite
 tests/program.sh tests pvecm_state
 tests/program.sh tests pvecm page:: remedies::
 END

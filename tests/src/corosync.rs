@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::daemon::built;
-use crate::lab::{Host, LINKS, Lab, Program, Requirement, address, require, start_messaging};
+use crate::lab::{Host, LINKS, Lab, Program, Requirement, address, messaging_prefix, require};
 use crate::quorum::QuorumView;
 use crate::wait::{eventually, eventually_ok};
 
@@ -216,8 +216,10 @@ impl Corosync {
     /// # Errors
     /// If it cannot be started.
     pub fn start_program(host: &Host, path: &Path) -> Result<Self> {
+        let daemon = path.to_str().context("the path is not valid UTF-8")?;
+        let words = [messaging_prefix(), &[daemon, "-f"]].concat();
         Ok(Self {
-            program: start_messaging(|| host.start("corosync", path, &["-f"]))?,
+            program: host.start("corosync", words[0].as_ref(), &words[1..])?,
             path: path.to_owned(),
         })
     }

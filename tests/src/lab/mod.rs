@@ -17,12 +17,12 @@
 //! | `/run`, `/dev/shm` | empty after each boot |
 //! | everything else | the machine's |
 
-mod cores;
 mod dir;
 mod disk;
 mod host;
 mod namespaces;
 mod network;
+mod priority;
 mod program;
 mod requirements;
 
@@ -32,12 +32,12 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 
-pub(crate) use cores::start_messaging;
 use dir::LabDir;
 pub use disk::{Disk, Frozen};
 pub use host::Host;
 use namespaces::Namespaces;
 pub use network::{LINKS, Limit, Limited, address};
+pub(crate) use priority::messaging_prefix;
 pub(crate) use program::in_time;
 pub use program::{Program, Programs};
 pub use requirements::{Requirement, available, require};

@@ -13,7 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::unit::{Kind, Unit};
-use crate::lab::start_messaging;
+use crate::lab::messaging_prefix;
 use crate::wait::{eventually, eventually_ok};
 
 /// Directory on a host with the output of its services, in one file `NAME.log` each.
@@ -209,12 +209,7 @@ impl Unit {
                 done?;
             }
         }
-        let launched = if MESSAGING.contains(&self.name.as_str()) {
-            start_messaging(|| self.launch())
-        } else {
-            self.launch()
-        };
-        launched.with_context(|| {
+        self.launch().with_context(|| {
             let log = Path::new(LOGS).join(format!("{}.log", self.name));
             let log = fs::read_to_string(log).unwrap_or_default();
             let tail: Vec<&str> = log.lines().rev().take(5).collect();
@@ -224,7 +219,11 @@ impl Unit {
     }
 
     fn launch(&self) -> Result<()> {
-        let mut command = self.command(&self.start)?;
+        let mut words = self.start.clone();
+        if MESSAGING.contains(&self.name.as_str()) {
+            words.splice(..0, messaging_prefix().iter().map(|&it| it.to_owned()));
+        }
+        let mut command = self.command(&words)?;
         match self.kind {
             Kind::Simple => {
                 let child = command.spawn()?;
