@@ -10,10 +10,11 @@ use clap::{Args, Subcommand, ValueEnum};
 /// A command on a database, run instead of the daemon.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
-    /// Check a database by the rules of the daemon
+    /// Check a database or backup by the rules of the daemon
     ///
     /// Changes nothing, and works while the daemon runs. Exit code 0: good; 2: the daemon starts with
-    /// it, but something should be repaired; 3: the daemon rejects it; 255: the check failed.
+    /// it, but something should be repaired; 3: the daemon rejects it, or the backup is not whole;
+    /// 255: the check failed.
     Check {
         /// The database.
         #[command(flatten)]
@@ -40,13 +41,17 @@ pub enum Command {
     },
     /// Replace a database with a backup
     ///
-    /// Takes a database file with the -wal file next to it, a directory that has them, or a dump
-    /// (.sql, .sql.gz). The backup is checked first, and the replaced files are kept. Stop the daemon
-    /// first. A member of a running cluster gets the cluster's files again when it starts; 'pmxcfs
-    /// replace' sets the whole cluster back.
+    /// Takes a database file with the -wal file next to it, a directory that has them, an SQL dump, or a
+    /// tar archive of /etc/pve or of the database; also compressed with gzip, zstd, xz or bzip2. The
+    /// backup must be whole, and the replaced files are kept. Stop the daemon first. A member of a
+    /// running cluster gets the cluster's files again when it starts; 'pmxcfs replace' sets the whole
+    /// cluster back.
     Restore {
-        /// The backup
+        /// The backup, or - for standard input
         file: PathBuf,
+        /// Accept files whose mode in an archive protects them more than their place in the tree
+        #[arg(long)]
+        any_mode: bool,
         /// The database.
         #[command(flatten)]
         database: Named,
@@ -96,18 +101,18 @@ pub enum Command {
     ///
     /// Owner, modes and times are those that the mount shows. Works while the daemon runs.
     Export {
-        /// Archive to create, or - for standard output
+        /// Archive to create, compressed if its name ends in .gz or .tgz; or - for standard output
         file: PathBuf,
         /// The database.
         #[command(flatten)]
         database: Named,
     },
-    /// Add the files of a tar archive to a database
+    /// Add the files of an archive or another backup to a database
     ///
     /// Files that are there already are replaced, others stay. All or nothing is imported, and a copy
     /// of the database is kept. Stop the daemon first; while it runs, unpack into the mount.
     Import {
-        /// Archive, also a compressed one (.gz), or - for standard input
+        /// Any backup that 'pmxcfs restore' takes, or - for standard input
         file: PathBuf,
         /// Accept files whose mode in the archive protects them more than their place in the tree
         #[arg(long)]
@@ -147,7 +152,7 @@ pub enum Command {
 /// Arguments of [`Command::Replace`].
 #[derive(Args, Clone, Debug)]
 pub struct Replace {
-    /// Database file, its directory, or a dump (.sql, .sql.gz)
+    /// Any backup that 'pmxcfs restore' takes
     pub file: PathBuf,
     /// Print the changes without making them
     #[arg(long)]
@@ -158,6 +163,9 @@ pub struct Replace {
     /// Replace corosync.conf too, under the next config_version
     #[arg(long)]
     pub with_corosync_conf: bool,
+    /// Accept files whose mode in an archive protects them more than their place in the tree
+    #[arg(long)]
+    pub any_mode: bool,
     /// The mounted tree.
     #[command(flatten)]
     pub mount: Mountpoint,
@@ -261,7 +269,8 @@ pub enum HistoryAction {
 /// Option that selects a database other than the one of this node.
 #[derive(Args, Clone, Debug)]
 pub struct Named {
-    /// Database file, or its directory [default: /var/lib/pve-cluster/config.db]
+    /// Database file or its directory; to read from, any backup [default:
+    /// /var/lib/pve-cluster/config.db]
     #[arg(long, value_name = "FILE")]
     database: Option<PathBuf>,
 }

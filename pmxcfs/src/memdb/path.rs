@@ -40,6 +40,16 @@ pub fn join(dir: &[u8], name: &[u8]) -> Vec<u8> {
     [dir, b"/", name].concat()
 }
 
+/// Where a path leads in the mount of `node`, whose links `local`, `qemu-server`, `lxc` and `openvz`
+/// point into the directory of that node.
+pub(crate) fn through_links(path: &[u8], node: &[u8]) -> Vec<u8> {
+    match components(path).next() {
+        Some(name @ b"local") => [b"nodes/", node, &path[name.len()..]].concat(),
+        Some(b"qemu-server" | b"lxc" | b"openvz") => [b"nodes/", node, b"/", path].concat(),
+        _ => path.to_vec(),
+    }
+}
+
 /// A name or path as one printable line: control characters and bytes that are not UTF-8 are
 /// escaped.
 #[must_use]

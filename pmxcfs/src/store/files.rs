@@ -1,16 +1,23 @@
 //! The files that belong to a database.
 
 use std::{
-    fs::{self, File, Permissions},
-    io,
-    os::unix::fs::PermissionsExt,
+    env,
+    fs::{self, File, OpenOptions, Permissions},
+    io::{self, Read},
+    os::unix::fs::{OpenOptionsExt as _, PermissionsExt},
     path::{Path, PathBuf},
 };
+
+use nix::sys::statvfs::statvfs;
+use tempfile::TempDir;
 
 use super::StoreError;
 
 /// Only root may read them.
 pub(super) const FILE_MODE: u32 = 0o600;
+
+/// Free bytes that are enough to unpack any backup.
+const SCRATCH_ROOM: u64 = 1 << 30;
 
 /// Resolves symbolic links: SQLite keeps its other files next to the real one.
 pub(super) fn resolved(path: &Path) -> PathBuf {
@@ -59,4 +66,30 @@ pub(super) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
     File::open(dir)
         .and_then(|dir| dir.sync_all())
         .map_err(StoreError::io("sync", dir))
+}
+
+/// Creates a file that only root can read; returns its length.
+pub(super) fn write_new(path: &Path, content: &mut impl Read) -> io::Result<u64> {
+    let mut options = OpenOptions::new();
+    options.write(true).create_new(true).mode(FILE_MODE);
+    io::copy(content, &mut options.open(path)?)
+}
+
+/// A private directory for temporary files. A full disk is a common reason to need a backup, so this
+/// is in memory if the usual places have less room.
+pub(crate) fn new_scratch() -> io::Result<TempDir> {
+    let room = |dir: &PathBuf| {
+        let free = statvfs(dir).map(|it| it.blocks_available().saturating_mul(it.fragment_size()));
+        free.unwrap_or(0).min(SCRATCH_ROOM)
+    };
+    let mut places = [env::temp_dir(), "/var/tmp".into(), "/dev/shm".into()];
+    places.sort_by_cached_key(|dir| std::cmp::Reverse(room(dir)));
+    let mut builder = tempfile::Builder::new();
+    builder
+        .prefix("pmxcfs-")
+        .permissions(Permissions::from_mode(0o700));
+    let [first, others @ ..] = &places;
+    others.iter().fold(builder.tempdir_in(first), |made, dir| {
+        made.or_else(|_| builder.tempdir_in(dir))
+    })
 }

@@ -2,8 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
-    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
@@ -11,7 +9,6 @@ use super::{
     StoreError,
     backup::{self, FOLDER, write_copy},
     check::{log_state, look, look_alone, quick_check, whole_state},
-    dump,
     files::{resolved, sidecar},
     lock,
     record::LogState,
@@ -160,57 +157,6 @@ pub fn backup_folder(database: &Path) -> Result<PathBuf, StoreError> {
     let folder = resolved(database).with_file_name(FOLDER);
     backup::make_folder(&folder)?;
     Ok(folder)
-}
-
-/// A backup, opened as a database file.
-#[derive(Debug)]
-pub struct Source {
-    /// The database.
-    pub database: PathBuf,
-    /// The scratch directory that holds it, if it was made from a dump.
-    scratch: Option<PathBuf>,
-}
-
-impl Source {
-    /// Opens a backup: a database with its log and journal, a directory that contains one, or a
-    /// dump, which is loaded into a new directory `scratch`.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    pub fn open(path: &Path, scratch: &Path) -> Result<Self, StoreError> {
-        let meta = fs::metadata(path).map_err(StoreError::io("read", path))?;
-        let database = if meta.is_dir() {
-            path.join(super::DB_FILE)
-        } else {
-            path.to_path_buf()
-        };
-        if !dump::is_dump(&database).map_err(StoreError::io("read", &database))? {
-            return Ok(Self {
-                database,
-                scratch: None,
-            });
-        }
-        fs::DirBuilder::new()
-            .mode(0o700)
-            .create(scratch)
-            .map_err(StoreError::io("create", scratch))?;
-        let source = Self {
-            database: scratch.join(super::DB_FILE),
-            scratch: Some(scratch.to_path_buf()),
-        };
-        dump::load(&database, &source.database)?;
-        Ok(source)
-    }
-}
-
-impl Drop for Source {
-    fn drop(&mut self) {
-        if let Some(scratch) = &self.scratch
-            && let Err(error) = fs::remove_dir_all(scratch)
-        {
-            tracing::warn!("cannot remove '{}': {error}", scratch.display());
-        }
-    }
 }
 
 /// Path of a scratch directory next to a database.

@@ -97,6 +97,7 @@ impl Found {
             ..Self::default()
         };
         let mut strays = Vec::new();
+        let blank = vec![0; 1 << 16];
         for number in 1..=pages.count() {
             let is_linked = linked.contains(&number);
             if !is_linked && (is_free(number) || of_others.contains(&number)) {
@@ -108,6 +109,7 @@ impl Found {
                 Kind::Interior => continue,
                 // Most likely an overflow page of a large file.
                 Kind::Other if is_whole => continue,
+                Kind::Other if page == blank[..page.len()] => continue,
                 Kind::Other => search(pages, &page),
             };
             if is_linked {

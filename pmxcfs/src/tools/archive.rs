@@ -2,27 +2,22 @@
 
 use std::{
     ffi::OsStr,
-    fs::{self, File, OpenOptions},
-    io::{self, BufReader, BufWriter, Read, Write},
-    os::unix::{ffi::OsStrExt as _, fs::OpenOptionsExt as _},
+    io::{self, Write},
+    os::unix::ffi::OsStrExt as _,
     path::Path,
 };
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
-use flate2::read::MultiGzDecoder;
-use tar::{Archive, Builder, EntryType, Header};
+use tar::{Builder, EntryType, Header};
 
-use super::{Database, inspect};
+use super::{Database, output};
 use crate::{
     clock,
     daemon::group_id,
     dcdb::guard,
     fs::{dir_mode, file_mode},
-    memdb::{
-        Inode, MAX_FILE_SIZE, Op, Stamp, Tree, TreeEntry, VIRTUAL_NAMES, components, is_lock_path,
-        join, printable,
-    },
+    memdb::{Inode, Op, Stamp, Tree, TreeEntry, is_lock_path, join, printable},
     store::{self, Store},
 };
 
@@ -31,45 +26,43 @@ const GROUP: &str = "www-data";
 const USUAL_GROUP_ID: u32 = 33;
 
 pub(super) fn export(database: &Database, file: &Path, out: &mut dyn Write) -> Result<()> {
-    let tree = inspect::tree(database)?;
+    let content = database.content()?;
+    content.warn(database);
+    let tree = &content.tree;
+    if tree.entries().is_empty() && content.source.is_unpacked() {
+        bail!(
+            "cannot export '{}': it holds no entries",
+            database.path.display()
+        );
+    }
     if file == Path::new("-") {
-        return write(&tree, out);
+        write(tree, out)?;
+    } else {
+        output::create(file, |archive| write(tree, archive))?;
+        let entries = tree.entry_count() - 1;
+        writeln!(out, "exported {entries} entries to '{}'", file.display())?;
     }
-    let to = file.display();
-    // The archive contains keys.
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true).mode(0o600);
-    let archive = options
-        .open(file)
-        .with_context(|| format!("cannot create '{to}'"))?;
-    let mut archive = BufWriter::new(archive);
-    let written = write(&tree, &mut archive).and_then(|()| {
-        let archive = archive
-            .into_inner()
-            .map_err(io::IntoInnerError::into_error)?;
-        Ok(archive.sync_all()?)
+    content.check_whole(database)
+}
+
+/// All entries with their paths. The entries of a directory follow it directly: then `tar` sets its
+/// time after extracting them.
+fn walk(tree: &Tree) -> impl Iterator<Item = (Vec<u8>, &TreeEntry)> {
+    let mut waiting = vec![(Inode::ROOT, Vec::new())];
+    let all = std::iter::from_fn(move || {
+        let (inode, path) = waiting.pop()?;
+        let children = tree.children(inode).into_iter().flatten().rev();
+        waiting.extend(children.map(|(name, child)| (*child, join(&path, name))));
+        Some(tree.get(inode).map(|entry| (path, &**entry)))
     });
-    if let Err(error) = written {
-        // A partial archive is worse than none.
-        fs::remove_file(file)?;
-        return Err(error).with_context(|| format!("cannot write '{to}'"));
-    }
-    let entries = tree.entry_count() - 1;
-    Ok(writeln!(out, "exported {entries} entries to '{to}'")?)
+    all.flatten()
 }
 
 fn write(tree: &Tree, out: &mut dyn Write) -> Result<()> {
     let gid = group_id(GROUP).map_or(USUAL_GROUP_ID, nix::unistd::Gid::as_raw);
     let mut archive = Builder::new(out);
-    // All entries of a directory must follow it directly: then `tar` sets its time after extracting
-    // them.
-    let mut waiting = vec![(Inode::ROOT, Vec::new())];
-    while let Some((inode, path)) = waiting.pop() {
-        if let Some(entry) = tree.get(inode) {
-            append(&mut archive, entry, &path, gid)?;
-        }
-        let children = tree.children(inode).into_iter().flatten().rev();
-        waiting.extend(children.map(|(name, child)| (*child, join(&path, name))));
+    for (path, entry) in walk(tree) {
+        append(&mut archive, entry, &path, gid)?;
     }
     Ok(archive.finish()?)
 }
@@ -102,15 +95,6 @@ fn append(
     archive.append_data(&mut header, OsStr::from_bytes(path), &*data)
 }
 
-/// A file or directory of an archive.
-struct Member {
-    path: Vec<u8>,
-    /// `None` for a directory.
-    data: Option<Bytes>,
-    mode: u32,
-    mtime: u32,
-}
-
 pub(super) fn import(
     database: &Database,
     file: &Path,
@@ -119,15 +103,11 @@ pub(super) fn import(
 ) -> Result<()> {
     let _lock = database.lock_anywhere("import into")?;
     let from = file.display();
-    let members = if file == Path::new("-") {
-        read(io::stdin().lock())
-    } else {
-        File::open(file).map_err(Into::into).and_then(read)
-    };
-    let members = members.with_context(|| format!("cannot import '{from}'"))?;
-    if !any_mode {
-        check_modes(&members).with_context(|| format!("cannot import '{from}'"))?;
-    }
+    let failed = || format!("cannot import '{from}'");
+    let content = Database::new(Some(file))
+        .whole_content()
+        .with_context(failed)?;
+    content.check_modes(|_| !any_mode).with_context(failed)?;
     if database.path.file_name() != Some(OsStr::new(store::DB_FILE)) {
         bail!(
             "cannot import into '{}': it must be named config.db",
@@ -138,9 +118,9 @@ pub(super) fn import(
     let (store, mut tree) = (opened.store, opened.tree);
     let before = tree.clone();
     let mut changes = Vec::new();
-    for member in &members {
-        for op in operations(&tree, member) {
-            let path = || format!("cannot import '{from}': '{}'", printable(&member.path));
+    for (path, entry) in walk(&content.tree) {
+        for op in operations(&tree, &path, entry) {
+            let path = || format!("cannot import '{from}': '{}'", printable(&path));
             let op = guard::checked(&tree, op).with_context(path)?;
             let outcome = tree.apply(
                 &op,
@@ -165,20 +145,24 @@ pub(super) fn import(
         storage.syncer().sync()?;
         writeln!(out, "the database as it was is in '{}'", kept.display())?;
     }
-    let (count, path) = (members.len(), database.path.display());
+    if let Some(part) = &content.source.part {
+        writeln!(out, "{part}")?;
+    }
+    let (count, path) = (content.tree.entries().len(), database.path.display());
     Ok(writeln!(out, "imported {count} entries into '{path}'")?)
 }
 
-/// Operations that make an entry of the tree match a member of the archive.
-fn operations(tree: &Tree, member: &Member) -> Vec<Op> {
-    let path = Bytes::copy_from_slice(&member.path);
+/// Operations that make an entry of the tree match one of the backup.
+fn operations(tree: &Tree, path: &[u8], member: &TreeEntry) -> Vec<Op> {
+    let path = Bytes::copy_from_slice(path);
+    let data = (!member.is_dir()).then(|| member.data());
     let known = tree.find(&path);
-    let is_same = known.is_some_and(|entry| match &member.data {
+    let is_same = known.is_some_and(|entry| match &data {
         None => entry.is_dir(),
         Some(data) => !entry.is_dir() && entry.data() == data,
     });
     let mut ops = Vec::new();
-    match &member.data {
+    match &data {
         None if known.is_none() => ops.push(Op::Mkdir { path: path.clone() }),
         Some(data) if !is_same => {
             if known.is_none() {
@@ -206,112 +190,12 @@ fn operations(tree: &Tree, member: &Member) -> Vec<Op> {
     ops
 }
 
-/// Reads an archive, compressed or not.
-fn read(mut source: impl Read) -> Result<Vec<Member>> {
-    let mut start = Vec::new();
-    source.by_ref().take(2).read_to_end(&mut start)?;
-    let is_compressed = start == b"\x1f\x8b";
-    let source = start.as_slice().chain(source);
-    if is_compressed {
-        read_members(MultiGzDecoder::new(BufReader::new(source)))
-    } else {
-        read_members(source)
-    }
-}
-
-fn read_members(source: impl Read) -> Result<Vec<Member>> {
-    let mut archive = Archive::new(source);
-    let mut found = Vec::new();
-    for entry in archive.entries()? {
-        let mut entry = entry.context("this is no tar archive, or a damaged one")?;
-        let path = plain(&entry.path_bytes())?;
-        let data = match entry.header().entry_type() {
-            EntryType::Directory => Ok(None),
-            EntryType::Regular | EntryType::Continuous => {
-                if entry.size() > MAX_FILE_SIZE.into() {
-                    Err(format!("has more than {MAX_FILE_SIZE} bytes"))
-                } else {
-                    let mut data = Vec::new();
-                    entry.read_to_end(&mut data)?;
-                    Ok(Some(data.into()))
-                }
-            }
-            _ => Err("is neither a file nor a directory".to_owned()),
-        };
-        let mode = entry.header().mode()?;
-        let mtime = u32::try_from(entry.header().mtime()?).unwrap_or(u32::MAX);
-        found.push((path, data, mode, mtime));
-    }
-    // In an archive of a host, all paths begin like this. A tree can have such a directory as well.
-    let is_of_host = found
-        .iter()
-        .all(|(path, ..)| path == b"etc" || path == b"etc/pve" || path.starts_with(MOUNT));
-    let mut members = Vec::new();
-    for (mut path, data, mode, mtime) in found {
-        if is_of_host {
-            path.drain(..MOUNT.len().min(path.len()));
-        }
-        if path.is_empty() || is_virtual(&path) {
-            continue;
-        }
-        let data = data.map_err(|what| anyhow!("'{}' {what}", printable(&path)))?;
-        members.push(Member {
-            path,
-            data,
-            mode,
-            mtime,
-        });
-    }
-    if members.is_empty() {
-        bail!("it has no files");
-    }
-    Ok(members)
-}
-
-/// A path of an archive without odd parts.
-fn plain(path: &[u8]) -> Result<Vec<u8>> {
-    let parts: Vec<_> = components(path).filter(|part| *part != b".").collect();
-    if parts.contains(&&b".."[..]) {
-        bail!("'{}' leads out of the archive", printable(path));
-    }
-    Ok(parts.join(&b'/'))
-}
-
-/// Whether the mount provides that path itself; archives of a mount contain such paths.
-fn is_virtual(path: &[u8]) -> bool {
-    let first = components(path).next().unwrap_or_default();
-    VIRTUAL_NAMES.contains(&first)
-}
-
-/// Rejects files that would become more accessible than in the archive: in the tree, the path
-/// determines the mode.
-fn check_modes(members: &[Member]) -> Result<()> {
-    let is_exposed = |member: &&Member| {
-        let given = match member.data {
-            None => dir_mode(&member.path, true),
-            Some(_) => file_mode(&member.path, true),
-        };
-        u32::from(given) & !member.mode & 0o044 != 0
-    };
-    let exposed: Vec<_> = members.iter().filter(is_exposed).collect();
-    let Some(first) = exposed.first() else {
-        return Ok(());
-    };
-    bail!(
-        "'{}' (mode {:04o}) and {} more would become readable by the group {GROUP}; put them into a \
-         'priv' directory, or add --any-mode",
-        printable(&first.path),
-        first.mode & 0o7777,
-        exposed.len() - 1
-    )
-}
-
-/// How paths of the mount begin in an archive of a host.
-const MOUNT: &[u8] = b"etc/pve/";
-
 #[cfg(test)]
 mod tests {
-    use std::thread;
+    use std::{
+        fs::{self, OpenOptions},
+        thread,
+    };
 
     use nix::{sys::stat::Mode, unistd::mkfifo};
 
@@ -336,7 +220,7 @@ mod tests {
     }
 
     fn content(database: &Database, path: &str) -> Option<Bytes> {
-        let tree = inspect::tree(database).unwrap();
+        let tree = database.content().unwrap().tree;
         tree.find(path.as_bytes()).map(|entry| entry.data())
     }
 

@@ -1,14 +1,15 @@
 //! `pmxcfs backup` and `pmxcfs restore`.
 
-use std::{io::Write, path::Path};
+use std::{
+    fs::File,
+    io::{self, Write},
+    path::Path,
+};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{Database, repair};
-use crate::{
-    clock, confwatch,
-    store::{self, Source, StoreError},
-};
+use super::{Database, output, repair};
+use crate::{clock, confwatch, store};
 
 pub(super) fn backup(database: &Database, file: Option<&Path>, out: &mut dyn Write) -> Result<()> {
     let from = database.path.display();
@@ -27,9 +28,22 @@ pub(super) fn backup(database: &Database, file: Option<&Path>, out: &mut dyn Wri
     if target.exists() {
         bail!("cannot back up to '{to}': the file exists");
     }
-    store::copy(&database.path, &target)
-        .with_context(|| format!("cannot back up '{from}' to '{to}'"))?;
-    let entries = match store::check(&target) {
+    let failed = || format!("cannot back up '{from}' to '{to}'");
+    let source = database.source()?;
+    if let Some(damage) = &source.damage {
+        bail!("{}: {damage}; {}", failed(), database.salvage_advice());
+    }
+    let scratch = output::is_compressed(&target)?.then(store::new_scratch);
+    let scratch = scratch.transpose().with_context(failed)?;
+    let copy = scratch.as_ref().map(|dir| dir.path().join(store::DB_FILE));
+    let copy = copy.as_ref().unwrap_or(&target);
+    store::copy(&source.database, copy).with_context(failed)?;
+    if scratch.is_some() {
+        output::create(&target, |out| {
+            Ok(io::copy(&mut File::open(copy)?, out).map(drop)?)
+        })?;
+    }
+    let entries = match store::check(copy) {
         Ok(report) => report.tree.entry_count() - 1,
         Err(_) => bail!("'{to}' was written, but has what '{from}' has: run 'pmxcfs check'"),
     };
@@ -38,39 +52,32 @@ pub(super) fn backup(database: &Database, file: Option<&Path>, out: &mut dyn Wri
     Ok(())
 }
 
-pub(super) fn restore(database: &Database, file: &Path, out: &mut dyn Write) -> Result<()> {
+pub(super) fn restore(
+    database: &Database,
+    file: &Path,
+    any_mode: bool,
+    out: &mut dyn Write,
+) -> Result<()> {
     let (path, from) = (database.path.display(), file.display());
     let _lock = database.lock("restore")?;
-    let source = Source::open(file, &store::scratch(&database.path))
-        .with_context(|| format!("cannot restore '{from}'"))?;
-    let report = match store::check(&source.database) {
-        Ok(report) => report,
-        Err(StoreError::Refused(refusal)) => {
-            let problems = refusal
-                .problems
-                .iter()
-                .map(|problem| format!("\n  - {problem}"));
-            bail!(
-                "cannot restore '{from}': the daemon would refuse it; run 'pmxcfs repair' on a copy of it \
-                 first{}",
-                problems.collect::<String>()
-            )
-        }
-        Err(error) => return Err(error).with_context(|| format!("cannot restore '{from}'")),
-    };
-    if report.tree.entries().is_empty() {
-        bail!("cannot restore '{from}': it holds no entries");
+    let failed = || format!("cannot restore '{from}'");
+    let content = Database::new(Some(file))
+        .whole_content()
+        .with_context(failed)?;
+    content.check_modes(|_| !any_mode).with_context(failed)?;
+    let kept = repair::put(database, &content.source.database)?;
+    if let Some(part) = &content.source.part {
+        writeln!(out, "{part}")?;
     }
-    let kept = repair::put(database, &source.database)?;
     if let Some(kept) = kept {
         writeln!(out, "the files as they were are in '{}'", kept.display())?;
     }
-    let (version, entries) = (report.tree.root().version, report.tree.entry_count() - 1);
+    let (version, entries) = (content.tree.root().version, content.tree.entry_count() - 1);
     writeln!(
         out,
         "restored '{path}': version {version}, {entries} entries"
     )?;
-    if report.tree.find(confwatch::TREE_NAME.as_bytes()).is_some() {
+    if content.tree.find(confwatch::TREE_NAME.as_bytes()).is_some() {
         writeln!(
             out,
             "the other nodes of the cluster overwrite it with their content, if theirs is newer; \

@@ -1,37 +1,36 @@
 //! `pmxcfs check`, `ls` and `cat`: read a database without changing it.
 
-use std::{collections::BTreeMap, ffi::OsStr, io::Write};
+use std::{collections::BTreeMap, ffi::OsStr, io::Write, path::Path};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{
-    Database, EXIT_ODD, EXIT_REFUSED,
-    repair::{self, Plan},
-    tree_path,
-};
+use super::{Database, EXIT_ODD, EXIT_REFUSED, tree_path};
 use crate::{
     fs::{dir_mode, file_mode},
     memdb::{Inode, RowRef, Tree, TreeEntry, join, printable},
-    store::{self, StoreError},
+    store::{self, Refusal, Source, StoreError},
 };
 
 pub(super) fn check(database: &Database, out: &mut dyn Write) -> Result<u8> {
     let path = database.path.display();
-    if !database.path.exists() {
+    if database.path != Path::new("-") && !database.path.exists() {
         bail!("cannot check '{path}': there is no such file");
     }
-    let report = match database.check() {
-        Ok(report) => report,
-        Err(StoreError::Refused(refusal)) => {
-            let places = Places::new(database);
-            for problem in &refusal.problems {
-                let place = places.of_row(problem.row());
-                writeln!(out, "error: {problem}{place}")?;
-            }
-            writeln!(out, "'{path}': the daemon rejects it")?;
-            writeln!(out, "{}", refusal.recovery())?;
-            return Ok(EXIT_REFUSED);
+    let source = database.source()?;
+    if let Some(damage) = &source.damage {
+        writeln!(out, "error: {damage}")?;
+        writeln!(out, "'{path}': not whole; {}", database.salvage_advice())?;
+        return Ok(EXIT_REFUSED);
+    }
+    if let Some(part) = &source.part {
+        writeln!(out, "{part}")?;
+    }
+    let report = match database.check_source(&source) {
+        Ok(report) if report.tree.entries().is_empty() && source.is_unpacked() => {
+            bail!("cannot check '{path}': it holds no entries")
         }
+        Ok(report) => report,
+        Err(StoreError::Refused(refusal)) => return refused(database, &source, &refusal, out),
         Err(error) => bail!("cannot check '{path}': {}", error.chain()),
     };
     for issue in &report.issues {
@@ -61,12 +60,37 @@ pub(super) fn check(database: &Database, out: &mut dyn Write) -> Result<u8> {
     Ok(if is_good { 0 } else { EXIT_ODD })
 }
 
+fn refused(
+    database: &Database,
+    source: &Source,
+    refusal: &Refusal,
+    out: &mut dyn Write,
+) -> Result<u8> {
+    // Searching a damaged file for rows takes long.
+    let has_rows = refusal.problems.iter().any(|it| it.row().is_some());
+    let places = match has_rows {
+        true => Places::new(&source.database),
+        false => Places::default(),
+    };
+    for problem in &refusal.problems {
+        let place = places.of_row(problem.row());
+        writeln!(out, "error: {problem}{place}")?;
+    }
+    writeln!(out, "'{}': the daemon rejects it", database.path.display())?;
+    match source.is_unpacked() {
+        true => writeln!(out, "{}", database.salvage_advice())?,
+        false => writeln!(out, "{}", refusal.recovery())?,
+    }
+    Ok(EXIT_REFUSED)
+}
+
 /// Paths of rows that do not form a tree, as far as they can be determined.
+#[derive(Default)]
 struct Places(BTreeMap<Inode, (Inode, Vec<u8>)>);
 
 impl Places {
-    fn new(database: &Database) -> Self {
-        let rows = store::stored_rows(&database.path).unwrap_or_default().rows;
+    fn new(database: &Path) -> Self {
+        let rows = store::stored_rows(database).unwrap_or_default().rows;
         let place = |row: store::StoredRow| (row.inode, (row.parent, row.name.to_vec()));
         Self(rows.into_iter().map(place).collect())
     }
@@ -98,24 +122,9 @@ impl Places {
 
 /// The tree of a database; if the daemon rejects it, the tree that a repair would produce.
 pub(super) fn tree(database: &Database) -> Result<Tree> {
-    let path = database.path.display();
-    if !database.path.exists() {
-        bail!("cannot read '{path}': there is no such file");
-    }
-    match database.check() {
-        Ok(report) => Ok(report.tree),
-        Err(StoreError::Refused(_)) => {
-            let stored = store::stored_rows(&database.path)?;
-            let plan = repair::plan(&stored, &[], &repair::known(database), &database.node);
-            let Some(Plan { tree, .. }) = plan.filter(|plan| !plan.tree.entries().is_empty())
-            else {
-                bail!("cannot read '{path}': it holds no entries; run 'pmxcfs check'");
-            };
-            eprintln!("'{path}' is damaged: shown as 'pmxcfs repair' would leave it");
-            Ok(tree)
-        }
-        Err(error) => bail!("cannot read '{path}': {}", error.chain()),
-    }
+    let content = database.content()?;
+    content.warn(database);
+    Ok(content.tree)
 }
 
 pub(super) fn list(
@@ -124,13 +133,18 @@ pub(super) fn list(
     is_recursive: bool,
     out: &mut dyn Write,
 ) -> Result<()> {
-    let tree = tree(database)?;
-    let path = &tree_path(path)[..];
+    let content = database.content()?;
+    content.warn(database);
+    list_tree(&content.tree, &tree_path(path), is_recursive, out)?;
+    content.check_whole(database)
+}
+
+fn list_tree(tree: &Tree, path: &[u8], is_recursive: bool, out: &mut dyn Write) -> Result<()> {
     let found = tree.lookup(path);
     let found =
         found.with_context(|| format!("cannot list '{}': no such file", printable(path)))?;
     match found {
-        Some(file) if !file.is_dir() => line(&tree, file, false, out),
+        Some(file) if !file.is_dir() => line(tree, file, false, out),
         found => {
             let dir = found.map_or(Inode::ROOT, |entry| entry.inode);
             let mut waiting = vec![dir];
@@ -141,7 +155,7 @@ pub(super) fn list(
                     .flat_map(|names| names.values());
                 let children: Vec<_> = children.filter_map(|inode| tree.get(*inode)).collect();
                 for entry in &children {
-                    line(&tree, entry, is_recursive, out)?;
+                    line(tree, entry, is_recursive, out)?;
                 }
                 if is_recursive {
                     let dirs = children.iter().rev().filter(|entry| entry.is_dir());
@@ -195,10 +209,15 @@ pub(super) fn utc(seconds: u32) -> String {
 }
 
 pub(super) fn print(database: &Database, path: &OsStr, out: &mut dyn Write) -> Result<()> {
-    let tree = tree(database)?;
+    let content = database.content()?;
+    content.warn(database);
     let path = &tree_path(path)[..];
-    match tree.lookup(path) {
+    match content.tree.lookup(path) {
         None => bail!("cannot print '{}': no such file", printable(path)),
+        Some(Some(file)) if content.cut.contains(&file.inode) => {
+            out.write_all(&file.data())?;
+            bail!("the end of '{}' is lost", printable(path))
+        }
         Some(Some(file)) if !file.is_dir() => Ok(out.write_all(&file.data())?),
         Some(_) => bail!("cannot print '{}': it is a directory", printable(path)),
     }

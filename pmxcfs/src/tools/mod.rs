@@ -5,11 +5,13 @@
 
 mod archive;
 mod conflicts;
+mod content;
 mod copies;
 mod diff;
 mod history;
 mod inspect;
 mod mount;
+mod output;
 mod repair;
 mod replace;
 
@@ -112,8 +114,12 @@ pub fn run(command: &Command) -> u8 {
         Command::Backup { file, database } => {
             copies::backup(&Database::new(database.path()), file.as_deref(), &mut out).map(|()| 0)
         }
-        Command::Restore { file, database } => {
-            copies::restore(&Database::new(database.path()), file, &mut out).map(|()| 0)
+        Command::Restore {
+            file,
+            any_mode,
+            database,
+        } => {
+            copies::restore(&Database::new(database.path()), file, *any_mode, &mut out).map(|()| 0)
         }
         Command::Ls {
             path,

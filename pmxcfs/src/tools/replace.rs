@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow};
 use corosync_lite::text::ShellCommand;
 
 use super::{
@@ -22,7 +22,7 @@ use crate::{
         paths::{CONF, is_lock, is_status},
         record::{DIR, Version},
     },
-    store::{self, Source},
+    store,
 };
 
 /// When this lock is taken, the daemon of each node keeps a copy of its database.
@@ -42,7 +42,7 @@ pub(super) fn run(args: &Replace, out: &mut dyn Write) -> Result<()> {
     let from = args.file.display();
     let failed = || format!("cannot replace the tree with '{from}'");
     let mount = Mount::open(&args.mount.mountpoint).with_context(failed)?;
-    let source = load(&args.file).with_context(failed)?;
+    let source = load(args).with_context(failed)?;
     let mut changes = plan(&mounted(&mount)?, &stored(&source));
     let conf = Version::new(source.find(CONF).map(|entry| &**entry));
     let is_other_conf = with_version(conf.data(), 0) != with_version(mount.read(CONF)?.data(), 0);
@@ -93,19 +93,11 @@ pub(super) fn run(args: &Replace, out: &mut dyn Write) -> Result<()> {
     Ok(writeln!(out, "changes made: {}; {undo}", changes.len())?)
 }
 
-fn load(file: &Path) -> Result<Tree> {
-    let scratch = store::scratch(&std::env::temp_dir().join("pmxcfs-replace"));
-    let source = Source::open(file, &scratch)?;
-    // What a damaged database lacks would be deleted on all nodes.
-    let tree = match store::check(&source.database) {
-        Ok(report) => report.tree,
-        Err(store::StoreError::Refused(_)) => bail!("it is damaged; 'pmxcfs check' says how"),
-        Err(error) => return Err(error.into()),
-    };
-    if tree.entries().is_empty() {
-        bail!("it holds no entries");
-    }
-    Ok(tree)
+fn load(args: &Replace) -> Result<Tree> {
+    // What a damaged backup lacks would be deleted on all nodes.
+    let content = Database::new(Some(&args.file)).whole_content()?;
+    content.check_modes(|_| !args.any_mode)?;
+    Ok(content.tree)
 }
 
 /// Whether a path is left as it is, on either side.

@@ -5,6 +5,7 @@
     reason = "helpers of tests fail the test as tests do"
 )]
 
+mod backups;
 #[path = "../common/mod.rs"]
 mod common;
 mod conflicts;

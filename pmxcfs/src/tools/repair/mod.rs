@@ -39,6 +39,7 @@ pub(super) fn run(database: &Database, out: &mut dyn Write) -> Result<()> {
             kept.display()
         )?;
     }
+    refuse_other_file(database)?;
     let is_log_foreign = match database.check() {
         Ok(report) if report.issues.is_empty() && report.notes.is_empty() => {
             writeln!(out, "'{}' needs no repair", path.display())?;
@@ -93,6 +94,25 @@ pub(super) fn run(database: &Database, out: &mut dyn Write) -> Result<()> {
     }
 }
 
+/// Fails for a file that was most likely named by mistake.
+fn refuse_other_file(database: &Database) -> Result<()> {
+    let path = &database.path;
+    let has_usual_name = path.ends_with(store::DB_FILE);
+    if !has_usual_name && Source::is_packed(path) {
+        bail!(
+            "cannot repair '{}': it is a dump, an archive or compressed; 'pmxcfs check' says whether \
+             it is whole, and 'pmxcfs restore' takes it as it is",
+            path.display()
+        );
+    }
+    // The daemon starts without a database. A note or a refusal shows that there was one.
+    let has_no_trace = |report: store::Report| !has_usual_name || report.notes.is_empty();
+    if !path.exists() && !database.is_own && database.check().is_ok_and(has_no_trace) {
+        bail!("cannot repair '{}': there is no such file", path.display());
+    }
+    Ok(())
+}
+
 fn from_rows(
     database: &Database,
     stored: &StoredRows,
@@ -136,7 +156,7 @@ pub(super) fn known(database: &Database) -> Known {
     let mut known = Known::default();
     let backups = store::backups(&database.path).unwrap_or_default();
     for backup in backups.iter().take(COPIES_ASKED) {
-        let source = Source::open(backup, &store::scratch(&database.path));
+        let source = Source::read(backup, &database.node);
         let rows = source.and_then(|source| store::stored_rows(&source.database));
         for row in rows.unwrap_or_default().rows {
             known.add(row.inode, row.parent, row.name);
@@ -154,7 +174,7 @@ fn lost_files(database: &Database, stored: &StoredRows) -> Vec<StoredRow> {
         .map(|row| (row.inode, &row.name))
         .collect();
     for backup in store::backups(&database.path).unwrap_or_default() {
-        let source = Source::open(&backup, &store::scratch(&database.path));
+        let source = Source::read(&backup, &database.node);
         let rows = source.and_then(|source| store::stored_rows(&source.database));
         let rows = rows.unwrap_or_default().rows;
         let known = || {
@@ -177,10 +197,10 @@ fn lost_files(database: &Database, stored: &StoredRows) -> Vec<StoredRow> {
 fn from_backup(database: &Database, out: &mut dyn Write) -> Result<Option<std::path::PathBuf>> {
     let path = &database.path;
     for backup in store::backups(path)? {
-        let source = Source::open(&backup, &store::scratch(path));
+        let source = Source::read(&backup, &database.node);
         let Ok(source) = source else { continue };
-        let is_good =
-            store::check(&source.database).is_ok_and(|report| !report.tree.entries().is_empty());
+        let is_good = source.damage.is_none()
+            && store::check(&source.database).is_ok_and(|report| !report.tree.entries().is_empty());
         if is_good {
             let kept = put(database, &source.database)?;
             writeln!(out, "nothing can be read: restored '{}'", backup.display())?;

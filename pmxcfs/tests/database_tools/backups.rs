@@ -1,0 +1,297 @@
+//! Backups as people make them: each is read whole, or not at all.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+    process::{Command, Output, Stdio},
+};
+
+use pmxcfs::store;
+
+use super::{BINARY, Daemon, good, text, tool};
+
+/// Contents by path.
+pub type Files = BTreeMap<String, Vec<u8>>;
+
+pub fn shell(dir: &Path, script: &str) -> Output {
+    let mut shell = Command::new("bash");
+    shell.args(["-ec", script]).current_dir(dir);
+    let shell = shell.env("pmxcfs", BINARY).stdin(Stdio::null());
+    shell.output().unwrap()
+}
+
+pub fn sh(dir: &Path, script: &str) -> String {
+    let output = shell(dir, script);
+    assert!(output.status.success(), "{script}: {}", text(&output));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The files of a database.
+pub fn files(database: &Path) -> Files {
+    let tree = store::check(database).unwrap().tree;
+    let files = tree.entries().values().filter(|entry| !entry.is_dir());
+    let path = |inode| String::from_utf8(tree.path_of(inode).unwrap()).unwrap();
+    files.map(|it| (path(it.inode), it.data().into())).collect()
+}
+
+/// A node with 40 guests. Its directory has `etc/pve`, `etc/hosts` and `db`, as a host does.
+fn node() -> Daemon {
+    let daemon = Daemon::start(tempfile::tempdir().unwrap());
+    sh(
+        daemon.dir.path(),
+        "mkdir -p mnt/priv mnt/$(readlink mnt/local)/{qemu-server,lxc,openvz} mnt/nodes/other/lxc
+         for id in {100..139}; do echo \"name: vm$id $RANDOM\" >mnt/qemu-server/$id.conf; done
+         echo 'dir: local' >mnt/storage.cfg; echo secret >mnt/priv/key
+         echo 'rootfs: x' >mnt/nodes/other/lxc/200.conf
+         mkdir etc; cp -a mnt etc/pve; echo '::1 host' >etc/hosts",
+    );
+    daemon
+}
+
+/// A new directory for a database.
+fn place(daemon: &Daemon) -> PathBuf {
+    let dir = tempfile::tempdir_in(daemon.dir.path()).unwrap().keep();
+    dir.join("config.db")
+}
+
+const DUMP: &str = "sqlite3 db/config.db .dump";
+
+#[test]
+fn every_command_reads_every_format() {
+    let daemon = node();
+    let wanted = files(&daemon.database());
+    assert_eq!(wanted.len(), 43);
+    let (dir, backup) = (daemon.dir.path(), daemon.path("backup"));
+    let name = backup.to_str().unwrap();
+    for (number, script) in [
+        "tar -c etc/pve".to_owned(),
+        "tar -C etc -c pve".into(),
+        "tar -C etc -c .".into(),
+        "tar -c etc db".into(),
+        "tar -C mnt -c .".into(),
+        "tar -c mnt".into(),
+        "tar -hc mnt".into(),
+        "tar -hc --hard-dereference --exclude '.*' etc/pve".into(),
+        "tar -g snapshot -c etc".into(),
+        "tar --format=posix -V label -c etc".into(),
+        "find etc/pve -type f -not -name '.*' | tar -cT -".into(),
+        "cp -a mnt git; cd git; git init -q; git add .
+         git -c user.name=a -c user.email=a@example.com commit -qm a; git archive HEAD"
+            .into(),
+        "tar -c db".into(),
+        "tar -C db -cz .".into(),
+        "tar -c etc | zstd".into(),
+        "tar -cf t etc; head -c 9000 t | zstd; tail -c +9001 t | zstd".into(),
+        "tar -c etc | xz".into(),
+        "tar -c etc | bzip2".into(),
+        "$pmxcfs backup --database db c.db >&2; gzip <c.db".into(),
+        "$pmxcfs backup --database db c.db.gz >&2; gzip -t c.db.gz; cat c.db.gz".into(),
+        "$pmxcfs export --database db x.tar.gz >&2; gzip -t x.tar.gz; cat x.tar.gz".into(),
+        format!("{DUMP} | gzip"),
+        format!("printf '\\xef\\xbb\\xbf'; {DUMP}"),
+    ]
+    .iter()
+    .enumerate()
+    {
+        sh(dir, &format!("({script}) >backup"));
+        assert!(good(&backup, &["check"]).contains(" 41 guests"), "{script}");
+        let restored = place(&daemon);
+        good(&restored, &["restore", name]);
+        assert_eq!(files(&restored), wanted, "{script}");
+        // They share the reader with these two.
+        if number % 7 == 0 {
+            assert_eq!(good(&backup, &["cat", "priv/key"]), "secret\n", "{script}");
+            assert!(good(&backup, &["ls", "-r"]).contains("/139.conf\n"));
+            let imported = place(&daemon);
+            let into = imported.display();
+            sh(
+                dir,
+                &format!("$pmxcfs export --database backup - | $pmxcfs import --database {into} -"),
+            );
+            assert_eq!(files(&imported), wanted, "{script}");
+        }
+    }
+    // All content of a young database is in its log.
+    sh(
+        dir,
+        "mkdir gz; cp db/config.db db/config.db-wal gz; gzip gz/*",
+    );
+    assert!(good(&daemon.path("gz/config.db.gz"), &["check"]).contains(" 41 guests"));
+}
+
+#[test]
+fn guests_behind_the_links_of_the_mount_are_imported() {
+    let daemon = node();
+    let mut wanted = files(&daemon.database());
+    wanted.retain(|path, _| path.contains("qemu-server") || path == "storage.cfg");
+    sh(
+        daemon.dir.path(),
+        "tar -cf a.tar etc/pve/storage.cfg etc/pve/qemu-server/*.conf",
+    );
+    let database = place(&daemon);
+    good(
+        &database,
+        &["import", daemon.path("a.tar").to_str().unwrap()],
+    );
+    assert_eq!(files(&database), wanted);
+}
+
+#[test]
+fn part_of_a_backup_is_an_error() {
+    let daemon = node();
+    let (database, backup) = (place(&daemon), daemon.path("backup"));
+    let name = backup.to_str().unwrap();
+    for (script, reason) in [
+        (&*format!("{DUMP} | head -n 25"), "the dump is cut short"),
+        (
+            &format!("{DUMP} | sed 's/^COMMIT;/ROLLBACK; -- due to errors/'"),
+            "damaged database",
+        ),
+        (
+            "head -c 20480 <(tar -c etc/pve/nodes)",
+            "the archive is cut short",
+        ),
+        (
+            "head -c 20490 <(tar -c etc/pve/nodes)",
+            "the archive is cut short",
+        ),
+        (
+            "tar -c etc/pve/priv; tar -c etc/pve/nodes",
+            "data follows the end",
+        ),
+        (
+            "tar -g s -cf t etc; echo new >etc/pve/new; tar -g s -c etc",
+            "incremental",
+        ),
+    ] {
+        sh(
+            daemon.dir.path(),
+            &format!("({script}) >backup; rm -f rest.tar"),
+        );
+        let rest = daemon.path("rest.tar");
+        for (of, args, code) in [
+            (&database, &["restore", name][..], 255),
+            (&database, &["import", name], 255),
+            (&backup, &["ls"], 255),
+            (&backup, &["export", rest.to_str().unwrap()], 255),
+            (&backup, &["check"], 3),
+        ] {
+            let output = tool(of, args);
+            assert_eq!(output.status.code(), Some(code), "{script}: {args:?}");
+            assert!(
+                text(&output).contains(reason),
+                "{script}: {}",
+                text(&output)
+            );
+        }
+        assert!(!database.exists(), "{script}");
+        // The advice works.
+        good(&place(&daemon), &["restore", rest.to_str().unwrap()]);
+    }
+}
+
+#[test]
+fn flipped_bit_never_gives_other_content() {
+    let daemon = node();
+    let wanted = files(&daemon.database());
+    let (backup, scratch) = (daemon.path("backup"), daemon.path("scratch"));
+    for program in ["gzip", "zstd", "xz", "bzip2"] {
+        sh(
+            daemon.dir.path(),
+            &format!("tar -c etc/pve | {program} >backup"),
+        );
+        let whole = fs::read(&backup).unwrap();
+        let mut refused = 0;
+        for step in 0..40 {
+            let mut bytes = whole.clone();
+            bytes[16 + (whole.len() - 17) * step / 39] ^= 1 << (step % 8);
+            fs::write(&backup, bytes).unwrap();
+            match store::Source::open(&backup, &scratch) {
+                Ok(source) => assert_eq!(files(&source.database), wanted, "{program} {step}"),
+                Err(_) => refused += 1,
+            }
+        }
+        assert!(refused > 30, "{program}: {refused}");
+        fs::write(&backup, &whole[..whole.len() - 1]).unwrap();
+        store::Source::open(&backup, &scratch).expect_err(program);
+    }
+}
+
+#[test]
+fn wrong_names_are_errors() {
+    let dir = tempfile::tempdir().unwrap();
+    store::write_tree(&dir.path().join("config.db"), &super::tree_of(1, 3)).unwrap();
+    sh(
+        dir.path(),
+        "$pmxcfs backup --database .; tar -cf db.tar config.db; cp db.tar before",
+    );
+    for (command, reason) in [
+        ("repair typo.db", "there is no such file"),
+        ("repair typo/config.db", "there is no such file"),
+        ("repair db.tar", "it is a dump, an archive or compressed"),
+        ("export --database . x.tar.zst", "only gzip is written"),
+        ("backup --database . x.db.xz", "only gzip is written"),
+    ] {
+        let output = shell(dir.path(), &format!("$pmxcfs {command}"));
+        assert_eq!(output.status.code(), Some(255), "{command}");
+        assert!(text(&output).contains(reason), "{}", text(&output));
+    }
+    sh(
+        dir.path(),
+        "cmp db.tar before; test -z \"$(compgen -G 'x.*')\"",
+    );
+}
+
+#[test]
+fn reading_stops_at_the_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let script = "ulimit -v 400000; exec $0 import --database config.db -";
+    let mut import = Command::new("bash");
+    import.args(["-c", script, BINARY]).current_dir(&dir);
+    let import = import.stdin(Stdio::piped()).stderr(Stdio::piped());
+    let mut import = import.spawn().unwrap();
+    let mut archive = tar::Builder::new(import.stdin.take().unwrap());
+    let data = vec![b'x'; 1 << 20];
+    let sent = (0..1280).map(|number| {
+        let mut header = tar::Header::new_gnu();
+        header.set_mode(0o644);
+        header.set_size(1 << 20);
+        archive.append_data(&mut header, format!("f{number}"), &data[..])
+    });
+    let sent = sent.take_while(io::Result::is_ok).count();
+    archive.get_mut().flush().unwrap();
+    drop(archive);
+    let output = import.wait_with_output().unwrap();
+    assert!(
+        text(&output).contains("more than 128 MiB"),
+        "{}",
+        text(&output)
+    );
+    assert!((128..170).contains(&sent), "{sent}");
+
+    let output = shell(dir.path(), "truncate -s 1G zeros; $pmxcfs check zeros");
+    assert!(
+        text(&output).contains("more than 512 MiB"),
+        "{}",
+        text(&output)
+    );
+}
+
+/// Made by release fcf0c29 from one tree.
+#[test]
+fn released_backups_open_whole() {
+    let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/vectors/backups");
+    let wanted = files(&vectors.join("backup.db"));
+    assert_eq!(wanted.len(), 5);
+    for name in ["backup.db", "export.tar"] {
+        let dir = tempfile::tempdir().unwrap();
+        let database = dir.path().join("config.db");
+        good(
+            &database,
+            &["restore", vectors.join(name).to_str().unwrap()],
+        );
+        assert_eq!(files(&database), wanted, "{name}");
+    }
+}
