@@ -7,7 +7,7 @@
 //! | next to the database | read through |
 //! |---|---|
 //! | no log, or an empty one | the file opened as immutable: no lock, no other file is touched |
-//! | a write-ahead log (after a crash, or in use) | a read-only connection; it creates the `-shm` index, which is scratch data |
+//! | a write-ahead log (after a crash, or in use) | a read-only connection; it creates the `-shm` index, which is scratch data, or keeps it in memory if the disk is full |
 //! | a rollback journal (another program crashed) | a private copy of both, where SQLite rolls back |
 
 use std::{
@@ -23,8 +23,8 @@ use rusqlite::{Connection, ErrorCode, OpenFlags, config::DbConfig};
 
 use super::{
     backup,
-    error::{Evidence, Problem, Refusal, StoreError},
-    files::{resolved, sidecar},
+    error::{Evidence, Problem, Refusal, StoreError, is_full},
+    files::{new_scratch, resolved, sidecar},
     lock,
     pages::MAGIC,
     record,
@@ -276,11 +276,37 @@ pub(super) fn look<T>(
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | NO_MUTEX;
     // If a log exists, even an empty one, another process may be writing it.
     let is_shared = size_of(&sidecar(path, "-wal"))?.is_some() || !is_in_wal_mode(path)?;
-    if is_shared {
-        read(Connection::open_with_flags(path, flags))
-    } else {
-        read(open_alone(path))
+    if !is_shared {
+        return read(open_alone(path));
     }
+    let conn = Connection::open_with_flags(path, flags);
+    match conn.as_ref().is_ok_and(lacks_index) {
+        true => {
+            drop(conn);
+            read(open_without_index(path))
+        }
+        false => read(conn),
+    }
+}
+
+/// Whether the index of the log cannot be created, because the disk is full or read-only. Then no
+/// process has the database open.
+fn lacks_index(conn: &Connection) -> bool {
+    let read = conn
+        .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)
+        .and_then(|_| conn.query_row("PRAGMA schema_version", [], |_| Ok(())));
+    read.is_err_and(|error| {
+        is_full(&error) || error.sqlite_error_code() == Some(ErrorCode::CannotOpen)
+    })
+}
+
+/// In exclusive mode, SQLite keeps the index of the log in memory. It takes no locks here, since a
+/// read-only file cannot have an exclusive one.
+fn open_without_index(path: &Path) -> rusqlite::Result<Connection> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | NO_MUTEX;
+    let conn = Connection::open_with_flags_and_vfs(path, flags, "unix-none")?;
+    conn.execute_batch("PRAGMA locking_mode = EXCLUSIVE")?;
+    Ok(conn)
 }
 
 /// Like [`look`], for the database file without its log or journal.
@@ -319,19 +345,10 @@ fn look_at_copy<T>(
     path: &Path,
     read: impl FnOnce(rusqlite::Result<Connection>) -> Result<T, StoreError>,
 ) -> Result<T, StoreError> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(format!(".check-{}", std::process::id()));
-    let folder = path.with_file_name(name);
-    let result = copy_to(path, &folder).and_then(|copy| {
-        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | NO_MUTEX;
-        read(Connection::open_with_flags(&copy, flags))
-    });
-    match fs::remove_dir_all(&folder) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            result.and(Err(StoreError::io("remove", &folder)(error)))
-        }
-        _ => result,
-    }
+    let scratch = new_scratch().map_err(StoreError::io("copy", path))?;
+    let copy = copy_to(path, &scratch.path().join("copy"))?;
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | NO_MUTEX;
+    read(Connection::open_with_flags(&copy, flags))
 }
 
 /// Copies a database, its journal and its log to a new directory.

@@ -295,3 +295,23 @@ fn released_backups_open_whole() {
         assert_eq!(files(&database), wanted, "{name}");
     }
 }
+
+#[test]
+fn full_disk_can_be_read_and_backed_up() {
+    let daemon = node();
+    // As after a crash: all content is in the log, and its index has to be built.
+    let script = "mkdir full; mount -t tmpfs -o size=2m tmpfs full
+        cp db/config.db db/config.db-wal full; sqlite3 db/config.db .dump | gzip >full/dump.gz
+        cat /dev/zero >full/rest || true
+        export TMPDIR=$PWD/full
+        $pmxcfs cat --database full priv/key
+        $pmxcfs cat --database full/dump.gz priv/key
+        $pmxcfs backup --database full copy.db
+        cmp db/config.db-wal full/config.db-wal
+        rm full/rest full/config.db-shm; mount -o remount,ro full
+        $pmxcfs cat --database full priv/key";
+    fs::write(daemon.path("script"), script).unwrap();
+    let said = sh(daemon.dir.path(), "unshare --mount bash -e script");
+    assert_eq!(said, "secret\nsecret\ncopy.db\nsecret\n");
+    assert_eq!(files(&daemon.path("copy.db")), files(&daemon.database()));
+}
