@@ -25,7 +25,8 @@ use crate::{
     store::{self, KIND_FILE, Problem, Source, StoreError, StoredRow, StoredRows},
 };
 
-/// How many older copies are searched for the names of lost directories.
+/// How many intact copies are searched for the names of lost directories. Damaged ones do not count:
+/// earlier repairs leave them.
 const COPIES_ASKED: usize = 3;
 
 pub(super) fn run(database: &Database, out: &mut dyn Write) -> Result<()> {
@@ -151,46 +152,61 @@ fn from_rows(
     .with_context(|| format!("cannot replace '{}'", path.display()))
 }
 
-/// Places of entries in older copies; unreadable copies are ignored.
-pub(super) fn known(database: &Database) -> Known {
-    let mut known = Known::default();
+/// The rows of older copies, newest first; unreadable copies are ignored.
+fn copies(database: &Database) -> impl Iterator<Item = StoredRows> {
     let backups = store::backups(&database.path).unwrap_or_default();
-    for backup in backups.iter().take(COPIES_ASKED) {
-        let source = Source::read(backup, &database.node);
-        let rows = source.and_then(|source| store::stored_rows(&source.database));
-        for row in rows.unwrap_or_default().rows {
-            known.add(row.inode, row.parent, row.name);
+    backups.into_iter().filter_map(|backup| {
+        let source = Source::read(&backup, &database.node).ok()?;
+        let mut stored = store::stored_rows(&source.database).ok()?;
+        stored.is_damaged |= source.damage.is_some();
+        Some(stored)
+    })
+}
+
+/// Places of entries in older copies.
+pub(super) fn known(database: &Database) -> Known {
+    let (mut known, mut intact) = (Known::default(), 0);
+    for copy in copies(database) {
+        known.add(&copy.rows);
+        intact += usize::from(!copy.is_damaged);
+        if intact == COPIES_ASKED {
+            break;
         }
     }
     known
 }
 
-/// Files of the newest backup that are not among the readable rows, or only in part. It is unknown
-/// whether the missing ones were lost or deleted.
+/// Files of the newest intact backup, and of damaged ones since, that are not among the readable rows,
+/// or only in part. It is unknown whether the missing ones were lost or deleted.
 fn lost_files(database: &Database, stored: &StoredRows) -> Vec<StoredRow> {
     let names: BTreeMap<_, _> = stored
         .rows
         .iter()
         .map(|row| (row.inode, &row.name))
         .collect();
-    for backup in store::backups(&database.path).unwrap_or_default() {
-        let source = Source::read(&backup, &database.node);
-        let rows = source.and_then(|source| store::stored_rows(&source.database));
-        let rows = rows.unwrap_or_default().rows;
+    let mut lost = BTreeMap::new();
+    for copy in copies(database) {
         let known = || {
-            rows.iter()
-                .filter_map(|row| Some((row, names.get(&row.inode)?)))
+            let rows = copy.rows.iter();
+            rows.filter_map(|row| Some((row, names.get(&row.inode)?)))
         };
         // In the database of another cluster, the same inodes are other files.
         let alike = known().filter(|(row, name)| row.name == ***name).count();
-        if alike > 1 && 2 * alike > known().count() {
-            let is_whole =
-                |inode: &Inode| names.contains_key(inode) && !stored.cut.contains_key(inode);
-            let lost = rows.into_iter().filter(|row| !is_whole(&row.inode));
-            return lost.filter(|row| row.kind == KIND_FILE).collect();
+        if alike <= 1 || 2 * alike <= known().count() {
+            continue;
+        }
+        let is_whole = |inode: &Inode| names.contains_key(inode) && !stored.cut.contains_key(inode);
+        for row in copy.rows.into_iter().filter(|row| row.inode != Inode::ROOT) {
+            if row.kind == KIND_FILE && !is_whole(&row.inode) && !copy.cut.contains_key(&row.inode)
+            {
+                lost.entry(row.inode).or_insert(row);
+            }
+        }
+        if !copy.is_damaged {
+            break;
         }
     }
-    Vec::new()
+    lost.into_values().collect()
 }
 
 /// Restores the newest valid backup if the database itself has no content.

@@ -2,29 +2,43 @@
 
 use std::collections::BTreeMap;
 
-use super::work::{Work, data};
-use crate::memdb::{GuestKind, GuestPath, Inode, Name, OBSERVED_PATHS, TreeEntry, split};
+use super::work::{QUARANTINE, Work, data};
+use crate::{
+    memdb::{GuestKind, GuestPath, Inode, Name, OBSERVED_PATHS, TreeEntry, split},
+    store::StoredRow,
+};
 
-/// Rows of older copies of a database: parent and name by inode.
+/// Rows of older copies of a database, newest first: parent and name by inode.
 #[derive(Clone, Debug, Default)]
-pub struct Known(BTreeMap<Inode, (Inode, Name)>);
+pub struct Known(Vec<BTreeMap<Inode, (Inode, Name)>>);
 
 impl Known {
-    /// Adds a row, unless a newer copy has it.
-    pub fn add(&mut self, inode: Inode, parent: Inode, name: Name) {
-        self.0.entry(inode).or_insert((parent, name));
+    /// Adds a copy that is older than the others.
+    pub fn add(&mut self, rows: &[StoredRow]) {
+        let place = |row: &StoredRow| (row.inode, (row.parent, row.name.clone()));
+        self.0.push(rows.iter().map(place).collect());
     }
 
-    /// Place of a directory, if the copies contain it with at least one of its present children: in
-    /// a database of another time, the same inode can be a different directory.
-    fn find(&self, work: &Work, dir: Inode) -> Option<(Inode, Name)> {
-        let (parent, name) = self.0.get(&dir)?;
-        let is_child = |entry: &TreeEntry| {
-            let known = self.0.get(&entry.inode);
-            known.is_some_and(|(parent, name)| *parent == dir && *name == entry.name)
-        };
-        let is_same = work.child_entries(dir).any(is_child);
-        is_same.then(|| (*parent, name.clone()))
+    /// Path of a directory in the newest copy that has it with at least one of its present children:
+    /// in a database of another time, the same inode can be a different directory. For that reason,
+    /// too, its parent is known by path and not by inode.
+    fn find(&self, work: &Work, dir: Inode) -> Option<Vec<&[u8]>> {
+        self.0.iter().find_map(|copy| {
+            let is_child = |entry: &TreeEntry| {
+                let known = copy.get(&entry.inode);
+                known.is_some_and(|(parent, name)| *parent == dir && *name == entry.name)
+            };
+            work.child_entries(dir).find(|entry| is_child(entry))?;
+            let (mut path, mut at) = (Vec::new(), dir);
+            while at != Inode::ROOT {
+                let (parent, name) = copy.get(&at).filter(|_| path.len() < copy.len())?;
+                path.push(&**name);
+                at = *parent;
+            }
+            path.reverse();
+            // An earlier repair did not know the place either.
+            (!path.starts_with(&QUARANTINE)).then_some(path)
+        })
     }
 }
 
@@ -39,10 +53,16 @@ pub(super) fn place_of(
     dir: Inode,
     name: Option<&Name>,
 ) -> Option<(Inode, Name)> {
-    if let Some((parent, old_name)) = known.find(work, dir)
-        && !is_below(work, parent, dir)
+    if let Some(path) = known.find(work, dir)
+        && let Some((old_name, above)) = path.split_last()
     {
-        return Some((parent, name.cloned().unwrap_or(old_name)));
+        let parent = work.make_dirs(above);
+        if !is_below(work, parent, dir) {
+            return Some((
+                parent,
+                name.cloned().unwrap_or_else(|| Name::from(*old_name)),
+            ));
+        }
     }
     let kind = match name {
         Some(name) => GuestKind::ALL

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::memdb::{Content, Inode, LoadIssue, Name, Root, Tree, TreeEntry, join, printable};
 
 /// Directory for entries whose place is unknown, relative to the root. Only root can read it.
-const QUARANTINE: [&[u8]; 2] = [b"priv", b"recovered"];
+pub(super) const QUARANTINE: [&[u8]; 2] = [b"priv", b"recovered"];
 
 /// Entries by inode, and the repairs made.
 #[derive(Debug)]

@@ -155,3 +155,48 @@ fn repair_finds_changes_after_damaged_frame() {
     let after = started(dir.path(), "damaged log");
     assert!(contents(&after).is_superset(&contents(&last)));
 }
+
+#[test]
+fn older_copies_never_make_a_repair_worse() {
+    let whole = sample();
+    let repair_with = |copies: &[&str]| {
+        let (dir, _) = damaged("SELECT 1");
+        let path = dir.path().join(DB_FILE);
+        let folder = store::backup_folder(&path).unwrap();
+        edit(&path, |bytes| bytes[..4096].fill(0));
+        for (time, kind) in copies.iter().enumerate() {
+            let copy = folder.join(format!("config-{time}.db"));
+            match *kind {
+                "intact" => store::write_tree(&copy, &whole).unwrap(),
+                "damaged" => drop(fs::copy(&path, copy).unwrap()),
+                _ => {
+                    let other = tempfile::tempdir().unwrap();
+                    fs::copy(&path, other.path().join(DB_FILE)).unwrap();
+                    store::write_tree(&copy, &repaired(other.path(), kind)).unwrap();
+                }
+            }
+        }
+        repaired(dir.path(), "first pages")
+    };
+    let in_place = |tree: &Tree| {
+        let mut found = guests(tree);
+        found.retain(|guest| guests(&whole).contains(guest));
+        found.len()
+    };
+    let alone = repair_with(&[]);
+    for copies in [
+        &["intact"][..],
+        &["damaged"],
+        &["repaired"],
+        &["intact", "damaged", "damaged", "damaged"],
+        &["repaired", "intact", "damaged"],
+    ] {
+        let after = repair_with(copies);
+        assert!(guests(&after).len() >= guests(&alone).len(), "{copies:?}");
+        assert!(in_place(&after) >= in_place(&alone), "{copies:?}");
+        if copies.contains(&"intact") {
+            assert_eq!(in_place(&after), guests(&alone).len(), "{copies:?}");
+            assert_eq!(contents(&after), contents(&whole), "{copies:?}");
+        }
+    }
+}
