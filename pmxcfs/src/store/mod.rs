@@ -19,6 +19,7 @@
 mod backup;
 mod btree;
 mod check;
+mod checkpoint;
 mod error;
 mod files;
 mod install;

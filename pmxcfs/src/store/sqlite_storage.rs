@@ -4,6 +4,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use super::{
     Store, StoreError, Syncer,
+    checkpoint::{AGE_MAX, Checkpoints},
     unsynced::{SYNC_AFTER, SyncThread},
 };
 use crate::{
@@ -20,7 +21,8 @@ const BACKUPS_KEPT: usize = 10;
 pub struct SqliteStorage {
     /// Declared first, so that it syncs before the store is closed.
     _syncing: Option<SyncThread>,
-    store: Store,
+    logged: Checkpoints,
+    syncer: Syncer,
     backups: PathBuf,
 }
 
@@ -35,9 +37,22 @@ impl SqliteStorage {
         });
         Self {
             _syncing: syncing.ok(),
-            store,
+            syncer: store.syncer(),
+            logged: Checkpoints::new(store, AGE_MAX),
             backups,
         }
+    }
+
+    /// Runs a transaction with that many changes.
+    fn write(
+        &self,
+        count: usize,
+        write: impl FnOnce(&mut Store) -> Result<(), StoreError>,
+    ) -> Result<(), StorageError> {
+        let mut logged = self.logged.lock();
+        write(&mut logged.store)?;
+        logged.changed(count, clock::monotonic());
+        Ok(())
     }
 }
 
@@ -70,15 +85,15 @@ impl Storage for SqliteStorage {
             BusyTimeout::None => Duration::ZERO,
             BusyTimeout::Usual => super::Options::default().busy_timeout,
         };
-        self.store.set_busy_timeout(timeout);
+        self.logged.lock().store.set_busy_timeout(timeout);
     }
 
     fn commit(&mut self, changes: &[Change]) -> Result<(), StorageError> {
-        Ok(self.store.commit(changes)?)
+        self.commit_with(changes, &[])
     }
 
     fn replace(&mut self, old: &Tree, new: &Tree) -> Result<(), StorageError> {
-        Ok(self.store.replace(old, new)?)
+        self.replace_with(old, new, &[])
     }
 
     fn commit_with(
@@ -86,7 +101,7 @@ impl Storage for SqliteStorage {
         changes: &[Change],
         edits: &[LedgerEdit],
     ) -> Result<(), StorageError> {
-        Ok(self.store.commit_with(changes, edits)?)
+        self.write(changes.len(), |store| store.commit_with(changes, edits))
     }
 
     fn replace_with(
@@ -95,26 +110,28 @@ impl Storage for SqliteStorage {
         new: &Tree,
         edits: &[LedgerEdit],
     ) -> Result<(), StorageError> {
-        Ok(self.store.replace_with(old, new, edits)?)
+        self.write(usize::MAX, |store| store.replace_with(old, new, edits))
     }
 
     fn ledger(&self) -> Result<Vec<LedgerRow>, StorageError> {
-        Ok(self.store.ledger()?)
+        Ok(self.logged.lock().store.ledger()?)
     }
 
     fn syncer(&self) -> Arc<dyn dcdb::Syncer> {
-        Arc::new(self.store.syncer())
+        Arc::new(self.syncer.clone())
     }
 
     fn backup(&mut self) -> Result<(), StorageError> {
-        let copy = self
-            .store
-            .backup(&self.backups, clock::unix_seconds(), Some(BACKUPS_KEPT))?;
+        let copy = self.logged.lock().store.backup(
+            &self.backups,
+            clock::unix_seconds(),
+            Some(BACKUPS_KEPT),
+        )?;
         tracing::info!("kept a copy of the database as '{}'", copy.display());
         Ok(())
     }
 
     fn probe(&mut self) -> Result<(), StorageError> {
-        Ok(self.store.probe()?)
+        Ok(self.logged.lock().store.probe()?)
     }
 }

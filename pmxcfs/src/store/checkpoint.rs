@@ -1,0 +1,177 @@
+//! Keeps `config.db` close to the tree, for those who copy it without its write-ahead log.
+//!
+//! The C daemon moves its log into the database after about 340 small changes. Ours holds ten times as
+//! many, because its pages are smaller, so changes are counted here; and a quiet log is moved by time.
+
+use std::{
+    io,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        mpsc::{RecvTimeoutError, Sender, channel},
+    },
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
+
+use super::Store;
+use crate::clock;
+
+/// The log is moved after this many changes.
+const CHANGES_MAX: usize = 300;
+/// A checkpoint waits for the disk, so under lasting load there is one in this time.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How many may follow each other sooner.
+const BURST: u32 = 4;
+/// No change is only in the log for longer.
+pub(super) const AGE_MAX: Duration = Duration::from_secs(120);
+
+/// A store, and the changes that are only in its log.
+#[derive(Debug)]
+pub(super) struct Logged {
+    pub(super) store: Store,
+    changes: usize,
+    /// When the checkpoints so far would have been done, at one in each [`INTERVAL`].
+    busy_until: Instant,
+}
+
+impl Logged {
+    /// To be called after a commit.
+    pub(super) fn changed(&mut self, count: usize, now: Instant) {
+        self.changes = self.changes.saturating_add(count);
+        if self.changes >= CHANGES_MAX && self.busy_until <= now + INTERVAL * BURST {
+            self.busy_until = self.busy_until.max(now) + INTERVAL;
+            self.checkpoint();
+        }
+    }
+
+    fn checkpoint(&mut self) {
+        let sql = "PRAGMA wal_checkpoint(PASSIVE)";
+        let is_all = |row: &rusqlite::Row<'_>| Ok(row.get::<_, i64>(1)? == row.get::<_, i64>(2)?);
+        let is_done = self
+            .store
+            .conn
+            .query_row(sql, [], is_all)
+            .unwrap_or_else(|error| {
+                tracing::debug!("the changes stay in the write-ahead log: {error}");
+                false
+            });
+        // A reader or a full disk has held back a part: the timer tries again.
+        self.changes = usize::from(!is_done);
+    }
+}
+
+/// Shares a store with the thread that moves a quiet log.
+#[derive(Debug)]
+pub(super) struct Checkpoints {
+    logged: Arc<Mutex<Logged>>,
+    /// The thread ends when the sender is dropped.
+    timer: Option<(Sender<()>, JoinHandle<()>)>,
+}
+
+impl Checkpoints {
+    pub(super) fn new(store: Store, age: Duration) -> Self {
+        let logged = Arc::new(Mutex::new(Logged {
+            store,
+            // The log of a killed daemon is continued.
+            changes: 1,
+            busy_until: clock::monotonic(),
+        }));
+        let timer = start_timer(Arc::clone(&logged), age).inspect_err(|error| {
+            tracing::error!(
+                "cannot start the thread that moves the log into the database: {error}"
+            );
+        });
+        Self {
+            logged,
+            timer: timer.ok(),
+        }
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Logged> {
+        self.logged.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn start_timer(
+    logged: Arc<Mutex<Logged>>,
+    age: Duration,
+) -> io::Result<(Sender<()>, JoinHandle<()>)> {
+    let (alive, end) = channel();
+    let run = move || {
+        while end.recv_timeout(age) == Err(RecvTimeoutError::Timeout) {
+            let mut logged = logged.lock().unwrap_or_else(PoisonError::into_inner);
+            if logged.changes > 0 {
+                logged.checkpoint();
+            }
+        }
+    };
+    let thread = thread::Builder::new().name("pmxcfs-wal".to_owned());
+    Ok((alive, thread.spawn(run)?))
+}
+
+impl Drop for Checkpoints {
+    fn drop(&mut self) {
+        // The store is closed only when the thread has let go of it.
+        if let Some((alive, thread)) = self.timer.take() {
+            drop(alive);
+            if thread.join().is_err() {
+                tracing::error!("the thread that moves the log into the database panicked");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::{
+        memdb::{Op, Stamp, Tree},
+        store::{DB_FILE, check::look_alone, rows::read_root},
+    };
+
+    fn open(dir: &Path, age: Duration) -> (Checkpoints, Tree) {
+        let opened = Store::open(dir, 1).unwrap();
+        (Checkpoints::new(opened.store, age), opened.tree)
+    }
+
+    /// Makes a change; returns how many the file alone lacks.
+    fn change(logged: &mut Logged, tree: &mut Tree, now: Instant) -> u64 {
+        let path = tree.root().version.to_string().into();
+        let (writer, mtime) = (0, 0);
+        let change = tree.apply(&Op::Create { path }, Stamp { writer, mtime });
+        logged.store.commit(&[change.change.unwrap()]).unwrap();
+        logged.changed(1, now);
+        behind(logged.store.path(), tree)
+    }
+
+    fn behind(path: &Path, tree: &Tree) -> u64 {
+        tree.root().version - look_alone(path, read_root).unwrap().version
+    }
+
+    #[test]
+    fn file_alone_lacks_fewer_changes_than_with_the_c_daemon() {
+        let dir = tempfile::tempdir().unwrap();
+        let (checkpoints, mut tree) = open(dir.path(), Duration::from_secs(3600));
+        let (mut logged, now) = (checkpoints.lock(), clock::monotonic());
+        let most = (0..1500).map(|_| change(&mut logged, &mut tree, now)).max();
+        assert!(most < Some(340), "{most:?}");
+        let most = (0..400).map(|_| change(&mut logged, &mut tree, now)).max();
+        assert!(most > Some(340), "lasting load is not slowed down");
+        assert_eq!(change(&mut logged, &mut tree, now + INTERVAL), 0);
+    }
+
+    #[test]
+    fn quiet_log_is_moved_by_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let (checkpoints, mut tree) = open(dir.path(), Duration::from_millis(10));
+        let start = clock::monotonic();
+        assert_eq!(change(&mut checkpoints.lock(), &mut tree, start), 1);
+        while checkpoints.lock().changes > 0 {
+            assert!(clock::monotonic() - start < Duration::from_secs(60));
+            thread::yield_now();
+        }
+        assert_eq!(behind(&dir.path().join(DB_FILE), &tree), 0);
+    }
+}
