@@ -76,19 +76,16 @@ pub enum Command {
         #[command(flatten)]
         database: Named,
     },
-    /// List earlier versions of a file, compare and restore them
+    /// List changes and earlier versions of files, compare and restore them
     ///
-    /// Works for removed files, too, and without the daemon. The versions are those that this node has
-    /// seen; user and command are known for changes made on this node. Of a file that changes all the
-    /// time, there are the first 20 versions, then one every ten minutes, and the last one.
-    #[command(
-        args_conflicts_with_subcommands = true,
-        subcommand_negates_reqs = true,
-        disable_help_subcommand = true
-    )]
+    /// Lists the versions of a file, all changes in a directory, or without a path the recent changes.
+    /// Works for removed files and directories, too, and without the daemon. The versions are those that
+    /// this node has seen; user and command are known for changes made on this node. Of a file that
+    /// changes all the time, there are the first 20 versions, then one every ten minutes, and the last
+    /// one of each series.
+    #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
     History {
-        /// Path in the tree
-        #[arg(required = true)]
+        /// File or directory
         path: Option<OsString>,
         /// The database.
         #[command(flatten)]
@@ -143,7 +140,7 @@ pub enum Command {
     },
     /// Replace the files of the running cluster with those of a database or backup
     ///
-    /// Writes and deletes files in the mounted tree until it equals FILE; this needs quorum and reaches
+    /// Writes and deletes files in the mounted tree until it, or PATH in it, equals FILE; this needs quorum and reaches
     /// all nodes. Each node keeps a copy of its database first. Locks, status files of the HA services,
     /// open conflicts and corosync.conf stay. If it is interrupted, run it again.
     Replace(Replace),
@@ -154,6 +151,11 @@ pub enum Command {
 pub struct Replace {
     /// Any backup that 'pmxcfs restore' takes
     pub file: PathBuf,
+    /// Replace only this file or directory
+    pub path: Option<OsString>,
+    /// Delete no file, and move no guest
+    #[arg(long)]
+    pub keep_newer: bool,
     /// Print the changes without making them
     #[arg(long)]
     pub dry_run: bool,
@@ -248,15 +250,20 @@ pub enum HistoryAction {
         #[command(flatten)]
         database: Named,
     },
-    /// Write a version back into the mounted tree
+    /// Set a file or a directory in the mounted tree back
     ///
-    /// This is a change like any other: it needs quorum, reaches all nodes, and can be undone the same
-    /// way.
+    /// These are changes like any others: they need quorum, reach all nodes, and can be undone the same
+    /// way. Newer files stay, and guests stay on their nodes, unless you add --delete. corosync.conf is
+    /// checked, and gets the next config_version.
     Restore {
-        /// Path in the tree
+        /// File or directory
         path: OsString,
-        /// Its number in the list
+        /// Number of a version of the file in the list
+        #[arg(default_value = "", hide_default_value = true)]
         version: String,
+        /// The moment to go back to instead.
+        #[command(flatten)]
+        to: RestoreTo,
         /// Where the tree is mounted
         #[arg(long, value_name = "DIR", default_value = "/etc/pve")]
         mountpoint: PathBuf,
@@ -264,6 +271,47 @@ pub enum HistoryAction {
         #[command(flatten)]
         database: Named,
     },
+    /// Delete all earlier versions of a file or directory, on all nodes
+    ///
+    /// For a secret that must not be kept: delete the file first. Names the backups that still have it,
+    /// and fails if a node does not answer. A node that is offline forgets the path when it returns.
+    Forget {
+        /// File or directory
+        path: OsString,
+        /// Skip the confirmation prompt
+        #[arg(long)]
+        yes: bool,
+        /// The mounted tree.
+        #[command(flatten)]
+        mount: Mountpoint,
+        /// The database.
+        #[command(flatten)]
+        database: Named,
+    },
+}
+
+/// Options of [`HistoryAction::Restore`].
+#[derive(Args, Clone, Debug)]
+pub struct RestoreTo {
+    /// Go back to a time: '10 minutes ago', '14:30', 'yesterday 9:00', '2026-12-23 14:30'; local time,
+    /// unless it ends in Z
+    #[arg(long, value_name = "TIME", conflicts_with = "before")]
+    pub at: Option<String>,
+    /// Go back to just before the change with this number in the list
+    #[arg(long, value_name = "VERSION")]
+    pub before: Option<u64>,
+    /// Print the changes without making them
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Delete newer files, and move guests back to their nodes
+    #[arg(long)]
+    pub delete: bool,
+    /// Skip the confirmation prompt of --delete
+    #[arg(long)]
+    pub yes: bool,
+    /// With the whole tree, set corosync.conf back too
+    #[arg(long)]
+    pub with_corosync_conf: bool,
 }
 
 /// Option that selects a database other than the one of this node.

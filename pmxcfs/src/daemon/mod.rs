@@ -10,7 +10,9 @@ mod start;
 mod syslog;
 mod texts;
 
-pub use commands::{Command, ConflictAction, HistoryAction, Mountpoint, Named, Replace, Side};
+pub use commands::{
+    Command, ConflictAction, HistoryAction, Mountpoint, Named, Replace, RestoreTo, Side,
+};
 pub(crate) use node::{group_id, name as node_name};
 pub use start::run;
 pub use texts::Texts;

@@ -113,12 +113,12 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
     let file_system = Fs::new(FsConfig {
         backend: database.backend(),
         status: texts,
-        node: name,
+        node: name.clone(),
         gid: gid.as_raw(),
         clock: clock::unix_seconds_u32,
     });
     let file_system = database.adapt(file_system);
-    let history = start_history(cli);
+    let history = start_history(cli, &name, &database.backend());
     database.observe(&file_system, history.as_ref());
     let (session, unmounted) = mount(cli, Arc::clone(&file_system))?;
     let service = serve_clients(gid, Arc::clone(&status), file_system);
@@ -196,7 +196,7 @@ fn save_keys(status: &StatusService, path: &Path) {
 }
 
 /// Starts to record the history of all files. Files are served without it, too.
-fn start_history(cli: &Cli) -> Option<History> {
+fn start_history(cli: &Cli, node: &str, backend: &Arc<dyn Backend>) -> Option<History> {
     let limits = Limits {
         size: u64::from(cli.history_size) << 20,
         age: u64::from(cli.history_days) * 86_400,
@@ -205,6 +205,7 @@ fn start_history(cli: &Cli) -> Option<History> {
         return None;
     }
     History::start(&cli.database_dir.join(store::DB_FILE), limits)
+        .inspect(|history| history.answer_as(node, &cli.mountpoint, backend))
         .inspect_err(|error| tracing::error!("cannot keep a history of files: {error}"))
         .ok()
 }

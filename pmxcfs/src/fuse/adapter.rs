@@ -290,9 +290,11 @@ impl Filesystem for Adapter {
         });
     }
 
-    fn rmdir(&self, _: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+    fn rmdir(&self, from: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let name = name.as_bytes();
-        self.serve(|| self.fs.rmdir_then(dir.0, name, self.changed(reply)));
+        self.serve_author(from, || {
+            self.fs.rmdir_then(dir.0, name, self.changed(reply))
+        });
     }
 
     fn symlink(&self, _: &Request, _: INodeNo, _: &OsStr, _: &Path, _: Owner, reply: ReplyEntry) {

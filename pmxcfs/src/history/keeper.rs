@@ -4,9 +4,12 @@
 //! its first twenty, and the last one. That needs no timer: a version that was left out is still in
 //! the database, and is recorded when it is replaced after it has lasted that long.
 //!
+//! A version is also recorded if it ends such a series: if another program replaces it, or if it has
+//! lasted much longer than those before. So the state before a mistake is kept.
+//!
 //! The same way, what the log lacks for any other reason is recorded before it is replaced: versions
-//! from before the history began, those that have aged out, and those that came with the whole tree
-//! of another node.
+//! from before the history began, those that came with the whole tree of another node, and those in an
+//! older segment of the log, which is deleted first.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,14 +17,43 @@ use bytes::Bytes;
 
 use super::{
     changes::FileChange,
-    record::{Event, Fingerprint, Record, fingerprint},
+    record::{Entry, Event, Fingerprint, Kind, Record, fingerprint},
 };
-use crate::memdb::TreeEntry;
+use crate::{dcdb::Author, memdb::TreeEntry};
 
 /// How many versions of a file may follow each other closely.
 const CREDIT_MAX: u32 = 20;
 /// After this time, in seconds, there may be one more.
 const CREDIT_TIME: u64 = 600;
+
+/// A series has ended after a pause of this many seconds more than twice the one before.
+const PAUSE_MIN: u64 = 2;
+
+/// How many more versions may be recorded.
+#[derive(Debug)]
+struct Credit {
+    left: u32,
+    /// Since when the time for further credit counts.
+    since: u64,
+}
+
+impl Credit {
+    fn new(since: u64) -> Self {
+        let left = CREDIT_MAX;
+        Self { left, since }
+    }
+
+    /// Whether one more version may be recorded now.
+    fn spend(&mut self, now: u64) -> bool {
+        let more = now.saturating_sub(self.since) / CREDIT_TIME;
+        self.since += more * CREDIT_TIME;
+        let more = u32::try_from(more).unwrap_or(CREDIT_MAX);
+        self.left = self.left.saturating_add(more).min(CREDIT_MAX);
+        let may = self.left > 0;
+        self.left = self.left.saturating_sub(1);
+        may
+    }
+}
 
 /// What the log has of a file.
 #[derive(Debug)]
@@ -32,9 +64,13 @@ struct Known {
     segment: u64,
     /// Whether newer versions were left out because there were too many.
     is_thinned: bool,
-    credit: u32,
-    /// Since when the time for further credit counts.
-    since: u64,
+    credit: Credit,
+    /// For versions that end a series.
+    reserve: Credit,
+    /// When the file was last changed, how long after the change before, and by which node and author.
+    changed: u64,
+    pause: u64,
+    by: (u32, Option<Author>),
 }
 
 impl Known {
@@ -43,20 +79,23 @@ impl Known {
             content: None,
             segment: 0,
             is_thinned: false,
-            credit: CREDIT_MAX,
-            since: now,
+            credit: Credit::new(now),
+            reserve: Credit::new(now),
+            changed: now,
+            pause: 0,
+            by: (0, None),
         }
     }
 
-    /// Whether one more version may be recorded now.
-    fn spend(&mut self, now: u64) -> bool {
-        let more = now.saturating_sub(self.since) / CREDIT_TIME;
-        self.since += more * CREDIT_TIME;
-        let more = u32::try_from(more).unwrap_or(CREDIT_MAX);
-        self.credit = self.credit.saturating_add(more).min(CREDIT_MAX);
-        let may = self.credit > 0;
-        self.credit = self.credit.saturating_sub(1);
-        may
+    /// Notes a change. Returns whether it ends a series whose last version was left out.
+    fn ends_series(&mut self, change: &FileChange, now: u64) -> bool {
+        let (pause, by) = (
+            now.saturating_sub(self.changed),
+            (change.root.writer, change.author),
+        );
+        let is_other = pause >= 2 * self.pause + PAUSE_MIN || by != self.by;
+        (self.changed, self.pause, self.by) = (now, pause, by);
+        self.is_thinned && is_other && self.reserve.spend(now)
     }
 }
 
@@ -67,23 +106,23 @@ pub(super) struct Keeper {
     /// of the log.
     known: BTreeMap<Box<[u8]>, Known>,
     /// New files, which may have a temporary name.
-    new: BTreeMap<Bytes, Record>,
+    new: BTreeMap<Bytes, Entry>,
     /// Records to be written.
-    records: Vec<Record>,
+    records: Vec<Entry>,
     /// Segment of the log that is being written.
     segment: u64,
 }
 
 impl Keeper {
     /// Takes the records to write.
-    pub(super) fn take_records(&mut self) -> Vec<Record> {
+    pub(super) fn take_records(&mut self) -> Vec<Entry> {
         std::mem::take(&mut self.records)
     }
 
     /// Drops records whose content exceeds `most` bytes together. Returns their number.
     pub(super) fn limit_content(&mut self, mut most: usize) -> u64 {
-        let fits = |record: &Record| {
-            let len = record.event.content().map_or(0, Bytes::len);
+        let fits = |entry: &Entry| {
+            let len = entry.record.event.content().map_or(0, Bytes::len);
             let left = most.checked_sub(len);
             most = left.unwrap_or(most);
             left.is_some()
@@ -95,15 +134,17 @@ impl Keeper {
     }
 
     /// Learns what the log has already.
-    pub(super) fn learn(&mut self, record: &Record, segment: u64, now: u64) {
+    pub(super) fn learn(&mut self, entry: &Entry, segment: u64, now: u64) {
         self.segment = segment;
-        self.note(record, now);
+        if entry.kind != Kind::Gap && !entry.record.path.ends_with(b"/") {
+            self.note(&entry.record, now);
+        }
     }
 
     /// These records are not written: their files are unknown again.
-    pub(super) fn forget(&mut self, records: &[Record]) {
-        for record in records {
-            self.known.remove(&record.path[..]);
+    pub(super) fn forget(&mut self, entries: &[Entry]) {
+        for entry in entries {
+            self.known.remove(&entry.record.path[..]);
         }
     }
 
@@ -118,62 +159,95 @@ impl Keeper {
     /// another node, so it may be one of very many.
     pub(super) fn change(&mut self, change: &FileChange, is_transfer: bool, now: u64) {
         let (before, after) = (change.before.as_ref(), change.after.as_ref());
+        if change.path.ends_with(b"/") {
+            return self.directory(change);
+        }
         if let (Some(before), Some(after)) = (before, after)
             && before.content == after.content
         {
+            // Its time shows no more how old the content is.
+            if !self.known.contains_key(&change.path[..])
+                && !self.new.contains_key(&change.path)
+                && !is_blank(before)
+            {
+                self.add(saved(&change.path, before), now);
+            }
             return;
         }
         if let Some(new) = self.new.remove(&change.path) {
-            if after.is_none() && change.moved.is_some() {
+            // `f~` or `f.old` is a copy of `f`, which therefore was no temporary name.
+            let is_final = |to: &Bytes| !to.starts_with(&change.path);
+            if after.is_none() && change.moved.as_ref().is_some_and(is_final) {
                 // It is recorded under its new name.
                 return;
             }
             self.offer(new, now);
         }
-        if let Some(before) = before
-            && self.must_save(change, before)
-        {
-            self.add(record_of(&change.path, before), now);
+        let known = self.known.get_mut(&change.path[..]);
+        let is_created = after.is_some_and(|after| is_blank(after));
+        let ends_series = !is_created && known.is_some_and(|known| known.ends_series(change, now));
+        if let Some(before) = before {
+            if ends_series && !is_blank(before) || self.must_save(change, before) {
+                self.add(saved(&change.path, before), now);
+            } else if is_blank(before) && after.is_none() && change.moved.is_none() {
+                // An empty file is recorded only now.
+                self.offer(saved(&change.path, before), now);
+            }
         }
         let Some(after) = after else {
             return self.removed(change, now);
         };
-        if is_transfer || is_blank(after) {
+        if is_transfer || is_created {
             return;
         }
         // The temporary name of a new file is of no use.
         let from = change.moved.clone();
         let from = from.filter(|from| !self.new.contains_key(from));
-        let is_new = change.moved.is_none() && before.is_none_or(|before| is_blank(before));
-        let record = Record {
-            author: change.author,
-            event: Event::Written {
-                data: after.data(),
-                from,
+        let is_first = before.is_none_or(|before| is_blank(before));
+        let data = after.data();
+        let entry = Entry {
+            record: record_of(change, Event::Written { data, from }),
+            kind: if is_first {
+                Kind::Creation
+            } else {
+                Kind::Version
             },
-            ..record_of(&change.path, after)
         };
-        if is_new {
-            self.new.insert(change.path.clone(), record);
+        if ends_series {
+            self.add(entry, now);
+        } else if is_first && change.moved.is_none() {
+            self.new.insert(change.path.clone(), entry);
         } else {
-            self.offer(record, now);
+            self.offer(entry, now);
         }
+    }
+
+    fn directory(&mut self, change: &FileChange) {
+        let (data, from) = (Bytes::new(), None);
+        let (event, kind) = match (&change.before, &change.after) {
+            (None, _) => (Event::Written { data, from }, Kind::Creation),
+            (_, None) => (Event::Removed { to: None }, Kind::Version),
+            _ => return,
+        };
+        let record = record_of(change, event);
+        self.records.push(Entry { record, kind });
     }
 
     /// Records new files that still have their first name.
     pub(super) fn settle(&mut self, now: u64) {
-        for record in std::mem::take(&mut self.new).into_values() {
-            self.offer(record, now);
+        for entry in std::mem::take(&mut self.new).into_values() {
+            self.offer(entry, now);
         }
     }
 
     /// Records a version unless its file changes too often.
-    fn offer(&mut self, record: Record, now: u64) {
-        let known = self.known(&record.path, now);
-        if known.spend(now) {
-            self.add(record, now);
-        } else {
-            known.is_thinned = true;
+    fn offer(&mut self, mut entry: Entry, now: u64) {
+        let known = self.known(&entry.record.path, now);
+        if known.credit.spend(now) {
+            self.add(entry, now);
+        } else if !std::mem::replace(&mut known.is_thinned, true) {
+            (entry.kind, entry.record.event) = (Kind::Gap, Event::Removed { to: None });
+            self.records.push(entry);
         }
     }
 
@@ -189,7 +263,7 @@ impl Keeper {
             return lasted || !is_blank(before);
         };
         if known.content == Some(fingerprint(&before.data())) {
-            return false;
+            return known.segment != self.segment;
         }
         let is_last = change.after.is_none() && known.content.is_some();
         lasted || is_last || !known.is_thinned && !is_blank(before)
@@ -202,22 +276,14 @@ impl Keeper {
         if known.content.is_none() {
             return;
         }
-        let record = Record {
-            path: change.path.clone(),
-            version: change.root.version,
-            time: change.root.mtime,
-            node: change.root.writer,
-            author: change.author,
-            event: Event::Removed {
-                to: change.moved.clone(),
-            },
-        };
-        self.add(record, now);
+        let to = change.moved.clone();
+        let (record, kind) = (record_of(change, Event::Removed { to }), Kind::Version);
+        self.add(Entry { record, kind }, now);
     }
 
-    fn add(&mut self, record: Record, now: u64) {
-        self.note(&record, now);
-        self.records.push(record);
+    fn add(&mut self, entry: Entry, now: u64) {
+        self.note(&entry.record, now);
+        self.records.push(entry);
     }
 
     fn note(&mut self, record: &Record, now: u64) {
@@ -234,18 +300,26 @@ fn is_blank(entry: &TreeEntry) -> bool {
     entry.size() == 0 && entry.version == entry.inode.0
 }
 
-/// The record of an entry whose author is unknown.
-fn record_of(path: &Bytes, entry: &Arc<TreeEntry>) -> Record {
-    Record {
-        path: path.clone(),
-        version: entry.version,
-        time: entry.mtime,
-        node: entry.writer,
-        author: None,
-        event: Event::Written {
-            data: entry.data(),
-            from: None,
+/// The record of a version that is being replaced.
+fn saved(path: &Bytes, entry: &TreeEntry) -> Entry {
+    Entry {
+        record: Record::of(path, entry),
+        kind: if is_blank(entry) {
+            Kind::Creation
+        } else {
+            Kind::Version
         },
+    }
+}
+
+fn record_of(change: &FileChange, event: Event) -> Record {
+    Record {
+        path: change.path.clone(),
+        version: change.root.version,
+        time: change.root.mtime,
+        node: change.root.writer,
+        author: change.author,
+        event,
     }
 }
 
@@ -253,7 +327,7 @@ fn record_of(path: &Bytes, entry: &Arc<TreeEntry>) -> Record {
 mod tests {
     use super::*;
     use crate::{
-        dcdb::{Applied, Author, Step},
+        dcdb::{Applied, Step},
         history::{changes::Published, record::Records},
         memdb::{Op, Stamp, Tree},
     };
@@ -318,9 +392,10 @@ mod tests {
         fn records(&mut self) -> String {
             self.keeper.settle(self.now.into());
             let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
-            let word = |record: Record| {
+            let word = |Entry { record, kind }| {
                 let path = text(&record.path);
                 match record.event {
+                    _ if kind == Kind::Gap => format!("{path}..."),
                     Event::Written { data, from: None } => format!("{path}={}", text(&data)),
                     Event::Written {
                         data,
@@ -364,6 +439,15 @@ mod tests {
     }
 
     #[test]
+    fn new_file_that_is_moved_aside_keeps_its_version() {
+        let mut node = Node::default();
+        node.write("f", "1");
+        node.rename("f", "f~");
+        node.write("f", "2");
+        assert_eq!(node.records(), "f~=1 f=1 f>f~ f=2");
+    }
+
+    #[test]
     fn busy_file_keeps_first_and_last_versions() {
         let mut node = Node::default();
         let mut kept = Vec::new();
@@ -373,7 +457,7 @@ mod tests {
             node.write("status", &round.to_string());
             kept.push(node.records());
         }
-        let count = |kept: &[String]| kept.iter().filter(|word| !word.is_empty()).count();
+        let count = |kept: &[String]| kept.iter().filter(|word| word.contains('=')).count();
         assert_eq!(count(&kept[..20]), 20);
         assert_eq!(count(&kept[20..]), 5);
         node.now += 600;
@@ -385,6 +469,29 @@ mod tests {
         node.records();
         node.remove("status");
         assert_eq!(node.records(), "status=29 -status");
+    }
+
+    #[test]
+    fn end_of_a_series_is_kept_and_its_gap_is_marked() {
+        let mut node = Node::default();
+        for round in 1..=30 {
+            node.write("f", &round.to_string());
+        }
+        assert!(node.records().ends_with(" f=19 f=20 f..."));
+        node.now += 15;
+        node.write("f", "mistake");
+        assert_eq!(node.records(), "f=30 f=mistake");
+    }
+
+    #[test]
+    fn each_segment_has_the_versions_that_its_changes_replace() {
+        let mut node = Node::default();
+        node.write("f", "1");
+        node.records();
+        node.keeper.begin_segment(5, 0);
+        node.write("f", "2");
+        node.write("f", "3");
+        assert_eq!(node.records(), "f=1 f=2 f=3");
     }
 
     #[test]

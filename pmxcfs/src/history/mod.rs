@@ -7,16 +7,20 @@
 //! | `keeper` | which versions are kept |
 //! | `record` | encoding of one version |
 //! | `segments` | the files of the log, in the directory `history` next to the database |
+//! | `timeline` | what each path had at each time |
+//! | `forget` | requests to remove a path from the history of all nodes |
 //!
 //! Invariant: only the thread of [`History`] waits for the disk. If that is full or too slow, the
 //! history has gaps, and no change of a file fails or waits. Nothing is synced: what a power failure
 //! takes from the log is in the database, unless it was replaced in the last seconds.
 
 mod changes;
+pub(crate) mod forget;
 mod keeper;
 mod queue;
 mod record;
 mod segments;
+mod timeline;
 
 use std::{
     collections::BTreeSet,
@@ -24,25 +28,42 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, OnceLock,
         mpsc::{Receiver, RecvTimeoutError, channel, sync_channel},
     },
     thread,
     time::Duration,
 };
 
-use self::{keeper::Keeper, queue::Queue, segments::Segments};
+use self::{
+    forget::{Answerer, Unsent},
+    keeper::Keeper,
+    queue::Queue,
+    segments::Segments,
+};
+pub(crate) use self::{
+    record::{Entry, Kind},
+    timeline::{Line, Moment, State, Timeline},
+};
 pub use self::{
     record::{Event, Record},
     segments::Limits,
 };
-use crate::{clock, dcdb::Observer, reports::Reports};
+use crate::{
+    clock,
+    dcdb::{Backend, Observer},
+    memdb::Tree,
+    reports::Reports,
+};
 
 /// How long the end of the daemon waits until everything is recorded.
 const STOP_PATIENCE: Duration = Duration::from_secs(2);
 
 /// How long a reader waits for changes that the daemon is recording.
-const READ_PATIENCE: Duration = Duration::from_secs(2);
+const READ_PATIENCE: Duration = Duration::from_secs(10);
+
+/// After this time, an answer that could not be written is tried again.
+const ANSWER_RETRY: Duration = Duration::from_secs(1);
 
 /// Most bytes of content that are recorded when another node's tree replaces the whole tree. The old
 /// database is backed up then, if it had changes that other nodes lack.
@@ -57,6 +78,7 @@ fn directory(database: &Path) -> PathBuf {
 #[derive(Debug)]
 pub struct History {
     queue: Arc<Queue>,
+    answerer: Arc<OnceLock<Answerer>>,
     end: Receiver<()>,
 }
 
@@ -70,20 +92,38 @@ impl History {
         segments::create_directory(&dir)?;
         let queue = Arc::new(Queue::new(File::open(&dir)?));
         let (alive, end) = channel();
+        let answerer = Arc::default();
         let mut writer = Writer {
+            database: database.to_path_buf(),
+            answerer: Arc::clone(&answerer),
+            gap: None,
+            unsent: Unsent::new(),
             queue: Arc::clone(&queue),
             keeper: Keeper::default(),
-            segments: Segments::new(dir.clone(), limits),
+            segments: Segments::new(dir, limits),
             lost: Reports::default(),
         };
         thread::Builder::new()
             .name("pmxcfs-history".to_owned())
             .spawn(move || {
-                writer.learn(&dir);
+                writer.learn();
                 writer.run();
                 drop(alive);
             })?;
-        Ok(Self { queue, end })
+        Ok(Self {
+            queue,
+            answerer,
+            end,
+        })
+    }
+
+    /// Carries out `pmxcfs history forget` from now on, and answers it as `node`.
+    pub(crate) fn answer_as(&self, node: &str, mountpoint: &Path, backend: &Arc<dyn Backend>) {
+        self.answerer.get_or_init(|| Answerer {
+            backend: Arc::downgrade(backend),
+            node: node.to_owned(),
+            mountpoint: mountpoint.to_path_buf(),
+        });
     }
 
     /// What must be notified of published trees.
@@ -105,6 +145,11 @@ impl Drop for History {
 }
 
 struct Writer {
+    database: PathBuf,
+    answerer: Arc<OnceLock<Answerer>>,
+    /// When changes were last lost, if the log does not say so yet.
+    gap: Option<u32>,
+    unsent: Unsent,
     queue: Arc<Queue>,
     keeper: Keeper,
     segments: Segments,
@@ -113,8 +158,8 @@ struct Writer {
 
 impl Writer {
     /// Learns what is recorded already. What cannot be read counts as missing.
-    fn learn(&mut self, dir: &Path) {
-        let now = clock::steady_seconds();
+    fn learn(&mut self) {
+        let (dir, now) = (&directory(&self.database), clock::steady_seconds());
         for number in segments::numbers(dir).unwrap_or_default() {
             for record in segments::read(dir, number).into_iter().flatten() {
                 self.keeper.learn(&record, number, now);
@@ -123,9 +168,11 @@ impl Writer {
     }
 
     fn run(&mut self) {
-        while let Some((steps, mut lost)) = self.queue.take() {
-            let now = clock::steady_seconds();
-            for step in steps {
+        // The last tree, while answers to its requests are unsent.
+        let mut asking = None;
+        while let Some(steps) = self.queue.take(asking.as_ref().map(|_| ANSWER_RETRY)) {
+            let (now, mut lost) = (clock::steady_seconds(), 0);
+            for step in &steps {
                 for change in step.changes() {
                     self.keeper.change(&change, step.is_transfer(), now);
                 }
@@ -134,6 +181,9 @@ impl Writer {
                 }
             }
             self.keeper.settle(now);
+            if lost > 0 {
+                self.gap = Some(clock::unix_seconds_u32());
+            }
             let written = self.write();
             self.queue.recorded();
             let reason = match written {
@@ -146,19 +196,49 @@ impl Writer {
             if let Some(count) = self.lost.add(clock::monotonic(), lost) {
                 tracing::warn!("the history of files lacks {count} changes: {reason}");
             }
+            asking = steps.last().map(|last| Arc::clone(&last.new)).or(asking);
+            if let Some(tree) = &asking {
+                self.forget(tree);
+            }
+            asking.take_if(|_| self.unsent.is_empty());
+        }
+    }
+
+    /// Carries out the open requests of a tree whose changes are recorded.
+    fn forget(&mut self, tree: &Tree) {
+        let answerer = Arc::clone(&self.answerer);
+        let Some(answerer) = answerer.get() else {
+            return;
+        };
+        let mut earlier = std::mem::take(&mut self.unsent);
+        for (path, answer) in answerer.requests(tree) {
+            let text = earlier.remove(&answer).unwrap_or_else(|| {
+                let log = read(&directory(&self.database));
+                let selector = log.map(|log| forget::selector(&log, &path));
+                let removed = selector.and_then(|selector| self.segments.remove(selector));
+                self.keeper = Keeper::default();
+                self.learn();
+                answerer.answer(&path, &self.database, removed)
+            });
+            if !answerer.send(&answer, &text) {
+                self.unsent.insert(answer, text);
+            }
         }
     }
 
     /// Writes the records of a round. Returns the cause of a failure with the number of lost records.
     fn write(&mut self) -> Result<(), (io::Error, u64)> {
-        let records = self.keeper.take_records();
+        let mut records = self.keeper.take_records();
+        let count = records.len() as u64;
+        records.extend(self.gap.take().map(Entry::gap_until));
         self.append(&records).map_err(|error| {
+            self.gap = Some(clock::unix_seconds_u32());
             self.keeper.forget(&records);
-            (error, records.len() as u64)
+            (error, count)
         })
     }
 
-    fn append(&mut self, records: &[Record]) -> io::Result<()> {
+    fn append(&mut self, records: &[Entry]) -> io::Result<()> {
         let now = clock::unix_seconds();
         for record in records {
             if let Some((segment, oldest)) = self.segments.append(record, now)? {
@@ -175,6 +255,13 @@ impl Writer {
 /// # Errors
 /// If the log cannot be read. A database without a history has no versions.
 pub fn versions(database: &Path, path: &[u8]) -> io::Result<Vec<Record>> {
+    let entries = entries(database)?.into_iter();
+    let versions = entries.filter(|it| it.kind != Kind::Gap && it.record.path == path);
+    Ok(versions.map(|entry| entry.record).collect())
+}
+
+/// Like [`versions`], for the whole log.
+pub(crate) fn entries(database: &Path) -> io::Result<Vec<Entry>> {
     let dir = directory(database);
     let lock = match File::open(&dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -184,20 +271,26 @@ pub fn versions(database: &Path, path: &[u8]) -> io::Result<Vec<Record>> {
     thread::spawn(move || drop(done.try_send(lock.lock_shared())));
     // After that time, the versions until then are shown.
     wait.recv_timeout(READ_PATIENCE).unwrap_or(Ok(()))?;
-    // A version can be recorded again after a fault.
+    let mut entries = read(&dir)?;
+    // A version can be recorded again, in a later segment or after a fault.
     let mut seen = BTreeSet::new();
-    let mut is_wanted = |record: &Record| {
-        record.path == path && seen.insert((record.version, record.fingerprint()))
-    };
-    let mut versions = Vec::new();
-    for number in segments::numbers(&dir)? {
-        match segments::read(&dir, number) {
+    entries.retain(|Entry { record, kind }| {
+        *kind == Kind::Gap
+            || seen.insert((record.path.clone(), record.version, record.fingerprint()))
+    });
+    Ok(entries)
+}
+
+fn read(dir: &Path) -> io::Result<Vec<Entry>> {
+    let mut entries = Vec::new();
+    for number in segments::numbers(dir)? {
+        match segments::read(dir, number) {
             // The daemon has just deleted it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            records => versions.extend(records?.filter(&mut is_wanted)),
+            records => entries.extend(records?),
         }
     }
-    Ok(versions)
+    Ok(entries)
 }
 
 #[cfg(test)]
@@ -210,7 +303,7 @@ mod tests {
     use super::*;
     use crate::{
         dcdb::{Applied, Step},
-        memdb::{Op, Stamp, Tree},
+        memdb::{Op, Stamp},
     };
 
     const LIMITS: Limits = Limits {
@@ -268,6 +361,6 @@ mod tests {
             thread::yield_now();
         }
         assert!(is_kept(0));
-        assert!(!is_kept(queue::STEPS_MAX), "no room for it");
+        assert!(is_kept(queue::STEPS_MAX), "joined to the last step");
     }
 }

@@ -12,7 +12,8 @@ use crate::{
     memdb::Tree,
 };
 
-/// Limits of the queue: published trees, and bytes of file content that only they may hold.
+/// Limits of the queue: published trees, and bytes of file content that only they may hold. Beyond
+/// them, further steps are joined to the last.
 pub(super) const STEPS_MAX: usize = 4096;
 const BYTES_MAX: usize = 32 << 20;
 /// Beyond this part of the limits, the thread starts at once.
@@ -24,7 +25,6 @@ const GATHER: Duration = Duration::from_millis(250);
 struct State {
     steps: Vec<Published>,
     bytes: usize,
-    dropped: u64,
     /// Whether there are changes that no reader of the log can see yet.
     is_behind: bool,
     closed: bool,
@@ -58,23 +58,31 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for changes, and then a moment for more. Returns them with the number of those for which
-    /// there was no room; `None` once the queue is closed and empty.
-    pub(super) fn take(&self) -> Option<(Vec<Published>, u64)> {
-        let waited = self
-            .changed
-            .wait_while(self.lock(), |state| state.steps.is_empty() && !state.closed);
-        let state = waited.unwrap_or_else(PoisonError::into_inner);
+    /// Waits for changes, up to `timeout`, and then a moment for more. `None` once the queue is closed
+    /// and empty.
+    pub(super) fn take(&self, timeout: Option<Duration>) -> Option<Vec<Published>> {
+        let is_idle = |state: &mut State| state.steps.is_empty() && !state.closed;
+        let state = match timeout {
+            Some(timeout) => {
+                let waited = self
+                    .changed
+                    .wait_timeout_while(self.lock(), timeout, is_idle);
+                waited.unwrap_or_else(PoisonError::into_inner).0
+            }
+            None => {
+                let waited = self.changed.wait_while(self.lock(), is_idle);
+                waited.unwrap_or_else(PoisonError::into_inner)
+            }
+        };
         let waited = self
             .changed
             .wait_timeout_while(state, GATHER, |state| !state.is_urgent());
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
-        if state.steps.is_empty() {
+        if state.steps.is_empty() && state.closed {
             return None;
         }
         state.bytes = 0;
-        let dropped = std::mem::take(&mut state.dropped);
-        Some((std::mem::take(&mut state.steps), dropped))
+        Some(std::mem::take(&mut state.steps))
     }
 
     /// Everything that was taken is in the log.
@@ -103,8 +111,10 @@ impl Observer for Queue {
         };
         let published = Published::new(old, new, step);
         let mut state = self.lock();
-        if state.steps.len() >= STEPS_MAX || state.bytes + bytes > BYTES_MAX {
-            state.dropped += 1;
+        let is_full = state.steps.len() >= STEPS_MAX || state.bytes + bytes > BYTES_MAX;
+        if is_full && let Some(last) = state.steps.last_mut() {
+            // What a mass of changes replaces is what will be asked for.
+            last.join(published);
             return;
         }
         let was_urgent = state.is_urgent();

@@ -7,7 +7,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 
 use crate::{
     dcdb::Author,
-    memdb::MAX_FILE_SIZE,
+    memdb::{MAX_FILE_SIZE, TreeEntry},
     wire::{DecodeError, Reader, length_field, size_of_field},
 };
 
@@ -16,6 +16,9 @@ const MARK: [u8; 4] = *b"\xf1hv1";
 const REMOVED: u8 = 1;
 const MOVED: u8 = 2;
 const AUTHOR: u8 = 4;
+const CREATED: u8 = 8;
+/// The path of a gap starts with this byte. No file has it, so older readers ignore the record.
+const GAP: &[u8] = b"\0";
 /// Most bytes of a record besides the content of the file: two paths, each as long as a tree of
 /// usual depth allows.
 const HEAD_MAX: usize = 1 << 20;
@@ -68,9 +71,76 @@ pub struct Record {
     pub event: Event,
 }
 
-impl Record {
+/// What a record stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Version,
+    /// A version before which the path had no file.
+    Creation,
+    /// The first of one or more versions that were left out. With an empty path: changes of any file
+    /// may be missing up to this time.
+    Gap,
+}
+
+/// A record in the log. The path of a directory ends in a slash.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Entry {
+    pub(crate) record: Record,
+    pub(crate) kind: Kind,
+}
+
+impl Entry {
+    /// Says that changes up to `time` may be missing.
+    pub(super) fn gap_until(time: u32) -> Self {
+        let record = Record {
+            path: Bytes::new(),
+            version: 0,
+            time,
+            node: 0,
+            author: None,
+            event: Event::Removed { to: None },
+        };
+        let kind = Kind::Gap;
+        Self { record, kind }
+    }
+
     /// Appends the record to `out`.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        self.record.encode(self.kind, out);
+    }
+
+    fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let is_creation = bytes.first().is_some_and(|flags| flags & CREATED != 0);
+        let mut record = Record::decode(bytes)?;
+        let kind = if record.path.starts_with(GAP) {
+            record.path.advance(GAP.len());
+            Kind::Gap
+        } else if is_creation {
+            Kind::Creation
+        } else {
+            Kind::Version
+        };
+        Ok(Self { record, kind })
+    }
+}
+
+impl Record {
+    /// The record of a file whose author is unknown.
+    pub(super) fn of(path: &Bytes, entry: &TreeEntry) -> Self {
+        Self {
+            path: path.clone(),
+            version: entry.version,
+            time: entry.mtime,
+            node: entry.writer,
+            author: None,
+            event: Event::Written {
+                data: entry.data(),
+                from: None,
+            },
+        }
+    }
+
+    fn encode(&self, kind: Kind, out: &mut Vec<u8>) {
         let (moved, data, removed) = match &self.event {
             Event::Written { data, from } => (from, &data[..], 0),
             Event::Removed { to } => (to, &[][..], REMOVED),
@@ -80,7 +150,12 @@ impl Record {
         out.put_u64_le(0);
         let start = out.len();
         let flag = |is_set: bool, flag| if is_set { flag } else { 0 };
-        out.put_u8(removed | flag(moved.is_some(), MOVED) | flag(self.author.is_some(), AUTHOR));
+        out.put_u8(
+            removed
+                | flag(moved.is_some(), MOVED)
+                | flag(self.author.is_some(), AUTHOR)
+                | flag(kind == Kind::Creation, CREATED),
+        );
         out.put_u64_le(self.version);
         out.put_u32_le(self.time);
         out.put_u32_le(self.node);
@@ -88,7 +163,10 @@ impl Record {
             out.put_u32_le(author.uid);
             put_field(out, author.command());
         }
-        put_field(out, &self.path);
+        match kind {
+            Kind::Gap => put_field(out, &[GAP, &self.path].concat()),
+            _ => put_field(out, &self.path),
+        }
         if let Some(moved) = moved {
             put_field(out, moved);
         }
@@ -153,7 +231,7 @@ fn field(reader: &mut Reader) -> Result<Bytes, DecodeError> {
 
 /// The records in the content of a log file, in order; damaged ones are left out.
 #[derive(Debug)]
-pub struct Records {
+pub(super) struct Records {
     rest: Bytes,
     damaged: usize,
 }
@@ -167,7 +245,7 @@ impl Records {
     }
 
     /// The record at the current position, and its length.
-    fn first(&mut self) -> Option<(Record, usize)> {
+    fn first(&mut self) -> Option<(Entry, usize)> {
         let mut reader = Reader::new(self.rest.slice(MARK.len()..));
         let (len, sum) = (size_of_field(reader.u32().ok()?), reader.u32().ok()?);
         let is_possible = len <= HEAD_MAX + size_of_field(MAX_FILE_SIZE);
@@ -176,15 +254,15 @@ impl Records {
             self.damaged += len;
             return None;
         }
-        let record = Record::decode(bytes).ok()?;
+        let record = Entry::decode(bytes).ok()?;
         Some((record, self.rest.len() - reader.remaining()))
     }
 }
 
 impl Iterator for Records {
-    type Item = Record;
+    type Item = Entry;
 
-    fn next(&mut self) -> Option<Record> {
+    fn next(&mut self) -> Option<Entry> {
         while self.damaged < DAMAGED_MAX {
             let mut starts = self.rest.windows(MARK.len());
             let start = starts.position(|bytes| bytes == MARK)?;
@@ -209,7 +287,7 @@ mod tests {
         vec(any::<u8>(), 0..most).prop_map(Bytes::from)
     }
 
-    fn record() -> impl Strategy<Value = Record> {
+    fn record() -> impl Strategy<Value = Entry> {
         let event = prop_oneof![
             (bytes(300), option::of(bytes(9)))
                 .prop_map(|(data, from)| Event::Written { data, from }),
@@ -218,14 +296,19 @@ mod tests {
         let author = (any::<u32>(), "[a-z]{0,15}");
         let author =
             option::of(author).prop_map(|it| it.map(|it| Author::new(it.0, it.1.as_bytes())));
-        (bytes(20), any::<(u64, u32, u32)>(), author, event).prop_map(
-            |(path, (version, time, node), author, event)| Record {
-                path,
-                version,
-                time,
-                node,
-                author,
-                event,
+        let kind = prop_oneof![Just(Kind::Version), Just(Kind::Creation), Just(Kind::Gap)];
+        let path = vec(1u8.., 0..20).prop_map(Bytes::from);
+        (path, any::<(u64, u32, u32)>(), author, event, kind).prop_map(
+            |(path, (version, time, node), author, event, kind)| Entry {
+                record: Record {
+                    path,
+                    version,
+                    time,
+                    node,
+                    author,
+                    event,
+                },
+                kind,
             },
         )
     }

@@ -1,5 +1,5 @@
 //! The files of the log. Each is named by the time of its first record, so that old records are
-//! deleted with their file and nothing is rewritten.
+//! deleted with their file; only a request to forget a path rewrites any.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -10,7 +10,7 @@ use std::{
 
 use nix::sys::statvfs::fstatvfs;
 
-use super::record::{Record, Records};
+use super::record::{Entry, Record, Records};
 
 /// Number of files that share the limits.
 const SEGMENTS: u64 = 8;
@@ -86,7 +86,7 @@ impl Segments {
 
     /// Appends a record; `now` is in seconds since 1970. Returns the numbers of the segment and of
     /// the oldest one if a new segment was begun.
-    pub(super) fn append(&mut self, record: &Record, now: u64) -> io::Result<Option<(u64, u64)>> {
+    pub(super) fn append(&mut self, record: &Entry, now: u64) -> io::Result<Option<(u64, u64)>> {
         let begun = match &self.current {
             Some(current) if !self.is_full(current, now) => None,
             _ => Some(self.begin(now)?),
@@ -115,6 +115,25 @@ impl Segments {
         }
         current.len += buffer.len() as u64;
         Ok(())
+    }
+
+    /// Removes records, and whatever is damaged, from all segments; durable on return.
+    pub(super) fn remove(&mut self, is_unwanted: impl Fn(&Record) -> bool) -> io::Result<()> {
+        self.current = None;
+        for number in numbers(&self.dir)? {
+            let mut kept = Vec::new();
+            for entry in read(&self.dir, number)?.filter(|it| !is_unwanted(&it.record)) {
+                entry.encode(&mut kept);
+            }
+            let target = path(&self.dir, number);
+            if kept.len() as u64 != target.metadata()?.len() {
+                let mut new = tempfile::NamedTempFile::new_in(&self.dir)?;
+                new.write_all(&kept)?;
+                new.as_file().sync_all()?;
+                new.persist(target)?;
+            }
+        }
+        File::open(&self.dir)?.sync_all()
     }
 
     fn is_full(&self, current: &Segment, now: u64) -> bool {
@@ -152,7 +171,7 @@ impl Segments {
     }
 
     /// Deletes segments beyond the limits, and returns the number of the oldest that is left.
-    fn delete_old(&self, now: u64) -> io::Result<u64> {
+    fn delete_old(&mut self, now: u64) -> io::Result<u64> {
         let numbers = numbers(&self.dir)?;
         let sizes: Vec<u64> = numbers
             .iter()
@@ -167,6 +186,9 @@ impl Segments {
             }
             fs::remove_file(path(&self.dir, numbers[at]))?;
             total -= sizes[at];
+            // A segment has the number of a later second if several were begun in one.
+            let end = u32::try_from(now.min(*next)).unwrap_or(u32::MAX);
+            Entry::gap_until(end).encode(&mut self.buffer);
         }
         Ok(numbers.last().copied().unwrap_or_default())
     }
@@ -179,15 +201,15 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::history::record::Event;
+    use crate::history::record::{Event, Kind};
 
     const LIMITS: Limits = Limits {
         size: 80_000,
         age: 8000,
     };
 
-    fn record(version: u64) -> Record {
-        Record {
+    fn record(version: u64) -> Entry {
+        let record = Record {
             path: Bytes::from_static(b"f"),
             version,
             time: 0,
@@ -197,13 +219,16 @@ mod tests {
                 data: vec![b'x'; 1000].into(),
                 from: None,
             },
-        }
+        };
+        let kind = Kind::Version;
+        Entry { record, kind }
     }
 
     fn versions(dir: &Path) -> Vec<u64> {
         let numbers = numbers(dir).unwrap().into_iter();
         let records = numbers.flat_map(|number| read(dir, number).unwrap());
-        records.map(|record| record.version).collect()
+        let versions = records.filter(|entry| entry.kind != Kind::Gap);
+        versions.map(|entry| entry.record.version).collect()
     }
 
     #[test]
@@ -257,5 +282,7 @@ mod tests {
             log.flush().unwrap();
         }
         assert_eq!(versions(dir.path()), (12..=20).collect::<Vec<_>>());
+        let gap = read(dir.path(), 20_000).unwrap().next();
+        assert_eq!(gap, Some(Entry::gap_until(12_000)));
     }
 }

@@ -27,8 +27,8 @@ pub use load::{LoadIssue, LoadProblem, RowRef, VIRTUAL_NAMES};
 pub use lock::{LOCK_LIFETIME_SECS, LockTable, is_lock_path, lock_name};
 pub use observed::{OBSERVED_PATHS, ObservedCounters};
 pub use op::{Change, LockEffect, Op, OpError, Outcome, Stamp};
-pub(crate) use path::through_links;
 pub use path::{components, join, printable, split};
+pub(crate) use path::{inside, through_links};
 pub use tree::{Root, Tree};
 
 #[cfg(test)]

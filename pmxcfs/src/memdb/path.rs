@@ -40,6 +40,14 @@ pub fn join(dir: &[u8], name: &[u8]) -> Vec<u8> {
     [dir, b"/", name].concat()
 }
 
+/// The rest of a path that is `dir` or below it.
+pub(crate) fn inside<'a>(path: &'a [u8], dir: &[u8]) -> Option<&'a [u8]> {
+    match path.strip_prefix(dir)? {
+        rest if rest.is_empty() || dir.is_empty() => Some(rest),
+        rest => rest.strip_prefix(b"/"),
+    }
+}
+
 /// Where a path leads in the mount of `node`, whose links `local`, `qemu-server`, `lxc` and `openvz`
 /// point into the directory of that node.
 pub(crate) fn through_links(path: &[u8], node: &[u8]) -> Vec<u8> {

@@ -15,9 +15,10 @@ use corosync_lite::text;
 
 use super::{
     Database, diff,
-    inspect::{tree, utc},
+    inspect::tree,
     mount::{Mount, confirm, is_absent, order},
-    tree_path,
+    paths::tree_path,
+    time::utc,
 };
 use crate::{
     clock,
@@ -171,9 +172,14 @@ pub(super) fn run(action: &ConflictAction, out: &mut dyn Write) -> Result<()> {
 
 /// The conflicts with these IDs, or at or below these paths; all if there are none.
 fn select(mut conflicts: Vec<Conflict>, names: &[OsString]) -> Result<Vec<Conflict>> {
-    let names: Vec<_> = names.iter().map(|name| tree_path(name)).collect();
+    let node = crate::daemon::node_name()?;
+    let exists = |name: &[u8]| conflicts.iter().any(|conflict| conflict.matches(name));
+    let names: Vec<_> = names
+        .iter()
+        .map(|name| tree_path(name, &node, exists))
+        .collect();
     for name in &names {
-        if !conflicts.iter().any(|conflict| conflict.matches(name)) {
+        if !exists(name) {
             bail!(
                 "there is no conflict '{}'; 'pmxcfs conflicts' lists them",
                 printable(name)

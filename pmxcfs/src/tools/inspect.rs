@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ffi::OsStr, io::Write, path::Path};
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{Database, EXIT_ODD, EXIT_REFUSED, tree_path};
+use super::{Database, EXIT_ODD, EXIT_REFUSED, paths::tree_path, time::utc};
 use crate::{
     fs::{dir_mode, file_mode},
     memdb::{Inode, RowRef, Tree, TreeEntry, join, printable},
@@ -135,7 +135,12 @@ pub(super) fn list(
 ) -> Result<()> {
     let content = database.content()?;
     content.warn(database);
-    list_tree(&content.tree, &tree_path(path), is_recursive, out)?;
+    list_tree(
+        &content.tree,
+        &tree_path(path, &database.node, |it| content.tree.lookup(it).is_some()),
+        is_recursive,
+        out,
+    )?;
     content.check_whole(database)
 }
 
@@ -188,30 +193,10 @@ fn line(tree: &Tree, entry: &TreeEntry, with_path: bool, out: &mut dyn Write) ->
     Ok(writeln!(out, "{kind}{bits} {size:>8} {time} {name}")?)
 }
 
-/// Formats a time in UTC.
-pub(super) fn utc(seconds: u32) -> String {
-    let (days, rest) = (seconds / 86_400, seconds % 86_400);
-    // If years start in March, the leap day is the last day of the year.
-    let days = days + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (month, next) = if month < 10 {
-        (month + 3, 0)
-    } else {
-        (month - 9, 1)
-    };
-    let year = year + era * 400 + next;
-    let (hour, minute, second) = (rest / 3600, rest / 60 % 60, rest % 60);
-    format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}Z")
-}
-
 pub(super) fn print(database: &Database, path: &OsStr, out: &mut dyn Write) -> Result<()> {
     let content = database.content()?;
     content.warn(database);
-    let path = &tree_path(path)[..];
+    let path = &tree_path(path, &database.node, |it| content.tree.lookup(it).is_some())[..];
     match content.tree.lookup(path) {
         None => bail!("cannot print '{}': no such file", printable(path)),
         Some(Some(file)) if content.cut.contains(&file.inode) => {
@@ -225,21 +210,3 @@ pub(super) fn print(database: &Database, path: &OsStr, out: &mut dyn Write) -> R
 
 /// Longer paths are truncated at the start.
 const DEEPEST_SHOWN: usize = 64;
-
-#[cfg(test)]
-mod tests {
-    use super::utc;
-
-    #[test]
-    fn utc_handles_leap_years() {
-        for (seconds, text) in [
-            (0, "1970-01-01 00:00:00Z"),
-            (951_782_400, "2000-02-29 00:00:00Z"),
-            (1_700_000_000, "2023-11-14 22:13:20Z"),
-            (4_107_542_399, "2100-02-28 23:59:59Z"),
-            (4_107_542_400, "2100-03-01 00:00:00Z"),
-        ] {
-            assert_eq!(utc(seconds), text);
-        }
-    }
-}

@@ -12,13 +12,14 @@ mod history;
 mod inspect;
 mod mount;
 mod output;
+mod paths;
 mod repair;
 mod replace;
+mod rollback;
+mod time;
 
 use std::{
-    ffi::OsStr,
     io::{self, Write as _},
-    os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -29,7 +30,6 @@ use corosync_lite::text;
 pub use self::conflicts::count as count_conflicts;
 use crate::{
     daemon::{Command, cli::EXIT_FAILURE, node_name},
-    memdb::components,
     store::{self, DB_FILE, InstanceLock, LockError, Report, StoreError},
 };
 
@@ -65,9 +65,7 @@ impl Database {
     }
 
     fn check(&self) -> Result<Report, StoreError> {
-        let host_conf = self
-            .is_own
-            .then_some(Path::new("/etc/corosync/corosync.conf"));
+        let host_conf = self.is_own.then_some(Path::new(mount::HOST_CONF));
         store::check_on(&self.path, host_conf)
     }
 
@@ -175,30 +173,4 @@ pub fn run(command: &Command) -> u8 {
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
     let cause = error.root_cause().downcast_ref::<io::Error>();
     cause.is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
-}
-
-/// The path as the tree has it, also for one in the usual mount.
-fn tree_path(path: &OsStr) -> Vec<u8> {
-    let path = path.as_bytes();
-    let inside = path.strip_prefix(b"/etc/pve");
-    let inside = inside.filter(|rest| rest.is_empty() || rest.starts_with(b"/"));
-    let names = components(inside.unwrap_or(path)).filter(|name| *name != b".");
-    names.collect::<Vec<_>>().join(&b'/')
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn paths_may_be_those_of_mount() {
-        for (given, path) in [
-            ("/etc/pve/nodes/n1", "nodes/n1"),
-            ("./nodes//n1/", "nodes/n1"),
-            ("/etc/pve", ""),
-            ("/etc/pvex", "etc/pvex"),
-        ] {
-            assert_eq!(tree_path(OsStr::new(given)), path.as_bytes(), "{given}");
-        }
-    }
 }

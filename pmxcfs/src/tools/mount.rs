@@ -2,6 +2,7 @@
 
 use std::{
     cmp::Reverse,
+    collections::BTreeMap,
     ffi::OsStr,
     fs::{self, File},
     io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _},
@@ -25,12 +26,17 @@ use crate::{
     },
 };
 
+/// The default mount point.
+pub(super) const USUAL: &str = "/etc/pve";
+/// The configuration that Corosync on this host runs with.
+pub(super) const HOST_CONF: &str = "/etc/corosync/corosync.conf";
+
 pub(super) fn is_mounted(mountpoint: &Path) -> bool {
     statfs(mountpoint).is_ok_and(|mounted| mounted.filesystem_type() == FUSE_SUPER_MAGIC)
 }
 
 /// Writes a file as one change. The file system reports some errors only when it is closed.
-pub(super) fn write(path: &Path, data: &[u8]) -> io::Result<()> {
+fn write(path: &Path, data: &[u8]) -> io::Result<()> {
     fs::create_dir_all(path.parent().unwrap_or(path))?;
     let mut file = File::create(path)?;
     file.write_all(data)?;
@@ -125,6 +131,19 @@ impl<'a> Mount<'a> {
         }
     }
 
+    /// The paths of all guests, by VMID.
+    pub(super) fn guests(&self) -> Result<BTreeMap<u32, Vec<u8>>> {
+        let list: serde_json::Value = serde_json::from_slice(self.read(b".vmlist")?.data())?;
+        let place = |(id, guest): (&String, &serde_json::Value)| {
+            let mut kinds = GuestKind::ALL.into_iter();
+            let folder = kinds.find(|kind| guest["type"] == kind.label())?.folder();
+            let path = format!("nodes/{}/{folder}/{id}.conf", guest["node"].as_str()?);
+            Some((id.parse().ok()?, path.into_bytes()))
+        };
+        let guests = list["ids"].as_object().into_iter().flatten();
+        Ok(guests.filter_map(place).collect())
+    }
+
     /// Where the guest that `path` configures is, if that is another path.
     pub(super) fn guest_elsewhere(&self, path: &[u8]) -> Result<Option<Vec<u8>>> {
         let Some(guest) = GuestPath::parse(path).filter(|_| !self.at(path).exists()) else {
@@ -187,19 +206,32 @@ impl<'a> Mount<'a> {
         Ok(())
     }
 
+    /// The `corosync.conf` of the tree; if that was deleted, the one of the host.
+    pub(super) fn active_conf(&self) -> Result<Vec<u8>> {
+        Ok(match self.read(CONF)? {
+            Version::Absent if self.0 == Path::new(USUAL) => {
+                fs::read(HOST_CONF).unwrap_or_default()
+            }
+            conf => conf.data().to_vec(),
+        })
+    }
+
     /// A `corosync.conf` as the cluster can take it: with a version above the active one.
     pub(super) fn next_conf(&self, version: &Version) -> Result<Vec<u8>> {
         let Version::File(text) = version else {
             bail!("the cluster needs it; 'pvecm leave' separates a node");
         };
-        let active = self.read(CONF)?;
-        let active = active.data();
+        let active = &self.active_conf()?[..];
         let [old, new] = [active, text].map(|text| confwatch::config_version(text).unwrap_or(0));
         if confwatch::with_version(text, old) == active {
             return Ok(active.to_vec());
         }
         let text = confwatch::with_version(text, new.max(old.saturating_add(1)));
-        confwatch::check(&text, Some(active), &node_name()?)?;
+        confwatch::check(
+            &text,
+            Some(active).filter(|it| !it.is_empty()),
+            &node_name()?,
+        )?;
         Ok(text)
     }
 }

@@ -71,7 +71,7 @@ fn fails(daemon: &Daemon, args: &[&str], words: &str) {
     assert!(text(&output).contains(words), "{}", text(&output));
 }
 
-fn conf(version: u32, token: u32) -> String {
+pub fn conf(version: u32, token: u32) -> String {
     let host = nix::unistd::gethostname().unwrap().into_string().unwrap();
     format!(
         "quorum {{\n provider: corosync_votequorum\n}}\ntotem {{\n cluster_name: c\n version: 2\n \
@@ -249,6 +249,5 @@ fn replace_makes_trees_equal_and_can_be_undone() {
         .unwrap();
     succeeds(&daemon, &["replace", copy, "--yes", "--with-corosync-conf"]);
     before.insert("corosync.conf".to_owned(), Some(conf(9, 3000)));
-    before.remove("nodes/n1/lrm_status");
     assert_eq!(content(&daemon), before);
 }

@@ -10,6 +10,7 @@ mod backups;
 mod common;
 mod conflicts;
 mod history;
+mod undo;
 
 use std::{
     fs,

@@ -10,7 +10,7 @@ use super::members::{Body, Member, Members, invalid};
 use crate::{
     memdb::{
         Content, Inode, MAX_FILE_SIZE, Name, Root, Tree, TreeEntry, VIRTUAL_NAMES, components,
-        join, printable, split, through_links,
+        inside, join, printable, split, through_links,
     },
     store::DB_FILE,
 };
@@ -100,14 +100,6 @@ fn outermost<'a>(dirs: BTreeSet<&'a [u8]>, what: &str) -> io::Result<Option<&'a 
             printable(first),
             printable(other)
         ))),
-    }
-}
-
-/// The rest of a path that is `dir` or below it.
-pub(super) fn inside<'a>(path: &'a [u8], dir: &[u8]) -> Option<&'a [u8]> {
-    match path.strip_prefix(dir)? {
-        rest if rest.is_empty() || dir.is_empty() => Some(rest),
-        rest => rest.strip_prefix(b"/"),
     }
 }
 

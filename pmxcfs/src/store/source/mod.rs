@@ -35,7 +35,7 @@ use super::{
     files::{new_scratch, sidecar, write_new},
     install::write_tree,
 };
-use crate::memdb::printable;
+use crate::memdb::{inside, printable};
 
 /// Most bytes of a database that is unpacked, or that has to be searched for rows.
 const DATABASE_MAX: u64 = 512 << 20;
@@ -212,7 +212,7 @@ impl Source {
         };
         let mut others = 0;
         for (path, member) in members {
-            if layout::inside(&path, &dir).is_some() || member.body == Body::Directory {
+            if inside(&path, &dir).is_some() || member.body == Body::Directory {
                 continue;
             }
             others += 1;

@@ -1,0 +1,57 @@
+//! `pmxcfs history`: lists, compares, restores and forgets earlier versions of files.
+
+mod file;
+mod forget;
+mod listing;
+mod past;
+mod restore;
+
+use std::{ffi::OsStr, io::Write};
+
+use anyhow::{Result, bail};
+
+use self::{file::Versions, past::Past};
+use super::{Database, mount::Mount};
+use crate::daemon::{HistoryAction, Named};
+
+pub(super) fn run(
+    path: Option<&OsStr>,
+    database: &Named,
+    action: Option<&HistoryAction>,
+    out: &mut dyn Write,
+) -> Result<()> {
+    let (typed, database) = match action {
+        None => (path.unwrap_or_default(), database),
+        Some(
+            HistoryAction::Show { path, database, .. }
+            | HistoryAction::Diff { path, database, .. }
+            | HistoryAction::Restore { path, database, .. }
+            | HistoryAction::Forget { path, database, .. },
+        ) => (path.as_os_str(), database),
+    };
+    let past = Past::read(&Database::new(database.path()))?;
+    let found = past.path(typed);
+    let file = || Versions::new(&past, &found);
+    match action {
+        None if path.is_none() => listing::recent(&past, out),
+        None if past.is_directory(&found) => listing::below(&past, &found, out),
+        None => file()?.list(out),
+        Some(HistoryAction::Show { version, .. }) => Ok(out.write_all(file()?.content(version)?)?),
+        Some(HistoryAction::Diff { version, .. }) => file()?.diff(version.as_deref(), out),
+        Some(HistoryAction::Restore {
+            version,
+            mountpoint,
+            to,
+            ..
+        }) => match (version.is_empty(), to.at.is_some() || to.before.is_some()) {
+            (false, false) => file()?.restore(version, mountpoint, to.dry_run, out),
+            (true, true) => restore::run(&past, &found, to, mountpoint, out),
+            _ => bail!(
+                "name one of a version, --at TIME and --before VERSION; 'pmxcfs history' lists them"
+            ),
+        },
+        Some(HistoryAction::Forget { yes, mount, .. }) => {
+            forget::run(&past, &found, &Mount::open(&mount.mountpoint)?, *yes, out)
+        }
+    }
+}

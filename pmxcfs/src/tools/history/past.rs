@@ -1,0 +1,179 @@
+//! The history of a node with its present tree, and how its entries are shown.
+
+use std::{cell::RefCell, collections::BTreeMap, ffi::OsStr, io::Write, ops::Bound};
+
+use anyhow::{Context as _, Result};
+use bytes::Bytes;
+use corosync_lite::config::Document;
+use nix::unistd::{Uid, User};
+
+use crate::{
+    confwatch,
+    history::{self, Entry, Event, Kind, Line, Timeline},
+    memdb::{Tree, printable},
+    tools::{Database, inspect, paths::tree_path, time::utc},
+};
+
+pub(super) struct Past {
+    pub(super) timeline: Timeline,
+    pub(super) tree: Tree,
+    node: String,
+    /// Names of the nodes by ID.
+    nodes: BTreeMap<u32, String>,
+    users: RefCell<BTreeMap<u32, String>>,
+}
+
+/// Version, time, node, user, command, size and a note.
+pub(super) type Row = [String; 7];
+
+impl Past {
+    pub(super) fn read(database: &Database) -> Result<Self> {
+        let log = history::entries(&database.path).context("cannot read the history")?;
+        // After the history, which may not be ahead of it.
+        let tree = match inspect::tree(database) {
+            Err(error) if log.is_empty() => return Err(error),
+            Err(error) => {
+                eprintln!("without the current version: {error:#}");
+                Tree::new()
+            }
+            Ok(tree) => tree,
+        };
+        let timeline = Timeline::new(log, &tree);
+        let mut nodes = node_names(&timeline);
+        nodes.insert(0, database.node.clone());
+        Ok(Self {
+            timeline,
+            tree,
+            node: database.node.clone(),
+            nodes,
+            users: RefCell::default(),
+        })
+    }
+
+    pub(super) fn path(&self, typed: &OsStr) -> Vec<u8> {
+        let exists =
+            |path: &[u8]| self.timeline.lines.contains_key(path) || self.is_directory(path);
+        tree_path(typed, &self.node, exists)
+    }
+
+    /// Whether a path is a directory, or was one and has no file.
+    pub(super) fn is_directory(&self, path: &[u8]) -> bool {
+        match self.tree.lookup(path) {
+            Some(entry) => entry.is_none_or(|entry| entry.is_dir()),
+            None => self.below(path).next().is_some(),
+        }
+    }
+
+    /// The lines of a directory and of all that was in it.
+    pub(super) fn below(&self, dir: &[u8]) -> impl Iterator<Item = (&Bytes, &Line)> {
+        let start = match dir {
+            [] => Vec::new(),
+            dir => [dir, b"/"].concat(),
+        };
+        let range = (Bound::Included(&start[..]), Bound::Unbounded);
+        let lines = self.timeline.lines.range::<[u8], _>(range);
+        lines.take_while(move |(path, _)| path.starts_with(&start))
+    }
+
+    /// `path` starts the note.
+    pub(super) fn row(
+        &self,
+        number: String,
+        entry: &Entry,
+        path: Option<&[u8]>,
+        is_current: bool,
+    ) -> Row {
+        let record = &entry.record;
+        let node = self.nodes.get(&record.node).cloned();
+        let user = record.author.map(|author| self.user(author.uid));
+        let command = record.author.map(|author| printable(author.command()));
+        let moved = |word, path: &Bytes| format!("moved {word} '{}'", printable(path));
+        let (size, what) = match &record.event {
+            _ if entry.kind == Kind::Gap => {
+                (None, Some("versions from here on were not kept".to_owned()))
+            }
+            Event::Written { .. } if record.path.ends_with(b"/") => {
+                (None, Some("created".to_owned()))
+            }
+            Event::Written { data, from } => {
+                (Some(data.len()), from.as_ref().map(|it| moved("from", it)))
+            }
+            Event::Removed { to: None } => (None, Some("removed".to_owned())),
+            Event::Removed { to: Some(to) } => (None, Some(moved("to", to))),
+        };
+        let current = is_current.then(|| "current".to_owned());
+        let notes: Vec<_> = path
+            .map(printable)
+            .into_iter()
+            .chain(what)
+            .chain(current)
+            .collect();
+        let known =
+            |text: Option<String>| text.filter(|it| !it.is_empty()).unwrap_or("-".to_owned());
+        [
+            if entry.kind == Kind::Gap {
+                "...".to_owned()
+            } else {
+                number
+            },
+            utc(record.time),
+            node.unwrap_or_else(|| record.node.to_string()),
+            known(user),
+            known(command),
+            known(size.map(|size| size.to_string())),
+            notes.join(", "),
+        ]
+    }
+
+    fn user(&self, uid: u32) -> String {
+        let name = || {
+            let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
+            user.map_or_else(|| uid.to_string(), |user| printable(user.name.as_bytes()))
+        };
+        self.users
+            .borrow_mut()
+            .entry(uid)
+            .or_insert_with(name)
+            .clone()
+    }
+
+    /// Prints rows below their heading, and says if the log lacks changes.
+    pub(super) fn print(&self, rows: &[Row], out: &mut dyn Write) -> Result<()> {
+        let head = ["version", "time", "node", "user", "command", "size", ""].map(str::to_owned);
+        let rows = || std::iter::once(&head).chain(rows);
+        let width = |column: usize| rows().map(|row| row[column].chars().count()).max();
+        let [a, b, c, d, e, f] = std::array::from_fn(|column| width(column).unwrap_or(0));
+        let mut out = std::io::BufWriter::new(out);
+        for [version, time, node, user, command, size, note] in rows() {
+            let line = format!(
+                "{version:>a$}  {time:b$}  {node:c$}  {user:d$}  {command:e$}  {size:>f$}  {note}"
+            );
+            writeln!(out, "{}", line.trim_end())?;
+        }
+        out.flush()?;
+        if let Some(time) = self.timeline.gaps.last() {
+            eprintln!(
+                "the history of this node lacks changes up to {}",
+                utc(*time)
+            );
+        }
+        Ok(())
+    }
+}
+
+/// The names in the last known `corosync.conf`.
+fn node_names(timeline: &Timeline) -> BTreeMap<u32, String> {
+    let line = timeline.lines.get(confwatch::TREE_NAME.as_bytes());
+    let mut versions = line.into_iter().flat_map(|line| &line.entries).rev();
+    let conf = versions.find_map(|entry| entry.record.event.content());
+    let Some(Ok(conf)) = conf.map(|conf| Document::parse(conf)) else {
+        return BTreeMap::new();
+    };
+    let lists = conf.root().named("nodelist");
+    let nodes = lists.flat_map(|list| list.named("node"));
+    let named = nodes.filter_map(|node| {
+        let id = node.value("nodeid")?.parse().ok()?;
+        Some((id, printable(node.value("name")?.as_bytes())))
+    });
+    named.collect()
+}

@@ -1,0 +1,228 @@
+//! Sets a directory of the mounted tree back to files from a backup or from the history, by ordinary
+//! changes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Write,
+};
+
+use anyhow::{Context as _, Result, anyhow};
+
+use super::mount::{Mount, is_virtual, order};
+use crate::{
+    confwatch::with_version,
+    history::forget,
+    memdb::{GuestPath, inside, printable},
+    merge::{
+        paths::{CONF, is_lock, is_status},
+        record::{DIR, Version},
+    },
+};
+
+pub(super) type Files = BTreeMap<Vec<u8>, Version>;
+
+/// What may be changed.
+pub(super) struct Scope<'a> {
+    /// A file or directory; empty for the whole tree.
+    pub(super) path: &'a [u8],
+    /// Whether other files are deleted, and guests are moved.
+    pub(super) deletes: bool,
+    pub(super) with_conf: bool,
+}
+
+struct Change {
+    path: Vec<u8>,
+    wanted: Version,
+    /// For the list of changes.
+    line: String,
+}
+
+#[derive(Default)]
+pub(super) struct Plan {
+    changes: Vec<Change>,
+    /// What stays different, one line each.
+    pub(super) notes: Vec<String>,
+}
+
+/// Whether a path is left as it is, on either side.
+fn is_exempt(path: &[u8]) -> bool {
+    path == CONF
+        || is_lock(path)
+        || is_virtual(path)
+        || [DIR.as_bytes(), forget::DIR]
+            .iter()
+            .any(|dir| inside(path, dir).is_some())
+}
+
+/// Whether a path that is never replaced comes back if it is missing: the directory of the locks, and
+/// the status file that every node must have.
+pub(super) fn is_needed(path: &[u8]) -> bool {
+    path == b"priv/lock" || is_status(path) && path.ends_with(b"/lrm_status")
+}
+
+fn is_replaced(path: &[u8], version: &Version) -> bool {
+    let is_kept = match version {
+        Version::Directory => path.is_empty(),
+        Version::File(_) => is_status(path),
+        Version::Absent => true,
+    };
+    !is_kept && !is_exempt(path)
+}
+
+fn mounted(mount: &Mount<'_>, dir: &[u8]) -> Result<Files> {
+    let mut files = Files::new();
+    let mut waiting = vec![dir.to_vec()];
+    while let Some(path) = waiting.pop() {
+        let version = mount.read(&path)?;
+        if version == Version::Directory && !is_exempt(&path) {
+            waiting.extend(mount.list(&path)?);
+        }
+        if is_replaced(&path, &version) {
+            files.insert(path, version);
+        }
+    }
+    Ok(files)
+}
+
+impl Plan {
+    /// `wanted` is the whole tree: a guest may have come from outside of the scope.
+    pub(super) fn new(mount: &Mount<'_>, wanted: &Files, scope: &Scope<'_>) -> Result<Self> {
+        let (current, guests) = (mounted(mount, scope.path)?, mount.guests()?);
+        let is_inside = |path: &[u8]| inside(path, scope.path).is_some();
+        let (mut plan, mut moved) = (Self::default(), BTreeSet::new());
+        for (path, version) in wanted.iter().filter(|(path, it)| is_replaced(path, it)) {
+            let guest = GuestPath::parse(path);
+            let from = guest
+                .and_then(|it| guests.get(&it.id))
+                .filter(|it| *it != path);
+            if !is_inside(path) && !from.is_some_and(|from| is_inside(from)) {
+                continue;
+            }
+            let name = printable(path);
+            let Some(from) = from else {
+                match current.get(path) {
+                    Some(found) if found == version => {}
+                    None if *version != Version::Directory => {
+                        plan.add(path, version, format!("create  {name}"))
+                    }
+                    _ => plan.add(path, version, format!("{:7} {name}", version.verb())),
+                }
+                continue;
+            };
+            moved.insert(from);
+            let (place, is_same) = (printable(from), current.get(from) == Some(version));
+            if scope.deletes {
+                let more = if is_same { "" } else { ", and write it" };
+                plan.add(path, version, format!("move    {place} to {name}{more}"));
+                continue;
+            }
+            // It may be running there.
+            plan.notes
+                .push(format!("{place} stays in its place; it was {name}"));
+            if !is_same && is_inside(from) && forget::is_covered(from, path) {
+                plan.add(from, version, format!("write   {place}"));
+            }
+        }
+        // `priv` holds locks and conflicts.
+        let is_extra = |path: &&Vec<u8>| {
+            !wanted.contains_key(*path) && !moved.contains(path) && *path != b"priv"
+        };
+        let extra: Vec<_> = current.keys().filter(is_extra).collect();
+        if scope.deletes {
+            for path in extra {
+                plan.add(
+                    path,
+                    &Version::Absent,
+                    format!("delete  {}", printable(path)),
+                );
+            }
+        } else if !extra.is_empty() {
+            plan.notes.push(format!(
+                "newer files and directories that stay: {}",
+                extra.len()
+            ));
+        }
+        let is_missing =
+            |path: &[u8]| is_needed(path) && is_inside(path) && !mount.at(path).exists();
+        for (path, version) in wanted.iter().filter(|(path, _)| is_missing(path)) {
+            plan.add(
+                path,
+                version,
+                format!("{:7} {}", version.verb(), printable(path)),
+            );
+        }
+        if is_inside(CONF) {
+            plan.add_conf(mount, wanted.get(CONF).unwrap_or(&Version::Absent), scope)?;
+        }
+        plan.changes
+            .sort_by_cached_key(|it| order(&it.path, &it.wanted));
+        Ok(plan)
+    }
+
+    fn add(&mut self, path: &[u8], wanted: &Version, line: String) {
+        let (path, wanted) = (path.to_vec(), wanted.clone());
+        self.changes.push(Change { path, wanted, line });
+    }
+
+    fn add_conf(&mut self, mount: &Mount<'_>, conf: &Version, scope: &Scope<'_>) -> Result<()> {
+        let is_like = |other: &[u8]| with_version(conf.data(), 0) == with_version(other, 0);
+        if is_like(mount.read(CONF)?.data()) {
+            return Ok(());
+        }
+        // If the file was deleted, the cluster still runs with it.
+        if scope.with_conf
+            || scope.path == CONF
+            || *conf != Version::Absent && is_like(&mount.active_conf()?)
+        {
+            mount
+                .next_conf(conf)
+                .context("cannot replace corosync.conf")?;
+            self.add(CONF, conf, "write   corosync.conf".to_owned());
+        } else if *conf == Version::Absent {
+            self.notes
+                .push("corosync.conf stays: the files are those of a standalone node".to_owned());
+        } else {
+            self.notes.push(
+                "corosync.conf differs and stays; --with-corosync-conf replaces it too".to_owned(),
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.changes.len()
+    }
+
+    /// Prints the changes. Returns whether there are any to make.
+    pub(super) fn show(&self, is_dry: bool, out: &mut dyn Write) -> Result<bool> {
+        let lines = self.changes.iter().map(|it| &it.line).chain(&self.notes);
+        let text: String = lines.flat_map(|line| [line, "\n"]).collect();
+        // A closed pipe must not look like success if there is work to do.
+        let printed = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+        if self.changes.is_empty() {
+            writeln!(out, "nothing to change")?;
+        } else if is_dry {
+            writeln!(out, "changes: {}; none was made", self.len())?;
+        } else {
+            printed
+                .map_err(|error| anyhow!("cannot print the changes, so none was made: {error}"))?;
+        }
+        Ok(!self.changes.is_empty() && !is_dry)
+    }
+
+    /// Makes the changes; durable on return. `undo`: advice on how to go back.
+    pub(super) fn apply(&self, mount: &Mount<'_>, undo: &str, out: &mut dyn Write) -> Result<()> {
+        let all = self.len();
+        for (done, change) in self.changes.iter().enumerate() {
+            mount.put(&change.path, &change.wanted).map_err(|error| {
+                anyhow!(
+                    "{error:#}\n{done} of {all} changes were made; run the command again, or {undo}"
+                )
+            })?;
+        }
+        mount
+            .sync()
+            .context("the changes were made, but could not be synced; run the command again")?;
+        Ok(writeln!(out, "changes made: {all}; {undo}")?)
+    }
+}

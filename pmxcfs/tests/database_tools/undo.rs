@@ -1,0 +1,335 @@
+//! Mistakes in a mounted tree, and the commands that show and undo them.
+
+use std::{fs, path::Path, process::Output};
+
+use super::{
+    Daemon,
+    backups::{self, files},
+    common::eventually,
+    conflicts::conf,
+    good, text,
+};
+
+/// Runs a script in the mount, where `history` and `restore` are the commands for this daemon.
+fn shell(daemon: &Daemon, script: &str) -> Output {
+    let (dir, mount) = (daemon.path("db"), daemon.path("mnt"));
+    let (dir, at) = (dir.display(), mount.display());
+    let script = format!(
+        "history() {{ flock -s {dir}/history true; $pmxcfs history \"$@\" --database {dir}; }}
+         restore() {{ history restore \"$@\" --mountpoint {at}; }}
+         {script}"
+    );
+    backups::shell(&mount, &script)
+}
+
+fn sh(daemon: &Daemon, script: &str) -> String {
+    let output = shell(daemon, script);
+    assert!(output.status.success(), "{script}: {}", text(&output));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn fails(daemon: &Daemon, script: &str, reason: &str) -> String {
+    let output = shell(daemon, script);
+    assert_eq!(output.status.code(), Some(255), "{}", text(&output));
+    assert!(text(&output).contains(reason), "{}", text(&output));
+    text(&output)
+}
+
+/// The first version in a list whose line has these words.
+fn version(list: &str, words: &str) -> String {
+    let line = list.lines().find(|line| line.contains(words));
+    let line = line.unwrap_or_else(|| panic!("{words}: {list}"));
+    line.split_whitespace().next().unwrap().to_owned()
+}
+
+fn start() -> Daemon {
+    let daemon = Daemon::start(tempfile::tempdir().unwrap());
+    sh(
+        &daemon,
+        "mkdir -p priv/lock $(readlink qemu-server) nodes/n2/{qemu-server,lxc,priv}
+         echo 1 >qemu-server/100.conf; echo key >nodes/n2/priv/key; touch nodes/n2/empty
+         for id in {200..219}; do echo \"name: vm$id\" >nodes/n2/qemu-server/$id.conf; done",
+    );
+    daemon
+}
+
+/// All names in the mount, and all contents.
+fn state(daemon: &Daemon) -> (String, backups::Files) {
+    (sh(daemon, "find . | sort"), files(&daemon.database()))
+}
+
+#[test]
+fn paths_are_resolved_as_in_the_mount() {
+    let daemon = start();
+    sh(&daemon, "echo 22 >qemu-server/100.conf");
+    let wanted = sh(&daemon, "history $(readlink qemu-server)/100.conf");
+    assert_eq!(wanted.lines().count(), 3, "{wanted}");
+    for script in [
+        "history /etc/pve/qemu-server/100.conf",
+        "history $PWD/local/qemu-server/100.conf",
+        "cd qemu-server; history 100.conf",
+        "cd priv; history ../qemu-server/100.conf",
+        "cd priv; history qemu-server/100.conf",
+        "cd ..; history mnt/qemu-server/100.conf",
+    ] {
+        assert_eq!(sh(&daemon, script), wanted, "{script}");
+    }
+    let script = "db=$PWD/../db; cd qemu-server; $pmxcfs cat --database $db 100.conf";
+    assert_eq!(sh(&daemon, script), "22\n");
+}
+
+#[test]
+fn removed_directory_is_listed_and_restored() {
+    let daemon = start();
+    let before = state(&daemon);
+    sh(&daemon, "rm -r nodes/n2");
+    let list = sh(&daemon, "history nodes/n2");
+    for name in ["qemu-server/219.conf", "lxc/", "empty"] {
+        assert!(
+            list.contains(&format!("nodes/n2/{name}, removed")),
+            "{list}"
+        );
+    }
+    let recent = sh(&daemon, "history");
+    assert!(
+        recent.contains(" more)") && !recent.contains("210.conf, removed"),
+        "{recent}"
+    );
+    let first = version(&recent, "removed");
+    assert_eq!(first, version(&list, "removed"));
+
+    sh(
+        &daemon,
+        "mkdir -p nodes/n2/new; echo new >nodes/n2/new/file; echo x >outside",
+    );
+    let broken = state(&daemon);
+    let restore = format!("restore nodes/n2 --before {first}");
+    let plan = sh(&daemon, &format!("{restore} --dry-run"));
+    assert!(plan.contains("create  nodes/n2/priv/key\n"), "{plan}");
+    assert_eq!(state(&daemon), broken);
+    sh(&daemon, &restore);
+    assert_eq!(sh(&daemon, "cat nodes/n2/new/file"), "new\n");
+    fails(&daemon, &format!("{restore} --delete"), "--yes");
+    let done = sh(&daemon, &format!("{restore} --delete --yes"));
+
+    // That can be undone as well.
+    let undo = done.split("pmxcfs history ").last().unwrap().trim_end();
+    let undo = undo.trim_end_matches('\'');
+    sh(&daemon, &format!("{undo} --yes; test -s nodes/n2/new/file"));
+    sh(&daemon, &format!("{restore} --delete --yes; rm outside"));
+    assert_eq!(state(&daemon), before);
+    fails(&daemon, "restore nodes/n2", "--at TIME");
+    fails(&daemon, "restore nodes/n3 --at now", "no such file");
+}
+
+#[test]
+fn whole_tree_goes_back_to_a_local_time() {
+    let daemon = start();
+    let before = state(&daemon);
+    let now = || sh(&daemon, "TZ=XYZ-5:30 date '+%F %T'");
+    let time = now();
+    eventually("the next second", || now() != time);
+    // The last file pretends to be old.
+    sh(
+        &daemon,
+        "sed -i s/vm/oops/ nodes/*/qemu-server/*; rm -r priv; echo 2 >../f; touch -d 2001-01-01 ../f; cp --preserve=timestamps ../f qemu-server/100.conf",
+    );
+    sh(
+        &daemon,
+        &format!("TZ=XYZ-5:30 restore . --at '{}'", time.trim()),
+    );
+    assert_eq!(state(&daemon), before);
+}
+
+#[test]
+fn state_before_a_mistake_is_kept_and_gaps_are_shown() {
+    let daemon = start();
+    sh(
+        &daemon,
+        "history; for n in {1..30}; do echo $n >f; done; sed -i d f",
+    );
+    let list = sh(&daemon, "history f");
+    let (_, after_gap) = list
+        .rsplit_once("versions from here on were not kept\n")
+        .expect(&list);
+    assert!(sh(&daemon, "history diff f").ends_with("\n-30\n"));
+    let (mistake, last) = (version(&list, "sed"), version(after_gap, ""));
+    fails(
+        &daemon,
+        &format!("restore f --before {last}"),
+        "was not kept",
+    );
+    assert_eq!(
+        sh(&daemon, &format!("restore . --before {mistake} >&2; cat f")),
+        "30\n"
+    );
+}
+
+#[test]
+fn history_follows_a_guest() {
+    let daemon = start();
+    let (old, new) = ("qemu-server/100.conf", "nodes/n2/qemu-server/100.conf");
+    sh(
+        &daemon,
+        &format!("echo 22 >{old}; mv {old} {new}; echo 333 >{new}"),
+    );
+    let list = sh(&daemon, &format!("history {new}"));
+    assert_eq!(list.lines().count(), 5, "{list}");
+    let numbers = list.lines().skip(1).map(|line| version(line, ""));
+    let numbers: Vec<_> = numbers.collect();
+    for (path, number, wanted) in [(old, &numbers[0], "1\n"), (new, &numbers[1], "22\n")] {
+        let script = format!("restore {path} {number} >&2; test ! -e {old}; cat {new}");
+        assert_eq!(sh(&daemon, &script), wanted);
+    }
+    let restore = format!("restore nodes/n2 --before {}", numbers[1]);
+    let said = sh(&daemon, &format!("{restore}; cat {new}"));
+    assert!(
+        said.contains("stays in its place") && said.ends_with("\n1\n"),
+        "{said}"
+    );
+    // It was not there then, but is not newer.
+    let script = format!("{restore} --delete --yes >&2; cat {old}");
+    assert_eq!(sh(&daemon, &script), "1\n");
+}
+
+#[test]
+fn diff_sees_through_the_save_of_an_editor() {
+    let daemon = start();
+    // As vim does it.
+    sh(
+        &daemon,
+        "echo old >f; : >4913; rm 4913; mv f f~; echo new >f; rm f~",
+    );
+    assert!(sh(&daemon, "history diff f").ends_with("@@ -1 +1 @@\n-old\n+new\n"));
+    let recent = sh(&daemon, "history");
+    assert!(
+        !recent.contains("f~") && !recent.contains("4913"),
+        "{recent}"
+    );
+}
+
+#[test]
+fn corosync_conf_gets_the_next_version() {
+    let daemon = start();
+    let path = daemon.path("mnt/corosync.conf");
+    fs::write(&path, conf(1, 3000)).unwrap();
+    fs::write(&path, conf(2, 5000)).unwrap();
+    let first = version(&sh(&daemon, "history corosync.conf"), "root");
+    sh(&daemon, &format!("restore corosync.conf {first}"));
+    assert_eq!(fs::read_to_string(path).unwrap(), conf(3, 3000));
+}
+
+#[test]
+fn forgotten_secret_leaves_the_history() {
+    let daemon = start();
+    let database = daemon.database();
+    let without = good(&database, &["backup"]);
+    sh(
+        &daemon,
+        "echo hunter2 >draft; history >&2; mv draft priv/leak; echo hunter22 >priv/leak",
+    );
+    let with = good(&database, &["backup"]);
+    sh(
+        &daemon,
+        "rm priv/leak; history >&2; grep -rq hunter2 ../db/history",
+    );
+    let forget = "history forget priv/leak --mountpoint $PWD";
+    fails(&daemon, forget, "--yes");
+    let said = sh(&daemon, &format!("{forget} --yes"));
+    assert!(
+        said.contains(": forgotten\n") && said.contains(&with),
+        "{said}"
+    );
+    assert!(!said.contains(&without), "{said}");
+    sh(
+        &daemon,
+        "test -z \"$(grep -rl hunter2 ../db/history)\"; test ! -e priv/forget",
+    );
+    fails(&daemon, "history priv/leak", "no version of it is kept");
+    // The rest of the history goes on.
+    let list = sh(
+        &daemon,
+        "echo 2 >qemu-server/100.conf; history qemu-server/100.conf",
+    );
+    assert_eq!(list.lines().count(), 3, "{list}");
+}
+
+#[test]
+fn directory_is_replaced_from_an_archive() {
+    let daemon = start();
+    let before = state(&daemon);
+    let replace = "$pmxcfs replace ../a.tar.zst --yes --mountpoint $PWD";
+    sh(
+        &daemon,
+        "tar -c . | zstd >../a.tar.zst; rm -r nodes/n2/*; echo x | tee outside >nodes/n2/new",
+    );
+    sh(
+        &daemon,
+        &format!("{replace} nodes/n2 --keep-newer; test -e nodes/n2/new"),
+    );
+    sh(&daemon, &format!("{replace} nodes/n2; rm outside"));
+    assert_eq!(state(&daemon), before);
+    fails(
+        &daemon,
+        &format!("{replace} nodes/n3"),
+        "it has no 'nodes/n3'",
+    );
+}
+
+#[test]
+fn released_history_opens_whole() {
+    let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/vectors/backups");
+    let database = vectors.join("backup.db");
+    for (path, version, wanted) in [
+        ("motd", "11", "one\n"),
+        ("motd", "20", "two\n"),
+        ("old", "19", "gone\n"),
+        ("nodes/n2/qemu-server/100.conf", "17", "memory: 1\n"),
+        ("nodes/n2/qemu-server/100.conf", "21", "memory: 2\n"),
+    ] {
+        assert_eq!(good(&database, &["history", "show", path, version]), wanted);
+    }
+    let list = good(&database, &["history", "/"]);
+    assert!(
+        list.contains("2026-12-25 22:00:18Z") && list.contains("old, removed"),
+        "{list}"
+    );
+}
+
+/// A record of the log: a version of a file, or its removal.
+fn record(path: &str, version: u64, data: Option<&str>) -> Vec<u8> {
+    let len = |bytes: &[u8]| u32::try_from(bytes.len()).unwrap().to_le_bytes();
+    let payload = [
+        &[u8::from(data.is_none())][..],
+        &version.to_le_bytes(),
+        &1_700_000_000_u32.to_le_bytes(),
+        &[0; 4],
+        &len(path.as_bytes()),
+        path.as_bytes(),
+        data.unwrap_or_default().as_bytes(),
+    ]
+    .concat();
+    let sum = crc32fast::hash(&payload).to_le_bytes();
+    [&b"\xf1hv1"[..], &len(&payload), &sum, &payload].concat()
+}
+
+/// With a cost that grows faster than the number of files, this would take hours.
+#[test]
+fn removal_of_100_000_guests_is_listed_and_planned() {
+    const COUNT: u64 = 100_000;
+    let daemon = Daemon::start(tempfile::tempdir().unwrap());
+    let records = (100..100 + COUNT).flat_map(|id| {
+        let path = format!("nodes/n2/qemu-server/{id}.conf");
+        let removal = record(&path, COUNT + id, None);
+        [record(&path, id, Some("memory: 512\n")), removal].concat()
+    });
+    fs::write(daemon.path("db/history/1.log"), records.collect::<Vec<_>>()).unwrap();
+    let recent = sh(&daemon, "history");
+    assert_eq!(recent.matches("(99994 more)").count(), 2, "{recent}");
+    let first = version(&recent, "removed");
+    let plan = sh(
+        &daemon,
+        &format!("restore nodes --before {first} --dry-run"),
+    );
+    assert!(plan.ends_with("changes: 100003; none was made\n"));
+}
