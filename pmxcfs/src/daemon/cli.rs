@@ -39,7 +39,7 @@ Files:
   /etc/pve                              the mounted tree
   /etc/pve/.debug                       write 1 for debug messages, 0 to stop them
   /var/lib/pve-cluster/config.db        the database
-  /var/lib/pve-cluster/backup           copies of databases that were overwritten
+  /var/lib/pve-cluster/backup           daily backups, and copies of databases that were overwritten
   /var/lib/pve-cluster/history          earlier versions of files
   /etc/corosync/corosync.conf           kept equal to /etc/pve/corosync.conf
   /run/pve-cluster.pid                  process id of the daemon

@@ -31,10 +31,17 @@ pub enum Command {
     },
     /// Copy a database into one file
     ///
-    /// Works while the daemon runs.
+    /// Works while the daemon runs. The file is compressed if its name ends in .gz.
     Backup {
-        /// File to create [default: backup/config-SECONDS.db next to the database]
+        /// File to create, or its directory [default: backup/config-SECONDS.db next to the database]
         file: Option<PathBuf>,
+        /// Write a tar archive that has the key and configuration of Corosync too; implied by a name
+        /// that ends in .tar, .tar.gz or .tgz
+        #[arg(long)]
+        full: bool,
+        /// Name it config-SECONDS-auto.tar.gz, and delete all but the newest N of these
+        #[arg(long, value_name = "N", requires = "full", value_parser = clap::value_parser!(u16).range(1..))]
+        keep: Option<u16>,
         /// The database.
         #[command(flatten)]
         database: Named,
@@ -55,6 +62,15 @@ pub enum Command {
         /// The database.
         #[command(flatten)]
         database: Named,
+    },
+    /// Bring a newly installed host back from a full backup
+    ///
+    /// Stops the services, restores the database, /etc/corosync and /etc/pmxcfs.conf, and starts them
+    /// again. The host needs the name and address of a node; the backup of any node will do. Refuses a
+    /// host that has guests or is a member of a cluster.
+    RestoreHost {
+        /// A backup made by 'pmxcfs backup --full', or by the daily timer
+        file: PathBuf,
     },
     /// List a directory of a database
     Ls {

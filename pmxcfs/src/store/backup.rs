@@ -41,13 +41,37 @@ impl Store {
         let Some(keep) = keep else {
             return Ok(copy);
         };
-        // If the clock was set back, the new copy is not the one with the latest time.
-        let others = copies(folder)?.into_iter().filter(|time| *time != now);
-        for old in others.rev().skip(keep.saturating_sub(1)) {
-            remove(&folder.join(format!("{PREFIX}{old}{AUTOMATIC}")))?;
-        }
+        prune(folder, AUTOMATIC, now, keep)?;
         Ok(copy)
     }
+}
+
+/// Removes all but `keep` backups of one kind. If the clock was set back, the `new` one is not the one
+/// with the latest time.
+fn prune(folder: &Path, suffix: &str, new: u64, keep: usize) -> Result<(), StoreError> {
+    let others = copies(folder, suffix)?
+        .into_iter()
+        .filter(|time| *time != new);
+    for old in others.rev().skip(keep.saturating_sub(1)) {
+        remove(&folder.join(format!("{PREFIX}{old}{suffix}")))?;
+    }
+    Ok(())
+}
+
+/// Has `write` create a full backup in a directory. With a number in `keep`, it is
+/// `config-NOW-auto.tar.gz`, and only the newest of that kind are kept once it is complete; without one,
+/// it is `config-NOW.tar.gz`, which stays.
+pub(crate) fn add_full_backup<E: From<StoreError>>(
+    folder: &Path,
+    now: u64,
+    keep: Option<usize>,
+    write: impl FnOnce(&Path) -> Result<(), E>,
+) -> Result<PathBuf, E> {
+    let suffix = if keep.is_some() { AUTOMATIC_FULL } else { FULL };
+    let (now, path) = free_name(folder, now, suffix);
+    write(&path)?;
+    keep.map_or(Ok(()), |keep| prune(folder, suffix, now, keep))?;
+    Ok(path)
 }
 
 /// Path for a backup that a user requests at `now`, seconds since 1970. It is never removed.
@@ -118,7 +142,7 @@ pub(super) fn newest(folder: &Path) -> Result<Vec<PathBuf>, StoreError> {
                 return time.split('-').next()?.parse::<u64>().ok();
             }
             let rest = name.strip_prefix(PREFIX)?;
-            let ends = [AUTOMATIC, SUFFIX, DUMP];
+            let ends = [AUTOMATIC, SUFFIX, DUMP, AUTOMATIC_FULL, FULL];
             let time = ends.iter().find_map(|end| rest.strip_suffix(end))?;
             time.parse::<u64>().ok()
         });
@@ -137,14 +161,14 @@ pub(super) fn make_folder(folder: &Path) -> Result<(), StoreError> {
 }
 
 /// Times of the existing automatic copies, ascending.
-fn copies(folder: &Path) -> Result<Vec<u64>, StoreError> {
+fn copies(folder: &Path, suffix: &str) -> Result<Vec<u64>, StoreError> {
     let error = || StoreError::io("read", folder);
     let mut times = Vec::new();
     for item in fs::read_dir(folder).map_err(error())? {
         let name = item.map_err(error())?.file_name();
         let time = name
             .to_str()
-            .and_then(|name| name.strip_prefix(PREFIX)?.strip_suffix(AUTOMATIC));
+            .and_then(|name| name.strip_prefix(PREFIX)?.strip_suffix(suffix));
         // Only names in exactly this form are ours to remove, not one with leading zeros.
         if let Some(text) = time
             && let Ok(time) = text.parse::<u64>()
@@ -160,6 +184,8 @@ fn copies(folder: &Path) -> Result<Vec<u64>, StoreError> {
 const PREFIX: &str = "config-";
 const SUFFIX: &str = ".db";
 const AUTOMATIC: &str = "-auto.db";
+const FULL: &str = ".tar.gz";
+const AUTOMATIC_FULL: &str = "-auto.tar.gz";
 /// Suffix of a compressed SQL dump.
 const DUMP: &str = ".sql.gz";
 /// Directories with the files of a replaced database.

@@ -51,6 +51,7 @@ use std::{
 use bytes::Bytes;
 use rusqlite::{Connection, MAIN_DB, OpenFlags, OptionalExtension};
 
+pub(crate) use backup::add_full_backup;
 pub use backup::new_backup;
 pub use check::{Note, Report, check, check_on};
 pub use error::{Evidence, Problem, Refusal, StoreError};

@@ -8,23 +8,59 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{Database, output, repair};
+use super::{Database, host, output, repair};
 use crate::{clock, confwatch, store};
 
-pub(super) fn backup(database: &Database, file: Option<&Path>, out: &mut dyn Write) -> Result<()> {
-    let from = database.path.display();
+/// What a backup has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Extent {
+    Database,
+    /// The files of the host too, with the number of such backups to keep, if that is limited.
+    Full(Option<usize>),
+}
+
+pub(super) fn backup(
+    database: &Database,
+    file: Option<&Path>,
+    extent: Extent,
+    out: &mut dyn Write,
+) -> Result<()> {
     if !database.path.exists() {
-        bail!("cannot back up '{from}': there is no such file");
+        bail!(
+            "cannot back up '{}': there is no such file",
+            database.path.display()
+        );
     }
-    let target = match file {
-        Some(file) if file.is_dir() => store::new_backup(file, clock::unix_seconds()),
+    let place = match file {
         Some(file) => file.to_path_buf(),
-        None => {
-            let folder = store::backup_folder(&database.path)?;
-            store::new_backup(&folder, clock::unix_seconds())
+        None => store::backup_folder(&database.path)?,
+    };
+    let now = clock::unix_seconds();
+    let target = match (place.is_dir(), extent) {
+        (true, Extent::Full(keep)) => {
+            store::add_full_backup(&place, now, keep, |target| write(database, target, true))?
+        }
+        (true, Extent::Database) => {
+            let target = store::new_backup(&place, now);
+            write(database, &target, false).map(|()| target)?
+        }
+        (false, Extent::Full(Some(_))) => bail!(
+            "--keep needs a directory, and '{}' is none",
+            place.display()
+        ),
+        (false, _) => {
+            let name = place.as_os_str().as_encoded_bytes();
+            let is_archive = [".tar", ".tar.gz", ".tgz"]
+                .iter()
+                .any(|end| name.ends_with(end.as_bytes()));
+            write(database, &place, is_archive || extent != Extent::Database).map(|()| place)?
         }
     };
-    let to = target.display();
+    Ok(writeln!(out, "{}", target.display())?)
+}
+
+fn write(database: &Database, target: &Path, is_full: bool) -> Result<()> {
+    let (from, to) = (database.path.display(), target.display());
     if target.exists() {
         bail!("cannot back up to '{to}': the file exists");
     }
@@ -33,22 +69,22 @@ pub(super) fn backup(database: &Database, file: Option<&Path>, out: &mut dyn Wri
     if let Some(damage) = &source.damage {
         bail!("{}: {damage}; {}", failed(), database.salvage_advice());
     }
-    let scratch = output::is_compressed(&target)?.then(store::new_scratch);
+    let scratch = (output::is_compressed(target)? || is_full).then(store::new_scratch);
     let scratch = scratch.transpose().with_context(failed)?;
     let copy = scratch.as_ref().map(|dir| dir.path().join(store::DB_FILE));
-    let copy = copy.as_ref().unwrap_or(&target);
+    let copy = copy.as_deref().unwrap_or(target);
     store::copy(&source.database, copy).with_context(failed)?;
-    if scratch.is_some() {
-        output::create(&target, |out| {
+    if is_full {
+        output::create(target, |out| host::write_archive(copy, &database.node, out))?;
+    } else if scratch.is_some() {
+        output::create(target, |out| {
             Ok(io::copy(&mut File::open(copy)?, out).map(drop)?)
         })?;
     }
-    let entries = match store::check(copy) {
-        Ok(report) => report.tree.entry_count() - 1,
-        Err(_) => bail!("'{to}' was written, but has what '{from}' has: run 'pmxcfs check'"),
+    let Ok(report) = store::check(copy) else {
+        bail!("'{to}' was written, but has what '{from}' has: run 'pmxcfs check'");
     };
-    writeln!(out, "{to}")?;
-    eprintln!("{entries} entries");
+    eprintln!("{} entries", report.tree.entry_count() - 1);
     Ok(())
 }
 

@@ -9,6 +9,7 @@ mod content;
 mod copies;
 mod diff;
 mod history;
+mod host;
 mod inspect;
 mod mount;
 mod output;
@@ -28,6 +29,7 @@ use anyhow::{Result, anyhow};
 use corosync_lite::text;
 
 pub use self::conflicts::count as count_conflicts;
+use self::copies::Extent;
 use crate::{
     daemon::{Command, cli::EXIT_FAILURE, node_name},
     store::{self, DB_FILE, InstanceLock, LockError, Report, StoreError},
@@ -104,60 +106,7 @@ impl Database {
 #[must_use]
 pub fn run(command: &Command) -> u8 {
     let mut out = io::stdout().lock();
-    let done = match command {
-        Command::Check { target } => inspect::check(&Database::new(target.path()), &mut out),
-        Command::Repair { target } => {
-            repair::run(&Database::new(target.path()), &mut out).map(|()| 0)
-        }
-        Command::Backup { file, database } => {
-            copies::backup(&Database::new(database.path()), file.as_deref(), &mut out).map(|()| 0)
-        }
-        Command::Restore {
-            file,
-            any_mode,
-            database,
-        } => {
-            copies::restore(&Database::new(database.path()), file, *any_mode, &mut out).map(|()| 0)
-        }
-        Command::Ls {
-            path,
-            recursive,
-            database,
-        } => {
-            let database = Database::new(database.path());
-            inspect::list(&database, path, *recursive, &mut out).map(|()| 0)
-        }
-        Command::Cat { path, database } => {
-            inspect::print(&Database::new(database.path()), path, &mut out).map(|()| 0)
-        }
-        Command::History {
-            path,
-            database,
-            action,
-        } => history::run(path.as_deref(), database, action.as_ref(), &mut out).map(|()| 0),
-        Command::Export { file, database } => {
-            archive::export(&Database::new(database.path()), file, &mut out).map(|()| 0)
-        }
-        Command::Import {
-            file,
-            any_mode,
-            database,
-        } => {
-            let database = Database::new(database.path());
-            archive::import(&database, file, *any_mode, &mut out).map(|()| 0)
-        }
-        Command::Conflicts {
-            json,
-            database,
-            mount,
-            action,
-        } => match action {
-            None => conflicts::list(&mount.mountpoint, database.as_deref(), *json, &mut out),
-            Some(action) => conflicts::run(action, &mut out),
-        }
-        .map(|()| 0),
-        Command::Replace(args) => replace::run(args, &mut out).map(|()| 0),
-    };
+    let done = execute(command, &mut out);
     match done.and_then(|code| Ok(out.flush().map(|()| code)?)) {
         Ok(code) => code,
         Err(error) if is_broken_pipe(&error) => 0,
@@ -167,6 +116,74 @@ pub fn run(command: &Command) -> u8 {
             EXIT_FAILURE
         }
     }
+}
+
+fn execute(command: &Command, out: &mut dyn io::Write) -> Result<u8> {
+    let done = match command {
+        Command::Check { target } => return inspect::check(&Database::new(target.path()), out),
+        Command::Repair { target } => repair::run(&Database::new(target.path()), out),
+        Command::Backup {
+            file,
+            full,
+            keep,
+            database,
+        } => {
+            let extent = match full {
+                true => Extent::Full(keep.map(usize::from)),
+                false => Extent::Database,
+            };
+            copies::backup(
+                &Database::new(database.path()),
+                file.as_deref(),
+                extent,
+                out,
+            )
+        }
+        Command::RestoreHost { file } => host::restore(file, out),
+        Command::Restore {
+            file,
+            any_mode,
+            database,
+        } => copies::restore(&Database::new(database.path()), file, *any_mode, out),
+        Command::Ls {
+            path,
+            recursive,
+            database,
+        } => {
+            let database = Database::new(database.path());
+            inspect::list(&database, path, *recursive, out)
+        }
+        Command::Cat { path, database } => {
+            inspect::print(&Database::new(database.path()), path, out)
+        }
+        Command::History {
+            path,
+            database,
+            action,
+        } => history::run(path.as_deref(), database, action.as_ref(), out),
+        Command::Export { file, database } => {
+            archive::export(&Database::new(database.path()), file, out)
+        }
+        Command::Import {
+            file,
+            any_mode,
+            database,
+        } => {
+            let database = Database::new(database.path());
+            archive::import(&database, file, *any_mode, out)
+        }
+        Command::Conflicts {
+            json,
+            database,
+            mount,
+            action,
+        } => match action {
+            None => conflicts::list(&mount.mountpoint, database.as_deref(), *json, out),
+            Some(action) => conflicts::run(action, out),
+        },
+        Command::Replace(args) => replace::run(args, out),
+    };
+    done.map(|()| 0)
 }
 
 /// Whether the reader of the output has closed the pipe.

@@ -315,3 +315,33 @@ fn full_disk_can_be_read_and_backed_up() {
     assert_eq!(said, "secret\nsecret\ncopy.db\nsecret\n");
     assert_eq!(files(&daemon.path("copy.db")), files(&daemon.database()));
 }
+
+#[test]
+fn timer_keeps_a_bounded_number_of_full_backups() {
+    let daemon = node();
+    let unit = include_str!("../../../systemd/pve-cluster-backup.service");
+    let command = unit
+        .lines()
+        .find_map(|line| line.strip_prefix("ExecStart=/usr/bin/"));
+    let script = format!(
+        "mount -t tmpfs tmpfs /etc/corosync; echo key >/etc/corosync/authkey
+         mkdir db/backup; touch db/backup/config-{{10..29}}-auto.tar.gz db/backup/config-1.tar.gz
+         new=$(${} --database db)
+         stat -c %a $new; tar -xOf $new etc/corosync/authkey; cp $new full",
+        command.unwrap()
+    );
+    fs::write(daemon.path("script"), script).unwrap();
+    assert_eq!(
+        sh(daemon.dir.path(), "unshare --mount bash -e script"),
+        "600\nkey\n"
+    );
+    let names = fs::read_dir(daemon.path("db/backup")).unwrap().count();
+    assert_eq!(names, 14 + 1, "the one without '-auto' stays");
+    assert!(daemon.path("db/backup/config-17-auto.tar.gz").exists());
+    let restored = place(&daemon);
+    good(
+        &restored,
+        &["restore", daemon.path("full").to_str().unwrap()],
+    );
+    assert_eq!(files(&restored), files(&daemon.database()));
+}

@@ -1,0 +1,215 @@
+//! Full backups, with all that a lost cluster needs, and `pmxcfs restore-host`.
+
+use std::{
+    ffi::OsStr,
+    fs::{self, File},
+    io::{self, Read, Write},
+    os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use anyhow::{Context as _, Result, bail};
+use nix::unistd::geteuid;
+use tar::{Builder, Header};
+
+use super::{Database, OWN_DATABASE, content::Content, mount::HOST_CONF, repair};
+use crate::{clock, confwatch, daemon::settings, memdb::printable, merge::paths::CONF};
+
+/// Has the key of the cluster, and the certificates for a QDevice.
+const COROSYNC: &str = "/etc/corosync";
+const KEY: &str = "/etc/corosync/authkey";
+const NAME: &str = "/etc/hostname";
+/// Saved to look things up, but never restored.
+const NETWORK: [&str; 2] = ["/etc/hosts", "/etc/network/interfaces"];
+
+/// Writes a tar archive with a copy of the database and the files of the host.
+pub(super) fn write_archive(database: &Path, node: &str, out: &mut dyn Write) -> Result<()> {
+    let mut archive = Builder::new(out);
+    let name = format!("{node}\n");
+    append(
+        &mut archive,
+        NAME.as_ref(),
+        (name.len() as u64, 0o644),
+        name.as_bytes(),
+    )?;
+    let mut waiting: Vec<PathBuf> = [COROSYNC, settings::PATH]
+        .iter()
+        .chain(&NETWORK)
+        .map(PathBuf::from)
+        .collect();
+    while let Some(path) = waiting.pop() {
+        let failed = || format!("cannot read '{}'", path.display());
+        if path.is_dir() && (!path.is_symlink() || path == Path::new(COROSYNC)) {
+            for item in fs::read_dir(&path).with_context(failed)? {
+                waiting.push(item.with_context(failed)?.path());
+            }
+        } else if path.is_file() {
+            let (data, meta) = (fs::read(&path).with_context(failed)?, path.metadata()?);
+            append(
+                &mut archive,
+                &path,
+                (data.len() as u64, meta.permissions().mode()),
+                &data[..],
+            )?;
+        }
+    }
+    let file = File::open(database)?;
+    append(
+        &mut archive,
+        OWN_DATABASE.as_ref(),
+        (file.metadata()?.len(), 0o600),
+        file,
+    )?;
+    Ok(archive.finish()?)
+}
+
+fn append(
+    archive: &mut Builder<&mut dyn Write>,
+    path: &Path,
+    (size, mode): (u64, u32),
+    data: impl Read,
+) -> io::Result<()> {
+    let mut header = Header::new_gnu();
+    header.set_size(size);
+    header.set_mode(mode & 0o777);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(clock::unix_seconds());
+    archive.append_data(&mut header, path.strip_prefix("/").unwrap_or(path), data)
+}
+
+pub(super) fn restore(file: &Path, out: &mut dyn Write) -> Result<()> {
+    let failed = || format!("cannot restore this host from '{}'", file.display());
+    let database = Database::new(None);
+    let content = Database::new(Some(file))
+        .whole_content()
+        .with_context(failed)?;
+    let is_member = check(&content, &database).with_context(failed)?;
+    let units: &[&str] = match is_member {
+        true => &["pve-cluster", "corosync"],
+        false => &["pve-cluster"],
+    };
+    systemctl("stop", units)?;
+    install(&content, &database, out).with_context(|| {
+        format!(
+            "{}; the services are stopped, run the command again",
+            failed()
+        )
+    })?;
+    systemctl("start", units)?;
+    let (entries, guests) = (
+        content.tree.entries().len(),
+        content.tree.guests().iter().count(),
+    );
+    writeln!(
+        out,
+        "restored '{}': {entries} entries, {guests} guests",
+        database.node
+    )?;
+    if is_member {
+        writeln!(
+            out,
+            "/etc/pve is writable when a majority of the nodes is back: restore the others from the \
+             same file, then run 'pvecm updatecerts' on each"
+        )?;
+    }
+    Ok(())
+}
+
+/// Checks that the backup fits this host, and that the host has nothing to lose. Returns whether it is
+/// the backup of a cluster.
+fn check(content: &Content, database: &Database) -> Result<bool> {
+    if !geteuid().is_root() {
+        bail!("only root can: use sudo");
+    }
+    content.check_modes(|_| true)?;
+    let saved = |path: &str| {
+        let file = content.source.host_files.get(&path.as_bytes()[1..]);
+        file.map(|(data, _)| data.clone())
+    };
+    // A host that is no member can have the example file of Corosync, but no key.
+    let conf = content.tree.file(CONF).or(saved(KEY).and(saved(HOST_CONF)));
+    let name = saved(NAME).map(|name| printable(name.trim_ascii()));
+    match (&conf, name) {
+        (Some(_), _) if saved(KEY).is_none() => bail!(
+            "it lacks the key of the cluster; use one made by 'pmxcfs backup --full', or see 'All \
+             nodes are lost' in recovery.md"
+        ),
+        (Some(conf), _) => confwatch::check(conf, None, &database.node)
+            .context("the host needs the name and address of one of the nodes")?,
+        (None, Some(name)) if name.split('.').next() != Some(&database.node) => {
+            bail!(
+                "it is the backup of '{name}'; give the host that name with 'hostnamectl set-hostname'"
+            )
+        }
+        (None, _) => {}
+    }
+    let is_in_use = database.check().is_ok_and(|own| {
+        let has_content =
+            own.tree.find(CONF).is_some() || own.tree.guests().iter().next().is_some();
+        has_content && own.tree.entries() != content.tree.entries()
+    });
+    if is_in_use {
+        bail!(
+            "it has guests or is a member of a cluster; use 'pmxcfs replace' to set its files back, or \
+             'pmxcfs restore' for its database alone"
+        );
+    }
+    Ok(conf.is_some())
+}
+
+fn install(content: &Content, database: &Database, out: &mut dyn Write) -> Result<()> {
+    fs::create_dir_all(database.dir())?;
+    let _lock = database.lock("restore")?;
+    if let Some(kept) = repair::put(database, &content.source.database)? {
+        writeln!(out, "the database as it was is in '{}'", kept.display())?;
+    }
+    for (path, (data, mode)) in &content.source.host_files {
+        let path = Path::new("/").join(OsStr::from_bytes(path));
+        if path.starts_with(COROSYNC) || path == Path::new(settings::PATH) {
+            let mode = if path == Path::new(KEY) {
+                0o400
+            } else {
+                mode & 0o644
+            };
+            put(&path, data, mode, out)
+                .with_context(|| format!("cannot write '{}'", path.display()))?;
+        }
+    }
+    Ok(())
+}
+
+/// Replaces a file as a whole, and keeps the old one next to it.
+fn put(path: &Path, data: &[u8], mode: u32, out: &mut dyn Write) -> Result<()> {
+    let dir = path.parent().unwrap_or(path);
+    match fs::read(path) {
+        Ok(old) if old == data => return Ok(()),
+        Ok(_) => {
+            let mut kept = path.as_os_str().to_owned();
+            kept.push(format!(".replaced-{}", clock::unix_seconds()));
+            fs::copy(path, &kept)?;
+            writeln!(out, "the file as it was is '{}'", kept.display())?;
+        }
+        Err(_) => fs::create_dir_all(dir)?,
+    }
+    let mut new = tempfile::NamedTempFile::new_in(dir)?;
+    new.write_all(data)?;
+    new.as_file()
+        .set_permissions(fs::Permissions::from_mode(mode))?;
+    new.as_file().sync_all()?;
+    new.persist(path)?;
+    Ok(File::open(dir)?.sync_all()?)
+}
+
+fn systemctl(action: &str, units: &[&str]) -> Result<()> {
+    let command = format!("systemctl {action} {}", units.join(" "));
+    let status = Command::new("systemctl").arg(action).args(units).status();
+    if !status
+        .with_context(|| format!("cannot run '{command}'"))?
+        .success()
+    {
+        bail!("'{command}' failed; 'journalctl -u pve-cluster -u corosync' says why");
+    }
+    Ok(())
+}
