@@ -50,6 +50,8 @@ pub struct Facts {
     pub database: Database,
     /// Disk space for the database, or why it is unknown.
     pub disk: Result<Disk, String>,
+    /// The last backup of the database; none if that is unknown.
+    pub backup: Option<Backup>,
     /// An interrupted change.
     pub journal: Option<Journal>,
     /// The external vote, if there is one.
@@ -61,6 +63,15 @@ pub struct Facts {
     /// The kernel's time limit for FUSE requests, after which it aborts the mount; none without a
     /// limit.
     pub request_limit: Option<Duration>,
+}
+
+/// The backups next to the database; times are since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Backup {
+    /// When the last one was made.
+    Made(Duration),
+    /// There is none; when the database was created.
+    NoneSince(Duration),
 }
 
 /// An address of an interface.

@@ -71,6 +71,7 @@ pub fn gather(host: &Host) -> Facts {
         hosts: Text::Absent,
         database: Database::Absent,
         disk: disk(&paths.database("")),
+        backup: None,
         journal: None,
         device: None,
         services: BTreeMap::new(),
@@ -115,6 +116,7 @@ pub(super) fn read_files(paths: &Paths, facts: &mut Facts) {
     facts.authkey = mode(&paths.corosync("authkey"));
     facts.hosts = text(&paths.at("etc/hosts"));
     facts.database = database(&paths.database("config.db"));
+    facts.backup = super::backup::newest(&paths.database("config.db"));
     facts.journal = journal(paths);
     facts.request_limit = request_limit(paths);
 }

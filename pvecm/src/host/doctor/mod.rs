@@ -13,6 +13,7 @@
 //! limit; what could not be checked is reported as unknown, never as good.
 
 mod access;
+mod backup;
 mod certificates;
 mod cluster;
 pub mod facts;
@@ -147,12 +148,13 @@ pub fn refuse_storage_network(host: &Host, addresses: &[IpAddr]) -> CommandResul
 /// Runs all checks.
 #[must_use]
 pub fn examine(facts: &Facts) -> Vec<Finding> {
-    let checks: [fn(&Facts) -> Vec<Finding>; 20] = [
+    let checks: [fn(&Facts) -> Vec<Finding>; 21] = [
         node::mount,
         replication::check,
         node::names,
         node::database,
         node::disk,
+        backup::check,
         node::journal,
         node::programs,
         files::configuration,

@@ -161,6 +161,12 @@ fn no_conflicts() -> Replication {
     }
 }
 
+const DATABASE_MODE: Mode = Mode {
+    mode: 0o600,
+    uid: 0,
+    size: 4096,
+};
+
 /// A healthy node in a cluster of three.
 fn healthy() -> Facts {
     let now = Duration::from_secs(1_700_000_000);
@@ -216,12 +222,9 @@ fn healthy() -> Facts {
         database: Database::Good {
             version: 77,
             notes: Vec::new(),
-            mode: Some(Mode {
-                mode: 0o600,
-                uid: 0,
-                size: 4096,
-            }),
+            mode: Some(DATABASE_MODE),
         },
+        backup: None,
         disk: Ok(Disk {
             free: 50 << 30,
             size: 100 << 30,

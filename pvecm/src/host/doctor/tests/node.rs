@@ -223,3 +223,25 @@ fn web_server_and_stale_keys_are_reported() {
     assert_eq!(after(with("backup", &["restic"], false)), [""; 0]);
     one(&["pvecm-ssh-keys"], with("root", &[], true));
 }
+
+#[test]
+fn old_backup_is_found() {
+    use super::super::{backup::newest, facts::Backup};
+    let day = Duration::from_secs(86_400);
+    let dir = tempfile::tempdir().unwrap();
+    let folder = dir.path().join("backup");
+    std::fs::create_dir_all(folder.join("replaced-9")).unwrap();
+    let path = folder.join("config-7-auto.tar.gz");
+    std::fs::write(&path, "x").unwrap();
+    let found = |facts: &mut Facts, days| {
+        let time = std::time::UNIX_EPOCH + facts.now - day * days;
+        let file = std::fs::File::open(&path).unwrap();
+        file.set_modified(time).unwrap();
+        facts.backup = newest(&dir.path().join("config.db"));
+    };
+    assert_eq!(after(|facts| found(facts, 2)), [""; 0]);
+    one(&["warn backup", "3 days old"], |facts| found(facts, 3));
+    one(&["warn backup", "none yet"], |facts| {
+        facts.backup = Some(Backup::NoneSince(facts.now - day * 3));
+    });
+}
