@@ -5,6 +5,7 @@
     reason = "functions that tests share fail the test as tests do"
 )]
 
+mod accidents;
 mod conflicts;
 mod create;
 mod five;
