@@ -37,19 +37,20 @@ export class Unreachable extends Error {
 let csrfToken = '';
 
 /**
- * @param {'GET' | 'POST' | 'PUT'} method
+ * @param {'GET' | 'POST' | 'PUT' | 'DELETE'} method
  * @param {string} path
  * @param {Record<string, string>} [params]
  * @returns {Promise<any>}
  */
 async function send(method, path, params = {}) {
   const isRead = method === 'GET';
-  const query = isRead ? `?${new URLSearchParams(params)}` : '';
+  const hasBody = method === 'POST' || method === 'PUT';
+  const query = hasBody ? '' : `?${new URLSearchParams(params)}`;
   let response;
   try {
     response = await fetch(`${BASE}${path}${query}`, {
       method,
-      body: isRead ? undefined : JSON.stringify(params),
+      body: hasBody ? JSON.stringify(params) : undefined,
       headers: isRead ? {} : { 'Content-Type': 'application/json', CSRFPreventionToken: csrfToken },
       // Files and logs do not belong into the cache on disk.
       cache: 'no-store',
@@ -79,9 +80,14 @@ export const post = (path, params) => call('POST', path, params);
  * @param {Record<string, string>} [params]
  */
 export const put = (path, params) => call('PUT', path, params);
+/**
+ * @param {string} path
+ * @param {Record<string, string>} [params]
+ */
+export const remove = (path, params) => call('DELETE', path, params);
 
 /**
- * @param {'GET' | 'POST' | 'PUT'} method
+ * @param {'GET' | 'POST' | 'PUT' | 'DELETE'} method
  * @param {string} path
  * @param {Record<string, string>} [params]
  */

@@ -2,6 +2,8 @@
 
 import { ApiError, get, put } from './api.js';
 import { element, failurePlace, message, prose, showErrors } from './element.js';
+import { common, withLineEnds } from './lines.js';
+import { fileLink, nameActions } from './names.js';
 
 /**
  * @typedef {{name: string, type: 'file' | 'directory', size: number, modified: number,
@@ -13,18 +15,18 @@ import { element, failurePlace, message, prose, showErrors } from './element.js'
  * @returns {import('./main.js').View}
  */
 export function filesView(path) {
-  const place = element('div', {}, element('p', { class: 'busy' }, 'Reading…'));
+  const place = element('div', { class: 'stack' }, element('p', { class: 'busy' }, 'Reading…'));
   /** @type {{isChanged: () => boolean} | null} */
   let editor = null;
   const read = async () => {
     try {
       const found = await get('/pvecm/files', { path: path.join('/') });
       if (found.type === 'directory') {
-        place.replaceChildren(directory(path, found.entries));
+        place.replaceChildren(nameActions(path, true), directory(path, found.entries));
       } else {
         const opened = fileEditor(path.join('/'), found);
         editor = opened;
-        place.replaceChildren(opened.form);
+        place.replaceChildren(nameActions(path, false), opened.form);
       }
     } catch (failure) {
       place.replaceChildren(element('p', { class: 'failure' }, message(failure)));
@@ -39,16 +41,13 @@ export function filesView(path) {
 }
 
 /** @param {string[]} path */
-function link(path) {
-  return `#/files/${path.map(encodeURIComponent).join('/')}`;
-}
-
-/** @param {string[]} path */
 function crumbs(path) {
   const names = ['/etc/pve', ...path];
   return names.flatMap((name, depth) => [
     depth > 0 ? '/' : '',
-    depth === names.length - 1 ? name : element('a', { href: link(path.slice(0, depth)) }, name),
+    depth === names.length - 1
+      ? name
+      : element('a', { href: fileLink(path.slice(0, depth)) }, name),
   ]);
 }
 
@@ -71,7 +70,7 @@ function directory(path, entries) {
       element(
         'td',
         {},
-        entry.secret ? name : element('a', { href: link([...path, entry.name]) }, name),
+        entry.secret ? name : element('a', { href: fileLink([...path, entry.name]) }, name),
       ),
       element('td', { class: 'number' }, sizeOf(entry)),
       element(
@@ -117,8 +116,7 @@ function fileEditor(path, opened) {
   });
   // The field has its own idea of line ends.
   let shown = text.value;
-  const written = () =>
-    content.includes('\r\n') ? text.value.replaceAll('\n', '\r\n') : text.value;
+  const written = () => withLineEnds(text.value, content);
   const save = element('button', { class: 'primary', disabled: true }, 'Save');
   const saved = element('span', { role: 'status' });
   const changes = element('div', { class: 'stack', 'aria-live': 'polite' });
@@ -186,11 +184,7 @@ function conflict(path, before, after) {
  * @returns {['del' | 'ins', string][]}
  */
 export function difference(before, after) {
-  let start = 0;
-  while (start < before.length && before[start] === after[start]) start += 1;
-  let end = 0;
-  const most = Math.min(before.length, after.length) - start;
-  while (end < most && before.at(-1 - end) === after.at(-1 - end)) end += 1;
+  const [start, end] = common(before, after);
   const middle = (/** @type {string[]} */ lines) => lines.slice(start, lines.length - end);
   return [
     ...middle(before).map((line) => /** @type {['del', string]} */ (['del', line])),

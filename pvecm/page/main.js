@@ -5,6 +5,7 @@ import { ApiError, logout, resume } from './api.js';
 import { createView } from './create.js';
 import { badge, element, message, nodes } from './element.js';
 import { filesView } from './files.js';
+import { historyView } from './history.js';
 import { joinView } from './join.js';
 import { loginView } from './login.js';
 import { optionsView } from './options.js';
@@ -29,7 +30,7 @@ import { condition, readState } from './state.js';
 
 /** Pause between two looks at the state, in milliseconds. */
 const INTERVAL = 3000;
-const SECTIONS = { '': 'Overview', options: 'Options', files: 'Files' };
+const SECTIONS = { '': 'Overview', options: 'Options', files: 'Files', history: 'History' };
 
 const title = element('strong');
 const subtitle = element('span');
@@ -150,6 +151,7 @@ function route() {
     join: () => joinView(page),
     options: () => optionsView(),
     files: () => filesView(rest),
+    history: () => historyView(rest),
   };
   address = location.hash;
   for (const link of links) {

@@ -28,8 +28,8 @@ use std::{
 use anyhow::{Result, anyhow};
 use corosync_lite::text;
 
-pub use self::conflicts::count as count_conflicts;
 use self::copies::Extent;
+pub use self::{conflicts::count as count_conflicts, history::PathHistory};
 use crate::{
     daemon::{Command, cli::EXIT_FAILURE, node_name},
     store::{self, DB_FILE, InstanceLock, LockError, Report, StoreError},

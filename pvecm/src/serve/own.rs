@@ -21,6 +21,18 @@ pub enum Call {
     ShowFile,
     /// PUT /pvecm/files
     ChangeFile,
+    /// POST /pvecm/files
+    CreateFile,
+    /// DELETE /pvecm/files
+    RemoveFile,
+    /// POST /pvecm/rename
+    RenameFile,
+    /// GET /pvecm/history
+    History,
+    /// GET /pvecm/diff
+    Diff,
+    /// POST /pvecm/restore
+    Restore,
 }
 
 /// Finds the call for a method and a path below `/pvecm`.
@@ -38,6 +50,12 @@ pub fn find(method: &Method, path: &[&str]) -> Option<Call> {
         (Method::GET, "addresses", Call::Addresses),
         (Method::GET, "files", Call::ShowFile),
         (Method::PUT, "files", Call::ChangeFile),
+        (Method::POST, "files", Call::CreateFile),
+        (Method::DELETE, "files", Call::RemoveFile),
+        (Method::POST, "rename", Call::RenameFile),
+        (Method::GET, "history", Call::History),
+        (Method::GET, "diff", Call::Diff),
+        (Method::POST, "restore", Call::Restore),
     ];
     let found = calls.iter().find(|(by, at, _)| by == method && at == name);
     found.map(|(.., call)| *call)

@@ -147,10 +147,10 @@ async fn params(
         if !is_json && !is_form {
             return Err(ApiError::new(415, "send a form or a JSON object"));
         }
-        let limit = if matches!(route.call, Call::Login) {
-            server.limits.login_size
-        } else {
-            server.limits.body_size
+        let limit = match route.call {
+            Call::Login => server.limits.login_size,
+            Call::Own(super::own::Call::ChangeFile) => calls::FILE_BODY_MAX,
+            _ => server.limits.body_size,
         };
         let body = read_body(server, body, limit).await?;
         if is_json {

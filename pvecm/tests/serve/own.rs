@@ -149,3 +149,95 @@ fn log_of(api: &Api, login: &str, upid: &str) -> serde_json::Value {
     assert!(ended.is_some());
     get("log")
 }
+
+#[test]
+fn files_are_created_renamed_and_deleted() {
+    let api = Api::start();
+    let login = api.login();
+    let exists = |path: &str| api.host.paths.pve(path).exists();
+    for (method, call, status) in [
+        ("POST", "files?path=dir&type=directory", 200),
+        ("POST", "files?path=dir/a", 200),
+        ("POST", "files?path=dir/a", 409),
+        ("POST", "files?path=dir/b", 200),
+        ("POST", "files?path=none/a", 404),
+        ("POST", "files?path=../a", 400),
+        ("POST", "files?path=priv/a", 403),
+        ("POST", "rename?path=dir/a&to=dir/b", 409),
+        ("POST", "rename?path=local/pve-ssl.key&to=open", 403),
+        ("POST", "rename?path=dir/a&to=c", 200),
+        ("DELETE", "files?path=dir", 409),
+        ("DELETE", "files?path=corosync.conf", 400),
+        ("DELETE", "files?path=local", 400),
+        ("DELETE", "files?path=dir/b", 200),
+        ("DELETE", "files?path=dir", 200),
+    ] {
+        let reply = api.send(method, &format!("/pvecm/{call}"), &login, "");
+        assert_eq!(reply.status, status, "{method} {call}: {reply:?}");
+    }
+    assert!(exists("c") && exists("corosync.conf") && !exists("dir") && !exists("open"));
+}
+
+#[test]
+fn largest_file_that_opens_can_be_saved() {
+    let api = Api::start();
+    let login = api.login();
+    let content = "\u{1}".repeat(256 << 10);
+    fs::write(api.host.paths.pve("large"), &content).unwrap();
+    let opened = api.send("GET", "/pvecm/files?path=large", &login, "");
+    let body =
+        json!({"path": "large", "content": content, "digest": opened.body["data"]["digest"]});
+    let body = body.to_string();
+    let head =
+        format!("PUT /api2/json/pvecm/files HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n{login}");
+    let kind = format!(
+        "Content-Type: application/json\r\nContent-Length: {}",
+        body.len()
+    );
+    let reply = api.raw(format!("{head}{kind}\r\n\r\n{body}").as_bytes());
+    assert_eq!(reply.status, 200, "{reply:?}");
+}
+
+#[test]
+fn history_is_listed_and_compared_without_secrets() {
+    let api = Api::start();
+    let login = api.login();
+    let vectors = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vectors/backups");
+    fs::create_dir_all(api.host.paths.database("history")).unwrap();
+    fs::copy(
+        format!("{vectors}/backup.db"),
+        api.host.paths.database("config.db"),
+    )
+    .unwrap();
+    for log in fs::read_dir(format!("{vectors}/history"))
+        .unwrap()
+        .flatten()
+    {
+        fs::copy(
+            log.path(),
+            api.host.paths.database("history").join(log.file_name()),
+        )
+        .unwrap();
+    }
+    let get = |call: &str| api.send("GET", &format!("/pvecm/{call}"), &login, "");
+    let recent = get("history").body["data"].to_string();
+    assert!(
+        recent.contains("\"removed\"") && !recent.contains("priv"),
+        "{recent}"
+    );
+    let versions = get("history?path=motd").body["data"].clone();
+    assert_eq!(
+        (&versions[0]["current"], &versions[1]["version"]),
+        (&json!(true), &json!("11"))
+    );
+    let diff = get("diff?path=motd&version=11").body["data"]["diff"].clone();
+    assert!(diff.as_str().unwrap().ends_with("-one\n+two\n"), "{diff}");
+    for (call, status) in [
+        ("history?path=priv", 403),
+        ("diff?path=priv/key", 403),
+        ("diff?path=nodes/../priv/key", 400),
+        ("diff?path=motd&version=12", 404),
+    ] {
+        assert_eq!(get(call).status, status, "{call}");
+    }
+}

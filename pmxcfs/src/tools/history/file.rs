@@ -98,7 +98,14 @@ impl<'a> Versions<'a> {
         })
     }
 
-    pub(super) fn rows(&self) -> Vec<Row> {
+    pub(super) fn numbered(self) -> Vec<(String, &'a Entry)> {
+        self.versions
+            .into_iter()
+            .map(|it| (it.number, it.entry))
+            .collect()
+    }
+
+    fn rows(&self) -> Vec<Row> {
         let row = |it: &Version<'_>| {
             let place = Some(&it.entry.record.path[..]).filter(|path| *path != self.path);
             self.past

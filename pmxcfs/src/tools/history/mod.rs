@@ -1,5 +1,6 @@
 //! `pmxcfs history`: lists, compares, restores and forgets earlier versions of files.
 
+mod api;
 mod file;
 mod forget;
 mod listing;
@@ -10,6 +11,7 @@ use std::{ffi::OsStr, io::Write};
 
 use anyhow::{Result, bail};
 
+pub use self::api::PathHistory;
 use self::{file::Versions, past::Past};
 use super::{Database, mount::Mount};
 use crate::daemon::{HistoryAction, Named};

@@ -1,4 +1,4 @@
-//! Reads and changes files in `/etc/pve`.
+//! Reads, changes, creates, renames and removes files in `/etc/pve`.
 //!
 //! Invariants: paths lead nowhere else; keys and other secrets are neither returned nor replaced; a
 //! file that has changed since it was read is not overwritten.
@@ -18,10 +18,10 @@ use crate::host::files::{self, PUBLIC};
 use crate::host::lock::ClusterLock;
 use crate::host::{Host, clusterconf, pve};
 
-/// Maximum size of a file to return: what fits into a request that writes it back.
-const SIZE_MAX: u64 = 256 * 1024;
+/// Maximum size of a file to return.
+pub(super) const SIZE_MAX: usize = 256 * 1024;
 /// Maximum length of a path.
-const PATH_MAX: usize = 1024;
+pub(super) const PATH_MAX: usize = 1024;
 
 /// A file or directory in `/etc/pve`.
 struct Found {
@@ -52,7 +52,7 @@ pub fn change(host: &Host, caller: &Caller, mut params: Params) -> Result<Value,
     params.finish()?;
     pve::need_quorum(&host.paths)?;
     let found = locate(host, &path)?;
-    let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), &lock_name(&found.inner))?;
+    let _lock = lock(host, &found.inner)?;
     if digest(&read(&found)?) != opened {
         let text = format!(
             "cannot write '{path}': it has changed since it was opened; open it again and repeat \
@@ -61,6 +61,11 @@ pub fn change(host: &Host, caller: &Caller, mut params: Params) -> Result<Value,
         return Err(ApiError::new(409, text));
     }
     let content = content.as_bytes();
+    if content.len() > SIZE_MAX {
+        let text =
+            format!("cannot write more than {SIZE_MAX} bytes to '{path}': use a shell on the node");
+        return Err(ApiError::new(413, text));
+    }
     if found.path == host.paths.cluster_conf() {
         clusterconf::write(host, content)?;
     } else {
@@ -68,6 +73,108 @@ pub fn change(host: &Host, caller: &Caller, mut params: Params) -> Result<Value,
     }
     tracing::info!("{} has changed '{}'", caller.name(), found.inner.display());
     Ok(json!({"digest": digest(content)}))
+}
+
+pub(super) fn create(host: &Host, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
+    let path = params.needed("path", PATH_MAX);
+    let kind = params.text("type", 16);
+    params.finish()?;
+    pve::need_quorum(&host.paths)?;
+    let new = place(host, &path)?;
+    let created = match kind.as_deref() {
+        None | Some("file") => fs::File::create_new(&new).map(drop),
+        Some("directory") => fs::create_dir(&new),
+        Some(_) => return Err(ApiError::parameter("type", "must be 'file' or 'directory'")),
+    };
+    created.map_err(|error| refused("create", &path, &error))?;
+    tracing::info!("{} has created {path:?}", caller.name());
+    Ok(Value::Null)
+}
+
+pub(super) fn rename(host: &Host, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
+    let path = params.needed("path", PATH_MAX);
+    let to = params.needed("to", PATH_MAX);
+    params.finish()?;
+    pve::need_quorum(&host.paths)?;
+    let (old, new) = (place(host, &path)?, place(host, &to)?);
+    let _lock = lock(host, &locate(host, &path)?.inner)?;
+    if new.symlink_metadata().is_ok() {
+        return Err(refused("create", &to, &ErrorKind::AlreadyExists.into()));
+    }
+    fs::rename(old, new).map_err(|error| refused("rename", &path, &error))?;
+    tracing::info!("{} has renamed {path:?} to {to:?}", caller.name());
+    Ok(Value::Null)
+}
+
+pub(super) fn remove(host: &Host, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
+    let path = params.needed("path", PATH_MAX);
+    params.finish()?;
+    pve::need_quorum(&host.paths)?;
+    let (old, found) = (place(host, &path)?, locate(host, &path)?);
+    let _lock = lock(host, &found.inner)?;
+    let removed = match found.metadata.is_dir() {
+        true => fs::remove_dir(old),
+        false => fs::remove_file(old),
+    };
+    removed.map_err(|error| refused("delete", &path, &error))?;
+    tracing::info!("{} has deleted {path:?}", caller.name());
+    Ok(Value::Null)
+}
+
+/// Where a name may be created or removed.
+fn place(host: &Host, path: &str) -> Result<PathBuf, ApiError> {
+    check_path(path)?;
+    let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
+    let place = locate(host, dir)?.path.join(name);
+    let why = if name.is_empty() || name.starts_with('.') {
+        "a name must not be empty or start with a dot"
+    } else if place == host.paths.cluster_conf() {
+        "'pvecm create' and 'pvecm leave' create and remove it"
+    } else if place.is_symlink() {
+        "it is a link"
+    } else {
+        return Ok(place);
+    };
+    Err(ApiError::new(400, format!("cannot change '{path}': {why}")))
+}
+
+fn refused(verb: &str, path: &str, error: &std::io::Error) -> ApiError {
+    let (status, why) = match error.kind() {
+        ErrorKind::AlreadyExists => (409, "the name, or the VMID, is in use".to_owned()),
+        ErrorKind::DirectoryNotEmpty => (409, "move or delete what is in it first".to_owned()),
+        ErrorKind::NotFound | ErrorKind::NotADirectory => (404, error.to_string()),
+        _ => (500, error.to_string()),
+    };
+    ApiError::new(status, format!("cannot {verb} '{path}': {why}"))
+}
+
+/// Takes the lock that Proxmox VE's services take for a file.
+pub(super) fn lock(host: &Host, inner: &Path) -> Result<ClusterLock, ApiError> {
+    Ok(ClusterLock::take(
+        &host.paths.pve("priv/lock"),
+        &lock_name(inner),
+    )?)
+}
+
+/// Rejects a path that leads out of `/etc/pve` or names a secret, whether it exists or not.
+pub(super) fn check_path(path: &str) -> Result<(), ApiError> {
+    let is_plain = |part| matches!(part, Component::Normal(_));
+    if path.contains('\0') || !Path::new(path).components().all(is_plain) {
+        return Err(outside(path));
+    }
+    check_public(path, Path::new(path))
+}
+
+fn outside(path: &str) -> ApiError {
+    ApiError::new(400, format!("'{path}' is not a path in /etc/pve"))
+}
+
+fn check_public(path: &str, inner: &Path) -> Result<(), ApiError> {
+    if is_secret(inner) {
+        let text = format!("'{path}' is secret: use a shell on the node");
+        return Err(ApiError::new(403, text));
+    }
+    Ok(())
 }
 
 /// The entries of a directory; those that other programs compute, or are writing, are hidden.
@@ -98,18 +205,11 @@ fn locate(host: &Host, path: &str) -> Result<Found, ApiError> {
         };
         ApiError::new(status, format!("cannot open '{path}': {error}"))
     };
-    let outside = || ApiError::new(400, format!("'{path}' is not a path in /etc/pve"));
-    let is_plain = |part| matches!(part, Component::Normal(_));
-    if path.contains('\0') || !Path::new(path).components().all(is_plain) {
-        return Err(outside());
-    }
+    check_path(path)?;
     let root = fs::canonicalize(host.paths.pve("")).map_err(failed)?;
     let found = fs::canonicalize(root.join(path)).map_err(failed)?;
-    let inner = found.strip_prefix(&root).map_err(|_| outside())?;
-    if is_secret(inner) {
-        let text = format!("'{path}' is secret: use a shell on the node");
-        return Err(ApiError::new(403, text));
-    }
+    let inner = found.strip_prefix(&root).map_err(|_| outside(path))?;
+    check_public(path, inner)?;
     Ok(Found {
         inner: inner.to_owned(),
         path: host.paths.pve("").join(inner),
@@ -117,14 +217,17 @@ fn locate(host: &Host, path: &str) -> Result<Found, ApiError> {
     })
 }
 
-fn is_secret(inner: &Path) -> bool {
+/// Temporary files and copies of a key are secret too.
+pub(super) fn is_secret(inner: &Path) -> bool {
     let is_private = |part: Component<'_>| part.as_os_str() == "priv";
-    inner.components().any(is_private) || inner.extension().is_some_and(|kind| kind == "key")
+    let name = inner.file_name().unwrap_or_default().to_string_lossy();
+    let mut extensions = name.trim_end_matches('~').split('.').skip(1);
+    inner.components().any(is_private) || extensions.any(|kind| kind == "key")
 }
 
 fn read(found: &Found) -> Result<Vec<u8>, ApiError> {
     let name = found.inner.display();
-    if found.metadata.len() > SIZE_MAX {
+    if found.metadata.len() > SIZE_MAX as u64 {
         let text = format!("'{name}' is larger than {SIZE_MAX} bytes: use a shell on the node");
         return Err(ApiError::new(413, text));
     }
@@ -149,7 +252,14 @@ mod tests {
 
     #[test]
     fn keys_and_private_directories_are_hidden() {
-        for path in ["priv", "priv/x", "nodes/n1/priv/y", "nodes/n1/pve-ssl.key"] {
+        for path in [
+            "priv",
+            "priv/x",
+            "nodes/n1/priv/y",
+            "nodes/n1/pve-ssl.key",
+            "a.key.tmp.7",
+            "a.key~",
+        ] {
             assert!(is_secret(Path::new(path)), "{path}");
         }
         for path in ["", "private", "authkey.pub", "nodes/n1/pve-ssl.pem"] {

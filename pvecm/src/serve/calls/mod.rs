@@ -4,6 +4,7 @@
 mod cluster;
 mod config;
 mod files;
+mod history;
 mod nodes;
 mod options;
 mod own;
@@ -18,6 +19,31 @@ use super::params::Params;
 use super::routes::Call;
 use crate::cluster::version::{OWN, PROGRAM};
 
+/// Most bytes of a request that writes a file: JSON takes six for a control character.
+pub(super) const FILE_BODY_MAX: usize = 6 * (files::SIZE_MAX + files::PATH_MAX) + 1024;
+
+/// Names this thread until it is dropped. The history of `/etc/pve` has that name as the command of a
+/// change.
+struct ThreadName(Option<std::ffi::CString>);
+
+impl ThreadName {
+    fn set(name: &str) -> Self {
+        let old = nix::sys::prctl::get_name().ok();
+        let name = std::ffi::CString::new(name).unwrap_or_default();
+        // The call works without a name, too.
+        nix::sys::prctl::set_name(&name).unwrap_or_default();
+        Self(old)
+    }
+}
+
+impl Drop for ThreadName {
+    fn drop(&mut self) {
+        if let Some(old) = &self.0 {
+            nix::sys::prctl::set_name(old).unwrap_or_default();
+        }
+    }
+}
+
 /// Runs a call.
 ///
 /// # Errors
@@ -29,6 +55,7 @@ pub fn run(
     params: Params,
 ) -> Result<Answer, ApiError> {
     let host = &server.host;
+    let _name = ThreadName::set(&caller.name());
     let answer = match call {
         // Handled by `login`, as it may be slow.
         Call::Login | Call::LoginPage => nothing(params)?,

@@ -10,7 +10,7 @@ use super::super::auth::Caller;
 use super::super::own::Call;
 use super::super::params::Params;
 use super::config::{add_links, start};
-use super::files;
+use super::{files, history};
 use crate::cluster::value::NodeName;
 use crate::host::doctor::interfaces;
 use crate::host::token::JoinToken;
@@ -34,6 +34,12 @@ pub fn run(
         Call::Addresses => addresses(params),
         Call::ShowFile => files::show(&server.host, params),
         Call::ChangeFile => files::change(&server.host, caller, params),
+        Call::CreateFile => files::create(&server.host, caller, params),
+        Call::RemoveFile => files::remove(&server.host, caller, params),
+        Call::RenameFile => files::rename(&server.host, caller, params),
+        Call::History => history::list(&server.host, params),
+        Call::Diff => history::diff(&server.host, params),
+        Call::Restore => history::restore(&server.host, caller, params),
     }
 }
 

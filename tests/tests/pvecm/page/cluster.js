@@ -149,6 +149,55 @@ async function edit(page) {
   await button(page, 'Save');
   await page.getByText('Saved').waitFor();
   if (sent.length !== 2) throw new Error(`not saved once each: ${sent}`);
+  await undo(page);
+}
+
+/** A file is created, changed, renamed and deleted, and comes back from the history. */
+async function undo(page) {
+  const answer = (name) => page.getByRole('dialog').getByRole('button', { name }).click();
+  const api = (method, params) =>
+    page.evaluate(
+      async ([method, params]) => (await import('./api.js'))[method]('/pvecm/files', params),
+      [method, params],
+    );
+  await page.getByRole('link', { name: 'Files' }).click();
+  await button(page, 'New file');
+  await page.getByLabel('Name').fill('draft');
+  await page.getByLabel('Name').press('Enter');
+  await page.getByRole('textbox', { name: 'draft' }).waitFor();
+  const mixed = 'a\r\nb\nc\r\nd\re\r\n';
+  const { digest } = await api('get', { path: 'draft' });
+  await api('put', { path: 'draft', content: mixed, digest });
+  await button(page, 'Rename');
+  await page.getByLabel('Path in /etc/pve').fill('notes');
+  await answer('Rename');
+  await page.getByRole('textbox', { name: 'notes' }).fill('new\na\nb\nC\nd\ne\n');
+  await button(page, 'Save');
+  await page.getByText('Saved').waitFor();
+  const expect = async (wanted) => {
+    const { content } = await api('get', { path: 'notes' });
+    if (content !== wanted) throw new Error(`notes has ${JSON.stringify(content)}`);
+  };
+  await expect('new\r\na\r\nb\nC\r\nd\re\r\n');
+  await button(page, 'Delete');
+  await answer('Delete');
+  await page.getByRole('link', { name: 'Recent changes' }).click();
+  const removal = page.getByRole('row').filter({ hasText: /^notesremoved/ });
+  await removal.getByText('root@pam on n1').waitFor();
+  await removal.getByRole('link').click();
+  await heading(page, 'History of notes');
+  await page
+    .getByRole('button', { name: /^Restore version/ })
+    .last()
+    .click();
+  await answer('Restore');
+  await page.getByText('Restored version').waitFor();
+  await expect(mixed);
+  await page
+    .getByRole('button', { name: /^Compare version/ })
+    .first()
+    .click();
+  await page.getByRole('deletion').getByText('new').waitFor();
 }
 
 async function join(address, name, invitation, confirm) {
