@@ -1,6 +1,9 @@
 //! Simulated histories of complete corosync-lite daemons: new seeds, regressions, fixed scenarios,
 //! and proof that the checkers detect defects.
 
+#[path = "rings/overlap.rs"]
+mod overlap;
+
 use tests::histories::on_all_cores;
 use tests::ringsim::{
     self, Counts, Defect, Fault, Options, Report, World,
@@ -27,6 +30,7 @@ fn with_faults(seed: u64, nodes: u32, faults: &[Fault]) -> Options {
         links: 2,
         crypto: Some(("aes256", "sha256")),
         token_ms: 500,
+        corosync: Vec::new(),
         votes: Votes::Majority,
         weather: Weather {
             delay_us: 200,

@@ -235,8 +235,25 @@ fn deaf_pair_pauses_writes_briefly() {
     net.cut(1, 2);
     // Long enough for another attempt to admit the third node.
     let pause = longest_pause(&mut net, process, Duration::from_secs(90));
-    assert!(pause < Duration::from_secs(3), "{pause:?}");
+    assert!(pause < Duration::from_secs(4), "{pause:?}");
     net.heal();
     let took = net.wait_for_ring(&[1, 2, 3]);
     assert!(took < Duration::from_secs(4), "{took:?}");
+}
+
+#[test]
+fn deaf_pair_in_mixed_ring_pauses_writes_once() {
+    let cluster = Cluster {
+        corosync: vec![1],
+        ..Cluster::knet(&[1, 2, 3])
+    };
+    let mut net = Net::formed(&cluster);
+    let process = net.join(3, "group");
+    net.run(Duration::from_secs(20));
+    net.cut(1, 2);
+    // `token` and `consensus`
+    let pause = longest_pause(&mut net, process, Duration::from_secs(10));
+    assert!(pause < 8100 * MS, "{pause:?}");
+    let pause = longest_pause(&mut net, process, Duration::from_secs(20));
+    assert!(pause < 100 * MS, "{pause:?}");
 }

@@ -26,6 +26,8 @@ pub struct Cluster {
     pub quorum: String,
     pub version: u64,
     pub nodes: Vec<u32>,
+    /// Nodes that keep the timers of Corosync.
+    pub corosync: Vec<u32>,
 }
 
 impl Cluster {
@@ -37,6 +39,7 @@ impl Cluster {
             quorum: "provider: corosync_votequorum\n".to_owned(),
             version: 1,
             nodes: nodes.to_vec(),
+            corosync: Vec::new(),
         }
     }
 
@@ -56,6 +59,7 @@ impl Cluster {
             quorum,
             version,
             nodes,
+            ..
         } = self;
         let node = |id: &u32| {
             let addresses: String = (0..*links)
@@ -183,6 +187,9 @@ impl Net {
         let clock = Duration::from_secs(1000) + self.now.duration_since(self.start);
         let config = cluster.config(id);
         let mut node = Node::new(&config, stored, seed, clock, self.now).unwrap();
+        if cluster.corosync.contains(&id) {
+            node.keep_corosync_timers();
+        }
         node.start(self.now);
         let member = Member {
             node,

@@ -31,8 +31,10 @@ use corosync_lite::{
 use super::options::{Fault, Options, Votes};
 use crate::sim::{check::Failure, rng::Rng};
 
+mod overlap;
 mod spans;
 
+pub(super) use self::overlap::{Claim, Overlap};
 use self::spans::{End, Spans};
 
 /// Size of the message header: PID and sequence number.
@@ -115,6 +117,7 @@ pub(super) struct Checker {
     pub(super) counts: Counts,
     /// An event held back by a defect.
     pub(super) held: Option<(ClientId, Event)>,
+    pub(super) overlap: Overlap,
     is_safe: bool,
     /// Half of the nodes may then be quorate after a majority of others was.
     breaks_ties: bool,
@@ -138,6 +141,7 @@ impl Checker {
         Self {
             counts: Counts::default(),
             held: None,
+            overlap: Overlap::default(),
             is_safe: options.votes.is_safe(),
             breaks_ties: options.votes == Votes::TieBreaker,
             forgets: options.has(Fault::CrashAndForget),

@@ -8,7 +8,7 @@ use corosync_lite::{
     service::ClientId,
 };
 
-use super::{cluster::Cluster, network::Packet};
+use super::{check::Claim, cluster::Cluster, network::Packet};
 use crate::sim::net::Group as ReplicaGroup;
 
 /// Maximum number of datagrams queued for a paused daemon, as in a socket buffer.
@@ -68,6 +68,8 @@ pub(super) struct Member {
     /// How often the daemon was started.
     pub(super) lives: u32,
     pub(super) paused: bool,
+    /// Set while the daemon calls itself quorate.
+    pub(super) claim: Option<Claim>,
     /// Whether the host reports closed ports although the daemon is running.
     pub(super) rejects: bool,
     /// Datagrams that arrived while the daemon was paused.
@@ -97,6 +99,7 @@ impl Member {
             sockets: Vec::new(),
             lives: 0,
             paused: false,
+            claim: None,
             rejects: false,
             waiting: VecDeque::new(),
             wake_at: None,

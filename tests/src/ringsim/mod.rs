@@ -18,6 +18,7 @@
 //! | `workload` | the actions of processes |
 //! | `faults` | fault injection |
 //! | `phases` | the phases of a history, and the final checks |
+//! | `trial` | a single fault, with the times of its consequences |
 //! | `check` | the invariants: extended virtual synchrony, views, quorum |
 //! | `replicas` | the state machine of pmxcfs on top |
 //! | `journal` | the event log |
@@ -33,12 +34,14 @@ mod network;
 pub mod options;
 mod phases;
 mod replicas;
+mod trial;
 mod workload;
 mod world;
 
 pub use self::{
     check::Counts,
     options::{Defect, Fault, Options},
+    trial::{Incident, Outcome},
     world::{Report, World},
 };
 

@@ -192,6 +192,8 @@ pub struct Options {
     pub token_ms: u64,
     /// Additional lines of the `totem` section.
     pub totem: String,
+    /// Nodes that notice lost members by the timers of Corosync.
+    pub corosync: Vec<u32>,
     /// The quorum rules.
     pub votes: Votes,
     /// Network quality when no fault affects it.
@@ -267,6 +269,10 @@ impl Options {
             link_mode: *rng.pick(&["passive", "passive", "active", "rr"]),
             token_ms: *rng.pick(&[300, 500, 1000, 1000, 2000]),
             totem: draw_totem(rng, nodes),
+            // Does not draw a number, which would change the histories of all seeds.
+            corosync: (1..=nodes)
+                .filter(|id| seed % 7 == 3 && id % 2 == 0)
+                .collect(),
             votes: draw_votes(rng, nodes),
             weather: draw_weather(rng).of_rings_that_come_again(forgets),
             narrow: None,

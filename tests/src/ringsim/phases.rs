@@ -48,7 +48,7 @@ impl World {
         self.check.finish(&joined)
     }
 
-    fn begin(&mut self) {
+    pub(super) fn begin(&mut self) {
         if self.options.replicas {
             self.replicas = Some(Replicas::new(&self.options));
         }
@@ -69,7 +69,7 @@ impl World {
     }
 
     /// Ends all faults.
-    fn heal(&mut self) {
+    pub(super) fn heal(&mut self) {
         self.journal
             .say(self.now, 0, format_args!("all faults end"));
         self.busy = false;
@@ -132,6 +132,11 @@ impl World {
                 return Ok(());
             }
         }
+    }
+
+    /// Waits until all nodes are in one ring.
+    pub(super) fn await_whole(&mut self) -> Result<(), Failure> {
+        self.wait("one ring", self.heal_limit(), Self::is_whole)
     }
 
     fn heal_limit(&self) -> u64 {

@@ -17,7 +17,7 @@ use corosync_lite::{
 use pmxcfs::clock;
 
 use super::{
-    check::{Checker, Counts},
+    check::{Checker, Claim, Counts},
     cluster::{Cluster, Machine, address, place},
     faults::Repair,
     journal::Journal,
@@ -161,7 +161,10 @@ impl World {
         }
         let config = member.file.config(id);
         match Node::new(&config, member.stored, seed, clock, now) {
-            Ok(node) => {
+            Ok(mut node) => {
+                if self.options.corosync.contains(&id) {
+                    node.keep_corosync_timers();
+                }
                 member.node = Some(node);
                 member.lives += 1;
             }
@@ -200,7 +203,9 @@ impl World {
             process.client = None;
             process.partial = None;
         }
+        member.claim = None;
         self.check.stopped(id);
+        self.note_claims();
         self.journal.say(self.now, id, format_args!("exits"));
         if let Some(replicas) = &mut self.replicas {
             replicas.messaging_gone(id);
@@ -375,6 +380,7 @@ impl World {
         member.paused = false;
         let waiting = std::mem::take(&mut member.waiting);
         self.journal.say(self.now, id, format_args!("continues"));
+        self.note_claims();
         if timers_first {
             self.with(id, Node::handle_timeout);
         }
@@ -450,6 +456,30 @@ impl World {
         if let Some(replicas) = &mut self.replicas {
             replicas.set_quorate(id, node.is_quorate());
         }
+        // During a synchronization, the last count stands.
+        let seq = member.installed_seq;
+        let is_counted = |claim: &Claim| claim.seq == seq || !node.is_synchronized();
+        let is_same = member
+            .claim
+            .as_ref()
+            .map_or(!quorate, |it| quorate && is_counted(it));
+        if !is_same {
+            let claim = quorate.then(|| Claim {
+                node: node.id(),
+                seq,
+                members: node.members(),
+            });
+            self.member(id).claim = claim;
+            self.note_claims();
+        }
+    }
+
+    /// Shows the checker which running nodes call themselves quorate.
+    fn note_claims(&mut self) {
+        let running = self.members.iter().filter(|member| !member.paused);
+        let claims: Vec<_> = running.filter_map(|member| member.claim.as_ref()).collect();
+        let nodes = self.members.len();
+        self.check.overlap.note(self.now, &claims, nodes);
     }
 
     fn plan_wake(&mut self, id: u32) {

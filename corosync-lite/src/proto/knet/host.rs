@@ -48,6 +48,8 @@ pub(super) struct Host {
     pub(super) reachable: bool,
     /// Since when it is not, if it ever was.
     pub(super) absent_since: Option<Instant>,
+    /// When its last authentic datagram arrived.
+    pub(super) heard_at: Option<Instant>,
     turn: u8,
     /// When the first message since the host's start arrived.
     sent_since: Option<Instant>,
@@ -64,6 +66,7 @@ impl Host {
             keys: HostKeys::default(),
             reachable: false,
             absent_since: None,
+            heard_at: None,
             turn: 0,
             sent_since: None,
             is_restarted: false,

@@ -19,11 +19,13 @@ const MAX_OUTSTANDING: usize = 16;
 /// Ping interval for a link that answers but is not up yet, or whose pong is late.
 const FAST_PING_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum ping interval for a host that the ring waits for, and for a link that is down. The usual
-/// interval grows with the number of nodes.
-const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// interval grows with the number of nodes. The timeouts in `node/liveness.rs` build on the first.
+const WATCH_INTERVAL: Duration = Duration::from_millis(300);
 const DOWN_INTERVAL: Duration = Duration::from_secs(1);
 /// A host is silent only after this many pings, so that a pause of this node does not count.
 const SILENT_PINGS: u32 = 4;
+/// Ping interval from then on, so that heavy loss does not pass for silence.
+const SILENT_INTERVAL: Duration = Duration::from_millis(70);
 /// How long after the last ping this node answers the peer's ping with its own.
 const PING_BACK_AFTER: Duration = Duration::from_millis(50);
 /// How late a pong may be, beyond the usual latency, before the next ping is sent early.
@@ -89,14 +91,18 @@ pub(super) struct Link {
     last_ping: Option<Instant>,
     /// Number of pings since the last pong.
     unanswered: u32,
-    /// Since when the ring has been waiting for the host, if it is.
-    watched_since: Option<Instant>,
+    /// When the first of them was sent.
+    unanswered_since: Option<Instant>,
+    /// The ring waits for the host.
+    is_watched: bool,
+    /// If the host is expected to watch this node: when its last ping arrived.
+    peer_pinged: Option<Instant>,
     /// The peer has sent a ping since our last one, so it is alive.
     is_pinged: bool,
     /// The link goes down at this time unless a pong arrives.
     doubted_until: Option<Instant>,
-    /// The peer's host has reported since the last pong that no process is listening.
-    is_refused: bool,
+    /// When the peer's host first reported that no process is listening, since its last pong.
+    pub(super) refused_at: Option<Instant>,
     /// The next ping is due soon, as another link to this host is in doubt.
     is_hurried: bool,
     /// Pings of all links are aligned to whole intervals after this time.
@@ -129,10 +135,12 @@ impl Link {
             heard: now,
             last_ping: None,
             unanswered: 0,
-            watched_since: None,
+            unanswered_since: None,
+            is_watched: false,
+            peer_pinged: None,
             is_pinged: false,
             doubted_until: None,
-            is_refused: false,
+            refused_at: None,
             is_hurried: false,
             grid,
             outstanding: VecDeque::new(),
@@ -143,8 +151,13 @@ impl Link {
         self.up_since.is_some()
     }
 
+    /// Whether the next pong brings the link up. The other end may be up already.
+    pub(super) fn is_almost_up(&self) -> bool {
+        !self.is_up() && self.pongs > 0 && self.pongs + 1 >= self.pongs_needed()
+    }
+
     pub(super) fn is_refused(&self) -> bool {
-        self.is_refused
+        self.refused_at.is_some()
     }
 
     /// Whether the link can carry data.
@@ -169,18 +182,33 @@ impl Link {
     }
 
     /// Starts or ends to ping the host often, because the ring waits for it.
-    pub(super) fn watch(&mut self, now: Instant, is_awaited: bool) {
-        self.watched_since = is_awaited.then(|| self.watched_since.unwrap_or(now));
+    pub(super) fn watch(&mut self, is_awaited: bool) {
+        if is_awaited && !self.is_watched {
+            // Earlier pings were too few to rely on.
+            self.unanswered = self.unanswered.min(1);
+        }
+        self.is_watched = is_awaited;
     }
 
-    /// For how long a watched host has not answered, counted from the first ping that it may have
-    /// missed; zero while there were few pings.
-    pub(super) fn silence(&self, now: Instant) -> Duration {
-        let is_known = self.unanswered >= SILENT_PINGS;
-        let since = self.watched_since.filter(|_| is_known);
-        since.map_or(Duration::ZERO, |since| {
-            now.saturating_duration_since(since.max(self.heard + WATCH_INTERVAL))
-        })
+    /// Starts or ends to expect the pings of a host that watches this node. When one is missing, the
+    /// host is pinged.
+    pub(super) fn expect_pings(&mut self, now: Instant, is_expected: bool) {
+        self.peer_pinged = is_expected.then(|| self.peer_pinged.unwrap_or(now));
+    }
+
+    pub(super) fn expects_pings(&self) -> bool {
+        self.peer_pinged.is_some()
+    }
+
+    /// When the first ping was sent that has no answer.
+    pub(super) fn unanswered_since(&self) -> Option<Instant> {
+        self.unanswered_since
+    }
+
+    /// The same, but only if the host is watched and has missed several pings.
+    pub(super) fn silent_since(&self) -> Option<Instant> {
+        let is_known = self.is_watched && self.unanswered >= SILENT_PINGS;
+        self.unanswered_since.filter(|_| is_known)
     }
 
     /// Number of times the link came up.
@@ -203,10 +231,10 @@ impl Link {
     }
 
     fn ping_interval(&self) -> Duration {
-        let most = match self.watched_since {
-            Some(_) => WATCH_INTERVAL,
-            None if self.is_up() => return self.config.ping_interval,
-            None => DOWN_INTERVAL,
+        let most = match self.is_watched {
+            true => WATCH_INTERVAL,
+            false if self.is_up() => return self.config.ping_interval,
+            false => DOWN_INTERVAL,
         };
         self.config.ping_interval.min(most)
     }
@@ -222,7 +250,14 @@ impl Link {
             return Some(last + DOUBT_PING_INTERVAL);
         }
         let interval = self.ping_interval();
+        if self.silent_since().is_some() {
+            return Some(last + interval.min(SILENT_INTERVAL));
+        }
         let usual = self.aligned(last + interval, interval);
+        let missed = self
+            .peer_pinged
+            .map(|at| at.max(last) + WATCH_INTERVAL + LATE);
+        let usual = missed.map_or(usual, |missed| missed.min(usual));
         let fast = last + interval.min(FAST_PING_INTERVAL);
         Some(match self.last_pong {
             Some(pong) if self.is_up() => {
@@ -231,7 +266,7 @@ impl Link {
             }
             Some(_) => fast,
             None if self.is_pinged => last + PING_BACK_AFTER,
-            None if self.watched_since.is_some() => fast,
+            None if self.is_watched => fast,
             None => usual,
         })
     }
@@ -269,6 +304,7 @@ impl Link {
             let wait = DOUBT_PING_INTERVAL * 2 + self.latency.unwrap_or_default() * 2;
             *until = (*until).max(now + wait);
         }
+        self.peer_pinged = self.peer_pinged.map(|_| now);
         let is_news = !self.is_pinged && self.last_pong.is_none();
         self.is_pinged |= is_news;
         is_news
@@ -284,6 +320,7 @@ impl Link {
         if timed {
             self.last_ping = Some(now);
             self.unanswered = self.unanswered.saturating_add(1);
+            self.unanswered_since.get_or_insert(now);
             self.is_pinged = false;
             self.is_hurried = false;
         }
@@ -311,8 +348,8 @@ impl Link {
         self.last_pong = Some(now);
         self.heard = now;
         self.unanswered = 0;
+        self.unanswered_since = None;
         self.doubted_until = None;
-        self.is_refused = false;
         if self.is_up() {
             return Ok(false);
         }
@@ -358,13 +395,13 @@ impl Link {
 
     /// The peer's host reports that no process is listening.
     pub(super) fn refuse(&mut self, now: Instant) {
-        self.is_refused = true;
+        self.refused_at.get_or_insert(now);
         self.suspect(now);
     }
 
     /// Sends the next ping soon: the link may have the same fault as another one.
     pub(super) fn hurry(&mut self) {
-        self.is_hurried = self.is_up() && !self.is_refused;
+        self.is_hurried = self.is_up() && !self.is_refused();
     }
 
     /// Returns `true` if the link went down.

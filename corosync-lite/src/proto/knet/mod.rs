@@ -51,6 +51,7 @@ pub use stats::{Amount, Discard, Drops, Latencies, LinkStatus, Purpose, Stats, T
 pub use surface::{Event, SendError, SendFailure, Target};
 #[cfg(test)]
 pub(in crate::proto) use tests::base as tests_base;
+pub(crate) use watch::Contact;
 
 use crate::wire::NodeId;
 use config::{check_link, wire_id};

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::defrag::Fingerprint;
 use super::host::Host;
+use super::link::Link;
 use super::outbox::Destination;
 use super::suite::ANNOUNCEMENTS;
 use super::{Discard, Event, Knet, byte_count};
@@ -40,6 +41,7 @@ impl Knet {
         let node = NodeId(u32::from(packet.node));
         self.note_key(now, node, suite, &packet.body);
         let host = self.hosts.get_mut(&node).ok_or(Discard::UnknownHost)?;
+        host.heard_at = Some(now);
         host.count_received(from, &packet.body, byte_count(datagram));
         self.stats.opened += u64::from(self.outbox.seal.is_keyed());
         let fingerprint = Fingerprint::of(datagram);
@@ -58,12 +60,16 @@ impl Knet {
                     return Err(Discard::Duplicate);
                 }
                 let is_sooner = host.handle_ping(now, &ping);
+                let is_expected = host.links.values().any(Link::expects_pings);
                 if host.take_restart() {
                     self.events.push_back(Event::HostRestarted(node));
                 }
                 self.outbox.pong(&mut self.stats, destination, ping);
                 if is_sooner {
                     self.run_links(now);
+                } else if is_expected {
+                    // Cancels the wake-up for a missing ping.
+                    self.refresh(now);
                 }
                 Ok(())
             }
@@ -115,6 +121,8 @@ impl Knet {
         let link = host.links.get_mut(&ping.link);
         let link = link.ok_or(Discard::UnknownLink)?;
         let came_up = link.handle_pong(now, ping.time)?;
+        // The daemon runs, whatever its host has reported on any link.
+        host.links.values_mut().for_each(|it| it.refused_at = None);
         if came_up {
             self.events.push_back(Event::LinkUp {
                 host: node,
@@ -172,7 +180,7 @@ pub(super) fn receive_data(
     header: &DataHeader,
     payload: &[u8],
 ) -> Result<Option<Bytes>, Discard> {
-    if !host.reachable {
+    if !host.reachable && !host.links.values().any(Link::is_almost_up) {
         return Err(Discard::Unreachable);
     }
     if header.channel != 0 {

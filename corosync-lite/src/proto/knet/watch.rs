@@ -6,17 +6,69 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use super::host::Host;
 use super::link::Link;
 use super::{Event, Knet, LinkDownReason};
 use crate::wire::NodeId;
 
+/// What the links to a host show together.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Contact {
+    /// Since when pings have had no answer on any link.
+    pub(crate) unanswered_since: Option<Instant>,
+    /// The same, but only if the host is watched and has missed several on each link.
+    pub(crate) silent_since: Option<Instant>,
+    /// When the host first reported a closed port, since its last pong.
+    pub(crate) refused_at: Option<Instant>,
+    /// When its last authentic datagram arrived.
+    pub(crate) heard_at: Option<Instant>,
+    /// Whether all links are down.
+    pub(crate) is_down: bool,
+    /// The usual round-trip time of the slowest link.
+    pub(crate) latency: Duration,
+}
+
+impl Host {
+    fn contact(&self) -> Contact {
+        let links = || self.links.values();
+        let on_all = |since: fn(&Link) -> Option<Instant>| {
+            let latest =
+                links().try_fold(None, |latest, link| Some(latest.max(Some(since(link)?))));
+            latest.flatten()
+        };
+        let latencies = links().filter_map(|link| link.latency().or(link.latencies.shortest));
+        Contact {
+            unanswered_since: on_all(Link::unanswered_since),
+            silent_since: on_all(Link::silent_since),
+            refused_at: links().filter_map(|link| link.refused_at).min(),
+            heard_at: self.heard_at,
+            is_down: !links().any(Link::is_up),
+            latency: latencies.max().unwrap_or_default(),
+        }
+    }
+}
+
 impl Knet {
+    /// What the links to a host show; nothing for an unknown one.
+    pub(crate) fn contact(&self, host: NodeId) -> Contact {
+        self.hosts.get(&host).map(Host::contact).unwrap_or_default()
+    }
+
+    /// Expects frequent pings of this host only, and pings it when one is missing.
+    pub(crate) fn expect_pings(&mut self, now: Instant, watcher: Option<NodeId>) {
+        for (node, host) in &mut self.hosts {
+            let links = host.links.values_mut();
+            links.for_each(|link| link.expect_pings(now, watcher == Some(*node)));
+        }
+        self.refresh(now);
+    }
+
     /// Watches exactly these hosts.
     pub fn watch(&mut self, now: Instant, awaited: &BTreeSet<NodeId>) {
         for (node, host) in &mut self.hosts {
             let is_awaited = awaited.contains(node);
             let links = host.links.values_mut();
-            links.for_each(|link| link.watch(now, is_awaited));
+            links.for_each(|link| link.watch(is_awaited));
         }
         self.run_links(now);
     }
@@ -25,11 +77,9 @@ impl Knet {
     /// several times.
     #[must_use]
     pub fn unresponsive(&self, now: Instant, time: Duration) -> BTreeSet<NodeId> {
-        let is_silent = |link: &Link| link.silence(now) >= time;
-        let hosts = self.hosts.iter().filter(|(_, host)| {
-            let mut links = host.links.values();
-            !host.links.is_empty() && links.all(is_silent)
-        });
+        let is_long = |since| now.saturating_duration_since(since) >= time;
+        let hosts = self.hosts.iter();
+        let hosts = hosts.filter(|(_, host)| host.contact().silent_since.is_some_and(is_long));
         hosts.map(|(node, _)| *node).collect()
     }
 

@@ -87,9 +87,9 @@ impl Node {
             }
             knet::Event::HostDown(node) => {
                 self.log(Log::NodeUnreachable(node));
-                self.srp.lose(now, node, self.transport.is_gone(node));
+                self.srp.forget_unreachable(node);
             }
-            knet::Event::HostRestarted(node) => self.srp.lose(now, node, false),
+            knet::Event::HostRestarted(node) => self.srp.forget_unreachable(node),
             knet::Event::NextKeysUsed(_) => self.srp.repeat(),
         }
     }
@@ -164,21 +164,14 @@ impl Node {
                 if !matches!(phase, Phase::Operational | Phase::Recovery) {
                     self.gate.forget_messages();
                 }
+                self.liveness.ring_changed(now);
                 self.log(Log::Ring {
                     phase,
                     ring,
                     reason,
                 });
             }
-            srp::Event::TokenLate(after) => {
-                self.log(Log::TokenLate(after));
-                let others = self.members.iter().filter(|node| **node != self.local);
-                if self.transport.are_prompt(now, others) {
-                    // All nodes are running, so the token is being lost between two that cannot
-                    // reach each other.
-                    self.srp.gather(now);
-                }
-            }
+            srp::Event::TokenLate(after) => self.log(Log::TokenLate(after)),
             srp::Event::Repeated => self.follow_keys(now),
         }
     }

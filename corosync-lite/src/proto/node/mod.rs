@@ -14,7 +14,7 @@
 //! | `services` | requests, messages and outputs of the services |
 //! | `reload` | configuration changes at run time |
 //! | `deferred` | messages held back during a reload |
-//! | `watch` | notices lost members |
+//! | `liveness` | the failure detector |
 //! | `facts` | the node's state for services |
 //! | `words` | log lines of the services |
 //!
@@ -28,6 +28,7 @@ mod drive;
 mod facts;
 mod gate;
 mod keys;
+mod liveness;
 mod log;
 mod reload;
 mod request;
@@ -36,7 +37,6 @@ mod services;
 mod settings;
 mod surface;
 mod transport;
-mod watch;
 mod words;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -46,6 +46,7 @@ use std::time::{Duration, Instant};
 use self::deferred::Deferred;
 use self::facts::{Connection, Facts, facts};
 use self::gate::Gate;
+use self::liveness::Liveness;
 pub use self::log::{Level, Log};
 pub use self::request::{ClientEvent, Request, Response, Service};
 use self::send_queues::SendQueues;
@@ -100,8 +101,7 @@ pub struct Node {
     ignored: Option<(RingId, SeqNo)>,
     /// Members of the installed ring.
     members: BTreeSet<NodeId>,
-    /// Nodes that the transport watches.
-    watched: BTreeSet<NodeId>,
+    liveness: Liveness,
     flow: Flow,
     /// Deadline for the leave message, if the node is leaving.
     leaving: Option<Instant>,
@@ -155,7 +155,7 @@ impl Node {
             malformed: 0,
             ignored: None,
             members: BTreeSet::new(),
-            watched: BTreeSet::new(),
+            liveness: Liveness::default(),
             flow: Flow::Open,
             leaving: None,
             deferred: Deferred::default(),
@@ -172,6 +172,7 @@ impl Node {
 
     /// Starts to look for other nodes. The caller must have tried to open the sockets.
     pub fn start(&mut self, now: Instant) {
+        self.announce_timeouts();
         self.srp.start(now);
         self.settle(now);
     }
@@ -240,7 +241,7 @@ impl Node {
         self.deferred.handle_timeout(now);
         self.gate.handle_timeout(now);
         self.transport.handle_timeout(now);
-        self.give_up_lost(now);
+        self.check_liveness(now);
         self.srp.handle_timeout(now);
         self.quorum.handle_timeout(now);
         self.cfg.handle_timeout(now);
@@ -254,6 +255,7 @@ impl Node {
         let all = [
             self.gate.poll_timeout(),
             self.transport.poll_timeout(),
+            self.liveness.poll_timeout(),
             self.srp.poll_timeout(),
             self.quorum.poll_timeout(),
             self.cfg.poll_timeout(),

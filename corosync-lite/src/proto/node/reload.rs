@@ -65,6 +65,7 @@ impl Node {
             self.quorum.reload(&config);
         }
         self.config = config;
+        self.announce_timeouts();
         if self.sockets() != sockets {
             self.outputs.push_back(Output::Sockets);
         }

@@ -9,8 +9,12 @@ use crate::proto::knet::suite::{self, Suite};
 use crate::proto::{knet, plain, srp};
 use crate::wire::NodeId;
 
-/// Virtual machines pause for this long when they are moved or saved.
-const PATIENCE_MIN_MS: u32 = 3000;
+/// After this time, a node with default timers steps down. Virtual machines pause for up to two seconds
+/// when they are moved or saved.
+pub(super) const STEP_DOWN: Duration = Duration::from_millis(2800);
+/// Defaults of `token` and `token_coefficient`.
+const TOKEN_MS: u32 = 3000;
+const TOKEN_COEFFICIENT_MS: u32 = 650;
 
 /// This node's ID.
 pub(super) fn local(config: &Config) -> Result<NodeId, NodeError> {
@@ -45,12 +49,35 @@ pub(super) fn ring(config: &Config) -> srp::Config {
     parameters.with_net_mtu(netmtu.min(srp::DATAGRAM_LEN_MAX))
 }
 
-/// How long a member may be silent: the token timeout without the addition for each node, at least
-/// three seconds. `None` if the token timeout is hardly longer.
-pub(super) fn patience(config: &Config) -> Option<Duration> {
+/// How long after it was cut off from the majority this node leaves the ring. The default token timeout
+/// grows with the number of nodes, but the time for which one of them may pause does not. A timeout that
+/// is configured longer than its default counts in full.
+pub(super) fn step_down(config: &Config) -> Duration {
     let timers = &config.totem.timers;
-    let patience = timers.token_base.max(PATIENCE_MIN_MS);
-    (timers.token >= patience.saturating_add(patience / 4)).then(|| ms(patience))
+    let token = ms(timers.token);
+    let coefficient = config.keys.number("totem.token_coefficient");
+    let is_longer = timers.token_base > TOKEN_MS || coefficient > Some(TOKEN_COEFFICIENT_MS);
+    let time = if ms(timers.consensus) > token * 6 / 5 {
+        token + ms(timers.consensus)
+    } else if is_longer {
+        token
+    } else {
+        token.min(STEP_DOWN)
+    };
+    let links = config.links.values();
+    let slow = links.filter(|link| link.ping_timeout > timers.token / link.pong_count.max(1));
+    slow.map(|link| ms(link.ping_timeout))
+        .fold(time, Duration::max)
+}
+
+/// The same next to versions that announce no timeout. They give a member up after `token`, without
+/// the addition for each node if that leaves three seconds, or when the token is lost, which may have been
+/// held before.
+pub(super) fn step_down_for_old_versions(config: &Config) -> Duration {
+    let timers = &config.totem.timers;
+    let theirs = timers.token_base.max(TOKEN_MS);
+    let theirs = theirs.min(timers.token.saturating_sub(timers.hold));
+    ms(theirs).saturating_sub(ms(TOKEN_MS) - STEP_DOWN)
 }
 
 fn ms(n: u32) -> Duration {

@@ -102,11 +102,18 @@ impl TransportCore {
         }
     }
 
-    /// Watched nodes that have answered nothing for this long.
-    pub(super) fn unresponsive(&self, now: Instant, time: Duration) -> BTreeSet<NodeId> {
+    /// Expects frequent pings of this node, if the transport monitors links.
+    pub(super) fn expect_pings(&mut self, now: Instant, watcher: Option<NodeId>) {
+        if let Self::Knet(knet) = self {
+            knet.expect_pings(now, watcher);
+        }
+    }
+
+    /// What the links to a node show; nothing if the transport does not monitor them.
+    pub(super) fn contact(&self, node: NodeId) -> knet::Contact {
         match self {
-            Self::Knet(knet) => knet.unresponsive(now, time),
-            Self::Plain(_) => BTreeSet::new(),
+            Self::Knet(knet) => knet.contact(node),
+            Self::Plain(_) => knet::Contact::default(),
         }
     }
 
@@ -114,27 +121,6 @@ impl TransportCore {
     pub(super) fn abandon(&mut self, now: Instant, lost: &BTreeSet<NodeId>) {
         if let Self::Knet(knet) = self {
             knet.abandon(now, lost);
-        }
-    }
-
-    /// Whether this node's host is up but runs no daemon, as far as the transport knows.
-    pub(super) fn is_gone(&self, node: NodeId) -> bool {
-        match self {
-            Self::Knet(knet) => knet.is_gone(node),
-            Self::Plain(_) => false,
-        }
-    }
-
-    /// Whether all these nodes answer without delay; always false if the transport does not monitor
-    /// links.
-    pub(super) fn are_prompt<'a>(
-        &self,
-        now: Instant,
-        mut nodes: impl Iterator<Item = &'a NodeId>,
-    ) -> bool {
-        match self {
-            Self::Knet(knet) => nodes.all(|node| knet.is_prompt(now, *node)),
-            Self::Plain(_) => false,
         }
     }
 

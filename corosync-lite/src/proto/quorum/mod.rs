@@ -31,7 +31,7 @@ mod votes;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
 use crate::config::votes::{PROVIDER, Settings, When};
@@ -190,6 +190,11 @@ impl Quorum {
     /// Whether the `votequorum` service exists; if not, connections to it are denied.
     pub fn has_votequorum(&self) -> bool {
         self.provider
+    }
+
+    /// Whether these members could be quorate without the others.
+    pub(crate) fn may_suffice(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        !self.provider || self.votes.may_suffice(&self.settings, nodes)
     }
 
     /// Applies a changed configuration, after a reload or a change of a key under `quorum.` or

@@ -13,7 +13,7 @@
 //!
 //! Invariants: this node always has a record. `quorate` does not change during a synchronization.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::TieBreaker;
 use crate::config::votes::Settings;
@@ -312,6 +312,23 @@ impl Votes {
         if rules.wait_for_all {
             self.set_waiting(!quorate);
         }
+    }
+
+    /// Whether these members could be quorate without the others. In doubt, they could.
+    pub(super) fn may_suffice(&self, rules: &Settings, nodes: &BTreeSet<NodeId>) -> bool {
+        let records = nodes.iter().filter_map(|node| self.record(*node));
+        let votes = records.fold(self.device, |sum, it| sum.saturating_add(it.votes));
+        let has_end = |end: Option<&NodeId>| end.is_none_or(|end| nodes.contains(end));
+        let wins_tie = match &rules.tie_breaker {
+            None => false,
+            Some(TieBreaker::Lowest) => has_end(self.ends.as_ref().map(|ends| &ends.0)),
+            Some(TieBreaker::Highest) => has_end(self.ends.as_ref().map(|ends| &ends.1)),
+            Some(TieBreaker::List(list)) => {
+                let mut listed = list.iter().map(|node| NodeId(*node));
+                has_end(listed.find(|node| self.members.contains(node)).as_ref())
+            }
+        };
+        votes >= self.quorum || (wins_tie && votes >= self.own().expected / 2) || self.master_wins
     }
 
     /// Whether this partition has half of the votes and is the preferred half.

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use super::config::IDLE_ROTATIONS;
 use super::timer::Timer;
-use super::{Delivery, Destination, Discard, Srp, State};
+use super::{Delivery, Destination, Discard, Srp, State, Timeouts};
 use crate::wire::srp::{Header, HoldCancel, NodeId, OrfToken, SeqNo};
 
 /// An announcement in a message: the sender asks for the token whenever it has something to send.
@@ -102,6 +102,7 @@ impl Srp {
     pub(super) fn announcement(&mut self, seq: SeqNo) -> u32 {
         let asks = self.config.seqno_unchanged_const <= IDLE_ROTATIONS
             && self.config.delivery == Delivery::Agreed
+            && self.own_timeouts != Timeouts::Corosync
             && !self.pace.is_narrow();
         let announced = if asks { ASKS } else { 0 };
         self.note_announcement(self.node, seq, announced);

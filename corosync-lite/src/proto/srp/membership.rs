@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::timer::Timer;
-use super::{Destination, Discard, GatherReason, Srp, State};
+use super::{Destination, Discard, GatherReason, Srp, State, Timeouts};
 use crate::wire::srp::{
     CommitEntry, CommitToken, Header, Mcast, MembJoin, MergeDetect, NODES_MAX, NodeId, RingId,
     SeqNo,
@@ -149,7 +149,8 @@ impl Srp {
                 } else {
                     self.is_stale_ring(now, from, join.ring_seq)
                 };
-                if is_stale || failed.contains(&self.node) || self.is_unreachable(now, from) {
+                let is_ignored = failed.contains(&self.node) && !self.heeds_exclusion_by(from);
+                if is_stale || is_ignored || self.is_unreachable(now, from) {
                     return Err(Discard::Stale);
                 }
             }
@@ -172,6 +173,12 @@ impl Srp {
         }
         self.ring_seq_max = self.ring_seq_max.max(join.ring_seq);
         self.process_join(now, join, &proc, &failed)
+    }
+
+    /// Whether to act on the news that a node goes on without this one. Corosync does not, and stays
+    /// quorate until its timers expire.
+    fn heeds_exclusion_by(&self, node: NodeId) -> bool {
+        self.memb.contains(&node) && matches!(self.own_timeouts, Timeouts::StepsDown(_))
     }
 
     /// Takes a node out of `failed` if it has formed its own ring since and has no failed nodes
@@ -201,28 +208,43 @@ impl Srp {
         reporter.is_some_and(|(reporter, until)| self.memb.contains(reporter) && now < *until)
     }
 
-    /// Records the nodes that a member has failed, but only if it did so quickly enough that its
-    /// transport must have reported them: nodes that were merely slow to agree may be readmitted at
-    /// once.
+    /// Records the nodes that a member has failed, if it did so quickly enough that its transport must
+    /// have reported them, or if this node has their agreement. Nodes that were merely slow to agree
+    /// may be readmitted at once.
     fn note_unreachable(&mut self, now: Instant, reporter: NodeId, failed: &BTreeSet<NodeId>) {
         let since = self.gathering_since.unwrap_or(now);
-        if now.saturating_duration_since(since) < self.config.consensus / 2 {
-            let until = now + self.config.token * UNREACHABLE_TOKENS;
-            for node in failed.difference(&self.failed) {
+        let is_quick = now.saturating_duration_since(since) < self.config.consensus / 2;
+        let until = now + self.config.token * UNREACHABLE_TOKENS;
+        for node in failed.difference(&self.failed) {
+            if is_quick || self.consensus.contains_key(node) {
                 self.unreachable.entry(*node).or_insert((reporter, until));
             }
         }
     }
 
-    /// The transport has lost a node, or the node has restarted. If its daemon exited (`is_gone`),
-    /// there is no need to wait for the loss of the token.
-    pub fn lose(&mut self, now: Instant, node: NodeId, is_gone: bool) {
-        // Whoever could not reach it did not reach what is gone now.
+    /// The transport has lost a node, or the node has restarted: whoever could not reach it did not
+    /// reach what is gone.
+    pub(crate) fn forget_unreachable(&mut self, node: NodeId) {
         self.unreachable.remove(&node);
-        if is_gone && self.has_token_path() && self.members.contains(&node) {
-            self.failed.insert(node);
-            self.enter_gather(now, GatherReason::Unreachable);
+    }
+
+    /// The transport has lost a node, or the node has restarted. If its daemon exited (`is_gone`), it
+    /// is [given up](Srp::give_up).
+    pub fn lose(&mut self, now: Instant, node: NodeId, is_gone: bool) {
+        self.forget_unreachable(node);
+        if is_gone {
+            self.give_up(now, &BTreeSet::from([node]));
         }
+    }
+
+    /// The members of the ring in use or being formed, in the order of the token.
+    pub(crate) fn ring_order(&self) -> &[NodeId] {
+        &self.members
+    }
+
+    /// The nodes of this node's proposal, or of its ring, that have not failed.
+    pub(crate) fn candidates(&self) -> BTreeSet<NodeId> {
+        self.proc.difference(&self.failed).copied().collect()
     }
 
     /// Whether a token of `members` is on its way.
@@ -248,14 +270,12 @@ impl Srp {
         awaited
     }
 
-    /// Fails lost nodes without waiting for a timeout. The token cannot get past the next one, so its
-    /// loss starts a gather. While gathering, members of the last ring are failed at once, as the
-    /// token was lost before. Other nodes may have been isolated for a long time, and a repaired
-    /// network does not work between all pairs at the same moment.
+    /// Fails lost nodes without waiting for a timeout, and starts a gather. While gathering, members of
+    /// the last ring are failed at once. Other nodes may have been isolated for a long time, and a
+    /// repaired network does not work between all pairs at the same moment.
     pub fn give_up(&mut self, now: Instant, lost: &BTreeSet<NodeId>) {
         let is_gathering = matches!(self.state, State::Gather);
-        let is_token_lost = self.has_token_path() && lost.contains(&self.successor);
-        if !is_gathering && !is_token_lost {
+        if !is_gathering && !self.has_token_path() {
             return;
         }
         let since = self.gathering_since.unwrap_or(now);
@@ -519,6 +539,11 @@ impl Srp {
         }
         if is_stale {
             return Err(Discard::Stale);
+        }
+        if ring.seq > self.ring.seq && self.heeds_exclusion_by(from) && self.failed.insert(from) {
+            // That ring was formed without this node, whose proposals it would take for stale ones.
+            self.enter_gather(now, reason);
+            return Ok(());
         }
         if matches!(self.state, State::Gather) && self.proc.contains(&from) {
             return Err(Discard::Foreign);

@@ -30,6 +30,7 @@ mod ordering;
 mod pace;
 mod recovery;
 mod stats;
+mod timeouts;
 mod timer;
 mod token;
 
@@ -42,6 +43,7 @@ pub use self::config::{Config, DATAGRAM_LEN_MAX, Delivery};
 pub use self::membership::RING_SEQ_LIMIT;
 pub use self::pace::Path;
 pub use self::stats::{Discard, GatherReason, Stats};
+pub(crate) use self::timeouts::Timeouts;
 use crate::wire::srp::{MCAST_HEADER_LEN, Message, NodeId, RingId, SeqNo};
 use membership::FormerMember;
 use ordering::SortQueue;
@@ -222,6 +224,9 @@ pub struct Srp {
     /// When the last ring was left.
     gathering_since: Option<Instant>,
     failed_to_receive: bool,
+    /// What this node announces about its timers, and what the members have announced.
+    own_timeouts: Timeouts,
+    timeouts: BTreeMap<NodeId, Timeouts>,
     /// Nodes that are not members, at most as many as a ring may have.
     former_members: BTreeMap<NodeId, FormerMember>,
     /// Messages of the installed ring.
@@ -271,6 +276,8 @@ impl Srp {
             unreachable: BTreeMap::new(),
             gathering_since: None,
             failed_to_receive: false,
+            own_timeouts: Timeouts::Unannounced,
+            timeouts: BTreeMap::new(),
             former_members: BTreeMap::new(),
             regular: SortQueue::default(),
             rotation: Rotation::default(),

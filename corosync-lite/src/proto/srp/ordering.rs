@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::stats::Discard;
+use super::timeouts::Timeouts;
 use crate::wire::srp::{
     ENCAPSULATED_OLD, MCAST_HEADER_LEN, Mcast, NodeId, RTR_MAX, RingId, Rtr, SeqNo,
 };
@@ -25,6 +26,8 @@ pub(super) struct Stored {
     pub(super) sender: NodeId,
     /// Whether it contains a message of the old ring.
     pub(super) is_encapsulated: bool,
+    /// What the originating node announces in it.
+    pub(super) timeouts: Timeouts,
 }
 
 impl Stored {
@@ -33,6 +36,7 @@ impl Stored {
             raw,
             sender: mcast.header.node,
             is_encapsulated: mcast.header.encapsulated == ENCAPSULATED_OLD,
+            timeouts: Timeouts::of(mcast),
         }
     }
 
@@ -271,6 +275,7 @@ mod tests {
 
     fn stored(len: usize) -> Stored {
         Stored {
+            timeouts: Timeouts::Corosync,
             raw: Bytes::from(vec![0; len]),
             sender: NodeId(1),
             is_encapsulated: false,

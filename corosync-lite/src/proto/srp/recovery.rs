@@ -294,6 +294,7 @@ impl Srp {
         self.proc.clone_from(&members);
         self.failed.clear();
         self.memb = members;
+        self.timeouts.retain(|node, _| trans.contains(node));
         self.rotation.stable = SeqNo::ZERO;
         self.stats.rings_installed += 1;
         self.announce(None);
@@ -337,6 +338,7 @@ impl Srp {
         if !stored.is_encapsulated {
             self.stats.messages_delivered += 1;
             let sender = stored.sender;
+            self.note_timeouts(sender, stored.timeouts);
             let frame = stored.body();
             self.event(Event::Deliver(Delivered {
                 ring: self.installed,

@@ -371,7 +371,7 @@ impl Srp {
                 this_seqno: self.this_seqno,
                 ring: self.ring,
                 announcement: self.announcement(seq),
-                guarantee: 0,
+                guarantee: self.own_timeouts.encode(),
                 body,
             };
             let raw = mcast.encode();
