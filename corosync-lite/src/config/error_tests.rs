@@ -55,12 +55,6 @@ const SLIPS: &[Slip] = &[
         &[" secauth: on\n"],
     ),
     (NAME, " window_size: 20000\n", "remove it", &[""]),
-    (
-        NAME,
-        " knet_compression_model: zlib\n",
-        "remove the key on all nodes",
-        &[""],
-    ),
     ("nodeid: 2", "nodeid: 1", "give each node", &["nodeid: 2"]),
     (
         "  nodeid: 1\n",

@@ -324,11 +324,10 @@ impl Config {
         all.map(|unresolved| unresolved.name.as_str())
     }
 
-    /// The key of a Corosync feature that this daemon does not support.
+    /// For callers of earlier releases: no key keeps this daemon from starting where Corosync starts.
+    #[doc(hidden)]
     pub fn unsupported(&self) -> Option<&'static str> {
-        let compressed =
-            self.totem.transport == Transport::Knet && self.totem.compression.is_some();
-        compressed.then_some("totem.knet_compression_model")
+        None
     }
 }
 

@@ -150,9 +150,6 @@ impl Reload {
             CutOff::Invalid(error) => Refusal::Invalid(error),
             other => Refusal::CutOff(other),
         })?;
-        if let Some(key) = plan.config.unsupported() {
-            return Err(Refusal::Unsupported(key));
-        }
         let notes = notes(running, &plan);
         Ok(Self { plan, notes })
     }

@@ -77,12 +77,11 @@ fn reload_rejects_invalid_or_isolating_file() {
 }
 
 #[test]
-fn reload_rejects_unstartable_file() {
+fn reload_accepts_compression() {
     let text = BASE.replace("secauth: on", "secauth: on\n knet_compression_model: zlib");
-    let key = "totem.knet_compression_model";
-    assert_eq!(reload(&text), Err(Refusal::Unsupported(key)));
-    let written = Reload::of_key(&running(), key, Some(Value::Text("zlib".to_owned())));
-    assert_eq!(written, Err(Refusal::Unsupported(key)));
+    let config = reload(&text).unwrap().plan.config;
+    let warned: Vec<_> = config.warnings.iter().map(|it| it.key.as_str()).collect();
+    assert_eq!(warned, ["totem.knet_compression_model"]);
 }
 
 #[test]

@@ -15,12 +15,7 @@ type Done = Result<(), ConfigError>;
 /// # Errors
 /// The first problem that prevents daemons from starting, the same one for which Corosync exits.
 pub fn check(text: &[u8], host: &dyn Host) -> Result<Config, ConfigError> {
-    let config = Config::read(text, host)?;
-    config.check_start()?;
-    if host.has_corosync_lite() {
-        config.check_support()?;
-    }
-    Ok(config)
+    Config::read(text, host)?.checked()
 }
 
 /// Reads a configuration that is safe to share in a cluster.
@@ -57,8 +52,7 @@ impl Config {
     /// # Errors
     /// The first problem that prevents a daemon from starting.
     pub fn checked(self) -> Result<Self, ConfigError> {
-        self.check_start()?;
-        self.check_support().map(|()| self)
+        self.check_start().map(|()| self)
     }
 
     fn check_start(&self) -> Done {
@@ -71,16 +65,6 @@ impl Config {
         match votes::check(self) {
             Err(conflict) => fail(conflict.key(), Problem::Votes(conflict)),
             Ok(()) => Ok(()),
-        }
-    }
-
-    fn check_support(&self) -> Done {
-        match self.unsupported() {
-            Some(key) => Err(ConfigError::new(
-                self.keys.place(key),
-                Problem::Unsupported(key),
-            )),
-            None => Ok(()),
         }
     }
 

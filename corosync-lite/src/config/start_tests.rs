@@ -29,7 +29,7 @@ fn cases() -> Vec<Case> {
 }
 
 /// Supported by Corosync but not by corosync-lite; a cluster may run either on any node.
-const UNSUPPORTED: &[&str] = &["provider: corosync_ykd", "knet_compression_model: zlib"];
+const UNSUPPORTED: &[&str] = &["provider: corosync_ykd"];
 
 #[test]
 fn check_agrees_with_start_of_corosync() {
@@ -71,17 +71,6 @@ fn any_node_checks_like_real_host() {
             anywhere.map(|_| ())
         );
     }
-}
-
-#[test]
-fn check_accepts_corosync_features() {
-    let name = "knet_compression_model: zlib";
-    let case = cases().into_iter().find(|case| case.name == name).unwrap();
-    let text = case.text.as_bytes();
-    let mut node = AnyNode::of(text);
-    assert!(check(text, &node).is_err());
-    node.is_corosync = true;
-    assert!(check(text, &node).is_ok());
 }
 
 /// Corosync starts with these, but they harm the cluster.

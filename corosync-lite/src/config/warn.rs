@@ -45,6 +45,12 @@ fn old_keys(keys: &Keys, totem: &Totem, nodes: &[Node], warnings: &mut Vec<Warni
             "totem.threads" => warn(key, "ignored: no threads are used"),
             "totem.nodeid" => warn(key, "ignored: the node id is that of the nodelist"),
             "totem.vsftype" => warn(key, "ignored: there is one kind of membership"),
+            "totem.knet_compression_model" => {
+                warn(
+                    key,
+                    "this daemon reads compressed messages, but does not compress its own",
+                );
+            }
             "totem.ip_dscp" => warn(key, "not supported: packets are not marked"),
             "totem.interface.ringnumber" => {
                 warn(

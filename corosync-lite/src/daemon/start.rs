@@ -382,7 +382,7 @@ mod tests {
             judge(&Config::from_keys(keys, &ThisHost).unwrap())
         };
         assert_eq!(verdict("", ""), 0);
-        assert_eq!(verdict("knet_compression_model: zlib", ""), code::CONFIG);
+        assert_eq!(verdict("knet_compression_model: zlib", ""), 0);
         let both = "last_man_standing: 1\n  device {\n    model: net\n    votes: 1\n  }";
         assert_eq!(verdict("", both), code::SERVICES);
     }

@@ -247,7 +247,7 @@ fn of_link(link: &knet::LinkStatus) -> Vec<(String, Raw)> {
     values
 }
 
-/// Counters of the transport as a whole. Compression and per-datagram timing are not supported, so
+/// Counters of the transport as a whole. Compression and per-datagram timing are not measured, so
 /// their values are those of a daemon that has measured nothing.
 fn of_transport(stats: &knet::Stats) -> Vec<(String, Raw)> {
     let mut values = vec![

@@ -15,6 +15,7 @@
 
 #![warn(clippy::indexing_slicing)]
 
+mod compression;
 mod config;
 mod defrag;
 mod host;

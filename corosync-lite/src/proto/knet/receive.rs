@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::compression::decompress;
 use super::defrag::Fingerprint;
 use super::host::Host;
 use super::link::Link;
@@ -186,16 +187,19 @@ pub(super) fn receive_data(
     if header.channel != 0 {
         return Err(Discard::UnknownChannel);
     }
-    if header.compression != 0 {
-        return Err(Discard::Compressed);
-    }
     if !host.duplicates.insert(fingerprint) {
         return Err(Discard::Duplicate);
     }
     host.note_sent(now);
-    if header.fragments == 1 {
-        return Ok(Some(Bytes::copy_from_slice(payload)));
-    }
-    let message = host.defrag.insert(now, header, payload)?;
+    let message = match header.fragments {
+        1 => Some(payload.to_vec()),
+        _ => host.defrag.insert(now, header, payload)?,
+    };
+    let message = match message {
+        Some(data) if header.compression != 0 => {
+            Some(decompress(header.compression, &data).ok_or(Discard::Compressed)?)
+        }
+        plain => plain,
+    };
     Ok(message.map(Bytes::from))
 }

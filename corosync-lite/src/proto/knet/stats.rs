@@ -51,7 +51,7 @@ pub enum Discard {
     NotForUs,
     /// Its channel is not in use.
     UnknownChannel,
-    /// It is compressed, which is not supported.
+    /// It cannot be decompressed: its model is unknown, or it is damaged or too long.
     Compressed,
     /// It is a reply without an open request.
     Unasked,

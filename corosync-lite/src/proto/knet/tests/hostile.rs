@@ -114,7 +114,8 @@ fn dropped_datagrams_are_counted_by_reason() {
         (peer, sealed(&ping(2, 1)), Discard::WrongSource),
         (peer, sealed(&pong(0)), Discard::Unasked),
         (peer, sealed(&data(0, 1, 0, 1)), Discard::UnknownChannel),
-        (peer, sealed(&data(2, 1, 0, 0)), Discard::Compressed),
+        (peer, sealed(&data(1, 1, 0, 0)), Discard::Compressed),
+        (peer, sealed(&data(8, 1, 0, 0)), Discard::Compressed),
     ];
     for (from, datagram, reason) in cases {
         let before = knet.stats().drops.of(reason);

@@ -1,10 +1,13 @@
 //! Feeds captured packets of real rings to the receiving side.
 
+use super::super::compression::decompress;
 use super::super::defrag::Fingerprint;
 use super::super::receive::receive_data;
 use super::super::*;
 use super::base;
-use crate::wire::knet::{Body, Packet};
+use crate::wire::knet::{Body, DataHeader, Packet};
+use crate::wire::pg::Frame;
+use crate::wire::srp::Message;
 use crate::wire::vectors::capture;
 
 /// Result for a node that receives all datagrams: messages, duplicates, other drops.
@@ -41,4 +44,67 @@ fn captured_large_message_is_reassembled() {
     let (messages, duplicates, others) = receive("knet-cpg1m.pcap.gz");
     // 961 packets, of which 736 are fragments of 16 messages.
     assert_eq!((messages, duplicates, others), (225 + 16, 0, 0));
+}
+
+const MODELS: [&str; 7] = ["zlib", "lz4", "lz4hc", "lzo2", "lzma", "bzip2", "zstd"];
+
+/// Calls `check` for each compressed datagram in the capture of a model.
+fn for_compressed(model: &str, mut check: impl FnMut(u16, Fingerprint, &DataHeader, &[u8])) {
+    for datagram in capture(&format!("knet-compress-{model}.pcap.gz")) {
+        let packet = Packet::decode(&datagram.payload).unwrap();
+        if let Body::Data(header, payload) = packet.body
+            && header.compression != 0
+        {
+            check(
+                packet.node,
+                Fingerprint::of(&datagram.payload),
+                &header,
+                payload,
+            );
+        }
+    }
+}
+
+#[test]
+fn captured_messages_of_all_models_are_decompressed() {
+    for (number, model) in (1..).zip(MODELS) {
+        let mut hosts: BTreeMap<u16, Host> = BTreeMap::new();
+        let mut frames = 0;
+        for_compressed(model, |node, fingerprint, header, payload| {
+            assert_eq!(header.compression, number);
+            let host = hosts.entry(node).or_insert_with(Host::new);
+            host.reachable = true;
+            match receive_data(base(), host, fingerprint, header, payload) {
+                Ok(Some(message)) => {
+                    if let Message::Mcast(mcast) = Message::decode(&message).unwrap() {
+                        Frame::decode(&mcast.body).unwrap();
+                        frames += 1;
+                    }
+                }
+                Ok(None) | Err(Discard::Duplicate) => {}
+                Err(error) => panic!("{model}: {error}"),
+            }
+        });
+        assert!(frames > 0, "{model}");
+    }
+}
+
+#[test]
+fn damaged_compressed_messages_are_survived() {
+    for (number, model) in (1..).zip(MODELS) {
+        let mut samples = Vec::new();
+        for_compressed(model, |_, _, _, payload| samples.push(payload.to_vec()));
+        let sample = samples.into_iter().min_by_key(Vec::len).unwrap();
+        let whole = decompress(number, &sample).unwrap();
+        let (half, _) = sample.split_at(sample.len() / 2);
+        assert_ne!(decompress(number, half), Some(whole), "{model}");
+        for at in 0..sample.len() {
+            for bits in [0x01, 0xff] {
+                let mut damaged = sample.clone();
+                *damaged.get_mut(at).unwrap() ^= bits;
+                let len = decompress(number, &damaged).map_or(0, |message| message.len());
+                assert!(len <= MAX_MESSAGE_LEN, "{model}");
+            }
+        }
+    }
 }
