@@ -9,3 +9,4 @@ mod net;
 mod order;
 mod running;
 mod steady;
+mod unreadable;

@@ -139,6 +139,8 @@ pub struct Net {
     paused: BTreeMap<u32, Vec<Packet>>,
     /// Loses every n-th datagram, if set.
     pub lose_every: Option<u64>,
+    /// Changes a datagram on its way, given its sender and its receiver.
+    pub tamper: Option<fn(u32, u32, &mut [u8])>,
     pub sent: u64,
     /// Records every datagram sent, if set.
     pub record: Option<Vec<Bytes>>,
@@ -164,6 +166,7 @@ impl Net {
             rejecting: BTreeSet::new(),
             paused: BTreeMap::new(),
             lose_every: None,
+            tamper: None,
             sent: 0,
             record: None,
         };
@@ -336,7 +339,7 @@ impl Net {
         }
     }
 
-    fn arrive(&mut self, packet: Packet) {
+    fn arrive(&mut self, mut packet: Packet) {
         let place = |at: &SocketAddr| match at.ip() {
             IpAddr::V4(ip) => (u32::from(ip.octets()[3]), ip.octets()[2]),
             IpAddr::V6(_) => panic!("these networks have IPv4"),
@@ -359,6 +362,11 @@ impl Net {
         if let Some(waiting) = self.paused.get_mut(&to) {
             waiting.push(packet);
             return;
+        }
+        if let Some(tamper) = self.tamper {
+            let mut bytes = packet.datagram.to_vec();
+            tamper(from, to, &mut bytes);
+            packet.datagram = bytes.into();
         }
         let sockets = self.members[&to].node.sockets();
         let bound = sockets.iter().find(|spec| spec.bind == packet.to);
@@ -563,6 +571,12 @@ impl Net {
             }
         }
         marks
+    }
+
+    /// Number of lines with this text in the log of a node.
+    pub fn logged(&self, id: u32, text: &str) -> usize {
+        let logs = self.members[&id].logs.iter();
+        logs.filter(|log| log.to_string().contains(text)).count()
     }
 
     pub fn log_has(&self, id: u32, is_it: impl Fn(&Log) -> bool) -> bool {

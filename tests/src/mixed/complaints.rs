@@ -38,7 +38,7 @@ const SUSPECT: [&str; 25] = [
 ];
 
 /// Parts of lines that do not concern other daemons.
-const HARMLESS: [&str; 24] = [
+const HARMLESS: [&str; 25] = [
     // Containers and virtual machines often forbid both; the daemons work without them.
     "RLIMIT_MEMLOCK",
     "SCHED_RR",
@@ -63,6 +63,8 @@ const HARMLESS: [&str; 24] = [
     "within the non-primary component",
     "everybody on the network",
     "did not exit cleanly",
+    // A node is removed while it runs, or is started before all have reloaded.
+    "the address is not in the node list",
     // Corosync treats messages of an old ring like this, but only logs it at debug level.
     "for old ring - discarding",
     "Resource temporarily unavailable",

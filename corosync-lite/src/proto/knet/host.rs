@@ -50,6 +50,8 @@ pub(super) struct Host {
     pub(super) absent_since: Option<Instant>,
     /// When its last authentic datagram arrived.
     pub(super) heard_at: Option<Instant>,
+    /// Until then, its datagrams are dropped.
+    pub(super) ignored_until: Option<Instant>,
     turn: u8,
     /// When the first message since the host's start arrived.
     sent_since: Option<Instant>,
@@ -67,6 +69,7 @@ impl Host {
             reachable: false,
             absent_since: None,
             heard_at: None,
+            ignored_until: None,
             turn: 0,
             sent_since: None,
             is_restarted: false,
@@ -81,6 +84,10 @@ impl Host {
     pub(super) fn is_gone(&self) -> bool {
         let mut links = self.links.values();
         links.all(|link| !link.is_up()) && self.links.values().any(Link::is_refused)
+    }
+
+    pub(super) fn is_ignored(&self, now: Instant) -> bool {
+        self.ignored_until.is_some_and(|until| now < until)
     }
 
     /// Whether this is one of the host's addresses.
@@ -127,6 +134,7 @@ impl Host {
         self.keys = HostKeys::default();
         self.sent_since = None;
         self.is_restarted = true;
+        self.ignored_until = None;
         self.defrag.clear();
         self.links.values_mut().for_each(Link::reset_flaps);
     }

@@ -46,6 +46,10 @@ impl Knet {
         host.count_received(from, &packet.body, byte_count(datagram));
         self.stats.opened += u64::from(self.outbox.seal.is_keyed());
         let fingerprint = Fingerprint::of(datagram);
+        // A ping shows whether it has restarted.
+        if host.is_ignored(now) && !matches!(packet.body, Body::Ping(_)) {
+            return Err(Discard::Unreachable);
+        }
         match packet.body {
             Body::Data(header, payload) => {
                 if !host.has_address(from) {
@@ -61,6 +65,9 @@ impl Knet {
                     return Err(Discard::Duplicate);
                 }
                 let is_sooner = host.handle_ping(now, &ping);
+                if host.is_ignored(now) {
+                    return Err(Discard::Unreachable);
+                }
                 let is_expected = host.links.values().any(Link::expects_pings);
                 if host.take_restart() {
                     self.events.push_back(Event::HostRestarted(node));

@@ -83,6 +83,15 @@ impl Knet {
         hosts.map(|(node, _)| *node).collect()
     }
 
+    /// Drops the datagrams of a host until this time or until it restarts, so that the links go down on
+    /// both sides.
+    pub(crate) fn ignore(&mut self, now: Instant, node: NodeId, until: Instant) {
+        if let Some(host) = self.hosts.get_mut(&node) {
+            host.ignored_until = Some(until);
+            self.abandon(now, &BTreeSet::from([node]));
+        }
+    }
+
     /// The ring has given these hosts up. Takes their links down, so that their return is noticed.
     pub fn abandon(&mut self, now: Instant, lost: &BTreeSet<NodeId>) {
         for (node, host) in &mut self.hosts {

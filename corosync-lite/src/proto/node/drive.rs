@@ -46,17 +46,18 @@ impl Node {
 
     fn handle_transport_event(&mut self, now: Instant, event: knet::Event) {
         match event {
-            knet::Event::Deliver { payload, .. } if is_orf_token(&payload) => {
-                self.handle_token(now, &payload);
+            knet::Event::Deliver { from, payload, .. } if is_orf_token(&payload) => {
+                let result = self.handle_token(now, &payload);
+                self.note_result(now, from, result);
             }
             knet::Event::Deliver {
                 payload,
                 is_joined: true,
                 ..
             } if self.is_damaged(&payload) => self.malformed += 1,
-            knet::Event::Deliver { payload, .. } => {
-                // Dropped datagrams are counted.
-                self.srp.handle_datagram(now, &payload).ok();
+            knet::Event::Deliver { from, payload, .. } => {
+                let result = self.srp.handle_datagram(now, &payload);
+                self.note_result(now, from, result);
             }
             knet::Event::LinkUp { host: node, link } => self.log(Log::LinkUp { node, link }),
             knet::Event::LinkDown {
@@ -89,9 +90,22 @@ impl Node {
                 self.log(Log::NodeUnreachable(node));
                 self.srp.forget_unreachable(node);
             }
-            knet::Event::HostRestarted(node) => self.srp.forget_unreachable(node),
+            knet::Event::HostRestarted(node) => {
+                self.srp.forget_unreachable(node);
+                self.unreadable.forget(node);
+            }
             knet::Event::NextKeysUsed(_) => self.srp.repeat(),
         }
+    }
+
+    /// Notes why the ring has dropped a message, which it has counted already.
+    fn note_result(&mut self, now: Instant, from: NodeId, result: Result<(), srp::Discard>) {
+        let why = match result {
+            Err(srp::Discard::Malformed) => "their format is unknown",
+            Err(srp::Discard::ByteOrder) => "it has another byte order",
+            _ => return,
+        };
+        self.note_unreadable(now, from, why);
     }
 
     /// Whether to ignore a message joined from fragments, so that it is requested again. If it comes
@@ -104,14 +118,13 @@ impl Node {
         !is_whole(&mcast) && self.ignored.replace(message) != Some(message)
     }
 
-    fn handle_token(&mut self, now: Instant, token: &Bytes) {
+    fn handle_token(&mut self, now: Instant, token: &Bytes) -> Result<(), srp::Discard> {
         let path = self.transport.path(self.gate.waiting());
         self.srp.set_path(path);
         self.queues.flush(now, &mut self.srp);
         let resent = self.srp.stats().messages_resent;
-        if self.srp.handle_datagram(now, token).is_err() {
-            return;
-        }
+        self.srp.handle_datagram(now, token)?;
+        self.note_progress();
         if self.srp.stats().messages_resent != resent {
             self.transport.handle_loss(now);
         }
@@ -123,6 +136,7 @@ impl Node {
             // They leave when the token returns, so an idle ring must not hold it.
             self.srp.wake(now);
         }
+        Ok(())
     }
 
     /// Returns whether there were events.

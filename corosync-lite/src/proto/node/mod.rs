@@ -15,6 +15,7 @@
 //! | `reload` | configuration changes at run time |
 //! | `deferred` | messages held back during a reload |
 //! | `liveness` | the failure detector |
+//! | `unreadable` | reports dropped datagrams; keeps away from nodes that it cannot read |
 //! | `facts` | the node's state for services |
 //! | `words` | log lines of the services |
 //!
@@ -37,6 +38,7 @@ mod services;
 mod settings;
 mod surface;
 mod transport;
+mod unreadable;
 mod words;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -55,6 +57,7 @@ pub use self::surface::{
     SocketId, SocketSpec, Stored, Transmit,
 };
 use self::transport::TransportCore;
+use self::unreadable::Unreadable;
 use super::cfg::Cfg;
 use super::cmap::Cmap;
 use super::cpg::Cpg;
@@ -102,6 +105,7 @@ pub struct Node {
     /// Members of the installed ring.
     members: BTreeSet<NodeId>,
     liveness: Liveness,
+    unreadable: Unreadable,
     flow: Flow,
     /// Deadline for the leave message, if the node is leaving.
     leaving: Option<Instant>,
@@ -156,6 +160,7 @@ impl Node {
             ignored: None,
             members: BTreeSet::new(),
             liveness: Liveness::default(),
+            unreadable: Unreadable::default(),
             flow: Flow::Open,
             leaving: None,
             deferred: Deferred::default(),
@@ -187,7 +192,10 @@ impl Node {
         datagram: &[u8],
     ) {
         if socket != SocketId::Sender {
-            self.transport.handle_datagram(now, from.ip(), datagram);
+            let from = from.ip().to_canonical();
+            if let Err(reason) = self.transport.handle_datagram(now, from, datagram) {
+                self.note_dropped(now, from, reason);
+            }
             // There are none after most fragments of a long message.
             if self.transport.has_events() {
                 self.settle(now);

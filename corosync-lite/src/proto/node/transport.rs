@@ -42,11 +42,21 @@ impl TransportCore {
     }
 
     /// Dropped datagrams are counted.
-    pub(super) fn handle_datagram(&mut self, now: Instant, from: IpAddr, datagram: &[u8]) {
+    pub(super) fn handle_datagram(
+        &mut self,
+        now: Instant,
+        from: IpAddr,
+        datagram: &[u8],
+    ) -> Result<(), knet::Discard> {
         match self {
-            Self::Knet(knet) => knet.handle_datagram(now, from, datagram).ok(),
-            Self::Plain(plain) => plain.handle_datagram(from, datagram).ok(),
-        };
+            Self::Knet(knet) => knet.handle_datagram(now, from, datagram),
+            Self::Plain(plain) => plain
+                .handle_datagram(from, datagram)
+                .map_err(|it| match it {
+                    plain::Discard::UnknownSource => knet::Discard::UnknownSource,
+                    plain::Discard::TooLong => knet::Discard::Malformed,
+                }),
+        }
     }
 
     pub(super) fn handle_send_failure(
@@ -121,6 +131,13 @@ impl TransportCore {
     pub(super) fn abandon(&mut self, now: Instant, lost: &BTreeSet<NodeId>) {
         if let Self::Knet(knet) = self {
             knet.abandon(now, lost);
+        }
+    }
+
+    /// Treats a node as unreachable for some time, if the transport monitors links.
+    pub(super) fn ignore(&mut self, now: Instant, node: NodeId, until: Instant) {
+        if let Self::Knet(knet) = self {
+            knet.ignore(now, node, until);
         }
     }
 

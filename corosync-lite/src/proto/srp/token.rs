@@ -242,6 +242,12 @@ impl Srp {
         }
     }
 
+    /// Whether messages of the ring have not arrived yet.
+    pub(crate) fn lacks_messages(&self) -> bool {
+        let last = self.regular.high().later(self.rotation.last_seq);
+        !matches!(self.state, State::Operational) || self.regular.aru().is_before(last)
+    }
+
     /// Number of messages waiting for this token.
     pub(super) fn backlog(&self) -> u32 {
         let len = match (&self.state, self.lane()) {
