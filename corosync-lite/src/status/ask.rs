@@ -158,6 +158,7 @@ fn ask_links(service: &mut Cfg, keys: &Keys) -> Result<(u32, LinksOfNodes), Erro
                     .map(|us| f64::from(us) / 1e3),
                 ups: statistic("up_count"),
                 downs: statistic("down_count"),
+                loss_percent: statistic("ping_loss"),
             };
             (number, link)
         });

@@ -128,4 +128,8 @@ pub struct Link {
     pub ups: Option<u64>,
     /// Number of times the link went down.
     pub downs: Option<u64>,
+    /// Share of the recent pings that were lost, if that happens again and again. Corosync does not
+    /// measure it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loss_percent: Option<u64>,
 }

@@ -55,9 +55,10 @@ fn format_link(link: &Link) -> String {
     if !link.up {
         return format!("down ({})", link.to);
     }
-    match link.latency_ms {
-        Some(latency) => format!("up {latency:.2} ms"),
-        None => "up".to_owned(),
+    match (link.loss_percent, link.latency_ms) {
+        (Some(percent), _) => format!("up, {percent} % lost"),
+        (None, Some(latency)) => format!("up {latency:.2} ms"),
+        (None, None) => "up".to_owned(),
     }
 }
 

@@ -190,3 +190,35 @@ fn narrowed_path_delays_large_messages_by_seconds() {
     assert!(took < Duration::from_secs(2), "{took:?}");
     net.wait("log line", |net| net.log_has(1, is_narrowed));
 }
+
+#[test]
+fn messages_move_to_the_clean_link_and_back() {
+    for mode in ["passive", "rr"] {
+        let mut cluster = Cluster::knet(&[1, 2, 3]);
+        cluster.links = 2;
+        cluster.totem += &format!("link_mode: {mode}\n");
+        let mut net = Net::formed(&cluster);
+        let process = net.join(1, "group");
+        net.run(Duration::from_secs(10));
+        let ring = net.node(1).ring();
+        net.lossy_link = Some(0);
+        net.run(Duration::from_secs(15));
+        for count in 1..=100 {
+            net.mcast(process, &payload(2500, count));
+            let took = net.wait("message", |net| net.own_received(process) == count);
+            assert!(took < 10 * MS, "{mode}, message {count}: {took:?}");
+            net.run(100 * MS);
+        }
+        assert_eq!(net.node(1).ring(), ring);
+        assert_eq!(net.logged(1, "node 2 link 0 loses"), 1);
+        assert_eq!(net.logged(1, "link 1 loses"), 0);
+        net.lossy_link = None;
+        net.run(Duration::from_secs(40));
+        assert_eq!(net.logged(1, "link 0 has stopped losing"), 2);
+        let sent = |net: &Net| net.node(1).links()[0].traffic.data.sent;
+        let before = sent(&net);
+        net.mcast(process, &payload(5000, 0));
+        net.run(100 * MS);
+        assert!(sent(&net) > before);
+    }
+}

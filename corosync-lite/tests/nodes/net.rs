@@ -12,6 +12,8 @@ use corosync_lite::proto::node::{
 };
 use corosync_lite::service::ClientId;
 use corosync_lite::service::cpg::{self, Group};
+use rand_chacha::ChaCha8Rng;
+use rand_core::{RngCore, SeedableRng};
 
 pub const MS: Duration = Duration::from_millis(1);
 
@@ -139,6 +141,9 @@ pub struct Net {
     paused: BTreeMap<u32, Vec<Packet>>,
     /// Loses every n-th datagram, if set.
     pub lose_every: Option<u64>,
+    /// A link that loses half of its datagrams at random.
+    pub lossy_link: Option<u8>,
+    random: ChaCha8Rng,
     /// Changes a datagram on its way, given its sender and its receiver.
     pub tamper: Option<fn(u32, u32, &mut [u8])>,
     pub sent: u64,
@@ -166,6 +171,8 @@ impl Net {
             rejecting: BTreeSet::new(),
             paused: BTreeMap::new(),
             lose_every: None,
+            lossy_link: None,
+            random: ChaCha8Rng::seed_from_u64(1),
             tamper: None,
             sent: 0,
             record: None,
@@ -346,6 +353,9 @@ impl Net {
         };
         let ((from, link), (to, _)) = (place(&packet.from), place(&packet.to));
         if self.cut.contains(&(from, to, link)) {
+            return;
+        }
+        if self.lossy_link == Some(link) && self.random.next_u32().is_multiple_of(2) {
             return;
         }
         let is_running = self.members.contains_key(&to);

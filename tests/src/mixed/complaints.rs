@@ -38,7 +38,7 @@ const SUSPECT: [&str; 25] = [
 ];
 
 /// Parts of lines that do not concern other daemons.
-const HARMLESS: [&str; 25] = [
+const HARMLESS: [&str; 26] = [
     // Containers and virtual machines often forbid both; the daemons work without them.
     "RLIMIT_MEMLOCK",
     "SCHED_RR",
@@ -59,6 +59,7 @@ const HARMLESS: [&str; 25] = [
     // corosync-lite reports links that go down because a node was killed or isolated, the votes
     // missing as a result, and rings without encryption.
     "is down: ",
+    "% of its pings",
     "votes, ",
     "within the non-primary component",
     "everybody on the network",

@@ -225,6 +225,10 @@ fn of_link(link: &knet::LinkStatus) -> Vec<(String, Raw)> {
         // Waiting for the socket does not count as a retry.
         ("rx_total_retries".to_owned(), Raw::u64(0)),
     ];
+    values.extend(
+        link.loss_percent
+            .map(|percent| ("ping_loss".to_owned(), Raw::u8(percent))),
+    );
     let kinds = [
         ("data", &traffic.data),
         ("ping", &traffic.ping),

@@ -140,6 +140,7 @@ fn link() -> knet::LinkStatus {
             ..knet::Traffic::default()
         },
         latencies: knet::Latencies::default(),
+        loss_percent: Some(40),
     }
 }
 
@@ -173,6 +174,7 @@ fn statistics_drop_removed_nodes() {
     let expected = [
         ("stats.knet.node2.link1.latency_ave", Raw::u32(250)),
         ("stats.knet.node2.link1.mtu", Raw::u32(1397)),
+        ("stats.knet.node2.link1.ping_loss", Raw::u8(40)),
         ("stats.knet.node2.link1.tx_data_packets", Raw::u64(7)),
         ("stats.knet.node2.link1.tx_data_errors", Raw::u32(1)),
         ("stats.knet.node2.link1.tx_total_packets", Raw::u64(10)),

@@ -16,7 +16,8 @@ const LATE_PING: Duration = Duration::from_millis(200);
 /// How links are chosen for data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkMode {
-    /// The usable link with the highest priority; the lowest number wins a tie.
+    /// The usable link with the highest priority; the lowest number wins a tie. Here and in turns, a
+    /// link that loses packets is used only if there is no better one.
     Passive,
     /// All usable links. The receiver drops the copies.
     Active,
@@ -142,18 +143,20 @@ impl Host {
     /// Calls `send` for each link that carries the next datagram.
     pub(super) fn choose(&mut self, mode: LinkMode, mut send: impl FnMut(u8, &Link)) {
         let usable = || self.links.iter().filter(|(_, link)| link.is_usable());
+        let least = usable().map(|(_, link)| link.loss.rank()).min();
+        let good = || usable().filter(|(_, link)| Some(link.loss.rank()) == least);
         match mode {
             LinkMode::Active => usable().for_each(|(id, link)| send(*id, link)),
             LinkMode::Passive => {
                 // `max_by_key` returns the last of equal elements, so iterate in reverse.
-                let best = usable().rev().max_by_key(|(_, link)| link.config.priority);
+                let best = good().rev().max_by_key(|(_, link)| link.config.priority);
                 if let Some((id, link)) = best {
                     send(*id, link);
                 }
             }
             LinkMode::RoundRobin => {
-                let next = usable().find(|(id, _)| **id >= self.turn);
-                if let Some((id, link)) = next.or_else(|| usable().next()) {
+                let next = good().find(|(id, _)| **id >= self.turn);
+                if let Some((id, link)) = next.or_else(|| good().next()) {
                     send(*id, link);
                     self.turn = *id + 1;
                 }

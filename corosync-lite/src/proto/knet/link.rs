@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use super::Discard;
+use super::loss::Loss;
 use super::pmtud::Pmtud;
 use super::stats::{Latencies, Traffic};
 
@@ -76,6 +77,11 @@ pub(super) struct Link {
     pub(super) pmtud: Pmtud,
     pub(super) traffic: Traffic,
     pub(super) latencies: Latencies,
+    pub(super) loss: Loss,
+    /// When the latest ping was sent that has been answered.
+    answered: Option<Instant>,
+    /// Whether the link was lossy when the caller last asked.
+    pub(super) was_lossy: bool,
     up_since: Option<Instant>,
     /// Pongs since the link last went down.
     pongs: u32,
@@ -124,6 +130,9 @@ impl Link {
             pmtud,
             traffic: Traffic::default(),
             latencies: Latencies::default(),
+            loss: Loss::default(),
+            answered: None,
+            was_lossy: false,
             up_since: None,
             pongs: 0,
             flaps: 0,
@@ -313,6 +322,8 @@ impl Link {
     /// The peer has restarted, so the link's earlier failures no longer count.
     pub(super) fn reset_flaps(&mut self) {
         self.flaps = 0;
+        self.loss = Loss::default();
+        self.answered = None;
     }
 
     /// Records that a ping with this timestamp was sent.
@@ -345,6 +356,7 @@ impl Link {
             return Err(Discard::Late);
         }
         self.measure(latency);
+        self.count_missed(sent);
         self.last_pong = Some(now);
         self.heard = now;
         self.unanswered = 0;
@@ -368,6 +380,16 @@ impl Link {
         self.traffic = Traffic::default();
         self.latencies = Latencies::default();
         (self.ups, self.downs) = (0, 0);
+    }
+
+    /// The ping of this time was answered, so those before it are lost.
+    fn count_missed(&mut self, sent: Instant) {
+        if let Some(before) = self.answered.filter(|before| *before < sent) {
+            let pings = self.outstanding.iter();
+            let missed = pings.filter(|(_, at)| before < *at && *at < sent);
+            self.loss.note_pong(missed.count());
+        }
+        self.answered = self.answered.max(Some(sent));
     }
 
     fn measure(&mut self, latency: Duration) {

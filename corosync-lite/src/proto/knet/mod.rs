@@ -22,6 +22,7 @@ mod host;
 mod host_keys;
 mod keys;
 mod link;
+mod loss;
 mod outbox;
 mod pmtud;
 mod receive;
@@ -308,8 +309,23 @@ impl Knet {
                 downs: link.downs(),
                 traffic: link.traffic,
                 latencies: link.latencies,
+                loss_percent: link.loss.percent(),
             })
         })
+    }
+
+    /// Links that have become lossy or clean since the last call, with their loss in percent.
+    pub(crate) fn take_loss_changes(&mut self) -> Vec<(NodeId, u8, Option<u8>)> {
+        let mut changes = Vec::new();
+        for (node, host) in &mut self.hosts {
+            for (number, link) in &mut host.links {
+                let percent = link.loss.percent();
+                if std::mem::replace(&mut link.was_lossy, percent.is_some()) != percent.is_some() {
+                    changes.push((*node, *number, percent));
+                }
+            }
+        }
+        changes
     }
 
     /// Number of hosts that receive a message to all others.

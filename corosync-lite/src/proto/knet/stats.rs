@@ -187,6 +187,8 @@ pub struct LinkStatus {
     pub traffic: Traffic,
     /// Round-trip times.
     pub latencies: Latencies,
+    /// Share of the recent pings that were lost, if that happens again and again.
+    pub loss_percent: Option<u8>,
 }
 
 impl LinkStatus {
@@ -206,6 +208,7 @@ impl LinkStatus {
             downs: 0,
             traffic: Traffic::default(),
             latencies: Latencies::default(),
+            loss_percent: None,
         }
     }
 }

@@ -249,6 +249,9 @@ impl Node {
         self.deferred.handle_timeout(now);
         self.gate.handle_timeout(now);
         self.transport.handle_timeout(now);
+        for (node, link, percent) in self.transport.take_loss_changes() {
+            self.say(words::of_loss(node, link, percent));
+        }
         self.check_liveness(now);
         self.srp.handle_timeout(now);
         self.quorum.handle_timeout(now);

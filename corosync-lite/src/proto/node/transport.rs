@@ -141,6 +141,14 @@ impl TransportCore {
         }
     }
 
+    /// See [`Knet::take_loss_changes`].
+    pub(super) fn take_loss_changes(&mut self) -> Vec<(NodeId, u8, Option<u8>)> {
+        match self {
+            Self::Knet(knet) => knet.take_loss_changes(),
+            Self::Plain(_) => Vec::new(),
+        }
+    }
+
     /// Messages were retransmitted.
     pub(super) fn handle_loss(&mut self, now: Instant) {
         if let Self::Knet(knet) = self {

@@ -120,6 +120,21 @@ pub(super) fn of_cmap(log: &cmap::Log) -> Line {
     (Level::Warn, text)
 }
 
+pub(super) fn of_loss(node: NodeId, link: u8, percent: Option<u8>) -> Line {
+    match percent {
+        Some(percent) => (
+            Level::Warn,
+            format!(
+                "node {node} link {link} loses {percent} % of its pings; better links are preferred"
+            ),
+        ),
+        None => (
+            Level::Info,
+            format!("node {node} link {link} has stopped losing pings"),
+        ),
+    }
+}
+
 pub(super) fn of_keys(step: &KeyStep) -> Line {
     match step {
         KeyStep::Used { follows: false } => (

@@ -232,6 +232,11 @@ fn link_trouble(subject: &str, number: u8, link: &Link, links: usize) -> Option<
         );
         return Some(Finding::fail(CHECK, subject, what, remedy));
     }
+    if let Some(percent) = link.loss_percent {
+        let what = format!("link {number} from {from} to {to} loses {percent} % of its pings");
+        let remedy = format!("check cables and switch ports between {from} and {to}");
+        return Some(Finding::warn(CHECK, subject, what, remedy));
+    }
     let remedy = match links {
         1 => "keep other traffic (storage, migration, backups) off this network",
         _ => {

@@ -72,6 +72,7 @@ fn link_view_combines_configuration_and_transport() {
         remote: "10.77.0.2:5405".parse().unwrap(),
         up,
         usable: up,
+        loss_percent: None,
         latency: None,
         mtu: 1500,
         data_room: 1397,

@@ -105,6 +105,9 @@ fn link_problems_are_found() {
         ],
         |facts| link(facts).latency_ms = Some(10.4),
     );
+    one(&["warn links", "loses 60 % of its pings"], |facts| {
+        link(facts).loss_percent = Some(60)
+    });
     one(&["warn links", "went down 5 times"], |facts| {
         link(facts).downs = Some(5)
     });

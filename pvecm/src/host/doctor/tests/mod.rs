@@ -63,6 +63,7 @@ fn node(id: u32) -> Node {
         latency_ms: Some(0.3),
         ups: Some(1),
         downs: Some(0),
+        loss_percent: None,
     };
     let links = if id == 1 { 0..0 } else { 0..2 };
     Node {
