@@ -211,7 +211,9 @@ impl Reader<'_> {
     }
 
     fn item(&mut self, key: &str, item: &Item) -> Done {
-        let value = typed(key, kind(key), item)?;
+        // Corosync before 3.1.10 starts with any text there.
+        let point = super::dscp::parse(item.value()).filter(|_| key == "totem.ip_dscp");
+        let value = point.map_or_else(|| typed(key, kind(key), item), |it| Ok(Value::U8(it)))?;
         check_choice(key, &value, item)?;
         self.store(key, value, item.value_place());
         Ok(())

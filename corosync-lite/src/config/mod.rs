@@ -23,6 +23,7 @@
 
 mod check;
 mod conflict;
+mod dscp;
 mod error;
 mod host;
 mod keys;

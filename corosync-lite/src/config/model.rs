@@ -324,6 +324,12 @@ impl Config {
         all.map(|unresolved| unresolved.name.as_str())
     }
 
+    /// The code point that marks all packets; 0 for none.
+    pub(crate) fn dscp(&self) -> u8 {
+        let point = self.keys.number("totem.ip_dscp");
+        point.and_then(|it| u8::try_from(it).ok()).unwrap_or(0)
+    }
+
     /// For callers of earlier releases: no key keeps this daemon from starting where Corosync starts.
     #[doc(hidden)]
     pub fn unsupported(&self) -> Option<&'static str> {

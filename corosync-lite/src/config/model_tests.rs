@@ -140,6 +140,7 @@ fn typing_errors_are_named() {
         "k".repeat(128)
     );
     let expected = [
+        "resources: ignored: this daemon feeds no watchdog and monitors no resources",
         "nodelist.node.1.quorum_vote: no effect: unknown key; did you mean 'quorum_votes'?",
         "top: no effect: not in a section",
         "totem.interface.knet_link_priotiry: no effect: unknown key; did you mean 'knet_link_priority'?",
@@ -219,6 +220,32 @@ fn own_node_is_found_like_corosync() {
     assert_eq!(found("x", &["a", "storage"]), Some(1));
     assert_eq!(found("x", &["a", "alias"]), Some(1));
     assert_eq!(found("x", &["a", "b"]), None);
+}
+
+#[test]
+fn ignored_settings_are_named() {
+    let warned = |totem: &str, more: &str| {
+        let config = read(&(with(&format!("secauth: on\n{totem}"), 2) + more));
+        config
+            .warnings
+            .into_iter()
+            .map(|it| it.key)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(warned("", "nozzle {\nname: noz0\n}\n"), ["nozzle"]);
+    assert_eq!(
+        warned("block_unlisted_ips: no", ""),
+        ["totem.block_unlisted_ips"]
+    );
+    assert_eq!(warned("ip_dscp: fast", ""), ["totem.ip_dscp"]);
+    assert!(warned("ip_dscp: ef", "resources {\nwatchdog_device: off\n}\n").is_empty());
+    assert_eq!(read(&with("ip_dscp: ef", 2)).dscp(), 46);
+}
+
+#[test]
+fn link_priority_zero_means_one() {
+    let text = with("interface {\nlinknumber: 0\nknet_link_priority: 0\n}", 2);
+    assert_eq!(read(&text).links[&0].priority, 1);
 }
 
 #[test]

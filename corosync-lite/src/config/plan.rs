@@ -165,6 +165,7 @@ pub(super) fn compare(
 const RESTART_ONLY: &[&str] = &[
     "totem.version",
     "totem.ip_version",
+    "totem.ip_dscp",
     "totem.netmtu",
     "totem.transport",
     "totem.cluster_name",

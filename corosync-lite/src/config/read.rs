@@ -360,7 +360,7 @@ fn link(keys: &Keys, totem: &Totem, number: u8) -> Result<Link, ConfigError> {
     };
     Ok(Link {
         port: u16::try_from(port).unwrap_or(5405),
-        priority: small("knet_link_priority", 1),
+        priority: small("knet_link_priority", 1).max(1),
         ping_interval: value(
             "knet_ping_interval",
             (token / pong_count.saturating_mul(2)).max(1),

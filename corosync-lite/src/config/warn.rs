@@ -13,6 +13,7 @@ use super::model::{Node, Totem, Transport, Unresolved, Warning};
 pub(super) fn warnings(keys: &Keys, totem: &Totem, nodes: &[Node]) -> Vec<Warning> {
     let mut warnings = Vec::new();
     old_keys(keys, totem, nodes, &mut warnings);
+    ignored_sections(keys, &mut warnings);
     unknown_keys(keys, &mut warnings);
     doubles(nodes, &mut warnings);
     unresolved(nodes, &mut warnings);
@@ -51,7 +52,20 @@ fn old_keys(keys: &Keys, totem: &Totem, nodes: &[Node], warnings: &mut Vec<Warni
                     "this daemon reads compressed messages, but does not compress its own",
                 );
             }
-            "totem.ip_dscp" => warn(key, "not supported: packets are not marked"),
+            "totem.ip_dscp" if keys.number(key).is_none() => {
+                warn(
+                    key,
+                    "ignored: write a number up to 63, or a name such as af41 or ef",
+                );
+            }
+            "totem.block_unlisted_ips"
+                if totem.transport == Transport::Knet && !totem.switches.block_unlisted_ips =>
+            {
+                warn(
+                    key,
+                    "ignored: with knet, unlisted addresses are always blocked",
+                );
+            }
             "totem.interface.ringnumber" => {
                 warn(
                     key,
@@ -69,6 +83,24 @@ fn old_keys(keys: &Keys, totem: &Totem, nodes: &[Node], warnings: &mut Vec<Warni
                 warn(key, "not supported: the link uses udp");
             }
             _ => {}
+        }
+    }
+}
+
+/// Sections for features of Corosync that this daemon lacks.
+fn ignored_sections(keys: &Keys, warnings: &mut Vec<Warning>) {
+    for (section, text) in [
+        (
+            "resources",
+            "ignored: this daemon feeds no watchdog and monitors no resources",
+        ),
+        ("nozzle", "ignored: this daemon creates no network device"),
+    ] {
+        let prefix = format!("{section}.");
+        // Distributions switch the watchdog off in their files.
+        let is_off = |key| key == "resources.watchdog_device" && keys.text(key) == Some("off");
+        if keys.with_prefix(&prefix).any(|(key, _)| !is_off(key)) {
+            warnings.push(Warning::new(section, text));
         }
     }
 }

@@ -40,6 +40,8 @@ pub struct Sockets {
     entries: BTreeMap<SocketId, Entry>,
     /// Number of sockets opened so far.
     opened: u64,
+    /// The code point that marks their packets; 0 for none.
+    dscp: u8,
 }
 
 #[derive(Debug)]
@@ -62,6 +64,14 @@ impl Entry {
 }
 
 impl Sockets {
+    /// No sockets yet. Their packets will be marked with this code point, unless it is 0.
+    pub(crate) fn marking(dscp: u8) -> Self {
+        Self {
+            dscp,
+            ..Self::default()
+        }
+    }
+
     /// Sets the sockets that the node wants. Unchanged sockets stay open; [`Sockets::refresh`] does
     /// the rest.
     pub fn set(&mut self, wanted: Vec<SocketSpec>) {
@@ -89,7 +99,11 @@ impl Sockets {
                 entry.socket = None;
                 changes.push(Change::Lost(*id, bind));
             } else if entry.socket.is_none() {
-                match Socket::open(&entry.spec) {
+                let marked = |socket: Socket| match self.dscp {
+                    0 => Ok(socket),
+                    dscp => socket.mark(dscp).map(|()| socket),
+                };
+                match Socket::open(&entry.spec).and_then(marked) {
                     Ok(socket) => {
                         self.opened += 1;
                         entry.socket = Some(socket);

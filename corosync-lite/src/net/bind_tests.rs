@@ -154,3 +154,16 @@ fn address_watch_is_quiet_without_changes() {
     watch.has_changed();
     assert!(addresses().unwrap().contains(&IpAddr::from([127, 0, 0, 1])));
 }
+
+#[test]
+fn sockets_carry_the_code_point() {
+    use nix::sys::socket::{getsockopt, sockopt};
+    for (dscp, tos) in [(0, 0x10), (46, 0xb8)] {
+        let mut sockets = Sockets::marking(dscp);
+        sockets.set(vec![spec(0, 0)]);
+        sockets.refresh(&[IpAddr::from([127, 0, 0, 1])]);
+        let socket = sockets.get(SocketId::Link(0)).unwrap();
+        assert_eq!(getsockopt(socket, sockopt::Ipv4Tos), Ok(tos));
+        assert_eq!(getsockopt(socket, sockopt::Priority), Ok(6));
+    }
+}

@@ -131,6 +131,19 @@ impl Socket {
         })
     }
 
+    /// Marks all packets with a code point (RFC 2474).
+    pub(super) fn mark(&self, dscp: u8) -> io::Result<()> {
+        let class = i32::from(dscp) << 2;
+        if self.socket.local_addr()?.is_ipv4() {
+            setsockopt(&self.socket, sockopt::Ipv4Tos, &class)?;
+        } else {
+            setsockopt(&self.socket, sockopt::Ipv6TClass, &class)?;
+        }
+        // The kernel derives another priority from the type of service.
+        setsockopt(&self.socket, sockopt::Priority, &PRIORITY).ok();
+        Ok(())
+    }
+
     /// Receives pending datagrams. Never blocks; the inbox is empty afterwards if there were none.
     ///
     /// # Errors

@@ -180,11 +180,11 @@ impl Runtime {
         let waiter = Waiter::new(always.into_iter().chain(watched.ok()))
             .map_err(system("no descriptor available"))?;
         let mut this = Self {
+            sockets: Sockets::marking(parts.node.config().dscp()),
             node: parts.node,
             store: StateWriter::start(parts.store).map_err(system("cannot start a thread"))?,
             clients,
             waiter,
-            sockets: Sockets::default(),
             outbox: Outbox::default(),
             watch: watch.ok(),
             signals: parts.signals,

@@ -512,6 +512,7 @@ const READ_ONLY_KEYS: &[&str] = &[
     "totem.key",
     "totem.secauth",
     "totem.ip_version",
+    "totem.ip_dscp",
     "totem.rrp_mode",
     "totem.transport",
     "totem.cluster_name",
