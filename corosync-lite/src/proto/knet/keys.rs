@@ -8,9 +8,12 @@
 //! - The majority sends with the new suite when all members of its ring hold it, and drops the old
 //!   one when all of them use the new one. It waits some minutes for a node that has just gone away.
 //! - A minority keeps both, as the others may have taken any step in the meantime. It follows nodes
-//!   outside its ring that use the new suite, if it is a majority with them.
+//!   outside its ring that use the new suite, if it is a majority with them, or half of the cluster
+//!   while the other half is silent. It returns to the old suite if that half comes back without the
+//!   new one.
 //! - Corosync does not wait for other nodes; see [`Event::NextKeysUsed`].
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -43,8 +46,13 @@ pub struct Ring<'a> {
 
 impl Ring<'_> {
     fn is_majority<'a>(&self, nodes: impl Iterator<Item = &'a NodeId>) -> bool {
-        let votes: u32 = nodes.filter_map(|node| self.votes.get(node)).sum();
-        votes > self.votes.values().sum::<u32>() / 2
+        self.compare_with_half(nodes).is_gt()
+    }
+
+    fn compare_with_half<'a>(&self, nodes: impl Iterator<Item = &'a NodeId>) -> Ordering {
+        let votes = nodes.filter_map(|node| self.votes.get(node));
+        let votes: u64 = votes.copied().map(u64::from).sum();
+        (votes * 2).cmp(&self.votes.values().copied().map(u64::from).sum())
     }
 }
 
@@ -120,6 +128,9 @@ impl Knet {
     pub fn change_keys(&mut self, now: Instant, ring: &Ring<'_>) -> Option<KeyStep> {
         self.key_change.as_ref()?;
         let is_majority = ring.is_majority(ring.members.iter());
+        if !is_majority {
+            self.return_to_old_keys(now, ring);
+        }
         let may_use = |suite| match is_majority {
             true => self.lacking(now, suite, ring).is_empty(),
             false => self.may_follow(now, suite, ring),
@@ -179,7 +190,40 @@ impl Knet {
                 && (ring.members.contains(node) || !host.keys.uses(now, current))
         });
         let followers = followers.map(|(node, _)| node).chain([&self.local]);
-        self.is_used_outside(now, suite, ring) && ring.is_majority(followers)
+        let is_enough = match ring.compare_with_half(followers) {
+            Ordering::Greater => true,
+            // Half of the votes can be quorate with a tie breaker or a quorum device.
+            Ordering::Equal => self.stuck_with(now, current, suite).next().is_none(),
+            Ordering::Less => false,
+        };
+        self.is_used_outside(now, suite, ring) && is_enough
+    }
+
+    /// Hosts that use the suite `old` and do not hold `new`.
+    fn stuck_with(
+        &self,
+        now: Instant,
+        old: SuiteId,
+        new: SuiteId,
+    ) -> impl Iterator<Item = &NodeId> {
+        let hosts = self.hosts.iter();
+        let stuck =
+            hosts.filter(move |(_, host)| host.keys.uses(now, old) && !host.keys.holds(new));
+        stuck.map(|(node, _)| node)
+    }
+
+    /// Sends with an older suite again if only that makes this node part of a majority.
+    fn return_to_old_keys(&mut self, now: Instant, ring: &Ring<'_>) {
+        let current = self.outbox.seal.current();
+        let is_needed = |old: &SuiteId| {
+            let stuck = || self.stuck_with(now, *old, current);
+            stuck().next().is_some() && ring.is_majority(stuck().chain([&self.local]))
+        };
+        let old = self.outbox.seal.older().find(is_needed);
+        if let Some(old) = old {
+            self.outbox.seal.revert(old);
+            self.refresh(now);
+        }
     }
 
     fn are_old_keys_unused(&self, now: Instant, ring: &Ring<'_>) -> bool {

@@ -71,6 +71,22 @@ impl Seal {
         }
     }
 
+    /// Undoes [`Seal::activate`]: sends with this older suite again.
+    pub(super) fn revert(&mut self, id: SuiteId) {
+        if let Some(place) = self.older.iter().position(|suite| suite.id() == id) {
+            let mut newer = self.older.split_off(place);
+            let old = newer.remove(0);
+            newer.push(std::mem::replace(&mut self.current, old));
+            newer.append(&mut self.newer);
+            self.newer = newer;
+        }
+    }
+
+    /// Suites that were loaded before the one used for sending.
+    pub(super) fn older(&self) -> impl Iterator<Item = SuiteId> + '_ {
+        self.older.iter().map(Suite::id)
+    }
+
     /// Last step: stops accepting the suites that are older than the one used for sending.
     pub fn cleanup(&mut self) {
         self.older.clear();

@@ -119,6 +119,35 @@ fn lone_node_of_two_waits_for_the_other() {
 }
 
 #[test]
+fn half_of_the_nodes_follow_a_restarted_one() {
+    let mut net = Net::new(4, 1, keyed());
+    net.run(5 * SECOND);
+    net.kill(3);
+    net.kill(4);
+    net.run(5 * SECOND);
+    load(&mut net, 1, 1);
+    load(&mut net, 2, 1);
+    net.run(20 * SECOND);
+    net.restart(2, suite(1));
+    net.run(10 * SECOND);
+    exchange(&mut net, 2);
+    // The other half returns without the new key. Only with them is there a majority.
+    net.restart(3, suite(0));
+    net.restart(4, suite(0));
+    net.run(20 * SECOND);
+    assert!(
+        [3, 4]
+            .into_iter()
+            .all(|id| net.knet(1).is_reachable(NodeId(id)))
+    );
+    load(&mut net, 3, 1);
+    load(&mut net, 4, 1);
+    net.run(60 * SECOND);
+    exchange(&mut net, 4);
+    assert!((1..=4).all(|node| has_only(&mut net, node, 1)));
+}
+
+#[test]
 fn change_can_be_rolled_back() {
     let mut net = Net::new(3, 1, keyed());
     net.run(5 * SECOND);
