@@ -235,6 +235,11 @@ impl Cfg {
         }
     }
 
+    /// This node has loaded a new key.
+    pub(crate) fn keys_loaded(&mut self) {
+        self.mcast(Message::CryptoReconfig(CryptoPhase::Activate));
+    }
+
     /// This node sends with the new key.
     pub fn keys_used(&mut self) {
         self.mcast(Message::CryptoReconfig(CryptoPhase::Cleanup));
@@ -252,7 +257,7 @@ impl Cfg {
             return;
         };
         if let Reloaded::Applied { keys_changed: true } = result {
-            self.mcast(Message::CryptoReconfig(CryptoPhase::Activate));
+            self.keys_loaded();
         }
         let status = match result {
             Reloaded::Applied { .. } => Status::OK,

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use corosync_lite::config::Reload;
 use corosync_lite::proto::node::{
-    ClientEvent, Credentials, Log, Refusal, Request, Response, Service, ShutdownReason, Stored,
+    ClientEvent, Credentials, Log, Refusal, Request, Response, Service, ShutdownReason, SocketId,
+    Stored,
 };
 use corosync_lite::service::{ClientId, Status, TRACK_CHANGES, cfg, cmap, quorum, votequorum};
 
-use crate::net::{Cluster, MS, Machine, Net, payload};
+use crate::net::{Cluster, MS, Machine, Net, address, payload};
 
 #[test]
 fn votes_survive_change_of_other_key() {
@@ -86,6 +87,45 @@ fn new_key_waits_for_slowest_node() {
         assert_eq!(net.node(1).ring(), ring, "node {id} has the key");
     }
     assert_eq!(net.received(processes[0]).len(), 3);
+}
+
+/// Node 3 gets a datagram that node 1 has encrypted with the key in `cluster`.
+fn show_key(net: &mut Net, cluster: &Cluster) {
+    let mut other = Net::new(cluster);
+    other.kill(2);
+    other.kill(3);
+    other.record = Some(Vec::new());
+    other.run(MS);
+    let ping = other.record.unwrap().remove(0);
+    let from = (address(1, 0), 5405).into();
+    net.with(3, |node, now| {
+        node.handle_datagram(now, SocketId::Link(0), from, &ping);
+    });
+}
+
+#[test]
+fn missed_reload_is_made_up_when_a_member_uses_the_key() {
+    let old = Cluster::knet(&[1, 2, 3]);
+    let with_key = |name| Cluster {
+        version: 2,
+        totem: old.totem.replace("first", name),
+        ..old.clone()
+    };
+    let (new, unused) = (with_key("second"), with_key("no other"));
+    let mut net = Net::formed(&old);
+    let process = net.join(1, "group");
+    net.run(Duration::from_secs(1));
+    show_key(&mut net, &new);
+    assert_eq!(net.members[&3].reloads, 0, "no message is missing");
+    for (file, version) in [(&unused, 1), (&new, 2)] {
+        net.longest = Some(500);
+        net.mcast(process, &payload(800, 1));
+        net.run(600 * MS);
+        show_key(&mut net, &new);
+        assert_eq!(net.members[&3].reloads, 1);
+        take_over(&mut net, file, 3);
+        assert_eq!(net.node(3).config().totem.config_version, version);
+    }
 }
 
 #[test]

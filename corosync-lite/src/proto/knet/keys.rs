@@ -20,10 +20,11 @@ use std::time::{Duration, Instant};
 use super::host::Host;
 use super::host_keys::{HostKeys, MEMORY, is_recent};
 use super::outbox::Destination;
+use super::seal::Seal;
 use super::suite::{Suite, SuiteId};
 use super::{Event, Knet};
 use crate::wire::NodeId;
-use crate::wire::knet::Body;
+use crate::wire::knet::{Body, Packet};
 
 /// Wait before the first announcement, so that the other nodes can load the file, too: Corosync logs
 /// an error for each datagram that it cannot decrypt. Each further wait is twice as long.
@@ -116,6 +117,15 @@ impl Knet {
             self.handle_datagram(now, from, &datagram).ok();
         }
         self.refresh(now);
+    }
+
+    /// Whether this suite decrypts one of the last datagrams that no loaded one has.
+    pub(crate) fn has_datagrams_of(&self, suite: Suite) -> bool {
+        // It seals nothing, so it needs no salts.
+        let seal = Seal::new(suite, [0; 32]);
+        let mut opened = Vec::new();
+        let mut datagrams = self.undecrypted.latest();
+        datagrams.any(|it| seal.open(it, &mut opened).is_some() && Packet::decode(&opened).is_ok())
     }
 
     /// Whether a key change is in progress.

@@ -19,6 +19,9 @@ const BYTES_MAX: usize = 4 << 20;
 /// Older datagrams are discarded.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
+/// Number of datagrams on which a key is tried before it is loaded.
+const LATEST: usize = 32;
+
 /// The latest undecryptable datagrams.
 #[derive(Debug, Default)]
 pub(super) struct Undecrypted {
@@ -41,6 +44,12 @@ impl Undecrypted {
         self.bytes += datagram.len();
         let datagram = Bytes::copy_from_slice(datagram);
         self.kept.push_back((now, from, datagram));
+    }
+
+    /// The last few datagrams.
+    pub(super) fn latest(&self) -> impl Iterator<Item = &Bytes> {
+        let kept = self.kept.iter().rev().take(LATEST);
+        kept.map(|(_, _, datagram)| datagram)
     }
 
     /// Removes all datagrams; returns the recent ones in order of arrival.

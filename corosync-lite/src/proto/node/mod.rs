@@ -13,6 +13,7 @@
 //! | `drive` | moves the outputs of transport, ring and barrier |
 //! | `services` | requests, messages and outputs of the services |
 //! | `reload` | configuration changes at run time |
+//! | `missed_reload` | catches up with a key change whose reload message was lost |
 //! | `deferred` | messages held back during a reload |
 //! | `liveness` | the failure detector |
 //! | `unreadable` | reports dropped datagrams; keeps away from nodes that it cannot read |
@@ -31,6 +32,7 @@ mod gate;
 mod keys;
 mod liveness;
 mod log;
+mod missed_reload;
 mod reload;
 mod request;
 mod send_queues;
@@ -50,6 +52,7 @@ use self::facts::{Connection, Facts, facts};
 use self::gate::Gate;
 use self::liveness::Liveness;
 pub use self::log::{Level, Log};
+use self::missed_reload::MissedReload;
 pub use self::request::{ClientEvent, Request, Response, Service};
 use self::send_queues::SendQueues;
 pub use self::surface::{
@@ -63,7 +66,7 @@ use super::cmap::Cmap;
 use super::cpg::Cpg;
 pub use super::keys::Pause;
 use super::keys::Traffic;
-use super::knet::LinkStatus;
+use super::knet::{Discard, LinkStatus};
 use super::pg::Assembler;
 use super::quorum::{self, Part, Quorum};
 use super::srp::{self, Phase, Srp};
@@ -111,6 +114,7 @@ pub struct Node {
     leaving: Option<Instant>,
     /// Set while a changed configuration is being read.
     deferred: Deferred,
+    missed_reload: MissedReload,
     /// Outputs that precede the next datagram.
     urgent: VecDeque<Output>,
     outputs: VecDeque<Output>,
@@ -164,6 +168,7 @@ impl Node {
             flow: Flow::Open,
             leaving: None,
             deferred: Deferred::default(),
+            missed_reload: MissedReload::default(),
             urgent: VecDeque::new(),
             outputs: VecDeque::new(),
         })
@@ -195,6 +200,9 @@ impl Node {
             let from = from.ip().to_canonical();
             if let Err(reason) = self.transport.handle_datagram(now, from, datagram) {
                 self.note_dropped(now, from, reason);
+                if matches!(reason, Discard::Unauthentic | Discard::Malformed) {
+                    self.suspect_missed_reload(now, from);
+                }
             }
             // There are none after most fragments of a long message.
             if self.transport.has_events() {

@@ -13,6 +13,9 @@ impl Node {
     /// Applies a configuration that was read after [`Output::Reload`] and compared with
     /// [`Node::config`].
     pub fn reload(&mut self, now: Instant, reload: &Reload) {
+        if !self.accepts_file(Some(reload)) {
+            return;
+        }
         self.apply(now, &reload.plan, true);
         for note in &reload.notes {
             self.say(words::of_reload(note));
@@ -35,6 +38,9 @@ impl Node {
 
     /// The configuration could not be read or is invalid; the running one is kept.
     pub fn reload_failed(&mut self, now: Instant, refusal: &Refusal) {
+        if !self.accepts_file(None) {
+            return;
+        }
         self.say((Level::Error, format!("reload refused: {refusal}")));
         self.cmap.reloaded(Err(refusal));
         self.finish(now, Reloaded::Refused);

@@ -202,7 +202,7 @@ impl Node {
             cfg::Output::Event(client, event) => self.tell(client, ClientEvent::Cfg(event)),
             cfg::Output::Reload => {
                 self.hold(now);
-                self.outputs.push_back(Output::Reload);
+                self.read_file();
             }
             cfg::Output::ReopenLogs => self.outputs.push_back(Output::ReopenLogs),
             // Members that lack a message may lack the new keys, too.

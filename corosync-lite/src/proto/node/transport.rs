@@ -288,6 +288,11 @@ impl TransportCore {
         Ok(())
     }
 
+    /// See [`Knet::has_datagrams_of`].
+    pub(super) fn has_datagrams_of(&self, suite: knet::suite::Suite) -> bool {
+        matches!(self, Self::Knet(knet) if knet.has_datagrams_of(suite))
+    }
+
     /// Whether a key change is in progress.
     pub(super) fn is_changing_keys(&self) -> bool {
         match self {
