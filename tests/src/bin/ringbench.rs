@@ -8,7 +8,7 @@ use clap::Parser;
 use tests::agent::run_if_asked;
 use tests::lab::{Requirement, require};
 use tests::print;
-use tests::ringbench::{AGENT_OPTION, Plan, Side, grow, run, run_agent};
+use tests::ringbench::{AGENT_OPTION, Plan, Side, failover, grow, run, run_agent};
 
 /// Compare two Corosync-compatible daemons on rings of test hosts. Requires root.
 #[derive(Debug, Parser)]
@@ -34,6 +34,9 @@ struct Arguments {
     /// Measure whole clusters with pmxcfs and default timers instead, with the second daemon only
     #[arg(long, conflicts_with_all = ["quick", "rounds", "minutes", "token", "only"])]
     clusters: bool,
+    /// Measure failover and overlapping quorums instead, in pure and mixed rings
+    #[arg(long, conflicts_with_all = ["quick", "nodes", "minutes", "token", "clusters"])]
+    failover: bool,
     /// Print the values of all rounds as JSON
     #[arg(long)]
     json: bool,
@@ -77,7 +80,14 @@ fn measure(arguments: Arguments) -> Result<()> {
         return measure_clusters(&arguments.second, &plan.rings, arguments.json);
     }
     let sides = [arguments.first, arguments.second];
-    let report = run(&sides, &plan, |line| eprintln!("{line}"));
+    let say = |line: &str| eprintln!("{line}");
+    let report = if arguments.failover {
+        let mut cases = failover::cases();
+        cases.retain(|case| plan.wants(case.name));
+        failover::compare(&sides, &cases, plan.rounds, say)
+    } else {
+        run(&sides, &plan, say)
+    };
     print(&report, arguments.json)?;
     ensure!(
         report.failures().is_empty(),

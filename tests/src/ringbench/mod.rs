@@ -11,6 +11,7 @@
 mod agent;
 mod client;
 mod clusters;
+pub mod failover;
 mod measure;
 mod protocol;
 mod report;

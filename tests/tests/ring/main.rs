@@ -6,6 +6,7 @@
 )]
 
 mod cold;
+mod failover;
 mod keys;
 mod load;
 mod matrix;
