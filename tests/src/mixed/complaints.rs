@@ -38,7 +38,7 @@ const SUSPECT: [&str; 25] = [
 ];
 
 /// Parts of lines that do not concern other daemons.
-const HARMLESS: [&str; 26] = [
+const HARMLESS: [&str; 27] = [
     // Containers and virtual machines often forbid both; the daemons work without them.
     "RLIMIT_MEMLOCK",
     "SCHED_RR",
@@ -63,6 +63,7 @@ const HARMLESS: [&str; 26] = [
     "votes, ",
     "within the non-primary component",
     "everybody on the network",
+    "does not compress its own",
     "did not exit cleanly",
     // A node is removed while it runs, or is started before all have reloaded.
     "the address is not in the node list",

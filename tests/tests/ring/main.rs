@@ -6,6 +6,7 @@
 )]
 
 mod cold;
+mod compression;
 mod failover;
 mod keys;
 mod load;
