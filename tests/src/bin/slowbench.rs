@@ -10,7 +10,7 @@ use tests::agent::run_if_asked;
 use tests::lab::{Limited, Requirement, require};
 use tests::print;
 use tests::ringbench::slow::{Situation, compare};
-use tests::ringbench::{AGENT_OPTION, STREAM_OPTION, Side, run_agent, run_stream};
+use tests::ringbench::{AGENT_OPTION, STREAM_OPTION, Side, lossy, run_agent, run_stream};
 
 /// Compare two Corosync-compatible daemons while three hosts write and the network of one of them
 /// is slow or congested. Requires root.
@@ -28,6 +28,9 @@ struct Arguments {
     /// Skip the link congested by a backup
     #[arg(long)]
     no_backup: bool,
+    /// Measure links that lose packets instead: a tunnel, and one bad link of two
+    #[arg(long, conflicts_with_all = ["rates", "only", "no_backup"])]
+    lossy: bool,
     /// Print the results as JSON
     #[arg(long)]
     json: bool,
@@ -64,7 +67,11 @@ fn measure(arguments: Arguments) -> Result<()> {
     }
     let sides = [arguments.first, arguments.second];
     let time = Duration::from_secs(arguments.seconds);
-    let report = compare(&sides, &situations, time, |line| eprintln!("{line}"))?;
+    let say = |line: &str| eprintln!("{line}");
+    let report = match arguments.lossy {
+        true => lossy::compare(&sides, time, say)?,
+        false => compare(&sides, &situations, time, say)?,
+    };
     print(&report, arguments.json)?;
     // A daemon that hangs is a result, not an error.
     Ok(())

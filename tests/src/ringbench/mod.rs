@@ -12,12 +12,14 @@ mod agent;
 mod client;
 mod clusters;
 pub mod failover;
+pub mod lossy;
 mod measure;
 mod protocol;
 mod report;
 mod ring;
 pub mod slow;
 mod stream;
+mod tunnel;
 pub mod usage;
 mod writes;
 

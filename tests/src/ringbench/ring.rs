@@ -118,6 +118,21 @@ impl Ring {
         Ok(())
     }
 
+    /// Starts all daemons and waits until all clients see each other.
+    ///
+    /// # Errors
+    /// If that takes longer than `deadline`.
+    pub fn form(&mut self, deadline: Duration) -> Result<()> {
+        let nodes = self.nodes();
+        nodes.iter().try_for_each(|id| self.start_daemon(*id))?;
+        self.await_members(&nodes, nodes.len(), deadline).map(drop)
+    }
+
+    /// The hosts and their network.
+    pub fn lab(&mut self) -> &mut Lab {
+        &mut self.lab
+    }
+
     /// Kills the daemon of a node, which cannot send a leave message.
     pub fn kill_daemon(&mut self, id: usize) {
         if let Some(daemon) = self.daemons.remove(&id) {

@@ -108,6 +108,8 @@ pub struct Written {
     pub writes: usize,
     /// Latency of the slowest one.
     pub slowest: Duration,
+    /// Their median latency.
+    pub median: Duration,
 }
 
 /// A ring on three hosts whose network gets limited.
@@ -125,10 +127,7 @@ impl SlowRing {
     /// If the ring does not form, or the network cannot be limited.
     pub fn start(side: &Side, client: &Path, situation: Situation, time: Duration) -> Result<Self> {
         let mut ring = Ring::new(side, NODES, TOKEN, client)?;
-        for id in ring.nodes() {
-            ring.start_daemon(id)?;
-        }
-        ring.await_members(&ring.nodes(), NODES, FORM_DEADLINE)?;
+        ring.form(FORM_DEADLINE)?;
         ring.limit(HOST, situation.limit)?;
         let (from, to) = match situation.limit.at {
             Limited::Host => (HOST, STREAMER),
@@ -136,6 +135,23 @@ impl SlowRing {
         };
         for _ in 0..situation.streams {
             ring.start_stream(client, from, to)?;
+        }
+        Ok(Self { ring, time })
+    }
+
+    /// Forms a ring whose first link then loses half of its packets; the second one is clean.
+    pub(super) fn half_lossy(
+        side: &Side,
+        client: &Path,
+        token: Duration,
+        time: Duration,
+    ) -> Result<Self> {
+        let mut ring = Ring::new(side, NODES, token, client)?;
+        ring.form(FORM_DEADLINE)?;
+        for from in 1..=NODES {
+            for to in (1..=NODES).filter(|to| *to != from) {
+                ring.lab().lose(from, to, Some(0), 50)?;
+            }
         }
         Ok(Self { ring, time })
     }
@@ -205,10 +221,13 @@ impl SlowRing {
             "a write was not delivered on nodes {:?}",
             hanging.keys()
         );
-        let delays = || told.values().flat_map(|(delays, _)| delays);
+        let mut delays: Vec<_> = told.values().flat_map(|(delays, _)| delays).collect();
+        delays.sort_unstable();
+        let time = |delay: Option<&&u64>| Duration::from_nanos(delay.map_or(0, |it| **it));
         Ok(Written {
-            writes: delays().count(),
-            slowest: Duration::from_nanos(delays().max().copied().unwrap_or(0)),
+            writes: delays.len(),
+            slowest: time(delays.last()),
+            median: time(delays.get(delays.len() / 2)),
         })
     }
 }

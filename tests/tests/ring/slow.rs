@@ -6,22 +6,29 @@ use std::time::Duration;
 use tests::daemon::built;
 use tests::lab::{Limited, Requirement, available};
 use tests::ringbench::Side;
+use tests::ringbench::lossy::TunnelRing;
 use tests::ringbench::slow::{Situation, SlowRing};
 
 /// How long all nodes write, not including the wait for pending messages.
 const TIME: Duration = Duration::from_secs(2);
 
+fn side() -> Side {
+    Side {
+        name: "corosync-lite".to_owned(),
+        binary: built("corosync-lite", "COROSYNC_LITE_BIN").unwrap(),
+    }
+}
+
+fn client() -> &'static Path {
+    Path::new(env!("CARGO_BIN_EXE_slowbench"))
+}
+
 fn all_writes_arrive(at: Limited) {
     if !available(&[Requirement::Root, Requirement::Network]) {
         return;
     }
-    let side = Side {
-        name: "corosync-lite".to_owned(),
-        binary: built("corosync-lite", "COROSYNC_LITE_BIN").unwrap(),
-    };
-    let client = Path::new(env!("CARGO_BIN_EXE_slowbench"));
     let situation = Situation::slow(at, 1000);
-    let mut ring = SlowRing::start(&side, client, situation, TIME).unwrap();
+    let mut ring = SlowRing::start(&side(), client(), situation, TIME).unwrap();
     println!("{:?}", ring.write_long().unwrap());
     // Each node gets its own last message only after all previous ones.
     println!("{:?}", ring.write_small().unwrap());
@@ -35,4 +42,12 @@ fn slow_interface_delivers_everything() {
 #[test]
 fn slow_switch_port_delivers_everything() {
     all_writes_arrive(Limited::Switch);
+}
+
+#[test]
+fn lossy_tunnel_delivers_everything() {
+    if available(&[Requirement::Root, Requirement::Network]) {
+        let mut ring = TunnelRing::start(&side(), client(), 10).unwrap();
+        println!("{:?}", ring.transfer().unwrap());
+    }
 }
