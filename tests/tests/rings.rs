@@ -6,7 +6,7 @@ mod overlap;
 
 use tests::histories::on_all_cores;
 use tests::ringsim::{
-    self, Counts, Defect, Fault, Options, Report, World,
+    self, Counts, Defect, Fault, Options, Report, Tunnel, World,
     options::{Narrow, Side, Transport, Votes, Weather},
 };
 
@@ -197,6 +197,58 @@ fn slow_network_delivers_everything() {
             let keeps_ring = counts.rings == free.rings || side == Side::Port;
             assert!(keeps_ring, "{side:?}, {kbit} kbit/s: {counts:?}");
         }
+    }
+}
+
+/// Three nodes that do nothing but what [`World::transfer`] makes them do.
+fn distant(seed: u64) -> Options {
+    Options {
+        links: 1,
+        crypto: None,
+        token_ms: 3000,
+        totem: String::new(),
+        processes: 0,
+        groups: 1,
+        ..with_faults(seed, 3, &[])
+    }
+}
+
+#[test]
+fn random_loss_in_tunnel_is_not_congestion() {
+    for (loss, most_ms) in [(1, 1000), (10, 1500), (50, 7000)] {
+        for is_early in [true, false] {
+            let tunnel = Tunnel {
+                delay_ms: 20,
+                loss,
+                is_early,
+            };
+            let times = World::transfer(distant(loss), tunnel, 2).expect("a transfer");
+            let is_fast = times.iter().all(|time| time.as_millis() < most_ms);
+            assert!(is_fast, "{tunnel:?}: {times:?}");
+        }
+    }
+}
+
+#[test]
+fn short_queue_in_tunnel_is_survived() {
+    for side in [Side::Uplink, Side::Port] {
+        let narrow = Narrow {
+            node: if side == Side::Port { 2 } else { 1 },
+            side,
+            kbit: 20_000,
+            queue: 30_000,
+        };
+        let options = Options {
+            narrow: Some(narrow),
+            ..distant(1)
+        };
+        let tunnel = Tunnel {
+            delay_ms: 20,
+            loss: 0,
+            is_early: true,
+        };
+        let times = World::transfer(options, tunnel, 1).expect("a transfer");
+        assert!(times[0].as_secs() < 20, "{side:?}: {times:?}");
     }
 }
 

@@ -41,7 +41,7 @@ mod world;
 pub use self::{
     check::Counts,
     options::{Defect, Fault, Options},
-    trial::{Incident, Outcome},
+    trial::{Incident, Outcome, Tunnel},
     world::{Report, World},
 };
 

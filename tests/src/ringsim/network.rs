@@ -115,6 +115,8 @@ pub(super) type Way = (u32, u32, u8);
 #[derive(Debug, Default)]
 pub(super) struct Network {
     pub(super) weather: Weather,
+    /// If set, each datagram takes exactly this many nanoseconds, so none overtakes another.
+    pub(super) latency: Option<u64>,
     narrow: Option<Narrow>,
     /// When the queue of each limited link is empty, in nanoseconds.
     empty_at: BTreeMap<u8, u64>,
@@ -201,7 +203,7 @@ impl Network {
             } else {
                 Happening::Arrival(packet)
             };
-            agenda.plan(now + delay * 1000, next);
+            agenda.plan(now + self.latency.unwrap_or(delay * 1000), next);
         }
     }
 

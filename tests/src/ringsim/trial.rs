@@ -27,6 +27,20 @@ pub enum Incident {
     Killed(u32),
 }
 
+/// A tunnel between all nodes.
+#[derive(Clone, Copy, Debug)]
+pub struct Tunnel {
+    /// The time that a datagram takes.
+    pub delay_ms: u64,
+    /// Probability of loss, in thousandths.
+    pub loss: u64,
+    /// Whether the delay is there when the ring forms, or begins just before the first transfer.
+    pub is_early: bool,
+}
+
+/// The size of the largest datagram that passes a tunnel with an MTU of 1280.
+const TUNNEL_DATAGRAM: usize = 1280 - 28;
+
 /// The consequences of an incident.
 #[derive(Clone, Copy, Debug)]
 pub struct Outcome {
@@ -48,10 +62,61 @@ impl World {
     ) -> Result<Outcome, String> {
         let mut world = Self::new(options);
         let lasts = u64::try_from(lasts.as_nanos()).unwrap_or(u64::MAX);
-        world.undergo(incident, lasts).map_err(|failure| {
-            let events = world.journal.lines().join("\n");
-            format!("{}: {}\n{events}", failure.checker, failure.text)
-        })
+        let outcome = world.undergo(incident, lasts);
+        outcome.map_err(|failure| world.explain(&failure))
+    }
+
+    /// Lets the first node send 2 MB through a tunnel, `count` times. Returns how long it took each time
+    /// until all nodes had them. The options must have no processes and one group.
+    ///
+    /// # Errors
+    /// As [`World::trial`], and if a transfer takes more than a minute.
+    pub fn transfer(
+        options: Options,
+        tunnel: Tunnel,
+        count: usize,
+    ) -> Result<Vec<Duration>, String> {
+        let mut world = Self::new(options);
+        let times = world
+            .dig(tunnel)
+            .and_then(|()| (0..count).map(|_| world.send_2_mb()).collect());
+        times.map_err(|failure| world.explain(&failure))
+    }
+
+    fn explain(&self, failure: &Failure) -> String {
+        let events = self.journal.lines().join("\n");
+        format!("{}: {}\n{events}", failure.checker, failure.text)
+    }
+
+    fn dig(&mut self, tunnel: Tunnel) -> Result<(), Failure> {
+        let (nodes, latency) = (self.options.nodes, Some(tunnel.delay_ms * MS));
+        let ways = (1..=nodes).flat_map(|from| (1..=nodes).map(move |to| (from, to, 0)));
+        self.network.holes = ways.map(|way| (way, TUNNEL_DATAGRAM)).collect();
+        self.network.latency = latency.filter(|_| tunnel.is_early);
+        self.prepare()?;
+        self.join_all();
+        // The MTU is found in the meantime.
+        self.run_until(self.now + 15_000 * MS)?;
+        self.network.latency = latency;
+        self.network.weather.loss = tunnel.loss;
+        Ok(())
+    }
+
+    fn send_2_mb(&mut self) -> Result<Duration, Failure> {
+        self.run_until(self.now + 3000 * MS)?;
+        let start = self.now;
+        let all = self.check.counts.delivered + 4 * u64::from(self.options.nodes);
+        (0..4).for_each(|_| self.send_one(1, 500_000));
+        while self.check.counts.delivered < all {
+            if self.now - start > 60_000 * MS {
+                return Err(Failure::new(
+                    "all messages are delivered",
+                    "not in a minute",
+                ));
+            }
+            self.run_until(self.now + MS)?;
+        }
+        Ok(Duration::from_nanos(self.now - start))
     }
 
     /// Starts all nodes and waits until their ring has settled.

@@ -165,6 +165,27 @@ impl World {
         }
     }
 
+    /// Sends one message of this length from the first process of a node.
+    pub(super) fn send_one(&mut self, id: u32, len: u64) {
+        let process = self.process(id, 0);
+        let (pid, number, client) = (process.pid, process.sent, process.client);
+        process.sent += 1;
+        let data = payload(pid, number, len, &mut self.rng);
+        if let Some(client) = client {
+            let request = cpg::Request::Mcast { guarantee: 0, data };
+            self.request(id, client, Request::Cpg(request));
+        }
+    }
+
+    /// Lets the first process of each node join a group.
+    pub(super) fn join_all(&mut self) {
+        for id in 1..=self.options.nodes {
+            self.member(id).processes = vec![Process::default()];
+            self.appear(id, 0);
+            self.join(id, 0);
+        }
+    }
+
     fn message_len(&mut self) -> u64 {
         let most = self.options.message_max.min(LONGEST);
         match self.rng.below(40) {

@@ -43,7 +43,8 @@ struct Queue {
 }
 
 impl Queue {
-    /// Changes the frame length. If it shrinks, also splits the frames that are already queued.
+    /// Changes the frame length. If it shrinks, also splits the frames that are already queued; if it
+    /// grows and visits are rare, joins them.
     fn resize(&mut self, srp: &mut Srp) {
         let (before, len) = (self.packer.frame_len_max(), srp.frame_len());
         if len != before {
@@ -51,6 +52,8 @@ impl Queue {
         }
         if len < before {
             self.packer.cut_unsent(&srp.take_unsent(self.lane));
+        } else if len > before && srp.has_long_path() {
+            self.packer.join_unsent(&srp.take_unsent(self.lane));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Splits frames that are too large for the network.
+//! Splits frames that are too large for the network, and joins those that are too small.
 
 use std::collections::VecDeque;
 
@@ -39,6 +39,35 @@ pub(super) fn cut(frame: &Bytes, len_max: usize) -> Vec<Bytes> {
         continuation = number;
     }
     frames
+}
+
+/// Joins consecutive frames of a packer, each of which continues the one before it.
+pub(super) fn join(frames: &[Bytes]) -> Bytes {
+    if let [only] = frames {
+        return only.clone();
+    }
+    let mut pieces: Vec<Vec<u8>> = Vec::new();
+    let (mut first, mut fragmented) = (None, 0);
+    for frame in frames {
+        let frame = Frame::decode(frame).expect("made by a packer");
+        first.get_or_insert(frame.continuation);
+        let mut rest = frame.pieces.iter();
+        if let Some(open) = pieces.last_mut().filter(|_| fragmented != 0) {
+            open.extend_from_slice(rest.next().map_or(&[], |piece| piece));
+        }
+        pieces.extend(rest.map(|piece| piece.to_vec()));
+        fragmented = frame.fragmented;
+    }
+    let frame = Frame {
+        fragmented,
+        continuation: first.unwrap_or(0),
+        pieces: pieces.into_iter().map(Bytes::from).collect(),
+    };
+    let mut out = Vec::new();
+    frame
+        .encode(&mut out)
+        .expect("no longer than a frame may be");
+    Bytes::from(out)
 }
 
 /// Takes as many pieces as fit; also returns whether the last one is incomplete.

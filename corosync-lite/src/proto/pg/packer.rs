@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::cut::cut;
+use super::cut::{cut, join};
 use crate::wire::pg::{FRAME_HEADER_LEN, Frame, PIECE_HEADER_LEN};
 
 /// A message without groups, which every receiver ignores.
@@ -69,6 +69,25 @@ impl Packer {
         self.ready = frames
             .flat_map(|frame| cut(frame, self.frame_len_max))
             .collect();
+    }
+
+    /// Like [`Packer::cut_unsent`], and joins frames that fit into one.
+    pub(crate) fn join_unsent(&mut self, unsent: &VecDeque<Bytes>) {
+        self.cut_unsent(unsent);
+        let anew = beginning_anew();
+        let (mut group, mut len) = (Vec::new(), 0);
+        for frame in std::mem::take(&mut self.ready) {
+            // The frame that cancels a message continues nothing, and must remain recognizable.
+            let fits = len + frame.len() <= self.frame_len_max && frame != anew;
+            if group.last().is_some_and(|last| !fits || *last == anew) {
+                self.ready.push_back(join(&group));
+                group.clear();
+                len = 0;
+            }
+            len += frame.len();
+            group.push(frame);
+        }
+        self.ready.extend((!group.is_empty()).then(|| join(&group)));
     }
 
     /// Adds the message that `write` appends, group names included.

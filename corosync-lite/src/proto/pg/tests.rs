@@ -44,6 +44,33 @@ fn at_newcomer(frames: &[Bytes]) -> Vec<Bytes> {
 
 proptest! {
     #[test]
+    fn joined_frames_carry_the_same_messages(
+        (short, long) in (20..60_usize, 120..400_usize),
+        lens in prop::collection::vec(3..700_usize, 1..20),
+        sent in 0..10_usize,
+        is_restarted: bool,
+    ) {
+        let mut packer = Packer::new(short);
+        let messages: Vec<_> = lens.iter().enumerate()
+            .map(|(seed, len)| message(*len, seed)).collect();
+        messages.iter().for_each(|message| push(&mut packer, message));
+        packer.flush();
+        let mut frames = taken(&mut packer);
+        let mut unsent = VecDeque::from(frames.split_off(sent.min(frames.len())));
+        if is_restarted {
+            packer.restart(&unsent);
+            unsent = taken(&mut packer).into();
+        }
+        packer.set_frame_len_max(long);
+        packer.join_unsent(&unsent);
+        let rest = taken(&mut packer);
+        prop_assert!(rest.iter().all(|frame| frame.len() <= long));
+        prop_assert!(rest.len() <= unsent.len() / 2 + 2);
+        frames.extend(rest);
+        prop_assert_eq!(at_newcomer(&frames), messages);
+    }
+
+    #[test]
     fn pack_unpack_round_trip(
         frame_len_max in 20..200_usize,
         lens in prop::collection::vec((1..700_usize, any::<bool>()), 1..40),

@@ -212,7 +212,7 @@ impl Srp {
         {
             self.timers.stop(Timer::Hold);
             self.rotation.hold.is_asked = true;
-            self.pace.begin_visit(now);
+            self.pace.begin_visit(now, false);
             // The visit continues, and what was sent in it counts.
             let sent = self.rotation.sent_before;
             let allowed = self.flow_control(&held.token, self.backlog());

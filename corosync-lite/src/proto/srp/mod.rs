@@ -25,6 +25,7 @@
 
 mod config;
 mod hold;
+mod long_path;
 mod membership;
 mod ordering;
 mod pace;
@@ -463,6 +464,11 @@ impl Srp {
     pub fn frame_len(&self) -> usize {
         let useful = self.pace.frame_len(MCAST_HEADER_LEN);
         useful.min(self.config.frame_len_max)
+    }
+
+    /// Whether a rotation takes so long that each visit should carry frames of the best length.
+    pub(crate) fn has_long_path(&self) -> bool {
+        self.pace.has_long_path()
     }
 
     /// Number of free frames in a lane's queue.

@@ -6,13 +6,15 @@
 //! token late. If queues are too short for that, messages get lost and are requested again; if even
 //! the token is lost, the node sends little until it knows the capacity again.
 //!
-//! On a network with enough capacity the window is fully open, and nothing is held back.
+//! On a network with enough capacity the window is fully open, and nothing is held back. On a path
+//! with a long delay, the share is as long as that delay, and losses are judged by [`LongPath`].
 //!
 //! Invariant: at least one message may be sent at one of two visits, unless earlier ones are still
 //! waiting.
 
 use std::time::{Duration, Instant};
 
+use super::long_path::LongPath;
 use crate::wire::NodeId;
 
 /// Path properties reported by the transport before each visit.
@@ -38,8 +40,12 @@ impl Default for Path {
 
 /// Target transmission time for the messages of one visit.
 const SHARE: Duration = Duration::from_millis(25);
-/// A visit that took longer than this replaces all earlier measurements.
-const ALARM: Duration = Duration::from_millis(50);
+/// The same on a long path, at most.
+const SHARE_MAX: Duration = Duration::from_millis(100);
+/// A visit that took this many shares replaces all earlier measurements.
+const ALARM_SHARES: u32 = 2;
+/// The factor by which the window grows at each visit of a long path, up to what has been measured.
+const LONG_GROWTH: usize = 8;
 /// Initial window, in bytes per receiver.
 const WINDOW_START: usize = 8 << 10;
 /// Maximum window: more than flow control allows with frames of full length.
@@ -84,10 +90,21 @@ struct Visit {
     resent_at: Option<Instant>,
 }
 
-/// See the module documentation.
+/// A visit whose duration was blamed on its messages, although the delay of the path was not known.
+#[derive(Clone, Copy, Debug)]
+struct Doubt {
+    visit: Visit,
+    took: Duration,
+    /// The window before it was reduced.
+    window: usize,
+}
+
+/// The congestion control of a node.
 #[derive(Debug)]
 pub(super) struct Pace {
     path: Path,
+    long: LongPath,
+    doubt: Option<Doubt>,
     /// Bytes per receiver that may be sent at a visit.
     window: usize,
     /// The window is doubled up to this limit, and then grows slowly.
@@ -102,6 +119,8 @@ pub(super) struct Pace {
     /// Number of visits for which that duration is valid. Differs between nodes, as nodes that
     /// pause at the same time learn nothing.
     rest_visits: u32,
+    /// By how much the messages of the last measured visit delayed the token.
+    waited: Duration,
     /// Nanoseconds per KiB at the last visits. The lowest counts, as other nodes may have sent at
     /// the same time.
     costs: [u64; 4],
@@ -126,6 +145,8 @@ impl Pace {
     pub(super) fn new(node: NodeId) -> Self {
         Self {
             path: Path::default(),
+            long: LongPath::default(),
+            doubt: None,
             window: WINDOW_START,
             ceiling: WINDOW_MAX,
             room: 0,
@@ -133,6 +154,7 @@ impl Pace {
             rest: Duration::ZERO,
             rest_age: 0,
             rest_visits: REST_VISITS + node.0 % REST_VISITS,
+            waited: Duration::ZERO,
             costs: [u64::MAX; 4],
             fits: WINDOW_MAX,
             lost_at: None,
@@ -175,9 +197,22 @@ impl Pace {
         } else {
             1
         };
-        let most = (self.fits / FRAMES_PER_SHARE).min(self.window / frames);
+        let mut most = (self.fits / FRAMES_PER_SHARE).min(self.window / frames);
+        if self.has_long_path() {
+            most = most.min(self.long.frame_datagrams() * datagram);
+        }
         let datagrams = (most / datagram).max(DATAGRAMS_MIN);
         (datagrams * datagram).saturating_sub(overhead)
+    }
+
+    pub(super) fn has_long_path(&self) -> bool {
+        self.long.delay().is_some()
+    }
+
+    /// Target transmission time for the messages of one visit.
+    fn share(&self) -> Duration {
+        let delay = self.long.delay().unwrap_or_default();
+        delay.clamp(SHARE, SHARE_MAX)
     }
 
     fn is_recent(&self, at: Option<Instant>) -> bool {
@@ -191,8 +226,8 @@ impl Pace {
         self.is_recent(self.narrow_at) || self.is_recent(self.lost_at)
     }
 
-    /// The token has arrived.
-    pub(super) fn begin_visit(&mut self, now: Instant) {
+    /// The token has arrived; `others_sent` is whether other nodes have sent since the last visit.
+    pub(super) fn begin_visit(&mut self, now: Instant, others_sent: bool) {
         let waiting = self.path.waiting.min(self.window);
         let visit = Visit {
             at: now,
@@ -209,8 +244,19 @@ impl Pace {
             self.took = now.saturating_duration_since(last.at);
             self.flight = last.bytes.max(self.flight / 8 * 7);
             self.note_rotation(now, &last);
-            let can_teach = !last.is_kept && !last.is_drawn_out && last.resent < 2;
-            must_rest = can_teach && self.learn(&last);
+            self.long.note_visit();
+            let has_sent = last.bytes >= self.path.datagram && !last.is_kept;
+            if has_sent && self.long.note_return(last.resent > 0) {
+                self.close_to(self.window.min(last.bytes) / 2);
+                self.ceiling = self.window;
+            }
+            // On a long path, the wait for a lost token would look like a long queue.
+            let resent_max = u32::from(!self.has_long_path());
+            if last.is_kept || last.is_drawn_out {
+                self.long.note_held();
+            } else if last.resent <= resent_max {
+                must_rest = self.learn(&last, others_sent);
+            }
         }
         // Messages that were held back go first.
         self.room = if waiting > 0 || must_rest {
@@ -237,28 +283,67 @@ impl Pace {
             self.span_since = Some(now);
             self.slowest = [Duration::ZERO, self.slowest[0]];
         }
-        self.slowest[0] = self.slowest[0].max(self.took);
+        // On a long path, tokens are lost elsewhere, too, and each wait would lengthen the next.
+        let delay = self.long.delay().filter(|_| last.resent > 0);
+        let most = delay.map_or(self.took, |delay| self.slowest().max(delay) * 5 / 4);
+        self.slowest[0] = self.slowest[0].max(self.took.min(most));
     }
 
     /// Evaluates the time since the last visit. Returns whether this node must send nothing at this
     /// visit, to find out whether its own messages cause the delay.
-    fn learn(&mut self, last: &Visit) -> bool {
+    fn learn(&mut self, last: &Visit, others_sent: bool) -> bool {
         if last.bytes < self.path.datagram {
             self.rest = self.took;
             self.rest_age = 0;
+            if !others_sent {
+                self.learn_delay();
+            }
             return false;
         }
+        let (visit, took, window) = (*last, self.took, self.window);
+        let must_rest = self.adapt(last, took);
+        let is_doubtful = self.long.is_stale() && self.doubt.is_none() && took > self.rest + SHARE;
+        if is_doubtful {
+            self.doubt = Some(Doubt {
+                visit,
+                took,
+                window,
+            });
+        }
+        must_rest || is_doubtful
+    }
+
+    /// No node has sent in the last rotation. If it was slow all the same, the messages before it were
+    /// not the cause.
+    fn learn_delay(&mut self) {
+        let was_long = self.has_long_path();
+        self.long.note_quiet(self.took);
+        if self.has_long_path() && !(was_long && self.is_recent(self.lost_at)) {
+            // Earlier losses were misjudged, or are over.
+            self.ceiling = WINDOW_MAX;
+            self.lost_at = None;
+        }
+        if let Some(doubt) = self.doubt.take().filter(|_| self.has_long_path()) {
+            self.window = doubt.window;
+            self.narrow_at = None;
+            self.adapt(&doubt.visit, doubt.took);
+        }
+    }
+
+    /// Adapts the window to the time that the messages of a visit took. Returns as [`Pace::learn`].
+    fn adapt(&mut self, last: &Visit, took: Duration) -> bool {
         self.rest_age += 1;
-        let own = self.took.saturating_sub(self.rest);
+        let own = took.saturating_sub(self.rest);
+        self.waited = own;
         let kib = u64::try_from(last.bytes).unwrap_or(u64::MAX).div_ceil(1024);
         let cost = nanos(own) / kib;
-        if own > ALARM {
+        if own > self.share() * ALARM_SHARES {
             self.costs = [cost; 4];
         }
         self.costs.rotate_right(1);
         self.costs[0] = cost;
         let cheapest = self.costs.iter().min().copied().unwrap_or(0).max(1);
-        let fits = usize::try_from(nanos(SHARE) / cheapest).unwrap_or(WINDOW_MAX);
+        let fits = usize::try_from(nanos(self.share()) / cheapest).unwrap_or(WINDOW_MAX);
         let fits = fits.saturating_mul(1024).max(self.window_min());
         self.fits = fits;
         if fits < NARROW {
@@ -278,7 +363,8 @@ impl Pace {
 
     fn grow(&mut self, fits: usize) {
         let wider = if self.window < self.ceiling {
-            (self.window * 2).min(self.ceiling)
+            let factor = if self.has_long_path() { LONG_GROWTH } else { 2 };
+            (self.window * factor).min(self.ceiling)
         } else {
             self.window + (self.window / 8).max(self.path.datagram)
         };
@@ -309,6 +395,8 @@ impl Pace {
             return false;
         }
         visit.bytes += len;
+        self.long
+            .note_frame(len.div_ceil(self.path.datagram.max(1)));
         self.room = self.room.saturating_sub(len);
         true
     }
@@ -325,9 +413,14 @@ impl Pace {
         }
     }
 
+    /// A message is sent for the first time.
+    pub(super) fn note_new(&mut self) {
+        self.long.note_new();
+    }
+
     /// Another node requests a message that this node has sent.
     pub(super) fn message_lost(&mut self) {
-        if self.deaf == 0 {
+        if self.long.note_loss(self.waited) && self.deaf == 0 {
             self.close_to(self.window.min(self.flight) / 2);
             self.ceiling = self.window;
         }
@@ -362,7 +455,7 @@ impl Pace {
 
     /// When to retransmit the token of a busy ring.
     pub(super) fn patience(&self) -> Duration {
-        SHARE + self.slowest() * 2
+        self.share() + self.slowest() * 2
     }
 }
 

@@ -133,7 +133,8 @@ impl Srp {
 
         let backlog = self.backlog();
         self.stats.tokens.note(now, backlog);
-        self.pace.begin_visit(now);
+        self.pace
+            .begin_visit(now, token.fcc != self.rotation.sent_before);
         let mut allowed = self.flow_control(&token, backlog);
         let is_repeating = self.repeat_messages(token.seq);
         let resent = self.retransmit(&mut token, last_aru, &mut allowed);
@@ -386,6 +387,7 @@ impl Srp {
                 break;
             }
             token.seq = seq;
+            self.pace.note_new();
             self.this_seqno = self.this_seqno.wrapping_add(1);
             self.transmit(Destination::Others, raw);
             sent += 1;
