@@ -113,6 +113,18 @@ fn half_separation_deletes_no_guests() {
     }
 }
 
+/// Zeroes the blocks of the first node's database that contain a text.
+fn destroy(cluster: &Cluster, block: usize, text: &[u8]) {
+    let path = cluster.lab.host(1).disk(DATABASE);
+    let data = fs::read(&path).unwrap();
+    let database = fs::File::options().write(true).open(path).unwrap();
+    for (content, at) in data.chunks(block).zip((0..).step_by(block)) {
+        if content.windows(text.len()).any(|it| it == text) {
+            database.write_all_at(&vec![0; block], at).unwrap();
+        }
+    }
+}
+
 #[test]
 fn repaired_node_gets_lost_guests_back() {
     let Some(mut cluster) = three_nodes() else {
@@ -120,19 +132,18 @@ fn repaired_node_gets_lost_guests_back() {
     };
     create_guests(&cluster, 1, 100..140);
     stop(&mut cluster, 1);
-    let path = cluster.lab.host(1).disk(DATABASE);
-    let data = fs::read(&path).unwrap();
-    let is_in = |page: &[u8]| page.windows(9).any(|it| it == b"guest-120");
-    let database = fs::File::options().write(true).open(path).unwrap();
-    for (page, number) in data.chunks(4096).zip(0..) {
-        if is_in(page) {
-            database.write_all_at(&[0; 4096], number * 4096).unwrap();
-        }
-    }
-    drop(database);
+    destroy(&cluster, 4096, b"guest-120");
     sh(&cluster, 1, "pmxcfs repair");
     let left = sh(&cluster, 1, "pmxcfs ls -r");
     assert!(!left.contains("qemu-server/120.conf"), "{left}");
+    assert_eq!(merged(&mut cluster), []);
+    has_guests(&cluster, 1, 100..140);
+
+    // It stays a member even if it loses its configuration.
+    stop(&mut cluster, 1);
+    destroy(&cluster, 512, b"corosync.conf");
+    let said = sh(&cluster, 1, "pmxcfs repair");
+    assert!(said.contains("'corosync.conf': was missing"), "{said}");
     assert_eq!(merged(&mut cluster), []);
     has_guests(&cluster, 1, 100..140);
 }

@@ -3,6 +3,7 @@
 //! Works without questions, keeps the old files and loses no entry: entries whose place is unknown
 //! are moved to `priv/recovered` in the tree.
 
+mod member;
 mod places;
 mod plan;
 #[cfg(test)]
@@ -125,7 +126,10 @@ fn from_rows(
     } else {
         Vec::new()
     };
-    let planned = plan(stored, &lost, &known(database), &database.node);
+    let mut planned = plan(stored, &lost, &known(database), &database.node);
+    if let Some(plan) = &mut planned {
+        member::keep_membership(database, stored, plan);
+    }
     let Some(Plan { tree, steps }) = planned else {
         bail!(
             "cannot repair '{}': its rows make no tree; restore a backup",
