@@ -54,6 +54,7 @@ const FILES: &[(&str, &[u8])] = &files![
     "options.js"
     "overview.js"
     "progress.js"
+    "start.js"
     "state.js"
 ];
 

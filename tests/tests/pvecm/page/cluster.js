@@ -28,9 +28,12 @@ async function accept(page) {
   const details = page.locator('#details-button');
   const password = page.getByLabel('Password', { exact: true });
   await details.or(password).first().waitFor();
-  if (await details.isVisible()) {
+  // A node that has joined may get its new certificate in between.
+  while (await details.isVisible()) {
     await details.click();
     await page.locator('#proceed-link').click();
+    await page.locator('#proceed-link').waitFor({ state: 'hidden' });
+    await details.or(password).first().waitFor();
   }
   await password.fill(PASSWORD);
   await page.getByRole('button', { name: 'Log in' }).click();
@@ -52,6 +55,7 @@ async function newPage() {
     console.error(error.stack);
     process.exitCode = 1;
   });
+  page.on('requestfailed', (it) => console.log(`${it.url()}: ${it.failure()?.errorText}`));
   return page;
 }
 
@@ -91,9 +95,8 @@ async function create([first, second, third]) {
   await member.getByRole('link', { name: 'Overview' }).click();
   await heading(member, 'All 3 nodes of lab online');
   await pictures(member);
-  await edit(member);
-  await member.getByRole('link', { name: 'Overview' }).click();
   await notes(member);
+  await edit(member);
 }
 
 /** A note on replication becomes the heading, until it is gone. */
@@ -215,6 +218,8 @@ async function join(address, name, invitation, confirm) {
 
 async function isolated([own]) {
   const page = await newPage();
+  // The page recovers from a file that does not arrive.
+  await page.route('**/state.js', (route) => route.abort(), { times: 1 });
   await open(page, own);
   await heading(page, 'n3 is isolated and read-only');
   await page.getByRole('status').getByText('Isolated').waitFor();
