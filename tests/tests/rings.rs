@@ -53,6 +53,7 @@ fn histories_keep_rules() {
     // The nodes must have done something.
     assert!(counts.delivered > HISTORIES * 500, "{counts:?}");
     assert!(counts.rings > HISTORIES * 5, "{counts:?}");
+    assert!(counts.breaks > HISTORIES, "{counts:?}");
     assert!(counts.quorum > HISTORIES, "{counts:?}");
     assert!(counts.acknowledged > HISTORIES, "{counts:?}");
 }
@@ -185,16 +186,11 @@ fn narrow(seed: u64, side: Side, kbit: u64) -> Options {
 
 #[test]
 fn slow_network_delivers_everything() {
-    let free = |seed| Options {
-        narrow: None,
-        ..narrow(seed, Side::Port, 1)
-    };
-    let free = run_all(free, 6);
     for side in [Side::Interface, Side::Uplink, Side::Port] {
         for kbit in [500, 1000, 10_000] {
             let counts = run_all(|seed| narrow(seed, side, kbit), 6);
             // Several nodes share a port, and each learns its share only gradually.
-            let keeps_ring = counts.rings == free.rings || side == Side::Port;
+            let keeps_ring = counts.breaks == 0 || side == Side::Port;
             assert!(keeps_ring, "{side:?}, {kbit} kbit/s: {counts:?}");
         }
     }

@@ -47,6 +47,8 @@ const FOREIGN: u64 = 100;
 pub struct Counts {
     /// Rings installed, summed over all nodes.
     pub rings: u64,
+    /// Those that replaced a ring of all nodes.
+    pub breaks: u64,
     /// Messages sent by processes.
     pub sent: u64,
     /// Messages delivered, summed over all receivers.
@@ -67,6 +69,7 @@ impl Counts {
     /// Adds the counters of another history.
     pub fn add(&mut self, other: Self) {
         self.rings += other.rings;
+        self.breaks += other.breaks;
         self.sent += other.sent;
         self.delivered += other.delivered;
         self.changes += other.changes;
@@ -118,6 +121,7 @@ pub(super) struct Checker {
     /// An event held back by a defect.
     pub(super) held: Option<(ClientId, Event)>,
     pub(super) overlap: Overlap,
+    nodes: u32,
     is_safe: bool,
     /// Half of the nodes may then be quorate after a majority of others was.
     breaks_ties: bool,
@@ -142,6 +146,7 @@ impl Checker {
             counts: Counts::default(),
             held: None,
             overlap: Overlap::default(),
+            nodes: options.nodes,
             is_safe: options.votes.is_safe(),
             breaks_ties: options.votes == Votes::TieBreaker,
             forgets: options.has(Fault::CrashAndForget),
@@ -239,7 +244,8 @@ impl Checker {
         let Some(life) = self.lives.get_mut(&id) else {
             return;
         };
-        life.ring = Some(ring);
+        let before = life.ring.replace(ring).and_then(|it| self.members.get(&it));
+        self.counts.breaks += u64::from(before.is_some_and(|it| it.len() == self.nodes as usize));
         life.is_synchronized = false;
         for listener in life.listeners.values_mut() {
             if listener.span.is_some() {
