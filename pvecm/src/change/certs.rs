@@ -8,9 +8,9 @@ use serde_json::json;
 use super::need_root;
 use super::step::{self, Change, Node, Step, print_plan};
 use crate::error::CommandResult;
-use crate::host::cert::Facts;
 use crate::host::cert::list::{Listed, list};
 use crate::host::cert::rollover::{self, Phase};
+use crate::host::cert::{self, Facts};
 use crate::host::changes::{Changes, Mode};
 use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
 use crate::host::machine::ThisMachine;
@@ -158,8 +158,10 @@ impl<'a> Rollover<'a> {
     fn change_authority(&mut self) -> CommandResult {
         let paths = &self.node.host.paths;
         let _own = NodeLock::take(&updatecerts::node_lock(paths))?;
+        let needs_key = self.step == rollover::Step::Announce;
+        let ca_key = needs_key.then(cert::new_ca_key).transpose()?;
         let _lock = ClusterLock::take(&paths.pve("priv/lock"), SHARED_FILES)?;
-        let changes = Changes::new(self.node.host, Mode::Apply, false);
+        let changes = Changes::new(self.node.host, Mode::Apply, false).with_ca_key(ca_key);
         let mut changes = changes.before(wait::now() + updatecerts::LOCK_USE);
         (_, self.next) = rollover::step(&mut changes, &self.facts, self.step)?;
         self.is_done = true;

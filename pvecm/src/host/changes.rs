@@ -12,6 +12,8 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as 
 use std::path::Path;
 use std::time::Instant;
 
+use openssl::pkey::{PKey, Private};
+
 use super::files::{self, failed};
 use super::wait::now;
 use super::{Host, pve};
@@ -36,6 +38,7 @@ pub struct Changes<'a> {
     mode: Mode,
     silent: bool,
     end: Option<Instant>,
+    ca_key: Option<PKey<Private>>,
     found: Vec<String>,
     warnings: Vec<String>,
 }
@@ -49,6 +52,7 @@ impl<'a> Changes<'a> {
             mode,
             silent,
             end: None,
+            ca_key: None,
             found: Vec::new(),
             warnings: Vec::new(),
         }
@@ -62,6 +66,16 @@ impl<'a> Changes<'a> {
             end: Some(end),
             ..self
         }
+    }
+
+    /// Brings a key for the cluster CA. Generating one can take longer than a lock lasts.
+    #[must_use]
+    pub(crate) fn with_ca_key(self, ca_key: Option<PKey<Private>>) -> Self {
+        Self { ca_key, ..self }
+    }
+
+    pub(crate) fn take_ca_key(&mut self) -> Option<PKey<Private>> {
+        self.ca_key.take()
     }
 
     /// The node.

@@ -25,7 +25,7 @@ use crate::host::files::{PUBLIC, SECRET};
 use crate::host::{Host, Paths};
 
 /// Size of its key. One of 4096 bits takes seconds, and the unit tests make dozens.
-pub(super) const KEY_BITS: u32 = if cfg!(test) { 2048 } else { 4096 };
+const KEY_BITS: u32 = if cfg!(test) { 2048 } else { 4096 };
 /// Lifetime of its certificate.
 const DAYS: i64 = 3650;
 /// With fewer days left, the certificate is renewed, as node certificates must not outlive it.
@@ -62,6 +62,17 @@ pub(super) fn path(paths: &Paths) -> PathBuf {
     paths.pve("pve-root-ca.pem")
 }
 
+/// Generates a key for a CA.
+pub(crate) fn new_key() -> CommandResult<PKey<Private>> {
+    x509::new_key(KEY_BITS)
+}
+
+/// The key that [`ensure`] would have to generate, for callers that are about to take a lock.
+pub(crate) fn key_if_due(host: &Host, now: Duration) -> CommandResult<Option<PKey<Private>>> {
+    let is_due = matches!(necessary_change(host, now, false), Ok(Need::Both));
+    is_due.then(new_key).transpose()
+}
+
 /// Creates or renews the CA.
 pub fn ensure(changes: &mut Changes<'_>, now: Duration, force: bool) -> CommandResult<Authority> {
     let (what, key, old) = match necessary_change(changes.host(), now, force)? {
@@ -79,7 +90,7 @@ pub fn ensure(changes: &mut Changes<'_>, now: Duration, force: bool) -> CommandR
     let key = match key {
         Some(key) => key,
         None => {
-            let key = x509::new_key(KEY_BITS)?;
+            let key = changes.take_ca_key().map_or_else(new_key, Ok)?;
             let text = x509::key_text(&key)?;
             changes.put(&paths.pve("priv/pve-root-ca.key"), &text, SECRET)?;
             key

@@ -26,7 +26,7 @@ mod x509;
 use std::net::IpAddr;
 use std::time::Duration;
 
-pub(crate) use ca::is_ours;
+pub(crate) use ca::{is_ours, key_if_due as ca_key_if_due, new_key as new_ca_key};
 pub(crate) use forget::forget;
 use openssl::error::ErrorStack;
 use openssl::sha::sha256;

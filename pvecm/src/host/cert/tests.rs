@@ -529,3 +529,15 @@ fn list_has_all_certificates() {
     let own = fingerprint(&node.host, "n1").unwrap().to_string();
     assert_eq!(all[1].fingerprint, own);
 }
+
+#[test]
+fn ca_key_is_generated_before_the_changes() {
+    let node = member();
+    assert!(ca_key_if_due(&node.host, NOW).unwrap().is_none());
+    fs::remove_file(node.pve("priv/pve-root-ca.key")).unwrap();
+    let key = ca_key_if_due(&node.host, NOW).unwrap().unwrap();
+    let text = x509::key_text(&key).unwrap();
+    let mut changes = Changes::new(&node.host, Mode::Apply, true).with_ca_key(Some(key));
+    update(&mut changes, &node.facts, false).unwrap();
+    assert_eq!(node.text("priv/pve-root-ca.key").as_bytes(), text);
+}

@@ -24,7 +24,7 @@ use crate::host::pve::{self, State};
 use crate::host::wait::{self, now, until};
 use crate::host::{Host, Paths, ssh};
 
-/// Limit for writes under the cluster lock, before it expires; generating a key may take long.
+/// Limit for writes under the cluster lock, before it expires.
 pub const LOCK_USE: Duration = Duration::from_secs(100);
 /// How long to wait for quorum; must be shorter than the start timeout of the services.
 pub const TIMEOUT: Duration = Duration::from_secs(80);
@@ -260,9 +260,10 @@ fn update(host: &Host, options: UpdateOptions, facts: &Facts) -> Result<Updated,
         }
         return Ok(Updated::default());
     }
+    let ca_key = cert::ca_key_if_due(host, facts.now)?;
     let _lock = take(&host.paths, options.timeout).map_err(Stop::Late)?;
-    let end = now() + LOCK_USE;
-    let mut changes = Changes::new(host, Mode::Apply, options.silent).before(end);
+    let changes = Changes::new(host, Mode::Apply, options.silent).with_ca_key(ca_key);
+    let mut changes = changes.before(now() + LOCK_USE);
     let new_certificate = shared_steps(&mut changes, options, facts);
     report(&changes);
     Ok(Updated {
