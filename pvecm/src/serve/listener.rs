@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use tokio_openssl::SslStream;
 
 use super::throttle::client;
+use super::tls::Tls;
 use super::{Server, page, request};
 
 /// Pause after the kernel ran out of resources for connections.
@@ -130,9 +131,11 @@ async fn connection(
     let service = service_fn(|request| {
         let (server, acceptor) = (Arc::clone(server), Arc::clone(&acceptor));
         async move {
-            if page::is_start(request.uri()) && !Arc::ptr_eq(&acceptor, &acceptor_of(&server).await)
-            {
-                return Ok::<_, Infallible>(page::again());
+            if page::is_start(request.uri()) {
+                let present = acceptor_of(&server, Tls::checked_acceptor).await;
+                if !Arc::ptr_eq(&acceptor, &present) {
+                    return Ok::<_, Infallible>(page::again());
+                }
             }
             Ok(request::respond(&server, peer.ip(), request).await)
         }
@@ -164,7 +167,7 @@ async fn greet(
 ) -> Option<(SslStream<TcpStream>, Arc<SslAcceptor>)> {
     // Otherwise, small responses in several packets would wait for each other's ACK.
     stream.set_nodelay(true).ok()?;
-    let acceptor = acceptor_of(server).await;
+    let acceptor = acceptor_of(server, Tls::acceptor).await;
     let ssl = Ssl::new(acceptor.context()).ok()?;
     let mut stream = SslStream::new(ssl, stream).ok()?;
     match Pin::new(&mut stream).accept().await {
@@ -177,9 +180,9 @@ async fn greet(
 }
 
 /// The acceptor with the node's present certificate.
-async fn acceptor_of(server: &Arc<Server>) -> Arc<SslAcceptor> {
+async fn acceptor_of(server: &Arc<Server>, find: fn(&Tls) -> Arc<SslAcceptor>) -> Arc<SslAcceptor> {
     let holder = Arc::clone(server);
-    let found = tokio::task::spawn_blocking(move || holder.tls.acceptor()).await;
+    let found = tokio::task::spawn_blocking(move || find(&holder.tls)).await;
     found.unwrap_or_else(|_| server.tls.last_acceptor())
 }
 

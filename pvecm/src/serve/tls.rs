@@ -15,11 +15,13 @@ use openssl::x509::X509;
 use zeroize::Zeroizing;
 
 use crate::error::{CommandError, CommandResult};
-use crate::host::wait::now;
+use crate::host::wait::{now, until};
 use crate::host::{Host, files};
 
 /// Minimum interval between checks of the files.
 const LOOK: Duration = Duration::from_secs(1);
+/// How long to wait for the check of another connection, which hangs if the mount does.
+const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Paths of a certificate and its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,18 +73,28 @@ impl Tls {
     /// The acceptor for a new connection. Checks the files, unless another connection is doing so:
     /// if the mount hangs, only that one waits.
     pub fn acceptor(&self) -> Arc<SslAcceptor> {
-        let seen = match self.seen.try_lock() {
-            Ok(seen) => Some(seen),
-            Err(TryLockError::Poisoned(seen)) => Some(seen.into_inner()),
-            Err(TryLockError::WouldBlock) => None,
-        };
-        if let Some(mut seen) = seen
+        if let Some(mut seen) = self.try_check()
             && now().saturating_duration_since(seen.at) >= LOOK
         {
-            seen.at = now();
             self.renew(&mut seen);
         }
         self.last_acceptor()
+    }
+
+    /// The acceptor for the files as they are at this moment.
+    pub(super) fn checked_acceptor(&self) -> Arc<SslAcceptor> {
+        if let Some(mut seen) = until(PATIENCE, || self.try_check()) {
+            self.renew(&mut seen);
+        }
+        self.last_acceptor()
+    }
+
+    fn try_check(&self) -> Option<MutexGuard<'_, Seen>> {
+        match self.seen.try_lock() {
+            Ok(seen) => Some(seen),
+            Err(TryLockError::Poisoned(seen)) => Some(seen.into_inner()),
+            Err(TryLockError::WouldBlock) => None,
+        }
     }
 
     /// The acceptor of the last check.
@@ -95,6 +107,7 @@ impl Tls {
     }
 
     fn renew(&self, seen: &mut Seen) {
+        seen.at = now();
         let mark = mark(&self.host);
         if mark == seen.mark {
             return;

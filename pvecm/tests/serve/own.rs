@@ -28,17 +28,16 @@ fn page_needs_no_login() {
 }
 
 #[test]
-fn page_loads_over_parallel_connections() {
+fn page_is_not_loaded_with_replaced_certificate() {
     let api = Api::start();
     let mut old = api.connect();
     let changed = write_certificate(&api.host, "pve-ssl");
-    let seen = until(TIMEOUT, || (api.fingerprint() == changed).then_some(()));
-    assert!(seen.is_some());
     old.write_all(b"GET / HTTP/1.1\r\nHost: n1\r\n\r\n")
         .unwrap();
     let reply = Reply::read(&mut old);
     assert_eq!(reply.status, 307);
     assert!(reply.headers.contains("connection: close"), "{reply:?}");
+    assert_eq!(api.fingerprint(), changed);
 }
 
 #[test]
