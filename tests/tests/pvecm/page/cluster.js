@@ -59,6 +59,25 @@ async function newPage() {
   return page;
 }
 
+/**
+ * Answers the page's calls of an API path; returns a function that ends this. Not with
+ * `route.fulfill`: Chromium takes that for a valid certificate, and forgets the one it has accepted.
+ */
+async function pretend(page, path, json) {
+  const real = await page.evaluateHandle(() => window.fetch.bind(window));
+  await real.evaluate(
+    (real, [path, json]) => {
+      window.fetch = async (url, options) =>
+        url.split('?')[0].endsWith(path) ? Response.json(json) : real(url, options);
+    },
+    [path, json],
+  );
+  return () =>
+    real.evaluate((real) => {
+      window.fetch = real;
+    });
+}
+
 /** Creates a cluster on the first node; the others join, with a password and with a token. */
 async function create([first, second, third]) {
   const member = await newPage();
@@ -78,10 +97,10 @@ async function create([first, second, third]) {
     const password = page.getByLabel('Password of root');
     await password.fill('mistyped');
     // Fails at once, as there is no such task.
-    const fail = (route) => route.fulfill({ json: { data: 'UPID:n2' } });
-    await page.route('**/config/join', fail, { times: 1 });
+    const restore = await pretend(page, '/config/join', { data: 'UPID:n2' });
     await button(page, 'Join lab');
     await heading(page, 'Joining lab failed');
+    await restore();
     await button(page, 'Back');
     await password.fill(PASSWORD);
     // This changes nothing, so the password must remain.
@@ -105,10 +124,10 @@ async function notes(page) {
   // Only the browser has accepted the certificate.
   const json = await page.evaluate(async () => (await fetch('/api2/json/pvecm/status')).json());
   json.data.replication.notes.push(note);
-  await page.route('**/pvecm/status*', (route) => route.fulfill({ json }));
+  const restore = await pretend(page, '/pvecm/status', json);
   await heading(page, 'lab: 1 open conflict');
   await page.getByText('what; remedy').waitFor();
-  await page.unrouteAll({ behavior: 'wait' });
+  await restore();
   await heading(page, 'All 3 nodes of lab online');
 }
 
