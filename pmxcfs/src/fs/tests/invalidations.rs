@@ -144,8 +144,8 @@ fn reader_that_found_old_version_keeps_it() {
     backend.remote_write("f", b"first");
     let writer = open(&fs, "f", libc::O_WRONLY);
     backend.remote_write("f", b"second");
-    release(&fs, writer);
     let found = ino(&fs, "f");
+    release(&fs, writer);
     backend.remote_write("f", b"third, and longer");
     let reader = fs.open(found, request(libc::O_RDONLY)).unwrap();
     assert!(reader.uncached);
