@@ -45,9 +45,8 @@ impl Event {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct State {
-    possible: BTreeSet<Value>,
-    /// What a power cut may bring back.
-    earlier: BTreeSet<Value>,
+    /// Each with what a power cut may bring back instead.
+    possible: BTreeMap<Value, BTreeSet<Value>>,
     /// What nodes may have stored at a power cut, until the object is changed again.
     stored: BTreeSet<Value>,
     /// The numbers of the next turns.
@@ -66,7 +65,7 @@ impl Model for Sequential {
 
     fn init() -> State {
         State {
-            possible: BTreeSet::from([Vec::new()]),
+            possible: durable([Vec::new()]),
             ..State::default()
         }
     }
@@ -83,34 +82,45 @@ impl Model for Sequential {
             }
             *due += 1;
         }
+        let values = state.possible.keys();
         match step {
             Step::PowerCut => {
-                next.possible = &state.possible | &state.earlier;
-                next.stored.clone_from(&next.possible);
+                let earlier = state.possible.values().flatten();
+                next.stored = values.chain(earlier).cloned().collect();
+                next.possible = durable(next.stored.iter().cloned());
             }
-            Step::Return => next.possible = &state.possible | &state.stored,
+            Step::Return => next.possible = durable(values.chain(&state.stored).cloned()),
             Step::Anywhere(places) => {
-                next.possible = (1..=*places).map(|it| vec![it]).chain([vec![]]).collect();
+                next.possible = durable((1..=*places).map(|it| vec![it]).chain([vec![]]));
             }
             Step::Call(call, is_volatile) => {
-                let fitting = state.possible.iter();
-                let fitting = fitting.filter(|old| position.is_none_or(|at| at == old.len()));
-                next.possible = fitting.filter_map(|old| after(old, call)).collect();
-                if *is_volatile {
-                    next.earlier = &state.earlier | &state.possible;
-                } else if !call.is_done() {
-                    next.earlier.clone_from(&state.earlier);
+                if matches!(call.answer, Answer::Unknown(_)) {
+                    next.possible.clone_from(&state.possible);
+                }
+                for (old, earlier) in &state.possible {
+                    let fits = position.is_none_or(|at| at == old.len());
+                    let Some(new) = after(old, call).filter(|_| fits) else {
+                        continue;
+                    };
+                    let undone = next.possible.entry(new).or_default();
+                    if *is_volatile || !call.may_change() {
+                        undone.extend(earlier.iter().cloned());
+                    }
+                    undone.extend(is_volatile.then(|| old.clone()));
                 }
                 if !call.is_done() {
                     next.stored.clone_from(&state.stored);
-                }
-                if matches!(call.answer, Answer::Unknown(_)) {
-                    next.possible.extend(state.possible.iter().cloned());
                 }
             }
         }
         (!next.possible.is_empty(), next)
     }
+}
+
+/// Possible values that no power cut undoes.
+fn durable(values: impl IntoIterator<Item = Value>) -> BTreeMap<Value, BTreeSet<Value>> {
+    let values = values.into_iter();
+    values.map(|value| (value, BTreeSet::new())).collect()
 }
 
 /// The value after a call that has taken effect; `None` if its answer does not fit the value.
