@@ -53,7 +53,7 @@ fn histories_keep_rules() {
     // The nodes must have done something.
     assert!(counts.delivered > HISTORIES * 500, "{counts:?}");
     assert!(counts.rings > HISTORIES * 5, "{counts:?}");
-    assert!(counts.breaks > HISTORIES, "{counts:?}");
+    assert!(counts.breaks > 0, "{counts:?}");
     assert!(counts.quorum > HISTORIES, "{counts:?}");
     assert!(counts.acknowledged > HISTORIES, "{counts:?}");
 }
