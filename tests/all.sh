@@ -23,15 +23,10 @@ export TEST_PROGRAMS="$logs/programs"
 jq --raw-output 'select(.profile.test and .executable)
     | "\(.manifest_path | split("/")[-2]) \(.target.name) \(.executable)"' "$logs/build" >"$TEST_PROGRAMS"
 
-lane rings <<'END'
-# The tests of the messaging daemons leave them their real-time priority.
-PMXCFS_LAB_SHARED= tests/program.sh tests ring --test-threads=3
-PMXCFS_LAB_SHARED= tests/program.sh tests corosync_lite
-tests/program.sh tests pvecm_state
-tests/program.sh tests pvecm page:: remedies::
-END
 lane pvecm <<'END'
 tests/program.sh tests pvecm --test-threads=4 --skip page:: --skip remedies::
+tests/program.sh tests rings
+tests/program.sh tests certificates
 END
 lane nodes <<'END'
 tests/program.sh tests cluster
@@ -42,20 +37,29 @@ COROSYNC_BIN=corosync-lite tests/program.sh tests cluster
 COROSYNC_BIN=corosync-lite tests/program.sh tests nodes --skip age_of_locks
 # And with a mixed ring. To run all of them there, set the variable and run 'tests/all.sh --test nodes'.
 COROSYNC_BIN=corosync-lite:corosync tests/program.sh tests cluster
+tests/program.sh tests sim
 END
-
+lane units <<'END'
 # To optimize the unit tests takes longer than they then save.
-unit_tests="cargo test --no-fail-fast --locked --workspace --lib --bin pages"
-for package in corosync-lite pmxcfs tests; do
-    unit_tests="$unit_tests --config profile.test.package.$package.opt-level=0"
-done
+cargo test --no-fail-fast --locked --workspace --lib --bin pages \
+    --config profile.test.package.corosync-lite.opt-level=0 \
+    --config profile.test.package.pmxcfs.opt-level=0 \
+    --config profile.test.package.tests.opt-level=0
+END
+cat >"$logs/first.commands" <<'END'
+# The tests of the messaging daemons leave them their real-time priority.
+PMXCFS_LAB_SHARED= tests/program.sh tests ring --test-threads=3
+PMXCFS_LAB_SHARED= tests/program.sh tests corosync_lite
+PMXCFS_LAB_SHARED= tests/program.sh tests harness
+tests/program.sh tests pvecm page:: remedies::
+END
 {
-    echo "$unit_tests"
-    # All programs that no lane above names.
+    cat "$logs/first.commands"
+    # All programs that are not named above.
     while read -r package name _; do
         grep -qE "program.sh $package $name( |$)" "$logs"/*.commands || echo "tests/program.sh $package $name"
     done <"$TEST_PROGRAMS"
-} >"$logs/others"
-lane others <"$logs/others"
+} >"$logs/rest"
+lane others <"$logs/rest"
 
 await_lanes

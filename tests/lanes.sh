@@ -16,8 +16,7 @@ lane() {
     # shellcheck disable=SC2016 # for the shell of the lane
     setsid sh -uc 'while read command; do
         (eval "$command") </dev/null || echo "$command" >>"$0.failed"
-    done <"$0.commands"; echo "the lane took $(($(date +%s) - $1)) s"' "$logs/$1" "$(date +%s)" \
-        >"$logs/$1" 2>&1 &
+    done <"$0.commands"' "$logs/$1" >"$logs/$1" 2>&1 &
     lanes="$lanes $1:$!"
 }
 
