@@ -1,7 +1,8 @@
 //! The lock file: at most one daemon per database.
 //!
 //! The lock is a `flock` on a dedicated file, as in all implementations. The file holds the process
-//! ID of the holder, for people and messages.
+//! ID of the holder, for people and messages. Its directory is locked too, since people delete lock
+//! files.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -56,6 +57,7 @@ fn by(holder: Option<u32>) -> String {
 #[derive(Debug)]
 pub struct InstanceLock {
     file: File,
+    _directory: File,
     path: PathBuf,
     /// Start time of the last daemon.
     last_start: Option<u32>,
@@ -81,30 +83,31 @@ impl InstanceLock {
             path: path.to_path_buf(),
             source,
         };
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(&path)
-            .map_err(|source| io(&path, source))?;
-        let file = match file.try_lock() {
-            Ok(()) => file,
-            Err(TryLockError::Error(source)) => return Err(io(&path, source)),
-            Err(TryLockError::WouldBlock) => {
-                waiting(holder(&path));
-                wait_for(file, patience)
-                    .map_err(|source| io(&path, source))?
-                    .ok_or_else(|| LockError::Held {
-                        holder: holder(&path),
-                        path: path.clone(),
-                    })?
+        let mut waiting = Some(waiting);
+        let mut lock = |opened: io::Result<File>| {
+            let file = opened.map_err(|source| io(&path, source))?;
+            match file.try_lock() {
+                Ok(()) => return Ok(file),
+                Err(TryLockError::Error(source)) => return Err(io(&path, source)),
+                Err(TryLockError::WouldBlock) => {}
             }
+            if let Some(waiting) = waiting.take() {
+                waiting(holder(&path));
+            }
+            let locked = wait_for(file, patience).map_err(|source| io(&path, source))?;
+            locked.ok_or_else(|| LockError::Held {
+                holder: holder(&path),
+                path: path.clone(),
+            })
         };
+        let directory = lock(File::open(dir))?;
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).mode(0o600);
+        let file = lock(options.truncate(false).open(&path))?;
         let last_start = last_start(&file).map_err(|source| io(&path, source))?;
         let mut lock = Self {
             file,
+            _directory: directory,
             path,
             last_start,
         };
@@ -181,8 +184,9 @@ fn wait_for(file: File, patience: Duration) -> io::Result<Option<File>> {
 }
 
 /// Whether another process serves the database in that directory.
-pub(super) fn is_served(dir: &Path) -> bool {
-    holder_in_kernel(&dir.join(InstanceLock::FILE)).is_some_and(|pid| pid != std::process::id())
+pub(crate) fn is_served(dir: &Path) -> bool {
+    let holder = holder_in_kernel(&dir.join(InstanceLock::FILE)).or_else(|| holder_in_kernel(dir));
+    holder.is_some_and(|pid| pid != std::process::id())
 }
 
 /// The process that holds the lock, according to the kernel or else the file.
@@ -194,6 +198,7 @@ fn holder(path: &Path) -> Option<u32> {
     holder_in_kernel(path)
         .filter(is_alive)
         .or_else(|| recorded().filter(is_alive))
+        .or_else(|| holder_in_kernel(path.parent()?).filter(is_alive))
 }
 
 fn holder_in_kernel(path: &Path) -> Option<u32> {
@@ -271,6 +276,16 @@ mod tests {
         // The thread of the wait that timed out may hold the lock for a moment before it releases
         // it.
         InstanceLock::acquire(dir.path(), Duration::from_secs(10), |_| {}).unwrap();
+    }
+
+    #[test]
+    fn lock_outlasts_its_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let _lock = InstanceLock::acquire(dir.path(), Duration::ZERO, |_| {}).unwrap();
+        fs::remove_file(dir.path().join(InstanceLock::FILE)).unwrap();
+        let second = InstanceLock::acquire(dir.path(), Duration::ZERO, |_| {});
+        let own = Some(std::process::id());
+        assert!(matches!(second, Err(LockError::Held { holder, .. }) if holder == own));
     }
 
     #[test]

@@ -74,7 +74,8 @@ impl Database {
     /// Locks the database, so that no daemon uses it. `action` is a verb for the error message.
     fn lock(&self, action: &str) -> Result<Option<InstanceLock>> {
         // No lock file is created for a copy elsewhere: no daemon serves it.
-        if !self.is_own && !self.dir().join(InstanceLock::FILE).exists() {
+        let has_lock = self.dir().join(InstanceLock::FILE).exists() || store::is_served(self.dir());
+        if !self.is_own && !has_lock {
             return Ok(None);
         }
         self.lock_anywhere(action).map(Some)
