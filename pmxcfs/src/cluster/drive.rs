@@ -195,6 +195,7 @@ impl Shared {
         }
         let has_changed = read.is_ok() != now.is_ok();
         drop(read);
+        METRICS.quorate.set(now.is_ok().into());
         *self
             .writable
             .write()

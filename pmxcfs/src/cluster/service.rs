@@ -16,7 +16,6 @@ use crate::{
     clock,
     dfsm::{Dfsm, Mode},
     memdb::Tree,
-    metrics::METRICS,
     rrd::Samples,
     status::{LogRequest, Outgoing, SetError, Status, VersionCounters},
     wire::{DecodeError, MemberId},
@@ -62,7 +61,6 @@ impl StatusService {
 
     pub(crate) fn set_quorate(&self, quorate: bool) {
         self.quorate.store(quorate, Ordering::Relaxed);
-        METRICS.quorate.set(quorate.into());
     }
 
     /// Writes to the cluster log of all nodes. Priorities are those of syslog.

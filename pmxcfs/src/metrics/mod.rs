@@ -24,7 +24,7 @@ pub struct Metrics {
     pub changes: Latency,
     /// Requests of local clients.
     pub clients: Latency,
-    /// 1 if this node is standalone, or its partition has quorum.
+    /// 1 if the tree is writable.
     pub quorate: Number,
     /// Members of the configuration group.
     pub members: Number,
