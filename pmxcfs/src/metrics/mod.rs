@@ -2,6 +2,7 @@
 //!
 //! There is one set for the process, so that each part can count without knowing who reads.
 
+mod http;
 mod serve;
 
 use std::{
@@ -10,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+pub use http::answer_scrapes;
 pub use serve::{SOCKET, serve};
 
 /// The counters of this process.
