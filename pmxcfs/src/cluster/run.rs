@@ -251,7 +251,13 @@ impl<G: Group> Runner<G> {
                 joined,
                 left,
             } => {
-                tracing::info!(%group, ?members, ?joined, ?left, "members of the group changed");
+                tracing::info!(
+                    %group,
+                    members = %self.names(members),
+                    joined = %self.names(joined),
+                    left = %self.names(left),
+                    "members of the group changed"
+                );
                 if *group == GroupName::Status {
                     let new = !joined.is_empty();
                     status.lock().handle_membership(now(), members, new);
@@ -298,6 +304,16 @@ impl<G: Group> Runner<G> {
             GroupEvent::NodeList(nodes) => committer.handle_nodes(now, nodes),
             GroupEvent::Disconnected { .. } => committer.handle_disconnected(now),
         }
+    }
+
+    /// The nodes of these members, for the log.
+    fn names(&self, members: &[MemberId]) -> String {
+        let name = |member: &MemberId| {
+            let node = self.nodes.nodes.iter().find(|node| node.id == member.node);
+            node.map_or_else(|| member.to_string(), |node| node.name.clone())
+        };
+        let names: Vec<String> = members.iter().map(name).collect();
+        format!("[{}]", names.join(", "))
     }
 
     fn log_quorum(&mut self, quorate: bool, online: &[u32]) {

@@ -77,12 +77,19 @@ pub enum DecodeError {
 }
 
 /// A process in a group. Ordered by node ID, then process ID: the member order of the protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId {
     /// Node ID in the cluster configuration.
     pub node: u32,
     /// Process ID passed when joining.
     pub pid: u32,
+}
+
+/// Lists of members appear in the log.
+impl fmt::Debug for MemberId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
 }
 
 impl fmt::Display for MemberId {
