@@ -162,9 +162,12 @@ impl KvStore {
             .retain(|_, line| now.saturating_sub(line.time) <= RRD_AGE_MAX);
         let mut out = Vec::new();
         for (key, line) in &self.rrd {
-            out.extend_from_slice(key);
-            out.push(b':');
-            out.extend_from_slice(&line.data);
+            // A break within the name of a guest would start a line that nobody has sent.
+            let ends_line = line.data.ends_with(b"\n");
+            let data = line.data.strip_suffix(b"\n").unwrap_or(&line.data);
+            let text = key.iter().chain(b":").chain(data);
+            out.extend(text.map(|&byte| if byte == b'\n' { b' ' } else { byte }));
+            out.extend(ends_line.then_some(b'\n'));
             out.push(b'\n');
         }
         out
@@ -255,6 +258,13 @@ mod tests {
         node_id: 2,
         name: "n2",
     };
+
+    #[test]
+    fn rrd_line_stays_one_line() {
+        let mut store = KvStore::default();
+        store.set(1, OWN, b"rrd/a\nb", b"1:c\nd:2\0").unwrap();
+        assert_eq!(store.dump_rrd(1), b"a b:1:c d:2\n");
+    }
 
     fn versions(table: &KeyTable) -> Vec<(&[u8], u32)> {
         table
