@@ -1,15 +1,94 @@
-//! The file in which the daemon tells `pvecm` how it runs, and what limits the guarantees.
+//! The file in which the daemon tells `pvecm` how it runs, and how the daemons of the other nodes do.
+//!
+//! Each daemon announces its state as a status key, which C daemons and older versions only store.
 
-use std::{fs, io, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::Path,
+};
 
-use crate::dcdb::commit::Summary;
+use serde_json::{Value, json};
+
+use super::StatusService;
+use crate::{
+    clock,
+    dcdb::commit::Summary,
+    status::{NodeInfo, Status, kvstore::STATE_KEY},
+};
 
 /// Name of the file in the runtime directory.
 pub(crate) const REPORT_FILE: &str = "replication.json";
 
+/// Keeps the file and the status key of a cluster member up to date.
+#[derive(Debug, Default)]
+pub(super) struct Reporter {
+    written: Option<(Summary, Vec<Value>)>,
+    online: BTreeSet<u32>,
+    /// When each node last left, in seconds since 1970.
+    left_at: BTreeMap<u32, u64>,
+}
+
+impl Reporter {
+    pub(super) fn update(&mut self, path: &Path, summary: Summary, status: &StatusService) {
+        let state = own_state(&summary).to_string();
+        if status
+            .value(b"", STATE_KEY)
+            .is_none_or(|known| known != state)
+            && let Err(error) = status.set(STATE_KEY, state.into())
+        {
+            tracing::warn!("cannot announce the state of this node: {error}");
+        }
+        let nodes = self.nodes(&summary, status.lock().app());
+        let report = (summary, nodes);
+        if self.written.as_ref() != Some(&report) {
+            write_report(path, "cluster", &report.0, &report.1);
+            self.written = Some(report);
+        }
+    }
+
+    fn nodes(&mut self, summary: &Summary, status: &Status) -> Vec<Value> {
+        let all = status.cluster().map_or(&[][..], |cluster| &cluster.nodes);
+        let ids = all.iter().map(|node| node.id);
+        let online: BTreeSet<u32> = ids.filter(|id| status.is_online(*id)).collect();
+        let left = self.online.difference(&online);
+        self.left_at
+            .extend(left.map(|id| (*id, clock::unix_seconds())));
+        self.online = online;
+        let describe = |node: &NodeInfo| {
+            let announced = status.value(&node.name, STATE_KEY).unwrap_or_default();
+            let state: Value = serde_json::from_slice(&announced).unwrap_or_default();
+            let is_online = self.online.contains(&node.id);
+            let flag = |name| state[name].as_bool().filter(|_| is_online);
+            let is_behind = is_online && summary.left_behind.contains(&node.id);
+            json!({
+                "name": node.name,
+                "id": node.id,
+                "mounted": is_online,
+                "writable": flag("writable"),
+                "in_sync": is_behind.then_some(false).or(flag("in_sync")),
+                "left_behind": is_behind,
+                "read_only": state["read_only"].as_str().filter(|_| is_online),
+                "version": state["version"].as_str(),
+                "last_seen": self.left_at.get(&node.id).filter(|_| !is_online),
+            })
+        };
+        all.iter().map(describe).collect()
+    }
+}
+
+fn own_state(summary: &Summary) -> Value {
+    json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "writable": summary.is_writable,
+        "in_sync": summary.is_synced && summary.read_only.is_none() && summary.refused.is_none(),
+        "read_only": summary.refused.as_ref().or(summary.read_only.as_ref()),
+    })
+}
+
 /// Replaces the file. `mode`: `cluster`, `local` or `standalone`.
-pub(crate) fn write_report(path: &Path, mode: &str, summary: &Summary) {
-    let report = serde_json::json!({
+pub(crate) fn write_report(path: &Path, mode: &str, summary: &Summary, nodes: &[Value]) {
+    let report = json!({
         "pid": std::process::id(),
         "mode": mode,
         "limited_by": summary.limited_by,
@@ -17,6 +96,7 @@ pub(crate) fn write_report(path: &Path, mode: &str, summary: &Summary) {
         "unmerged": summary.unmerged,
         "refused": summary.refused,
         "read_only": summary.read_only,
+        "nodes": nodes,
     });
     let temporary = path.with_extension("new");
     let written: io::Result<()> =

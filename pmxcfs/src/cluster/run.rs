@@ -9,10 +9,10 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Core, Shared, drive, write_report};
+use super::{Core, Shared, drive, report::Reporter};
 use crate::{
     clock,
-    dcdb::commit::{Now, QuorumState, Summary},
+    dcdb::commit::{Now, QuorumState},
     dfsm::{Action, Mode},
     group::{Group, GroupEvent, GroupName, McastError, NodeList, retry, retry::Busy},
     metrics::METRICS,
@@ -77,8 +77,9 @@ pub(super) struct Runner<G> {
     connect_at: Instant,
     tick_at: Instant,
     alive_at: Instant,
-    /// What the file for `pvecm` says, and when that was last compared.
-    reported: Option<(Summary, Instant)>,
+    reporter: Reporter,
+    /// When the file for `pvecm` is compared next.
+    report_at: Instant,
     connect_failure: Option<String>,
     nodes: NodeList,
     is_quorate: bool,
@@ -94,7 +95,8 @@ impl<G: Group> Runner<G> {
             connect_at: now,
             tick_at: now,
             alive_at: now,
-            reported: None,
+            reporter: Reporter::default(),
+            report_at: now,
             connect_failure: None,
             nodes: NodeList::default(),
             is_quorate: false,
@@ -187,15 +189,12 @@ impl<G: Group> Runner<G> {
     /// Updates the file for `pvecm`. Returns when to do so, if it is too early.
     fn report(&mut self, now: Instant) -> Option<Instant> {
         let path = self.shared.report.get()?;
-        let due = self.reported.as_ref().map(|(_, at)| *at + REPORT);
-        if due.is_some_and(|due| now < due) {
-            return due;
+        if now < self.report_at {
+            return Some(self.report_at);
         }
         let summary = self.shared.lock_core().committer.summary();
-        if self.reported.as_ref().is_none_or(|it| it.0 != summary) {
-            write_report(path, "cluster", &summary);
-        }
-        self.reported = Some((summary, now));
+        self.reporter.update(path, summary, &self.shared.status);
+        self.report_at = now + REPORT;
         None
     }
 

@@ -456,7 +456,7 @@ impl Database {
             } else {
                 "standalone"
             };
-            write_report(&report, mode, &Summary::default());
+            write_report(&report, mode, &Summary::default(), &[]);
             METRICS.quorate.set(1);
             METRICS.members.set(1);
             return Ok(Self::Local(Arc::new(LocalDb::new(tree, storage))));

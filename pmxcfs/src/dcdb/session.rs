@@ -222,6 +222,12 @@ impl Session {
         self.peers.get(&self.own)?.skipped
     }
 
+    /// The nodes of the members for which callers do not wait any longer.
+    pub(super) fn skipped_nodes(&self) -> impl Iterator<Item = u32> {
+        let skipped = self.peers.iter().filter(|it| it.1.skipped.is_some());
+        skipped.map(|it| it.0.node)
+    }
+
     /// Whether this member and any other one are a majority. It then learns of a commit from the
     /// note of the writer, and can report `stored` and `seen` at once.
     pub(super) fn commits_in_pairs(&self) -> bool {

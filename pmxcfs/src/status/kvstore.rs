@@ -26,6 +26,8 @@ pub const RRD_AGE_MAX: u32 = 300;
 
 /// The key under which a node announces its address.
 pub(crate) const ADDRESS_KEY: &[u8] = b"nodeip";
+/// The key under which a daemon announces its state.
+pub(crate) const STATE_KEY: &[u8] = b"pmxcfs-state";
 
 /// Why a value was rejected; it is neither stored nor sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -202,6 +204,11 @@ impl KeyTable {
     /// All keys in order.
     pub fn rows(&self) -> impl Iterator<Item = (&Bytes, &KeyRow)> {
         self.rows.iter()
+    }
+
+    /// The keys that clients have set.
+    pub(super) fn client_rows(&self) -> impl Iterator<Item = (&Bytes, &KeyRow)> {
+        self.rows().filter(|(key, _)| **key != STATE_KEY)
     }
 
     fn set(&mut self, key: &[u8], value: &[u8]) {

@@ -36,7 +36,7 @@ impl Status {
             let table = self
                 .kv
                 .peer(node.id)
-                .filter(|table| table.rows().next().is_some());
+                .filter(|table| table.client_rows().next().is_some());
             if let Some(table) = table.filter(|_| node.name != self.node_name) {
                 out.push_str(",\n");
                 write_keys(out, &node.name, table)?;
@@ -98,7 +98,7 @@ impl Status {
 
 fn write_keys(out: &mut String, node: &str, table: &KeyTable) -> Result {
     writeln!(out, "\"{}\": {{", json::escape(node.as_bytes()))?;
-    for (at, (key, row)) in table.rows().enumerate() {
+    for (at, (key, row)) in table.client_rows().enumerate() {
         let separator = if at == 0 { "" } else { ",\n" };
         write!(out, "{separator}\"{}\": {}", json::escape(key), row.version)?;
     }

@@ -12,7 +12,7 @@ impl Status {
     #[must_use]
     pub fn saved_keys(&self) -> Bytes {
         let mut saved = BytesMut::new();
-        for (key, row) in self.kv.own().rows() {
+        for (key, row) in self.kv.own().client_rows() {
             let (key, value) = (key.clone(), row.value.clone());
             let update = KvUpdate { key, value }.encode();
             saved.put_u32_le(length_field(update.len()));

@@ -103,4 +103,10 @@ pub struct Summary {
     pub refused: Option<String>,
     /// Why this node is read-only, if not for lack of quorum.
     pub read_only: Option<String>,
+    /// Whether this node accepts changes.
+    pub is_writable: bool,
+    /// Whether the last synchronization has ended.
+    pub is_synced: bool,
+    /// IDs of the nodes that do not keep up.
+    pub left_behind: Vec<u32>,
 }

@@ -371,6 +371,13 @@ impl Committer {
             unmerged: self.dfsm.app().rebase.len(),
             read_only: read_only.filter(|_| self.refused.is_none()),
             refused: self.refused.clone(),
+            is_writable: self.writable().is_ok(),
+            is_synced: self.mode() == Mode::Synced,
+            left_behind: self
+                .session()
+                .into_iter()
+                .flat_map(Session::skipped_nodes)
+                .collect(),
         }
     }
 
