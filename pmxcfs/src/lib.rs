@@ -24,4 +24,5 @@ pub mod service;
 pub mod status;
 pub mod store;
 pub mod tools;
+mod watch;
 pub mod wire;

@@ -44,6 +44,7 @@ Files:
   /etc/corosync/corosync.conf           kept equal to /etc/pve/corosync.conf
   /run/pve-cluster.pid                  process id of the daemon
   /run/pve-cluster/metrics.sock         metrics for Prometheus
+  /run/pve-cluster/watch.sock           changes of files, for 'pmxcfs watch'
 
 Recovery: when the cluster is gone, stop the service and start 'pmxcfs -l': the tree of this node \
 can then be read and changed without the others. The changes are merged when the node returns; \

@@ -160,6 +160,35 @@ pub enum Command {
     /// all nodes. Each node keeps a copy of its database first. Locks, status files of the HA services,
     /// open conflicts and corosync.conf stay. If it is interrupted, run it again.
     Replace(Replace),
+    /// Print the changes of files, or run a command after them
+    ///
+    /// Reports changes from all nodes until it is stopped, also across a restart of the daemon. Quick
+    /// changes of a file may be reported as one; the last one is never missed. A path need not exist yet.
+    /// Users in the group of /etc/pve can watch what they can read.
+    Watch(WatchOptions),
+}
+
+/// Arguments of [`Command::Watch`].
+#[derive(Args, Clone, Debug)]
+pub struct WatchOptions {
+    /// Files, or directories with all that is below them
+    #[arg(value_name = "PATH", required = true)]
+    pub paths: Vec<OsString>,
+    /// Print one JSON object per line; a command gets these as its input
+    #[arg(long)]
+    pub json: bool,
+    /// Begin with the files that are present; a command runs once at the start
+    #[arg(long)]
+    pub initial: bool,
+    /// The mounted tree.
+    #[command(flatten)]
+    pub mount: Mountpoint,
+    /// Run-time directory of the daemon
+    #[arg(long, value_name = "DIR", default_value = "/run/pve-cluster")]
+    pub runtime_dir: PathBuf,
+    /// Run this after each burst of changes. Its input has the paths, each with a NUL at its end
+    #[arg(value_name = "COMMAND", last = true)]
+    pub command: Vec<OsString>,
 }
 
 /// Arguments of [`Command::Replace`].

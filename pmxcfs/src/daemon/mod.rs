@@ -12,6 +12,7 @@ mod texts;
 
 pub use commands::{
     Command, ConflictAction, HistoryAction, Mountpoint, Named, Replace, RestoreTo, Side,
+    WatchOptions,
 };
 pub(crate) use node::{group_id, name as node_name};
 pub use start::run;

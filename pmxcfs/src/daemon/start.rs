@@ -47,6 +47,7 @@ use crate::{
     rrd,
     service::{self, Service},
     store::{self, InstanceLock, SqliteStorage, Store},
+    watch::{self, Notifier},
     wire::MemberId,
 };
 
@@ -119,9 +120,11 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
     });
     let file_system = database.adapt(file_system);
     let history = start_history(cli, &name, &database.backend());
-    database.observe(&file_system, history.as_ref());
+    let notifier = Notifier::new().context("cannot prepare for watchers")?;
+    database.observe(&file_system, history.as_ref(), &notifier);
     let (session, unmounted) = mount(cli, Arc::clone(&file_system))?;
     let service = serve_clients(gid, Arc::clone(&status), file_system);
+    serve_watchers(cli, gid, notifier, &database);
     metrics::serve(&cli.runtime_dir.join(metrics::SOCKET), cli.metrics);
     drop(flag);
     write_pid(&cli.pid_path())?;
@@ -137,6 +140,10 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
     drop(history);
     drop(lock);
     drop(archive);
+    conclude(cli, end)
+}
+
+fn conclude(cli: &Cli, end: ShutdownReason) -> Result<()> {
     match end {
         ShutdownReason::Signal(signal) => {
             tracing::info!("exit proxmox configuration filesystem ({signal})");
@@ -216,6 +223,17 @@ fn serve_clients(gid: Gid, status: Arc<StatusService>, file_system: Arc<Fs>) -> 
     Service::start_beside(options, status, file_system)
         .inspect_err(|error| tracing::error!("cannot serve local clients: {error}"))
         .ok()
+}
+
+/// Starts to serve `pmxcfs watch`. Files are served without it, too.
+fn serve_watchers(cli: &Cli, gid: Gid, notifier: Arc<Notifier>, database: &Database) {
+    let socket = cli.runtime_dir.join(watch::SOCKET);
+    if let Err(error) = notifier.serve(&socket, gid.as_raw(), database.backend().snapshot()) {
+        tracing::error!(
+            "cannot serve 'pmxcfs watch' on '{}': {error}",
+            socket.display()
+        );
+    }
 }
 
 /// Removes the memory that a killed daemon shared with its clients.
@@ -487,11 +505,14 @@ impl Database {
         })
     }
 
-    /// Notifies the file system and the history of published trees.
-    fn observe(&self, file_system: &Arc<Fs>, history: Option<&History>) {
+    /// Announces published trees; to the file system first, so that a watcher finds what it is told of.
+    fn observe(&self, file_system: &Arc<Fs>, history: Option<&History>, notifier: &Arc<Notifier>) {
         let file_system = Arc::clone(file_system) as Arc<dyn Observer>;
         let recorder = history.map(History::observer);
-        let observers: Vec<_> = [file_system].into_iter().chain(recorder).collect();
+        let observers: Vec<_> = [file_system, Arc::clone(notifier) as _]
+            .into_iter()
+            .chain(recorder)
+            .collect();
         let observer = Arc::new(observers);
         match self {
             Self::Local(database) => database.observe(observer),

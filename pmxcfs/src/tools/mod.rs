@@ -18,6 +18,7 @@ mod repair;
 mod replace;
 mod rollback;
 mod time;
+mod watch;
 
 use std::{
     io::{self, Write as _},
@@ -183,6 +184,7 @@ fn execute(command: &Command, out: &mut dyn io::Write) -> Result<u8> {
             Some(action) => conflicts::run(action, out),
         },
         Command::Replace(args) => replace::run(args, out),
+        Command::Watch(options) => watch::run(options, out),
     };
     done.map(|()| 0)
 }

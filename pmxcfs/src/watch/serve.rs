@@ -1,0 +1,322 @@
+//! Compares published trees, and sends the differences to the watchers.
+//!
+//! Invariant: a publisher only leaves its tree here, so no writer waits for a watcher.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    convert::Infallible,
+    fs::{self, Permissions},
+    io::{self, ErrorKind, Read as _, Write as _},
+    os::{
+        fd::AsFd as _,
+        unix::{
+            fs::{PermissionsExt as _, chown},
+            net::{UnixListener, UnixStream},
+        },
+    },
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    thread,
+};
+
+use imbl::ordmap::DiffItem;
+use nix::{
+    errno::Errno,
+    poll::{PollFd, PollFlags, PollTimeout, poll},
+    sys::{
+        eventfd::{EfdFlags, EventFd},
+        socket::{getsockopt, sockopt::PeerCredentials},
+    },
+};
+
+use super::{
+    REQUEST_MAX,
+    record::{self, State},
+};
+use crate::{
+    dcdb::{Observer, Step},
+    fs::is_private,
+    memdb::{Inode, Tree, inside, join},
+};
+
+/// Most watchers of root, and most of all other users.
+const WATCHERS_MAX: usize = 256;
+/// Most bytes that wait for all watchers but the one that is furthest behind.
+const BACKLOG_MAX: usize = 16 << 20;
+/// Pause after each comparison in milliseconds: a busy writer then seldom has to wake the thread.
+const REST: u8 = 2;
+
+/// Passes published trees to the thread that serves the watchers.
+#[derive(Debug)]
+pub(crate) struct Notifier {
+    latest: Mutex<Latest>,
+    wake: EventFd,
+}
+
+#[derive(Debug, Default)]
+struct Latest {
+    tree: Option<Arc<Tree>>,
+    is_awaited: bool,
+}
+
+impl Notifier {
+    pub(crate) fn new() -> io::Result<Arc<Self>> {
+        let wake = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
+        let latest = Mutex::default();
+        Ok(Arc::new(Self { latest, wake }))
+    }
+
+    /// Starts to serve root and the group `gid`. `tree` is one that was taken after this became an observer.
+    pub(crate) fn serve(
+        self: Arc<Self>,
+        socket: &Path,
+        gid: u32,
+        tree: Arc<Tree>,
+    ) -> io::Result<()> {
+        self.lock().tree.get_or_insert(tree);
+        // Left by the last daemon; there is only one for a run-time directory.
+        fs::remove_file(socket).ok();
+        let listener = UnixListener::bind(socket)?;
+        listener.set_nonblocking(true)?;
+        chown(socket, None, Some(gid))?;
+        fs::set_permissions(socket, Permissions::from_mode(0o660))?;
+        let server = Server {
+            notifier: self,
+            listener,
+            watchers: Vec::new(),
+            sent: None,
+        };
+        let run = move || {
+            let Err(error) = server.run();
+            tracing::error!("cannot serve 'pmxcfs watch' any longer: {error}");
+        };
+        let thread = thread::Builder::new().name("pmxcfs-watch".into());
+        thread.spawn(run).map(drop)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Latest> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Asks to be woken by the next tree. Returns false if there is one after `sent` already.
+    fn await_after(&self, sent: &Arc<Tree>) -> bool {
+        let mut latest = self.lock();
+        latest.is_awaited = latest.tree.as_ref().is_some_and(|it| Arc::ptr_eq(it, sent));
+        latest.is_awaited
+    }
+}
+
+impl Observer for Notifier {
+    fn published(&self, _: &Arc<Tree>, new: &Arc<Tree>, _: Step<'_>) {
+        let mut latest = self.lock();
+        latest.tree = Some(Arc::clone(new));
+        let is_awaited = std::mem::take(&mut latest.is_awaited);
+        drop(latest);
+        if is_awaited && let Err(error) = self.wake.write(1) {
+            tracing::error!("cannot wake the thread of the watchers: {error}");
+        }
+    }
+
+    fn writability_changed(&self) {}
+}
+
+struct Server {
+    notifier: Arc<Notifier>,
+    listener: UnixListener,
+    watchers: Vec<Watcher>,
+    /// The tree that the watchers were told of; none without watchers.
+    sent: Option<Arc<Tree>>,
+}
+
+impl Server {
+    fn run(mut self) -> io::Result<Infallible> {
+        loop {
+            self.wait()?;
+            let tree = self.notifier.lock().tree.clone().unwrap_or_default();
+            let sent = self.sent.take().filter(|sent| !Arc::ptr_eq(sent, &tree));
+            if let Some(sent) = &sent {
+                self.announce(sent, &tree);
+            }
+            self.accept();
+            self.watchers.retain_mut(|it| it.advance(&tree).is_ok());
+            self.limit_backlog();
+            self.sent = Some(tree).filter(|_| !self.watchers.is_empty());
+            if sent.is_some() {
+                // Being interrupted only shortens it.
+                poll(&mut [], REST).ok();
+            }
+        }
+    }
+
+    fn wait(&mut self) -> io::Result<()> {
+        let sent = self.sent.as_ref();
+        let timeout = match sent.is_none_or(|sent| self.notifier.await_after(sent)) {
+            true => PollTimeout::NONE,
+            false => PollTimeout::ZERO,
+        };
+        let own = [self.listener.as_fd(), self.notifier.wake.as_fd()];
+        let own = own.map(|it| PollFd::new(it, PollFlags::POLLIN));
+        let mut all: Vec<_> = self
+            .watchers
+            .iter()
+            .map(Watcher::interest)
+            .chain(own)
+            .collect();
+        match poll(&mut all, timeout) {
+            Ok(_) | Err(Errno::EINTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let has_left = |it: &PollFd<'_>| {
+            it.revents()
+                .is_some_and(|it| it.contains(PollFlags::POLLHUP))
+        };
+        let mut left = all.iter().map(has_left).collect::<Vec<_>>().into_iter();
+        self.watchers.retain(|_| left.next() != Some(true));
+        // It fails if nobody has written to it.
+        self.notifier.wake.read().ok();
+        Ok(())
+    }
+
+    fn accept(&mut self) {
+        while let Ok((stream, _)) = self.listener.accept() {
+            let is_root = getsockopt(&stream, PeerCredentials).is_ok_and(|it| it.uid() == 0);
+            let alike = self.watchers.iter().filter(|it| it.is_root == is_root);
+            if alike.count() < WATCHERS_MAX && stream.set_nonblocking(true).is_ok() {
+                self.watchers.push(Watcher {
+                    stream,
+                    is_root,
+                    request: Vec::new(),
+                    paths: None,
+                    backlog: VecDeque::new(),
+                });
+            }
+        }
+    }
+
+    fn announce(&mut self, old: &Tree, new: &Tree) {
+        // In another node's tree, an equal entry can have another path.
+        if old.generation() != new.generation() {
+            return self.watchers.retain(|it| it.paths.is_none());
+        }
+        let mut paths = BTreeSet::new();
+        for item in old.entries().diff(new.entries()) {
+            let (DiffItem::Add(inode, _)
+            | DiffItem::Remove(inode, _)
+            | DiffItem::Update {
+                new: (inode, _), ..
+            }) = item;
+            paths.extend([old, new].iter().filter_map(|tree| tree.path_of(*inode)));
+        }
+        for watcher in &mut self.watchers {
+            watcher.send(paths.iter(), new);
+        }
+    }
+
+    fn limit_backlog(&mut self) {
+        loop {
+            let backlogs = self.watchers.iter().map(|it| it.backlog.len());
+            let total: usize = backlogs.clone().sum();
+            // The first batch of a whole tree may be that long; its changes must not add as much again.
+            match backlogs.enumerate().max_by_key(|(_, bytes)| *bytes) {
+                Some((at, bytes)) if total - bytes > BACKLOG_MAX || bytes > 8 * BACKLOG_MAX => {
+                    self.watchers.swap_remove(at);
+                }
+                _ => return,
+            }
+        }
+    }
+}
+
+struct Watcher {
+    stream: UnixStream,
+    is_root: bool,
+    request: Vec<u8>,
+    /// Set once the request is complete.
+    paths: Option<Vec<Vec<u8>>>,
+    backlog: VecDeque<u8>,
+}
+
+impl Watcher {
+    fn interest(&self) -> PollFd<'_> {
+        let mut events = PollFlags::empty();
+        events.set(PollFlags::POLLIN, self.paths.is_none());
+        events.set(PollFlags::POLLOUT, !self.backlog.is_empty());
+        PollFd::new(self.stream.as_fd(), events)
+    }
+
+    /// Reads and writes what is possible without waiting.
+    fn advance(&mut self, tree: &Tree) -> io::Result<()> {
+        match self.read_request(tree).and_then(|()| self.flush()) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
+            done => done,
+        }
+    }
+
+    fn read_request(&mut self, tree: &Tree) -> io::Result<()> {
+        if self.paths.is_some() {
+            return Ok(());
+        }
+        let room = (REQUEST_MAX + 1).saturating_sub(self.request.len());
+        (&self.stream)
+            .take(room as u64)
+            .read_to_end(&mut self.request)?;
+        let request = std::mem::take(&mut self.request);
+        let paths = request
+            .strip_suffix(b"\0")
+            .filter(|_| request.len() <= REQUEST_MAX);
+        let paths = paths
+            .ok_or(ErrorKind::InvalidData)?
+            .split(|byte| *byte == 0);
+        let paths: Vec<Vec<u8>> = paths.map(<[u8]>::to_vec).collect();
+        let present = all_below(tree, paths.clone());
+        self.paths = Some(paths);
+        if !self.send(present.iter(), tree) {
+            self.backlog.push_back(0);
+        }
+        Ok(())
+    }
+
+    /// Queues a batch with those of these paths that concern this watcher; false if there are none.
+    fn send<'a>(&mut self, paths: impl Iterator<Item = &'a Vec<u8>>, tree: &Tree) -> bool {
+        let watched = self.paths.as_deref().unwrap_or_default();
+        let is_watched = |path: &&Vec<u8>| watched.iter().any(|dir| inside(path, dir).is_some());
+        let before = self.backlog.len();
+        for path in paths.filter(is_watched) {
+            if self.is_root || !is_private(path) {
+                let state = tree.find(path).map(|entry| State::of(entry));
+                self.backlog.extend(record::encode(path, state));
+            }
+        }
+        let has_records = self.backlog.len() > before;
+        self.backlog.extend(has_records.then_some(0));
+        has_records
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        while !self.backlog.is_empty() {
+            let count = self.stream.write(self.backlog.as_slices().0)?;
+            self.backlog.drain(..count);
+        }
+        self.backlog.shrink_to_fit();
+        Ok(())
+    }
+}
+
+/// The paths of all entries at or below these.
+fn all_below(tree: &Tree, tops: Vec<Vec<u8>>) -> BTreeSet<Vec<u8>> {
+    let with_inode = |path: Vec<u8>| {
+        let inode = tree.lookup(&path)?.map_or(Inode::ROOT, |entry| entry.inode);
+        Some((path, inode))
+    };
+    let mut open: Vec<_> = tops.into_iter().filter_map(with_inode).collect();
+    let (mut visited, mut found) = (BTreeSet::new(), BTreeSet::new());
+    while let Some((path, inode)) = open.pop() {
+        if !visited.insert(inode) {
+            continue;
+        }
+        let children = tree.children(inode).into_iter().flatten();
+        open.extend(children.map(|(name, inode)| (join(&path, name), *inode)));
+        found.extend((inode != Inode::ROOT).then_some(path));
+    }
+    found
+}

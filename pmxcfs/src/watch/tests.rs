@@ -1,0 +1,123 @@
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use nix::unistd::getegid;
+use proptest::prelude::*;
+use tempfile::TempDir;
+
+use super::{Kind::*, *};
+use crate::{
+    dcdb::Backend as _,
+    fs::testing::MemBackend,
+    memdb::{Op, Stamp},
+};
+
+struct Daemon {
+    dir: TempDir,
+    tree: Arc<MemBackend>,
+}
+
+impl Daemon {
+    fn start() -> Self {
+        let (dir, tree) = (TempDir::new().unwrap(), MemBackend::new());
+        let daemon = Self { dir, tree };
+        let notifier = Notifier::new().unwrap();
+        daemon.tree.observe(&notifier);
+        let (gid, tree) = (getegid().as_raw(), daemon.tree.snapshot());
+        notifier.serve(&daemon.socket(), gid, tree).unwrap();
+        daemon
+    }
+
+    fn socket(&self) -> PathBuf {
+        self.dir.path().join(SOCKET)
+    }
+
+    fn watch(&self, paths: &[&str]) -> (Watch, Vec<(Kind, String)>) {
+        let paths: Vec<_> = paths.iter().map(|it| it.as_bytes().to_vec()).collect();
+        let (watch, present) = Watch::begin(self.socket(), &paths).unwrap();
+        (watch, shown(present))
+    }
+}
+
+fn shown(events: Vec<Event>) -> Vec<(Kind, String)> {
+    let show = |event: Event| (event.kind, String::from_utf8(event.path).unwrap());
+    events.into_iter().map(show).collect()
+}
+
+#[track_caller]
+fn expect(watch: &mut Watch, wanted: &[(Kind, &str)]) {
+    let found = shown(watch.changes(Some(Duration::from_secs(60))));
+    let found: Vec<_> = found.iter().map(|(kind, path)| (*kind, &**path)).collect();
+    assert_eq!(found, wanted);
+}
+
+fn bytes(path: &'static str) -> Bytes {
+    path.into()
+}
+
+#[test]
+fn watcher_gets_changes_at_and_below_its_paths() {
+    let daemon = Daemon::start();
+    let tree = &daemon.tree;
+    tree.remote_write("f", b"1");
+    let (mut watch, present) = daemon.watch(&["f", "dir"]);
+    assert_eq!(present, [(Present, "f".to_owned())]);
+    tree.remote_write("directory", b"not watched");
+    tree.remote(Op::Mkdir { path: bytes("dir") });
+    expect(&mut watch, &[(Created, "dir")]);
+    tree.remote_write("f", b"2");
+    expect(&mut watch, &[(Changed, "f")]);
+    let (from, to) = (bytes("f"), bytes("dir/a\nb"));
+    tree.remote(Op::Rename { from, to });
+    expect(&mut watch, &[(Created, "dir/a\nb"), (Removed, "f")]);
+    assert_eq!(daemon.watch(&["", "dir"]).1.len(), 3);
+}
+
+#[test]
+fn replaced_tree_reports_only_what_differs() {
+    let daemon = Daemon::start();
+    daemon.tree.remote_write("stays", b"1");
+    daemon.tree.remote_write("goes", b"1");
+    let (mut watch, _) = daemon.watch(&[""]);
+    daemon.tree.replace(|tree| {
+        let old = tree.clone();
+        let (writer, mtime) = (2, 1);
+        let path = bytes("goes");
+        drop(tree.apply(&Op::Delete { path }, Stamp { writer, mtime }));
+        tree.continue_counters(&old);
+    });
+    expect(&mut watch, &[(Removed, "goes")]);
+}
+
+#[test]
+fn watcher_that_does_not_read_delays_no_other() {
+    let daemon = Daemon::start();
+    let (mut slow, _) = daemon.watch(&[""]);
+    let (mut quick, _) = daemon.watch(&["last"]);
+    // More than a socket holds.
+    for number in 0..2000 {
+        let path = format!("{number:0>1000}").into();
+        daemon.tree.remote(Op::Create { path });
+    }
+    daemon.tree.remote(Op::Create {
+        path: bytes("last"),
+    });
+    expect(&mut quick, &[(Created, "last")]);
+    let mut count = 0;
+    while count < 2001 {
+        let events = slow.changes(Some(Duration::from_secs(60)));
+        assert!(!events.is_empty(), "only {count} events");
+        count += events.len();
+    }
+    assert_eq!(count, 2001);
+}
+
+proptest! {
+    #[test]
+    fn decoded_record_encodes_alike(head in "[-fdx][0-9a-f]{0,17}", path in "[^\0+A-F]*") {
+        let text = format!("{head}{path}");
+        if let Some((path, state)) = record::decode(text.as_bytes()) {
+            prop_assert_eq!(record::encode(path, state), format!("{text}\0").into_bytes());
+        }
+    }
+}
