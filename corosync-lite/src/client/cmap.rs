@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Connection, Error};
 use crate::service::Status;
-use crate::service::cmap::{NAME, Raw, Request, Response, track};
+use crate::service::cmap::{NAME, Raw, Request, Response, kind, track};
 
 /// Buffer size of the first request for a value; longer values are requested again.
 const ROOM: u64 = 256;
@@ -56,6 +56,19 @@ impl Map {
                 Response::NotGot(status) => self.0.done(status)?,
                 _ => return Err(self.0.unexpected()),
             }
+        }
+    }
+
+    /// Sets an unsigned integer of 32 bits.
+    pub(super) fn set_number(&mut self, key: &str, number: u32) -> Result<(), Error> {
+        let value = Raw {
+            kind: kind::U32,
+            bytes: number.to_le_bytes().into(),
+        };
+        let key = key.to_owned();
+        match self.ask(&Request::Set { key, value })? {
+            Response::Set(status) => self.0.done(status),
+            _ => Err(self.0.unexpected()),
         }
     }
 

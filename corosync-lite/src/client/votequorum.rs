@@ -2,9 +2,15 @@
 
 use std::time::Duration;
 
+use super::cmap::Map;
 use super::{Cause, Connection, Error, because};
-use crate::service::votequorum::{Event, Info, NAME, Request, Response};
+use crate::service::votequorum::{Event, Info, NAME, Request, Response, flags};
 use crate::service::{RingId, Status, TRACK_CURRENT};
+
+/// The key with the votes of the quorum device.
+const DEVICE_VOTES: &str = "quorum.device.votes";
+/// The key that keeps them while they are suspended.
+const SUSPENDED_VOTES: &str = "pmxcfs.suspended_device_votes";
 
 /// A connection to the service.
 #[derive(Debug)]
@@ -66,6 +72,28 @@ impl Votequorum {
         self.change(&Request::SetExpected { votes })
     }
 
+    /// Like [`Self::set_expected`], also with a quorum device that does not vote. The daemons always
+    /// expect its votes; if only that keeps this partition from quorum, they are suspended until
+    /// [`resume_device`] or a reload. Returns the expected votes that will be in force.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub fn force_expected(&mut self, votes: u32, patience: Duration) -> Result<u32, Error> {
+        let own = self.info(0)?.unwrap_or_default();
+        let is_silent = own.flags & flags::DEVICE_CAST_VOTE == 0;
+        let lacking = if is_silent { own.device_votes } else { 0 };
+        let raised = votes.max(own.total_votes.saturating_add(lacking));
+        let suffices = |expected: u32| own.total_votes > expected / 2;
+        let suspends = votes >= own.total_votes && suffices(votes) && !suffices(raised);
+        if suspends {
+            let mut map = Map::configuration(patience)?;
+            map.set_number(SUSPENDED_VOTES, lacking)?;
+            map.set_number(DEVICE_VOTES, 0)?;
+        }
+        self.set_expected(votes)?;
+        Ok(if suspends { votes } else { raised })
+    }
+
     fn change(&mut self, request: &Request) -> Result<(), Error> {
         match self.ask(request)? {
             Response::Done(status) => self.0.done(status),
@@ -76,4 +104,25 @@ impl Votequorum {
     fn ask(&mut self, request: &Request) -> Result<Response, Error> {
         self.0.call(&request.encode(), Response::decode)
     }
+}
+
+/// Gives the quorum device the votes that [`Votequorum::force_expected`] has suspended, if `present`
+/// of the nodes' `listed` votes are a majority even then. Returns whether it did.
+///
+/// # Errors
+/// See [`Error`].
+pub fn resume_device(present: u32, listed: u32, patience: Duration) -> Result<bool, Error> {
+    let mut map = Map::configuration(patience)?;
+    let suspended = map
+        .number(SUSPENDED_VOTES)?
+        .and_then(|it| it.try_into().ok());
+    let votes: u32 = suspended.unwrap_or(0);
+    let is_due = votes > 0
+        && present > listed.saturating_add(votes) / 2
+        && map.number(DEVICE_VOTES)? == Some(0);
+    if is_due {
+        map.set_number(DEVICE_VOTES, votes)?;
+        map.set_number(SUSPENDED_VOTES, 0)?;
+    }
+    Ok(is_due)
 }

@@ -54,7 +54,7 @@ pub fn run(host: &Host, args: &Leave) -> CommandResult {
     if !is_out && !args.dry_run {
         notice(&format!(
             "the other nodes still expect this one: run {} on one of them (if they have no quorum, \
-             'pvecm expected VOTES' first)",
+             'pvecm quorum --force-local' first)",
             removal(host)
         ));
     }

@@ -111,7 +111,9 @@ fn follow(nodes: &PveLab, id: usize, remedy: &str) {
     assert!(!commands.is_empty(), "{remedy}");
     for command in commands {
         // The confirmation prompt cannot be answered here.
-        let command = command.replace("pvecm leave", "pvecm leave --yes");
+        let command = command
+            .replace("pvecm leave", "pvecm leave --yes")
+            .replace("--force-local", "--force-local --yes");
         nodes.host(id).sh_ok(&command).unwrap();
     }
 }
@@ -327,7 +329,7 @@ fn remedies_of_doctor_work() {
     step("a removed node", || {
         nodes.pvecm(1, "delnode n3").unwrap();
         let remedy = remedy(&nodes, 3, "there is no node 'n3' in it");
-        assert!(!remedy.contains("expected"), "{remedy}");
+        assert!(!remedy.contains("force-local"), "{remedy}");
         follow(&nodes, 3, &remedy);
         await_well(&nodes, 3);
     });

@@ -3,7 +3,7 @@
 //! Lowered expected votes are valid until the missing nodes are back or the daemons restart. But at
 //! each reload, Corosync sets them to the value in its file again, and a partition that only had
 //! quorum by the lower number loses it. So this module remembers the number while it is active, and
-//! restores it.
+//! restores it. It also gives a QDevice the votes back that were suspended to force quorum.
 //!
 //! Invariants: nothing is restored in a partition that had quorum by the votes of the node list,
 //! after a change of members, or while a missing node is reachable: it may be in another partition
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use corosync_lite::client::Error;
 use corosync_lite::client::cfg::Cfg;
 use corosync_lite::client::quorum::Partition;
-use corosync_lite::client::votequorum::Votequorum;
+use corosync_lite::client::votequorum::{Votequorum, resume_device};
 use corosync_lite::service::Status;
 use corosync_lite::service::votequorum::flags;
 
@@ -107,6 +107,14 @@ impl Votes {
             .map(|node| node.votes)
             .fold(0, u32::saturating_add);
         self.is_forced |= info.expected_votes < listed;
+        if self
+            .held
+            .0
+            .as_ref()
+            .is_some_and(|held| held.members != *members)
+        {
+            end_suspension(nodes, members, listed);
+        }
         let Some(expected) = self.held.handle(count, listed) else {
             return false;
         };
@@ -136,14 +144,26 @@ impl Votes {
     }
 }
 
+fn end_suspension(nodes: &[NodeInfo], members: &[u32], listed: u32) {
+    let present = nodes.iter().filter(|node| members.contains(&node.id));
+    let present = present.map(|node| node.votes).fold(0, u32::saturating_add);
+    match resume_device(present, listed, PATIENCE) {
+        Ok(false) => {}
+        Ok(true) => tracing::info!("quorum is not forced any longer: the QDevice counts again"),
+        Err(error) => tracing::warn!(
+            "cannot check whether the QDevice counts: {error}; a reload of corosync makes it count"
+        ),
+    }
+}
+
 fn set(service: &mut Votequorum, expected: u32) -> Result<(), Error> {
     let deadline = clock::monotonic() + AGREEMENT;
     loop {
-        match service.set_expected(expected) {
+        match service.force_expected(expected, PATIENCE) {
             Err(error) if error.is_busy() && clock::monotonic() < deadline => {
                 retry::pause();
             }
-            result => return result,
+            result => return result.map(drop),
         }
     }
 }

@@ -245,7 +245,7 @@ fn no_quorum(peer: &str, facts: &Facts, plan: &Plan) -> String {
     );
     if is_left_over {
         text += &format!(
-            "; it expects this node, whose join was interrupted: run 'pvecm expected 1' and then \
+            "; it expects this node, whose join was interrupted: run 'pvecm quorum --force-local' and then \
              {} on '{peer}'",
             ShellCommand::new("pvecm delnode").arg(own)
         );

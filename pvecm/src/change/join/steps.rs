@@ -595,7 +595,7 @@ impl Join<'_> {
             (_, Err(why)) => {
                 text += &format!(
                     "\nNode '{name}' is still in the configuration of the cluster: {why}\nRun {} \
-                     on '{member}', after 'pvecm expected 1' if the cluster has no quorum; or fix \
+                     on '{member}', after 'pvecm quorum --force-local' if the cluster has no quorum; or fix \
                      the problem and join again from here.",
                     ShellCommand::new("pvecm delnode").arg(name)
                 );

@@ -9,14 +9,14 @@ use crate::change::{self, need_root, rollout};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::two_node;
 use crate::error::{CommandError, CommandResult};
-use crate::host::machine::{Machine, ThisMachine};
+use crate::host::machine::{Machine, ThisMachine, online_nodes};
 use crate::host::transaction::Transaction;
 use crate::host::{Host, clusterconf, pve};
 
 /// Removes the QDevice.
 ///
 /// # Errors
-/// If there is none, a node is offline, or a step fails; all changes are then rolled back.
+/// If there is none, a node is offline although quorum is not forced, or a step fails; all changes are then rolled back.
 pub fn remove(host: &Host, args: DryRun) -> CommandResult {
     need_root()?;
     if args.dry_run {
@@ -35,6 +35,14 @@ pub(crate) fn make(host: &Host, machine: &dyn Machine) -> CommandResult {
     step::run_with(removal.node, command, &mut removal, None, told)
         .map_err(|undone| undone.context(host, "the QDevice was not removed"))?;
     machine.progress("Removed Qdevice.");
+    let mut offline = removal.old.nodes();
+    offline.retain(|node| removal.old.has_device() && !removal.nodes.contains(node));
+    for node in offline {
+        machine.progress(&format!(
+            "node '{}' is offline: when it is back, run 'pvecm qdevice remove' again for what is left there",
+            node.name
+        ));
+    }
     if let Some(hint) = two_node::hint(&removal.new) {
         machine.progress(&hint);
     }
@@ -54,7 +62,13 @@ impl<'a> Removal<'a> {
         pve::need_quorum(&host.paths)?;
         let old = clusterconf::read(host)?;
         let mut new = old.clone();
-        let mut nodes = all_online(machine, &old)?;
+        let mut nodes = online_nodes(machine, &old)?;
+        // Quorum with so few nodes was forced: the others are known to be off.
+        if 2 * NodeEntry::votes_of(&nodes) > NodeEntry::votes_of(&old.nodes())
+            || !machine.with_device_vote().is_empty()
+        {
+            nodes = all_online(machine, &old)?;
+        }
         let node = Node { host, machine };
         let devices = Devices::new(node);
         if old.has_device() {

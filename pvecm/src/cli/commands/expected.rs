@@ -55,9 +55,16 @@ pub fn run(host: &Host, args: &Expected) -> CommandResult {
     if args.dry_run {
         return show("nothing was changed (--dry-run)\n");
     }
-    let answer = state::set_expected(wanted)?;
-    answer.map_err(|code| refused(&code, "see 'journalctl -u corosync -u corosync-lite'"))?;
-    let after = agreed(wanted, change.quorate)?;
+    let answer = state::force_expected(wanted)?;
+    let in_force =
+        answer.map_err(|code| refused(&code, "see 'journalctl -u corosync -u corosync-lite'"))?;
+    let after = agreed(in_force, change.quorate)?;
+    if device_votes(&after) < device_votes(&before) {
+        show(
+            "the vote of the QDevice is suspended, which ends its service here: when the other nodes are back \
+             online, run 'systemctl start corosync-qdevice' on this one\n",
+        )?;
+    }
     if !after.quorate {
         return show(&format!("{}\n", state::summary::quorum(&after)));
     }
@@ -71,6 +78,12 @@ pub fn run(host: &Host, args: &Expected) -> CommandResult {
         ))
     })?;
     show("quorate: /etc/pve is writable\n")
+}
+
+fn device_votes(state: &State) -> u32 {
+    let own = state.members.iter().find(|member| member.id == state.node);
+    own.and_then(|own| own.info.as_ref())
+        .map_or(0, |info| info.device_votes)
 }
 
 /// Waits until the new value is active, and with it the quorum that it should give.

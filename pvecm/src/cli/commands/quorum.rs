@@ -62,6 +62,13 @@ fn decide(state: &State, nodes: &[Node]) -> CommandResult<Decision> {
         let names: Vec<String> = nodes.iter().map(|node| state::display_name(node)).collect();
         names.join(", ")
     };
+    if missing.is_empty() && state.votes.total < state.votes.needed {
+        return Ok(Decision {
+            expected: state.votes.total.max(1),
+            lines: vec![summary::quorum(state)],
+            question: "All nodes are online. Go on without the other votes".to_owned(),
+        });
+    }
     if missing.is_empty() {
         return Err(CommandError::refused(
             "no node is missing: see 'pvecm status' and 'journalctl -u corosync -u corosync-lite' for why there is no quorum",

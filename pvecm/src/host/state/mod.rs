@@ -27,6 +27,7 @@ use std::net::IpAddr;
 pub use corosync_lite::service::votequorum::{Info, flags};
 use corosync_lite::status::Node;
 pub use print::{Form, blocks, complaints, flag_names, header, membership};
+pub(crate) use query::force_expected;
 pub use query::{NoState, Peer, query, query_peers, set_expected};
 pub use sys::{date, interface_mtu};
 

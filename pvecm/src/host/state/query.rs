@@ -151,8 +151,13 @@ impl Member {
 /// # Errors
 /// If Corosync is not running, or does not respond in time.
 pub fn set_expected(votes: u32) -> Result<Result<(), String>, NoState> {
-    match Votequorum::connect(TIMEOUT)?.set_expected(votes) {
-        Ok(()) => Ok(Ok(())),
+    Ok(force_expected(votes)?.map(drop))
+}
+
+/// Like [`set_expected`]; returns the number that will be in force, which a QDevice can raise.
+pub(crate) fn force_expected(votes: u32) -> Result<Result<u32, String>, NoState> {
+    match Votequorum::connect(TIMEOUT)?.force_expected(votes, TIMEOUT) {
+        Ok(votes) => Ok(Ok(votes)),
         Err(error) => match error.status() {
             Some(status) => Ok(Err(code(status.0))),
             None => Err(error.into()),

@@ -2,7 +2,6 @@
 //! do.
 
 use corosync_lite::status::{Link, Node};
-use corosync_lite::text::ShellCommand;
 use serde::Serialize;
 
 use super::{State, display_name, expected, flags};
@@ -252,11 +251,11 @@ fn steps_to_quorum(state: &State, nodes: &[Node], missing: &[&Node]) -> Vec<Stri
     }
     let forced = expected::preview(state, nodes, total);
     if forced.quorate && forced.refusal.is_none() {
-        lines.push(format!(
-            "if all of them are powered off: {} gives this node quorum without them, until they are back \
-             online",
-            ShellCommand::new("pvecm expected").arg(total.to_string())
-        ));
+        lines.push(
+            "if all of them are powered off: 'pvecm quorum --force-local' gives this node quorum without \
+             them, until they are back online"
+                .to_owned(),
+        );
     }
     lines
 }

@@ -215,7 +215,7 @@ fn summary_lists_missing_nodes_and_next_steps() {
         words.possible,
         [
             "start n2 (node 2), n3 (node 3) or repair their links: 1 vote missing for quorum",
-            "if all of them are powered off: 'pvecm expected 1' gives this node quorum without them, \
+            "if all of them are powered off: 'pvecm quorum --force-local' gives this node quorum without them, \
              until they are back online"
         ]
     );
@@ -230,7 +230,7 @@ fn running_nodes_prevent_advice_to_force_quorum() {
         .join("\n");
     assert!(words.contains("so not off: n2 (node 2);"), "{words}");
     assert!(words.contains("'pvecm readd'"), "{words}");
-    assert!(!words.contains("pvecm expected"), "{words}");
+    assert!(!words.contains("--force-local"), "{words}");
     let risk = expected::preview(&state(3, &[1], false), &nodes, 1).risk;
     assert_eq!(risk[0], "still running: n2 (node 2)");
 }
@@ -312,7 +312,7 @@ fn removed_node_is_only_advised_to_leave() {
     assert!(text.contains("'pvecm leave'"), "{text}");
     let member = summary::summarize(&alone, &nodes(3, &[2, 3]), Some(&conf(&[1, 2, 3], "")));
     assert!(
-        member.possible[1].contains("'pvecm expected 1'"),
+        member.possible[1].contains("'pvecm quorum --force-local'"),
         "{member:?}"
     );
 }
@@ -340,7 +340,7 @@ fn two_node_is_not_advised_with_qdevice() {
 fn expected_is_advised_only_if_useful() {
     let expected = |state: &State, nodes: &[Node]| {
         let said = summarize(state, nodes).possible.join("\n");
-        said.contains("pvecm expected")
+        said.contains("--force-local")
     };
     let alone = state(3, &[1], false);
     assert!(expected(&alone, &nodes(3, &[2, 3])));

@@ -27,7 +27,7 @@ fn missing_quorum_is_found() {
         text.contains("FAIL quorum n1: 1 of 3 votes present, 2 required: not quorate"),
         "{text}"
     );
-    assert!(text.contains("'pvecm expected 1'"), "{text}");
+    assert!(text.contains("'pvecm quorum --force-local'"), "{text}");
     assert!(text.contains("FAIL members n2 (node 2): is not in the ring, and no link to it works (10.77.0.2, 10.78.0.2)"), "{text}");
     assert!(!text.contains("another key"), "{text}");
     // Links to offline nodes are not reported separately.

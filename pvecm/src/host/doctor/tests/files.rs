@@ -82,7 +82,7 @@ fn configuration_faults_are_found() {
         "{removed}"
     );
     assert!(
-        !removed.contains("rm -r") && !removed.contains("pvecm expected"),
+        !removed.contains("rm -r") && !removed.contains("--force-local"),
         "{removed}"
     );
     some(
