@@ -52,7 +52,7 @@ pub(super) fn confirm(question: &str) -> Result<()> {
     write!(io::stderr(), "{question} (yes/no) ")?;
     let mut answer = Vec::new();
     input.lock().take(4096).read_until(b'\n', &mut answer)?;
-    if answer.trim_ascii() != b"yes" {
+    if !matches!(&*answer.trim_ascii().to_ascii_lowercase(), b"y" | b"yes") {
         bail!("nothing was changed");
     }
     Ok(())

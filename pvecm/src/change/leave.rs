@@ -163,7 +163,10 @@ impl LeavePlan {
     fn consequences(&self, own: &str) -> Vec<String> {
         let mut lines = Vec::new();
         let names: Vec<&str> = self.others.iter().map(|node| node.name.as_str()).collect();
-        if self.is_last(own) {
+        let is_removed = self.conf.node(own).is_none();
+        if is_removed {
+            lines.push("the cluster has removed this node already".to_owned());
+        } else if self.is_last(own) {
             lines.push("this node is the last one of its cluster, which ends with this".to_owned());
         } else if names.is_empty() {
             lines.push("no other node is in reach".to_owned());
@@ -173,7 +176,7 @@ impl LeavePlan {
                 names.join(", ")
             ));
         }
-        if !self.quorate {
+        if !self.quorate && !is_removed {
             lines.push(
                 "the cluster has no quorum here, so the other nodes cannot remove this one"
                     .to_owned(),
@@ -182,7 +185,7 @@ impl LeavePlan {
         let all = self.conf.nodes();
         let expected = NodeEntry::votes_of(all.iter().filter(|node| node.name != own));
         let present = NodeEntry::votes_of(&self.others);
-        if expected > 0 && present <= expected / 2 {
+        if expected > 0 && present <= expected / 2 && !is_removed {
             lines.push(format!(
                 "the nodes that stay will have no quorum: {present} of {expected} votes present"
             ));

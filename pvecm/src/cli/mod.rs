@@ -93,7 +93,13 @@ pub fn parse(args: &[String]) -> Result<Parsed, Stop> {
         Stop::usage(format!("{reason}\n{text}"))
     })?;
     let warnings = words.warnings.clone();
-    let cli = understand(command, words)?;
+    let cli = understand(command, words).map_err(|mut stop| {
+        // The word is short for 'join-info'.
+        if word == "join" && stop.code == code::USAGE {
+            stop.text += "To join a cluster, run 'pvecm add ADDRESS' on the new node, with the address of a member.\n";
+        }
+        stop
+    })?;
     Ok(Parsed { cli, warnings })
 }
 

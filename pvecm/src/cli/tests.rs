@@ -311,3 +311,10 @@ fn change_commands_support_dry_run() {
     }
     assert_eq!(missing, Vec::<String>::new());
 }
+
+#[test]
+fn join_with_address_leads_to_add() {
+    let stop = parsed("join 10.0.0.1").unwrap_err();
+    assert!(stop.text.contains("'pvecm add ADDRESS' on the new node"));
+    assert!(matches!(command("join"), Command::JoinInfo(_)));
+}

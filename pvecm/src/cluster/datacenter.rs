@@ -62,10 +62,22 @@ impl Datacenter {
                 "migration" => read.migration_network = read.read_transfer("migration", value),
                 // Only checked.
                 "replication" => drop(read.read_transfer("replication", value)),
-                _ => {}
+                other => read.check_spelling(other),
             }
         }
         read
+    }
+
+    /// Warns of a key that only looks like a known one; Proxmox VE ignores it too.
+    fn check_spelling(&mut self, key: &str) {
+        let plain = key.trim_start_matches('\u{feff}');
+        let meant = plain.to_lowercase();
+        if ["next-id", "migration", "replication"].contains(&meant.as_str()) {
+            self.warn(match plain == key {
+                true => format!("'{key}' is ignored: write '{meant}'"),
+                false => format!("'{plain}' is ignored: save the file without a byte order mark"),
+            });
+        }
     }
 
     fn read_next_id(&mut self, value: &str) -> NextId {
@@ -176,6 +188,18 @@ mod tests {
                 "datacenter.cfg: migration: 'color=blue' is invalid; ignored",
                 "datacenter.cfg: next-id: 'lower=x' is invalid; ignored",
                 "datacenter.cfg: next-id: no number is in the range from 100 up to, not including, 50",
+            ]
+        );
+    }
+
+    #[test]
+    fn keys_that_only_look_right_are_warned_of() {
+        let read = Datacenter::parse("\u{feff}next-id: lower=200\nMigration: secure\n");
+        assert_eq!(
+            read.warnings,
+            [
+                "datacenter.cfg: 'next-id' is ignored: save the file without a byte order mark",
+                "datacenter.cfg: 'Migration' is ignored: write 'migration'",
             ]
         );
     }

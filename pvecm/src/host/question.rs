@@ -9,7 +9,7 @@ use crate::host::output::prompt;
 /// Maximum length of an answer.
 const ANSWER_MAX: usize = 4096;
 
-/// Asks for confirmation; only `yes` continues.
+/// Asks for confirmation; only `yes` or `y` continues.
 ///
 /// # Errors
 /// If the answer is different, or there is no terminal; `unasked` says what to do then.
@@ -24,8 +24,22 @@ pub(crate) fn confirm(question: &str, unasked: &str) -> CommandResult {
     let answer = files::line(input.lock(), ANSWER_MAX);
     let answer =
         answer.map_err(|error| CommandError::failed(format!("cannot read the answer: {error}")))?;
-    match answer.trim() {
-        "yes" => Ok(()),
-        _ => Err(CommandError::refused("nothing was changed")),
+    match is_yes(&answer) {
+        true => Ok(()),
+        false => Err(CommandError::refused("nothing was changed")),
+    }
+}
+
+/// Whether an answer agrees.
+pub(crate) fn is_yes(answer: &str) -> bool {
+    matches!(&*answer.trim().to_lowercase(), "y" | "yes")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_yes_and_y_agree() {
+        let agreed = ["y\n", " YES", "", "n", "yesterday"].map(super::is_yes);
+        assert_eq!(agreed, [true, true, false, false, false]);
     }
 }

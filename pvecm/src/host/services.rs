@@ -80,6 +80,14 @@ fn is_in(unit: &str, states: &[&str]) -> bool {
     state.is_some_and(|state| states.contains(&state))
 }
 
+/// The services that [`reload_api`] finds on a node, for messages.
+pub(crate) fn api_names(has_proxmox_ve: bool) -> &'static str {
+    match has_proxmox_ve {
+        true => "pveproxy and pvedaemon services",
+        false => "pvecm-serve",
+    }
+}
+
 /// Reloads the services that use the node's certificate and name, through `control`. Returns what
 /// failed; not every node has all of these services.
 pub fn reload_api(control: &dyn Fn(&str, &[&str]) -> CommandResult) -> Vec<CommandError> {

@@ -94,7 +94,7 @@ fn in_cluster(host: &Host, machine: &dyn Machine, found: &mut Faults) {
     let conf = paths.cluster_conf();
     if conf.exists() {
         found.overridable(format!(
-            "cluster config '{}' already exists; this node is in a cluster: 'pvecm leave' separates it",
+            "cluster config '{}' already exists; this node is in a cluster: to add another node, run 'pvecm add' on that one; 'pvecm leave' separates this one",
             conf.display()
         ));
     }

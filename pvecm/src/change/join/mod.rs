@@ -44,7 +44,7 @@ use crate::host::machine::Machine;
 use crate::host::network::{resolve, resolve_all};
 use crate::host::remote::client;
 use crate::host::remote::peer::{Facts, Peer, Request};
-use crate::host::{Host, clusterconf};
+use crate::host::{Host, clusterconf, services};
 use guests::Guest;
 
 /// A planned join.
@@ -120,7 +120,7 @@ pub fn refuse_self(host: &Host, peer: &str, by_ssh: bool, machine: &dyn Machine)
     };
     match at.iter().find(|address| local.contains(address)) {
         Some(address) => Err(CommandError::refused(format!(
-            "'{peer}' is this node itself, '{}' at {address}: name a member of the cluster that it is to join",
+            "'{peer}' is this node itself, '{}' at {address}: run 'pvecm add' on the new node, and name a member of the cluster",
             host.name
         ))),
         None => Ok(()),
@@ -227,7 +227,10 @@ pub(crate) fn leave_and_join(
 fn print_plan(host: &Host, plan: &Plan, facts: &Facts, peer: &mut dyn Peer, machine: &dyn Machine) {
     let join = steps::Join::new(host, plan, facts, peer, machine);
     let steps = step::plan(&join).into_iter();
-    for step in steps.chain(["restart pvedaemon and pveproxy".to_owned()]) {
+    for step in steps.chain([format!(
+        "restart {}",
+        services::api_names(host.has_proxmox_ve())
+    )]) {
         machine.progress(&format!("would {step}"));
     }
 }

@@ -619,7 +619,8 @@ impl Join<'_> {
 
 /// The last steps after a successful join; their errors do not roll it back.
 pub fn finish(host: &Host, machine: &dyn Machine) {
-    machine.progress("generated new node certificate, restart pveproxy and pvedaemon services");
+    let names = services::api_names(host.has_proxmox_ve());
+    machine.progress(&format!("generated new node certificate, restart {names}"));
     machine.progress(&format!(
         "successfully added node '{}' to cluster.",
         host.name

@@ -51,7 +51,12 @@ impl<'a> Server<'a> {
             return Ok(());
         }
         let is_shared = self.connection.login_with_prompt().map_err(|failure| {
-            CommandError::refused(failure.text())
+            let hint = match failure.text().contains("Permission denied") {
+                true => "\nBy default, sshd accepts no password for root: add the line in /root/.ssh/id_rsa.pub \
+                         of this node to /root/.ssh/authorized_keys on the server",
+                false => "",
+            };
+            CommandError::refused(format!("{}{hint}", failure.text()))
                 .context(format!("root cannot log in to '{address}'"))
         })?;
         if is_shared {

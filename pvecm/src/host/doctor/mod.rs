@@ -29,6 +29,7 @@ mod tests;
 use std::fmt;
 use std::net::IpAddr;
 
+use corosync_lite::text::one_line;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -239,8 +240,9 @@ impl fmt::Display for Report {
                 what,
                 remedy,
             } = finding;
+            let (subject, what) = (one_line(subject), one_line(what));
             writeln!(f, "{:<8} {check:<13} {subject}: {what}", level.word())?;
-            if let Some(remedy) = remedy {
+            if let Some(remedy) = remedy.as_deref().map(one_line) {
                 writeln!(f, "{:<8} {:<13} -> {remedy}", "", "")?;
             }
         }

@@ -77,7 +77,7 @@ pub fn authenticate(
     ));
     say(&format!("X509 SHA256 key fingerprint is {found}."));
     let answer = ask.line("Are you sure you want to continue connecting (yes/no)? ")?;
-    if answer.trim().eq_ignore_ascii_case("yes") {
+    if crate::host::question::is_yes(&answer) {
         Ok(Trust::Pinned(found))
     } else {
         Err(CommandError::refused(
@@ -93,7 +93,7 @@ fn unreachable(client: &Client<'_>, error: &CallError) -> CommandError {
         CallError::Interrupted => crate::host::stop::interrupted(),
         _ => CommandError::failed(format!(
             "cannot reach the API of '{host}' on TCP port 8006: {error}; check that the node is \
-             online, that its pveproxy (or 'pvecm serve') is running, and that no firewall blocks \
+             online, that pvecm-serve (on Proxmox VE: pveproxy) is running there, and that no firewall blocks \
              the port"
         )),
     }

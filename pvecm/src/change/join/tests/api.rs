@@ -202,7 +202,7 @@ fn unknown_certificate_needs_confirmation() {
         *person.asked.borrow(),
         ["Are you sure you want to continue connecting (yes/no)? "]
     );
-    for answer in ["no", "", "y"] {
+    for answer in ["no", "", "yep"] {
         let person = FakePrompt::saying(&[answer]);
         let failure = authenticate(&client(member.port), Trust::System, &person, &say);
         let failure = failure.unwrap_err();

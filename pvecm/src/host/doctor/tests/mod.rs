@@ -348,3 +348,13 @@ fn storage_and_version_formats_are_parsed() {
     assert_eq!(version_of("pmxcfs 0.1.0\n"), Some("0.1.0".to_owned()));
     assert_eq!(version_of("hello\n"), None);
 }
+
+#[test]
+fn line_break_in_name_stays_in_its_line() {
+    let finding = Finding::warn("locks", "a\nb", "c\nd", "e\nf");
+    let text = Report::new(&healthy(), vec![finding]).to_string();
+    assert!(
+        text.contains(r"a\nb: c\nd") && text.contains(r"e\nf"),
+        "{text}"
+    );
+}
