@@ -1,6 +1,6 @@
 //! Validation of a configuration and of joining nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::{ClusterConf, NodeEntry, ring_key};
@@ -149,9 +149,8 @@ pub fn verify(
 }
 
 fn uneven_links(conf: &ClusterConf, nodes: &[NodeEntry]) -> Vec<String> {
-    let declared: Vec<u8> = conf.interfaces().into_keys().collect();
-    let has_declared = !declared.is_empty();
-    let wanted = if has_declared { declared } else { conf.links() };
+    // A link needs no section of its own.
+    let wanted: BTreeSet<u8> = conf.interfaces().into_keys().chain(conf.links()).collect();
     let mut errors = Vec::new();
     for node in nodes {
         let name = &node.name;
@@ -160,12 +159,6 @@ fn uneven_links(conf: &ClusterConf, nodes: &[NodeEntry]) -> Vec<String> {
             .filter(|link| !node.addresses.contains_key(link))
         {
             errors.push(format!("node '{name}' is missing address for link {link}"));
-        }
-        for link in node.addresses.keys().filter(|link| !wanted.contains(link)) {
-            let key = ring_key(*link);
-            errors.push(format!(
-                "node '{name}' has {key}, but there is no link {link}"
-            ));
         }
     }
     errors

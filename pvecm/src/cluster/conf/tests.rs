@@ -381,3 +381,10 @@ proptest! {
         prop_assert_eq!(again.version(), conf.version());
     }
 }
+
+#[test]
+fn link_without_section_is_no_fault() {
+    let text = "nodelist {\nnode {\nname: n1\nring0_addr: 10.77.0.1\nring1_addr: 10.77.1.1\n}\n}\n\
+                totem {\nconfig_version: 1\ninterface {\nlinknumber: 0\n}\n}\n";
+    assert_eq!(verify(&conf(text), resolve).errors, [""; 0]);
+}

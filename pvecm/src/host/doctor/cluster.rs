@@ -176,19 +176,21 @@ pub(super) fn links(facts: &Facts) -> Vec<Finding> {
         for (number, link) in &node.links {
             findings.extend(link_trouble(&subject, *number, link, node.links.len()));
         }
-        if node.links.len() == 1 {
-            let what = "there is one link only: without it the node is lost";
-            let remedy = match has_knet(facts) {
-                true => "'pvecm link add' adds a second one, on a dedicated network",
-                false => {
-                    "bond two interfaces: the transport of this cluster has one link (another transport needs a \
-                     restart of corosync on all nodes at once)"
-                }
-            };
-            findings.push(Finding::warn(CHECK, &subject, what, remedy));
-        }
     }
     let members = || others(messaging).filter(|node| node.member);
+    let single = members().filter(|node| node.links.len() == 1);
+    let single: Vec<String> = single.map(display_name).collect();
+    if !single.is_empty() {
+        let what = "there is one link only: without it the node is lost";
+        let remedy = match has_knet(facts) {
+            true => "'pvecm link add' adds a second one, on a dedicated network",
+            false => {
+                "bond two interfaces: the transport of this cluster has one link (another transport needs a \
+                 restart of corosync on all nodes at once)"
+            }
+        };
+        findings.push(Finding::warn(CHECK, &single.join(", "), what, remedy));
+    }
     let slowest = members().flat_map(|node| node.links.values());
     let slowest = slowest.filter_map(|link| link.latency_ms).reduce(f64::max);
     let is_well = |it: &Finding| it.level < Level::Fail;

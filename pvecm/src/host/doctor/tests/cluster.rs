@@ -120,10 +120,10 @@ fn link_problems_are_found() {
             .flat_map(|node| node.links.values_mut());
         links.for_each(|link| link.latency_ms = None);
     });
-    one(&["warn links n2", "one link only"], |facts| {
-        facts.messaging.as_mut().unwrap().status.nodes[1]
-            .links
-            .remove(&1);
+    one(&["warn links n2 (node 2), n3", "one link only"], |facts| {
+        for node in &mut facts.messaging.as_mut().unwrap().status.nodes {
+            node.links.remove(&1);
+        }
     });
 }
 
