@@ -138,13 +138,25 @@ function go(hash) {
   else location.hash = hash;
 }
 
+/**
+ * A part of the address. One that was typed may have a percent sign that means itself.
+ * @param {string} part
+ */
+function decoded(part) {
+  try {
+    return decodeURIComponent(part);
+  } catch {
+    return part;
+  }
+}
+
 /** Shows the view for the address. */
 function route() {
   const [section = '', ...rest] = location.hash
     .replace(/^#\/?/, '')
     .split('/')
     .filter(Boolean)
-    .map(decodeURIComponent);
+    .map(decoded);
   const views = {
     add: () => addView(),
     create: () => createView(page),
@@ -172,6 +184,8 @@ function show(next) {
   content.replaceChildren(...view.content);
   focusStart(content);
   if (state) showState(state);
+  // A task changes the state, which is not read meanwhile.
+  mark.hidden = view.isQuiet ?? false;
   if (view.isQuiet) stopLooking();
   else look();
 }

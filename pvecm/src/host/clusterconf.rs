@@ -119,11 +119,20 @@ pub(crate) fn write_to(conf: &Path, text: &[u8]) -> CommandResult {
         drop(fs::remove_file(&new));
         let failure = files::failed("write", conf, &error);
         if error.kind() == std::io::ErrorKind::InvalidInput {
-            // The file system can only return an errno; the details are in its log.
-            return failure.context("the cluster file system refuses the new configuration; 'journalctl -u pve-cluster' says why");
+            return failure.context(refusal(conf, text));
         }
         failure
     })
+}
+
+/// Why the cluster file system has refused a configuration: it can only return an errno.
+fn refusal(conf: &Path, text: &[u8]) -> String {
+    let own = fs::read_link(conf.with_file_name("local")).unwrap_or_default();
+    let own = own.file_name().unwrap_or_default().to_string_lossy();
+    match pmxcfs::confwatch::check_here(text, fs::read(conf).ok().as_deref(), &own) {
+        Err(reason) => reason.to_string(),
+        Ok(()) => "the cluster file system refuses the new configuration; 'journalctl -u pve-cluster' says why".to_owned(),
+    }
 }
 
 /// Path of the temporary file.

@@ -9,6 +9,8 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -124,7 +126,17 @@ async fn connection(
     mut ended: watch::Receiver<bool>,
 ) {
     let limits = &server.limits;
-    let greeted = timeout(limits.handshake, greet(server, stream, peer)).await;
+    let greeted = timeout(limits.handshake, async {
+        let mut first = [0];
+        stream.peek(&mut first).await.ok()?;
+        // No record of TLS begins with a letter.
+        if first[0].is_ascii_uppercase() {
+            note(peer, redirect(stream).await);
+            return None;
+        }
+        greet(server, stream, peer).await
+    })
+    .await;
     let Ok(Some((stream, acceptor))) = greeted else {
         return;
     };
@@ -157,6 +169,18 @@ async fn connection(
     if let Ok(result) = timeout(limits.shutdown_grace, served).await {
         note(peer, result);
     }
+}
+
+/// Sends a client of plain HTTP to the page.
+async fn redirect(stream: TcpStream) -> hyper::Result<()> {
+    let service = service_fn(|request: Request<Incoming>| {
+        std::future::ready(Ok::<_, Infallible>(page::to_https(request.headers())))
+    });
+    let mut builder = http1::Builder::new();
+    builder.keep_alive(false).max_buf_size(BUFFER);
+    builder
+        .serve_connection(TokioIo::new(stream), service)
+        .await
 }
 
 /// The TLS handshake.

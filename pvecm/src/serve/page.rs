@@ -7,8 +7,11 @@
 
 use http_body_util::{Either, Full};
 use hyper::body::Bytes;
-use hyper::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION};
-use hyper::{Method, Response, StatusCode, Uri};
+use hyper::header::{
+    CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, LOCATION,
+};
+use hyper::http::uri::Authority;
+use hyper::{HeaderMap, Method, Response, StatusCode, Uri};
 
 use super::answer::Answer;
 
@@ -97,6 +100,25 @@ pub fn again() -> Answer {
     headers.insert(LOCATION, HeaderValue::from_static("/"));
     headers.insert(CONNECTION, HeaderValue::from_static("close"));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    answer
+}
+
+/// The response without TLS. It leads to the page, not to the path: a program that has sent a password
+/// this way must not go on as if all were well.
+pub(super) fn to_https(headers: &HeaderMap) -> Answer {
+    let text = Bytes::from_static(b"This port needs https://\n");
+    let mut answer = Response::new(Either::Left(Full::new(text)));
+    let host = headers
+        .get(HOST)
+        .and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    let location = host.and_then(|host| HeaderValue::try_from(format!("https://{host}/")).ok());
+    *answer.status_mut() = match location {
+        Some(_) => StatusCode::FOUND,
+        None => StatusCode::BAD_REQUEST,
+    };
+    answer
+        .headers_mut()
+        .extend(location.map(|it| (LOCATION, it)));
     answer
 }
 

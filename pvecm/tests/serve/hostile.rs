@@ -90,15 +90,20 @@ fn slow_clients_are_disconnected() {
 }
 
 #[test]
-fn plain_and_outdated_tls_get_nothing() {
+fn plain_http_and_outdated_tls_get_no_data() {
     let api = Api::start();
     let mut plain = api.tcp_from("127.0.0.1");
     plain
         .write_all(b"GET /api2/json/access/ticket HTTP/1.1\r\nHost: x\r\n\r\n")
         .unwrap();
     let mut got = Vec::new();
-    plain.read_to_end(&mut got).ok();
-    assert!(!got.starts_with(b"HTTP"));
+    plain.read_to_end(&mut got).unwrap();
+    let got = String::from_utf8(got).unwrap();
+    assert!(
+        got.starts_with("HTTP/1.1 302") && got.contains("location: https://x/\r\n"),
+        "{got}"
+    );
+    assert!(got.ends_with("\r\n\r\nThis port needs https://\n"), "{got}");
 
     let old = |version| {
         let mut builder = SslConnector::builder(SslMethod::tls_client()).unwrap();
