@@ -101,7 +101,9 @@ impl Disk {
     /// # Errors
     /// If the disk was not filled.
     pub fn free(&self, host: &Host) -> Result<()> {
-        Ok(fs::remove_file(host.path(MOUNTED).join("filler"))?)
+        fs::remove_file(host.path(MOUNTED).join("filler"))?;
+        // Otherwise a power cut brings it back.
+        Ok(File::open(host.path(MOUNTED))?.sync_all()?)
     }
 
     /// Makes the disk hang. Drop the result before the host is powered off: a process that waits for
