@@ -173,6 +173,12 @@ impl Sequence {
                 kind => faults.push(self.fault(kind, &mut free)),
             }
         }
+        // A synchronization waits for a suspended pmxcfs until systemd ends it, and the lab has none.
+        if let [first, second] = &mut *faults
+            && [first.kind, second.kind].contains(&Kind::PausePmxcfs)
+        {
+            second.outlasts_failover = false;
+        }
         faults
     }
 
