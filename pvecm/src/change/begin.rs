@@ -5,6 +5,7 @@
 
 use nix::unistd::geteuid;
 
+use super::join::unfinished::give_back_votes;
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::journal::{self, InterruptedCommand};
@@ -40,8 +41,10 @@ pub(crate) fn node_lock(host: &Host) -> CommandResult<NodeLock> {
 pub fn begin(host: &Host) -> CommandResult<NodeLock> {
     let lock = node_lock(host)?;
     let directory = journal::directory(&host.paths);
-    if let Some(broken) = journal::interrupted(&directory)?.filter(|broken| broken.is_stale) {
-        return Err(CommandError::refused(stale(&broken)));
+    match journal::interrupted(&directory)? {
+        Some(broken) if broken.is_stale => return Err(CommandError::refused(stale(&broken))),
+        Some(_) => give_back_votes(host),
+        None => {}
     }
     if let Some(recovered) = rollback::recover(&directory)? {
         report(host, &recovered)?;

@@ -33,6 +33,10 @@ pub struct Readd {
 /// If this node is an active member of a cluster, a check fails, or a step fails.
 pub fn run(host: &Host, args: &Readd) -> CommandResult {
     need_root()?;
+    // What a killed join has left looks like a membership.
+    if !args.add.dry_run {
+        drop(super::begin(host)?);
+    }
     if !has_cluster(host) {
         return add::again(host, &args.add);
     }

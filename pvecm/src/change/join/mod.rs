@@ -175,7 +175,8 @@ pub fn is_member(
         )));
     }
     if !dry_run && member::is_on_probation(&conf, own) {
-        member::confirm(host, own, 1, &|id, votes| machine.give_votes(id, votes))?;
+        let votes = unfinished::votes(host).unwrap_or(1);
+        member::confirm(host, own, votes, &|id, votes| machine.give_votes(id, votes))?;
     }
     Ok(Some(cluster))
 }
@@ -263,7 +264,8 @@ fn check_cluster(
     let known = facts.nodes.iter().find(|node| node.name == own);
     let replaced = known.filter(|_| (plan.force || plan.again) && !plan.replaces_leftover);
     plan.request.force = replaced.is_some();
-    let votes = plan.request.votes;
+    let asked = unfinished::votes(host).filter(|_| plan.replaces_leftover);
+    let votes = plan.request.votes.or(asked);
     plan.request.votes = votes.or_else(|| replaced.and_then(|node| node.votes));
     Ok(facts)
 }

@@ -216,7 +216,7 @@ impl Join<'_> {
         let Node { host, machine } = self.node;
         let mut request = self.plan.request.clone();
         request.force |= self.has_leftover;
-        unfinished::remember(host, self.facts)?;
+        unfinished::remember_votes(host, self.facts, request.votes)?;
         machine.progress("Request addition of this node");
         self.entry = if self.plan.request.force {
             Entry::Replaced
