@@ -52,7 +52,10 @@ function rounded(node) {
 function summaryOf(state) {
   const { sentence } = condition(state);
   const { votes, summary } = state;
-  const notes = state.notes.map(({ what, remedy }) => `${what}; ${remedy}`);
+  // The summary covers the other kinds.
+  const kinds = ['replication', 'messaging', 'mount', 'qdevice'];
+  const problems = state.health?.problems.filter(({ kind }) => kinds.includes(kind)) ?? [];
+  const notes = problems.map(({ what, remedy }) => `${what}; ${remedy}`);
   const steps = [...notes, ...summary.links, ...summary.possible];
   return [
     element('h1', {}, sentence),
@@ -96,7 +99,7 @@ function choices() {
  * @param {State} state
  */
 function nodeSection(page, state) {
-  const columns = ['Node', 'State', 'ID', 'Votes', 'Address', 'Links'];
+  const columns = ['Node', 'State', 'Files', 'ID', 'Votes', 'Address', 'Links'];
   const head = [...columns.map((name) => element('th', { scope: 'col' }, name)), element('td')];
   return element(
     'section',
@@ -142,6 +145,7 @@ function nodeRow(page, state, node) {
       'State',
       [badge(node.online ? { level: 'ok', text: 'Online' } : { level: 'fail', text: 'Offline' })],
     ],
+    ['Files', filesOf(state.health?.nodes.find(({ id }) => id === node.node_id))],
     ['ID', [node.node_id]],
     ['Votes', [node.votes, node.qdevice ? ` + ${node.qdevice.votes} (${node.qdevice.name})` : '']],
     ['Address', [node.address ?? '–']],
@@ -156,6 +160,35 @@ function nodeRow(page, state, node) {
     ),
     element('td', { class: 'action' }, canRemove ? remove : null),
   );
+}
+
+/**
+ * The state of /etc/pve on a node, with its version or when it was last seen.
+ * @param {import('./state.js').Daemon | undefined} daemon
+ */
+function filesOf(daemon) {
+  if (!daemon) return ['–'];
+  const { version, last_seen: seen } = daemon;
+  const time = new Date((seen ?? 0) * 1000).toLocaleString([], {
+    dateStyle: 'short',
+    timeStyle: 'short',
+  });
+  const detail = seen ? `last seen ${time}` : version && `version ${version}`;
+  return [
+    badge(daemonMark(daemon)),
+    detail ? element('div', {}, element('small', {}, detail)) : '',
+  ];
+}
+
+/**
+ * @param {import('./state.js').Daemon} daemon
+ * @returns {{level: 'ok' | 'warn' | 'fail', text: string}}
+ */
+function daemonMark({ mounted, writable, in_sync: isInSync }) {
+  if (!mounted) return { level: 'fail', text: 'Not connected' };
+  if (writable === false) return { level: 'fail', text: 'Read-only' };
+  if (isInSync === false) return { level: 'warn', text: 'Not in sync' };
+  return { level: 'ok', text: isInSync ? 'In sync' : 'Mounted' };
 }
 
 /**

@@ -9,17 +9,20 @@ import { ApiError, get, Unreachable } from './api.js';
  *   qdevice: {name: string, votes: number, alive: boolean} | null}} ClusterNode
  * @typedef {{quorum: string, missing: string[], links: string[], possible: string[]}} Summary
  * @typedef {{expected: number, total: number, needed: number}} Votes
- * @typedef {{title: string, is_failure: boolean, what: string, remedy: string}} Note
+ * @typedef {{kind: string, node: string, what: string, remedy: string}} Problem
+ * @typedef {{id: number, mounted: boolean, writable: boolean | null, in_sync: boolean | null,
+ *   version: string | null, last_seen: number | null}} Daemon
+ * @typedef {{level: 'ok' | 'warn' | 'fail', title: string, sentence: string, problems: Problem[],
+ *   nodes: Daemon[]}} Health
  * @typedef {object} State
  * @property {string} node Name of this node.
  * @property {string | null} cluster Name of its cluster.
  * @property {string | null} problem Why nothing else is known.
- * @property {boolean} mounted Whether /etc/pve is mounted.
  * @property {boolean} quorate
  * @property {Votes} votes
  * @property {ClusterNode[]} nodes
  * @property {Summary} summary
- * @property {Note[]} notes On replication, such as open conflicts; the most urgent first.
+ * @property {Health | null} health The verdict of 'pvecm status'.
  * @property {{host: string, state: string} | null} device The server with an external vote.
  */
 
@@ -35,12 +38,11 @@ export async function readState(last) {
     node: last?.node ?? location.hostname,
     cluster: last?.cluster ?? null,
     problem: null,
-    mounted: true,
     quorate: false,
     votes: NO_VOTES,
     nodes: [],
     summary: NO_SUMMARY,
-    notes: [],
+    health: null,
     device: null,
   };
   try {
@@ -56,12 +58,11 @@ export async function readState(last) {
       node,
       cluster,
       problem: found.error ?? null,
-      mounted: found.mounted,
       quorate: found.quorum?.quorate ?? false,
       votes: found.votes ?? NO_VOTES,
       nodes: found.nodes ?? [],
       summary: found.words ?? NO_SUMMARY,
-      notes: found.replication?.notes ?? [],
+      health: found.health ?? null,
       device: device.State ? { host: device['QNetd host'], state: device.State } : null,
     };
   } catch (failure) {
@@ -77,36 +78,8 @@ export async function readState(last) {
  * @returns {{level: 'ok' | 'warn' | 'fail' | 'unknown', text: string, sentence: string}}
  */
 export function condition(state) {
-  const { node, cluster, nodes } = state;
-  const offline = nodes.filter((other) => !other.online);
-  const [note] = state.notes;
-  if (note?.is_failure) {
-    return { level: 'fail', text: note.title, sentence: `${node}: ${note.title.toLowerCase()}` };
-  }
-  if (state.problem) return { level: 'fail', text: 'Not available', sentence: state.problem };
-  if (!state.mounted) {
-    return { level: 'fail', text: 'Not mounted', sentence: `/etc/pve is not mounted on ${node}` };
-  }
-  if (!cluster) {
-    return { level: 'unknown', text: 'Standalone', sentence: `${node} is not in a cluster` };
-  }
-  if (!state.quorate) {
-    const isIsolated = nodes.length > 1 && offline.length === nodes.length - 1;
-    return isIsolated
-      ? { level: 'fail', text: 'Isolated', sentence: `${node} is isolated and read-only` }
-      : { level: 'fail', text: 'Read-only', sentence: `${cluster} has no quorum and is read-only` };
-  }
-  if (offline.length > 0) {
-    const names = offline.map((other) => other.name ?? `node ${other.node_id}`).join(', ');
-    const text = offline.length === 1 ? '1 node offline' : `${offline.length} nodes offline`;
-    return { level: 'warn', text, sentence: `${cluster} continues without ${names}` };
-  }
-  if (state.summary.links.length > 0) {
-    return { level: 'warn', text: 'Link problem', sentence: `${cluster} has a link problem` };
-  }
-  if (note) {
-    return { level: 'warn', text: note.title, sentence: `${cluster}: ${note.title.toLowerCase()}` };
-  }
-  const count = nodes.length === 1 ? 'The node' : `All ${nodes.length} nodes`;
-  return { level: 'ok', text: 'Healthy', sentence: `${count} of ${cluster} online` };
+  const { node, health, problem } = state;
+  if (health) return { level: health.level, text: health.title, sentence: health.sentence };
+  if (problem) return { level: 'fail', text: 'Not available', sentence: problem };
+  return { level: 'unknown', text: 'Standalone', sentence: `${node} is not in a cluster` };
 }

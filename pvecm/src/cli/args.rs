@@ -141,6 +141,33 @@ pub enum Command {
     /// that they work while /etc/pve is not mounted. Keys that are added to or removed from one of the
     /// files are added to or removed from the other. The service 'pvecm-ssh-keys' does this all the time.
     SshKeys(SshKeys),
+    /// Report when a problem begins or ends: quorum, nodes, their mounts, links, QDevice.
+    ///
+    /// Starts with the problems that there are, and continues until it is stopped. A problem counts when it
+    /// has lasted for a second.
+    Watch(Watch),
+    /// Print the health of the cluster as metrics for Prometheus, with those of pmxcfs.
+    Metrics(Metrics),
+}
+
+/// `watch`.
+#[derive(Args, Debug)]
+pub struct Watch {
+    /// Command to run after each change (after '--'); its input has the lines, and its environment
+    /// PVECM_HEALTH and PVECM_SUMMARY
+    #[arg(last = true)]
+    pub command: Vec<String>,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    pub output_format: Format,
+}
+
+/// `metrics`.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct Metrics {
+    /// Serve them over HTTP, without a login, for example on 0.0.0.0:9106
+    #[arg(long, value_name = "ADDRESS")]
+    pub listen: Option<std::net::SocketAddr>,
 }
 
 /// A command that shows something.

@@ -184,6 +184,8 @@ pub fn run(cli: &Cli) -> CommandResult {
         Command::Nodes(args) => commands::nodes::run(&Host::this()?, *args),
         Command::Expected(args) => commands::expected::run(&Host::this()?, args),
         Command::Doctor(args) => commands::doctor::run(&Host::this()?, *args),
+        Command::Watch(args) => commands::watch::run(&Host::this()?, args),
+        Command::Metrics(args) => commands::metrics::run(&Host::this()?, *args),
         Command::Readd(args) => change::readd::run(&Host::this()?, args),
         Command::Certs(args) => change::certs::run(&Host::this()?, args),
         // A number is the same in both formats.

@@ -245,7 +245,7 @@ fn released_command_lines_are_still_accepted() {
 }
 
 /// Commands without a result, or with a protocol of their own.
-const SILENT: [&str; 3] = ["mtunnel", "serve", "wait-quorum"];
+const SILENT: [&str; 4] = ["metrics", "mtunnel", "serve", "wait-quorum"];
 
 #[test]
 fn read_commands_support_json() {
@@ -276,7 +276,9 @@ fn read_commands_support_json() {
 }
 
 /// Commands that are read-only, or that start separate commands for changes.
-const READ_ONLY: [&str; 12] = [
+const READ_ONLY: [&str; 14] = [
+    "metrics",
+    "watch",
     "apiver",
     "nodes",
     "status",
@@ -317,4 +319,14 @@ fn join_with_address_leads_to_add() {
     let stop = parsed("join 10.0.0.1").unwrap_err();
     assert!(stop.text.contains("'pvecm add ADDRESS' on the new node"));
     assert!(matches!(command("join"), Command::JoinInfo(_)));
+}
+
+#[test]
+fn new_commands_take_no_abbreviation_away() {
+    assert!(matches!(command("wa"), Command::WaitQuorum(_)));
+    assert!(matches!(command("re 10.0.0.1"), Command::Readd(_)));
+    let Command::Watch(watch) = command("wat -- mail -s alert") else {
+        panic!("not watch");
+    };
+    assert_eq!(watch.command, ["mail", "-s", "alert"]);
 }

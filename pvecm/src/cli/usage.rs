@@ -6,8 +6,8 @@ use clap::{Command, CommandFactory as _, Error};
 use super::Cli;
 
 /// Commands in the order of the list: the external vote, managing the cluster, managing a node, and
-/// those that Proxmox VE does not have.
-const GROUPS: [&[&str]; 4] = [
+/// those that Proxmox VE does not have. Later ones do not take an abbreviation away from earlier groups.
+const GROUPS: [&[&str]; 5] = [
     &["qdevice"],
     &["addnode", "apiver", "create", "delnode"],
     &[
@@ -35,6 +35,7 @@ const GROUPS: [&[&str]; 4] = [
         "undo",
         "wait-quorum",
     ],
+    &["metrics", "watch"],
 ];
 const HELP: &str = "       pvecm help [<extra-args>] [OPTIONS]\n";
 
@@ -51,12 +52,11 @@ pub(super) fn command_of<'a>(all: &'a Command, word: &str) -> Option<&'a Command
     if let Some(exact) = all.find_subcommand(word) {
         return Some(exact);
     }
-    let original: Vec<&str> = GROUPS.iter().take(3).copied().flatten().copied().collect();
-    let every: Vec<&str> = all.get_subcommands().map(Command::get_name).collect();
-    for names in [original, every] {
+    for groups in 3..=GROUPS.len() {
+        let names = GROUPS.iter().take(groups).copied().flatten().copied();
         // 'q' was 'quorum' before there was 'qdevice'.
         let is_meant = |name: &&str| name.starts_with(word) && (*name, word) != ("qdevice", "q");
-        let mut fitting = names.into_iter().filter(is_meant);
+        let mut fitting = names.filter(is_meant);
         if let (Some(name), None) = (fitting.next(), fitting.next()) {
             return all.find_subcommand(name);
         }

@@ -5,6 +5,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -205,6 +206,23 @@ pub fn prune(directory: &Path) -> Vec<PathBuf> {
     copies.truncate(old);
     copies.retain(|copy| fs::remove_file(copy).is_ok());
     copies
+}
+
+/// When the last backup next to a database was made, since 1970.
+pub(crate) fn last_backup(database: &Path) -> Option<Duration> {
+    let backups = pmxcfs::store::backups(database).ok()?;
+    // The directories have what a repair has replaced.
+    let files = backups.iter().filter_map(|path| fs::metadata(path).ok());
+    let files = files.filter(|it| it.is_file() && it.len() > 0);
+    files
+        .filter_map(|it| it.modified().ok()?.duration_since(UNIX_EPOCH).ok())
+        .max()
+}
+
+/// When a database was created, since 1970.
+pub(crate) fn created(database: &Path) -> Option<Duration> {
+    let created = fs::metadata(database).ok()?.created().ok()?;
+    created.duration_since(UNIX_EPOCH).ok()
 }
 
 #[cfg(test)]

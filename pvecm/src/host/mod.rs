@@ -17,6 +17,7 @@
 //! | [`database`] | backups of the database |
 //! | [`remote`], [`info`] | other nodes, over HTTPS and SSH; join information |
 //! | [`network`] | interfaces, names, ports, and whether others are reachable |
+//! | `health` | the verdict on the cluster |
 //! | [`doctor`] | diagnosis of the node and its cluster |
 //! | [`output`], [`question`], [`secret`] | messages to the user, and answers |
 //! | [`name`] | the name of this program in messages |
@@ -29,6 +30,7 @@ pub mod command;
 pub mod database;
 pub mod doctor;
 pub mod files;
+pub(crate) mod health;
 pub mod info;
 pub mod journal;
 pub mod lock;

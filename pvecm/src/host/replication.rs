@@ -6,7 +6,7 @@ use std::time::Duration;
 use corosync_lite::text::one_line;
 use serde::{Deserialize, Serialize};
 
-use super::{Paths, wait};
+use super::{Paths, pve, wait};
 
 /// Written by the daemon; that of Proxmox VE does not write it.
 const FILE: &str = "run/pve-cluster/replication.json";
@@ -16,8 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// What local mode is, and how it ends.
 pub(crate) const LOCAL_MODE: &str =
     "this node is in local mode ('pmxcfs -l'): changes stay here, and are merged when it returns";
-pub(crate) const LEAVE_LOCAL_MODE: &str =
-    "to return, 'kill $(cat /run/pve-cluster.pid)', then 'systemctl start corosync pve-cluster'";
+pub(crate) const LEAVE_LOCAL_MODE: &str = "to return, 'kill $(cat /run/pve-cluster.pid)', then 'systemctl start corosync pve-cluster'; with a \
+     QDevice, start corosync-qdevice too";
 const SEE_LOG: &str = "see 'journalctl -u pve-cluster'";
 
 /// The state of replication on this node.
@@ -38,9 +38,32 @@ pub struct Replication {
     pub(crate) refused: Option<String>,
     /// Why this node accepts no changes.
     pub(crate) read_only: Option<String>,
+    /// The daemons of all nodes.
+    #[serde(skip_serializing)]
+    pub(crate) nodes: Vec<Daemon>,
     /// Open conflicts; none if they cannot be read.
     #[serde(skip_deserializing)]
     pub(crate) conflicts: Option<usize>,
+}
+
+/// The daemon of a node, as that of this node sees it. Older ones and that of Proxmox VE tell nothing
+/// about themselves.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct Daemon {
+    pub name: String,
+    pub id: u32,
+    /// Whether it runs and is connected to this one.
+    pub mounted: bool,
+    pub writable: Option<bool>,
+    pub in_sync: Option<bool>,
+    /// Whether changes do not wait for it any longer.
+    pub left_behind: bool,
+    /// Why it accepts no changes, if not for lack of quorum.
+    pub read_only: Option<String>,
+    pub version: Option<String>,
+    /// When it was last connected, in seconds since 1970; none while it is.
+    pub last_seen: Option<u64>,
 }
 
 /// Something that the admin should know.
@@ -54,20 +77,42 @@ pub(crate) struct Note {
     pub remedy: String,
 }
 
+impl Note {
+    pub(crate) fn new(is_failure: bool, title: &str, what: &str, remedy: &str) -> Self {
+        Self {
+            title: title.to_owned(),
+            is_failure,
+            what: one_line(what).into_owned(),
+            remedy: one_line(remedy).into_owned(),
+        }
+    }
+}
+
 impl Replication {
     /// Reads the daemon's report, and the conflicts if the file system is mounted.
     pub(crate) fn read(paths: &Paths, is_mounted: bool) -> Self {
         let text = fs::read(paths.at(FILE)).unwrap_or_default();
         let is_running = |it: &Self| paths.at(format!("proc/{}", it.pid)).exists();
         let report = serde_json::from_slice(&text).ok().filter(is_running);
-        let mountpoint = paths.pve("");
-        let count = move || pmxcfs::tools::count_conflicts(&mountpoint).ok();
-        Self {
-            conflicts: is_mounted
-                .then(|| wait::with_timeout(TIMEOUT, count)?)
-                .flatten(),
-            ..report.unwrap_or_default()
+        let mut report = report.unwrap_or_default();
+        let paths = paths.clone();
+        let read = move || {
+            let conflicts = pmxcfs::tools::count_conflicts(&paths.pve(""));
+            (conflicts.ok(), pve::members(&paths).unwrap_or_default())
+        };
+        let found = is_mounted.then(|| wait::with_timeout(TIMEOUT, read));
+        let (conflicts, members) = found.flatten().unwrap_or_default();
+        report.conflicts = conflicts;
+        if report.nodes.is_empty() {
+            let daemon = |(name, member): (String, pve::Member)| Daemon {
+                name,
+                id: member.id,
+                mounted: member.online == 1,
+                ..Daemon::default()
+            };
+            report.nodes = members.nodelist.into_iter().map(daemon).collect();
         }
+        report
     }
 
     pub(crate) fn is_local(&self) -> bool {
@@ -78,12 +123,7 @@ impl Replication {
     pub(crate) fn notes(&self) -> Vec<Note> {
         let mut notes = Vec::new();
         let mut add = |is_failure, title: &str, what: &str, remedy: &str| {
-            notes.push(Note {
-                title: title.to_owned(),
-                is_failure,
-                what: one_line(what).into_owned(),
-                remedy: one_line(remedy).into_owned(),
-            });
+            notes.push(Note::new(is_failure, title, what, remedy));
         };
         if self.is_local() {
             add(true, "Local mode", LOCAL_MODE, LEAVE_LOCAL_MODE);

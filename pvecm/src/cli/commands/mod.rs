@@ -5,6 +5,7 @@ mod conf;
 pub mod doctor;
 pub mod expected;
 pub mod join_info;
+pub(super) mod metrics;
 pub mod mtunnel;
 pub mod nextid;
 pub mod nodes;
@@ -14,6 +15,7 @@ pub mod serve;
 pub mod status;
 pub mod token;
 pub mod wait_quorum;
+pub(super) mod watch;
 
 use crate::cluster::version::API_VERSION;
 use crate::error::CommandResult;

@@ -10,8 +10,9 @@ use super::conf::{self, ActiveConf};
 use super::nodes;
 use crate::cli::Status;
 use crate::error::{CommandError, CommandResult, code};
+use crate::host::health::{Health, Kind, Seen, judge};
 use crate::host::output::{Format, notice, show, show_as_is};
-use crate::host::replication::{LEAVE_LOCAL_MODE, LOCAL_MODE, Replication};
+use crate::host::replication::{Daemon, LEAVE_LOCAL_MODE, LOCAL_MODE, Replication};
 use crate::host::state::{self, NoState, State, summary};
 use crate::host::{Host, running, unix_time, wait};
 
@@ -115,6 +116,7 @@ impl View {
         if let Ok((state, nodes)) = &mut asked {
             running::mark_running(state, nodes);
         }
+        let health = health(host, &found, &asked, &replication);
         let mut view = Self {
             text: header,
             complaints: Vec::new(),
@@ -132,18 +134,30 @@ impl View {
                     &host.name,
                     Some(state.node),
                 ));
-                let notes = replication.notes().into_iter();
-                let notes = notes.map(|note| format!("{}; {}", note.what, note.remedy));
+                // The summary has the other kinds; the command itself reports a missing mount.
+                let notes = health.problems.iter().filter(|it| {
+                    it.kind == Kind::Replication
+                        || it.kind == Kind::Mount && (has_words || it.node != host.name.as_str())
+                });
+                let notes = notes.map(|it| format!("{}; {}", it.note.what, it.note.remedy));
                 if has_words {
                     view.words = summary::summarize(state, nodes, Some(&found.conf)).block();
                     view.words += &summary::labelled("Files:", &Vec::from_iter(notes));
+                    view.words += &summary::labelled(
+                        "Nodes:",
+                        &Vec::from_iter(health.nodes.iter().map(described)),
+                    );
+                    view.words +=
+                        &summary::labelled("Health:", std::slice::from_ref(&health.sentence));
                 } else {
                     view.complaints.extend(notes);
                 }
             }
             (Format::Text, Err(_)) => {}
             (Format::Json, _) => {
-                view.text = format!("{:#}\n", document(&found, &asked, &replication));
+                let mut document = document(&found, &asked, &replication);
+                document["health"] = json!(health);
+                view.text = format!("{document:#}\n");
             }
         }
         view.outcome = match asked {
@@ -158,6 +172,41 @@ impl View {
         };
         Ok(view)
     }
+}
+
+fn health(
+    host: &Host,
+    found: &ActiveConf,
+    asked: &Result<(State, Vec<Node>), NoState>,
+    replication: &Replication,
+) -> Health {
+    let ring = asked.as_ref().map_err(NoState::to_string);
+    judge(Seen {
+        node: host.name.as_str(),
+        conf: Some(&found.conf),
+        is_mounted: found.mounted,
+        ring: ring
+            .as_ref()
+            .map(|it| (&it.0, &*it.1))
+            .map_err(String::as_str),
+        replication,
+    })
+}
+
+/// A line on the file system of a node.
+fn described(daemon: &Daemon) -> String {
+    let word =
+        |flag: Option<bool>, yes: &str, no: &str| Some(if flag? { yes } else { no }.to_owned());
+    let last_seen = daemon.last_seen.map(Duration::from_secs).map(state::date);
+    let words = [
+        word(Some(daemon.mounted), "mounted", "not connected"),
+        word(daemon.writable, "writable", "read-only"),
+        word(daemon.in_sync, "in sync", "not in sync"),
+        daemon.version.as_ref().map(|it| format!("version {it}")),
+        last_seen.map(|it| format!("last seen {it}")),
+    ];
+    let words: Vec<String> = words.into_iter().flatten().collect();
+    format!("{}: {}", daemon.name, words.join(", "))
 }
 
 /// Corosync is stopped on purpose in local mode, so the advice on reaching it does not apply.

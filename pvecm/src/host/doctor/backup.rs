@@ -1,27 +1,19 @@
 //! Checks the age of the last backup.
 
-use std::fs;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use super::Finding;
 use super::facts::{Backup, Facts};
+use crate::host::database;
 
 /// The timer runs daily, and may miss one day.
 const AGE_MAX: Duration = Duration::from_secs(50 * 3600);
 
 /// Finds the newest backup next to a database.
 pub(super) fn newest(database: &Path) -> Option<Backup> {
-    let since_1970 = |time: SystemTime| time.duration_since(UNIX_EPOCH).ok();
-    let backups = pmxcfs::store::backups(database).ok()?;
-    // The directories have what a repair has replaced.
-    let files = backups.iter().filter_map(|path| fs::metadata(path).ok());
-    let times = files.filter(|it| it.is_file() && it.len() > 0);
-    let newest = times.filter_map(|it| since_1970(it.modified().ok()?)).max();
-    newest.map(Backup::Made).or_else(|| {
-        let created = fs::metadata(database).ok()?.created().ok()?;
-        since_1970(created).map(Backup::NoneSince)
-    })
+    let made = database::last_backup(database).map(Backup::Made);
+    made.or_else(|| database::created(database).map(Backup::NoneSince))
 }
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {

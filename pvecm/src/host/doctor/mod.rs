@@ -38,6 +38,7 @@ pub use gather::{gather, interfaces};
 
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
+use crate::host::health::Health;
 
 /// Severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -149,7 +150,7 @@ pub fn refuse_storage_network(host: &Host, addresses: &[IpAddr]) -> CommandResul
 /// Runs all checks.
 #[must_use]
 pub fn examine(facts: &Facts) -> Vec<Finding> {
-    let checks: [fn(&Facts) -> Vec<Finding>; 21] = [
+    let checks: [fn(&Facts) -> Vec<Finding>; 22] = [
         node::mount,
         replication::check,
         node::names,
@@ -167,6 +168,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
         cluster::quorum,
         qdevice::check,
         cluster::members,
+        replication::daemons,
         cluster::links,
         cluster::packets,
         cluster::networks,
@@ -180,6 +182,7 @@ pub fn examine(facts: &Facts) -> Vec<Finding> {
 pub struct Report {
     node: String,
     cluster: Option<String>,
+    health: Health,
     findings: Vec<Finding>,
 }
 
@@ -191,6 +194,7 @@ impl Report {
         Self {
             node: facts.node.clone(),
             cluster: conf.and_then(|conf| conf.cluster_name().map(str::to_owned)),
+            health: facts.health(),
             findings,
         }
     }
@@ -213,6 +217,7 @@ impl Report {
             "node": self.node,
             "cluster": self.cluster,
             "healthy": self.is_healthy(),
+            "health": self.health,
             "summary": {
                 "ok": self.count(Level::Ok),
                 "warn": self.count(Level::Warn),
@@ -246,9 +251,10 @@ impl fmt::Display for Report {
                 writeln!(f, "{:<8} {:<13} -> {remedy}", "", "")?;
             }
         }
+        writeln!(f, "\nHealth: {}", one_line(&self.health.sentence))?;
         writeln!(
             f,
-            "\n{} ok, {} warnings, {} failures, {} not checked",
+            "{} ok, {} warnings, {} failures, {} not checked",
             self.count(Level::Ok),
             self.count(Level::Warn),
             self.count(Level::Fail),

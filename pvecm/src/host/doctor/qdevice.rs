@@ -5,6 +5,7 @@ use corosync_lite::text::ShellCommand;
 use super::facts::QDevice;
 use super::{Facts, Finding};
 use crate::cluster::conf::Device;
+use crate::host::health::Kind;
 use crate::host::state::{Member, State, flags, summary};
 
 const CHECK: &str = "qdevice";
@@ -32,10 +33,17 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
             findings.push(Finding::warn(CHECK, &facts.node, what, remedy));
         }
         None if findings.is_empty() => {
-            let what = "the server responds, and this node has its vote";
-            findings.push(Finding::ok(CHECK, &device.host, what));
+            let problems = facts.health().problems.into_iter();
+            let problems = problems.filter(|it| it.kind == Kind::Qdevice);
+            findings.extend(
+                problems.map(|it| Finding::warn(CHECK, &it.node, it.note.what, it.note.remedy)),
+            );
         }
         _ => {}
+    }
+    if findings.is_empty() {
+        let what = "the server responds, and this node has its vote";
+        findings.push(Finding::ok(CHECK, &device.host, what));
     }
     findings
 }

@@ -20,7 +20,7 @@ pub mod summary;
 mod sys;
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::net::IpAddr;
 

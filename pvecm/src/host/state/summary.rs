@@ -4,7 +4,7 @@
 use corosync_lite::status::{Link, Node};
 use serde::Serialize;
 
-use super::{State, display_name, expected, flags};
+use super::{Member, State, display_name, expected, flags};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 
 /// Latency above which a cluster starts to suffer, in milliseconds.
@@ -32,15 +32,7 @@ pub struct Summary {
 /// the cluster's configuration, if known.
 #[must_use]
 pub fn summarize(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -> Summary {
-    // Corosync may still know a node that was just removed.
-    let entries = conf.map(ClusterConf::nodes).unwrap_or_default();
-    let is_other = |entry: &NodeEntry, node: &Node| entry.id.is_some_and(|id| id != node.id);
-    let is_removed =
-        |node: &Node| !entries.is_empty() && entries.iter().all(|entry| is_other(entry, node));
-    let missing = nodes
-        .iter()
-        .filter(|node| !is_here(state, node) && !is_removed(node));
-    let missing: Vec<&Node> = missing.collect();
+    let missing = offline(state, nodes, conf);
     let links = nodes.iter().flat_map(|node| {
         let troubled = node.links.iter();
         troubled.filter_map(move |(number, link)| link_problem(node, *number, link))
@@ -51,6 +43,23 @@ pub fn summarize(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -> S
         links: links.collect(),
         possible: next_steps(state, nodes, &missing, conf),
     }
+}
+
+/// The configured nodes that are not in the ring.
+pub(crate) fn offline<'a>(
+    state: &State,
+    nodes: &'a [Node],
+    conf: Option<&ClusterConf>,
+) -> Vec<&'a Node> {
+    // Corosync may still know a node that was just removed.
+    let entries = conf.map(ClusterConf::nodes).unwrap_or_default();
+    let is_other = |entry: &NodeEntry, node: &Node| entry.id.is_some_and(|id| id != node.id);
+    let is_removed =
+        |node: &Node| !entries.is_empty() && entries.iter().all(|entry| is_other(entry, node));
+    let missing = nodes.iter();
+    missing
+        .filter(|node| !is_here(state, node) && !is_removed(node))
+        .collect()
 }
 
 impl Summary {
@@ -115,7 +124,7 @@ fn is_waiting(state: &State) -> bool {
 }
 
 /// The problem of a link, if there is one.
-fn link_problem(node: &Node, number: u8, link: &Link) -> Option<String> {
+pub(crate) fn link_problem(node: &Node, number: u8, link: &Link) -> Option<String> {
     let to = display_name(node);
     if !link.up {
         let others = node.links.values().any(|link| link.up);
@@ -128,6 +137,12 @@ fn link_problem(node: &Node, number: u8, link: &Link) -> Option<String> {
         };
         return Some(format!(
             "link {number} to {to} at {} is down{rest}",
+            link.to
+        ));
+    }
+    if let Some(percent) = link.loss_percent {
+        return Some(format!(
+            "link {number} to {to} at {} loses {percent} % of its pings",
             link.to
         ));
     }
@@ -170,7 +185,7 @@ fn next_steps(
     }
     let mut lines = Vec::from_iter(silent_device(state, conf));
     if state.quorate {
-        lines.extend(spare(state, nodes));
+        lines.extend(spare(state, nodes, conf));
         let risk = fragile_pair(state, nodes, conf);
         lines.extend(risk.map(|(risk, remedy)| format!("{risk}: {remedy}")));
     } else if missing.is_empty() {
@@ -185,6 +200,23 @@ fn next_steps(
 fn has_device(state: &State, conf: Option<&ClusterConf>) -> bool {
     let is_registered = state.votes.flags & flags::DEVICE_REGISTERED != 0;
     is_registered || conf.is_some_and(ClusterConf::has_device)
+}
+
+/// IDs of the members to which a configured QDevice gives no vote.
+pub(crate) fn without_device_vote(
+    state: &State,
+    conf: Option<&ClusterConf>,
+) -> impl Iterator<Item = u32> {
+    let has_device = has_device(state, conf);
+    let lacks_vote = move |member: &&Member| {
+        let info = member.info.as_ref();
+        has_device && info.is_some_and(|info| info.flags & flags::DEVICE_CAST_VOTE == 0)
+    };
+    state
+        .members
+        .iter()
+        .filter(lacks_vote)
+        .map(|member| member.id)
 }
 
 /// Advice for a QDevice whose vote this node does not have.
@@ -261,9 +293,19 @@ fn steps_to_quorum(state: &State, nodes: &[Node], missing: &[&Node]) -> Vec<Stri
 }
 
 /// How many further failures the cluster survives.
-fn spare(state: &State, nodes: &[Node]) -> Option<String> {
+fn spare(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -> Option<String> {
     let counted = &state.votes;
-    let spare = counted.total.saturating_sub(counted.needed);
+    // The vote of a QDevice is of no use if the node that lacks it is the one that is left.
+    let present = match without_device_vote(state, conf).next() {
+        Some(_) => state
+            .members
+            .iter()
+            .flat_map(|it| &it.info)
+            .map(|it| it.votes)
+            .fold(0, u32::saturating_add),
+        None => counted.total,
+    };
+    let spare = present.saturating_sub(counted.needed);
     if nodes.len() <= 1 {
         None
     } else if counted.flags & flags::TWO_NODE != 0 {

@@ -20,7 +20,7 @@ fn member(id: u32, flags: u32) -> Member {
 }
 
 /// The state of node 1 in a cluster with `expected` votes and these members.
-pub(in crate::host::state) fn state(expected: u32, members: &[u32], quorate: bool) -> State {
+pub(in crate::host) fn state(expected: u32, members: &[u32], quorate: bool) -> State {
     let set = if quorate { flags::QUORATE } else { 0 };
     let total = u32::try_from(members.len()).unwrap();
     State {
@@ -46,7 +46,7 @@ fn summarize(state: &State, nodes: &[Node]) -> Summary {
 
 /// `count` configured nodes with two links to each of the others; the links to the nodes in `down`
 /// are down.
-pub(in crate::host::state) fn nodes(count: u32, down: &[u32]) -> Vec<Node> {
+pub(in crate::host) fn nodes(count: u32, down: &[u32]) -> Vec<Node> {
     let node = |id| {
         let link = |number| Link {
             up: !down.contains(&id),

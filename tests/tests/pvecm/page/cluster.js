@@ -118,15 +118,27 @@ async function create([first, second, third]) {
   await edit(member);
 }
 
-/** A note on replication becomes the heading, until it is gone. */
+/** Fails if the page is wider than a phone. */
+async function fitsPhone(page) {
+  const usual = page.viewportSize();
+  await page.setViewportSize({ width: 360, height: 640 });
+  const width = await page.evaluate(() => document.documentElement.scrollWidth);
+  if (width > 360) throw new Error(`${page.url()} is ${width} pixels wide`);
+  await page.setViewportSize(usual);
+}
+
+/** The verdict becomes the heading. */
 async function notes(page) {
-  const note = { title: '1 open conflict', is_failure: false, what: 'what', remedy: 'remedy' };
+  const problems = [{ kind: 'replication', node: 'n1', what: 'what', remedy: 'remedy' }];
+  const verdict = { level: 'warn', title: '1 open conflict', sentence: 'lab: 1 open conflict' };
   // Only the browser has accepted the certificate.
   const json = await page.evaluate(async () => (await fetch('/api2/json/pvecm/status')).json());
-  json.data.replication.notes.push(note);
+  Object.assign(json.data.health, verdict, { problems });
+  for (const node of json.data.nodes) node.name += 'x'.repeat(60);
   const restore = await pretend(page, '/pvecm/status', json);
   await heading(page, 'lab: 1 open conflict');
   await page.getByText('what; remedy').waitFor();
+  await fitsPhone(page);
   await restore();
   await heading(page, 'All 3 nodes of lab online');
 }
@@ -182,7 +194,14 @@ async function undo(page) {
       async ([method, params]) => (await import('./api.js'))[method]('/pvecm/files', params),
       [method, params],
     );
+  await page.evaluate(async (path) => {
+    await (await import('./api.js')).post('/pvecm/files', { path });
+    location.hash = '#/files/50%';
+  }, 'x'.repeat(100));
+  await heading(page, '50%');
   await page.getByRole('link', { name: 'Files' }).click();
+  await page.getByRole('link', { name: 'xxxx' }).waitFor();
+  await fitsPhone(page);
   await button(page, 'New file');
   await page.getByLabel('Name').fill('draft');
   await page.getByLabel('Name').press('Enter');
@@ -229,6 +248,7 @@ async function join(address, name, invitation, confirm) {
   await page.getByLabel('Join information or one-time token').fill(invitation);
   await confirm(page);
   await heading(page, `${name} has joined`);
+  if (await page.getByText('Standalone').isVisible()) throw new Error('the state is outdated');
   await button(page, 'Log in again');
   await accept(page);
   await heading(page, 'nodes of lab online');

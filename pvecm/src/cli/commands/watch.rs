@@ -1,0 +1,176 @@
+//! `watch`: reports when a problem of the cluster begins or ends.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Seek as _, Write as _};
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
+
+use corosync_lite::text::{ShellCommand, printable};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use serde_json::json;
+
+use crate::change::need_root;
+use crate::cli::Watch;
+use crate::error::{CommandError, CommandResult};
+use crate::host::health::monitor::Monitor;
+use crate::host::health::{Health, Kind, Problem};
+use crate::host::output::{Format, notice, show_as_is};
+use crate::host::{Host, unix_time, wait};
+
+/// Time between two looks. Corosync announces changes of quorum, but not those of links.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Problems by kind, node and title.
+type Problems = BTreeMap<(Kind, String, String), Problem>;
+
+/// Follows the problems. One begins or ends when two looks in a row say so: a ring that forms again is
+/// no news.
+#[derive(Debug, Default)]
+struct Follower {
+    open: Problems,
+    last: Option<Problems>,
+}
+
+impl Follower {
+    /// The problems that have begun (`true`) or ended.
+    fn follow(&mut self, problems: &[Problem]) -> Vec<(bool, Problem)> {
+        let keyed = |it: &Problem| {
+            (
+                (it.kind, it.node.clone(), it.note.title.clone()),
+                it.clone(),
+            )
+        };
+        let now: Problems = problems.iter().map(keyed).collect();
+        let last = self.last.take().unwrap_or_else(|| now.clone());
+        // While this node cannot look, nothing is known to have ended.
+        let is_blind = now
+            .values()
+            .chain(last.values())
+            .any(|it| it.note.is_failure && it.kind != Kind::Quorum);
+        let mut changes = Vec::new();
+        self.open.retain(|key, problem| {
+            let lasts = now.contains_key(key)
+                || last.contains_key(key)
+                || is_blind && !problem.note.is_failure;
+            changes.extend((!lasts).then(|| (false, problem.clone())));
+            lasts
+        });
+        for (key, problem) in now.iter().filter(|(key, _)| last.contains_key(key)) {
+            if self.open.insert(key.clone(), problem.clone()).is_none() {
+                changes.push((true, problem.clone()));
+            }
+        }
+        self.last = Some(now);
+        changes
+    }
+}
+
+/// Watches until the process is ended.
+pub(crate) fn run(host: &Host, args: &Watch) -> CommandResult {
+    need_root()?;
+    let (mut monitor, mut follower) = (Monitor::new(host, false), Follower::default());
+    loop {
+        let health = monitor.look().health;
+        let changes = follower.follow(&health.problems);
+        let lines = changes.iter().map(|it| line(args.output_format, it));
+        let text: String = lines.collect();
+        match args.command.split_first() {
+            _ if text.is_empty() => {}
+            Some((program, args)) => tell(program, args, &health, &text)?,
+            None => show_as_is(&text)?,
+        }
+        wait::pause(INTERVAL);
+    }
+}
+
+fn line(format: Format, (has_begun, problem): &(bool, Problem)) -> String {
+    let event = if *has_begun { "problem" } else { "resolved" };
+    let Problem { kind, node, note } = problem;
+    if format == Format::Json {
+        let mut value = json!(problem);
+        (value["event"], value["time"]) = (event.into(), unix_time().as_secs().into());
+        return format!("{value}\n");
+    }
+    let kind: &str = (*kind).into();
+    let remedy = if *has_begun {
+        format!("; {}", note.remedy)
+    } else {
+        String::new()
+    };
+    printable(&format!("{event} {kind} {node}: {}{remedy}\n", note.what)).into_owned()
+}
+
+/// Runs the user's command with the changes as its input.
+fn tell(program: &str, args: &[String], health: &Health, text: &str) -> CommandResult {
+    let run = || -> io::Result<ExitStatus> {
+        let mut input = File::from(memfd_create("changes", MFdFlags::MFD_CLOEXEC)?);
+        input.write_all(text.as_bytes())?;
+        input.rewind()?;
+        let mut command = Command::new(program);
+        command.env(
+            "PVECM_HEALTH",
+            json!(health.level).as_str().unwrap_or_default(),
+        );
+        command.env("PVECM_SUMMARY", &health.sentence);
+        command.args(args).stdin(input).status()
+    };
+    let shown = ShellCommand::program(program);
+    let status =
+        run().map_err(|error| CommandError::failed(format!("cannot run {shown}: {error}")))?;
+    if !status.success() {
+        notice(&format!(
+            "warning: {shown} failed ({status}) for:\n{}",
+            text.trim_end()
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::replication::Note;
+
+    #[test]
+    fn problem_counts_after_two_looks() {
+        let problem = |kind, is_failure| Problem {
+            kind,
+            node: "n2".to_owned(),
+            note: Note::new(is_failure, "title", "what", "remedy"),
+        };
+        let (offline, blind) = (
+            [problem(Kind::Node, false)],
+            [problem(Kind::Messaging, true)],
+        );
+        let mut follower = Follower::default();
+        let looks: [&[Problem]; 11] = [
+            &offline,
+            &[],
+            &offline,
+            &[],
+            &[],
+            &offline,
+            &offline,
+            &blind,
+            &blind,
+            &[],
+            &[],
+        ];
+        let told = looks.map(|look| {
+            let changes = follower.follow(look);
+            let lines = changes.iter().map(|it| line(Format::Text, it));
+            lines.collect::<String>()
+        });
+        let begins = "problem node n2: what; remedy\n";
+        let ends = "resolved node n2: what\n";
+        let (lost, back) = (
+            "problem messaging n2: what; remedy\n",
+            "resolved messaging n2: what\nresolved node n2: what\n",
+        );
+        assert_eq!(
+            told,
+            [begins, "", "", "", ends, "", begins, "", lost, "", back]
+        );
+    }
+}

@@ -1,0 +1,298 @@
+//! Judges what a node sees of its cluster.
+
+use corosync_lite::status::Node;
+use serde::Serialize;
+
+use crate::cluster::conf::ClusterConf;
+use crate::host::replication::{Daemon, Note, Replication};
+use crate::host::state::{State, summary};
+
+/// What the verdict rests on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seen<'a> {
+    /// Name of this node.
+    pub node: &'a str,
+    /// None on a standalone node.
+    pub conf: Option<&'a ClusterConf>,
+    /// Whether `/etc/pve` answers.
+    pub is_mounted: bool,
+    /// The quorum and all nodes, or why Corosync does not tell.
+    pub ring: Result<(&'a State, &'a [Node]), &'a str>,
+    pub replication: &'a Replication,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Level {
+    Ok,
+    /// This node works, but something is missing.
+    Warn,
+    /// This node does not work as a member.
+    Fail,
+}
+
+/// What a problem is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(into = "&str")]
+pub(crate) enum Kind {
+    Replication,
+    Messaging,
+    Mount,
+    Quorum,
+    Node,
+    Qdevice,
+    Link,
+}
+
+impl From<Kind> for &str {
+    fn from(kind: Kind) -> Self {
+        match kind {
+            Kind::Replication => "replication",
+            Kind::Messaging => "messaging",
+            Kind::Mount => "mount",
+            Kind::Quorum => "quorum",
+            Kind::Node => "node",
+            Kind::Qdevice => "qdevice",
+            Kind::Link => "link",
+        }
+    }
+}
+
+/// Something that is wrong. Kind, node and title stay the same for as long as it lasts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Problem {
+    pub kind: Kind,
+    pub node: String,
+    #[serde(flatten)]
+    pub note: Note,
+}
+
+/// The verdict.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Health {
+    pub level: Level,
+    /// A few words on the first problem.
+    pub title: String,
+    pub sentence: String,
+    /// The most urgent first.
+    pub problems: Vec<Problem>,
+    /// The file system of each node.
+    pub nodes: Vec<Daemon>,
+}
+
+pub(crate) fn judge(seen: Seen<'_>) -> Health {
+    let notes = seen.replication.notes().into_iter();
+    let mut problems: Vec<Problem> = notes
+        .map(|note| Problem {
+            kind: Kind::Replication,
+            node: seen.node.to_owned(),
+            note,
+        })
+        .collect();
+    problems.extend(of_this_node(seen));
+    if let (Some(_), Ok((state, nodes))) = (seen.conf, seen.ring) {
+        problems.extend(of_nodes(seen, state, nodes));
+        problems.extend(of_device(seen, state));
+        problems.extend(of_links(nodes));
+    }
+    // Notes that are no failure, such as conflicts, can wait longest.
+    problems.sort_by_key(|it| match (it.note.is_failure, it.kind) {
+        (true, kind) => (0, kind),
+        (false, Kind::Replication) => (3, it.kind),
+        (false, Kind::Node) => (1, it.kind),
+        (false, kind) => (2, kind),
+    });
+    let (title, sentence) = headline(seen, &problems);
+    Health {
+        level: problems
+            .first()
+            .map_or(Level::Ok, |it| match it.note.is_failure {
+                true => Level::Fail,
+                false => Level::Warn,
+            }),
+        title,
+        sentence,
+        problems,
+        nodes: seen.replication.nodes.clone(),
+    }
+}
+
+fn warning(kind: Kind, node: &str, title: &str, what: String, remedy: &str) -> Problem {
+    let note = Note::new(false, title, &what, remedy);
+    let node = node.to_owned();
+    Problem { kind, node, note }
+}
+
+fn of_this_node(seen: Seen<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let mut fail = |kind, title, what: &str, remedy: &str| {
+        let (node, note) = (seen.node.to_owned(), Note::new(true, title, what, remedy));
+        problems.push(Problem { kind, node, note });
+    };
+    if !seen.is_mounted {
+        let what = format!("/etc/pve is not mounted on {}", seen.node);
+        fail(
+            Kind::Mount,
+            "Not mounted",
+            &what,
+            "'systemctl restart pve-cluster'",
+        );
+    }
+    match seen.ring {
+        _ if seen.conf.is_none() || seen.replication.is_local() => {}
+        Err(why) => fail(
+            Kind::Messaging,
+            "No messaging",
+            why,
+            "'systemctl start corosync'",
+        ),
+        Ok((state, nodes)) if !state.quorate => {
+            let is_isolated = nodes.len() > 1 && state.members.len() == 1;
+            let title = if is_isolated { ISOLATED } else { "Read-only" };
+            let summary = summary::summarize(state, nodes, seen.conf);
+            fail(
+                Kind::Quorum,
+                title,
+                &summary.quorum,
+                &summary.possible.join("; or "),
+            );
+        }
+        Ok(_) => {}
+    }
+    problems
+}
+
+const ISOLATED: &str = "Isolated";
+
+/// The name of a node in verdicts and metrics.
+pub(super) fn name_of(node: &Node) -> String {
+    node.name
+        .clone()
+        .unwrap_or_else(|| format!("node {}", node.id))
+}
+
+fn of_nodes(seen: Seen<'_>, state: &State, nodes: &[Node]) -> Vec<Problem> {
+    let offline = summary::offline(state, nodes, seen.conf)
+        .into_iter()
+        .map(|node| {
+            let name = name_of(node);
+            let what = format!("{name} is offline");
+            warning(
+                Kind::Node,
+                &name,
+                "Offline",
+                what,
+                "start it, or repair its links",
+            )
+        });
+    // Without quorum, all are read-only for that reason.
+    let is_member = |it: &&Daemon| state.members.iter().any(|member| member.id == it.id);
+    let daemons = seen.replication.nodes.iter().filter(|_| state.quorate);
+    let of_daemons = daemons
+        .filter(is_member)
+        .filter_map(|it| of_daemon(it, it.id == state.node));
+    offline.chain(of_daemons).collect()
+}
+
+fn of_daemon(daemon: &Daemon, is_own: bool) -> Option<Problem> {
+    const SEE_LOG: &str = "see 'journalctl -u pve-cluster' on that node";
+    let name = &daemon.name;
+    let (title, what, remedy) = if let Some(why) = &daemon.read_only {
+        // That of this node is among the notes.
+        (!is_own).then(|| {
+            (
+                "Node read-only",
+                format!("/etc/pve is read-only on {name}: {why}"),
+                SEE_LOG,
+            )
+        })?
+    } else if !daemon.mounted && !is_own {
+        let what = format!("pve-cluster is not running on {name}");
+        (
+            "Node not mounted",
+            what,
+            "on that node: 'systemctl restart pve-cluster'",
+        )
+    } else if daemon.left_behind {
+        (
+            "Node behind",
+            format!("{name} does not keep up with the changes"),
+            SEE_LOG,
+        )
+    } else if is_own && (!daemon.mounted || daemon.in_sync == Some(false)) {
+        let remedy = "if that lasts, 'journalctl -u pve-cluster' names the node that it waits for";
+        (
+            "Synchronizing",
+            format!("{name} is synchronizing, and changes wait"),
+            remedy,
+        )
+    } else {
+        return None;
+    };
+    Some(warning(Kind::Mount, name, title, what, remedy))
+}
+
+fn of_device(seen: Seen<'_>, state: &State) -> Vec<Problem> {
+    let entries = seen.conf.map(ClusterConf::nodes).unwrap_or_default();
+    let problem = |id: u32| {
+        let entry = entries.iter().find(|entry| entry.id == Some(id));
+        let name = entry.map_or_else(|| format!("node {id}"), |entry| entry.name.clone());
+        let what = format!("{name} does not have the vote of the QDevice");
+        let remedy = "on that node, 'pvecm qdevice status' shows why";
+        warning(Kind::Qdevice, &name, "No QDevice vote", what, remedy)
+    };
+    summary::without_device_vote(state, seen.conf)
+        .map(problem)
+        .collect()
+}
+
+/// Links to offline nodes are no problems of their own.
+fn of_links(nodes: &[Node]) -> Vec<Problem> {
+    let members = nodes.iter().filter(|node| node.member);
+    let links = members.flat_map(|node| node.links.iter().map(move |link| (node, link)));
+    links
+        .filter_map(|(node, (number, link))| {
+            let what = summary::link_problem(node, *number, link)?;
+            let title = format!("Link {number} {}", if link.up { "poor" } else { "down" });
+            let remedy = "'pvecm doctor' says what to check";
+            Some(warning(Kind::Link, &name_of(node), &title, what, remedy))
+        })
+        .collect()
+}
+
+/// Title and sentence of the verdict.
+fn headline(seen: Seen<'_>, problems: &[Problem]) -> (String, String) {
+    let node = seen.node;
+    let cluster = seen
+        .conf
+        .and_then(ClusterConf::cluster_name)
+        .unwrap_or("the cluster");
+    let Some(Problem { kind, note, .. }) = problems.first() else {
+        let (title, sentence) = match seen.conf.map(|conf| conf.nodes().len()) {
+            None => ("Standalone", format!("{node} is not in a cluster")),
+            Some(1) => ("Healthy", format!("The node of {cluster} online")),
+            Some(count) => ("Healthy", format!("All {count} nodes of {cluster} online")),
+        };
+        return (title.to_owned(), sentence);
+    };
+    let alike = problems.iter().filter(|it| it.kind == *kind);
+    let names: Vec<&str> = alike.map(|it| it.node.as_str()).collect();
+    let title = match (kind, names.len()) {
+        (Kind::Node, 1) => "1 node offline".to_owned(),
+        (Kind::Node, count) => format!("{count} nodes offline"),
+        (Kind::Link, _) => "Link problem".to_owned(),
+        _ => note.title.clone(),
+    };
+    let sentence = match kind {
+        Kind::Replication if note.is_failure => format!("{node}: {}", title.to_lowercase()),
+        Kind::Replication => format!("{cluster}: {}", title.to_lowercase()),
+        Kind::Messaging => format!("Corosync does not answer on {node}"),
+        Kind::Mount => note.what.split(": ").next().unwrap_or_default().to_owned(),
+        Kind::Quorum if title == ISOLATED => format!("{node} is isolated and read-only"),
+        Kind::Quorum => format!("{cluster} has no quorum and is read-only"),
+        Kind::Node => format!("{cluster} continues without {}", names.join(", ")),
+        Kind::Qdevice => format!("The QDevice gives no vote to {}", names.join(", ")),
+        Kind::Link => format!("{cluster} has a link problem"),
+    };
+    (title, sentence)
+}

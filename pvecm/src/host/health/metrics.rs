@@ -1,0 +1,231 @@
+//! The verdict, and the facts behind it, as text for Prometheus. What is unknown has no sample.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io::{Read as _, Write as _};
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use nix::sys::statvfs::{Statvfs, statvfs};
+
+use super::judge::{Level, name_of};
+use super::monitor::Look;
+use crate::host::state::summary;
+use crate::host::{Paths, database, unix_time};
+
+/// Time limit for the metrics of the daemon.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// All metrics, without their prefix `pvecm_`.
+pub(super) const GAUGES: [(&str, &str); 21] = [
+    (
+        "health",
+        "0 if all is well, 1 with a warning, 2 if this node does not work as a member",
+    ),
+    ("problem", "1 for each problem"),
+    ("quorate", "Whether this node has quorum"),
+    ("votes", "Votes that are expected, present and needed"),
+    ("nodes_expected", "Nodes in the configuration"),
+    ("node_online", "Whether a node is in the ring"),
+    ("node_mounted", "Whether pmxcfs on a node is connected"),
+    ("node_writable", "Whether a node accepts changes"),
+    ("node_in_sync", "Whether a node keeps up with the changes"),
+    ("node_info", "Version of pmxcfs on a node"),
+    (
+        "node_last_seen_timestamp_seconds",
+        "When pmxcfs on a node was last connected",
+    ),
+    ("link_up", "Whether a link to a node works"),
+    ("link_latency_seconds", "Latency of a link to a node"),
+    (
+        "qdevice_vote",
+        "Whether a member has the vote of the QDevice",
+    ),
+    ("disk_free_bytes", "Free space on the disk of the database"),
+    ("disk_size_bytes", "Size of the disk of the database"),
+    ("tree_free_bytes", "Free space in /etc/pve"),
+    ("tree_size_bytes", "Size limit of /etc/pve"),
+    (
+        "certificate_remaining_seconds",
+        "Time until a certificate expires, in whole days",
+    ),
+    ("conflicts", "Open conflicts"),
+    (
+        "backup_age_seconds",
+        "Age of the last backup, or of the database if there is none",
+    ),
+];
+
+/// Samples by metric and labels.
+#[derive(Default)]
+struct Samples(BTreeMap<&'static str, BTreeMap<String, String>>);
+
+impl Samples {
+    fn add(&mut self, name: &'static str, labels: &[(&str, &str)], value: impl Display) {
+        let label = |(label, text): &(&str, &str)| {
+            let text = text
+                .replace('\\', r"\\")
+                .replace('"', "\\\"")
+                .replace('\n', r"\n");
+            format!("{label}=\"{text}\"")
+        };
+        let labels = match labels {
+            [] => String::new(),
+            _ => format!(
+                "{{{}}}",
+                labels.iter().map(label).collect::<Vec<_>>().join(",")
+            ),
+        };
+        self.0
+            .entry(name)
+            .or_default()
+            .insert(labels, value.to_string());
+    }
+
+    fn flag(&mut self, name: &'static str, node: &str, flag: Option<bool>) {
+        if let Some(flag) = flag {
+            self.add(name, &[("node", node)], u8::from(flag));
+        }
+    }
+
+    fn space(&mut self, [free, size]: [&'static str; 2], found: Option<Statvfs>) {
+        if let Some(it) = found {
+            self.add(
+                free,
+                &[],
+                it.blocks_available().saturating_mul(it.fragment_size()),
+            );
+            self.add(size, &[], it.blocks().saturating_mul(it.fragment_size()));
+        }
+    }
+
+    fn text(&self) -> String {
+        let mut text = String::new();
+        for (name, help) in GAUGES {
+            let Some(samples) = self.0.get(name) else {
+                continue;
+            };
+            text += &format!("# HELP pvecm_{name} {help}.\n# TYPE pvecm_{name} gauge\n");
+            for (labels, value) in samples {
+                text += &format!("pvecm_{name}{labels} {value}\n");
+            }
+        }
+        text
+    }
+}
+
+/// The metrics of a look, followed by those of `pmxcfs` if it answers.
+pub(crate) fn text(paths: &Paths, look: &Look) -> String {
+    let mut samples = Samples::default();
+    of_health(&mut samples, look);
+    of_ring(&mut samples, look);
+    of_files(&mut samples, paths, look);
+    samples.text() + &of_daemon(paths).unwrap_or_default()
+}
+
+fn of_health(samples: &mut Samples, look: &Look) {
+    let level = match look.health.level {
+        Level::Ok => 0,
+        Level::Warn => 1,
+        Level::Fail => 2,
+    };
+    samples.add("health", &[], level);
+    for it in &look.health.problems {
+        samples.add(
+            "problem",
+            &[("kind", it.kind.into()), ("node", &it.node)],
+            1,
+        );
+    }
+    for it in &look.health.nodes {
+        let node = ("node", it.name.as_str());
+        samples.flag("node_mounted", &it.name, Some(it.mounted));
+        samples.flag("node_writable", &it.name, it.writable);
+        samples.flag("node_in_sync", &it.name, it.in_sync);
+        if let Some(version) = &it.version {
+            samples.add("node_info", &[node, ("version", version)], 1);
+        }
+        if let Some(time) = it.mounted.then(|| unix_time().as_secs()).or(it.last_seen) {
+            samples.add("node_last_seen_timestamp_seconds", &[node], time);
+        }
+    }
+}
+
+fn of_ring(samples: &mut Samples, look: &Look) {
+    let Some(conf) = &look.conf else {
+        return;
+    };
+    samples.add("nodes_expected", &[], conf.nodes().len());
+    let is_quorate = look.ring.as_ref().is_some_and(|(state, _)| state.quorate);
+    samples.add("quorate", &[], u8::from(is_quorate));
+    let Some((state, nodes)) = &look.ring else {
+        return;
+    };
+    let votes = state.votes;
+    for (kind, count) in [
+        ("expected", votes.expected),
+        ("present", votes.total),
+        ("needed", votes.needed),
+    ] {
+        samples.add("votes", &[("kind", kind)], count);
+    }
+    let silent: Vec<u32> = summary::without_device_vote(state, Some(conf)).collect();
+    for node in nodes {
+        let name = name_of(node);
+        samples.flag("node_online", &name, Some(node.member));
+        let has_vote = (conf.has_device() && node.member).then(|| !silent.contains(&node.id));
+        samples.flag("qdevice_vote", &name, has_vote);
+        for (number, link) in &node.links {
+            let labels = [("node", &*name), ("link", &number.to_string())];
+            samples.add("link_up", &labels, u8::from(link.up));
+            if let Some(ms) = link.latency_ms.filter(|_| link.up) {
+                samples.add(
+                    "link_latency_seconds",
+                    &labels,
+                    format!("{:.6}", ms / 1000.0),
+                );
+            }
+        }
+    }
+}
+
+fn of_files(samples: &mut Samples, paths: &Paths, look: &Look) {
+    samples.space(
+        ["disk_free_bytes", "disk_size_bytes"],
+        statvfs(&paths.database("")).ok(),
+    );
+    if let Some(count) = look.conflicts {
+        samples.add("conflicts", &[], count);
+    }
+    let database = paths.database("config.db");
+    if let Some(time) = database::last_backup(&database).or_else(|| database::created(&database)) {
+        samples.add(
+            "backup_age_seconds",
+            &[],
+            unix_time().saturating_sub(time).as_secs(),
+        );
+    }
+    let Some(mounted) = &look.mounted else {
+        return;
+    };
+    samples.space(["tree_free_bytes", "tree_size_bytes"], mounted.space);
+    // Of a file with several, the first one is in use.
+    for it in mounted.certificates.iter().rev() {
+        let seconds = it.days.saturating_mul(86_400);
+        samples.add(
+            "certificate_remaining_seconds",
+            &[("file", &it.file)],
+            seconds,
+        );
+    }
+}
+
+fn of_daemon(paths: &Paths) -> Option<String> {
+    let socket = paths.at("run/pve-cluster").join(pmxcfs::metrics::SOCKET);
+    let mut socket = UnixStream::connect(socket).ok()?;
+    socket.set_read_timeout(Some(TIMEOUT)).ok()?;
+    socket.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").ok()?;
+    let mut answer = String::new();
+    socket.read_to_string(&mut answer).ok()?;
+    Some(answer.split_once("\r\n\r\n")?.1.to_owned())
+}

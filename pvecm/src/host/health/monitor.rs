@@ -1,0 +1,120 @@
+//! Looks at the node again and again, for commands that keep running.
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::thread;
+use std::time::Duration;
+
+use corosync_lite::status::Node;
+use nix::sys::statvfs::{Statvfs, statvfs};
+
+use super::judge::{Health, Seen, judge};
+use crate::cluster::conf::ClusterConf;
+use crate::host::cert::list::{Shown, list};
+use crate::host::replication::Replication;
+use crate::host::state::{self, State};
+use crate::host::{Host, files, pve, unix_time};
+
+/// A mount that does not answer for this long counts as missing.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What is read from the mount.
+#[derive(Debug)]
+pub(super) struct Mounted {
+    conf: Option<Vec<u8>>,
+    replication: Replication,
+    pub(super) certificates: Vec<Shown>,
+    pub(super) space: Option<Statvfs>,
+}
+
+/// One look.
+#[derive(Debug)]
+pub(crate) struct Look {
+    pub(crate) health: Health,
+    pub(super) conf: Option<ClusterConf>,
+    pub(super) ring: Option<(State, Vec<Node>)>,
+    pub(super) conflicts: Option<usize>,
+    pub(super) mounted: Option<Mounted>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Monitor {
+    host: Host,
+    reads_certificates: bool,
+    /// The read of the mount that has not returned yet. There is never a second one.
+    reading: Option<Receiver<Option<Mounted>>>,
+}
+
+impl Monitor {
+    pub(crate) fn new(host: &Host, reads_certificates: bool) -> Self {
+        Self {
+            host: host.clone(),
+            reads_certificates,
+            reading: None,
+        }
+    }
+
+    pub(crate) fn look(&mut self) -> Look {
+        let mounted = self.read_mount();
+        let paths = &self.host.paths;
+        let (conf, replication) = match &mounted {
+            Some(it) => (it.conf.clone(), it.replication.clone()),
+            None => {
+                let conf = files::read(&paths.corosync("corosync.conf"));
+                (conf.ok().flatten(), Replication::read(paths, false))
+            }
+        };
+        let conf = conf.and_then(|text| ClusterConf::parse(&text).ok());
+        let ring = state::query().map_err(|error| error.to_string());
+        let health = judge(Seen {
+            node: self.host.name.as_str(),
+            conf: conf.as_ref(),
+            is_mounted: mounted.is_some(),
+            ring: ring
+                .as_ref()
+                .map(|it| (&it.0, &*it.1))
+                .map_err(String::as_str),
+            replication: &replication,
+        });
+        Look {
+            health,
+            conf,
+            ring: ring.ok(),
+            conflicts: replication.conflicts,
+            mounted,
+        }
+    }
+
+    fn read_mount(&mut self) -> Option<Mounted> {
+        // A late answer is outdated.
+        let is_pending = |it: &Receiver<_>| {
+            matches!(
+                it.recv_timeout(Duration::ZERO),
+                Err(RecvTimeoutError::Timeout)
+            )
+        };
+        self.reading = self.reading.take().filter(is_pending);
+        if self.reading.is_some() {
+            return None;
+        }
+        let (give, take) = channel();
+        let (host, reads_certificates) = (self.host.clone(), self.reads_certificates);
+        let work = move || drop(give.send(read(&host, reads_certificates)));
+        thread::Builder::new().spawn(work).ok()?;
+        let answer = take.recv_timeout(TIMEOUT);
+        self.reading = answer.is_err().then_some(take);
+        answer.ok()?
+    }
+}
+
+fn read(host: &Host, reads_certificates: bool) -> Option<Mounted> {
+    let paths = &host.paths;
+    (pve::state(paths) != pve::State::Unmounted).then(|| Mounted {
+        conf: files::read(&paths.cluster_conf()).ok().flatten(),
+        replication: Replication::read(paths, true),
+        certificates: match reads_certificates {
+            true => list(host, unix_time()).certificates,
+            false => Vec::new(),
+        },
+        space: statvfs(&paths.pve("")).ok(),
+    })
+}

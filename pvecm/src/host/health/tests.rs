@@ -1,0 +1,116 @@
+use corosync_lite::status::Node;
+
+use super::judge::Level;
+use super::metrics::GAUGES;
+use super::*;
+use crate::cluster::conf::ClusterConf;
+use crate::host::replication::{Daemon, Replication};
+use crate::host::state::tests::{nodes, state};
+use crate::host::state::{State, flags, summary};
+
+struct Cluster {
+    conf: String,
+    state: State,
+    nodes: Vec<Node>,
+    replication: Replication,
+}
+
+/// Node 1 of three, with these members.
+fn cluster(members: &[u32]) -> Cluster {
+    let entry = |id| format!("node {{\nname: n{id}\nnodeid: {id}\n}}\n");
+    let daemon = |id| Daemon {
+        name: format!("n{id}"),
+        id,
+        mounted: members.contains(&id),
+        ..Daemon::default()
+    };
+    let down: Vec<u32> = (1..=3).filter(|id| !members.contains(id)).collect();
+    let list = [1, 2, 3].map(entry).concat();
+    Cluster {
+        conf: format!(
+            "nodelist {{\n{list}}}\ntotem {{\ncluster_name: lab\nconfig_version: 1\n}}\n"
+        ),
+        state: state(3, members, members.len() > 1),
+        nodes: nodes(3, &down),
+        replication: Replication {
+            nodes: [1, 2, 3].map(daemon).into(),
+            ..Replication::default()
+        },
+    }
+}
+
+impl Cluster {
+    fn verdict(&self) -> (Level, String, usize) {
+        let health = judge(Seen {
+            node: "n1",
+            conf: Some(&ClusterConf::parse(self.conf.as_bytes()).unwrap()),
+            is_mounted: true,
+            ring: Ok((&self.state, &self.nodes)),
+            replication: &self.replication,
+        });
+        (health.level, health.sentence, health.problems.len())
+    }
+}
+
+#[test]
+fn missing_nodes_are_one_problem_each() {
+    for (members, level, sentence, count) in [
+        (&[1, 2, 3][..], Level::Ok, "All 3 nodes of lab online", 0),
+        (&[1, 2], Level::Warn, "lab continues without n3", 1),
+        (&[1], Level::Fail, "n1 is isolated and read-only", 3),
+    ] {
+        assert_eq!(
+            cluster(members).verdict(),
+            (level, sentence.to_owned(), count)
+        );
+    }
+}
+
+#[test]
+fn most_urgent_problem_is_the_headline() {
+    let mut it = cluster(&[1, 2, 3]);
+    it.replication.conflicts = Some(2);
+    assert_eq!(it.verdict().1, "lab: 2 open conflicts");
+    it.nodes[1].links.get_mut(&1).unwrap().loss_percent = Some(40);
+    assert_eq!(it.verdict().1, "lab has a link problem");
+    it.replication.nodes[2].left_behind = true;
+    assert_eq!(it.verdict().1, "n3 does not keep up with the changes");
+    it.replication.nodes[1].mounted = false;
+    assert_eq!(
+        it.verdict(),
+        (
+            Level::Warn,
+            "pve-cluster is not running on n2".to_owned(),
+            4
+        )
+    );
+    it.replication.read_only = Some("disk full".to_owned());
+    it.replication.nodes[0].read_only = it.replication.read_only.clone();
+    assert_eq!(it.verdict(), (Level::Fail, "n1: read-only".to_owned(), 5));
+}
+
+#[test]
+fn vote_that_one_node_lacks_is_none_to_spare() {
+    let mut it = cluster(&[1, 2]);
+    it.nodes.pop();
+    it.state.votes.total = 3;
+    it.state.votes.flags |= flags::DEVICE_REGISTERED;
+    it.state.members[0].info.as_mut().unwrap().flags |= flags::DEVICE_CAST_VOTE;
+    assert_eq!(it.verdict().1, "The QDevice gives no vote to n2");
+    let steps = summary::summarize(&it.state, &it.nodes, None).possible;
+    assert!(steps[0].starts_with("no vote to spare"), "{steps:?}");
+}
+
+#[test]
+fn alerts_and_manual_use_existing_metrics() {
+    let is_known = |name: &str| GAUGES.iter().any(|it| it.0 == name);
+    let manual = include_str!("../../../../docs/monitoring.md");
+    let both = [manual, include_str!("../../../../docs/alerts.yml")].concat();
+    let words = both.split(|c: char| !c.is_ascii_lowercase() && c != '_');
+    for name in words.filter_map(|it| it.strip_prefix("pvecm_")) {
+        assert!(is_known(name), "{name}");
+    }
+    for (name, _) in GAUGES {
+        assert!(manual.contains(&format!("`pvecm_{name}`")), "{name}");
+    }
+}
