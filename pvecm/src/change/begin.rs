@@ -5,7 +5,7 @@
 
 use nix::unistd::geteuid;
 
-use super::join::unfinished::give_back_votes;
+use super::unfinished::give_back_votes;
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::journal::{self, InterruptedCommand};

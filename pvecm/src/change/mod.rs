@@ -17,6 +17,7 @@ pub mod leave;
 pub mod leftovers;
 pub mod link;
 pub mod node;
+pub mod probation;
 pub mod qdevice;
 pub mod readd;
 mod rollout;
@@ -26,6 +27,7 @@ pub mod task;
 #[cfg(test)]
 mod tests;
 pub mod undo;
+pub mod unfinished;
 pub mod updatecerts;
 
 pub use begin::{begin, begin_unless, need_root, warn_interrupted};

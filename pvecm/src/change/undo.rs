@@ -107,7 +107,7 @@ pub(crate) fn undo<W>(
         ));
         return Ok(());
     }
-    change::join::unfinished::give_back_votes(host);
+    change::unfinished::give_back_votes(host);
     match recover_with(&directory, control)? {
         Some(recovered) => change::report(host, &recovered),
         None => Ok(()),

@@ -26,12 +26,12 @@
 pub mod checks;
 pub mod faults;
 pub mod guests;
-pub mod member;
 pub mod steps;
 mod swapped;
 #[cfg(test)]
 mod tests;
-pub mod unfinished;
+
+pub use super::{probation as member, unfinished};
 
 use std::net::IpAddr;
 use std::path::Path;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::member;
+use super::probation;
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, SECRET};
@@ -57,7 +57,7 @@ pub(crate) fn give_back_votes(host: &Host) {
         let cluster = pve::members(&host.paths).ok()?.cluster?;
         (cluster.version >= version).then_some(())
     };
-    match member::revoke(host, own) {
+    match probation::revoke(host, own) {
         Ok(version) => drop(until(TIMEOUT, || is_taken(version))),
         Err(failure) => notice(&format!(
             "warning: the cluster still counts on the vote of this node: {failure}; if it loses quorum, \
