@@ -20,6 +20,7 @@ pub mod node;
 pub mod probation;
 pub mod qdevice;
 pub mod readd;
+pub mod renumber;
 mod rollout;
 pub mod ssh_keys;
 pub mod step;

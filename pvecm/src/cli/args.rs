@@ -15,6 +15,7 @@ use crate::change::link::LinkChange;
 use crate::change::node::NodeChange;
 use crate::change::qdevice;
 use crate::change::readd::Readd;
+use crate::change::renumber::Renumber;
 use crate::change::ssh_keys::SshKeys;
 use crate::change::undo::Undo;
 use crate::change::updatecerts::Updatecerts;
@@ -148,6 +149,11 @@ pub enum Command {
     Watch(Watch),
     /// Print the health of the cluster as metrics for Prometheus, with those of pmxcfs.
     Metrics(Metrics),
+    /// Bring a cluster back whose hosts all have other addresses already.
+    ///
+    /// Run the same command on each node, in any order; it needs no quorum. It changes corosync.conf and
+    /// /etc/hosts, and restarts the services. Can be repeated, and undone with OLD and NEW exchanged.
+    Renumber(Renumber),
 }
 
 /// `watch`.

@@ -5,6 +5,7 @@
 //! | [`conf`] | `corosync.conf`: reading, creating, editing |
 //! | [`datacenter`] | `datacenter.cfg`: options of the whole cluster |
 //! | [`quorum`] | diagnosis of missing quorum |
+//! | `renumbering` | the move of all nodes to other addresses |
 //! | [`two_node`] | the option for clusters of two nodes |
 //! | [`value`] | names, links, fingerprints |
 //! | [`version`] | versions of programs and of the join API |
@@ -14,6 +15,7 @@
 pub mod conf;
 pub mod datacenter;
 pub mod quorum;
+pub(crate) mod renumbering;
 pub mod two_node;
 pub mod value;
 pub mod version;

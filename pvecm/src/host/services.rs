@@ -2,6 +2,7 @@
 
 use super::Paths;
 use super::command::{Program, program};
+use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 
 /// Corosync's unit; corosync-lite uses the same name.
@@ -78,6 +79,14 @@ fn is_in(unit: &str, states: &[&str]) -> bool {
     let state = state.unwrap_or_default();
     let state = state.trim().strip_prefix("ActiveState=");
     state.is_some_and(|state| states.contains(&state))
+}
+
+/// Starts the service of a configured QDevice, which ends with Corosync. If it does not start, the verdict
+/// on health says so.
+pub(crate) fn start_device(conf: &ClusterConf, control: &dyn Fn(&str, &[&str]) -> CommandResult) {
+    if conf.has_device() {
+        drop(control(Verb::Start.word(), &["corosync-qdevice.service"]));
+    }
 }
 
 /// The services that [`reload_api`] finds on a node, for messages.

@@ -45,7 +45,7 @@ pub(crate) fn out_of_reach(node: &NodeName, address: IpAddr) -> String {
     format!(
         "if this node has lost its old address already, give it back for a while and run this again; or \
          run {} on a member, copy its /etc/pve/corosync.conf to /etc/corosync/corosync.conf here, and \
-         restart corosync",
+         restart corosync; if all nodes have lost theirs, see 'pvecm help renumber'",
         ShellCommand::new("pvecm link set-address 0")
             .arg(node)
             .arg(address.to_string())

@@ -59,7 +59,7 @@ impl Facts {
     }
 
     /// Addresses of a name in the configuration.
-    fn resolve(&self, name: &str) -> Vec<IpAddr> {
+    pub(super) fn resolve(&self, name: &str) -> Vec<IpAddr> {
         match name.parse() {
             Ok(address) => vec![address],
             Err(_) => self.resolved.get(name).cloned().unwrap_or_default(),

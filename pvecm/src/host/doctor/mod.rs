@@ -7,7 +7,7 @@
 //! | `services` | queries to the API services of other nodes |
 //! | `certificates` | reading and checking certificates |
 //! | `access` | finding and checking who has access besides root |
-//! | `node`, `cluster`, `files`, `qdevice`, `replication` | the other checks |
+//! | `moved`, `node`, `cluster`, `files`, `qdevice`, `replication` | the other checks |
 //!
 //! Invariants: checks are pure functions of the facts; nothing is changed; every wait has a time
 //! limit; what could not be checked is reported as unknown, never as good.
@@ -19,6 +19,7 @@ mod cluster;
 pub mod facts;
 mod files;
 mod gather;
+mod moved;
 mod node;
 mod qdevice;
 mod replication;
@@ -150,7 +151,8 @@ pub fn refuse_storage_network(host: &Host, addresses: &[IpAddr]) -> CommandResul
 /// Runs all checks.
 #[must_use]
 pub fn examine(facts: &Facts) -> Vec<Finding> {
-    let checks: [fn(&Facts) -> Vec<Finding>; 22] = [
+    let checks: [fn(&Facts) -> Vec<Finding>; 23] = [
+        moved::check,
         node::mount,
         replication::check,
         node::names,

@@ -75,6 +75,10 @@ fn has_quorum(facts: &Facts) -> bool {
 /// Checks the name of the node.
 pub(super) fn names(facts: &Facts) -> Vec<Finding> {
     const CHECK: &str = "name";
+    // Advice on /etc/hosts would lead back to the old network.
+    if super::moved::moves(facts).is_some() {
+        return Vec::new();
+    }
     let name = facts.node.as_str();
     let advice = || match (own_address(facts), &facts.hosts) {
         (Some(address), Text::Found(text)) => hosts::advice(text, name, address),
