@@ -21,7 +21,8 @@ check "installed files have checksums" n1 'test -z "$(dpkg --verify corosync-lit
 check "corosync-lite waits for a configuration" n1 'test "$(systemctl is-active corosync-lite)" = inactive'
 check "nothing has failed" n1 'test -z "$(systemctl --failed --quiet --plain)"'
 check "units are valid" n1 'cd /usr/lib/systemd/system && systemd-analyze verify --man=no \
-    corosync-lite.service pve-cluster.service pvecm-serve.service pvecm-ssh-keys.service pve-guests.service'
+    corosync-lite.service pve-cluster.service pvecm-serve.service pvecm-ssh-keys.service pve-guests.service \
+    pvecm-metrics.service pmxcfs-watch@x.service'
 on n1 'systemd-analyze --no-pager security corosync-lite pve-cluster pvecm-serve pve-guests' 2>/dev/null \
     | grep 'Overall' || true
 check "directory for runtime files" n1 'test "$(stat --format "%a %U %G" /run/pve)" = "750 root www-data"'
@@ -89,6 +90,15 @@ await 30 "quorum" n1 "$mounted && $quorate"
 check "n1 writes" n1 'echo again >/etc/pve/y'
 await 10 "n2 has it" n2 'test "$(cat /etc/pve/y)" = again'
 
+log "watch and metrics"
+check "a service for the watch" n2 'printf "[Service]\nExecStart=sleep infinity\nExecReload=cp /etc/pve/shared/x /run/x\n" \
+    >/etc/systemd/system/shared.service && mkdir /etc/pve/shared && touch /etc/pve/shared/x &&
+    systemctl start shared pmxcfs-watch@shared pvecm-metrics'
+check "a change on n1" n1 'echo new >/etc/pve/shared/x'
+await 30 "the service on n2 was reloaded" n2 'grep -x new /run/x'
+await 30 "n2 serves metrics" n2 \
+    'bash -c "exec 3<>/dev/tcp/127.0.0.1/9106; printf \"GET / HTTP/1.0\r\n\r\n\" >&3; grep -x \"pvecm_quorate 1\" <&3"'
+
 log "boot without and with quorum"
 poweroff n1 60
 await 60 "n2 has lost quorum" n2 'test "$(stat --format %a /etc/pve/local)" = 555'
@@ -98,6 +108,8 @@ poweroff n2 60
 boot n1
 await 60 "the mount" n1 "$mounted"
 await 120 "n1 waits for quorum" n1 'test "$(systemctl show --property=SubState --value pve-guests)" = start'
+check "the boot does not wait for it" n1 '! systemctl show --property=After multi-user.target | grep -w pve-guests'
+await 30 "the page answers without quorum" n1 'bash -c "exec 3<>/dev/tcp/127.0.0.1/8006"'
 check "what needs quorum waits" n1 'test "$(systemctl is-active guest)" = inactive'
 begin=$(date +%s)
 poweroff n1 60

@@ -7,6 +7,7 @@
 pub mod add;
 pub mod addnode;
 mod begin;
+pub mod catch_up;
 pub mod certs;
 pub mod create;
 pub mod delnode;

@@ -6,6 +6,7 @@ use ipnet::IpNet;
 
 use crate::change::add::Add;
 use crate::change::addnode::Addnode;
+use crate::change::catch_up::CatchUp;
 use crate::change::certs::Certs;
 use crate::change::create::Create;
 use crate::change::delnode::Delnode;
@@ -154,6 +155,11 @@ pub enum Command {
     /// Run the same command on each node, in any order; it needs no quorum. It changes corosync.conf and
     /// /etc/hosts, and restarts the services. Can be repeated, and undone with OLD and NEW exchanged.
     Renumber(Renumber),
+    /// Fetch the corosync.conf that this node has missed while it was away, and restart Corosync.
+    ///
+    /// Asks the other nodes over SSH. A node that was removed takes nothing. The service 'pvecm-serve' does
+    /// this by itself while the node has no quorum.
+    CatchUp(CatchUp),
 }
 
 /// `watch`.

@@ -35,7 +35,7 @@ const GROUPS: [&[&str]; 5] = [
         "undo",
         "wait-quorum",
     ],
-    &["metrics", "renumber", "watch"],
+    &["catch-up", "metrics", "renumber", "watch"],
 ];
 const HELP: &str = "       pvecm help [<extra-args>] [OPTIONS]\n";
 

@@ -295,7 +295,12 @@ fn remedies_of_doctor_work() {
         step(words, || {
             nodes.host(1).sh_ok(fault).unwrap();
             let remedy = remedy(&nodes, 1, words);
-            follow(&nodes, 1, &remedy);
+            // The rest is for a node that has missed a change.
+            follow(
+                &nodes,
+                1,
+                remedy.split("; if its configuration").next().unwrap(),
+            );
             await_well(&nodes, 1);
             nodes.await_equal(&[1, 2, 3]).unwrap();
         });

@@ -14,6 +14,7 @@ pub mod quorum;
 pub mod serve;
 pub mod status;
 pub mod token;
+mod upkeep;
 pub mod wait_quorum;
 pub(super) mod watch;
 

@@ -3,30 +3,28 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpSocket};
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::MissedTickBehavior;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
+use super::upkeep::{TURN, Upkeep};
 use crate::change::addnode::Addnode;
 use crate::change::delnode::Delnode;
 use crate::cli::Serve;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
-use crate::host::cert::authkey;
 use crate::host::command::program;
 use crate::host::info::Admitted;
 use crate::host::machine::ThisMachine;
 use crate::host::pve::{self, State};
 use crate::host::task::{self, Upid, Work};
 use crate::host::updatecerts::{self, UpdateOptions};
-use crate::host::{Host, unix_time};
+use crate::host::{Host, cert};
 use crate::serve::{Actions, Limits, NodeUsers, Server, serve};
 
-/// Interval for checking keys and certificates.
-const KEEP_INTERVAL: Duration = Duration::from_secs(3600);
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 128;
 
@@ -36,6 +34,12 @@ const BACKLOG: u32 = 128;
 /// If the node has no certificate, or the address is in use.
 pub fn run(host: &Host, args: &Serve) -> CommandResult {
     log_to_stderr();
+    // The first certificate needs quorum. If there is none in time, the server says what is missing.
+    if cert::fingerprint(host, host.name.as_str()).is_err()
+        && pve::state(&host.paths) == State::ReadOnly
+    {
+        drop(updatecerts::update_node(host, UpdateOptions::default()));
+    }
     // This path works even after an upgrade has replaced the file.
     let program = PathBuf::from(format!("/proc/{}/exe", std::process::id()));
     let commands = Commands {
@@ -70,19 +74,17 @@ async fn serve_at(server: Arc<Server>, host: Host, at: SocketAddr) -> CommandRes
     let [Ok(mut terminate), Ok(mut interrupt)] = signals else {
         return Err(CommandError::failed("cannot receive signals"));
     };
-    // There is nothing to reload: the certificate is checked all the time.
     let reload = signal(SignalKind::hangup()).map_err(cannot)?;
     tracing::info!("listening on {}", listener.local_addr().map_err(cannot)?);
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
         tracing::warn!("cannot notify the service manager: {error}");
     }
-    let keeper = tokio::spawn(keep(host));
+    let keeper = tokio::spawn(keep(host, reload));
     let end = async {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        drop(reload);
         tracing::info!("ending");
         // Harmless if the notification fails.
         drop(sd_notify::notify(&[sd_notify::NotifyState::Stopping]));
@@ -92,40 +94,21 @@ async fn serve_at(server: Arc<Server>, host: Host, at: SocketAddr) -> CommandRes
     served
 }
 
-/// Renews what expires: the ticket key every day, and the node's certificate in time.
-async fn keep(host: Host) {
-    let mut hours = tokio::time::interval(KEEP_INTERVAL);
-    hours.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // The first tick fires immediately, and the startup has just done the check.
-    hours.tick().await;
-    loop {
-        hours.tick().await;
-        let host = host.clone();
-        let kept = tokio::task::spawn_blocking(move || keep_now(&host));
-        match kept.await {
-            Ok(Ok(())) => {}
-            Ok(Err(failure)) => tracing::warn!("{failure}"),
-            Err(error) => tracing::warn!("renewing keys and certificates: {error}"),
+/// Takes the turns of the upkeep. A reload says that the node's name or address may have changed.
+async fn keep(host: Host, mut reload: Signal) {
+    let mut started = spawn_blocking(move || Upkeep::new(host)).await;
+    while let Ok(mut upkeep) = started {
+        tokio::select! {
+            () = sleep(TURN) => {}
+            Some(()) = reload.recv() => upkeep.renew_soon(),
         }
+        let turn = move || {
+            upkeep.turn();
+            upkeep
+        };
+        started = spawn_blocking(turn).await;
     }
-}
-
-fn keep_now(host: &Host) -> CommandResult {
-    if pve::state(&host.paths) != State::Writable {
-        return Ok(());
-    }
-    if authkey::rotate(host, unix_time())? {
-        tracing::info!("the key of login tickets is a new one");
-    }
-    let options = UpdateOptions {
-        silent: true,
-        ..UpdateOptions::default()
-    };
-    let updated = updatecerts::cluster_files(host, options)?;
-    if updated.new_certificate {
-        tracing::info!("this node has a new certificate");
-    }
-    Ok(())
+    tracing::error!("keys and certificates are not renewed any longer: restart this service");
 }
 
 /// Opens a listening socket. Without IPv6, the wildcard address falls back to IPv4.

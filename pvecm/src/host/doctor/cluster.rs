@@ -29,8 +29,8 @@ pub(super) fn quorum(facts: &Facts) -> Vec<Finding> {
         }
         Err(why) if facts.conf().is_some() => {
             let remedy = "'systemctl start corosync', and see 'journalctl -u corosync -u corosync-lite' if that \
-                          fails; if its configuration version is not that of the others, copy \
-                          /etc/pve/corosync.conf from one of them to /etc/corosync/corosync.conf first";
+                          fails; if its configuration version is not that of the others, 'pvecm catch-up' \
+                          fetches theirs";
             return vec![Finding::fail(CHECK, node, why.clone(), remedy)];
         }
         Err(_) => {

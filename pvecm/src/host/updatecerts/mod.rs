@@ -166,8 +166,7 @@ pub fn directories_of(paths: &Paths, name: &NodeName) -> Vec<std::path::PathBuf>
     directories
 }
 
-/// Runs all steps. Access to the mount has a time limit; generating keys has none, as it may be
-/// slow.
+/// Runs all steps. Each has a time limit, as the mount may hang.
 ///
 /// # Errors
 /// If the cluster file system is not mounted, there is no quorum in time, or something cannot be
@@ -182,7 +181,18 @@ pub fn update_node(host: &Host, options: UpdateOptions) -> Result<(), Stop> {
         report(&changes);
     }
     let host = host.clone();
-    timed(options.timeout + GRACE, move || shared(&host, options))
+    let (end, waiting) = (now() + options.timeout, host.clone());
+    if !options.dry_run {
+        timed(options.timeout + GRACE, move || {
+            await_quorum(&waiting, options)
+        })?;
+    }
+    let timeout = end.saturating_duration_since(now());
+    // Who does not wait for quorum still leaves time to generate keys.
+    let limit = timeout + TIMEOUT.saturating_sub(options.timeout) + GRACE;
+    timed(limit, move || {
+        shared(&host, UpdateOptions { timeout, ..options })
+    })
 }
 
 /// Runs `work` in a separate thread: a hung cluster file system must not block the start of
@@ -198,16 +208,10 @@ const LATE: &str = "got timeout when trying to ensure cluster certificates and b
                     is set up - no quorum (yet) or hung pmxcfs?";
 
 fn shared(host: &Host, options: UpdateOptions) -> Result<(), Stop> {
-    let end = now() + options.timeout;
     if options.dry_run {
         return dry_run(host, options);
     }
-    await_quorum(host, options)?;
-    let left = UpdateOptions {
-        timeout: end.saturating_duration_since(now()),
-        ..options
-    };
-    update(host, left, &Facts::new(host)).map(drop)
+    update(host, options, &Facts::new(host)).map(drop)
 }
 
 fn dry_run(host: &Host, options: UpdateOptions) -> Result<(), Stop> {

@@ -1,0 +1,217 @@
+//! `catch-up`: fetches the `corosync.conf` that this node has missed while it was away.
+//!
+//! Corosync does not join a ring with a newer configuration, and `/etc/pve` would bring that only after
+//! the join. So it comes over SSH, with the keys that the nodes have exchanged.
+
+use std::net::IpAddr;
+use std::thread;
+
+use clap::Args;
+use corosync_lite::config;
+use corosync_lite::host::any_node;
+
+use super::diff::version_change;
+use crate::change::{self, need_root, show_plan};
+use crate::cluster::conf::ClusterConf;
+use crate::error::{CommandError, CommandResult};
+use crate::host::command::program_line;
+use crate::host::files::{self, PUBLIC};
+use crate::host::network::resolve;
+use crate::host::output::{progress, show};
+use crate::host::services::{self, MESSAGING, Verb};
+use crate::host::{Host, pve, ssh};
+
+/// Prints the configuration of a member, unless somebody is just editing it there.
+const READ: &str =
+    "cmp -s /etc/pve/corosync.conf /etc/corosync/corosync.conf && cat /etc/pve/corosync.conf";
+/// Most addresses that are asked at once.
+const AT_ONCE: usize = 8;
+
+/// `catch-up`.
+#[derive(Args, Clone, Copy, Debug)]
+pub struct CatchUp {
+    /// Print the steps without changing anything
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// A configuration that is newer than this node's.
+#[derive(Debug)]
+pub(crate) struct Newer {
+    from: String,
+    own: ClusterConf,
+    conf: ClusterConf,
+}
+
+/// Runs the command.
+pub(crate) fn run(host: &Host, args: CatchUp) -> CommandResult {
+    need_root()?;
+    let _lock = change::begin_unless(args.dry_run, host)?;
+    match find(host)? {
+        None => show("the other nodes have no newer corosync.conf\n"),
+        Some(newer) if args.dry_run => {
+            show_plan(&[newer.description(), "restart corosync".to_owned()])
+        }
+        Some(newer) => newer.install(host, true),
+    }
+}
+
+/// Asks the other nodes. Fails if none answers, or if the cluster has removed this one.
+pub(crate) fn find(host: &Host) -> CommandResult<Option<Newer>> {
+    // The host keys of the others are there.
+    pve::need_mount(&host.paths)?;
+    let own = own_conf(host)?;
+    let mut places = Vec::new();
+    for node in own
+        .nodes()
+        .iter()
+        .filter(|node| node.name != host.name.as_str())
+    {
+        let addresses = node
+            .addresses
+            .values()
+            .flat_map(|text| resolve(text).unwrap_or_default());
+        places.extend(addresses.map(|address| (node.name.clone(), address)));
+    }
+    let mut failures = Vec::new();
+    for some in places.chunks(AT_ONCE) {
+        let mut found = Vec::new();
+        for (from, answer) in ask_all(host, some) {
+            match answer {
+                Ok(conf) if conf.cluster_name() == own.cluster_name() => found.push((from, conf)),
+                Ok(_) => failures.push(format!("{from}: it is in another cluster")),
+                Err(failure) => failures.push(format!("{from}: {failure}")),
+            }
+        }
+        let newest = found.into_iter().max_by_key(|(_, conf)| conf.version());
+        if let Some((from, conf)) = newest.filter(|(_, conf)| conf.version() > own.version()) {
+            return Newer { from, own, conf }
+                .checked(host.name.as_str())
+                .map(Some);
+        }
+    }
+    if !places.is_empty() && failures.len() == places.len() {
+        return Err(CommandError::refused(format!(
+            "no other node has sent its corosync.conf over SSH; if they have removed this one, 'pvecm readd' \
+             lets it join again:\n{}",
+            failures.join("\n")
+        )));
+    }
+    Ok(None)
+}
+
+fn own_conf(host: &Host) -> CommandResult<ClusterConf> {
+    let path = host.paths.corosync("corosync.conf");
+    let text = files::read(&path)?
+        .ok_or_else(|| CommandError::refused("this node is not in a cluster"))?;
+    ClusterConf::parse(&text)
+        .map_err(|error| CommandError::refused(format!("cannot use '{}': {error}", path.display())))
+}
+
+fn ask_all(host: &Host, places: &[(String, IpAddr)]) -> Vec<(String, CommandResult<ClusterConf>)> {
+    let ask = |name: &str, address| {
+        let mut line = ssh::command_line(host, name, address);
+        line.insert(1, "-oServerAliveInterval=5".to_owned());
+        line.push(format!("timeout 10 sh -c '{READ}'"));
+        let text = program_line(&line)
+            .shown_as(corosync_lite::text::ShellCommand::new("ssh"))
+            .output()?;
+        ClusterConf::parse(text.as_bytes()).map_err(CommandError::failed)
+    };
+    thread::scope(|scope| {
+        let asked = places
+            .iter()
+            .map(|(name, at)| (name.clone(), scope.spawn(move || ask(name, *at))));
+        // All are asked before the first answer is waited for.
+        let asked: Vec<_> = asked.collect();
+        let failed = |_| Err(CommandError::failed("it could not be asked"));
+        asked
+            .into_iter()
+            .map(|(name, it)| (name, it.join().unwrap_or_else(failed)))
+            .collect()
+    })
+}
+
+impl Newer {
+    /// Refuses a configuration with which this node must not start.
+    fn checked(self, name: &str) -> CommandResult<Self> {
+        let (from, version) = (&self.from, self.conf.version());
+        let id = |conf: &ClusterConf| conf.node(name).map(|node| node.id);
+        if id(&self.conf).is_none() || id(&self.conf) != id(&self.own) {
+            return Err(CommandError::refused(format!(
+                "this node is not in version {version} of corosync.conf on '{from}': it was removed, and 'pvecm \
+                 readd' lets it join again"
+            )));
+        }
+        let text = self.conf.text();
+        config::check_shared(&text, &any_node(&text)).map_err(|error| {
+            CommandError::refused(format!(
+                "cannot use version {version} of corosync.conf on '{from}': {error}"
+            ))
+        })?;
+        Ok(self)
+    }
+
+    fn description(&self) -> String {
+        format!(
+            "take from '{}' {}",
+            self.from,
+            version_change(&self.own, &self.conf)
+        )
+    }
+
+    /// Writes it for Corosync, and restarts that if `starts`. The caller has the node's lock.
+    pub(crate) fn install(&self, host: &Host, starts: bool) -> CommandResult {
+        if own_conf(host)? != self.own {
+            return Err(CommandError::refused(
+                "corosync.conf of this node has changed meanwhile, and stays",
+            ));
+        }
+        progress(&self.description());
+        files::replace(
+            &host.paths.corosync("corosync.conf"),
+            &self.conf.text(),
+            PUBLIC,
+        )?;
+        if starts {
+            services::control(Verb::Restart.word(), &[MESSAGING])
+                .map_err(CommandError::after_changes)?;
+            services::start_device(&self.conf, &services::control);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removed_or_replaced_node_takes_nothing() {
+        let conf = |name: &str, id: u32| {
+            let text = format!(
+                "nodelist {{\nnode {{\nname: {name}\nnodeid: {id}\nring0_addr: 10.0.0.3\n}}\n}}\nquorum {{\n\
+                 provider: corosync_votequorum\n}}\ntotem {{\nversion: 2\ncluster_name: lab\nconfig_version: 2\n}}\n"
+            );
+            ClusterConf::parse(text.as_bytes()).unwrap()
+        };
+        let checked = |new| {
+            let (from, own) = ("n1".to_owned(), conf("n3", 3));
+            Newer {
+                from,
+                own,
+                conf: new,
+            }
+            .checked("n3")
+        };
+        checked(conf("n3", 3)).unwrap();
+        for other in [conf("n4", 3), conf("n3", 4)] {
+            assert!(
+                checked(other)
+                    .unwrap_err()
+                    .text()
+                    .contains("it was removed")
+            );
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! What `serve` does besides answering: it renews keys and certificates while there is quorum, and looks
+//! for a missed `corosync.conf` while there is none.
+
+use std::time::{Duration, Instant};
+
+use crate::change::{catch_up, node_lock};
+use crate::error::{CommandError, CommandResult};
+use crate::host::cert::authkey;
+use crate::host::pve::{self, State};
+use crate::host::replication::Replication;
+use crate::host::updatecerts::{self, UpdateOptions};
+use crate::host::wait::now;
+use crate::host::{Host, journal, ring, state, unix_time};
+
+/// Time between two turns.
+pub(super) const TURN: Duration = Duration::from_secs(3);
+/// Interval for checking keys and certificates.
+const RENEWAL: Duration = Duration::from_secs(3600);
+/// Longest pause before a failure is tried again.
+const RETRY: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct Upkeep {
+    host: Host,
+    renew_at: Instant,
+    ask_at: Instant,
+    /// Pause after the other nodes were asked; it grows while nothing helps.
+    pause: Duration,
+    /// Whether Corosync was stopped while its configuration was up to date, so by an admin.
+    is_stopped_on_purpose: bool,
+    last_failure: Option<CommandError>,
+}
+
+impl Upkeep {
+    pub(super) fn new(host: Host) -> Self {
+        // With quorum, the start of the service has just checked the certificates.
+        let is_checked = pve::state(&host.paths) == State::Writable;
+        Self {
+            host,
+            renew_at: now() + if is_checked { RETRY } else { Duration::ZERO },
+            ask_at: now() + TURN,
+            pause: TURN,
+            is_stopped_on_purpose: false,
+            last_failure: None,
+        }
+    }
+
+    /// Checks keys and certificates as soon as there is quorum.
+    pub(super) fn renew_soon(&mut self) {
+        self.renew_at = now();
+    }
+
+    pub(super) fn turn(&mut self) {
+        let paths = &self.host.paths;
+        let is_changing = !matches!(journal::interrupted(&journal::directory(paths)), Ok(None));
+        if is_changing || Replication::read(paths, false).is_local() {
+            return;
+        }
+        let done = match pve::state(paths) {
+            State::Writable => {
+                (self.ask_at, self.pause) = (now() + 2 * TURN, TURN);
+                self.is_stopped_on_purpose = false;
+                self.renew()
+            }
+            State::ReadOnly if now() >= self.ask_at => self.catch_up(),
+            State::ReadOnly | State::Unmounted => return,
+        };
+        if let Err(failure) = done
+            && self.last_failure.as_ref() != Some(&failure)
+        {
+            tracing::warn!("{failure}");
+            self.last_failure = Some(failure);
+        }
+    }
+
+    fn renew(&mut self) -> CommandResult {
+        if now() < self.renew_at {
+            return Ok(());
+        }
+        self.renew_at = now() + RETRY;
+        if authkey::rotate(&self.host, unix_time())? {
+            tracing::info!("the key of login tickets is a new one");
+        }
+        let options = UpdateOptions {
+            silent: true,
+            ..UpdateOptions::default()
+        };
+        if updatecerts::cluster_files(&self.host, options)?.new_certificate {
+            tracing::info!("this node has a new certificate");
+        }
+        (self.renew_at, self.last_failure) = (now() + RENEWAL, None);
+        Ok(())
+    }
+
+    fn catch_up(&mut self) -> CommandResult {
+        if state::query().is_ok_and(|(state, _)| state.quorate) {
+            return Ok(());
+        }
+        let was_running = ring::is_running();
+        let found = catch_up::find(&self.host);
+        self.pause = RETRY.min(2 * self.pause);
+        self.ask_at = now() + self.pause;
+        let Some(newer) = found? else {
+            self.is_stopped_on_purpose = !was_running;
+            return Ok(());
+        };
+        let _lock = node_lock(&self.host)?;
+        newer.install(
+            &self.host,
+            ring::is_running() || !self.is_stopped_on_purpose,
+        )
+    }
+}
