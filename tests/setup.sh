@@ -114,6 +114,7 @@ install_missing() {
         need_package ssh openssh-client
         need_package openssl openssl
         need_package shellcheck shellcheck
+        need_package /usr/sbin/nginx nginx-light
         # A browser for the web page; the library that controls it is installed from npm.
         need_package chromium chromium
         need_package node nodejs

@@ -11,8 +11,10 @@ use tests::services::Messaging::{self, Corosync, Lite};
 use tests::services::PveLab;
 use tests::wait::eventually_ok;
 
+use crate::health::await_problem;
 use crate::joining::{PASSWORD, serve, with_token};
-use crate::support::{all_vote, fails, fresh, join, link_args, step};
+use crate::remedies::{follow, remedy};
+use crate::support::{all_vote, await_text, fails, fresh, join, link_args, step};
 
 /// The end of `pvecm status`, as Proxmox VE's documentation shows it.
 const MEMBERS: &str = "
@@ -198,6 +200,83 @@ fn qdevice_vote_keeps_one_node_quorate() {
         assert_eq!(left(&nodes, id), "");
     }
     nodes.await_online(&[1, 2]).unwrap();
+}
+
+/// Powers the partner off, and follows the advice of `doctor`. Returns the next advice.
+fn force_quorum(nodes: &mut PveLab, id: usize) -> String {
+    nodes.power_off(3 - id);
+    let advice = remedy(nodes, id, "1 of 3 votes present");
+    assert!(advice.contains("'pvecm quorum --force-local'"), "{advice}");
+    let said = nodes.pvecm(id, "quorum --force-local --yes").unwrap();
+    fs::write(nodes.path(id, format!("only-n{id}")), "kept").unwrap();
+    said
+}
+
+/// The server is down, and each node is alone in turn. In the end, the first one runs two commands.
+fn lose_server_and_partner(messaging: &[Messaging], commands: [&str; 2]) {
+    let Some(mut nodes) = cluster_and_server(messaging) else {
+        return;
+    };
+    set_up(&nodes, 1, 3, "");
+    await_votes(&nodes, &[1, 2], 3);
+    nodes
+        .host(2)
+        .sh_ok("systemctl stop corosync-qdevice")
+        .unwrap();
+    let status = await_problem(&nodes, 1, ["qdevice", "n2 does not have"], true);
+    assert!(
+        status["words"].to_string().contains("no vote to spare"),
+        "{status}"
+    );
+    nodes
+        .host(2)
+        .sh_ok("systemctl start corosync-qdevice")
+        .unwrap();
+    await_problem(&nodes, 1, ["qdevice", "does not have"], false);
+    let server = |nodes: &PveLab, verb| {
+        nodes
+            .host(3)
+            .sh_ok(&format!("systemctl {verb} corosync-qnetd"))
+    };
+    server(&nodes, "stop").unwrap();
+    await_problem(&nodes, 2, ["qdevice", "n1 does not have"], true);
+
+    let advice = step("forced", || force_quorum(&mut nodes, 2));
+    step("back", || {
+        come_back(&mut nodes, 1);
+        nodes.await_online(&[1, 2]).unwrap();
+        follow(&nodes, 2, &advice);
+        server(&nodes, "start").unwrap();
+        await_votes(&nodes, &[1, 2], 3);
+        await_text(&nodes, &[1], "/etc/pve/only-n2", "kept");
+    });
+    server(&nodes, "stop").unwrap();
+    await_votes(&nodes, &[1, 2], 2);
+    step("forced again", || force_quorum(&mut nodes, 1));
+    for command in commands {
+        nodes.pvecm(1, command).unwrap();
+        let version = nodes
+            .host(1)
+            .sh_ok("sed -n 's/.*config_version: //p' /etc/pve/corosync.conf");
+        let applied = format!("\"version\": {}, \"nodes\"", version.unwrap().trim());
+        await_text(&nodes, &[1], "/etc/pve/.members", &applied);
+        nodes.await_writable(1, true).unwrap();
+    }
+    await_votes(&nodes, &[1], 1);
+    assert_eq!(left(&nodes, 1), "");
+}
+
+#[test]
+fn quorum_is_forced_without_server_and_partner() {
+    lose_server_and_partner(&[Corosync, Lite], ["delnode n2", "qdevice remove"]);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn quorum_is_forced_in_other_orders() {
+    lose_server_and_partner(&[Lite, Corosync], ["delnode n2", "qdevice remove"]);
+    lose_server_and_partner(&[Lite, Corosync], ["qdevice remove", "delnode n2"]);
+    lose_server_and_partner(&[Corosync, Lite], ["qdevice remove", "delnode n2"]);
 }
 
 /// Loses each node in turn, then each half, then the server.

@@ -68,7 +68,7 @@ const FAULTS: [(&str, &str); 10] = [
 ];
 
 /// The failures and warnings of `doctor`, each with its remedy.
-fn findings(nodes: &PveLab, id: usize) -> anyhow::Result<Vec<(String, String)>> {
+pub(crate) fn findings(nodes: &PveLab, id: usize) -> anyhow::Result<Vec<(String, String)>> {
     let output = nodes.try_pvecm(id, "doctor --output-format json")?;
     let report: Value = serde_json::from_slice(&output.stdout)?;
     let findings = report["findings"].as_array().into_iter().flatten();
@@ -88,7 +88,7 @@ fn findings(nodes: &PveLab, id: usize) -> anyhow::Result<Vec<(String, String)>> 
 }
 
 /// Waits for a finding and returns its remedy.
-fn remedy(nodes: &PveLab, id: usize, words: &str) -> String {
+pub(crate) fn remedy(nodes: &PveLab, id: usize, words: &str) -> String {
     let mut found = None;
     let what = format!("n{id}: {words}");
     eventually_ok(SYNC_DEADLINE, &what, || {
@@ -103,7 +103,7 @@ fn remedy(nodes: &PveLab, id: usize, words: &str) -> String {
 }
 
 /// Runs the commands of a remedy in order.
-fn follow(nodes: &PveLab, id: usize, remedy: &str) {
+pub(crate) fn follow(nodes: &PveLab, id: usize, remedy: &str) {
     let quoted = remedy.split('\'').skip(1).step_by(2);
     let commands =
         quoted.filter(|text| PROGRAMS.contains(&text.split(' ').next().unwrap_or_default()));
@@ -118,7 +118,7 @@ fn follow(nodes: &PveLab, id: usize, remedy: &str) {
     }
 }
 
-fn await_well(nodes: &PveLab, id: usize) {
+pub(crate) fn await_well(nodes: &PveLab, id: usize) {
     await_gone(nodes, id, "fail ");
 }
 

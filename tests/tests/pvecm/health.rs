@@ -1,0 +1,193 @@
+//! Each fault, as a healthy node shows it in `status`, `doctor`, the data of the page, the metrics and
+//! `watch`.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+use tests::cluster::SYNC_DEADLINE;
+use tests::services::Messaging::{Corosync, Lite};
+use tests::services::PveLab;
+use tests::wait::eventually_ok;
+
+use crate::joining::{PASSWORD, serve};
+use crate::support::{await_text, cluster, step};
+
+/// A fault of node 3: what causes it there, what ends it, and the kind and text of the problem.
+const FAULTS: [[&str; 4]; 5] = [
+    [
+        "systemctl stop pve-cluster",
+        "systemctl start pve-cluster",
+        "mount",
+        "pve-cluster is not running on n3",
+    ],
+    [
+        "kill -STOP $(cat /run/pve-cluster.pid)",
+        "kill -CONT $(cat /run/pve-cluster.pid)",
+        "mount",
+        "n3 does not keep up",
+    ],
+    [
+        "! cat /dev/zero >/run/disk/filler",
+        "rm /run/disk/filler",
+        "mount",
+        "/etc/pve is read-only on n3",
+    ],
+    [
+        "nft 'add table inet cut; add chain inet cut in { type filter hook input priority 0; }; \
+         add rule inet cut in udp dport 5406 drop'",
+        "nft flush ruleset",
+        "link",
+        "link 1 to n3",
+    ],
+    [
+        "systemctl stop corosync",
+        "systemctl start corosync",
+        "node",
+        "n3 is offline",
+    ],
+];
+
+fn json(nodes: &PveLab, id: usize, script: &str) -> Result<Value> {
+    Ok(serde_json::from_slice(&nodes.host(id).sh(script)?.stdout)?)
+}
+
+/// Whether a verdict has this problem. Others may come and go on a busy machine.
+fn has(health: &Value, kind: &str, text: &str) -> bool {
+    let problems = health["problems"].as_array().into_iter().flatten();
+    let mut alike = problems.filter(|it| it["kind"] == kind);
+    alike.any(|it| it["what"].as_str().is_some_and(|what| what.contains(text)))
+}
+
+/// Waits until `status` on a node has a problem, or does not. With `PICTURES`, keeps its output there.
+pub(crate) fn await_problem(
+    nodes: &PveLab,
+    id: usize,
+    [kind, text]: [&str; 2],
+    wanted: bool,
+) -> Value {
+    let status = eventually_ok(
+        SYNC_DEADLINE,
+        &format!("'{text}' on n{id}: {wanted}"),
+        || {
+            let status = json(nodes, id, "pvecm status --output-format json")?;
+            ensure!(has(&status["health"], kind, text) == wanted, "{status:#}");
+            Ok(status)
+        },
+    );
+    let status = status.unwrap();
+    if let Some(directory) = std::env::var_os("PICTURES").filter(|_| wanted) {
+        let name = format!("n{id} {}.json", text.replace('/', ""));
+        fs::write(Path::new(&directory).join(name), status.to_string()).unwrap();
+    }
+    status
+}
+
+/// Waits until the other views of node 1 have a problem of node 3 too.
+fn await_in_all_views(nodes: &PveLab, ticket: &str, [kind, text]: [&str; 2]) {
+    let page =
+        format!("curl -skb 'PVEAuthCookie={ticket}' https://127.0.0.1:8006/api2/json/pvecm/status");
+    eventually_ok(SYNC_DEADLINE, &format!("'{text}' in all views"), || {
+        let doctor = json(nodes, 1, "pvecm doctor --output-format json")?;
+        let findings = doctor["findings"].as_array().into_iter().flatten();
+        let mut failed = findings.filter(|it| it["level"] == "fail");
+        let is_found = failed.any(|it| {
+            it["subject"]
+                .as_str()
+                .is_some_and(|it| it.starts_with("n3"))
+        });
+        ensure!(is_found && has(&doctor["health"], kind, text), "{doctor:#}");
+        let page = json(nodes, 1, &page)?;
+        ensure!(has(&page["data"]["health"], kind, text), "{page:#}");
+        let metrics = nodes
+            .host(2)
+            .sh_ok("curl -s http://10.77.0.1:9106/metrics")?;
+        let sample = format!("pvecm_problem{{kind=\"{kind}\",node=\"n3\"}} 1\n");
+        for line in [&sample, "\npvecm_health 1\n", "\npmxcfs_quorate 1\n"] {
+            ensure!(metrics.contains(line), "{metrics}");
+        }
+        Ok(())
+    })
+    .unwrap();
+}
+
+/// Starts the services of node 1, and gives node 3 a small disk. Returns a ticket for the API.
+fn prepare(nodes: &PveLab) -> String {
+    let disk = "systemctl stop pve-cluster && mkdir /run/disk && mount -t tmpfs -o size=32m disk /run/disk && \
+                cp -a /var/lib/pve-cluster/. /run/disk && mount --bind /run/disk /var/lib/pve-cluster && \
+                systemctl start pve-cluster";
+    nodes.host(3).sh_ok(disk).unwrap();
+    nodes.await_online(&[1, 2, 3]).unwrap();
+    serve(nodes, 1);
+    let metrics = include_str!("../../../systemd/pvecm-metrics.service");
+    nodes.install_unit(1, "metrics", metrics).unwrap();
+    let watch = "[Service]\nExecStart=/usr/bin/pvecm watch -- tee -a /run/alerts\n";
+    nodes.install_unit(1, "watch", watch).unwrap();
+    nodes
+        .host(1)
+        .sh_ok("systemctl start metrics watch")
+        .unwrap();
+    let login = format!(
+        "curl -sk -d username=root@pam --data-urlencode 'password={PASSWORD}' \
+         https://127.0.0.1:8006/api2/json/access/ticket"
+    );
+    let login = json(nodes, 1, &login).unwrap();
+    login["data"]["ticket"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn all_views_show_each_fault() {
+    let Some(mut nodes) = cluster(&[Lite, Corosync, Lite], 2) else {
+        return;
+    };
+    let ticket = prepare(&nodes);
+    for [cause, end, kind, text] in FAULTS {
+        step(text, || {
+            nodes.host(3).sh_ok(cause).unwrap();
+            // Some faults only show when there is something to store.
+            fs::write(nodes.path(1, "load"), text.repeat(20_000)).unwrap();
+            await_problem(&nodes, 1, [kind, text], true);
+            await_in_all_views(&nodes, &ticket, [kind, text]);
+            await_text(
+                &nodes,
+                &[1],
+                "/run/alerts",
+                &format!("problem {kind} n3: {text}"),
+            );
+            if text.contains("read-only") {
+                await_problem(&nodes, 3, ["replication", "read-only"], true);
+                let metrics = nodes.pvecm(3, "metrics").unwrap();
+                assert!(metrics.contains("\npmxcfs_quorate 0\n"), "{metrics}");
+            }
+            nodes.host(3).sh_ok(end).unwrap();
+            nodes.await_online(&[1, 2, 3]).unwrap();
+            await_problem(&nodes, 1, [kind, text], false);
+            await_text(
+                &nodes,
+                &[1],
+                "/run/alerts",
+                &format!("resolved {kind} n3: {text}"),
+            );
+        });
+    }
+    nodes.lab.isolate(1).unwrap();
+    await_text(
+        &nodes,
+        &[1],
+        "/run/alerts",
+        "problem quorum n1: 1 of 3 votes",
+    );
+    let status = await_problem(&nodes, 1, ["quorum", "not quorate"], true);
+    let [own, _, other] = status["health"]["nodes"].as_array().unwrap().as_slice() else {
+        panic!("{status:#}");
+    };
+    assert_eq!(
+        (&own["mounted"], &own["writable"]),
+        (&true.into(), &false.into())
+    );
+    assert!(
+        other["last_seen"].is_u64() && other["version"].is_string(),
+        "{other}"
+    );
+}

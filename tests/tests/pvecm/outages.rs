@@ -1,0 +1,135 @@
+//! Outages, each followed to a healthy cluster by the advice that is printed.
+
+use std::fs;
+
+use anyhow::ensure;
+use tests::cluster::SYNC_DEADLINE;
+use tests::services::Messaging::{Corosync, Lite};
+use tests::services::{LOGS, PveLab};
+use tests::wait::eventually_ok;
+
+use crate::joining::{cluster_of_one, serve, with_token};
+use crate::remedies::{await_well, findings, follow};
+use crate::support::{await_text, cluster, fails, fresh, step};
+
+const HOST_CONF: &str = "/etc/corosync/corosync.conf";
+
+#[test]
+fn cluster_in_new_subnet_is_renumbered() {
+    let Some(nodes) = cluster(&[Lite, Corosync, Lite], 1) else {
+        return;
+    };
+    nodes.pvecm(3, "updatecerts").unwrap();
+    fs::write(nodes.path(1, "kept"), "before").unwrap();
+    let said = fails(&nodes, 1, "renumber 10.77.0.0/24=10.99.0.0/24", 2);
+    assert!(said.contains("'pvecm node set-address'"), "{said}");
+    for id in 1..=3 {
+        let boot = format!(
+            "systemctl stop corosync pve-cluster && ip address flush dev eth0 && ip link set eth1 down && \
+             ip address add 10.99.0.{id}/24 dev eth0 && systemctl start pve-cluster"
+        );
+        nodes.host(id).sh_ok(&boot).unwrap();
+    }
+    let said = fails(&nodes, 1, "renumber 10.77.0.0/24=10.98.0.0/24", 2);
+    assert!(said.contains("on none of its interfaces"), "{said}");
+    for id in [2, 3, 1] {
+        let (_, advice) = findings(&nodes, id).unwrap().remove(0);
+        assert!(
+            advice.contains("'pvecm renumber 10.77.0.0/24=10.99.0.0/24'"),
+            "{advice}"
+        );
+        step("renumbered", || follow(&nodes, id, &advice));
+    }
+    nodes.await_online(&[1, 2, 3]).unwrap();
+    // The first node had no quorum for its certificate.
+    nodes
+        .pvecm(2, "renumber 10.77.0.0/24=10.99.0.0/24")
+        .unwrap();
+    nodes.await_equal(&[1, 2, 3]).unwrap();
+    await_text(&nodes, &[1, 2, 3], "/etc/pve/kept", "before");
+    let conf = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
+    await_text(&nodes, &[1, 2, 3], HOST_CONF, &conf);
+    assert!(!conf.contains("10.77."), "{conf}");
+    assert!(
+        !nodes
+            .path(1, "priv/conflicts")
+            .read_dir()
+            .is_ok_and(|mut it| it.next().is_some())
+    );
+    await_well(&nodes, 3);
+}
+
+/// Starts a node that was off, with the services that a boot starts.
+fn boot(nodes: &mut PveLab, id: usize) {
+    nodes.boot(id).unwrap();
+    nodes.host(id).sh_ok("systemctl start ssh").unwrap();
+    serve(nodes, id);
+}
+
+#[test]
+fn node_that_missed_a_change_returns_unless_removed() {
+    let Some(mut nodes) = cluster(&[Lite, Lite, Corosync], 1) else {
+        return;
+    };
+    for id in [2, 3, 1] {
+        nodes.pvecm(id, "updatecerts").unwrap();
+        nodes.host(id).sh_ok("systemctl start ssh").unwrap();
+    }
+    for (id, others, priority) in [(3, [1, 2], 7), (2, [1, 3], 8)] {
+        nodes.power_off(id);
+        nodes.await_online(&others).unwrap();
+        nodes
+            .pvecm(1, &format!("link set-priority 0 {priority}"))
+            .unwrap();
+        step("returned", || {
+            boot(&mut nodes, id);
+            nodes.await_online(&[1, 2, 3]).unwrap();
+        });
+        await_text(&nodes, &[id], HOST_CONF, &format!("priority: {priority}"));
+    }
+
+    nodes.power_off(2);
+    nodes.await_online(&[1, 3]).unwrap();
+    nodes.pvecm(1, "delnode n2").unwrap();
+    boot(&mut nodes, 2);
+    let log = format!("{LOGS}/pvecm-serve.log");
+    await_text(&nodes, &[2], &log, "it was removed");
+    assert!(fails(&nodes, 2, "catch-up", 2).contains("'pvecm readd'"));
+    await_text(&nodes, &[2], HOST_CONF, "name: n2");
+    // The service has started without waiting for quorum, and the page says what is wrong.
+    let text = fs::read_to_string(nodes.host(2).path(log)).unwrap();
+    assert!(text.contains("listening on"), "{text}");
+    nodes.await_writable(2, false).unwrap();
+    nodes.await_online(&[1, 3]).unwrap();
+}
+
+#[test]
+fn join_killed_after_its_vote_costs_no_quorum() {
+    let Some(nodes) = fresh(&[Lite, Lite]) else {
+        return;
+    };
+    cluster_of_one(&nodes, 1);
+    // The step after the vote waits for this lock.
+    let lock = nodes.path(1, "priv/lock/updatecerts");
+    fs::create_dir_all(&lock).unwrap();
+    let add = format!("add {} --votes 2", with_token(&nodes, 1, 2));
+    let words: Vec<&str> = add.split(' ').collect();
+    let join = nodes
+        .host(2)
+        .start("add", "/usr/bin/pvecm".as_ref(), &words)
+        .unwrap();
+    eventually_ok(SYNC_DEADLINE, "the vote", || {
+        ensure!(join.log().contains("has its votes"), "{}", join.log());
+        Ok(())
+    })
+    .unwrap();
+    join.kill();
+    fs::remove_dir(&lock).unwrap();
+    nodes.pvecm(2, "undo --yes").unwrap();
+    nodes.await_online(&[1]).unwrap();
+
+    let again = format!("readd {}", with_token(&nodes, 1, 2));
+    nodes.pvecm(2, &again).unwrap();
+    nodes.await_online(&[1, 2]).unwrap();
+    await_text(&nodes, &[1], "/etc/pve/corosync.conf", "quorum_votes: 2");
+}
