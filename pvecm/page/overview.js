@@ -147,7 +147,13 @@ function nodeRow(page, state, node) {
     ],
     ['Files', filesOf(state.health?.nodes.find(({ id }) => id === node.node_id))],
     ['ID', [node.node_id]],
-    ['Votes', [node.votes, node.qdevice ? ` + ${node.qdevice.votes} (${node.qdevice.name})` : '']],
+    [
+      'Votes',
+      [
+        node.votes,
+        node.qdevice?.casts_vote ? ` + ${node.qdevice.votes} (${node.qdevice.name})` : '',
+      ],
+    ],
     ['Address', [node.address ?? '–']],
     ['Links', node.local ? ['–'] : linkMarks(node)],
   ];

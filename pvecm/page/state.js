@@ -6,7 +6,7 @@ import { ApiError, get, Unreachable } from './api.js';
  * @typedef {{to: string, up: boolean, latency_ms?: number | null}} Link
  * @typedef {{node_id: number, name: string | null, address: string | null, votes: number,
  *   local: boolean, online: boolean, links: Record<string, Link>,
- *   qdevice: {name: string, votes: number, alive: boolean} | null}} ClusterNode
+ *   qdevice: {name: string, votes: number, casts_vote: boolean} | null}} ClusterNode
  * @typedef {{quorum: string, missing: string[], links: string[], possible: string[]}} Summary
  * @typedef {{expected: number, total: number, needed: number}} Votes
  * @typedef {{kind: string, node: string, what: string, remedy: string}} Problem
