@@ -39,7 +39,7 @@ const FAULTS: [[&str; 4]; 5] = [
          add rule inet cut in udp dport 5406 drop'",
         "nft flush ruleset",
         "link",
-        "link 1 to n3",
+        "link 1 to n3 (node 3) at 10.78.0.3 is down",
     ],
     [
         "systemctl stop corosync",
