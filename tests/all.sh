@@ -24,27 +24,24 @@ jq --raw-output 'select(.profile.test and .executable)
     | "\(.manifest_path | split("/")[-2]) \(.target.name) \(.executable)"' "$logs/build" >"$TEST_PROGRAMS"
 
 lane pvecm <<'END'
-tests/program.sh tests pvecm --test-threads=4 --skip page:: --skip remedies::
-tests/program.sh tests rings
-tests/program.sh tests certificates
+tests/program.sh tests pvecm --test-threads=4 --skip page:: --skip remedies:: --skip five::
 END
 lane nodes <<'END'
 tests/program.sh tests cluster
-tests/program.sh tests nodes
-# Repeat the cluster tests with corosync-lite, except for the slow test of lock expiry, which does not
-# depend on it.
 COROSYNC_BIN=corosync-lite tests/program.sh tests cluster
-COROSYNC_BIN=corosync-lite tests/program.sh tests nodes --skip age_of_locks
-# And with a mixed ring. To run all of them there, set the variable and run 'tests/all.sh --test nodes'.
+# On a mixed ring, each test meets both messaging daemons.
 COROSYNC_BIN=corosync-lite:corosync tests/program.sh tests cluster
-tests/program.sh tests sim
+COROSYNC_BIN=corosync-lite:corosync tests/program.sh tests nodes
+# The largest cluster starts when the compiler has left the cores.
+tests/program.sh tests pvecm five::
 END
 lane units <<'END'
-# To optimize the unit tests takes longer than they then save.
-cargo test --no-fail-fast --locked --workspace --lib --bin pages \
-    --config profile.test.package.corosync-lite.opt-level=0 \
-    --config profile.test.package.pmxcfs.opt-level=0 \
-    --config profile.test.package.tests.opt-level=0
+RUSTC_WRAPPER=$PWD/tests/unoptimized.sh cargo test --no-fail-fast --locked --workspace --lib --bin pages
+tests/program.sh tests sim
+tests/program.sh tests rings
+tests/program.sh tests model
+tests/program.sh tests fuzz
+tests/program.sh tests certificates
 END
 cat >"$logs/first.commands" <<'END'
 # The tests of the messaging daemons leave them their real-time priority.
