@@ -25,6 +25,7 @@ jq --raw-output 'select(.profile.test and .executable)
 
 lane pvecm <<'END'
 tests/program.sh tests pvecm --test-threads=4 --skip page:: --skip remedies:: --skip five::
+tests/program.sh tests certificates
 END
 lane nodes <<'END'
 tests/program.sh tests cluster
@@ -34,14 +35,13 @@ COROSYNC_BIN=corosync-lite:corosync tests/program.sh tests cluster
 COROSYNC_BIN=corosync-lite:corosync tests/program.sh tests nodes
 # The largest cluster starts when the compiler has left the cores.
 tests/program.sh tests pvecm five::
+tests/program.sh tests rings
+tests/program.sh tests model
+tests/program.sh tests fuzz
 END
 lane units <<'END'
 RUSTC_WRAPPER=$PWD/tests/unoptimized.sh cargo test --no-fail-fast --locked --workspace --lib --bin pages
 tests/program.sh tests sim
-tests/program.sh tests rings
-tests/program.sh tests model
-tests/program.sh tests fuzz
-tests/program.sh tests certificates
 END
 cat >"$logs/first.commands" <<'END'
 # The tests of the messaging daemons leave them their real-time priority.
