@@ -4,6 +4,7 @@
 //! unless that was printed before.
 
 use std::fmt::{self, Display};
+use std::io;
 
 /// Exit codes of the command.
 pub mod code {
@@ -26,6 +27,8 @@ pub struct CommandError {
     text: String,
     /// Errors by parameter or part.
     fields: Vec<(String, String)>,
+    /// A file system has refused a change as `/etc/pve` does while its ring forms.
+    is_unwritable: bool,
 }
 
 impl CommandError {
@@ -60,7 +63,22 @@ impl CommandError {
             code,
             text: text.to_string(),
             fields: Vec::new(),
+            is_unwritable: code == code::NO_QUORUM,
         }
+    }
+
+    /// The error of a file operation.
+    pub(crate) fn of_file(text: impl Display, cause: &io::Error) -> Self {
+        use io::ErrorKind::{PermissionDenied, ResourceBusy};
+        Self {
+            is_unwritable: matches!(cause.kind(), PermissionDenied | ResourceBusy),
+            ..Self::failed(text)
+        }
+    }
+
+    /// Whether the cause may be a lack of quorum.
+    pub(crate) fn is_unwritable(&self) -> bool {
+        self.is_unwritable
     }
 
     /// Adds errors by parameter or part.

@@ -19,7 +19,7 @@ use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::two_node;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult, code};
-use crate::host::machine::{Machine, ThisMachine, await_version, online_nodes, wait_for_writable};
+use crate::host::machine::{Machine, ThisMachine, await_version, online_nodes};
 use crate::host::output::{notice, progress};
 use crate::host::{Host, clusterconf, pve, wait};
 
@@ -183,7 +183,7 @@ impl<'a> Change<'a> for Removal<'a> {
         }
         steps.push(
             Step::repeatable(self.leftovers(), |it: &mut Self| {
-                clean_up(it.node, it.args, &mut it.removed);
+                clean_up(it.node.host, it.args, &mut it.removed);
                 Ok(())
             })
             .is_final(),
@@ -224,7 +224,7 @@ impl Removal<'_> {
             .leaver
             .take()
             .filter(|_| matches!(running, Ok(Some(_))));
-        let machine = self.node.machine;
+        let Node { host, machine } = self.node;
         match running.and_then(|id| id.map_or(Ok(Vec::new()), |id| kill_node(machine, id))) {
             Ok(lines) => removed.done.extend(lines),
             Err(failure) => {
@@ -233,6 +233,11 @@ impl Removal<'_> {
                     "{failure}; stop corosync on '{name}' before it is used again"
                 ));
             }
+        }
+        // The last node of two is read-only for a moment. It has to release its lock, and the caller
+        // may write next.
+        if let Err(failure) = pve::await_accepted_change(&host.paths, machine.timeout(TIMEOUT)) {
+            machine.progress(&format!("warning: {failure}"));
         }
         // Without its Corosync, the service of the QDevice ends at once.
         let cleaned = leaver.map_or(Ok(()), |leaver| leaver.and_then(|leaver| leaver.clean()));
@@ -249,21 +254,10 @@ fn is_leftover(host: &Host, args: &Delnode) -> CommandResult<bool> {
     Ok(args.purge && host.paths.node(name, "").is_dir() && !is_known()?)
 }
 
-/// Purges what is left of the node. The mount can be read-only for a moment while the ring forms
-/// without it, and nothing announces that moment.
-fn purge(Node { host, machine }: Node<'_>, name: &NodeName) -> CommandResult<Vec<String>> {
-    let attempt = || Leftovers::find(host, name)?.purge(host);
-    attempt().or_else(|failure| match wait_for_writable(host, machine) {
-        Ok(()) => attempt(),
-        Err(_) => Err(failure),
-    })
-}
-
 /// Purges what is left of the node, if requested, and reports the rest.
-fn clean_up(node: Node<'_>, args: &Delnode, removed: &mut Removed) {
-    let host = node.host;
+fn clean_up(host: &Host, args: &Delnode, removed: &mut Removed) {
     let purged = if args.purge {
-        purge(node, &args.node)
+        Leftovers::find(host, &args.node).and_then(|found| found.purge(host))
     } else {
         Ok(Vec::new())
     };

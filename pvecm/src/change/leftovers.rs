@@ -1,12 +1,17 @@
 //! What a removed node leaves in the cluster's files.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::cluster::value::NodeName;
 use crate::error::CommandResult;
 use crate::host::files::{self, SECRET, failed};
 use crate::host::{Host, pve, ssh, unix_time};
+
+/// How long the mount may be read-only while the ring forms without the node.
+const READ_ONLY_MAX: Duration = Duration::from_secs(30);
 
 /// Cluster files of other programs that may refer to nodes.
 const NAMING: [&str; 9] = [
@@ -90,7 +95,7 @@ impl Leftovers {
     /// If something cannot be removed.
     pub fn purge(&self, host: &Host) -> CommandResult<Vec<String>> {
         let mut done = Vec::new();
-        let removed = ssh::purge(host, &self.name)?;
+        let removed = pve::when_writable(READ_ONLY_MAX, || ssh::purge(host, &self.name))?;
         done.extend(removed.iter().map(|line| format!("removed: {line}")));
         if let Some(directory) = &self.directory
             && self.guests.is_empty()
@@ -98,7 +103,11 @@ impl Leftovers {
             let to = format!("backup/node-{}-{}", self.name, unix_time().as_secs());
             let to = host.paths.database(to);
             keep_aside(directory, &to)?;
-            fs::remove_dir_all(directory).map_err(|error| failed("remove", directory, &error))?;
+            pve::when_writable(READ_ONLY_MAX, || match fs::remove_dir_all(directory) {
+                // The outcome of the attempt before was unknown.
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                removed => removed.map_err(|error| failed("remove", directory, &error)),
+            })?;
             done.push(format!(
                 "its directory was removed; a copy is in '{}'",
                 to.display()

@@ -138,7 +138,10 @@ pub fn make_directory(path: &Path) -> CommandResult {
 
 /// The error of a failed file operation.
 pub fn failed(what: &str, path: &Path, error: &io::Error) -> CommandError {
-    CommandError::failed(format!("cannot {what} '{}': {error}", path.display()))
+    CommandError::of_file(
+        format!("cannot {what} '{}': {error}", path.display()),
+        error,
+    )
 }
 
 /// Path of the temporary file that replaces `path`.

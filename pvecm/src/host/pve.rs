@@ -1,13 +1,15 @@
 //! The state of the cluster file system, read from its virtual files.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt as _;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde::Deserialize;
 
 use super::output::notice;
-use super::{Paths, files};
+use super::{Paths, files, unix_time, wait};
 use crate::cluster::datacenter::Datacenter;
 use crate::error::{CommandError, CommandResult};
 use crate::host::journal;
@@ -70,6 +72,33 @@ pub fn need_quorum(paths: &Paths) -> CommandResult {
             "cluster not ready - no quorum? 'pvecm status' shows which nodes are offline",
         )),
     }
+}
+
+/// Repeats a change while the mount refuses it for lack of quorum. The modes of its files are no
+/// guide here: they follow a moment after the first refusal.
+///
+/// # Errors
+/// Any other error of `change` at once; a refusal after `timeout`.
+pub(crate) fn when_writable<T>(
+    timeout: Duration,
+    mut change: impl FnMut() -> CommandResult<T>,
+) -> CommandResult<T> {
+    let is_refusal =
+        |done: &CommandResult<T>| done.as_ref().is_err_and(CommandError::is_unwritable);
+    wait::until(timeout, || Some(change()).filter(|done| !is_refusal(done))).unwrap_or_else(change)
+}
+
+/// Waits until the cluster accepts a change that leaves all files as they are. Such a change is ordered
+/// after the membership that Corosync has shown before.
+///
+/// # Errors
+/// If the mount is still read-only after `timeout`.
+pub(crate) fn await_accepted_change(paths: &Paths, timeout: Duration) -> CommandResult {
+    let locks = paths.pve("priv/lock");
+    when_writable(timeout, || {
+        let touched = File::open(&locks).and_then(|it| it.set_modified(UNIX_EPOCH + unix_time()));
+        touched.map_err(|error| files::failed("change", &locks, &error))
+    })
 }
 
 /// Content of `.members`.
@@ -243,6 +272,29 @@ pub fn datacenter(paths: &Paths) -> CommandResult<Datacenter> {
 mod tests {
     use super::*;
     use crate::host::transaction::Transaction;
+
+    #[test]
+    fn only_refused_change_is_repeated() {
+        let run = |errors: &[i32], timeout| {
+            let mut errors = errors
+                .iter()
+                .map(|it| std::io::Error::from_raw_os_error(*it));
+            let fail = |error| Err(files::failed("remove", "f".as_ref(), &error));
+            when_writable(timeout, || errors.next().map_or(Ok(()), fail))
+                .map_err(|it| it.to_string())
+        };
+        let long = Duration::from_secs(600);
+        assert_eq!(
+            run(
+                &[libc::EBUSY, libc::EACCES, libc::EACCES],
+                long
+            ),
+            Ok(())
+        );
+        let full = run(&[libc::EACCES, libc::ENOSPC], long).unwrap_err();
+        assert!(full.contains("No space"), "{full}");
+        assert!(run(&[libc::EACCES; 9], Duration::ZERO).is_err());
+    }
 
     #[test]
     fn missing_mount_names_interrupted_command() {
