@@ -161,7 +161,8 @@ impl<'a> Rollover<'a> {
         let needs_key = self.step == rollover::Step::Announce;
         let ca_key = needs_key.then(cert::new_ca_key).transpose()?;
         let _lock = ClusterLock::take(&paths.pve("priv/lock"), SHARED_FILES)?;
-        let changes = Changes::new(self.node.host, Mode::Apply, false).with_ca_key(ca_key);
+        let changes =
+            Changes::new(self.node.host, Mode::Apply, false).with_keys(Vec::from_iter(ca_key));
         let mut changes = changes.before(wait::now() + updatecerts::LOCK_USE);
         (_, self.next) = rollover::step(&mut changes, &self.facts, self.step)?;
         self.is_done = true;

@@ -38,7 +38,10 @@ pub struct Changes<'a> {
     mode: Mode,
     silent: bool,
     end: Option<Instant>,
-    ca_key: Option<PKey<Private>>,
+    /// Keys that were generated in advance.
+    keys: Vec<PKey<Private>>,
+    /// Sizes of the keys that the changes need, in bits.
+    needed_keys: Vec<u32>,
     found: Vec<String>,
     warnings: Vec<String>,
 }
@@ -52,7 +55,8 @@ impl<'a> Changes<'a> {
             mode,
             silent,
             end: None,
-            ca_key: None,
+            keys: Vec::new(),
+            needed_keys: Vec::new(),
             found: Vec::new(),
             warnings: Vec::new(),
         }
@@ -68,14 +72,24 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// Brings a key for the cluster CA. Generating one can take longer than a lock lasts.
+    /// Brings keys for the changes. Generating them can take longer than a lock lasts.
     #[must_use]
-    pub(crate) fn with_ca_key(self, ca_key: Option<PKey<Private>>) -> Self {
-        Self { ca_key, ..self }
+    pub(crate) fn with_keys(self, keys: Vec<PKey<Private>>) -> Self {
+        Self { keys, ..self }
     }
 
-    pub(crate) fn take_ca_key(&mut self) -> Option<PKey<Private>> {
-        self.ca_key.take()
+    /// Records that a change needs a new key.
+    pub(crate) fn need_key(&mut self, bits: u32) {
+        self.needed_keys.push(bits);
+    }
+
+    pub(crate) fn needed_keys(&self) -> &[u32] {
+        &self.needed_keys
+    }
+
+    pub(crate) fn take_key(&mut self, bits: u32) -> Option<PKey<Private>> {
+        let at = self.keys.iter().position(|key| key.bits() == bits)?;
+        Some(self.keys.remove(at))
     }
 
     /// The node.

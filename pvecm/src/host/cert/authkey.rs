@@ -28,19 +28,23 @@ const LOCK: &str = "authkey";
 pub(super) fn ensure(changes: &mut Changes<'_>) -> CommandResult {
     let paths = &changes.host().paths;
     let secret = paths.pve("pve-www.key");
+    let due = |changes: &mut Changes<'_>, what: &str| {
+        changes.need_key(KEY_BITS);
+        changes.due(what)
+    };
     if files::read(&secret)?.is_none_or(|text| text.is_empty())
-        && changes.due("generate the key for CSRF tokens")?
+        && due(changes, "generate the key for CSRF tokens")?
     {
-        let key = x509::key_text(&*x509::new_key(KEY_BITS)?)?;
+        let key = x509::key_text(&*x509::take_key(changes, KEY_BITS)?)?;
         changes.put(&secret, &key, SECRET)?;
     }
-    if !is_whole(changes.host())? && changes.due("generate the key that signs tickets")? {
+    if !is_whole(changes.host())? && due(changes, "generate the key that signs tickets")? {
         let _lock = ClusterLock::take(&paths.pve("priv/lock"), LOCK)?;
         if !is_whole(changes.host())? {
             let key = match x509::key(&paths.pve("priv/authkey.key"))?.usable() {
                 Some(key) => key,
                 None => {
-                    let key = x509::new_key(KEY_BITS)?;
+                    let key = x509::take_key(changes, KEY_BITS)?;
                     let text = x509::key_text(&key)?;
                     changes.put(&paths.pve("priv/authkey.key"), &text, SECRET)?;
                     key
@@ -62,6 +66,7 @@ pub fn rotate(host: &Host, now: Duration) -> CommandResult<bool> {
     if !is_old(host, now) {
         return Ok(false);
     }
+    let key = x509::new_key(KEY_BITS)?;
     let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), LOCK)?;
     // Another node may have done it in the meantime.
     if !is_old(host, now) {
@@ -69,7 +74,6 @@ pub fn rotate(host: &Host, now: Duration) -> CommandResult<bool> {
     }
     let changes = Changes::new(host, Mode::Apply, true);
     let public = host.paths.pve("authkey.pub");
-    let key = x509::new_key(KEY_BITS)?;
     if let Some(old) = files::read(&public)? {
         changes.put(&host.paths.pve("authkey.pub.old"), &old, PUBLIC)?;
     }

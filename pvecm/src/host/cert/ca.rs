@@ -67,10 +67,9 @@ pub(crate) fn new_key() -> CommandResult<PKey<Private>> {
     x509::new_key(KEY_BITS)
 }
 
-/// The key that [`ensure`] would have to generate, for callers that are about to take a lock.
-pub(crate) fn key_if_due(host: &Host, now: Duration) -> CommandResult<Option<PKey<Private>>> {
-    let is_due = matches!(necessary_change(host, now, false), Ok(Need::Both));
-    is_due.then(new_key).transpose()
+/// A key for a CA, if possible one that was generated in advance.
+pub(super) fn take_key(changes: &mut Changes<'_>) -> CommandResult<PKey<Private>> {
+    x509::take_key(changes, KEY_BITS)
 }
 
 /// Creates or renews the CA.
@@ -83,6 +82,9 @@ pub fn ensure(changes: &mut Changes<'_>, now: Duration, force: bool) -> CommandR
             ("issue a new certificate for the cluster CA", Some(key), old)
         }
     };
+    if key.is_none() {
+        changes.need_key(KEY_BITS);
+    }
     if !changes.due(what)? {
         return Ok(Authority::Due);
     }
@@ -90,7 +92,7 @@ pub fn ensure(changes: &mut Changes<'_>, now: Duration, force: bool) -> CommandR
     let key = match key {
         Some(key) => key,
         None => {
-            let key = changes.take_ca_key().map_or_else(new_key, Ok)?;
+            let key = take_key(changes)?;
             let text = x509::key_text(&key)?;
             changes.put(&paths.pve("priv/pve-root-ca.key"), &text, SECRET)?;
             key

@@ -26,12 +26,12 @@ mod x509;
 use std::net::IpAddr;
 use std::time::Duration;
 
-pub(crate) use ca::{is_ours, key_if_due as ca_key_if_due, new_key as new_ca_key};
+pub(crate) use ca::{is_ours, new_key as new_ca_key};
 pub(crate) use forget::forget;
 use openssl::error::ErrorStack;
 use openssl::sha::sha256;
 use openssl::x509::{GeneralNameRef, X509, X509Ref};
-pub(crate) use x509::days_left;
+pub(crate) use x509::{days_left, keys_for};
 
 use crate::cluster::value::Fingerprint;
 use crate::error::{CommandError, CommandResult};

@@ -138,6 +138,9 @@ fn renew(
         return Err(elsewhere(host));
     }
     let node = host.name.as_str();
+    if key.is_none() {
+        changes.need_key(KEY_BITS);
+    }
     let due = changes.due(format!("issue a certificate for node '{node}': {why}"))?;
     let Authority::Signs {
         certificate,
@@ -153,7 +156,7 @@ fn renew(
     let key = match key {
         Some(key) => key,
         None => {
-            let key = x509::new_key(KEY_BITS)?;
+            let key = x509::take_key(changes, KEY_BITS)?;
             changes.put(
                 &host.paths.node(node, FILES.0),
                 &x509::key_text(&key)?,

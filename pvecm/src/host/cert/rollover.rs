@@ -178,7 +178,7 @@ fn announce(changes: &mut Changes<'_>, state: &State, facts: &Facts) -> CommandR
         // A key without a certificate: whoever created it was interrupted.
         Some(key) => key.clone(),
         None => {
-            let key = changes.take_ca_key().map_or_else(ca::new_key, Ok)?;
+            let key = ca::take_key(changes)?;
             changes.put(&next(paths), &x509::key_text(&key)?, SECRET)?;
             key
         }

@@ -531,13 +531,29 @@ fn list_has_all_certificates() {
 }
 
 #[test]
-fn ca_key_is_generated_before_the_changes() {
+fn keys_are_generated_before_the_changes() {
     let node = member();
-    assert!(ca_key_if_due(&node.host, NOW).unwrap().is_none());
-    fs::remove_file(node.pve("priv/pve-root-ca.key")).unwrap();
-    let key = ca_key_if_due(&node.host, NOW).unwrap().unwrap();
-    let text = x509::key_text(&key).unwrap();
-    let mut changes = Changes::new(&node.host, Mode::Apply, true).with_ca_key(Some(key));
+    let keys_in_advance = || {
+        let mut looked = Changes::new(&node.host, Mode::Check, true);
+        update(&mut looked, &node.facts, false).unwrap();
+        keys_for(&looked).unwrap()
+    };
+    assert!(keys_in_advance().is_empty());
+    let files = [
+        "priv/pve-root-ca.key",
+        "nodes/n1/pve-ssl.key",
+        "pve-www.key",
+        "priv/authkey.key",
+    ];
+    for file in files {
+        fs::remove_file(node.pve(file)).unwrap();
+    }
+    let keys = keys_in_advance();
+    let mut texts = Vec::from_iter(keys.iter().map(|key| x509::key_text(key).unwrap()));
+    let mut changes = Changes::new(&node.host, Mode::Apply, true).with_keys(keys);
     update(&mut changes, &node.facts, false).unwrap();
-    assert_eq!(node.text("priv/pve-root-ca.key").as_bytes(), text);
+    let mut stored = files.map(|file| node.text(file).into_bytes());
+    texts.sort();
+    stored.sort();
+    assert_eq!(texts, stored);
 }

@@ -14,6 +14,7 @@ use openssl::x509::extension::{AuthorityKeyIdentifier, SubjectKeyIdentifier};
 use openssl::x509::{X509, X509Builder, X509Extension, X509NameRef, X509Ref};
 
 use crate::error::{CommandError, CommandResult};
+use crate::host::changes::Changes;
 use crate::host::files;
 
 /// The start of 2026; a clock that shows an earlier time is wrong.
@@ -118,6 +119,16 @@ fn read<T>(
 pub fn new_key(bits: u32) -> CommandResult<PKey<Private>> {
     let made = Rsa::generate(bits).and_then(PKey::from_rsa);
     made.map_err(|error| failed("a key", &error))
+}
+
+/// Generates the keys that the changes of a check need, for callers that are about to take a lock.
+pub(crate) fn keys_for(checked: &Changes<'_>) -> CommandResult<Vec<PKey<Private>>> {
+    checked.needed_keys().iter().copied().map(new_key).collect()
+}
+
+/// A new RSA key, if possible one that was generated in advance.
+pub(super) fn take_key(changes: &mut Changes<'_>, bits: u32) -> CommandResult<PKey<Private>> {
+    changes.take_key(bits).map_or_else(|| new_key(bits), Ok)
 }
 
 /// Encodes a private key as PKCS#8 PEM without a passphrase.

@@ -264,9 +264,9 @@ fn update(host: &Host, options: UpdateOptions, facts: &Facts) -> Result<Updated,
         }
         return Ok(Updated::default());
     }
-    let ca_key = cert::ca_key_if_due(host, facts.now)?;
+    let keys = cert::keys_for(&looked)?;
     let _lock = take(&host.paths, options.timeout).map_err(Stop::Late)?;
-    let changes = Changes::new(host, Mode::Apply, options.silent).with_ca_key(ca_key);
+    let changes = Changes::new(host, Mode::Apply, options.silent).with_keys(keys);
     let mut changes = changes.before(now() + LOCK_USE);
     let new_certificate = shared_steps(&mut changes, options, facts);
     report(&changes);
