@@ -198,7 +198,9 @@ fn diff_sees_through_the_save_of_an_editor() {
     // As vim does it.
     sh(
         &daemon,
-        "echo old >f; : >4913; rm 4913; mv f f~; echo new >f; rm f~",
+        r#"echo old >f
+           perl -e 'open F, ">4913"; close F; unlink "4913"; rename "f", "f~";
+                    open F, ">f"; print F "new\n"; close F; unlink "f~"'"#,
     );
     assert!(sh(&daemon, "history diff f").ends_with("@@ -1 +1 @@\n-old\n+new\n"));
     let recent = sh(&daemon, "history");
@@ -206,6 +208,21 @@ fn diff_sees_through_the_save_of_an_editor() {
         !recent.contains("f~") && !recent.contains("4913"),
         "{recent}"
     );
+}
+
+#[test]
+fn files_named_like_those_of_editors_are_restored() {
+    let daemon = start();
+    sh(
+        &daemon,
+        "mkdir d; for f in 4913 f~ .f.swp; do echo 1 >d/$f; done",
+    );
+    let before = state(&daemon);
+    let list = sh(&daemon, "rm -r d; history d");
+    assert_eq!(list.matches("removed").count(), 4, "{list}");
+    let first = version(&list, "removed");
+    sh(&daemon, &format!("restore d --before {first}"));
+    assert_eq!(state(&daemon), before);
 }
 
 #[test]

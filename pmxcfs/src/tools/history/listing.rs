@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use super::past::{Past, Row};
 use crate::{
-    history::{Entry, Event, Kind},
+    history::{Entry, Event, Kind, Line},
     memdb::split,
     merge::paths::is_status,
 };
@@ -18,22 +18,35 @@ const RUNS: usize = 20;
 /// How many changes are shown of the start and of the end of a long run.
 const ENDS: usize = 3;
 
-/// Whether a file is one that an editor keeps while it saves another.
-pub(super) fn is_of_editor(path: &[u8]) -> bool {
+/// Whether a file was only ever one that an editor keeps while it saves another. The name alone does
+/// not tell: the program that wrote it must have removed it too.
+pub(super) fn is_of_editor(path: &[u8], line: &Line) -> bool {
     let name = split(path).1;
     let is_swap = name.starts_with(b".") && (name.ends_with(b".swp") || name.ends_with(b".swx"));
-    name == b"4913" || name.ends_with(b"~") || is_swap
+    let is_cleaned_up = |life: &[Entry]| {
+        let by = |entry: &Entry| (entry.record.node, entry.record.author);
+        life.last()
+            .is_some_and(|last| is_removal(last) && life.iter().all(|entry| by(entry) == by(last)))
+    };
+    (name == b"4913" || name.ends_with(b"~") || is_swap)
+        && line.entries.split_inclusive(is_removal).all(is_cleaned_up)
+}
+
+fn is_removal(entry: &Entry) -> bool {
+    entry.kind != Kind::Gap && entry.record.event.content().is_none()
 }
 
 /// The changes in a directory, oldest first, without those that happen all the time or in passing.
 pub(super) fn changes<'a>(past: &'a Past, dir: &[u8]) -> Vec<&'a Entry> {
     let lines = past
         .below(dir)
-        .filter(|(path, _)| !is_status(path) && !is_of_editor(path));
+        .filter(|(path, line)| !is_status(path) && !is_of_editor(path, line));
     // A move is listed at its new place.
     let is_shown = |entry: &&Entry| match &entry.record.event {
         Event::Removed { to: Some(to) } => {
-            !is_of_editor(to) && crate::memdb::inside(to, dir).is_none()
+            let line = past.timeline.lines.get(to);
+            !line.is_some_and(|line| is_of_editor(to, line))
+                && crate::memdb::inside(to, dir).is_none()
         }
         _ => true,
     };
@@ -60,7 +73,6 @@ pub(super) fn below(past: &Past, dir: &[u8], out: &mut dyn Write) -> Result<()> 
 
 /// The last changes; a mass of them is folded, so that its start is in view.
 pub(super) fn recent(past: &Past, out: &mut dyn Write) -> Result<()> {
-    let is_removal = |it: &Entry| it.kind != Kind::Gap && it.record.event.content().is_none();
     let changes = changes(past, b"");
     let runs = changes.chunk_by(|one, next| {
         let is_alike = is_removal(one) == is_removal(next);

@@ -44,6 +44,7 @@ pub(super) fn run(
         files,
         lost,
         unknown,
+        temporary,
     } = Then::new(past, moment, path);
     let mut plan = Plan::new(&mount, &files, &scope).with_context(failed)?;
     if to.delete {
@@ -56,6 +57,12 @@ pub(super) fn run(
     plan.notes.extend(lost.iter().map(|it| {
         format!(
             "{} stays: its version of that time was not kept",
+            printable(it)
+        )
+    }));
+    plan.notes.extend(temporary.iter().map(|it| {
+        format!(
+            "{} is left out: an editor made and removed it; to get it, restore it by its name",
             printable(it)
         )
     }));
@@ -114,6 +121,8 @@ struct Then<'a> {
     lost: Vec<&'a [u8]>,
     /// Those that may not have existed.
     unknown: Vec<&'a [u8]>,
+    /// Those that an editor had for a while.
+    temporary: Vec<&'a [u8]>,
 }
 
 impl<'a> Then<'a> {
@@ -125,11 +134,9 @@ impl<'a> Then<'a> {
             let state = line.at(moment);
             let version = match (state, past.tree.file(path)) {
                 (State::Absent, _) => continue,
-                _ if is_of_editor(path)
-                    && line.current.is_none()
-                    && past.tree.find(path).is_none()
-                    && &path[..] != dir =>
-                {
+                (state, None) if is_of_editor(path, line) && &path[..] != dir => {
+                    let was_there = state != State::Unknown && inside(path, dir).is_some();
+                    then.temporary.extend(was_there.then_some(&path[..]));
                     continue;
                 }
                 _ if path.ends_with(b"/") => Version::Directory,
