@@ -10,18 +10,13 @@ use std::{
         mpsc::{RecvTimeoutError, Sender, channel},
     },
     thread::{self, JoinHandle},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use super::Store;
-use crate::clock;
 
 /// The log is moved after this many changes.
 const CHANGES_MAX: usize = 300;
-/// A checkpoint waits for the disk, so under lasting load there is one in this time.
-const INTERVAL: Duration = Duration::from_secs(1);
-/// How many may follow each other sooner.
-const BURST: u32 = 4;
 /// No change is only in the log for longer.
 pub(super) const AGE_MAX: Duration = Duration::from_secs(120);
 
@@ -30,16 +25,13 @@ pub(super) const AGE_MAX: Duration = Duration::from_secs(120);
 pub(super) struct Logged {
     pub(super) store: Store,
     changes: usize,
-    /// When the checkpoints so far would have been done, at one in each [`INTERVAL`].
-    busy_until: Instant,
 }
 
 impl Logged {
     /// To be called after a commit.
-    pub(super) fn changed(&mut self, count: usize, now: Instant) {
+    pub(super) fn changed(&mut self, count: usize) {
         self.changes = self.changes.saturating_add(count);
-        if self.changes >= CHANGES_MAX && self.busy_until <= now + INTERVAL * BURST {
-            self.busy_until = self.busy_until.max(now) + INTERVAL;
+        if self.changes >= CHANGES_MAX {
             self.checkpoint();
         }
     }
@@ -74,7 +66,6 @@ impl Checkpoints {
             store,
             // The log of a killed daemon is continued.
             changes: 1,
-            busy_until: clock::monotonic(),
         }));
         let timer = start_timer(Arc::clone(&logged), age).inspect_err(|error| {
             tracing::error!(
@@ -127,6 +118,7 @@ mod tests {
 
     use super::*;
     use crate::{
+        clock,
         memdb::{Op, Stamp, Tree},
         store::{DB_FILE, check::look_alone, rows::read_root},
     };
@@ -137,12 +129,12 @@ mod tests {
     }
 
     /// Makes a change; returns how many the file alone lacks.
-    fn change(logged: &mut Logged, tree: &mut Tree, now: Instant) -> u64 {
+    fn change(logged: &mut Logged, tree: &mut Tree) -> u64 {
         let path = tree.root().version.to_string().into();
         let (writer, mtime) = (0, 0);
         let change = tree.apply(&Op::Create { path }, Stamp { writer, mtime });
         logged.store.commit(&[change.change.unwrap()]).unwrap();
-        logged.changed(1, now);
+        logged.changed(1);
         behind(logged.store.path(), tree)
     }
 
@@ -154,12 +146,9 @@ mod tests {
     fn file_alone_lacks_fewer_changes_than_with_the_c_daemon() {
         let dir = tempfile::tempdir().unwrap();
         let (checkpoints, mut tree) = open(dir.path(), Duration::from_secs(3600));
-        let (mut logged, now) = (checkpoints.lock(), clock::monotonic());
-        let most = (0..1500).map(|_| change(&mut logged, &mut tree, now)).max();
+        let mut logged = checkpoints.lock();
+        let most = (0..2000).map(|_| change(&mut logged, &mut tree)).max();
         assert!(most < Some(340), "{most:?}");
-        let most = (0..400).map(|_| change(&mut logged, &mut tree, now)).max();
-        assert!(most > Some(340), "lasting load is not slowed down");
-        assert_eq!(change(&mut logged, &mut tree, now + INTERVAL), 0);
     }
 
     #[test]
@@ -167,7 +156,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (checkpoints, mut tree) = open(dir.path(), Duration::from_millis(10));
         let start = clock::monotonic();
-        assert_eq!(change(&mut checkpoints.lock(), &mut tree, start), 1);
+        assert_eq!(change(&mut checkpoints.lock(), &mut tree), 1);
         while checkpoints.lock().changes > 0 {
             assert!(clock::monotonic() - start < Duration::from_secs(60));
             thread::yield_now();

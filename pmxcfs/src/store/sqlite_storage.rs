@@ -51,7 +51,7 @@ impl SqliteStorage {
     ) -> Result<(), StorageError> {
         let mut logged = self.logged.lock();
         write(&mut logged.store)?;
-        logged.changed(count, clock::monotonic());
+        logged.changed(count);
         Ok(())
     }
 }
