@@ -19,8 +19,8 @@ use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
 use nix::cmsg_space;
 use nix::errno::Errno;
 use nix::sys::socket::{
-    AddressFamily, ControlMessageOwned, MsgFlags, SockFlag, SockType, SockaddrStorage, bind,
-    recvmsg, setsockopt, socket, sockopt,
+    AddressFamily, ControlMessageOwned, MsgFlags, SockFlag, SockType, SockaddrIn, SockaddrIn6,
+    SockaddrStorage, bind, recvmsg, setsockopt, socket, sockopt,
 };
 
 use super::sys::{self, BATCH, Outgoing, RUN_MAX, Received};
@@ -260,10 +260,16 @@ impl Socket {
         let message = recvmsg::<SockaddrStorage>(fd, &mut parts, Some(&mut space), flags).ok()?;
         let to = message.address.as_ref().and_then(socket_address)?;
         message.cmsgs().ok()?.find_map(|item| {
-            let (ControlMessageOwned::Ipv4RecvErr(report, _)
-            | ControlMessageOwned::Ipv6RecvErr(report, _)) = item
-            else {
-                return None;
+            let (report, sender) = match item {
+                ControlMessageOwned::Ipv4RecvErr(report, sender) => (
+                    report,
+                    sender.map(|it| IpAddr::V4(SockaddrIn::from(it).ip())),
+                ),
+                ControlMessageOwned::Ipv6RecvErr(report, sender) => (
+                    report,
+                    sender.map(|it| IpAddr::V6(SockaddrIn6::from(it).ip())),
+                ),
+                _ => return None,
             };
             let number = i32::try_from(report.ee_errno).ok()?;
             let error = Errno::from_raw(number);
@@ -272,6 +278,8 @@ impl Socket {
             // Remote reports may be forged: the failure is accepted, but not the MTU.
             let failure = match classify(error, mtu.filter(|_| is_local)) {
                 SendFailure::LinkUnusable if !is_local => SendFailure::Reported,
+                // A router knows nothing about the programs of the host.
+                SendFailure::Refused if sender != Some(to.ip()) => SendFailure::Reported,
                 SendFailure::TooLarge { .. } if !is_local => SendFailure::ReportedTooLarge,
                 failure => failure,
             };

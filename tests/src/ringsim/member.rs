@@ -72,6 +72,10 @@ pub(super) struct Member {
     pub(super) claim: Option<Claim>,
     /// Whether the host reports closed ports although the daemon is running.
     pub(super) rejects: bool,
+    /// Whether the firewall of the host drops what the daemon sends.
+    pub(super) is_filtered: bool,
+    /// Whether the host has reported a closed port since then.
+    pub(super) has_rejected: bool,
     /// Datagrams that arrived while the daemon was paused.
     pub(super) waiting: VecDeque<Packet>,
     pub(super) wake_at: Option<u64>,
@@ -101,6 +105,8 @@ impl Member {
             paused: false,
             claim: None,
             rejects: false,
+            is_filtered: false,
+            has_rejected: false,
             waiting: VecDeque::new(),
             wake_at: None,
             is_blocked: false,

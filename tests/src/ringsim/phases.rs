@@ -84,7 +84,7 @@ impl World {
         for id in 1..=self.options.nodes {
             let member = self.member(id);
             member.unusable.clear();
-            member.rejects = false;
+            (member.rejects, member.is_filtered, member.has_rejected) = (false, false, false);
             member.dies_after = None;
             if Some(id) == away {
                 self.crash(id);

@@ -21,6 +21,8 @@ pub enum Incident {
     Mute(u32),
     /// The firewall of a node rejects what arrives.
     Rejects(u32),
+    /// The firewall of a node drops what leaves, and rejects (`true`) or drops what arrives.
+    Filtered(u32, bool),
     /// The daemon of a node is paused.
     Paused(u32),
     /// The daemon of a node is killed, and its host reports the closed port.
@@ -159,6 +161,11 @@ impl World {
             Incident::Deaf(id) => self.sever(|_, to| to == id),
             Incident::Mute(id) => self.sever(|from, _| from == id),
             Incident::Rejects(id) => self.member(id).rejects = true,
+            Incident::Filtered(id, rejects) => {
+                self.sever(|_, to| to == id && !rejects);
+                let member = self.member(id);
+                (member.is_filtered, member.rejects) = (true, rejects);
+            }
             Incident::Paused(id) => self.member(id).paused = true,
             Incident::Killed(id) => {
                 self.crash(id);

@@ -306,6 +306,7 @@ impl World {
             return;
         };
         if member.rejects {
+            member.has_rejected = member.is_filtered;
             self.refuse_soon(&packet);
             return;
         }
@@ -562,6 +563,8 @@ impl World {
         let (_, link) = place(from.ip());
         let failure = if member.unusable.contains(&link) {
             Some(SendFailure::LinkUnusable)
+        } else if member.is_filtered {
+            Some(SendFailure::Other)
         } else if dont_fragment && transmit.datagram.len() > DATAGRAM_MAX {
             Some(SendFailure::TooLarge { mtu: Some(1500) })
         } else {
@@ -569,6 +572,9 @@ impl World {
         };
         if let (Some(failure), Some(node)) = (failure, &mut member.node) {
             node.handle_send_failure(now, transmit, failure);
+            if member.has_rejected {
+                node.handle_rejecting_firewall(now);
+            }
             return;
         }
         let sent = self.network.leave(self.now, from, transmit.datagram.len());

@@ -73,6 +73,43 @@ fn node_that_loses_its_peers_one_by_one_steps_down_first() {
 }
 
 #[test]
+fn staggered_losses_overlap_no_longer_than_with_corosync() {
+    // Corosync overlaps too if a node loses its second peer after that has agreed to a new ring.
+    let longest = |corosync: &[u32]| {
+        let overlaps = (0..).zip((1000..8000).step_by(300)).map(|(seed, gap_ms)| {
+            let options = Options {
+                corosync: corosync.to_vec(),
+                ..ring(2 * seed + 1, 3)
+            };
+            trial(&options, &Incident::Crumbles(3, gap_ms), 25 * SECOND).overlap
+        });
+        overlaps.max().expect("there are trials")
+    };
+    let (ours, theirs) = (longest(&[]), longest(&[1, 2, 3]));
+    println!("longest overlap: {ours:?}, with the timers of Corosync {theirs:?}");
+    assert!(ours < 1500 * MS && ours < theirs);
+}
+
+#[test]
+fn node_that_looks_dead_behind_its_firewall_steps_down_first() {
+    for (seed, nodes) in (0..).zip([3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 8, 8]) {
+        let (options, id) = (
+            ring(seed, nodes),
+            1 + u32::try_from(seed).expect("small") % nodes,
+        );
+        assert_failover(
+            &options,
+            &Incident::Filtered(id, true),
+            Duration::ZERO,
+            SECOND,
+        );
+        // If it only drops packets, the node has the usual time.
+        let outcome = trial(&options, &Incident::Filtered(id, false), 1500 * MS);
+        assert_eq!(outcome.failover, None, "{options:?}");
+    }
+}
+
+#[test]
 fn half_that_loses_the_tie_steps_down_first() {
     for seed in 0..6 {
         let options = Options {
@@ -139,7 +176,11 @@ fn longer_timeouts_are_respected() {
             ..ring(seed, 3)
         };
         let timeout = seconds * SECOND;
-        for incident in [Incident::Rejects(2), Incident::Paused(2)] {
+        for incident in [
+            Incident::Rejects(2),
+            Incident::Filtered(2, true),
+            Incident::Paused(2),
+        ] {
             let outcome = trial(&options, &incident, timeout * 3 / 5);
             assert_eq!(outcome.failover, None, "{incident:?} in {options:?}");
         }

@@ -109,7 +109,9 @@ pub(super) struct Link {
     doubted_until: Option<Instant>,
     /// When the peer's host first reported that no process is listening, since its last pong.
     pub(super) refused_at: Option<Instant>,
-    /// The next ping is due soon, as another link to this host is in doubt.
+    /// This host has failed to send on the link since the last pong.
+    pub(super) is_blocked: bool,
+    /// The next ping is due soon, as a link to this host is in doubt.
     is_hurried: bool,
     /// Pings of all links are aligned to whole intervals after this time.
     grid: Instant,
@@ -150,6 +152,7 @@ impl Link {
             is_pinged: false,
             doubted_until: None,
             refused_at: None,
+            is_blocked: false,
             is_hurried: false,
             grid,
             outstanding: VecDeque::new(),
@@ -361,6 +364,7 @@ impl Link {
         self.heard = now;
         self.unanswered = 0;
         self.unanswered_since = None;
+        self.is_blocked = false;
         self.doubted_until = None;
         if self.is_up() {
             return Ok(false);

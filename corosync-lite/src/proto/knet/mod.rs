@@ -184,7 +184,13 @@ impl Knet {
         };
         link.traffic.of_purpose(sent.purpose).refused += 1;
         match failure {
-            SendFailure::Other => return,
+            SendFailure::Other => {
+                link.is_blocked = true;
+                // Only pings tell whether that lasts, and whether the other links work.
+                if let Some(host) = self.hosts.get_mut(&sent.host) {
+                    host.links.values_mut().for_each(Link::hurry);
+                }
+            }
             SendFailure::TooLarge { mtu } => {
                 let probe = match sent.purpose {
                     Purpose::Probe(size) => Some(size),

@@ -22,6 +22,8 @@ pub(crate) struct Contact {
     pub(crate) refused_at: Option<Instant>,
     /// When its last authentic datagram arrived.
     pub(crate) heard_at: Option<Instant>,
+    /// Whether this host has failed to send on each link since its last pong.
+    pub(crate) is_blocked: bool,
     /// Whether all links are down.
     pub(crate) is_down: bool,
     /// The usual round-trip time of the slowest link.
@@ -42,6 +44,7 @@ impl Host {
             silent_since: on_all(Link::silent_since),
             refused_at: links().filter_map(|link| link.refused_at).min(),
             heard_at: self.heard_at,
+            is_blocked: links().all(|link| link.is_blocked),
             is_down: !links().any(Link::is_up),
             latency: latencies.max().unwrap_or_default(),
         }

@@ -10,6 +10,9 @@
 //! Each node pings the member after it, and expects the pings of the one before it. When one of them
 //! is overdue, it pings all members. So each side of a partition has a node that knows who is missing.
 //!
+//! A node whose own firewall drops what it sends and rejects what arrives looks dead to the others, so it
+//! steps down at once.
+//!
 //! Invariants: a member that answers a ping on any link is not given up. One whose datagrams arrive is
 //! not taken for dead.
 
@@ -36,6 +39,8 @@ const HEARD_BY_NEXT: Duration = Duration::from_millis(550);
 /// The other members hear it within this time after their first refusal, as its neighbours are overdue
 /// by then.
 const HEARD_BY_ALL: Duration = Duration::from_millis(650);
+/// For how long the news counts that this host's firewall rejects packets.
+const REJECTING: Duration = Duration::from_millis(300);
 
 /// Why members are given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +48,7 @@ enum Reason {
     Dead,
     Silent,
     Minority,
+    Firewall,
 }
 
 impl fmt::Display for Reason {
@@ -50,7 +56,8 @@ impl fmt::Display for Reason {
         f.write_str(match self {
             Self::Dead => "its host reports that no daemon is running",
             Self::Silent => "it does not answer pings",
-            Self::Minority => "this node is cut off from the majority",
+            Self::Minority => "this node is isolated from the majority",
+            Self::Firewall => "the firewall of this host isolates it from the majority",
         })
     }
 }
@@ -81,6 +88,8 @@ pub(super) struct Liveness {
     watched: BTreeSet<NodeId>,
     /// The node whose pings the transport expects.
     predecessor: Option<NodeId>,
+    /// Until when this node may look dead to those that it cannot send to.
+    looks_dead_until: Option<Instant>,
     /// The next time at which a verdict may be due.
     due: Option<Instant>,
 }
@@ -111,6 +120,19 @@ impl Node {
         self.liveness.is_off = true;
     }
 
+    /// The firewall of this host has dropped an outgoing datagram, and the host has recently rejected an
+    /// incoming one.
+    pub fn handle_rejecting_firewall(&mut self, now: Instant) {
+        self.liveness.looks_dead_until = Some(now + REJECTING);
+        self.liveness.due = Some(now);
+    }
+
+    /// Whether the others may take this node for dead if it cannot send to them.
+    fn looks_dead(&self, now: Instant, limits: Limits) -> bool {
+        let until = self.liveness.looks_dead_until;
+        limits.trusts_refusals() && until.is_some_and(|until| now < until)
+    }
+
     /// Announces the timeout that follows from the configuration.
     pub(super) fn announce_timeouts(&mut self) {
         self.srp.set_timeouts(match self.liveness.is_off {
@@ -137,7 +159,7 @@ impl Node {
         let breaks_ring = verdicts.iter().any(|(node, reason)| match reason {
             Reason::Dead => Some(*node) == before,
             Reason::Silent => Some(*node) == after,
-            Reason::Minority => true,
+            Reason::Minority | Reason::Firewall => true,
         });
         if !is_gathering && !breaks_ring {
             return;
@@ -204,7 +226,7 @@ impl Node {
             is_refused || contact.unanswered_since.is_some_and(is_late)
         };
         let mut watched: BTreeSet<NodeId> = after.into_iter().collect();
-        if before.into_iter().chain(after).any(is_overdue) {
+        if self.looks_dead(now, limits) || before.into_iter().chain(after).any(is_overdue) {
             watched.extend(self.members.iter().chain(&before));
         }
         // All nodes of a large ring would ping all others, just when they have most to do.
@@ -234,6 +256,7 @@ impl Node {
         // Members that do not answer, and those among them whose ports are closed.
         let (mut absent, mut closed) = (BTreeSet::new(), BTreeSet::new());
         let mut is_step_down_due = false;
+        let looks_dead = self.looks_dead(now, limits);
         for node in candidates.union(&self.members) {
             let contact = self.transport.contact(*node);
             let mut has_come = |at| self.liveness.has_come(now, at);
@@ -249,21 +272,30 @@ impl Node {
                 is_step_down_due |= has_come(after(limits.step_down));
                 let absent_at = after(limits.step_down.map(|time| ABSENT.min(time / 3)));
                 absent.extend(has_come(absent_at).then_some(*node));
-                closed.extend(dead_at.map(|_| *node));
+                let is_closed = dead_at.is_some() || looks_dead && contact.is_blocked;
+                closed.extend(is_closed.then_some(*node));
             }
         }
         verdicts.retain(|node, _| candidates.contains(node));
         // If a firewall between the two sides reports closed ports, the majority does not wait either.
         let is_dead = |reason: &Reason| *reason == Reason::Dead;
-        let missing = match (is_step_down_due, verdicts.values().any(is_dead)) {
+        let missing = match (
+            is_step_down_due,
+            looks_dead || verdicts.values().any(is_dead),
+        ) {
             (true, _) => absent,
             (false, true) => closed,
             (false, false) => return verdicts,
         };
         let present = &candidates & &self.members;
         if !self.quorum.may_suffice(&(&present - &missing)) {
+            let reason = if looks_dead {
+                Reason::Firewall
+            } else {
+                Reason::Minority
+            };
             for node in &present & &missing {
-                verdicts.entry(node).or_insert(Reason::Minority);
+                verdicts.entry(node).or_insert(reason);
             }
         }
         verdicts
