@@ -26,6 +26,7 @@ pub mod sample;
 pub mod services;
 pub mod sim;
 pub mod soak;
+pub mod tenants;
 pub mod wait;
 pub mod writers;
 

@@ -3,7 +3,8 @@
 //!
 //! Each case runs on three rings at the same time, as they only wait: one of each daemon, and a mixed
 //! one whose last node runs the first daemon. The fault hits the last node. The times are those at which
-//! lines appear in the logs, where both daemons use the same words.
+//! lines appear in the logs, where both daemons use the same words; under Pacemaker, those at which its
+//! resource starts and stops.
 
 use std::path::Path;
 use std::thread;
@@ -13,28 +14,46 @@ use anyhow::{Result, anyhow};
 
 use super::Side;
 use super::report::{Better, Metric, Report, Sheet};
-use crate::corosync::{Corosync, Settings};
-use crate::lab::Lab;
-use crate::wait::{now, rest};
+use crate::corosync::{Corosync, FORM_DEADLINE, Settings};
+use crate::lab::{Lab, Program};
+use crate::quorum::QuorumView;
+use crate::tenants;
+use crate::wait::{eventually, now, rest};
 
 const NOT_QUORATE: &str = "within the non-primary component";
+const QUORATE: &str = "within the primary component";
 const SYNCHRONIZED: &str = "Completed service synchronization";
 /// How often the logs are read.
 const RESOLUTION: Duration = Duration::from_millis(10);
 /// How long to wait for the consequences of a fault that ends.
 const AFTERMATH: Duration = Duration::from_secs(3);
+/// How much longer a quorum device or Pacemaker may take.
+const TENANT_MAX: Duration = Duration::from_secs(45);
 
 /// What happens to the last node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// It is cut off from all others.
     Cut,
+    /// It is cut off from the other nodes, but not from the server of the quorum device.
+    Split,
+    /// Its firewall rejects what arrives, and drops what it sends.
+    Filtered,
     /// Its daemon is killed.
     Killed,
     /// Its firewall rejects the ring's packets for this long.
     Rejects(Duration),
     /// Its daemon is paused for this long.
     Paused(Duration),
+}
+
+/// What runs on top of the ring.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tenant {
+    /// A quorum device, with its server on a host of its own.
+    Device,
+    /// Pacemaker, with a resource on the last node.
+    Pacemaker,
 }
 
 /// A fault in a ring with certain timers.
@@ -48,6 +67,8 @@ pub struct Case {
     pub timers: (u32, u32),
     /// The fault.
     pub fault: Fault,
+    /// What else runs on the nodes.
+    pub tenant: Option<Tenant>,
 }
 
 /// The cases of the benchmark.
@@ -59,6 +80,7 @@ pub fn cases() -> Vec<Case> {
         ("cut", 8, usual, Fault::Cut),
         ("cut, token 8 s", 3, (8000, 650), Fault::Cut),
         ("killed", 3, usual, Fault::Killed),
+        ("filtered", 3, usual, Fault::Filtered),
         (
             "reject, token 20 s",
             3,
@@ -72,22 +94,39 @@ pub fn cases() -> Vec<Case> {
             Fault::Paused(seconds(6)),
         ),
     ];
-    let case = |(name, nodes, timers, fault)| Case {
+    let with_device = [
+        ("device, split", 2, usual, Fault::Split),
+        ("device, cut", 2, usual, Fault::Cut),
+        ("device, split, token 20 s", 2, (20_000, 650), Fault::Split),
+    ];
+    let with_pacemaker = [
+        ("pacemaker", 3, usual, Fault::Cut),
+        ("pacemaker, token 10 s", 3, (10_000, 650), Fault::Cut),
+    ];
+    let case = |(name, nodes, timers, fault), tenant| Case {
         name,
         nodes,
         timers,
         fault,
+        tenant,
     };
-    all.map(case).into()
+    let mut cases = Vec::from(all.map(|it| case(it, None)));
+    cases.extend(with_device.map(|it| case(it, Some(Tenant::Device))));
+    cases.extend(with_pacemaker.map(|it| case(it, Some(Tenant::Pacemaker))));
+    cases
 }
 
-/// The consequences of a fault, counted from just before it.
+/// The consequences of a fault, counted from the moment at which it is in force.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Outcome {
-    /// When the first node had a ring without the last one.
+    /// When the first node was quorate without the last one, or had its resource.
     pub went_on: Option<Duration>,
-    /// When the last node gave up quorum.
+    /// When the last node gave up quorum, or its resource.
     pub stepped_down: Option<Duration>,
+    /// Whether the first node was without quorum meanwhile.
+    pub lost_quorum: bool,
+    /// Whether the last node gave its firewall as the reason.
+    pub saw_firewall: bool,
     /// For how long it was watched.
     watched: Duration,
 }
@@ -98,25 +137,79 @@ impl Case {
     /// # Errors
     /// If the ring does not form, or the fault cannot be injected.
     pub fn run(&self, others: &Path, last: &Path) -> Result<Outcome> {
-        let mut lab = Lab::new(self.nodes)?;
+        let has_device = self.tenant == Some(Tenant::Device);
+        let mut lab = Lab::new(self.nodes + usize::from(has_device))?;
         let mut settings = Settings::new(self.nodes);
         settings.token = Duration::from_millis(self.timers.0.into());
         settings.token_coefficient = self.timers.1;
         settings.links = 1;
+        let device = has_device.then(|| tenants::device_section(self.nodes + 1));
+        settings.quorum.extend(device);
         let mut daemons = Vec::new();
-        for host in lab.hosts() {
+        for host in &lab.hosts()[..self.nodes] {
             settings.install(host)?;
-            let program = if host.id() == self.nodes {
-                last
-            } else {
-                others
-            };
+            let is_last = host.id() == self.nodes;
+            let program = if is_last { last } else { others };
             daemons.push(Corosync::start_program(host, program)?);
         }
         for (daemon, host) in daemons.iter().zip(lab.hosts()) {
             daemon.await_members(host, self.nodes)?;
         }
+        let _tenants = self.start_tenants(&lab)?;
         self.watch(&mut lab, &daemons[0], &daemons[self.nodes - 1])
+    }
+
+    fn start_tenants(&self, lab: &Lab) -> Result<Vec<Program>> {
+        let nodes = &lab.hosts()[..self.nodes];
+        let mut programs = Vec::new();
+        match self.tenant {
+            None => {}
+            Some(Tenant::Device) => {
+                programs.push(tenants::device_server(lab.host(self.nodes + 1))?);
+                for host in nodes {
+                    programs.push(tenants::device(host)?);
+                }
+                let has_vote = |host| QuorumView::of(host).is_ok_and(|it| it.total > self.nodes);
+                eventually(FORM_DEADLINE, "the vote of the device", || {
+                    nodes.iter().all(has_vote)
+                })?;
+            }
+            Some(Tenant::Pacemaker) => {
+                for host in nodes {
+                    programs.push(tenants::pacemaker(host, &[self.nodes, 1])?);
+                }
+                eventually(FORM_DEADLINE, "the resource on the last node", || {
+                    let last = lab.host(self.nodes);
+                    tenants::has_resource(last) && last.sh_ok("crm_resource --wait").is_ok()
+                })?;
+            }
+        }
+        Ok(programs)
+    }
+
+    /// Causes the fault. Returns how long it lasts, unless that is to the end.
+    fn cause(&self, lab: &mut Lab, last: &Program) -> Result<Option<Duration>> {
+        const REJECT: &str = "add table ip wall; add chain ip wall in { type filter hook input priority 0; }; \
+                              add rule ip wall in udp dport 5405 reject";
+        const DROP: &str = "add chain ip wall out { type filter hook output priority 0; }; \
+                            add rule ip wall out udp dport 5405 drop";
+        let host = lab.host(self.nodes);
+        match self.fault {
+            Fault::Cut => lab.isolate(self.nodes)?,
+            Fault::Split => {
+                for other in 1..self.nodes {
+                    lab.lose(other, self.nodes, None, 100)?;
+                    lab.lose(self.nodes, other, None, 100)?;
+                }
+            }
+            Fault::Filtered => drop(host.sh_ok(&format!("nft '{REJECT}; {DROP}'"))?),
+            Fault::Killed => last.kill(),
+            Fault::Rejects(time) => {
+                return host.sh_ok(&format!("nft '{REJECT}'")).map(|_| Some(time));
+            }
+            Fault::Paused(time) => return last.freeze().map(|()| Some(time)),
+        }
+        Ok(None)
     }
 
     fn watch(&self, lab: &mut Lab, first: &Corosync, last: &Corosync) -> Result<Outcome> {
@@ -124,29 +217,9 @@ impl Case {
         let marks = [first.log().len(), last.log().len()];
         let more = u32::try_from(self.nodes.saturating_sub(2))? * self.timers.1;
         let token = Duration::from_millis((self.timers.0 + more).into());
-        let mut start = now();
-        let mut lasts = None;
-        match self.fault {
-            Fault::Cut => {
-                let others: Vec<_> = (1..self.nodes).collect();
-                lab.partition(&[&others, &[self.nodes]])?;
-                // The rules take effect at the end.
-                start = now();
-            }
-            Fault::Killed => last.kill(),
-            Fault::Rejects(time) => {
-                lab.host(self.nodes).sh_ok(
-                    "nft 'add table ip wall; add chain ip wall in { type filter hook input priority 0; }; \
-                     add rule ip wall in udp dport 5405 reject'",
-                )?;
-                lasts = Some(time);
-            }
-            Fault::Paused(time) => {
-                last.freeze()?;
-                lasts = Some(time);
-            }
-        }
-        let end = lasts.unwrap_or(token * 3) + AFTERMATH;
+        let mut lasts = self.cause(lab, last)?;
+        let start = now();
+        let end = lasts.unwrap_or(token * 3) + self.tenant.map_or(AFTERMATH, |_| TENANT_MAX);
         let without = format!("Members[{}]", self.nodes - 1);
         let mut outcome = Outcome::default();
         while outcome.watched < end && !self.is_over(&outcome) {
@@ -154,13 +227,21 @@ impl Case {
             let logs = [first.log(), last.log()];
             let [ours, theirs] = [0, 1].map(|at| logs[at].get(marks[at]..).unwrap_or_default());
             outcome.watched = start.elapsed();
-            let after_loss = ours.split_once(&without).map(|(_, after)| after);
-            if after_loss.is_some_and(|after| after.contains(SYNCHRONIZED)) {
-                outcome.went_on.get_or_insert(outcome.watched);
-            }
-            if theirs.contains(NOT_QUORATE) {
-                outcome.stepped_down.get_or_insert(outcome.watched);
-            }
+            outcome.lost_quorum = ours.contains(NOT_QUORATE);
+            outcome.saw_firewall = theirs.contains("the firewall of this host");
+            let (went_on, stepped_down) = if self.tenant == Some(Tenant::Pacemaker) {
+                let [first, last] = [1, self.nodes].map(|id| tenants::has_resource(lab.host(id)));
+                (first, !last)
+            } else {
+                let after_loss = ours.split_once(&without).map(|(_, after)| after);
+                let is_quorate = ours.rfind(QUORATE) >= ours.rfind(NOT_QUORATE);
+                let has_ring = after_loss.is_some_and(|after| after.contains(SYNCHRONIZED));
+                (has_ring && is_quorate, theirs.contains(NOT_QUORATE))
+            };
+            outcome.went_on = outcome.went_on.or(went_on.then_some(outcome.watched));
+            outcome.stepped_down = outcome
+                .stepped_down
+                .or(stepped_down.then_some(outcome.watched));
             if lasts.take_if(|time| *time <= outcome.watched).is_some() {
                 match self.fault {
                     Fault::Paused(_) => last.thaw()?,
@@ -192,7 +273,14 @@ impl Case {
             return;
         };
         note("failover", "s", went_on.as_secs_f64());
-        if self.fault == Fault::Cut {
+        if self.tenant == Some(Tenant::Device) {
+            note(
+                "winner lost quorum",
+                "times",
+                f64::from(u8::from(outcome.lost_quorum)),
+            );
+        }
+        if self.fault != Fault::Killed {
             let stepped_down = outcome.stepped_down.unwrap_or(outcome.watched);
             note(
                 "overlap",

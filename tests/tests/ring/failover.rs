@@ -16,6 +16,7 @@ fn majority_waits_for_the_timers_of_corosync() {
         nodes: 3,
         timers: (2000, 0),
         fault: Fault::Cut,
+        tenant: None,
     };
     let outcome = case
         .run(&L.binary().unwrap(), &C.binary().unwrap())
@@ -24,6 +25,26 @@ fn majority_waits_for_the_timers_of_corosync() {
     // `token` and `consensus` make 4.4 s from the last token on. A busy machine only adds to that.
     assert!(
         outcome.went_on > Some(Duration::from_secs(3)),
+        "{outcome:?}"
+    );
+}
+
+#[test]
+fn node_behind_a_rejecting_firewall_does_not_wait_for_its_timers() {
+    if !can_run() {
+        return;
+    }
+    let case = Case {
+        name: "filtered",
+        nodes: 3,
+        timers: (3000, 650),
+        fault: Fault::Filtered,
+        tenant: None,
+    };
+    let lite = L.binary().unwrap();
+    let outcome = case.run(&lite, &lite).unwrap();
+    assert!(
+        outcome.went_on.is_some() && outcome.saw_firewall,
         "{outcome:?}"
     );
 }

@@ -2,45 +2,16 @@
 //! order and their view of the members.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::path::Path;
 
 use tests::lab::{Program, Requirement, available};
 use tests::mixed::Ring;
+use tests::tenants::pacemaker;
 use tests::wait::eventually;
 
 use crate::support::{DEADLINE, L, can_run, client, encrypted};
 
-/// One dummy resource. Fencing is disabled, and elections are short.
-const CIB: &str = r#"<cib crm_feature_set="3.0.14" validate-with="pacemaker-3.0" epoch="1" num_updates="0" admin_epoch="1">
-  <configuration>
-    <crm_config>
-      <cluster_property_set id="options">
-        <nvpair id="stonith" name="stonith-enabled" value="false"/>
-        <nvpair id="deadtime" name="dc-deadtime" value="2s"/>
-      </cluster_property_set>
-    </crm_config>
-    <nodes/>
-    <resources>
-      <primitive id="dummy" class="ocf" provider="pacemaker" type="Dummy"/>
-    </resources>
-    <constraints/>
-  </configuration>
-  <status/>
-</cib>
-"#;
-
 fn start_manager(ring: &Ring, id: usize) -> Program {
-    let host = ring.host(id);
-    let cib = host.path("/var/lib/pacemaker/cib/cib.xml");
-    // Later the file belongs to Pacemaker, with a digest next to it.
-    if !cib.exists() {
-        fs::write(cib, CIB).unwrap();
-        host.sh_ok("chown hacluster:haclient /var/lib/pacemaker/cib/cib.xml")
-            .unwrap();
-    }
-    host.start("pacemaker", Path::new("/usr/sbin/pacemakerd"), &[])
-        .unwrap()
+    pacemaker(ring.host(id), &[]).unwrap()
 }
 
 /// Returns the output of the tools on each node: the members of the partition, the online nodes,

@@ -1,31 +1,13 @@
 //! Corosync's quorum device: `corosync-qdevice` on the nodes, and `corosync-qnetd` as the
 //! arbitrator.
 
-use std::path::Path;
-
-use tests::lab::{Program, Requirement, available};
+use tests::lab::{Requirement, available};
 use tests::mixed::Ring;
 use tests::quorum::QuorumView;
+use tests::tenants::{device, device_section, device_server};
 use tests::wait::eventually;
 
 use crate::support::{C, DEADLINE, L, can_run, encrypted, start};
-
-/// Starts the server on the host of node 1, where it keeps running when the daemon dies.
-fn server(ring: &Ring) -> Program {
-    let host = ring.host(1);
-    host.sh_ok("mkdir -p /run/corosync-qnetd /etc/corosync/qnetd")
-        .unwrap();
-    let program = Path::new("/usr/bin/corosync-qnetd");
-    host.start("qnetd", program, &["-f", "-s", "off"]).unwrap()
-}
-
-/// Starts the device. It exits together with its Corosync daemon.
-fn device(ring: &Ring, id: usize) -> Program {
-    let host = ring.host(id);
-    host.sh_ok("mkdir -p /run/corosync-qdevice").unwrap();
-    let program = Path::new("/usr/sbin/corosync-qdevice");
-    host.start("qdevice", program, &["-f"]).unwrap()
-}
 
 fn await_votes(ring: &Ring, ids: &[usize], total: usize) {
     for id in ids {
@@ -52,14 +34,11 @@ fn qdevice_keeps_remaining_node_quorate() {
         return;
     }
     let mut settings = encrypted(2);
-    settings.quorum.push(
-        "device {\n    model: net\n    votes: 1\n    net {\n      host: 10.77.0.1\n      \
-         algorithm: ffsplit\n      tls: off\n    }\n  }"
-            .to_owned(),
-    );
+    settings.quorum.push(device_section(1));
     let mut ring = start(&[L, C], settings);
-    let qnetd = server(&ring);
-    let mut devices = [1, 2].map(|id| device(&ring, id));
+    // The server keeps running when the daemon of its host dies.
+    let qnetd = device_server(ring.host(1)).unwrap();
+    let mut devices = [1, 2].map(|id| device(ring.host(id)).unwrap());
     await_votes(&ring, &[1, 2], 3);
     eventually(DEADLINE, "the same votes on both", || {
         votes(&ring, 1) == votes(&ring, 2)
@@ -85,7 +64,7 @@ fn qdevice_keeps_remaining_node_quorate() {
         .unwrap();
         ring.start_daemon(gone).unwrap();
         ring.await_ring(&[1, 2]).unwrap();
-        devices[gone - 1] = device(&ring, gone);
+        devices[gone - 1] = device(ring.host(gone)).unwrap();
         await_votes(&ring, &[1, 2], 3);
     }
     qnetd.kill();
