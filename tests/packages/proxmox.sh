@@ -170,6 +170,16 @@ await 60 "quorum" n2 "$quorate"
 typed n2 "systemctl disable --now corosync && systemctl enable --now corosync-lite" 'pgrep -x corosync-lite'
 await 60 "quorum" n2 "$quorate"
 
+log "it returns after a change that it has missed"
+poweroff n1 60
+await 60 "the loss of quorum" n2 "! $quorate"
+check "the other node changes corosync.conf" n2 'pvecm quorum --force-local --yes && \
+    sed "s/config_version: .*/config_version: 99/" /etc/pve/corosync.conf >/tmp/conf && \
+    cp /tmp/conf /etc/pve/corosync.conf'
+boot n1
+await 120 "quorum with the new file" n1 "$quorate && grep 'config_version: 99' /etc/corosync/corosync.conf"
+check "its service has fetched that" n1 'journalctl -u pvecm-rs-catch-up | grep "take from .n2."'
+
 log "a frozen daemon is restarted"
 main_pid="systemctl show --property=MainPID --value pve-cluster"
 check "systemd watches it" n1 'systemctl show --property=WatchdogUSec pve-cluster | grep =1min'

@@ -80,7 +80,7 @@ pub struct Dfsm<A> {
     verify_counter: u64,
     next_verify: Option<u64>,
     /// Whether this process updated others in the last synchronization. Until the next one it then
-    /// requests the verifications, not the lowest node: a C daemon that writes while it is updated
+    /// requests verifications, as the lowest node does: a C daemon that writes while it is updated
     /// ends with another tree.
     updated_others: bool,
     synced_since: u64,

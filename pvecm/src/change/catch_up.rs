@@ -33,6 +33,9 @@ pub struct CatchUp {
     /// Print the steps without changing anything
     #[arg(long)]
     dry_run: bool,
+    /// Continue until stopped, and do this whenever the node has no quorum; 'pvecm serve' does so too
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(crate) watch: bool,
 }
 
 /// A configuration that is newer than this node's.

@@ -187,6 +187,7 @@ pub fn run(cli: &Cli) -> CommandResult {
         Command::Watch(args) => commands::watch::run(&Host::this()?, args),
         Command::Metrics(args) => commands::metrics::run(&Host::this()?, *args),
         Command::Renumber(args) => change::renumber::run(&Host::this()?, args),
+        Command::CatchUp(args) if args.watch => commands::upkeep::keep_up(Host::this()?),
         Command::CatchUp(args) => change::catch_up::run(&Host::this()?, *args),
         Command::Readd(args) => change::readd::run(&Host::this()?, args),
         Command::Certs(args) => change::certs::run(&Host::this()?, args),

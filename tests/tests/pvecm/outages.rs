@@ -66,6 +66,18 @@ fn boot(nodes: &mut PveLab, id: usize) {
     serve(nodes, id);
 }
 
+/// Starts the service that such a node has instead of `pvecm-serve`.
+fn boot_as_proxmox_ve(nodes: &mut PveLab, id: usize) {
+    nodes.boot(id).unwrap();
+    let unit = include_str!("../../../systemd/pvecm-rs-catch-up.service");
+    let unit = unit.replace("pvecm-rs", "pvecm");
+    nodes.install_unit(id, "catch-up", &unit).unwrap();
+    nodes
+        .host(id)
+        .sh_ok("systemctl start ssh catch-up")
+        .unwrap();
+}
+
 #[test]
 fn node_that_missed_a_change_returns_unless_removed() {
     let Some(mut nodes) = cluster(&[Lite, Lite, Corosync], 1) else {
@@ -82,7 +94,11 @@ fn node_that_missed_a_change_returns_unless_removed() {
             .pvecm(1, &format!("link set-priority 0 {priority}"))
             .unwrap();
         step("returned", || {
-            boot(&mut nodes, id);
+            if id == 3 {
+                boot_as_proxmox_ve(&mut nodes, id);
+            } else {
+                boot(&mut nodes, id);
+            }
             nodes.await_online(&[1, 2, 3]).unwrap();
         });
         await_text(&nodes, &[id], HOST_CONF, &format!("priority: {priority}"));

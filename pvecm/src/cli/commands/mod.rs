@@ -14,7 +14,7 @@ pub mod quorum;
 pub mod serve;
 pub mod status;
 pub mod token;
-mod upkeep;
+pub(super) mod upkeep;
 pub mod wait_quorum;
 pub(super) mod watch;
 

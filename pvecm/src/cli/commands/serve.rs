@@ -103,7 +103,9 @@ async fn keep(host: Host, mut reload: Signal) {
             Some(()) = reload.recv() => upkeep.renew_soon(),
         }
         let turn = move || {
-            upkeep.turn();
+            if let Some(failure) = upkeep.turn() {
+                tracing::warn!("{failure}");
+            }
             upkeep
         };
         started = spawn_blocking(turn).await;

@@ -3,13 +3,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::change::{catch_up, node_lock};
+use crate::change::{catch_up, need_root, node_lock};
 use crate::error::{CommandError, CommandResult};
 use crate::host::cert::authkey;
+use crate::host::output::notice;
 use crate::host::pve::{self, State};
 use crate::host::replication::Replication;
 use crate::host::updatecerts::{self, UpdateOptions};
-use crate::host::wait::now;
+use crate::host::wait::{now, pause};
 use crate::host::{Host, journal, ring, state, unix_time};
 
 /// Time between two turns.
@@ -22,7 +23,8 @@ const RETRY: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Upkeep {
     host: Host,
-    renew_at: Instant,
+    /// None if keys and certificates are left to another service.
+    renew_at: Option<Instant>,
     ask_at: Instant,
     /// Pause after the other nodes were asked; it grows while nothing helps.
     pause: Duration,
@@ -31,13 +33,28 @@ pub(super) struct Upkeep {
     last_failure: Option<CommandError>,
 }
 
+/// `catch-up --watch`: only looks for a missed `corosync.conf`, until the process is ended.
+pub(crate) fn keep_up(host: Host) -> CommandResult {
+    need_root()?;
+    let mut upkeep = Upkeep {
+        renew_at: None,
+        ..Upkeep::new(host)
+    };
+    loop {
+        pause(TURN);
+        if let Some(failure) = upkeep.turn() {
+            notice(&format!("warning: {failure}"));
+        }
+    }
+}
+
 impl Upkeep {
     pub(super) fn new(host: Host) -> Self {
         // With quorum, the start of the service has just checked the certificates.
         let is_checked = pve::state(&host.paths) == State::Writable;
         Self {
             host,
-            renew_at: now() + if is_checked { RETRY } else { Duration::ZERO },
+            renew_at: Some(now() + if is_checked { RETRY } else { Duration::ZERO }),
             ask_at: now() + TURN,
             pause: TURN,
             is_stopped_on_purpose: false,
@@ -47,14 +64,15 @@ impl Upkeep {
 
     /// Checks keys and certificates as soon as there is quorum.
     pub(super) fn renew_soon(&mut self) {
-        self.renew_at = now();
+        self.renew_at = Some(now());
     }
 
-    pub(super) fn turn(&mut self) {
+    /// Returns a failure, unless it is the same as the last one.
+    pub(super) fn turn(&mut self) -> Option<&CommandError> {
         let paths = &self.host.paths;
         let is_changing = !matches!(journal::interrupted(&journal::directory(paths)), Ok(None));
         if is_changing || Replication::read(paths, false).is_local() {
-            return;
+            return None;
         }
         let done = match pve::state(paths) {
             State::Writable => {
@@ -63,21 +81,19 @@ impl Upkeep {
                 self.renew()
             }
             State::ReadOnly if now() >= self.ask_at => self.catch_up(),
-            State::ReadOnly | State::Unmounted => return,
+            State::ReadOnly | State::Unmounted => return None,
         };
-        if let Err(failure) = done
-            && self.last_failure.as_ref() != Some(&failure)
-        {
-            tracing::warn!("{failure}");
-            self.last_failure = Some(failure);
-        }
+        let failure = done
+            .err()
+            .filter(|it| self.last_failure.as_ref() != Some(it))?;
+        Some(self.last_failure.insert(failure))
     }
 
     fn renew(&mut self) -> CommandResult {
-        if now() < self.renew_at {
+        if self.renew_at.is_none_or(|at| now() < at) {
             return Ok(());
         }
-        self.renew_at = now() + RETRY;
+        self.renew_at = Some(now() + RETRY);
         if authkey::rotate(&self.host, unix_time())? {
             tracing::info!("the key of login tickets is a new one");
         }
@@ -88,7 +104,7 @@ impl Upkeep {
         if updatecerts::cluster_files(&self.host, options)?.new_certificate {
             tracing::info!("this node has a new certificate");
         }
-        (self.renew_at, self.last_failure) = (now() + RENEWAL, None);
+        (self.renew_at, self.last_failure) = (Some(now() + RENEWAL), None);
         Ok(())
     }
 
