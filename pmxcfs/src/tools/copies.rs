@@ -116,7 +116,7 @@ pub(super) fn restore(
     if content.tree.find(confwatch::TREE_NAME.as_bytes()).is_some() {
         writeln!(
             out,
-            "the other nodes of the cluster overwrite it with their content, if theirs is newer; \
+            "on a member of a cluster that has gone on since, the content of the other nodes replaces it; \
              'pmxcfs replace' sets a running cluster back"
         )?;
     }

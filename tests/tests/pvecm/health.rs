@@ -7,6 +7,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use serde_json::Value;
 use tests::cluster::SYNC_DEADLINE;
+use tests::lab::Disk;
 use tests::services::Messaging::{Corosync, Lite};
 use tests::services::PveLab;
 use tests::wait::eventually_ok;
@@ -112,12 +113,13 @@ fn await_in_all_views(nodes: &PveLab, ticket: &str, [kind, text]: [&str; 2]) {
     .unwrap();
 }
 
-/// Starts the services of node 1, and gives node 3 a small disk. Returns a ticket for the API.
+/// Gives node 3 a small disk.
+const SMALL_DISK: &str = "systemctl stop pve-cluster && mkdir /run/disk && \
+                          mount -t tmpfs -o size=32m disk /run/disk && cp -a /var/lib/pve-cluster/. /run/disk && \
+                          mount --bind /run/disk /var/lib/pve-cluster && systemctl start pve-cluster";
+
+/// Starts the services of node 1. Returns a ticket for the API.
 fn prepare(nodes: &PveLab) -> String {
-    let disk = "systemctl stop pve-cluster && mkdir /run/disk && mount -t tmpfs -o size=32m disk /run/disk && \
-                cp -a /var/lib/pve-cluster/. /run/disk && mount --bind /run/disk /var/lib/pve-cluster && \
-                systemctl start pve-cluster";
-    nodes.host(3).sh_ok(disk).unwrap();
     nodes.await_online(&[1, 2, 3]).unwrap();
     serve(nodes, 1);
     let metrics = include_str!("../../../systemd/pvecm-metrics.service");
@@ -136,39 +138,121 @@ fn prepare(nodes: &PveLab) -> String {
     login["data"]["ticket"].as_str().unwrap().to_owned()
 }
 
+/// Waits until all views and `watch` show a fault of node 3 that has just begun.
+fn await_beginning(nodes: &PveLab, ticket: &str, [kind, text]: [&str; 2]) {
+    // Some faults only show when there is something to store.
+    fs::write(nodes.path(1, "load"), text.repeat(20_000)).unwrap();
+    await_problem(nodes, 1, [kind, text], true);
+    await_in_all_views(nodes, ticket, [kind, text]);
+    await_text(
+        nodes,
+        &[1],
+        "/run/alerts",
+        &format!("problem {kind} n3: {text}"),
+    );
+}
+
+fn await_end(nodes: &PveLab, [kind, text]: [&str; 2]) {
+    nodes.await_online(&[1, 2, 3]).unwrap();
+    await_problem(nodes, 1, [kind, text], false);
+    await_text(
+        nodes,
+        &[1],
+        "/run/alerts",
+        &format!("resolved {kind} n3: {text}"),
+    );
+    nodes.host(1).sh_ok(": >/run/alerts").unwrap();
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn all_views_show_the_other_faults_of_the_lab() {
+    const OFFLINE: [&str; 2] = ["node", "n3 is offline"];
+    let Some(mut nodes) = cluster(&[Lite, Corosync, Lite], 2) else {
+        return;
+    };
+    nodes.host(3).sh_ok("systemctl stop pve-cluster").unwrap();
+    let disk = Disk::new(nodes.host(3), &["/var/lib/pve-cluster"]).unwrap();
+    nodes.host(3).sh_ok("systemctl start pve-cluster").unwrap();
+    let ticket = prepare(&nodes);
+
+    let read_only = ["mount", "/etc/pve is read-only on n3"];
+    let frozen = disk.freeze(nodes.host(3)).unwrap();
+    step("frozen disk", || {
+        await_beginning(&nodes, &ticket, read_only)
+    });
+    drop(frozen);
+    await_end(&nodes, read_only);
+
+    let not_running = ["mount", "pve-cluster is not running on n3"];
+    for (cause, end, problem) in [
+        (
+            "pkill -KILL -x pmxcfs",
+            "systemctl restart pve-cluster",
+            not_running,
+        ),
+        (
+            "pkill -KILL corosync",
+            "systemctl restart corosync",
+            OFFLINE,
+        ),
+        ("pkill -STOP corosync", "pkill -CONT corosync", OFFLINE),
+        (
+            "pkill -STOP 'corosync|pmxcfs'",
+            "pkill -CONT 'corosync|pmxcfs'",
+            OFFLINE,
+        ),
+    ] {
+        nodes.host(3).sh_ok(cause).unwrap();
+        step(cause, || await_beginning(&nodes, &ticket, problem));
+        nodes.host(3).sh_ok(end).unwrap();
+        await_end(&nodes, problem);
+    }
+
+    let lossy = ["link", "link 1 to n3 (node 3) at 10.78.0.3"];
+    for (name, ways, link, percent, problem) in [
+        (
+            "cut",
+            &[(1, 3), (2, 3), (3, 1), (3, 2)][..],
+            None,
+            100,
+            OFFLINE,
+        ),
+        ("deaf", &[(1, 3), (2, 3)], None, 100, OFFLINE),
+        ("mute", &[(3, 1), (3, 2)], None, 100, OFFLINE),
+        ("one-way", &[(3, 1)], Some(1), 100, lossy),
+        ("lossy", &[(3, 1)], Some(1), 30, lossy),
+    ] {
+        for (from, to) in ways {
+            nodes.lab.lose(*from, *to, link, percent).unwrap();
+        }
+        step(name, || await_beginning(&nodes, &ticket, problem));
+        nodes.lab.heal().unwrap();
+        await_end(&nodes, problem);
+    }
+
+    nodes.power_off(3);
+    step("power cut", || await_beginning(&nodes, &ticket, OFFLINE));
+}
+
 #[test]
 fn all_views_show_each_fault() {
     let Some(mut nodes) = cluster(&[Lite, Corosync, Lite], 2) else {
         return;
     };
+    nodes.host(3).sh_ok(SMALL_DISK).unwrap();
     let ticket = prepare(&nodes);
     for [cause, end, kind, text] in FAULTS {
         step(text, || {
             nodes.host(3).sh_ok(cause).unwrap();
-            // Some faults only show when there is something to store.
-            fs::write(nodes.path(1, "load"), text.repeat(20_000)).unwrap();
-            await_problem(&nodes, 1, [kind, text], true);
-            await_in_all_views(&nodes, &ticket, [kind, text]);
-            await_text(
-                &nodes,
-                &[1],
-                "/run/alerts",
-                &format!("problem {kind} n3: {text}"),
-            );
+            await_beginning(&nodes, &ticket, [kind, text]);
             if text.contains("read-only") {
                 await_problem(&nodes, 3, ["replication", "read-only"], true);
                 let metrics = nodes.pvecm(3, "metrics").unwrap();
                 assert!(metrics.contains("\npmxcfs_quorate 0\n"), "{metrics}");
             }
             nodes.host(3).sh_ok(end).unwrap();
-            nodes.await_online(&[1, 2, 3]).unwrap();
-            await_problem(&nodes, 1, [kind, text], false);
-            await_text(
-                &nodes,
-                &[1],
-                "/run/alerts",
-                &format!("resolved {kind} n3: {text}"),
-            );
+            await_end(&nodes, [kind, text]);
         });
     }
     nodes.lab.isolate(1).unwrap();
