@@ -2,7 +2,7 @@
 
 use std::{
     sync::OnceLock,
-    time::{Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use nix::time::{ClockId, clock_gettime};
@@ -27,6 +27,12 @@ pub fn unix_seconds() -> u64 {
 )]
 pub fn unix_seconds_u32() -> u32 {
     unix_seconds() as u32
+}
+
+/// Lets time pass, where there is no event to wait for.
+#[expect(clippy::disallowed_methods, reason = "the only sleep of the shells")]
+pub(crate) fn pause(time: Duration) {
+    std::thread::sleep(time);
 }
 
 /// Boot time in seconds since 1970, according to the clock when this was first used.

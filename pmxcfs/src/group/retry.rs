@@ -6,13 +6,9 @@ use std::time::{Duration, Instant};
 /// Pause between two attempts.
 pub const PAUSE: Duration = Duration::from_millis(100);
 
-/// Waits before the next attempt, if there is no event to wait for.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a busy daemon does not say when it is free"
-)]
+/// Waits before the next attempt: a busy daemon does not say when it is free.
 pub fn pause() {
-    std::thread::sleep(PAUSE);
+    crate::clock::pause(PAUSE);
 }
 
 /// How long Corosync may be busy before a sender gives up.

@@ -9,12 +9,11 @@ use std::{
     time::Duration,
 };
 
-use nix::poll::poll;
-
 use super::record::{self, State};
+use crate::clock;
 
-/// Pause between attempts to reach a daemon that has gone, in milliseconds.
-const RETRY: u8 = 100;
+/// Pause between attempts to reach a daemon that has gone.
+const RETRY: Duration = Duration::from_millis(100);
 
 /// What happened at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,8 +76,7 @@ impl Watch {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Vec::new(),
                 Err(_) if self.connection.take().is_some() => {}
                 Err(_) if timeout.is_some() => return Vec::new(),
-                // Being interrupted only shortens the pause.
-                Err(_) => drop(poll(&mut [], RETRY)),
+                Err(_) => clock::pause(RETRY),
             }
         }
     }

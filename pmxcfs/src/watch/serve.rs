@@ -17,6 +17,7 @@ use std::{
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread,
+    time::Duration,
 };
 
 use imbl::ordmap::DiffItem;
@@ -34,6 +35,7 @@ use super::{
     record::{self, State},
 };
 use crate::{
+    clock,
     dcdb::{Observer, Step},
     fs::is_private,
     memdb::{Inode, Tree, inside, join},
@@ -43,8 +45,8 @@ use crate::{
 const WATCHERS_MAX: usize = 256;
 /// Most bytes that wait for all watchers but the one that is furthest behind.
 const BACKLOG_MAX: usize = 16 << 20;
-/// Pause after each comparison in milliseconds: a busy writer then seldom has to wake the thread.
-const REST: u8 = 2;
+/// Pause after each comparison: a busy writer then seldom has to wake the thread.
+const REST: Duration = Duration::from_millis(2);
 
 /// Passes published trees to the thread that serves the watchers.
 #[derive(Debug)]
@@ -142,8 +144,7 @@ impl Server {
             self.limit_backlog();
             self.sent = Some(tree).filter(|_| !self.watchers.is_empty());
             if sent.is_some() {
-                // Being interrupted only shortens it.
-                poll(&mut [], REST).ok();
+                clock::pause(REST);
             }
         }
     }

@@ -285,10 +285,7 @@ mod tests {
         };
         let long = Duration::from_secs(600);
         assert_eq!(
-            run(
-                &[libc::EBUSY, libc::EACCES, libc::EACCES],
-                long
-            ),
+            run(&[libc::EBUSY, libc::EACCES, libc::EACCES], long),
             Ok(())
         );
         let full = run(&[libc::EACCES, libc::ENOSPC], long).unwrap_err();

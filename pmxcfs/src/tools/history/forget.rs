@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, io::Write, time::Duration};
 
 use anyhow::{Context as _, Result, bail};
-use nix::poll::poll;
 use serde_json::Value;
 
 use super::past::Past;
@@ -18,7 +17,7 @@ use crate::{
 /// How long the nodes that are online have to answer. Each of them reads all its backups.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The mount does not report changes of other nodes, so it is asked at this interval.
-const INTERVAL_MS: u8 = 50;
+const INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) fn run(
     past: &Past,
@@ -49,7 +48,7 @@ pub(super) fn run(
     let is_awaited =
         |(node, is_online): (&String, &bool)| *is_online && answer(mount, &request, node).is_none();
     while nodes.iter().any(is_awaited) && clock::monotonic() < end {
-        poll(&mut [], INTERVAL_MS)?;
+        clock::pause(INTERVAL);
     }
     let mut missing = Vec::new();
     for (node, is_online) in &nodes {
