@@ -133,14 +133,24 @@ proptest! {
             prop_assert_eq!(ours, twice);
         }
     }
+}
 
-    #[test]
-    fn truncated_messages_are_rejected(cut in 0usize..400, pick in 0usize..200) {
-        for service in ["cmap", "cpg", "votequorum"] {
-            let all = frames(&format!("ipc/cs-{service}.hex"));
-            let frame = &all[pick % all.len()];
-            let length = cut.min(frame.bytes.len());
-            drop(again(service, frame.direction, &Bytes::from(frame.bytes[..length].to_vec())));
+#[test]
+fn truncated_messages_are_rejected() {
+    let mut rejected = 0;
+    for file in ["cs-cmap", "cs-cpg", "cs-votequorum"] {
+        for frame in frames(&format!("ipc/{file}.hex")) {
+            let bytes = Bytes::from(frame.bytes.clone());
+            let decode = |length| again(service(&frame), frame.direction, &bytes.slice(..length));
+            let whole = decode(bytes.len()).unwrap();
+            for length in 0..bytes.len().min(400) {
+                match decode(length) {
+                    // Only bytes without a meaning may be missing.
+                    Ok(ours) => assert!(ours == whole, "{file}: {length} bytes of {}", frame.note),
+                    Err(_) => rejected += 1,
+                }
+            }
         }
     }
+    assert!(rejected > 1000, "{rejected}");
 }
