@@ -16,6 +16,8 @@ pub mod names;
 pub mod net;
 pub mod proto;
 pub mod qb;
+#[doc(hidden)]
+mod released;
 #[cfg(feature = "daemon")]
 pub mod runtime;
 pub mod service;

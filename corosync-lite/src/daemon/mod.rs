@@ -17,3 +17,6 @@ mod start;
 mod sys;
 
 pub use start::run;
+
+#[doc(hidden)]
+pub use crate::released::in_daemon::*;

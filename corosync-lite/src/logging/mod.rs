@@ -31,7 +31,7 @@ use self::sinks::{Line, Sinks};
 use crate::clock;
 
 mod local_time;
-mod settings;
+pub(crate) mod settings;
 mod sinks;
 pub mod system_log;
 #[cfg(test)]

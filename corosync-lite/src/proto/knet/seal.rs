@@ -9,8 +9,14 @@
 use rand_chacha::ChaCha12Rng;
 use rand_core::SeedableRng as _;
 
-use super::suite::{SealError, Suite, SuiteId};
+use super::suite::SuiteId;
+// Earlier releases had them here.
+#[doc(hidden)]
+pub use super::suite::{SealError, Suite};
 use crate::wire::knet::{MAX_HEADER_LEN, Packet};
+
+#[doc(hidden)]
+pub use crate::released::in_seal::*;
 
 /// Maximum number of suites that are accepted besides the one used for sending.
 const OTHERS_MAX: usize = 3;

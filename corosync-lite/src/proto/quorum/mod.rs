@@ -34,8 +34,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
+use crate::config;
 use crate::config::votes::{PROVIDER, Settings, When};
-use crate::config::{self, Conflict};
 use crate::proto::srp::Lane;
 use crate::service::cmap::Raw;
 use crate::service::{ClientId, quorum, votequorum};
@@ -47,6 +47,10 @@ use trackers::Trackers;
 use votes::{Decrease, Votes};
 
 pub use report::{Log, Status};
+
+// Earlier releases had it here.
+#[doc(hidden)]
+pub use crate::config::Conflict;
 
 /// The two services that take part in a synchronization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
