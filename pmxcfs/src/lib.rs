@@ -18,6 +18,8 @@ pub mod memdb;
 pub mod memory;
 mod merge;
 pub mod metrics;
+#[doc(hidden)]
+mod released;
 mod reports;
 pub mod rrd;
 pub mod service;

@@ -183,7 +183,15 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Stores all submitted changes in one transaction, waits for it, and answers them. If another
     /// thread is running a transaction, returns at once and leaves them to that thread.
-    fn commit_submitted(&self) {}
+    fn commit_submitted(&self) {
+        #[expect(deprecated)]
+        self.settle();
+    }
+
+    // Both are optional, so their defaults cannot call each other.
+    #[doc(hidden)]
+    #[deprecated = "renamed to `commit_submitted`"]
+    fn settle(&self) {}
 
     /// Makes everything published so far durable: in a cluster, on the disks of a majority.
     ///

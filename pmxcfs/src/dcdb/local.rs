@@ -270,6 +270,10 @@ impl Backend for LocalDb {
         }
     }
 
+    fn settle(&self) {
+        self.commit_submitted();
+    }
+
     fn commit_submitted(&self) {
         self.store();
     }

@@ -26,3 +26,6 @@ pub use offline::offline_storage;
 pub use published::Published;
 pub use replica::{Effect, Replica};
 pub use storage::{BusyTimeout, Closed, LedgerEdit, LedgerRow, Storage, StorageError, Syncer};
+
+#[doc(hidden)]
+pub use crate::released::in_dcdb::*;

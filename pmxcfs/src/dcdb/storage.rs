@@ -86,7 +86,18 @@ pub trait Syncer: Send + Sync {
 pub trait Storage: Send {
     /// Sets how long to wait while another process has the database locked; default:
     /// [`BusyTimeout::Usual`].
-    fn set_busy_timeout(&mut self, patience: BusyTimeout);
+    ///
+    /// Must be implemented: the default only serves those who implement its former name.
+    fn set_busy_timeout(&mut self, patience: BusyTimeout) {
+        #[expect(deprecated)]
+        self.set_patience(patience);
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to `set_busy_timeout`"]
+    fn set_patience(&mut self, patience: BusyTimeout) {
+        self.set_busy_timeout(patience);
+    }
 
     /// Stores changes, in order.
     ///

@@ -373,6 +373,10 @@ impl Backend for MemBackend {
         self.submit_at(op, Place::End, done);
     }
 
+    fn settle(&self) {
+        self.commit_submitted();
+    }
+
     fn commit_submitted(&self) {
         let Ok(_disk) = self.disk.try_lock() else {
             return;

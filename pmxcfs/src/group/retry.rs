@@ -3,6 +3,9 @@
 
 use std::time::{Duration, Instant};
 
+#[doc(hidden)]
+pub use crate::released::in_retry::*;
+
 /// Pause between two attempts.
 pub const PAUSE: Duration = Duration::from_millis(100);
 

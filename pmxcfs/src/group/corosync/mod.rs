@@ -25,6 +25,9 @@ use self::slots::{Slot, Slots};
 use super::{Group, GroupError, GroupEvent, GroupName, MemberId, NodeList, Sender};
 use crate::clock;
 
+#[doc(hidden)]
+pub use crate::released::in_corosync::*;
+
 mod fd;
 mod forced;
 mod nodes;
