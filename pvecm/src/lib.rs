@@ -16,4 +16,9 @@ pub mod cli;
 pub mod cluster;
 pub mod error;
 pub mod host;
+#[doc(hidden)]
+mod released;
 pub mod serve;
+
+#[doc(hidden)]
+pub use released::in_crate::*;

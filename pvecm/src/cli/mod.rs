@@ -8,7 +8,7 @@
 //! | `usage` | help and error messages |
 
 mod args;
-mod commands;
+pub(crate) mod commands;
 mod legacy_args;
 #[cfg(test)]
 mod tests;
@@ -25,6 +25,9 @@ use crate::change;
 use crate::error::{CommandResult, code};
 use crate::host::Host;
 use crate::host::token::JoinToken;
+
+#[doc(hidden)]
+pub use crate::released::in_cli::*;
 
 const TOKEN_AS_ARGUMENT: &str = "\
 a join token does not belong on the command line, which all users of this host can see: run

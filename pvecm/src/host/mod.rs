@@ -72,6 +72,9 @@ use pmxcfs::daemon::node;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 
+#[doc(hidden)]
+pub use crate::released::in_host::*;
+
 /// The node: its name and where its files are.
 #[derive(Clone, Debug)]
 pub struct Host {

@@ -45,12 +45,16 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::change::addnode::Addnode;
 use crate::cluster::value::NodeName;
-use crate::error::CommandResult;
+use crate::error::{CommandError, CommandResult};
+use crate::host::Host;
 use crate::host::info::Admitted;
+use crate::host::task::{Upid, Work};
 use crate::host::wait::now;
-use crate::host::{Host, task};
 
 pub use listener::serve;
+
+#[doc(hidden)]
+pub use crate::released::in_serve::*;
 
 /// Actions that change the cluster. Each may block while it waits for locks.
 pub trait Actions: Send + Sync {
@@ -70,13 +74,18 @@ pub trait Actions: Send + Sync {
     ///
     /// # Errors
     /// If the task cannot be started.
-    fn start(&self, task: task::Work) -> CommandResult<task::Upid>;
+    fn start(&self, task: Work) -> CommandResult<Upid>;
 
     /// Runs `pvecm` with these arguments and `--output-format json`; returns what it prints.
     ///
     /// # Errors
     /// Its messages, if it prints nothing else.
-    fn report(&self, args: &[&str]) -> CommandResult<Value>;
+    fn report(&self, args: &[&str]) -> CommandResult<Value> {
+        let command = args.join(" ");
+        Err(CommandError::failed(format!(
+            "this server cannot run 'pvecm {command}'"
+        )))
+    }
 }
 
 /// Password checks.

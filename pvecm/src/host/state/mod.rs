@@ -26,6 +26,7 @@ use std::net::IpAddr;
 
 pub use corosync_lite::service::votequorum::{Info, flags};
 use corosync_lite::status::Node;
+pub(crate) use print::mixed_membership;
 pub use print::{Form, blocks, complaints, flag_names, header, membership};
 pub(crate) use query::force_expected;
 pub use query::{NoState, Peer, query, query_peers, set_expected};
