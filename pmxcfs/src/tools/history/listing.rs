@@ -24,9 +24,18 @@ pub(super) fn is_of_editor(path: &[u8], line: &Line) -> bool {
     let name = split(path).1;
     let is_swap = name.starts_with(b".") && (name.ends_with(b".swp") || name.ends_with(b".swx"));
     let is_cleaned_up = |life: &[Entry]| {
-        let by = |entry: &Entry| (entry.record.node, entry.record.author);
-        life.last()
-            .is_some_and(|last| is_removal(last) && life.iter().all(|entry| by(entry) == by(last)))
+        let Some(removal) = life.last().filter(|it| is_removal(it)) else {
+            return false;
+        };
+        let last = &removal.record;
+        life.iter().map(|it| &it.record).all(|record| {
+            record.node == last.node
+                && match record.author.zip(last.author) {
+                    Some((writer, remover)) => writer == remover,
+                    // Programs are not known for empty files, and on other nodes.
+                    None => last.time - record.time <= PAUSE_MAX,
+                }
+        })
     };
     (name == b"4913" || name.ends_with(b"~") || is_swap)
         && line.entries.split_inclusive(is_removal).all(is_cleaned_up)
