@@ -5,7 +5,7 @@
 //!
 //! | case | treated as |
 //! |---|---|
-//! | read on a node that is away: from a fault or a refusal for lack of quorum until its next acknowledged change | may have happened at any earlier time |
+//! | read on a node that is away: from a fault, its exclusion from a lossy ring or a refusal for lack of quorum until its next acknowledged change | may have happened at any earlier time |
 //! | error or missing name on a node whose daemon is down | says nothing |
 //! | change without `fsync` in the 5 s before all nodes lose power | may be undone by that; unless it is a lock or the object is changed again, it may come back with a late node |
 //! | read of a file that a process on the same node has open for writing | says nothing: it may see those writes |
@@ -23,8 +23,10 @@ use super::shrink::shrink;
 
 /// Everything is on the disk after this time.
 pub(super) const SYNCED_AFTER: Duration = Duration::from_secs(5);
-/// Time for the checker per object. It usually needs milliseconds.
-const LIMIT: Duration = Duration::from_secs(20);
+/// Time for the checker per object, also on a busy machine. It usually needs milliseconds.
+const LIMIT: Duration = Duration::from_secs(300);
+/// Time for its first attempt.
+const FIRST_LIMIT: Duration = Duration::from_millis(200);
 
 /// Times of the machine's clock.
 pub(super) type Span = RangeInclusive<Duration>;
@@ -158,7 +160,7 @@ impl History {
             }
         };
         // To refute all calls at once can take much longer than to refute the few that are wrong.
-        part(Kind::Invented, LIMIT / 100)?;
+        part(Kind::Invented, FIRST_LIMIT)?;
         let kinds = [Kind::Lost, Kind::Old, Kind::Invented];
         kinds.into_iter().find_map(|kind| part(kind, LIMIT))
     }

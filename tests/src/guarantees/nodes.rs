@@ -74,6 +74,27 @@ impl Nodes {
             .context("Corosync is not running")
     }
 
+    /// The log of each messaging daemon; empty if it does not run.
+    pub(super) fn messaging_logs(&self) -> Vec<String> {
+        let log = |id| self.messaging(id).map(Program::log).unwrap_or_default();
+        self.all().into_iter().map(log).collect()
+    }
+
+    /// The nodes that have lost the majority of the ring since they had these logs.
+    pub(super) fn excluded_since(&self, before: &[String]) -> Vec<usize> {
+        let loses_majority = |line: &str| {
+            let change = line.split_once("was formed. Members");
+            let left = change.and_then(|(_, change)| change.split_once("left:"));
+            left.is_some_and(|(_, ids)| 2 * ids.split_whitespace().count() >= before.len())
+        };
+        let logs = self.messaging_logs();
+        let is_excluded = |id: &usize| {
+            let new = logs[id - 1].strip_prefix(&before[id - 1]);
+            new.is_some_and(|new| new.lines().any(loses_majority))
+        };
+        self.all().into_iter().filter(is_excluded).collect()
+    }
+
     /// Kills pmxcfs if it runs.
     pub(super) fn kill_pmxcfs(&mut self, id: usize) -> Result<()> {
         let Some(daemon) = self.cluster.pmxcfs[id - 1].take() else {

@@ -76,6 +76,7 @@ impl Round<'_> {
         self.await_equal()?;
         let all = self.nodes.all();
         self.start(&all)?;
+        let logged = self.nodes.messaging_logs();
         rest(self.plan.beat);
         for fault in faults {
             if fault.kind == Kind::PowerCutIdle {
@@ -88,10 +89,19 @@ impl Round<'_> {
                 .in_rush(|| self.begin(fault, faults.len() == 1))?;
             self.last(fault)?;
         }
+        let begun = self.history.away.first().map(|(_, span)| *span.start());
         self.end(faults)?;
         self.nodes.await_whole()?;
         self.history.whole = machine_clock();
         self.note("all nodes are in sync");
+        // Where only some packets are lost, the ring may go on without any of its nodes.
+        let is_partial = |fault: &Fault| matches!(fault.kind, Kind::Lossy | Kind::OneWay);
+        if let Some(begun) = begun.filter(|_| faults.iter().any(is_partial)) {
+            for id in self.nodes.excluded_since(&logged) {
+                self.note(&format!("n{id} was excluded from the ring"));
+                self.history.away.push((id, begun..=self.history.healed));
+            }
+        }
         rest(self.plan.beat);
         self.stop_clients()?;
         self.await_equal()?;
