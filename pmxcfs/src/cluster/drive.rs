@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Shared, workers::Errand};
+use super::{Shared, shown::ShownFile, workers::Errand};
 use crate::{
     clock,
     dcdb::{
@@ -23,6 +23,7 @@ pub(super) struct Core {
     pub(super) committer: Committer,
     callers: BTreeMap<Ticket, (Done, Option<Author>)>,
     last_ticket: Ticket,
+    shown_file: Option<ShownFile>,
     /// `None` once the threads are to end.
     pub(super) workers: Option<(mpsc::Sender<Box<Job>>, mpsc::Sender<Errand>)>,
     /// The cluster thread must leave the group, after this last message if any.
@@ -33,6 +34,7 @@ pub(super) struct Core {
 impl Core {
     pub(super) fn new(
         committer: Committer,
+        shown_file: Option<ShownFile>,
         jobs: mpsc::Sender<Box<Job>>,
         errands: mpsc::Sender<Errand>,
     ) -> Self {
@@ -40,6 +42,7 @@ impl Core {
             committer,
             callers: BTreeMap::new(),
             last_ticket: 0,
+            shown_file,
             workers: Some((jobs, errands)),
             leave: None,
             is_stopping: false,
@@ -128,6 +131,9 @@ impl Shared {
             Output::Publish(publication) => {
                 let tree = &publication.tree;
                 afterwards.published = Some((tree.generation(), tree.root().version));
+                if let Some(file) = &mut core.shown_file {
+                    file.showing(tree);
+                }
                 self.publish(core, *publication);
             }
             Output::Answer(ticket, answer) => {
@@ -137,6 +143,9 @@ impl Shared {
                     .extend(caller.map(|(done, _)| (done, answer)));
             }
             Output::Store(job) => {
+                if let Some(file) = &mut core.shown_file {
+                    file.storing(&self.published.snapshot(), &job.old, &job.new);
+                }
                 if let Some((jobs, _)) = &core.workers {
                     drop(jobs.send(job));
                 }

@@ -18,12 +18,13 @@ mod freshness;
 mod report;
 mod run;
 mod service;
+mod shown;
 mod unsent;
 mod workers;
 
 use std::{
     fmt, io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{
         Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak, atomic::AtomicBool,
         mpsc,
@@ -36,6 +37,7 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 
 pub(crate) use self::report::{REPORT_FILE, write_report};
 pub use self::service::StatusService;
+pub(crate) use self::shown::SHOWN_FILE;
 use self::{drive::Core, freshness::Freshness};
 pub use crate::dcdb::commit::PROPOSE_LIMIT;
 use crate::{
@@ -134,6 +136,20 @@ impl ClusterDb {
         status: Arc<StatusService>,
         options: ClusterOptions,
     ) -> io::Result<Self> {
+        Self::start_with(tree, storage, status, options, None)
+    }
+
+    /// The same; changes that are stored but not committed are noted in `shown_file`.
+    pub(crate) fn start_with(
+        mut tree: Tree,
+        storage: Box<dyn Storage>,
+        status: Arc<StatusService>,
+        options: ClusterOptions,
+        shown_file: Option<&Path>,
+    ) -> io::Result<Self> {
+        let opened = shown_file.map(|path| shown::ShownFile::open(path, &tree));
+        let (shown_file, shown) = opened.transpose()?.unzip();
+        let shown = shown.flatten().inspect(|it| tree.continue_counters(it));
         let group = CorosyncGroup::new();
         let sender = group.sender();
         let wake = EventFd::from_flags(EfdFlags::EFD_NONBLOCK | EfdFlags::EFD_CLOEXEC)?;
@@ -141,7 +157,8 @@ impl ClusterDb {
         status.connect(Arc::clone(&wake));
         let rows = storage.ledger().map_err(io::Error::other)?;
         let (now, seed) = (drive::now(), getrandom::u64().map_err(io::Error::other)?);
-        let committer = Committer::new(now, &options.node_name, tree.clone(), &rows, seed);
+        let mut committer = Committer::new(now, &options.node_name, tree.clone(), &rows, seed);
+        let shown = shown.inspect(|it| committer.begin_with(it));
         let conf = tree.file(TREE_NAME.as_bytes());
         let conf = conf.filter(|_| !committer.has_unmerged_conf());
         let ((to_store, jobs), (to_sync, errands)) = (mpsc::channel(), mpsc::channel());
@@ -150,9 +167,9 @@ impl ClusterDb {
             own: Weak::clone(own),
             options,
             syncer: storage.syncer(),
-            core: Mutex::new(Core::new(committer, to_store, to_sync)),
+            core: Mutex::new(Core::new(committer, shown_file, to_store, to_sync)),
             changed: Condvar::new(),
-            published: Published::new(tree),
+            published: Published::new(shown.unwrap_or(tree)),
             writable: RwLock::new(Err(ProposeError::NoQuorum)),
             freshness: Freshness::new(now.at),
             sender,

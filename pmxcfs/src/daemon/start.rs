@@ -36,7 +36,7 @@ use super::{
 };
 use crate::{
     clock,
-    cluster::{ClusterDb, ClusterOptions, REPORT_FILE, StatusService, write_report},
+    cluster::{ClusterDb, ClusterOptions, REPORT_FILE, SHOWN_FILE, StatusService, write_report},
     confwatch,
     dcdb::{Backend, LocalDb, Observer, commit::Summary, offline_storage},
     fs::{Fs, FsConfig},
@@ -484,7 +484,9 @@ impl Database {
             host_conf: cli.corosync_conf.clone(),
             alive,
         };
-        let cluster = ClusterDb::start(tree, Box::new(storage), Arc::clone(status), options)
+        let (storage, status) = (Box::new(storage), Arc::clone(status));
+        let shown_file = cli.runtime_dir.join(SHOWN_FILE);
+        let cluster = ClusterDb::start_with(tree, storage, status, options, Some(&shown_file))
             .context("cannot start the threads of the cluster")?;
         cluster.report_to(report);
         Ok(Self::Cluster(Arc::new(cluster)))

@@ -14,6 +14,7 @@ mod published;
 mod replica;
 mod returning;
 mod session;
+pub(crate) mod shown;
 mod storage;
 mod update;
 

@@ -31,6 +31,47 @@ fn is_stored(cluster: &Cluster, id: usize, name: &str) -> bool {
 }
 
 #[test]
+fn restarted_daemon_shows_no_change_that_was_never_committed() {
+    let Some(mut cluster) = three_nodes() else {
+        return;
+    };
+    fs::write(cluster.path(3, "confirmed"), "text").unwrap();
+    // The other daemons never read the next change.
+    for daemon in cluster.pmxcfs[..2].iter().flatten() {
+        daemon.program().freeze().unwrap();
+    }
+    let open = cluster.path(3, "open");
+    thread::scope(|scope| {
+        let caller = scope.spawn(|| fs::create_dir(&open));
+        eventually(SYNC_DEADLINE, "the change in the database", || {
+            is_stored(&cluster, 3, "open")
+        })
+        .unwrap();
+        cluster.lab.isolate(3).unwrap();
+        cluster.pmxcfs.fill_with(|| None);
+        caller.join().unwrap().unwrap_err();
+    });
+    // The second start finds what the first one has left.
+    for _ in 0..2 {
+        cluster.pmxcfs[2] = None;
+        cluster.start_pmxcfs(3, &[]).unwrap();
+        cluster.await_online(3, 1).unwrap();
+        assert_eq!(fs::read(cluster.path(3, "confirmed")).unwrap(), b"text");
+        assert!(!cluster.path(3, "open").exists());
+    }
+    for id in [1, 2] {
+        cluster.start_pmxcfs(id, &[]).unwrap();
+    }
+    eventually_ok(SYNC_DEADLINE, "a majority", || {
+        Ok(files::replace(&cluster.path(1, "meanwhile"), b"text")?)
+    })
+    .unwrap();
+    cluster.lab.heal().unwrap();
+    cluster.await_in_sync().unwrap();
+    assert!(cluster.path(3, "meanwhile").exists() && !cluster.path(3, "open").exists());
+}
+
+#[test]
 fn change_is_stored_before_it_is_answered() {
     let Some(mut cluster) = three_nodes() else {
         return;

@@ -28,6 +28,8 @@ pub(super) struct Publisher {
     pub(super) unconfirmed_until: u64,
     /// A change of `corosync.conf` that the host has not got, since an unmerged one stands in its way.
     held_conf: Option<(bytes::Bytes, bool)>,
+    /// Whether the first pending tree is the one from the database.
+    is_own_pending: bool,
     has_moved: bool,
 }
 
@@ -43,6 +45,7 @@ impl Publisher {
             seen: place(tree),
             unconfirmed_until: 0,
             held_conf: None,
+            is_own_pending: false,
             has_moved: false,
         }
     }
@@ -82,7 +85,7 @@ impl Publisher {
     }
 
     pub(super) fn replaced(&mut self, tree: Tree) {
-        self.unconfirmed_until = 0;
+        (self.unconfirmed_until, self.is_own_pending) = (0, false);
         self.pending = VecDeque::from([Pending {
             tree,
             change: None,
@@ -126,6 +129,14 @@ impl Publisher {
 }
 
 impl Committer {
+    /// To be called at the start: readers see this tree, of an earlier generation, until the one from the
+    /// database is committed or replaced.
+    pub(crate) fn begin_with(&mut self, shown: &Tree) {
+        self.publisher = Publisher::new(shown);
+        self.publisher.replaced(self.tree().clone());
+        self.publisher.is_own_pending = true;
+    }
+
     /// All readers see the published tree of this generation and version, or a later one.
     pub fn handle_seen(&mut self, generation: u64, version: u64) {
         self.publisher.seen = self.publisher.seen.max((generation, version));
@@ -142,6 +153,7 @@ impl Committer {
         if session.is_some_and(|it| it.kind == Kind::Minority)
             && !self.quorum.is_quorate
             && app.rebase.is_empty()
+            && !publisher.is_own_pending
             && let Some(Pending {
                 tree, change: None, ..
             }) = publisher.pending.front()

@@ -1,0 +1,64 @@
+//! The file that tells the next daemon which of the stored changes readers have not seen.
+//!
+//! It is in the runtime directory, where a write never waits for a disk, so it does not outlast a boot.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
+    path::Path,
+};
+
+use crate::{dcdb::shown, memdb::Tree};
+
+/// Name of the file in the runtime directory.
+pub(crate) const SHOWN_FILE: &str = "unconfirmed";
+
+#[derive(Debug)]
+pub(super) struct ShownFile {
+    file: File,
+    /// The trees before and after the last transaction; the database has one of them.
+    stored: Vec<Tree>,
+    len: usize,
+    has_failed: bool,
+}
+
+impl ShownFile {
+    /// Also returns the tree that the last daemon has shown, if `stored` is ahead of that.
+    pub(super) fn open(path: &Path, stored: &Tree) -> io::Result<(Self, Option<Tree>)> {
+        let mut options = File::options();
+        let options = options.write(true).create(true).truncate(false);
+        let file = options.mode(0o600).open(path)?;
+        let record = fs::read(path)?;
+        let opened = Self {
+            file,
+            stored: Vec::new(),
+            len: record.len(),
+            has_failed: false,
+        };
+        Ok((opened, shown::tree(stored, &record.into())))
+    }
+
+    /// To be called before a transaction starts.
+    pub(super) fn storing(&mut self, shown: &Tree, old: &Tree, new: &Tree) {
+        self.stored = vec![old.clone(), new.clone()];
+        self.showing(shown);
+    }
+
+    /// To be called before anybody learns that a tree is published.
+    pub(super) fn showing(&mut self, tree: &Tree) {
+        let record = shown::record(tree, &self.stored).unwrap_or_default();
+        let mut written = self.file.write_all_at(&record, 0);
+        if record.len() < self.len {
+            written = written.and_then(|()| self.file.set_len(record.len() as u64));
+        }
+        self.len = record.len();
+        if let Err(error) = written {
+            // An outdated record would hide changes that were confirmed since.
+            drop(self.file.set_len(0));
+            if !std::mem::replace(&mut self.has_failed, true) {
+                tracing::warn!("cannot write '{SHOWN_FILE}' in the runtime directory: {error}");
+            }
+        }
+    }
+}
