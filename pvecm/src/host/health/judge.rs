@@ -1,6 +1,6 @@
 //! Judges what a node sees of its cluster.
 
-use corosync_lite::status::Node;
+use corosync_lite::status::{Link, Node};
 use serde::Serialize;
 
 use crate::cluster::conf::ClusterConf;
@@ -252,7 +252,12 @@ fn of_links(nodes: &[Node]) -> Vec<Problem> {
     let links = members.flat_map(|node| node.links.iter().map(move |link| (node, link)));
     links
         .filter_map(|(node, (number, link))| {
-            let what = summary::link_problem(node, *number, link)?;
+            // Each restart of the other node counts as a failure, and the count never drops.
+            let present = Link {
+                downs: None,
+                ..link.clone()
+            };
+            let what = summary::link_problem(node, *number, &present)?;
             let title = format!("Link {number} {}", if link.up { "poor" } else { "down" });
             let remedy = "'pvecm doctor' says what to check";
             Some(warning(Kind::Link, &name_of(node), &title, what, remedy))
