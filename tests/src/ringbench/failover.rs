@@ -177,6 +177,11 @@ impl Case {
             Some(Tenant::Pacemaker) => {
                 for host in nodes {
                     programs.push(tenants::pacemaker(host, &[self.nodes, 1])?);
+                    // The worst case: the last node has to elect itself before it stops anything.
+                    eventually(FORM_DEADLINE, "the first node as controller", || {
+                        let lookup = lab.host(1).sh_ok("crmadmin --dc_lookup");
+                        lookup.is_ok_and(|text| text.contains("n1"))
+                    })?;
                 }
                 eventually(FORM_DEADLINE, "the resource on the last node", || {
                     let last = lab.host(self.nodes);
