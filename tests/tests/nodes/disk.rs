@@ -54,8 +54,18 @@ fn restarted_daemon_shows_no_change_that_was_never_committed() {
     // The second start finds what the first one has left.
     for _ in 0..2 {
         cluster.pmxcfs[2] = None;
+        let report = cluster
+            .lab
+            .host(3)
+            .path("/run/pve-cluster/replication.json");
+        fs::remove_file(&report).unwrap();
         cluster.start_pmxcfs(3, &[]).unwrap();
-        cluster.await_online(3, 1).unwrap();
+        eventually_ok(SYNC_DEADLINE, "a session of n3 alone", || {
+            let report: serde_json::Value = serde_json::from_slice(&fs::read(&report)?)?;
+            ensure!(report["nodes"][2]["in_sync"] == true, "{report}");
+            Ok(())
+        })
+        .unwrap();
         assert_eq!(fs::read(cluster.path(3, "confirmed")).unwrap(), b"text");
         assert!(!cluster.path(3, "open").exists());
     }
