@@ -65,7 +65,7 @@ impl Node {
                 link,
                 reason,
             } => {
-                self.gate.forget_link(node, link);
+                self.egress.forget_link(node, link);
                 self.log(Log::LinkDown { node, link, reason });
             }
             knet::Event::PathNarrowed {
@@ -119,7 +119,7 @@ impl Node {
     }
 
     fn handle_token(&mut self, now: Instant, token: &Bytes) -> Result<(), srp::Discard> {
-        let path = self.transport.path(self.gate.waiting());
+        let path = self.transport.path(self.egress.waiting());
         self.srp.set_path(path);
         self.queues.flush(now, &mut self.srp);
         let resent = self.srp.stats().messages_resent;
@@ -131,8 +131,8 @@ impl Node {
         let is_alone = self.members.len() <= 1;
         let with_heads = |bytes: usize| (bytes + bytes / 8 + HEADS_MIN) * path.copies;
         let quota = self.srp.quota().filter(|_| !is_alone);
-        self.gate.set_quota(quota.map(with_heads));
-        if !is_alone && self.gate.waiting() > 0 {
+        self.egress.set_quota(quota.map(with_heads));
+        if !is_alone && self.egress.waiting() > 0 {
             // They leave when the token returns, so an idle ring must not hold it.
             self.srp.wake(now);
         }
@@ -176,7 +176,7 @@ impl Node {
                 reason,
             } => {
                 if !matches!(phase, Phase::Operational | Phase::Recovery) {
-                    self.gate.forget_messages();
+                    self.egress.forget_messages();
                 }
                 self.liveness.ring_changed(now);
                 self.log(Log::Ring {
@@ -345,7 +345,7 @@ impl Node {
             return false;
         };
         let can_send = self.srp.phase() == Phase::Operational && self.sync.is_done();
-        let is_sent = self.queues.is_empty(&self.srp) && self.gate.waiting() == 0;
+        let is_sent = self.queues.is_empty(&self.srp) && self.egress.waiting() == 0;
         if can_send && !is_sent && now < deadline {
             return false;
         }

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `settings`, `transport` | settings of the components; the transport in use |
 //! | `send_queues` | send queues of the ring |
-//! | `gate` | pacing and priority of outgoing datagrams |
+//! | `egress` | pacing and priority of outgoing datagrams |
 //! | `drive` | moves the outputs of transport, ring and barrier |
 //! | `services` | requests, messages and outputs of the services |
 //! | `reload` | configuration changes at run time |
@@ -27,8 +27,8 @@
 
 mod deferred;
 mod drive;
+mod egress;
 mod facts;
-mod gate;
 mod keys;
 mod liveness;
 mod log;
@@ -48,8 +48,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use self::deferred::Deferred;
+use self::egress::Egress;
 use self::facts::{Connection, Facts, facts};
-use self::gate::Gate;
 use self::liveness::Liveness;
 pub use self::log::{Level, Log};
 use self::missed_reload::MissedReload;
@@ -87,7 +87,7 @@ pub struct Node {
     local: NodeId,
     config: Config,
     transport: TransportCore,
-    gate: Gate,
+    egress: Egress,
     srp: Srp,
     queues: SendQueues,
     assembler: Assembler,
@@ -146,7 +146,7 @@ impl Node {
         Ok(Self {
             local,
             transport: TransportCore::new(config, local, seed, clock, now)?,
-            gate: Gate::default(),
+            egress: Egress::default(),
             queues: SendQueues::new(ring.frame_len_max, ring.send_queue_len_max),
             srp: Srp::new(ring, local, stored.ring_seq, delays),
             assembler: Assembler::default(),
@@ -220,14 +220,14 @@ impl Node {
     /// Takes back datagrams for which the system has no room now (ENOBUFS, EAGAIN): all of a socket
     /// from the first rejected one on, in order. They are output again after a pause.
     pub fn handle_no_room(&mut self, now: Instant, refused: Vec<Transmit>) {
-        self.gate.take_back(now, refused);
+        self.egress.take_back(now, refused);
     }
 
     /// Whether datagrams must be passed to the system one at a time: it recently had no room, and
     /// may silently drop some of a batch.
     #[must_use]
     pub fn wants_each_alone(&self, now: Instant) -> bool {
-        self.gate.was_refused(now)
+        self.egress.was_refused(now)
     }
 
     /// Handles an error that was reported later through the socket's error queue, given the
@@ -255,7 +255,7 @@ impl Node {
     /// Handles expired timers.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.deferred.handle_timeout(now);
-        self.gate.handle_timeout(now);
+        self.egress.handle_timeout(now);
         self.transport.handle_timeout(now);
         for (node, link, percent) in self.transport.take_loss_changes() {
             self.say(words::of_loss(node, link, percent));
@@ -272,7 +272,7 @@ impl Node {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let all = [
-            self.gate.poll_timeout(),
+            self.egress.poll_timeout(),
             self.transport.poll_timeout(),
             self.liveness.poll_timeout(),
             self.srp.poll_timeout(),
@@ -351,7 +351,7 @@ impl Node {
         if let Some(output) = self.urgent.pop_front() {
             return Some(output);
         }
-        if let Some(transmit) = self.gate.poll(&mut self.transport) {
+        if let Some(transmit) = self.egress.poll(&mut self.transport) {
             return Some(Output::Transmit(transmit));
         }
         self.outputs.pop_front()

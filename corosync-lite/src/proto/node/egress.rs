@@ -29,7 +29,7 @@ const CAUTION: Duration = Duration::from_secs(10);
 
 /// See the module documentation.
 #[derive(Debug, Default)]
-pub(super) struct Gate {
+pub(super) struct Egress {
     /// Priority datagrams for which the system had no room.
     first: VecDeque<Transmit>,
     messages: VecDeque<Transmit>,
@@ -52,7 +52,7 @@ struct Shut {
     pause: Duration,
 }
 
-impl Gate {
+impl Egress {
     /// The token is here: sets how much may leave until it returns.
     pub(super) fn set_quota(&mut self, quota: Option<usize>) {
         self.quota = quota;
@@ -152,7 +152,7 @@ impl Gate {
         }
     }
 
-    /// When to call [`Gate::handle_timeout`].
+    /// When to call [`Egress::handle_timeout`].
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.shut.values().filter_map(|shut| shut.until).min()
     }
