@@ -19,9 +19,6 @@ use crate::wire::pg::{Frame, Group, Message};
 use crate::wire::srp::{self as wire, ENCAPSULATED_NOT, Mcast, is_orf_token};
 use crate::wire::{NodeId, RingId, exec};
 
-/// Estimated transport overhead of a message, in addition to an eighth of its size.
-const HEADS_MIN: usize = 256;
-
 impl Node {
     /// Processes all outputs; called at the end of each input.
     pub(super) fn settle(&mut self, now: Instant) {
@@ -129,9 +126,8 @@ impl Node {
             self.transport.handle_loss(now);
         }
         let is_alone = self.members.len() <= 1;
-        let with_heads = |bytes: usize| (bytes + bytes / 8 + HEADS_MIN) * path.copies;
-        let quota = self.srp.quota().filter(|_| !is_alone);
-        self.egress.set_quota(quota.map(with_heads));
+        let window = self.srp.quota().filter(|_| !is_alone);
+        self.egress.begin_visit(window, path.copies);
         if !is_alone && self.egress.waiting() > 0 {
             // They leave when the token returns, so an idle ring must not hold it.
             self.srp.wake(now);

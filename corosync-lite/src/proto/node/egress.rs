@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::surface::{Purpose, SocketId, Transmit};
-use super::transport::TransportCore;
 use crate::wire::NodeId;
 
 /// Pause before rejected datagrams are retried: the first one, and the maximum.
@@ -26,8 +25,10 @@ const FIRST_MAX: usize = 1024;
 /// For this long after the last rejection, datagrams are passed to the system one at a time,
 /// because it may silently drop some of a batch.
 const CAUTION: Duration = Duration::from_secs(10);
+/// Estimated transport overhead of a message, in addition to an eighth of its size.
+const HEADS_MIN: usize = 256;
 
-/// See the module documentation.
+/// The datagrams that wait to leave.
 #[derive(Debug, Default)]
 pub(super) struct Egress {
     /// Priority datagrams for which the system had no room.
@@ -53,9 +54,10 @@ struct Shut {
 }
 
 impl Egress {
-    /// The token is here: sets how much may leave until it returns.
-    pub(super) fn set_quota(&mut self, quota: Option<usize>) {
-        self.quota = quota;
+    /// The token is here. Until it returns, the ring's `window` may leave in this many copies. The ring
+    /// admits whole frames, which can be longer; here they are held back datagram by datagram.
+    pub(super) fn begin_visit(&mut self, window: Option<usize>, copies: usize) {
+        self.quota = window.map(|bytes| (bytes + bytes / 8 + HEADS_MIN) * copies);
         self.refused_since = None;
     }
 
@@ -75,11 +77,14 @@ impl Egress {
         self.refused_at.is_some_and(is_late)
     }
 
-    /// The next datagram to send.
-    pub(super) fn poll(&mut self, transport: &mut TransportCore) -> Option<Transmit> {
+    /// The next datagram to send: one that has waited, or a new one from the transport.
+    pub(super) fn poll(
+        &mut self,
+        mut transport: impl FnMut() -> Option<Transmit>,
+    ) -> Option<Transmit> {
         loop {
             let held = self.next_first().or_else(|| self.next_message());
-            let next = held.or_else(|| transport.poll_transmit())?;
+            let next = held.or_else(&mut transport)?;
             let is_message = next.purpose == Purpose::Message;
             let len = next.datagram.len();
             if is_message && (self.quota == Some(0) || self.is_shut(next.socket)) {
@@ -170,5 +175,56 @@ impl Egress {
         self.messages.clear();
         self.waiting = 0;
         self.quota = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn datagram(purpose: Purpose, len: usize) -> Transmit {
+        Transmit {
+            socket: SocketId::Link(0),
+            to: ([10, 0, 0, 2], 5405).into(),
+            node: NodeId(2),
+            purpose,
+            datagram: vec![0; len].into(),
+        }
+    }
+
+    /// The lengths of the datagrams that leave when the transport has these.
+    fn leaving(egress: &mut Egress, new: Vec<Transmit>) -> Vec<usize> {
+        let mut new = new.into_iter();
+        let sent = std::iter::from_fn(|| egress.poll(|| new.next()));
+        sent.map(|it| it.datagram.len()).collect()
+    }
+
+    #[test]
+    fn messages_beyond_the_window_wait_for_the_next_visit_and_the_token_does_not() {
+        let mut egress = Egress::default();
+        egress.begin_visit(Some(800), 2);
+        let mut new =
+            Vec::from([1201, 1202, 1203, 1204].map(|len| datagram(Purpose::Message, len)));
+        new.push(datagram(Purpose::Data, 70));
+        assert_eq!(leaving(&mut egress, new), [1201, 1202, 70]);
+        assert_eq!(egress.waiting(), 1203 + 1204);
+        egress.begin_visit(None, 2);
+        assert_eq!(leaving(&mut egress, Vec::new()), [1203, 1204]);
+        assert_eq!(egress.waiting(), 0);
+    }
+
+    #[test]
+    fn refused_datagrams_leave_after_a_pause_with_the_token_first() {
+        let (mut egress, now) = (Egress::default(), crate::clock::now());
+        let refused = vec![
+            datagram(Purpose::Message, 1000),
+            datagram(Purpose::Data, 70),
+        ];
+        egress.take_back(now, refused);
+        assert!(leaving(&mut egress, vec![datagram(Purpose::Message, 900)]).is_empty());
+        assert_eq!(egress.poll_timeout(), Some(now + PAUSE_MIN));
+        egress.handle_timeout(now + PAUSE_MIN);
+        assert_eq!(leaving(&mut egress, Vec::new()), [70, 1000, 900]);
+        assert!(egress.was_refused(now) && !egress.was_refused(now + CAUTION));
     }
 }

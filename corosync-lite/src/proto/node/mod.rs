@@ -351,7 +351,7 @@ impl Node {
         if let Some(output) = self.urgent.pop_front() {
             return Some(output);
         }
-        if let Some(transmit) = self.egress.poll(&mut self.transport) {
+        if let Some(transmit) = self.egress.poll(|| self.transport.poll_transmit()) {
             return Some(Output::Transmit(transmit));
         }
         self.outputs.pop_front()

@@ -16,32 +16,42 @@
 //! Invariants: a message leaves with a held token only on a node that has just sent, and only while
 //! the token is [`FRESH`]: a node that was isolated in the meantime would deliver the message to
 //! itself alone. A token goes round after it has carried messages, so a node that gets a message back
-//! knows that the token has visited all members since the one before. No token is held after a member has asked for it, until it has gone round.
+//! knows that the token has visited all members since the one before. No token is held after a member has
+//! asked for it, until it has gone round.
+//!
+//! [`Hold`] only decides; `holding` carries that out.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::config::IDLE_ROTATIONS;
-use super::timer::Timer;
-use super::{Delivery, Destination, Discard, Srp, State, Timeouts};
-use crate::wire::srp::{Header, HoldCancel, NodeId, OrfToken, SeqNo};
+use crate::wire::srp::{NodeId, OrfToken, SeqNo};
 
 /// An announcement in a message: the sender asks for the token whenever it has something to send.
 pub(super) const ASKS: u32 = u32::from_le_bytes(*b"asks");
 /// How long the node that has just sent holds the token, and how old a held token may be that
 /// carries a message: longer than a program needs from one change to the next.
-const FRESH: Duration = Duration::from_millis(5);
+pub(super) const FRESH: Duration = Duration::from_millis(5);
 /// Visits since the services were synchronized: after the first number, members ask for the token;
 /// after the second, it is held. The members count almost alike.
 const VISITS_ASKING: u32 = 10;
 const VISITS_HOLDING: u32 = 30;
 
-/// A token that this node holds.
-#[derive(Debug)]
-struct Held {
-    token: OrfToken,
-    /// Until when it may carry messages.
-    fresh_until: Instant,
+/// Whether this node holds the token.
+#[derive(Debug, Default)]
+enum Custody {
+    #[default]
+    Away,
+    /// It may carry messages until that time.
+    Held {
+        token: OrfToken,
+        fresh_until: Instant,
+    },
+    /// A message waits for it since that time, at which it was fresh.
+    Wanted {
+        token: OrfToken,
+        fresh_until: Instant,
+        since: Instant,
+    },
 }
 
 /// The token of a visit, before this node sends with it.
@@ -52,228 +62,312 @@ pub(super) struct Arrived {
     pub(super) is_complete: bool,
 }
 
-/// What a node knows about who holds the token.
+/// The ring at the end of a visit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ending {
+    pub(super) before: Arrived,
+    /// `seq` of the token that leaves.
+    pub(super) seq: SeqNo,
+    pub(super) members: usize,
+    pub(super) is_representative: bool,
+    /// The ring is operational, and its services are synchronized.
+    pub(super) is_ready: bool,
+    /// Corosync's rule would hold the token.
+    pub(super) is_idle: bool,
+    pub(super) has_sent_new: bool,
+    pub(super) has_more: bool,
+    /// Messages of any kind are leaving.
+    pub(super) is_sending: bool,
+}
+
+/// What happens to the token at the end of a visit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    Pass,
+    /// Hold it for [`FRESH`], as this node will probably send again.
+    Linger,
+    /// Hold it for the configured time.
+    Park,
+}
+
+/// What the last two visits were like.
 #[derive(Debug, Default)]
-pub(super) struct Hold {
-    /// A member may be holding the token, so it must be asked for.
-    pub(super) is_likely: bool,
-    /// The token that this node holds.
-    held: Option<Held>,
-    /// Since when a message waits for the token that this node holds.
-    wanted: Option<Instant>,
-    /// Whether each member asks for the token, and the message that says so.
-    askers: BTreeMap<NodeId, (SeqNo, bool)>,
-    /// Visits since the services were synchronized.
-    visits: u32,
-    /// A member has asked for the token since it was here.
-    is_asked: bool,
-    /// `seq` of the token at the last visit, and whether this node sent messages at that one and at
-    /// the one before.
+struct Visits {
+    /// Their number since the services were synchronized.
+    count: u32,
+    /// `seq` of the token that left at the last one.
     seq: SeqNo,
+    /// Whether this node sent new messages at the last one, and at the one before.
     has_sent: bool,
     had_sent: bool,
 }
 
-impl Hold {
-    /// A copy of the token is on its way, so nothing may be added to it.
-    pub(super) fn let_go(&mut self) {
-        self.held = None;
-    }
-
-    /// The ring is being left.
-    pub(super) fn end(&mut self) {
-        self.held = None;
-        self.wanted = None;
-        self.is_likely = false;
-    }
-
-    /// This node keeps the token.
-    pub(super) fn keep(&mut self, now: Instant, token: OrfToken) {
-        let fresh = if self.had_sent { FRESH } else { Duration::ZERO };
-        self.held = Some(Held {
-            token,
-            fresh_until: now + fresh,
-        });
-    }
+/// What a node knows about who holds the token.
+#[derive(Debug, Default)]
+pub(super) struct Hold {
+    custody: Custody,
+    /// A member may be holding the token, so it must be asked for.
+    pub(super) is_likely: bool,
+    /// A member has asked for the token since it was here.
+    is_asked: bool,
+    /// Whether each member asks for the token, and the message that says so.
+    askers: BTreeMap<NodeId, (SeqNo, bool)>,
+    visits: Visits,
 }
 
-impl Srp {
-    /// What this node announces in its message with this number.
-    pub(super) fn announcement(&mut self, seq: SeqNo) -> u32 {
-        let asks = self.config.seqno_unchanged_const <= IDLE_ROTATIONS
-            && self.config.delivery == Delivery::Agreed
-            && self.own_timeouts != Timeouts::Corosync
-            && !self.pace.is_narrow();
-        let announced = if asks { ASKS } else { 0 };
-        self.note_announcement(self.node, seq, announced);
-        announced
-    }
-
-    /// Notes what a member has announced.
+impl Hold {
+    /// Notes what a member has announced in its message with this number.
     pub(super) fn note_announcement(&mut self, from: NodeId, seq: SeqNo, announced: u32) {
-        let askers = &mut self.rotation.hold.askers;
-        let is_news = askers
-            .get(&from)
-            .is_none_or(|(last, _)| last.is_before(seq));
-        if is_news && self.members.contains(&from) {
-            askers.insert(from, (seq, announced == ASKS));
+        let last = self.askers.get(&from);
+        if last.is_none_or(|(last, _)| last.is_before(seq)) {
+            self.askers.insert(from, (seq, announced == ASKS));
         }
     }
 
     /// Whether all members ask for the token when they need it.
-    fn all_ask(&self) -> bool {
-        let hold = &self.rotation.hold;
-        let asking = hold.askers.values().filter(|(_, asks)| *asks).count();
-        hold.visits >= VISITS_ASKING && asking == self.members.len()
+    pub(super) fn all_ask(&self, members: usize) -> bool {
+        let asking = self.askers.values().filter(|(_, asks)| *asks).count();
+        self.visits.count >= VISITS_ASKING && asking == members
     }
 
-    /// The token is about to leave this node, which has `sent` so many new messages with it; `before`
-    /// is how it was until then. Returns for how long to hold it instead; `forward` is what Corosync's
-    /// rule says.
-    pub(super) fn holding_time(
-        &mut self,
-        token: &OrfToken,
-        before: Arrived,
-        sent: u32,
-        forward: bool,
-    ) -> Option<Duration> {
-        let is_ready = matches!(self.state, State::Operational) && !self.synchronizing;
-        let (has_more, is_sending) = (self.next_len().is_some(), self.pace.is_sending());
-        let (all_ask, is_rep) = (self.all_ask(), self.is_rep());
-        let hold = &mut self.rotation.hold;
-        hold.visits = if is_ready {
-            hold.visits.saturating_add(1)
-        } else {
-            0
+    /// The token is about to leave this node.
+    pub(super) fn decide(&mut self, visit: Ending) -> Decision {
+        let all_ask = self.all_ask(visit.members);
+        let is_unchanged = self.visits.seq == visit.before.seq;
+        self.visits = Visits {
+            count: match visit.is_ready {
+                true => self.visits.count.saturating_add(1),
+                false => 0,
+            },
+            seq: visit.seq,
+            has_sent: visit.has_sent_new,
+            had_sent: self.visits.has_sent,
         };
-        let is_unchanged = std::mem::replace(&mut hold.seq, token.seq) == before.seq;
-        hold.had_sent = std::mem::replace(&mut hold.has_sent, sent > 0);
-        let is_asked = std::mem::take(&mut hold.is_asked);
-        let is_settled = all_ask
-            && !is_asked
-            && hold.visits >= VISITS_HOLDING
-            && is_unchanged
-            && before.is_complete;
-        if sent > 0 || has_more {
-            hold.is_likely = false;
-            return None;
+        let is_asked = std::mem::take(&mut self.is_asked);
+        if visit.has_sent_new || visit.has_more {
+            self.is_likely = false;
+            return Decision::Pass;
         }
-        if !forward && !is_asked {
-            return Some(self.config.hold);
+        if visit.is_idle && !is_asked {
+            return Decision::Park;
         }
-        if is_sending || !all_ask {
+        if visit.is_sending || !all_ask {
             // The time until the token returns shows what the network carries.
-            return None;
+            return Decision::Pass;
         }
-        hold.is_likely = true;
-        if is_settled && is_rep {
-            Some(self.config.hold)
+        self.is_likely = true;
+        let is_settled = !is_asked
+            && self.visits.count >= VISITS_HOLDING
+            && is_unchanged
+            && visit.before.is_complete;
+        match is_settled {
+            true if visit.is_representative => Decision::Park,
+            true if self.visits.had_sent => Decision::Linger,
+            _ => Decision::Pass,
+        }
+    }
+
+    /// This node keeps the token.
+    pub(super) fn keep(&mut self, now: Instant, token: OrfToken) {
+        let fresh = if self.visits.had_sent {
+            FRESH
         } else {
-            (is_settled && hold.had_sent).then_some(FRESH)
-        }
-    }
-
-    /// Whether this node holds a token that may carry messages at once.
-    #[must_use]
-    pub fn has_token(&self, now: Instant) -> bool {
-        let is_alone = self.members.len() == 1;
-        let held = self.rotation.hold.held.as_ref();
-        held.is_some_and(|held| is_alone || now < held.fresh_until)
-    }
-
-    /// There are messages to send, so the token must not be held.
-    pub(super) fn cancel_hold(&mut self, now: Instant) {
-        if !matches!(self.state, State::Operational) {
-            return;
-        }
-        if self.has_token(now) {
-            // After the caller has added everything that waits.
-            self.rotation.hold.wanted.get_or_insert(now);
-        } else if self.rotation.hold.held.is_some() || self.rotation.hold.is_likely {
-            // If this node holds the token itself, this wakes the others before it reaches them.
-            let cancel = HoldCancel {
-                header: Header::new(self.node, NodeId::NONE),
-                ring: self.ring,
-            };
-            self.stats.hold_cancels.sent += 1;
-            self.transmit(Destination::Others, cancel.encode());
-            self.release_hold(now);
-        }
-    }
-
-    /// Sends what waits with the token that this node holds.
-    pub(super) fn use_held_token(&mut self) {
-        let Some(now) = self.rotation.hold.wanted.take() else {
-            return;
+            Duration::ZERO
         };
-        let held = self.rotation.hold.held.take();
-        if let Some(held) = held
-            && matches!(self.state, State::Operational)
-        {
-            self.timers.stop(Timer::Hold);
-            self.rotation.hold.is_asked = true;
-            self.pace.begin_visit(now, false);
-            // The visit continues, and what was sent in it counts.
-            let sent = self.rotation.sent_before;
-            let allowed = self.flow_control(&held.token, self.backlog());
-            let allowed = allowed.min(self.config.max_messages.saturating_sub(sent));
-            let aru = held.token.aru;
-            self.end_visit(now, held.token, sent, allowed, aru, true);
+        let fresh_until = now + fresh;
+        self.custody = Custody::Held { token, fresh_until };
+    }
+
+    pub(super) fn is_here(&self) -> bool {
+        !matches!(self.custody, Custody::Away)
+    }
+
+    pub(super) fn is_fresh(&self, now: Instant) -> bool {
+        match self.custody {
+            Custody::Away => false,
+            Custody::Held { fresh_until, .. } | Custody::Wanted { fresh_until, .. } => {
+                now < fresh_until
+            }
         }
     }
 
-    pub(super) fn handle_hold_cancel(
-        &mut self,
-        now: Instant,
-        cancel: &HoldCancel,
-    ) -> Result<(), Discard> {
-        if cancel.ring != self.ring {
-            return Err(Discard::Foreign);
+    /// A message waits for the token that this node holds.
+    pub(super) fn want(&mut self, now: Instant) {
+        self.custody = match std::mem::take(&mut self.custody) {
+            Custody::Held { token, fresh_until } => Custody::Wanted {
+                token,
+                fresh_until,
+                since: now,
+            },
+            other => other,
+        };
+    }
+
+    /// The token for the waiting messages, and since when they wait. It goes round afterwards.
+    pub(super) fn take_wanted(&mut self) -> Option<(OrfToken, Instant)> {
+        match std::mem::take(&mut self.custody) {
+            Custody::Wanted { token, since, .. } => {
+                self.is_asked = true;
+                Some((token, since))
+            }
+            other => {
+                self.custody = other;
+                None
+            }
         }
-        self.release_hold(now);
-        Ok(())
     }
 
     /// A member needs the token.
-    fn release_hold(&mut self, now: Instant) {
-        self.rotation.hold.is_likely = false;
-        self.rotation.hold.is_asked = true;
-        self.rotation.note_news();
-        if self.timers.is_running(Timer::Hold) {
-            self.timers.stop(Timer::Hold);
-            self.pass_held_token(now);
-            self.timers
-                .start(Timer::TokenRetransmit, now, self.config.token_retransmit);
-        } else if self.all_ask() {
-            // The token comes soon, or it is lost.
-            let patience = self.pace.patience();
-            self.timers
-                .bring_forward(Timer::TokenRetransmit, now, patience);
+    pub(super) fn note_request(&mut self) {
+        (self.is_likely, self.is_asked) = (false, true);
+    }
+
+    /// A copy of the token is on its way, so nothing may be added to it.
+    pub(super) fn let_go(&mut self) {
+        self.custody = Custody::Away;
+    }
+
+    /// The ring is being left.
+    pub(super) fn end(&mut self) {
+        (self.custody, self.is_likely) = (Custody::Away, false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::RingId;
+    use crate::wire::srp::Header;
+
+    /// A visit in a ring of two in which nothing has happened since message 7.
+    const QUIET: Ending = Ending {
+        before: Arrived {
+            seq: SeqNo(7),
+            is_complete: true,
+        },
+        seq: SeqNo(7),
+        members: 2,
+        is_representative: false,
+        is_ready: true,
+        is_idle: false,
+        has_sent_new: false,
+        has_more: false,
+        is_sending: false,
+    };
+
+    /// A node that has just sent, in a ring that is old enough for holding.
+    fn after_sending(announced: u32) -> Hold {
+        let mut hold = Hold::default();
+        hold.note_announcement(NodeId(1), SeqNo(1), ASKS);
+        hold.note_announcement(NodeId(2), SeqNo(3), announced);
+        // An older message does not count.
+        hold.note_announcement(NodeId(2), SeqNo(2), ASKS);
+        for _ in 0..VISITS_HOLDING {
+            assert_eq!(
+                hold.decide(Ending {
+                    has_sent_new: true,
+                    ..QUIET
+                }),
+                Decision::Pass
+            );
+        }
+        hold
+    }
+
+    #[test]
+    fn token_is_held_early_only_where_all_ask_and_have_everything() {
+        let decide = |announced, visit| after_sending(announced).decide(visit);
+        let representative = Ending {
+            is_representative: true,
+            ..QUIET
+        };
+        assert_eq!(decide(ASKS, QUIET), Decision::Linger);
+        assert_eq!(decide(ASKS, representative), Decision::Park);
+        assert_eq!(decide(0, representative), Decision::Pass);
+        assert_eq!(
+            decide(
+                0,
+                Ending {
+                    is_idle: true,
+                    ..QUIET
+                }
+            ),
+            Decision::Park
+        );
+        let arrived = |seq, is_complete| Arrived {
+            seq: SeqNo(seq),
+            is_complete,
+        };
+        for visit in [
+            Ending {
+                before: arrived(7, false),
+                ..QUIET
+            },
+            Ending {
+                before: arrived(8, true),
+                ..QUIET
+            },
+            Ending {
+                is_ready: false,
+                ..QUIET
+            },
+            Ending {
+                has_more: true,
+                ..QUIET
+            },
+            Ending {
+                is_sending: true,
+                ..QUIET
+            },
+        ] {
+            assert_eq!(decide(ASKS, visit), Decision::Pass, "{visit:?}");
         }
     }
 
-    /// Sends the held token.
-    pub(super) fn pass_held_token(&mut self, now: Instant) {
-        self.pace.draw_out_visit(now);
-        self.rotation.hold.let_go();
-        if let Some(datagram) = self.rotation.last_token.clone()
-            && matches!(self.state, State::Operational | State::Recovery(_))
-        {
-            self.stats.tokens_sent += 1;
-            self.transmit(Destination::Node(self.successor), datagram);
-        }
+    #[test]
+    fn requested_token_goes_round_once() {
+        let (mut hold, idle) = (
+            after_sending(ASKS),
+            Ending {
+                is_idle: true,
+                ..QUIET
+            },
+        );
+        hold.note_request();
+        assert_eq!(
+            [idle; 2].map(|it| hold.decide(it)),
+            [Decision::Pass, Decision::Park]
+        );
     }
 
-    /// The predecessor retransmits the token that this node already had: it misses the next one. If
-    /// this node holds it, it is needed; if not, it may have been lost after this node.
-    pub(super) fn handle_second_token(&mut self, now: Instant) {
-        if !self.all_ask() || !matches!(self.state, State::Operational) {
-            return;
-        }
-        if self.rotation.hold.held.is_some() {
-            self.release_hold(now);
-        } else if self.rotation.is_silent_for(now, self.pace.patience()) {
-            self.resend_token(now);
-        }
+    #[test]
+    fn only_a_sender_has_a_fresh_token_and_uses_it_once() {
+        let (mut hold, now) = (after_sending(ASKS), crate::clock::now());
+        let token = OrfToken {
+            header: Header::new(NodeId(1), NodeId(2)),
+            seq: SeqNo(7),
+            token_seq: SeqNo(1),
+            aru: SeqNo(7),
+            aru_addr: NodeId::NONE,
+            ring: RingId::default(),
+            backlog: 0,
+            fcc: 0,
+            retrans_flg: 0,
+            rtr: Vec::new(),
+        };
+        hold.decide(QUIET);
+        hold.keep(now, token.clone());
+        assert!(hold.is_fresh(now) && !hold.is_fresh(now + FRESH));
+        assert!(hold.take_wanted().is_none() && hold.is_here());
+        hold.want(now);
+        assert_eq!(hold.take_wanted(), Some((token.clone(), now)));
+        assert!(!hold.is_here());
+
+        hold.decide(QUIET);
+        hold.keep(now, token);
+        assert!(!hold.is_fresh(now));
+        hold.want(now);
+        hold.let_go();
+        assert_eq!(hold.take_wanted(), None);
     }
 }

@@ -25,6 +25,7 @@
 
 mod config;
 mod hold;
+mod holding;
 mod long_path;
 mod membership;
 mod ordering;

@@ -462,3 +462,46 @@ impl Pace {
 fn nanos(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends as much as is allowed, on a network that carries `rate` bytes per millisecond. Returns the
+    /// bytes of the last visit that had any.
+    fn saturate(pace: &mut Pace, now: &mut Instant, rate: u64) -> u64 {
+        let mut last = 0;
+        for _ in 0..100 {
+            pace.begin_visit(*now, false);
+            let sent = (0..).take_while(|_| pace.take(1400)).count() as u64 * 1400;
+            *now += Duration::from_micros(300 + sent * 1000 / rate);
+            last = if sent > 0 { sent } else { last };
+        }
+        last
+    }
+
+    #[test]
+    fn window_follows_the_capacity_of_the_network() {
+        let (mut pace, mut now) = (Pace::new(NodeId(1)), crate::clock::now());
+        saturate(&mut pace, &mut now, 1_000_000);
+        assert!(pace.quota().is_none() && !pace.is_narrow());
+        // 8 Mbit/s carry 25 kB in a share.
+        let sent = saturate(&mut pace, &mut now, 1000);
+        assert!((20_000..30_000).contains(&sent), "{sent}");
+        assert!(pace.is_narrow());
+    }
+
+    #[test]
+    fn losses_of_one_burst_halve_the_window_once() {
+        let (mut pace, mut now) = (Pace::new(NodeId(1)), crate::clock::now());
+        saturate(&mut pace, &mut now, 1_000_000);
+        pace.message_lost();
+        let window = pace.quota().unwrap();
+        assert!(
+            (WINDOW_MAX / 3..=WINDOW_MAX / 2).contains(&window),
+            "{window}"
+        );
+        pace.message_lost();
+        assert_eq!(pace.quota(), Some(window));
+    }
+}
