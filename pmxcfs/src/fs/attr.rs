@@ -389,7 +389,10 @@ impl Fs {
             Node::Virtual(_) => return Err(FsError::VirtualFile),
             Node::Entry(inode) => inode,
         };
-        self.backend.writable()?;
+        match handle {
+            Some(handle) => self.may_edit(handle)?,
+            None => self.backend.writable()?,
+        }
         let size = usize::try_from(size).unwrap_or(usize::MAX);
         if size > MAX_FILE_SIZE as usize {
             return Err(FsError::TooLarge);

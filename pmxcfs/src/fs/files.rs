@@ -308,7 +308,7 @@ impl Fs {
         if data.is_empty() {
             return Ok(0);
         }
-        self.backend.writable()?;
+        self.may_edit(handle)?;
         let mut state = file.file.state();
         state.check_whole(file.id)?;
         let asked = usize::try_from(offset).unwrap_or(usize::MAX);
@@ -341,6 +341,20 @@ impl Fs {
             self.pages_are_stale(&mut self.known(), file.file.inode);
         }
         Ok(written)
+    }
+
+    /// Fails if the tree is read-only. Earlier edits of the handle are then never published: without
+    /// this one they would be an empty or incomplete file.
+    pub(super) fn may_edit(&self, handle: u64) -> Result<(), FsError> {
+        let Err(error) = self.backend.writable().map_err(FsError::from) else {
+            return Ok(());
+        };
+        if let Ok(file) = self.open.file(handle)
+            && let Some(edits) = file.file.state().edits.get_mut(&handle)
+        {
+            edits.failed = Some(error.clone());
+        }
+        Err(error)
     }
 
     pub(super) fn truncate_open(&self, handle: u64, size: usize) -> Result<(), FsError> {

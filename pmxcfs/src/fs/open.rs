@@ -42,7 +42,7 @@ pub(super) struct Edits {
     pub(super) publishing: Option<PendingWrites>,
     /// Order of the last write among all handles of the file.
     pub(super) last_write: u64,
-    /// Error of a write that did not fit: the file must not be published without that write.
+    /// Error of a write that was refused: the file must not be published without that write.
     pub(super) failed: Option<FsError>,
     /// Time set after the last write; it must survive the publication of the edits.
     pub(super) mtime: Option<u32>,

@@ -292,6 +292,23 @@ fn changes_without_quorum_are_not_sent() {
 }
 
 #[test]
+fn file_is_not_published_without_a_refused_write() {
+    let (backend, fs) = setup();
+    put(&fs, &backend, "f", b"old");
+    for start in [&b""[..], b"start"] {
+        let file = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
+        write(&fs, file, 0, start);
+        backend.refuse(Some(ProposeError::NoQuorum));
+        let refused = fs.write(file.handle, start.len() as u64, b"rest", false, 0);
+        backend.refuse(None);
+        assert_eq!(refused.unwrap_err().errno(), libc::EACCES);
+        assert_eq!(fs.flush(file.handle).unwrap_err().errno(), libc::EACCES);
+        release(&fs, file);
+        assert_eq!(backend.content("f").unwrap(), "old");
+    }
+}
+
+#[test]
 fn release_reports_lost_writes() {
     let (backend, status, fs) = setup_with_status();
     put(&fs, &backend, "f", b"old");
