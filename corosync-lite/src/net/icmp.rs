@@ -1,4 +1,4 @@
-//! Whether this host tells others that their packets cannot be delivered.
+//! Whether this host reports packets as undeliverable.
 
 use std::fs;
 use std::time::{Duration, Instant};
