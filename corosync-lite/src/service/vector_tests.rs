@@ -1,6 +1,6 @@
 //! Checks that every captured message of every service is decoded, and encoded to the same bytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -137,7 +137,7 @@ proptest! {
 
 #[test]
 fn truncated_messages_are_rejected() {
-    let mut rejected = 0;
+    let (mut rejected, mut changed) = (0, BTreeSet::new());
     for file in ["cs-cmap", "cs-cpg", "cs-votequorum"] {
         for frame in frames(&format!("ipc/{file}.hex")) {
             let bytes = Bytes::from(frame.bytes.clone());
@@ -145,12 +145,18 @@ fn truncated_messages_are_rejected() {
             let whole = decode(bytes.len()).unwrap();
             for length in 0..bytes.len().min(400) {
                 match decode(length) {
-                    // Only bytes without a meaning may be missing.
-                    Ok(ours) => assert!(ours == whole, "{file}: {length} bytes of {}", frame.note),
+                    // Bytes without a meaning may be missing.
+                    Ok(ours) if ours == whole => {}
+                    Ok(_) => {
+                        let verb = frame.note.split(' ').nth(1).unwrap_or_default();
+                        changed.insert(format!("{} {verb} {:?}", service(&frame), frame.direction));
+                    }
                     Err(_) => rejected += 1,
                 }
             }
         }
     }
+    // Its value is the rest of the message: a client can ask for the length alone.
+    assert_eq!(Vec::from_iter(changed), ["cmap GET Response"]);
     assert!(rejected > 1000, "{rejected}");
 }
