@@ -533,6 +533,7 @@ fn list_has_all_certificates() {
 #[test]
 fn keys_are_generated_before_the_changes() {
     let node = member();
+    node.updated();
     let keys_in_advance = || {
         let mut looked = Changes::new(&node.host, Mode::Check, true);
         update(&mut looked, &node.facts, false).unwrap();
