@@ -209,7 +209,7 @@ impl Removal<'_> {
     /// Stops the Corosync of the node. The node is removed already, so errors do not fail the
     /// change.
     fn kill_node(&mut self) -> CommandResult {
-        let Some(Entry { node, conf, .. }) = &self.entry else {
+        let Some(Entry { node, before, conf }) = &self.entry else {
             return Ok(());
         };
         let (name, removed) = (&node.name, &mut self.removed);
@@ -224,7 +224,7 @@ impl Removal<'_> {
             .leaver
             .take()
             .filter(|_| matches!(running, Ok(Some(_))));
-        let Node { host, machine } = self.node;
+        let machine = self.node.machine;
         match running.and_then(|id| id.map_or(Ok(Vec::new()), |id| kill_node(machine, id))) {
             Ok(lines) => removed.done.extend(lines),
             Err(failure) => {
@@ -234,10 +234,8 @@ impl Removal<'_> {
                 ));
             }
         }
-        // The last node of two is read-only for a moment. It has to release its lock, and the caller
-        // may write next.
-        if let Err(failure) = pve::await_accepted_change(&host.paths, machine.timeout(TIMEOUT)) {
-            machine.progress(&format!("warning: {failure}"));
+        if let Err(failure) = settle(self.node, before, conf) {
+            removed.remains.push(format!("warning: {failure}"));
         }
         // Without its Corosync, the service of the QDevice ends at once.
         let cleaned = leaver.map_or(Ok(()), |leaver| leaver.and_then(|leaver| leaver.clean()));
@@ -245,6 +243,27 @@ impl Removal<'_> {
         removed.remains.extend(left);
         Ok(())
     }
+}
+
+/// Waits until the remaining nodes accept changes: the lock has to be released, and the caller may write
+/// next.
+///
+/// If Corosync counts the new expected votes while the node is still a member, it raises them again, and
+/// the last node of two would stay without quorum.
+fn settle(
+    Node { host, machine }: Node<'_>,
+    before: &[NodeEntry],
+    conf: &ClusterConf,
+) -> CommandResult {
+    let (old, new) = (
+        NodeEntry::votes_of(before),
+        NodeEntry::votes_of(&conf.nodes()),
+    );
+    if new < old && !conf.has_device() {
+        await_version(machine, conf.version(), TIMEOUT)?;
+        machine.lower_expected(old, new)?;
+    }
+    pve::await_accepted_change(&host.paths, machine.timeout(TIMEOUT))
 }
 
 /// Whether the node is already removed, and only its leftovers are to be purged.

@@ -195,6 +195,14 @@ pub trait Machine {
     /// If Corosync does not do it.
     fn kill(&self, id: u32) -> CommandResult;
 
+    /// Lowers the expected votes of the running ring to `new` if they are still `old`.
+    ///
+    /// # Errors
+    /// Any error of Corosync.
+    fn lower_expected(&self, _old: u64, _new: u64) -> CommandResult {
+        Ok(())
+    }
+
     /// Makes the running ring count the votes of a node before its configuration does.
     ///
     /// # Errors
@@ -340,6 +348,20 @@ impl Machine for ThisMachine {
 
     fn kill(&self, id: u32) -> CommandResult {
         ring::kill(id)
+    }
+
+    fn lower_expected(&self, old: u64, new: u64) -> CommandResult {
+        let (state, _) = state::query().map_err(CommandError::failed)?;
+        if u64::from(state.votes.expected) != old {
+            return Ok(());
+        }
+        let new = u32::try_from(new).map_err(CommandError::failed)?;
+        let set = state::set_expected(new).map_err(CommandError::failed)?;
+        set.map_err(|code| {
+            CommandError::failed(format!(
+                "corosync still expects {old} votes ({code}): run 'pvecm expected {new}'"
+            ))
+        })
     }
 
     fn give_votes(&self, id: u32, votes: u32) -> CommandResult {

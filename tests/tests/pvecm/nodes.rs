@@ -150,7 +150,7 @@ fn removed_running_partner_can_rejoin() {
         fs::write(nodes.path(1, "storage.cfg"), "dir: a\n\tnodes n2,n1\n").unwrap();
         let said = nodes.try_pvecm(1, "delnode n2 --purge").unwrap();
         let errors = String::from_utf8_lossy(&said.stderr).into_owned();
-        assert!(said.status.success(), "{errors}");
+        assert!(said.status.success(), "{errors}\n{}", nodes.logs(1));
         assert!(errors.contains("storage.cfg:2: nodes n2,n1"), "{errors}");
         nodes.await_online(&[1]).unwrap();
         votes(&nodes, 1, 1);
