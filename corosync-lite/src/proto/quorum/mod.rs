@@ -121,6 +121,8 @@ pub struct Quorum {
     left: Vec<NodeId>,
     /// Members of the last completed synchronization.
     settled: Vec<NodeId>,
+    /// Members that a reload has removed from the node list, until they have left the ring.
+    removed: Vec<NodeId>,
     announced: Announced,
     device: Device,
     /// When nodes that left stop counting.
@@ -169,6 +171,7 @@ impl Quorum {
             joined: Vec::new(),
             left: Vec::new(),
             settled: Vec::new(),
+            removed: Vec::new(),
             announced: Announced::default(),
             device: Device::default(),
             last_man: None,
@@ -220,6 +223,12 @@ impl Quorum {
                 self.settings = settings;
             }
             Err(conflict) => return self.log(Log::Conflict(conflict)),
+        }
+        let is_listed = |id: &NodeId| config.nodes.iter().any(|node| node.id == id.0);
+        self.removed.retain(|id| !is_listed(id));
+        if self.settings.expected < listed && !config.nodes.is_empty() {
+            let members = self.votes.members.iter();
+            self.removed = members.copied().filter(|id| !is_listed(id)).collect();
         }
         let before = self.votes.own();
         self.take_settings();

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use crate::proto::srp::Lane;
-use crate::wire::votequorum::Message;
+use crate::wire::votequorum::{Message, Parameter};
 use crate::wire::{NodeId, RingId};
 
 use super::{Log, Part, Quorum};
@@ -87,9 +87,24 @@ impl Quorum {
                 self.votes.finish_sync(&self.settings);
                 self.after_count(tracked);
                 self.announce();
+                self.finish_removal();
                 self.publish();
             }
             Part::Votequorum => {}
+        }
+    }
+
+    /// Lowers the expected votes once the members that a reload has removed are gone. While they were
+    /// in the ring, their votes may have raised them again.
+    fn finish_removal(&mut self) {
+        let is_member = |id: &NodeId| self.votes.members.contains(id);
+        if self.removed.is_empty() || self.removed.iter().any(is_member) {
+            return;
+        }
+        self.removed.clear();
+        let expected = self.settings.expected;
+        if self.votes.own().expected > expected && !self.settings.tracking {
+            self.send_reconfigure(self.us, Parameter::ExpectedVotes, expected);
         }
     }
 

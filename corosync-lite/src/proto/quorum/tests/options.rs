@@ -356,6 +356,19 @@ fn commands_that_cost_quorum_are_rejected() {
 }
 
 #[test]
+fn node_that_is_removed_while_it_runs_is_not_expected() {
+    let mut net = Net::together(Setup::new(2, &[]));
+    let alone = Setup::new(1, &[]).config(1);
+    net.peer(1).core.reload(&alone);
+    net.peer(1).drain();
+    // The token visits this node once more.
+    net.run(&[1, 2]);
+    net.kill(2);
+    net.form(&[1]);
+    assert_eq!((net.status(1).expected, net.quorate(1)), (1, true));
+}
+
+#[test]
 fn changed_configuration_is_applied() {
     let mut net = Net::together(Setup::new(3, &[]));
     let wider = Setup::weighted(&[2, 1, 1, 1], &[]);
