@@ -179,7 +179,8 @@ impl Case {
                     programs.push(tenants::pacemaker(host, &[self.nodes, 1])?);
                     // The worst case: the last node has to elect itself before it stops anything.
                     eventually(FORM_DEADLINE, "the first node as controller", || {
-                        let lookup = lab.host(1).sh_ok("crmadmin --dc_lookup");
+                        // It waits for ever if it asks before the election.
+                        let lookup = lab.host(1).sh_ok("timeout 2 crmadmin --dc_lookup");
                         lookup.is_ok_and(|text| text.contains("n1"))
                     })?;
                 }
