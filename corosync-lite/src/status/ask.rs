@@ -90,6 +90,7 @@ impl Keys {
             "latency_samples",
             "up_count",
             "down_count",
+            "ping_loss",
         ];
         let of_links = map.entries("stats.knet.", |key| {
             let last = key.rsplit('.').next().unwrap_or_default();
