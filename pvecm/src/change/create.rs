@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use clap::Args;
 use corosync_lite::config::IpVersion;
@@ -14,12 +15,15 @@ use crate::cluster::value::{ClusterName, Link, Links, ip};
 use crate::error::{CommandError, CommandResult};
 use crate::host::database::FILES;
 use crate::host::files::{KEY, PUBLIC, failed};
-use crate::host::machine::{ThisMachine, wait_for_writable};
+use crate::host::machine::{ThisMachine, poll_for, wait_for_writable};
 use crate::host::network::{local_addresses, resolve};
 use crate::host::services::{FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::transaction::Transaction;
 use crate::host::updatecerts::{self, UpdateOptions};
 use crate::host::{Host, clusterconf, doctor, pve, ring};
+
+/// How much later than the write bits `.members` may show the cluster.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `create`.
 #[derive(Args, Debug)]
@@ -262,12 +266,15 @@ impl Creation<'_> {
         self.node
             .services(transaction, Verb::Restart, &units, Verb::Stop)?;
         wait_for_writable(host, machine)?;
-        match pve::members(&host.paths)?.cluster {
-            Some(cluster) if cluster.quorate == 1 => Ok(()),
-            _ => Err(CommandError::failed(
+        let is_quorate = || {
+            let cluster = pve::members(&host.paths).ok()?.cluster?;
+            (cluster.quorate == 1).then_some(())
+        };
+        poll_for(machine, MEMBERS_TIMEOUT, is_quorate)?.ok_or_else(|| {
+            CommandError::failed(
                 "the cluster file system runs, but not in the new cluster: see 'journalctl -u pve-cluster'",
-            )),
-        }
+            )
+        })
     }
 }
 
