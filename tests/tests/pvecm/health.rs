@@ -92,7 +92,13 @@ fn await_in_all_views(nodes: &PveLab, ticket: &str, [kind, text]: [&str; 2]) {
     eventually_ok(SYNC_DEADLINE, &format!("'{text}' in all views"), || {
         let doctor = json(nodes, 1, "pvecm doctor --output-format json")?;
         let findings = doctor["findings"].as_array().into_iter().flatten();
-        let mut failed = findings.filter(|it| it["level"] == "fail");
+        // A link that loses packets still works.
+        let level = if text.ends_with("loses") {
+            "warn"
+        } else {
+            "fail"
+        };
+        let mut failed = findings.filter(|it| it["level"] == level);
         let is_found = failed.any(|it| {
             it["subject"]
                 .as_str()
@@ -209,7 +215,8 @@ fn all_views_show_the_other_faults_of_the_lab() {
         await_end(&nodes, problem);
     }
 
-    let lossy = ["link", "link 1 to n3 (node 3) at 10.78.0.3"];
+    let down = ["link", "link 1 to n3 (node 3) at 10.78.0.3 is down"];
+    let lossy = ["link", "link 1 to n3 (node 3) at 10.78.0.3 loses"];
     for (name, ways, link, percent, problem) in [
         (
             "cut",
@@ -220,7 +227,7 @@ fn all_views_show_the_other_faults_of_the_lab() {
         ),
         ("deaf", &[(1, 3), (2, 3)], None, 100, OFFLINE),
         ("mute", &[(3, 1), (3, 2)], None, 100, OFFLINE),
-        ("one-way", &[(3, 1)], Some(1), 100, lossy),
+        ("one-way", &[(3, 1)], Some(1), 100, down),
         ("lossy", &[(3, 1)], Some(1), 30, lossy),
     ] {
         for (from, to) in ways {
