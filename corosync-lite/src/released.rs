@@ -3,13 +3,10 @@
 //! A module `in_x` holds what `x` has lost, and `x` exports it again. The compiler warns only of
 //! what is defined here: it ignores `deprecated` on a `use`.
 
-use std::os::fd::{AsFd, BorrowedFd};
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::time::{Duration, Instant};
 
 use crate::net::Sockets;
 use crate::proto::knet::suite::Keyed;
-use crate::qb::client::{Client, ClientError};
 
 #[cfg(feature = "daemon")]
 pub(crate) mod in_daemon {
@@ -95,36 +92,6 @@ pub(crate) mod in_runtime {
 
 pub(crate) mod in_seal {
     pub use crate::proto::knet::suite::{Cipher, Hash, KeyError, Keyed, MAX_KEY_LEN, MIN_KEY_LEN};
-}
-
-#[cfg(feature = "daemon")]
-pub(crate) mod in_status {
-    pub use crate::client::Error as AskError;
-}
-
-#[doc(hidden)]
-impl Client {
-    #[deprecated = "use `caller.call`"]
-    pub fn call(&mut self, request: &[u8], patience: Duration) -> Result<Vec<u8>, ClientError> {
-        self.caller.call(&[request], patience)
-    }
-
-    #[deprecated = "use `caller.send`"]
-    pub fn send(&mut self, request: &[u8]) -> Result<(), ClientError> {
-        self.caller.send(&[request])
-    }
-
-    #[deprecated = "use `listener.wait`"]
-    pub fn event(&mut self, until: Instant) -> Result<Option<Vec<u8>>, ClientError> {
-        self.listener.wait(until)
-    }
-}
-
-#[doc(hidden)]
-impl AsFd for Client {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.listener.as_fd()
-    }
 }
 
 #[doc(hidden)]

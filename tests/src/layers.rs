@@ -93,8 +93,9 @@ fn used(module: &Module, code: &str, all: &BTreeMap<Module, String>) -> BTreeSet
     trees.flat_map(paths).map(|path| resolve(&path)).collect()
 }
 
-/// Checks the crate in a directory of the workspace; `layers` are its top modules, if they have an order.
-fn check(name: &str, layers: &[&[&str]]) {
+/// Checks the crate in a directory of the workspace; `layers` are its top modules, if they have an
+/// order. Returns the number of dependencies found.
+fn check(name: &str, layers: &[&[&str]]) -> usize {
     let mut all = BTreeMap::new();
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     modules(&workspace.join(name).join("src"), &[], &mut all);
@@ -127,22 +128,24 @@ fn check(name: &str, layers: &[&[&str]]) {
     }) {
         beside.remove(&last);
     }
-    assert!(checked > 300, "{checked}");
     assert_eq!(wrong, Vec::<String>::new());
     assert!(beside.is_empty(), "circles: {beside:#?}");
+    checked
 }
 
 #[test]
 fn pvecm_modules_use_only_layers_below() {
-    check("pvecm", &PVECM);
+    assert!(check("pvecm", &PVECM) > 300);
 }
 
 #[test]
 fn pmxcfs_modules_form_no_circle() {
-    check("pmxcfs", &[]);
+    assert!(check("pmxcfs", &[]) > 300);
 }
 
 #[test]
 fn corosync_lite_modules_form_no_circle() {
-    check("corosync-lite", &[]);
+    assert!(check("corosync-lite", &[]) > 200);
+    assert!(check("corosync-lite/client", &[]) > 100);
+    assert!(check("corosync-lite/os", &[]) > 2);
 }

@@ -9,13 +9,13 @@
 //! | [`process`] | scheduling, memory and limits of the process |
 //! | `sys` | system calls without a safe wrapper |
 
-pub mod background;
 pub mod cli;
 pub mod lock;
 pub mod process;
 mod start;
 mod sys;
 
+pub use corosync_os::background;
 pub use start::run;
 
 #[doc(hidden)]

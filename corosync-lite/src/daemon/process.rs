@@ -1,16 +1,14 @@
 //! Process settings: real-time scheduling, locked memory, and protection of the cluster key. All
 //! are optional: what the system denies is reported, and the daemon runs without it.
 
+pub use corosync_os::limits::raise_descriptor_limit;
 use nix::errno::Errno;
 use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::prctl::set_dumpable;
-use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
+use nix::sys::resource::{RLIM_INFINITY, Resource, setrlimit};
 
 use super::sys;
 use crate::config::Keys;
-
-/// Number of descriptors to allow: each client needs one.
-const DESCRIPTORS: u64 = 65_536;
 
 /// Scheduling of the process, from the `system` section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,17 +97,6 @@ pub fn protect_key() -> Result<(), String> {
     limited
         .and_then(|()| set_dumpable(false))
         .map_err(|error| format!("Could not switch core dumps off: {}", error.desc()))
-}
-
-/// Raises the descriptor limit as far as the system allows and is useful.
-pub fn raise_descriptor_limit() {
-    if let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
-        let wanted = DESCRIPTORS.max(soft);
-        // Root may raise both limits; others are bound by the hard limit.
-        if setrlimit(Resource::RLIMIT_NOFILE, wanted, wanted.max(hard)).is_err() {
-            setrlimit(Resource::RLIMIT_NOFILE, hard, hard).ok();
-        }
-    }
 }
 
 #[cfg(test)]

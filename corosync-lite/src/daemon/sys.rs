@@ -1,23 +1,10 @@
 //! System calls without a safe wrapper.
 #![expect(
     unsafe_code,
-    reason = "fork, sched_setscheduler and setpriority have no safe form"
+    reason = "sched_setscheduler and setpriority have no safe form"
 )]
 
-use std::io;
-
 use nix::errno::Errno;
-use nix::unistd::{ForkResult, Pid};
-
-/// Forks; returns the child's ID in the parent.
-pub(super) fn fork() -> io::Result<Option<Pid>> {
-    // SAFETY: the caller ensures that the process has one thread, so no other thread can hold a
-    // lock, and the child may use everything that the parent could.
-    match unsafe { nix::unistd::fork() }? {
-        ForkResult::Parent { child } => Ok(Some(child)),
-        ForkResult::Child => Ok(None),
-    }
-}
 
 /// Gives this thread the highest round-robin priority and returns it. Threads started later do not
 /// inherit it.

@@ -33,10 +33,10 @@ use crate::clock;
 mod local_time;
 pub(crate) mod settings;
 mod sinks;
-pub mod system_log;
 #[cfg(test)]
 mod tests;
 
+pub use corosync_os::system_log;
 pub use settings::Settings;
 
 /// Length of the queue to the writer thread.

@@ -1,3 +1,5 @@
+use std::os::fd::AsFd as _;
+
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::*;

@@ -4,7 +4,7 @@
 //! it borrows for the call.
 #![expect(
     unsafe_code,
-    reason = "recvmmsg, sendmmsg and some socket options have no safe form that needs no allocation"
+    reason = "recvmmsg and sendmmsg have no safe form that needs no allocation"
 )]
 
 use std::io;
@@ -13,6 +13,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 use std::ptr;
 
+use corosync_os::net::set_option;
 use nix::sys::socket::{SockaddrLike as _, SockaddrStorage};
 
 /// Maximum number of messages per call.
@@ -189,28 +190,6 @@ pub(super) fn join_runs(socket: BorrowedFd<'_>) -> bool {
     set_option(socket, libc::SOL_UDP, libc::UDP_SEGMENT, 0).is_ok()
 }
 
-/// Disables fragmentation and the kernel's cached path MTU for this socket, as the daemon measures
-/// paths itself.
-///
-/// # Errors
-/// The kernel's error.
-pub fn set_mtu_probe(socket: BorrowedFd<'_>, v4: bool) -> io::Result<()> {
-    let (level, option, value) = if v4 {
-        (
-            libc::IPPROTO_IP,
-            libc::IP_MTU_DISCOVER,
-            libc::IP_PMTUDISC_PROBE,
-        )
-    } else {
-        (
-            libc::IPPROTO_IPV6,
-            libc::IPV6_MTU_DISCOVER,
-            libc::IPV6_PMTUDISC_PROBE,
-        )
-    };
-    set_option(socket, level, option, value)
-}
-
 /// Sends multicast packets through the interface with this address.
 pub(super) fn set_multicast_interface_v4(socket: BorrowedFd<'_>, on: Ipv4Addr) -> io::Result<()> {
     // The kernel expects the address in network byte order.
@@ -221,30 +200,6 @@ pub(super) fn set_multicast_interface_v4(socket: BorrowedFd<'_>, on: Ipv4Addr) -
 /// Sends multicast packets through the interface with this index.
 pub(super) fn set_multicast_interface_v6(socket: BorrowedFd<'_>, index: u32) -> io::Result<()> {
     set_option(socket, libc::IPPROTO_IPV6, libc::IPV6_MULTICAST_IF, index)
-}
-
-/// Sets an option whose value is a number or four bytes.
-fn set_option<T: Copy + Into<i64>>(
-    socket: BorrowedFd<'_>,
-    level: libc::c_int,
-    option: libc::c_int,
-    value: T,
-) -> io::Result<()> {
-    // SAFETY: the kernel reads as many bytes as the value has, and the value is valid for the call.
-    let result = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            level,
-            option,
-            ptr::from_ref(&value).cast(),
-            len_of::<T>(),
-        )
-    };
-    if result == 0 {
-        Ok(())
-    } else {
-        Err(io::Error::last_os_error())
-    }
 }
 
 fn address(name: &libc::sockaddr_in6) -> Option<SocketAddr> {

@@ -116,7 +116,7 @@ impl Socket {
         let is_group = spec.id == SocketId::Multicast;
         let socket = make(spec.bind.is_ipv4(), is_group)?;
         if spec.dont_fragment {
-            sys::set_mtu_probe(socket.as_fd(), spec.bind.is_ipv4())?;
+            corosync_os::net::set_mtu_probe(socket.as_fd(), spec.bind.is_ipv4())?;
         }
         socket.set_broadcast(spec.broadcast)?;
         bind(socket.as_raw_fd(), &SockaddrStorage::from(spec.bind))?;

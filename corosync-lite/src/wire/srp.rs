@@ -1,7 +1,7 @@
 //! Messages of the Totem single-ring protocol.
 //!
-//! Owns the layout of the six message types and their three basic types: [`NodeId`], [`RingId`] and
-//! [`SeqNo`]. All integers are little endian; a message in the other byte order has its own error.
+//! Owns the layout of the six message types and their basic types, [`RingId`] and [`SeqNo`].
+//! All integers are little endian; a message in the other byte order has its own error.
 //! Invariants: decoding never panics or reads out of bounds, the length of lists is limited
 //! ([`NODES_MAX`], [`RTR_MAX`]), and encoding a decoded message yields the original bytes, without
 //! any trailing data.
@@ -9,6 +9,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+pub use corosync_client::NodeId;
 
 /// Magic number, which shows the sender's byte order.
 const MAGIC: u16 = 0xC070;
@@ -27,22 +28,6 @@ pub const RTR_MAX: usize = 30;
 pub const ENCAPSULATED_OLD: u8 = 1;
 /// `encapsulated` of an ordinary multicast.
 pub const ENCAPSULATED_NOT: u8 = 2;
-
-/// A node ID; 0 means no node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NodeId(pub u32);
-
-impl NodeId {
-    /// No node: the target of a broadcast, `aru_addr` if no node lowered the `aru`, and the sender
-    /// of a leave message.
-    pub const NONE: Self = Self(0);
-}
-
-impl fmt::Display for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 /// A ring ID: its representative and a number that only increases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,10 +1,10 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::config::test_host::TestHost;
 use crate::config::{Change, Note};
-use crate::qb::vectors::{Direction, frames};
 use crate::service::cmap::track;
+use corosync_client::testing::TestHost;
+use corosync_client::testing::vectors::{Direction, frames};
 
 const LOCAL: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);

@@ -1,10 +1,10 @@
 use std::time::Duration;
 
 use super::*;
-use crate::config::test_host::TestHost;
 use crate::proto::{knet, srp};
 use crate::service::ClientId;
 use crate::service::cmap::{Event, Request, track};
+use corosync_client::testing::TestHost;
 
 fn tracked() -> Map {
     let mut map = Map::default();

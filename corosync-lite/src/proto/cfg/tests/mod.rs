@@ -11,12 +11,12 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::config::test_host::TestHost;
 use crate::config::{Config, Transport};
 use crate::proto::knet;
-use crate::qb::vectors::{Direction, frames};
 use crate::wire::exec;
 use crate::wire::vectors::executive;
+use corosync_client::testing::TestHost;
+use corosync_client::testing::vectors::{Direction, frames};
 
 const LOCAL: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);

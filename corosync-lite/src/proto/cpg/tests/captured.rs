@@ -3,9 +3,9 @@
 
 use super::super::request::source;
 use super::*;
-use crate::qb::vectors::{Direction, Frame, frames};
 use crate::wire::vectors::{Checker, capture};
 use crate::wire::{exec, pg};
+use corosync_client::testing::vectors::{Direction, Frame, frames};
 
 /// One connection of a capture, from its first request to finalize.
 struct Run {

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use super::Setup;
 use super::net::Net;
-use crate::qb::vectors::{Direction, Frame, frames};
 use crate::service::{ClientId, quorum, votequorum};
+use corosync_client::testing::vectors::{Direction, Frame, frames};
 
 /// Replays a file at node 1. Each time an event is missing, executes the next of `steps`.
 fn replay(file: &str, mut net: Net, steps: &[&[u32]]) {

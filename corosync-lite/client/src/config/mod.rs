@@ -1,0 +1,56 @@
+//! Parser, checks and reload planning for `corosync.conf`.
+//!
+//! | module | owns |
+//! |---|---|
+//! | `syntax` | the text, lossless and editable |
+//! | `keys` | the keys of the configuration map, typed |
+//! | `model` | [`Config`]: the settings, with all defaults filled in |
+//! | `node_keys` | the keys of a node in the node list |
+//! | `read` | conversion of keys to settings |
+//! | `check` | checks before a daemon starts |
+//! | `votes` | quorum options |
+//! | `conflict` | quorum options that exclude each other |
+//! | `odd` | lookalike and invisible characters |
+//! | `start` | the complete check, for daemons and for changes to a cluster's configuration |
+//! | `warn` | warnings about settings that are valid but probably not intended |
+//! | `plan` | what a new configuration changes in a running daemon |
+//! | `reload` | the plan and log lines for a new file or for a key written at run time |
+//!
+//! Accepts both the rings of Corosync 2 and the links of Corosync 3. [`Config::warnings`] lists
+//! obsolete and unknown keys.
+//!
+//! Does no I/O; questions about the machine go through [`Host`].
+
+mod check;
+mod conflict;
+mod dscp;
+mod error;
+mod host;
+mod keys;
+mod model;
+mod node_keys;
+mod odd;
+mod plan;
+mod read;
+mod reload;
+mod start;
+mod syntax;
+pub mod votes;
+mod warn;
+
+pub(crate) use check::short;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) use host::short_address;
+
+pub use conflict::Conflict;
+pub use error::{ConfigError, Place, Problem};
+pub use host::{AnyNode, Host, IpVersion};
+pub use keys::{Entry, Keys, Value};
+pub use model::{
+    Cipher, Config, Crypto, Device, Hash, Link, LinkMode, Node, Quorum, Switches, TieBreaker,
+    Timers, Totem, Transport, Unresolved, Warning,
+};
+pub use plan::{Change, CutOff, Refused, ReloadPlan, plan};
+pub use reload::{Note, Refusal, Reload};
+pub use start::{check, check_change, check_shared};
+pub use syntax::{Document, Item, Line, Part, Section};

@@ -1,0 +1,149 @@
+use super::super::host::AnyNode;
+use super::*;
+use crate::testing::TestHost;
+
+/// A text with one mistake, and Corosync's exit status when started with it.
+struct Case {
+    name: String,
+    text: String,
+    exit: u64,
+}
+
+/// Recorded with `cargo run -p tests --bin conf-verdicts`.
+fn cases() -> Vec<Case> {
+    let path = crate::testing::vectors::path("totem/conf-slips.json");
+    let all: serde_json::Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+    let case = |case: &serde_json::Value| {
+        let base = case["base"].as_str().unwrap_or("knet");
+        let mut text = all["bases"][base].as_str().unwrap().to_owned();
+        for change in case["change"].as_array().unwrap() {
+            text = text.replace(change[0].as_str().unwrap(), change[1].as_str().unwrap());
+        }
+        Case {
+            name: case["name"].as_str().unwrap().to_owned(),
+            text,
+            exit: case["exit"].as_u64().unwrap(),
+        }
+    };
+    all["cases"].as_array().unwrap().iter().map(case).collect()
+}
+
+/// Supported by Corosync but not by corosync-lite; a cluster may run either on any node.
+const UNSUPPORTED: &[&str] = &["provider: corosync_ykd"];
+
+#[test]
+fn check_agrees_with_start_of_corosync() {
+    for case in cases() {
+        // The caller finds out whether a directory exists.
+        let is_unsupported = UNSUPPORTED.contains(&case.name.as_str());
+        let starts = matches!(case.exit, 0 | 16) && !is_unsupported;
+        let ours = check(case.text.as_bytes(), &TestHost);
+        let name = case.name.escape_debug();
+        assert_eq!(ours.is_ok(), starts, "{name}: {:?}", ours.map(|_| ()));
+        // Corosync aborts for some numbers.
+        if let Err(error) = ours
+            && case.exit != 134
+            && !is_unsupported
+        {
+            assert_eq!(u64::from(error.exit_status()), case.exit, "{name}: {error}");
+        }
+    }
+}
+
+#[test]
+fn any_node_checks_like_real_host() {
+    let of_machine = [
+        "own node missing",
+        "section nodelist twice",
+        "address that is a name nobody knows",
+        "uidgid with an unknown user",
+        "keyfile: /nonexistent/authkey",
+    ];
+    for case in cases() {
+        let text = case.text.as_bytes();
+        let here = check(text, &TestHost).is_ok() || of_machine.contains(&case.name.as_str());
+        let anywhere = check(text, &AnyNode::of(text));
+        assert_eq!(
+            anywhere.is_ok(),
+            here,
+            "{}: {:?}",
+            case.name.escape_debug(),
+            anywhere.map(|_| ())
+        );
+    }
+}
+
+/// Corosync starts with these, but they harm the cluster.
+const HARMFUL: &[&str] = &[
+    "secauth: yes",
+    "secauth: On",
+    "secauth: of",
+    "comment behind secauth: on",
+    "comment behind name: n1",
+    "comment behind name: n2",
+    "two nodes with one name",
+    "two nodes with one address",
+    "semicolon behind a value",
+    "quotes around a name",
+    "no-break space instead of a blank",
+    "no-break space behind a value",
+    "no-break space behind a name",
+    "zero-width space behind on",
+    "Cyrillic o in a value",
+    "typographic dash in an address",
+    "section quorum missing",
+    "provider missing",
+    "address missing on another node",
+    "ring0_adr for ring0_addr",
+    "ring_addr for ring0_addr",
+    "section quorum misspelt",
+];
+
+#[test]
+fn shared_text_is_rejected_only_if_harmful() {
+    let refused = |case: &Case| {
+        let text = case.text.as_bytes();
+        check(text, &TestHost).is_ok() && check_shared(text, &TestHost).is_err()
+    };
+    let names: Vec<String> = cases()
+        .iter()
+        .filter(|case| refused(case))
+        .map(|case| case.name.clone())
+        .collect();
+    assert_eq!(names, HARMFUL);
+}
+
+#[test]
+fn change_passes_with_previous_problem() {
+    let text = |version: u32, totem: &str| {
+        format!(
+            "totem {{\n version: 2\n config_version: {version}\n {totem}\n}}\nquorum {{\n provider: \
+             corosync_votequorum\n}}\nnodelist {{\n node {{\n  name: n1\n  nodeid: 1\n  ring0_addr: \
+             10.77.0.1\n }}\n}}\n"
+        )
+    };
+    let change = |new: &str, old: Option<&str>| {
+        check_change(new.as_bytes(), old.map(str::as_bytes), AnyNode::of)
+    };
+    let bad = text(4, "token: 20");
+    assert!(change(&bad, None).is_err());
+    assert!(change(&bad, Some(&text(3, "token: 5000"))).is_err());
+    assert!(change(&bad, Some(&text(3, "token: 20"))).is_ok());
+}
+
+#[test]
+fn long_file_is_rejected_quickly() {
+    let keys = |count: usize| -> String {
+        let key = |number| format!(" tokne{number}: 5\n");
+        format!(
+            "totem {{\n version: 2\n{}}}\n",
+            (0..count).map(key).collect::<String>()
+        )
+    };
+    let error = check(keys(80_000).as_bytes(), &TestHost).unwrap_err();
+    assert_eq!(error.problem, Problem::TooLarge);
+    let text = keys(10_000)
+        + "nodelist {\n node {\n  name: n1\n  nodeid: 1\n  ring0_addr: 10.77.0.1\n }\n}\n";
+    let config = check(text.as_bytes(), &TestHost).unwrap();
+    assert!(config.warnings.len() < 200, "{}", config.warnings.len());
+}

@@ -1,0 +1,9 @@
+//! What the programs of this workspace need from the operating system. Knows nothing of clusters.
+
+pub mod background;
+pub mod clock;
+pub mod limits;
+pub mod net;
+mod sys;
+pub mod system_log;
+pub mod text;

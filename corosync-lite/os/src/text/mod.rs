@@ -1,0 +1,103 @@
+//! Makes untrusted text from users, nodes or files safe for terminals and logs.
+//!
+//! | module | owns |
+//! |---|---|
+//! | `command` | shell commands that are safe to paste |
+//! | `log` | the message of a log event |
+//!
+//! Invariant: whatever a name or message contains, it cannot control the terminal, start a line
+//! that looks like the program's own, or change the reading order of other text.
+
+#[cfg(feature = "output")]
+mod command;
+#[cfg(feature = "output")]
+mod log;
+
+use std::borrow::Cow;
+use std::io::{self, Write};
+
+#[cfg(feature = "output")]
+pub use command::ShellCommand;
+#[cfg(feature = "output")]
+pub use log::log_fields;
+
+/// Writes one or more lines of text for people, and flushes.
+///
+/// # Errors
+/// If `output` cannot be written.
+pub fn write(output: &mut impl Write, text: &str) -> io::Result<()> {
+    output.write_all(printable(text).as_bytes())?;
+    output.flush()
+}
+
+/// Escapes control characters in text of several lines, as `\u{1b}`. Line breaks and tabs are kept.
+#[must_use]
+pub fn printable(text: &str) -> Cow<'_, str> {
+    escaped(text, |letter| {
+        is_order(letter) && !matches!(letter, '\n' | '\t')
+    })
+}
+
+/// Escapes control characters in a single line, including line breaks.
+#[must_use]
+pub fn one_line(text: &str) -> Cow<'_, str> {
+    escaped(text, |letter| is_order(letter) && letter != '\t')
+}
+
+fn escaped(text: &str, is_written_out: impl Fn(char) -> bool) -> Cow<'_, str> {
+    if !text.contains(&is_written_out) {
+        return Cow::Borrowed(text);
+    }
+    let mut shown = String::with_capacity(text.len() + 16);
+    for letter in text.chars() {
+        match is_written_out(letter) {
+            true => shown.extend(letter.escape_default()),
+            false => shown.push(letter),
+        }
+    }
+    Cow::Owned(shown)
+}
+
+/// Whether a terminal interprets a character instead of showing it: control characters, line and
+/// paragraph separators, and characters that change the text direction.
+fn is_order(letter: char) -> bool {
+    letter.is_control()
+        || matches!(
+            letter,
+            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
+        )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn printable_text_is_unchanged() {
+        for text in ["", "Größe 3\n\tfür n1\n", "a\\b", "ノード"] {
+            assert!(matches!(printable(text), Cow::Borrowed(shown) if shown == text));
+        }
+    }
+
+    #[test]
+    fn control_characters_are_escaped() {
+        let name = "n1\u{1b}[2J\r\u{9b}1m\u{7f}\u{202e}x\n";
+        assert_eq!(
+            printable(name),
+            "n1\\u{1b}[2J\\r\\u{9b}1m\\u{7f}\\u{202e}x\n"
+        );
+        assert_eq!(one_line("a\nok  all is well"), "a\\nok  all is well");
+    }
+
+    proptest! {
+        #[test]
+        fn written_text_has_no_control_characters(text: String) {
+            let mut written = Vec::new();
+            write(&mut written, &text).unwrap();
+            let written = String::from_utf8(written).unwrap();
+            prop_assert!(!written.contains(|letter: char| letter.is_control() && !"\n\t".contains(letter)));
+            prop_assert!(!one_line(&text).contains('\n'));
+        }
+    }
+}
