@@ -18,10 +18,10 @@ use std::time::Duration;
 use anyhow::ensure;
 use pvecm::host::Paths;
 use pvecm::host::ssh;
-use tests::cluster::{Cluster, SYNC_DEADLINE};
-use tests::compare::{Rows, read_database};
-use tests::corosync::Settings;
-use tests::daemon::{MOUNT_POINT, binary, built};
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::compare::{Rows, read_database};
+use tests::lab::corosync::Settings;
+use tests::lab::daemon::{MOUNT_POINT, binary, built};
 use tests::lab::{Host, Program, Requirement, available};
 use tests::wait::eventually_ok;
 

@@ -10,8 +10,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::thread;
 
-use tests::cluster::{Cluster, SYNC_DEADLINE};
-use tests::daemon::binary;
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::daemon::binary;
 use tests::lab::{Requirement, available};
 use tests::sample::write_sample_tree;
 use tests::wait::eventually_ok;

@@ -9,10 +9,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tests::corosync::{Corosync, FORM_DEADLINE, Settings};
-use tests::daemon::built;
+use tests::lab::corosync::{Corosync, FORM_DEADLINE, Settings};
+use tests::lab::daemon::built;
 use tests::lab::{Host, Lab, Requirement, available};
-use tests::mixed::is_complaint;
+use tests::ring::is_complaint;
 use tests::wait::eventually;
 
 const NEEDED: [Requirement; 3] = [

@@ -17,12 +17,12 @@ use nix::errno::Errno;
 use rand_core::{RngCore as _, SeedableRng as _};
 use rand_pcg::Pcg32;
 use rusqlite::Connection;
-use tests::compare::read_database;
-use tests::daemon::{MOUNT_DEADLINE, Pmxcfs};
 use tests::files;
+use tests::lab::compare::read_database;
+use tests::lab::daemon::{MOUNT_DEADLINE, Pmxcfs};
 use tests::lab::{Host, Lab, Requirement, available};
-use tests::load::Writer;
 use tests::wait::{eventually, eventually_ok, now};
+use tests::writers::Writer;
 
 const NEEDED: [Requirement; 3] = [Requirement::Root, Requirement::Fuse, Requirement::Network];
 /// How often the daemon is killed.

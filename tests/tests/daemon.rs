@@ -15,12 +15,12 @@ use std::thread;
 use std::time::Duration;
 
 use rusqlite::types::Value;
-use tests::compare::read_database;
-use tests::corosync::Settings;
-use tests::daemon::{MOUNT_DEADLINE, MOUNT_POINT, Pmxcfs, STOP_DEADLINE, binary};
 use tests::files;
+use tests::lab::compare::read_database;
+use tests::lab::corosync::Settings;
+use tests::lab::daemon::{MOUNT_DEADLINE, MOUNT_POINT, Pmxcfs, STOP_DEADLINE, binary};
+use tests::lab::process::Usage;
 use tests::lab::{Host, Lab, Requirement, available};
-use tests::process::Usage;
 use tests::wait::{eventually, eventually_ok, now};
 
 const NEEDED: [Requirement; 3] = [Requirement::Root, Requirement::Fuse, Requirement::Network];

@@ -12,9 +12,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use tests::corosync::{Corosync, Settings, await_quorate};
+use tests::lab::corosync::{Corosync, Settings, await_quorate};
 use tests::lab::{Host, Lab, Requirement, available};
-use tests::mixed::is_complaint;
+use tests::ring::is_complaint;
 use tests::wait::eventually;
 
 const LAB: [Requirement; 2] = [Requirement::Root, Requirement::Network];

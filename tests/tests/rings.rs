@@ -4,8 +4,8 @@
 #[path = "rings/overlap.rs"]
 mod overlap;
 
-use tests::histories::on_all_cores;
-use tests::ringsim::{
+use tests::sim::histories::on_all_cores;
+use tests::sim::ring::{
     self, Counts, Defect, Fault, Options, Report, Tunnel, World,
     options::{Narrow, Side, Transport, Votes, Weather},
 };
@@ -75,14 +75,14 @@ fn old_failures_stay_fixed() {
 #[test]
 fn seed_reproduces_events() {
     for seed in 1..=10 {
-        let [first, second] = [ringsim::run(seed), ringsim::run(seed)];
+        let [first, second] = [ring::run(seed), ring::run(seed)];
         assert_eq!(
             (first.hash, first.steps),
             (second.hash, second.steps),
             "seed {seed}"
         );
     }
-    assert_ne!(ringsim::run(1).hash, ringsim::run(2).hash);
+    assert_ne!(ring::run(1).hash, ring::run(2).hash);
 }
 
 #[test]

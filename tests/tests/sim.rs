@@ -1,8 +1,8 @@
 //! Simulated histories of whole clusters: new seeds, regressions, fixed scenarios, and proof that
 //! the checkers detect defects.
 
-use tests::histories::on_all_cores;
-use tests::sim::{self, Defect, Fault, Options, Report, World, check::Counts};
+use tests::sim::histories::on_all_cores;
+use tests::sim::replication::{self, Defect, Fault, Options, Report, World, check::Counts};
 
 /// Number of histories in a test run, limited to keep it short.
 const HISTORIES: u64 = 2000;
@@ -57,14 +57,14 @@ fn old_failures_stay_fixed() {
 #[test]
 fn seed_reproduces_events() {
     for seed in 1..=20 {
-        let [first, second] = [sim::run(seed), sim::run(seed)];
+        let [first, second] = [replication::run(seed), replication::run(seed)];
         assert_eq!(
             (first.hash, first.steps),
             (second.hash, second.steps),
             "seed {seed}"
         );
     }
-    assert_ne!(sim::run(1).hash, sim::run(2).hash);
+    assert_ne!(replication::run(1).hash, replication::run(2).hash);
 }
 
 #[test]

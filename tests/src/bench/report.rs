@@ -1,202 +1,214 @@
-//! Results, and their table.
+//! The report: the values of both daemons, side by side.
 
 use std::fmt;
-use std::time::Duration;
 
-use anyhow::Result;
 use serde::Serialize;
 
-use super::{Op, Plan, Series, Target};
+/// Whether low or high values are better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum Better {
+    /// Low values are better: times, memory.
+    Lower,
+    /// High values are better: rates.
+    Higher,
+}
 
-/// One kind of operation on one target.
+/// A measured quantity.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Metric {
+    /// Name of the metric, the same for both daemons.
+    pub name: String,
+    /// Unit of the values.
+    pub unit: &'static str,
+    /// Whether low or high values are better.
+    pub better: Better,
+}
+
+/// The values of one daemon on rings of one size, in the order they were measured.
+#[derive(Clone, Debug, Default)]
+pub struct Sheet {
+    rows: Vec<(Metric, Vec<f64>)>,
+}
+
+impl Sheet {
+    /// Adds a value.
+    pub fn note(&mut self, metric: Metric, value: f64) {
+        match self.rows.iter_mut().find(|(known, _)| *known == metric) {
+            Some((_, values)) => values.push(value),
+            None => self.rows.push((metric, vec![value])),
+        }
+    }
+
+    fn values(&self, metric: &Metric) -> &[f64] {
+        self.rows
+            .iter()
+            .find(|(known, _)| known == metric)
+            .map_or(&[], |(_, values)| values)
+    }
+}
+
+/// One row of the report.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
-    /// Kind of operation.
-    pub operation: Op,
-    /// Name of the target.
-    pub target: String,
-    /// Number of operations.
-    pub ops: usize,
-    /// Operations per second.
-    pub ops_per_second: f64,
-    /// Operations per second relative to the first target.
-    pub ratio: f64,
-    /// Median latency in microseconds.
-    pub p50_us: f64,
-    /// 99th percentile of the latency in microseconds.
-    pub p99_us: f64,
-    /// Bytes written to disk by the daemon, per change.
-    pub disk_bytes_per_change: Option<f64>,
-    /// Bytes written by the daemon, per change, including replies to the kernel.
-    pub wchar_per_change: Option<f64>,
-    /// CPU time of the daemon per operation, in microseconds.
-    pub cpu_us_per_op: Option<f64>,
+    /// Number of nodes in the ring.
+    pub nodes: usize,
+    /// The metric.
+    #[serde(flatten)]
+    pub metric: Metric,
+    /// All values of the first daemon.
+    pub first: Vec<f64>,
+    /// All values of the second daemon.
+    pub second: Vec<f64>,
+    /// How many times better the median of the second daemon is; less than 1 means worse. `None`
+    /// unless both medians are positive.
+    pub ratio: Option<f64>,
 }
 
-/// Memory of a daemon at the end.
-#[derive(Clone, Debug, Serialize)]
-pub struct Memory {
-    /// Name of the target.
-    pub target: String,
-    /// Resident bytes.
-    pub rss: u64,
-}
-
-/// All results of a run.
-#[derive(Clone, Debug, Serialize)]
+/// All results.
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
-    rounds: usize,
+    names: [String; 2],
     rows: Vec<Row>,
-    memory: Vec<Memory>,
+    failures: Vec<String>,
 }
 
 impl Report {
-    pub(super) fn new(
-        targets: &[Target],
-        plan: &Plan,
-        series: &[Vec<Series>],
-        rounds: usize,
-    ) -> Result<Self> {
-        let mut rows = Vec::new();
-        for (kind, row) in plan.kinds.iter().zip(series) {
-            // etcd lacks most kinds.
-            let first = row.iter().find(|series| !series.latencies.is_empty());
-            let first = first.map_or(0.0, Series::ops_per_second);
-            for (target, series) in targets.iter().zip(row) {
-                if !series.latencies.is_empty() {
-                    rows.push(Row::new(*kind, target, series, first));
-                }
-            }
+    /// Creates an empty report for daemons with these names.
+    #[must_use]
+    pub fn new(names: [String; 2]) -> Self {
+        Self {
+            names,
+            rows: Vec::new(),
+            failures: Vec::new(),
         }
-        let mut memory = Vec::new();
-        for target in targets.iter().filter(|target| target.has_daemon()) {
-            memory.push(Memory {
-                target: target.name().to_owned(),
-                rss: target.usage()?.rss,
-            });
-        }
-        Ok(Self {
-            rounds,
-            rows,
-            memory,
-        })
     }
 
-    /// One row per kind of operation and target.
+    /// Adds a failure.
+    pub fn fail(&mut self, text: String) {
+        self.failures.push(text);
+    }
+
+    /// Returns the failures. The medians lack the measurements that would have followed them.
+    #[must_use]
+    pub fn failures(&self) -> &[String] {
+        &self.failures
+    }
+
+    /// Adds the values of both daemons on rings of one size.
+    pub fn add(&mut self, nodes: usize, sheets: &[Sheet; 2]) {
+        let [first, second] = sheets;
+        let only_second = second
+            .rows
+            .iter()
+            .filter(|(metric, _)| first.values(metric).is_empty());
+        for (metric, _) in first.rows.iter().chain(only_second) {
+            let (a, b) = (
+                first.values(metric).to_vec(),
+                second.values(metric).to_vec(),
+            );
+            self.rows.push(Row {
+                nodes,
+                metric: metric.clone(),
+                ratio: ratio(metric.better, median(&a), median(&b)),
+                first: a,
+                second: b,
+            });
+        }
+    }
+
+    /// Returns the rows of the report.
     #[must_use]
     pub fn rows(&self) -> &[Row] {
         &self.rows
     }
 }
 
-impl Series {
-    fn ops_per_second(&self) -> f64 {
-        self.latencies.len() as f64 / self.wall.as_secs_f64().max(f64::MIN_POSITIVE)
-    }
-
-    /// A percentile of the latency in microseconds.
-    fn percentile_us(&self, percent: usize) -> f64 {
-        let mut sorted = self.latencies.clone();
-        sorted.sort_unstable();
-        let rank = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
-        sorted.get(rank).map_or(0.0, Duration::as_secs_f64) * 1e6
-    }
+fn ratio(better: Better, first: f64, second: f64) -> Option<f64> {
+    (first > 0.0 && second > 0.0).then(|| match better {
+        Better::Lower => first / second,
+        Better::Higher => second / first,
+    })
 }
 
-impl Row {
-    fn new(operation: Op, target: &Target, series: &Series, first: f64) -> Self {
-        let ops = series.latencies.len();
-        let each = |total: f64| target.has_daemon().then_some(total / ops as f64);
-        let change = |total: u64| each(total as f64).filter(|_| operation.is_change());
-        let ops_per_second = series.ops_per_second();
-        Self {
-            operation,
-            target: target.name().to_owned(),
-            ops,
-            ops_per_second,
-            ratio: ops_per_second / first.max(f64::MIN_POSITIVE),
-            p50_us: series.percentile_us(50),
-            p99_us: series.percentile_us(99),
-            disk_bytes_per_change: change(series.usage.write_bytes),
-            wchar_per_change: change(series.usage.wchar),
-            cpu_us_per_op: each(series.usage.cpu.as_secs_f64() * 1e6),
-        }
+fn median(values: &[f64]) -> f64 {
+    let mut sorted = values.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    let middle = sorted.len() / 2;
+    match (sorted.get(middle), sorted.len() % 2) {
+        (None, _) => 0.0,
+        (Some(value), 1) => *value,
+        (Some(value), _) => f64::midpoint(sorted[middle - 1], *value),
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = self
-            .rows
-            .iter()
-            .map(|row| row.target.len())
-            .max()
-            .unwrap_or(0)
-            .max(6);
+        let [first, second] = &self.names;
+        let (wide_first, wide_second) = (first.len().max(10), second.len().max(10));
         writeln!(
             f,
-            "{:<12} {:<name$} {:>7} {:>10} {:>7} {:>10} {:>10} {:>10} {:>10} {:>9}",
-            "operation",
-            "target",
-            "n",
-            "ops/s",
-            "ratio",
-            "p50 us",
-            "p99 us",
-            "disk B/op",
-            "write B/op",
-            "cpu us/op",
+            "{:>5}  {:<34} {first:>wide_first$} {second:>wide_second$}  {:<7} {:>6}",
+            "nodes", "", "", "ratio"
         )?;
-        let mut previous = None;
         for row in &self.rows {
-            let label = if previous == Some(row.operation) {
-                ""
-            } else {
-                row.operation.name()
-            };
-            previous = Some(row.operation);
+            let ratio = row
+                .ratio
+                .map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
             writeln!(
                 f,
-                "{label:<12} {:<name$} {:>7} {:>10.0} {:>7.2} {:>10.1} {:>10.1} {:>10} {:>10} {:>9}",
-                row.target,
-                row.ops,
-                row.ops_per_second,
-                row.ratio,
-                row.p50_us,
-                row.p99_us,
-                optional(row.disk_bytes_per_change),
-                optional(row.wchar_per_change),
-                optional(row.cpu_us_per_op),
+                "{:>5}  {:<34} {:>wide_first$} {:>wide_second$}  {:<7} {ratio:>6}",
+                row.nodes,
+                row.metric.name,
+                shown(&row.first),
+                shown(&row.second),
+                row.metric.unit,
             )?;
         }
-        for memory in &self.memory {
-            writeln!(f, "{}: {} KiB of memory", memory.target, memory.rss / 1024)?;
+        for failure in &self.failures {
+            let line = failure.lines().next().unwrap_or_default();
+            writeln!(f, "FAILED: {line}")?;
         }
         write!(
             f,
-            "{} rounds; ratio: operations per second against the first",
-            self.rounds
+            "medians of the rounds; ratio: how many times better {second} is than {first}"
         )
     }
 }
 
-fn optional(value: Option<f64>) -> String {
-    value.map_or_else(|| "-".to_owned(), |value| format!("{value:.0}"))
+/// Formats the median with at least three digits.
+fn shown(values: &[f64]) -> String {
+    match median(values) {
+        _ if values.is_empty() => "-".to_owned(),
+        value @ 0.0..10.0 => format!("{value:.2}"),
+        value @ 10.0..100.0 => format!("{value:.1}"),
+        value => format!("{value:.0}"),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn metric(name: &str, better: Better) -> Metric {
+        Metric {
+            name: name.to_owned(),
+            unit: "x",
+            better,
+        }
+    }
+
     #[test]
-    fn percentiles_are_ranks() {
-        let latencies = (1..=100).map(Duration::from_micros).collect();
-        let series = Series {
-            latencies,
-            ..Series::default()
-        };
-        assert!((series.percentile_us(50) - 50.0).abs() < 1e-6);
-        assert!((series.percentile_us(99) - 99.0).abs() < 1e-6);
-        assert!(Series::default().percentile_us(50).abs() < 1e-6);
+    fn ratios_above_one_favor_second_side() {
+        let mut sheets = [Sheet::default(), Sheet::default()];
+        for (sheet, time, rate) in [(0, 10.0, 100.0), (0, 30.0, 100.0), (1, 10.0, 50.0)] {
+            sheets[sheet].note(metric("time", Better::Lower), time);
+            sheets[sheet].note(metric("rate", Better::Higher), rate);
+        }
+        sheets[0].note(metric("alone", Better::Higher), 1.0);
+        let mut report = Report::new(["a".to_owned(), "b".to_owned()]);
+        report.add(3, &sheets);
+        let ratios: Vec<_> = report.rows().iter().map(|row| row.ratio).collect();
+        assert_eq!(ratios, [Some(2.0), Some(0.5), None]);
+        assert!(report.to_string().contains("2.00"));
     }
 }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use nix::sys::signal::{SigSet, Signal};
 
-use tests::bench::{Op, Plan, Target, TargetSpec, run};
+use tests::bench::files::{Op, Plan, Target, TargetSpec, run};
 use tests::print;
 
 /// Measure one or more file systems alternately and compare the results.

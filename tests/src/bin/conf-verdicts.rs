@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
-use tests::corosync::Settings;
+use tests::lab::corosync::Settings;
 use tests::lab::{Host, Lab, Requirement, require};
 use tests::wait::eventually;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use clap::Parser;
 
-use tests::agent::run_if_asked;
-use tests::daemon::peer_binary;
 use tests::guarantees::{CLIENT_OPTION, Plan, Report, run, run_clients, run_offline};
+use tests::lab::agent::run_if_asked;
+use tests::lab::daemon::peer_binary;
 use tests::lab::{Requirement, require};
 
 /// Run clients on the mounts of real clusters while nodes, networks and disks fail, and check that

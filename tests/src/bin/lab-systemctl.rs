@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use tests::services::systemctl;
+use tests::lab::services::systemctl;
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();

@@ -10,10 +10,10 @@ use anyhow::{Context, Result, bail};
 use clap::Parser;
 use nix::sys::signal::{SigSet, Signal};
 
-use tests::cluster::Cluster;
-use tests::compare::{read_database, read_tree};
-use tests::corosync::{Corosync, Settings};
-use tests::daemon::{self, MOUNT_POINT};
+use tests::lab::cluster::Cluster;
+use tests::lab::compare::{read_database, read_tree};
+use tests::lab::corosync::{Corosync, Settings};
+use tests::lab::daemon::{self, MOUNT_POINT};
 use tests::lab::{Lab, Requirement, require};
 use tests::sample::write_sample_tree;
 use tests::wait::{eventually_ok, interrupt, is_interrupted, measure_until, now};

@@ -5,10 +5,12 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use clap::Parser;
 
-use tests::agent::run_if_asked;
+use tests::bench::clusters::grow;
+use tests::bench::ring::{AGENT_OPTION, Plan, run, run_agent};
+use tests::bench::{Side, failover};
+use tests::lab::agent::run_if_asked;
 use tests::lab::{Requirement, require};
 use tests::print;
-use tests::ringbench::{AGENT_OPTION, Plan, Side, failover, grow, run, run_agent};
 
 /// Compare two Corosync-compatible daemons on rings of test hosts. Requires root.
 #[derive(Debug, Parser)]

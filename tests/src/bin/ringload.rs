@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Parser;
 
-use tests::agent::run_if_asked;
-use tests::corosync::{Settings, Transport};
+use tests::lab::agent::run_if_asked;
+use tests::lab::corosync::{Settings, Transport};
 use tests::lab::{Requirement, require};
-use tests::mixed::load::{Plan, run};
-use tests::mixed::{CLIENT_OPTION, Kind, Ring, run_client};
+use tests::ring::load::{Plan, run};
+use tests::ring::{CLIENT_OPTION, Kind, Ring, run_client};
 
 /// Send messages in a mixed ring of Corosync and corosync-lite while nodes are killed and
 /// restarted, and check that all members receive the same events. Requires root.

@@ -12,7 +12,7 @@ use std::{
 
 use clap::Parser;
 use pmxcfs::clock;
-use tests::{ringsim, sim};
+use tests::sim::{replication, ring};
 
 /// Simulate clusters; each seed determines one history
 #[derive(Debug, Parser)]
@@ -58,8 +58,8 @@ struct Outcome {
 /// Event counts of one of the simulators.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
-    replicas: sim::check::Counts,
-    rings: ringsim::Counts,
+    replicas: replication::check::Counts,
+    rings: ring::Counts,
 }
 
 impl Counts {
@@ -82,12 +82,12 @@ fn run(seed: u64, arguments: &Arguments) -> Outcome {
     SEED.set(seed);
     let mut counts = Counts::default();
     let (steps, hash, failure) = if arguments.rings {
-        let world = ringsim::World::new(ringsim::Options::draw_sized(seed, arguments.nodes));
+        let world = ring::World::new(ring::Options::draw_sized(seed, arguments.nodes));
         let report = if arguments.log { world.loud() } else { world }.run();
         counts.rings = report.counts;
         (report.steps, report.hash, report.failure_text())
     } else {
-        let report = sim::run(seed);
+        let report = replication::run(seed);
         counts.replicas = report.counts;
         (report.steps, report.hash, report.failure_text())
     };

@@ -6,11 +6,12 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Parser;
 
-use tests::agent::run_if_asked;
+use tests::bench::ring::{AGENT_OPTION, run_agent};
+use tests::bench::slow::{Situation, compare};
+use tests::bench::{STREAM_OPTION, Side, lossy, run_stream};
+use tests::lab::agent::run_if_asked;
 use tests::lab::{Limited, Requirement, require};
 use tests::print;
-use tests::ringbench::slow::{Situation, compare};
-use tests::ringbench::{AGENT_OPTION, STREAM_OPTION, Side, lossy, run_agent, run_stream};
 
 /// Compare two Corosync-compatible daemons while three hosts write and the network of one of them
 /// is slow or congested. Requires root.

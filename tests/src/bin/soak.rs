@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use clap::Parser;
 
-use tests::daemon::peer_binary;
+use tests::lab::daemon::peer_binary;
 use tests::lab::{Requirement, require};
 use tests::soak::{Plan, faketime, own_mounts, run};
 

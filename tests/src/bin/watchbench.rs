@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use clap::Parser;
 
-use tests::cluster::Cluster;
-use tests::daemon::binary;
+use tests::lab::cluster::Cluster;
+use tests::lab::daemon::binary;
 use tests::lab::{Requirement, require};
 use tests::wait::now;
 

@@ -3,12 +3,12 @@
 use anyhow::Result;
 use clap::Parser;
 
-use tests::agent::run_if_asked;
+use tests::bench::Side;
 use tests::bench::wear::{Plan, STATISTICS_OPTION, measure, run_statistics};
-use tests::daemon::{binary, peer_binary};
+use tests::lab::agent::run_if_asked;
+use tests::lab::daemon::{binary, peer_binary};
 use tests::lab::{Requirement, require};
 use tests::print;
-use tests::ringbench::Side;
 
 /// Measure how many bytes the pmxcfs daemons of three nodes write to disk in an hour in which only
 /// the services of the cluster work, and a few files are edited. Requires root.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::call::{Answer, Call, Object, Request, Source};
 use super::mount::Mount;
-use crate::daemon::MOUNT_POINT;
+use crate::lab::daemon::MOUNT_POINT;
 use crate::lab::{Host, Program};
 use crate::sim::rng::Rng;
 use crate::wait::{machine_clock, rest};

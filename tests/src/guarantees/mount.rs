@@ -8,7 +8,7 @@ use libc::{EBUSY, ECONNABORTED, EEXIST, ENOENT, ENOTCONN};
 
 use super::call::{Answer, Object, Request, Source, line, parse, repeats};
 use crate::files;
-use crate::pve2::Service;
+use crate::lab::pve2::Service;
 
 /// Directory of the objects that may be anywhere.
 pub(super) const DIRECTORY: &str = "checked";

@@ -8,12 +8,12 @@ use nix::sys::signal::Signal;
 
 use super::mount::DIRECTORY;
 use super::plan::Plan;
-use crate::cluster::{Cluster, SYNC_DEADLINE};
-use crate::conflicts;
-use crate::corosync::{Corosync, Settings, await_quorate, program_of};
-use crate::daemon::{MOUNT_POINT, Pmxcfs, STOP_DEADLINE, binary};
+use crate::lab::cluster::{Cluster, SYNC_DEADLINE};
+use crate::lab::conflicts;
+use crate::lab::corosync::{Corosync, Settings, await_quorate, program_of};
+use crate::lab::daemon::{MOUNT_POINT, Pmxcfs, STOP_DEADLINE, binary};
+use crate::lab::pve2::Service;
 use crate::lab::{Disk, Lab, Program};
-use crate::pve2::Service;
 use crate::wait::{eventually, eventually_ok};
 
 pub(super) const DATABASE_DIR: &str = "/var/lib/pve-cluster";

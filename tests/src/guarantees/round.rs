@@ -12,9 +12,9 @@ use super::judge::{Down, History, SYNCED_AFTER};
 use super::mount::{DIRECTORY, Mount};
 use super::nodes::Nodes;
 use super::plan::Plan;
-use crate::cluster::SYNC_DEADLINE;
-use crate::compare::equal_trees;
 use crate::files;
+use crate::lab::cluster::SYNC_DEADLINE;
+use crate::lab::compare::equal_trees;
 use crate::lab::{Frozen, Program};
 use crate::wait::{eventually_ok, machine_clock, rest};
 

@@ -16,15 +16,31 @@
 //! | `/etc/corosync`, `/var/lib/corosync`, `/var/lib/pve-cluster` | [`Host::disk`] |
 //! | `/run`, `/dev/shm` | empty after each boot |
 //! | everything else | the machine's |
+//!
+//! The public modules run daemons on hosts ([`corosync`], [`daemon`], [`tenants`]), combine them
+//! ([`cluster`], [`services`]) and observe them ([`compare`], [`conflicts`], [`process`], [`pve2`],
+//! [`quorum`]).
 
+pub mod agent;
+pub mod cluster;
+pub mod compare;
+pub mod conflicts;
+pub mod corosync;
+pub mod daemon;
 mod dir;
 mod disk;
 mod host;
 mod namespaces;
 mod network;
 mod priority;
+pub mod process;
 mod program;
+pub mod pve2;
+pub mod quorum;
 mod requirements;
+pub mod services;
+pub mod tenants;
+pub(crate) mod tunnel;
 
 use std::fs;
 use std::path::{Path, PathBuf};

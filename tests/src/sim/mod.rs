@@ -1,35 +1,11 @@
-//! A deterministic simulator of whole clusters in one thread, driven by a seed.
-//!
-//! The production state machines of N nodes run on top of models of their environment: group
-//! communication ([`net`]), disks ([`disk`]), the shell of the daemon ([`node`]) and clients
-//! ([`workload`]). [`check`] observes them from outside. A history has two phases. In the first
-//! one, faults occur and no invariant may be violated. In the second one there are no faults, and
-//! the cluster has to recover within a limit of virtual time.
+//! Deterministic simulators: pmxcfs on a model of Corosync ([`replication`]), and complete
+//! corosync-lite daemons on a model of the network ([`ring`]).
 //!
 //! Invariant: the seed determines everything. Nothing here depends on a clock, an address or the
 //! order of a hash map, so the same seed always produces the same events and the same hash.
 
-pub mod check;
-pub mod disk;
-mod faults;
-pub mod net;
-pub mod node;
-pub mod options;
+pub mod histories;
+pub mod replication;
 pub mod report;
+pub mod ring;
 pub mod rng;
-pub mod trace;
-pub mod workload;
-mod world;
-
-pub(crate) use self::world::{compare, grown};
-
-pub use self::{
-    options::{Defect, Fault, Options},
-    world::{Report, World},
-};
-
-/// Runs the history of a seed.
-#[must_use]
-pub fn run(seed: u64) -> Report {
-    World::new(Options::draw(seed)).run()
-}

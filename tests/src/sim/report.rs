@@ -2,7 +2,22 @@
 
 use std::fmt::Debug;
 
-use super::check::Failure;
+/// A violated invariant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// Name of the checker.
+    pub checker: &'static str,
+    /// Description of the violation.
+    pub text: String,
+}
+
+impl Failure {
+    /// A violation of what `checker` checks.
+    pub fn new(checker: &'static str, text: impl Into<String>) -> Self {
+        let text = text.into();
+        Self { checker, text }
+    }
+}
 
 /// The outcome of a history with these parameters and event counters.
 #[derive(Clone, Debug)]

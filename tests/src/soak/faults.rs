@@ -10,9 +10,9 @@ use anyhow::{Context as _, Result};
 
 use super::NODES;
 use super::hosts::{DATABASE_DIR, Hosts};
-use crate::corosync::Corosync;
-use crate::daemon::Pmxcfs;
 use crate::lab::Program;
+use crate::lab::corosync::Corosync;
+use crate::lab::daemon::Pmxcfs;
 use crate::sim::rng::Rng;
 use crate::wait::{now, rest};
 

@@ -16,11 +16,11 @@ use nix::sched::{CloneFlags, unshare};
 use super::faults::Kind;
 use super::memory::Daemon;
 use super::{KEPT, NODES, Plan};
-use crate::cluster::Cluster;
-use crate::corosync::{Corosync, Settings, program_of};
-use crate::daemon::binary;
 use crate::lab::Lab;
-use crate::mixed::is_complaint;
+use crate::lab::cluster::Cluster;
+use crate::lab::corosync::{Corosync, Settings, program_of};
+use crate::lab::daemon::binary;
+use crate::ring::is_complaint;
 
 pub(super) const DATABASE_DIR: &str = "var/lib/pve-cluster";
 /// Room for the largest tree of the writers, and for a history of files, which leaves 64 MiB free.

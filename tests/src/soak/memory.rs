@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::ringbench::usage;
+use crate::bench::ring::usage;
 
 const MIB: u64 = 1 << 20;
 /// Until then, the trees grow to their usual size.

@@ -46,7 +46,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub struct Plan {
     /// What the cluster consists of.
     pub name: &'static str,
-    /// Messaging daemons, as in [`Settings::messaging`](crate::corosync::Settings::messaging).
+    /// Messaging daemons, as in [`Settings::messaging`](crate::lab::corosync::Settings::messaging).
     pub messaging: &'static str,
     /// Another implementation of pmxcfs, and the nodes that run it.
     pub peer: Option<(PathBuf, usize)>,

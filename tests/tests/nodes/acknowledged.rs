@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use serde_json::Value;
-use tests::cluster::{Cluster, SYNC_DEADLINE};
-use tests::conflicts::await_merged;
-use tests::corosync::Settings;
 use tests::files;
-use tests::pve2::Service;
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::conflicts::await_merged;
+use tests::lab::corosync::Settings;
+use tests::lab::pve2::Service;
 use tests::wait::eventually_ok;
 
 use crate::ending::await_token_away;

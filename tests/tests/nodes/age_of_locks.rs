@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::bail;
 use nix::errno::Errno;
-use tests::cluster::SYNC_DEADLINE;
 use tests::files;
+use tests::lab::cluster::SYNC_DEADLINE;
 use tests::wait::{eventually, eventually_ok, now};
 
 use crate::support::{gone_on_all, there_on_all, three_nodes};

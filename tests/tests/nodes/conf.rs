@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use nix::errno::Errno;
-use tests::cluster::{Cluster, SYNC_DEADLINE};
-use tests::compare::await_equal;
-use tests::corosync::{Corosync, Settings};
-use tests::daemon::Pmxcfs;
 use tests::files;
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::compare::await_equal;
+use tests::lab::corosync::{Corosync, Settings};
+use tests::lab::daemon::Pmxcfs;
 use tests::lab::{Host, Lab, available};
 use tests::wait::{eventually, eventually_ok, now};
 

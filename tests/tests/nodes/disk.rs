@@ -10,9 +10,9 @@ use anyhow::ensure;
 use nix::errno::Errno;
 use nix::unistd::gettid;
 use rusqlite::{Connection, TransactionBehavior, types::Value};
-use tests::cluster::{Cluster, SYNC_DEADLINE};
-use tests::compare::read_database;
 use tests::files;
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::compare::read_database;
 use tests::wait::{eventually, eventually_ok};
 
 use crate::support::{Load, holds_on_all, is_in, three_nodes};

@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::ensure;
 use nix::errno::Errno;
 use nix::unistd::gettid;
-use tests::cluster::{Cluster, SYNC_DEADLINE};
 use tests::files;
 use tests::lab::Host;
-use tests::quorum::QuorumView;
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::quorum::QuorumView;
 use tests::wait::{eventually, now};
 
 use crate::support::{gone_on_all, is_in, on_all, three_nodes};

@@ -3,10 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
-use tests::cluster::{Cluster, SYNC_DEADLINE};
-use tests::corosync::{Corosync, Settings};
-use tests::daemon::binary;
 use tests::files;
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::corosync::{Corosync, Settings};
+use tests::lab::daemon::binary;
 use tests::lab::{Disk, Lab, available};
 use tests::wait::{eventually, rest};
 

@@ -8,13 +8,13 @@ use std::time::Duration;
 use anyhow::ensure;
 use nix::errno::Errno;
 use serde_json::Value;
-use tests::cluster::{Cluster, SYNC_DEADLINE};
-use tests::compare::read_database;
-use tests::corosync::Settings;
-use tests::daemon::binary;
 use tests::files;
 use tests::lab::LINKS;
-use tests::quorum::QuorumView;
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::compare::read_database;
+use tests::lab::corosync::Settings;
+use tests::lab::daemon::binary;
+use tests::lab::quorum::QuorumView;
 use tests::wait::eventually_ok;
 
 use crate::support::{Load, NODES, gone_on_all, holds_on_all, three_nodes, three_nodes_with};

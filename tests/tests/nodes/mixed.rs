@@ -6,11 +6,11 @@
 
 use std::fs;
 
-use tests::cluster::Cluster;
-use tests::corosync::Settings;
-use tests::daemon::{binary, peer_binary};
 use tests::files;
 use tests::lab::available;
+use tests::lab::cluster::Cluster;
+use tests::lab::corosync::Settings;
+use tests::lab::daemon::{binary, peer_binary};
 use tests::sample::write_sample_tree;
 
 use crate::faults::{apart_and_back, refuses_everything};

@@ -11,9 +11,9 @@ use std::thread;
 
 use anyhow::{bail, ensure};
 use nix::errno::Errno;
-use tests::cluster::Cluster;
-use tests::daemon::MOUNT_POINT;
 use tests::files;
+use tests::lab::cluster::Cluster;
+use tests::lab::daemon::MOUNT_POINT;
 
 use crate::support::{NODES, gone_on_all, holds_on_all, on_all, there_on_all, three_nodes};
 

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use tests::cluster::{Cluster, SYNC_DEADLINE};
-use tests::corosync::{Corosync, Settings};
-use tests::daemon::{Pmxcfs, binary};
 use tests::files;
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::corosync::{Corosync, Settings};
+use tests::lab::daemon::{Pmxcfs, binary};
 use tests::lab::{Lab, available};
 use tests::sample::{sample_tree, write_sample_tree};
 use tests::wait::eventually;

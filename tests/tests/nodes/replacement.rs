@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use tests::cluster::Cluster;
-use tests::compare::{Rows, Tree, equal, read_database, read_tree};
-use tests::corosync::Settings;
-use tests::daemon::{Pmxcfs, binary, peer_binary};
 use tests::files;
+use tests::lab::cluster::Cluster;
+use tests::lab::compare::{Rows, Tree, equal, read_database, read_tree};
+use tests::lab::corosync::Settings;
+use tests::lab::daemon::{Pmxcfs, binary, peer_binary};
 use tests::lab::{Host, Lab, Requirement, available};
 use tests::sample::write_sample_tree;
 

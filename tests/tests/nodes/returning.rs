@@ -3,12 +3,12 @@
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 
-use tests::cluster::{Cluster, SYNC_DEADLINE};
-use tests::compare::{Tree, read_tree};
-use tests::conflicts::Conflict;
-use tests::corosync::Settings;
-use tests::daemon::{Pmxcfs, binary, peer_binary};
 use tests::files;
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::compare::{Tree, read_tree};
+use tests::lab::conflicts::Conflict;
+use tests::lab::corosync::Settings;
+use tests::lab::daemon::{Pmxcfs, binary, peer_binary};
 use tests::lab::{Host, Lab};
 use tests::wait::eventually;
 

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use nix::unistd::Pid;
-use tests::cluster::{Cluster, SYNC_DEADLINE};
-use tests::compare::equal_trees;
-use tests::conflicts::{self, Conflict, await_merged};
-use tests::corosync::Settings;
-use tests::daemon::binary;
 use tests::files;
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::compare::equal_trees;
+use tests::lab::conflicts::{self, Conflict, await_merged};
+use tests::lab::corosync::Settings;
+use tests::lab::daemon::binary;
 use tests::lab::{Requirement, available};
 use tests::wait::eventually_ok;
 use tests::writers::{Progress, Writers};

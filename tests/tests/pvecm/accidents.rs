@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use tests::cluster::SYNC_DEADLINE;
-use tests::services::Messaging::Lite;
-use tests::services::PveLab;
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::services::Messaging::Lite;
+use tests::lab::services::PveLab;
 use tests::wait::eventually_ok;
 
 use crate::support::{cluster, fresh};

@@ -4,9 +4,9 @@ use std::fs;
 
 use anyhow::ensure;
 use serde_json::{Value, json};
-use tests::cluster::SYNC_DEADLINE;
-use tests::services::Messaging::Lite;
-use tests::services::PveLab;
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::services::Messaging::Lite;
+use tests::lab::services::PveLab;
 use tests::wait::eventually_ok;
 
 use crate::support::{await_text, cluster, join, link_args};

@@ -3,10 +3,10 @@
 use std::fs;
 use std::thread;
 
-use tests::cluster::SYNC_DEADLINE;
-use tests::quorum::QuorumView;
-use tests::services::Messaging::{Corosync, Lite};
-use tests::services::PveLab;
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::quorum::QuorumView;
+use tests::lab::services::Messaging::{Corosync, Lite};
+use tests::lab::services::PveLab;
 use tests::wait::eventually;
 
 use crate::joining::{add_over_ssh, cluster_of_one, serve, with_password, with_token};

@@ -6,10 +6,10 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use tests::cluster::SYNC_DEADLINE;
 use tests::lab::Disk;
-use tests::services::Messaging::{Corosync, Lite};
-use tests::services::PveLab;
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::services::Messaging::{Corosync, Lite};
+use tests::lab::services::PveLab;
 use tests::wait::eventually_ok;
 
 use crate::joining::{PASSWORD, serve};

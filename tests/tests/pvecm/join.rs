@@ -6,9 +6,9 @@ use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use tests::quorum::QuorumView;
-use tests::services::Messaging::{Corosync, Lite};
-use tests::services::PveLab;
+use tests::lab::quorum::QuorumView;
+use tests::lab::services::Messaging::{Corosync, Lite};
+use tests::lab::services::PveLab;
 
 use crate::joining::{
     PASSWORD, cluster_of_one, fingerprint, secret, serve, token, with_password, with_token,

@@ -3,8 +3,8 @@
 
 use std::fs;
 
-use tests::cluster::SYNC_DEADLINE;
-use tests::services::{LOGS, PveLab};
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::services::{LOGS, PveLab};
 use tests::wait::eventually;
 
 use crate::support::link_args;

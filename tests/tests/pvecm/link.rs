@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use tests::cluster::SYNC_DEADLINE;
-use tests::services::Messaging::{Corosync, Lite};
-use tests::services::PveLab;
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::services::Messaging::{Corosync, Lite};
+use tests::lab::services::PveLab;
 use tests::wait::eventually;
 
 use crate::support::{await_text, cluster, fails};

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use tests::cluster::SYNC_DEADLINE;
-use tests::quorum::QuorumView;
-use tests::services::Messaging::{Corosync, Lite};
-use tests::services::PveLab;
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::quorum::QuorumView;
+use tests::lab::services::Messaging::{Corosync, Lite};
+use tests::lab::services::PveLab;
 use tests::wait::eventually;
 
 use crate::joining::{serve, with_token};

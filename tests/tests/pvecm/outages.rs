@@ -3,9 +3,9 @@
 use std::fs;
 
 use anyhow::ensure;
-use tests::cluster::SYNC_DEADLINE;
-use tests::services::Messaging::{Corosync, Lite};
-use tests::services::{LOGS, PveLab};
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::services::Messaging::{Corosync, Lite};
+use tests::lab::services::{LOGS, PveLab};
 use tests::wait::eventually_ok;
 
 use crate::joining::{cluster_of_one, serve, with_token};

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use tests::services::{Messaging, PveLab};
+use tests::lab::services::{Messaging, PveLab};
 
 use crate::joining::{PASSWORD, serve};
 use crate::support::{fresh, step};

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
+use tests::lab::quorum::QuorumView;
+use tests::lab::services::Messaging::{self, Corosync, Lite};
+use tests::lab::services::PveLab;
 use tests::lab::{Requirement, available};
-use tests::quorum::QuorumView;
-use tests::services::Messaging::{self, Corosync, Lite};
-use tests::services::PveLab;
 use tests::wait::eventually_ok;
 
 use crate::health::await_problem;

@@ -6,9 +6,9 @@ use std::fs;
 
 use anyhow::ensure;
 use serde_json::Value;
-use tests::cluster::SYNC_DEADLINE;
-use tests::services::Messaging::{Corosync, Lite};
-use tests::services::PveLab;
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::services::Messaging::{Corosync, Lite};
+use tests::lab::services::PveLab;
 use tests::wait::{eventually, eventually_ok};
 
 use crate::support::{cluster, step};

@@ -3,9 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
-use tests::cluster::SYNC_DEADLINE;
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::services::{Messaging, PveLab};
 use tests::lab::{Requirement, available};
-use tests::services::{Messaging, PveLab};
 use tests::wait::{eventually_ok, now};
 use tests::writers::Writers;
 

@@ -3,9 +3,9 @@
 use std::fs;
 
 use anyhow::ensure;
-use tests::cluster::SYNC_DEADLINE;
-use tests::services::Messaging::Lite;
-use tests::services::{LOGS, PveLab};
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::services::Messaging::Lite;
+use tests::lab::services::{LOGS, PveLab};
 use tests::wait::eventually_ok;
 
 use crate::support::{await_text, cluster};

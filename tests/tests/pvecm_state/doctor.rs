@@ -6,11 +6,11 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use tests::cluster::Cluster;
-use tests::corosync::Settings;
-use tests::daemon::binary;
+use tests::lab::cluster::Cluster;
+use tests::lab::corosync::Settings;
+use tests::lab::daemon::binary;
+use tests::lab::quorum::QuorumView;
 use tests::lab::{Host, Lab};
-use tests::quorum::QuorumView;
 use tests::wait::eventually_ok;
 
 use crate::support::{DEADLINE, KINDS, can_run, can_run_clusters, document, pvecm, said, settings};

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use tests::cluster::Cluster;
-use tests::daemon::binary;
+use tests::lab::cluster::Cluster;
+use tests::lab::daemon::binary;
 use tests::wait::eventually;
 
 use crate::support::{DEADLINE, KINDS, can_run_clusters, document, pvecm, said, settings};

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use tests::corosync::{Corosync, FORM_DEADLINE, Settings, await_quorate};
+use tests::lab::corosync::{Corosync, FORM_DEADLINE, Settings, await_quorate};
+use tests::lab::quorum::QuorumView;
 use tests::lab::{Host, Lab, Program};
-use tests::quorum::QuorumView;
 use tests::wait::eventually;
 
 use crate::support::{KINDS, can_run, document, pretend_mount, pvecm, said, settings};
@@ -106,7 +106,7 @@ struct Watch(Program);
 
 impl Watch {
     fn start(host: &Host) -> Self {
-        let program = tests::daemon::built("pvecm", "PVECM_BIN").unwrap();
+        let program = tests::lab::daemon::built("pvecm", "PVECM_BIN").unwrap();
         let args = ["status", "--watch"];
         let watch = Self(host.start("watch", &program, &args).unwrap());
         watch.shows("\nQuorate:          Yes\n");
@@ -135,7 +135,7 @@ impl Watch {
 
 /// On a terminal, the output includes an explanation.
 fn on_a_terminal(host: &Host) {
-    let program = tests::daemon::built("pvecm", "PVECM_BIN").unwrap();
+    let program = tests::lab::daemon::built("pvecm", "PVECM_BIN").unwrap();
     let command = format!("script -qec '{} status' /dev/null", program.display());
     let (text, _, code) = said(&host.sh(&command).unwrap());
     for words in [

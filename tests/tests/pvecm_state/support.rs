@@ -4,8 +4,8 @@ use std::process::Output;
 use std::time::Duration;
 
 use serde_json::Value;
-use tests::corosync::Settings;
-use tests::daemon::built;
+use tests::lab::corosync::Settings;
+use tests::lab::daemon::built;
 use tests::lab::{Host, Requirement, available};
 
 /// Time limit for a ring change to reach all nodes, even on a busy machine.

@@ -1,7 +1,7 @@
 //! Cold starts of rings with `wait_for_all`, and of two-node rings.
 
-use tests::mixed::Ring;
-use tests::quorum::QuorumView;
+use tests::lab::quorum::QuorumView;
+use tests::ring::Ring;
 use tests::wait::eventually;
 
 use crate::support::{C, DEADLINE, L, can_run, client, encrypted};

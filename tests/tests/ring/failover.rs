@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tests::ringbench::failover::{Case, Fault};
+use tests::bench::failover::{Case, Fault};
 
 use crate::support::{C, L, can_run};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tests::mixed::load::{await_messages, begin, end};
-use tests::mixed::{Kind, Ring};
+use tests::ring::load::{await_messages, begin, end};
+use tests::ring::{Kind, Ring};
 use tests::wait::eventually;
 
 use crate::reload::{reload, ring_id};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tests::mixed::load::{Plan, run};
+use tests::ring::load::{Plan, run};
 
 use crate::support::{C, L, can_run, clear};
 

@@ -1,8 +1,8 @@
 //! Every transport with every mix of daemons: messages, crashes, partitions, clean shutdowns.
 
-use tests::corosync::Settings;
-use tests::mixed::protocol::Event;
-use tests::mixed::{Kind, Ring};
+use tests::lab::corosync::Settings;
+use tests::ring::protocol::Event;
+use tests::ring::{Kind, Ring};
 
 use crate::support::{C, L, can_run, clear, encrypted, multicast, start, udpu};
 use crate::tools::print_the_same_of_links;

@@ -1,6 +1,6 @@
 //! Nodes that are configured by name, and name servers that start after them.
 
-use tests::mixed::{Kind, Ring};
+use tests::ring::{Kind, Ring};
 use tests::wait::eventually;
 
 use crate::support::{DEADLINE, L, can_run, client, encrypted};

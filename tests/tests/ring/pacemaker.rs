@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use tests::lab::tenants::pacemaker;
 use tests::lab::{Program, Requirement, available};
-use tests::mixed::Ring;
-use tests::tenants::pacemaker;
+use tests::ring::Ring;
 use tests::wait::eventually;
 
 use crate::support::{DEADLINE, L, can_run, client, encrypted};

@@ -1,10 +1,10 @@
 //! Corosync's quorum device: `corosync-qdevice` on the nodes, and `corosync-qnetd` as the
 //! arbitrator.
 
+use tests::lab::quorum::QuorumView;
+use tests::lab::tenants::{device, device_section, device_server};
 use tests::lab::{Requirement, available};
-use tests::mixed::Ring;
-use tests::quorum::QuorumView;
-use tests::tenants::{device, device_section, device_server};
+use tests::ring::Ring;
 use tests::wait::eventually;
 
 use crate::support::{C, DEADLINE, L, can_run, encrypted, start};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tests::mixed::Ring;
-use tests::quorum::QuorumView;
+use tests::lab::quorum::QuorumView;
+use tests::ring::Ring;
 use tests::wait::eventually;
 
 use crate::support::{C, DEADLINE, L, can_run, lasting, ring, start};

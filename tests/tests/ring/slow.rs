@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tests::daemon::built;
+use tests::bench::Side;
+use tests::bench::lossy::TunnelRing;
+use tests::bench::slow::{Situation, SlowRing};
+use tests::lab::daemon::built;
 use tests::lab::{Limited, Requirement, available};
-use tests::ringbench::Side;
-use tests::ringbench::lossy::TunnelRing;
-use tests::ringbench::slow::{Situation, SlowRing};
 
 /// How long all nodes write, not including the wait for pending messages.
 const TIME: Duration = Duration::from_secs(2);

@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tests::corosync::{Settings, Transport};
+use tests::lab::corosync::{Settings, Transport};
 use tests::lab::{Requirement, available};
-use tests::mixed::{Kind, Ring};
+use tests::ring::{Kind, Ring};
 
 pub use Kind::{Corosync as C, Lite as L};
-pub use tests::mixed::DEADLINE;
+pub use tests::ring::DEADLINE;
 
 /// Returns whether this machine can run rings.
 pub fn can_run() -> bool {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use tests::mixed::{Kind, Ring};
-use tests::quorum::QuorumView;
+use tests::lab::quorum::QuorumView;
+use tests::ring::{Kind, Ring};
 use tests::wait::eventually;
 
 use crate::support::{C, DEADLINE, L, can_run, ring};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tests::ringsim::{Incident, Options, Outcome, World, options::Votes};
+use tests::sim::ring::{Incident, Options, Outcome, World, options::Votes};
 
 use super::with_faults;
 

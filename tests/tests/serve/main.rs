@@ -11,8 +11,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use client::Client;
-use tests::cluster::Cluster;
-use tests::daemon::built;
+use tests::lab::cluster::Cluster;
+use tests::lab::daemon::built;
 use tests::lab::{Program, Requirement, available};
 use tests::wait::eventually;
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use tests::daemon::Pmxcfs;
+use tests::lab::daemon::Pmxcfs;
 use tests::lab::{Host, Lab, Program, Requirement};
 use tests::wait::eventually;
 

@@ -1,9 +1,9 @@
 //! The programs on three nodes. With another daemon in `PMXCFS_PEER_BIN`, also on mixed clusters.
 
-use tests::cluster::{Cluster, SYNC_DEADLINE};
-use tests::corosync::Settings;
-use tests::daemon::{binary, peer_binary};
 use tests::lab::Requirement;
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::corosync::Settings;
+use tests::lab::daemon::{binary, peer_binary};
 use tests::wait::eventually_ok;
 
 use crate::support::{check, compare, install, is_runnable, run};

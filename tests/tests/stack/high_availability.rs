@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::cluster::Cluster;
-use tests::daemon::built;
 use tests::lab::Program;
+use tests::lab::cluster::Cluster;
+use tests::lab::daemon::built;
 use tests::wait::eventually_ok;
 
 use crate::cluster::{NEEDED, NODES, on_clusters};

@@ -8,8 +8,8 @@ use anyhow::Result;
 use pmxcfs::clock::unix_seconds_u32;
 
 use super::NODES;
-use crate::cluster::Cluster;
 use crate::files;
+use crate::lab::cluster::Cluster;
 
 /// Rounds between two edits: a quarter of an hour has three.
 const EDIT: u32 = 30;

@@ -11,8 +11,8 @@ use std::path::Path;
 use anyhow::Result;
 
 use super::super::mount::DIRECTORY;
-use crate::conflicts::Conflict;
 use crate::files;
+use crate::lab::conflicts::Conflict;
 use crate::sim::rng::Rng;
 
 /// Number of files, and of guests, in a round.

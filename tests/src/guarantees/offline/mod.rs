@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::nodes::{DATABASE_DIR, Nodes};
-use crate::cluster::SYNC_DEADLINE;
-use crate::conflicts::{self, await_merged};
-use crate::daemon::binary;
 use crate::files;
+use crate::lab::cluster::SYNC_DEADLINE;
+use crate::lab::conflicts::{self, await_merged};
+use crate::lab::daemon::binary;
 use crate::sim::rng::Rng;
 use crate::wait::{eventually_ok, rest};
 use ledger::{Ledger, Side};

@@ -1,0 +1,50 @@
+//! The daemons that a benchmark starts.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+
+use crate::lab::Lab;
+use crate::lab::cluster::Cluster;
+use crate::lab::corosync::Settings;
+use crate::lab::daemon::{MOUNT_POINT, Pmxcfs};
+
+/// Test hosts with a running `pmxcfs` on each. Fields are dropped in order: daemons stop before
+/// their host.
+#[derive(Debug)]
+pub(super) enum Nodes {
+    Standalone { pmxcfs: Pmxcfs, _lab: Lab },
+    Cluster(Cluster),
+}
+
+impl Nodes {
+    /// Starts a cluster of `count` nodes on these messaging daemons, or a standalone node.
+    pub(super) fn start(program: &Path, messaging: Option<&str>, count: usize) -> Result<Self> {
+        let Some(messaging) = messaging else {
+            let lab = Lab::new(1)?;
+            let pmxcfs = Pmxcfs::start_binary(lab.host(1), program, &["-l"])?;
+            return Ok(Self::Standalone { pmxcfs, _lab: lab });
+        };
+        let mut settings = Settings::new(count);
+        messaging.clone_into(&mut settings.messaging);
+        let programs = vec![program.to_owned(); count];
+        Ok(Self::Cluster(Cluster::start_with(&settings, &programs)?))
+    }
+
+    /// The mounted directory of the first node.
+    pub(super) fn dir(&self) -> PathBuf {
+        match self {
+            Self::Standalone { pmxcfs, .. } => pmxcfs.root().to_owned(),
+            Self::Cluster(cluster) => cluster.lab.host(1).path(MOUNT_POINT),
+        }
+    }
+
+    /// The process ID of the first node's `pmxcfs`.
+    pub(super) fn pid(&self) -> Result<u32> {
+        let pmxcfs = match self {
+            Self::Standalone { pmxcfs, .. } => Some(pmxcfs),
+            Self::Cluster(cluster) => cluster.pmxcfs.first().and_then(Option::as_ref),
+        };
+        Ok(pmxcfs.context("no pmxcfs is running")?.program().pid())
+    }
+}

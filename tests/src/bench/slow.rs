@@ -1,0 +1,292 @@
+//! A benchmark of writes over slow or congested networks between three hosts.
+//!
+//! A situation consists of a bandwidth, the place where it applies, and whether other traffic
+//! congests the link. For each situation and daemon, a new ring first forms on an unlimited
+//! network. Then all nodes write small messages, then long ones. Finally two of them keep writing
+//! while the third is killed and restarted.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+
+use super::Side;
+use super::report::{Better, Metric, Report, Sheet};
+use super::ring::agent::nanos;
+use super::ring::protocol::{Event, Order};
+use super::ring::ring::Ring;
+use crate::lab::corosync::FORM_DEADLINE;
+use crate::lab::{Limit, Limited};
+use crate::wait::machine_clock;
+
+/// Token timeout of the rings.
+const TOKEN: Duration = Duration::from_secs(1);
+/// Time limit for the reports of the writers after the end of the writes.
+const REPORT_DEADLINE: Duration = Duration::from_secs(60);
+/// The host behind the limited links.
+const HOST: usize = 1;
+const NODES: usize = 3;
+/// The peer of the TCP streams.
+const STREAMER: usize = 2;
+/// The node whose daemon is killed.
+const VICTIM: usize = 3;
+
+/// A write load: message sizes and interval.
+#[derive(Clone, Copy, Debug)]
+struct Load {
+    name: &'static str,
+    sizes: &'static [usize],
+    every_ms: u64,
+}
+
+const SMALL: Load = Load {
+    name: "small",
+    sizes: &[2500],
+    every_ms: 100,
+};
+const LONG: Load = Load {
+    name: "long",
+    sizes: &[60_000, 2500, 200_000, 2500],
+    every_ms: 250,
+};
+
+/// A network condition.
+#[derive(Clone, Copy, Debug)]
+pub struct Situation {
+    /// The bandwidth limit and where it applies.
+    pub limit: Limit,
+    /// Number of TCP streams that congest the link.
+    pub streams: usize,
+}
+
+impl Situation {
+    /// A slow network with a queue of 300 ms.
+    #[must_use]
+    pub fn slow(at: Limited, kbit: u32) -> Self {
+        let limit = Limit {
+            at,
+            kbit,
+            burst_kb: 16,
+            queue_ms: 300,
+        };
+        Self { limit, streams: 0 }
+    }
+
+    /// A fast network congested by a backup.
+    #[must_use]
+    pub fn backup(at: Limited) -> Self {
+        let limit = Limit {
+            at,
+            kbit: 100_000,
+            burst_kb: 32,
+            queue_ms: 20,
+        };
+        Self { limit, streams: 8 }
+    }
+}
+
+impl fmt::Display for Situation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let place = match self.limit.at {
+            Limited::Host => "host",
+            Limited::Switch => "switch",
+        };
+        write!(f, "{} Mbit/s {place}", f64::from(self.limit.kbit) / 1e3)?;
+        if self.streams > 0 {
+            f.write_str(" full")?;
+        }
+        Ok(())
+    }
+}
+
+/// The result of a series of writes.
+#[derive(Clone, Copy, Debug)]
+pub struct Written {
+    /// Number of delivered messages.
+    pub writes: usize,
+    /// Latency of the slowest one.
+    pub slowest: Duration,
+    /// Their median latency.
+    pub median: Duration,
+}
+
+/// A ring on three hosts whose network gets limited.
+#[derive(Debug)]
+pub struct SlowRing {
+    ring: Ring,
+    time: Duration,
+}
+
+impl SlowRing {
+    /// Forms the ring and then limits its network. `client` is a program that contains the client;
+    /// each load is written for `time`.
+    ///
+    /// # Errors
+    /// If the ring does not form, or the network cannot be limited.
+    pub fn start(side: &Side, client: &Path, situation: Situation, time: Duration) -> Result<Self> {
+        let mut ring = Ring::new(side, NODES, TOKEN, client)?;
+        ring.form(FORM_DEADLINE)?;
+        ring.limit(HOST, situation.limit)?;
+        let (from, to) = match situation.limit.at {
+            Limited::Host => (HOST, STREAMER),
+            Limited::Switch => (STREAMER, HOST),
+        };
+        for _ in 0..situation.streams {
+            ring.start_stream(client, from, to)?;
+        }
+        Ok(Self { ring, time })
+    }
+
+    /// Forms a ring whose first link then loses half of its packets; the second one is clean.
+    pub(super) fn half_lossy(
+        side: &Side,
+        client: &Path,
+        token: Duration,
+        time: Duration,
+    ) -> Result<Self> {
+        let mut ring = Ring::new(side, NODES, token, client)?;
+        ring.form(FORM_DEADLINE)?;
+        for from in 1..=NODES {
+            for to in (1..=NODES).filter(|to| *to != from) {
+                ring.lab().lose(from, to, Some(0), 50)?;
+            }
+        }
+        Ok(Self { ring, time })
+    }
+
+    /// Lets all nodes write.
+    ///
+    /// # Errors
+    /// If a write is not delivered.
+    fn write(&mut self, load: &Load) -> Result<Written> {
+        let nodes = self.ring.nodes();
+        self.begin(&nodes, load)?;
+        self.finish(&nodes)
+    }
+
+    /// Writes messages of a few kilobytes.
+    ///
+    /// # Errors
+    /// If a write is not delivered.
+    pub fn write_small(&mut self) -> Result<Written> {
+        self.write(&SMALL)
+    }
+
+    /// Writes messages of up to 200 kB.
+    ///
+    /// # Errors
+    /// If a write is not delivered.
+    pub fn write_long(&mut self) -> Result<Written> {
+        self.write(&LONG)
+    }
+
+    /// Lets two nodes write while the third is killed and restarted.
+    ///
+    /// # Errors
+    /// If a write is not delivered, or the node does not rejoin.
+    pub fn write_and_lose_a_node(&mut self) -> Result<Written> {
+        let nodes = self.ring.nodes();
+        let writers: Vec<_> = nodes.iter().copied().filter(|id| *id != VICTIM).collect();
+        self.begin(&writers, &SMALL)?;
+        self.ring.kill_daemon(VICTIM);
+        let left = self.ring.await_members(&writers, NODES - 1, FORM_DEADLINE);
+        self.ring.start_daemon(VICTIM)?;
+        left?;
+        self.ring.await_members(&nodes, NODES, FORM_DEADLINE)?;
+        self.finish(&writers)
+    }
+
+    fn begin(&mut self, writers: &[usize], load: &Load) -> Result<()> {
+        let order = Order::Write {
+            sizes: load.sizes.to_vec(),
+            every_ms: load.every_ms,
+            ends_at: nanos(machine_clock() + self.time),
+        };
+        self.ring.order(writers, &order)
+    }
+
+    fn finish(&self, writers: &[usize]) -> Result<Written> {
+        let deadline = self.time + REPORT_DEADLINE;
+        let told = self
+            .ring
+            .collect(writers, deadline, "writes", |event| match event {
+                Event::Wrote { delays, hangs } => Some((delays, hangs)),
+                _ => None,
+            })?;
+        let hanging: BTreeMap<_, _> = told.iter().filter(|(_, (_, hangs))| *hangs).collect();
+        ensure!(
+            hanging.is_empty(),
+            "a write was not delivered on nodes {:?}",
+            hanging.keys()
+        );
+        let mut delays: Vec<_> = told.values().flat_map(|(delays, _)| delays).collect();
+        delays.sort_unstable();
+        let time = |delay: Option<&&u64>| Duration::from_nanos(delay.map_or(0, |it| **it));
+        Ok(Written {
+            writes: delays.len(),
+            slowest: time(delays.last()),
+            median: time(delays.get(delays.len() / 2)),
+        })
+    }
+}
+
+/// Measures both daemons in all situations.
+///
+/// # Errors
+/// If the path of the running program cannot be determined.
+pub fn compare(
+    sides: &[Side; 2],
+    situations: &[Situation],
+    time: Duration,
+    mut say: impl FnMut(&str),
+) -> Result<Report> {
+    let client = std::env::current_exe().context("cannot find this program")?;
+    let mut report = Report::new(sides.clone().map(|side| side.name));
+    for situation in situations {
+        let mut sheets = <[Sheet; 2]>::default();
+        for (side, sheet) in sides.iter().zip(&mut sheets) {
+            let result = measure(side, &client, *situation, time, sheet);
+            let name = format!("{situation}, {}", side.name);
+            match result {
+                Ok(()) => say(&name),
+                Err(error) => {
+                    say(&format!("{name}: {error:#}"));
+                    report.fail(format!("{name}: {error:#}"));
+                }
+            }
+        }
+        report.add(NODES, &sheets);
+    }
+    Ok(report)
+}
+
+fn measure(
+    side: &Side,
+    client: &Path,
+    situation: Situation,
+    time: Duration,
+    sheet: &mut Sheet,
+) -> Result<()> {
+    let mut ring = SlowRing::start(side, client, situation, time)?;
+    let mut note = |what: &str, written: Written| {
+        let mut note = |what: String, unit, better, value| {
+            let name = format!("{situation}: {what}");
+            sheet.note(Metric { name, unit, better }, value);
+        };
+        let writes = u32::try_from(written.writes).unwrap_or(u32::MAX);
+        let slowest = written.slowest.as_secs_f64();
+        note(
+            format!("{what} writes"),
+            "",
+            Better::Higher,
+            f64::from(writes),
+        );
+        note(format!("{what}, slowest"), "s", Better::Lower, slowest);
+    };
+    note(SMALL.name, ring.write_small()?);
+    note(LONG.name, ring.write_long()?);
+    note("node lost", ring.write_and_lose_a_node()?);
+    Ok(())
+}

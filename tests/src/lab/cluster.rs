@@ -1,0 +1,229 @@
+//! A cluster on test hosts, with Corosync and pmxcfs on each.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use crate::lab::compare;
+use crate::lab::corosync::{Corosync, Settings};
+use crate::lab::daemon::{self, MOUNT_POINT, Pmxcfs};
+use crate::lab::{Host, Lab};
+use crate::wait::eventually_ok;
+
+/// Time limit for nodes to find each other and synchronize, even on a busy machine.
+pub const SYNC_DEADLINE: Duration = Duration::from_secs(60);
+/// Write permission of the owner; clients check it to find out whether a node is quorate.
+const OWNER_WRITE: u32 = 0o200;
+
+/// Hosts with both daemons. Fields are dropped in order: daemons stop before their hosts.
+#[derive(Debug)]
+pub struct Cluster {
+    /// The pmxcfs of each node; `None` while a test has stopped it.
+    pub pmxcfs: Vec<Option<Pmxcfs>>,
+    /// The Corosync of each node; `None` while a test has stopped it.
+    pub corosync: Vec<Option<Corosync>>,
+    /// The hosts and their networks.
+    pub lab: Lab,
+    /// The pmxcfs binary of each node, from its next start on.
+    pub binaries: Vec<PathBuf>,
+    /// The Corosync binary of each node.
+    messaging: Vec<PathBuf>,
+}
+
+impl Cluster {
+    /// Starts `count` nodes with the pmxcfs under test and waits until they are in sync.
+    ///
+    /// # Errors
+    /// If a requirement is missing, or a daemon does not start.
+    pub fn start(count: usize) -> Result<Self> {
+        Self::start_with(&Settings::new(count), &vec![daemon::binary()?; count])
+    }
+
+    /// Starts nodes with these settings and a pmxcfs binary for each.
+    ///
+    /// # Errors
+    /// If a requirement is missing, or a daemon does not start.
+    pub fn start_with(settings: &Settings, binaries: &[PathBuf]) -> Result<Self> {
+        let lab = Lab::new(binaries.len())?;
+        let corosync = Corosync::start_cluster(&lab, settings)?;
+        Self::over(lab, corosync, binaries)
+    }
+
+    /// Starts pmxcfs on hosts that already run Corosync, and waits until they are in sync.
+    ///
+    /// # Errors
+    /// If a daemon does not start.
+    pub fn over(lab: Lab, corosync: Vec<Corosync>, binaries: &[PathBuf]) -> Result<Self> {
+        let mut cluster = Self::without_pmxcfs(lab, corosync, binaries);
+        for (host, binary) in cluster.lab.hosts().iter().zip(binaries) {
+            cluster.pmxcfs[host.id() - 1] = Some(Pmxcfs::spawn(host, binary, &[])?);
+        }
+        for daemon in cluster.pmxcfs.iter().flatten() {
+            daemon.await_mounted()?;
+        }
+        cluster.await_in_sync()?;
+        Ok(cluster)
+    }
+
+    /// Hosts that already run Corosync, for a test that starts each pmxcfs itself.
+    #[must_use]
+    pub fn without_pmxcfs(lab: Lab, corosync: Vec<Corosync>, binaries: &[PathBuf]) -> Self {
+        Self {
+            pmxcfs: binaries.iter().map(|_| None).collect(),
+            messaging: corosync.iter().map(|it| it.path().to_owned()).collect(),
+            corosync: corosync.into_iter().map(Some).collect(),
+            lab,
+            binaries: binaries.to_vec(),
+        }
+    }
+
+    /// Starts pmxcfs on a node where it is not running.
+    ///
+    /// # Errors
+    /// If it does not start.
+    ///
+    /// # Panics
+    /// If there is no such node.
+    pub fn start_pmxcfs(&mut self, id: usize, args: &[&str]) -> Result<()> {
+        let host = self.lab.host(id);
+        let daemon = Pmxcfs::start_binary(host, &self.binaries[id - 1], args)?;
+        self.pmxcfs[id - 1] = Some(daemon);
+        Ok(())
+    }
+
+    /// Starts Corosync on a node where it is not running.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    ///
+    /// # Panics
+    /// If there is no such node.
+    pub fn start_corosync(&mut self, id: usize) -> Result<()> {
+        self.corosync[id - 1] = Some(Corosync::start_program(
+            self.lab.host(id),
+            &self.messaging[id - 1],
+        )?);
+        Ok(())
+    }
+
+    /// A path in the mounted directory of a node.
+    #[must_use]
+    pub fn path(&self, id: usize, path: impl AsRef<Path>) -> PathBuf {
+        self.lab.host(id).path(MOUNT_POINT).join(path)
+    }
+
+    /// Waits until every node is quorate, sees all nodes as online, and accepts a change that all
+    /// nodes see.
+    ///
+    /// # Errors
+    /// If that takes longer than [`SYNC_DEADLINE`].
+    pub fn await_in_sync(&self) -> Result<()> {
+        for host in self.lab.hosts() {
+            self.await_online(host.id(), self.binaries.len())?;
+        }
+        let probe = |host: &Host| format!("sync-probe-{}", host.name());
+        for host in self.lab.hosts() {
+            eventually_ok(SYNC_DEADLINE, "a writable node", || {
+                match fs::create_dir(self.path(host.id(), probe(host))) {
+                    // An earlier attempt may have been applied although it failed.
+                    Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+                    result => Ok(result?),
+                }
+            })?;
+        }
+        for host in self.lab.hosts() {
+            eventually_ok(SYNC_DEADLINE, "the changes of all nodes", || {
+                let mut others = self.lab.hosts().iter();
+                others.try_for_each(|other| {
+                    fs::metadata(self.path(host.id(), probe(other)))?;
+                    Ok(())
+                })
+            })?;
+        }
+        for host in self.lab.hosts() {
+            fs::remove_dir(self.path(host.id(), probe(host)))?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a node is quorate and sees `count` nodes as online.
+    ///
+    /// # Errors
+    /// If that takes longer than [`SYNC_DEADLINE`].
+    pub fn await_online(&self, id: usize, count: usize) -> Result<()> {
+        let what = format!("{count} nodes online for n{id}");
+        eventually_ok(SYNC_DEADLINE, &what, || {
+            let online = online(self.lab.host(id))?;
+            ensure!(online.len() == count, "online: {online:?}");
+            Ok(())
+        })
+    }
+
+    /// Waits until a node's tree is writable or read-only.
+    ///
+    /// # Errors
+    /// If that takes longer than [`SYNC_DEADLINE`].
+    pub fn await_writable(&self, id: usize, writable: bool) -> Result<()> {
+        await_writable(self.lab.host(id), writable)
+    }
+
+    /// Waits until trees and databases of all nodes are equal.
+    ///
+    /// # Errors
+    /// The first differences, if there still are any after [`SYNC_DEADLINE`].
+    pub fn await_equal(&self) -> Result<()> {
+        compare::await_equal(
+            SYNC_DEADLINE,
+            &self.lab.hosts().iter().collect::<Vec<&Host>>(),
+        )
+    }
+
+    /// Stops all daemons cleanly.
+    ///
+    /// # Errors
+    /// If one does not exit, or exits with an error.
+    pub fn stop(mut self) -> Result<()> {
+        for daemon in self.pmxcfs.iter_mut().filter_map(Option::take) {
+            let status = daemon.stop()?;
+            ensure!(status.success(), "pmxcfs exited with {status}");
+        }
+        self.corosync
+            .iter_mut()
+            .filter_map(Option::take)
+            .try_for_each(Corosync::stop)
+    }
+}
+
+/// Waits until a host's tree is writable or read-only.
+///
+/// # Errors
+/// If that takes longer than [`SYNC_DEADLINE`].
+pub fn await_writable(host: &Host, writable: bool) -> Result<()> {
+    let what = if writable { "writable" } else { "read-only" };
+    eventually_ok(SYNC_DEADLINE, &format!("{} {what}", host.name()), || {
+        let mode = fs::symlink_metadata(host.path(MOUNT_POINT).join("local"))?.mode();
+        ensure!((mode & OWNER_WRITE != 0) == writable, "mode {mode:o}");
+        Ok(())
+    })
+}
+
+/// Names of the nodes that a host sees as online, sorted.
+///
+/// # Errors
+/// If it has no quorum.
+pub fn online(host: &Host) -> Result<Vec<String>> {
+    let text = fs::read_to_string(host.path(MOUNT_POINT).join(".members"))?;
+    let members: Value = serde_json::from_str(&text)?;
+    let nodes = members["nodelist"].as_object();
+    let nodes = nodes.context("no node list yet")?.iter();
+    ensure!(members["cluster"]["quorate"] == 1, "members: {text}");
+    let online = nodes.filter(|(_, node)| node["online"] == 1);
+    let mut names: Vec<_> = online.map(|(name, _)| name.clone()).collect();
+    names.sort();
+    Ok(names)
+}

@@ -1,0 +1,540 @@
+//! A node: the commit rules and the status group as the daemon ships them, with models of the
+//! threads that serve them.
+
+mod clients;
+mod legacy;
+mod membership;
+mod outputs;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use pmxcfs::{
+    dcdb::{
+        Storage as _,
+        commit::{Committer, Job, Now, Ticket},
+    },
+    dfsm::{Dfsm, Mode},
+    group::{self, NodeList},
+    memdb::Tree,
+    status::{ClusterConfig, NodeInfo, Status},
+    wire::MemberId,
+};
+
+use self::{clients::Call, legacy::Legacy, membership::Membership};
+use super::{
+    check::Checker,
+    disk::Disk,
+    net::{Event, Group, Net, Node},
+    options::{Defect, Options},
+    trace::Trace,
+};
+use crate::sim::rng::Rng;
+
+const CONNECT_MS: u64 = 1_000;
+const TICK_MS: u64 = 1_000;
+/// Maximum queue length; a longer queue is a failure.
+const QUEUE_MAX: usize = 4_000;
+/// Wall-clock time at the start of the simulation, in seconds since 1970.
+const EPOCH_SECS: u64 = 1_700_000_000;
+
+/// The state shared by all parts of a simulation.
+#[derive(Debug)]
+pub struct Env {
+    /// Parameters of the history.
+    pub options: Options,
+    /// Group communication.
+    pub net: Net,
+    /// The checkers.
+    pub check: Checker,
+    /// The random number generator.
+    pub rng: Rng,
+    /// Recent events, for failure reports.
+    pub trace: Trace,
+    /// Virtual time in milliseconds since the start.
+    pub now_ms: u64,
+    /// The last PID assigned.
+    pub last_pid: u32,
+}
+
+/// The answer to a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The change was made.
+    Done,
+    /// The change was rejected and had no effect.
+    Refused,
+    /// The change may or may not have been made.
+    Unknown,
+}
+
+/// What runs in the configuration group.
+#[derive(Debug)]
+enum Engine {
+    Current(Box<Committer>),
+    Legacy(Box<Legacy>),
+}
+
+/// A process of the daemon.
+#[derive(Debug)]
+pub struct Daemon {
+    /// Index of the node.
+    pub node: Node,
+    /// The member ID of this process.
+    pub member: MemberId,
+    /// The state machine of the status group.
+    pub status: Dfsm<Status>,
+    /// The database.
+    pub disk: Disk,
+    /// Whether the disk finishes nothing.
+    pub disk_hangs: bool,
+    /// Whether the process is paused.
+    pub paused: bool,
+    /// Whether the process is running.
+    pub is_up: bool,
+    /// Whether the cluster refuses its database.
+    pub is_refused: bool,
+    /// How many seconds the clock of this node is ahead.
+    pub clock_ahead: u64,
+    /// Answers to clients.
+    pub answers: Vec<(usize, Answer)>,
+    config: Engine,
+    status_group: Membership,
+    /// Stands for the start of the simulation.
+    origin: Instant,
+    connected: bool,
+    connect_ms: u64,
+    quorate: bool,
+    tick_ms: u64,
+    has_input: bool,
+    /// How many traced changes were acknowledged when it last got quorum, until it shows that.
+    returning: Option<usize>,
+    tickets: Ticket,
+    calls: BTreeMap<Ticket, Call>,
+    jobs: VecDeque<Job>,
+    is_syncing: bool,
+    published: Tree,
+    /// The published tree, while the kernel may have an older one.
+    unseen: Option<Tree>,
+    defect: Option<Defect>,
+    /// The message that [`Defect::SwapOrder`] holds back.
+    held: Option<(MemberId, Bytes)>,
+    view: (u64, u64),
+}
+
+impl Daemon {
+    /// Starts a process with an existing database.
+    pub fn start(node: Node, disk: Disk, env: &mut Env, clock_ahead: u64) -> Self {
+        env.last_pid += 1;
+        let member = MemberId {
+            node: u32::try_from(node + 1).unwrap_or(0),
+            pid: env.last_pid,
+        };
+        let tree = disk.load().unwrap_or_else(|error| {
+            let text = format!("node {} cannot load its database: {error}", node + 1);
+            env.check.fail("databases load", text);
+            Tree::new()
+        });
+        let origin = pmxcfs::clock::monotonic();
+        let now = time_of(origin, clock_ahead, env);
+        let name = name_of(node);
+        let address = format!("10.0.0.{}", node + 1);
+        let mut status = Status::new(now.unix, member, &name, Some(&address));
+        status.set_cluster(cluster_of(env.options.nodes));
+        let config = if env.options.is_legacy(node) {
+            Engine::Legacy(Legacy::new(tree.clone(), member, now.steady).into())
+        } else {
+            let (rows, seed) = (disk.ledger().unwrap_or_default(), env.rng.below(u64::MAX));
+            Engine::Current(Committer::new(now, &name, tree.clone(), &rows, seed).into())
+        };
+        let wanted = env.options.defect.filter(|(_, at)| *at == node);
+        // What a node shows before it has synchronized is not promised to be new.
+        env.check.nodes[node].seen = tree.clone();
+        Self {
+            node,
+            member,
+            status: Dfsm::new(status, member),
+            disk,
+            disk_hangs: false,
+            paused: false,
+            is_up: true,
+            is_refused: false,
+            clock_ahead,
+            answers: Vec::new(),
+            config,
+            status_group: Membership::default(),
+            origin,
+            connected: false,
+            connect_ms: env.now_ms,
+            quorate: false,
+            tick_ms: env.now_ms,
+            has_input: false,
+            returning: None,
+            tickets: 0,
+            calls: BTreeMap::new(),
+            jobs: VecDeque::new(),
+            is_syncing: false,
+            published: tree,
+            unseen: None,
+            defect: wanted.map(|(defect, _)| defect),
+            held: None,
+            view: (0, 0),
+        }
+    }
+
+    /// Kills the process.
+    pub fn crash(&mut self, env: &mut Env) {
+        self.is_up = false;
+        self.paused = false;
+        env.net.kill_process(self.member);
+        env.check.nodes[self.node].is_skipped = true;
+        let calls = std::mem::take(&mut self.calls).into_values();
+        self.answers
+            .extend(calls.map(|call| (call.client, Answer::Unknown)));
+    }
+
+    fn now(&self, env: &Env) -> Now {
+        time_of(self.origin, self.clock_ahead, env)
+    }
+
+    /// The working tree.
+    #[must_use]
+    pub fn tree(&self) -> &Tree {
+        match &self.config {
+            Engine::Current(committer) => committer.tree(),
+            Engine::Legacy(legacy) => legacy.dfsm.app().tree(),
+        }
+    }
+
+    /// The state of the process in the configuration group.
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        match &self.config {
+            Engine::Current(committer) => committer.mode(),
+            Engine::Legacy(legacy) => legacy.dfsm.mode(),
+        }
+    }
+
+    fn members(&self) -> Vec<MemberId> {
+        match &self.config {
+            Engine::Current(committer) => committer.members().collect(),
+            Engine::Legacy(legacy) => legacy.dfsm.members().collect(),
+        }
+    }
+
+    /// Returns whether the process has something to do now.
+    #[must_use]
+    pub fn is_runnable(&self, env: &Env) -> bool {
+        let is_due = || self.has_input || self.next_ms(env) <= env.now_ms;
+        self.is_up && !self.paused && (env.net.has_events(self.node) || is_due())
+    }
+
+    /// Returns when the process next has something to do without an event.
+    #[must_use]
+    pub fn next_ms(&self, env: &Env) -> u64 {
+        if !self.connected {
+            return self.tick_ms.min(self.connect_ms);
+        }
+        let status = env.options.status.then(|| self.status_group.next_ms());
+        let legacy = match &self.config {
+            Engine::Current(_) => None,
+            Engine::Legacy(legacy) => Some(legacy.membership.next_ms()),
+        };
+        status
+            .into_iter()
+            .chain(legacy)
+            .fold(self.tick_ms, u64::min)
+    }
+
+    /// Returns whether the process is synchronized and has no pending work.
+    #[must_use]
+    pub fn is_settled(&self, env: &Env) -> bool {
+        let is_idle = match &self.config {
+            Engine::Current(it) => {
+                it.is_idle() && it.writable().is_ok() && it.summary().unmerged == 0
+            }
+            Engine::Legacy(it) => it.membership.outbox.is_empty(),
+        };
+        let has_status = self.status.mode() == Mode::Synced
+            && self.status_group.outbox.is_empty()
+            && self.status.members().count() == env.options.nodes;
+        self.is_up
+            && self.quorate
+            && is_idle
+            && self.calls.is_empty()
+            && self.mode() == Mode::Synced
+            && self.members().len() == env.options.nodes
+            && (has_status || !env.options.status)
+    }
+
+    /// Runs one iteration of the main loop.
+    pub fn run(&mut self, env: &mut Env) {
+        self.has_input = false;
+        self.connect(env);
+        self.join(env);
+        for _ in 0..=env.rng.below(3) {
+            self.take_event(env);
+        }
+        let now = self.now(env);
+        self.status.handle_tick(now.steady);
+        if let Engine::Legacy(legacy) = &mut self.config {
+            legacy.dfsm.handle_tick(now.steady);
+        }
+        self.advance(env);
+        let group = (Group::Status, self.member);
+        self.status_group.drain(env, group, &mut self.status, drop);
+        self.tick_ms = env.now_ms + TICK_MS;
+        if let Engine::Current(committer) = &self.config {
+            let pause = committer.deadline(now).saturating_duration_since(now.at);
+            self.tick_ms = env.now_ms + u64::try_from(pause.as_millis()).unwrap_or(TICK_MS).max(1);
+        }
+        self.check_limits(env);
+    }
+
+    fn connect(&mut self, env: &mut Env) {
+        if self.connected || env.now_ms < self.connect_ms {
+            return;
+        }
+        self.connect_ms = env.now_ms + CONNECT_MS;
+        self.connected = env.net.connect(self.node);
+        if self.connected {
+            let member = self.member;
+            self.with_committer(env, |committer, now| {
+                committer.handle_connected(now, member);
+                committer.handle_nodes(now, node_list(env.options.nodes));
+            });
+        }
+    }
+
+    fn join(&mut self, env: &mut Env) {
+        if !self.connected {
+            return;
+        }
+        let now = self.now(env);
+        match &mut self.config {
+            Engine::Current(committer) if committer.wants_join(now) => {
+                committer.handle_join(now, env.net.join(Group::Config, self.member));
+            }
+            Engine::Current(_) => {}
+            Engine::Legacy(legacy) => legacy.membership.join(env, Group::Config, self.member),
+        }
+        if env.options.status {
+            self.status_group.join(env, Group::Status, self.member);
+        }
+    }
+
+    fn take_event(&mut self, env: &mut Env) {
+        if !self.connected {
+            return;
+        }
+        if env.net.is_disconnected(self.node) {
+            return self.disconnected(env);
+        }
+        while let Some(mut quorum) = env.net.next_quorum(self.node) {
+            let data = [quorum.is_quorate.into(), quorum.ring.len() as u64];
+            env.trace.add(env.now_ms, self.node, "quorum", data);
+            if quorum.is_quorate && !self.quorate {
+                self.returning = Some(env.check.traced());
+            }
+            self.quorate = quorum.is_quorate;
+            quorum.is_quorate |= self.defect == Some(Defect::IgnoreQuorum);
+            let now = self.now(env);
+            match &mut self.config {
+                Engine::Current(committer) => committer.handle_quorum(now, quorum),
+                Engine::Legacy(legacy) => legacy.dfsm.app_mut().set_quorate(quorum.is_quorate),
+            }
+        }
+        let groups = if env.rng.chance(500) {
+            Group::ALL
+        } else {
+            [Group::Status, Group::Config]
+        };
+        let next = |group| Some((group, env.net.next_event(self.node, group)?));
+        match groups.into_iter().find_map(next) {
+            Some((Group::Config, event)) => self.handle_config(env, event),
+            Some((Group::Status, event)) => self.handle_status(env, event),
+            None => {}
+        }
+    }
+
+    fn disconnected(&mut self, env: &mut Env) {
+        env.trace.add(env.now_ms, self.node, "disconnected", [0, 0]);
+        self.connected = false;
+        self.connect_ms = env.now_ms;
+        self.quorate = false;
+        self.with_committer(env, Committer::handle_disconnected);
+        if let Engine::Legacy(legacy) = &mut self.config {
+            legacy.dfsm.app_mut().set_quorate(false);
+            legacy.dfsm.restart();
+            legacy.membership = Membership::default();
+            legacy.abort();
+        }
+        self.status.restart();
+        self.status.app_mut().disconnected();
+        self.status_group = Membership::default();
+    }
+
+    fn handle_status(&mut self, env: &mut Env, event: Event) {
+        let now = self.now(env).steady;
+        match event {
+            Event::Deliver { from, payload } => self.status.handle_message(now, from, &payload),
+            Event::Members {
+                members, joined, ..
+            } => self
+                .status
+                .handle_membership(now, &members, !joined.is_empty()),
+            Event::Breaking => {}
+        }
+    }
+
+    fn handle_config(&mut self, env: &mut Env, event: Event) {
+        let (now, before) = (self.now(env), self.mode());
+        match event {
+            Event::Members {
+                members,
+                joined,
+                view,
+            } => {
+                let data = [members.len() as u64, joined.len() as u64];
+                env.trace.add(env.now_ms, self.node, "members", data);
+                self.view = (view, 0);
+                // What is answered in the old group is checked against its members.
+                self.advance(env);
+                match &mut self.config {
+                    Engine::Current(it) => it.handle_membership(now, &members, &joined),
+                    Engine::Legacy(it) => {
+                        it.dfsm
+                            .handle_membership(now.steady, &members, !joined.is_empty());
+                    }
+                }
+            }
+            Event::Breaking => {
+                // From here on, the node may receive other messages than the rest, so it gets its
+                // own view.
+                let mixed = self.view.0.wrapping_mul(0x9E37_79B9_7F4A_7C15);
+                self.view = (mixed.wrapping_add(self.member.pid.into()), 0);
+            }
+            Event::Deliver { from, payload } => {
+                self.view.1 += 1;
+                self.deliver(env, from, payload);
+            }
+        }
+        // After a change of membership that was left out, members may differ until they are verified.
+        if self.mode() == Mode::Synced && !env.options.omits_changes {
+            let (view, at) = self.view;
+            env.check.in_sync(self.node, view, at, self.tree());
+        }
+        if before != self.mode() {
+            let data = [self.mode() as u64, self.tree().root().version];
+            env.trace.add(env.now_ms, self.node, "mode", data);
+        }
+    }
+
+    fn deliver(&mut self, env: &mut Env, from: MemberId, payload: Bytes) {
+        let is_change = payload.starts_with(&[0, 0]);
+        if is_change {
+            let data = [self.tree().root().version, u64::from(from.node)];
+            env.trace.add(env.now_ms, self.node, "change", data);
+        }
+        let swaps = self.defect == Some(Defect::SwapOrder) && is_change && self.held.is_none();
+        if swaps && self.view.1.is_multiple_of(7) {
+            self.held = Some((from, payload));
+            return;
+        }
+        let now = self.now(env);
+        for (from, payload) in [(from, payload)].into_iter().chain(self.held.take()) {
+            match &mut self.config {
+                Engine::Current(it) => it.handle_message(now, from, &payload),
+                Engine::Legacy(it) => it.dfsm.handle_message(now.steady, from, &payload),
+            }
+        }
+    }
+
+    fn check_limits(&self, env: &mut Env) {
+        let unsent = match &self.config {
+            Engine::Current(committer) => committer.unsent(),
+            Engine::Legacy(legacy) => legacy.dfsm.queued() + legacy.membership.outbox.len(),
+        };
+        let lens = [unsent, self.status.queued(), self.status_group.outbox.len()];
+        if lens.iter().any(|len| *len > QUEUE_MAX) {
+            let text = format!("node {}: queue lengths {lens:?}", self.node + 1);
+            env.check.fail("queues are bounded", text);
+        }
+        if matches!(self.mode(), Mode::Error | Mode::VersionError) {
+            env.check
+                .fail("no node gives up", format!("node {} did", self.node + 1));
+        }
+    }
+
+    /// Describes the node in one line.
+    #[must_use]
+    pub fn describe(&self, env: &Env) -> String {
+        let members: Vec<String> = self.members().iter().map(MemberId::to_string).collect();
+        let rules = match &self.config {
+            Engine::Current(it) => format!("idle={} {:?}", u8::from(it.is_idle()), it.summary()),
+            Engine::Legacy(_) => "legacy".to_owned(),
+        };
+        format!(
+            "n{} {} up={} paused={} mode={:?} status={:?} quorate={} members=[{}] version={} \
+             published={} entries={} calls={} {rules} | {}",
+            self.node + 1,
+            self.member,
+            u8::from(self.is_up),
+            u8::from(self.paused),
+            self.mode(),
+            self.status.mode(),
+            u8::from(self.quorate),
+            members.join(" "),
+            self.tree().root().version,
+            self.published.root().version,
+            self.tree().entry_count(),
+            self.calls.len(),
+            env.net.describe(self.node),
+        )
+    }
+}
+
+fn time_of(origin: Instant, clock_ahead: u64, env: &Env) -> Now {
+    let seconds = EPOCH_SECS + clock_ahead + env.now_ms / 1000;
+    Now {
+        at: origin + Duration::from_millis(env.now_ms),
+        steady: seconds,
+        unix: u32::try_from(seconds).unwrap_or(u32::MAX),
+    }
+}
+
+fn node_list(nodes: usize) -> NodeList {
+    let node = |node: NodeInfo| group::NodeInfo {
+        id: node.id,
+        name: node.name,
+        votes: 1,
+        ring0_addr: None,
+    };
+    NodeList {
+        cluster_name: "sim".into(),
+        config_version: 1,
+        nodes: cluster_of(nodes).nodes.into_iter().map(node).collect(),
+    }
+}
+
+/// Returns the name of a node.
+#[must_use]
+pub fn name_of(node: Node) -> String {
+    format!("n{}", node + 1)
+}
+
+fn cluster_of(nodes: usize) -> ClusterConfig {
+    let node = |at: Node| NodeInfo {
+        id: u32::try_from(at + 1).unwrap_or(0),
+        name: name_of(at),
+        votes: Some(1),
+    };
+    ClusterConfig {
+        name: "sim".into(),
+        version: 1,
+        nodes: (0..nodes).map(node).collect(),
+    }
+}

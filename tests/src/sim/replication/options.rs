@@ -1,0 +1,191 @@
+//! The parameters of a history, drawn from its seed.
+//!
+//! Swarm testing: each history has only some of the faults, so that both rare combinations and long
+//! undisturbed periods occur.
+
+use crate::sim::rng::Rng;
+
+/// A deliberate defect, used to prove that the checkers detect it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Defect {
+    /// A node applies changes without quorum.
+    IgnoreQuorum,
+    /// A node applies two messages in the wrong order.
+    SwapOrder,
+    /// A node says that a change is stored before it is.
+    AnswerEarly,
+    /// A database loses a row of a transaction.
+    DropRow,
+    /// A node presents its tree with a high version although it has lost the election.
+    HighestWins,
+    /// A node says that its readers see a change before they do.
+    StaleCache,
+    /// A node says that its disk is synced, and does not sync it.
+    NoSync,
+}
+
+impl Defect {
+    /// All defects.
+    pub const ALL: [Self; 7] = [
+        Self::IgnoreQuorum,
+        Self::SwapOrder,
+        Self::AnswerEarly,
+        Self::DropRow,
+        Self::HighestWins,
+        Self::StaleCache,
+        Self::NoSync,
+    ];
+}
+
+/// A fault injected in the first phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// The network is partitioned.
+    Partition,
+    /// One node can only send or only receive, so that the membership keeps changing.
+    OneWay,
+    /// A daemon dies; committed changes survive.
+    Crash,
+    /// A host loses power; unsynced transactions are lost.
+    PowerLoss,
+    /// A daemon is paused while its events queue up.
+    Pause,
+    /// A host freezes and drops out of the ring.
+    Freeze,
+    /// The Corosync daemon of a node dies.
+    MessagingLoss,
+    /// The disk of a node is full.
+    DiskFull,
+    /// The database is replaced by an empty one while the daemon is down.
+    LostDatabase,
+    /// The database is replaced by an old copy while the daemon is down.
+    OldDatabase,
+    /// The Corosync daemon of a node accepts no messages for a while.
+    Backpressure,
+    /// Sending a message fails for another reason.
+    SendFailure,
+    /// A process joins both groups, sends nothing and dies.
+    SilentMember,
+    /// A daemon dies during a synchronization, e.g. the leader while it sends updates.
+    DieInRound,
+    /// Many clients connect at once.
+    Burst,
+    /// The disk of a node finishes nothing for a while.
+    DiskHangs,
+    /// All daemons die at once.
+    CrashAll,
+    /// The daemons of most nodes are stopped for long, while their hosts count for quorum.
+    Stopped,
+    /// A daemon is stopped, and its database changed in local mode or by an import.
+    LocalMode,
+    /// A partition without quorum is given quorum by hand.
+    ForcedQuorum,
+    /// A database loses rows, and is repaired.
+    Repair,
+}
+
+impl Fault {
+    /// All faults.
+    pub const ALL: [Self; 21] = [
+        Self::Partition,
+        Self::OneWay,
+        Self::Crash,
+        Self::PowerLoss,
+        Self::Pause,
+        Self::Freeze,
+        Self::MessagingLoss,
+        Self::DiskFull,
+        Self::LostDatabase,
+        Self::OldDatabase,
+        Self::Backpressure,
+        Self::SendFailure,
+        Self::SilentMember,
+        Self::DieInRound,
+        Self::Burst,
+        Self::DiskHangs,
+        Self::CrashAll,
+        Self::Stopped,
+        Self::LocalMode,
+        Self::ForcedQuorum,
+        Self::Repair,
+    ];
+}
+
+/// The parameters of one history.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The seed of all random decisions.
+    pub seed: u64,
+    /// Number of nodes, 1 to 9.
+    pub nodes: usize,
+    /// Number of steps of the first phase.
+    pub steps: u64,
+    /// The faults that occur.
+    pub faults: Vec<Fault>,
+    /// Average number of steps between two faults.
+    pub fault_gap: u64,
+    /// Whether messages are delivered only once all members of the ring have received them.
+    pub safe_delivery: bool,
+    /// Whether a merge is reported as two membership changes: first who left, then who joined.
+    pub split_changes: bool,
+    /// Whether the status group is simulated.
+    pub status: bool,
+    /// How many nodes keep to the old protocol, as C daemons do.
+    pub legacy: usize,
+    /// Whether some clients of those nodes check nothing before they send.
+    pub unchecked_writers: bool,
+    /// Largest difference between the clocks of the nodes, in seconds.
+    pub skew_secs: u64,
+    /// Number of clients on each node.
+    pub clients: usize,
+    /// Share of disk steps among all steps, per mille; a low value simulates a slow disk.
+    pub disk_weight: u64,
+    /// Whether some nodes start with an older or empty database.
+    pub uneven_start: bool,
+    /// Whether some nodes are not told that a member went away and came back.
+    pub omits_changes: bool,
+    /// The deliberate defect and the node that has it.
+    pub defect: Option<(Defect, usize)>,
+}
+
+impl Options {
+    /// Draws the parameters for a seed.
+    #[must_use]
+    pub fn draw(seed: u64) -> Self {
+        let mut rng = Rng::new(seed ^ 0x6f70_7469_6f6e_7321);
+        let nodes = *rng.pick(&[1, 2, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7, 9]);
+        let appetite = *rng.pick(&[0, 150, 300, 300, 600]);
+        let faults = Fault::ALL.into_iter().filter(|_| rng.chance(appetite));
+        let faults: Vec<Fault> = faults.collect();
+        Self {
+            seed,
+            nodes,
+            steps: rng.between(1000, 10_000),
+            faults,
+            fault_gap: *rng.pick(&[200, 400, 800, 1600]),
+            safe_delivery: rng.chance(300),
+            split_changes: rng.chance(500),
+            status: rng.chance(400),
+            legacy: if rng.chance(250) { rng.index(nodes) } else { 0 },
+            unchecked_writers: rng.chance(500),
+            skew_secs: *rng.pick(&[0, 0, 3, 1000]),
+            clients: *rng.pick(&[1, 2, 4]),
+            disk_weight: *rng.pick(&[30, 100, 200, 300]),
+            uneven_start: rng.chance(200),
+            omits_changes: rng.chance(200),
+            defect: None,
+        }
+    }
+
+    /// Returns whether a node keeps to the old protocol.
+    #[must_use]
+    pub fn is_legacy(&self, node: usize) -> bool {
+        (node as u64 + self.seed % 11) % (self.nodes as u64) < self.legacy as u64
+    }
+
+    /// Returns whether a fault can occur.
+    #[must_use]
+    pub fn has(&self, fault: Fault) -> bool {
+        self.faults.contains(&fault)
+    }
+}
