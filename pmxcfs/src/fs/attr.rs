@@ -389,16 +389,13 @@ impl Fs {
             Node::Virtual(_) => return Err(FsError::VirtualFile),
             Node::Entry(inode) => inode,
         };
-        match handle {
-            Some(handle) => self.may_edit(handle)?,
-            None => self.backend.writable()?,
-        }
         let size = usize::try_from(size).unwrap_or(usize::MAX);
-        if size > MAX_FILE_SIZE as usize {
-            return Err(FsError::TooLarge);
-        }
         if let Some(handle) = handle {
             return self.truncate_open(handle, size);
+        }
+        self.backend.writable()?;
+        if size > MAX_FILE_SIZE as usize {
+            return Err(FsError::TooLarge);
         }
         self.truncate_path(inode, size)
     }

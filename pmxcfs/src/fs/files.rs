@@ -308,22 +308,22 @@ impl Fs {
         if data.is_empty() {
             return Ok(0);
         }
-        self.may_edit(handle)?;
+        let writable = self.backend.writable().map_err(FsError::from);
         let mut state = file.file.state();
         state.check_whole(file.id)?;
         let asked = usize::try_from(offset).unwrap_or(usize::MAX);
         let offset = if append { state.len() } else { asked };
         let end = offset.saturating_add(data.len());
         let len = state.len().max(end);
-        let fits = self.check_room(&state, len, state.held_after(file.id, data.len(), len));
-        let base = state.entry.size() as usize;
-        if let Err(error) = fits {
-            // Without this, the part that did fit would be published on close.
-            let failed = error.clone();
-            let (edits, _) = state.edit(file.id, (self.clock)());
-            edits.failed = Some(failed);
+        writable.inspect_err(|error| state.fail_edit(file.id, offset, error))?;
+        let held = state.held_after(file.id, data.len(), len);
+        if let Err(error) = self.check_room(&state, len, held) {
+            // A smaller write may fit after this one, and must not be published without it.
+            state.edit(file.id, (self.clock)());
+            state.fail_edit(file.id, offset, &error);
             return Err(error);
         }
+        let base = state.entry.size() as usize;
         let (edits, view) = state.edit(file.id, (self.clock)());
         edits.writer_pid = pid;
         if append {
@@ -343,29 +343,18 @@ impl Fs {
         Ok(written)
     }
 
-    /// Fails if the tree is read-only. Earlier edits of the handle are then never published: without
-    /// this one they would be an empty or incomplete file.
-    pub(super) fn may_edit(&self, handle: u64) -> Result<(), FsError> {
-        let Err(error) = self.backend.writable().map_err(FsError::from) else {
-            return Ok(());
-        };
-        if let Ok(file) = self.open.file(handle)
-            && let Some(edits) = file.file.state().edits.get_mut(&handle)
-        {
-            edits.failed = Some(error.clone());
-        }
-        Err(error)
-    }
-
     pub(super) fn truncate_open(&self, handle: u64, size: usize) -> Result<(), FsError> {
         match self.open.get(handle)? {
             Handle::Virtual(Virtual::Debug, _) => Ok(()),
             Handle::Virtual(..) => Err(FsError::VirtualFile),
             Handle::Directory(_) => Err(FsError::BadHandle),
             Handle::File(file) => {
-                let state = file.file.state();
+                let writable = self.backend.writable().map_err(FsError::from);
+                let mut state = file.file.state();
                 state.check_whole(handle)?;
-                self.check_room(&state, size, state.held_after(handle, 0, size))?;
+                let held = state.held_after(handle, 0, size.min(MAX_FILE_SIZE as usize));
+                let allowed = writable.and_then(|()| self.check_room(&state, size, held));
+                allowed.inspect_err(|error| state.fail_edit(handle, size, error))?;
                 drop(state);
                 self.truncate_handle(&file, size);
                 Ok(())
@@ -395,7 +384,7 @@ impl Fs {
         let base = state.entry.size() as usize;
         let (edits, view) = state.edit(handle.id, (self.clock)());
         edits.pending.truncate(base, size);
-        edits.failed = None;
+        edits.failed.take_if(|(from, _)| size <= *from);
         view.resize(size, 0);
     }
 

@@ -42,8 +42,9 @@ pub(super) struct Edits {
     pub(super) publishing: Option<PendingWrites>,
     /// Order of the last write among all handles of the file.
     pub(super) last_write: u64,
-    /// Error of a write that was refused: the file must not be published without that write.
-    pub(super) failed: Option<FsError>,
+    /// Offset and error of a refused write or truncation. The file is not published without that edit,
+    /// unless it is cut off at or before the offset.
+    pub(super) failed: Option<(usize, FsError)>,
     /// Time set after the last write; it must survive the publication of the edits.
     pub(super) mtime: Option<u32>,
     /// ID of the last process that wrote.
@@ -203,6 +204,15 @@ impl State {
     pub(super) fn check_whole(&self, handle: u64) -> Result<(), FsError> {
         let refused = self.handles.get(&handle).and_then(|it| it.refused.clone());
         refused.map_or(Ok(()), Err)
+    }
+
+    /// Notes a refused edit at this offset. The earlier edits of the handle, if it has any, would make
+    /// an empty or incomplete file.
+    pub(super) fn fail_edit(&mut self, handle: u64, offset: usize, error: &FsError) {
+        if let Some(edits) = self.edits.get_mut(&handle) {
+            let from = edits.failed.as_ref().map_or(offset, |it| it.0.min(offset));
+            edits.failed = Some((from, error.clone()));
+        }
     }
 
     /// Drops all edits of a handle, and any that it makes later.

@@ -229,7 +229,7 @@ impl Fs {
         if gone == Some(RemovedBy::ThisNode) {
             return Ok(None);
         }
-        if let Some(error) = edits.failed.take() {
+        if let Some((_, error)) = edits.failed.take() {
             state.refuse(handle.id, &error);
             return Err(error);
         }

@@ -309,6 +309,36 @@ fn file_is_not_published_without_a_refused_write() {
 }
 
 #[test]
+fn refused_edit_counts_until_it_is_cut_off() {
+    let (backend, fs) = setup();
+    let too_large = u64::from(MAX_FILE_SIZE) + 1;
+    // A write is refused at offset 3 or not; then the file gets a size.
+    for (is_refused, size, expected) in [
+        (false, too_large, "old"),
+        (true, 4, "old"),
+        (true, 3, "new"),
+    ] {
+        put(&fs, &backend, "f", b"old");
+        let file = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
+        write(&fs, file, 0, b"new");
+        if is_refused {
+            backend.refuse(Some(ProposeError::NoQuorum));
+            fs.write(file.handle, 3, b"!", false, 0).unwrap_err();
+            backend.refuse(None);
+        }
+        let set = SetAttr {
+            size: Some(size),
+            ..SetAttr::default()
+        };
+        let resized = fs.setattr(ino(&fs, "f"), Some(file.handle), &set);
+        assert_eq!(resized.is_ok(), size != too_large);
+        assert_eq!(fs.flush(file.handle).is_ok(), expected == "new", "{size}");
+        release(&fs, file);
+        assert_eq!(backend.content("f").unwrap(), expected);
+    }
+}
+
+#[test]
 fn release_reports_lost_writes() {
     let (backend, status, fs) = setup_with_status();
     put(&fs, &backend, "f", b"old");
