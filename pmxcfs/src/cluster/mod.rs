@@ -42,7 +42,7 @@ use self::{drive::Core, freshness::Freshness};
 pub use crate::dcdb::commit::PROPOSE_LIMIT;
 use crate::{
     clock,
-    confwatch::{self, Reload, Reloader, TREE_NAME},
+    confwatch::{self, Reload, Reloader},
     dcdb::{
         Author, Backend, Caller, Done, Observer, ProposeError, Published, Storage, Syncer,
         commit::{Committer, Request},
@@ -159,8 +159,8 @@ impl ClusterDb {
         let (now, seed) = (drive::now(), getrandom::u64().map_err(io::Error::other)?);
         let mut committer = Committer::new(now, &options.node_name, tree.clone(), &rows, seed);
         let shown = shown.inspect(|it| committer.begin_with(it));
-        let conf = tree.file(TREE_NAME.as_bytes());
-        let conf = conf.filter(|_| !committer.has_unmerged_conf());
+        let on_host = std::fs::read(&options.host_conf).unwrap_or_default();
+        let conf = committer.conf_at_start(confwatch::config_version(&on_host).is_some());
         let ((to_store, jobs), (to_sync, errands)) = (mpsc::channel(), mpsc::channel());
         let reloader = Mutex::new(Reloader::spawn()?);
         let shared = Arc::new_cyclic(|own| Shared {

@@ -90,6 +90,8 @@ pub(super) struct Participant {
     pub(super) offline_kind: OfflineKind,
     /// No caller anywhere was told of the success of a change after this version.
     pub(super) answered: u64,
+    /// The changes up to this version are committed, according to the last leader.
+    vouched: u64,
     pub(super) config_version: u64,
     pub(super) votes: Votes,
     /// See [`Claim::steady`].
@@ -122,6 +124,7 @@ impl Participant {
             is_quorate: false,
             offline_kind: OfflineKind::Tentative,
             answered,
+            vouched: 0,
             config_version: 0,
             votes: Votes::default(),
             steady: Vec::new(),
@@ -139,6 +142,17 @@ impl Participant {
 
     pub(super) fn version(&self) -> u64 {
         self.tree().root().version
+    }
+
+    /// The version up to which the changes are known to be committed. The tree of another program has no
+    /// uncommitted changes.
+    pub(super) fn known_committed(&self) -> u64 {
+        match self.standing.lineage.trust {
+            Trust::Verified => self
+                .version()
+                .min(self.standing.confirmed.max(self.vouched)),
+            Trust::Unverified { .. } | Trust::Repaired { .. } => self.version(),
+        }
     }
 
     /// No more notes count, and none are sent.
@@ -177,6 +191,7 @@ impl Participant {
             votes: self.votes.0.iter().map(|(id, it)| (*id, *it)).collect(),
             steady: self.steady.clone(),
             lineage: self.standing.lineage.clone(),
+            committed: Some(self.known_committed()),
         }
     }
 
@@ -270,6 +285,8 @@ impl Participant {
         };
         let version = self.replica.tree().root().version;
         let own = std::mem::take(&mut self.standing.lineage);
+        let claimed = elected.leader.claim.as_ref().and_then(|it| it.committed);
+        self.vouched = claimed.unwrap_or(version);
         let mut lineage = match elected.leader.claim {
             Some(claim) => {
                 self.answered = claim.answered.max(self.standing.confirmed);
@@ -346,7 +363,7 @@ impl Participant {
         let warning = verdict.warning(is_doubtful, self.rebase.len().saturating_sub(waiting));
         self.standing.base = None;
         self.standing.confirmed = self.standing.confirmed.min(verdict.kept);
-        self.answered = new.root().version;
+        (self.answered, self.vouched) = (new.root().version, 0);
         self.steady.clear();
         Event::Replaced(new, warning)
     }

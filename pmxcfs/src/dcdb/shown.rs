@@ -19,9 +19,13 @@ use crate::{
 /// A longer record is not made. Only a tree that replaces another one can need it.
 const LEN_MAX: usize = 32 << 20;
 
+/// Orders the trees of one process.
+pub(super) fn place(tree: &Tree) -> (u64, u64) {
+    (tree.generation(), tree.root().version)
+}
+
 /// The record that leads from each of the `stored` trees to `shown`; `None` if none of them is ahead.
 pub(crate) fn record(shown: &Tree, stored: &[Tree]) -> Option<Vec<u8>> {
-    let place = |tree: &Tree| (tree.generation(), tree.root().version);
     let ahead = Vec::from_iter(stored.iter().filter(|it| place(it) > place(shown)));
     if ahead.is_empty() {
         return None;

@@ -91,6 +91,8 @@ pub(crate) struct Claim {
     /// Nodes that have been in the group, without a break, since this member's last majority.
     pub(crate) steady: Vec<u32>,
     pub(crate) lineage: Lineage,
+    /// The changes up to this version are known to be committed. A claim may end before this field.
+    pub(crate) committed: Option<u64>,
 }
 
 impl Lineage {
@@ -177,6 +179,7 @@ impl Claim {
         let lineage = self.lineage.encode();
         out.put_u32_le(length_field(lineage.len()));
         out.put_slice(&lineage);
+        self.committed.inspect(|version| out.put_u64_le(*version));
         out.freeze()
     }
 
@@ -197,6 +200,7 @@ impl Claim {
                 let len = super::size_of_field(reader.u32()?);
                 Lineage::decode(reader.take(len)?)?
             },
+            committed: (reader.remaining() > 0).then(|| reader.u64()).transpose()?,
         })
     }
 }
@@ -252,6 +256,7 @@ mod tests {
                 }],
                 nodes: vec![15],
             },
+            committed: Some(17),
         }
     }
 
@@ -272,7 +277,10 @@ mod tests {
         let longer = [&bytes[..], b"later field"].concat();
         assert_eq!(Claim::decode(longer.into()), Ok(sample()));
         for len in 0..bytes.len() {
-            assert!(Claim::decode(bytes.slice(..len)).is_err(), "{len}");
+            let committed = Claim::decode(bytes.slice(..len))
+                .ok()
+                .map(|it| it.committed);
+            assert_eq!(committed, (len == bytes.len() - 8).then_some(None), "{len}");
         }
     }
 

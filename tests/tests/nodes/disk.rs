@@ -36,19 +36,30 @@ fn restarted_daemon_shows_no_change_that_was_never_committed() {
         return;
     };
     fs::write(cluster.path(3, "confirmed"), "text").unwrap();
-    // The other daemons never read the next change.
+    let host_conf = cluster.lab.host(3).path("/etc/corosync/corosync.conf");
+    let old = fs::read_to_string(&host_conf).unwrap();
+    let new = old.replace("config_version: ", "config_version: 9");
+    // The other daemons never read the next changes.
     for daemon in cluster.pmxcfs[..2].iter().flatten() {
         daemon.program().freeze().unwrap();
     }
-    let open = cluster.path(3, "open");
+    let (open, conf) = (cluster.path(3, "open"), cluster.path(3, "corosync.conf"));
     thread::scope(|scope| {
+        let editor = scope.spawn(|| files::rewrite(&conf, new.as_bytes()));
+        let data = Value::Blob(new.clone().into_bytes());
+        eventually(SYNC_DEADLINE, "corosync.conf in the database", || {
+            let rows = read_database(&database(&cluster, 3)).unwrap();
+            rows.values().any(|row| row["data"] == data)
+        })
+        .unwrap();
         let caller = scope.spawn(|| fs::create_dir(&open));
-        eventually(SYNC_DEADLINE, "the change in the database", || {
+        eventually(SYNC_DEADLINE, "the directory in the database", || {
             is_stored(&cluster, 3, "open")
         })
         .unwrap();
         cluster.lab.isolate(3).unwrap();
         cluster.pmxcfs.fill_with(|| None);
+        editor.join().unwrap().unwrap_err();
         caller.join().unwrap().unwrap_err();
     });
     // The second start finds what the first one has left.
@@ -68,6 +79,7 @@ fn restarted_daemon_shows_no_change_that_was_never_committed() {
         .unwrap();
         assert_eq!(fs::read(cluster.path(3, "confirmed")).unwrap(), b"text");
         assert!(!cluster.path(3, "open").exists());
+        assert_eq!(fs::read_to_string(&host_conf).unwrap(), old);
     }
     for id in [1, 2] {
         cluster.start_pmxcfs(id, &[]).unwrap();

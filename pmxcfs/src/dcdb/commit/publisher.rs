@@ -2,9 +2,12 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+
 use super::{Committer, Kind, Output, Publication, Ticket};
 use crate::{
     confwatch::TREE_NAME,
+    dcdb::shown::place,
     memdb::{Change, Tree},
 };
 
@@ -27,14 +30,10 @@ pub(super) struct Publisher {
     /// Changes of legacy members up to this version do not wait for a commit.
     pub(super) unconfirmed_until: u64,
     /// A change of `corosync.conf` that the host has not got, since an unmerged one stands in its way.
-    held_conf: Option<(bytes::Bytes, bool)>,
-    /// Whether the first pending tree is the one from the database.
-    is_own_pending: bool,
+    held_conf: Option<(Bytes, bool)>,
+    /// Whether the host still lacks the `corosync.conf` that the database had at the start.
+    is_conf_withheld: bool,
     has_moved: bool,
-}
-
-fn place(tree: &Tree) -> (u64, u64) {
-    (tree.generation(), tree.root().version)
 }
 
 impl Publisher {
@@ -45,7 +44,7 @@ impl Publisher {
             seen: place(tree),
             unconfirmed_until: 0,
             held_conf: None,
-            is_own_pending: false,
+            is_conf_withheld: false,
             has_moved: false,
         }
     }
@@ -85,7 +84,7 @@ impl Publisher {
     }
 
     pub(super) fn replaced(&mut self, tree: Tree) {
-        (self.unconfirmed_until, self.is_own_pending) = (0, false);
+        self.unconfirmed_until = 0;
         self.pending = VecDeque::from([Pending {
             tree,
             change: None,
@@ -134,7 +133,16 @@ impl Committer {
     pub(crate) fn begin_with(&mut self, shown: &Tree) {
         self.publisher = Publisher::new(shown);
         self.publisher.replaced(self.tree().clone());
-        self.publisher.is_own_pending = true;
+    }
+
+    /// The `corosync.conf` for the host at the start. If the host `has_own`, it gets one that may never have
+    /// been committed only once that is known: a version above the cluster's would stay there for good.
+    pub(crate) fn conf_at_start(&mut self, has_own: bool) -> Option<Bytes> {
+        let app = self.dfsm.app();
+        let conf = app.tree().find(TREE_NAME.as_bytes())?;
+        self.publisher.is_conf_withheld = has_own && conf.version > app.known_committed();
+        let is_due = !self.publisher.is_conf_withheld && !self.has_unmerged_conf();
+        app.tree().file(TREE_NAME.as_bytes()).filter(|_| is_due)
     }
 
     /// All readers see the published tree of this generation and version, or a later one.
@@ -148,15 +156,15 @@ impl Committer {
         let publisher = &mut self.publisher;
         let committed = session.map_or(0, super::Session::committed);
         let mut version = committed.max(publisher.unconfirmed_until);
-        // Members without quorum show the newest tree that they have, unless that would hide changes
-        // that wait to be merged.
+        // Members without quorum show the newest committed tree that they have, unless that would hide
+        // changes that wait to be merged.
         if session.is_some_and(|it| it.kind == Kind::Minority)
             && !self.quorum.is_quorate
             && app.rebase.is_empty()
-            && !publisher.is_own_pending
             && let Some(Pending {
                 tree, change: None, ..
             }) = publisher.pending.front()
+            && tree.root().version <= app.known_committed()
         {
             version = version.max(tree.root().version);
         }
@@ -169,6 +177,10 @@ impl Committer {
         if publisher.generation() == app.tree().generation() {
             let shown = publisher.version().min(committed);
             app.standing.confirmed = app.standing.confirmed.max(shown);
+        }
+        let is_settled = publisher.pending.is_empty() && app.known_committed() == app.version();
+        if is_settled && std::mem::take(&mut publisher.is_conf_withheld) {
+            publisher.held_conf = app.tree().file(TREE_NAME.as_bytes()).map(|it| (it, true));
         }
         if !app.rebase.has_conf()
             && let Some((content, reload)) = publisher.held_conf.take()

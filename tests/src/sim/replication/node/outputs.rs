@@ -56,7 +56,7 @@ impl Daemon {
                 env.check.counts.replaced += u64::from(changes.is_none());
                 if is_offline && tree.root() != self.published.root() {
                     env.check.relax();
-                } else if changes.is_some() {
+                } else {
                     env.check.committed(self.node, &tree);
                 }
                 self.published = tree.clone();
