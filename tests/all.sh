@@ -1,27 +1,49 @@
 #!/bin/sh
-# Runs all tests. Requires root, since the tests mount file systems and create network namespaces.
-# Arguments are passed to a single run of 'cargo test'.
+# Runs the tests, and ends with their counts.
+#   tests/all.sh              those that every change has to pass; requires root, for mounts and namespaces
+#   tests/all.sh --long       all the rest, with new random seeds; requires root
+#   tests/all.sh --quick      the unit tests, which need neither root nor a cluster
+#   tests/all.sh ARGUMENTS    one run of 'cargo test' with these arguments
 set -eu
 cd "$(dirname "$0")/.."
 . tests/setup.sh
-install_missing tests
-# Missing requirements fail the tests instead of skipping them.
-export PMXCFS_TEST_ALL=1
-if [ $# -gt 0 ]; then
-    cargo build --locked --workspace --bins
-    exec cargo test --no-fail-fast --locked --workspace "$@"
+if [ "$*" != --quick ]; then
+    install_missing tests
+    # Missing requirements fail the tests instead of skipping them.
+    export PMXCFS_TEST_ALL=1
 fi
+case "$*" in
+    "" | --long | --quick) ;;
+    *)
+        cargo build --locked --workspace --bins
+        exec cargo test --no-fail-fast --locked --workspace "$@"
+        ;;
+esac
 
 # Cluster tests mostly wait for tokens, timeouts and locks, so they run in parallel lanes. The output of
 # each lane is shown when it has finished.
 . tests/lanes.sh
 export PMXCFS_LAB_SHARED=1
 
+if [ "$*" = --quick ]; then
+    lane units <<'END'
+tests/units.sh
+END
+    await_lanes
+    exit
+fi
+
 # Programs and tests at once, so that no core waits for the last program.
 cargo build --locked --workspace --bins --test '*' --message-format json-render-diagnostics >"$logs/build"
 export TEST_PROGRAMS="$logs/programs"
 jq --raw-output 'select(.profile.test and .executable)
     | "\(.manifest_path | split("/")[-2]) \(.target.name) \(.executable)"' "$logs/build" >"$TEST_PROGRAMS"
+
+if [ "$*" = --long ]; then
+    . tests/long.sh
+    await_lanes
+    exit
+fi
 
 lane pvecm <<'END'
 tests/program.sh tests pvecm --test-threads=4 --skip page:: --skip remedies:: --skip five::
@@ -40,7 +62,7 @@ tests/program.sh tests model
 tests/program.sh tests fuzz
 END
 lane units <<'END'
-RUSTC_WRAPPER=$PWD/tests/unoptimized.sh cargo test --no-fail-fast --locked --workspace --lib --bin pages
+tests/units.sh
 tests/program.sh tests sim
 END
 cat >"$logs/first.commands" <<'END'

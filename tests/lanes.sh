@@ -20,14 +20,17 @@ lane() {
     lanes="$lanes $1:$!"
 }
 
-# Shows the output of each lane when it has finished, and then all commands that have failed.
+# Shows the output of each lane when it has finished, without what passed tests have printed; then the
+# counts of the tests, and all commands that have failed.
 await_lanes() {
     for lane in $lanes; do
         name=${lane%:*}
         wait "${lane#*:}" || echo "the lane was killed" >>"$logs/$name.failed"
         echo "=== tests: $name"
-        cat "$logs/$name"
+        sed '/^successes:$/,/^failures:$\|^test result: /{/^failures:$\|^test result: /!d}' "$logs/$name"
+        cat "$logs/$name" >>"$logs/output"
     done
+    awk -f tests/counts.awk "$logs/output"
     failed=""
     for lane in $lanes; do
         name=${lane%:*}

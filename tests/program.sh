@@ -7,4 +7,4 @@ program=$(sed -n "s|^$1 $2 ||p" "$TEST_PROGRAMS")
 echo "--- $*"
 cd "$1"
 shift 2
-exec "$program" "$@"
+exec "$program" --show-output "$@"

@@ -1,0 +1,49 @@
+#!/bin/sh
+# The lanes of 'tests/all.sh --long'.
+# shellcheck disable=SC2154 # logs is set by lanes.sh
+
+SEED=${SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}
+export SEED BIN="${CARGO_TARGET_DIR:-$PWD/target}"
+echo "seed $SEED; repeat with: SEED=$SEED tests/all.sh --long"
+
+if [ -e /usr/share/perl5/PVE/Cluster.pm ]; then
+    export PMXCFS_PVE_PERL="${PMXCFS_PVE_PERL:-/usr/share/perl5}"
+fi
+if [ -z "${PMXCFS_PEER_BIN:-}" ]; then
+    # Without a C daemon, the other implementation is the last release, which has the same protocol.
+    mkdir -p "$BIN/released"
+    git archive fcf0c29 | tar -x -C "$BIN/released"
+    (cd "$BIN/released" && cargo build --locked --package pmxcfs --target-dir target)
+    export PMXCFS_PEER_BIN="$BIN/released/target/debug/pmxcfs"
+fi
+echo "mixed clusters run $PMXCFS_PEER_BIN"
+
+lane peers <<'END'
+COROSYNC_BIN=corosync tests/program.sh tests nodes
+COROSYNC_BIN=corosync-lite tests/program.sh tests nodes
+tests/program.sh tests stack
+END
+# This one compares CPU time, so it needs a release build.
+cost=idle_node_costs_no_more_than_peer
+if [ -n "${PMXCFS_PVE_PERL:-}" ]; then
+    cargo build --locked --release --package pmxcfs
+fi
+lane cost <<END
+PMXCFS_BIN=\$BIN/release/pmxcfs tests/program.sh tests stack --ignored $cost
+END
+while read -r package name program; do
+    if (cd "$package" && "$program" --list --ignored --skip $cost) | grep -q ': test$'; then
+        echo "tests/program.sh $package $name --ignored --skip $cost --test-threads=3"
+    fi
+done <"$TEST_PROGRAMS" >"$logs/ignored"
+lane ignored_tests <"$logs/ignored"
+lane campaigns <<'END'
+tests/units.sh --ignored
+tests/campaign.sh cargo check --locked --package corosync-lite --no-default-features
+tests/campaign.sh cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir "$BIN"
+tests/campaign.sh "$BIN/debug/fuzz" --seed $SEED --seconds 3
+tests/campaign.sh "$BIN/debug/sim" --from $SEED --histories 10000 --threads 1
+tests/campaign.sh "$BIN/debug/sim" --rings --from $SEED --histories 2000
+COROSYNC_BIN=corosync-lite:corosync tests/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 3,5 --faults 20
+COROSYNC_BIN=corosync-lite tests/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 3 --faults 12 --offline
+END
