@@ -12,11 +12,11 @@ use anyhow::{Context, Result, anyhow, ensure};
 use serde::Serialize;
 
 use super::Side;
-use super::ring::usage::cpu_time;
+use crate::lab::Lab;
 use crate::lab::cluster::Cluster;
 use crate::lab::corosync::{Corosync, Settings};
 use crate::lab::daemon;
-use crate::lab::{Host, Lab};
+use crate::lab::process::{cpu_time, traffic};
 use crate::wait::{machine_clock, measure_until, now, rest};
 
 /// How long to measure an idle cluster.
@@ -181,35 +181,11 @@ fn usage(cluster: &Cluster) -> Result<Usage> {
         sum.mounts += cpu_time(daemon.program().pid())?;
     }
     for host in cluster.lab.hosts() {
-        let (packets, bytes) = sent(host)?;
-        sum.packets += packets;
-        sum.bytes += bytes;
+        let (packets, bytes) = traffic(host.pid()?)?;
+        sum.packets += packets as f64;
+        sum.bytes += bytes as f64;
     }
     Ok(sum)
-}
-
-/// Packets and bytes that a host has sent on its links.
-fn sent(host: &Host) -> Result<(f64, f64)> {
-    let path = format!("/proc/{}/net/dev", host.pid()?);
-    let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-    let (mut packets, mut bytes) = (0.0, 0.0);
-    for line in text.lines() {
-        let Some((_, counts)) = line
-            .trim()
-            .strip_prefix("eth")
-            .and_then(|it| it.split_once(':'))
-        else {
-            continue;
-        };
-        let counts: Vec<f64> = counts
-            .split_whitespace()
-            .filter_map(|count| count.parse().ok())
-            .collect();
-        // Eight columns of received data come first.
-        bytes += counts.get(8).context("no count of bytes")?;
-        packets += counts.get(9).context("no count of packets")?;
-    }
-    Ok((packets, bytes))
 }
 
 fn idle(cluster: &mut Cluster, growth: &mut Growth) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Resource usage of a process according to `/proc`: bytes written, CPU time, memory.
+//! What `/proc` says about a process: bytes written, CPU time, memory, network traffic.
 
 use std::fs;
 use std::time::Duration;
@@ -25,16 +25,11 @@ impl Usage {
     /// # Errors
     /// If there is no such process, or its files in `/proc` are not readable.
     pub fn of(pid: u32) -> Result<Self> {
-        let read = |file: &str| {
-            let path = format!("/proc/{pid}/{file}");
-            fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))
-        };
-        let io = read("io")?;
-        let status = read("status")?;
+        let (io, status) = (read(pid, "io")?, read(pid, "status")?);
         Ok(Self {
             write_bytes: field(&io, "write_bytes:")?,
             wchar: field(&io, "wchar:")?,
-            cpu: cpu_time(&read("stat")?)?,
+            cpu: ticks(&read(pid, "stat")?)?,
             rss: field(&status, "VmRSS:")?.saturating_mul(1024),
         })
     }
@@ -51,6 +46,77 @@ impl Usage {
     }
 }
 
+/// Returns the CPU time in user and kernel mode of all current threads of a process, with
+/// nanosecond resolution.
+///
+/// # Errors
+/// If the process does not exist.
+pub fn cpu_time(pid: u32) -> Result<Duration> {
+    let dir = format!("/proc/{pid}/task");
+    let mut total = 0u64;
+    for task in fs::read_dir(&dir).with_context(|| format!("cannot read {dir}"))? {
+        // A thread may exit in the meantime.
+        let Ok(text) = fs::read_to_string(task?.path().join("schedstat")) else {
+            continue;
+        };
+        let first = text.split_whitespace().next().unwrap_or_default();
+        total += first
+            .parse::<u64>()
+            .context("schedstat does not begin with a number")?;
+    }
+    Ok(Duration::from_nanos(total))
+}
+
+/// Memory usage of a process, in KiB.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Memory {
+    /// Resident set size.
+    pub rss: u64,
+    /// Proportional set size: each shared page is divided among the processes that map it.
+    pub pss: u64,
+    /// Locked memory, which is never swapped out.
+    pub locked: u64,
+    /// Resident anonymous memory, which is neither shared nor backed by a file.
+    pub anonymous: u64,
+}
+
+impl Memory {
+    /// Returns the current memory usage of a process.
+    ///
+    /// # Errors
+    /// If the process does not exist.
+    pub fn of(pid: u32) -> Result<Self> {
+        let text = read(pid, "smaps_rollup")?;
+        Ok(Self {
+            rss: field(&text, "Rss:")?,
+            pss: field(&text, "Pss:")?,
+            locked: field(&text, "Locked:")?,
+            anonymous: field(&text, "Anonymous:")?,
+        })
+    }
+}
+
+/// Packets and bytes sent on the links of the host on which a process runs.
+pub(crate) fn traffic(pid: u32) -> Result<(u64, u64)> {
+    let (mut packets, mut bytes) = (0, 0);
+    for line in read(pid, "net/dev")?.lines() {
+        if let Some((device, counts)) = line.trim().split_once(':')
+            && device.starts_with("eth")
+        {
+            // Eight columns of received data come first.
+            let mut sent = counts.split_whitespace().skip(8).map(str::parse::<u64>);
+            bytes += sent.next().context("no count of bytes")??;
+            packets += sent.next().context("no count of packets")??;
+        }
+    }
+    Ok((packets, bytes))
+}
+
+fn read(pid: u32, file: &str) -> Result<String> {
+    let path = format!("/proc/{pid}/{file}");
+    fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))
+}
+
 /// First number of the line that begins with `name`.
 fn field(text: &str, name: &str) -> Result<u64> {
     text.lines()
@@ -63,7 +129,7 @@ fn field(text: &str, name: &str) -> Result<u64> {
 
 /// User and system time from `/proc/PID/stat`, whose second field is a name in parentheses, which
 /// may itself contain spaces and parentheses.
-fn cpu_time(stat: &str) -> Result<Duration> {
+fn ticks(stat: &str) -> Result<Duration> {
     let (_, rest) = stat.rsplit_once(')').context("no process name in stat")?;
     let mut ticks = 0u64;
     for value in rest.split_whitespace().skip(11).take(2) {
@@ -84,15 +150,18 @@ mod tests {
 
     #[test]
     fn own_usage_can_be_read() {
-        let usage = Usage::of(std::process::id()).unwrap();
-        assert!(usage.rss > 0);
+        let pid = std::process::id();
+        assert!(Usage::of(pid).unwrap().rss > 0);
+        assert!(cpu_time(pid).unwrap() > Duration::ZERO);
+        let memory = Memory::of(pid).unwrap();
+        assert!(memory.rss >= memory.pss && memory.rss >= memory.anonymous);
     }
 
     #[test]
     fn process_name_can_have_parentheses() {
         let stat = "7 (a) b)) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20";
-        let ticks = sysconf(SysconfVar::CLK_TCK).unwrap().unwrap();
-        let expected = 200 * 1000 / u64::try_from(ticks).unwrap();
-        assert_eq!(cpu_time(stat).unwrap(), Duration::from_millis(expected));
+        let rate = sysconf(SysconfVar::CLK_TCK).unwrap().unwrap();
+        let expected = 200 * 1000 / u64::try_from(rate).unwrap();
+        assert_eq!(ticks(stat).unwrap(), Duration::from_millis(expected));
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::bench::ring::usage;
+use crate::lab::process;
 
 const MIB: u64 = 1 << 20;
 /// Until then, the trees grow to their usual size.
@@ -49,7 +49,7 @@ impl Growth {
 impl Memory {
     pub(super) fn sample(&mut self, at: Duration, daemons: &[Daemon]) -> Result<()> {
         for &(node, daemon, pid) in daemons {
-            let own = usage::Memory::of(pid)?.anonymous << 10;
+            let own = process::Memory::of(pid)?.anonymous << 10;
             let samples = self.0.entry((node, daemon)).or_default();
             samples.push(Sample { at, pid, own });
         }

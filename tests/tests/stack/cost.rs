@@ -6,10 +6,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use tests::bench::ring::usage::{Memory, cpu_time};
 use tests::lab::cluster::Cluster;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{binary, peer_binary};
+use tests::lab::process::{Memory, cpu_time};
 use tests::wait::rest;
 
 use crate::cluster::{NEEDED, NODES};

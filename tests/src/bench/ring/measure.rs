@@ -8,10 +8,10 @@ use anyhow::{Context, Result, ensure};
 use super::agent::nanos;
 use super::protocol::{Event, Order};
 use super::ring::Ring;
-use super::usage::{Memory, cpu_time};
 use super::{Plan, Side};
 use crate::bench::report::{Better, Metric, Sheet};
 use crate::lab::corosync::FORM_DEADLINE;
+use crate::lab::process::{Memory, cpu_time};
 use crate::wait::machine_clock;
 
 /// The message sizes to measure.

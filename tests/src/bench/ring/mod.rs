@@ -17,7 +17,6 @@ pub(super) mod protocol;
     reason = "the type has the name of its module"
 )]
 pub(super) mod ring;
-pub mod usage;
 mod writes;
 
 use std::time::Duration;
