@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use serde::Serialize;
 
-use super::Side;
+use super::{Side, millis, percentile};
 use crate::lab::Lab;
 use crate::lab::cluster::Cluster;
 use crate::lab::corosync::{Corosync, Settings};
@@ -59,6 +59,10 @@ impl Growth {
         if let Some(last) = values.last_mut() {
             *last = Some(value);
         }
+    }
+
+    fn note_seconds(&mut self, name: &str, time: Duration) {
+        self.note(&format!("{name}, s"), time.as_secs_f64());
     }
 
     /// Returns what failed. The rows after it are missing for that size.
@@ -120,9 +124,9 @@ fn measure(
     let lab = Lab::new(nodes)?;
     let start = now();
     let corosync = Corosync::start_cluster(&lab, &settings)?;
-    growth.note("messaging starts, s", start.elapsed().as_secs_f64());
+    growth.note_seconds("messaging starts", start.elapsed());
     let mut cluster = Cluster::over(lab, corosync, &vec![daemon::binary()?; nodes])?;
-    growth.note("all mounts in sync, s", start.elapsed().as_secs_f64());
+    growth.note_seconds("all mounts in sync", start.elapsed());
     // Large clusters take minutes.
     let steps = [latency, idle, frozen, isolation, outage];
     for step in steps {
@@ -138,11 +142,11 @@ fn latency(cluster: &mut Cluster, growth: &mut Growth) -> Result<()> {
         let path = cluster.path(1, format!("latency-{number}"));
         let start = now();
         fs::write(&path, [b'x'; 400])?;
-        took.push(start.elapsed().as_secs_f64() * 1e3);
+        took.push(start.elapsed());
     }
-    took.sort_by(f64::total_cmp);
-    growth.note("create and write a file, median, ms", took[WRITES / 2]);
-    growth.note("the same, 99th percentile, ms", took[WRITES * 99 / 100]);
+    let [median, slow] = [50, 99].map(|percent| millis(percentile(&mut took, percent)));
+    growth.note("create and write a file, median, ms", median);
+    growth.note("the same, 99th percentile, ms", slow);
     for number in 0..WRITES {
         fs::remove_file(cluster.path(1, format!("latency-{number}")))?;
     }
@@ -155,11 +159,11 @@ fn latency(cluster: &mut Cluster, growth: &mut Growth) -> Result<()> {
             let path = cluster.path(host.id(), &name);
             measure_until(DEADLINE, "a file on all nodes", || path.exists())?;
         }
-        spread.push(start.elapsed().as_secs_f64() * 1e3);
+        spread.push(start.elapsed());
         fs::remove_file(cluster.path(1, &name))?;
     }
-    spread.sort_by(f64::total_cmp);
-    growth.note("file seen on all nodes, median, ms", spread[SPREAD / 2]);
+    let median = millis(percentile(&mut spread, 50));
+    growth.note("file seen on all nodes, median, ms", median);
     Ok(())
 }
 
@@ -195,21 +199,12 @@ fn idle(cluster: &mut Cluster, growth: &mut Growth) -> Result<()> {
     let nodes = u32::try_from(cluster.binaries.len())?;
     let per_node = |total: f64| total / QUIET.as_secs_f64() / f64::from(nodes);
     let cpu = |from: Duration, to: Duration| 100.0 * per_node((to - from).as_secs_f64());
-    let rows = [
-        (
-            "idle node sends, packets/s",
-            per_node(after.packets - before.packets),
-        ),
-        ("the same, bytes/s", per_node(after.bytes - before.bytes)),
-        (
-            "idle messaging daemon, % of a core",
-            cpu(before.messaging, after.messaging),
-        ),
-        ("idle pmxcfs, % of a core", cpu(before.mounts, after.mounts)),
-    ];
-    for (name, value) in rows {
-        growth.note(name, value);
-    }
+    let packets = per_node(after.packets - before.packets);
+    growth.note("idle node sends, packets/s", packets);
+    growth.note("the same, bytes/s", per_node(after.bytes - before.bytes));
+    let messaging = cpu(before.messaging, after.messaging);
+    growth.note("idle messaging daemon, % of a core", messaging);
+    growth.note("idle pmxcfs, % of a core", cpu(before.mounts, after.mounts));
     Ok(())
 }
 
@@ -251,10 +246,10 @@ fn frozen(cluster: &mut Cluster, growth: &mut Growth) -> Result<()> {
     let mount = cluster.pmxcfs[last].as_ref().context("no daemon")?;
     for (name, program) in [
         (
-            "longest write while one pmxcfs is frozen for 2 s, s",
+            "longest write while one pmxcfs is frozen for 2 s",
             mount.program(),
         ),
-        ("the same with one messaging daemon, s", messaging.program()),
+        ("the same with one messaging daemon", messaging.program()),
     ] {
         let ((), writes) = while_writing(&cluster.path(1, "probe"), || {
             program.freeze()?;
@@ -263,7 +258,7 @@ fn frozen(cluster: &mut Cluster, growth: &mut Growth) -> Result<()> {
             rest(FREEZE / 2);
             Ok(())
         })?;
-        growth.note(name, longest(&writes).1.as_secs_f64());
+        growth.note_seconds(name, longest(&writes).1);
     }
     Ok(())
 }
@@ -279,12 +274,9 @@ fn isolation(cluster: &mut Cluster, growth: &mut Growth) -> Result<()> {
         rest(FREEZE);
         Ok((cut, read_only))
     })?;
-    growth.note(
-        "isolated node is read-only after, s",
-        read_only.as_secs_f64(),
-    );
-    growth.note(
-        "the majority writes again after, s",
+    growth.note_seconds("isolated node is read-only after", read_only);
+    growth.note_seconds(
+        "the majority writes again after",
         interruption(cut, &writes),
     );
     cluster.lab.heal()?;
@@ -292,10 +284,7 @@ fn isolation(cluster: &mut Cluster, growth: &mut Growth) -> Result<()> {
     for id in 1..=last {
         cluster.await_online(id, last)?;
     }
-    growth.note(
-        "healed network: all online after, s",
-        start.elapsed().as_secs_f64(),
-    );
+    growth.note_seconds("healed network: all online after", start.elapsed());
     Ok(())
 }
 
@@ -320,10 +309,7 @@ fn outage(cluster: &mut Cluster, growth: &mut Growth) -> Result<()> {
     })?;
     let all = u32::try_from(count)?;
     growth.note("hosts that lose power at the same time", f64::from(all));
-    growth.note(
-        "the others write again after, s",
-        interruption(cut, &writes),
-    );
+    growth.note_seconds("the others write again after", interruption(cut, &writes));
     let start = now();
     for id in &lost {
         cluster.lab.boot(*id)?;
@@ -331,17 +317,14 @@ fn outage(cluster: &mut Cluster, growth: &mut Growth) -> Result<()> {
         cluster.start_pmxcfs(*id, &[])?;
     }
     cluster.await_in_sync()?;
-    growth.note(
-        "they start: all in sync after, s",
-        start.elapsed().as_secs_f64(),
-    );
+    growth.note_seconds("they start: all in sync after", start.elapsed());
     Ok(())
 }
 
-/// Seconds from the fault until the write that it interrupted is complete.
-fn interruption(cut: Duration, writes: &[Write]) -> f64 {
+/// Time from the fault until the write that it interrupted is complete.
+fn interruption(cut: Duration, writes: &[Write]) -> Duration {
     let (start, took) = longest(writes);
-    (start + took).saturating_sub(cut).as_secs_f64()
+    (start + took).saturating_sub(cut)
 }
 
 #[cfg(test)]

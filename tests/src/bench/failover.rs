@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 
 use super::Side;
-use super::report::{Better, Metric, Report, Sheet};
+use super::report::{Report, Sheet};
 use crate::lab::corosync::{Corosync, FORM_DEADLINE, Settings};
 use crate::lab::quorum::QuorumView;
 use crate::lab::tenants;
@@ -264,35 +264,22 @@ impl Case {
 
     fn note(&self, kind: &str, outcome: &Outcome, sheet: &mut Sheet) {
         let mut note = |what: &str, unit, value| {
-            let name = format!("{}, {kind}: {what}", self.name);
-            let better = Better::Lower;
-            sheet.note(Metric { name, unit, better }, value);
+            sheet.cost(&format!("{}, {kind}: {what}", self.name), unit, value);
         };
         if matches!(self.fault, Fault::Rejects(_) | Fault::Paused(_)) {
-            return note(
-                "lost",
-                "nodes",
-                f64::from(u8::from(outcome.went_on.is_some())),
-            );
+            return note("lost", "nodes", outcome.went_on.is_some().into());
         }
         let Some(went_on) = outcome.went_on else {
             return;
         };
         note("failover", "s", went_on.as_secs_f64());
         if self.tenant == Some(Tenant::Device) {
-            note(
-                "winner lost quorum",
-                "times",
-                f64::from(u8::from(outcome.lost_quorum)),
-            );
+            note("winner lost quorum", "times", outcome.lost_quorum.into());
         }
         if self.fault != Fault::Killed {
             let stepped_down = outcome.stepped_down.unwrap_or(outcome.watched);
-            note(
-                "overlap",
-                "s",
-                stepped_down.saturating_sub(went_on).as_secs_f64(),
-            );
+            let overlap = stepped_down.saturating_sub(went_on);
+            note("overlap", "s", overlap.as_secs_f64());
         }
     }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::Side;
-use super::report::{Better, Metric, Report, Sheet};
+use super::report::{Report, Sheet};
 use super::ring::agent::nanos;
 use super::ring::protocol::{Event, Order};
 use super::ring::ring::Ring;
 use super::slow::SlowRing;
+use super::{Side, millis};
 use crate::lab::corosync::FORM_DEADLINE;
 use crate::lab::tunnel::Tunnel;
 use crate::wait::machine_clock;
@@ -93,8 +93,7 @@ pub fn compare(sides: &[Side; 2], time: Duration, mut say: impl FnMut(&str)) -> 
         });
         for (side, sheet) in sides.iter().zip(&mut sheets) {
             let mut note = |name: &str, time: Duration| {
-                let (name, unit, better) = (format!("{what}: {name}"), "ms", Better::Lower);
-                sheet.note(Metric { name, unit, better }, time.as_secs_f64() * 1e3);
+                sheet.cost(&format!("{what}: {name}"), "ms", millis(time));
             };
             let result = match loss {
                 Some(loss) => TunnelRing::start(side, &client, loss).and_then(|mut ring| {

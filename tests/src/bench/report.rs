@@ -31,8 +31,18 @@ pub struct Sheet {
 }
 
 impl Sheet {
-    /// Adds a value.
-    pub fn note(&mut self, metric: Metric, value: f64) {
+    /// Adds a value of which less is better.
+    pub fn cost(&mut self, name: &str, unit: &'static str, value: f64) {
+        self.note(name.to_owned(), unit, Better::Lower, value);
+    }
+
+    /// Adds a value of which more is better.
+    pub fn rate(&mut self, name: &str, unit: &'static str, value: f64) {
+        self.note(name.to_owned(), unit, Better::Higher, value);
+    }
+
+    fn note(&mut self, name: String, unit: &'static str, better: Better, value: f64) {
+        let metric = Metric { name, unit, better };
         match self.rows.iter_mut().find(|(known, _)| *known == metric) {
             Some((_, values)) => values.push(value),
             None => self.rows.push((metric, vec![value])),
@@ -78,8 +88,7 @@ impl Report {
     pub fn new(names: [String; 2]) -> Self {
         Self {
             names,
-            rows: Vec::new(),
-            failures: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -102,10 +111,7 @@ impl Report {
             .iter()
             .filter(|(metric, _)| first.values(metric).is_empty());
         for (metric, _) in first.rows.iter().chain(only_second) {
-            let (a, b) = (
-                first.values(metric).to_vec(),
-                second.values(metric).to_vec(),
-            );
+            let [a, b] = [first, second].map(|sheet| sheet.values(metric).to_vec());
             self.rows.push(Row {
                 nodes,
                 metric: metric.clone(),
@@ -189,22 +195,14 @@ fn shown(values: &[f64]) -> String {
 mod tests {
     use super::*;
 
-    fn metric(name: &str, better: Better) -> Metric {
-        Metric {
-            name: name.to_owned(),
-            unit: "x",
-            better,
-        }
-    }
-
     #[test]
     fn ratios_above_one_favor_second_side() {
         let mut sheets = [Sheet::default(), Sheet::default()];
         for (sheet, time, rate) in [(0, 10.0, 100.0), (0, 30.0, 100.0), (1, 10.0, 50.0)] {
-            sheets[sheet].note(metric("time", Better::Lower), time);
-            sheets[sheet].note(metric("rate", Better::Higher), rate);
+            sheets[sheet].cost("time", "x", time);
+            sheets[sheet].rate("rate", "x", rate);
         }
-        sheets[0].note(metric("alone", Better::Higher), 1.0);
+        sheets[0].rate("alone", "x", 1.0);
         let mut report = Report::new(["a".to_owned(), "b".to_owned()]);
         report.add(3, &sheets);
         let ratios: Vec<_> = report.rows().iter().map(|row| row.ratio).collect();

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::Side;
-use super::report::{Better, Metric, Report, Sheet};
+use super::report::{Report, Sheet};
 use super::ring::agent::nanos;
 use super::ring::protocol::{Event, Order};
 use super::ring::ring::Ring;
+use super::{Side, percentile};
 use crate::lab::corosync::FORM_DEADLINE;
 use crate::lab::{Limit, Limited};
 use crate::wait::machine_clock;
@@ -221,13 +221,11 @@ impl SlowRing {
             "a write was not delivered on nodes {:?}",
             hanging.keys()
         );
-        let mut delays: Vec<_> = told.values().flat_map(|(delays, _)| delays).collect();
-        delays.sort_unstable();
-        let time = |delay: Option<&&u64>| Duration::from_nanos(delay.map_or(0, |it| **it));
+        let mut delays: Vec<_> = told.into_values().flat_map(|(delays, _)| delays).collect();
         Ok(Written {
             writes: delays.len(),
-            slowest: time(delays.last()),
-            median: time(delays.get(delays.len() / 2)),
+            slowest: Duration::from_nanos(percentile(&mut delays, 100)),
+            median: Duration::from_nanos(percentile(&mut delays, 50)),
         })
     }
 }
@@ -271,19 +269,10 @@ fn measure(
 ) -> Result<()> {
     let mut ring = SlowRing::start(side, client, situation, time)?;
     let mut note = |what: &str, written: Written| {
-        let mut note = |what: String, unit, better, value| {
-            let name = format!("{situation}: {what}");
-            sheet.note(Metric { name, unit, better }, value);
-        };
-        let writes = u32::try_from(written.writes).unwrap_or(u32::MAX);
+        let name = format!("{situation}: {what}");
+        sheet.rate(&format!("{name} writes"), "", written.writes as f64);
         let slowest = written.slowest.as_secs_f64();
-        note(
-            format!("{what} writes"),
-            "",
-            Better::Higher,
-            f64::from(writes),
-        );
-        note(format!("{what}, slowest"), "s", Better::Lower, slowest);
+        sheet.cost(&format!("{name}, slowest"), "s", slowest);
     };
     note(SMALL.name, ring.write_small()?);
     note(LONG.name, ring.write_long()?);

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail};
 use clap::Parser;
 use nix::sys::signal::{SigSet, Signal};
 
+use tests::bench::{millis, percentile};
 use tests::lab::cluster::Cluster;
 use tests::lab::compare::{read_database, read_tree};
 use tests::lab::corosync::{Corosync, Settings};
@@ -286,7 +287,7 @@ fn show_lines(head: &str, text: &str) {
 fn since(start: Instant) -> String {
     let elapsed = start.elapsed();
     if elapsed < Duration::from_secs(1) {
-        format!("{:.1} ms", elapsed.as_secs_f64() * 1e3)
+        format!("{:.1} ms", millis(elapsed))
     } else {
         format!("{:.1} s", elapsed.as_secs_f64())
     }
@@ -294,12 +295,6 @@ fn since(start: Instant) -> String {
 
 /// Median and maximum.
 fn spread(durations: &mut [Duration]) -> String {
-    durations.sort_unstable();
-    let ms = |index: usize| durations.get(index).map_or(0.0, |d| d.as_secs_f64() * 1e3);
-    let last = durations.len().saturating_sub(1);
-    format!(
-        "median {:6.2} ms, maximum {:6.2} ms",
-        ms(last / 2),
-        ms(last)
-    )
+    let [median, maximum] = [50, 100].map(|percent| millis(percentile(durations, percent)));
+    format!("median {median:6.2} ms, maximum {maximum:6.2} ms")
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use clap::Parser;
 
+use tests::bench::{millis, percentile};
 use tests::lab::cluster::Cluster;
 use tests::lab::daemon::binary;
 use tests::lab::{Requirement, require};
@@ -65,11 +66,6 @@ fn write(cluster: &Cluster, mut then: impl FnMut() -> Result<()>) -> Result<Vec<
     (0..WRITES).map(once).collect()
 }
 
-fn percentile_ms(times: &mut [Duration], percent: usize) -> f64 {
-    times.sort_unstable();
-    times[times.len() * percent / 100].as_secs_f64() * 1000.0
-}
-
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     require(&[Requirement::Root, Requirement::Fuse, Requirement::Network])?;
@@ -87,11 +83,11 @@ fn main() -> Result<()> {
         let _idle: Vec<Watcher> = idle.collect::<Result<_>>()?;
         watched.extend(write(&cluster, || Ok(()))?);
     }
-    let [median, slow] = [50, 99].map(|percent| percentile_ms(&mut events, percent));
+    let [median, slow] = [50, 99].map(|percent| millis(percentile(&mut events, percent)));
     println!(
         "from open until the event on another node: median {median:.2} ms, 99th percentile {slow:.2} ms"
     );
-    let [without, with] = [&mut alone, &mut watched].map(|times| percentile_ms(times, 50));
+    let [without, with] = [&mut alone, &mut watched].map(|times| millis(percentile(times, 50)));
     println!(
         "median overwrite: {without:.3} ms, with {} idle watchers {with:.3} ms ({:.3})",
         arguments.idle,

@@ -1,12 +1,12 @@
 //! Results, and their table.
 
 use std::fmt;
-use std::time::Duration;
 
 use anyhow::Result;
 use serde::Serialize;
 
 use super::{Op, Plan, Series, Target};
+use crate::bench::percentile;
 
 /// One kind of operation on one target.
 #[derive(Clone, Debug, Serialize)]
@@ -96,10 +96,7 @@ impl Series {
 
     /// A percentile of the latency in microseconds.
     fn percentile_us(&self, percent: usize) -> f64 {
-        let mut sorted = self.latencies.clone();
-        sorted.sort_unstable();
-        let rank = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
-        sorted.get(rank).map_or(0.0, Duration::as_secs_f64) * 1e6
+        percentile(&mut self.latencies.clone(), percent).as_secs_f64() * 1e6
     }
 }
 
@@ -182,21 +179,4 @@ impl fmt::Display for Report {
 
 fn optional(value: Option<f64>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| format!("{value:.0}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn percentiles_are_ranks() {
-        let latencies = (1..=100).map(Duration::from_micros).collect();
-        let series = Series {
-            latencies,
-            ..Series::default()
-        };
-        assert!((series.percentile_us(50) - 50.0).abs() < 1e-6);
-        assert!((series.percentile_us(99) - 99.0).abs() < 1e-6);
-        assert!(Series::default().percentile_us(50).abs() < 1e-6);
-    }
 }

@@ -9,7 +9,8 @@ use super::agent::nanos;
 use super::protocol::{Event, Order};
 use super::ring::Ring;
 use super::{Plan, Side};
-use crate::bench::report::{Better, Metric, Sheet};
+use crate::bench::percentile;
+use crate::bench::report::Sheet;
 use crate::lab::corosync::FORM_DEADLINE;
 use crate::lab::process::{Memory, cpu_time};
 use crate::wait::machine_clock;
@@ -60,15 +61,6 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    fn note(&mut self, name: &str, unit: &'static str, better: Better, value: f64) {
-        let metric = Metric {
-            name: name.to_owned(),
-            unit,
-            better,
-        };
-        self.sheet.note(metric, value);
-    }
-
     /// Measures the time from starting the first daemon until every client sees all members.
     fn form(&mut self) -> Result<()> {
         let start = nanos(machine_clock());
@@ -79,7 +71,7 @@ impl Session<'_> {
         let seen = self
             .ring
             .await_members(&nodes, nodes.len(), FORM_DEADLINE)?;
-        self.note("form", "ms", Better::Lower, latest_ms(&seen, start));
+        self.sheet.cost("form", "ms", latest_ms(&seen, start));
         self.ring.set_steady(true);
         Ok(())
     }
@@ -92,9 +84,9 @@ impl Session<'_> {
         let before = self.cpu()?;
         self.ring.quiet(self.plan.quiet)?;
         let used = self.cpu()?.saturating_sub(before);
-        let daemons = count(self.ring.pids().len());
+        let daemons = self.ring.pids().len() as f64;
         let percent = 100.0 * used.as_secs_f64() / self.plan.quiet.as_secs_f64() / daemons;
-        self.note(NAME, "%", Better::Lower, percent);
+        self.sheet.cost(NAME, "%", percent);
         Ok(())
     }
 
@@ -132,15 +124,10 @@ impl Session<'_> {
             .flat_map(|(_, done)| done.delays)
             .collect();
         for (whose, delays) in [("own", &mut own), ("remote", &mut remote)] {
-            delays.sort_unstable();
             for percent in [50, 99] {
-                let value = percentile(delays, percent) / 1e3;
-                self.note(
-                    &format!("{name}, {whose}, p{percent}"),
-                    "us",
-                    Better::Lower,
-                    value,
-                );
+                let value = percentile(delays, percent) as f64 / 1e3;
+                self.sheet
+                    .cost(&format!("{name}, {whose}, p{percent}"), "us", value);
             }
         }
         Ok(())
@@ -200,11 +187,12 @@ impl Session<'_> {
         let cpu = self.cpu()?.saturating_sub(cpu);
         let at = done.values().map(|done| done.at).max().unwrap_or(0);
         let seconds = Duration::from_nanos(at.saturating_sub(nanos(start))).as_secs_f64();
-        let messages = count_u64(total);
-        self.note(&name, "msg/s", Better::Higher, messages / seconds.max(1e-9));
+        let messages = total as f64;
+        self.sheet
+            .rate(&name, "msg/s", messages / seconds.max(1e-9));
         // The sum over all daemons; both sides have the same number of nodes.
         let each = cpu.as_secs_f64() * 1e6 / messages.max(1.0);
-        self.note(&format!("{name}, cpu"), "us/msg", Better::Lower, each);
+        self.sheet.cost(&format!("{name}, cpu"), "us/msg", each);
         Ok(())
     }
 
@@ -215,8 +203,8 @@ impl Session<'_> {
             .into_iter()
             .map(Memory::of)
             .collect::<Result<_>>()?;
-        let nodes = count(memory.len());
-        let mean = |of: fn(&Memory) -> u64| count_u64(memory.iter().map(of).sum::<u64>()) / nodes;
+        let nodes = memory.len() as f64;
+        let mean = |of: fn(&Memory) -> u64| memory.iter().map(of).sum::<u64>() as f64 / nodes;
         let rows = [
             ("memory of a node, resident", mean(|it| it.rss)),
             ("memory of a node, proportional", mean(|it| it.pss)),
@@ -224,7 +212,7 @@ impl Session<'_> {
             ("memory of a node, locked", mean(|it| it.locked)),
         ];
         for (name, value) in rows {
-            self.note(name, "KiB", Better::Lower, value);
+            self.sheet.cost(name, "KiB", value);
         }
         Ok(())
     }
@@ -245,18 +233,14 @@ impl Session<'_> {
         let seen = self
             .ring
             .await_members(others, others.len(), FORM_DEADLINE)?;
-        self.note(NAME, "ms", Better::Lower, latest_ms(&seen, start));
+        self.sheet.cost(NAME, "ms", latest_ms(&seen, start));
         let start = nanos(machine_clock());
         self.ring.start_daemon(*victim)?;
         let seen = self
             .ring
             .await_members(&nodes, nodes.len(), FORM_DEADLINE)?;
-        self.note(
-            "return seen by all",
-            "ms",
-            Better::Lower,
-            latest_ms(&seen, start),
-        );
+        self.sheet
+            .cost("return seen by all", "ms", latest_ms(&seen, start));
         Ok(())
     }
 }
@@ -278,33 +262,4 @@ fn flood_name(senders: usize, size: usize) -> String {
 fn latest_ms(seen: &BTreeMap<usize, u64>, start: u64) -> f64 {
     let latest = seen.values().max().copied().unwrap_or(start);
     Duration::from_nanos(latest.saturating_sub(start)).as_secs_f64() * 1e3
-}
-
-/// Returns a percentile of sorted values, by nearest rank.
-fn percentile(sorted: &[u64], percent: usize) -> f64 {
-    let rank = (sorted.len() * percent).div_ceil(100).max(1);
-    sorted.get(rank - 1).copied().map_or(0.0, count_u64)
-}
-
-#[expect(clippy::cast_precision_loss, reason = "for a table")]
-fn count_u64(number: u64) -> f64 {
-    number as f64
-}
-
-#[expect(clippy::cast_precision_loss, reason = "for a table")]
-fn count(number: usize) -> f64 {
-    number as f64
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn percentiles_are_ranks() {
-        let values: Vec<u64> = (1..=200).collect();
-        assert!((percentile(&values, 50) - 100.0).abs() < 1e-6);
-        assert!((percentile(&values, 99) - 198.0).abs() < 1e-6);
-        assert!(percentile(&[], 50).abs() < 1e-6);
-    }
 }
