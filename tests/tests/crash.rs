@@ -14,13 +14,12 @@ use std::thread;
 use std::time::Duration;
 
 use nix::errno::Errno;
-use rand_core::{RngCore as _, SeedableRng as _};
-use rand_pcg::Pcg32;
 use rusqlite::Connection;
 use tests::files;
 use tests::lab::compare::read_database;
 use tests::lab::daemon::{MOUNT_DEADLINE, Pmxcfs};
 use tests::lab::{Host, Lab, Requirement, available};
+use tests::sim::rng::Rng;
 use tests::wait::{eventually, eventually_ok, now};
 use tests::writers::Writer;
 
@@ -36,7 +35,7 @@ fn kills_lose_no_acknowledged_change() {
         return;
     }
     let seed = std::env::var("PMXCFS_TEST_SEED").map_or(1, |text| text.parse().unwrap());
-    let mut random = Pcg32::seed_from_u64(seed);
+    let mut random = Rng::new(seed);
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
     let mut daemon = Pmxcfs::start(host, &["-l"]).unwrap();
@@ -48,8 +47,7 @@ fn kills_lose_no_acknowledged_change() {
         })
         .collect();
     for round in 0..KILLS {
-        let changes = 1 + random.next_u32() % 60;
-        let turns = random.next_u32() % 2_000;
+        let (changes, turns) = (1 + random.index(60), random.index(2_000));
         work_until_killed(&mut writers, daemon, changes, turns);
         daemon = Pmxcfs::start(host, &["-l"])
             .unwrap_or_else(|error| panic!("seed {seed}, kill {round}: {error:#}"));
@@ -65,8 +63,8 @@ fn kills_lose_no_acknowledged_change() {
 
 /// Kills the daemon `turns` scheduler yields after the given number of changes, at whatever point
 /// the other writers are.
-fn work_until_killed(writers: &mut [Writer], daemon: Pmxcfs, changes: u32, turns: u32) {
-    let left = AtomicUsize::new(usize::try_from(changes).unwrap());
+fn work_until_killed(writers: &mut [Writer], daemon: Pmxcfs, changes: usize, turns: usize) {
+    let left = AtomicUsize::new(changes);
     let (reached, moment) = channel();
     thread::scope(|scope| {
         for writer in writers {

@@ -5,12 +5,11 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use rand_core::{RngCore, SeedableRng};
-use rand_pcg::Pcg64Mcg;
 
 use super::history::{self, Session, Step};
 use super::protocol::{Event, Order};
 use super::{DEADLINE, Kind, Ring};
+use crate::sim::rng::Rng;
 use crate::wait::{eventually, now};
 
 /// Parameters of a load test.
@@ -58,26 +57,26 @@ impl fmt::Display for Outcome {
 /// # Errors
 /// If they did not, the ring does not recover, or a daemon complains.
 pub fn run(ring: &mut Ring, plan: &Plan, mut say: impl FnMut(&str)) -> Result<Outcome> {
-    let mut random = Pcg64Mcg::seed_from_u64(plan.seed);
+    let mut random = Rng::new(plan.seed);
     let mut outcome = Outcome::default();
     let all = ring.nodes();
     begin(ring, plan.longest, plan.pause)?;
     let start = now();
     while start.elapsed() < plan.time {
-        let victim = all[below(&mut random, all.len())];
+        let victim = *random.pick(&all);
         let rest: Vec<_> = all.iter().copied().filter(|id| *id != victim).collect();
-        await_messages(ring, rest[0], 1 + below(&mut random, 300))?;
+        await_messages(ring, rest[0], 1 + random.index(300))?;
         let kind = ring.kind(victim);
-        if below(&mut random, 4) == 0 {
+        if random.index(4) == 0 {
             ring.stop_daemon(victim)?;
             *outcome.left.entry(kind).or_default() += 1;
         } else {
             ring.kill_daemon(victim);
             *outcome.killed.entry(kind).or_default() += 1;
         }
-        if below(&mut random, 3) > 0 {
+        if random.index(3) > 0 {
             ring.await_ring(&rest)?;
-            await_messages(ring, rest[0], 1 + below(&mut random, 300))?;
+            await_messages(ring, rest[0], 1 + random.index(300))?;
         }
         ring.start_daemon(victim)?;
         ring.await_ring(&all)?;
@@ -159,9 +158,4 @@ fn drain(ring: &mut Ring, all: &[usize]) -> Result<()> {
         })?;
     }
     Ok(())
-}
-
-fn below(random: &mut Pcg64Mcg, limit: usize) -> usize {
-    let limit = u64::try_from(limit.max(1)).unwrap_or(1);
-    usize::try_from(random.next_u64() % limit).unwrap_or(0)
 }

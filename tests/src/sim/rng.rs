@@ -1,4 +1,5 @@
-//! The only source of randomness, which determines everything that differs between histories.
+//! The only source of randomness of the harnesses. In a simulator, it determines everything that
+//! differs between histories.
 
 use rand_core::{RngCore as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
@@ -35,6 +36,11 @@ impl Rng {
     /// Returns `true` with a probability of `per_mille` in 1000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
+    }
+
+    /// Fills a buffer with random bytes.
+    pub fn fill(&mut self, bytes: &mut [u8]) {
+        self.0.fill_bytes(bytes);
     }
 
     /// Returns a random element.

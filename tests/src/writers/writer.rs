@@ -17,16 +17,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use rand_core::{RngCore as _, SeedableRng as _};
-use rand_pcg::Pcg32;
 
 use crate::files;
+use crate::sim::rng::Rng;
 use crate::wait::now;
 
 /// Number of names per writer; small, so that most changes affect an existing entry.
-const NAMES: u32 = 24;
+const NAMES: u64 = 24;
 /// Maximum size of most files in bytes; some are up to sixteen times as large.
-const USUAL_SIZE: u32 = 6_000;
+const USUAL_SIZE: usize = 6_000;
 
 /// A change on a node that is about to be isolated takes longer if the node had to join the others
 /// again.
@@ -64,7 +63,7 @@ impl fmt::Debug for Content {
 #[derive(Debug)]
 pub struct Writer {
     dir: PathBuf,
-    random: Pcg32,
+    random: Rng,
     /// Makes each content unique.
     serial: u64,
     names: BTreeMap<String, Vec<Content>>,
@@ -84,7 +83,7 @@ impl Writer {
     pub fn new(dir: impl Into<PathBuf>, seed: u64) -> Self {
         Self {
             dir: dir.into(),
-            random: Pcg32::seed_from_u64(seed),
+            random: Rng::new(seed),
             serial: 0,
             names: BTreeMap::new(),
             in_pieces: false,
@@ -150,18 +149,17 @@ impl Writer {
 
     fn change_file(&mut self, name: &str, old: Vec<u8>) -> io::Result<()> {
         let path = self.dir.join(name);
-        match self.random.next_u32() % 8 {
+        match self.random.below(8) {
             0 => self.change(name, Content::Nothing, || fs::remove_file(path)),
             1 => {
-                let size = self.random.next_u32() % 20_000;
+                let size = self.random.index(20_000);
                 if self.in_pieces && old.is_empty() {
                     return self.rewrite(name);
                 }
                 let mut new = old;
-                new.resize(usize::try_from(size).unwrap_or_default(), 0);
-                self.change(name, Content::File(new), || {
-                    files::truncate(&path, i64::from(size))
-                })
+                new.resize(size, 0);
+                let size = i64::try_from(size).unwrap_or_default();
+                self.change(name, Content::File(new), || files::truncate(&path, size))
             }
             2 | 3 => {
                 let added = self.content();
@@ -315,20 +313,19 @@ impl Writer {
     }
 
     fn name(&mut self) -> String {
-        format!("{}.cfg", self.random.next_u32() % NAMES)
+        format!("{}.cfg", self.random.below(NAMES))
     }
 
-    fn one_in(&mut self, count: u32) -> bool {
-        self.random.next_u32().is_multiple_of(count)
+    fn one_in(&mut self, count: u64) -> bool {
+        self.random.below(count) == 0
     }
 
     fn content(&mut self) -> Vec<u8> {
         self.serial += 1;
         let factor = if self.one_in(16) { 16 } else { 1 };
-        let size = 1 + self.random.next_u32() % (USUAL_SIZE * factor);
+        let size = 1 + self.random.index(USUAL_SIZE * factor);
         let line = format!("{} {}\n", self.dir.display(), self.serial);
-        let count = usize::try_from(size).unwrap_or_default();
-        line.bytes().cycle().take(count).collect()
+        line.bytes().cycle().take(size).collect()
     }
 }
 
