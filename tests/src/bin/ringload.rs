@@ -6,10 +6,10 @@ use anyhow::{Context, Result};
 use clap::Parser;
 
 use tests::lab::agent::run_if_asked;
-use tests::lab::corosync::{Settings, Transport};
+use tests::lab::corosync::{Messaging, Settings, Transport};
 use tests::lab::{Requirement, require};
 use tests::ring::load::{Plan, run};
-use tests::ring::{CLIENT_OPTION, Kind, Ring, run_client};
+use tests::ring::{CLIENT_OPTION, Ring, run_client};
 
 /// Send messages in a mixed ring of Corosync and corosync-lite while nodes are killed and
 /// restarted, and check that all members receive the same events. Requires root.
@@ -57,11 +57,11 @@ fn load(arguments: &Arguments) -> Result<()> {
     let mut kinds = Vec::new();
     while corosync + lite > 0 {
         if lite > 0 {
-            kinds.push(Kind::Lite);
+            kinds.push(Messaging::Lite);
             lite -= 1;
         }
         if corosync > 0 {
-            kinds.push(Kind::Corosync);
+            kinds.push(Messaging::Corosync);
             corosync -= 1;
         }
     }

@@ -24,6 +24,28 @@ const STOP_DEADLINE: Duration = Duration::from_secs(20);
 /// Debian's daemon.
 const INSTALLED: &str = "corosync";
 
+/// An implementation of the messaging daemon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Messaging {
+    /// The installed Corosync.
+    Corosync,
+    /// corosync-lite.
+    Lite,
+}
+
+impl Messaging {
+    /// Path of the program.
+    ///
+    /// # Errors
+    /// If it has not been built.
+    pub fn binary(self) -> Result<PathBuf> {
+        match self {
+            Self::Corosync => Ok(PathBuf::from(INSTALLED)),
+            Self::Lite => built("corosync-lite", "COROSYNC_LITE_BIN"),
+        }
+    }
+}
+
 /// Transport of the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
@@ -297,7 +319,7 @@ pub fn program_of(wanted: &str, node: usize) -> Result<PathBuf> {
     let names: Vec<&str> = wanted.split(':').filter(|name| !name.is_empty()).collect();
     let turn = node.saturating_sub(1) % names.len().max(1);
     match names.get(turn).copied().unwrap_or(INSTALLED) {
-        "corosync-lite" => built("corosync-lite", "COROSYNC_LITE_BIN"),
+        "corosync-lite" => Messaging::Lite.binary(),
         INSTALLED => {
             require(&[Requirement::Corosync])?;
             Ok(PathBuf::from(INSTALLED))

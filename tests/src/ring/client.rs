@@ -12,7 +12,7 @@ use anyhow::Result;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use super::protocol::{Event, Order, Print};
+use super::protocol::{Event, Fingerprint, Order};
 use crate::ring::member::{self, Member, Sending};
 use crate::wait::now;
 
@@ -234,7 +234,7 @@ impl Client {
             {
                 load.next = now() + load.pause;
             }
-            self.tell(&Event::Sent(Print::of(&message)))?;
+            self.tell(&Event::Sent(Fingerprint::of(&message)))?;
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 //! All lines of level warning and above count, and some lines of lower levels, except for those
 //! with known other causes. So unexpected complaints count as well.
 
-use super::Kind;
+use crate::lab::corosync::Messaging;
 
 const TROUBLE: [&str; 5] = ["warning", "error", "crit", "alert", "emerg"];
 
@@ -109,7 +109,7 @@ const BEFORE_UNREADABLE: [&str; 2] = ["Digest does not match", "Unable to decryp
 /// happens during a change of keys on a busy machine, because Corosync's threads get the new key
 /// one after another.
 #[must_use]
-pub fn complaints(kind: Kind, log: &str, corosyncs: &[String]) -> Vec<String> {
+pub fn complaints(kind: Messaging, log: &str, corosyncs: &[String]) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for line in log.lines().filter(|line| is_complaint(line)) {
         let sender = line.split_once(UNREADABLE).map(|(_, sender)| sender);
@@ -117,7 +117,7 @@ pub fn complaints(kind: Kind, log: &str, corosyncs: &[String]) -> Vec<String> {
             let rest = sender.and_then(|sender| sender.strip_prefix(address.as_str()));
             rest.is_some_and(|rest| rest.starts_with(':'))
         };
-        if kind == Kind::Corosync && corosyncs.iter().any(is_of) {
+        if kind == Messaging::Corosync && corosyncs.iter().any(is_of) {
             let leads = |last: &mut String| BEFORE_UNREADABLE.iter().any(|it| last.contains(it));
             while found.pop_if(leads).is_some() {}
         } else {
@@ -162,14 +162,20 @@ mod tests {
             Nov 22 03:05:20.863 debug   [KNET  ] rx: Packet rejected from 10.0.0.1:5405\n\
             Nov 22 03:05:20.863 warning [TOTEM ] something new\n\
             corosync: totemsrp.c:1: f: Assertion `x' failed.\n";
-        let found = complaints(Kind::Corosync, log, &[]);
+        let found = complaints(Messaging::Corosync, log, &[]);
         assert_eq!(found.len(), 3, "{found:?}");
         let flood = "notice  [TOTEM ] Retransmit List: 1\n".repeat(201);
-        assert_eq!(complaints(Kind::Lite, &flood, &[]).len(), 1);
+        assert_eq!(complaints(Messaging::Lite, &flood, &[]).len(), 1);
         let late = "debug   [KNET  ] rx: Incoming pong packet from host: 3 link: 0 has higher latency \
             than pong_timeout. Discarding\n";
-        assert_eq!(complaints(Kind::Corosync, late, &[]), Vec::<String>::new());
-        assert_eq!(complaints(Kind::Corosync, &late.repeat(13), &[]).len(), 1);
+        assert_eq!(
+            complaints(Messaging::Corosync, late, &[]),
+            Vec::<String>::new()
+        );
+        assert_eq!(
+            complaints(Messaging::Corosync, &late.repeat(13), &[]).len(),
+            1
+        );
     }
     #[test]
     fn complaints_exclude_known_corosync_messages() {
@@ -178,10 +184,10 @@ mod tests {
             error   [KNET  ] rx: Unable to decrypt packet from 10.77.0.2:5405 (size 496)!\n";
         let both = log.to_owned() + &log.replace("0.2:", "0.20:");
         let second = ["10.77.0.2".to_owned()];
-        assert_eq!(complaints(Kind::Corosync, &both, &[]).len(), 6);
-        let left = complaints(Kind::Corosync, &both, &second);
+        assert_eq!(complaints(Messaging::Corosync, &both, &[]).len(), 6);
+        let left = complaints(Messaging::Corosync, &both, &second);
         assert_eq!(left.len(), 3, "{left:?}");
         assert!(left[2].contains("10.77.0.20"));
-        assert_eq!(complaints(Kind::Lite, log, &second).len(), 3);
+        assert_eq!(complaints(Messaging::Lite, log, &second).len(), 3);
     }
 }

@@ -3,7 +3,7 @@
 use corosync_lite::client::cpg;
 use corosync_lite::service::cpg::{Address, Reason};
 
-use super::protocol::{Event, Print, Process};
+use super::protocol::{Event, Fingerprint, Process};
 use crate::ring::member::Told;
 
 impl Told for Event {
@@ -15,7 +15,7 @@ impl From<cpg::Event> for Event {
         match event {
             cpg::Event::Deliver { nodeid, data, .. } => Self::Message {
                 from: nodeid,
-                print: Print::of(&data),
+                print: Fingerprint::of(&data),
             },
             cpg::Event::Confchg {
                 members,

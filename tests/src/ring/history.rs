@@ -20,8 +20,8 @@ use std::ops::Range;
 
 use anyhow::{Result, bail, ensure};
 
-use super::Kind;
-use super::protocol::{Event, Print};
+use super::protocol::{Event, Fingerprint};
+use crate::lab::corosync::Messaging;
 
 /// Events received by one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,11 +29,11 @@ pub struct Session {
     /// Its node.
     pub node: u32,
     /// The daemon of that node.
-    pub kind: Kind,
+    pub kind: Messaging,
     /// Memberships and messages.
     pub steps: Vec<Step>,
     /// Messages it sent.
-    pub sent: Vec<Print>,
+    pub sent: Vec<Fingerprint>,
     /// Whether the connection has ended.
     pub ended: bool,
 }
@@ -44,12 +44,12 @@ pub enum Step {
     /// The members of the group.
     View(Vec<u32>),
     /// A message from a node.
-    Message(u32, Print),
+    Message(u32, Fingerprint),
 }
 
 /// Sender and content, if the event is a message.
 #[must_use]
-pub fn message(event: &Event) -> Option<(u32, Print)> {
+pub fn message(event: &Event) -> Option<(u32, Fingerprint)> {
     match event {
         Event::Message { from, print } => Some((*from, *print)),
         _ => None,
@@ -58,7 +58,7 @@ pub fn message(event: &Event) -> Option<(u32, Print)> {
 
 /// Splits the events of a node's client into sessions.
 #[must_use]
-pub fn sessions(node: u32, kind: Kind, events: &[Event]) -> Vec<Session> {
+pub fn sessions(node: u32, kind: Messaging, events: &[Event]) -> Vec<Session> {
     let mut all: Vec<Session> = Vec::new();
     for event in events {
         if *event == Event::Joined {
@@ -115,9 +115,9 @@ pub fn check(sessions: &[Session]) -> Result<()> {
 
 /// Information about the senders.
 struct Senders {
-    kinds: BTreeMap<u32, Kind>,
+    kinds: BTreeMap<u32, Messaging>,
     /// Position of each message among all messages of its sender, across its connections.
-    places: BTreeMap<(u32, Print), usize>,
+    places: BTreeMap<(u32, Fingerprint), usize>,
 }
 
 impl Senders {
@@ -197,7 +197,7 @@ fn check_own(session: &Session) -> Result<()> {
 /// A period in which another node was a member as well.
 struct Segment<'a> {
     node: u32,
-    kind: Kind,
+    kind: Messaging,
     /// The members before the period.
     before: Option<&'a [u32]>,
     /// The members at its start.
@@ -298,7 +298,7 @@ struct Told<'a> {
 
 impl Told<'_> {
     /// Whether the membership changes before the same message are compatible.
-    fn fits(&self, kind: Kind, other: &Self, other_kind: Kind) -> bool {
+    fn fits(&self, kind: Messaging, other: &Self, other_kind: Messaging) -> bool {
         let knows_more = |lite: &Self, corosync: &Self| {
             let both = lite.stayed.as_ref().zip(corosync.stayed.as_ref());
             both.is_none_or(|(lite, corosync)| lite.is_subset(corosync))
@@ -306,10 +306,10 @@ impl Told<'_> {
         let ends = self.members.zip(other.members);
         ends.is_none_or(|(a, b)| a == b)
             && match (kind, other_kind) {
-                (Kind::Lite, Kind::Lite) => self.changes == other.changes,
-                (Kind::Lite, Kind::Corosync) => knows_more(self, other),
-                (Kind::Corosync, Kind::Lite) => knows_more(other, self),
-                (Kind::Corosync, Kind::Corosync) => true,
+                (Messaging::Lite, Messaging::Lite) => self.changes == other.changes,
+                (Messaging::Lite, Messaging::Corosync) => knows_more(self, other),
+                (Messaging::Corosync, Messaging::Lite) => knows_more(other, self),
+                (Messaging::Corosync, Messaging::Corosync) => true,
             }
     }
 }
@@ -353,7 +353,7 @@ fn compare(senders: &Senders, (node_a, a): Side<'_>, (node_b, b): Side<'_>) -> R
     let (all_a, all_b) = (a.by_messages(), b.by_messages());
     let (mut rest_a, mut rest_b) = (&all_a[..], &all_b[..]);
     // One of the two may have seen the other leave and return, while the other one saw no change.
-    if (a.kind, b.kind) != (Kind::Lite, Kind::Lite) {
+    if (a.kind, b.kind) != (Messaging::Lite, Messaging::Lite) {
         rest_b = behind(rest_b, a).unwrap_or(rest_b);
         rest_a = behind(rest_a, b).unwrap_or(rest_a);
     }
@@ -363,7 +363,7 @@ fn compare(senders: &Senders, (node_a, a): Side<'_>, (node_b, b): Side<'_>) -> R
     let mut heard = BTreeSet::new();
     let is_cut = |heard: &BTreeSet<u32>, told: &Told<'_>, old: &Segment<'_>, new: &Segment<'_>| {
         !new.messages.contains(told.step)
-            && senders.kinds.get(&told.sender) == Some(&Kind::Corosync)
+            && senders.kinds.get(&told.sender) == Some(&Messaging::Corosync)
             && !heard.contains(&told.sender)
             && old.knew(told.sender)
             && !new.knew(told.sender)
@@ -410,14 +410,14 @@ mod tests {
     }
 
     fn said(from: u32, hash: u64) -> Step {
-        Step::Message(from, Print { len: 16, hash })
+        Step::Message(from, Fingerprint { len: 16, hash })
     }
 
     fn session(node: u32, ended: bool, steps: &[Step]) -> Session {
-        of_kind(Kind::Lite, node, ended, steps)
+        of_kind(Messaging::Lite, node, ended, steps)
     }
 
-    fn of_kind(kind: Kind, node: u32, ended: bool, steps: &[Step]) -> Session {
+    fn of_kind(kind: Messaging, node: u32, ended: bool, steps: &[Step]) -> Session {
         let own = steps.iter().filter_map(|step| match step {
             Step::Message(from, print) if *from == node => Some(*print),
             _ => None,
@@ -462,7 +462,7 @@ mod tests {
         let missing = session(2, true, &[view(&[1, 2]), said(2, 2), said(1, 3)]);
         check(&[one, missing]).unwrap_err();
         let mut unsent = session(1, false, &[view(&[1])]);
-        unsent.sent.push(Print { len: 1, hash: 1 });
+        unsent.sent.push(Fingerprint { len: 1, hash: 1 });
         check(&[unsent]).unwrap_err();
     }
 
@@ -486,14 +486,14 @@ mod tests {
             second.clone(),
         ];
         let nothing = [all.clone(), first.clone(), second.clone()];
-        let lite = |steps: &[Step]| of_kind(Kind::Lite, 1, false, steps);
-        let corosync = |steps: &[Step]| of_kind(Kind::Corosync, 2, false, steps);
+        let lite = |steps: &[Step]| of_kind(Messaging::Lite, 1, false, steps);
+        let corosync = |steps: &[Step]| of_kind(Messaging::Corosync, 2, false, steps);
         check(&[lite(&more), corosync(&less)]).unwrap();
         check(&[lite(&less), corosync(&nothing)]).unwrap();
         // Not the other way round, and not between two nodes of the same kind.
         check(&[lite(&less), corosync(&more)]).unwrap_err();
         check(&[lite(&nothing), corosync(&less)]).unwrap_err();
-        let other = of_kind(Kind::Lite, 2, false, &less);
+        let other = of_kind(Messaging::Lite, 2, false, &less);
         check(&[lite(&more), other]).unwrap_err();
         // If there is a message in between, no membership is omitted.
         let apart = [all.clone(), first.clone(), all_but_3, second.clone(), all];
@@ -509,10 +509,10 @@ mod tests {
             steps
         };
         let seen = [view(&[1, 3]), view(&[1, 2, 3])];
-        let one = |last| of_kind(Kind::Lite, 1, false, &steps(&seen, last));
-        let two = of_kind(Kind::Corosync, 2, false, &steps(&[], said(2, 3)));
+        let one = |last| of_kind(Messaging::Lite, 1, false, &steps(&seen, last));
+        let two = of_kind(Messaging::Corosync, 2, false, &steps(&[], said(2, 3)));
         check(&[one(said(2, 3)), two]).unwrap();
-        let other = of_kind(Kind::Corosync, 2, false, &steps(&[], said(3, 5)));
+        let other = of_kind(Messaging::Corosync, 2, false, &steps(&[], said(3, 5)));
         check(&[one(said(3, 4)), other]).unwrap_err();
     }
 
@@ -529,14 +529,14 @@ mod tests {
         let (cut, lost, first, next) = (said(4, 1), said(4, 2), said(1, 3), said(4, 4));
         let all = [cut.clone(), lost.clone(), first.clone(), next.clone()];
         let rest = [first.clone(), next.clone()];
-        check(&[new(&rest), old(&all), sender(Kind::Corosync)]).unwrap();
-        check(&[new(&rest), old(&all), sender(Kind::Lite)]).unwrap_err();
+        check(&[new(&rest), old(&all), sender(Messaging::Corosync)]).unwrap();
+        check(&[new(&rest), old(&all), sender(Messaging::Lite)]).unwrap_err();
         // Not after a message that was received, not if the other node is new as well, and not for
         // an old member.
         let gap = [cut.clone(), first.clone(), next.clone()];
-        check(&[new(&gap), old(&all), sender(Kind::Corosync)]).unwrap_err();
-        check(&[new(&all), old(&rest), sender(Kind::Corosync)]).unwrap_err();
+        check(&[new(&gap), old(&all), sender(Messaging::Corosync)]).unwrap_err();
+        check(&[new(&all), old(&rest), sender(Messaging::Corosync)]).unwrap_err();
         let as_new = session(2, false, &told(&[2], &all));
-        check(&[new(&rest), as_new, sender(Kind::Corosync)]).unwrap_err();
+        check(&[new(&rest), as_new, sender(Messaging::Corosync)]).unwrap_err();
     }
 }

@@ -8,7 +8,8 @@ use anyhow::{Result, ensure};
 
 use super::history::{self, Session, Step};
 use super::protocol::{Event, Order};
-use super::{DEADLINE, Kind, Ring};
+use super::{DEADLINE, Ring};
+use crate::lab::corosync::Messaging;
 use crate::sim::rng::Rng;
 use crate::wait::{eventually, now};
 
@@ -29,9 +30,9 @@ pub struct Plan {
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     /// Number of killed nodes by kind.
-    pub killed: BTreeMap<Kind, usize>,
+    pub killed: BTreeMap<Messaging, usize>,
     /// Number of cleanly stopped nodes by kind.
-    pub left: BTreeMap<Kind, usize>,
+    pub left: BTreeMap<Messaging, usize>,
     /// Number of messages sent.
     pub sent: usize,
     /// Number of messages delivered, over all members.

@@ -14,7 +14,7 @@ pub(crate) mod member;
 pub mod protocol;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
@@ -23,10 +23,9 @@ use anyhow::{Context, Result, bail, ensure};
 pub use complaints::{complaints, is_complaint};
 use history::Session;
 pub use link::Link;
-use protocol::{Event, Order, Print};
+use protocol::{Event, Fingerprint, Order};
 
-use crate::lab::corosync::{Corosync, Settings};
-use crate::lab::daemon::built;
+use crate::lab::corosync::{Corosync, Messaging, Settings};
 use crate::lab::quorum::QuorumView;
 use crate::lab::{Host, LINKS, Lab, address};
 use crate::wait::eventually_ok;
@@ -38,34 +37,12 @@ pub const CLIENT_OPTION: &str = "--client";
 /// Time limit for a change of the ring, even on a busy machine.
 pub const DEADLINE: Duration = Duration::from_secs(40);
 
-/// The daemon of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    /// The installed Corosync.
-    Corosync,
-    /// The one under test.
-    Lite,
-}
-
-impl Kind {
-    /// Path of the program.
-    ///
-    /// # Errors
-    /// If it has not been built.
-    pub fn binary(self) -> Result<PathBuf> {
-        match self {
-            Self::Corosync => Ok(PathBuf::from("corosync")),
-            Self::Lite => built("corosync-lite", "COROSYNC_LITE_BIN"),
-        }
-    }
-}
-
 /// Hosts with daemons and clients. Fields are dropped in order: programs stop before their hosts.
 #[derive(Debug)]
 pub struct Ring {
     links: BTreeMap<usize, Link>,
     daemons: BTreeMap<usize, Corosync>,
-    kinds: BTreeMap<usize, Kind>,
+    kinds: BTreeMap<usize, Messaging>,
     /// The configuration of all nodes.
     pub settings: Settings,
     /// The hosts and their networks.
@@ -79,7 +56,7 @@ impl Ring {
     ///
     /// # Errors
     /// If a requirement is missing, or a client does not start.
-    pub fn new(kinds: &[Kind], settings: Settings, program: &Path) -> Result<Self> {
+    pub fn new(kinds: &[Messaging], settings: Settings, program: &Path) -> Result<Self> {
         let lab = Lab::new(kinds.len())?;
         let socket = lab.dir().join("clients");
         let connections = link::listen(&socket)?;
@@ -108,7 +85,7 @@ impl Ring {
     ///
     /// # Errors
     /// If the ring or the group does not form.
-    pub fn start(kinds: &[Kind], settings: Settings, program: &Path) -> Result<Self> {
+    pub fn start(kinds: &[Messaging], settings: Settings, program: &Path) -> Result<Self> {
         let mut ring = Self::new(kinds, settings, program)?;
         let all = ring.nodes();
         for id in &all {
@@ -133,7 +110,7 @@ impl Ring {
 
     /// Nodes of one kind.
     #[must_use]
-    pub fn of_kind(&self, kind: Kind) -> Vec<usize> {
+    pub fn of_kind(&self, kind: Messaging) -> Vec<usize> {
         let of_kind = self.kinds.iter().filter(|(_, it)| **it == kind);
         of_kind.map(|(id, _)| *id).collect()
     }
@@ -150,7 +127,7 @@ impl Ring {
     /// # Panics
     /// If there is no such node.
     #[must_use]
-    pub fn kind(&self, id: usize) -> Kind {
+    pub fn kind(&self, id: usize) -> Messaging {
         self.kinds[&id]
     }
 
@@ -286,8 +263,8 @@ impl Ring {
             let sizes = sizes.to_vec();
             self.order(*id, &Order::Send { sizes })?;
         }
-        let mut sent: BTreeMap<u32, Vec<Print>> = BTreeMap::new();
-        let mut delivered: BTreeMap<usize, Vec<(u32, Print)>> = BTreeMap::new();
+        let mut sent: BTreeMap<u32, Vec<Fingerprint>> = BTreeMap::new();
+        let mut delivered: BTreeMap<usize, Vec<(u32, Fingerprint)>> = BTreeMap::new();
         let total = ids.len() * sizes.len();
         let complete = eventually_ok(DEADLINE, &format!("{total} messages on {ids:?}"), || {
             sent.clear();
@@ -341,7 +318,7 @@ impl Ring {
         for daemon in self.daemons.values() {
             daemon.program().check_running()?;
         }
-        let corosyncs = self.of_kind(Kind::Corosync).into_iter();
+        let corosyncs = self.of_kind(Messaging::Corosync).into_iter();
         let corosyncs: Vec<_> = corosyncs
             .flat_map(|id| (0..LINKS).map(move |link| address(id, link)))
             .collect();

@@ -27,14 +27,14 @@ pub enum Order {
 
 /// Identifies a message by its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Print {
+pub struct Fingerprint {
     /// Length in bytes.
     pub len: usize,
     /// Hash of the bytes.
     pub hash: u64,
 }
 
-impl Print {
+impl Fingerprint {
     /// Fingerprint of a message.
     #[must_use]
     pub fn of(message: &[u8]) -> Self {
@@ -81,10 +81,10 @@ pub enum Event {
         /// Node of the sender.
         from: u32,
         /// Fingerprint of the message.
-        print: Print,
+        print: Fingerprint,
     },
     /// The daemon has accepted a message.
-    Sent(Print),
+    Sent(Fingerprint),
     /// The client or its connection to the daemon has failed.
     Failed {
         /// The error.

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::ensure;
 use serde_json::{Value, json};
 use tests::lab::cluster::SYNC_DEADLINE;
-use tests::lab::services::Messaging::Lite;
+use tests::lab::corosync::Messaging::Lite;
 use tests::lab::services::PveLab;
 use tests::wait::eventually_ok;
 

@@ -3,8 +3,8 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
+use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::quorum::QuorumView;
-use tests::lab::services::Messaging::{Corosync, Lite};
 
 use crate::support::fresh;
 

@@ -4,8 +4,8 @@ use std::fs;
 use std::thread;
 
 use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::quorum::QuorumView;
-use tests::lab::services::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
 use tests::wait::eventually;
 

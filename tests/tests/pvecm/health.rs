@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 use tests::lab::Disk;
 use tests::lab::cluster::SYNC_DEADLINE;
-use tests::lab::services::Messaging::{Corosync, Lite};
+use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
 use tests::wait::eventually_ok;
 

@@ -6,8 +6,8 @@ use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::quorum::QuorumView;
-use tests::lab::services::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
 
 use crate::joining::{

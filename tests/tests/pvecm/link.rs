@@ -3,7 +3,7 @@
 use std::fs;
 
 use tests::lab::cluster::SYNC_DEADLINE;
-use tests::lab::services::Messaging::{Corosync, Lite};
+use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
 use tests::wait::eventually;
 

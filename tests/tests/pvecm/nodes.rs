@@ -3,8 +3,8 @@
 use std::fs;
 
 use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::quorum::QuorumView;
-use tests::lab::services::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
 use tests::wait::eventually;
 

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use tests::lab::services::{Messaging, PveLab};
+use tests::lab::corosync::Messaging;
+use tests::lab::services::PveLab;
 
 use crate::joining::{PASSWORD, serve};
 use crate::support::{fresh, step};

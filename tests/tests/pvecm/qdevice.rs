@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
+use tests::lab::corosync::Messaging::{self, Corosync, Lite};
 use tests::lab::quorum::QuorumView;
-use tests::lab::services::Messaging::{self, Corosync, Lite};
 use tests::lab::services::PveLab;
 use tests::lab::{Requirement, available};
 use tests::wait::eventually_ok;

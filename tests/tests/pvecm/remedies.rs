@@ -7,7 +7,7 @@ use std::fs;
 use anyhow::ensure;
 use serde_json::Value;
 use tests::lab::cluster::SYNC_DEADLINE;
-use tests::lab::services::Messaging::{Corosync, Lite};
+use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
 use tests::wait::{eventually, eventually_ok};
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tests::lab::services::Messaging::Lite;
+use tests::lab::corosync::Messaging::Lite;
 
 use crate::joining::{serve, with_password};
 use crate::support::{cluster, fresh, link_args};

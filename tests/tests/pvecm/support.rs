@@ -4,7 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use tests::lab::cluster::SYNC_DEADLINE;
-use tests::lab::services::{Messaging, PveLab};
+use tests::lab::corosync::Messaging;
+use tests::lab::services::PveLab;
 use tests::lab::{Requirement, available};
 use tests::wait::{eventually_ok, now};
 use tests::writers::Writers;

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::ensure;
 use tests::lab::cluster::SYNC_DEADLINE;
-use tests::lab::services::Messaging::Lite;
+use tests::lab::corosync::Messaging::Lite;
 use tests::lab::services::{LOGS, PveLab};
 use tests::wait::eventually_ok;
 

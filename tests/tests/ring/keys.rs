@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use tests::lab::corosync::Messaging;
+use tests::ring::Ring;
 use tests::ring::load::{await_messages, begin, end};
-use tests::ring::{Kind, Ring};
 use tests::wait::eventually;
 
 use crate::reload::{reload, ring_id};
@@ -26,7 +27,7 @@ fn await_changes(ring: &Ring, count: usize) {
 }
 
 /// Each node in turn announces a new key or hash while all of them send.
-fn change_keys(kinds: &[Kind]) {
+fn change_keys(kinds: &[Messaging]) {
     let mut ring = start(kinds, lasting(kinds.len()));
     let before = ring_id(&ring, 1);
     begin(&mut ring, 20_000, Duration::from_millis(2)).unwrap();

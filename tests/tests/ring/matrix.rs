@@ -1,8 +1,9 @@
 //! Every transport with every mix of daemons: messages, crashes, partitions, clean shutdowns.
 
+use tests::lab::corosync::Messaging;
 use tests::lab::corosync::Settings;
+use tests::ring::Ring;
 use tests::ring::protocol::Event;
-use tests::ring::{Kind, Ring};
 
 use crate::support::{C, L, can_run, clear, encrypted, multicast, start, udpu};
 use crate::tools::print_the_same_of_links;
@@ -15,7 +16,7 @@ const NODE_DOWN: u8 = 3;
 /// Reason for leaving a group: the process or its connection to the daemon is gone.
 const PROC_DOWN: u8 = 5;
 
-fn everything(kinds: &[Kind], settings: Settings) {
+fn everything(kinds: &[Messaging], settings: Settings) {
     if !can_run() {
         return;
     }

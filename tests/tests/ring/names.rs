@@ -1,6 +1,7 @@
 //! Nodes that are configured by name, and name servers that start after them.
 
-use tests::ring::{Kind, Ring};
+use tests::lab::corosync::Messaging;
+use tests::ring::Ring;
 use tests::wait::eventually;
 
 use crate::support::{DEADLINE, L, can_run, client, encrypted};
@@ -30,7 +31,7 @@ fn nodes_start_while_name_server_is_down() {
     }
     ring.await_ring(&[1, 2]).unwrap();
     ring.await_ring(&[3]).unwrap();
-    let program = Kind::Lite.binary().unwrap();
+    let program = Messaging::Lite.binary().unwrap();
     let status = format!("{} status", program.display());
     for id in [1, 3] {
         let output = ring.host(id).sh(&status).unwrap();

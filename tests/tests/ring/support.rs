@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tests::lab::corosync::{Settings, Transport};
+use tests::lab::corosync::{Messaging, Settings, Transport};
 use tests::lab::{Requirement, available};
-use tests::ring::{Kind, Ring};
+use tests::ring::Ring;
 
-pub use Kind::{Corosync as C, Lite as L};
+pub use Messaging::{Corosync as C, Lite as L};
 pub use tests::ring::DEADLINE;
 
 /// Returns whether this machine can run rings.
@@ -64,11 +64,11 @@ pub fn multicast(count: usize) -> Settings {
 }
 
 /// Starts a ring over encrypted knet and waits until it has formed.
-pub fn ring(kinds: &[Kind]) -> Ring {
+pub fn ring(kinds: &[Messaging]) -> Ring {
     start(kinds, encrypted(kinds.len()))
 }
 
 /// Starts a ring and waits until it has formed.
-pub fn start(kinds: &[Kind], settings: Settings) -> Ring {
+pub fn start(kinds: &[Messaging], settings: Settings) -> Ring {
     Ring::start(kinds, settings, client()).unwrap()
 }

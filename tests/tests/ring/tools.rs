@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use tests::lab::corosync::Messaging;
 use tests::lab::quorum::QuorumView;
-use tests::ring::{Kind, Ring};
+use tests::ring::Ring;
 use tests::wait::eventually;
 
 use crate::support::{C, DEADLINE, L, can_run, ring};
 
 /// Returns the output of a tool on one node of each kind.
 fn on_both(ring: &Ring, command: &str) -> [String; 2] {
-    [Kind::Corosync, Kind::Lite].map(|kind| {
+    [Messaging::Corosync, Messaging::Lite].map(|kind| {
         let id = ring.of_kind(kind)[0];
         ring.host(id).sh_ok(command).unwrap()
     })

@@ -11,6 +11,7 @@ use super::manager::LOGS;
 use super::unit::UNITS;
 use crate::lab::cluster::{SYNC_DEADLINE, await_writable, online};
 use crate::lab::compare;
+use crate::lab::corosync::Messaging;
 use crate::lab::daemon::{MOUNT_POINT, binary, built};
 use crate::lab::{Host, Lab};
 use crate::wait::eventually_ok;
@@ -44,15 +45,6 @@ const SERVE: &str = include_str!(concat!(
 ));
 /// Alternative unit names.
 const ALIASES: [(&str, &str); 2] = [("pveproxy", "pvecm-serve"), ("pvedaemon", "pvecm-serve")];
-
-/// The Corosync implementation on a host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Messaging {
-    /// Debian's Corosync.
-    Corosync,
-    /// corosync-lite.
-    Lite,
-}
 
 /// Hosts with services.
 #[derive(Debug)]
@@ -200,10 +192,7 @@ impl PveLab {
                 ("systemctl", built("lab-systemctl", "LAB_SYSTEMCTL_BIN")?),
                 ("pvecm", built("pvecm", "PVECM_BIN")?),
                 ("pmxcfs", binary()?),
-                (
-                    "corosync-lite",
-                    built("corosync-lite", "COROSYNC_LITE_BIN")?,
-                ),
+                ("corosync-lite", Messaging::Lite.binary()?),
             ];
             for (name, program) in own {
                 symlink(fs::canonicalize(program)?, programs.join(name))?;

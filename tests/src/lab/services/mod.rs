@@ -15,5 +15,5 @@ mod lab;
 mod manager;
 mod unit;
 
-pub use lab::{Messaging, PveLab};
+pub use lab::PveLab;
 pub use manager::{LOGS, systemctl};
