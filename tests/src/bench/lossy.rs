@@ -7,13 +7,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::report::{Report, Sheet};
-use super::ring::agent::nanos;
-use super::ring::protocol::{Event, Order};
-use super::ring::ring::Ring;
 use super::slow::SlowRing;
 use super::{Side, millis};
-use crate::lab::corosync::FORM_DEADLINE;
 use crate::lab::tunnel::Tunnel;
+use crate::ring::Ring;
+use crate::ring::protocol::{Event, Order};
 use crate::wait::machine_clock;
 
 const NODES: usize = 3;
@@ -41,10 +39,10 @@ impl TunnelRing {
     /// # Errors
     /// If the tunnel cannot be created, or the ring does not form.
     pub fn start(side: &Side, client: &Path, loss: u16) -> Result<Self> {
-        let mut ring = Ring::new(side, NODES, TOKEN, client)?;
-        let tunnel = Tunnel::open(ring.lab())?;
-        ring.form(FORM_DEADLINE)?;
-        ring.set_steady(true);
+        let mut ring = Ring::for_measurements(&side.binary, NODES, TOKEN, client)?;
+        let tunnel = Tunnel::open(&ring.lab)?;
+        ring.form()?;
+        ring.is_steady = true;
         tunnel.set_loss(loss.into());
         Ok(Self {
             ring,
@@ -59,23 +57,25 @@ impl TunnelRing {
     /// If they do not arrive, or the ring breaks.
     pub fn transfer(&mut self) -> Result<Duration> {
         self.run += 1;
-        let (run, nodes, start) = (self.run, self.ring.nodes(), nanos(machine_clock()));
+        let (run, nodes, start) = (self.run, self.ring.nodes(), machine_clock());
         let total = MESSAGES;
-        self.ring.order(&nodes, &Order::Expect { run, total })?;
+        self.ring
+            .clients
+            .order(&nodes, &Order::Expect { run, total })?;
         let send = Order::Ping {
             run,
             count: total,
             size: SIZE,
-            pause_ms: 0,
+            pause: Duration::ZERO,
         };
-        self.ring.order(&nodes[..1], &send)?;
+        self.ring.clients.order(&nodes[..1], &send)?;
         let done = |event| match event {
             Event::Complete { run: told, at, .. } if told == run => Some(at),
             _ => None,
         };
         let times = self.ring.collect(&nodes, TRANSFER_DEADLINE, "2 MB", done)?;
-        let last = times.into_values().max().unwrap_or(start);
-        Ok(Duration::from_nanos(last.saturating_sub(start)))
+        let last = times.into_values().max().unwrap_or(0);
+        Ok(Duration::from_nanos(last).saturating_sub(start))
     }
 }
 

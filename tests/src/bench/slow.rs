@@ -13,12 +13,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::report::{Report, Sheet};
-use super::ring::agent::nanos;
-use super::ring::protocol::{Event, Order};
-use super::ring::ring::Ring;
-use super::{Side, percentile};
-use crate::lab::corosync::FORM_DEADLINE;
-use crate::lab::{Limit, Limited};
+use super::{Side, percentile, stream};
+use crate::lab::{Limit, Limited, Program};
+use crate::ring::Ring;
+use crate::ring::protocol::{Event, Order};
 use crate::wait::machine_clock;
 
 /// Token timeout of the rings.
@@ -115,6 +113,7 @@ pub struct Written {
 /// A ring on three hosts whose network gets limited.
 #[derive(Debug)]
 pub struct SlowRing {
+    streams: Vec<Program>,
     ring: Ring,
     time: Duration,
 }
@@ -126,17 +125,28 @@ impl SlowRing {
     /// # Errors
     /// If the ring does not form, or the network cannot be limited.
     pub fn start(side: &Side, client: &Path, situation: Situation, time: Duration) -> Result<Self> {
-        let mut ring = Ring::new(side, NODES, TOKEN, client)?;
-        ring.form(FORM_DEADLINE)?;
-        ring.limit(HOST, situation.limit)?;
+        let mut slow = Self::form(side, client, TOKEN, time)?;
+        let lab = &slow.ring.lab;
+        lab.limit(HOST, situation.limit)?;
         let (from, to) = match situation.limit.at {
             Limited::Host => (HOST, STREAMER),
             Limited::Switch => (STREAMER, HOST),
         };
-        for _ in 0..situation.streams {
-            ring.start_stream(client, from, to)?;
+        for index in 0..situation.streams {
+            let ends = stream::start(client, index, lab.host(from), lab.host(to))?;
+            slow.streams.extend(ends);
         }
-        Ok(Self { ring, time })
+        Ok(slow)
+    }
+
+    fn form(side: &Side, client: &Path, token: Duration, time: Duration) -> Result<Self> {
+        let mut ring = Ring::for_measurements(&side.binary, NODES, token, client)?;
+        ring.form()?;
+        Ok(Self {
+            streams: Vec::new(),
+            ring,
+            time,
+        })
     }
 
     /// Forms a ring whose first link then loses half of its packets; the second one is clean.
@@ -146,20 +156,16 @@ impl SlowRing {
         token: Duration,
         time: Duration,
     ) -> Result<Self> {
-        let mut ring = Ring::new(side, NODES, token, client)?;
-        ring.form(FORM_DEADLINE)?;
+        let mut slow = Self::form(side, client, token, time)?;
         for from in 1..=NODES {
             for to in (1..=NODES).filter(|to| *to != from) {
-                ring.lab().lose(from, to, Some(0), 50)?;
+                slow.ring.lab.lose(from, to, Some(0), 50)?;
             }
         }
-        Ok(Self { ring, time })
+        Ok(slow)
     }
 
     /// Lets all nodes write.
-    ///
-    /// # Errors
-    /// If a write is not delivered.
     fn write(&mut self, load: &Load) -> Result<Written> {
         let nodes = self.ring.nodes();
         self.begin(&nodes, load)?;
@@ -191,20 +197,20 @@ impl SlowRing {
         let writers: Vec<_> = nodes.iter().copied().filter(|id| *id != VICTIM).collect();
         self.begin(&writers, &SMALL)?;
         self.ring.kill_daemon(VICTIM);
-        let left = self.ring.await_members(&writers, NODES - 1, FORM_DEADLINE);
-        self.ring.start_daemon(VICTIM)?;
+        let left = self.ring.await_members(&writers);
+        self.ring.spawn_daemon(VICTIM)?;
         left?;
-        self.ring.await_members(&nodes, NODES, FORM_DEADLINE)?;
+        self.ring.await_members(&nodes)?;
         self.finish(&writers)
     }
 
     fn begin(&mut self, writers: &[usize], load: &Load) -> Result<()> {
         let order = Order::Write {
             sizes: load.sizes.to_vec(),
-            every_ms: load.every_ms,
-            ends_at: nanos(machine_clock() + self.time),
+            every: Duration::from_millis(load.every_ms),
+            ends_at: machine_clock() + self.time,
         };
-        self.ring.order(writers, &order)
+        self.ring.clients.order(writers, &order)
     }
 
     fn finish(&self, writers: &[usize]) -> Result<Written> {

@@ -6,11 +6,12 @@ use anyhow::{Result, ensure};
 use clap::Parser;
 
 use tests::bench::clusters::grow;
-use tests::bench::ring::{AGENT_OPTION, Plan, run, run_agent};
+use tests::bench::ring::{Plan, run};
 use tests::bench::{Side, failover};
 use tests::lab::agent::run_if_asked;
 use tests::lab::{Requirement, require};
 use tests::print;
+use tests::ring::{CLIENT_OPTION, run_client};
 
 /// Compare two Corosync-compatible daemons on rings of test hosts. Requires root.
 #[derive(Debug, Parser)]
@@ -55,7 +56,7 @@ struct Arguments {
 }
 
 fn main() -> Result<()> {
-    run_if_asked(AGENT_OPTION, run_agent).unwrap_or_else(|| measure(Arguments::parse()))
+    run_if_asked(CLIENT_OPTION, run_client).unwrap_or_else(|| measure(Arguments::parse()))
 }
 
 fn measure(arguments: Arguments) -> Result<()> {

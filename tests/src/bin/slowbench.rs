@@ -6,12 +6,12 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Parser;
 
-use tests::bench::ring::{AGENT_OPTION, run_agent};
 use tests::bench::slow::{Situation, compare};
 use tests::bench::{STREAM_OPTION, Side, lossy, run_stream};
 use tests::lab::agent::run_if_asked;
 use tests::lab::{Limited, Requirement, require};
 use tests::print;
+use tests::ring::{CLIENT_OPTION, run_client};
 
 /// Compare two Corosync-compatible daemons while three hosts write and the network of one of them
 /// is slow or congested. Requires root.
@@ -48,7 +48,7 @@ struct Arguments {
 }
 
 fn main() -> Result<()> {
-    run_if_asked(AGENT_OPTION, run_agent)
+    run_if_asked(CLIENT_OPTION, run_client)
         .or_else(|| run_if_asked(STREAM_OPTION, run_stream))
         .unwrap_or_else(|| measure(Arguments::parse()))
 }

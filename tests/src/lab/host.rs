@@ -144,6 +144,13 @@ impl Host {
         Ok(program)
     }
 
+    /// The output of all programs that were started under this name.
+    #[must_use]
+    pub fn log(&self, name: &str) -> String {
+        let bytes = fs::read(self.dir.join(format!("{name}.log")));
+        String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
+    }
+
     /// Runs `work` on a thread that has the network and the files of the host.
     pub(crate) fn inside<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         self.namespaces()?.inside(work)

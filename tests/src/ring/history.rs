@@ -78,7 +78,7 @@ pub fn sessions(node: u32, kind: Messaging, events: &[Event]) -> Vec<Session> {
             Event::Message { from, print } => session.steps.push(Step::Message(*from, *print)),
             Event::Sent(print) => session.sent.push(*print),
             Event::Ended => session.ended = true,
-            Event::Joined | Event::Hello { .. } | Event::Failed { .. } => {}
+            _ => {}
         }
     }
     all

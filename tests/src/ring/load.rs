@@ -106,11 +106,8 @@ pub fn run(ring: &mut Ring, plan: &Plan, mut say: impl FnMut(&str)) -> Result<Ou
 /// # Errors
 /// If a client is gone.
 pub fn begin(ring: &mut Ring, longest: usize, pause: Duration) -> Result<()> {
-    let pause_us = u64::try_from(pause.as_micros())?;
-    for id in ring.nodes() {
-        ring.order(id, &Order::Load { longest, pause_us })?;
-    }
-    Ok(())
+    let load = Order::Load { longest, pause };
+    ring.clients.order(&ring.nodes(), &load)
 }
 
 /// Ends the load, waits for the last message, and checks that all members received the same events.
@@ -120,12 +117,10 @@ pub fn begin(ring: &mut Ring, longest: usize, pause: Duration) -> Result<()> {
 /// If they did not, or a daemon complains.
 pub fn end(ring: &mut Ring) -> Result<Vec<Session>> {
     let all = ring.nodes();
-    for id in &all {
-        ring.order(*id, &Order::Quiet)?;
-    }
+    ring.clients.order(&all, &Order::Quiet)?;
     drain(ring, &all)?;
     ring.check()?;
-    let sessions = ring.sessions();
+    let sessions = ring.sessions()?;
     history::check(&sessions)?;
     Ok(sessions)
 }
@@ -135,27 +130,25 @@ pub fn end(ring: &mut Ring) -> Result<Vec<Session>> {
 /// # Errors
 /// If that takes longer than [`DEADLINE`].
 pub fn await_messages(ring: &Ring, id: usize, count: usize) -> Result<()> {
-    let from = ring.link(id).len();
+    let mark = ring.clients.mark();
     eventually(DEADLINE, &format!("{count} messages on n{id}"), || {
-        let told = ring.link(id).since(from);
-        told.is_ok_and(|it| it.iter().filter_map(history::message).count() >= count)
+        let events = ring.clients.since(id, mark);
+        events.is_ok_and(|it| it.iter().filter_map(history::message).count() >= count)
     })
 }
 
 /// Sends one last message from each node, which arrives after all others.
 fn drain(ring: &mut Ring, all: &[usize]) -> Result<()> {
-    let marks: Vec<_> = all.iter().map(|id| (*id, ring.link(*id).len())).collect();
+    let mark = ring.clients.mark();
     // A length that the load never uses.
     let len = 15;
-    for id in all {
-        ring.order(*id, &Order::Send { sizes: vec![len] })?;
-    }
-    for (id, mark) in marks {
+    ring.clients.order(all, &Order::Send { sizes: vec![len] })?;
+    for &id in all {
         eventually(DEADLINE, &format!("the last messages on n{id}"), || {
-            let told = ring.link(id).since(mark).unwrap_or_default();
+            let events = ring.clients.since(id, mark).unwrap_or_default();
             let is_last =
                 |event: &&Event| matches!(event, Event::Message { print, .. } if print.len == len);
-            told.iter().filter(is_last).count() == all.len()
+            events.iter().filter(is_last).count() == all.len()
         })?;
     }
     Ok(())

@@ -1,36 +1,34 @@
-//! Rings whose nodes run different daemons: the installed Corosync and corosync-lite.
+//! Rings of test hosts, each with a messaging daemon and a client that this process controls.
 //!
-//! On each host, a client joins a process group and reports everything delivered; [`history`]
-//! checks that all clients received the same. If a daemon of either kind complains about received
-//! data, the test fails: see [`Ring::check`].
+//! In tests, the nodes run the installed Corosync or corosync-lite. Each client reports everything
+//! delivered, and [`history`] checks that all received the same. If a daemon of either kind complains
+//! about received data, the test fails: see [`Ring::check`]. In benchmarks, the clients only count
+//! messages.
 
 mod client;
+mod clients;
 mod complaints;
-mod group;
 pub mod history;
-mod link;
 pub mod load;
-pub(crate) mod member;
+mod measure;
 pub mod protocol;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
-use std::sync::mpsc::Receiver;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-
-pub use complaints::{complaints, is_complaint};
-use history::Session;
-pub use link::Link;
-use protocol::{Event, Fingerprint, Order};
+use anyhow::{Context, Error, Result, anyhow, ensure};
 
 use crate::lab::corosync::{Corosync, Messaging, Settings};
 use crate::lab::quorum::QuorumView;
 use crate::lab::{Host, LINKS, Lab, address};
 use crate::wait::eventually_ok;
-
 pub use client::run as run_client;
+pub use clients::Clients;
+pub use complaints::{complaints, is_complaint};
+use history::Session;
+use protocol::{Event, Fingerprint, Mode, Order};
 
 /// First argument that makes the program run as the client on a host.
 pub const CLIENT_OPTION: &str = "--client";
@@ -40,14 +38,17 @@ pub const DEADLINE: Duration = Duration::from_secs(40);
 /// Hosts with daemons and clients. Fields are dropped in order: programs stop before their hosts.
 #[derive(Debug)]
 pub struct Ring {
-    links: BTreeMap<usize, Link>,
+    /// The client of each node.
+    pub clients: Clients,
     daemons: BTreeMap<usize, Corosync>,
-    kinds: BTreeMap<usize, Messaging>,
+    /// The daemon's program on each node.
+    programs: Vec<PathBuf>,
     /// The configuration of all nodes.
     pub settings: Settings,
     /// The hosts and their networks.
     pub lab: Lab,
-    connections: Receiver<Link>,
+    /// Whether a membership change is a failure of a measurement.
+    pub(crate) is_steady: bool,
 }
 
 impl Ring {
@@ -57,28 +58,20 @@ impl Ring {
     /// # Errors
     /// If a requirement is missing, or a client does not start.
     pub fn new(kinds: &[Messaging], settings: Settings, program: &Path) -> Result<Self> {
-        let lab = Lab::new(kinds.len())?;
-        let socket = lab.dir().join("clients");
-        let connections = link::listen(&socket)?;
-        let mut ring = Self {
-            links: BTreeMap::new(),
+        let programs = kinds.iter().map(|kind| kind.binary());
+        Self::with_programs(programs.collect::<Result<_>>()?, settings, program)
+    }
+
+    fn with_programs(programs: Vec<PathBuf>, settings: Settings, client: &Path) -> Result<Self> {
+        let lab = Lab::new(programs.len())?;
+        Ok(Self {
+            clients: Clients::start(&lab, client)?,
             daemons: BTreeMap::new(),
-            kinds: (1..).zip(kinds.iter().copied()).collect(),
+            programs,
             settings,
             lab,
-            connections,
-        };
-        let socket = socket.to_str().context("the path is not valid UTF-8")?;
-        for id in 1..=kinds.len() {
-            let args = [CLIENT_OPTION, &id.to_string(), socket];
-            let client = ring.host(id).start("client", program, &args)?;
-            let connected = ring.connections.recv_timeout(DEADLINE);
-            let mut link = connected.context("a client did not start")?;
-            ensure!(link.id() == id, "another client came first");
-            link.keep(client);
-            ring.links.insert(id, link);
-        }
-        Ok(ring)
+            is_steady: false,
+        })
     }
 
     /// Like [`Ring::new`], but with all daemons running in one ring and all clients in one group.
@@ -99,7 +92,7 @@ impl Ring {
     /// Numbers of all nodes.
     #[must_use]
     pub fn nodes(&self) -> Vec<usize> {
-        self.kinds.keys().copied().collect()
+        (1..=self.programs.len()).collect()
     }
 
     /// Nodes whose daemon is running.
@@ -111,24 +104,22 @@ impl Ring {
     /// Nodes of one kind.
     #[must_use]
     pub fn of_kind(&self, kind: Messaging) -> Vec<usize> {
-        let of_kind = self.kinds.iter().filter(|(_, it)| **it == kind);
-        of_kind.map(|(id, _)| *id).collect()
+        let nodes = self.nodes().into_iter();
+        nodes.filter(|id| self.kind(*id) == kind).collect()
     }
 
     /// One node of each kind.
     #[must_use]
     pub fn one_of_each(&self) -> Vec<usize> {
-        let first: BTreeMap<_, _> = self.kinds.iter().map(|(id, kind)| (*kind, *id)).collect();
-        first.into_values().collect()
+        let kinds = [Messaging::Corosync, Messaging::Lite].into_iter();
+        kinds.filter_map(|kind| self.of_kind(kind).pop()).collect()
     }
 
-    /// The daemon kind of a node.
-    ///
-    /// # Panics
-    /// If there is no such node.
-    #[must_use]
-    pub fn kind(&self, id: usize) -> Messaging {
-        self.kinds[&id]
+    fn kind(&self, id: usize) -> Messaging {
+        match Messaging::Corosync.binary() {
+            Ok(installed) if installed == self.programs[id - 1] => Messaging::Corosync,
+            _ => Messaging::Lite,
+        }
     }
 
     /// The host of a node.
@@ -137,32 +128,18 @@ impl Ring {
         self.lab.host(id)
     }
 
-    /// The daemon of a node.
-    ///
-    /// # Panics
-    /// If it is not running.
-    #[must_use]
-    pub fn daemon(&self, id: usize) -> &Corosync {
-        &self.daemons[&id]
-    }
-
-    /// The client of a node.
-    ///
-    /// # Panics
-    /// If there is no such node.
-    #[must_use]
-    pub fn link(&self, id: usize) -> &Link {
-        &self.links[&id]
-    }
-
     /// Writes the configuration to a host and starts its daemon.
     ///
     /// # Errors
     /// If it cannot be started.
     pub fn start_daemon(&mut self, id: usize) -> Result<()> {
-        let host = self.host(id);
-        self.settings.install(host)?;
-        let daemon = Corosync::start_program(host, &self.kind(id).binary()?)?;
+        self.settings.install(self.host(id))?;
+        self.spawn_daemon(id)
+    }
+
+    /// Starts the daemon of a node with the configuration that is on its host.
+    pub(crate) fn spawn_daemon(&mut self, id: usize) -> Result<()> {
+        let daemon = Corosync::start_program(self.host(id), &self.programs[id - 1])?;
         self.daemons.insert(id, daemon);
         Ok(())
     }
@@ -186,11 +163,8 @@ impl Ring {
     ///
     /// # Errors
     /// If it does not exit.
-    pub fn await_end(&mut self, id: usize) -> Result<std::process::ExitStatus> {
-        let daemon = self
-            .daemons
-            .remove(&id)
-            .context("the daemon is not running")?;
+    pub fn await_end(&mut self, id: usize) -> Result<ExitStatus> {
+        let daemon = self.daemons.remove(&id).context("no running daemon")?;
         daemon.program().wait(DEADLINE)
     }
 
@@ -210,7 +184,7 @@ impl Ring {
             ensure!(rings.len() == 1, "they see the rings {rings:?}");
             Ok(())
         });
-        self.explain(all)
+        all.map_err(|error| self.explain(&error, &self.running()))
     }
 
     /// Lets clients join the group, and waits until they all see each other.
@@ -218,9 +192,7 @@ impl Ring {
     /// # Errors
     /// If that takes longer than [`DEADLINE`].
     pub fn join(&mut self, ids: &[usize]) -> Result<()> {
-        for id in ids {
-            self.order(*id, &Order::Join)?;
-        }
+        self.clients.order(ids, &Order::Join(Mode::Report))?;
         self.await_group(ids)
     }
 
@@ -231,25 +203,12 @@ impl Ring {
     pub fn await_group(&self, ids: &[usize]) -> Result<()> {
         let all = ids.iter().try_for_each(|id| {
             eventually_ok(DEADLINE, &format!("a group of {ids:?} on n{id}"), || {
-                let view = self.link(*id).view()?;
-                let same = view
-                    .iter()
-                    .map(|id| usize::try_from(*id))
-                    .eq(ids.iter().map(|id| Ok(*id)));
-                ensure!(same, "n{id} sees {view:?}");
+                let view = self.clients.view(*id)?;
+                ensure!(view == ids, "n{id} sees {view:?}");
                 Ok(())
             })
         });
-        self.explain(all)
-    }
-
-    /// Sends an order to the client of a node.
-    ///
-    /// # Errors
-    /// If the client is gone.
-    pub fn order(&mut self, id: usize, order: &Order) -> Result<()> {
-        let link = self.links.get_mut(&id).context("no such node")?;
-        link.order(order)
+        all.map_err(|error| self.explain(&error, &self.running()))
     }
 
     /// Lets each of these nodes send messages of these sizes at the same time, and checks that all
@@ -258,19 +217,14 @@ impl Ring {
     /// # Errors
     /// If they do not, or that takes longer than [`DEADLINE`].
     pub fn exchange(&mut self, ids: &[usize], sizes: &[usize]) -> Result<()> {
-        let marks: BTreeMap<_, _> = ids.iter().map(|id| (*id, self.link(*id).len())).collect();
-        for id in ids {
-            let sizes = sizes.to_vec();
-            self.order(*id, &Order::Send { sizes })?;
-        }
+        let (mark, total) = (self.clients.mark(), ids.len() * sizes.len());
+        let sizes = sizes.to_vec();
+        self.clients.order(ids, &Order::Send { sizes })?;
         let mut sent: BTreeMap<u32, Vec<Fingerprint>> = BTreeMap::new();
         let mut delivered: BTreeMap<usize, Vec<(u32, Fingerprint)>> = BTreeMap::new();
-        let total = ids.len() * sizes.len();
         let complete = eventually_ok(DEADLINE, &format!("{total} messages on {ids:?}"), || {
-            sent.clear();
-            delivered.clear();
             for id in ids {
-                let events = self.link(*id).since(marks[id])?;
+                let events = self.clients.since(*id, mark)?;
                 let own = u32::try_from(*id)?;
                 let is_sent = |event: &Event| match event {
                     Event::Sent(print) => Some(*print),
@@ -283,7 +237,7 @@ impl Ring {
             }
             Ok(())
         });
-        self.explain(complete)?;
+        complete.map_err(|error| self.explain(&error, &self.running()))?;
         let first = &delivered[&ids[0]];
         for (id, messages) in &delivered {
             ensure!(
@@ -301,13 +255,18 @@ impl Ring {
     }
 
     /// All events reported by the clients of all nodes, by session.
-    #[must_use]
-    pub fn sessions(&self) -> Vec<Session> {
-        let all = self.links.iter().map(|(id, link)| {
-            let node = u32::try_from(*id).unwrap_or(u32::MAX);
-            history::sessions(node, self.kind(*id), &link.all())
-        });
-        all.flatten().collect()
+    fn sessions(&self) -> Result<Vec<Session>> {
+        let mut all = Vec::new();
+        for id in self.nodes() {
+            let events = self.clients.since(id, 0)?;
+            all.extend(history::sessions(id.try_into()?, self.kind(id), &events));
+        }
+        Ok(all)
+    }
+
+    fn check_running(&self) -> Result<()> {
+        let mut daemons = self.daemons.values();
+        daemons.try_for_each(|daemon| daemon.program().check_running())
     }
 
     /// Checks that no daemon has exited or complained about data from others.
@@ -315,23 +274,15 @@ impl Ring {
     /// # Errors
     /// If one has; the message contains the log lines.
     pub fn check(&self) -> Result<()> {
-        for daemon in self.daemons.values() {
-            daemon.program().check_running()?;
-        }
+        self.check_running()?;
         let corosyncs = self.of_kind(Messaging::Corosync).into_iter();
         let corosyncs: Vec<_> = corosyncs
             .flat_map(|id| (0..LINKS).map(move |link| address(id, link)))
             .collect();
         for id in self.nodes() {
-            let log = std::fs::read(self.lab.dir().join(format!("n{id}/corosync.log")));
-            let text = String::from_utf8_lossy(&log.unwrap_or_default()).into_owned();
-            let found = complaints(self.kind(id), &text, &corosyncs);
-            ensure!(
-                found.is_empty(),
-                "n{id} ({:?}) logged:\n{}",
-                self.kind(id),
-                found.join("\n")
-            );
+            let (kind, log) = (self.kind(id), self.host(id).log("corosync"));
+            let found = complaints(kind, &log, &corosyncs).join("\n");
+            ensure!(found.is_empty(), "n{id} ({kind:?}) logged:\n{found}");
         }
         Ok(())
     }
@@ -348,18 +299,13 @@ impl Ring {
         self.check()
     }
 
-    /// Adds the ends of all daemons' logs to an error.
-    fn explain<T>(&self, result: Result<T>) -> Result<T> {
-        let Err(error) = result else { return result };
-        let tails = self.daemons.iter().map(|(id, daemon)| {
-            let state = daemon.program().exit_status();
-            format!(
-                "n{id} {:?} {state:?}\n{}\n",
-                self.kind(*id),
-                daemon.program().log_tail()
-            )
+    /// Adds to an error the ends of the logs of these nodes, and of all daemons that have exited.
+    fn explain(&self, error: &Error, ids: &[usize]) -> Error {
+        let tails = self.daemons.iter().filter_map(|(id, daemon)| {
+            let (state, tail) = (daemon.program().exit_status(), daemon.program().log_tail());
+            let is_shown = ids.contains(id) || !matches!(state, Ok(None));
+            is_shown.then(|| format!("n{id} {:?} {state:?}\n{tail}\n", self.kind(*id)))
         });
-        let tails: String = tails.collect();
-        bail!("{error:#}\n{tails}")
+        anyhow!("{error:#}\n{}", tails.collect::<String>())
     }
 }

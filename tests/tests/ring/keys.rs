@@ -17,10 +17,8 @@ const OVER: &str = "keys: all members send with the new ones";
 /// has to wait.
 fn await_changes(ring: &Ring, count: usize) {
     for id in ring.of_kind(L) {
-        let log = ring.lab.dir().join(format!("n{id}/corosync.log"));
         eventually(DEADLINE, &format!("{count} changes on n{id}"), || {
-            let text = std::fs::read_to_string(&log).unwrap_or_default();
-            text.matches(OVER).count() == count
+            ring.host(id).log("corosync").matches(OVER).count() == count
         })
         .unwrap();
     }

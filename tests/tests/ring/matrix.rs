@@ -47,13 +47,13 @@ fn without(ring: &Ring, id: usize) -> Vec<usize> {
 
 fn lose_and_regain(ring: &mut Ring, id: usize, reasons: &[u8], lose: impl Fn(&mut Ring, usize)) {
     let (all, rest) = (ring.nodes(), without(ring, id));
-    let marks: Vec<_> = rest.iter().map(|it| (*it, ring.link(*it).len())).collect();
+    let mark = ring.clients.mark();
     lose(ring, id);
     ring.await_ring(&rest).unwrap();
     ring.await_group(&rest).unwrap();
     let node = u32::try_from(id).unwrap();
-    for (survivor, mark) in marks {
-        let told = ring.link(survivor).since(mark).unwrap();
+    for &survivor in &rest {
+        let told = ring.clients.since(survivor, mark).unwrap();
         let is_gone = |(left, reason): &(u32, u8)| *left == node && reasons.contains(reason);
         let is_told = told
             .iter()

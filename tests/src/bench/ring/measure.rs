@@ -5,14 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::agent::nanos;
-use super::protocol::{Event, Order};
-use super::ring::Ring;
 use super::{Plan, Side};
-use crate::bench::percentile;
 use crate::bench::report::Sheet;
-use crate::lab::corosync::FORM_DEADLINE;
+use crate::bench::{millis, percentile};
 use crate::lab::process::{Memory, cpu_time};
+use crate::ring::Ring;
+use crate::ring::protocol::{Event, Order};
 use crate::wait::machine_clock;
 
 /// The message sizes to measure.
@@ -21,7 +19,7 @@ const SIZES: [usize; 3] = [64, 1024, 64 << 10];
 const DRAIN_DEADLINE: Duration = Duration::from_secs(120);
 /// Pause before each ping on an idle ring: longer than the token circulates after the last message
 /// (thirty rotations, which take Corosync more than 50 ms on sixteen nodes).
-const REST_MS: u64 = 100;
+const REST: Duration = Duration::from_millis(100);
 
 /// Runs all measurements once.
 ///
@@ -31,15 +29,15 @@ const REST_MS: u64 = 100;
 pub fn session(side: &Side, nodes: usize, plan: &Plan, sheet: &mut Sheet) -> Result<()> {
     let client = std::env::current_exe().context("cannot find this program")?;
     let mut session = Session {
-        ring: Ring::new(side, nodes, plan.token_of(nodes), &client)?,
+        ring: Ring::for_measurements(&side.binary, nodes, plan.token_of(nodes), &client)?,
         plan,
         sheet,
         run: 0,
     };
     session.form()?;
     session.idle()?;
-    session.pings("latency", 64, plan.pings, 0)?;
-    session.pings("latency at rest", 64, plan.rested_pings, REST_MS)?;
+    session.pings("latency", 64, plan.pings, Duration::ZERO)?;
+    session.pings("latency at rest", 64, plan.rested_pings, REST)?;
     let counts = BTreeSet::from([1, 3.min(nodes), nodes]);
     for size in SIZES {
         for senders in &counts {
@@ -63,16 +61,10 @@ struct Session<'a> {
 impl Session<'_> {
     /// Measures the time from starting the first daemon until every client sees all members.
     fn form(&mut self) -> Result<()> {
-        let start = nanos(machine_clock());
-        let nodes = self.ring.nodes();
-        for id in &nodes {
-            self.ring.start_daemon(*id)?;
-        }
-        let seen = self
-            .ring
-            .await_members(&nodes, nodes.len(), FORM_DEADLINE)?;
-        self.sheet.cost("form", "ms", latest_ms(&seen, start));
-        self.ring.set_steady(true);
+        let start = machine_clock();
+        let took = self.ring.form()?.saturating_sub(start);
+        self.sheet.cost("form", "ms", millis(took));
+        self.ring.is_steady = true;
         Ok(())
     }
 
@@ -95,7 +87,7 @@ impl Session<'_> {
         self.ring.pids().into_iter().map(cpu_time).sum()
     }
 
-    fn pings(&mut self, name: &str, size: usize, pings: u64, pause_ms: u64) -> Result<()> {
+    fn pings(&mut self, name: &str, size: usize, pings: u64, pause: Duration) -> Result<()> {
         if !self.plan.wants(name) {
             return Ok(());
         }
@@ -107,15 +99,14 @@ impl Session<'_> {
             run,
             count: pings,
             size,
-            pause_ms,
+            pause,
         };
-        self.ring.order(sender, &order)?;
-        let own = self
-            .ring
-            .collect(sender, DRAIN_DEADLINE, "pings", |event| match event {
-                Event::Pinged { run: told, delays } if told == run => Some(delays),
-                _ => None,
-            })?;
+        self.ring.clients.order(sender, &order)?;
+        let pinged = |event| match event {
+            Event::Pinged { run: of, delays } if of == run => Some(delays),
+            _ => None,
+        };
+        let own = self.ring.collect(sender, DRAIN_DEADLINE, "pings", pinged)?;
         let mut own: Vec<u64> = own.into_values().flatten().collect();
         let mut remote: Vec<u64> = self
             .complete(run, pings)?
@@ -136,7 +127,9 @@ impl Session<'_> {
     /// Waits until all nodes have delivered all messages, in the same order.
     fn complete(&mut self, run: u32, total: u64) -> Result<BTreeMap<usize, Done>> {
         let nodes = self.ring.nodes();
-        self.ring.order(&nodes, &Order::Expect { run, total })?;
+        self.ring
+            .clients
+            .order(&nodes, &Order::Expect { run, total })?;
         let what = format!("delivery of {total} messages");
         let done = self
             .ring
@@ -170,23 +163,21 @@ impl Session<'_> {
         let order = Order::Flood {
             run,
             size,
-            ends_at: nanos(start + self.plan.flood),
+            ends_at: start + self.plan.flood,
         };
-        self.ring.order(&who, &order)?;
-        let sent = self.ring.collect(
-            &who,
-            DRAIN_DEADLINE,
-            "end of sending",
-            |event| match event {
-                Event::Sent { run: told, count } if told == run => Some(count),
-                _ => None,
-            },
-        )?;
+        self.ring.clients.order(&who, &order)?;
+        let flooded = |event| match event {
+            Event::Flooded { run: of, count } if of == run => Some(count),
+            _ => None,
+        };
+        let sent = self
+            .ring
+            .collect(&who, DRAIN_DEADLINE, "a flood", flooded)?;
         let total: u64 = sent.values().sum();
         let done = self.complete(run, total)?;
         let cpu = self.cpu()?.saturating_sub(cpu);
         let at = done.values().map(|done| done.at).max().unwrap_or(0);
-        let seconds = Duration::from_nanos(at.saturating_sub(nanos(start))).as_secs_f64();
+        let seconds = Duration::from_nanos(at).saturating_sub(start).as_secs_f64();
         let messages = total as f64;
         self.sheet
             .rate(&name, "msg/s", messages / seconds.max(1e-9));
@@ -227,20 +218,15 @@ impl Session<'_> {
         let Some((victim, others)) = nodes.split_last() else {
             return Ok(());
         };
-        self.ring.set_steady(false);
-        let start = nanos(machine_clock());
+        self.ring.is_steady = false;
+        let start = machine_clock();
         self.ring.kill_daemon(*victim);
-        let seen = self
-            .ring
-            .await_members(others, others.len(), FORM_DEADLINE)?;
-        self.sheet.cost(NAME, "ms", latest_ms(&seen, start));
-        let start = nanos(machine_clock());
-        self.ring.start_daemon(*victim)?;
-        let seen = self
-            .ring
-            .await_members(&nodes, nodes.len(), FORM_DEADLINE)?;
-        self.sheet
-            .cost("return seen by all", "ms", latest_ms(&seen, start));
+        let took = self.ring.await_members(others)?.saturating_sub(start);
+        self.sheet.cost(NAME, "ms", millis(took));
+        let start = machine_clock();
+        self.ring.spawn_daemon(*victim)?;
+        let took = self.ring.await_members(&nodes)?.saturating_sub(start);
+        self.sheet.cost("return seen by all", "ms", millis(took));
         Ok(())
     }
 }
@@ -257,9 +243,4 @@ fn flood_name(senders: usize, size: usize) -> String {
         _ => format!("{} KiB", size / 1024),
     };
     format!("{senders} sending {size}")
-}
-
-fn latest_ms(seen: &BTreeMap<usize, u64>, start: u64) -> f64 {
-    let latest = seen.values().max().copied().unwrap_or(start);
-    Duration::from_nanos(latest.saturating_sub(start)).as_secs_f64() * 1e3
 }

@@ -8,26 +8,12 @@
 //! The benchmark also checks correctness: the run fails if a message is lost, duplicated, truncated
 //! or delivered in a different order on different nodes.
 
-pub(super) mod agent;
-mod client;
 mod measure;
-pub(super) mod protocol;
-#[expect(
-    clippy::module_inception,
-    reason = "the type has the name of its module"
-)]
-pub(super) mod ring;
-mod writes;
 
 use std::time::Duration;
 
-pub use agent::run as run_agent;
-
 use super::{Report, Side};
 use crate::wait::now;
-
-/// First argument that makes the program run as the client on a host.
-pub const AGENT_OPTION: &str = "--client";
 
 /// What to measure.
 #[derive(Clone, Debug)]
