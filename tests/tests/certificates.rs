@@ -22,16 +22,9 @@ use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::{Rows, read_database};
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{MOUNT_POINT, binary, built};
-use tests::lab::{Host, Program, Requirement, available};
+use tests::lab::{Host, Program, available, needs};
 use tests::wait::eventually_ok;
 
-const NEEDED: [Requirement; 5] = [
-    Requirement::Root,
-    Requirement::Fuse,
-    Requirement::Network,
-    Requirement::Corosync,
-    Requirement::Ssh,
-];
 const NODES: [usize; 3] = [1, 2, 3];
 /// How often all nodes update concurrently.
 const ROUNDS: usize = 8;
@@ -43,7 +36,7 @@ const NO_QUORUM: i32 = 3;
 
 #[test]
 fn concurrent_updatecerts_lets_all_nodes_connect() {
-    if !available(&NEEDED) {
+    if !available(&needs::CLUSTER_WITH_SSH) {
         return;
     }
     let mut settings = Settings::new(NODES.len());
@@ -85,7 +78,7 @@ fn concurrent_updatecerts_lets_all_nodes_connect() {
 
 #[test]
 fn root_logs_in_without_mount_until_key_is_removed() {
-    if !available(&NEEDED) {
+    if !available(&needs::CLUSTER_WITH_SSH) {
         return;
     }
     let mut cluster = Cluster::start(2).unwrap();

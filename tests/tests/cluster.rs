@@ -12,20 +12,13 @@ use std::thread;
 
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::daemon::binary;
-use tests::lab::{Requirement, available};
+use tests::lab::{available, needs};
 use tests::sample::write_sample_tree;
 use tests::wait::eventually_ok;
 
-const ALL: [Requirement; 4] = [
-    Requirement::Root,
-    Requirement::Fuse,
-    Requirement::Network,
-    Requirement::Corosync,
-];
-
 #[test]
 fn parallel_writers_leave_equal_nodes() {
-    if !available(&ALL) {
+    if !available(&needs::CLUSTER) {
         return;
     }
     let cluster = Cluster::start(3).unwrap();
@@ -48,7 +41,7 @@ fn parallel_writers_leave_equal_nodes() {
 
 #[test]
 fn minority_is_read_only_and_catches_up() {
-    if !available(&ALL) {
+    if !available(&needs::CLUSTER) {
         return;
     }
     let mut cluster = Cluster::start(3).unwrap();
@@ -85,7 +78,7 @@ fn minority_is_read_only_and_catches_up() {
 
 #[test]
 fn powered_off_node_returns_with_all_changes() {
-    if !available(&ALL) {
+    if !available(&needs::CLUSTER) {
         return;
     }
     let mut cluster = Cluster::start(3).unwrap();
@@ -108,7 +101,7 @@ fn powered_off_node_returns_with_all_changes() {
 
 #[test]
 fn killed_daemon_is_replaced_by_next_start() {
-    if !available(&ALL) {
+    if !available(&needs::CLUSTER) {
         return;
     }
     let mut cluster = Cluster::start(3).unwrap();

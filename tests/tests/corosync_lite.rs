@@ -11,19 +11,14 @@ use std::time::Duration;
 
 use tests::lab::corosync::{Corosync, FORM_DEADLINE, Settings};
 use tests::lab::daemon::built;
-use tests::lab::{Host, Lab, Requirement, available};
+use tests::lab::{Host, Lab, available, needs};
 use tests::ring::is_complaint;
 use tests::wait::eventually;
 
-const NEEDED: [Requirement; 3] = [
-    Requirement::Root,
-    Requirement::Network,
-    Requirement::Corosync,
-];
 const END_LIMIT: Duration = Duration::from_secs(20);
 
 fn lab(hosts: usize) -> Option<Lab> {
-    available(&NEEDED).then(|| Lab::new(hosts).unwrap())
+    available(&needs::RING).then(|| Lab::new(hosts).unwrap())
 }
 
 fn binary() -> PathBuf {

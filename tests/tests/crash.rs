@@ -18,25 +18,25 @@ use rusqlite::Connection;
 use tests::files;
 use tests::lab::compare::read_database;
 use tests::lab::daemon::{MOUNT_DEADLINE, Pmxcfs};
-use tests::lab::{Host, Lab, Requirement, available};
+use tests::lab::{Host, Lab, available, needs};
 use tests::sim::rng::Rng;
 use tests::wait::{eventually, eventually_ok, now};
 use tests::writers::Writer;
 
-const NEEDED: [Requirement; 3] = [Requirement::Root, Requirement::Fuse, Requirement::Network];
 /// How often the daemon is killed.
 const KILLS: u32 = 300;
 const WRITERS: u64 = 4;
 const DATABASE_DIR: &str = "/var/lib/pve-cluster";
 
+fn lab(hosts: usize) -> Option<Lab> {
+    available(&needs::MOUNTS).then(|| Lab::new(hosts).unwrap())
+}
+
 #[test]
 fn kills_lose_no_acknowledged_change() {
-    if !available(&NEEDED) {
-        return;
-    }
+    let Some(lab) = lab(1) else { return };
     let seed = std::env::var("PMXCFS_TEST_SEED").map_or(1, |text| text.parse().unwrap());
     let mut random = Rng::new(seed);
-    let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
     let mut daemon = Pmxcfs::start(host, &["-l"]).unwrap();
     let mut writers: Vec<_> = (0..WRITERS)
@@ -90,10 +90,7 @@ fn work(writer: &mut Writer, left: &AtomicUsize, reached: &Sender<()>) {
 
 #[test]
 fn full_disk_loses_nothing_and_recovers() {
-    if !available(&NEEDED) {
-        return;
-    }
-    let lab = Lab::new(1).unwrap();
+    let Some(lab) = lab(1) else { return };
     let host = lab.host(1);
     host.sh_ok(&format!("mount -t tmpfs -o size=4m tmpfs {DATABASE_DIR}"))
         .unwrap();
@@ -163,10 +160,7 @@ fn fill(path: &Path) {
 
 #[test]
 fn reads_continue_while_database_is_locked() {
-    if !available(&NEEDED) {
-        return;
-    }
-    let lab = Lab::new(1).unwrap();
+    let Some(lab) = lab(1) else { return };
     let host = lab.host(1);
     let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
     files::replace(&daemon.path("f"), b"before").unwrap();

@@ -20,17 +20,16 @@ use tests::lab::compare::read_database;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{MOUNT_DEADLINE, MOUNT_POINT, Pmxcfs, STOP_DEADLINE, binary};
 use tests::lab::process::Usage;
-use tests::lab::{Host, Lab, Requirement, available};
+use tests::lab::{Host, Lab, available, needs};
 use tests::wait::{eventually, eventually_ok, now};
 
-const NEEDED: [Requirement; 3] = [Requirement::Root, Requirement::Fuse, Requirement::Network];
 /// How long a second instance waits for the first one to exit.
 const TAKEOVER_WAIT: Duration = Duration::from_secs(10);
 const PID_FILE: &str = "/run/pve-cluster.pid";
 const RESTART_FLAG: &str = "/run/pve-cluster/cfs-restart-flag";
 
 fn lab() -> Option<Lab> {
-    available(&NEEDED).then(|| Lab::new(1).unwrap())
+    available(&needs::MOUNTS).then(|| Lab::new(1).unwrap())
 }
 
 /// Starts a daemon that is expected to fail. Returns its exit code and its log.

@@ -2,14 +2,14 @@
 
 use std::process::Command;
 
-use tests::lab::{Requirement, available};
+use tests::lab::{available, needs};
 
 /// Faults that a cluster recovers from in a few seconds.
 const FAULTS: &str = "cut,mute,pause-both,kill-pmxcfs,kill-all,power-cut-all";
 
 #[test]
 fn acknowledged_changes_are_kept_and_seen() {
-    if !available(&[Requirement::Root, Requirement::Fuse, Requirement::Network]) {
+    if !available(&needs::MOUNTS) {
         return;
     }
     let mut command = Command::new(env!("CARGO_BIN_EXE_guarantees"));

@@ -13,11 +13,10 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use tests::lab::corosync::{Corosync, Settings, await_quorate};
-use tests::lab::{Host, Lab, Requirement, available};
+use tests::lab::{Host, Lab, available, needs};
 use tests::ring::is_complaint;
 use tests::wait::eventually;
 
-const LAB: [Requirement; 2] = [Requirement::Root, Requirement::Network];
 /// Environment variable that marks the process to be killed.
 const OWNER: &str = "PMXCFS_TEST_OWNER";
 /// Time limit for a connection on a working network.
@@ -37,12 +36,13 @@ fn must_reach(lab: &Lab, from: usize, to: usize, link: usize) {
     eventually(REACH_DEADLINE, &what, || reaches(lab, from, to, link)).unwrap();
 }
 
+fn lab(hosts: usize) -> Option<Lab> {
+    available(&needs::HOSTS).then(|| Lab::new(hosts).unwrap())
+}
+
 #[test]
 fn hosts_have_separate_names_networks_and_files() {
-    if !available(&LAB) {
-        return;
-    }
-    let lab = Lab::new(2).unwrap();
+    let Some(lab) = lab(2) else { return };
     for host in lab.hosts() {
         assert_eq!(host.sh_ok("hostname").unwrap().trim(), host.name());
         let script = format!("getent hosts {}; echo $$", host.name());
@@ -67,10 +67,7 @@ fn hosts_have_separate_names_networks_and_files() {
 
 #[test]
 fn network_faults_can_be_created_and_healed() {
-    if !available(&LAB) {
-        return;
-    }
-    let mut lab = Lab::new(3).unwrap();
+    let Some(mut lab) = lab(3) else { return };
     for (from, to, link) in [(1, 2, 0), (2, 3, 1), (3, 1, 0)] {
         must_reach(&lab, from, to, link);
     }
@@ -99,10 +96,7 @@ fn network_faults_can_be_created_and_healed() {
 
 #[test]
 fn packet_loss_matches_requested_rate() {
-    if !available(&LAB) {
-        return;
-    }
-    let mut lab = Lab::new(2).unwrap();
+    let Some(mut lab) = lab(2) else { return };
     // The kernel counts datagrams that arrive at a port without a listener.
     let arrived = |lab: &Lab| {
         let script = "awk '/^Udp: [0-9]/ { print $3 }' /proc/net/snmp";
@@ -138,10 +132,7 @@ fn packet_loss_matches_requested_rate() {
 
 #[test]
 fn powered_off_host_keeps_only_files() {
-    if !available(&LAB) {
-        return;
-    }
-    let mut lab = Lab::new(2).unwrap();
+    let Some(mut lab) = lab(2) else { return };
     let program = lab
         .host(1)
         .start("sleep", Path::new("sleep"), &["1000"])
@@ -163,7 +154,7 @@ fn powered_off_host_keeps_only_files() {
 
 #[test]
 fn lab_traffic_stays_in_lab() {
-    if !available(&LAB) {
+    if !available(&needs::HOSTS) {
         return;
     }
     let devices = || fs::read_to_string("/proc/net/dev").unwrap().lines().count();
@@ -177,10 +168,7 @@ fn lab_traffic_stays_in_lab() {
 
 #[test]
 fn lab_leaves_nothing_behind() {
-    if !available(&LAB) {
-        return;
-    }
-    let lab = Lab::new(2).unwrap();
+    let Some(lab) = lab(2) else { return };
     let program = lab
         .host(2)
         .start("sleep", Path::new("sleep"), &["1000"])
@@ -198,7 +186,7 @@ fn lab_leaves_nothing_behind() {
 
 #[test]
 fn killed_test_leaves_nothing_behind() {
-    if !available(&LAB) {
+    if !available(&needs::HOSTS) {
         return;
     }
     let mut owner = Command::new(std::env::current_exe().unwrap())
@@ -245,7 +233,7 @@ fn lab_owner_waits_for_kill() {
 
 #[test]
 fn corosync_loses_and_regains_quorum() {
-    if !available(&LAB) || !available(&[Requirement::Corosync]) {
+    if !available(&needs::RING) {
         return;
     }
     let mut lab = Lab::new(3).unwrap();

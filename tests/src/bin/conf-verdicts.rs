@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use tests::lab::corosync::Settings;
-use tests::lab::{Host, Lab, Requirement, require};
+use tests::lab::{Host, Lab, needs, require};
 use tests::wait::eventually;
 
 const VECTORS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/vectors/totem/conf-slips.json");
@@ -39,11 +39,7 @@ struct Case {
 }
 
 fn main() -> Result<()> {
-    require(&[
-        Requirement::Root,
-        Requirement::Network,
-        Requirement::Corosync,
-    ])?;
+    require(&needs::RING)?;
     let mut vectors: Vectors = serde_json::from_slice(&fs::read(VECTORS)?)?;
     let lab = Lab::new(1)?;
     let host = lab.host(1);

@@ -11,7 +11,7 @@ use clap::Parser;
 use tests::guarantees::{CLIENT_OPTION, Plan, Report, run, run_clients, run_offline};
 use tests::lab::agent::run_if_asked;
 use tests::lab::daemon::peer_binary;
-use tests::lab::{Requirement, require};
+use tests::lab::{needs, require};
 
 /// Run clients on the mounts of real clusters while nodes, networks and disks fail, and check that
 /// what was acknowledged is kept and seen. Requires root. `PMXCFS_BIN` and `COROSYNC_BIN` select
@@ -70,7 +70,7 @@ fn main() -> ExitCode {
 
 /// Returns whether all clusters were correct.
 fn check(arguments: &Arguments) -> Result<bool> {
-    require(&[Requirement::Root, Requirement::Fuse, Requirement::Network])?;
+    require(&needs::MOUNTS)?;
     let (plans, left) = (plans(arguments)?, &AtomicI64::new(arguments.faults));
     let run = if arguments.offline { run_offline } else { run };
     let results: Vec<_> = thread::scope(|scope| {

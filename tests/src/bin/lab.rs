@@ -15,7 +15,7 @@ use tests::lab::cluster::Cluster;
 use tests::lab::compare::{read_database, read_tree};
 use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::daemon::{self, MOUNT_POINT};
-use tests::lab::{Lab, Requirement, require};
+use tests::lab::{Lab, needs, require};
 use tests::sample::write_sample_tree;
 use tests::wait::{eventually_ok, interrupt, is_interrupted, measure_until, now};
 
@@ -84,13 +84,7 @@ fn end_on_signals() -> Result<()> {
 }
 
 fn show(arguments: &Arguments) -> Result<()> {
-    let needed = [
-        Requirement::Root,
-        Requirement::Fuse,
-        Requirement::Network,
-        Requirement::Corosync,
-    ];
-    require(&needed)?;
+    require(&needs::CLUSTER)?;
     let mut cluster = start(&arguments.messaging)?;
     fill(&cluster)?;
     travel(&cluster)?;

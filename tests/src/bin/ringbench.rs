@@ -9,7 +9,7 @@ use tests::bench::clusters::grow;
 use tests::bench::ring::{Plan, run};
 use tests::bench::{Side, failover};
 use tests::lab::agent::run_if_asked;
-use tests::lab::{Requirement, require};
+use tests::lab::{Requirement, needs, require};
 use tests::print;
 use tests::ring::{CLIENT_OPTION, run_client};
 
@@ -60,7 +60,7 @@ fn main() -> Result<()> {
 }
 
 fn measure(arguments: Arguments) -> Result<()> {
-    require(&[Requirement::Root, Requirement::Network])?;
+    require(&needs::HOSTS)?;
     let mut plan = if arguments.quick {
         Plan::quick()
     } else {

@@ -7,7 +7,7 @@ use clap::Parser;
 
 use tests::lab::agent::run_if_asked;
 use tests::lab::corosync::{Messaging, Settings, Transport};
-use tests::lab::{Requirement, require};
+use tests::lab::{needs, require};
 use tests::ring::load::{Plan, run};
 use tests::ring::{CLIENT_OPTION, Ring, run_client};
 
@@ -46,12 +46,7 @@ fn main() -> Result<()> {
 }
 
 fn load(arguments: &Arguments) -> Result<()> {
-    let needed = [
-        Requirement::Root,
-        Requirement::Network,
-        Requirement::Corosync,
-    ];
-    require(&needed)?;
+    require(&needs::RING)?;
     // The kinds alternate, so that the lowest and the highest node differ if possible.
     let (mut corosync, mut lite) = (arguments.corosync, arguments.lite);
     let mut kinds = Vec::new();

@@ -9,7 +9,7 @@ use clap::Parser;
 use tests::bench::slow::{Situation, compare};
 use tests::bench::{STREAM_OPTION, Side, lossy, run_stream};
 use tests::lab::agent::run_if_asked;
-use tests::lab::{Limited, Requirement, require};
+use tests::lab::{Limited, needs, require};
 use tests::print;
 use tests::ring::{CLIENT_OPTION, run_client};
 
@@ -54,7 +54,7 @@ fn main() -> Result<()> {
 }
 
 fn measure(arguments: Arguments) -> Result<()> {
-    require(&[Requirement::Root, Requirement::Network])?;
+    require(&needs::HOSTS)?;
     let places = match arguments.only.as_deref() {
         Some("host") => vec![Limited::Host],
         Some(_) => vec![Limited::Switch],

@@ -8,7 +8,7 @@ use anyhow::{Result, bail};
 use clap::Parser;
 
 use tests::lab::daemon::peer_binary;
-use tests::lab::{Requirement, require};
+use tests::lab::{needs, require};
 use tests::soak::{Plan, faketime, own_mounts, run};
 
 /// Run three clusters of three nodes under load while nodes fail in all kinds of ways, and check
@@ -39,13 +39,7 @@ fn main() -> ExitCode {
 
 /// Returns whether all clusters were correct.
 fn soak(arguments: &Arguments) -> Result<bool> {
-    let needed = [
-        Requirement::Root,
-        Requirement::Fuse,
-        Requirement::Network,
-        Requirement::Corosync,
-    ];
-    require(&needed)?;
+    require(&needs::CLUSTER)?;
     if faketime().is_none() {
         eprintln!("left out: changes of the clock need the package libfaketime");
     }

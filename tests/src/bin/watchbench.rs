@@ -11,7 +11,7 @@ use clap::Parser;
 use tests::bench::{millis, percentile};
 use tests::lab::cluster::Cluster;
 use tests::lab::daemon::binary;
-use tests::lab::{Requirement, require};
+use tests::lab::{needs, require};
 use tests::wait::now;
 
 /// Writes of each kind per round.
@@ -68,7 +68,7 @@ fn write(cluster: &Cluster, mut then: impl FnMut() -> Result<()>) -> Result<Vec<
 
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    require(&[Requirement::Root, Requirement::Fuse, Requirement::Network])?;
+    require(&needs::MOUNTS)?;
     let cluster = Cluster::start(3)?;
     for name in ["busy", "idle"] {
         fs::write(cluster.path(1, name), "")?;

@@ -7,7 +7,7 @@ use tests::bench::Side;
 use tests::bench::wear::{Plan, STATISTICS_OPTION, measure, run_statistics};
 use tests::lab::agent::run_if_asked;
 use tests::lab::daemon::{binary, peer_binary};
-use tests::lab::{Requirement, require};
+use tests::lab::{needs, require};
 use tests::print;
 
 /// Measure how many bytes the pmxcfs daemons of three nodes write to disk in an hour in which only
@@ -33,7 +33,7 @@ fn main() -> Result<()> {
 }
 
 fn compare(arguments: Arguments) -> Result<()> {
-    require(&[Requirement::Root, Requirement::Fuse, Requirement::Network])?;
+    require(&needs::MOUNTS)?;
     let mut daemons = arguments.daemons;
     if daemons.is_empty() {
         let side = |name: &str, binary| Side {

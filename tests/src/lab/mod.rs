@@ -31,6 +31,7 @@ mod dir;
 mod disk;
 mod host;
 mod namespaces;
+pub mod needs;
 mod network;
 mod priority;
 pub mod process;
@@ -81,7 +82,7 @@ impl Lab {
             (1..=HOSTS_MAX).contains(&count),
             "a lab has 1 to {HOSTS_MAX} hosts, not {count}"
         );
-        require(&[Requirement::Root, Requirement::Network])?;
+        require(&needs::HOSTS)?;
         let dir = LabDir::new()?;
         let network = Network::new(count)?;
         let hosts = (1..=count)

@@ -11,10 +11,10 @@ use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::await_equal;
 use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::daemon::Pmxcfs;
-use tests::lab::{Host, Lab, available};
+use tests::lab::{Host, Lab, available, needs};
 use tests::wait::{eventually, eventually_ok, now};
 
-use crate::support::{ALL, NODES, holds_on_all, three_nodes};
+use crate::support::{NODES, holds_on_all, three_nodes};
 
 const HOST_FILE: &str = "/etc/corosync/corosync.conf";
 
@@ -138,7 +138,7 @@ fn removed_node_gets_last_configuration() {
 /// At its first start, each node imports `corosync.conf` from its host, at a different time.
 #[test]
 fn equal_configurations_form_new_cluster() {
-    if !available(&ALL) {
+    if !available(&needs::CLUSTER) {
         return;
     }
     let lab = Lab::new(NODES.len()).unwrap();

@@ -7,17 +7,17 @@ use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::daemon::binary;
-use tests::lab::{Disk, Lab, available};
+use tests::lab::{Disk, Lab, available, needs};
 use tests::wait::{eventually, rest};
 
-use crate::support::{ALL, NODES, guest, holds_on_all, log};
+use crate::support::{NODES, guest, holds_on_all, log};
 
 /// A node with a full disk tries it again several times in this time.
 const PROBES: Duration = Duration::from_secs(8);
 
 /// Three nodes, and the disk of node 3.
 fn with_disk(settings: &Settings, dirs: &[&'static str]) -> Option<(Cluster, Disk)> {
-    available(&ALL).then(|| {
+    available(&needs::CLUSTER).then(|| {
         let lab = Lab::new(NODES.len()).unwrap();
         let disk = Disk::new(lab.host(3), dirs).unwrap();
         let corosync = Corosync::start_cluster(&lab, settings).unwrap();

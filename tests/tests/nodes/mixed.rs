@@ -7,10 +7,10 @@
 use std::fs;
 
 use tests::files;
-use tests::lab::available;
 use tests::lab::cluster::Cluster;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{binary, peer_binary};
+use tests::lab::{available, needs};
 use tests::sample::write_sample_tree;
 
 use crate::faults::{apart_and_back, refuses_everything};
@@ -18,7 +18,7 @@ use crate::operations::{
     files_from_nothing, largest_file, operations_of, races, readers_see_whole_files,
     too_large_files,
 };
-use crate::support::{ALL, Load, NODES, holds_on_all};
+use crate::support::{Load, NODES, holds_on_all};
 
 /// The nodes that run the other implementation: the lowest one, or all but the lowest.
 const PLACES: [&[usize]; 2] = [&[1], &[2, 3]];
@@ -33,7 +33,7 @@ impl Mixed {
     /// Runs a test on each kind of cluster. Does nothing if there is no other implementation.
     fn each(test: impl Fn(&mut Self)) {
         let Some(peer) = peer_binary() else { return };
-        if !available(&ALL) {
+        if !available(&needs::CLUSTER) {
             return;
         }
         for peers in PLACES {

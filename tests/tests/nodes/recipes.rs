@@ -6,12 +6,12 @@ use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::daemon::{Pmxcfs, binary};
-use tests::lab::{Lab, available};
+use tests::lab::{Lab, available, needs};
 use tests::sample::{sample_tree, write_sample_tree};
 use tests::wait::eventually;
 
 use crate::support::{
-    ALL, NODES, force_quorum, guest, has_everywhere, in_local_mode, merged, sh, stop, three_nodes,
+    NODES, force_quorum, guest, has_everywhere, in_local_mode, merged, sh, stop, three_nodes,
     write, write_often,
 };
 
@@ -171,7 +171,7 @@ fn backup_restores_cluster_after_total_loss() {
 /// A standalone node gets a `corosync.conf`. New nodes start after it, or are a majority before.
 #[test]
 fn first_cluster_keeps_standalone_tree() {
-    if !available(&ALL) {
+    if !available(&needs::CLUSTER) {
         return;
     }
     for is_first in [true, false] {

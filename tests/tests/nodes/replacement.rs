@@ -7,10 +7,10 @@ use tests::lab::cluster::Cluster;
 use tests::lab::compare::{Rows, Tree, equal, read_database, read_tree};
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{Pmxcfs, binary, peer_binary};
-use tests::lab::{Host, Lab, Requirement, available};
+use tests::lab::{Host, Lab, available, needs};
 use tests::sample::write_sample_tree;
 
-use crate::support::{ALL, Load, NODES};
+use crate::support::{Load, NODES};
 
 /// What a stopped daemon left.
 struct Left {
@@ -46,7 +46,7 @@ fn rows(host: &Host) -> Rows {
 #[test]
 fn database_works_with_both_implementations() {
     let Some(peer) = peer_binary() else { return };
-    if !available(&[Requirement::Root, Requirement::Fuse, Requirement::Network]) {
+    if !available(&needs::MOUNTS) {
         return;
     }
     let own = binary().unwrap();
@@ -78,7 +78,7 @@ fn change(daemon: &Pmxcfs) {
 #[test]
 fn daemons_replaced_under_load_lose_nothing() {
     let Some(peer) = peer_binary() else { return };
-    if !available(&ALL) {
+    if !available(&needs::CLUSTER) {
         return;
     }
     let own = binary().unwrap();

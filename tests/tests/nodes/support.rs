@@ -11,19 +11,12 @@ use tests::lab::compare::equal_trees;
 use tests::lab::conflicts::{self, Conflict, await_merged};
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::binary;
-use tests::lab::{Requirement, available};
+use tests::lab::{available, needs};
 use tests::wait::eventually_ok;
 use tests::writers::{Progress, Writers};
 
 /// The numbers of all nodes.
 pub(crate) const NODES: [usize; 3] = [1, 2, 3];
-/// The requirements for running three nodes.
-pub(crate) const ALL: [Requirement; 4] = [
-    Requirement::Root,
-    Requirement::Fuse,
-    Requirement::Network,
-    Requirement::Corosync,
-];
 
 /// Starts three nodes and waits until they are synchronized. Returns `None` if this machine cannot
 /// run them.
@@ -34,7 +27,7 @@ pub(crate) fn three_nodes() -> Option<Cluster> {
 /// As [`three_nodes`], with custom Corosync settings.
 pub(crate) fn three_nodes_with(settings: &Settings) -> Option<Cluster> {
     let start = || Cluster::start_with(settings, &vec![binary()?; NODES.len()]);
-    available(&ALL).then(|| start().unwrap())
+    available(&needs::CLUSTER).then(|| start().unwrap())
 }
 
 /// Waits until `look` succeeds on every node.

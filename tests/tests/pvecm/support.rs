@@ -6,18 +6,10 @@ use std::time::Duration;
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging;
 use tests::lab::services::PveLab;
-use tests::lab::{Requirement, available};
+use tests::lab::{available, needs};
 use tests::wait::{eventually_ok, now};
 use tests::writers::Writers;
 
-/// The requirements of the nodes.
-const ALL: [Requirement; 5] = [
-    Requirement::Root,
-    Requirement::Fuse,
-    Requirement::Network,
-    Requirement::Corosync,
-    Requirement::Ssh,
-];
 /// Files that a node copies from a member when it is joined manually.
 const COPIED: [(&str, &str); 2] = [
     ("/etc/corosync/authkey", "/etc/corosync/authkey"),
@@ -26,7 +18,7 @@ const COPIED: [(&str, &str); 2] = [
 
 /// Starts nodes that are not in a cluster. Returns `None` if this machine cannot run them.
 pub(crate) fn fresh(messaging: &[Messaging]) -> Option<PveLab> {
-    let nodes = available(&ALL).then(|| PveLab::new(messaging).unwrap())?;
+    let nodes = available(&needs::CLUSTER_WITH_SSH).then(|| PveLab::new(messaging).unwrap())?;
     for id in 1..=messaging.len() {
         make_keys(&nodes, id);
     }

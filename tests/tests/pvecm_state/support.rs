@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::built;
-use tests::lab::{Host, Requirement, available};
+use tests::lab::{Host, available, needs};
 
 /// Time limit for a ring change to reach all nodes, even on a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
@@ -15,16 +15,12 @@ pub(crate) const KINDS: [&str; 2] = ["corosync", "corosync-lite"];
 
 /// Returns whether this machine can run rings.
 pub(crate) fn can_run() -> bool {
-    available(&[
-        Requirement::Root,
-        Requirement::Network,
-        Requirement::Corosync,
-    ])
+    available(&needs::RING)
 }
 
 /// Returns whether this machine can run clusters.
 pub(crate) fn can_run_clusters() -> bool {
-    can_run() && available(&[Requirement::Fuse])
+    available(&needs::CLUSTER)
 }
 
 /// Returns settings for `count` nodes with one of [`KINDS`].

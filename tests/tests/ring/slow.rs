@@ -7,7 +7,7 @@ use tests::bench::Side;
 use tests::bench::lossy::TunnelRing;
 use tests::bench::slow::{Situation, SlowRing};
 use tests::lab::daemon::built;
-use tests::lab::{Limited, Requirement, available};
+use tests::lab::{Limited, available, needs};
 
 /// How long all nodes write, not including the wait for pending messages.
 const TIME: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ fn client() -> &'static Path {
 }
 
 fn all_writes_arrive(at: Limited) {
-    if !available(&[Requirement::Root, Requirement::Network]) {
+    if !available(&needs::HOSTS) {
         return;
     }
     let situation = Situation::slow(at, 1000);
@@ -46,7 +46,7 @@ fn slow_switch_port_delivers_everything() {
 
 #[test]
 fn lossy_tunnel_delivers_everything() {
-    if available(&[Requirement::Root, Requirement::Network]) {
+    if available(&needs::HOSTS) {
         let mut ring = TunnelRing::start(&side(), client(), 10).unwrap();
         println!("{:?}", ring.transfer().unwrap());
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use tests::lab::corosync::{Messaging, Settings, Transport};
-use tests::lab::{Requirement, available};
+use tests::lab::{available, needs};
 use tests::ring::Ring;
 
 pub use Messaging::{Corosync as C, Lite as L};
@@ -12,11 +12,7 @@ pub use tests::ring::DEADLINE;
 
 /// Returns whether this machine can run rings.
 pub fn can_run() -> bool {
-    available(&[
-        Requirement::Root,
-        Requirement::Network,
-        Requirement::Corosync,
-    ])
+    available(&needs::RING)
 }
 
 /// Returns the program that contains the client.

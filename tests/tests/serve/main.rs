@@ -13,15 +13,9 @@ use std::time::Duration;
 use client::Client;
 use tests::lab::cluster::Cluster;
 use tests::lab::daemon::built;
-use tests::lab::{Program, Requirement, available};
+use tests::lab::{Program, Requirement, available, needs};
 use tests::wait::eventually;
 
-const NEEDED: [Requirement; 4] = [
-    Requirement::Root,
-    Requirement::Fuse,
-    Requirement::Network,
-    Requirement::Corosync,
-];
 const START_LIMIT: Duration = Duration::from_secs(30);
 const END_LIMIT: Duration = Duration::from_secs(20);
 /// A password with characters that need escaping somewhere.
@@ -95,7 +89,7 @@ impl Nodes {
 
 #[test]
 fn proxmoxer_client_uses_every_call() {
-    let Some(client) = client_and(&NEEDED) else {
+    let Some(client) = client_and(&needs::CLUSTER) else {
         return;
     };
     let nodes = Nodes::start(2);
@@ -122,7 +116,7 @@ fn proxmoxer_client_uses_every_call() {
 
 #[test]
 fn token_is_used_once_per_cluster() {
-    let Some(client) = client_and(&NEEDED) else {
+    let Some(client) = client_and(&needs::CLUSTER) else {
         return;
     };
     let nodes = Nodes::start(2);
@@ -160,7 +154,7 @@ fn token_is_used_once_per_cluster() {
 
 #[test]
 fn only_usable_password_of_root_logs_in() {
-    if !available(&NEEDED) {
+    if !available(&needs::CLUSTER) {
         return;
     }
     let nodes = Nodes::start(1);

@@ -4,18 +4,17 @@ use std::fs;
 use std::time::Duration;
 
 use tests::lab::daemon::Pmxcfs;
-use tests::lab::{Host, Lab, Program, Requirement};
+use tests::lab::{Host, Lab, Program, needs};
 use tests::wait::eventually;
 
 use crate::support::{check, compare, install, is_runnable, run};
 
-const NEEDED: [Requirement; 3] = [Requirement::Root, Requirement::Fuse, Requirement::Network];
 /// Time limit for programs to reach a point where they wait.
 const READY_LIMIT: Duration = Duration::from_secs(30);
 
 /// Runs a test on a new node.
 fn on_node(test: impl FnOnce(&Host, Pmxcfs) -> Pmxcfs) {
-    if !is_runnable(&NEEDED) {
+    if !is_runnable(&needs::MOUNTS) {
         return;
     }
     let lab = Lab::new(1).unwrap();

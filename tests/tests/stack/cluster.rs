@@ -1,24 +1,18 @@
 //! The programs on three nodes. With another daemon in `PMXCFS_PEER_BIN`, also on mixed clusters.
 
-use tests::lab::Requirement;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{binary, peer_binary};
+use tests::lab::needs;
 use tests::wait::eventually_ok;
 
 use crate::support::{check, compare, install, is_runnable, run};
 
 pub(crate) const NODES: [usize; 3] = [1, 2, 3];
-pub(crate) const NEEDED: [Requirement; 4] = [
-    Requirement::Root,
-    Requirement::Fuse,
-    Requirement::Network,
-    Requirement::Corosync,
-];
 
 /// Runs a test on clusters with the other daemon on none, one and two of the nodes.
 pub(crate) fn on_clusters(test: impl Fn(&mut Cluster)) {
-    if !is_runnable(&NEEDED) {
+    if !is_runnable(&needs::CLUSTER) {
         return;
     }
     let own = binary().unwrap();

@@ -9,10 +9,11 @@ use std::time::Duration;
 use tests::lab::cluster::Cluster;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{binary, peer_binary};
+use tests::lab::needs;
 use tests::lab::process::{Memory, cpu_time};
 use tests::wait::rest;
 
-use crate::cluster::{NEEDED, NODES};
+use crate::cluster::NODES;
 use crate::support::{install, is_runnable, start};
 
 const GUESTS: usize = 20;
@@ -59,7 +60,7 @@ fn measure(binaries: &[&Path; 3]) -> Vec<(Duration, u64)> {
 #[test]
 #[ignore = "measures release builds for six minutes"]
 fn idle_node_costs_no_more_than_peer() {
-    if !is_runnable(&NEEDED) {
+    if !is_runnable(&needs::CLUSTER) {
         return;
     }
     let Some(peer) = peer_binary() else {

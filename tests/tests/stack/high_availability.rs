@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use tests::lab::Program;
 use tests::lab::cluster::Cluster;
 use tests::lab::daemon::built;
+use tests::lab::{Program, needs};
 use tests::wait::eventually_ok;
 
-use crate::cluster::{NEEDED, NODES, on_clusters};
+use crate::cluster::{NODES, on_clusters};
 use crate::support::{install, is_runnable, run, start};
 
 /// Time limit for a state that follows within some rounds of the services, which take ten seconds.
@@ -154,7 +154,7 @@ fn guests_of_dead_master_start_elsewhere() {
 
 #[test]
 fn no_guest_is_recovered_to_host_without_proxmox_ve() {
-    if !is_runnable(&NEEDED) {
+    if !is_runnable(&needs::CLUSTER) {
         return;
     }
     let mut cluster = Cluster::start(NODES.len()).unwrap();
