@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
-use std::process::Output;
 use std::sync::Barrier;
 use std::thread;
 use std::time::Duration;
@@ -22,7 +21,7 @@ use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::{Rows, read_database};
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{MOUNT_POINT, binary, built};
-use tests::lab::{Host, Program, available, needs};
+use tests::lab::{Host, Output, Program, available, needs};
 use tests::wait::eventually_ok;
 
 const NODES: [usize; 3] = [1, 2, 3];
@@ -104,7 +103,7 @@ fn root_logs_in_without_mount_until_key_is_removed() {
             let keys = |id| fs::read(cluster.lab.host(id).path("/root/.ssh/authorized_keys"));
             ensure!(keys(1)? == keys(2)?, "they differ");
             let output = cluster.lab.host(1).sh(&ssh)?;
-            let is_denied = String::from_utf8_lossy(&output.stderr).contains("Permission denied");
+            let is_denied = output.stderr.contains("Permission denied");
             ensure!(
                 (output.status.success(), is_denied) == (works, !works),
                 "{output:?}"
@@ -159,7 +158,7 @@ fn update_all(cluster: &Cluster) {
                 start.wait();
                 let output = updatecerts(host, "--silent");
                 assert_eq!(code(&output), 0, "{}: {output:?}", host.name());
-                assert_eq!(output.stdout, b"", "{output:?}");
+                assert_eq!(output.stdout, "", "{output:?}");
             });
         }
     });
@@ -237,7 +236,7 @@ fn a_second_run_writes_nothing(cluster: &Cluster) {
     update_all(cluster);
     for host in cluster.lab.hosts() {
         let output = updatecerts(host, "--dry-run");
-        assert_eq!(output.stdout, b"nothing to do\n", "{output:?}");
+        assert_eq!(output.stdout, "nothing to do\n", "{output:?}");
     }
     let after: Vec<_> = cluster.lab.hosts().iter().map(state).collect();
     assert_eq!(before, after);
@@ -321,7 +320,7 @@ fn without_quorum_or_mount_nothing_is_written(cluster: &mut Cluster) {
     let before = database(host);
     let silent = updatecerts(host, "--silent --timeout 2");
     assert_eq!(code(&silent), 0, "{silent:?}");
-    assert!(String::from_utf8_lossy(&silent.stderr).contains("no quorum (yet)"));
+    assert!(silent.stderr.contains("no quorum (yet)"));
     // Steps that do not need quorum are still done.
     assert!(
         host.sh("test -s /root/.ssh/config")
@@ -354,7 +353,7 @@ fn without_quorum_or_mount_nothing_is_written(cluster: &mut Cluster) {
     for args in ["", "--silent", "--dry-run"] {
         let output = updatecerts(host, args);
         assert_eq!(code(&output), REFUSED, "{args}: {output:?}");
-        assert!(String::from_utf8_lossy(&output.stderr).contains("not mounted"));
+        assert!(output.stderr.contains("not mounted"));
     }
     let beneath = host.sh_ok("ls -A /etc/pve").unwrap();
     assert_eq!(beneath, "");

@@ -61,8 +61,7 @@ fn minority_is_read_only_and_catches_up() {
         "h='{} history'; $h restore a.cfg $($h a.cfg | awk 'END {{ print $1 }}')",
         binary().unwrap().display()
     );
-    let refused = cluster.lab.host(2).sh(&script).unwrap();
-    let message = String::from_utf8_lossy(&refused.stderr);
+    let message = cluster.lab.host(2).sh(&script).unwrap().stderr;
     assert!(message.contains("this node has no quorum"), "{message}");
     fs::write(cluster.path(1, "a.cfg"), "meanwhile").unwrap();
 

@@ -36,8 +36,8 @@ fn failing_start(host: &Host, args: &[&str]) -> (Option<i32>, String) {
 fn status(host: &Host) -> serde_json::Value {
     let command = format!("{} status --json", binary().display());
     let output = host.sh(&command).unwrap();
-    serde_json::from_slice(&output.stdout)
-        .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&output.stderr)))
+    serde_json::from_str(&output.stdout)
+        .unwrap_or_else(|error| panic!("{error}: {}", output.stderr))
 }
 
 #[test]
@@ -104,8 +104,7 @@ fn reload_applies_or_rejects_changes() {
         .unwrap();
     assert!(version.ends_with("= 2\n"), "{version}");
     let reload = format!("{} reload", binary().display());
-    let refused = host.sh(&reload).unwrap();
-    let reason = String::from_utf8_lossy(&refused.stderr);
+    let reason = host.sh(&reload).unwrap().stderr;
     assert!(reason.contains("the daemon rejected it"), "{reason}");
     settings.config_version = 3;
     settings.install(host).unwrap();
@@ -293,7 +292,7 @@ fn a_node_that_is_put_out_says_goodbye(
     for host in &hosts[..2] {
         eventually(FORM_DEADLINE, "the new timeout", || {
             let key = host.sh("corosync-cmapctl -g runtime.config.totem.token");
-            key.is_ok_and(|key| String::from_utf8_lossy(&key.stdout).ends_with(&token))
+            key.is_ok_and(|key| key.stdout.ends_with(&token))
         })
         .unwrap();
     }

@@ -207,7 +207,7 @@ fn background_start_returns_when_mounted() {
 
     let second = host.sh(&format!("{binary} -l --mountpoint /mnt")).unwrap();
     assert_eq!(second.status.code(), Some(255));
-    let said = String::from_utf8_lossy(&second.stderr);
+    let said = second.stderr;
     assert!(
         said.contains("pmxcfs lock"),
         "the parent's terminal: {said}"

@@ -27,7 +27,7 @@ fn reaches(lab: &Lab, from: usize, to: usize, link: usize) -> bool {
     let address = lab.host(to).address(link);
     let script = format!("timeout 1 bash -c 'echo > /dev/tcp/{address}/9' 2>&1");
     let output = lab.host(from).sh(&script).unwrap();
-    String::from_utf8_lossy(&output.stdout).contains("refused")
+    output.stdout.contains("refused")
 }
 
 /// A lost packet costs a second, and a busy machine can delay things indefinitely.

@@ -36,7 +36,7 @@ pub fn open(host: &Host) -> Result<Vec<Conflict>> {
         entries => entries?,
     };
     let listed = host.sh(&format!("{} conflicts --json", binary()?.display()))?;
-    let listed = String::from_utf8_lossy(&listed.stdout);
+    let listed = listed.stdout;
     let mut conflicts = Vec::new();
     for entry in entries {
         let file = entry?.path();

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
+use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 
 use std::os::unix::process::CommandExt;
@@ -19,6 +19,25 @@ use super::{LINKS, SharedNamespaces, address, below_root};
 const COPIED: [&str; 4] = ["/etc", "/var/lib", "/var/log", "/root"];
 /// Directories of a host that are stored in the directory of the lab.
 const DISKS: [&str; 3] = ["etc/corosync", "var/lib/corosync", "var/lib/pve-cluster"];
+
+/// The result of a shell command.
+#[derive(Debug)]
+pub struct Output {
+    /// How it exited.
+    pub status: ExitStatus,
+    /// Its output.
+    pub stdout: String,
+    /// Its error output.
+    pub stderr: String,
+}
+
+impl Output {
+    /// Both outputs.
+    #[must_use]
+    pub fn text(&self) -> String {
+        format!("{}{}", self.stdout, self.stderr)
+    }
+}
 
 /// A host of a [`Lab`](super::Lab).
 #[derive(Debug)]
@@ -97,7 +116,12 @@ impl Host {
         self.namespaces()?.inside(|| {
             let mut shell = command("bash");
             shell.args(["-c", script]).stdin(Stdio::null());
-            Ok(shell.output()?)
+            let output = shell.output()?;
+            Ok(Output {
+                status: output.status,
+                stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+                stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+            })
         })
     }
 
@@ -107,15 +131,12 @@ impl Host {
     /// If it fails; the message contains its error output.
     pub fn sh_ok(&self, script: &str) -> Result<String> {
         let output = self.sh(script)?;
-        let errors = String::from_utf8_lossy(&output.stderr);
+        let (name, status, errors) = (self.name(), output.status, output.stderr.trim());
         ensure!(
-            output.status.success(),
-            "{}: '{script}' failed: {}: {}",
-            self.name(),
-            output.status,
-            errors.trim()
+            status.success(),
+            "{name}: '{script}' failed: {status}: {errors}"
         );
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        Ok(output.stdout)
     }
 
     /// Starts a program in the background; its output goes to `NAME.log`.

@@ -51,7 +51,7 @@ use anyhow::{Result, ensure};
 
 use dir::LabDir;
 pub use disk::{Disk, Frozen};
-pub use host::Host;
+pub use host::{Host, Output};
 use namespaces::Namespaces;
 pub use network::{LINKS, Limit, Limited, address};
 pub(crate) use priority::messaging_prefix;

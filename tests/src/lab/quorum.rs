@@ -32,11 +32,8 @@ impl QuorumView {
         // The exit status reports quorum, so it does not indicate a failure. Names would take a request
         // for each pair of nodes.
         let output = host.sh("corosync-quorumtool -si")?;
-        let text = String::from_utf8_lossy(&output.stdout);
-        Self::parse(&text).with_context(|| {
-            let errors = String::from_utf8_lossy(&output.stderr);
-            format!("{}: corosync-quorumtool: {text}{errors}", host.name())
-        })
+        let context = || format!("{}: corosync-quorumtool: {}", host.name(), output.text());
+        Self::parse(&output.stdout).with_context(context)
     }
 
     fn parse(text: &str) -> Result<Self> {

@@ -121,6 +121,6 @@ fn three_accidents_end_with_the_same_files() {
         assert_has(&nodes, id, &before);
     }
     for id in [1, 2] {
-        nodes.pvecm(id, "updatecerts").unwrap();
+        nodes.pvecm(id, "updatecerts");
     }
 }

@@ -13,8 +13,7 @@ use crate::support::{await_text, cluster, join, link_args};
 
 /// Both outputs of a command.
 fn said(nodes: &PveLab, id: usize, script: &str) -> String {
-    let output = nodes.host(id).sh(script).unwrap();
-    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    nodes.host(id).sh(script).unwrap().text()
 }
 
 /// Waits until `pvecm status` has notes with exactly these titles on each of the nodes.
@@ -22,7 +21,7 @@ fn await_notes(nodes: &PveLab, ids: &[usize], titles: &[&str]) {
     for id in ids {
         eventually_ok(SYNC_DEADLINE, &format!("{titles:?} on n{id}"), || {
             let output = nodes.try_pvecm(*id, "status --output-format json")?;
-            let status: Value = serde_json::from_slice(&output.stdout)?;
+            let status: Value = serde_json::from_str(&output.stdout)?;
             let notes = status["replication"]["notes"].as_array().unwrap();
             let found: Vec<_> = notes.iter().map(|note| &note["title"]).collect();
             ensure!(json!(found) == json!(titles), "{notes:?}");
@@ -109,10 +108,10 @@ fn separated_node_founds_cluster_without_conflicts() {
         return;
     };
     let left = nodes.try_pvecm(2, "leave --yes").unwrap();
-    let said = String::from_utf8_lossy(&left.stderr);
+    let said = left.stderr;
     assert!(left.status.success() && !said.contains("merged"), "{said}");
     let create = format!("create second {}", link_args(&nodes, 2, 1));
-    nodes.pvecm(2, &create).unwrap();
+    nodes.pvecm(2, &create);
     nodes.await_online(&[2]).unwrap();
     await_notes(&nodes, &[2], &[]);
     fs::write(nodes.path(2, "motd"), "second\n").unwrap();

@@ -19,7 +19,7 @@ fn create_works_with_either_messaging_daemon() {
             "create lab{id} --two-node --link0 {} --link1 n{id}-1,priority=7",
             host.address(0)
         );
-        let plan = nodes.pvecm(id, &format!("{args} --dry-run")).unwrap();
+        let plan = nodes.pvecm(id, &format!("{args} --dry-run"));
         assert!(plan.contains("would write"), "{plan}");
         assert!(plan.contains("  two_node: 1\n"), "{plan}");
         assert!(!nodes.path(id, "corosync.conf").exists());
@@ -47,7 +47,7 @@ fn create_works_with_either_messaging_daemon() {
 
         let again = nodes.try_pvecm(id, &args).unwrap();
         assert_eq!(again.status.code(), Some(2));
-        let said = String::from_utf8_lossy(&again.stderr).into_owned();
+        let said = again.stderr;
         assert!(said.contains("corosync.conf' already exists"), "{said}");
     }
 }
@@ -72,7 +72,7 @@ fn failed_create_restores_node() {
         );
         nodes.install_unit(1, "corosync", &broken).unwrap();
         let failed = nodes.host(1).sh(create).unwrap();
-        let said = String::from_utf8_lossy(&failed.stderr).into_owned();
+        let said = failed.stderr;
         assert_eq!(failed.status.code(), Some(1), "{said}");
         assert!(
             said.contains("this node was restored to its previous state"),
@@ -93,7 +93,7 @@ fn failed_create_restores_node() {
 fn create_rejects_addresses_of_other_hosts() {
     let Some(nodes) = fresh(&[Lite]) else { return };
     let refused = nodes.try_pvecm(1, "create lab --link0 10.77.0.2").unwrap();
-    let said = String::from_utf8_lossy(&refused.stderr).into_owned();
+    let said = refused.stderr;
     assert_eq!(refused.status.code(), Some(2), "{said}");
     assert!(said.contains("not found on local node!"), "{said}");
     assert!(!nodes.path(1, "corosync.conf").exists());

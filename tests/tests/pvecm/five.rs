@@ -44,7 +44,7 @@ fn membership_of_five_changes_under_load() {
 /// Joins a node with these arguments, with the given number of links.
 fn add(nodes: &PveLab, id: usize, how: &str, links: usize) {
     let args = link_args(nodes, id, links);
-    let shown = nodes.pvecm(id, &format!("add {how} {args}")).unwrap();
+    let shown = nodes.pvecm(id, &format!("add {how} {args}"));
     is_added(id, &shown);
 }
 
@@ -105,13 +105,13 @@ fn links(nodes: &PveLab) {
     }
     let all = NODES.map(|id| format!("n{id}=10.79.0.{id}")).join(" ");
     step("link added", || {
-        nodes.pvecm(3, &format!("link add 2 {all}")).unwrap()
+        nodes.pvecm(3, &format!("link add 2 {all}"))
     });
     step("address changed", || {
-        nodes.pvecm(1, "link set-address 2 n4 10.79.0.104").unwrap()
+        nodes.pvecm(1, "link set-address 2 n4 10.79.0.104")
     });
     step("priority changed", || {
-        nodes.pvecm(5, "link set-priority 1 20").unwrap()
+        nodes.pvecm(5, "link set-priority 1 20")
     });
     await_text(nodes, &NODES, CONF, "ring2_addr: 10.79.0.104\n");
     await_text(nodes, &NODES, CONF, "knet_link_priority: 20\n");
@@ -130,7 +130,7 @@ fn remove_dead(nodes: &mut PveLab) {
     step("noticed a dead node", || nodes.await_online(&rest).unwrap());
     fs::remove_file(nodes.path(1, GUEST)).unwrap();
     step("removed it", || {
-        nodes.pvecm(2, "delnode n4 --purge").unwrap();
+        nodes.pvecm(2, "delnode n4 --purge");
         await_votes(nodes, &rest);
     });
     for id in rest {
@@ -150,7 +150,7 @@ fn remove_dead(nodes: &mut PveLab) {
 fn separate_and_rejoin(nodes: &PveLab) {
     let rest = [1, 2, 3];
     step("separated", || {
-        nodes.pvecm(5, "leave --yes").unwrap();
+        nodes.pvecm(5, "leave --yes");
         nodes.await_writable(5, true).unwrap();
     });
     eventually(SYNC_DEADLINE, "n1 without n5", || {
@@ -183,14 +183,12 @@ fn come_back_with_a_guest(nodes: &mut PveLab) {
     let said = fails(nodes, 4, &format!("{how} --import-guests"), 2);
     assert!(said.contains("give --link0 --link1 --link2"), "{said}");
     let readd = format!("{how} {links} --import-guests");
-    let plan = nodes.pvecm(4, &format!("{readd} --dry-run")).unwrap();
+    let plan = nodes.pvecm(4, &format!("{readd} --dry-run"));
     let (leave, join) = plan.split_once("would start pve-cluster").unwrap();
     assert!(leave.contains("would stop corosync"), "{plan}");
     assert!(join.contains("would import guest 104"), "{plan}");
     assert!(key.exists() && nodes.path(4, "corosync.conf").exists());
-    let shown = step("joined again with a guest", || {
-        nodes.pvecm(4, &readd).unwrap()
-    });
+    let shown = step("joined again with a guest", || nodes.pvecm(4, &readd));
     step("votes", || await_votes(nodes, &NODES));
     is_added(4, &shown);
     assert!(shown.contains("guest 104 imported"), "{shown}");
@@ -209,7 +207,7 @@ fn lose_quorum_and_recover(nodes: &mut PveLab) {
     });
     assert!(fs::write(nodes.path(1, "refused"), "x").is_err());
     step("expected 2", || {
-        nodes.pvecm(1, "expected 2").unwrap();
+        nodes.pvecm(1, "expected 2");
         nodes.await_online(&[1, 2]).unwrap();
     });
     fs::write(nodes.path(2, "accepted"), "x").unwrap();

@@ -51,7 +51,7 @@ const FAULTS: [[&str; 4]; 5] = [
 ];
 
 fn json(nodes: &PveLab, id: usize, script: &str) -> Result<Value> {
-    Ok(serde_json::from_slice(&nodes.host(id).sh(script)?.stdout)?)
+    Ok(serde_json::from_str(&nodes.host(id).sh(script)?.stdout)?)
 }
 
 /// Whether a verdict has this problem. Others may come and go on a busy machine.
@@ -255,7 +255,7 @@ fn all_views_show_each_fault() {
             await_beginning(&nodes, &ticket, [kind, text]);
             if text.contains("read-only") {
                 await_problem(&nodes, 3, ["replication", "read-only"], true);
-                let metrics = nodes.pvecm(3, "metrics").unwrap();
+                let metrics = nodes.pvecm(3, "metrics");
                 assert!(metrics.contains("\npmxcfs_quorate 0\n"), "{metrics}");
             }
             nodes.host(3).sh_ok(end).unwrap();

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -26,11 +25,6 @@ fn state(nodes: &PveLab, id: usize) -> String {
                   ! -name 'config.db*' ! -path '*/history/*' ! -name secret -printf '%p %m %l\\n' | sort; \
                   cat etc/ssh/sshd_config; find etc/pve -type f ! -name '.*' | sort | xargs sha256sum";
     nodes.host(id).sh_ok(script).unwrap()
-}
-
-fn said(output: &Output) -> String {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    format!("{}{}", text(&output.stdout), text(&output.stderr))
 }
 
 /// Writes to a node continuously. Returns `false` if any write was rejected.
@@ -87,16 +81,16 @@ fn token_join_never_costs_quorum() {
             _ => with_ipv6(&nodes),
         };
         let create = format!("create lab --link0 {first}");
-        nodes.pvecm(1, &create).unwrap();
+        nodes.pvecm(1, &create);
         nodes.await_online(&[1]).unwrap();
         serve(&nodes, 1);
         let how = with_token(&nodes, 1, 2);
         let add = format!("add {how} --link0 {second}");
-        let dry = nodes.pvecm(2, &format!("{add} --dry-run")).unwrap();
+        let dry = nodes.pvecm(2, &format!("{add} --dry-run"));
         assert!(dry.contains("would stop pve-cluster"), "{dry}");
 
         let is_writable = Beat::during(nodes.path(1, "beat"), || {
-            let shown = nodes.pvecm(2, &add).unwrap();
+            let shown = nodes.pvecm(2, &add);
             assert!(
                 shown.contains("successfully added node 'n2' to cluster."),
                 "{shown}"
@@ -120,7 +114,7 @@ fn token_join_never_costs_quorum() {
         assert!(nodes.path(1, "nodes/n2/pve-ssl.pem").exists());
 
         // Repeating the command is harmless.
-        let again = nodes.pvecm(2, &add).unwrap();
+        let again = nodes.pvecm(2, &add);
         assert!(
             again.contains("already a member of cluster 'lab'"),
             "{again}"
@@ -143,7 +137,7 @@ fn token_join_that_fails_late_leaves_member_writable() {
         fs::create_dir_all(nodes.path(1, "nodes/n2/pve-ssl.pem/x")).unwrap();
         let add = format!("add {}", with_token(&nodes, 1, 2));
         let failed = nodes.try_pvecm(2, &add).unwrap();
-        let text = said(&failed);
+        let text = failed.text();
         assert_eq!(failed.status.code(), Some(1), "{text}");
         assert!(text.contains("has its votes"), "{text}");
         assert!(text.contains("has removed this node again"), "{text}");
@@ -171,7 +165,7 @@ fn the_authority_gets_a_new_key(nodes: &PveLab) {
         let shown = nodes.host(2).sh_ok(shown).unwrap();
         assert!(shown.ends_with(&format!(": OK\n{count}\n")), "{shown}");
     };
-    let step = |id: usize, name: &str| nodes.pvecm(id, &format!("certs rollover {name}")).unwrap();
+    let step = |id: usize, name: &str| nodes.pvecm(id, &format!("certs rollover {name}"));
     trusted(1);
     step(1, "announce");
     nodes.await_equal(&[1, 2]).unwrap();
@@ -182,11 +176,11 @@ fn the_authority_gets_a_new_key(nodes: &PveLab) {
     // The other node still has a certificate of the old CA.
     let said = fails(nodes, 1, "certs rollover finish", 2);
     assert!(said.contains("n2"), "{said}");
-    nodes.pvecm(2, "updatecerts").unwrap();
+    nodes.pvecm(2, "updatecerts");
     step(2, "finish");
     nodes.await_equal(&[1, 2]).unwrap();
     trusted(1);
-    let shown = nodes.pvecm(1, "certs").unwrap();
+    let shown = nodes.pvecm(1, "certs");
     assert!(shown.contains("no new CA key is announced"), "{shown}");
 }
 
@@ -253,7 +247,7 @@ fn join_checks_before_changing() {
     assert_eq!(after, before);
     // Now the join succeeds.
     let add = with(PASSWORD, &format!("--fingerprint {right}"));
-    nodes.pvecm(2, &add).unwrap();
+    nodes.pvecm(2, &add);
     nodes.await_online(&[1, 2]).unwrap();
 }
 
@@ -267,11 +261,11 @@ fn wrong_tokens_are_refused(nodes: &PveLab) {
     };
     refused(&good.replace("PVEJOIN1-", "PVEJOIN1-e"), "token");
     let listed = || -> serde_json::Value {
-        let text = nodes.pvecm(1, "token list --output-format json").unwrap();
+        let text = nodes.pvecm(1, "token list --output-format json");
         serde_json::from_str(&text).unwrap()
     };
     let id = listed()[0]["id"].as_str().unwrap().to_owned();
-    nodes.pvecm(1, &format!("token revoke {id}")).unwrap();
+    nodes.pvecm(1, &format!("token revoke {id}"));
     refused(&good, "unknown join token");
     let late = token(nodes, 1);
     let entry = fs::read_dir(nodes.path(1, "priv/join-tokens")).unwrap();
@@ -317,7 +311,7 @@ fn a_member_with_a_full_disk_takes_nobody(nodes: &PveLab) {
         .sh_ok("! dd if=/dev/zero of=/run/disk/filler bs=4k status=none")
         .unwrap();
     let refused = nodes.try_pvecm(2, &format!("add {how}")).unwrap();
-    let text = said(&refused);
+    let text = refused.text();
     assert!(!refused.status.success(), "{text}");
     assert!(text.contains("No space left on device"), "{text}");
     member.sh_ok("rm /run/disk/filler").unwrap();
@@ -327,7 +321,7 @@ fn a_member_with_a_full_disk_takes_nobody(nodes: &PveLab) {
 }
 
 fn put_back_by_the_user(nodes: &PveLab) {
-    let plan = nodes.pvecm(2, "undo --dry-run").unwrap();
+    let plan = nodes.pvecm(2, "undo --dry-run");
     for step in [
         "restore '/var/lib/pve-cluster/config.db'",
         "remove '/etc/corosync/authkey'",
@@ -336,9 +330,9 @@ fn put_back_by_the_user(nodes: &PveLab) {
     }
     let said = fails(nodes, 2, "undo", 2);
     assert!(said.contains("--yes"), "{said}");
-    nodes.pvecm(2, "undo --yes").unwrap();
+    nodes.pvecm(2, "undo --yes");
     nodes.await_writable(2, true).unwrap();
-    let shown = nodes.pvecm(2, "undo --yes").unwrap();
+    let shown = nodes.pvecm(2, "undo --yes");
     assert!(shown.contains("nothing to roll back"), "{shown}");
 }
 
@@ -368,7 +362,7 @@ fn failed_join_rolls_back_both_nodes() {
     nodes.host(2).sh_ok(MUTE).unwrap();
     let is_writable = Beat::during(nodes.path(1, "beat"), || {
         let failed = nodes.try_pvecm(2, &format!("{add} --timeout 5")).unwrap();
-        let text = said(&failed);
+        let text = failed.text();
         assert_eq!(failed.status.code(), Some(1), "{text}");
         assert!(text.contains("no quorum within 5 seconds"), "{text}");
         assert!(
@@ -421,11 +415,11 @@ fn failed_join_rolls_back_both_nodes() {
     serve(&nodes, 1);
     nodes.host(2).sh_ok("nft flush ruleset").unwrap();
     // A single line from a member contains its address and certificate fingerprint.
-    let info = nodes.pvecm(1, "join-info --base64").unwrap();
+    let info = nodes.pvecm(1, "join-info --base64");
     let file = secret(&nodes, 2, PASSWORD);
     let add = format!("add --info {} --password-file {file}", info.trim());
     let shown = nodes.try_pvecm(2, &add).unwrap();
-    let text = said(&shown);
+    let text = shown.text();
     assert!(shown.status.success(), "{text}");
     assert!(text.contains("was interrupted earlier"), "{text}");
     nodes.await_online(&[1, 2]).unwrap();

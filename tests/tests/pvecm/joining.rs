@@ -15,7 +15,7 @@ pub(crate) const PASSWORD: &str = "open sesame & more";
 /// Creates a cluster on the first of these nodes, which other nodes can join.
 pub(crate) fn cluster_of_one(nodes: &PveLab, links: usize) {
     let args = link_args(nodes, 1, links);
-    nodes.pvecm(1, &format!("create lab {args}")).unwrap();
+    nodes.pvecm(1, &format!("create lab {args}"));
     nodes.await_online(&[1]).unwrap();
     serve(nodes, 1);
 }
@@ -41,13 +41,12 @@ pub(crate) fn secret(nodes: &PveLab, id: usize, text: &str) -> &'static str {
 
 /// Creates a join token on a member.
 pub(crate) fn token(nodes: &PveLab, id: usize) -> String {
-    nodes.pvecm(id, "token 2>/dev/null").unwrap()
+    nodes.pvecm(id, "token 2>/dev/null")
 }
 
 /// Returns the fingerprint of a node's certificate.
 pub(crate) fn fingerprint(nodes: &PveLab, id: usize) -> String {
-    let info: serde_json::Value =
-        serde_json::from_str(&nodes.pvecm(id, "join-info").unwrap()).unwrap();
+    let info: serde_json::Value = serde_json::from_str(&nodes.pvecm(id, "join-info")).unwrap();
     let entry = info["nodelist"].as_array().unwrap().iter();
     let own = entry
         .into_iter()

@@ -86,13 +86,9 @@ fn links_are_added_moved_prioritized_and_removed() {
 
     let all = "n1=10.78.0.1 n2=10.78.0.2 n3=10.78.0.3";
     wrong_changes_are_refused(&nodes);
-    let plan = nodes
-        .pvecm(1, &format!("link add 1 {all} --dry-run"))
-        .unwrap();
+    let plan = nodes.pvecm(1, &format!("link add 1 {all} --dry-run"));
     assert!(plan.contains("+    ring1_addr: 10.78.0.3\n"), "{plan}");
-    nodes
-        .pvecm(2, &format!("link add 1 {all} --priority 5"))
-        .unwrap();
+    nodes.pvecm(2, &format!("link add 1 {all} --priority 5"));
     assert!(has_link(&nodes, 2, "10.78.0.1"));
 
     // n3 gets another address on this link.
@@ -100,18 +96,18 @@ fn links_are_added_moved_prioritized_and_removed() {
         .host(3)
         .sh_ok("ip address add 10.78.0.33/24 dev eth1")
         .unwrap();
-    let shown = nodes.pvecm(1, "link set-address 1 n3 10.78.0.33").unwrap();
+    let shown = nodes.pvecm(1, "link set-address 1 n3 10.78.0.33");
     assert!(shown.contains("+    ring1_addr: 10.78.0.33\n"), "{shown}");
-    let again = nodes.pvecm(1, "link set-address 1 n3 10.78.0.33").unwrap();
+    let again = nodes.pvecm(1, "link set-address 1 n3 10.78.0.33");
     assert!(again.contains("nothing to do"), "{again}");
     assert!(has_link(&nodes, 1, "10.78.0.33"));
     // The command checks only the links of its own node.
     let seen = || has_link(&nodes, 2, "10.78.0.33");
     eventually(SYNC_DEADLINE, "the link of n2 to the new address", seen).unwrap();
 
-    nodes.pvecm(3, "link set-priority 1 9").unwrap();
+    nodes.pvecm(3, "link set-priority 1 9");
     await_text(&nodes, &ids, CONF, "knet_link_priority: 9\n");
-    nodes.pvecm(1, "link remove 1").unwrap();
+    nodes.pvecm(1, "link remove 1");
     await_text(&nodes, &ids, CONF, "# all of them\n");
     let text = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
     assert!(!text.contains("ring1_addr"), "{text}");
@@ -139,7 +135,7 @@ fn moved_on_the_only_link(nodes: &PveLab) {
     );
     host.sh_ok("sed -i 's/^10.77.0.3\\([^0-9].*n3\\)/10.77.0.33\\1/' /etc/hosts")
         .unwrap();
-    nodes.pvecm(3, "node set-address n3 10.77.0.33").unwrap();
+    nodes.pvecm(3, "node set-address n3 10.77.0.33");
     // Without this, the kernel removes the other addresses of the subnet together with the first
     // one.
     host.sh_ok(
@@ -167,7 +163,7 @@ fn renamed(nodes: &PveLab) {
     fs::write(nodes.path(2, "nodes/n2/qemu-server/102.conf"), "name: x\n").unwrap();
     host.sh_ok("hostname m2 && sed -i 's/\\bn2\\b/m2/g' /etc/hosts")
         .unwrap();
-    let said = nodes.pvecm(2, "node rename n2 m2").unwrap();
+    let said = nodes.pvecm(2, "node rename n2 m2");
     assert!(said.contains("node 'n2' is called 'm2' now"), "{said}");
     for id in [1, 2, 3] {
         let is_told = || told(nodes, id, "m2").as_deref() == Some("10.77.0.2");

@@ -26,11 +26,9 @@ fn added_node_costs_no_quorum_before_joining() {
         let Some(nodes) = fresh(&daemons) else {
             return;
         };
-        nodes.pvecm(1, "create lab").unwrap();
+        nodes.pvecm(1, "create lab");
         let args = link_args(&nodes, 2, 1);
-        nodes
-            .pvecm(1, &format!("addnode n2 {args} --apiversion 1"))
-            .unwrap();
+        nodes.pvecm(1, &format!("addnode n2 {args} --apiversion 1"));
         await_text(&nodes, &[1], CONF, "quorum_votes: 0");
         let reloaded = || {
             let key = "corosync-cmapctl -g totem.config_version";
@@ -43,7 +41,7 @@ fn added_node_costs_no_quorum_before_joining() {
         // The node joins with the settings entered by the command above.
         let said = fails(&nodes, 1, &format!("addnode n2 {args}"), 2);
         assert!(said.contains("can't add existing node 'n2'"), "{said}");
-        nodes.pvecm(1, "delnode n2").unwrap();
+        nodes.pvecm(1, "delnode n2");
         join(&nodes, 1, 2, 1);
         nodes.await_online(&[1, 2]).unwrap();
         for id in [1, 2] {
@@ -62,7 +60,7 @@ fn third_node_removes_two_node_option() {
     let args = link_args(&nodes, 1, 1);
     let create = format!("create lab --two-node {args}");
     step("two nodes", || {
-        nodes.pvecm(1, &create).unwrap();
+        nodes.pvecm(1, &create);
         nodes.await_online(&[1]).unwrap();
         join(&nodes, 1, 2, 1);
         nodes.await_online(&[1, 2]).unwrap();
@@ -149,7 +147,7 @@ fn removed_running_partner_can_rejoin() {
         }
         fs::write(nodes.path(1, "storage.cfg"), "dir: a\n\tnodes n2,n1\n").unwrap();
         let said = nodes.try_pvecm(1, "delnode n2 --purge").unwrap();
-        let errors = String::from_utf8_lossy(&said.stderr).into_owned();
+        let errors = said.stderr;
         assert!(said.status.success(), "{errors}\n{}", nodes.logs(1));
         assert!(errors.contains("storage.cfg:2: nodes n2,n1"), "{errors}");
         nodes.await_online(&[1]).unwrap();
@@ -167,7 +165,7 @@ fn removed_running_partner_can_rejoin() {
         let said = fails(&nodes, 2, "expected 1", 2);
         assert!(said.contains("'pvecm leave'"), "{said}");
         // It leaves the cluster and rejoins under the same name.
-        nodes.pvecm(2, "leave --yes").unwrap();
+        nodes.pvecm(2, "leave --yes");
         nodes.await_writable(2, true).unwrap();
         assert!(!nodes.path(2, "corosync.conf").exists());
         assert!(!nodes.path(2, "nodes/n1").exists());
@@ -194,16 +192,16 @@ fn node_that_leaves_shares_no_key_with_cluster() {
         "nodes/n2/pve-ssl.pem",
     ];
     let read = |id| keys.map(|key| fs::read(nodes.path(id, key)).unwrap());
-    nodes.pvecm(2, "updatecerts").unwrap();
-    nodes.pvecm(2, "token").unwrap();
+    nodes.pvecm(2, "updatecerts");
+    nodes.pvecm(2, "token");
     fs::write(nodes.path(2, "authkey.pub.old"), "yesterday's").unwrap();
     let before = read(2);
-    nodes.pvecm(2, "leave --yes").unwrap();
+    nodes.pvecm(2, "leave --yes");
     for ((key, old), new) in keys.iter().zip(&before).zip(read(2)) {
         assert!(*old != new, "{key} is still that of the cluster");
     }
     assert!(!nodes.path(2, "authkey.pub.old").exists());
-    let tokens = nodes.pvecm(2, "token list --output-format json").unwrap();
+    let tokens = nodes.pvecm(2, "token list --output-format json");
     assert_eq!(tokens.trim(), "[]");
     let verify = "openssl verify -CAfile /etc/pve/pve-root-ca.pem /etc/pve/local/pve-ssl.pem";
     nodes.host(2).sh_ok(verify).unwrap();
@@ -217,7 +215,7 @@ fn failed_leave_restores_node() {
     };
     let said = fails(&nodes, 2, "leave", 2);
     assert!(said.contains("--yes"), "{said}");
-    let plan = nodes.pvecm(2, "leave --dry-run").unwrap();
+    let plan = nodes.pvecm(2, "leave --dry-run");
     assert!(
         plan.contains("would start pve-cluster.service, alone"),
         "{plan}"
@@ -273,9 +271,9 @@ fn separate_by_hand(nodes: &PveLab) {
     nodes.host(2).sh_ok(&format!("set -e; {steps}")).unwrap();
     nodes.await_writable(2, true).unwrap();
     nodes.await_writable(1, false).unwrap();
-    nodes.pvecm(1, "expected 1").unwrap();
+    nodes.pvecm(1, "expected 1");
     nodes.await_writable(1, true).unwrap();
-    nodes.pvecm(1, "delnode n2").unwrap();
+    nodes.pvecm(1, "delnode n2");
     let left = "rm -f /var/lib/corosync/*
                 rm -r /etc/pve/nodes/n1
                 sed -i /@n1$/d /etc/pve/priv/authorized_keys";
@@ -306,7 +304,7 @@ fn join_with_a_guest(nodes: &PveLab) {
     fs::remove_dir_all(nodes.path(1, "nodes/n2")).unwrap();
     serve(nodes, 1);
     let add = format!("add {} {}", with_token(nodes, 1, 2), link_args(nodes, 2, 1));
-    nodes.pvecm(2, &format!("{add} --import-guests")).unwrap();
+    nodes.pvecm(2, &format!("{add} --import-guests"));
     nodes.await_online(&[1, 2]).unwrap();
     nodes.await_equal(&[1, 2]).unwrap();
     votes(nodes, 2, 2);

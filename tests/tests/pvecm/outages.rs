@@ -19,7 +19,7 @@ fn cluster_in_new_subnet_is_renumbered() {
     let Some(nodes) = cluster(&[Lite, Corosync, Lite], 1) else {
         return;
     };
-    nodes.pvecm(3, "updatecerts").unwrap();
+    nodes.pvecm(3, "updatecerts");
     fs::write(nodes.path(1, "kept"), "before").unwrap();
     let said = fails(&nodes, 1, "renumber 10.77.0.0/24=10.99.0.0/24", 2);
     assert!(said.contains("'pvecm node set-address'"), "{said}");
@@ -42,9 +42,7 @@ fn cluster_in_new_subnet_is_renumbered() {
     }
     nodes.await_online(&[1, 2, 3]).unwrap();
     // The first node had no quorum for its certificate.
-    nodes
-        .pvecm(2, "renumber 10.77.0.0/24=10.99.0.0/24")
-        .unwrap();
+    nodes.pvecm(2, "renumber 10.77.0.0/24=10.99.0.0/24");
     nodes.await_equal(&[1, 2, 3]).unwrap();
     await_text(&nodes, &[1, 2, 3], "/etc/pve/kept", "before");
     let conf = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
@@ -84,15 +82,13 @@ fn node_that_missed_a_change_returns_unless_removed() {
         return;
     };
     for id in [2, 3, 1] {
-        nodes.pvecm(id, "updatecerts").unwrap();
+        nodes.pvecm(id, "updatecerts");
         nodes.host(id).sh_ok("systemctl start ssh").unwrap();
     }
     for (id, others, priority) in [(3, [1, 2], 7), (2, [1, 3], 8)] {
         nodes.power_off(id);
         nodes.await_online(&others).unwrap();
-        nodes
-            .pvecm(1, &format!("link set-priority 0 {priority}"))
-            .unwrap();
+        nodes.pvecm(1, &format!("link set-priority 0 {priority}"));
         step("returned", || {
             if id == 3 {
                 boot_as_proxmox_ve(&mut nodes, id);
@@ -106,7 +102,7 @@ fn node_that_missed_a_change_returns_unless_removed() {
 
     nodes.power_off(2);
     nodes.await_online(&[1, 3]).unwrap();
-    nodes.pvecm(1, "delnode n2").unwrap();
+    nodes.pvecm(1, "delnode n2");
     boot(&mut nodes, 2);
     let log = format!("{LOGS}/pvecm-serve.log");
     await_text(&nodes, &[2], &log, "it was removed");
@@ -141,11 +137,11 @@ fn join_killed_after_its_vote_costs_no_quorum() {
     .unwrap();
     join.kill();
     fs::remove_dir(&lock).unwrap();
-    nodes.pvecm(2, "undo --yes").unwrap();
+    nodes.pvecm(2, "undo --yes");
     nodes.await_online(&[1]).unwrap();
 
     let again = format!("readd {}", with_token(&nodes, 1, 2));
-    nodes.pvecm(2, &again).unwrap();
+    nodes.pvecm(2, &again);
     nodes.await_online(&[1, 2]).unwrap();
     await_text(&nodes, &[1], "/etc/pve/corosync.conf", "quorum_votes: 2");
 }

@@ -50,11 +50,9 @@ impl Browser {
             addresses.join(" ")
         );
         let output = nodes.host(on).sh(&command).unwrap();
-        let shown = String::from_utf8_lossy(&output.stdout);
-        let errors = String::from_utf8_lossy(&output.stderr);
-        eprint!("{shown}");
+        eprint!("{}", output.stdout);
         let logs = || (1..=3).map(|id| nodes.logs(id)).collect::<String>();
-        assert!(output.status.success(), "{errors}\n{}", logs());
+        assert!(output.status.success(), "{}\n{}", output.stderr, logs());
     }
 }
 

@@ -41,12 +41,12 @@ fn cluster_and_server(messaging: &[Messaging]) -> Option<PveLab> {
     }
     serve_votes(&nodes, server);
     let link = link_args(&nodes, 1, 1);
-    nodes.pvecm(1, &format!("create lab {link}")).unwrap();
+    nodes.pvecm(1, &format!("create lab {link}"));
     nodes.await_online(&[1]).unwrap();
     for id in 2..server {
         join(&nodes, 1, id, 1);
         nodes.await_online(&(1..=id).collect::<Vec<_>>()).unwrap();
-        nodes.pvecm(id, "updatecerts").unwrap();
+        nodes.pvecm(id, "updatecerts");
         all_vote(&nodes, 1);
     }
     Some(nodes)
@@ -110,7 +110,7 @@ fn await_votes(nodes: &PveLab, ids: &[usize], votes: usize) {
 
 fn status(nodes: &PveLab, id: usize) -> Value {
     let shown = nodes.try_pvecm(id, "qdevice status --output-format json");
-    serde_json::from_slice(&shown.unwrap().stdout).unwrap()
+    serde_json::from_str(&shown.unwrap().stdout).unwrap()
 }
 
 /// Files and services of a QDevice on a node.
@@ -173,7 +173,7 @@ fn qdevice_vote_keeps_one_node_quorate() {
             "{open}"
         );
     }
-    let state = nodes.pvecm(1, "status").unwrap();
+    let state = nodes.pvecm(1, "status");
     assert!(state.ends_with(MEMBERS), "{state}");
     let status = status(&nodes, 2);
     assert_eq!(
@@ -195,7 +195,7 @@ fn qdevice_vote_keeps_one_node_quorate() {
         let said = fails(&nodes, 1, "qdevice status >&2", 1);
         assert!(said.contains("does not respond"), "{said}");
     });
-    step("removed", || nodes.pvecm(2, "qdevice remove").unwrap());
+    step("removed", || nodes.pvecm(2, "qdevice remove"));
     for id in [1, 2] {
         assert_eq!(left(&nodes, id), "");
     }
@@ -207,7 +207,7 @@ fn force_quorum(nodes: &mut PveLab, id: usize) -> String {
     nodes.power_off(3 - id);
     let advice = remedy(nodes, id, "1 of 3 votes present");
     assert!(advice.contains("'pvecm quorum --force-local'"), "{advice}");
-    let said = nodes.pvecm(id, "quorum --force-local --yes").unwrap();
+    let said = nodes.pvecm(id, "quorum --force-local --yes");
     fs::write(nodes.path(id, format!("only-n{id}")), "kept").unwrap();
     said
 }
@@ -254,7 +254,7 @@ fn lose_server_and_partner(messaging: &[Messaging], commands: [&str; 2]) {
     await_votes(&nodes, &[1, 2], 2);
     step("forced again", || force_quorum(&mut nodes, 1));
     for command in commands {
-        nodes.pvecm(1, command).unwrap();
+        nodes.pvecm(1, command);
         let version = nodes
             .host(1)
             .sh_ok("sed -n 's/.*config_version: //p' /etc/pve/corosync.conf");
@@ -316,7 +316,7 @@ fn lose_all(messaging: &[Messaging]) {
             .unwrap();
         await_votes(&nodes, &all, server);
     });
-    nodes.pvecm(1, "qdevice remove").unwrap();
+    nodes.pvecm(1, "qdevice remove");
     assert!(all.iter().all(|id| left(&nodes, *id).is_empty()));
 }
 
@@ -378,13 +378,13 @@ fn qdevice_vote_follows_joins_and_leaves() {
         with_token(&nodes, 1, 3),
         link_args(&nodes, 3, 1)
     );
-    let shown = step("joined", || nodes.pvecm(3, &join).unwrap());
+    let shown = step("joined", || nodes.pvecm(3, &join));
     assert!(shown.contains("start corosync-qdevice"), "{shown}");
     await_votes(&nodes, &[1, 2, 3], 4);
     let state = status(&nodes, 3);
     assert_eq!(state["votes"], true, "{state} {shown}");
     assert!(state["risk"].is_string(), "{state}");
-    step("removed", || nodes.pvecm(2, "delnode n3").unwrap());
+    step("removed", || nodes.pvecm(2, "delnode n3"));
     await_votes(&nodes, &[1, 2], 3);
     let key = nodes.host(3).path("/etc/corosync/qdevice/net");
     assert!(!key.exists());
@@ -398,18 +398,18 @@ fn qdevice_server_distinguishes_clusters_by_name() {
     };
     // The last two nodes leave, and form another cluster.
     for id in [4, 3] {
-        nodes.pvecm(id, "leave --yes").unwrap();
+        nodes.pvecm(id, "leave --yes");
         nodes.await_writable(id, true).unwrap();
     }
     await_votes(&nodes, &[1, 2], 2);
     set_up(&nodes, 1, 5, "");
     for (name, has_vote) in [("lab", false), ("other", true)] {
         let link = link_args(&nodes, 3, 1);
-        nodes.pvecm(3, &format!("create {name} {link}")).unwrap();
+        nodes.pvecm(3, &format!("create {name} {link}"));
         nodes.await_online(&[3]).unwrap();
         join(&nodes, 3, 4, 1);
         nodes.await_online(&[3, 4]).unwrap();
-        nodes.pvecm(4, "updatecerts").unwrap();
+        nodes.pvecm(4, "updatecerts");
         all_vote(&nodes, 3);
         if has_vote {
             set_up(&nodes, 3, 5, "");
@@ -424,7 +424,7 @@ fn qdevice_server_distinguishes_clusters_by_name() {
             "{said}"
         );
         for id in [4, 3] {
-            nodes.pvecm(id, "leave --yes").unwrap();
+            nodes.pvecm(id, "leave --yes");
             nodes.await_writable(id, true).unwrap();
         }
     }
@@ -452,13 +452,13 @@ fn killed_qdevice_setup_rolls_back_all_nodes() {
         let said = host.sh_ok(&killed).unwrap();
         assert!(said.ends_with("\n137\n"), "{said}");
         assert_ne!(left(&nodes, 1), "", "{line}");
-        nodes.pvecm(1, "undo --yes").unwrap();
+        nodes.pvecm(1, "undo --yes");
         for id in [1, 2] {
             assert_eq!(left(&nodes, id), "", "n{id} after '{line}'");
         }
         nodes.await_online(&[1, 2]).unwrap();
     }
-    nodes.pvecm(1, &format!("qdevice setup {at}")).unwrap();
+    nodes.pvecm(1, &format!("qdevice setup {at}"));
     await_votes(&nodes, &[1, 2], 3);
 }
 
@@ -469,12 +469,12 @@ fn qdevice_remedies_of_doctor_work() {
         return;
     };
     let at = trust(&nodes, 2, 3);
-    nodes.pvecm(2, &format!("qdevice setup {at}")).unwrap();
+    nodes.pvecm(2, &format!("qdevice setup {at}"));
     let follow = |id: usize, fault: &str, on: usize, words: &str| {
         nodes.host(on).sh_ok(fault).unwrap();
         let remedy = eventually_ok(NOTICED, words, || {
             let output = nodes.try_pvecm(id, "doctor --output-format json")?;
-            let report: Value = serde_json::from_slice(&output.stdout)?;
+            let report: Value = serde_json::from_str(&output.stdout)?;
             let mut findings = report["findings"].as_array().into_iter().flatten();
             let found = findings.find(|it| it["what"].to_string().contains(words));
             let remedy = found
@@ -498,9 +498,7 @@ fn qdevice_remedies_of_doctor_work() {
     let renew = "mv /etc/corosync/qnetd/nssdb /etc/corosync/qnetd/nssdb.old && \
                  dpkg-reconfigure corosync-qnetd && systemctl restart corosync-qnetd";
     nodes.host(3).sh_ok(renew).unwrap();
-    nodes
-        .pvecm(2, &format!("qdevice setup {at} --force"))
-        .unwrap();
+    nodes.pvecm(2, &format!("qdevice setup {at} --force"));
     await_votes(&nodes, &[1, 2], 3);
     let old = nodes.host(1).sh_ok("ls /etc/corosync/qdevice").unwrap();
     assert_eq!(old, "net\n");

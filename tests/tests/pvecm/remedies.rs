@@ -70,7 +70,7 @@ const FAULTS: [(&str, &str); 10] = [
 /// The failures and warnings of `doctor`, each with its remedy.
 pub(crate) fn findings(nodes: &PveLab, id: usize) -> anyhow::Result<Vec<(String, String)>> {
     let output = nodes.try_pvecm(id, "doctor --output-format json")?;
-    let report: Value = serde_json::from_slice(&output.stdout)?;
+    let report: Value = serde_json::from_str(&output.stdout)?;
     let findings = report["findings"].as_array().into_iter().flatten();
     let bad = findings.filter(|it| it["level"] == "fail" || it["level"] == "warn");
     let text = |it: &Value, key: &str| it[key].as_str().unwrap_or_default().to_owned();
@@ -212,7 +212,7 @@ fn link_is_alone(nodes: &PveLab) {
     let advice = remedy(nodes, 1, WORDS);
     assert!(advice.starts_with("'pvecm link add' "), "{advice}");
     let add = "link add 1 n1=10.78.0.1 n2=10.78.0.2 n3=10.78.0.3";
-    nodes.pvecm(1, add).unwrap();
+    nodes.pvecm(1, add);
     await_gone(nodes, 1, WORDS);
 }
 
@@ -332,7 +332,7 @@ fn remedies_of_doctor_work() {
         assert!(nodes.path(1, "nodes/m1/qemu-server/100.conf").exists());
     });
     step("a removed node", || {
-        nodes.pvecm(1, "delnode n3").unwrap();
+        nodes.pvecm(1, "delnode n3");
         let remedy = remedy(&nodes, 3, "there is no node 'n3' in it");
         assert!(!remedy.contains("force-local"), "{remedy}");
         follow(&nodes, 3, &remedy);

@@ -23,7 +23,7 @@ fn backup_restores_lost_cluster() {
     let restore = "systemctl stop pve-cluster && pmxcfs restore /root/pve.db && \
                    pvecm keygen /etc/corosync/authkey && systemctl start pve-cluster corosync";
     nodes.host(1).sh_ok(restore).unwrap();
-    nodes.pvecm(1, "quorum --force-local --yes").unwrap();
+    nodes.pvecm(1, "quorum --force-local --yes");
     nodes.await_online(&[1]).unwrap();
     serve(&nodes, 1);
     nodes.boot(2).unwrap();
@@ -32,7 +32,7 @@ fn backup_restores_lost_cluster() {
         with_password(&nodes, 1, 2),
         link_args(&nodes, 2, 1)
     );
-    nodes.pvecm(2, &readd).unwrap();
+    nodes.pvecm(2, &readd);
     nodes.await_online(&[1, 2]).unwrap();
     let shared = fs::read_to_string(nodes.path(2, "storage.cfg")).unwrap();
     assert_eq!(shared, "dir: shared\n");

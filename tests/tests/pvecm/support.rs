@@ -38,7 +38,7 @@ fn make_keys(nodes: &PveLab, id: usize) {
 pub(crate) fn cluster(messaging: &[Messaging], links: usize) -> Option<PveLab> {
     let nodes = fresh(messaging)?;
     let args = link_args(&nodes, 1, links);
-    nodes.pvecm(1, &format!("create lab {args}")).unwrap();
+    nodes.pvecm(1, &format!("create lab {args}"));
     nodes.await_online(&[1]).unwrap();
     for id in 2..=messaging.len() {
         join(&nodes, 1, id, links);
@@ -80,9 +80,7 @@ const REST: Duration = Duration::from_millis(20);
 /// there.
 pub(crate) fn join(nodes: &PveLab, member: usize, new: usize, links: usize) {
     let args = link_args(nodes, new, links);
-    nodes
-        .pvecm(member, &format!("addnode n{new} {args} --apiversion 1"))
-        .unwrap();
+    nodes.pvecm(member, &format!("addnode n{new} {args} --apiversion 1"));
     let host = nodes.host(new);
     host.sh_ok("systemctl stop corosync pve-cluster").unwrap();
     host.sh_ok("rm -f /var/lib/pve-cluster/config.db*").unwrap();
@@ -117,7 +115,7 @@ pub(crate) fn step<T>(what: &str, part: impl FnOnce() -> T) -> T {
 /// Runs a command that must fail with this exit code. Returns its error output.
 pub(crate) fn fails(nodes: &PveLab, id: usize, args: &str, code: i32) -> String {
     let output = nodes.try_pvecm(id, args).unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let said = output.stderr;
     assert_eq!(output.status.code(), Some(code), "{args}: {said}");
     said
 }

@@ -13,7 +13,7 @@ use tests::lab::quorum::QuorumView;
 use tests::lab::{Host, Lab};
 use tests::wait::eventually_ok;
 
-use crate::support::{DEADLINE, KINDS, can_run, can_run_clusters, document, pvecm, said, settings};
+use crate::support::{DEADLINE, KINDS, can_run, can_run_clusters, document, pvecm, settings};
 
 /// An HTTPS service whose clock is two minutes ahead.
 const WRONG_CLOCK: &str = r#"
@@ -128,7 +128,7 @@ fn doctor_finds_cluster_faults() {
         // The links are measured a moment after the start.
         let report = await_report(host, &[("ok", &["links n1: "]), ("ok", &["mtu n1: "])]);
         assert_eq!(found(&report, "fail"), Vec::<String>::new(), "{report:#}");
-        assert_eq!(said(&pvecm(host, "doctor")).2, 0);
+        assert_eq!(pvecm(host, "doctor").2, 0);
         has(&report, "ok", &["quorum n1: 3 of 3 votes present"]);
         has(&report, "ok", &["database", "passed SQLite's check"]);
         has(
@@ -147,7 +147,7 @@ fn doctor_finds_cluster_faults() {
         let _clock = plant(&cluster);
         let report = await_report(host, &PLANTED);
         assert_eq!(report["healthy"], false);
-        let (text, _, code) = said(&pvecm(host, "doctor"));
+        let (text, _, code) = pvecm(host, "doctor");
         assert_eq!(code, 1, "{text}");
         assert!(
             text.contains("-> 'chown root:root /etc/corosync/authkey; chmod 0400"),
@@ -240,7 +240,7 @@ fn doctor_checks_standalone_node() {
     }
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
-    let (text, errors, code) = said(&pvecm(host, "doctor"));
+    let (text, errors, code) = pvecm(host, "doctor");
     assert!(
         text.starts_with("Node n1, not in a cluster\n"),
         "{text}{errors}"

@@ -6,7 +6,7 @@ use tests::lab::cluster::Cluster;
 use tests::lab::daemon::binary;
 use tests::wait::eventually;
 
-use crate::support::{DEADLINE, KINDS, can_run_clusters, document, pvecm, said, settings};
+use crate::support::{DEADLINE, KINDS, can_run_clusters, document, pvecm, settings};
 
 #[test]
 fn expected_restores_quorum_and_write_access() {
@@ -17,12 +17,12 @@ fn expected_restores_quorum_and_write_access() {
         let binaries = vec![binary().unwrap(); 3];
         let mut cluster = Cluster::start_with(&settings(3, kind), &binaries).unwrap();
         // All nodes are online: lower values are rejected, and nothing changes.
-        let (text, errors, code) = said(&pvecm(cluster.lab.host(1), "expected 1"));
+        let (text, errors, code) = pvecm(cluster.lab.host(1), "expected 1");
         assert_eq!(code, 2, "{text}{errors}");
         assert!(errors.contains("CS_ERR_INVALID_PARAM"), "{errors}");
         assert!(errors.contains("3 is the minimum"), "{errors}");
-        assert_eq!(said(&pvecm(cluster.lab.host(1), "expected 0")).2, 64);
-        let (_, errors, code) = said(&pvecm(cluster.lab.host(1), "quorum --force-local --yes"));
+        assert_eq!(pvecm(cluster.lab.host(1), "expected 0").2, 64);
+        let (_, errors, code) = pvecm(cluster.lab.host(1), "quorum --force-local --yes");
         assert_eq!(code, 2, "{errors}");
         assert!(errors.contains("there is nothing to force"), "{errors}");
 
@@ -31,7 +31,7 @@ fn expected_restores_quorum_and_write_access() {
         }
         cluster.await_writable(1, false).unwrap();
         let host = cluster.lab.host(1);
-        let (text, errors, code) = said(&pvecm(host, "expected 1 --dry-run"));
+        let (text, errors, code) = pvecm(host, "expected 1 --dry-run");
         assert_eq!((errors.as_str(), code), ("", 0));
         assert!(text.contains("expected votes: 3 now, 1 then"), "{text}");
         assert!(
@@ -41,9 +41,9 @@ fn expected_restores_quorum_and_write_access() {
         assert_eq!(document(host, "status")["votes"]["expected"], 3);
 
         // The links go down slightly later than the ring changes.
-        let silent = || said(&pvecm(host, "quorum --force-local --dry-run")).2 == 0;
+        let silent = || pvecm(host, "quorum --force-local --dry-run").2 == 0;
         eventually(DEADLINE, "links that are down", silent).unwrap();
-        let (text, errors, code) = said(&pvecm(host, "quorum --force-local"));
+        let (text, errors, code) = pvecm(host, "quorum --force-local");
         assert_eq!(code, 2, "{errors}");
         assert!(text.contains("missing: n2 (node 2), n3 (node 3)"), "{text}");
         assert!(errors.contains("--yes"), "{errors}");
@@ -53,7 +53,7 @@ fn expected_restores_quorum_and_write_access() {
             "corosync" => "quorum --force-local --yes",
             _ => "expected 1",
         };
-        let (text, errors, code) = said(&pvecm(host, give));
+        let (text, errors, code) = pvecm(host, give);
         assert_eq!((errors.as_str(), code), ("", 0), "{text}");
         assert!(text.ends_with("quorate: /etc/pve is writable\n"), "{text}");
         // Writes work immediately.
@@ -69,14 +69,16 @@ fn expected_restores_quorum_and_write_access() {
 fn lasts_through_reloads(cluster: &Cluster) {
     let host = cluster.lab.host(1);
     for args in ["delnode n2", "link set-priority 1 5", "delnode n3"] {
-        let (text, errors, code) = said(&pvecm(host, args));
+        let (text, errors, code) = pvecm(host, args);
         assert_eq!(code, 0, "{args}: {text}{errors}");
         let conf = fs::read_to_string(cluster.path(1, "corosync.conf")).unwrap();
         let version = conf.split("config_version: ").nth(1).unwrap();
         let version = version.split_whitespace().next().unwrap();
         let is_active = || {
-            let active = host.sh("corosync-cmapctl -g totem.config_version").unwrap();
-            let active = String::from_utf8_lossy(&active.stdout).into_owned();
+            let active = host
+                .sh("corosync-cmapctl -g totem.config_version")
+                .unwrap()
+                .stdout;
             active.trim().ends_with(&format!("= {version}"))
         };
         eventually(DEADLINE, &format!("reload after {args}"), is_active).unwrap();

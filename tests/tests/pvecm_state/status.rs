@@ -16,9 +16,8 @@ fn compare(host: &Host) {
         lines.map(|line| format!("{line}\n")).collect::<String>()
     };
     for (args, tool, code) in [("status", "-siH", None), ("nodes", "-l", Some(0))] {
-        let theirs = host.sh(&format!("corosync-quorumtool {tool}")).unwrap();
-        let (theirs, _, their_code) = said(&theirs);
-        let (ours, errors, our_code) = said(&pvecm(host, args));
+        let (theirs, _, their_code) = said(host, &format!("corosync-quorumtool {tool}"));
+        let (ours, errors, our_code) = pvecm(host, args);
         let body = match args {
             "status" => ours.split_once("\n\n").unwrap().1,
             _ => &ours,
@@ -64,7 +63,7 @@ fn status_matches_quorumtool_with_and_without_quorum() {
         let mut daemons = Corosync::start_cluster(&lab, &settings(3, kind)).unwrap();
         lab.hosts().iter().for_each(pretend_mount);
         lab.hosts().iter().for_each(compare);
-        let (text, _, code) = said(&pvecm(lab.host(1), "status"));
+        let (text, _, code) = pvecm(lab.host(1), "status");
         let header = "Cluster information\n-------------------\nName:             lab\n\
                       Config Version:   1\nTransport:        knet\nSecure auth:      off\n\n\
                       Quorum information\n";
@@ -82,7 +81,7 @@ fn status_matches_quorumtool_with_and_without_quorum() {
         watch.shows_quorum_go();
         await_members(lab.host(1), false, 1);
         compare(lab.host(1));
-        let (_, errors, code) = said(&pvecm(lab.host(1), "status"));
+        let (_, errors, code) = pvecm(lab.host(1), "status");
         assert_eq!((errors.as_str(), code), ("", 2));
         let all = document(lab.host(1), "status");
         let missing = serde_json::json!(["n2 (node 2)", "n3 (node 3)"]);
@@ -137,7 +136,7 @@ impl Watch {
 fn on_a_terminal(host: &Host) {
     let program = tests::lab::daemon::built("pvecm", "PVECM_BIN").unwrap();
     let command = format!("script -qec '{} status' /dev/null", program.display());
-    let (text, _, code) = said(&host.sh(&command).unwrap());
+    let (text, _, code) = said(host, &command);
     for words in [
         "Summary",
         "1 of 3 votes present, 2 required: not quorate",
@@ -169,7 +168,7 @@ fn status_matches_quorumtool_for_two_nodes() {
         let _first = Corosync::start(lab.host(1), &settings).unwrap();
         await_members(lab.host(1), false, 1);
         compare(lab.host(1));
-        let (text, ..) = said(&pvecm(lab.host(1), "status"));
+        let (text, ..) = pvecm(lab.host(1), "status");
         assert!(
             text.contains("\nFlags:            2Node WaitForAll \n"),
             "{text}"
@@ -183,7 +182,7 @@ fn status_matches_quorumtool_for_two_nodes() {
             await_members(host, true, 2);
             compare(host);
         }
-        let (text, ..) = said(&pvecm(lab.host(2), "nodes"));
+        let (text, ..) = pvecm(lab.host(2), "nodes");
         assert!(text.contains("         1          1 n1"), "{text}");
         second.stop().unwrap();
         await_members(lab.host(1), true, 1);
@@ -198,7 +197,7 @@ fn status_reports_missing_services() {
     }
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
-    let (text, errors, code) = said(&pvecm(host, "status"));
+    let (text, errors, code) = pvecm(host, "status");
     assert_eq!((text.as_str(), code), ("", 2), "{errors}");
     assert!(
         errors.contains("(pmxcfs) not mounted on '/etc/pve"),
@@ -210,19 +209,19 @@ fn status_reports_missing_services() {
     );
 
     host.sh_ok("ln -sfn nodes/n1 /etc/pve/local").unwrap();
-    let (_, errors, code) = said(&pvecm(host, "status"));
+    let (_, errors, code) = pvecm(host, "status");
     let expected = "Error: Corosync config '/etc/pve/corosync.conf' does not exist - is this node \
                     part of a cluster?\n";
     assert_eq!((errors.as_str(), code), (expected, 2));
-    let (text, errors, code) = said(&pvecm(host, "status --watch"));
+    let (text, errors, code) = pvecm(host, "status --watch");
     assert_eq!((text.as_str(), errors.as_str(), code), ("", expected, 2));
-    let (_, errors, code) = said(&pvecm(host, "quorum --force-local"));
+    let (_, errors, code) = pvecm(host, "quorum --force-local");
     assert_eq!((errors.as_str(), code), (expected, 2));
 
     let settings = settings(1, "corosync");
     settings.install(host).unwrap();
     pretend_mount(host);
-    let (text, errors, code) = said(&pvecm(host, "status"));
+    let (text, errors, code) = pvecm(host, "status");
     assert!(text.starts_with("Cluster information\n"), "{text}");
     assert!(
         errors.starts_with("Cannot initialize CMAP service"),
@@ -231,12 +230,12 @@ fn status_reports_missing_services() {
     assert!(errors.contains("systemctl start corosync"), "{errors}");
     assert_eq!(code, 1);
     assert!(document(host, "status")["error"].is_string());
-    assert_eq!(said(&pvecm(host, "nodes")).2, 1);
+    assert_eq!(pvecm(host, "nodes").2, 1);
 
     let _daemon = Corosync::start(host, &settings).unwrap();
     await_quorate(host, true).unwrap();
     host.sh_ok("rm /etc/pve/local").unwrap();
-    let (text, errors, code) = said(&pvecm(host, "status"));
+    let (text, errors, code) = pvecm(host, "status");
     assert!(text.contains("\nQuorate:          Yes\n"), "{text}");
     assert!(errors.contains("not mounted"), "{errors}");
     assert_eq!(code, 1);

@@ -1,6 +1,5 @@
 //! Helpers for the tests in this directory.
 
-use std::process::Output;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -30,23 +29,22 @@ pub(crate) fn settings(count: usize, kind: &str) -> Settings {
     settings
 }
 
-/// Runs `pvecm` on a host.
-pub(crate) fn pvecm(host: &Host, args: &str) -> Output {
-    let program = built("pvecm", "PVECM_BIN").unwrap();
-    host.sh(&format!("{} {args}", program.display())).unwrap()
+/// Runs a command on a host. Returns its output, its error output and its exit code.
+pub(crate) fn said(host: &Host, command: &str) -> (String, String, i32) {
+    let output = host.sh(command).unwrap();
+    (output.stdout, output.stderr, output.status.code().unwrap())
 }
 
-/// Returns the output, the error output and the exit code.
-pub(crate) fn said(output: &Output) -> (String, String, i32) {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let code = output.status.code().unwrap();
-    (text(&output.stdout), text(&output.stderr), code)
+/// The same for `pvecm`.
+pub(crate) fn pvecm(host: &Host, args: &str) -> (String, String, i32) {
+    let program = built("pvecm", "PVECM_BIN").unwrap();
+    said(host, &format!("{} {args}", program.display()))
 }
 
 /// Returns the JSON document that a command prints.
 pub(crate) fn document(host: &Host, args: &str) -> Value {
     let output = pvecm(host, &format!("{args} --output-format json"));
-    serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
+    serde_json::from_str(&output.0).unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }
 
 /// Makes `/etc/pve` look mounted, quorate and equipped with the host's configuration, without

@@ -34,8 +34,7 @@ fn nodes_start_while_name_server_is_down() {
     let program = Messaging::Lite.binary().unwrap();
     let status = format!("{} status", program.display());
     for id in [1, 3] {
-        let output = ring.host(id).sh(&status).unwrap();
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        let text = ring.host(id).sh(&status).unwrap().stdout;
         assert!(text.contains("cannot resolve 'n3'"), "n{id}: {text}");
     }
     // An unreachable name server is not a configuration error, but a name that does not exist is.

@@ -50,12 +50,7 @@ impl Client {
             command += &format!(" '{}'", arg.replace('\'', r"'\''"));
         }
         let output = host.sh(&command).unwrap();
-        assert!(
-            output.status.success(),
-            "{}\n{}",
-            String::from_utf8_lossy(&output.stdout),
-            String::from_utf8_lossy(&output.stderr)
-        );
+        assert!(output.status.success(), "{}", output.text());
     }
 }
 

@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::Output;
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -13,7 +12,7 @@ use crate::lab::cluster::{SYNC_DEADLINE, await_writable, online};
 use crate::lab::compare;
 use crate::lab::corosync::Messaging;
 use crate::lab::daemon::{MOUNT_POINT, binary, built};
-use crate::lab::{Host, Lab};
+use crate::lab::{Host, Lab, Output};
 use crate::wait::eventually_ok;
 
 /// Debian's unit, with the condition that Proxmox VE adds.
@@ -115,21 +114,19 @@ impl PveLab {
 
     /// Runs `pvecm` on a host and returns its output.
     ///
-    /// # Errors
-    /// If the command fails. The error includes its output and the latest log lines of the host's
+    /// # Panics
+    /// If the command fails. The message includes its output and the latest log lines of the host's
     /// services.
-    pub fn pvecm(&self, id: usize, args: &str) -> Result<String> {
-        let output = self.try_pvecm(id, args)?;
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        ensure!(
-            output.status.success(),
-            "n{id}: 'pvecm {args}': {}\n{}{}\n{}",
-            output.status,
-            text(&output.stdout),
-            text(&output.stderr),
+    #[track_caller]
+    pub fn pvecm(&self, id: usize, args: &str) -> String {
+        let output = self.try_pvecm(id, args).expect("the host runs");
+        let (status, text) = (output.status, output.text());
+        assert!(
+            status.success(),
+            "n{id}: 'pvecm {args}': {status}\n{text}\n{}",
             self.logs(id)
         );
-        Ok(text(&output.stdout))
+        output.stdout
     }
 
     /// Runs `pvecm` on a host, whether it succeeds or not.
