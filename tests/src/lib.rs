@@ -11,6 +11,7 @@ pub mod ring;
 pub mod sample;
 pub mod sim;
 pub mod soak;
+pub mod threads;
 pub mod wait;
 pub mod writers;
 

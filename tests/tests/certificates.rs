@@ -11,7 +11,6 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Barrier;
-use std::thread;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -22,6 +21,7 @@ use tests::lab::compare::{Rows, read_database};
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{MOUNT_POINT, binary, built};
 use tests::lab::{Host, Output, Program, available, needs};
+use tests::threads::in_parallel;
 use tests::wait::eventually_ok;
 
 const NODES: [usize; 3] = [1, 2, 3];
@@ -151,16 +151,11 @@ fn code(output: &Output) -> i32 {
 /// Runs `updatecerts` on all nodes at the same time.
 fn update_all(cluster: &Cluster) {
     let start = Barrier::new(NODES.len());
-    thread::scope(|scope| {
-        for host in cluster.lab.hosts() {
-            let start = &start;
-            scope.spawn(move || {
-                start.wait();
-                let output = updatecerts(host, "--silent");
-                assert_eq!(code(&output), 0, "{}: {output:?}", host.name());
-                assert_eq!(output.stdout, "", "{output:?}");
-            });
-        }
+    in_parallel(cluster.lab.hosts(), |host| {
+        start.wait();
+        let output = updatecerts(host, "--silent");
+        assert_eq!(code(&output), 0, "{}: {output:?}", host.name());
+        assert_eq!(output.stdout, "", "{output:?}");
     });
 }
 

@@ -8,12 +8,12 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::thread;
 
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::daemon::binary;
 use tests::lab::{available, needs};
 use tests::sample::write_sample_tree;
+use tests::threads::in_parallel;
 use tests::wait::eventually_ok;
 
 #[test]
@@ -23,12 +23,7 @@ fn parallel_writers_leave_equal_nodes() {
     }
     let cluster = Cluster::start(3).unwrap();
     write_sample_tree(&cluster.path(1, "")).unwrap();
-    thread::scope(|scope| {
-        for id in 1..=3 {
-            let root = cluster.path(id, "");
-            scope.spawn(move || write_files(&root, id));
-        }
-    });
+    in_parallel(1..=3, |id| write_files(&cluster.path(id, ""), id));
     cluster.await_equal().unwrap();
     for id in 1..=3 {
         let count = fs::read_dir(cluster.path(1, format!("writer-{id}")))

@@ -4,11 +4,9 @@
 use std::fmt;
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 
 use super::{Side, millis, percentile};
@@ -17,6 +15,7 @@ use crate::lab::cluster::Cluster;
 use crate::lab::corosync::{Corosync, Settings};
 use crate::lab::daemon;
 use crate::lab::process::{cpu_time, traffic};
+use crate::threads::{End, in_background};
 use crate::wait::{machine_clock, measure_until, now, rest};
 
 /// How long to measure an idle cluster.
@@ -213,19 +212,13 @@ type Write = (Duration, Duration);
 
 /// Writes a small file again and again until `during` has returned.
 fn while_writing<T>(path: &Path, during: impl FnOnce() -> Result<T>) -> Result<(T, Vec<Write>)> {
-    let is_over = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let writer = scope.spawn(|| write_until(path, &is_over));
-        let result = during();
-        is_over.store(true, Ordering::Relaxed);
-        let writes = writer.join().map_err(|_| anyhow!("the writer panicked"))?;
-        Ok((result?, writes?))
-    })
+    let (result, mut writes) = in_background([path], write_until, during);
+    Ok((result?, writes.remove(0)?))
 }
 
-fn write_until(path: &Path, is_over: &AtomicBool) -> Result<Vec<Write>> {
+fn write_until(path: &Path, end: &End) -> Result<Vec<Write>> {
     let mut writes: Vec<Write> = Vec::new();
-    while !is_over.load(Ordering::Relaxed) {
+    while !end.is_reached() {
         let start = machine_clock();
         fs::write(path, writes.len().to_string()).context("a node of the majority cannot write")?;
         writes.push((start, machine_clock() - start));

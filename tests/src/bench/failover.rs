@@ -7,10 +7,9 @@
 //! resource starts and stops.
 
 use std::path::Path;
-use std::thread;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 
 use super::Side;
 use super::report::{Report, Sheet};
@@ -18,6 +17,7 @@ use crate::lab::corosync::{Corosync, FORM_DEADLINE, Settings};
 use crate::lab::quorum::QuorumView;
 use crate::lab::tenants;
 use crate::lab::{Lab, Program};
+use crate::threads::in_parallel;
 use crate::wait::{eventually, now, rest};
 
 const NOT_QUORATE: &str = "within the non-primary component";
@@ -297,11 +297,8 @@ pub fn compare(
     for case in cases {
         let mut sheets = <[Sheet; 2]>::default();
         for _ in 0..rounds {
-            let outcomes = thread::scope(|scope| {
-                let rings = [(first, first), (second, second), (second, first)];
-                let runs = rings.map(|(others, last)| scope.spawn(move || case.run(others, last)));
-                runs.map(|run| run.join().unwrap_or_else(|_| Err(anyhow!("a panic"))))
-            });
+            let rings = [(first, first), (second, second), (second, first)];
+            let outcomes = in_parallel(rings, |(others, last)| case.run(others, last));
             match outcomes.into_iter().collect::<Result<Vec<_>>>() {
                 Ok(outcomes) => {
                     for (kind, outcome) in ["pure", "mixed"].into_iter().zip(&outcomes[1..]) {

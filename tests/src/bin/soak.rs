@@ -1,15 +1,15 @@
 //! Runs real clusters under load and faults. See module `tests::soak`.
 
 use std::process::ExitCode;
-use std::thread;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use clap::Parser;
 
 use tests::lab::daemon::peer_binary;
 use tests::lab::{needs, require};
 use tests::soak::{Plan, faketime, own_mounts, run};
+use tests::threads::in_parallel;
 
 /// Run three clusters of three nodes under load while nodes fail in all kinds of ways, and check
 /// that they lose nothing, stay equal and need no more memory over time. Requires root.
@@ -44,26 +44,11 @@ fn soak(arguments: &Arguments) -> Result<bool> {
         eprintln!("left out: changes of the clock need the package libfaketime");
     }
     own_mounts()?;
-    let plans = plans(arguments);
-    let reports: Vec<_> = thread::scope(|scope| {
-        let start = |plan| scope.spawn(move || run(plan, |line| println!("{line}")));
-        let running: Vec<_> = plans.iter().map(start).collect();
-        running
-            .into_iter()
-            .map(thread::ScopedJoinHandle::join)
-            .collect()
+    let reports = in_parallel(plans(arguments), |plan| {
+        run(&plan, |line| println!("{line}"))
     });
-    let mut correct = true;
-    for report in reports {
-        match report {
-            Ok(report) => {
-                correct &= report.error.is_none();
-                println!("\n{report}");
-            }
-            Err(_) => bail!("a thread panicked"),
-        }
-    }
-    Ok(correct)
+    reports.iter().for_each(|report| println!("\n{report}"));
+    Ok(reports.iter().all(|report| report.error.is_none()))
 }
 
 fn plans(arguments: &Arguments) -> Vec<Plan> {

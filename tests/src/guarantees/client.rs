@@ -6,10 +6,9 @@
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
 use super::call::{Answer, Call, Object, Request, Source};
@@ -17,6 +16,7 @@ use super::mount::Mount;
 use crate::lab::daemon::MOUNT_POINT;
 use crate::lab::{Host, Program};
 use crate::sim::rng::Rng;
+use crate::threads::in_parallel;
 use crate::wait::{machine_clock, rest};
 
 /// First argument that makes the program run the clients of a node.
@@ -114,12 +114,8 @@ impl Orders {
 /// If the orders cannot be read, or the calls cannot be recorded.
 pub fn run_clients(node: usize, orders: &Path) -> Result<()> {
     let orders: &Orders = &serde_json::from_slice(&fs::read(orders)?)?;
-    thread::scope(|scope| {
-        let start = |index| scope.spawn(move || run(orders, node, index));
-        let clients: Vec<_> = (0..CLIENTS).map(start).collect();
-        let mut results = clients.into_iter().map(thread::ScopedJoinHandle::join);
-        results.try_for_each(|result| result.map_err(|_| anyhow!("a client panicked"))?)
-    })
+    let results = in_parallel(0..CLIENTS, |index| run(orders, node, index));
+    results.into_iter().collect()
 }
 
 fn run(orders: &Orders, node: usize, index: u32) -> Result<()> {

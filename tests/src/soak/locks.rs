@@ -3,15 +3,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 
 use super::hosts::Hosts;
 use crate::files;
+use crate::threads::{End, in_background};
 use crate::wait::rest;
 
 const DIRECTORY: &str = "priv/lock";
@@ -24,7 +23,6 @@ const PAUSE: Duration = Duration::from_millis(300);
 #[derive(Debug)]
 pub(super) struct Locks {
     holder: Mutex<Option<usize>>,
-    violation: Mutex<Option<String>>,
     /// Whether clients ask for the release of old locks.
     expire: bool,
 }
@@ -36,7 +34,6 @@ impl Locks {
         fs::create_dir_all(hosts.cluster.path(1, DIRECTORY))?;
         Ok(Self {
             holder: Mutex::default(),
-            violation: Mutex::default(),
             expire,
         })
     }
@@ -49,56 +46,40 @@ impl Locks {
         isolated: &[usize],
         work: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
-        let end = AtomicBool::new(false);
-        let result = thread::scope(|scope| {
-            for (id, root) in roots {
-                scope.spawn(|| {
-                    while !end.load(Ordering::Relaxed) {
-                        self.turn(*id, root, isolated);
-                        rest(PAUSE);
-                    }
-                });
+        let compete = |(id, root): &(usize, PathBuf), end: &End| {
+            let mut result = Ok(());
+            while !end.is_reached() {
+                result = self.turn(*id, root, isolated).and(result);
+                rest(PAUSE);
             }
-            let result = work();
-            end.store(true, Ordering::Relaxed);
             result
-        });
-        result?;
-        let violation = self
-            .violation
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        match violation.as_ref() {
-            Some(text) => bail!("{text}"),
-            None => Ok(()),
-        }
+        };
+        let (result, clients) = in_background(roots, compete, work);
+        result.and(clients.into_iter().collect())
     }
 
-    /// Takes the lock, holds it for a moment, and releases it.
-    fn turn(&self, id: usize, root: &Path, isolated: &[usize]) {
+    /// Takes the lock, holds it for a moment, and releases it. Fails if another client held it too.
+    fn turn(&self, id: usize, root: &Path, isolated: &[usize]) -> Result<()> {
         // Fails while the daemon does not run.
         drop(fs::read(root.join(".version")));
         if isolated.contains(&id) {
-            return;
+            return Ok(());
         }
         let lock = root.join(LOCK);
         if fs::create_dir(&lock).is_err() {
             if self.expire {
                 drop(files::set_time(&lock, 0));
             }
-            return;
+            return Ok(());
         }
-        if let Some(other) = self.set_holder(Some(id)) {
-            let text = format!("n{id} got the lock that n{other} held");
-            *self
-                .violation
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner) = Some(text);
-        }
+        let other = self.set_holder(Some(id));
         rest(HELD);
         self.set_holder(None);
         // If it fails, the lock stays until the end of the round.
         drop(fs::remove_dir(lock));
+        other.map_or(Ok(()), |other| {
+            bail!("n{id} got the lock that n{other} held")
+        })
     }
 
     fn set_holder(&self, holder: Option<usize>) -> Option<usize> {

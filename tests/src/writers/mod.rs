@@ -6,14 +6,14 @@ mod writer;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 
 use crate::files;
 use crate::lab::cluster::SYNC_DEADLINE;
+use crate::threads::{End, in_background};
 use crate::wait::{self, eventually};
 pub use writer::Writer;
 
@@ -36,7 +36,6 @@ pub struct Writers {
 #[derive(Debug, Default)]
 pub struct Progress {
     acknowledged: AtomicUsize,
-    end: AtomicBool,
 }
 
 impl Writers {
@@ -101,27 +100,17 @@ impl Writers {
     pub fn during(&mut self, disturb: impl FnOnce(&Progress)) -> Result<()> {
         let progress = Progress::default();
         let rest = self.rest;
-        let result = thread::scope(|scope| {
-            let writers: Vec<_> = self
-                .writers
-                .iter_mut()
-                .map(|(_, writer)| scope.spawn(|| files::unshared(|| progress.write(writer, rest))))
-                .collect();
-            // The writers must also stop if `disturb` panics, or the test would hang.
-            let end = EndOnDrop(&progress);
-            let result = progress.await_more(SOME).and_then(|()| {
-                disturb(&progress);
-                progress.await_more(SOME)
-            });
-            drop(end);
-            // The error of a writer says more than the missing progress.
-            writers
-                .into_iter()
-                .try_for_each(|writer| writer.join().map_err(|_| anyhow!("a writer panicked"))?)
-                .and(result)
+        let write = |(_, writer): &mut (usize, Writer), end: &End| {
+            files::unshared(|| progress.write(writer, rest, end))
+        };
+        let (result, written) = in_background(&mut self.writers, write, || {
+            progress.await_more(SOME)?;
+            disturb(&progress);
+            progress.await_more(SOME)
         });
-        self.acknowledged += progress.acknowledged.load(Ordering::Relaxed);
-        result
+        self.acknowledged += progress.acknowledged.into_inner();
+        // The error of a writer says more than the missing progress.
+        written.into_iter().collect::<Result<()>>().and(result)
     }
 
     /// Number of changes acknowledged until now.
@@ -157,17 +146,17 @@ fn directory(id: usize) -> String {
 }
 
 impl Progress {
-    fn write(&self, writer: &mut Writer, rest: Duration) -> Result<()> {
+    fn write(&self, writer: &mut Writer, rest: Duration, end: &End) -> Result<()> {
         let root = writer.dir().parent().map(Path::to_owned);
         let root = root.context("a writer without a tree")?;
-        while !self.end.load(Ordering::Relaxed) {
+        while !end.is_reached() {
             if writer.step().is_ok() {
                 self.acknowledged.fetch_add(1, Ordering::Relaxed);
                 wait::rest(rest);
                 continue;
             }
             let serves = || {
-                self.end.load(Ordering::Relaxed)
+                end.is_reached()
                     || fs::symlink_metadata(root.join("local"))
                         .is_ok_and(|it| !it.permissions().readonly())
             };
@@ -185,13 +174,5 @@ impl Progress {
         eventually(SYNC_DEADLINE, "acknowledged changes", || {
             self.acknowledged.load(Ordering::Relaxed) >= goal
         })
-    }
-}
-
-struct EndOnDrop<'a>(&'a Progress);
-
-impl Drop for EndOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.end.store(true, Ordering::Relaxed);
     }
 }

@@ -13,6 +13,7 @@ use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::conflicts::await_merged;
 use tests::lab::corosync::Settings;
 use tests::lab::pve2::Service;
+use tests::threads::in_parallel;
 use tests::wait::eventually_ok;
 
 use crate::ending::await_token_away;
@@ -203,12 +204,10 @@ fn appends_from_all_nodes_arrive() {
     files::create_new(&cluster.path(1, "f")).unwrap();
     cluster.await_equal().unwrap();
     let lines = |id| (0..100).map(move |number| format!("n{id} {number}\n"));
-    thread::scope(|scope| {
-        for id in NODES {
-            let path = cluster.path(id, "f");
-            let append = move || lines(id).try_for_each(|it| files::append(&path, it.as_bytes()));
-            scope.spawn(|| files::unshared(append).unwrap());
-        }
+    in_parallel(NODES, |id| {
+        let path = cluster.path(id, "f");
+        let append = || lines(id).try_for_each(|it| files::append(&path, it.as_bytes()));
+        files::unshared(append).unwrap();
     });
     cluster.await_equal().unwrap();
     let text = fs::read_to_string(cluster.path(1, "f")).unwrap();

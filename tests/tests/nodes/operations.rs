@@ -6,14 +6,13 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Barrier;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 
 use anyhow::{bail, ensure};
 use nix::errno::Errno;
 use tests::files;
 use tests::lab::cluster::Cluster;
 use tests::lab::daemon::MOUNT_POINT;
+use tests::threads::{End, in_background, in_parallel};
 
 use crate::support::{NODES, gone_on_all, holds_on_all, on_all, there_on_all, three_nodes};
 
@@ -193,16 +192,11 @@ fn at_once<T: Send>(
     attempt: impl Fn(usize, &Path) -> T + Sync,
 ) -> BTreeMap<usize, T> {
     let barrier = Barrier::new(NODES.len());
-    thread::scope(|scope| {
-        let threads = NODES.map(|id| {
-            let (root, barrier, attempt) = (cluster.path(id, ""), &barrier, &attempt);
-            scope.spawn(move || {
-                barrier.wait();
-                (id, attempt(id, &root))
-            })
-        });
-        threads.map(|thread| thread.join().unwrap()).into()
-    })
+    let roots = NODES.map(|id| (id, cluster.path(id, "")));
+    BTreeMap::from_iter(in_parallel(roots, |(id, root)| {
+        barrier.wait();
+        (id, attempt(id, &root))
+    }))
 }
 
 /// A file that is rewritten in a loop, in one write or in several, always looks complete on other
@@ -220,32 +214,20 @@ pub(crate) fn readers_see_whole_files(cluster: &Cluster, writer: usize) {
     for (name, piece) in [("at-once", "1M"), ("in-pieces", "700")] {
         files::replace(&cluster.path(writer, name), whole(0).as_bytes()).unwrap();
         holds_on_all(cluster, name, whole(0).as_bytes());
-        let end = AtomicBool::new(false);
-        thread::scope(|scope| {
-            let others = NODES.into_iter().filter(|id| *id != writer);
-            let readers: Vec<_> = others
-                .map(|id| {
-                    let (path, end) = (cluster.path(id, name), &end);
-                    scope.spawn(move || read_until(&path, end))
-                })
-                .collect();
-            let written = host.sh_ok(&format!(
-                "for round in $(seq {}); do dd status=none bs={piece} if=/root/rounds/$round \
-                 of={MOUNT_POINT}/{name} || exit; done",
-                ROUNDS - 1
-            ));
-            end.store(true, Ordering::Relaxed);
-            written.unwrap();
-            for reader in readers {
-                reader.join().unwrap().unwrap();
-            }
-        });
+        let others = NODES.into_iter().filter(|id| *id != writer);
+        let script = format!(
+            "for round in $(seq {}); do dd status=none bs={piece} if=/root/rounds/$round \
+             of={MOUNT_POINT}/{name} || exit; done",
+            ROUNDS - 1
+        );
+        let read = |id, end: &End| read_until(&cluster.path(id, name), end).unwrap();
+        in_background(others, read, || host.sh_ok(&script).unwrap());
         holds_on_all(cluster, name, whole(ROUNDS - 1).as_bytes());
     }
 }
 
-fn read_until(path: &Path, end: &AtomicBool) -> anyhow::Result<()> {
-    while !end.load(Ordering::Relaxed) {
+fn read_until(path: &Path, end: &End) -> anyhow::Result<()> {
+    while !end.is_reached() {
         let text = fs::read_to_string(path)?;
         let first = text.get(..7).unwrap_or_default();
         if text.len() != 35_000 || text != first.repeat(5_000) {

@@ -1,12 +1,12 @@
 //! The life cycle of a five-node cluster that is managed with `pvecm` only, under constant writes.
 
 use std::fs;
-use std::thread;
 
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::quorum::QuorumView;
 use tests::lab::services::PveLab;
+use tests::threads::in_parallel;
 use tests::wait::eventually;
 
 use crate::joining::{add_over_ssh, cluster_of_one, serve, with_password, with_token};
@@ -82,11 +82,7 @@ fn joins(nodes: &PveLab) {
             (4, with_token(nodes, 1, 4)),
             (5, with_password(nodes, 2, 5)),
         ];
-        thread::scope(|scope| {
-            for (new, how) in &how {
-                scope.spawn(move || add(nodes, *new, how, 2));
-            }
-        });
+        in_parallel(how, |(new, how)| add(nodes, new, &how, 2));
         await_votes(nodes, &NODES);
     });
 }

@@ -2,12 +2,11 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::quorum::QuorumView;
 use tests::lab::services::PveLab;
+use tests::threads::{End, in_background};
 
 use crate::joining::{
     PASSWORD, cluster_of_one, fingerprint, secret, serve, token, with_password, with_token,
@@ -27,47 +26,21 @@ fn state(nodes: &PveLab, id: usize) -> String {
     nodes.host(id).sh_ok(script).unwrap()
 }
 
-/// Writes to a node continuously. Returns `false` if any write was rejected.
-struct Beat {
-    path: PathBuf,
-    end: AtomicBool,
-    refused: AtomicBool,
-}
-
-impl Beat {
-    fn during(path: PathBuf, work: impl FnOnce()) -> bool {
-        let beat = Self {
-            path,
-            end: AtomicBool::new(false),
-            refused: AtomicBool::new(false),
-        };
-        thread::scope(|scope| {
-            scope.spawn(|| {
-                let mut count = 0_u64;
-                while !beat.end.load(Ordering::Relaxed) {
-                    count += 1;
-                    if let Err(error) = fs::write(&beat.path, count.to_string()) {
-                        eprintln!("write {count}: {error}");
-                        beat.refused.store(true, Ordering::Relaxed);
-                    }
-                }
-                eprintln!("{count} writes");
-            });
-            let end = End(&beat.end);
-            work();
-            drop(end);
-        });
-        !beat.refused.load(Ordering::Relaxed)
-    }
-}
-
-/// Stops the writer even if the work panics.
-struct End<'a>(&'a AtomicBool);
-
-impl Drop for End<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
+/// Writes a file continuously while `work` runs. Returns `false` if any write was rejected.
+fn stays_writable(path: PathBuf, work: impl FnOnce()) -> bool {
+    let write = |path: PathBuf, end: &End| {
+        let (mut count, mut is_writable) = (0_u64, true);
+        while !end.is_reached() {
+            count += 1;
+            if let Err(error) = fs::write(&path, count.to_string()) {
+                eprintln!("write {count}: {error}");
+                is_writable = false;
+            }
+        }
+        eprintln!("{count} writes");
+        is_writable
+    };
+    in_background([path], write, work).1 == [true]
 }
 
 #[test]
@@ -89,7 +62,7 @@ fn token_join_never_costs_quorum() {
         let dry = nodes.pvecm(2, &format!("{add} --dry-run"));
         assert!(dry.contains("would stop pve-cluster"), "{dry}");
 
-        let is_writable = Beat::during(nodes.path(1, "beat"), || {
+        let is_writable = stays_writable(nodes.path(1, "beat"), || {
             let shown = nodes.pvecm(2, &add);
             assert!(
                 shown.contains("successfully added node 'n2' to cluster."),
@@ -360,7 +333,7 @@ fn failed_join_rolls_back_both_nodes() {
     let before = state(&nodes, 2);
     // Its packets are dropped, so it cannot reach quorum.
     nodes.host(2).sh_ok(MUTE).unwrap();
-    let is_writable = Beat::during(nodes.path(1, "beat"), || {
+    let is_writable = stays_writable(nodes.path(1, "beat"), || {
         let failed = nodes.try_pvecm(2, &format!("{add} --timeout 5")).unwrap();
         let text = failed.text();
         assert_eq!(failed.status.code(), Some(1), "{text}");

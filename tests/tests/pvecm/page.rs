@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use tests::lab::corosync::Messaging;
 use tests::lab::services::PveLab;
+use tests::threads::in_parallel;
 
 use crate::joining::{PASSWORD, serve};
 use crate::support::{fresh, step};
@@ -68,15 +69,6 @@ fn install(directory: &Path) -> bool {
     status.is_ok_and(|status| status.success())
 }
 
-/// Starts all servers at once, as each first creates keys.
-fn serve_all(nodes: &PveLab) {
-    std::thread::scope(|scope| {
-        for id in 1..=3 {
-            scope.spawn(move || serve(nodes, id));
-        }
-    });
-}
-
 #[test]
 fn page_creates_cluster_and_removes_node() {
     // Before any host is created, so that all hosts see the installed files.
@@ -86,7 +78,8 @@ fn page_creates_cluster_and_removes_node() {
     let Some(mut nodes) = fresh(&[Messaging::Lite; 3]) else {
         return;
     };
-    step("servers", || serve_all(&nodes));
+    // All at once, as each first creates keys.
+    step("servers", || in_parallel(1..=3, |id| serve(&nodes, id)));
     step("cluster", || browser.run(&nodes, 1, "create", &[1, 2, 3]));
     nodes.await_online(&[1, 2, 3]).unwrap();
     let options = "next-id: lower=200\nkeyboard: de\nlanguage: de\n";

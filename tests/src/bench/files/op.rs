@@ -5,15 +5,15 @@ use std::hint::black_box;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Barrier;
-use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use serde::Serialize;
 
 use super::target::{LIST_ENTRIES, READ_FILES, READ_SIZE};
 use crate::files;
+use crate::threads::in_parallel;
 use crate::wait::now;
 
 /// Size of a typical small configuration file.
@@ -203,16 +203,8 @@ fn parallel(
             .map(|i| timed(|| change(&path, &content(i))))
             .collect()
     };
-    thread::scope(|scope| {
-        let threads: Vec<_> = (0..WRITERS)
-            .map(|writer| scope.spawn(move || one(writer)))
-            .collect();
-        let mut all = Vec::new();
-        for thread in threads {
-            all.extend(thread.join().map_err(|_| anyhow!("a writer panicked"))??);
-        }
-        Ok(all)
-    })
+    let times: Result<Vec<_>> = in_parallel(0..WRITERS, one).into_iter().collect();
+    Ok(times?.concat())
 }
 
 fn file(work: &Path, i: u32) -> PathBuf {
@@ -272,11 +264,7 @@ fn list(path: &Path) -> Result<()> {
 }
 
 fn big(path: &Path) -> Result<()> {
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .open(path)?;
+    let mut file = File::create(path)?;
     for _ in 0..BIG / PIECE {
         file.write_all(&[b'b'; PIECE])?;
     }
