@@ -19,7 +19,7 @@ use pvecm::host::ssh;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::{Rows, read_database};
 use tests::lab::corosync::Settings;
-use tests::lab::daemon::{MOUNT_POINT, binary, built};
+use tests::lab::daemon::{MOUNT_POINT, built};
 use tests::lab::{Host, Output, Program, available, needs};
 use tests::threads::in_parallel;
 use tests::wait::eventually_ok;
@@ -42,8 +42,7 @@ fn concurrent_updatecerts_lets_all_nodes_connect() {
     if settings.messaging.is_empty() {
         settings.messaging = "corosync-lite".to_owned();
     }
-    let binaries = vec![binary().unwrap(); NODES.len()];
-    let mut cluster = Cluster::start_with(&settings, &binaries).unwrap();
+    let mut cluster = Cluster::with_settings(&settings).unwrap();
     for host in cluster.lab.hosts() {
         reinstall(host);
     }
@@ -218,7 +217,7 @@ fn certificates_are_good(cluster: &Cluster) {
 }
 
 fn database(host: &Host) -> Rows {
-    read_database(&host.disk("var/lib/pve-cluster/config.db")).unwrap()
+    read_database(&host.database()).unwrap()
 }
 
 fn a_second_run_writes_nothing(cluster: &Cluster) {

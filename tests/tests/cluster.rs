@@ -79,15 +79,12 @@ fn powered_off_node_returns_with_all_changes() {
     fs::write(cluster.path(3, "a.cfg"), "before").unwrap();
     cluster.await_equal().unwrap();
 
-    cluster.lab.power_off(3);
-    drop((cluster.pmxcfs[2].take(), cluster.corosync[2].take()));
+    cluster.power_off(3);
     cluster.await_online(1, 2).unwrap();
     fs::write(cluster.path(1, "a.cfg"), "meanwhile").unwrap();
     fs::write(cluster.path(2, "b.cfg"), "new").unwrap();
 
-    cluster.lab.boot(3).unwrap();
-    cluster.start_corosync(3).unwrap();
-    cluster.start_pmxcfs(3, &[]).unwrap();
+    cluster.start_node(3).unwrap();
     cluster.await_in_sync().unwrap();
     cluster.await_equal().unwrap();
     assert_eq!(fs::read_to_string(cluster.path(3, "b.cfg")).unwrap(), "new");

@@ -32,6 +32,12 @@ fn failing_start(host: &Host, args: &[&str]) -> (Option<i32>, String) {
     (status.code(), daemon.log())
 }
 
+/// Starts the daemons of all hosts with the default settings, and waits for their ring.
+fn start(lab: &Lab) -> Vec<Corosync> {
+    let settings = Settings::new(lab.hosts().len()).with_messaging("corosync-lite");
+    Corosync::start_cluster(lab, &settings).unwrap()
+}
+
 /// Returns the output of `status --json`.
 fn status(host: &Host) -> serde_json::Value {
     let command = format!("{} status --json", binary().display());
@@ -44,10 +50,7 @@ fn status(host: &Host) -> serde_json::Value {
 fn corosync_tools_work_with_one_node() {
     let Some(lab) = lab(1) else { return };
     let host = lab.host(1);
-    let settings = Settings::new(1);
-    settings.install(host).unwrap();
-    let daemon = Corosync::start_program(host, &binary()).unwrap();
-    daemon.await_members(host, 1).unwrap();
+    let daemon = start(&lab).remove(0);
 
     let quorum = host.sh_ok("corosync-quorumtool -s").unwrap();
     assert!(quorum.contains("Quorate:          Yes"), "{quorum}");
@@ -83,9 +86,7 @@ fn reload_applies_or_rejects_changes() {
     let Some(lab) = lab(1) else { return };
     let host = lab.host(1);
     let mut settings = Settings::new(1);
-    settings.install(host).unwrap();
-    let daemon = Corosync::start_program(host, &binary()).unwrap();
-    daemon.await_members(host, 1).unwrap();
+    let daemon = start(&lab).remove(0);
 
     settings.config_version = 2;
     settings.token = Duration::from_millis(1500);
@@ -147,9 +148,7 @@ fn relative_configuration_path_survives_reload() {
 fn users_need_permission() {
     let Some(lab) = lab(1) else { return };
     let host = lab.host(1);
-    Settings::new(1).install(host).unwrap();
-    let daemon = Corosync::start_program(host, &binary()).unwrap();
-    daemon.await_members(host, 1).unwrap();
+    let daemon = start(&lab).remove(0);
     let as_nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups corosync-cmapctl -g \
                      totem.version";
     assert!(!host.sh(as_nobody).unwrap().status.success());
@@ -188,10 +187,7 @@ fn start_errors_have_codes_of_corosync() {
     let (code, text) = failing_start(host, &["-t"]);
     assert_eq!(code, Some(8));
     assert!(text.contains("\n  what\n  ^\n"), "{text}");
-    settings.install(host).unwrap();
-
-    let daemon = Corosync::start_program(host, &binary()).unwrap();
-    daemon.await_members(host, 1).unwrap();
+    let daemon = start(&lab).remove(0);
     let (code, text) = failing_start(host, &["-f"]);
     assert_eq!(code, Some(18));
     assert!(text.contains("already running (process "), "{text}");
@@ -240,18 +236,8 @@ fn background_start_returns_when_ready() {
 #[test]
 fn removed_address_takes_its_link_down() {
     let Some(lab) = lab(3) else { return };
-    let settings = Settings::new(3);
-    let hosts: Vec<_> = (1..=3).map(|id| lab.host(id)).collect();
-    for host in &hosts {
-        settings.install(host).unwrap();
-    }
-    let all: Vec<_> = hosts
-        .iter()
-        .map(|host| Corosync::start_program(host, &binary()).unwrap())
-        .collect();
-    for (host, daemon) in hosts.iter().zip(&all) {
-        daemon.await_members(host, 3).unwrap();
-    }
+    let hosts: Vec<_> = lab.hosts().iter().collect();
+    let all = start(&lab);
     let address = hosts[0].address(0);
     let device = hosts[0]
         .sh_ok(&format!("ip -o addr show to {address} | cut -d' ' -f2"))
@@ -273,15 +259,12 @@ fn removed_address_takes_its_link_down() {
     for (host, daemon) in hosts.iter().zip(&all) {
         daemon.await_members(host, 3).unwrap();
     }
-    a_node_that_is_put_out_says_goodbye(settings, &hosts, all);
+    a_node_that_is_put_out_says_goodbye(&hosts, all);
 }
 
 /// The remaining nodes do not have to wait for a timeout.
-fn a_node_that_is_put_out_says_goodbye(
-    mut settings: Settings,
-    hosts: &[&Host],
-    mut all: Vec<Corosync>,
-) {
+fn a_node_that_is_put_out_says_goodbye(hosts: &[&Host], mut all: Vec<Corosync>) {
+    let mut settings = Settings::new(3);
     settings.config_version += 1;
     settings.token = 10 * FORM_DEADLINE;
     for host in hosts {

@@ -165,7 +165,7 @@ fn reads_continue_while_database_is_locked() {
     let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
     files::replace(&daemon.path("f"), b"before").unwrap();
     files::replace(&daemon.path("other"), b"kept").unwrap();
-    let path = host.disk("var/lib/pve-cluster/config.db");
+    let path = host.database();
     let database = Connection::open(&path).unwrap();
     database.execute_batch("BEGIN IMMEDIATE").unwrap();
 
@@ -193,7 +193,7 @@ fn reads_continue_while_database_is_locked() {
 }
 
 fn assert_stored(host: &Host, name: &str, data: &[u8]) {
-    let rows = read_database(&host.disk("var/lib/pve-cluster/config.db")).unwrap();
+    let rows = read_database(&host.database()).unwrap();
     let row = rows
         .values()
         .find(|row| row["name"] == rusqlite::types::Value::Text(name.to_owned()));

@@ -8,7 +8,6 @@
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::sync::mpsc::channel;
 use std::thread;
@@ -46,8 +45,8 @@ fn await_pid(host: &Host) -> String {
     text.trim().to_owned()
 }
 
-fn config_db(host: &Host) -> PathBuf {
-    host.disk("var/lib/pve-cluster/config.db")
+fn has_wal(host: &Host) -> bool {
+    fs::exists(host.database().with_extension("db-wal")).unwrap()
 }
 
 #[test]
@@ -232,7 +231,7 @@ fn first_start_imports_configuration_of_host() {
     let settings = Settings::new(1);
     settings.install(host).unwrap();
     let daemon = Pmxcfs::start(host, &[]).unwrap();
-    let rows = read_database(&config_db(host)).unwrap();
+    let rows = read_database(&host.database()).unwrap();
     let (inode, row) = rows
         .iter()
         .find(|(_, row)| row["name"] == Value::Text("corosync.conf".into()))
@@ -261,7 +260,7 @@ fn damaged_database_is_rejected_unchanged() {
         files::replace(&daemon.path(format!("f{number}")), &[b'x'; 3_000]).unwrap();
     }
     assert!(daemon.stop().unwrap().success());
-    let good = fs::read(config_db(host)).unwrap();
+    let good = fs::read(host.database()).unwrap();
     let mut torn = good.clone();
     torn[4096 * 3..4096 * 6].fill(0xa5);
     let cut = &good[..good.len() / 2 / 4096 * 4096];
@@ -273,19 +272,14 @@ fn damaged_database_is_rejected_unchanged() {
             b"this is no database, but long enough to be looked at".as_slice(),
         ),
     ] {
-        fs::write(config_db(host), bad).unwrap();
+        fs::write(host.database(), bad).unwrap();
         let (code, log) = failing_start(host, &["-l"], STOP_DEADLINE);
         assert_eq!(code, Some(255), "{what}");
         assert!(log.contains("config.db"), "{what}: {log}");
-        assert_eq!(fs::read(config_db(host)).unwrap(), bad, "{what}: changed");
-        let names = fs::read_dir(host.disk("var/lib/pve-cluster")).unwrap();
-        let names: Vec<_> = names.map(|entry| entry.unwrap().file_name()).collect();
-        assert!(
-            !names.iter().any(|name| name == "config.db-wal"),
-            "{what}: {names:?}"
-        );
+        assert_eq!(fs::read(host.database()).unwrap(), bad, "{what}: changed");
+        assert!(!has_wal(host), "{what}");
     }
-    fs::write(config_db(host), &good).unwrap();
+    fs::write(host.database(), &good).unwrap();
     let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
     assert_eq!(fs::read(daemon.path("f199")).unwrap(), [b'x'; 3_000]);
 }
@@ -351,12 +345,7 @@ fn signals_cause_clean_shutdown() {
             .unwrap();
         let status: ExitStatus = daemon.program().wait(STOP_DEADLINE).unwrap();
         assert_eq!(status.code(), Some(0), "{signal}");
-        let names = fs::read_dir(host.disk("var/lib/pve-cluster")).unwrap();
-        let names: Vec<_> = names.map(|entry| entry.unwrap().file_name()).collect();
-        assert!(
-            !names.iter().any(|name| name == "config.db-wal"),
-            "{names:?}"
-        );
+        assert!(!has_wal(host), "{signal}");
         let mounts = host.sh_ok("cat /proc/mounts").unwrap();
         assert!(!mounts.contains(MOUNT_POINT), "{mounts}");
     }

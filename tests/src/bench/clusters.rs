@@ -177,13 +177,9 @@ struct Usage {
 
 fn usage(cluster: &Cluster) -> Result<Usage> {
     let mut sum = Usage::default();
-    for daemon in cluster.corosync.iter().flatten() {
-        sum.messaging += cpu_time(daemon.program().pid())?;
-    }
-    for daemon in cluster.pmxcfs.iter().flatten() {
-        sum.mounts += cpu_time(daemon.program().pid())?;
-    }
     for host in cluster.lab.hosts() {
+        sum.messaging += cpu_time(cluster.corosync(host.id())?.pid())?;
+        sum.mounts += cpu_time(cluster.pmxcfs(host.id())?.pid())?;
         let (packets, bytes) = traffic(host.pid()?)?;
         sum.packets += packets as f64;
         sum.bytes += bytes as f64;
@@ -234,16 +230,13 @@ fn longest(writes: &[Write]) -> Write {
 
 /// The daemons of a node stop for a moment, as when a virtual machine is moved or its disk hangs.
 fn frozen(cluster: &mut Cluster, growth: &mut Growth) -> Result<()> {
-    let last = cluster.binaries.len() - 1;
-    let messaging = cluster.corosync[last].as_ref().context("no daemon")?;
-    let mount = cluster.pmxcfs[last].as_ref().context("no daemon")?;
-    for (name, program) in [
-        (
-            "longest write while one pmxcfs is frozen for 2 s",
-            mount.program(),
-        ),
-        ("the same with one messaging daemon", messaging.program()),
-    ] {
+    let last = cluster.binaries.len();
+    let names = [
+        "longest write while one pmxcfs is frozen for 2 s",
+        "the same with one messaging daemon",
+    ];
+    let programs = [cluster.pmxcfs(last)?, cluster.corosync(last)?];
+    for (name, program) in names.into_iter().zip(programs) {
         let ((), writes) = while_writing(&cluster.path(1, "probe"), || {
             program.freeze()?;
             rest(FREEZE);
@@ -289,26 +282,17 @@ fn outage(cluster: &mut Cluster, growth: &mut Growth) -> Result<()> {
     let lost: Vec<usize> = (nodes - count + 1..=nodes).collect();
     let (cut, writes) = while_writing(&cluster.path(1, "probe"), || {
         let cut = machine_clock();
-        for id in &lost {
-            cluster.lab.power_off(*id);
-            cluster.corosync[id - 1] = None;
-            cluster.pmxcfs[id - 1] = None;
-        }
+        lost.iter().for_each(|id| cluster.power_off(*id));
         for id in 1..=nodes - count {
             cluster.await_online(id, nodes - count)?;
         }
         rest(FREEZE);
         Ok(cut)
     })?;
-    let all = u32::try_from(count)?;
-    growth.note("hosts that lose power at the same time", f64::from(all));
+    growth.note("hosts that lose power at the same time", count as f64);
     growth.note_seconds("the others write again after", interruption(cut, &writes));
     let start = now();
-    for id in &lost {
-        cluster.lab.boot(*id)?;
-        cluster.start_corosync(*id)?;
-        cluster.start_pmxcfs(*id, &[])?;
-    }
+    lost.iter().try_for_each(|id| cluster.start_node(*id))?;
     cluster.await_in_sync()?;
     growth.note_seconds("they start: all in sync after", start.elapsed());
     Ok(())

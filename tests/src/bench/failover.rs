@@ -145,16 +145,9 @@ impl Case {
         settings.links = 1;
         let device = has_device.then(|| tenants::device_section(self.nodes + 1));
         settings.quorum.extend(device);
-        let mut daemons = Vec::new();
-        for host in &lab.hosts()[..self.nodes] {
-            settings.install(host)?;
-            let is_last = host.id() == self.nodes;
-            let program = if is_last { last } else { others };
-            daemons.push(Corosync::start_program(host, program)?);
-        }
-        for (daemon, host) in daemons.iter().zip(lab.hosts()) {
-            daemon.await_members(host, self.nodes)?;
-        }
+        let mut programs = vec![others.to_owned(); self.nodes - 1];
+        programs.push(last.to_owned());
+        let daemons = Corosync::start_programs(&lab, &settings, &programs)?;
         let _tenants = self.start_tenants(&lab)?;
         self.watch(&mut lab, &daemons[0], &daemons[self.nodes - 1])
     }

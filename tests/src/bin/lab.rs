@@ -116,10 +116,7 @@ fn start(messaging: &str) -> Result<Cluster> {
             host.address(1)
         ));
     }
-    let settings = Settings {
-        messaging: messaging.to_owned(),
-        ..Settings::new(NODES)
-    };
+    let settings = Settings::new(NODES).with_messaging(messaging);
     let corosync = Corosync::start_cluster(&lab, &settings)?;
     say(&format!(
         "{messaging} formed an encrypted ring over two links ({})",
@@ -235,7 +232,7 @@ fn heal(cluster: &mut Cluster) -> Result<()> {
     fs::write(cluster.path(LONELY, "accepted.cfg"), "here again\n")?;
     cluster.await_equal()?;
     let root = cluster.path(1, "");
-    let rows = read_database(&cluster.lab.host(1).disk("var/lib/pve-cluster/config.db"))?;
+    let rows = read_database(&cluster.lab.host(1).database())?;
     say(&format!(
         "all three trees ({} entries) and databases ({} rows) are equal",
         read_tree(&root)?.len(),

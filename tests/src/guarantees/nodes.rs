@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 
 use super::mount::DIRECTORY;
@@ -62,22 +62,11 @@ impl Nodes {
         (1..=self.disks.len()).collect()
     }
 
-    pub(super) fn pmxcfs(&self, id: usize) -> Result<&Program> {
-        let daemon = self.cluster.pmxcfs[id - 1].as_ref().map(Pmxcfs::program);
-        daemon.context("pmxcfs is not running")
-    }
-
-    pub(super) fn messaging(&self, id: usize) -> Result<&Program> {
-        let daemon = self.cluster.corosync[id - 1].as_ref();
-        daemon
-            .map(Corosync::program)
-            .context("Corosync is not running")
-    }
-
     /// The log of each messaging daemon; empty if it does not run.
     pub(super) fn messaging_logs(&self) -> Vec<String> {
-        let log = |id| self.messaging(id).map(Program::log).unwrap_or_default();
-        self.all().into_iter().map(log).collect()
+        let daemons = self.all().into_iter().map(|id| self.cluster.corosync(id));
+        let logs = daemons.map(|daemon| daemon.map(Program::log).unwrap_or_default());
+        logs.collect()
     }
 
     /// The nodes that have lost the majority of the ring since they had these logs.
@@ -124,8 +113,8 @@ impl Nodes {
     /// Kills both daemons of these nodes, so that none can react to the end of another.
     pub(super) fn kill(&mut self, ids: &[usize]) -> Result<()> {
         for id in ids {
-            self.pmxcfs(*id)?.freeze()?;
-            self.messaging(*id)?.freeze()?;
+            self.cluster.pmxcfs(*id)?.freeze()?;
+            self.cluster.corosync(*id)?.freeze()?;
         }
         for id in ids {
             self.kill_pmxcfs(*id)?;
@@ -177,11 +166,7 @@ impl Nodes {
         // Its last step fails if the ring forms again just then.
         let in_sync = || self.cluster.await_in_sync();
         let result = eventually_ok(SYNC_DEADLINE, "a whole cluster", in_sync);
-        for id in self.all() {
-            self.pmxcfs(id)?.check_running()?;
-            self.messaging(id)?.check_running()?;
-        }
-        result
+        self.cluster.check_running().and(result)
     }
 
     /// Removes the files of earlier rounds, and creates the directories for new ones.

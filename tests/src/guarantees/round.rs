@@ -129,8 +129,7 @@ impl Round<'_> {
     }
 
     fn await_equal(&self) -> Result<()> {
-        let ids = self.nodes.all().into_iter();
-        let roots: Vec<_> = ids.map(|id| self.nodes.cluster.path(id, "")).collect();
+        let roots = self.nodes.cluster.roots();
         eventually_ok(SYNC_DEADLINE, "equal trees", || equal_trees(&roots))
     }
 
@@ -190,7 +189,7 @@ impl Round<'_> {
             kind => ids.iter().try_for_each(|id| self.begin_on(kind, *id))?,
         }
         for id in ids {
-            if self.nodes.pmxcfs(*id).is_err() {
+            if self.nodes.cluster.pmxcfs(*id).is_err() {
                 self.history.down.push(Down {
                     node: *id,
                     span: begun..=Duration::MAX,
@@ -221,10 +220,11 @@ impl Round<'_> {
 
     /// The daemons of a node that a fault suspends.
     fn paused(&self, kind: Kind, id: usize) -> Result<Vec<&Program>> {
+        let cluster = &self.nodes.cluster;
         Ok(match kind {
-            Kind::PausePmxcfs => vec![self.nodes.pmxcfs(id)?],
-            Kind::PauseMessaging => vec![self.nodes.messaging(id)?],
-            Kind::PauseBoth => vec![self.nodes.pmxcfs(id)?, self.nodes.messaging(id)?],
+            Kind::PausePmxcfs => vec![cluster.pmxcfs(id)?],
+            Kind::PauseMessaging => vec![cluster.corosync(id)?],
+            Kind::PauseBoth => vec![cluster.pmxcfs(id)?, cluster.corosync(id)?],
             _ => Vec::new(),
         })
     }

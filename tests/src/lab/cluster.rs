@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::lab::compare;
 use crate::lab::corosync::{Corosync, Settings};
 use crate::lab::daemon::{self, MOUNT_POINT, Pmxcfs};
-use crate::lab::{Host, Lab};
+use crate::lab::{Host, Lab, Program};
 use crate::wait::eventually_ok;
 
 /// Time limit for nodes to find each other and synchronize, even on a busy machine.
@@ -41,7 +41,15 @@ impl Cluster {
     /// # Errors
     /// If a requirement is missing, or a daemon does not start.
     pub fn start(count: usize) -> Result<Self> {
-        Self::start_with(&Settings::new(count), &vec![daemon::binary()?; count])
+        Self::with_settings(&Settings::new(count))
+    }
+
+    /// Like [`start`](Self::start), with these settings.
+    ///
+    /// # Errors
+    /// If a requirement is missing, or a daemon does not start.
+    pub fn with_settings(settings: &Settings) -> Result<Self> {
+        Self::start_with(settings, &vec![daemon::binary()?; settings.nodes.len()])
     }
 
     /// Starts nodes with these settings and a pmxcfs binary for each.
@@ -104,11 +112,65 @@ impl Cluster {
     /// # Panics
     /// If there is no such node.
     pub fn start_corosync(&mut self, id: usize) -> Result<()> {
-        self.corosync[id - 1] = Some(Corosync::start_program(
-            self.lab.host(id),
-            &self.messaging[id - 1],
-        )?);
+        let daemon = Corosync::start_program(self.lab.host(id), &self.messaging[id - 1])?;
+        self.corosync[id - 1] = Some(daemon);
         Ok(())
+    }
+
+    /// Starts what is not running on a node: the host, Corosync and pmxcfs.
+    ///
+    /// # Errors
+    /// If one of them does not start.
+    pub fn start_node(&mut self, id: usize) -> Result<()> {
+        if self.lab.host(id).pid().is_err() {
+            self.lab.boot(id)?;
+        }
+        if self.corosync[id - 1].is_none() {
+            self.start_corosync(id)?;
+        }
+        if self.pmxcfs[id - 1].is_none() {
+            self.start_pmxcfs(id, &[])?;
+        }
+        Ok(())
+    }
+
+    /// Ends all processes of a node immediately.
+    pub fn power_off(&mut self, id: usize) {
+        self.lab.power_off(id);
+        (self.pmxcfs[id - 1], self.corosync[id - 1]) = (None, None);
+    }
+
+    /// The process of a node's pmxcfs.
+    ///
+    /// # Errors
+    /// If it has been stopped.
+    pub fn pmxcfs(&self, id: usize) -> Result<&Program> {
+        let daemon = self.pmxcfs[id - 1].as_ref().map(Pmxcfs::program);
+        daemon.context("pmxcfs is not running")
+    }
+
+    /// The process of a node's Corosync.
+    ///
+    /// # Errors
+    /// If it has been stopped.
+    pub fn corosync(&self, id: usize) -> Result<&Program> {
+        let daemon = self.corosync[id - 1].as_ref().map(Corosync::program);
+        daemon.context("Corosync is not running")
+    }
+
+    /// Checks that both daemons run on all nodes.
+    pub(crate) fn check_running(&self) -> Result<()> {
+        (1..=self.binaries.len()).try_for_each(|id| {
+            self.pmxcfs(id)?.check_running()?;
+            self.corosync(id)?.check_running()
+        })
+    }
+
+    /// The mounted directories of all nodes.
+    #[must_use]
+    pub fn roots(&self) -> Vec<PathBuf> {
+        let hosts = self.lab.hosts().iter();
+        hosts.map(|host| host.path(MOUNT_POINT)).collect()
     }
 
     /// A path in the mounted directory of a node.
@@ -177,10 +239,7 @@ impl Cluster {
     /// # Errors
     /// The first differences, if there still are any after [`SYNC_DEADLINE`].
     pub fn await_equal(&self) -> Result<()> {
-        compare::await_equal(
-            SYNC_DEADLINE,
-            &self.lab.hosts().iter().collect::<Vec<&Host>>(),
-        )
+        compare::await_equal(SYNC_DEADLINE, self.lab.hosts())
     }
 
     /// Stops all daemons cleanly.

@@ -12,6 +12,7 @@ use rusqlite::types::Value;
 use rusqlite::{Connection, OpenFlags};
 
 use crate::lab::Host;
+use crate::lab::daemon::MOUNT_POINT;
 use crate::wait::eventually_ok;
 
 /// Names in the root that are not replicated or differ between nodes.
@@ -140,32 +141,20 @@ fn normal(inode: i64, column: &str, value: Value) -> Value {
     }
 }
 
-/// Compares the databases of all these hosts.
-///
-/// # Errors
-/// The first differences, or what cannot be read.
-pub fn equal_databases(hosts: &[&Host]) -> Result<()> {
-    let databases = hosts.iter().map(|host| {
-        Ok((
-            host.name(),
-            read_database(&host.disk("var/lib/pve-cluster/config.db"))?,
-        ))
-    });
-    equal(databases.collect::<Result<_>>()?)
-}
-
 /// Waits until trees and databases of all these hosts are equal.
 ///
 /// # Errors
 /// The first differences, if there still are any after `deadline`.
-pub fn await_equal(deadline: Duration, hosts: &[&Host]) -> Result<()> {
-    let roots: Vec<_> = hosts
-        .iter()
-        .map(|host| host.path(crate::lab::daemon::MOUNT_POINT))
-        .collect();
+pub fn await_equal<'a>(
+    deadline: Duration,
+    hosts: impl IntoIterator<Item = &'a Host>,
+) -> Result<()> {
+    let hosts: Vec<_> = hosts.into_iter().collect();
+    let roots: Vec<_> = hosts.iter().map(|host| host.path(MOUNT_POINT)).collect();
+    let rows = |host: &&Host| Ok((host.name(), read_database(&host.database())?));
     eventually_ok(deadline, "equal nodes", || {
         equal_trees(&roots)?;
-        equal_databases(hosts)
+        equal(hosts.iter().map(rows).collect::<Result<_>>()?)
     })
 }
 

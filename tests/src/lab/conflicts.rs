@@ -61,10 +61,8 @@ pub fn open(host: &Host) -> Result<Vec<Conflict>> {
 /// If that takes too long.
 pub fn await_merged(cluster: &Cluster) -> Result<()> {
     cluster.await_in_sync()?;
-    let hosts = cluster.lab.hosts();
-    let roots: Vec<_> = hosts.iter().map(|host| host.path(MOUNT_POINT)).collect();
     eventually_ok(SYNC_DEADLINE, "the end of the merge", || {
-        for host in hosts {
+        for host in cluster.lab.hosts() {
             if let Ok(text) = fs::read_to_string(host.path(STATE)) {
                 let state: Value = serde_json::from_str(&text)?;
                 let is_done = |key| [json!(0), json!(false), Value::Null].contains(&state[key]);
@@ -72,6 +70,6 @@ pub fn await_merged(cluster: &Cluster) -> Result<()> {
                 ensure!(is_done("offline") && is_done("unmerged"), "{name}: {text}");
             }
         }
-        equal_trees(&roots)
+        equal_trees(&cluster.roots())
     })
 }

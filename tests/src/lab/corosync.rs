@@ -125,6 +125,13 @@ impl Settings {
         }
     }
 
+    /// Selects the daemons; see [`Settings::messaging`].
+    #[must_use]
+    pub fn with_messaging(mut self, messaging: &str) -> Self {
+        messaging.clone_into(&mut self.messaging);
+        self
+    }
+
     /// Sets the timers that a new cluster has.
     pub fn use_default_timers(&mut self) {
         self.token = Duration::from_secs(3);
@@ -252,13 +259,26 @@ impl Corosync {
     /// # Errors
     /// If a daemon cannot be started, or the ring does not form.
     pub fn start_cluster(lab: &Lab, settings: &Settings) -> Result<Vec<Self>> {
+        let programs = settings
+            .nodes
+            .iter()
+            .map(|id| program_of(&settings.messaging, *id));
+        Self::start_programs(lab, settings, &programs.collect::<Result<Vec<_>>>()?)
+    }
+
+    /// Like [`start_cluster`](Self::start_cluster), with a daemon for each node.
+    pub(crate) fn start_programs(
+        lab: &Lab,
+        settings: &Settings,
+        programs: &[PathBuf],
+    ) -> Result<Vec<Self>> {
         let hosts: Vec<_> = settings.nodes.iter().map(|id| lab.host(*id)).collect();
-        for host in &hosts {
-            settings.install(host)?;
-        }
+        hosts.iter().try_for_each(|host| settings.install(host))?;
+        let start = |(host, program): (&&Host, &PathBuf)| Self::start_program(host, program);
         let all: Vec<_> = hosts
             .iter()
-            .map(|host| Self::start(host, settings))
+            .zip(programs)
+            .map(start)
             .collect::<Result<_>>()?;
         for (host, corosync) in hosts.iter().zip(&all) {
             corosync.await_members(host, hosts.len())?;
@@ -273,11 +293,8 @@ impl Corosync {
     pub fn await_members(&self, host: &Host, votes: usize) -> Result<()> {
         eventually_ok(FORM_DEADLINE, "a ring of all nodes", || {
             let state = QuorumView::of(host)?;
-            ensure!(
-                state.quorate && state.total == votes,
-                "{} sees {state:?}",
-                host.name()
-            );
+            let is_whole = state.quorate && state.total == votes;
+            ensure!(is_whole, "{} sees {state:?}", host.name());
             Ok(())
         })
         .and_then(|()| self.program.check_running())

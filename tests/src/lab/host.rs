@@ -108,6 +108,12 @@ impl Host {
         self.dir.join("disk").join(path)
     }
 
+    /// Location of the host's `config.db` on this machine.
+    #[must_use]
+    pub fn database(&self) -> PathBuf {
+        self.disk("var/lib/pve-cluster/config.db")
+    }
+
     /// Runs a shell command on the host and waits for it.
     ///
     /// # Errors

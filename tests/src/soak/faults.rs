@@ -6,13 +6,11 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 
 use super::NODES;
 use super::hosts::{DATABASE_DIR, Hosts};
 use crate::lab::Program;
-use crate::lab::corosync::Corosync;
-use crate::lab::daemon::Pmxcfs;
 use crate::sim::rng::Rng;
 use crate::wait::{now, rest};
 
@@ -101,11 +99,7 @@ impl Fault {
             Kind::KillPmxcfs => drop(cluster.pmxcfs[id - 1].take()),
             Kind::KillMessaging => drop(cluster.corosync[id - 1].take()),
             Kind::Cut => cluster.lab.isolate(id)?,
-            Kind::PowerLoss => {
-                cluster.lab.power_off(id);
-                drop(cluster.pmxcfs[id - 1].take());
-                drop(cluster.corosync[id - 1].take());
-            }
+            Kind::PowerLoss => cluster.power_off(id),
             Kind::FreezePmxcfs | Kind::FreezeMessaging => self.frozen(hosts)?.freeze()?,
             Kind::FullDisk => {
                 let mut file = File::create(filler(hosts, id))?;
@@ -131,12 +125,10 @@ impl Fault {
     }
 
     fn frozen<'a>(&self, hosts: &'a Hosts) -> Result<&'a Program> {
-        let (index, cluster) = (self.node - 1, &hosts.cluster);
-        let program = match self.kind {
-            Kind::FreezePmxcfs => cluster.pmxcfs[index].as_ref().map(Pmxcfs::program),
-            _ => cluster.corosync[index].as_ref().map(Corosync::program),
-        };
-        program.context("the daemon is not running")
+        match self.kind {
+            Kind::FreezePmxcfs => hosts.cluster.pmxcfs(self.node),
+            _ => hosts.cluster.corosync(self.node),
+        }
     }
 }
 

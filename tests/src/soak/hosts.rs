@@ -9,7 +9,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 
@@ -139,22 +139,14 @@ impl Hosts {
         Ok(())
     }
 
-    /// Checks that no daemon has exited.
-    pub(super) fn check_running(&self) -> Result<()> {
-        let pmxcfs = self.cluster.pmxcfs.iter().flatten().map(|it| it.program());
-        let corosync = self.cluster.corosync.iter().flatten();
-        let mut all = pmxcfs.chain(corosync.map(|it| it.program()));
-        all.try_for_each(|program| program.check_running())
-    }
-
     /// The running daemons under test.
     pub(super) fn own_programs(&self) -> Vec<Daemon> {
-        let pid = |id: usize, name| match name {
-            "pmxcfs" => Some(self.cluster.pmxcfs[id - 1].as_ref()?.program().pid()),
-            _ => Some(self.cluster.corosync[id - 1].as_ref()?.program().pid()),
+        let program = |id, name| match name {
+            "pmxcfs" => self.cluster.pmxcfs(id),
+            _ => self.cluster.corosync(id),
         };
         let own = self.own.iter();
-        own.filter_map(|&(id, name)| Some((id, name, pid(id, name)?)))
+        own.filter_map(|&(id, name)| Some((id, name, program(id, name).ok()?.pid())))
             .collect()
     }
 
@@ -162,17 +154,14 @@ impl Hosts {
     pub(super) fn check_logs(&self) -> Result<()> {
         for (id, name) in &self.own {
             let (log, is_wrong): (_, fn(&str) -> bool) = match *name {
-                "pmxcfs" => ("pmxcfs.log", is_defect),
-                _ => ("corosync.log", is_complaint),
+                "pmxcfs" => ("pmxcfs", is_defect),
+                _ => ("corosync", is_complaint),
             };
-            let path = self.cluster.lab.dir().join(format!("n{id}/{log}"));
-            let text = String::from_utf8_lossy(&fs::read(path)?).into_owned();
-            let found = text.lines().find(|line| is_wrong(line));
-            ensure!(
-                found.is_none(),
-                "{name} on n{id} reports: {}",
-                found.unwrap_or_default()
-            );
+            let text = self.cluster.lab.host(*id).log(log);
+            ensure!(!text.is_empty(), "{name} on n{id} has no log");
+            if let Some(line) = text.lines().find(|line| is_wrong(line)) {
+                bail!("{name} on n{id} reports: {line}");
+            }
         }
         Ok(())
     }

@@ -144,13 +144,13 @@ fn round(
     // The cause comes before what follows from it.
     let took = in_sync?;
     locked?;
-    hosts.check_running()?;
+    hosts.cluster.check_running()?;
     let roots = hosts.roots();
     for (id, root) in &roots {
         writers.move_to(*id, root);
     }
     locks.release(&roots)?;
     hosts.cluster.await_equal()?;
-    writers.check(&roots.map(|(_, root)| root))?;
+    writers.check(&hosts.cluster.roots())?;
     Ok(took)
 }

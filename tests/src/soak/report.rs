@@ -12,7 +12,7 @@ use super::memory::Growth;
 const SHOWN: usize = 6;
 
 /// What happened in a cluster.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Report {
     name: &'static str,
     changes: usize,
@@ -28,11 +28,7 @@ impl Report {
     pub(super) fn new(name: &'static str) -> Self {
         Self {
             name,
-            changes: 0,
-            faults: BTreeMap::new(),
-            memory: Vec::new(),
-            error: None,
-            logs: None,
+            ..Self::default()
         }
     }
 

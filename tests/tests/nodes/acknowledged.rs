@@ -159,8 +159,7 @@ fn closed_file_survives_kill_of_all_daemons() {
                 .unwrap();
                 assert_eq!(fs::read(cluster.path(next(id), &name)).unwrap(), b"text");
             }
-            cluster.start_corosync(on).unwrap();
-            cluster.start_pmxcfs(on, &[]).unwrap();
+            cluster.start_node(on).unwrap();
         }
         cluster.await_in_sync().unwrap();
         assert_eq!(fs::read(cluster.path(id, &name)).unwrap(), b"text");

@@ -36,7 +36,7 @@ fn edited_configuration_applies_to_all_or_none() {
             assert_eq!(files::errno(refused), Errno::EINVAL, "{what}");
             let refused = files::rewrite(&cluster.path(id, "corosync.conf"), bad.as_bytes());
             assert_eq!(files::errno(refused), Errno::EINVAL, "{what}, in place");
-            let log = cluster.pmxcfs[id - 1].as_ref().unwrap().program().log();
+            let log = cluster.pmxcfs(id).unwrap().log();
             assert!(log.contains("the new corosync.conf was rejected"), "{what}");
         }
         in_force(&cluster, &settings);
@@ -81,7 +81,7 @@ fn configuration_stays_in_force_without_its_file() {
     cluster.pmxcfs[2].take().unwrap().stop().unwrap();
     cluster.start_pmxcfs(3, &[]).unwrap();
     cluster.await_in_sync().unwrap();
-    let log = cluster.pmxcfs[2].as_ref().unwrap().program().log();
+    let log = cluster.pmxcfs(3).unwrap().log();
     assert!(log.contains("this node stays a member"), "{log}");
     settings.config_version += 1;
     install(&cluster, 3, settings.render().as_bytes()).unwrap();
@@ -94,7 +94,7 @@ fn late_nodes_follow() {
     let Some(cluster) = three_nodes() else {
         return;
     };
-    let late = cluster.pmxcfs[2].as_ref().unwrap().program();
+    let late = cluster.pmxcfs(3).unwrap();
     late.freeze().unwrap();
     let mut settings = Settings::new(3);
     settings.config_version += 1;
@@ -110,7 +110,7 @@ fn removed_node_gets_last_configuration() {
     let Some(cluster) = three_nodes() else {
         return;
     };
-    let removed = cluster.pmxcfs[2].as_ref().unwrap().program();
+    let removed = cluster.pmxcfs(3).unwrap();
     removed.freeze().unwrap();
     let mut settings = Settings::new(3);
     settings.config_version += 1;
@@ -118,12 +118,12 @@ fn removed_node_gets_last_configuration() {
     let text = settings.render();
     install(&cluster, 1, text.as_bytes()).unwrap();
     // Once it has reloaded the file, no message would reach the removed node.
-    let writer = cluster.pmxcfs[0].as_ref().unwrap().program();
+    let writer = cluster.pmxcfs(1).unwrap();
     writer.freeze().unwrap();
     // All Corosyncs get this after the new configuration.
     let host = cluster.lab.host(1);
     host.sh_ok("corosync-cfgtool -k 3").unwrap();
-    let killed = cluster.corosync[2].as_ref().unwrap().program();
+    let killed = cluster.corosync(3).unwrap();
     killed.wait(SYNC_DEADLINE).unwrap();
     writer.thaw().unwrap();
     removed.thaw().unwrap();
@@ -152,7 +152,7 @@ fn equal_configurations_form_new_cluster() {
         daemon
     };
     let daemons: Vec<_> = lab.hosts().iter().map(start).collect();
-    await_equal(SYNC_DEADLINE, &lab.hosts().iter().collect::<Vec<_>>()).unwrap();
+    await_equal(SYNC_DEADLINE, lab.hosts()).unwrap();
     for (host, daemon) in lab.hosts().iter().zip(daemons) {
         let log = daemon.program().log();
         assert!(log.contains("imported '"), "{log}");

@@ -2,7 +2,6 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
-use std::path::PathBuf;
 use std::sync::mpsc;
 use std::thread;
 
@@ -19,14 +18,9 @@ use crate::support::{Load, holds_on_all, is_in, three_nodes};
 
 const DATABASE_DIR: &str = "/var/lib/pve-cluster";
 
-fn database(cluster: &Cluster, id: usize) -> PathBuf {
-    let host = cluster.lab.host(id);
-    host.disk("var/lib/pve-cluster/config.db")
-}
-
 fn is_stored(cluster: &Cluster, id: usize, name: &str) -> bool {
     let name = Value::Text(name.to_owned());
-    let rows = read_database(&database(cluster, id)).unwrap();
+    let rows = read_database(&cluster.lab.host(id).database()).unwrap();
     rows.values().any(|row| row["name"] == name)
 }
 
@@ -127,7 +121,7 @@ fn waiting_for_disk_delays_no_other_node() {
     let Some(mut cluster) = three_nodes() else {
         return;
     };
-    let mut locked = Connection::open(database(&cluster, 2)).unwrap();
+    let mut locked = Connection::open(cluster.lab.host(2).database()).unwrap();
     let lock = locked.transaction_with_behavior(TransactionBehavior::Immediate);
     let lock = lock.unwrap();
     for number in 0..100 {
@@ -154,7 +148,7 @@ fn text_is_appended_to_new_tree(cluster: &mut Cluster) {
         files::rewrite(&cluster.path(1, "f"), b"longer than before").map_err(Into::into)
     })
     .unwrap();
-    let mut locked = Connection::open(database(cluster, 3)).unwrap();
+    let mut locked = Connection::open(cluster.lab.host(3).database()).unwrap();
     let lock = locked.transaction_with_behavior(TransactionBehavior::Immediate);
     let lock = lock.unwrap();
     cluster.lab.heal().unwrap();
@@ -207,7 +201,7 @@ fn full_disk_makes_node_read_only() {
         assert_eq!(fs::read(cluster.path(2, "f")).unwrap(), b"before");
         let refused = files::errno(files::replace(&cluster.path(2, "f"), b"lost"));
         assert!(matches!(refused, Errno::ENOSPC | Errno::EIO), "{refused}");
-        let log = cluster.pmxcfs[1].as_ref().unwrap().program().log();
+        let log = cluster.pmxcfs(2).unwrap().log();
         assert!(log.contains("could not be written"), "{log}");
         let shared = fs::read_to_string(cluster.path(1, ".clusterlog")).unwrap();
         assert!(shared.contains("could not be written"), "{shared}");

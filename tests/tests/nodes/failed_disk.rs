@@ -62,8 +62,7 @@ fn node_with_frozen_disk_follows_read_only() {
 
 #[test]
 fn frozen_disk_does_not_cost_quorum() {
-    let mut settings = Settings::new(3);
-    "corosync-lite".clone_into(&mut settings.messaging);
+    let settings = Settings::new(3).with_messaging("corosync-lite");
     let Some((mut cluster, disk)) = with_disk(&settings, &["/var/lib/corosync"]) else {
         return;
     };

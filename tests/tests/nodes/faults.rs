@@ -136,24 +136,18 @@ fn cold_start(cluster: &mut Cluster) {
     let file = fs::File::open(cluster.path(1, "f")).unwrap();
     file.sync_all().unwrap();
     drop(file);
-    let before = read_database(&cluster.lab.host(1).disk("var/lib/pve-cluster/config.db")).unwrap();
+    let before = read_database(&cluster.lab.host(1).database()).unwrap();
     for id in NODES {
-        cluster.lab.power_off(id);
-        drop((
-            cluster.pmxcfs[id - 1].take(),
-            cluster.corosync[id - 1].take(),
-        ));
+        cluster.power_off(id);
     }
     for id in NODES {
-        cluster.lab.boot(id).unwrap();
-        cluster.start_corosync(id).unwrap();
-        cluster.start_pmxcfs(id, &[]).unwrap();
+        cluster.start_node(id).unwrap();
     }
     for id in NODES {
         cluster.await_online(id, 3).unwrap();
     }
     cluster.await_equal().unwrap();
-    let after = read_database(&cluster.lab.host(1).disk("var/lib/pve-cluster/config.db")).unwrap();
+    let after = read_database(&cluster.lab.host(1).database()).unwrap();
     assert_eq!(before, after, "a start changes nothing");
     cluster.await_in_sync().unwrap();
 }
@@ -230,7 +224,7 @@ fn cluster_survives_loss_of_one_link() {
         return;
     };
     let changes = || -> usize {
-        let log = |id: usize| cluster.pmxcfs[id - 1].as_ref().unwrap().program().log();
+        let log = |id: usize| cluster.pmxcfs(id).unwrap().log();
         let count = |id| log(id).matches("members of the group changed").count();
         NODES.map(count).into_iter().sum()
     };
@@ -275,7 +269,7 @@ fn lost_database_is_restored_from_others() {
     cluster.await_equal().unwrap();
     for id in [1, 3] {
         cluster.pmxcfs[id - 1].take().unwrap().stop().unwrap();
-        let database = cluster.lab.host(id).disk("var/lib/pve-cluster/config.db");
+        let database = cluster.lab.host(id).database();
         fs::remove_file(&database).unwrap();
         let wal = database.with_extension("db-wal");
         assert_eq!(

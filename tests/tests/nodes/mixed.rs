@@ -198,11 +198,7 @@ fn lost_database_is_restored_from_other_implementation() {
         mixed.cluster.await_equal().unwrap();
         for id in NODES {
             mixed.end(id);
-            let database = mixed
-                .cluster
-                .lab
-                .host(id)
-                .disk("var/lib/pve-cluster/config.db");
+            let database = mixed.cluster.lab.host(id).database();
             for extension in ["db", "db-wal", "db-shm"] {
                 // A clean shutdown leaves only the first file.
                 drop(fs::remove_file(database.with_extension(extension)));

@@ -27,11 +27,6 @@ fn shut_down(cluster: &mut Cluster, id: usize) {
     cluster.corosync[id - 1].take().unwrap().stop().unwrap();
 }
 
-fn start(cluster: &mut Cluster, id: usize) {
-    cluster.start_corosync(id).unwrap();
-    cluster.start_pmxcfs(id, &[]).unwrap();
-}
-
 #[test]
 fn locally_repaired_configuration_reaches_cluster() {
     let Some(mut cluster) = three_nodes() else {
@@ -80,7 +75,7 @@ fn forced_quorum_does_not_endorse_local_deletions() {
     force_quorum(&cluster, 3);
     write(&cluster, 3, "f", "forced");
     cluster.lab.heal().unwrap();
-    start(&mut cluster, 2);
+    cluster.start_node(2).unwrap();
     cluster.await_writable(2, true).unwrap();
     let conflicts = merged(&mut cluster);
     assert!(conflicts.iter().any(|it| it.path.starts_with("nodes/n1")));
@@ -133,7 +128,9 @@ fn guests_moved_from_dead_nodes_stay_moved() {
     }
     // The dead nodes find each other first, and their services write.
     cluster.lab.isolate(3).unwrap();
-    [1, 2].into_iter().for_each(|id| start(&mut cluster, id));
+    for id in [1, 2] {
+        cluster.start_node(id).unwrap();
+    }
     cluster.await_writable(1, true).unwrap();
     write_often(&cluster, 1, "nodes/n1/lrm_status", "active");
     cluster.lab.heal().unwrap();
@@ -160,7 +157,7 @@ fn backup_restores_cluster_after_total_loss() {
         );
     }
     sh(&cluster, 1, "pmxcfs restore /root/pve.db");
-    start(&mut cluster, 1);
+    cluster.start_node(1).unwrap();
     force_quorum(&cluster, 1);
     write(&cluster, 1, "f", "restored");
     assert_eq!(merged(&mut cluster), []);

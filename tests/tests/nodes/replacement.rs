@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use tests::files;
 use tests::lab::cluster::Cluster;
 use tests::lab::compare::{Rows, Tree, equal, read_database, read_tree};
-use tests::lab::corosync::Settings;
 use tests::lab::daemon::{Pmxcfs, binary, peer_binary};
 use tests::lab::{Host, Lab, available, needs};
 use tests::sample::write_sample_tree;
@@ -40,7 +39,7 @@ impl Left {
 }
 
 fn rows(host: &Host) -> Rows {
-    read_database(&host.disk("var/lib/pve-cluster/config.db")).unwrap()
+    read_database(&host.database()).unwrap()
 }
 
 #[test]
@@ -82,8 +81,7 @@ fn daemons_replaced_under_load_lose_nothing() {
         return;
     }
     let own = binary().unwrap();
-    let binaries = NODES.map(|_| own.clone());
-    let mut cluster = Cluster::start_with(&Settings::new(NODES.len()), &binaries).unwrap();
+    let mut cluster = Cluster::start(NODES.len()).unwrap();
     write_sample_tree(&cluster.path(1, "")).unwrap();
     let mut load = Load::with_peers(&cluster, &NODES, &NODES);
     for next in [&peer, &own] {

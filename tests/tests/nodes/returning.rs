@@ -4,20 +4,18 @@ use std::fs;
 use std::os::unix::fs::FileExt as _;
 
 use tests::files;
+use tests::lab::Lab;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::{Tree, read_tree};
 use tests::lab::conflicts::Conflict;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{Pmxcfs, binary, peer_binary};
-use tests::lab::{Host, Lab};
 use tests::wait::eventually;
 
 use crate::support::{
     NODES, force_quorum, guest, has_everywhere, in_local_mode, log, merged, sh, stop, three_nodes,
     three_nodes_with, write, write_often,
 };
-
-const DATABASE: &str = "var/lib/pve-cluster/config.db";
 
 fn guest_name(node: usize, vmid: u32) -> String {
     format!("nodes/n{node}/qemu-server/{vmid}.conf")
@@ -115,7 +113,7 @@ fn half_separation_deletes_no_guests() {
 
 /// Zeroes the blocks of the first node's database that contain a text.
 fn destroy(cluster: &Cluster, block: usize, text: &[u8]) {
-    let path = cluster.lab.host(1).disk(DATABASE);
+    let path = cluster.lab.host(1).database();
     let data = fs::read(&path).unwrap();
     let database = fs::File::options().write(true).open(path).unwrap();
     for (content, at) in data.chunks(block).zip((0..).step_by(block)) {
@@ -190,7 +188,7 @@ fn standalone_tree_is_refused() {
     }
     standalone.stop().unwrap();
     stop(&mut cluster, 3);
-    let dump = lab.host(1).disk(DATABASE);
+    let dump = lab.host(1).database();
     sh(&cluster, 3, &format!("pmxcfs restore {}", dump.display()));
     in_local_mode(&mut cluster, 3, |cluster| {
         sh(cluster, 3, "cp /etc/corosync/corosync.conf /etc/pve/");
@@ -211,8 +209,7 @@ fn host_of_another_cluster_is_refused() {
     stop(&mut other, 3);
     stop(&mut cluster, 3);
     cluster.corosync[2].take().unwrap().stop().unwrap();
-    let database = |host: &Host| host.disk(DATABASE);
-    fs::copy(database(other.lab.host(3)), database(cluster.lab.host(3))).unwrap();
+    fs::copy(other.lab.host(3).database(), cluster.lab.host(3).database()).unwrap();
     drop(other);
     settings.install(cluster.lab.host(3)).unwrap();
     cluster.start_corosync(3).unwrap();

@@ -26,8 +26,7 @@ pub(crate) fn three_nodes() -> Option<Cluster> {
 
 /// As [`three_nodes`], with custom Corosync settings.
 pub(crate) fn three_nodes_with(settings: &Settings) -> Option<Cluster> {
-    let start = || Cluster::start_with(settings, &vec![binary()?; NODES.len()]);
-    available(&needs::CLUSTER).then(|| start().unwrap())
+    available(&needs::CLUSTER).then(|| Cluster::with_settings(settings).unwrap())
 }
 
 /// Waits until `look` succeeds on every node.
@@ -102,7 +101,7 @@ pub(crate) fn sh(cluster: &Cluster, id: usize, script: &str) -> String {
 
 /// The log of a node's pmxcfs.
 pub(crate) fn log(cluster: &Cluster, id: usize) -> String {
-    cluster.pmxcfs[id - 1].as_ref().unwrap().program().log()
+    cluster.pmxcfs(id).unwrap().log()
 }
 
 /// Stops a node's pmxcfs if it runs.
@@ -132,12 +131,7 @@ pub(crate) fn force_quorum(cluster: &Cluster, id: usize) {
 /// Starts all stopped daemons, waits until everything is merged, and returns the conflicts.
 pub(crate) fn merged(cluster: &mut Cluster) -> Vec<Conflict> {
     for id in NODES {
-        if cluster.corosync[id - 1].is_none() {
-            cluster.start_corosync(id).unwrap();
-        }
-        if cluster.pmxcfs[id - 1].is_none() {
-            cluster.start_pmxcfs(id, &[]).unwrap();
-        }
+        cluster.start_node(id).unwrap();
     }
     await_merged(cluster).unwrap();
     conflicts::open(cluster.lab.host(2)).unwrap()
@@ -179,17 +173,13 @@ impl Load {
     /// Waits until the nodes are equal, then checks that every node has all acknowledged changes.
     pub(crate) fn check(&mut self, cluster: &Cluster) {
         cluster.await_equal().unwrap();
-        self.0.check(&roots(cluster)).unwrap();
+        self.0.check(&cluster.roots()).unwrap();
     }
 
     /// As [`Load::check`], but compares only the trees, for tests that move a database.
     pub(crate) fn check_trees(&mut self, cluster: &Cluster) {
-        let roots = roots(cluster);
+        let roots = cluster.roots();
         eventually_ok(SYNC_DEADLINE, "equal trees", || equal_trees(&roots)).unwrap();
         self.0.check(&roots).unwrap();
     }
-}
-
-fn roots(cluster: &Cluster) -> [PathBuf; NODES.len()] {
-    NODES.map(|id| cluster.path(id, ""))
 }

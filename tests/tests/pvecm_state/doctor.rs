@@ -8,7 +8,6 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 use tests::lab::cluster::Cluster;
 use tests::lab::corosync::Settings;
-use tests::lab::daemon::binary;
 use tests::lab::quorum::QuorumView;
 use tests::lab::{Host, Lab};
 use tests::wait::eventually_ok;
@@ -122,8 +121,7 @@ fn doctor_finds_cluster_faults() {
         return;
     }
     for kind in KINDS {
-        let binaries = vec![binary().unwrap(); 3];
-        let cluster = Cluster::start_with(&settings(3, kind), &binaries).unwrap();
+        let cluster = Cluster::with_settings(&settings(3, kind)).unwrap();
         let host = cluster.lab.host(1);
         // The links are measured a moment after the start.
         let report = await_report(host, &[("ok", &["links n1: "]), ("ok", &["mtu n1: "])]);
@@ -221,7 +219,7 @@ fn without_its_parts(mut cluster: Cluster) {
     );
 
     // All that remains is a file that is not a database.
-    let database = host.disk("var/lib/pve-cluster/config.db");
+    let database = host.database();
     for suffix in ["-wal", "-shm"] {
         drop(fs::remove_file(format!("{}{suffix}", database.display())));
     }

@@ -3,7 +3,6 @@
 use std::fs;
 
 use tests::lab::cluster::Cluster;
-use tests::lab::daemon::binary;
 use tests::wait::eventually;
 
 use crate::support::{DEADLINE, KINDS, can_run_clusters, document, pvecm, settings};
@@ -14,8 +13,7 @@ fn expected_restores_quorum_and_write_access() {
         return;
     }
     for kind in KINDS {
-        let binaries = vec![binary().unwrap(); 3];
-        let mut cluster = Cluster::start_with(&settings(3, kind), &binaries).unwrap();
+        let mut cluster = Cluster::with_settings(&settings(3, kind)).unwrap();
         // All nodes are online: lower values are rejected, and nothing changes.
         let (text, errors, code) = pvecm(cluster.lab.host(1), "expected 1");
         assert_eq!(code, 2, "{text}{errors}");
@@ -90,6 +88,6 @@ fn lasts_through_reloads(cluster: &Cluster) {
         };
         eventually(DEADLINE, &format!("quorum after {args}"), is_kept).unwrap();
     }
-    let log = cluster.pmxcfs[0].as_ref().unwrap().program().log();
+    let log = cluster.pmxcfs(1).unwrap().log();
     assert_eq!(log.matches("node lost quorum").count(), 1, "{log}");
 }

@@ -24,9 +24,7 @@ pub(crate) fn can_run_clusters() -> bool {
 
 /// Returns settings for `count` nodes with one of [`KINDS`].
 pub(crate) fn settings(count: usize, kind: &str) -> Settings {
-    let mut settings = Settings::new(count);
-    settings.messaging = kind.to_owned();
-    settings
+    Settings::new(count).with_messaging(kind)
 }
 
 /// Runs a command on a host. Returns its output, its error output and its exit code.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use crate::lab::Lab;
 use crate::lab::cluster::Cluster;
@@ -25,8 +25,7 @@ impl Nodes {
             let pmxcfs = Pmxcfs::start_binary(lab.host(1), program, &["-l"])?;
             return Ok(Self::Standalone { pmxcfs, _lab: lab });
         };
-        let mut settings = Settings::new(count);
-        messaging.clone_into(&mut settings.messaging);
+        let settings = Settings::new(count).with_messaging(messaging);
         let programs = vec![program.to_owned(); count];
         Ok(Self::Cluster(Cluster::start_with(&settings, &programs)?))
     }
@@ -41,10 +40,9 @@ impl Nodes {
 
     /// The process ID of the first node's `pmxcfs`.
     pub(super) fn pid(&self) -> Result<u32> {
-        let pmxcfs = match self {
-            Self::Standalone { pmxcfs, .. } => Some(pmxcfs),
-            Self::Cluster(cluster) => cluster.pmxcfs.first().and_then(Option::as_ref),
-        };
-        Ok(pmxcfs.context("no pmxcfs is running")?.program().pid())
+        match self {
+            Self::Standalone { pmxcfs, .. } => Ok(pmxcfs.program().pid()),
+            Self::Cluster(cluster) => Ok(cluster.pmxcfs(1)?.pid()),
+        }
     }
 }

@@ -176,8 +176,7 @@ impl PveLab {
     /// # Errors
     /// If they still differ after [`SYNC_DEADLINE`]. The error lists the first differences.
     pub fn await_equal(&self, ids: &[usize]) -> Result<()> {
-        let hosts: Vec<&Host> = ids.iter().map(|id| self.host(*id)).collect();
-        compare::await_equal(SYNC_DEADLINE, &hosts)
+        compare::await_equal(SYNC_DEADLINE, ids.iter().map(|id| self.host(*id)))
     }
 
     /// Installs the programs and units on a host that was just started.
