@@ -10,9 +10,12 @@ use crate::lab::Host;
 
 /// Numbers of the requests.
 const GET_GUESTS: i32 = 3;
+const SET_STATUS: i32 = 4;
 const GET_FILE: i32 = 6;
+/// Size of the field for a status key.
+const KEY_LEN: usize = 256;
 /// Longer than any pause of a daemon.
-const PATIENCE: Duration = Duration::from_secs(120);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A connection to the daemon of a host. Without a response, calls fail with `ENOTCONN`.
 #[derive(Debug)]
@@ -29,7 +32,9 @@ impl Service {
 
     /// Connects from a process on the host.
     pub(crate) fn connect() -> io::Result<Self> {
-        Client::connect("pve2", PATIENCE).map(Self).map_err(lost)
+        Client::connect("pve2", ANSWER_TIMEOUT)
+            .map(Self)
+            .map_err(lost)
     }
 
     /// Whether the daemon is still the same.
@@ -53,10 +58,19 @@ impl Service {
         self.ask(GET_FILE, &format!("{path}\0"))
     }
 
+    /// Sets a status key of this node.
+    pub(crate) fn set_status(&mut self, key: &str, value: &str) -> io::Result<()> {
+        self.ask(SET_STATUS, &format!("{key:\0<KEY_LEN$}{value}\0"))
+            .map(drop)
+    }
+
     fn ask(&mut self, id: i32, body: &str) -> io::Result<Vec<u8>> {
         let size = i32::try_from(16 + body.len()).unwrap_or_default();
         let header = RequestHeader { id, size }.encode();
-        let response = self.0.caller.call(&[&header, body.as_bytes()], PATIENCE);
+        let response = self
+            .0
+            .caller
+            .call(&[&header, body.as_bytes()], ANSWER_TIMEOUT);
         match response.map_err(lost)?.split_first_chunk::<24>() {
             Some(([.., 0, 0, 0, 0, _, _, _, _], data)) => Ok(data.to_vec()),
             Some((&[.., a, b, c, d, _, _, _, _], _)) => {

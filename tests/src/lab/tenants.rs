@@ -1,11 +1,13 @@
-//! Programs that run on top of a ring: Pacemaker, and Corosync's quorum device.
+//! Programs that run next to the daemons: Pacemaker, Corosync's quorum device and `rrdcached`.
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Result;
 
 use crate::lab::{Host, Program, address};
+use crate::wait::eventually;
 
 /// One dummy resource. Fencing is disabled, and elections are short.
 const CIB: &str = r#"<cib crm_feature_set="3.0.14" validate-with="pacemaker-3.0" epoch="1" num_updates="0" admin_epoch="1">
@@ -79,4 +81,24 @@ pub fn device_server(host: &Host) -> Result<Program> {
 pub fn device(host: &Host) -> Result<Program> {
     host.sh_ok("mkdir -p /run/corosync-qdevice")?;
     host.start("qdevice", Path::new("/usr/sbin/corosync-qdevice"), &["-f"])
+}
+
+/// Where `rrdcached` listens.
+pub const RRD_SOCKET: &str = "/run/rrdcached.sock";
+/// Where it writes.
+pub(crate) const RRD_DIRECTORY: &str = "/var/lib/rrdcached/db/";
+
+/// Starts the daemon that collects writes to the files of statistics, with Debian's options.
+///
+/// # Errors
+/// If it does not start.
+pub fn rrdcached(host: &Host) -> Result<Program> {
+    let journal = "/var/lib/rrdcached/journal";
+    host.sh_ok(&format!("mkdir -p {RRD_DIRECTORY} {journal}"))?;
+    let args = format!("-g -B -b {RRD_DIRECTORY} -j {journal} -l unix:{RRD_SOCKET}");
+    let args: Vec<_> = args.split(' ').collect();
+    let cache = host.start("rrdcached", Path::new("rrdcached"), &args)?;
+    let socket = host.path(RRD_SOCKET);
+    eventually(Duration::from_secs(30), "rrdcached", || socket.exists())?;
+    Ok(cache)
 }

@@ -4,7 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use tests::lab::daemon::Pmxcfs;
-use tests::lab::{Host, Lab, Program, needs};
+use tests::lab::tenants::{RRD_SOCKET, rrdcached};
+use tests::lab::{Host, Lab, needs};
 use tests::wait::eventually;
 
 use crate::support::{check, compare, install, is_runnable, run};
@@ -66,35 +67,12 @@ fn rounds_of_pvestatd_print_expected() {
 fn statistics_in_files_print_expected() {
     on_node(|host, daemon| {
         check(host, "rrd", &["100"]);
-        let cache = start_rrdcached(host);
-        let printed = run(host, "rrd", &["200", RRDCACHED_SOCKET]);
+        let cache = rrdcached(host).unwrap();
+        let printed = run(host, "rrd", &["200", RRD_SOCKET]);
         compare("n1 with rrdcached", "rrd", &printed.replace("200", "100")).unwrap();
         cache.stop(READY_LIMIT).unwrap();
         daemon
     });
-}
-
-const RRDCACHED_SOCKET: &str = "/run/rrdcached.sock";
-
-/// Starts the daemon that collects writes to the files, with Debian's options.
-fn start_rrdcached(host: &Host) -> Program {
-    let listen = format!("unix:{RRDCACHED_SOCKET}");
-    let directory = "/var/lib/rrdcached/db/";
-    let args = [
-        "-g",
-        "-B",
-        "-b",
-        directory,
-        "-j",
-        "/var/lib/rrdcached/journal",
-        "-l",
-        &listen,
-    ];
-    let cache = host.start("rrdcached", "/usr/bin/rrdcached".as_ref(), &args);
-    let cache = cache.unwrap();
-    let socket = host.path(RRDCACHED_SOCKET);
-    eventually(READY_LIMIT, "rrdcached", || socket.exists()).unwrap();
-    cache
 }
 
 #[test]

@@ -21,6 +21,7 @@ use crate::bench::Side;
 use crate::lab::cluster::Cluster;
 use crate::lab::corosync::Settings;
 use crate::lab::process::Usage;
+use crate::lab::tenants::{RRD_DIRECTORY, rrdcached};
 use crate::lab::{Host, Program};
 use crate::sample::write_sample_tree;
 use crate::wait::{eventually, now, rest};
@@ -36,9 +37,6 @@ const READY_LIMIT: Duration = Duration::from_secs(60);
 
 /// Guests on each node.
 const GUESTS: usize = 4;
-
-const RRD_DIRECTORY: &str = "/var/lib/rrdcached/db";
-const RRD_SOCKET: &str = "/run/rrdcached.sock";
 
 /// What to measure.
 #[derive(Clone, Copy, Debug)]
@@ -75,13 +73,10 @@ fn one(side: &Side, plan: Plan) -> Result<Vec<u64>> {
     write_sample_tree(&cluster.path(1, ""))?;
     let interval = Duration::from_secs(ROUND.into()) / plan.speed;
     let hosts = cluster.lab.hosts();
-    let services: Vec<Program> = hosts
-        .iter()
-        .map(|host| start_statistics(host, interval))
-        .collect::<Result<Vec<_>>>()?
-        .into_iter()
-        .flatten()
-        .collect();
+    let mut services = Vec::new();
+    for host in hosts {
+        services.extend(start_statistics(host, interval)?);
+    }
     let mut hour = hour::Hour::begin(&cluster)?;
     hosts.iter().try_for_each(await_files)?;
     let disk = File::open(hosts[0].disk(""))?;
@@ -110,23 +105,7 @@ fn one(side: &Side, plan: Plan) -> Result<Vec<u64>> {
 
 /// Starts what sends statistics on a node, and what writes them.
 fn start_statistics(host: &Host, interval: Duration) -> Result<[Program; 2]> {
-    host.sh_ok(&format!(
-        "mkdir -p {RRD_DIRECTORY} /var/lib/rrdcached/journal"
-    ))?;
-    let listen = format!("unix:{RRD_SOCKET}");
-    let args = [
-        "-g",
-        "-B",
-        "-b",
-        RRD_DIRECTORY,
-        "-j",
-        "/var/lib/rrdcached/journal",
-        "-l",
-        &listen,
-    ];
-    let cache = host.start("rrdcached", Path::new("rrdcached"), &args)?;
-    let socket = host.path(RRD_SOCKET);
-    eventually(READY_LIMIT, "rrdcached", || socket.exists())?;
+    let cache = rrdcached(host)?;
     let own = std::env::current_exe()?;
     let (id, interval) = (host.id().to_string(), interval.as_millis().to_string());
     let sender = host.start("statistics", &own, &[STATISTICS_OPTION, &id, &interval])?;

@@ -4,20 +4,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use corosync_lite::qb::client::Client;
-use corosync_lite::qb::wire::RequestHeader;
 use pmxcfs::clock::unix_seconds;
 
 use super::GUESTS;
+use crate::lab::pve2::Service;
 use crate::wait::{eventually_ok, rest};
 
 /// First argument that makes the program send statistics on a host.
 pub const STATISTICS_OPTION: &str = "--statistics";
 
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Number of the request that sets a status key.
-const SET_STATUS: i32 = 4;
-const KEY_FIELD_LEN: usize = 256;
+/// Time limit for the daemon to offer its service.
+const CONNECT_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Sends the statistics of node `id` until the program is killed. `interval` is the time between two
 /// rounds in milliseconds.
@@ -26,22 +23,9 @@ const KEY_FIELD_LEN: usize = 256;
 /// If the daemon does not take them.
 pub fn run_statistics(id: usize, interval: &Path) -> Result<()> {
     let interval = interval.to_str().context("no number")?.parse()?;
-    let mut client = eventually_ok(PATIENCE, "the local service", || {
-        Ok(Client::connect("pve2", PATIENCE)?)
-    })?;
-    let mut send = |key: &str, value: &str| -> Result<()> {
-        let mut body = key.as_bytes().to_vec();
-        body.resize(KEY_FIELD_LEN, 0);
-        body.extend(value.as_bytes());
-        body.push(0);
-        let size = i32::try_from(16 + body.len())?;
-        let header = RequestHeader {
-            id: SET_STATUS,
-            size,
-        };
-        client.caller.call(&[&header.encode(), &body], PATIENCE)?;
-        Ok(())
-    };
+    let connect = || Ok(Service::connect()?);
+    let mut service = eventually_ok(CONNECT_DEADLINE, "the local service", connect)?;
+    let mut send = |key: &str, value: &str| service.set_status(key, value);
     // Files accept no two samples of the same second.
     for time in (unix_seconds()..).step_by(10) {
         let load = time % 97;
