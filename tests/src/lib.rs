@@ -1,6 +1,7 @@
 //! Test hosts, cluster tests, simulator and benchmarks.
 
 pub mod bench;
+pub mod expect;
 pub mod files;
 pub mod fuzz;
 pub mod guarantees;

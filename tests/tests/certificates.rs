@@ -16,6 +16,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use pvecm::host::Paths;
 use pvecm::host::ssh;
+use tests::expect::{assert_contains, await_log, await_ok};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::{Rows, read_database};
 use tests::lab::corosync::Settings;
@@ -47,7 +48,7 @@ fn concurrent_updatecerts_lets_all_nodes_connect() {
         reinstall(host);
     }
     // One node has no RSA host key, and one has an authorized key of an administrator.
-    let ok = |id: usize, script: &str| cluster.lab.host(id).sh_ok(script).unwrap();
+    let ok = |id: usize, script: &str| cluster.lab.host(id).run(script);
     ok(2, "rm /etc/ssh/ssh_host_rsa_key*");
     let admin = ok(
         3,
@@ -98,7 +99,7 @@ fn root_logs_in_without_mount_until_key_is_removed() {
             "ssh -F none -i /root/.ssh/admin -o IdentitiesOnly=yes -o BatchMode=yes \
              -o StrictHostKeyChecking=accept-new {address} true"
         );
-        eventually_ok(SERVER_DEADLINE, "the keys of n1 on n2", || {
+        await_ok(SERVER_DEADLINE, "the keys of n1 on n2", || {
             let keys = |id| fs::read(cluster.lab.host(id).path("/root/.ssh/authorized_keys"));
             ensure!(keys(1)? == keys(2)?, "they differ");
             let output = cluster.lab.host(1).sh(&ssh)?;
@@ -108,16 +109,15 @@ fn root_logs_in_without_mount_until_key_is_removed() {
                 "{output:?}"
             );
             Ok(())
-        })
-        .unwrap();
+        });
     };
     for host in cluster.lab.hosts() {
         let is_copy = || host.sh_ok("test ! -L /root/.ssh/authorized_keys");
-        eventually_ok(SERVER_DEADLINE, "a regular file", is_copy).unwrap();
+        await_ok(SERVER_DEADLINE, "a regular file", is_copy);
     }
     let add = "cd /root/.ssh && ssh-keygen -q -t ed25519 -N '' -C admin -f admin && \
                cat admin.pub >>authorized_keys";
-    cluster.lab.host(1).sh_ok(add).unwrap();
+    cluster.lab.host(1).run(add);
     await_login(&cluster, true);
 
     cluster.pmxcfs[1].take().unwrap().stop().unwrap();
@@ -126,15 +126,15 @@ fn root_logs_in_without_mount_until_key_is_removed() {
     cluster.start_pmxcfs(2, &[]).unwrap();
     cluster.await_equal().unwrap();
     let remove = "sed -i '/ admin$/d' /etc/pve/priv/authorized_keys";
-    cluster.lab.host(1).sh_ok(remove).unwrap();
+    cluster.lab.host(1).run(remove);
     await_login(&cluster, false);
 }
 
 /// Puts a host in the state of a new installation: its own host keys and no SSH files of root.
 fn reinstall(host: &Host) {
     let script = "rm -rf /root/.ssh /etc/ssh/ssh_host_* && ssh-keygen -A && mkdir -p /run/sshd";
-    host.sh_ok(script).unwrap();
-    host.sh_ok("mkdir -m 700 /root/.ssh").unwrap();
+    host.run(script);
+    host.run("mkdir -m 700 /root/.ssh");
 }
 
 fn updatecerts(host: &Host, args: &str) -> Output {
@@ -174,15 +174,14 @@ fn await_keys(cluster: &Cluster, keys: &BTreeSet<String>) {
     for id in NODES {
         // Through the symlink, as the SSH server reads it.
         let host = cluster.lab.host(id);
-        eventually_ok(SYNC_DEADLINE, "all keys", || {
+        await_ok(SYNC_DEADLINE, "all keys", || {
             let text = fs::read_to_string(host.path(MOUNT_POINT).join("priv/authorized_keys"))?;
             let found: Vec<_> = text.lines().map(str::to_owned).collect();
             let set: BTreeSet<_> = found.iter().cloned().collect();
             ensure!(set == *keys && found.len() == keys.len(), "{found:#?}");
             Ok(())
-        })
-        .unwrap();
-        let link = host.sh_ok("readlink /root/.ssh/authorized_keys").unwrap();
+        });
+        let link = host.run("readlink /root/.ssh/authorized_keys");
         assert_eq!(link.trim(), "/etc/pve/priv/authorized_keys");
     }
 }
@@ -198,20 +197,20 @@ fn certificates_are_good(cluster: &Cluster) {
                  openssl verify -x509_strict -CAfile /etc/pve/pve-root-ca.pem \
                  -verify_ip {address} /etc/pve/nodes/n{other}/pve-ssl.pem"
             );
-            eventually_ok(SYNC_DEADLINE, "a good certificate", || host.sh_ok(&verify)).unwrap();
+            await_ok(SYNC_DEADLINE, "a good certificate", || host.sh_ok(&verify));
         }
         let size = "openssl x509 -noout -text -in /etc/pve/pve-root-ca.pem | grep '(4096 bit)'";
-        host.sh_ok(size).unwrap();
+        host.run(size);
         let modes = "stat -c '%a %U:%G' /etc/pve/priv/pve-root-ca.key /etc/pve/priv/authkey.key \
                      /etc/pve/priv/authorized_keys /etc/pve/nodes/$HOSTNAME/pve-ssl.key \
                      /root/.ssh/id_rsa /etc/corosync/authkey";
         let expected = "600 root:www-data\n600 root:www-data\n600 root:www-data\n\
                         640 root:www-data\n600 root:root\n400 root:root\n";
-        assert_eq!(host.sh_ok(modes).unwrap(), expected);
+        assert_eq!(host.run(modes), expected);
     }
     let serials =
         "for f in /etc/pve/nodes/*/pve-ssl.pem; do openssl x509 -noout -serial -in $f; done";
-    let serials = cluster.lab.host(1).sh_ok(serials).unwrap();
+    let serials = cluster.lab.host(1).run(serials);
     let found: BTreeSet<_> = serials.lines().collect();
     assert_eq!(found.len(), NODES.len(), "{serials}");
 }
@@ -225,7 +224,7 @@ fn a_second_run_writes_nothing(cluster: &Cluster) {
     // The database has the version of the whole tree; the files on the node's own disk are compared
     // by inode and mtime.
     let own = "find /root/.ssh /etc/ssh /etc/cron.d -printf '%i %T@ %s %m %p\\n' | sort";
-    let state = |host: &Host| (host.sh_ok(own).unwrap(), database(host));
+    let state = |host: &Host| (host.run(own), database(host));
     let before: Vec<_> = cluster.lab.hosts().iter().map(state).collect();
     update_all(cluster);
     for host in cluster.lab.hosts() {
@@ -241,12 +240,10 @@ fn no_key_is_lost_in_rounds_of_concurrent_updates(cluster: &Cluster, mut keys: B
     for round in 0..ROUNDS {
         for host in cluster.lab.hosts() {
             let name = host.name();
-            let key = host
-                .sh_ok(&format!(
-                    "cd /root && ssh-keygen -q -t ecdsa -N '' -C 'admin of {name}, {round}' -f k && \
-                     mv k.pub .ssh/authorized_keys.org && rm k && cat .ssh/authorized_keys.org"
-                ))
-                .unwrap();
+            let key = host.run(&format!(
+                "cd /root && ssh-keygen -q -t ecdsa -N '' -C 'admin of {name}, {round}' -f k && \
+                 mv k.pub .ssh/authorized_keys.org && rm k && cat .ssh/authorized_keys.org"
+            ));
             keys.insert(key.trim().to_owned());
         }
         update_all(cluster);
@@ -292,17 +289,15 @@ fn a_new_host_key_is_trusted_after_an_update_only(cluster: &Cluster, old: Progra
     let host = cluster.lab.host(3);
     log_in(cluster, 1, 3).unwrap();
     old.kill();
-    host.sh_ok("rm /etc/ssh/ssh_host_* && ssh-keygen -A")
-        .unwrap();
+    host.run("rm /etc/ssh/ssh_host_* && ssh-keygen -A");
     let server = serve(host);
-    eventually_ok(SERVER_DEADLINE, "a refused host key", || {
+    await_ok(SERVER_DEADLINE, "a refused host key", || {
         let error = log_in(cluster, 1, 3).unwrap_err().to_string();
         ensure!(error.contains("Host key verification failed"), "{error}");
         Ok(())
-    })
-    .unwrap();
+    });
     assert_eq!(code(&updatecerts(host, "")), 0);
-    eventually_ok(SERVER_DEADLINE, "a login", || log_in(cluster, 1, 3)).unwrap();
+    await_ok(SERVER_DEADLINE, "a login", || log_in(cluster, 1, 3));
     server
 }
 
@@ -310,31 +305,22 @@ fn without_quorum_or_mount_nothing_is_written(cluster: &mut Cluster) {
     cluster.lab.isolate(3).unwrap();
     cluster.await_writable(3, false).unwrap();
     let host = cluster.lab.host(3);
-    host.sh_ok("rm /root/.ssh/config").unwrap();
+    host.run("rm /root/.ssh/config");
     let before = database(host);
     let silent = updatecerts(host, "--silent --timeout 2");
     assert_eq!(code(&silent), 0, "{silent:?}");
-    assert!(silent.stderr.contains("no quorum (yet)"));
+    assert_contains(&silent.stderr, "no quorum (yet)");
     // Steps that do not need quorum are still done.
-    assert!(
-        host.sh("test -s /root/.ssh/config")
-            .unwrap()
-            .status
-            .success()
-    );
+    host.run("test -s /root/.ssh/config");
     let loud = updatecerts(host, "--force --timeout 2");
     assert_eq!(code(&loud), NO_QUORUM, "{loud:?}");
     assert_eq!(database(host), before);
 
     // It is enough if quorum is reached while the command waits.
-    host.sh_ok("rm /etc/ssh/ssh_host_ecdsa_key*").unwrap();
+    host.run("rm /etc/ssh/ssh_host_ecdsa_key*");
     let pvecm = built("pvecm", "PVECM_BIN").unwrap();
     let waiting = host.start("updatecerts", &pvecm, &["updatecerts"]).unwrap();
-    eventually_ok(SYNC_DEADLINE, "a wait for quorum", || {
-        ensure!(waiting.log().contains("get quorate"), "{}", waiting.log());
-        Ok(())
-    })
-    .unwrap();
+    await_log(SYNC_DEADLINE, &waiting, "get quorate");
     cluster.lab.heal().unwrap();
     let ended = waiting.wait(SYNC_DEADLINE).unwrap();
     assert!(ended.success(), "{ended}: {}", waiting.log_tail());
@@ -347,8 +333,8 @@ fn without_quorum_or_mount_nothing_is_written(cluster: &mut Cluster) {
     for args in ["", "--silent", "--dry-run"] {
         let output = updatecerts(host, args);
         assert_eq!(code(&output), REFUSED, "{args}: {output:?}");
-        assert!(output.stderr.contains("not mounted"));
+        assert_contains(&output.stderr, "not mounted");
     }
-    let beneath = host.sh_ok("ls -A /etc/pve").unwrap();
+    let beneath = host.run("ls -A /etc/pve");
     assert_eq!(beneath, "");
 }

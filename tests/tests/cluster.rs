@@ -9,12 +9,12 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use tests::expect::{assert_contains, await_ok};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::daemon::binary;
 use tests::lab::{available, needs};
 use tests::sample::write_sample_tree;
 use tests::threads::in_parallel;
-use tests::wait::eventually_ok;
 
 #[test]
 fn parallel_writers_leave_equal_nodes() {
@@ -57,7 +57,7 @@ fn minority_is_read_only_and_catches_up() {
         binary().unwrap().display()
     );
     let message = cluster.lab.host(2).sh(&script).unwrap().stderr;
-    assert!(message.contains("this node has no quorum"), "{message}");
+    assert_contains(&message, "this node has no quorum");
     fs::write(cluster.path(1, "a.cfg"), "meanwhile").unwrap();
 
     cluster.lab.heal().unwrap();
@@ -103,10 +103,9 @@ fn killed_daemon_is_replaced_by_next_start() {
     );
     fs::write(cluster.path(2, "a.cfg"), "meanwhile").unwrap();
     cluster.start_pmxcfs(1, &[]).unwrap();
-    eventually_ok(SYNC_DEADLINE, "the change on n1", || {
+    await_ok(SYNC_DEADLINE, "the change on n1", || {
         Ok(fs::read_to_string(cluster.path(1, "a.cfg"))?)
-    })
-    .unwrap();
+    });
     cluster.await_in_sync().unwrap();
     cluster.await_equal().unwrap();
 }

@@ -9,11 +9,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tests::expect::{assert_contains, await_key, await_log, await_ok, await_true};
 use tests::lab::corosync::{Corosync, FORM_DEADLINE, Settings};
 use tests::lab::daemon::built;
 use tests::lab::{Host, Lab, available, needs};
 use tests::ring::is_complaint;
-use tests::wait::eventually;
 
 const END_LIMIT: Duration = Duration::from_secs(20);
 
@@ -52,22 +52,17 @@ fn corosync_tools_work_with_one_node() {
     let host = lab.host(1);
     let daemon = start(&lab).remove(0);
 
-    let quorum = host.sh_ok("corosync-quorumtool -s").unwrap();
-    assert!(quorum.contains("Quorate:          Yes"), "{quorum}");
-    assert!(quorum.contains("Flags:            Quorate"), "{quorum}");
-    let links = host.sh_ok("corosync-cfgtool -s").unwrap();
-    assert!(links.contains("addr\t= 10.77.0.1"), "{links}");
-    let map = host
-        .sh_ok("corosync-cmapctl -g totem.cluster_name")
-        .unwrap();
+    let quorum = host.run("corosync-quorumtool -s");
+    assert_contains(&quorum, "Quorate:          Yes");
+    assert_contains(&quorum, "Flags:            Quorate");
+    let links = host.run("corosync-cfgtool -s");
+    assert_contains(&links, "addr\t= 10.77.0.1");
+    let map = host.run("corosync-cmapctl -g totem.cluster_name");
     assert_eq!(map, "totem.cluster_name (str) = lab\n");
-    let map = host.sh_ok("corosync-cmapctl").unwrap();
-    assert!(
-        map.contains("runtime.votequorum.this_node_id (u32) = 1"),
-        "{map}"
-    );
-    host.sh_ok("corosync-cmapctl -m stats stats.srp.").unwrap();
-    let groups = host.sh_ok("corosync-cpgtool").unwrap();
+    let map = host.run("corosync-cmapctl");
+    assert_contains(&map, "runtime.votequorum.this_node_id (u32) = 1");
+    host.run("corosync-cmapctl -m stats stats.srp.");
+    let groups = host.run("corosync-cpgtool");
     assert!(groups.starts_with("Group Name"), "{groups}");
 
     let status = status(host);
@@ -91,35 +86,27 @@ fn reload_applies_or_rejects_changes() {
     settings.config_version = 2;
     settings.token = Duration::from_millis(1500);
     settings.install(host).unwrap();
-    host.sh_ok("corosync-cfgtool -R").unwrap();
-    let token = host
-        .sh_ok("corosync-cmapctl -g runtime.config.totem.token")
-        .unwrap();
+    host.run("corosync-cfgtool -R");
+    let token = host.run("corosync-cmapctl -g runtime.config.totem.token");
     assert!(token.ends_with("= 1500\n"), "{token}");
 
     settings.config_version = 1;
     settings.install(host).unwrap();
     assert!(!host.sh("corosync-cfgtool -R").unwrap().status.success());
-    let version = host
-        .sh_ok("corosync-cmapctl -g totem.config_version")
-        .unwrap();
+    let version = host.run("corosync-cmapctl -g totem.config_version");
     assert!(version.ends_with("= 2\n"), "{version}");
     let reload = format!("{} reload", binary().display());
     let reason = host.sh(&reload).unwrap().stderr;
-    assert!(reason.contains("the daemon rejected it"), "{reason}");
+    assert_contains(&reason, "the daemon rejected it");
     settings.config_version = 3;
     settings.install(host).unwrap();
-    host.sh_ok(&reload).unwrap();
+    host.run(&reload);
     fs::write(host.disk("etc/corosync/corosync.conf"), "totem {\n").unwrap();
     assert!(!host.sh("corosync-cfgtool -R").unwrap().status.success());
     daemon.program().check_running().unwrap();
 
-    host.sh_ok("corosync-cmapctl -s logging.debug str on")
-        .unwrap();
-    eventually(END_LIMIT, "debug messages", || {
-        daemon.program().log().contains("debug ")
-    })
-    .unwrap();
+    host.run("corosync-cmapctl -s logging.debug str on");
+    await_log(END_LIMIT, daemon.program(), "debug ");
     daemon.stop().unwrap();
 }
 
@@ -135,12 +122,9 @@ fn relative_configuration_path_survives_reload() {
     let daemon = host
         .start("relative", Path::new("sh"), &["-c", &command])
         .unwrap();
-    eventually(FORM_DEADLINE, "an answer", || {
-        host.sh("corosync-cfgtool -s")
-            .is_ok_and(|it| it.status.success())
-    })
-    .unwrap();
-    host.sh_ok("corosync-cfgtool -R").unwrap();
+    let ask = || host.sh_ok("corosync-cfgtool -s");
+    await_ok(FORM_DEADLINE, "an answer", ask);
+    host.run("corosync-cfgtool -R");
     assert_eq!(daemon.stop(END_LIMIT).unwrap().code(), Some(0));
 }
 
@@ -152,22 +136,18 @@ fn users_need_permission() {
     let as_nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups corosync-cmapctl -g \
                      totem.version";
     assert!(!host.sh(as_nobody).unwrap().status.success());
-    eventually(END_LIMIT, "advice for the user", || {
-        let advice = "may not connect: add one of them to a uidgid section";
-        daemon.program().log().contains(advice)
-    })
-    .unwrap();
-    host.sh_ok("corosync-cmapctl -s uidgid.uid.65534 u8 1")
-        .unwrap();
-    assert_eq!(host.sh_ok(as_nobody).unwrap(), "totem.version (u32) = 2\n");
-    host.sh_ok("corosync-cmapctl -d uidgid.uid.65534").unwrap();
+    let advice = "may not connect: add one of them to a uidgid section";
+    await_log(END_LIMIT, daemon.program(), advice);
+    host.run("corosync-cmapctl -s uidgid.uid.65534 u8 1");
+    assert_eq!(host.run(as_nobody), "totem.version (u32) = 2\n");
+    host.run("corosync-cmapctl -d uidgid.uid.65534");
     assert!(!host.sh(as_nobody).unwrap().status.success());
 
     let dir = host.disk("etc/corosync/uidgid.d");
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("nobody"), "uidgid {\n  gid: 65534\n}\n").unwrap();
-    host.sh_ok("corosync-cfgtool -R").unwrap();
-    host.sh_ok(as_nobody).unwrap();
+    host.run("corosync-cfgtool -R");
+    host.run(as_nobody);
     daemon.stop().unwrap();
 }
 
@@ -177,7 +157,7 @@ fn start_errors_have_codes_of_corosync() {
     let host = lab.host(1);
     let (code, text) = failing_start(host, &["-f"]);
     assert_eq!(code, Some(8));
-    assert!(text.contains("/etc/corosync/corosync.conf"), "{text}");
+    assert_contains(&text, "/etc/corosync/corosync.conf");
 
     let settings = Settings::new(1);
     settings.install(host).unwrap();
@@ -186,11 +166,11 @@ fn start_errors_have_codes_of_corosync() {
     fs::write(&conf, format!("{}what\n", settings.render())).unwrap();
     let (code, text) = failing_start(host, &["-t"]);
     assert_eq!(code, Some(8));
-    assert!(text.contains("\n  what\n  ^\n"), "{text}");
+    assert_contains(&text, "\n  what\n  ^\n");
     let daemon = start(&lab).remove(0);
     let (code, text) = failing_start(host, &["-f"]);
     assert_eq!(code, Some(18));
-    assert!(text.contains("already running (process "), "{text}");
+    assert_contains(&text, "already running (process ");
     // Any unfinished file belongs to the running daemon.
     let unfinished = host.disk("var/lib/corosync/ringid_1.new");
     fs::write(&unfinished, "x").unwrap();
@@ -198,12 +178,12 @@ fn start_errors_have_codes_of_corosync() {
     let other = ["-f", "--pid-file", "/run/other.pid"];
     let (code, text) = failing_start(host, &other);
     assert_eq!(code, Some(18));
-    let pid = host.sh_ok("cat /run/corosync.pid").unwrap();
+    let pid = host.run("cat /run/corosync.pid");
     let holder = format!(
         "state directory: Another Corosync instance is already running (process {},",
         pid.trim()
     );
-    assert!(text.contains(&holder), "{text}");
+    assert_contains(&text, &holder);
     assert!(unfinished.exists());
     assert_eq!(
         fs::read(host.disk("var/lib/corosync/ringid_1")).unwrap(),
@@ -212,7 +192,7 @@ fn start_errors_have_codes_of_corosync() {
     let elsewhere = [&other[..], &["--state-dir", "/run/other"]].concat();
     let (code, text) = failing_start(host, &elsewhere);
     assert_eq!(code, Some(18));
-    assert!(text.contains("is offered by another program"), "{text}");
+    assert_contains(&text, "is offered by another program");
     daemon.stop().unwrap();
 
     let (code, text) = failing_start(host, &["-f", "--state-dir", "/proc/nothing"]);
@@ -225,12 +205,11 @@ fn background_start_returns_when_ready() {
     let host = lab.host(1);
     let settings = Settings::new(1);
     settings.install(host).unwrap();
-    host.sh_ok(&format!("{} > /dev/null 2>&1", binary().display()))
-        .unwrap();
-    host.sh_ok("corosync-quorumtool -s").unwrap();
-    host.sh_ok("kill $(cat /run/corosync.pid)").unwrap();
+    host.run(&format!("{} > /dev/null 2>&1", binary().display()));
+    host.run("corosync-quorumtool -s");
+    host.run("kill $(cat /run/corosync.pid)");
     let gone = || !host.path("/run/corosync.pid").exists();
-    eventually(END_LIMIT, "end of the daemon", gone).unwrap();
+    await_true(END_LIMIT, "end of the daemon", gone);
 }
 
 #[test]
@@ -239,23 +218,17 @@ fn removed_address_takes_its_link_down() {
     let hosts: Vec<_> = lab.hosts().iter().collect();
     let all = start(&lab);
     let address = hosts[0].address(0);
-    let device = hosts[0]
-        .sh_ok(&format!("ip -o addr show to {address} | cut -d' ' -f2"))
-        .unwrap();
+    let device = hosts[0].run(&format!("ip -o addr show to {address} | cut -d' ' -f2"));
     let device = device.trim();
-    hosts[0]
-        .sh_ok(&format!("ip addr del {address}/24 dev {device}"))
-        .unwrap();
+    hosts[0].run(&format!("ip addr del {address}/24 dev {device}"));
     let link = |number: &str| {
         status(hosts[0])["nodes"][1]["links"][number]["up"]
             .as_bool()
             .unwrap_or(false)
     };
-    eventually(FORM_DEADLINE, "loss of link 0", || !link("0") && link("1")).unwrap();
-    hosts[0]
-        .sh_ok(&format!("ip addr add {address}/24 dev {device}"))
-        .unwrap();
-    eventually(FORM_DEADLINE, "return of link 0", || link("0") && link("1")).unwrap();
+    await_true(FORM_DEADLINE, "loss of link 0", || !link("0") && link("1"));
+    hosts[0].run(&format!("ip addr add {address}/24 dev {device}"));
+    await_true(FORM_DEADLINE, "return of link 0", || link("0") && link("1"));
     for (host, daemon) in hosts.iter().zip(&all) {
         daemon.await_members(host, 3).unwrap();
     }
@@ -270,17 +243,13 @@ fn a_node_that_is_put_out_says_goodbye(hosts: &[&Host], mut all: Vec<Corosync>) 
     for host in hosts {
         settings.install(host).unwrap();
     }
-    hosts[0].sh_ok("corosync-cfgtool -R").unwrap();
-    let token = format!("= {}\n", settings.token.as_millis());
+    hosts[0].run("corosync-cfgtool -R");
+    let token = settings.token.as_millis();
     for host in &hosts[..2] {
-        eventually(FORM_DEADLINE, "the new timeout", || {
-            let key = host.sh("corosync-cmapctl -g runtime.config.totem.token");
-            key.is_ok_and(|key| key.stdout.ends_with(&token))
-        })
-        .unwrap();
+        await_key(FORM_DEADLINE, host, "runtime.config.totem.token", token);
     }
     let last = all.pop().unwrap();
-    hosts[0].sh_ok("corosync-cfgtool -k 3").unwrap();
+    hosts[0].run("corosync-cfgtool -k 3");
     let ended = last.program().wait(END_LIMIT).unwrap();
     assert_eq!(ended.code(), Some(255));
     for (host, daemon) in hosts.iter().zip(&all) {

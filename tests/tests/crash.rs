@@ -15,12 +15,13 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use rusqlite::Connection;
+use tests::expect::{await_ok, await_true};
 use tests::files;
 use tests::lab::compare::read_database;
 use tests::lab::daemon::{MOUNT_DEADLINE, Pmxcfs};
 use tests::lab::{Host, Lab, available, needs};
 use tests::sim::rng::Rng;
-use tests::wait::{eventually, eventually_ok, now};
+use tests::wait::now;
 use tests::writers::Writer;
 
 /// How often the daemon is killed.
@@ -92,8 +93,7 @@ fn work(writer: &mut Writer, left: &AtomicUsize, reached: &Sender<()>) {
 fn full_disk_loses_nothing_and_recovers() {
     let Some(lab) = lab(1) else { return };
     let host = lab.host(1);
-    host.sh_ok(&format!("mount -t tmpfs -o size=4m tmpfs {DATABASE_DIR}"))
-        .unwrap();
+    host.run(&format!("mount -t tmpfs -o size=4m tmpfs {DATABASE_DIR}"));
     let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
     let filler = host.path(DATABASE_DIR).join("filler");
     files::replace(&daemon.path("kept"), b"before").unwrap();
@@ -121,21 +121,19 @@ fn full_disk_loses_nothing_and_recovers() {
         writer.check(&dir).unwrap();
         assert_eq!(fs::read(daemon.path("kept")).unwrap(), b"before");
         // A shell reports only errors of its writes, not of `close`.
-        host.sh_ok(
+        host.run(
             "cd /etc/pve; for i in $(seq 1000); do
                  echo $i > told 2>/dev/null || exit 0
                  [ \"$(cat told)\" = $i ] || { echo \"$i is lost\"; exit 1; }
              done; exit 1",
-        )
-        .unwrap();
+        );
         files::unshared(|| files::replace(&daemon.path("kept"), &[b'x'; 500_000])).unwrap_err();
         assert_eq!(fs::read(daemon.path("kept")).unwrap(), b"before");
 
         fs::remove_file(&filler).unwrap();
-        eventually_ok(MOUNT_DEADLINE, "a disk with space", || {
+        await_ok(MOUNT_DEADLINE, "a disk with space", || {
             Ok(files::replace(&daemon.path("again"), b"works")?)
-        })
-        .unwrap();
+        });
     }
     // The history leaves that little space to the database, and says so once.
     let log = daemon.program().log();
@@ -177,13 +175,12 @@ fn reads_continue_while_database_is_locked() {
         });
         begun.wait();
         let start = now();
-        eventually(MOUNT_DEADLINE, "two seconds of reading", || {
+        await_true(MOUNT_DEADLINE, "two seconds of reading", || {
             assert_eq!(fs::read(daemon.path("other")).unwrap(), b"kept");
             assert!(fs::read_dir(daemon.root()).unwrap().count() > 5);
             assert!(fs::read(daemon.path(".version")).is_ok());
             start.elapsed() > Duration::from_secs(2)
-        })
-        .unwrap();
+        });
         assert!(!writer.is_finished(), "the write waits for the lock");
         database.execute_batch("ROLLBACK").unwrap();
         writer.join().unwrap().unwrap();

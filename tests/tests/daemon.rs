@@ -14,13 +14,14 @@ use std::thread;
 use std::time::Duration;
 
 use rusqlite::types::Value;
+use tests::expect::{assert_contains, await_ok, await_path, await_true};
 use tests::files;
 use tests::lab::compare::read_database;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{MOUNT_DEADLINE, MOUNT_POINT, Pmxcfs, STOP_DEADLINE, binary};
 use tests::lab::process::Usage;
 use tests::lab::{Host, Lab, available, needs};
-use tests::wait::{eventually, eventually_ok, now};
+use tests::wait::now;
 
 /// How long a second instance waits for the first one to exit.
 const TAKEOVER_WAIT: Duration = Duration::from_secs(10);
@@ -41,7 +42,7 @@ fn failing_start(host: &Host, args: &[&str], deadline: Duration) -> (Option<i32>
 /// Waits for the PID file, which is written after the mount responds, and returns the PID.
 fn await_pid(host: &Host) -> String {
     let read = || Ok(fs::read_to_string(host.path(PID_FILE))?);
-    let text = eventually_ok(MOUNT_DEADLINE, "the PID file", read).unwrap();
+    let text = await_ok(MOUNT_DEADLINE, "the PID file", read);
     text.trim().to_owned()
 }
 
@@ -67,16 +68,15 @@ fn second_instance_waits_or_takes_over() {
     assert!(start.elapsed() >= TAKEOVER_WAIT);
     let log = second.program().log();
     let named = format!("locked by process {pid}");
-    assert!(log.contains(&named), "{log}");
-    assert!(log.contains("unable to acquire pmxcfs lock"), "{log}");
+    assert_contains(&log, &named);
+    assert_contains(&log, "unable to acquire pmxcfs lock");
     first.program().check_running().unwrap();
     assert_eq!(fs::read(first.path("f")).unwrap(), b"text");
 
     let third = Pmxcfs::spawn(host, &binary().unwrap(), &["-l"]).unwrap();
-    eventually(MOUNT_DEADLINE, "an instance that waits", || {
+    await_true(MOUNT_DEADLINE, "an instance that waits", || {
         third.program().log().matches("waiting 10 seconds").count() == 2
-    })
-    .unwrap();
+    });
     let start = now();
     assert!(first.stop().unwrap().success());
     third.await_mounted().unwrap();
@@ -106,15 +106,12 @@ fn stale_mount_in_use_is_replaced() {
             .start("user", "bash".as_ref(), &["-c", &script])
             .unwrap();
         let inside = host.path("/run/inside");
-        eventually(MOUNT_DEADLINE, "a process inside the mount", || {
-            inside.exists()
-        })
-        .unwrap();
+        await_path(MOUNT_DEADLINE, &inside);
         daemon.kill();
         let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
         assert_eq!(fs::read(daemon.path("f")).unwrap(), b"text", "{script}");
         files::append(&daemon.path("f"), b"").unwrap();
-        let mounts = host.sh_ok("cat /proc/mounts").unwrap();
+        let mounts = host.run("cat /proc/mounts");
         assert_eq!(mounts.matches(" /etc/pve fuse ").count(), 1, "{mounts}");
         user.check_running().unwrap();
         fs::remove_file(&inside).unwrap();
@@ -131,16 +128,14 @@ fn usage_errors_have_reason_and_code() {
     assert_eq!(code(&["/somewhere"]), Some(255));
     assert_eq!(code(&["-l", "--group", "no-such-group"]), Some(255));
 
-    host.sh_ok(&format!("touch {MOUNT_POINT}/left-behind.cfg"))
-        .unwrap();
+    host.run(&format!("touch {MOUNT_POINT}/left-behind.cfg"));
     let (code, log) = failing_start(host, &["-l"], STOP_DEADLINE);
     assert_eq!(code, Some(255));
     assert!(
         log.contains("not empty") && log.contains("left-behind.cfg"),
         "{log}"
     );
-    host.sh_ok(&format!("rm {MOUNT_POINT}/left-behind.cfg"))
-        .unwrap();
+    host.run(&format!("rm {MOUNT_POINT}/left-behind.cfg"));
 }
 
 /// The Debian installer sets up hosts like this.
@@ -148,15 +143,14 @@ fn usage_errors_have_reason_and_code() {
 fn host_name_may_resolve_to_loopback() {
     let Some(lab) = lab() else { return };
     let host = lab.host(1);
-    host.sh_ok("echo 127.0.1.1 n1 >/etc/hosts; echo 'hosts: files' >/etc/nsswitch.conf")
-        .unwrap();
+    host.run("echo 127.0.1.1 n1 >/etc/hosts; echo 'hosts: files' >/etc/nsswitch.conf");
     // Without a cluster, the address is not needed.
     let daemon = Pmxcfs::start(host, &[]).unwrap();
     let log = daemon.program().log();
-    assert!(log.contains("Unable to resolve node name 'n1'"), "{log}");
+    assert_contains(&log, "Unable to resolve node name 'n1'");
     assert!(daemon.stop().unwrap().success());
     let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
-    assert!(daemon.program().log().contains("WARN"));
+    assert_contains(&daemon.program().log(), "WARN");
     let elsewhere = Settings::new(2).render();
     let elsewhere = elsewhere.replace(&host.address(0), "192.0.2.1");
     let elsewhere = elsewhere.replace(&host.address(1), "198.51.100.1");
@@ -166,16 +160,13 @@ fn host_name_may_resolve_to_loopback() {
     // use.
     let (code, log) = failing_start(host, &[], STOP_DEADLINE);
     assert_eq!(code, Some(255));
-    assert!(
-        log.contains("write the one that other nodes reach"),
-        "{log}"
-    );
+    assert_contains(&log, "write the one that other nodes reach");
     // With a single address the choice is clear.
-    host.sh_ok("ip link set eth1 down").unwrap();
+    host.run("ip link set eth1 down");
     let daemon = Pmxcfs::start(host, &[]).unwrap();
     let log = daemon.program().log();
     let found = format!("resolved node name 'n1' to '{}'", host.address(0));
-    assert!(log.contains(&found), "{log}");
+    assert_contains(&log, &found);
 }
 
 #[test]
@@ -185,24 +176,19 @@ fn background_start_returns_when_mounted() {
     let binary = binary().unwrap();
     let binary = binary.to_str().unwrap();
     // The files exist as soon as the command returns, without waiting.
-    let text = host
-        .sh_ok(&format!(
-            "{binary} -l && cat {MOUNT_POINT}/.version && cat {PID_FILE}"
-        ))
-        .unwrap();
-    assert!(text.contains("starttime"), "{text}");
+    let text = host.run(&format!(
+        "{binary} -l && cat {MOUNT_POINT}/.version && cat {PID_FILE}"
+    ));
+    assert_contains(&text, "starttime");
     let meta = fs::metadata(host.path(PID_FILE)).unwrap();
     assert_eq!(
         (meta.mode() & 0o7777, meta.uid(), meta.gid()),
         (0o644, 0, 0)
     );
     let pid: u32 = text.lines().last().unwrap().parse().unwrap();
-    assert_eq!(
-        host.sh_ok(&format!("readlink /proc/{pid}/cwd")).unwrap(),
-        "/\n"
-    );
+    assert_eq!(host.run(&format!("readlink /proc/{pid}/cwd")), "/\n");
     assert!(!host.path(RESTART_FLAG).exists());
-    host.sh_ok("grep -q @pve2 /proc/net/unix").unwrap();
+    host.run("grep -q @pve2 /proc/net/unix");
 
     let second = host.sh(&format!("{binary} -l --mountpoint /mnt")).unwrap();
     assert_eq!(second.status.code(), Some(255));
@@ -212,16 +198,15 @@ fn background_start_returns_when_mounted() {
         "the parent's terminal: {said}"
     );
 
-    host.sh_ok(&format!("kill {pid}")).unwrap();
-    eventually(STOP_DEADLINE, "the end of the daemon", || {
+    host.run(&format!("kill {pid}"));
+    await_true(STOP_DEADLINE, "the end of the daemon", || {
         !host.path(PID_FILE).exists()
-    })
-    .unwrap();
+    });
     let flag = fs::metadata(host.path(RESTART_FLAG)).unwrap();
     assert_eq!((flag.mode() & 0o7777, flag.len()), (0o440, 0));
-    host.sh_ok(&format!("{binary} -l")).unwrap();
+    host.run(&format!("{binary} -l"));
     assert!(!host.path(RESTART_FLAG).exists());
-    host.sh_ok(&format!("kill $(cat {PID_FILE})")).unwrap();
+    host.run(&format!("kill $(cat {PID_FILE})"));
 }
 
 #[test]
@@ -292,18 +277,12 @@ fn external_unmount_is_failure() {
         let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
         // Written on the host: a program that another test starts meanwhile would inherit a file
         // that is open here, and the mount would be busy.
-        host.sh_ok(&format!(
+        host.run(&format!(
             "echo text > {MOUNT_POINT}/f && {command} {MOUNT_POINT}"
-        ))
-        .unwrap();
+        ));
         let status = daemon.program().wait(STOP_DEADLINE).unwrap();
         assert_eq!(status.code(), Some(255), "{command}");
-        assert!(
-            daemon
-                .program()
-                .log()
-                .contains("was unmounted by another process")
-        );
+        assert_contains(&daemon.program().log(), "was unmounted by another process");
         assert!(!host.path(PID_FILE).exists());
     }
 }
@@ -341,12 +320,11 @@ fn signals_cause_clean_shutdown() {
     for signal in ["TERM", "INT", "HUP"] {
         let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
         files::replace(&daemon.path(signal), b"text").unwrap();
-        host.sh_ok(&format!("kill -{signal} {}", await_pid(host)))
-            .unwrap();
+        host.run(&format!("kill -{signal} {}", await_pid(host)));
         let status: ExitStatus = daemon.program().wait(STOP_DEADLINE).unwrap();
         assert_eq!(status.code(), Some(0), "{signal}");
         assert!(!has_wal(host), "{signal}");
-        let mounts = host.sh_ok("cat /proc/mounts").unwrap();
+        let mounts = host.run("cat /proc/mounts");
         assert!(!mounts.contains(MOUNT_POINT), "{mounts}");
     }
 }
@@ -403,9 +381,8 @@ fn memory_of_deleted_files_is_returned() {
     for path in &paths {
         fs::remove_file(path).unwrap();
     }
-    eventually(MOUNT_DEADLINE, "less memory", || {
+    await_true(MOUNT_DEADLINE, "less memory", || {
         memory() < full - FILES * BYTES * 3 / 4
-    })
-    .unwrap();
+    });
     assert!(daemon.stop().unwrap().success());
 }

@@ -12,10 +12,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use tests::expect::await_true;
 use tests::lab::corosync::{Corosync, Settings, await_quorate};
 use tests::lab::{Host, Lab, available, needs};
 use tests::ring::is_complaint;
-use tests::wait::eventually;
 
 /// Environment variable that marks the process to be killed.
 const OWNER: &str = "PMXCFS_TEST_OWNER";
@@ -33,7 +33,7 @@ fn reaches(lab: &Lab, from: usize, to: usize, link: usize) -> bool {
 /// A lost packet costs a second, and a busy machine can delay things indefinitely.
 fn must_reach(lab: &Lab, from: usize, to: usize, link: usize) {
     let what = format!("{from} to {to} on link {link}");
-    eventually(REACH_DEADLINE, &what, || reaches(lab, from, to, link)).unwrap();
+    await_true(REACH_DEADLINE, &what, || reaches(lab, from, to, link));
 }
 
 fn lab(hosts: usize) -> Option<Lab> {
@@ -44,23 +44,20 @@ fn lab(hosts: usize) -> Option<Lab> {
 fn hosts_have_separate_names_networks_and_files() {
     let Some(lab) = lab(2) else { return };
     for host in lab.hosts() {
-        assert_eq!(host.sh_ok("hostname").unwrap().trim(), host.name());
+        assert_eq!(host.run("hostname").trim(), host.name());
         let script = format!("getent hosts {}; echo $$", host.name());
-        let text = host.sh_ok(&script).unwrap();
+        let text = host.run(&script);
         assert!(text.starts_with(&host.address(0)), "{text}");
         fs::write(host.path("etc/pve/x"), host.name()).unwrap();
         fs::write(host.path("run/x"), host.name()).unwrap();
-        host.sh_ok("echo there > /var/lib/corosync/x").unwrap();
+        host.run("echo there > /var/lib/corosync/x");
         assert_eq!(
             fs::read_to_string(host.disk("var/lib/corosync/x")).unwrap(),
             "there\n"
         );
     }
     for host in lab.hosts() {
-        assert_eq!(
-            host.sh_ok("cat /etc/pve/x /run/x").unwrap(),
-            host.name().repeat(2)
-        );
+        assert_eq!(host.run("cat /etc/pve/x /run/x"), host.name().repeat(2));
     }
     assert!(!fs::exists("/etc/pve/x").unwrap());
 }
@@ -100,12 +97,7 @@ fn packet_loss_matches_requested_rate() {
     // The kernel counts datagrams that arrive at a port without a listener.
     let arrived = |lab: &Lab| {
         let script = "awk '/^Udp: [0-9]/ { print $3 }' /proc/net/snmp";
-        lab.host(2)
-            .sh_ok(script)
-            .unwrap()
-            .trim()
-            .parse::<u32>()
-            .unwrap()
+        lab.host(2).run(script).trim().parse::<u32>().unwrap()
     };
     // Sends 400 datagrams, and waits until that many have arrived.
     let send = |lab: &Lab, least: u32| {
@@ -114,13 +106,12 @@ fn packet_loss_matches_requested_rate() {
             lab.host(2).address(0)
         );
         let before = arrived(lab);
-        lab.host(1).sh_ok(&script).unwrap();
+        lab.host(1).run(&script);
         let mut count = 0;
-        eventually(REACH_DEADLINE, &format!("{least} of 400 datagrams"), || {
+        await_true(REACH_DEADLINE, &format!("{least} of 400 datagrams"), || {
             count = arrived(lab) - before;
             count >= least
-        })
-        .unwrap();
+        });
         count
     };
     must_reach(&lab, 1, 2, 0);
@@ -138,18 +129,14 @@ fn powered_off_host_keeps_only_files() {
         .start("sleep", Path::new("sleep"), &["1000"])
         .unwrap();
     lab.host(1)
-        .sh_ok("echo kept > /etc/kept; echo lost > /run/lost")
-        .unwrap();
+        .run("echo kept > /etc/kept; echo lost > /run/lost");
     lab.power_off(1);
     assert!(program.exit_status().unwrap().is_some());
     assert!(lab.host(1).sh("true").is_err());
     lab.boot(1).unwrap();
-    assert_eq!(lab.host(1).sh_ok("cat /etc/kept").unwrap(), "kept\n");
+    assert_eq!(lab.host(1).run("cat /etc/kept"), "kept\n");
     assert!(!fs::exists(lab.host(1).path("run/lost")).unwrap());
-    assert_eq!(
-        lab.host(1).sh_ok("ip -oneline -4 address | wc -l").unwrap(),
-        "3\n"
-    );
+    assert_eq!(lab.host(1).run("ip -oneline -4 address | wc -l"), "3\n");
 }
 
 #[test]
@@ -161,7 +148,7 @@ fn lab_traffic_stays_in_lab() {
     let before = devices();
     let lab = Lab::new(2).unwrap();
     assert_eq!(devices(), before);
-    let routes = lab.host(1).sh_ok("ip -oneline route").unwrap();
+    let routes = lab.host(1).run("ip -oneline route");
     assert!(!routes.contains("default"), "{routes}");
     assert_eq!(routes.lines().count(), 2, "{routes}");
 }
@@ -173,9 +160,7 @@ fn lab_leaves_nothing_behind() {
         .host(2)
         .start("sleep", Path::new("sleep"), &["1000"])
         .unwrap();
-    lab.host(2)
-        .sh_ok("setsid sleep 1000 > /dev/null 2>&1 &")
-        .unwrap();
+    lab.host(2).run("setsid sleep 1000 > /dev/null 2>&1 &");
     let (dir, namespaces) = (lab.dir().to_owned(), open(&namespaces_of(&lab)));
     assert!(in_use(&namespaces) > 2);
     drop(lab);
@@ -206,10 +191,9 @@ fn killed_test_leaves_nothing_behind() {
     assert!(in_use(&namespaces) > 2);
     owner.kill().unwrap();
     owner.wait().unwrap();
-    eventually(Duration::from_secs(10), "end of all processes", || {
+    await_true(Duration::from_secs(10), "end of all processes", || {
         in_use(&namespaces) == 0
-    })
-    .unwrap();
+    });
 }
 
 /// Not a test itself: the process that the test above starts and kills.
@@ -223,9 +207,7 @@ fn lab_owner_waits_for_kill() {
         .host(1)
         .start("sleep", Path::new("sleep"), &["1000"])
         .unwrap();
-    lab.host(2)
-        .sh_ok("setsid sleep 1000 > /dev/null 2>&1 &")
-        .unwrap();
+    lab.host(2).run("setsid sleep 1000 > /dev/null 2>&1 &");
     println!("namespaces: {}", namespaces_of(&lab).join(" "));
     std::io::stdin().read_line(&mut String::new()).unwrap();
     drop(program);

@@ -145,6 +145,15 @@ impl Host {
         Ok(output.stdout)
     }
 
+    /// Like [`sh_ok`](Self::sh_ok), for tests.
+    ///
+    /// # Panics
+    /// If the command fails.
+    #[track_caller]
+    pub fn run(&self, script: &str) -> String {
+        self.sh_ok(script).expect("a command has failed")
+    }
+
     /// Starts a program in the background; its output goes to `NAME.log`.
     ///
     /// # Errors

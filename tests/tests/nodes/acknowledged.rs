@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use serde_json::Value;
+use tests::expect::await_ok;
 use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::conflicts::await_merged;
 use tests::lab::corosync::Settings;
 use tests::lab::pve2::Service;
 use tests::threads::in_parallel;
-use tests::wait::eventually_ok;
 
 use crate::ending::await_token_away;
 use crate::support::{NODES, guest, three_nodes, three_nodes_with, write};
@@ -153,10 +153,9 @@ fn closed_file_survives_kill_of_all_daemons() {
         for on in [next(id), next(next(id)), id] {
             if on == id {
                 let path = cluster.path(next(id), "meanwhile");
-                eventually_ok(SYNC_DEADLINE, "a majority", || {
+                await_ok(SYNC_DEADLINE, "a majority", || {
                     Ok(files::replace(&path, name.as_bytes())?)
-                })
-                .unwrap();
+                });
                 assert_eq!(fs::read(cluster.path(next(id), &name)).unwrap(), b"text");
             }
             cluster.start_node(on).unwrap();

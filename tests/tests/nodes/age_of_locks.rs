@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use anyhow::bail;
 use nix::errno::Errno;
+use tests::expect::{await_ok, await_true};
 use tests::files;
 use tests::lab::cluster::SYNC_DEADLINE;
-use tests::wait::{eventually, eventually_ok, now};
+use tests::wait::now;
 
 use crate::support::{gone_on_all, there_on_all, three_nodes};
 
@@ -53,19 +54,18 @@ fn locks_belong_to_one_node_until_expiry() {
     fs::create_dir(lock(3, "passed")).unwrap();
 
     let wait_until = |age: Duration| {
-        eventually(age * 2, "a lock of some age", || taken.elapsed() > age).unwrap();
+        await_true(age * 2, "a lock of some age", || taken.elapsed() > age);
     };
     wait_until(LOCK_LIFETIME / 2);
     files::set_time(&lock(1, "kept"), seconds(&lock(1, "kept")) + 60).unwrap();
     wait_until(LOCK_LIFETIME + Duration::from_secs(2));
-    eventually_ok(SYNC_DEADLINE, "release of the old lock", || {
+    await_ok(SYNC_DEADLINE, "release of the old lock", || {
         // The first request after the expiry is still rejected.
         match files::errno(files::set_time(&lock(2, "old"), 0)) {
             Errno::ENOENT => Ok(()),
             errno => bail!("{errno}"),
         }
-    })
-    .unwrap();
+    });
     assert!(taken.elapsed() < LOCK_LIFETIME + Duration::from_secs(15));
     fs::create_dir(lock(2, "old")).unwrap();
     assert_eq!(

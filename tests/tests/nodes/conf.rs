@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use nix::errno::Errno;
+use tests::expect::{assert_contains, await_ok, await_true};
 use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::await_equal;
 use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::daemon::Pmxcfs;
 use tests::lab::{Host, Lab, available, needs};
-use tests::wait::{eventually, eventually_ok, now};
+use tests::wait::now;
 
 use crate::support::{NODES, holds_on_all, three_nodes};
 
@@ -82,7 +83,7 @@ fn configuration_stays_in_force_without_its_file() {
     cluster.start_pmxcfs(3, &[]).unwrap();
     cluster.await_in_sync().unwrap();
     let log = cluster.pmxcfs(3).unwrap().log();
-    assert!(log.contains("this node stays a member"), "{log}");
+    assert_contains(&log, "this node stays a member");
     settings.config_version += 1;
     install(&cluster, 3, settings.render().as_bytes()).unwrap();
     in_force(&cluster, &settings);
@@ -122,17 +123,16 @@ fn removed_node_gets_last_configuration() {
     writer.freeze().unwrap();
     // All Corosyncs get this after the new configuration.
     let host = cluster.lab.host(1);
-    host.sh_ok("corosync-cfgtool -k 3").unwrap();
+    host.run("corosync-cfgtool -k 3");
     let killed = cluster.corosync(3).unwrap();
     killed.wait(SYNC_DEADLINE).unwrap();
     writer.thaw().unwrap();
     removed.thaw().unwrap();
     let file = cluster.lab.host(3).path(HOST_FILE);
-    eventually_ok(SYNC_DEADLINE, "the last file", || {
+    await_ok(SYNC_DEADLINE, "the last file", || {
         ensure!(fs::read_to_string(&file)? == text, "an older file");
         Ok(())
-    })
-    .unwrap();
+    });
 }
 
 /// At its first start, each node imports `corosync.conf` from its host, at a different time.
@@ -148,14 +148,14 @@ fn equal_configurations_form_new_cluster() {
         let daemon = Pmxcfs::start(host, &[]).unwrap();
         // The next node must get a different time.
         let second = Duration::from_secs(1);
-        eventually(SYNC_DEADLINE, "another second", || begin.elapsed() > second).unwrap();
+        await_true(SYNC_DEADLINE, "another second", || begin.elapsed() > second);
         daemon
     };
     let daemons: Vec<_> = lab.hosts().iter().map(start).collect();
     await_equal(SYNC_DEADLINE, lab.hosts()).unwrap();
     for (host, daemon) in lab.hosts().iter().zip(daemons) {
         let log = daemon.program().log();
-        assert!(log.contains("imported '"), "{log}");
+        assert_contains(&log, "imported '");
         assert!(
             !log.contains("changes that the cluster does not have"),
             "{log}"
@@ -215,25 +215,21 @@ fn in_force_on(cluster: &Cluster, nodes: &[usize], settings: &Settings) {
     let (text, version) = (settings.render(), settings.config_version);
     for &id in nodes {
         let host = cluster.lab.host(id);
-        eventually_ok(
-            SYNC_DEADLINE,
-            &format!("version {version} on n{id}"),
-            || {
-                ensure!(
-                    fs::read_to_string(host.path(HOST_FILE))? == text,
-                    "the file"
-                );
-                let meta = fs::metadata(host.path(HOST_FILE))?;
-                ensure!(meta.mode() & 0o7777 == 0o644, "mode {:o}", meta.mode());
-                ensure!((meta.uid(), meta.gid()) == (0, 0), "its owner");
-                let key = host.sh_ok("corosync-cmapctl -g totem.config_version")?;
-                ensure!(key.trim().ends_with(&format!("= {version}")), "{key}");
-                let members = fs::read_to_string(cluster.path(id, ".members"))?;
-                let shown = format!("\"version\": {version}, \"nodes\": 3");
-                ensure!(members.contains(&shown), "{members}");
-                Ok(())
-            },
-        )
-        .unwrap();
+        let what = format!("version {version} on n{id}");
+        await_ok(SYNC_DEADLINE, &what, || {
+            ensure!(
+                fs::read_to_string(host.path(HOST_FILE))? == text,
+                "the file"
+            );
+            let meta = fs::metadata(host.path(HOST_FILE))?;
+            ensure!(meta.mode() & 0o7777 == 0o644, "mode {:o}", meta.mode());
+            ensure!((meta.uid(), meta.gid()) == (0, 0), "its owner");
+            let key = host.sh_ok("corosync-cmapctl -g totem.config_version")?;
+            ensure!(key.trim().ends_with(&format!("= {version}")), "{key}");
+            let members = fs::read_to_string(cluster.path(id, ".members"))?;
+            let shown = format!("\"version\": {version}, \"nodes\": 3");
+            ensure!(members.contains(&shown), "{members}");
+            Ok(())
+        });
     }
 }

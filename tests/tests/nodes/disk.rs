@@ -9,10 +9,10 @@ use anyhow::ensure;
 use nix::errno::Errno;
 use nix::unistd::gettid;
 use rusqlite::{Connection, TransactionBehavior, types::Value};
+use tests::expect::{assert_contains, await_ok, await_true};
 use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::read_database;
-use tests::wait::{eventually, eventually_ok};
 
 use crate::support::{Load, holds_on_all, is_in, three_nodes};
 
@@ -41,16 +41,14 @@ fn restarted_daemon_shows_no_change_that_was_never_committed() {
     thread::scope(|scope| {
         let editor = scope.spawn(|| files::rewrite(&conf, new.as_bytes()));
         let data = Value::Blob(new.clone().into_bytes());
-        eventually(SYNC_DEADLINE, "corosync.conf in the database", || {
-            let rows = read_database(&database(&cluster, 3)).unwrap();
+        await_true(SYNC_DEADLINE, "corosync.conf in the database", || {
+            let rows = read_database(&cluster.lab.host(3).database()).unwrap();
             rows.values().any(|row| row["data"] == data)
-        })
-        .unwrap();
+        });
         let caller = scope.spawn(|| fs::create_dir(&open));
-        eventually(SYNC_DEADLINE, "the directory in the database", || {
+        await_true(SYNC_DEADLINE, "the directory in the database", || {
             is_stored(&cluster, 3, "open")
-        })
-        .unwrap();
+        });
         cluster.lab.isolate(3).unwrap();
         cluster.pmxcfs.fill_with(|| None);
         editor.join().unwrap().unwrap_err();
@@ -65,12 +63,11 @@ fn restarted_daemon_shows_no_change_that_was_never_committed() {
             .path("/run/pve-cluster/replication.json");
         fs::remove_file(&report).unwrap();
         cluster.start_pmxcfs(3, &[]).unwrap();
-        eventually_ok(SYNC_DEADLINE, "a session of n3 alone", || {
+        await_ok(SYNC_DEADLINE, "a session of n3 alone", || {
             let report: serde_json::Value = serde_json::from_slice(&fs::read(&report)?)?;
             ensure!(report["nodes"][2]["in_sync"] == true, "{report}");
             Ok(())
-        })
-        .unwrap();
+        });
         assert_eq!(fs::read(cluster.path(3, "confirmed")).unwrap(), b"text");
         assert!(!cluster.path(3, "open").exists());
         assert_eq!(fs::read_to_string(&host_conf).unwrap(), old);
@@ -78,10 +75,9 @@ fn restarted_daemon_shows_no_change_that_was_never_committed() {
     for id in [1, 2] {
         cluster.start_pmxcfs(id, &[]).unwrap();
     }
-    eventually_ok(SYNC_DEADLINE, "a majority", || {
+    await_ok(SYNC_DEADLINE, "a majority", || {
         Ok(files::replace(&cluster.path(1, "meanwhile"), b"text")?)
-    })
-    .unwrap();
+    });
     cluster.lab.heal().unwrap();
     cluster.await_in_sync().unwrap();
     assert!(cluster.path(3, "meanwhile").exists() && !cluster.path(3, "open").exists());
@@ -109,7 +105,7 @@ fn change_is_stored_before_it_is_answered() {
         ensure!(is_stored(&cluster, 1, &name), "{name} is not stored");
         Ok(())
     };
-    eventually_ok(SYNC_DEADLINE, "the last member", &mut write_alone).unwrap();
+    await_ok(SYNC_DEADLINE, "the last member", &mut write_alone);
     for _ in 0..20 {
         write_alone().unwrap();
     }
@@ -144,10 +140,9 @@ fn waiting_for_disk_delays_no_other_node() {
 fn text_is_appended_to_new_tree(cluster: &mut Cluster) {
     cluster.lab.isolate(3).unwrap();
     cluster.await_writable(3, false).unwrap();
-    eventually_ok(SYNC_DEADLINE, "a majority", || {
+    await_ok(SYNC_DEADLINE, "a majority", || {
         files::rewrite(&cluster.path(1, "f"), b"longer than before").map_err(Into::into)
-    })
-    .unwrap();
+    });
     let mut locked = Connection::open(cluster.lab.host(3).database()).unwrap();
     let lock = locked.transaction_with_behavior(TransactionBehavior::Immediate);
     let lock = lock.unwrap();
@@ -164,7 +159,7 @@ fn text_is_appended_to_new_tree(cluster: &mut Cluster) {
         });
         let thread = told.recv().unwrap();
         let is_closing = || is_in(thread, libc::SYS_close);
-        eventually(SYNC_DEADLINE, "a change that waits", is_closing).unwrap();
+        await_true(SYNC_DEADLINE, "a change that waits", is_closing);
         lock.rollback().unwrap();
         append.join().unwrap().unwrap();
     });
@@ -180,11 +175,10 @@ fn full_disk_makes_node_read_only() {
     // Move the database to a small file system.
     assert!(cluster.pmxcfs[1].take().unwrap().stop().unwrap().success());
     let host = cluster.lab.host(2);
-    host.sh_ok(&format!(
+    host.run(&format!(
         "mkdir /run/disk; mount -t tmpfs -o size=6m tmpfs /run/disk;
          cp -a {DATABASE_DIR}/. /run/disk/; mount --bind /run/disk {DATABASE_DIR}"
-    ))
-    .unwrap();
+    ));
     cluster.start_pmxcfs(2, &[]).unwrap();
     cluster.await_in_sync().unwrap();
     files::replace(&cluster.path(1, "f"), b"before").unwrap();
@@ -202,17 +196,16 @@ fn full_disk_makes_node_read_only() {
         let refused = files::errno(files::replace(&cluster.path(2, "f"), b"lost"));
         assert!(matches!(refused, Errno::ENOSPC | Errno::EIO), "{refused}");
         let log = cluster.pmxcfs(2).unwrap().log();
-        assert!(log.contains("could not be written"), "{log}");
+        assert_contains(&log, "could not be written");
         let shared = fs::read_to_string(cluster.path(1, ".clusterlog")).unwrap();
-        assert!(shared.contains("could not be written"), "{shared}");
+        assert_contains(&shared, "could not be written");
 
         drop(file);
         fs::remove_file(&filler).unwrap();
         cluster.await_writable(2, true).unwrap();
-        eventually_ok(SYNC_DEADLINE, "a writable node", || {
+        await_ok(SYNC_DEADLINE, "a writable node", || {
             Ok(files::replace(&cluster.path(2, "f"), b"after")?)
-        })
-        .unwrap();
+        });
     });
     holds_on_all(&cluster, "f", b"after");
     load.check_trees(&cluster);

@@ -9,11 +9,12 @@ use std::time::Duration;
 use anyhow::ensure;
 use nix::errno::Errno;
 use nix::unistd::gettid;
+use tests::expect::{await_path, await_true, await_view};
 use tests::files;
 use tests::lab::Host;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::quorum::QuorumView;
-use tests::wait::{eventually, now};
+use tests::wait::now;
 
 use crate::support::{gone_on_all, is_in, on_all, three_nodes};
 
@@ -81,21 +82,13 @@ fn a_cut_that_is_noticed_late(cluster: &mut Cluster) {
         });
         let thread = told.recv().unwrap();
         await_token_away(lab.host(3), TOKEN_LOST);
-        eventually(ANSWER_LIMIT, "a change that waits", || {
+        await_true(ANSWER_LIMIT, "a change that waits", || {
             is_in(thread, libc::SYS_openat)
-        })
-        .unwrap();
+        });
         daemon.freeze().unwrap();
-        for (is_cut, state) in [(true, "No"), (false, "Yes")] {
-            if !is_cut {
-                lab.heal().unwrap();
-            }
-            let check = format!("corosync-quorumtool -s | grep -q 'Quorate: *{state}'");
-            eventually(SYNC_DEADLINE, "a change of quorum", || {
-                lab.host(3).sh_ok(&check).is_ok()
-            })
-            .unwrap();
-        }
+        await_view(SYNC_DEADLINE, lab.host(3), |view| !view.quorate);
+        lab.heal().unwrap();
+        await_view(SYNC_DEADLINE, lab.host(3), |view| view.quorate);
         daemon.thaw().unwrap();
         assert_refused(last.join().unwrap());
     });
@@ -105,7 +98,7 @@ fn a_cut_that_is_noticed_late(cluster: &mut Cluster) {
 
 /// Waits until a node has not had the token for that long. From then on its changes wait for one.
 pub(crate) fn await_token_away(host: &Host, time: Duration) {
-    eventually(ANSWER_LIMIT, "the loss of the token", || {
+    await_true(ANSWER_LIMIT, "the loss of the token", || {
         let key = "stats.srp.time_since_token_last_received";
         let age = host.sh_ok(&format!("corosync-cmapctl -m stats -g {key}"));
         let age = age
@@ -114,8 +107,7 @@ pub(crate) fn await_token_away(host: &Host, time: Duration) {
         // If this process gets no CPU time for a while, the node has formed a ring of its own.
         age.is_some_and(|age: u64| Duration::from_millis(age) > time)
             || QuorumView::of(host).is_ok_and(|state| !state.quorate)
-    })
-    .unwrap();
+    });
 }
 
 /// An isolated node acknowledges nothing. What it has ordered with its last token has an unknown outcome.
@@ -130,10 +122,7 @@ fn an_end_with_open_files(cluster: &mut Cluster) {
     let busy = host
         .start("busy", "bash".as_ref(), &["-c", script])
         .unwrap();
-    eventually(ANSWER_LIMIT, "a process inside the mount", || {
-        host.path("/run/inside").exists()
-    })
-    .unwrap();
+    await_path(ANSWER_LIMIT, &host.path("/run/inside"));
 
     let mut reader = fs::File::open(cluster.path(2, "f")).unwrap();
     let mut writer = fs::File::create(cluster.path(2, "unfinished")).unwrap();
@@ -162,10 +151,9 @@ fn an_end_during_a_change(cluster: &mut Cluster) {
         });
         let thread = receiver.recv().unwrap();
         // A call made after the shutdown would succeed in the empty mount point.
-        eventually(ANSWER_LIMIT, "a change that waits", || {
+        await_true(ANSWER_LIMIT, "a change that waits", || {
             is_in(thread, libc::SYS_openat)
-        })
-        .unwrap();
+        });
         let daemon = cluster.pmxcfs[2].take().unwrap();
         let status = daemon.program().stop(STOP_LIMIT).unwrap();
         assert!(status.success(), "{status}");
@@ -196,14 +184,10 @@ libc.munmap(ctypes.c_void_p(at), ctypes.c_size_t(4))";
     let program = host
         .start("mapping", "python3".as_ref(), &["-c", MAPPING])
         .unwrap();
-    eventually(ANSWER_LIMIT, "a mapping", || {
-        host.path("/run/mapped").exists()
-    })
-    .unwrap();
-    eventually(ANSWER_LIMIT, "the file on n2", || {
+    await_path(ANSWER_LIMIT, &host.path("/run/mapped"));
+    await_true(ANSWER_LIMIT, "the file on n2", || {
         fs::remove_file(cluster.path(2, "mapped")).is_ok()
-    })
-    .unwrap();
+    });
     gone_on_all(cluster, "mapped");
     fs::write(host.path("/run/go-on"), "").unwrap();
     assert!(program.wait(ANSWER_LIMIT).unwrap().success());

@@ -3,12 +3,13 @@
 use std::fs;
 use std::time::Duration;
 
+use tests::expect::{assert_contains, await_true};
 use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::daemon::binary;
 use tests::lab::{Disk, Lab, available, needs};
-use tests::wait::{eventually, rest};
+use tests::wait::rest;
 
 use crate::support::{NODES, guest, holds_on_all, log};
 
@@ -41,17 +42,16 @@ fn node_with_frozen_disk_follows_read_only() {
     fs::rename(from, to).unwrap();
     assert!(!old.exists() && new.exists());
     let list = fs::read_to_string(cluster.path(3, ".vmlist")).unwrap();
-    assert!(list.contains(r#""node": "n1""#), "{list}");
+    assert_contains(&list, r#""node": "n1""#);
     cluster.await_writable(3, false).unwrap();
     let is_logged = || log(&cluster, 3)[before..].contains("disk");
-    eventually(SYNC_DEADLINE, "a line about the disk", is_logged).unwrap();
+    await_true(SYNC_DEADLINE, "a line about the disk", is_logged);
     cluster.lab.isolate(3).unwrap();
     cluster.await_online(1, 2).unwrap();
-    eventually(SYNC_DEADLINE, "the loss of quorum", || {
+    await_true(SYNC_DEADLINE, "the loss of quorum", || {
         let members = fs::read_to_string(cluster.path(3, ".members")).unwrap();
         members.contains(r#""quorate": 0"#)
-    })
-    .unwrap();
+    });
     files::replace(&cluster.path(1, "f"), b"text").unwrap();
 
     drop(frozen);
@@ -88,7 +88,7 @@ fn full_disk_is_not_announced_as_writable() {
     }
     cluster.lab.heal().unwrap();
     let has_failed = || log(&cluster, 3).contains("could not be written");
-    eventually(SYNC_DEADLINE, "the error of the disk", has_failed).unwrap();
+    await_true(SYNC_DEADLINE, "the error of the disk", has_failed);
     rest(PROBES);
     let announced = || log(&cluster, 3).matches("writable again").count();
     assert_eq!(announced(), 0, "{}", log(&cluster, 3));

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use nix::errno::Errno;
 use serde_json::Value;
+use tests::expect::await_ok;
 use tests::files;
 use tests::lab::LINKS;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
@@ -15,7 +16,6 @@ use tests::lab::compare::read_database;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::binary;
 use tests::lab::quorum::QuorumView;
-use tests::wait::eventually_ok;
 
 use crate::support::{Load, NODES, gone_on_all, holds_on_all, three_nodes, three_nodes_with};
 
@@ -66,7 +66,7 @@ fn isolated_node_is_completely_read_only() {
 fn versions(cluster: &Cluster, id: usize, path: &str) -> Vec<[String; 3]> {
     let binary = binary().unwrap();
     let command = format!("{} history {path}", binary.display());
-    let list = cluster.lab.host(id).sh_ok(&command).unwrap();
+    let list = cluster.lab.host(id).run(&command);
     let lines = list.lines().skip(1);
     let columns = lines.map(|line| line.split("  ").filter(|text| !text.is_empty()).collect());
     let chosen = |columns: Vec<&str>| [2, 3, 5].map(|at| columns[at].trim().to_owned());
@@ -89,14 +89,13 @@ pub(crate) fn refuses_everything(cluster: &Cluster, id: usize) {
         (".members", 0o440),
     ];
     // The kernel's cached modes are invalidated shortly after the change.
-    eventually_ok(SYNC_DEADLINE, "the modes of a read-only node", || {
+    await_ok(SYNC_DEADLINE, "the modes of a read-only node", || {
         for (path, expected) in modes {
             let mode = mode(cluster, id, path);
             ensure!(mode == expected, "mode of '{path}': {mode:o}");
         }
         Ok(())
-    })
-    .unwrap();
+    });
     let members = fs::read_to_string(cluster.path(id, ".members")).unwrap();
     let members: Value = serde_json::from_str(&members).unwrap();
     assert_eq!(members["cluster"]["quorate"], 0, "{members}");
@@ -250,14 +249,13 @@ fn cluster_survives_loss_of_one_link() {
 /// Waits until node 2 reaches the other nodes over a link again.
 fn await_connected(cluster: &Cluster, link: usize) {
     let host = cluster.lab.host(2);
-    eventually_ok(SYNC_DEADLINE, "a link that is back", || {
+    await_ok(SYNC_DEADLINE, "a link that is back", || {
         let text = host.sh_ok(&format!(
             "corosync-cmapctl -m stats | grep -E 'stats.knet.node[13].link{link}.connected'"
         ))?;
         ensure!(text.matches("= 1").count() == 2, "{text}");
         Ok(())
-    })
-    .unwrap();
+    });
 }
 
 #[test]

@@ -221,7 +221,7 @@ pub(crate) fn readers_see_whole_files(cluster: &Cluster, writer: usize) {
             ROUNDS - 1
         );
         let read = |id, end: &End| read_until(&cluster.path(id, name), end).unwrap();
-        in_background(others, read, || host.sh_ok(&script).unwrap());
+        in_background(others, read, || host.run(&script));
         holds_on_all(cluster, name, whole(ROUNDS - 1).as_bytes());
     }
 }

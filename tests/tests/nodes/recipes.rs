@@ -2,13 +2,13 @@
 
 use std::fs;
 
+use tests::expect::await_true;
 use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::daemon::{Pmxcfs, binary};
 use tests::lab::{Lab, available, needs};
 use tests::sample::{sample_tree, write_sample_tree};
-use tests::wait::eventually;
 
 use crate::support::{
     NODES, force_quorum, guest, has_everywhere, in_local_mode, merged, sh, stop, three_nodes,
@@ -46,7 +46,7 @@ fn locally_repaired_configuration_reaches_cluster() {
     for host in cluster.lab.hosts() {
         let file = host.path("/etc/corosync/corosync.conf");
         let is_new = || fs::read_to_string(&file).is_ok_and(|found| found == text);
-        eventually(SYNC_DEADLINE, "the file of Corosync", is_new).unwrap();
+        await_true(SYNC_DEADLINE, "the file of Corosync", is_new);
     }
 }
 

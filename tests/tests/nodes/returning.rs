@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 
+use tests::expect::assert_contains;
 use tests::files;
 use tests::lab::Lab;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
@@ -141,7 +142,7 @@ fn repaired_node_gets_lost_guests_back() {
     stop(&mut cluster, 1);
     destroy(&cluster, 512, b"corosync.conf");
     let said = sh(&cluster, 1, "pmxcfs repair");
-    assert!(said.contains("'corosync.conf': was missing"), "{said}");
+    assert_contains(&said, "'corosync.conf': was missing");
     assert_eq!(merged(&mut cluster), []);
     has_guests(&cluster, 1, 100..140);
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use nix::unistd::Pid;
+use tests::expect::await_ok;
 use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::equal_trees;
@@ -12,7 +13,6 @@ use tests::lab::conflicts::{self, Conflict, await_merged};
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::binary;
 use tests::lab::{available, needs};
-use tests::wait::eventually_ok;
 use tests::writers::{Progress, Writers};
 
 /// The numbers of all nodes.
@@ -33,7 +33,7 @@ pub(crate) fn three_nodes_with(settings: &Settings) -> Option<Cluster> {
 pub(crate) fn on_all(cluster: &Cluster, what: &str, look: impl Fn(&Path) -> Result<()>) {
     for id in NODES {
         let root = cluster.path(id, "");
-        eventually_ok(SYNC_DEADLINE, &format!("n{id}: {what}"), || look(&root)).unwrap();
+        await_ok(SYNC_DEADLINE, &format!("n{id}: {what}"), || look(&root));
     }
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn write_often(cluster: &Cluster, id: usize, path: &str, text: &str) 
 pub(crate) fn sh(cluster: &Cluster, id: usize, script: &str) -> String {
     let pmxcfs = format!("pmxcfs() {{ '{}' \"$@\"; }}", binary().unwrap().display());
     let script = format!("set -e; {pmxcfs}; {script}");
-    cluster.lab.host(id).sh_ok(&script).unwrap()
+    cluster.lab.host(id).run(&script)
 }
 
 /// The log of a node's pmxcfs.
@@ -124,7 +124,7 @@ pub(crate) fn force_quorum(cluster: &Cluster, id: usize) {
     cluster.await_writable(id, false).unwrap();
     let host = cluster.lab.host(id);
     let force = || host.sh_ok("corosync-quorumtool -e 1");
-    eventually_ok(SYNC_DEADLINE, "one expected vote", force).unwrap();
+    await_ok(SYNC_DEADLINE, "one expected vote", force);
     cluster.await_writable(id, true).unwrap();
 }
 
@@ -179,7 +179,7 @@ impl Load {
     /// As [`Load::check`], but compares only the trees, for tests that move a database.
     pub(crate) fn check_trees(&mut self, cluster: &Cluster) {
         let roots = cluster.roots();
-        eventually_ok(SYNC_DEADLINE, "equal trees", || equal_trees(&roots)).unwrap();
+        await_ok(SYNC_DEADLINE, "equal trees", || equal_trees(&roots));
         self.0.check(&roots).unwrap();
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use tests::expect::{assert_contains, await_true};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::Lite;
 use tests::lab::services::PveLab;
-use tests::wait::eventually_ok;
 
 use crate::support::{cluster, fresh};
 
@@ -14,7 +14,7 @@ use crate::support::{cluster, fresh};
 fn files(nodes: &PveLab, id: usize) -> BTreeSet<String> {
     let list = "cd /etc/pve && find * -path priv/lock -prune -o -type d -print && \
                 find * -type f -print0 | xargs -0 md5sum";
-    let list = nodes.host(id).sh_ok(list).unwrap();
+    let list = nodes.host(id).run(list);
     list.lines().map(str::to_owned).collect()
 }
 
@@ -27,13 +27,13 @@ fn assert_has(nodes: &PveLab, id: usize, wanted: &BTreeSet<String>) {
 
 /// Looks up the first change of a program on a node, and goes back to before it.
 fn undo(nodes: &PveLab, id: usize, program: &str) {
-    let recent = nodes.host(id).sh_ok("pmxcfs history").unwrap();
+    let recent = nodes.host(id).run("pmxcfs history");
     let first = recent
         .lines()
         .find(|line| line.split_whitespace().nth(5) == Some(program));
     let version = first.expect(&recent).split_whitespace().next().unwrap();
     let restore = format!("pmxcfs history restore /etc/pve --before {version}");
-    nodes.host(id).sh_ok(&restore).unwrap();
+    nodes.host(id).run(&restore);
 }
 
 /// A secret leaves the history of the node that is online, and of the other when it returns.
@@ -42,26 +42,19 @@ fn forget(nodes: &PveLab) {
     let is_kept = |nodes: &PveLab, id| {
         let search =
             "pmxcfs history >/dev/null; grep -rl hunter2 /var/lib/pve-cluster/history || true";
-        !nodes.host(id).sh_ok(search).unwrap().is_empty()
+        !nodes.host(id).run(search).is_empty()
     };
-    nodes.host(1).sh_ok(leak).unwrap();
+    nodes.host(1).run(leak);
     assert!(is_kept(nodes, 1) && is_kept(nodes, 2));
-    nodes.host(2).sh_ok("systemctl stop pve-cluster").unwrap();
+    nodes.host(2).run("systemctl stop pve-cluster");
     let forget = "pmxcfs history forget leak --yes";
-    let said = nodes.host(1).sh_ok(&format!("! {forget} 2>&1")).unwrap();
-    assert!(said.contains("n1: forgotten\nn2: offline"), "{said}");
+    let said = nodes.host(1).run(&format!("! {forget} 2>&1"));
+    assert_contains(&said, "n1: forgotten\nn2: offline");
     assert!(!is_kept(nodes, 1));
-    nodes.host(2).sh_ok("systemctl start pve-cluster").unwrap();
-    eventually_ok(SYNC_DEADLINE, "n2 has forgotten", || {
-        anyhow::ensure!(!is_kept(nodes, 2), "it is kept");
-        Ok(())
-    })
-    .unwrap();
+    nodes.host(2).run("systemctl start pve-cluster");
+    await_true(SYNC_DEADLINE, "n2 has forgotten", || !is_kept(nodes, 2));
     nodes.await_online(&[1, 2]).unwrap();
-    assert_eq!(
-        nodes.host(1).sh_ok(forget).unwrap(),
-        "n1: forgotten\nn2: forgotten\n"
-    );
+    assert_eq!(nodes.host(1).run(forget), "n1: forgotten\nn2: forgotten\n");
 }
 
 #[test]
@@ -71,7 +64,7 @@ fn three_accidents_end_with_the_same_files() {
     };
     let fill = "cd /etc/pve && touch empty && for id in $(seq 1000 1999); do \
                 echo \"memory: $id\" >nodes/n$((id % 2 + 1))/qemu-server/$id.conf; done";
-    nodes.host(1).sh_ok(fill).unwrap();
+    nodes.host(1).run(fill);
     let before = files(&nodes, 1);
     assert_eq!(
         before
@@ -83,13 +76,13 @@ fn three_accidents_end_with_the_same_files() {
 
     // The links cannot be removed.
     let left = "rm -r /etc/pve/* 2>/dev/null; ls /etc/pve";
-    let left = nodes.host(1).sh_ok(left).unwrap();
+    let left = nodes.host(1).run(left);
     assert_eq!(left, "local\nlxc\nopenvz\nqemu-server\n");
     undo(&nodes, 1, "rm");
     assert_has(&nodes, 2, &before);
 
     let sed = "sed -i 's/memory: .*/memory: 16/' /etc/pve/nodes/*/qemu-server/*.conf";
-    nodes.host(2).sh_ok(sed).unwrap();
+    nodes.host(2).run(sed);
     assert_ne!(files(&nodes, 1), before);
     undo(&nodes, 2, "sed");
     assert_has(&nodes, 1, &before);
@@ -98,23 +91,19 @@ fn three_accidents_end_with_the_same_files() {
 
     let name = nodes
         .host(2)
-        .sh_ok("pmxcfs backup --full --keep 14 2>/dev/null")
-        .unwrap();
+        .run("pmxcfs backup --full --keep 14 2>/dev/null");
     let backup = fs::read(nodes.host(2).path(name.trim())).unwrap();
     let refused = format!(
         "touch /etc/pve/new; ! pmxcfs restore-host {} 2>&1",
         name.trim()
     );
-    let refused = nodes.host(2).sh_ok(&refused).unwrap();
-    assert!(refused.contains("is a member of a cluster"), "{refused}");
+    let refused = nodes.host(2).run(&refused);
+    assert_contains(&refused, "is a member of a cluster");
     drop(nodes);
     let nodes = fresh(&[Lite, Lite]).unwrap();
     for id in [1, 2] {
         fs::write(nodes.host(id).path("/root/pve.tar.gz"), &backup).unwrap();
-        nodes
-            .host(id)
-            .sh_ok("pmxcfs restore-host /root/pve.tar.gz")
-            .unwrap();
+        nodes.host(id).run("pmxcfs restore-host /root/pve.tar.gz");
     }
     nodes.await_online(&[1, 2]).unwrap();
     for id in [1, 2] {

@@ -4,10 +4,10 @@ use std::fs;
 
 use anyhow::ensure;
 use serde_json::{Value, json};
+use tests::expect::{assert_contains, await_ok};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::Lite;
 use tests::lab::services::PveLab;
-use tests::wait::eventually_ok;
 
 use crate::support::{await_text, cluster, join, link_args};
 
@@ -19,15 +19,14 @@ fn said(nodes: &PveLab, id: usize, script: &str) -> String {
 /// Waits until `pvecm status` has notes with exactly these titles on each of the nodes.
 fn await_notes(nodes: &PveLab, ids: &[usize], titles: &[&str]) {
     for id in ids {
-        eventually_ok(SYNC_DEADLINE, &format!("{titles:?} on n{id}"), || {
+        await_ok(SYNC_DEADLINE, &format!("{titles:?} on n{id}"), || {
             let output = nodes.try_pvecm(*id, "status --output-format json")?;
             let status: Value = serde_json::from_str(&output.stdout)?;
             let notes = status["replication"]["notes"].as_array().unwrap();
             let found: Vec<_> = notes.iter().map(|note| &note["title"]).collect();
             ensure!(json!(found) == json!(titles), "{notes:?}");
             Ok(())
-        })
-        .unwrap();
+        });
     }
 }
 
@@ -51,7 +50,7 @@ fn conflict_shows_and_is_resolved_everywhere() {
         3,
         "systemctl stop pve-cluster corosync && pmxcfs -l",
     );
-    assert!(start.contains("are merged then"), "{start}");
+    assert_contains(&start, "are merged then");
     await_notes(&nodes, &[3], &["Local mode"]);
     for command in ["pvecm status", "pvecm doctor"] {
         let text = said(&nodes, 3, command);
@@ -66,36 +65,28 @@ fn conflict_shows_and_is_resolved_everywhere() {
     fs::write(nodes.path(1, "later"), "cluster\n").unwrap();
     let back = "pmxcfs backup /root/n3.db && kill $(cat /run/pve-cluster.pid) && \
                 systemctl start corosync pve-cluster";
-    nodes.host(3).sh_ok(back).unwrap();
+    nodes.host(3).run(back);
 
     await_notes(&nodes, &ALL, &["1 open conflict"]);
     for command in ["pvecm status", "pvecm doctor", "cat /etc/pve/.clusterlog"] {
-        eventually_ok(SYNC_DEADLINE, command, || {
+        await_ok(SYNC_DEADLINE, command, || {
             let text = said(&nodes, 2, command);
             ensure!(text.contains("pmxcfs conflicts"), "{text}");
             Ok(())
-        })
-        .unwrap();
+        });
     }
-    nodes
-        .host(2)
-        .sh_ok("pmxcfs conflicts take offline motd")
-        .unwrap();
+    nodes.host(2).run("pmxcfs conflicts take offline motd");
     await_text(&nodes, &ALL, "/etc/pve/motd", "offline");
     await_notes(&nodes, &ALL, &[]);
 
     let before = [1, 2].map(|id| backups(&nodes, id));
-    nodes
-        .host(3)
-        .sh_ok("pmxcfs replace --yes /root/n3.db")
-        .unwrap();
+    nodes.host(3).run("pmxcfs replace --yes /root/n3.db");
     for (id, before) in [1, 2].into_iter().zip(before) {
-        eventually_ok(SYNC_DEADLINE, &format!("replacement on n{id}"), || {
+        await_ok(SYNC_DEADLINE, &format!("replacement on n{id}"), || {
             ensure!(!nodes.path(id, "later").exists(), "the file is still there");
             ensure!(backups(&nodes, id) > before, "no copy");
             Ok(())
-        })
-        .unwrap();
+        });
         let kept = "pmxcfs cat --database $(ls /var/lib/pve-cluster/backup/*.db | tail -n 1) later";
         assert_eq!(said(&nodes, id, kept), "cluster\n");
     }

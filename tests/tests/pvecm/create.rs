@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
+use tests::expect::assert_contains;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::quorum::QuorumView;
 
@@ -20,25 +21,25 @@ fn create_works_with_either_messaging_daemon() {
             host.address(0)
         );
         let plan = nodes.pvecm(id, &format!("{args} --dry-run"));
-        assert!(plan.contains("would write"), "{plan}");
-        assert!(plan.contains("  two_node: 1\n"), "{plan}");
+        assert_contains(&plan, "would write");
+        assert_contains(&plan, "  two_node: 1\n");
         assert!(!nodes.path(id, "corosync.conf").exists());
 
         // The command must also succeed if its output is not read.
         let unread = format!("set -o pipefail; pvecm {args} | true");
-        nodes.host(id).sh_ok(&unread).unwrap();
+        nodes.host(id).run(&unread);
         nodes.await_online(&[id]).unwrap();
         // The directory may contain older logs of the machine.
         let last = format!(
             "tail -n 1 \"$(ls -t /var/log/pve/tasks/*/UPID:n{id}:*:clustercreate:lab{id}:root@pam: | head -n 1)\""
         );
-        assert_eq!(host.sh_ok(&last).unwrap(), "TASK OK\n");
+        assert_eq!(host.run(&last), "TASK OK\n");
         let state = QuorumView::of(host).unwrap();
         assert!(state.quorate && state.total == 1, "{state:?}");
         let conf = fs::read_to_string(nodes.path(id, "corosync.conf")).unwrap();
         let address = format!("ring1_addr: {}\n", host.address(1));
-        assert!(conf.contains(&address), "{conf}");
-        assert!(conf.contains("knet_link_priority: 7\n"), "{conf}");
+        assert_contains(&conf, &address);
+        assert_contains(&conf, "knet_link_priority: 7\n");
         let on_host = fs::read_to_string(host.path("/etc/corosync/corosync.conf")).unwrap();
         assert_eq!(on_host, conf);
         let key = fs::metadata(host.path("/etc/corosync/authkey")).unwrap();
@@ -48,7 +49,7 @@ fn create_works_with_either_messaging_daemon() {
         let again = nodes.try_pvecm(id, &args).unwrap();
         assert_eq!(again.status.code(), Some(2));
         let said = again.stderr;
-        assert!(said.contains("corosync.conf' already exists"), "{said}");
+        assert_contains(&said, "corosync.conf' already exists");
     }
 }
 
@@ -74,10 +75,7 @@ fn failed_create_restores_node() {
         let failed = nodes.host(1).sh(create).unwrap();
         let said = failed.stderr;
         assert_eq!(failed.status.code(), Some(1), "{said}");
-        assert!(
-            said.contains("this node was restored to its previous state"),
-            "{said}"
-        );
+        assert_contains(&said, "this node was restored to its previous state");
         nodes.await_writable(1, true).unwrap();
         let host = nodes.host(1);
         assert!(!nodes.path(1, "corosync.conf").exists());
@@ -95,11 +93,11 @@ fn create_rejects_addresses_of_other_hosts() {
     let refused = nodes.try_pvecm(1, "create lab --link0 10.77.0.2").unwrap();
     let said = refused.stderr;
     assert_eq!(refused.status.code(), Some(2), "{said}");
-    assert!(said.contains("not found on local node!"), "{said}");
+    assert_contains(&said, "not found on local node!");
     assert!(!nodes.path(1, "corosync.conf").exists());
     // As in Proxmox VE, the task starts before the addresses are checked.
     let last = "tail -n 1 \"$(ls -t /var/log/pve/tasks/*/UPID:n1:*:clustercreate:lab:root@pam: | head -n 1)\"";
-    let last = nodes.host(1).sh_ok(last).unwrap();
+    let last = nodes.host(1).run(last);
     let why = "TASK ERROR: link0: cannot use IP '10.77.0.2', not found on local node!\n";
     assert_eq!(last, why);
 }

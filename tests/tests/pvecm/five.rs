@@ -2,12 +2,11 @@
 
 use std::fs;
 
+use tests::expect::{assert_contains, await_quorum, await_true};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
-use tests::lab::quorum::QuorumView;
 use tests::lab::services::PveLab;
 use tests::threads::in_parallel;
-use tests::wait::eventually;
 
 use crate::joining::{add_over_ssh, cluster_of_one, serve, with_password, with_token};
 use crate::support::{all_vote, await_text, check, fails, fresh, link_args, step, writers};
@@ -50,16 +49,14 @@ fn add(nodes: &PveLab, id: usize, how: &str, links: usize) {
 
 fn is_added(id: usize, shown: &str) {
     let done = format!("successfully added node 'n{id}' to cluster.");
-    assert!(shown.contains(&done), "{shown}");
+    assert_contains(shown, &done);
 }
 
 /// Waits until exactly these nodes are online with one vote each, and all of them know it.
 fn await_votes(nodes: &PveLab, ids: &[usize]) {
     nodes.await_online(ids).unwrap();
     for id in ids {
-        let all_vote =
-            || QuorumView::of(nodes.host(*id)).is_ok_and(|it| it.quorate && it.total == ids.len());
-        eventually(SYNC_DEADLINE, &format!("all votes on n{id}"), all_vote).unwrap();
+        await_quorum(nodes.host(*id), ids.len());
     }
     all_vote(nodes, 1);
 }
@@ -97,7 +94,7 @@ fn third_network(id: usize) -> String {
 /// Adds a link, changes the address of a node on it, and changes the priority of another link.
 fn links(nodes: &PveLab) {
     for id in NODES {
-        nodes.host(id).sh_ok(&third_network(id)).unwrap();
+        nodes.host(id).run(&third_network(id));
     }
     let all = NODES.map(|id| format!("n{id}=10.79.0.{id}")).join(" ");
     step("link added", || {
@@ -121,7 +118,7 @@ fn remove_dead(nodes: &mut PveLab) {
     await_text(nodes, &[4], &format!("/etc/pve/{GUEST}"), "of n4");
     // Otherwise it could be lost with the power.
     let sync = format!("sync /etc/pve/{GUEST}");
-    nodes.host(4).sh_ok(&sync).unwrap();
+    nodes.host(4).run(&sync);
     nodes.power_off(4);
     step("noticed a dead node", || nodes.await_online(&rest).unwrap());
     fs::remove_file(nodes.path(1, GUEST)).unwrap();
@@ -134,12 +131,11 @@ fn remove_dead(nodes: &mut PveLab) {
             let conf = fs::read_to_string(nodes.host(id).path(CONF)).unwrap_or_default();
             conf.contains("name: n5") && !conf.contains("name: n4")
         };
-        eventually(SYNC_DEADLINE, &format!("n{id} without n4"), is_out).unwrap();
+        await_true(SYNC_DEADLINE, &format!("n{id} without n4"), is_out);
     }
-    eventually(SYNC_DEADLINE, "no directory of n4", || {
+    await_true(SYNC_DEADLINE, "no directory of n4", || {
         !nodes.path(1, "nodes/n4").exists()
-    })
-    .unwrap();
+    });
 }
 
 /// A node leaves without being reinstalled, and rejoins under the same name.
@@ -149,11 +145,10 @@ fn separate_and_rejoin(nodes: &PveLab) {
         nodes.pvecm(5, "leave --yes");
         nodes.await_writable(5, true).unwrap();
     });
-    eventually(SYNC_DEADLINE, "n1 without n5", || {
+    await_true(SYNC_DEADLINE, "n1 without n5", || {
         let conf = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap_or_default();
         conf.contains("name: n3") && !conf.contains("name: n5")
-    })
-    .unwrap();
+    });
     await_votes(nodes, &rest);
     step("joined again", || {
         add(nodes, 5, &with_token(nodes, 2, 5), 3);
@@ -164,20 +159,20 @@ fn separate_and_rejoin(nodes: &PveLab) {
 /// The node that was removed while it was off rejoins and brings its guest along.
 fn come_back_with_a_guest(nodes: &mut PveLab) {
     nodes.boot(4).unwrap();
-    nodes.host(4).sh_ok(&third_network(4)).unwrap();
+    nodes.host(4).run(&third_network(4));
     // The other nodes still have its previous MAC address in their ARP caches.
     for id in [1, 2, 3, 5] {
         let host = nodes.host(id);
-        host.sh_ok("ip neighbour flush dev eth1").unwrap();
+        host.run("ip neighbour flush dev eth1");
     }
     let how = format!("readd {} --yes", with_token(nodes, 2, 4));
     let links = link_args(nodes, 4, 3);
     let key = nodes.host(4).path("/etc/corosync/authkey");
     // Problems that prevent the join are found before the node leaves.
     let said = fails(nodes, 4, &format!("{how} {links}"), 2);
-    assert!(said.contains("virtual guests (104)"), "{said}");
+    assert_contains(&said, "virtual guests (104)");
     let said = fails(nodes, 4, &format!("{how} --import-guests"), 2);
-    assert!(said.contains("give --link0 --link1 --link2"), "{said}");
+    assert_contains(&said, "give --link0 --link1 --link2");
     let readd = format!("{how} {links} --import-guests");
     let plan = nodes.pvecm(4, &format!("{readd} --dry-run"));
     let (leave, join) = plan.split_once("would start pve-cluster").unwrap();
@@ -187,7 +182,7 @@ fn come_back_with_a_guest(nodes: &mut PveLab) {
     let shown = step("joined again with a guest", || nodes.pvecm(4, &readd));
     step("votes", || await_votes(nodes, &NODES));
     is_added(4, &shown);
-    assert!(shown.contains("guest 104 imported"), "{shown}");
+    assert_contains(&shown, "guest 104 imported");
     await_text(nodes, &[1], &format!("/etc/pve/{GUEST}"), "of n4");
 }
 
@@ -210,7 +205,7 @@ fn lose_quorum_and_recover(nodes: &mut PveLab) {
     step("came back", || {
         for id in [3, 4, 5] {
             nodes.boot(id).unwrap();
-            nodes.host(id).sh_ok(&third_network(id)).unwrap();
+            nodes.host(id).run(&third_network(id));
         }
         await_votes(nodes, &NODES);
     });

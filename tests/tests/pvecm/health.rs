@@ -6,11 +6,11 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
+use tests::expect::{assert_contains, await_ok};
 use tests::lab::Disk;
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
-use tests::wait::eventually_ok;
 
 use crate::joining::{PASSWORD, serve};
 use crate::support::{await_text, cluster, step};
@@ -68,16 +68,12 @@ pub(crate) fn await_problem(
     [kind, text]: [&str; 2],
     wanted: bool,
 ) -> Value {
-    let status = eventually_ok(
-        SYNC_DEADLINE,
-        &format!("'{text}' on n{id}: {wanted}"),
-        || {
-            let status = json(nodes, id, "pvecm status --output-format json")?;
-            ensure!(has(&status["health"], kind, text) == wanted, "{status:#}");
-            Ok(status)
-        },
-    );
-    let status = status.unwrap();
+    let what = format!("'{text}' on n{id}: {wanted}");
+    let status = await_ok(SYNC_DEADLINE, &what, || {
+        let status = json(nodes, id, "pvecm status --output-format json")?;
+        ensure!(has(&status["health"], kind, text) == wanted, "{status:#}");
+        Ok(status)
+    });
     if let Some(directory) = std::env::var_os("PICTURES").filter(|_| wanted) {
         let name = format!("n{id} {}.json", text.replace('/', ""));
         fs::write(Path::new(&directory).join(name), status.to_string()).unwrap();
@@ -89,7 +85,7 @@ pub(crate) fn await_problem(
 fn await_in_all_views(nodes: &PveLab, ticket: &str, [kind, text]: [&str; 2]) {
     let page =
         format!("curl -skb 'PVEAuthCookie={ticket}' https://127.0.0.1:8006/api2/json/pvecm/status");
-    eventually_ok(SYNC_DEADLINE, &format!("'{text}' in all views"), || {
+    await_ok(SYNC_DEADLINE, &format!("'{text}' in all views"), || {
         let doctor = json(nodes, 1, "pvecm doctor --output-format json")?;
         let findings = doctor["findings"].as_array().into_iter().flatten();
         // A link that loses packets still works.
@@ -115,8 +111,7 @@ fn await_in_all_views(nodes: &PveLab, ticket: &str, [kind, text]: [&str; 2]) {
             ensure!(metrics.contains(line), "{metrics}");
         }
         Ok(())
-    })
-    .unwrap();
+    });
 }
 
 /// Gives node 3 a small disk.
@@ -132,10 +127,7 @@ fn prepare(nodes: &PveLab) -> String {
     nodes.install_unit(1, "metrics", metrics).unwrap();
     let watch = "[Service]\nExecStart=/usr/bin/pvecm watch -- tee -a /run/alerts\n";
     nodes.install_unit(1, "watch", watch).unwrap();
-    nodes
-        .host(1)
-        .sh_ok("systemctl start metrics watch")
-        .unwrap();
+    nodes.host(1).run("systemctl start metrics watch");
     let login = format!(
         "curl -sk -d username=root@pam --data-urlencode 'password={PASSWORD}' \
          https://127.0.0.1:8006/api2/json/access/ticket"
@@ -167,7 +159,7 @@ fn await_end(nodes: &PveLab, [kind, text]: [&str; 2]) {
         "/run/alerts",
         &format!("resolved {kind} n3: {text}"),
     );
-    nodes.host(1).sh_ok(": >/run/alerts").unwrap();
+    nodes.host(1).run(": >/run/alerts");
 }
 
 #[test]
@@ -177,9 +169,9 @@ fn all_views_show_the_other_faults_of_the_lab() {
     let Some(mut nodes) = cluster(&[Lite, Corosync, Lite], 2) else {
         return;
     };
-    nodes.host(3).sh_ok("systemctl stop pve-cluster").unwrap();
+    nodes.host(3).run("systemctl stop pve-cluster");
     let disk = Disk::new(nodes.host(3), &["/var/lib/pve-cluster"]).unwrap();
-    nodes.host(3).sh_ok("systemctl start pve-cluster").unwrap();
+    nodes.host(3).run("systemctl start pve-cluster");
     let ticket = prepare(&nodes);
 
     let read_only = ["mount", "/etc/pve is read-only on n3"];
@@ -209,9 +201,9 @@ fn all_views_show_the_other_faults_of_the_lab() {
             OFFLINE,
         ),
     ] {
-        nodes.host(3).sh_ok(cause).unwrap();
+        nodes.host(3).run(cause);
         step(cause, || await_beginning(&nodes, &ticket, problem));
-        nodes.host(3).sh_ok(end).unwrap();
+        nodes.host(3).run(end);
         await_end(&nodes, problem);
     }
 
@@ -247,18 +239,18 @@ fn all_views_show_each_fault() {
     let Some(mut nodes) = cluster(&[Lite, Corosync, Lite], 2) else {
         return;
     };
-    nodes.host(3).sh_ok(SMALL_DISK).unwrap();
+    nodes.host(3).run(SMALL_DISK);
     let ticket = prepare(&nodes);
     for [cause, end, kind, text] in FAULTS {
         step(text, || {
-            nodes.host(3).sh_ok(cause).unwrap();
+            nodes.host(3).run(cause);
             await_beginning(&nodes, &ticket, [kind, text]);
             if text.contains("read-only") {
                 await_problem(&nodes, 3, ["replication", "read-only"], true);
                 let metrics = nodes.pvecm(3, "metrics");
-                assert!(metrics.contains("\npmxcfs_quorate 0\n"), "{metrics}");
+                assert_contains(&metrics, "\npmxcfs_quorate 0\n");
             }
-            nodes.host(3).sh_ok(end).unwrap();
+            nodes.host(3).run(end);
             await_end(&nodes, [kind, text]);
         });
     }

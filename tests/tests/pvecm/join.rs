@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use tests::expect::assert_contains;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::quorum::QuorumView;
 use tests::lab::services::PveLab;
@@ -23,7 +24,7 @@ fn state(nodes: &PveLab, id: usize) -> String {
     let script = "cd / && find etc/corosync root/.ssh etc/ssh var/lib/pve-cluster ! -name '.*' \
                   ! -name 'config.db*' ! -path '*/history/*' ! -name secret -printf '%p %m %l\\n' | sort; \
                   cat etc/ssh/sshd_config; find etc/pve -type f ! -name '.*' | sort | xargs sha256sum";
-    nodes.host(id).sh_ok(script).unwrap()
+    nodes.host(id).run(script)
 }
 
 /// Writes a file continuously while `work` runs. Returns `false` if any write was rejected.
@@ -60,18 +61,15 @@ fn token_join_never_costs_quorum() {
         let how = with_token(&nodes, 1, 2);
         let add = format!("add {how} --link0 {second}");
         let dry = nodes.pvecm(2, &format!("{add} --dry-run"));
-        assert!(dry.contains("would stop pve-cluster"), "{dry}");
+        assert_contains(&dry, "would stop pve-cluster");
 
         let is_writable = stays_writable(nodes.path(1, "beat"), || {
             let shown = nodes.pvecm(2, &add);
-            assert!(
-                shown.contains("successfully added node 'n2' to cluster."),
-                "{shown}"
-            );
-            assert!(shown.contains("'two_node: 1'"), "{shown}");
+            assert_contains(&shown, "successfully added node 'n2' to cluster.");
+            assert_contains(&shown, "'two_node: 1'");
             let log = "cat \"$(ls -t /var/log/pve/tasks/*/UPID:n2:*:clusterjoin::root@pam: | head -n 1)\"";
-            let log = nodes.host(2).sh_ok(log).unwrap();
-            assert!(log.contains("Request addition of this node"), "{log}");
+            let log = nodes.host(2).run(log);
+            assert_contains(&log, "Request addition of this node");
             assert!(log.ends_with("\nTASK OK\n"), "{log}");
         });
         assert!(is_writable, "{messaging:?}: the first node refused a write");
@@ -83,15 +81,12 @@ fn token_join_never_costs_quorum() {
         }
         let conf = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
         assert!(!conf.contains("quorum_votes: 0"), "{conf}");
-        assert!(conf.contains(&format!("ring0_addr: {second}\n")), "{conf}");
+        assert_contains(&conf, &format!("ring0_addr: {second}\n"));
         assert!(nodes.path(1, "nodes/n2/pve-ssl.pem").exists());
 
         // Repeating the command is harmless.
         let again = nodes.pvecm(2, &add);
-        assert!(
-            again.contains("already a member of cluster 'lab'"),
-            "{again}"
-        );
+        assert_contains(&again, "already a member of cluster 'lab'");
         if messaging == [Lite, Lite] {
             the_authority_gets_a_new_key(&nodes);
         }
@@ -112,8 +107,8 @@ fn token_join_that_fails_late_leaves_member_writable() {
         let failed = nodes.try_pvecm(2, &add).unwrap();
         let text = failed.text();
         assert_eq!(failed.status.code(), Some(1), "{text}");
-        assert!(text.contains("has its votes"), "{text}");
-        assert!(text.contains("has removed this node again"), "{text}");
+        assert_contains(&text, "has its votes");
+        assert_contains(&text, "has removed this node again");
         fs::write(nodes.path(1, "after"), "").unwrap();
         let conf = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
         assert!(!conf.contains("n2"), "{conf}");
@@ -124,7 +119,7 @@ fn token_join_that_fails_late_leaves_member_writable() {
 fn with_ipv6(nodes: &PveLab) -> [String; 2] {
     [1, 2].map(|id| {
         let add = format!("ip address add fd77::{id}/64 dev eth0 nodad");
-        nodes.host(id).sh_ok(&add).unwrap();
+        nodes.host(id).run(&add);
         format!("fd77::{id}")
     })
 }
@@ -135,7 +130,7 @@ fn the_authority_gets_a_new_key(nodes: &PveLab) {
         let shown = "for node in n1 n2; do openssl verify -CAfile /etc/pve/pve-root-ca.pem \
                      /etc/pve/nodes/$node/pve-ssl.pem; done && \
                      grep -c BEGIN /etc/pve/pve-root-ca.pem";
-        let shown = nodes.host(2).sh_ok(shown).unwrap();
+        let shown = nodes.host(2).run(shown);
         assert!(shown.ends_with(&format!(": OK\n{count}\n")), "{shown}");
     };
     let step = |id: usize, name: &str| nodes.pvecm(id, &format!("certs rollover {name}"));
@@ -148,13 +143,13 @@ fn the_authority_gets_a_new_key(nodes: &PveLab) {
     trusted(2);
     // The other node still has a certificate of the old CA.
     let said = fails(nodes, 1, "certs rollover finish", 2);
-    assert!(said.contains("n2"), "{said}");
+    assert_contains(&said, "n2");
     nodes.pvecm(2, "updatecerts");
     step(2, "finish");
     nodes.await_equal(&[1, 2]).unwrap();
     trusted(1);
     let shown = nodes.pvecm(1, "certs");
-    assert!(shown.contains("no new CA key is announced"), "{shown}");
+    assert_contains(&shown, "no new CA key is announced");
 }
 
 #[test]
@@ -176,7 +171,7 @@ fn join_checks_before_changing() {
         &with("guess", &format!("--fingerprint {right}")),
         2,
     );
-    assert!(text.contains("401 authentication failure"), "{text}");
+    assert_contains(&text, "401 authentication failure");
     let wrong = ["AB"; 32].join(":");
     let text = fails(
         &nodes,
@@ -184,15 +179,15 @@ fn join_checks_before_changing() {
         &with(PASSWORD, &format!("--fingerprint {wrong}")),
         2,
     );
-    assert!(text.contains("not verified, abort!"), "{text}");
+    assert_contains(&text, "not verified, abort!");
     let text = fails(&nodes, 2, &with(PASSWORD, "</dev/null"), 2);
-    assert!(text.contains("Fingerprint not verified"), "{text}");
+    assert_contains(&text, "Fingerprint not verified");
     let taken = format!("--fingerprint {right} --nodeid 1");
     let text = fails(&nodes, 2, &with(PASSWORD, &taken), 2);
-    assert!(text.contains("node id 1 is that of node 'n1'"), "{text}");
+    assert_contains(&text, "node id 1 is that of node 'n1'");
     let foreign = format!("--fingerprint {right} --link0 10.77.0.99");
     let text = fails(&nodes, 2, &with(PASSWORD, &foreign), 2);
-    assert!(text.contains("not found on local node!"), "{text}");
+    assert_contains(&text, "not found on local node!");
     fs::create_dir_all(nodes.path(2, "nodes/n2/qemu-server")).unwrap();
     fs::write(
         nodes.path(2, "nodes/n2/qemu-server/100.conf"),
@@ -205,12 +200,12 @@ fn join_checks_before_changing() {
         &with(PASSWORD, &format!("--fingerprint {right}")),
         2,
     );
-    assert!(text.contains("virtual guests (100)"), "{text}");
+    assert_contains(&text, "virtual guests (100)");
     fs::remove_file(nodes.path(2, "nodes/n2/qemu-server/100.conf")).unwrap();
     let dead = format!("--fingerprint {right}");
     let dead = with(PASSWORD, &dead).replacen(&peer, "10.77.0.77", 1);
     let text = fails(&nodes, 2, &dead, 1);
-    assert!(text.contains("cannot reach the API"), "{text}");
+    assert_contains(&text, "cannot reach the API");
     wrong_tokens_are_refused(&nodes);
     a_member_without_quorum_takes_nobody(&nodes);
     a_member_with_a_full_disk_takes_nobody(&nodes);
@@ -230,7 +225,7 @@ fn wrong_tokens_are_refused(nodes: &PveLab) {
     let refused = |text: &str, why: &str| {
         let file = secret(nodes, 2, text);
         let said = fails(nodes, 2, &format!("add --token-file {file}"), 2);
-        assert!(said.contains(why), "{said}");
+        assert_contains(&said, why);
     };
     refused(&good.replace("PVEJOIN1-", "PVEJOIN1-e"), "token");
     let listed = || -> serde_json::Value {
@@ -254,7 +249,7 @@ fn wrong_tokens_are_refused(nodes: &PveLab) {
 
 fn a_member_without_quorum_takes_nobody(nodes: &PveLab) {
     let how = with_token(nodes, 1, 2);
-    nodes.host(1).sh_ok("systemctl stop corosync").unwrap();
+    nodes.host(1).run("systemctl stop corosync");
     nodes.await_writable(1, false).unwrap();
     let none = |id, args: &str| {
         let text = fails(nodes, id, args, 3);
@@ -264,7 +259,7 @@ fn a_member_without_quorum_takes_nobody(nodes: &PveLab) {
     none(2, &format!("add {}", with_password(nodes, 1, 2)));
     none(1, "addnode n2 --link0 10.77.0.2 --apiversion 1");
     none(1, "token");
-    nodes.host(1).sh_ok("systemctl start corosync").unwrap();
+    nodes.host(1).run("systemctl start corosync");
     nodes.await_writable(1, true).unwrap();
 }
 
@@ -272,22 +267,19 @@ fn a_member_with_a_full_disk_takes_nobody(nodes: &PveLab) {
     let how = with_token(nodes, 1, 2);
     let member = nodes.host(1);
     member
-        .sh_ok(
+        .run(
             "systemctl stop pve-cluster; mkdir /run/disk; mount -t tmpfs -o size=6m,mode=755 tmpfs /run/disk;
              cp -a /var/lib/pve-cluster/. /run/disk/; mount --bind /run/disk /var/lib/pve-cluster;
              systemctl start pve-cluster",
-        )
-        .unwrap();
+        );
     nodes.await_writable(1, true).unwrap();
     let before = (state(nodes, 1), state(nodes, 2));
-    member
-        .sh_ok("! dd if=/dev/zero of=/run/disk/filler bs=4k status=none")
-        .unwrap();
+    member.run("! dd if=/dev/zero of=/run/disk/filler bs=4k status=none");
     let refused = nodes.try_pvecm(2, &format!("add {how}")).unwrap();
     let text = refused.text();
     assert!(!refused.status.success(), "{text}");
-    assert!(text.contains("No space left on device"), "{text}");
-    member.sh_ok("rm /run/disk/filler").unwrap();
+    assert_contains(&text, "No space left on device");
+    member.run("rm /run/disk/filler");
     nodes.await_writable(1, true).unwrap();
     let after = (state(nodes, 1), state(nodes, 2));
     assert_eq!(after, before);
@@ -299,14 +291,14 @@ fn put_back_by_the_user(nodes: &PveLab) {
         "restore '/var/lib/pve-cluster/config.db'",
         "remove '/etc/corosync/authkey'",
     ] {
-        assert!(plan.contains(&format!("would {step}")), "{plan}");
+        assert_contains(&plan, &format!("would {step}"));
     }
     let said = fails(nodes, 2, "undo", 2);
-    assert!(said.contains("--yes"), "{said}");
+    assert_contains(&said, "--yes");
     nodes.pvecm(2, "undo --yes");
     nodes.await_writable(2, true).unwrap();
     let shown = nodes.pvecm(2, "undo --yes");
-    assert!(shown.contains("nothing to roll back"), "{shown}");
+    assert_contains(&shown, "nothing to roll back");
 }
 
 /// Sends a signal to a join that waits for quorum. Returns the output of the join.
@@ -319,7 +311,7 @@ fn while_it_waits(nodes: &PveLab, add: &str, signal: &str) -> String {
              <(tail --pid=$joins -n +1 -F /run/add-{signal} 2>&1); \
          kill -{signal} $joins; wait $joins; cat /run/add-{signal}"
     );
-    nodes.host(2).sh_ok(&script).unwrap()
+    nodes.host(2).run(&script)
 }
 
 #[test]
@@ -332,20 +324,14 @@ fn failed_join_rolls_back_both_nodes() {
     fs::write(nodes.path(2, "storage.cfg"), "dir: mine\n").unwrap();
     let before = state(&nodes, 2);
     // Its packets are dropped, so it cannot reach quorum.
-    nodes.host(2).sh_ok(MUTE).unwrap();
+    nodes.host(2).run(MUTE);
     let is_writable = stays_writable(nodes.path(1, "beat"), || {
         let failed = nodes.try_pvecm(2, &format!("{add} --timeout 5")).unwrap();
         let text = failed.text();
         assert_eq!(failed.status.code(), Some(1), "{text}");
-        assert!(text.contains("no quorum within 5 seconds"), "{text}");
-        assert!(
-            text.contains("no response from node 'n1' on link 0"),
-            "{text}"
-        );
-        assert!(
-            text.contains("This node was restored to its previous state."),
-            "{text}"
-        );
+        assert_contains(&text, "no quorum within 5 seconds");
+        assert_contains(&text, "no response from node 'n1' on link 0");
+        assert_contains(&text, "This node was restored to its previous state.");
     });
     assert!(is_writable, "the first node refused a write");
     nodes.await_writable(2, true).unwrap();
@@ -355,15 +341,9 @@ fn failed_join_rolls_back_both_nodes() {
 
     // The user presses Ctrl-C while it waits.
     let text = while_it_waits(&nodes, &add, "INT");
-    assert!(text.contains("interrupted"), "{text}");
-    assert!(
-        text.contains("'10.77.0.1' has removed this node again"),
-        "{text}"
-    );
-    assert!(
-        text.contains("This node was restored to its previous state."),
-        "{text}"
-    );
+    assert_contains(&text, "interrupted");
+    assert_contains(&text, "'10.77.0.1' has removed this node again");
+    assert_contains(&text, "This node was restored to its previous state.");
     nodes.await_writable(2, true).unwrap();
     assert_eq!(state(&nodes, 2), before);
     let conf = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
@@ -384,9 +364,9 @@ fn failed_join_rolls_back_both_nodes() {
     // Both sides are killed while the join waits.
     while_it_waits(&nodes, &add, "KILL");
     let server = "kill -9 $(cat /run/lab/pvecm-serve.pid)";
-    nodes.host(1).sh_ok(server).unwrap();
+    nodes.host(1).run(server);
     serve(&nodes, 1);
-    nodes.host(2).sh_ok("nft flush ruleset").unwrap();
+    nodes.host(2).run("nft flush ruleset");
     // A single line from a member contains its address and certificate fingerprint.
     let info = nodes.pvecm(1, "join-info --base64");
     let file = secret(&nodes, 2, PASSWORD);
@@ -394,7 +374,7 @@ fn failed_join_rolls_back_both_nodes() {
     let shown = nodes.try_pvecm(2, &add).unwrap();
     let text = shown.text();
     assert!(shown.status.success(), "{text}");
-    assert!(text.contains("was interrupted earlier"), "{text}");
+    assert_contains(&text, "was interrupted earlier");
     nodes.await_online(&[1, 2]).unwrap();
     nodes.await_equal(&[1, 2]).unwrap();
 }

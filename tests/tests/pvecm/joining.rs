@@ -3,9 +3,9 @@
 
 use std::fs;
 
+use tests::expect::await_ok;
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::services::{LOGS, PveLab};
-use tests::wait::eventually;
 
 use crate::support::link_args;
 
@@ -24,13 +24,9 @@ pub(crate) fn cluster_of_one(nodes: &PveLab, links: usize) {
 pub(crate) fn serve(nodes: &PveLab, id: usize) {
     let host = nodes.host(id);
     fs::write(host.path("/run/password"), format!("root:{PASSWORD}\n")).unwrap();
-    host.sh_ok("chpasswd </run/password && rm /run/password && systemctl start pveproxy")
-        .unwrap();
-    eventually(SYNC_DEADLINE, "a server that listens", || {
-        host.sh("exec 3<>/dev/tcp/127.0.0.1/8006")
-            .is_ok_and(|output| output.status.success())
-    })
-    .unwrap();
+    host.run("chpasswd </run/password && rm /run/password && systemctl start pveproxy");
+    let connect = || host.sh_ok("exec 3<>/dev/tcp/127.0.0.1/8006");
+    await_ok(SYNC_DEADLINE, "a server that listens", connect);
 }
 
 /// Writes a secret to a file on a node.
@@ -73,10 +69,10 @@ pub(crate) fn with_token(nodes: &PveLab, member: usize, new: usize) -> String {
 pub(crate) fn add_over_ssh(nodes: &PveLab, member: usize, new: usize, args: &str) -> String {
     let (host, peer) = (nodes.host(new), nodes.host(member).address(0));
     let hide = "[ ! -e /usr/bin/rsync ] || mount --bind /dev/null /usr/bin/rsync";
-    host.sh_ok(hide).unwrap();
+    host.run(hide);
     let port = "/etc/ssh/sshd_config.d/port.conf";
     let start = format!("{hide}; echo Port 2222 >{port}; systemctl start ssh");
-    nodes.host(member).sh_ok(&start).unwrap();
+    nodes.host(member).run(&start);
     let config = host.path("/root/.ssh/config");
     fs::write(&config, format!("Host {peer}\n  Port 2222\n")).unwrap();
     let answers = format!(
@@ -88,7 +84,7 @@ pub(crate) fn add_over_ssh(nodes: &PveLab, member: usize, new: usize, args: &str
         "chmod 700 /run/answers; export SSH_ASKPASS_REQUIRE=force SSH_ASKPASS=/run/answers; \
          exec pvecm add {peer} --use_ssh {args}"
     );
-    let shown = host.sh_ok(&add).unwrap();
+    let shown = host.run(&add);
     let asked = fs::read_to_string(host.path("/run/asked")).unwrap();
     let asked: Vec<&str> = asked.lines().filter(|line| line.ends_with(": ")).collect();
     assert_eq!(asked.len(), 1, "{asked:?}");
@@ -100,9 +96,9 @@ pub(crate) fn add_over_ssh(nodes: &PveLab, member: usize, new: usize, args: &str
         matches!(*logins, [one] if one.contains("password")),
         "{logins:?}"
     );
-    host.sh_ok("! ls -d /run/pvecm-ssh.*").unwrap();
+    host.run("! ls -d /run/pvecm-ssh.*");
     fs::remove_file(config).unwrap();
     let usual = format!("rm {port}; systemctl reload ssh");
-    nodes.host(member).sh_ok(&usual).unwrap();
+    nodes.host(member).run(&usual);
     shown
 }

@@ -2,25 +2,14 @@
 
 use std::fs;
 
+use tests::expect::{assert_contains, await_key, await_true};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
-use tests::wait::eventually;
 
 use crate::support::{await_text, cluster, fails};
 
 const CONF: &str = "/etc/corosync/corosync.conf";
-
-/// Waits until a cmap key has a value on all of these nodes.
-fn await_key(nodes: &PveLab, ids: &[usize], key: &str, value: &str) {
-    for id in ids {
-        eventually(SYNC_DEADLINE, &format!("{key} = {value} on n{id}"), || {
-            let text = nodes.host(*id).sh_ok(&format!("corosync-cmapctl -g {key}"));
-            text.is_ok_and(|text| text.trim().ends_with(&format!("= {value}")))
-        })
-        .unwrap();
-    }
-}
 
 fn has_link(nodes: &PveLab, from: usize, to: &str) -> bool {
     let text = nodes
@@ -87,23 +76,20 @@ fn links_are_added_moved_prioritized_and_removed() {
     let all = "n1=10.78.0.1 n2=10.78.0.2 n3=10.78.0.3";
     wrong_changes_are_refused(&nodes);
     let plan = nodes.pvecm(1, &format!("link add 1 {all} --dry-run"));
-    assert!(plan.contains("+    ring1_addr: 10.78.0.3\n"), "{plan}");
+    assert_contains(&plan, "+    ring1_addr: 10.78.0.3\n");
     nodes.pvecm(2, &format!("link add 1 {all} --priority 5"));
     assert!(has_link(&nodes, 2, "10.78.0.1"));
 
     // n3 gets another address on this link.
-    nodes
-        .host(3)
-        .sh_ok("ip address add 10.78.0.33/24 dev eth1")
-        .unwrap();
+    nodes.host(3).run("ip address add 10.78.0.33/24 dev eth1");
     let shown = nodes.pvecm(1, "link set-address 1 n3 10.78.0.33");
-    assert!(shown.contains("+    ring1_addr: 10.78.0.33\n"), "{shown}");
+    assert_contains(&shown, "+    ring1_addr: 10.78.0.33\n");
     let again = nodes.pvecm(1, "link set-address 1 n3 10.78.0.33");
-    assert!(again.contains("nothing to do"), "{again}");
+    assert_contains(&again, "nothing to do");
     assert!(has_link(&nodes, 1, "10.78.0.33"));
     // The command checks only the links of its own node.
     let seen = || has_link(&nodes, 2, "10.78.0.33");
-    eventually(SYNC_DEADLINE, "the link of n2 to the new address", seen).unwrap();
+    await_true(SYNC_DEADLINE, "the link of n2 to the new address", seen);
 
     nodes.pvecm(3, "link set-priority 1 9");
     await_text(&nodes, &ids, CONF, "knet_link_priority: 9\n");
@@ -127,30 +113,26 @@ fn told(nodes: &PveLab, id: usize, node: &str) -> Option<String> {
 
 fn moved_on_the_only_link(nodes: &PveLab) {
     let host = nodes.host(3);
-    host.sh_ok("ip address add 10.77.0.33/24 dev eth0").unwrap();
+    host.run("ip address add 10.77.0.33/24 dev eth0");
     let said = fails(nodes, 3, "node set-address n3 10.77.0.33", 2);
     assert!(
         said.contains("change line") && said.contains("'10.77.0.33 n3"),
         "{said}"
     );
-    host.sh_ok("sed -i 's/^10.77.0.3\\([^0-9].*n3\\)/10.77.0.33\\1/' /etc/hosts")
-        .unwrap();
+    host.run("sed -i 's/^10.77.0.3\\([^0-9].*n3\\)/10.77.0.33\\1/' /etc/hosts");
     nodes.pvecm(3, "node set-address n3 10.77.0.33");
     // Without this, the kernel removes the other addresses of the subnet together with the first
     // one.
-    host.sh_ok(
+    host.run(
         "echo 1 > /proc/sys/net/ipv4/conf/eth0/promote_secondaries && \
          ip address del 10.77.0.3/24 dev eth0",
-    )
-    .unwrap();
+    );
     for id in [1, 2, 3] {
         let is_told = || told(nodes, id, "n3").as_deref() == Some("10.77.0.33");
-        eventually(SYNC_DEADLINE, "the new address of n3", is_told).unwrap();
+        await_true(SYNC_DEADLINE, "the new address of n3", is_told);
     }
-    let names = host
-        .sh_ok("openssl x509 -noout -ext subjectAltName -in /etc/pve/local/pve-ssl.pem")
-        .unwrap();
-    assert!(names.contains("10.77.0.33"), "{names}");
+    let names = host.run("openssl x509 -noout -ext subjectAltName -in /etc/pve/local/pve-ssl.pem");
+    assert_contains(&names, "10.77.0.33");
     let text = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
     assert!(
         text.contains("ring0_addr: 10.77.0.33\n") && !text.contains("ring1"),
@@ -161,19 +143,18 @@ fn moved_on_the_only_link(nodes: &PveLab) {
 fn renamed(nodes: &PveLab) {
     let host = nodes.host(2);
     fs::write(nodes.path(2, "nodes/n2/qemu-server/102.conf"), "name: x\n").unwrap();
-    host.sh_ok("hostname m2 && sed -i 's/\\bn2\\b/m2/g' /etc/hosts")
-        .unwrap();
+    host.run("hostname m2 && sed -i 's/\\bn2\\b/m2/g' /etc/hosts");
     let said = nodes.pvecm(2, "node rename n2 m2");
-    assert!(said.contains("node 'n2' is called 'm2' now"), "{said}");
+    assert_contains(&said, "node 'n2' is called 'm2' now");
     for id in [1, 2, 3] {
         let is_told = || told(nodes, id, "m2").as_deref() == Some("10.77.0.2");
-        eventually(SYNC_DEADLINE, "the new name of n2", is_told).unwrap();
+        await_true(SYNC_DEADLINE, "the new name of n2", is_told);
         let guest = nodes.path(id, "nodes/m2/qemu-server/102.conf");
-        eventually(SYNC_DEADLINE, "the guest of m2", || guest.exists()).unwrap();
+        await_true(SYNC_DEADLINE, "the guest of m2", || guest.exists());
         let old = nodes.path(id, "nodes/n2");
-        eventually(SYNC_DEADLINE, "removal of nodes/n2", || !old.exists()).unwrap();
+        await_true(SYNC_DEADLINE, "removal of nodes/n2", || !old.exists());
         let list = fs::read_to_string(nodes.path(id, ".vmlist")).unwrap();
-        assert!(list.contains("\"m2\""), "{list}");
+        assert_contains(&list, "\"m2\"");
     }
 }
 
@@ -185,11 +166,8 @@ fn link_that_fails_is_rolled_back() {
     let before = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
     nodes.lab.set_cable(2, 1, false).unwrap();
     let said = fails(&nodes, 1, "link add 1 n1=10.78.0.1 n2=10.78.0.2", 1);
-    assert!(
-        said.contains("node 'n2' is unreachable on link 1"),
-        "{said}"
-    );
-    assert!(said.contains("the change was rolled back"), "{said}");
+    assert_contains(&said, "node 'n2' is unreachable on link 1");
+    assert_contains(&said, "the change was rolled back");
     let after = fs::read_to_string(nodes.path(2, "corosync.conf")).unwrap();
     let version = |text: &str| -> u64 {
         let line = text
@@ -219,9 +197,11 @@ fn manual_edit_reconfigures_all_nodes() {
              sed -i.old \"s/config_version: .*/config_version: $((V + 1))/\" corosync.conf.new && \
              mv corosync.conf.new corosync.conf && rm -f corosync.conf.new.old"
         );
-        nodes.host(id).sh_ok(&script).unwrap();
+        nodes.host(id).run(&script);
         await_text(&nodes, &[1, 2, 3], CONF, &format!("token: {token}\n"));
-        await_key(&nodes, &[1, 2, 3], "runtime.config.totem.token", token);
+        for host in nodes.lab.hosts() {
+            await_key(SYNC_DEADLINE, host, "runtime.config.totem.token", token);
+        }
     }
     nodes.await_online(&[1, 2, 3]).unwrap();
     nodes.await_equal(&[1, 2, 3]).unwrap();

@@ -2,23 +2,15 @@
 
 use std::fs;
 
+use tests::expect::{assert_contains, await_key, await_quorum};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
-use tests::lab::quorum::QuorumView;
 use tests::lab::services::PveLab;
-use tests::wait::eventually;
 
 use crate::joining::{serve, with_token};
 use crate::support::{all_vote, await_text, cluster, fails, fresh, join, link_args, step};
 
 const CONF: &str = "/etc/corosync/corosync.conf";
-
-fn votes(nodes: &PveLab, id: usize, votes: usize) {
-    eventually(SYNC_DEADLINE, &format!("{votes} votes on n{id}"), || {
-        QuorumView::of(nodes.host(id)).is_ok_and(|it| it.quorate && it.total == votes)
-    })
-    .unwrap();
-}
 
 #[test]
 fn added_node_costs_no_quorum_before_joining() {
@@ -30,22 +22,17 @@ fn added_node_costs_no_quorum_before_joining() {
         let args = link_args(&nodes, 2, 1);
         nodes.pvecm(1, &format!("addnode n2 {args} --apiversion 1"));
         await_text(&nodes, &[1], CONF, "quorum_votes: 0");
-        let reloaded = || {
-            let key = "corosync-cmapctl -g totem.config_version";
-            let text = nodes.host(1).sh_ok(key).unwrap_or_default();
-            text.trim().ends_with("= 2")
-        };
-        eventually(SYNC_DEADLINE, "version 2 in force", reloaded).unwrap();
+        await_key(SYNC_DEADLINE, nodes.host(1), "totem.config_version", 2);
         fs::write(nodes.path(1, "while-waiting"), "1").unwrap();
-        votes(&nodes, 1, 1);
+        await_quorum(nodes.host(1), 1);
         // The node joins with the settings entered by the command above.
         let said = fails(&nodes, 1, &format!("addnode n2 {args}"), 2);
-        assert!(said.contains("can't add existing node 'n2'"), "{said}");
+        assert_contains(&said, "can't add existing node 'n2'");
         nodes.pvecm(1, "delnode n2");
         join(&nodes, 1, 2, 1);
         nodes.await_online(&[1, 2]).unwrap();
         for id in [1, 2] {
-            votes(&nodes, id, 2);
+            await_quorum(nodes.host(id), 2);
         }
         nodes.await_equal(&[1, 2]).unwrap();
     }
@@ -80,7 +67,7 @@ fn third_node_removes_two_node_option() {
         join(&nodes, 1, 3, 1);
         nodes.await_online(&[1, 2, 3]).unwrap();
         for id in [1, 2, 3] {
-            votes(&nodes, id, 3);
+            await_quorum(nodes.host(id), 3);
             let conf = fs::read_to_string(nodes.host(id).path(CONF)).unwrap();
             assert!(!conf.contains("two_node"), "{conf}");
         }
@@ -126,14 +113,14 @@ fn requests_that_break_cluster_are_rejected() {
         assert!(said.contains(text), "{args}: {said}");
     }
     let said = fails(&nodes, 1, &format!("addnode n2 {own} --apiversion 1"), 2);
-    assert!(said.contains("can't add existing node 'n2'"), "{said}");
+    assert_contains(&said, "can't add existing node 'n2'");
     let after = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
     assert_eq!(after, before);
     // Nothing works without quorum.
-    nodes.host(2).sh_ok("systemctl stop corosync").unwrap();
+    nodes.host(2).run("systemctl stop corosync");
     nodes.await_writable(1, false).unwrap();
     let said = fails(&nodes, 1, "delnode n2", 3);
-    assert!(said.contains("cluster not ready - no quorum?"), "{said}");
+    assert_contains(&said, "cluster not ready - no quorum?");
 }
 
 #[test]
@@ -149,9 +136,9 @@ fn removed_running_partner_can_rejoin() {
         let said = nodes.try_pvecm(1, "delnode n2 --purge").unwrap();
         let errors = said.stderr;
         assert!(said.status.success(), "{errors}\n{}", nodes.logs(1));
-        assert!(errors.contains("storage.cfg:2: nodes n2,n1"), "{errors}");
+        assert_contains(&errors, "storage.cfg:2: nodes n2,n1");
         nodes.await_online(&[1]).unwrap();
-        votes(&nodes, 1, 1);
+        await_quorum(nodes.host(1), 1);
         assert!(!nodes.path(1, "nodes/n2").exists());
         let text = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
         assert!(!text.contains("n2"), "{text}");
@@ -160,10 +147,10 @@ fn removed_running_partner_can_rejoin() {
         let restart = "systemctl restart corosync pve-cluster";
         drop(nodes.host(2).sh(restart).unwrap());
         nodes.await_writable(2, false).unwrap();
-        votes(&nodes, 1, 1);
+        await_quorum(nodes.host(1), 1);
         // It also cannot be made quorate on its own.
         let said = fails(&nodes, 2, "expected 1", 2);
-        assert!(said.contains("'pvecm leave'"), "{said}");
+        assert_contains(&said, "'pvecm leave'");
         // It leaves the cluster and rejoins under the same name.
         nodes.pvecm(2, "leave --yes");
         nodes.await_writable(2, true).unwrap();
@@ -173,7 +160,7 @@ fn removed_running_partner_can_rejoin() {
         join(&nodes, 1, 2, 1);
         nodes.await_online(&[1, 2]).unwrap();
         nodes.await_equal(&[1, 2]).unwrap();
-        votes(&nodes, 2, 2);
+        await_quorum(nodes.host(2), 2);
     }
 }
 
@@ -204,7 +191,7 @@ fn node_that_leaves_shares_no_key_with_cluster() {
     let tokens = nodes.pvecm(2, "token list --output-format json");
     assert_eq!(tokens.trim(), "[]");
     let verify = "openssl verify -CAfile /etc/pve/pve-root-ca.pem /etc/pve/local/pve-ssl.pem";
-    nodes.host(2).sh_ok(verify).unwrap();
+    nodes.host(2).run(verify);
     assert!(fs::read(nodes.path(1, keys[0])).unwrap() == before[0]);
 }
 
@@ -214,12 +201,9 @@ fn failed_leave_restores_node() {
         return;
     };
     let said = fails(&nodes, 2, "leave", 2);
-    assert!(said.contains("--yes"), "{said}");
+    assert_contains(&said, "--yes");
     let plan = nodes.pvecm(2, "leave --dry-run");
-    assert!(
-        plan.contains("would start pve-cluster.service, alone"),
-        "{plan}"
-    );
+    assert_contains(&plan, "would start pve-cluster.service, alone");
     // The other node cannot be asked for the removal, and the local part fails halfway.
     let broken = "[Service]\nType=notify\nExecStart=/bin/false\n";
     let unit = fs::read_to_string(
@@ -237,10 +221,7 @@ fn failed_leave_restores_node() {
     nodes
         .install_unit(2, "pve-cluster", &unit.unwrap())
         .unwrap();
-    nodes
-        .host(2)
-        .sh_ok("systemctl start pve-cluster corosync")
-        .unwrap();
+    nodes.host(2).run("systemctl start pve-cluster corosync");
     nodes.await_online(&[1, 2]).unwrap();
     nodes.await_equal(&[1, 2]).unwrap();
     step("separated by hand", || separate_by_hand(&nodes));
@@ -268,7 +249,7 @@ fn separate_by_hand(nodes: &PveLab) {
                  rm -r /etc/corosync/*
                  killall pmxcfs
                  systemctl start pve-cluster";
-    nodes.host(2).sh_ok(&format!("set -e; {steps}")).unwrap();
+    nodes.host(2).run(&format!("set -e; {steps}"));
     nodes.await_writable(2, true).unwrap();
     nodes.await_writable(1, false).unwrap();
     nodes.pvecm(1, "expected 1");
@@ -277,26 +258,23 @@ fn separate_by_hand(nodes: &PveLab) {
     let left = "rm -f /var/lib/corosync/*
                 rm -r /etc/pve/nodes/n1
                 sed -i /@n1$/d /etc/pve/priv/authorized_keys";
-    nodes.host(2).sh_ok(&format!("set -e; {left}")).unwrap();
+    nodes.host(2).run(&format!("set -e; {left}"));
     let text = |id, path: &str| fs::read_to_string(nodes.path(id, path)).unwrap();
     assert_eq!(text(2, GUESTS[1]), "name: of n2\n");
     assert_eq!(text(2, "storage.cfg"), "dir: kept\n");
     assert!(!text(2, ".vmlist").contains("n1"), "{}", text(2, ".vmlist"));
     assert!(!text(2, "priv/authorized_keys").contains("@n1"));
     let said = fails(nodes, 2, "status", 2);
-    assert!(said.contains("is this node part of a cluster?"), "{said}");
+    assert_contains(&said, "is this node part of a cluster?");
     // Each node writes independently, and a restart changes nothing.
     fs::write(nodes.path(2, "alone"), "2").unwrap();
     fs::write(nodes.path(1, "without-n2"), "1").unwrap();
-    nodes
-        .host(2)
-        .sh_ok("systemctl restart pve-cluster")
-        .unwrap();
+    nodes.host(2).run("systemctl restart pve-cluster");
     nodes.await_writable(2, true).unwrap();
     assert_eq!(text(2, "alone"), "2");
     assert!(!nodes.path(2, "without-n2").exists());
     nodes.await_online(&[1]).unwrap();
-    votes(nodes, 1, 1);
+    await_quorum(nodes.host(1), 1);
 }
 
 /// The other node first deletes the guest, which the joining node then brings along.
@@ -307,7 +285,7 @@ fn join_with_a_guest(nodes: &PveLab) {
     nodes.pvecm(2, &format!("{add} --import-guests"));
     nodes.await_online(&[1, 2]).unwrap();
     nodes.await_equal(&[1, 2]).unwrap();
-    votes(nodes, 2, 2);
+    await_quorum(nodes.host(2), 2);
     assert!(nodes.path(2, "without-n2").exists());
     for (id, guest) in (1..).zip(GUESTS) {
         let text = fs::read_to_string(nodes.path(1, guest)).unwrap();

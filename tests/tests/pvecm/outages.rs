@@ -2,11 +2,10 @@
 
 use std::fs;
 
-use anyhow::ensure;
+use tests::expect::{assert_contains, await_log};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::{LOGS, PveLab};
-use tests::wait::eventually_ok;
 
 use crate::joining::{cluster_of_one, serve, with_token};
 use crate::remedies::{await_well, findings, follow};
@@ -22,22 +21,19 @@ fn cluster_in_new_subnet_is_renumbered() {
     nodes.pvecm(3, "updatecerts");
     fs::write(nodes.path(1, "kept"), "before").unwrap();
     let said = fails(&nodes, 1, "renumber 10.77.0.0/24=10.99.0.0/24", 2);
-    assert!(said.contains("'pvecm node set-address'"), "{said}");
+    assert_contains(&said, "'pvecm node set-address'");
     for id in 1..=3 {
         let boot = format!(
             "systemctl stop corosync pve-cluster && ip address flush dev eth0 && ip link set eth1 down && \
              ip address add 10.99.0.{id}/24 dev eth0 && systemctl start pve-cluster"
         );
-        nodes.host(id).sh_ok(&boot).unwrap();
+        nodes.host(id).run(&boot);
     }
     let said = fails(&nodes, 1, "renumber 10.77.0.0/24=10.98.0.0/24", 2);
-    assert!(said.contains("on none of its interfaces"), "{said}");
+    assert_contains(&said, "on none of its interfaces");
     for id in [2, 3, 1] {
         let (_, advice) = findings(&nodes, id).unwrap().remove(0);
-        assert!(
-            advice.contains("'pvecm renumber 10.77.0.0/24=10.99.0.0/24'"),
-            "{advice}"
-        );
+        assert_contains(&advice, "'pvecm renumber 10.77.0.0/24=10.99.0.0/24'");
         step("renumbered", || follow(&nodes, id, &advice));
     }
     nodes.await_online(&[1, 2, 3]).unwrap();
@@ -60,7 +56,7 @@ fn cluster_in_new_subnet_is_renumbered() {
 /// Starts a node that was off, with the services that a boot starts.
 fn boot(nodes: &mut PveLab, id: usize) {
     nodes.boot(id).unwrap();
-    nodes.host(id).sh_ok("systemctl start ssh").unwrap();
+    nodes.host(id).run("systemctl start ssh");
     serve(nodes, id);
 }
 
@@ -70,10 +66,7 @@ fn boot_as_proxmox_ve(nodes: &mut PveLab, id: usize) {
     let unit = include_str!("../../../systemd/pvecm-rs-catch-up.service");
     let unit = unit.replace("pvecm-rs", "pvecm");
     nodes.install_unit(id, "catch-up", &unit).unwrap();
-    nodes
-        .host(id)
-        .sh_ok("systemctl start ssh catch-up")
-        .unwrap();
+    nodes.host(id).run("systemctl start ssh catch-up");
 }
 
 #[test]
@@ -83,7 +76,7 @@ fn node_that_missed_a_change_returns_unless_removed() {
     };
     for id in [2, 3, 1] {
         nodes.pvecm(id, "updatecerts");
-        nodes.host(id).sh_ok("systemctl start ssh").unwrap();
+        nodes.host(id).run("systemctl start ssh");
     }
     for (id, others, priority) in [(3, [1, 2], 7), (2, [1, 3], 8)] {
         nodes.power_off(id);
@@ -110,7 +103,7 @@ fn node_that_missed_a_change_returns_unless_removed() {
     await_text(&nodes, &[2], HOST_CONF, "name: n2");
     // The service has started without waiting for quorum, and the page says what is wrong.
     let text = fs::read_to_string(nodes.host(2).path(log)).unwrap();
-    assert!(text.contains("listening on"), "{text}");
+    assert_contains(&text, "listening on");
     nodes.await_writable(2, false).unwrap();
     nodes.await_online(&[1, 3]).unwrap();
 }
@@ -130,11 +123,7 @@ fn join_killed_after_its_vote_costs_no_quorum() {
         .host(2)
         .start("add", "/usr/bin/pvecm".as_ref(), &words)
         .unwrap();
-    eventually_ok(SYNC_DEADLINE, "the vote", || {
-        ensure!(join.log().contains("has its votes"), "{}", join.log());
-        Ok(())
-    })
-    .unwrap();
+    await_log(SYNC_DEADLINE, &join, "has its votes");
     join.kill();
     fs::remove_dir(&lock).unwrap();
     nodes.pvecm(2, "undo --yes");

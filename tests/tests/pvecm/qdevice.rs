@@ -3,10 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::Context as _;
 use serde_json::Value;
+use tests::expect::{assert_contains, await_quorum};
 use tests::lab::corosync::Messaging::{self, Corosync, Lite};
-use tests::lab::quorum::QuorumView;
 use tests::lab::services::PveLab;
 use tests::lab::{Requirement, available};
 use tests::wait::eventually_ok;
@@ -37,7 +37,7 @@ fn cluster_and_server(messaging: &[Messaging]) -> Option<PveLab> {
     let nodes = fresh(&[messaging, &[Lite]].concat())?;
     for id in 1..server {
         install(&nodes, id, "corosync-qdevice");
-        nodes.host(id).sh_ok("systemctl start ssh").unwrap();
+        nodes.host(id).run("systemctl start ssh");
     }
     serve_votes(&nodes, server);
     let link = link_args(&nodes, 1, 1);
@@ -62,12 +62,11 @@ fn serve_votes(nodes: &PveLab, id: usize) {
     install(nodes, id, "corosync-qnetd");
     let host = nodes.host(id);
     fs::write(host.path("/run/password"), format!("root:{PASSWORD}\n")).unwrap();
-    host.sh_ok(
+    host.run(
         "chpasswd </run/password && rm /run/password && mkdir -p /etc/corosync/qnetd && \
          corosync-qnetd-certutil -i -G && systemctl start ssh corosync-qnetd && \
          sed -i 's/^#*PermitRootLogin.*/PermitRootLogin yes/' /etc/ssh/sshd_config && systemctl reload ssh",
-    )
-    .unwrap();
+    );
 }
 
 /// Runs `pvecm qdevice setup`, and answers the questions of ssh.
@@ -77,11 +76,10 @@ fn set_up(nodes: &PveLab, id: usize, server: usize, options: &str) -> String {
         format!("#!/bin/sh\ncase $1 in *yes/no*) echo yes;; *) echo '{PASSWORD}';; esac\n");
     fs::write(host.path("/run/answers"), answers).unwrap();
     let at = nodes.host(server).address(0);
-    host.sh_ok(&format!(
+    host.run(&format!(
         "chmod 700 /run/answers; export SSH_ASKPASS_REQUIRE=force SSH_ASKPASS=/run/answers; \
          exec pvecm qdevice setup {at} {options}"
     ))
-    .unwrap()
 }
 
 /// Lets root of a node log in to the server without questions. Returns its address.
@@ -92,19 +90,14 @@ fn trust(nodes: &PveLab, id: usize, server: usize) -> String {
     fs::write(server.path("/root/.ssh/authorized_keys"), key).unwrap();
     let at = server.address(0);
     let scan = format!("ssh-keyscan -T 5 {at} >>/root/.ssh/known_hosts");
-    host.sh_ok(&scan).unwrap();
+    host.run(&scan);
     at
 }
 
 /// Waits until a node sees this number of votes.
 fn await_votes(nodes: &PveLab, ids: &[usize], votes: usize) {
     for id in ids {
-        eventually_ok(NOTICED, &format!("{votes} votes on n{id}"), || {
-            let state = QuorumView::of(nodes.host(*id))?;
-            ensure!(state.quorate && state.total == votes, "{state:?}");
-            Ok(())
-        })
-        .unwrap();
+        await_quorum(nodes.host(*id), votes);
     }
 }
 
@@ -118,7 +111,7 @@ fn left(nodes: &PveLab, id: usize) -> String {
     let find = "ls -d /etc/corosync/qdevice /var/lib/pve-cluster/pvecm-undo 2>/dev/null; \
                 systemctl is-active corosync-qdevice | grep -x active; \
                 grep -rl device /etc/pve/corosync.conf /etc/corosync/corosync.conf; true";
-    nodes.host(id).sh_ok(find).unwrap()
+    nodes.host(id).run(find)
 }
 
 /// Powers a node off, and checks that the others continue; then it comes back.
@@ -136,7 +129,7 @@ fn lose(nodes: &mut PveLab, id: usize, all: &[usize]) {
 fn come_back(nodes: &mut PveLab, id: usize) {
     nodes.boot(id).unwrap();
     let start = "systemctl start ssh corosync-qdevice";
-    nodes.host(id).sh_ok(start).unwrap();
+    nodes.host(id).run(start);
 }
 
 /// Divides the cluster: only the half with the first node continues.
@@ -159,15 +152,15 @@ fn qdevice_vote_keeps_one_node_quorate() {
         return;
     };
     let plan = set_up(&nodes, 1, 3, "--dry-run");
-    assert!(plan.contains("would start and enable"), "{plan}");
+    assert_contains(&plan, "would start and enable");
     assert_eq!(left(&nodes, 1), "");
     let shown = step("set up", || set_up(&nodes, 1, 3, ""));
-    assert!(shown.contains("INFO: import certificate"), "{shown}");
+    assert_contains(&shown, "INFO: import certificate");
     await_votes(&nodes, &[1, 2], 3);
     for id in [1, 2] {
         // The private key is root's alone.
         let open = "find /etc/corosync/qdevice -perm /077; ls /etc/pve";
-        let open = nodes.host(id).sh_ok(open).unwrap();
+        let open = nodes.host(id).run(open);
         assert!(
             !open.contains("qdevice") && !open.contains("qnetd"),
             "{open}"
@@ -187,13 +180,10 @@ fn qdevice_vote_keeps_one_node_quorate() {
     });
     step("divided", || divide(&mut nodes, [&[1], &[2]]));
     step("server lost", || {
-        nodes
-            .host(3)
-            .sh_ok("systemctl stop corosync-qnetd")
-            .unwrap();
+        nodes.host(3).run("systemctl stop corosync-qnetd");
         await_votes(&nodes, &[1, 2], 2);
         let said = fails(&nodes, 1, "qdevice status >&2", 1);
-        assert!(said.contains("does not respond"), "{said}");
+        assert_contains(&said, "does not respond");
     });
     step("removed", || nodes.pvecm(2, "qdevice remove"));
     for id in [1, 2] {
@@ -206,7 +196,7 @@ fn qdevice_vote_keeps_one_node_quorate() {
 fn force_quorum(nodes: &mut PveLab, id: usize) -> String {
     nodes.power_off(3 - id);
     let advice = remedy(nodes, id, "1 of 3 votes present");
-    assert!(advice.contains("'pvecm quorum --force-local'"), "{advice}");
+    assert_contains(&advice, "'pvecm quorum --force-local'");
     let said = nodes.pvecm(id, "quorum --force-local --yes");
     fs::write(nodes.path(id, format!("only-n{id}")), "kept").unwrap();
     said
@@ -219,19 +209,13 @@ fn lose_server_and_partner(messaging: &[Messaging], commands: [&str; 2]) {
     };
     set_up(&nodes, 1, 3, "");
     await_votes(&nodes, &[1, 2], 3);
-    nodes
-        .host(2)
-        .sh_ok("systemctl stop corosync-qdevice")
-        .unwrap();
+    nodes.host(2).run("systemctl stop corosync-qdevice");
     let status = await_problem(&nodes, 1, ["qdevice", "n2 does not have"], true);
     assert!(
         status["words"].to_string().contains("no vote to spare"),
         "{status}"
     );
-    nodes
-        .host(2)
-        .sh_ok("systemctl start corosync-qdevice")
-        .unwrap();
+    nodes.host(2).run("systemctl start corosync-qdevice");
     await_problem(&nodes, 1, ["qdevice", "does not have"], false);
     let server = |nodes: &PveLab, verb| {
         nodes
@@ -305,15 +289,9 @@ fn lose_all(messaging: &[Messaging]) {
         await_votes(&nodes, &all, server);
     });
     step("server lost", || {
-        nodes
-            .host(server)
-            .sh_ok("systemctl stop corosync-qnetd")
-            .unwrap();
+        nodes.host(server).run("systemctl stop corosync-qnetd");
         await_votes(&nodes, &all, all.len());
-        nodes
-            .host(server)
-            .sh_ok("systemctl start corosync-qnetd")
-            .unwrap();
+        nodes.host(server).run("systemctl start corosync-qnetd");
         await_votes(&nodes, &all, server);
     });
     nodes.pvecm(1, "qdevice remove");
@@ -352,7 +330,7 @@ fn forced_qdevice_keeps_last_node_quorate() {
     };
     let at = trust(&nodes, 1, 4);
     let said = fails(&nodes, 1, &format!("qdevice setup {at}"), 2);
-    assert!(said.contains("none while the server is down"), "{said}");
+    assert_contains(&said, "none while the server is down");
     set_up(&nodes, 1, 4, "--force");
     await_votes(&nodes, &[1, 2, 3], 5);
     for id in [1, 2] {
@@ -379,7 +357,7 @@ fn qdevice_vote_follows_joins_and_leaves() {
         link_args(&nodes, 3, 1)
     );
     let shown = step("joined", || nodes.pvecm(3, &join));
-    assert!(shown.contains("start corosync-qdevice"), "{shown}");
+    assert_contains(&shown, "start corosync-qdevice");
     await_votes(&nodes, &[1, 2, 3], 4);
     let state = status(&nodes, 3);
     assert_eq!(state["votes"], true, "{state} {shown}");
@@ -419,10 +397,7 @@ fn qdevice_server_distinguishes_clusters_by_name() {
         }
         let at = trust(&nodes, 3, 5);
         let said = fails(&nodes, 3, &format!("qdevice setup {at}"), 2);
-        assert!(
-            said.contains("another cluster with the name 'lab'"),
-            "{said}"
-        );
+        assert_contains(&said, "another cluster with the name 'lab'");
         for id in [4, 3] {
             nodes.pvecm(id, "leave --yes");
             nodes.await_writable(id, true).unwrap();
@@ -449,7 +424,7 @@ fn killed_qdevice_setup_rolls_back_all_nodes() {
              timeout 60 grep -q -m 1 \"{line}\" <(tail --pid=$setup -n +1 -F /run/setup 2>&1); \
              kill -KILL $setup; wait $setup; code=$?; cat /run/setup; echo $code"
         );
-        let said = host.sh_ok(&killed).unwrap();
+        let said = host.run(&killed);
         assert!(said.ends_with("\n137\n"), "{said}");
         assert_ne!(left(&nodes, 1), "", "{line}");
         nodes.pvecm(1, "undo --yes");
@@ -471,7 +446,7 @@ fn qdevice_remedies_of_doctor_work() {
     let at = trust(&nodes, 2, 3);
     nodes.pvecm(2, &format!("qdevice setup {at}"));
     let follow = |id: usize, fault: &str, on: usize, words: &str| {
-        nodes.host(on).sh_ok(fault).unwrap();
+        nodes.host(on).run(fault);
         let remedy = eventually_ok(NOTICED, words, || {
             let output = nodes.try_pvecm(id, "doctor --output-format json")?;
             let report: Value = serde_json::from_str(&output.stdout)?;
@@ -483,7 +458,7 @@ fn qdevice_remedies_of_doctor_work() {
             remedy.with_context(|| format!("{report:#}"))
         });
         for command in remedy.unwrap().split('\'').skip(1).step_by(2) {
-            nodes.host(on).sh_ok(command).unwrap();
+            nodes.host(on).run(command);
         }
         await_votes(&nodes, &[1, 2], 3);
     };
@@ -497,9 +472,9 @@ fn qdevice_remedies_of_doctor_work() {
     // The advice for an expired certificate.
     let renew = "mv /etc/corosync/qnetd/nssdb /etc/corosync/qnetd/nssdb.old && \
                  dpkg-reconfigure corosync-qnetd && systemctl restart corosync-qnetd";
-    nodes.host(3).sh_ok(renew).unwrap();
+    nodes.host(3).run(renew);
     nodes.pvecm(2, &format!("qdevice setup {at} --force"));
     await_votes(&nodes, &[1, 2], 3);
-    let old = nodes.host(1).sh_ok("ls /etc/corosync/qdevice").unwrap();
+    let old = nodes.host(1).run("ls /etc/corosync/qdevice");
     assert_eq!(old, "net\n");
 }

@@ -4,12 +4,12 @@
 
 use std::fs;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use serde_json::Value;
+use tests::expect::{assert_contains, await_ok, await_true};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
-use tests::wait::{eventually, eventually_ok};
 
 use crate::support::{cluster, step};
 
@@ -89,17 +89,11 @@ pub(crate) fn findings(nodes: &PveLab, id: usize) -> anyhow::Result<Vec<(String,
 
 /// Waits for a finding and returns its remedy.
 pub(crate) fn remedy(nodes: &PveLab, id: usize, words: &str) -> String {
-    let mut found = None;
-    let what = format!("n{id}: {words}");
-    eventually_ok(SYNC_DEADLINE, &what, || {
+    await_ok(SYNC_DEADLINE, &format!("n{id}: {words}"), || {
         let bad = findings(nodes, id)?;
         let fits = bad.iter().find(|(shown, _)| shown.contains(words));
-        found = fits.map(|(_, remedy)| remedy.clone());
-        ensure!(found.is_some(), "{bad:#?}");
-        Ok(())
+        Ok(fits.with_context(|| format!("{bad:#?}"))?.1.clone())
     })
-    .unwrap();
-    found.unwrap()
 }
 
 /// Runs the commands of a remedy in order.
@@ -114,7 +108,7 @@ pub(crate) fn follow(nodes: &PveLab, id: usize, remedy: &str) {
         let command = command
             .replace("pvecm leave", "pvecm leave --yes")
             .replace("--force-local", "--force-local --yes");
-        nodes.host(id).sh_ok(&command).unwrap();
+        nodes.host(id).run(&command);
     }
 }
 
@@ -124,13 +118,12 @@ pub(crate) fn await_well(nodes: &PveLab, id: usize) {
 
 /// Waits until no finding contains these words.
 fn await_gone(nodes: &PveLab, id: usize, words: &str) {
-    eventually_ok(SYNC_DEADLINE, &format!("n{id} without '{words}'"), || {
+    await_ok(SYNC_DEADLINE, &format!("n{id} without '{words}'"), || {
         let mut bad = findings(nodes, id)?;
         bad.retain(|(shown, _)| shown.contains(words));
         ensure!(bad.is_empty(), "{bad:#?}");
         Ok(())
-    })
-    .unwrap();
+    });
 }
 
 /// Writes the cluster's configuration again with another version.
@@ -139,13 +132,13 @@ fn set_version(nodes: &PveLab, version: u32) {
         "cd /etc/pve && sed 's/config_version: .*/config_version: {version}/' corosync.conf > new && \
          mv new corosync.conf"
     );
-    nodes.host(1).sh_ok(&script).unwrap();
+    nodes.host(1).run(&script);
 }
 
 /// Someone edits the file of one host instead of that of the cluster.
 fn host_configuration_is_edited(nodes: &PveLab) {
     let note = "echo '# mine' >> /etc/corosync/corosync.conf";
-    nodes.host(1).sh_ok(note).unwrap();
+    nodes.host(1).run(note);
     let advice = remedy(nodes, 1, "its text is not that of");
     assert!(advice.starts_with("raise config_version"), "{advice}");
     set_version(nodes, 49);
@@ -153,7 +146,7 @@ fn host_configuration_is_edited(nodes: &PveLab) {
 
     let edit = "systemctl stop pve-cluster; \
                 sed -i 's/config_version: .*/config_version: 50/' /etc/corosync/corosync.conf";
-    nodes.host(1).sh_ok(edit).unwrap();
+    nodes.host(1).run(edit);
     for words in [
         "version 50 is on disk, corosync runs",
         "mount /etc/pve: the cluster file system is not mounted",
@@ -161,10 +154,7 @@ fn host_configuration_is_edited(nodes: &PveLab) {
         follow(nodes, 1, &remedy(nodes, 1, words));
     }
     let remedy = remedy(nodes, 1, "version 50 is newer than the cluster's");
-    assert!(
-        remedy.contains("raise its config_version above 50"),
-        "{remedy}"
-    );
+    assert_contains(&remedy, "raise its config_version above 50");
     set_version(nodes, 51);
     await_well(nodes, 1);
 }
@@ -184,12 +174,11 @@ fn key_is_lost(nodes: &PveLab) {
 /// A node that has another address on its only link is isolated.
 fn address_is_lost(nodes: &PveLab) {
     let host = nodes.host(3);
-    host.sh_ok(
+    host.run(
         "echo 1 > /proc/sys/net/ipv4/conf/eth0/promote_secondaries && \
          ip address add 10.77.0.33/24 dev eth0 && ip address del 10.77.0.3/24 dev eth0 && \
          sed -i 's/^10.77.0.3 /10.77.0.33 /' /etc/hosts",
-    )
-    .unwrap();
+    );
     nodes.await_online(&[1, 2]).unwrap();
     let advice = remedy(nodes, 3, "this node's address 10.77.0.3 on link 0");
     let (on_member, here) = advice.split_once("if this node is isolated").unwrap();
@@ -219,27 +208,26 @@ fn link_is_alone(nodes: &PveLab) {
 /// No other node has the files of a standalone node.
 fn standalone_node_loses_its_disk(nodes: &PveLab) {
     let host = nodes.host(3);
-    host.sh_ok(
+    host.run(
         "systemctl stop pve-cluster && sed -i '/^www-data:/d' /etc/group && mkdir /run/disk && \
          mount -t tmpfs -o size=140m disk /run/disk && cp -a /var/lib/pve-cluster/. /run/disk && \
          mount --bind /run/disk /var/lib/pve-cluster && fallocate -l 16m /run/disk/filler",
-    )
-    .unwrap();
+    );
     let start = || host.sh_ok("systemctl start pve-cluster");
     let failure = format!("{:#}", start().unwrap_err());
     let group = "groupadd --system www-data";
-    assert!(failure.contains(&format!("'{group}'")), "{failure}");
-    host.sh_ok(group).unwrap();
+    assert_contains(&failure, &format!("'{group}'"));
+    host.run(group);
     start().unwrap();
     let advice = remedy(nodes, 3, "disk /var/lib/pve-cluster: ");
     assert!(advice.starts_with("make room"), "{advice}");
-    host.sh_ok("rm /run/disk/filler").unwrap();
+    host.run("rm /run/disk/filler");
     await_well(nodes, 3);
 
     fs::write(nodes.path(3, "kept"), "1").unwrap();
-    host.sh_ok("rm /var/lib/pve-cluster/config.db").unwrap();
+    host.run("rm /var/lib/pve-cluster/config.db");
     follow(nodes, 3, &remedy(nodes, 3, "config.db: not found"));
-    host.sh_ok("cp /root/etc-pve/kept /etc/pve/kept").unwrap();
+    host.run("cp /root/etc-pve/kept /etc/pve/kept");
     await_well(nodes, 3);
 }
 
@@ -249,11 +237,11 @@ fn firewall_is_closed(nodes: &PveLab) {
     let closed = "nft 'add table inet closed' && \
                   nft 'add chain inet closed in { type filter hook input priority 0; }' && \
                   nft 'add rule inet closed in udp dport 5405-5412 drop'";
-    host.sh_ok(closed).unwrap();
+    host.run(closed);
     // Until the node is lost, only its link is reported.
     let advice = remedy(nodes, 1, "is not in the ring, and no link to it works");
-    assert!(advice.contains("UDP ports 5405 to 5412"), "{advice}");
-    host.sh_ok("nft flush ruleset").unwrap();
+    assert_contains(&advice, "UDP ports 5405 to 5412");
+    host.run("nft flush ruleset");
     nodes.await_online(&[1, 2, 3]).unwrap();
     await_well(nodes, 1);
 }
@@ -261,10 +249,10 @@ fn firewall_is_closed(nodes: &PveLab) {
 /// An interface sends packets that the rest of the network does not carry.
 fn packets_are_too_large(nodes: &PveLab) {
     let host = nodes.host(1);
-    host.sh_ok("ip link set eth0 mtu 9000").unwrap();
+    host.run("ip link set eth0 mtu 9000");
     let advice = remedy(nodes, 1, "packets of 9000 bytes are lost");
     assert!(advice.ends_with("the same MTU"), "{advice}");
-    host.sh_ok("ip link set eth0 mtu 1500").unwrap();
+    host.run("ip link set eth0 mtu 1500");
     await_gone(nodes, 1, " mtu ");
 }
 
@@ -272,14 +260,12 @@ fn packets_are_too_large(nodes: &PveLab) {
 fn votes_are_not_counted(nodes: &PveLab) {
     let host = nodes.host(1);
     let conf = "/etc/corosync/corosync.conf";
-    host.sh_ok(&format!(
+    host.run(&format!(
         "sed -i /provider:/d {conf} && systemctl restart corosync"
-    ))
-    .unwrap();
+    ));
     let advice = remedy(nodes, 1, "no votes are counted");
     let setting = advice.split('\'').nth(1).unwrap();
-    host.sh_ok(&format!("sed -i 's/^quorum {{/&\\n  {setting}/' {conf}"))
-        .unwrap();
+    host.run(&format!("sed -i 's/^quorum {{/&\\n  {setting}/' {conf}"));
     follow(nodes, 1, &advice);
     nodes.await_online(&[1, 2, 3]).unwrap();
     await_well(nodes, 1);
@@ -293,7 +279,7 @@ fn remedies_of_doctor_work() {
     await_well(&nodes, 1);
     for (fault, words) in FAULTS {
         step(words, || {
-            nodes.host(1).sh_ok(fault).unwrap();
+            nodes.host(1).run(fault);
             let remedy = remedy(&nodes, 1, words);
             // The rest is for a node that has missed a change.
             follow(
@@ -306,7 +292,7 @@ fn remedies_of_doctor_work() {
         });
     }
     step("a configuration that is gone", || {
-        nodes.host(1).sh_ok("rm /etc/pve/corosync.conf").unwrap();
+        nodes.host(1).run("rm /etc/pve/corosync.conf");
         let remedy = remedy(&nodes, 1, "/etc/pve/corosync.conf: not found");
         let (_, remedy) = remedy.split_once("if not: ").unwrap();
         follow(&nodes, 1, remedy);
@@ -323,10 +309,7 @@ fn remedies_of_doctor_work() {
     step("another name", || {
         fs::write(nodes.path(1, "nodes/n1/qemu-server/100.conf"), "name: a\n").unwrap();
         let host = nodes.host(1);
-        host.sh_ok(
-            "hostname m1; sed -i 's/\\bn1\\b/m1/g' /etc/hosts; systemctl restart pve-cluster",
-        )
-        .unwrap();
+        host.run("hostname m1; sed -i 's/\\bn1\\b/m1/g' /etc/hosts; systemctl restart pve-cluster");
         follow(&nodes, 1, &remedy(&nodes, 1, "there is no node 'm1' in it"));
         await_well(&nodes, 1);
         assert!(nodes.path(1, "nodes/m1/qemu-server/100.conf").exists());
@@ -343,14 +326,13 @@ fn remedies_of_doctor_work() {
         nodes.power_off(2);
         let remedy = remedy(&nodes, 1, "quorum m1: 1 of 2 votes present");
         follow(&nodes, 1, &remedy);
-        eventually(SYNC_DEADLINE, "quorum", || {
+        await_true(SYNC_DEADLINE, "quorum", || {
             let bad = findings(&nodes, 1).unwrap_or_default();
             !bad.is_empty()
                 && !bad
                     .iter()
                     .any(|(shown, _)| shown.starts_with("fail quorum"))
-        })
-        .unwrap();
+        });
         fs::write(nodes.path(1, "alone"), "1").unwrap();
     });
 }

@@ -14,7 +14,7 @@ fn backup_restores_lost_cluster() {
             return;
         };
         fs::write(nodes.path(2, "storage.cfg"), "dir: shared\n").unwrap();
-        nodes.host(2).sh_ok("pmxcfs backup /root/pve.db").unwrap();
+        nodes.host(2).run("pmxcfs backup /root/pve.db");
         fs::read(nodes.host(2).path("/root/pve.db")).unwrap()
     };
     let mut nodes = fresh(&[Lite, Lite]).unwrap();
@@ -22,7 +22,7 @@ fn backup_restores_lost_cluster() {
     fs::write(nodes.host(1).path("/root/pve.db"), backup).unwrap();
     let restore = "systemctl stop pve-cluster && pmxcfs restore /root/pve.db && \
                    pvecm keygen /etc/corosync/authkey && systemctl start pve-cluster corosync";
-    nodes.host(1).sh_ok(restore).unwrap();
+    nodes.host(1).run(restore);
     nodes.pvecm(1, "quorum --force-local --yes");
     nodes.await_online(&[1]).unwrap();
     serve(&nodes, 1);

@@ -3,11 +3,12 @@
 use std::fs;
 use std::time::Duration;
 
+use tests::expect::await_ok;
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging;
 use tests::lab::services::PveLab;
 use tests::lab::{available, needs};
-use tests::wait::{eventually_ok, now};
+use tests::wait::now;
 use tests::writers::Writers;
 
 /// Files that a node copies from a member when it is joined manually.
@@ -31,7 +32,7 @@ fn make_keys(nodes: &PveLab, id: usize) {
     let make = "mkdir -p -m 700 /root/.ssh && \
                 ssh-keygen -q -t rsa -b 2048 -N '' -f /root/.ssh/id_rsa && \
                 mkdir -p /etc/pve/priv && openssl genrsa -out /etc/pve/priv/pve-root-ca.key 2048";
-    nodes.host(id).sh_ok(make).unwrap();
+    nodes.host(id).run(make);
 }
 
 /// Creates a cluster of these nodes, starting with the first.
@@ -52,14 +53,13 @@ pub(crate) fn cluster(messaging: &[Messaging], links: usize) -> Option<PveLab> {
 /// quorum without it. The command that gives it one is over too: if its node were powered off, its lock
 /// would stay for two minutes.
 pub(crate) fn all_vote(nodes: &PveLab, id: usize) {
-    eventually_ok(SYNC_DEADLINE, "votes of all nodes", || {
+    await_ok(SYNC_DEADLINE, "votes of all nodes", || {
         let conf = fs::read_to_string(nodes.path(id, "corosync.conf"))?;
         anyhow::ensure!(!conf.contains("quorum_votes: 0"), "{conf}");
         let lock = nodes.path(id, "priv/lock/file-corosync_conf");
         anyhow::ensure!(!lock.exists(), "the configuration is locked");
         Ok(())
-    })
-    .unwrap();
+    });
 }
 
 /// Returns the arguments `--link0 ADDRESS` and so on for a node.
@@ -82,25 +82,24 @@ pub(crate) fn join(nodes: &PveLab, member: usize, new: usize, links: usize) {
     let args = link_args(nodes, new, links);
     nodes.pvecm(member, &format!("addnode n{new} {args} --apiversion 1"));
     let host = nodes.host(new);
-    host.sh_ok("systemctl stop corosync pve-cluster").unwrap();
-    host.sh_ok("rm -f /var/lib/pve-cluster/config.db*").unwrap();
+    host.run("systemctl stop corosync pve-cluster");
+    host.run("rm -f /var/lib/pve-cluster/config.db*");
     for (from, to) in COPIED {
         let content = fs::read(nodes.host(member).path(from)).unwrap();
         fs::write(host.path(to), content).unwrap();
     }
-    host.sh_ok("systemctl start corosync pve-cluster").unwrap();
+    host.run("systemctl start corosync pve-cluster");
 }
 
 /// Waits until a file contains a text on each of these nodes.
 pub(crate) fn await_text(nodes: &PveLab, ids: &[usize], path: &str, text: &str) {
     for id in ids {
         let what = format!("'{text}' in {path} of n{id}");
-        eventually_ok(SYNC_DEADLINE, &what, || {
+        await_ok(SYNC_DEADLINE, &what, || {
             let found = fs::read_to_string(nodes.host(*id).path(path))?;
             anyhow::ensure!(found.contains(text), "{found}");
             Ok(())
-        })
-        .unwrap();
+        });
     }
 }
 

@@ -3,10 +3,10 @@
 use std::fs;
 
 use anyhow::ensure;
+use tests::expect::await_ok;
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::Lite;
 use tests::lab::services::{LOGS, PveLab};
-use tests::wait::eventually_ok;
 
 use crate::support::{await_text, cluster};
 
@@ -33,12 +33,11 @@ fn publish(nodes: &PveLab, id: usize, text: &str) {
 
 fn await_served(nodes: &PveLab, ids: &[usize], text: &str) {
     for id in ids {
-        eventually_ok(SYNC_DEADLINE, &format!("'{text}' from n{id}"), || {
+        await_ok(SYNC_DEADLINE, &format!("'{text}' from n{id}"), || {
             let served = nodes.host(*id).sh_ok("curl -s http://127.0.0.1:8080/")?;
             ensure!(served == text, "{served}\n{}", nodes.logs(*id));
             Ok(())
-        })
-        .unwrap();
+        });
     }
 }
 
@@ -47,7 +46,7 @@ fn watchers_see_what_they_may(nodes: &PveLab) {
     let group = "setpriv --reuid www-data --regid www-data --clear-groups";
     // Only root can enter the directory with the programs.
     let copy = "cp -L /usr/bin/pmxcfs /run/pmxcfs && chmod 755 /run/pmxcfs";
-    nodes.host(2).sh_ok(copy).unwrap();
+    nodes.host(2).run(copy);
     for (name, command) in [
         (
             "user",
@@ -61,7 +60,7 @@ fn watchers_see_what_they_may(nodes: &PveLab) {
         let unit = format!("[Service]\nExecStart={command}\n");
         nodes.install_unit(2, name, &unit).unwrap();
     }
-    nodes.host(2).sh_ok("systemctl start user names").unwrap();
+    nodes.host(2).run("systemctl start user names");
     let [user, names] = ["user", "names"].map(|name| format!("{LOGS}/{name}.log"));
     for log in [&user, &names] {
         await_text(nodes, &[2], log, "/etc/pve/nginx/site.conf");
@@ -92,7 +91,7 @@ fn nginx_follows_changes_from_all_nodes() {
         nodes.install_unit(id, "pmxcfs-watch@nginx", &unit).unwrap();
         let own = "mount -t tmpfs nginx /var/log/nginx && mount -t tmpfs nginx /var/lib/nginx";
         let start = format!("{own} && systemctl start nginx && {}", recipe());
-        nodes.host(id).sh_ok(&start).unwrap();
+        nodes.host(id).run(&start);
     }
     for (id, text) in [(1, "one"), (2, "two")] {
         publish(&nodes, id, text);
@@ -100,9 +99,9 @@ fn nginx_follows_changes_from_all_nodes() {
     }
     watchers_see_what_they_may(&nodes);
 
-    nodes.host(2).sh_ok("systemctl stop pve-cluster").unwrap();
+    nodes.host(2).run("systemctl stop pve-cluster");
     publish(&nodes, 1, "stopped");
-    nodes.host(2).sh_ok("systemctl start pve-cluster").unwrap();
+    nodes.host(2).run("systemctl start pve-cluster");
     await_served(&nodes, &[1, 2, 3], "stopped");
 
     nodes.await_online(&[1, 2, 3]).unwrap();

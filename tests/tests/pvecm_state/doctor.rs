@@ -6,11 +6,11 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
+use tests::expect::{assert_contains, await_ok};
 use tests::lab::cluster::Cluster;
 use tests::lab::corosync::Settings;
 use tests::lab::quorum::QuorumView;
 use tests::lab::{Host, Lab};
-use tests::wait::eventually_ok;
 
 use crate::support::{DEADLINE, KINDS, can_run, can_run_clusters, document, pvecm, settings};
 
@@ -98,13 +98,12 @@ fn has(report: &Value, level: &str, words: &[&str]) {
 
 /// Waits for a report with all these findings.
 fn await_report(host: &Host, findings: &[(&str, &[&str])]) -> Value {
-    eventually_ok(DEADLINE, "a report with all findings", || {
+    await_ok(DEADLINE, "a report with all findings", || {
         let report = document(host, "doctor");
         let mut findings = findings.iter();
         findings.try_for_each(|(level, words)| check(&report, level, words))?;
         Ok(report)
     })
-    .unwrap()
 }
 
 fn make_certificate(host: &Host, name: &str, days: u32) {
@@ -112,7 +111,7 @@ fn make_certificate(host: &Host, name: &str, days: u32) {
         "openssl req -x509 -newkey rsa:2048 -nodes -keyout /root/{name}.key -out /root/{name}.pem \
          -days {days} -subj /CN=n2 2>&1"
     );
-    host.sh_ok(&script).unwrap();
+    host.run(&script);
 }
 
 #[test]
@@ -147,9 +146,9 @@ fn doctor_finds_cluster_faults() {
         assert_eq!(report["healthy"], false);
         let (text, _, code) = pvecm(host, "doctor");
         assert_eq!(code, 1, "{text}");
-        assert!(
-            text.contains("-> 'chown root:root /etc/corosync/authkey; chmod 0400"),
-            "{text}"
+        assert_contains(
+            &text,
+            "-> 'chown root:root /etc/corosync/authkey; chmod 0400",
         );
         without_its_parts(cluster);
     }
@@ -165,8 +164,7 @@ fn plant(cluster: &Cluster) -> tests::lab::Program {
     let text = fs::read_to_string(&conf).unwrap();
     let text = text.replace("config_version: 1", "config_version: 9");
     fs::write(conf, text).unwrap();
-    host.sh_ok("mkdir -p /etc/pve/nodes/ghost/qemu-server")
-        .unwrap();
+    host.run("mkdir -p /etc/pve/nodes/ghost/qemu-server");
     fs::write(cluster.path(1, "nodes/ghost/qemu-server/777.conf"), "x").unwrap();
     make_certificate(host, "n2", 5);
     make_certificate(host, "ca", 500);
@@ -174,10 +172,10 @@ fn plant(cluster: &Cluster) -> tests::lab::Program {
                 cp /root/ca.pem /etc/pve/pve-root-ca.pem; \
                 cp /root/ca.pem /etc/pve/nodes/n3/pve-ssl.pem; \
                 cp /root/n2.pem /etc/pve/nodes/n2/pve-ssl.pem";
-    host.sh_ok(copy).unwrap();
+    host.run(copy);
     let names = "sed 's/^10.77.0.1 .*/10.9.9.9 n1/; s/^10.78.0.1 .*//' /etc/hosts > /root/hosts \
                  && cp /root/hosts /etc/hosts";
-    host.sh_ok(names).unwrap();
+    host.run(names);
     let journal = host.disk("var/lib/pve-cluster").join("pvecm-undo");
     fs::create_dir(&journal).unwrap();
     fs::write(
@@ -204,7 +202,7 @@ fn without_its_parts(mut cluster: Cluster) {
         "fail",
         &["mount /etc/pve: the mount is stale"],
     );
-    host.sh_ok("umount -l /etc/pve").unwrap();
+    host.run("umount -l /etc/pve");
     has(
         &document(host, "doctor"),
         "fail",
@@ -243,11 +241,8 @@ fn doctor_checks_standalone_node() {
         text.starts_with("Node n1, not in a cluster\n"),
         "{text}{errors}"
     );
-    assert!(
-        text.contains("the cluster file system is not mounted"),
-        "{text}"
-    );
-    assert!(text.contains("-> 'systemctl start pve-cluster'"), "{text}");
+    assert_contains(&text, "the cluster file system is not mounted");
+    assert_contains(&text, "-> 'systemctl start pve-cluster'");
     assert_eq!(code, 1, "{text}");
     // Only a configuration file exists.
     Settings::new(1).install(host).unwrap();

@@ -2,8 +2,8 @@
 
 use std::fs;
 
+use tests::expect::{assert_contains, await_key, await_true};
 use tests::lab::cluster::Cluster;
-use tests::wait::eventually;
 
 use crate::support::{DEADLINE, KINDS, can_run_clusters, document, pvecm, settings};
 
@@ -17,12 +17,12 @@ fn expected_restores_quorum_and_write_access() {
         // All nodes are online: lower values are rejected, and nothing changes.
         let (text, errors, code) = pvecm(cluster.lab.host(1), "expected 1");
         assert_eq!(code, 2, "{text}{errors}");
-        assert!(errors.contains("CS_ERR_INVALID_PARAM"), "{errors}");
-        assert!(errors.contains("3 is the minimum"), "{errors}");
+        assert_contains(&errors, "CS_ERR_INVALID_PARAM");
+        assert_contains(&errors, "3 is the minimum");
         assert_eq!(pvecm(cluster.lab.host(1), "expected 0").2, 64);
         let (_, errors, code) = pvecm(cluster.lab.host(1), "quorum --force-local --yes");
         assert_eq!(code, 2, "{errors}");
-        assert!(errors.contains("there is nothing to force"), "{errors}");
+        assert_contains(&errors, "there is nothing to force");
 
         for id in [2, 3] {
             cluster.lab.power_off(id);
@@ -31,20 +31,17 @@ fn expected_restores_quorum_and_write_access() {
         let host = cluster.lab.host(1);
         let (text, errors, code) = pvecm(host, "expected 1 --dry-run");
         assert_eq!((errors.as_str(), code), ("", 0));
-        assert!(text.contains("expected votes: 3 now, 1 then"), "{text}");
-        assert!(
-            text.contains("RISK: make sure that n2 (node 2), n3 (node 3)"),
-            "{text}"
-        );
+        assert_contains(&text, "expected votes: 3 now, 1 then");
+        assert_contains(&text, "RISK: make sure that n2 (node 2), n3 (node 3)");
         assert_eq!(document(host, "status")["votes"]["expected"], 3);
 
         // The links go down slightly later than the ring changes.
         let silent = || pvecm(host, "quorum --force-local --dry-run").2 == 0;
-        eventually(DEADLINE, "links that are down", silent).unwrap();
+        await_true(DEADLINE, "links that are down", silent);
         let (text, errors, code) = pvecm(host, "quorum --force-local");
         assert_eq!(code, 2, "{errors}");
-        assert!(text.contains("missing: n2 (node 2), n3 (node 3)"), "{text}");
-        assert!(errors.contains("--yes"), "{errors}");
+        assert_contains(&text, "missing: n2 (node 2), n3 (node 3)");
+        assert_contains(&errors, "--yes");
         assert_eq!(document(host, "status")["votes"]["expected"], 3);
 
         let give = match kind {
@@ -72,21 +69,14 @@ fn lasts_through_reloads(cluster: &Cluster) {
         let conf = fs::read_to_string(cluster.path(1, "corosync.conf")).unwrap();
         let version = conf.split("config_version: ").nth(1).unwrap();
         let version = version.split_whitespace().next().unwrap();
-        let is_active = || {
-            let active = host
-                .sh("corosync-cmapctl -g totem.config_version")
-                .unwrap()
-                .stdout;
-            active.trim().ends_with(&format!("= {version}"))
-        };
-        eventually(DEADLINE, &format!("reload after {args}"), is_active).unwrap();
+        await_key(DEADLINE, host, "totem.config_version", version);
         // Reload once more, manually.
-        host.sh_ok("corosync-cfgtool -R").unwrap();
+        host.run("corosync-cfgtool -R");
         let is_kept = || {
             let status = document(host, "status");
             status["votes"]["expected"] == 1 && status["quorum"]["quorate"] == true
         };
-        eventually(DEADLINE, &format!("quorum after {args}"), is_kept).unwrap();
+        await_true(DEADLINE, &format!("quorum after {args}"), is_kept);
     }
     let log = cluster.pmxcfs(1).unwrap().log();
     assert_eq!(log.matches("node lost quorum").count(), 1, "{log}");

@@ -2,10 +2,9 @@
 
 use std::fs;
 
+use tests::expect::{assert_contains, await_log, await_view};
 use tests::lab::corosync::{Corosync, FORM_DEADLINE, Settings, await_quorate};
-use tests::lab::quorum::QuorumView;
 use tests::lab::{Host, Lab, Program};
-use tests::wait::eventually;
 
 use crate::support::{KINDS, can_run, document, pretend_mount, pvecm, said, settings};
 
@@ -34,11 +33,9 @@ fn compare(host: &Host) {
 }
 
 fn await_members(host: &Host, quorate: bool, votes: usize) {
-    let what = format!("{votes} votes on {}, with quorum: {quorate}", host.name());
-    eventually(FORM_DEADLINE, &what, || {
-        QuorumView::of(host).is_ok_and(|it| (it.quorate, it.total) == (quorate, votes))
-    })
-    .unwrap();
+    await_view(FORM_DEADLINE, host, |it| {
+        (it.quorate, it.total) == (quorate, votes)
+    });
 }
 
 /// Installs a configuration without node names and with host names instead of addresses.
@@ -113,7 +110,7 @@ impl Watch {
     }
 
     fn shows(&self, text: &str) {
-        eventually(FORM_DEADLINE, text, || self.0.log().contains(text)).unwrap();
+        await_log(FORM_DEADLINE, &self.0, text);
     }
 
     /// Checks that a state is printed only if it differs from the previous one, ignoring the time.
@@ -169,10 +166,7 @@ fn status_matches_quorumtool_for_two_nodes() {
         await_members(lab.host(1), false, 1);
         compare(lab.host(1));
         let (text, ..) = pvecm(lab.host(1), "status");
-        assert!(
-            text.contains("\nFlags:            2Node WaitForAll \n"),
-            "{text}"
-        );
+        assert_contains(&text, "\nFlags:            2Node WaitForAll \n");
         let all = document(lab.host(1), "status");
         let words = all["words"]["quorum"].as_str().unwrap();
         assert!(words.contains("wait_for_all is set"), "{all}");
@@ -183,7 +177,7 @@ fn status_matches_quorumtool_for_two_nodes() {
             compare(host);
         }
         let (text, ..) = pvecm(lab.host(2), "nodes");
-        assert!(text.contains("         1          1 n1"), "{text}");
+        assert_contains(&text, "         1          1 n1");
         second.stop().unwrap();
         await_members(lab.host(1), true, 1);
         compare(lab.host(1));
@@ -199,16 +193,10 @@ fn status_reports_missing_services() {
     let host = lab.host(1);
     let (text, errors, code) = pvecm(host, "status");
     assert_eq!((text.as_str(), code), ("", 2), "{errors}");
-    assert!(
-        errors.contains("(pmxcfs) not mounted on '/etc/pve"),
-        "{errors}"
-    );
-    assert!(
-        errors.contains("is this node part of a cluster?"),
-        "{errors}"
-    );
+    assert_contains(&errors, "(pmxcfs) not mounted on '/etc/pve");
+    assert_contains(&errors, "is this node part of a cluster?");
 
-    host.sh_ok("ln -sfn nodes/n1 /etc/pve/local").unwrap();
+    host.run("ln -sfn nodes/n1 /etc/pve/local");
     let (_, errors, code) = pvecm(host, "status");
     let expected = "Error: Corosync config '/etc/pve/corosync.conf' does not exist - is this node \
                     part of a cluster?\n";
@@ -227,16 +215,16 @@ fn status_reports_missing_services() {
         errors.starts_with("Cannot initialize CMAP service"),
         "{errors}"
     );
-    assert!(errors.contains("systemctl start corosync"), "{errors}");
+    assert_contains(&errors, "systemctl start corosync");
     assert_eq!(code, 1);
     assert!(document(host, "status")["error"].is_string());
     assert_eq!(pvecm(host, "nodes").2, 1);
 
     let _daemon = Corosync::start(host, &settings).unwrap();
     await_quorate(host, true).unwrap();
-    host.sh_ok("rm /etc/pve/local").unwrap();
+    host.run("rm /etc/pve/local");
     let (text, errors, code) = pvecm(host, "status");
-    assert!(text.contains("\nQuorate:          Yes\n"), "{text}");
-    assert!(errors.contains("not mounted"), "{errors}");
+    assert_contains(&text, "\nQuorate:          Yes\n");
+    assert_contains(&errors, "not mounted");
     assert_eq!(code, 1);
 }

@@ -50,5 +50,5 @@ pub(crate) fn document(host: &Host, args: &str) -> Value {
 pub(crate) fn pretend_mount(host: &Host) {
     let script = "ln -sfn nodes/$(hostname) /etc/pve/local && \
                   cp /etc/corosync/corosync.conf /etc/pve/corosync.conf";
-    host.sh_ok(script).unwrap();
+    host.run(script);
 }

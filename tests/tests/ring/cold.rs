@@ -1,8 +1,8 @@
 //! Cold starts of rings with `wait_for_all`, and of two-node rings.
 
+use tests::expect::await_true;
 use tests::lab::quorum::QuorumView;
 use tests::ring::Ring;
-use tests::wait::eventually;
 
 use crate::support::{C, DEADLINE, L, can_run, client, encrypted};
 
@@ -25,7 +25,7 @@ fn two_nodes_wait_for_each_other_once() {
         ring.start_daemon(2).unwrap();
         ring.await_ring(&[1, 2]).unwrap();
         for id in [1, 2] {
-            eventually(DEADLINE, "quorum", || is_quorate(&ring, id)).unwrap();
+            await_true(DEADLINE, "quorum", || is_quorate(&ring, id));
             let flags = QuorumView::of(ring.host(id)).unwrap().flags;
             assert_eq!(flags, "2Node Quorate WaitForAll", "n{id}");
         }
@@ -57,7 +57,7 @@ fn three_nodes_wait_for_all() {
     ring.start_daemon(3).unwrap();
     ring.await_ring(&[1, 2, 3]).unwrap();
     for id in [1, 2, 3] {
-        eventually(DEADLINE, "quorum", || is_quorate(&ring, id)).unwrap();
+        await_true(DEADLINE, "quorum", || is_quorate(&ring, id));
     }
     ring.kill_daemon(2);
     ring.await_ring(&[1, 3]).unwrap();

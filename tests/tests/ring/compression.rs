@@ -17,7 +17,7 @@ fn compression_can_be_configured_and_removed() {
     let (all, before) = (ring.nodes(), ring_id(&ring, 1));
     ring.exchange(&all, &SIZES).unwrap();
     let key = "corosync-cmapctl -m stats -g stats.knet.handle.tx_compressed_packets";
-    let compressed = ring.host(2).sh_ok(key).unwrap();
+    let compressed = ring.host(2).run(key);
     assert!(!compressed.ends_with("= 0\n"), "{compressed}");
     // Corosync goes on compressing.
     ring.settings.totem.remove(0);

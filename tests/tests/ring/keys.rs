@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use tests::expect::await_true;
 use tests::lab::corosync::Messaging;
 use tests::ring::Ring;
 use tests::ring::load::{await_messages, begin, end};
-use tests::wait::eventually;
 
 use crate::reload::{reload, ring_id};
 use crate::support::{C, DEADLINE, L, can_run, lasting, start};
@@ -17,10 +17,9 @@ const OVER: &str = "keys: all members send with the new ones";
 /// has to wait.
 fn await_changes(ring: &Ring, count: usize) {
     for id in ring.of_kind(L) {
-        eventually(DEADLINE, &format!("{count} changes on n{id}"), || {
+        await_true(DEADLINE, &format!("{count} changes on n{id}"), || {
             ring.host(id).log("corosync").matches(OVER).count() == count
-        })
-        .unwrap();
+        });
     }
 }
 

@@ -1,8 +1,8 @@
 //! Nodes that are configured by name, and name servers that start after them.
 
+use tests::expect::await_true;
 use tests::lab::corosync::Messaging;
 use tests::ring::Ring;
-use tests::wait::eventually;
 
 use crate::support::{DEADLINE, L, can_run, client, encrypted};
 
@@ -13,7 +13,7 @@ const SHOW: &str = "printf '10.77.0.3 n3\\n10.78.0.3 n3-1\\n' >>/etc/hosts";
 
 fn on_all(ring: &Ring, command: &str) {
     for id in ring.nodes() {
-        ring.host(id).sh_ok(command).unwrap();
+        ring.host(id).run(command);
     }
 }
 
@@ -39,7 +39,7 @@ fn nodes_start_while_name_server_is_down() {
     }
     // An unreachable name server is not a configuration error, but a name that does not exist is.
     let test = format!("{} -t", program.display());
-    ring.host(1).sh_ok(&test).unwrap();
+    ring.host(1).run(&test);
     let no_server = "sed -i 's/^hosts:.*/hosts: files/' /etc/nsswitch.conf; ";
     let output = ring.host(1).sh(&format!("{no_server}{test}")).unwrap();
     assert_eq!(output.status.code(), Some(8), "{output:?}");
@@ -56,10 +56,9 @@ fn nodes_start_while_name_server_is_down() {
     }
     ring.await_ring(&[1, 2, 3]).unwrap();
     let text = || ring.host(1).sh_ok(&status).unwrap_or_default();
-    eventually(DEADLINE, "both links", || {
+    await_true(DEADLINE, "both links", || {
         text().matches(" up ").count() == 4
-    })
-    .unwrap();
+    });
     // Not `finish`, since the daemons are expected to log warnings.
     for id in [1, 2, 3] {
         ring.stop_daemon(id).unwrap();

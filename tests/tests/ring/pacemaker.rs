@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use tests::expect::await_true;
 use tests::lab::tenants::pacemaker;
 use tests::lab::{Program, Requirement, available};
 use tests::ring::Ring;
-use tests::wait::eventually;
 
 use crate::support::{DEADLINE, L, can_run, client, encrypted};
 
@@ -37,13 +37,12 @@ fn await_service(ring: &Ring, ids: &[usize]) -> usize {
     let names: Vec<String> = ids.iter().map(|id| format!("n{id}")).collect();
     let all = names.join(" ");
     let mut place = None;
-    eventually(DEADLINE, &format!("the resource on one of {all}"), || {
+    await_true(DEADLINE, &format!("the resource on one of {all}"), || {
         let views = views(ring, ids);
         place = names.iter().position(|name| *name == views[0][2]);
         let expected = [all.clone(), all.clone(), views[0][2].clone()];
         place.is_some() && views.iter().all(|view| *view == expected)
-    })
-    .unwrap();
+    });
     ids[place.unwrap()]
 }
 
@@ -66,7 +65,7 @@ fn pacemaker_moves_resource_when_node_dies() {
     ring.kill_daemon(lost);
     // As after a power failure: no Pacemaker process and no resource is left on this host.
     let end = "pkill -KILL pacemaker; rm -f /run/Dummy-* /run/resource-agents/Dummy-*";
-    ring.host(lost).sh_ok(end).unwrap();
+    ring.host(lost).run(end);
     managers.remove(&lost);
     let rest: Vec<usize> = [1, 2, 3].into_iter().filter(|id| *id != lost).collect();
     await_service(&ring, &rest);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use tests::expect::{await_key, await_true, await_view};
 use tests::lab::quorum::QuorumView;
 use tests::ring::Ring;
-use tests::wait::eventually;
 
 use crate::support::{C, DEADLINE, L, can_run, lasting, ring, start};
 
@@ -14,19 +14,18 @@ pub fn reload(ring: &mut Ring, from: usize) {
     for host in ring.lab.hosts() {
         ring.settings.install(host).unwrap();
     }
-    ring.host(from).sh_ok("corosync-cfgtool -R").unwrap();
-    let version = format!("= {}\n", ring.settings.config_version);
-    await_map(ring, "totem.config_version", &version);
+    ring.host(from).run("corosync-cfgtool -R");
+    await_map(
+        ring,
+        "totem.config_version",
+        ring.settings.config_version.into(),
+    );
 }
 
 /// Waits until a key has a value on all running nodes.
-fn await_map(ring: &Ring, key: &str, end: &str) {
+fn await_map(ring: &Ring, key: &str, value: u128) {
     for id in ring.running() {
-        eventually(DEADLINE, &format!("{key} {end} on n{id}"), || {
-            let text = ring.host(id).sh_ok(&format!("corosync-cmapctl -g {key}"));
-            text.is_ok_and(|text| text.ends_with(end))
-        })
-        .unwrap();
+        await_key(DEADLINE, ring.host(id), key, value);
     }
 }
 
@@ -38,14 +37,13 @@ pub fn ring_id(ring: &Ring, id: usize) -> String {
 fn await_links(ring: &Ring, links: usize) {
     let wanted = links * (ring.running().len() - 1);
     for id in ring.running() {
-        eventually(DEADLINE, &format!("{wanted} links on n{id}"), || {
+        await_true(DEADLINE, &format!("{wanted} links on n{id}"), || {
             let text = ring
                 .host(id)
                 .sh_ok("corosync-cfgtool -n")
                 .unwrap_or_default();
             text.matches("enabled connected").count() == wanted
-        })
-        .unwrap();
+        });
     }
 }
 
@@ -64,7 +62,7 @@ fn await_trust(ring: &Ring) {
     };
     for id in ring.of_kind(C) {
         let before = answers(id);
-        eventually(DEADLINE, &format!("answers to pings on n{id}"), || {
+        await_true(DEADLINE, &format!("answers to pings on n{id}"), || {
             let now = answers(id);
             // Each node also has counters for itself, which stay 0.
             let enough = before
@@ -73,8 +71,7 @@ fn await_trust(ring: &Ring) {
                 .filter(|(a, b)| **b >= **a + 15)
                 .count();
             enough >= 2 * (ring.running().len() - 1)
-        })
-        .unwrap();
+        });
     }
 }
 
@@ -96,8 +93,8 @@ fn reload_works_from_either_implementation() {
         ring.settings.token += Duration::from_millis(500);
         reload(&mut ring, from);
         assert_eq!(ring_id(&ring, 1), before, "a reload needs no new ring");
-        let token = format!("= {}\n", ring.settings.token.as_millis());
-        await_map(&ring, "runtime.config.totem.token", &token);
+        let token = ring.settings.token.as_millis();
+        await_map(&ring, "runtime.config.totem.token", token);
         ring.start_daemon(new).unwrap();
         let members = ring.settings.nodes.clone();
         ring.await_ring(&members).unwrap();
@@ -112,10 +109,7 @@ fn reload_works_from_either_implementation() {
     ring.settings.nodes.pop();
     reload(&mut ring, 1);
     for id in [1, 2, 3] {
-        eventually(DEADLINE, &format!("3 votes expected on n{id}"), || {
-            QuorumView::of(ring.host(id)).is_ok_and(|view| view.expected == 3)
-        })
-        .unwrap();
+        await_view(DEADLINE, ring.host(id), |view| view.expected == 3);
     }
     ring.finish().unwrap();
 }
@@ -154,11 +148,10 @@ fn ring_survives_loss_of_one_link() {
             ring.lab.lose(other, id, Some(link), 100).unwrap();
         }
         ring.exchange(&[1, 2, 3], &[10, 100_000]).unwrap();
-        eventually(DEADLINE, "a link that is down", || {
-            let text = ring.host(id).sh_ok("corosync-cfgtool -s").unwrap();
+        await_true(DEADLINE, "a link that is down", || {
+            let text = ring.host(id).run("corosync-cfgtool -s");
             text.matches("disconnected").count() == 2
-        })
-        .unwrap();
+        });
         ring.exchange(&[1, 2, 3], &[10, 100_000]).unwrap();
         ring.lab.heal().unwrap();
         await_links(&ring, 2);

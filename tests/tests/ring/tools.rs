@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use tests::expect::{await_true, await_view};
 use tests::lab::corosync::Messaging;
 use tests::lab::quorum::QuorumView;
 use tests::ring::Ring;
-use tests::wait::eventually;
 
 use crate::support::{C, DEADLINE, L, can_run, ring};
 
@@ -13,7 +13,7 @@ use crate::support::{C, DEADLINE, L, can_run, ring};
 fn on_both(ring: &Ring, command: &str) -> [String; 2] {
     [Messaging::Corosync, Messaging::Lite].map(|kind| {
         let id = ring.of_kind(kind)[0];
-        ring.host(id).sh_ok(command).unwrap()
+        ring.host(id).run(command)
     })
 }
 
@@ -85,18 +85,16 @@ pub fn print_the_same_of_links(ring: &Ring) {
             .filter_map(|part| part.lines().next().map(str::to_owned))
             .collect()
     };
-    eventually(DEADLINE, "the same MTU", || {
+    await_true(DEADLINE, "the same MTU", || {
         let [corosync, lite] = on_both(ring, "corosync-cfgtool -n").map(|text| mtus(&text));
         corosync == lite
-    })
-    .unwrap();
+    });
     for command in ["corosync-cfgtool -s", "corosync-cfgtool -n"] {
         // At first, links may have the same MTU, but not be up yet.
-        eventually(DEADLINE, command, || {
+        await_true(DEADLINE, command, || {
             let [corosync, lite] = on_both(ring, command).map(|text| form(&text));
             corosync == lite
-        })
-        .unwrap();
+        });
     }
     let [corosync, lite] = on_both(ring, "corosync-cmapctl").map(|text| keys(&text));
     assert_eq!(corosync, lite, "keys of the map");
@@ -121,12 +119,11 @@ fn tools_print_same_output_on_both() {
     );
 
     // Both links of all nodes are up, and their MTU is known.
-    eventually(DEADLINE, "links", || {
+    await_true(DEADLINE, "links", || {
         on_both(&ring, "corosync-cfgtool -n")
             .iter()
             .all(|text| text.matches("connected mtu: 1397").count() == 4)
-    })
-    .unwrap();
+    });
     for command in [
         "corosync-cfgtool -s",
         "corosync-cfgtool -n",
@@ -189,26 +186,19 @@ fn expected_votes_work_from_either_implementation() {
     }
     for (from, expected) in [(1, 5), (2, 4)] {
         ring.host(from)
-            .sh_ok(&format!("corosync-quorumtool -e {expected}"))
-            .unwrap();
+            .run(&format!("corosync-quorumtool -e {expected}"));
         for id in ring.nodes() {
-            eventually(DEADLINE, &format!("{expected} votes on n{id}"), || {
-                QuorumView::of(ring.host(id))
-                    .is_ok_and(|view| view.expected == expected && view.quorum == expected / 2 + 1)
-            })
-            .unwrap();
+            await_view(DEADLINE, ring.host(id), |view| {
+                view.expected == expected && view.quorum == expected / 2 + 1
+            });
         }
     }
     for (from, of, votes) in [(1, 2, 2), (2, 1, 3)] {
         ring.host(from)
-            .sh_ok(&format!("corosync-quorumtool -v {votes} -n {of}"))
-            .unwrap();
+            .run(&format!("corosync-quorumtool -v {votes} -n {of}"));
         let total = if of == 2 { 4 } else { 6 };
         for id in ring.nodes() {
-            eventually(DEADLINE, &format!("votes of n{of} on n{id}"), || {
-                QuorumView::of(ring.host(id)).is_ok_and(|view| view.total == total)
-            })
-            .unwrap();
+            await_view(DEADLINE, ring.host(id), |view| view.total == total);
         }
     }
     ring.exchange(&[1, 2, 3], &[10]).unwrap();
@@ -222,16 +212,16 @@ fn nodes_of_either_implementation_stop_on_request() {
     }
     let mut ring = ring(&[L, C, L, C]);
     // From Corosync to corosync-lite, and vice versa.
-    ring.host(2).sh_ok("corosync-cfgtool -k 3").unwrap();
+    ring.host(2).run("corosync-cfgtool -k 3");
     ring.await_end(3).unwrap();
     ring.await_ring(&[1, 2, 4]).unwrap();
-    ring.host(1).sh_ok("corosync-cfgtool -k 4").unwrap();
+    ring.host(1).run("corosync-cfgtool -k 4");
     ring.await_end(4).unwrap();
     ring.start_daemon(3).unwrap();
     ring.start_daemon(4).unwrap();
     ring.await_ring(&[1, 2, 3, 4]).unwrap();
     for id in [1, 2] {
-        ring.host(id).sh_ok("corosync-cfgtool -H").unwrap();
+        ring.host(id).run("corosync-cfgtool -H");
         let status = ring.await_end(id).unwrap();
         assert!(status.success(), "n{id}: {status}");
     }

@@ -11,10 +11,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use client::Client;
+use tests::expect::{assert_contains, await_true};
 use tests::lab::cluster::Cluster;
 use tests::lab::daemon::built;
 use tests::lab::{Program, Requirement, available, needs};
-use tests::wait::eventually;
 
 const START_LIMIT: Duration = Duration::from_secs(30);
 const END_LIMIT: Duration = Duration::from_secs(20);
@@ -46,11 +46,10 @@ impl Nodes {
         for id in 1..=count {
             let host = nodes.cluster.lab.host(id);
             let server = host.start("pvecm-serve", &pvecm, &["serve"]).unwrap();
-            eventually(START_LIMIT, "a server that listens", || {
+            await_true(START_LIMIT, "a server that listens", || {
                 server.check_running().unwrap();
                 server.log().contains("listening on")
-            })
-            .unwrap();
+            });
             nodes.servers.push(server);
         }
         nodes
@@ -59,26 +58,24 @@ impl Nodes {
     /// Runs `pvecm` on a node.
     fn run(&self, id: usize, args: &str) -> String {
         let command = format!("{} {args}", self.pvecm);
-        self.cluster.lab.host(id).sh_ok(&command).unwrap()
+        self.cluster.lab.host(id).run(&command)
     }
 
     fn set_password(&self, id: usize) {
         let host = self.cluster.lab.host(id);
         let file = host.path("/run/password");
         std::fs::write(&file, format!("root:{PASSWORD}\n")).unwrap();
-        host.sh_ok("chpasswd </run/password && rm /run/password")
-            .unwrap();
+        host.run("chpasswd </run/password && rm /run/password");
     }
 
     /// Waits until a node has this many tokens. Changes on one node reach the others with a short
     /// delay.
     fn await_tokens(&self, id: usize, count: usize) {
-        eventually(START_LIMIT, &format!("{count} tokens on n{id}"), || {
+        await_true(START_LIMIT, &format!("{count} tokens on n{id}"), || {
             let listed = self.run(id, "token list --output-format json");
             let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
             listed.as_array().unwrap().len() == count
-        })
-        .unwrap();
+        });
     }
 
     /// Returns the logs of all servers.
@@ -102,13 +99,10 @@ fn proxmoxer_client_uses_every_call() {
     client.run(n2, "calls.py", &[&n1.address(0), &n2.address(0), PASSWORD]);
     let slip = "curl --silent --insecure --noproxy '*' --data 'username=wrong-guess&password=x' \
                 https://127.0.0.1:8006/api2/json/access/ticket";
-    n2.sh_ok(slip).unwrap();
+    n2.run(slip);
     let log = nodes.logs();
-    assert!(log.contains("successful auth for user 'root@pam'"), "{log}");
-    assert!(
-        log.contains("authentication failure; rhost=10.77.0.2"),
-        "{log}"
-    );
+    assert_contains(&log, "successful auth for user 'root@pam'");
+    assert_contains(&log, "authentication failure; rhost=10.77.0.2");
     for secret in [PASSWORD, "r\u{f6}\u{f6}t", "wrong-guess", "PVE:root"] {
         assert!(!log.contains(secret), "{secret}: {log}");
     }
@@ -127,7 +121,7 @@ fn token_is_used_once_per_cluster() {
     // Every node learns of the token, and that it was used.
     nodes.await_tokens(2, 1);
     let listed = nodes.run(2, "token list");
-    assert!(listed.contains(made["id"].as_str().unwrap()), "{listed}");
+    assert_contains(&listed, made["id"].as_str().unwrap());
     client.run(n2, "tokens.py", &[token, &n1.address(0), &n2.address(0)]);
     nodes.await_tokens(2, 0);
 
@@ -161,8 +155,7 @@ fn only_usable_password_of_root_logs_in() {
     let host = nodes.cluster.lab.host(1);
     let pam = host.path("/etc/pam.d/proxmox-ve-auth");
     std::fs::copy(Path::new(PAM), &pam).unwrap();
-    host.sh_ok("echo root:right | chpasswd && cp /etc/shadow /run/shadow")
-        .unwrap();
+    host.run("echo root:right | chpasswd && cp /etc/shadow /run/shadow");
     // Each from an address of its own: one that has failed is held back.
     let log_in = |from: usize, password: &str| {
         let curl = format!(
@@ -171,7 +164,7 @@ fn only_usable_password_of_root_logs_in() {
              --data username=root@pam --data password={password}",
             from + 1
         );
-        host.sh_ok(&curl).unwrap()
+        host.run(&curl)
     };
     let permit = "printf '%s required pam_permit.so\\n' auth account >/etc/pam.d/proxmox-ve-auth";
     let cases = [
@@ -187,8 +180,7 @@ fn only_usable_password_of_root_logs_in() {
         (permit, "anything", "401"),
     ];
     for (number, (change, password, status)) in cases.into_iter().enumerate() {
-        host.sh_ok(&format!("cat /run/shadow >/etc/shadow && {change}"))
-            .unwrap();
+        host.run(&format!("cat /run/shadow >/etc/shadow && {change}"));
         assert_eq!(log_in(number, password), status, "{change}");
     }
 }

@@ -3,10 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
+use tests::expect::await_true;
 use tests::lab::daemon::Pmxcfs;
 use tests::lab::tenants::{RRD_SOCKET, rrdcached};
 use tests::lab::{Host, Lab, needs};
-use tests::wait::eventually;
 
 use crate::support::{check, compare, install, is_runnable, run};
 
@@ -82,7 +82,7 @@ fn clients_survive_restart() {
         let printed = std::thread::scope(|scope| {
             let clients = scope.spawn(|| run(host, "restart", &[]));
             let ready = host.path("/run/stack-ready");
-            eventually(READY_LIMIT, "a client with a lock", || ready.exists()).unwrap();
+            await_true(READY_LIMIT, "a client with a lock", || ready.exists());
             daemon.stop().unwrap();
             restarted = Some(Pmxcfs::start(host, &[]).unwrap());
             fs::write(host.path("/run/stack-restarted"), "").unwrap();

@@ -1,10 +1,10 @@
 //! The programs on three nodes. With another daemon in `PMXCFS_PEER_BIN`, also on mixed clusters.
 
+use tests::expect::await_ok;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{binary, peer_binary};
 use tests::lab::needs;
-use tests::wait::eventually_ok;
 
 use crate::support::{check, compare, install, is_runnable, run};
 
@@ -42,10 +42,9 @@ fn all_see(cluster: &Cluster, round: &str) {
     }
     let expected = format!("see-{round}");
     for host in cluster.lab.hosts() {
-        let waited = eventually_ok(SYNC_DEADLINE, "the same view on each node", || {
+        await_ok(SYNC_DEADLINE, "the same view on each node", || {
             compare(&host.name(), &expected, &run(host, "see", &[]))
         });
-        waited.unwrap();
     }
 }
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use tests::expect::await_ok;
 use tests::lab::cluster::Cluster;
 use tests::lab::daemon::built;
 use tests::lab::{Program, needs};
-use tests::wait::eventually_ok;
 
 use crate::cluster::{NODES, on_clusters};
 use crate::support::{install, is_runnable, run, start};
@@ -57,14 +57,13 @@ impl<'a> Managed<'a> {
 
     /// Waits until all guests run, each on exactly one of these nodes, and returns the places.
     fn await_running(&self, nodes: &[usize], limit: Duration) -> Vec<usize> {
-        eventually_ok(limit, "all guests running", || {
+        await_ok(limit, "all guests running", || {
             let state = self.state(nodes[0])?;
             NODES
                 .into_iter()
                 .map(|id| self.place(nodes, &state, id))
                 .collect()
         })
-        .unwrap()
     }
 
     /// The node on which the guest of a node runs.
@@ -116,13 +115,12 @@ fn guests_of_dead_master_start_elsewhere() {
         let target = dead % NODES.len() + 1;
         let command = format!("migrate vm:{dead}00 n{target}");
         run(managed.cluster.lab.host(target), "ha-command", &[&command]);
-        eventually_ok(ROUNDS, "the guest on its target", || {
+        await_ok(ROUNDS, "the guest on its target", || {
             let state = managed.state(target)?;
             let place = managed.place(&NODES, &state, dead)?;
             ensure!(place == target, "it runs on n{place}");
             Ok(())
-        })
-        .unwrap();
+        });
         assert_eq!(
             managed.master(target),
             dead,
@@ -136,13 +134,12 @@ fn guests_of_dead_master_start_elsewhere() {
             .unwrap();
         let command = format!("migrate vm:{other}00 n{dead}");
         run(managed.cluster.lab.host(target), "ha-command", &[&command]);
-        eventually_ok(ROUNDS, "a guest on the master", || {
+        await_ok(ROUNDS, "a guest on the master", || {
             let state = managed.state(target)?;
             let place = managed.place(&NODES, &state, other)?;
             ensure!(place == dead, "it runs on n{place}");
             Ok(())
-        })
-        .unwrap();
+        });
 
         managed.cluster.lab.power_off(dead);
         let alive: Vec<_> = NODES.into_iter().filter(|id| *id != dead).collect();
@@ -160,7 +157,7 @@ fn no_guest_is_recovered_to_host_without_proxmox_ve() {
     let mut cluster = Cluster::start(NODES.len()).unwrap();
     let pvecm = built("pvecm", "PVECM_BIN").unwrap();
     let update = format!("{} updatecerts", pvecm.display());
-    cluster.lab.host(3).sh_ok(&update).unwrap();
+    cluster.lab.host(3).run(&update);
     let mut resources = String::new();
     for id in [1, 2] {
         install(cluster.lab.host(id));
@@ -176,7 +173,7 @@ fn no_guest_is_recovered_to_host_without_proxmox_ve() {
     };
     let await_on = |managed: &Managed<'_>, guest, node, limit| {
         let running = || managed.place(&[node], &managed.state(node)?, guest);
-        eventually_ok(limit, "the guest running", running).unwrap();
+        await_ok(limit, "the guest running", running);
     };
     await_on(&managed, 1, 1, ROUNDS);
     await_on(&managed, 2, 2, ROUNDS);

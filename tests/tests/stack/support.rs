@@ -36,7 +36,7 @@ fn arguments(program: &str, args: &[&str]) -> Vec<String> {
 /// Runs a program and returns what it prints.
 pub(crate) fn run(host: &Host, program: &str, args: &[&str]) -> String {
     let command = arguments(program, args).join(" ");
-    host.sh_ok(&format!("exec env {command}")).unwrap()
+    host.run(&format!("exec env {command}"))
 }
 
 /// Starts a program in the background.
@@ -48,8 +48,7 @@ pub(crate) fn start(host: &Host, program: &str, args: &[&str]) -> Program {
 
 /// Prepares a new node as the installation of Proxmox VE does.
 pub(crate) fn install(host: &Host) {
-    host.sh_ok("mkdir -p /var/lib/rrdcached/db /var/lib/rrdcached/journal")
-        .unwrap();
+    host.run("mkdir -p /var/lib/rrdcached/db /var/lib/rrdcached/journal");
     run(host, "node", &[]);
 }
 
