@@ -9,7 +9,7 @@ use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::Lite;
 use tests::lab::services::PveLab;
 
-use crate::support::{await_text, cluster, join, link_args};
+use crate::support::{await_text, cluster, create, join};
 
 /// Both outputs of a command.
 fn said(nodes: &PveLab, id: usize, script: &str) -> String {
@@ -101,9 +101,7 @@ fn separated_node_founds_cluster_without_conflicts() {
     let left = nodes.try_pvecm(2, "leave --yes").unwrap();
     let said = left.stderr;
     assert!(left.status.success() && !said.contains("merged"), "{said}");
-    let create = format!("create second {}", link_args(&nodes, 2, 1));
-    nodes.pvecm(2, &create);
-    nodes.await_online(&[2]).unwrap();
+    create(&nodes, 2, "second", 1);
     await_notes(&nodes, &[2], &[]);
     fs::write(nodes.path(2, "motd"), "second\n").unwrap();
     join(&nodes, 2, 1, 1);

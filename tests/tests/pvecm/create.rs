@@ -7,7 +7,7 @@ use tests::expect::assert_contains;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::quorum::QuorumView;
 
-use crate::support::fresh;
+use crate::support::{fails_with, fresh};
 
 #[test]
 fn create_works_with_either_messaging_daemon() {
@@ -46,10 +46,7 @@ fn create_works_with_either_messaging_daemon() {
         assert_eq!((key.mode() & 0o7777, key.len()), (0o400, 256));
         assert!(!host.path("/var/lib/pve-cluster/pvecm-undo").exists());
 
-        let again = nodes.try_pvecm(id, &args).unwrap();
-        assert_eq!(again.status.code(), Some(2));
-        let said = again.stderr;
-        assert_contains(&said, "corosync.conf' already exists");
+        fails_with(&nodes, id, &args, 2, "corosync.conf' already exists");
     }
 }
 
@@ -90,10 +87,8 @@ fn failed_create_restores_node() {
 #[test]
 fn create_rejects_addresses_of_other_hosts() {
     let Some(nodes) = fresh(&[Lite]) else { return };
-    let refused = nodes.try_pvecm(1, "create lab --link0 10.77.0.2").unwrap();
-    let said = refused.stderr;
-    assert_eq!(refused.status.code(), Some(2), "{said}");
-    assert_contains(&said, "not found on local node!");
+    let create = "create lab --link0 10.77.0.2";
+    fails_with(&nodes, 1, create, 2, "not found on local node!");
     assert!(!nodes.path(1, "corosync.conf").exists());
     // As in Proxmox VE, the task starts before the addresses are checked.
     let last = "tail -n 1 \"$(ls -t /var/log/pve/tasks/*/UPID:n1:*:clustercreate:lab:root@pam: | head -n 1)\"";

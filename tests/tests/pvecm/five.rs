@@ -9,9 +9,10 @@ use tests::lab::services::PveLab;
 use tests::threads::in_parallel;
 
 use crate::joining::{add_over_ssh, cluster_of_one, serve, with_password, with_token};
-use crate::support::{all_vote, await_text, check, fails, fresh, link_args, step, writers};
+use crate::support::{
+    CONF, all_vote, await_text, check, fails_with, fresh, link_args, step, writers,
+};
 
-const CONF: &str = "/etc/corosync/corosync.conf";
 const NODES: [usize; 5] = [1, 2, 3, 4, 5];
 /// A guest on the fourth node.
 const GUEST: &str = "nodes/n4/qemu-server/104.conf";
@@ -169,10 +170,10 @@ fn come_back_with_a_guest(nodes: &mut PveLab) {
     let links = link_args(nodes, 4, 3);
     let key = nodes.host(4).path("/etc/corosync/authkey");
     // Problems that prevent the join are found before the node leaves.
-    let said = fails(nodes, 4, &format!("{how} {links}"), 2);
-    assert_contains(&said, "virtual guests (104)");
-    let said = fails(nodes, 4, &format!("{how} --import-guests"), 2);
-    assert_contains(&said, "give --link0 --link1 --link2");
+    let args = format!("{how} {links}");
+    fails_with(nodes, 4, &args, 2, "virtual guests (104)");
+    let args = format!("{how} --import-guests");
+    fails_with(nodes, 4, &args, 2, "give --link0 --link1 --link2");
     let readd = format!("{how} {links} --import-guests");
     let plan = nodes.pvecm(4, &format!("{readd} --dry-run"));
     let (leave, join) = plan.split_once("would start pve-cluster").unwrap();

@@ -136,29 +136,24 @@ fn prepare(nodes: &PveLab) -> String {
     login["data"]["ticket"].as_str().unwrap().to_owned()
 }
 
+/// Waits until `watch` on node 1 has reported a text.
+fn await_alert(nodes: &PveLab, text: &str) {
+    await_text(nodes, &[1], "/run/alerts", text);
+}
+
 /// Waits until all views and `watch` show a fault of node 3 that has just begun.
 fn await_beginning(nodes: &PveLab, ticket: &str, [kind, text]: [&str; 2]) {
     // Some faults only show when there is something to store.
     fs::write(nodes.path(1, "load"), text.repeat(20_000)).unwrap();
     await_problem(nodes, 1, [kind, text], true);
     await_in_all_views(nodes, ticket, [kind, text]);
-    await_text(
-        nodes,
-        &[1],
-        "/run/alerts",
-        &format!("problem {kind} n3: {text}"),
-    );
+    await_alert(nodes, &format!("problem {kind} n3: {text}"));
 }
 
 fn await_end(nodes: &PveLab, [kind, text]: [&str; 2]) {
     nodes.await_online(&[1, 2, 3]).unwrap();
     await_problem(nodes, 1, [kind, text], false);
-    await_text(
-        nodes,
-        &[1],
-        "/run/alerts",
-        &format!("resolved {kind} n3: {text}"),
-    );
+    await_alert(nodes, &format!("resolved {kind} n3: {text}"));
     nodes.host(1).run(": >/run/alerts");
 }
 
@@ -255,12 +250,7 @@ fn all_views_show_each_fault() {
         });
     }
     nodes.lab.isolate(1).unwrap();
-    await_text(
-        &nodes,
-        &[1],
-        "/run/alerts",
-        "problem quorum n1: 1 of 3 votes",
-    );
+    await_alert(&nodes, "problem quorum n1: 1 of 3 votes");
     let status = await_problem(&nodes, 1, ["quorum", "not quorate"], true);
     let [own, _, other] = status["health"]["nodes"].as_array().unwrap().as_slice() else {
         panic!("{status:#}");

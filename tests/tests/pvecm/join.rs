@@ -12,7 +12,7 @@ use tests::threads::{End, in_background};
 use crate::joining::{
     PASSWORD, cluster_of_one, fingerprint, secret, serve, token, with_password, with_token,
 };
-use crate::support::{fails, fresh};
+use crate::support::{fails_with, fresh};
 
 /// Drops everything that a host sends to the ring.
 const MUTE: &str = "nft 'add table inet mute' && \
@@ -142,8 +142,7 @@ fn the_authority_gets_a_new_key(nodes: &PveLab) {
     nodes.await_equal(&[1, 2]).unwrap();
     trusted(2);
     // The other node still has a certificate of the old CA.
-    let said = fails(nodes, 1, "certs rollover finish", 2);
-    assert_contains(&said, "n2");
+    fails_with(nodes, 1, "certs rollover finish", 2, "n2");
     nodes.pvecm(2, "updatecerts");
     step(2, "finish");
     nodes.await_equal(&[1, 2]).unwrap();
@@ -158,54 +157,33 @@ fn join_checks_before_changing() {
         return;
     };
     cluster_of_one(&nodes, 1);
-    let right = fingerprint(&nodes, 1);
+    let trust = format!("--fingerprint {}", fingerprint(&nodes, 1));
     let before = (state(&nodes, 1), state(&nodes, 2));
     let peer = nodes.host(1).address(0);
     let with = |password: &str, more: &str| {
         let file = secret(&nodes, 2, password);
         format!("add {peer} --password-file {file} {more}")
     };
-    let text = fails(
-        &nodes,
-        2,
-        &with("guess", &format!("--fingerprint {right}")),
-        2,
-    );
-    assert_contains(&text, "401 authentication failure");
-    let wrong = ["AB"; 32].join(":");
-    let text = fails(
-        &nodes,
-        2,
-        &with(PASSWORD, &format!("--fingerprint {wrong}")),
-        2,
-    );
-    assert_contains(&text, "not verified, abort!");
-    let text = fails(&nodes, 2, &with(PASSWORD, "</dev/null"), 2);
-    assert_contains(&text, "Fingerprint not verified");
-    let taken = format!("--fingerprint {right} --nodeid 1");
-    let text = fails(&nodes, 2, &with(PASSWORD, &taken), 2);
-    assert_contains(&text, "node id 1 is that of node 'n1'");
-    let foreign = format!("--fingerprint {right} --link0 10.77.0.99");
-    let text = fails(&nodes, 2, &with(PASSWORD, &foreign), 2);
-    assert_contains(&text, "not found on local node!");
+    let is_refused =
+        |password, more: &str, why| fails_with(&nodes, 2, &with(password, more), 2, why);
+    is_refused("guess", &trust, "401 authentication failure");
+    let wrong = format!("--fingerprint {}", ["AB"; 32].join(":"));
+    is_refused(PASSWORD, &wrong, "not verified, abort!");
+    is_refused(PASSWORD, "</dev/null", "Fingerprint not verified");
+    let taken = format!("{trust} --nodeid 1");
+    is_refused(PASSWORD, &taken, "node id 1 is that of node 'n1'");
+    let foreign = format!("{trust} --link0 10.77.0.99");
+    is_refused(PASSWORD, &foreign, "not found on local node!");
     fs::create_dir_all(nodes.path(2, "nodes/n2/qemu-server")).unwrap();
     fs::write(
         nodes.path(2, "nodes/n2/qemu-server/100.conf"),
         "memory: 1\n",
     )
     .unwrap();
-    let text = fails(
-        &nodes,
-        2,
-        &with(PASSWORD, &format!("--fingerprint {right}")),
-        2,
-    );
-    assert_contains(&text, "virtual guests (100)");
+    is_refused(PASSWORD, &trust, "virtual guests (100)");
     fs::remove_file(nodes.path(2, "nodes/n2/qemu-server/100.conf")).unwrap();
-    let dead = format!("--fingerprint {right}");
-    let dead = with(PASSWORD, &dead).replacen(&peer, "10.77.0.77", 1);
-    let text = fails(&nodes, 2, &dead, 1);
-    assert_contains(&text, "cannot reach the API");
+    let dead = with(PASSWORD, &trust).replacen(&peer, "10.77.0.77", 1);
+    fails_with(&nodes, 2, &dead, 1, "cannot reach the API");
     wrong_tokens_are_refused(&nodes);
     a_member_without_quorum_takes_nobody(&nodes);
     a_member_with_a_full_disk_takes_nobody(&nodes);
@@ -214,7 +192,7 @@ fn join_checks_before_changing() {
     let after = (state(&nodes, 1), state(&nodes, 2));
     assert_eq!(after, before);
     // Now the join succeeds.
-    let add = with(PASSWORD, &format!("--fingerprint {right}"));
+    let add = with(PASSWORD, &trust);
     nodes.pvecm(2, &add);
     nodes.await_online(&[1, 2]).unwrap();
 }
@@ -224,8 +202,7 @@ fn wrong_tokens_are_refused(nodes: &PveLab) {
     let good = token(nodes, 1);
     let refused = |text: &str, why: &str| {
         let file = secret(nodes, 2, text);
-        let said = fails(nodes, 2, &format!("add --token-file {file}"), 2);
-        assert_contains(&said, why);
+        fails_with(nodes, 2, &format!("add --token-file {file}"), 2, why);
     };
     refused(&good.replace("PVEJOIN1-", "PVEJOIN1-e"), "token");
     let listed = || -> serde_json::Value {
@@ -251,10 +228,7 @@ fn a_member_without_quorum_takes_nobody(nodes: &PveLab) {
     let how = with_token(nodes, 1, 2);
     nodes.host(1).run("systemctl stop corosync");
     nodes.await_writable(1, false).unwrap();
-    let none = |id, args: &str| {
-        let text = fails(nodes, id, args, 3);
-        assert!(text.contains("quorum"), "{args}: {text}");
-    };
+    let none = |id, args: &str| fails_with(nodes, id, args, 3, "quorum");
     none(2, &format!("add {how}"));
     none(2, &format!("add {}", with_password(nodes, 1, 2)));
     none(1, "addnode n2 --link0 10.77.0.2 --apiversion 1");
@@ -266,12 +240,11 @@ fn a_member_without_quorum_takes_nobody(nodes: &PveLab) {
 fn a_member_with_a_full_disk_takes_nobody(nodes: &PveLab) {
     let how = with_token(nodes, 1, 2);
     let member = nodes.host(1);
-    member
-        .run(
-            "systemctl stop pve-cluster; mkdir /run/disk; mount -t tmpfs -o size=6m,mode=755 tmpfs /run/disk;
-             cp -a /var/lib/pve-cluster/. /run/disk/; mount --bind /run/disk /var/lib/pve-cluster;
-             systemctl start pve-cluster",
-        );
+    member.run(
+        "systemctl stop pve-cluster; mkdir /run/disk; mount -t tmpfs -o size=6m,mode=755 tmpfs /run/disk;
+         cp -a /var/lib/pve-cluster/. /run/disk/; mount --bind /run/disk /var/lib/pve-cluster;
+         systemctl start pve-cluster",
+    );
     nodes.await_writable(1, true).unwrap();
     let before = (state(nodes, 1), state(nodes, 2));
     member.run("! dd if=/dev/zero of=/run/disk/filler bs=4k status=none");
@@ -293,8 +266,7 @@ fn put_back_by_the_user(nodes: &PveLab) {
     ] {
         assert_contains(&plan, &format!("would {step}"));
     }
-    let said = fails(nodes, 2, "undo", 2);
-    assert_contains(&said, "--yes");
+    fails_with(nodes, 2, "undo", 2, "--yes");
     nodes.pvecm(2, "undo --yes");
     nodes.await_writable(2, true).unwrap();
     let shown = nodes.pvecm(2, "undo --yes");

@@ -4,29 +4,47 @@
 use std::fs;
 
 use tests::expect::await_ok;
+use tests::lab::Host;
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::services::{LOGS, PveLab};
 
-use crate::support::link_args;
+use crate::support::create;
 
 /// The root password of members.
 pub(crate) const PASSWORD: &str = "open sesame & more";
 
 /// Creates a cluster on the first of these nodes, which other nodes can join.
 pub(crate) fn cluster_of_one(nodes: &PveLab, links: usize) {
-    let args = link_args(nodes, 1, links);
-    nodes.pvecm(1, &format!("create lab {args}"));
-    nodes.await_online(&[1]).unwrap();
+    create(nodes, 1, "lab", links);
     serve(nodes, 1);
 }
 
 /// Starts the API service on a member, with a password known to PAM.
 pub(crate) fn serve(nodes: &PveLab, id: usize) {
     let host = nodes.host(id);
-    fs::write(host.path("/run/password"), format!("root:{PASSWORD}\n")).unwrap();
-    host.run("chpasswd </run/password && rm /run/password && systemctl start pveproxy");
+    set_password(host);
+    host.run("systemctl start pveproxy");
     let connect = || host.sh_ok("exec 3<>/dev/tcp/127.0.0.1/8006");
     await_ok(SYNC_DEADLINE, "a server that listens", connect);
+}
+
+/// Lets root log in to a host with [`PASSWORD`].
+pub(crate) fn set_password(host: &Host) {
+    fs::write(host.path("/run/password"), format!("root:{PASSWORD}\n")).unwrap();
+    host.run("chpasswd </run/password && rm /run/password");
+}
+
+/// Runs `pvecm` and answers the questions of ssh, which are appended to `/run/asked`.
+pub(crate) fn answering_ssh(host: &Host, args: &str) -> String {
+    let answers = format!(
+        "#!/bin/sh\necho \"$1\" >>/run/asked\n\
+         case $1 in *yes/no*) echo yes;; *) echo '{PASSWORD}';; esac\n"
+    );
+    fs::write(host.path("/run/answers"), answers).unwrap();
+    host.run(&format!(
+        "chmod 700 /run/answers; export SSH_ASKPASS_REQUIRE=force SSH_ASKPASS=/run/answers; \
+         exec pvecm {args}"
+    ))
 }
 
 /// Writes a secret to a file on a node.
@@ -75,16 +93,7 @@ pub(crate) fn add_over_ssh(nodes: &PveLab, member: usize, new: usize, args: &str
     nodes.host(member).run(&start);
     let config = host.path("/root/.ssh/config");
     fs::write(&config, format!("Host {peer}\n  Port 2222\n")).unwrap();
-    let answers = format!(
-        "#!/bin/sh\necho \"$1\" >>/run/asked\n\
-         case $1 in *yes/no*) echo yes;; *) echo '{PASSWORD}';; esac\n"
-    );
-    fs::write(host.path("/run/answers"), answers).unwrap();
-    let add = format!(
-        "chmod 700 /run/answers; export SSH_ASKPASS_REQUIRE=force SSH_ASKPASS=/run/answers; \
-         exec pvecm add {peer} --use_ssh {args}"
-    );
-    let shown = host.run(&add);
+    let shown = answering_ssh(host, &format!("add {peer} --use_ssh {args}"));
     let asked = fs::read_to_string(host.path("/run/asked")).unwrap();
     let asked: Vec<&str> = asked.lines().filter(|line| line.ends_with(": ")).collect();
     assert_eq!(asked.len(), 1, "{asked:?}");

@@ -7,9 +7,7 @@ use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
 
-use crate::support::{await_text, cluster, fails};
-
-const CONF: &str = "/etc/corosync/corosync.conf";
+use crate::support::{CONF, await_text, cluster, fails, fails_with};
 
 fn has_link(nodes: &PveLab, from: usize, to: &str) -> bool {
     let text = nodes
@@ -50,8 +48,7 @@ fn wrong_changes_are_refused(nodes: &PveLab) {
         ("node rename n1 m1", 2, "hostnamectl set-hostname m1"),
         ("link remove 0", 2, "is the only one"),
     ] {
-        let said = fails(nodes, 1, args, code);
-        assert!(said.contains(text), "{args}: {said}");
+        fails_with(nodes, 1, args, code, text);
     }
 }
 

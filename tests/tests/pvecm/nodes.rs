@@ -8,9 +8,9 @@ use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
 
 use crate::joining::{serve, with_token};
-use crate::support::{all_vote, await_text, cluster, fails, fresh, join, link_args, step};
-
-const CONF: &str = "/etc/corosync/corosync.conf";
+use crate::support::{
+    CONF, all_vote, await_text, cluster, fails, fails_with, fresh, join, link_args, step,
+};
 
 #[test]
 fn added_node_costs_no_quorum_before_joining() {
@@ -26,8 +26,8 @@ fn added_node_costs_no_quorum_before_joining() {
         fs::write(nodes.path(1, "while-waiting"), "1").unwrap();
         await_quorum(nodes.host(1), 1);
         // The node joins with the settings entered by the command above.
-        let said = fails(&nodes, 1, &format!("addnode n2 {args}"), 2);
-        assert_contains(&said, "can't add existing node 'n2'");
+        let args = format!("addnode n2 {args}");
+        fails_with(&nodes, 1, &args, 2, "can't add existing node 'n2'");
         nodes.pvecm(1, "delnode n2");
         join(&nodes, 1, 2, 1);
         nodes.await_online(&[1, 2]).unwrap();
@@ -109,18 +109,16 @@ fn requests_that_break_cluster_are_rejected() {
         ("delnode n1", "Cannot delete myself from cluster!"),
         ("delnode n9", "Node/IP: n9 is not a known host"),
     ] {
-        let said = fails(&nodes, 1, args, 2);
-        assert!(said.contains(text), "{args}: {said}");
+        fails_with(&nodes, 1, args, 2, text);
     }
-    let said = fails(&nodes, 1, &format!("addnode n2 {own} --apiversion 1"), 2);
-    assert_contains(&said, "can't add existing node 'n2'");
+    let args = format!("addnode n2 {own} --apiversion 1");
+    fails_with(&nodes, 1, &args, 2, "can't add existing node 'n2'");
     let after = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
     assert_eq!(after, before);
     // Nothing works without quorum.
     nodes.host(2).run("systemctl stop corosync");
     nodes.await_writable(1, false).unwrap();
-    let said = fails(&nodes, 1, "delnode n2", 3);
-    assert_contains(&said, "cluster not ready - no quorum?");
+    fails_with(&nodes, 1, "delnode n2", 3, "cluster not ready - no quorum?");
 }
 
 #[test]
@@ -149,8 +147,7 @@ fn removed_running_partner_can_rejoin() {
         nodes.await_writable(2, false).unwrap();
         await_quorum(nodes.host(1), 1);
         // It also cannot be made quorate on its own.
-        let said = fails(&nodes, 2, "expected 1", 2);
-        assert_contains(&said, "'pvecm leave'");
+        fails_with(&nodes, 2, "expected 1", 2, "'pvecm leave'");
         // It leaves the cluster and rejoins under the same name.
         nodes.pvecm(2, "leave --yes");
         nodes.await_writable(2, true).unwrap();
@@ -200,8 +197,7 @@ fn failed_leave_restores_node() {
     let Some(nodes) = cluster(&[Lite, Corosync], 1) else {
         return;
     };
-    let said = fails(&nodes, 2, "leave", 2);
-    assert_contains(&said, "--yes");
+    fails_with(&nodes, 2, "leave", 2, "--yes");
     let plan = nodes.pvecm(2, "leave --dry-run");
     assert_contains(&plan, "would start pve-cluster.service, alone");
     // The other node cannot be asked for the removal, and the local part fails halfway.
@@ -264,8 +260,7 @@ fn separate_by_hand(nodes: &PveLab) {
     assert_eq!(text(2, "storage.cfg"), "dir: kept\n");
     assert!(!text(2, ".vmlist").contains("n1"), "{}", text(2, ".vmlist"));
     assert!(!text(2, "priv/authorized_keys").contains("@n1"));
-    let said = fails(nodes, 2, "status", 2);
-    assert_contains(&said, "is this node part of a cluster?");
+    fails_with(nodes, 2, "status", 2, "is this node part of a cluster?");
     // Each node writes independently, and a restart changes nothing.
     fs::write(nodes.path(2, "alone"), "2").unwrap();
     fs::write(nodes.path(1, "without-n2"), "1").unwrap();

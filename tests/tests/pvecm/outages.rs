@@ -9,9 +9,7 @@ use tests::lab::services::{LOGS, PveLab};
 
 use crate::joining::{cluster_of_one, serve, with_token};
 use crate::remedies::{await_well, findings, follow};
-use crate::support::{await_text, cluster, fails, fresh, step};
-
-const HOST_CONF: &str = "/etc/corosync/corosync.conf";
+use crate::support::{CONF, await_text, cluster, fails, fails_with, fresh, step};
 
 #[test]
 fn cluster_in_new_subnet_is_renumbered() {
@@ -20,8 +18,13 @@ fn cluster_in_new_subnet_is_renumbered() {
     };
     nodes.pvecm(3, "updatecerts");
     fs::write(nodes.path(1, "kept"), "before").unwrap();
-    let said = fails(&nodes, 1, "renumber 10.77.0.0/24=10.99.0.0/24", 2);
-    assert_contains(&said, "'pvecm node set-address'");
+    fails_with(
+        &nodes,
+        1,
+        "renumber 10.77.0.0/24=10.99.0.0/24",
+        2,
+        "'pvecm node set-address'",
+    );
     for id in 1..=3 {
         let boot = format!(
             "systemctl stop corosync pve-cluster && ip address flush dev eth0 && ip link set eth1 down && \
@@ -29,8 +32,13 @@ fn cluster_in_new_subnet_is_renumbered() {
         );
         nodes.host(id).run(&boot);
     }
-    let said = fails(&nodes, 1, "renumber 10.77.0.0/24=10.98.0.0/24", 2);
-    assert_contains(&said, "on none of its interfaces");
+    fails_with(
+        &nodes,
+        1,
+        "renumber 10.77.0.0/24=10.98.0.0/24",
+        2,
+        "on none of its interfaces",
+    );
     for id in [2, 3, 1] {
         let (_, advice) = findings(&nodes, id).unwrap().remove(0);
         assert_contains(&advice, "'pvecm renumber 10.77.0.0/24=10.99.0.0/24'");
@@ -42,14 +50,10 @@ fn cluster_in_new_subnet_is_renumbered() {
     nodes.await_equal(&[1, 2, 3]).unwrap();
     await_text(&nodes, &[1, 2, 3], "/etc/pve/kept", "before");
     let conf = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
-    await_text(&nodes, &[1, 2, 3], HOST_CONF, &conf);
+    await_text(&nodes, &[1, 2, 3], CONF, &conf);
     assert!(!conf.contains("10.77."), "{conf}");
-    assert!(
-        !nodes
-            .path(1, "priv/conflicts")
-            .read_dir()
-            .is_ok_and(|mut it| it.next().is_some())
-    );
+    let conflicts = nodes.path(1, "priv/conflicts").read_dir();
+    assert!(!conflicts.is_ok_and(|mut it| it.next().is_some()));
     await_well(&nodes, 3);
 }
 
@@ -90,7 +94,7 @@ fn node_that_missed_a_change_returns_unless_removed() {
             }
             nodes.await_online(&[1, 2, 3]).unwrap();
         });
-        await_text(&nodes, &[id], HOST_CONF, &format!("priority: {priority}"));
+        await_text(&nodes, &[id], CONF, &format!("priority: {priority}"));
     }
 
     nodes.power_off(2);
@@ -100,7 +104,7 @@ fn node_that_missed_a_change_returns_unless_removed() {
     let log = format!("{LOGS}/pvecm-serve.log");
     await_text(&nodes, &[2], &log, "it was removed");
     assert!(fails(&nodes, 2, "catch-up", 2).contains("'pvecm readd'"));
-    await_text(&nodes, &[2], HOST_CONF, "name: n2");
+    await_text(&nodes, &[2], CONF, "name: n2");
     // The service has started without waiting for quorum, and the page says what is wrong.
     let text = fs::read_to_string(nodes.host(2).path(log)).unwrap();
     assert_contains(&text, "listening on");

@@ -1,20 +1,17 @@
 //! The vote of an external server: Debian's `corosync-qnetd` and `corosync-qdevice`, and OpenSSH.
 
 use std::fs;
-use std::time::Duration;
 
-use anyhow::Context as _;
 use serde_json::Value;
 use tests::expect::{assert_contains, await_quorum};
 use tests::lab::corosync::Messaging::{self, Corosync, Lite};
 use tests::lab::services::PveLab;
 use tests::lab::{Requirement, available};
-use tests::wait::eventually_ok;
 
 use crate::health::await_problem;
-use crate::joining::{PASSWORD, serve, with_token};
+use crate::joining::{answering_ssh, serve, set_password, with_token};
 use crate::remedies::{follow, remedy};
-use crate::support::{all_vote, await_text, fails, fresh, join, link_args, step};
+use crate::support::{all_vote, await_text, create, fails_with, fresh, join, link_args, step};
 
 /// The end of `pvecm status`, as Proxmox VE's documentation shows it.
 const MEMBERS: &str = "
@@ -25,8 +22,6 @@ const MEMBERS: &str = "
 ";
 /// Debian's units.
 const UNITS: &str = "/lib/systemd/system";
-/// How long the server may take to notice a silent node, and the nodes to notice a silent server.
-const NOTICED: Duration = Duration::from_secs(60);
 
 /// Starts a cluster with these daemons, and a server on the host after the last node.
 fn cluster_and_server(messaging: &[Messaging]) -> Option<PveLab> {
@@ -40,9 +35,7 @@ fn cluster_and_server(messaging: &[Messaging]) -> Option<PveLab> {
         nodes.host(id).run("systemctl start ssh");
     }
     serve_votes(&nodes, server);
-    let link = link_args(&nodes, 1, 1);
-    nodes.pvecm(1, &format!("create lab {link}"));
-    nodes.await_online(&[1]).unwrap();
+    create(&nodes, 1, "lab", 1);
     for id in 2..server {
         join(&nodes, 1, id, 1);
         nodes.await_online(&(1..=id).collect::<Vec<_>>()).unwrap();
@@ -61,9 +54,9 @@ fn install(nodes: &PveLab, id: usize, unit: &str) {
 fn serve_votes(nodes: &PveLab, id: usize) {
     install(nodes, id, "corosync-qnetd");
     let host = nodes.host(id);
-    fs::write(host.path("/run/password"), format!("root:{PASSWORD}\n")).unwrap();
+    set_password(host);
     host.run(
-        "chpasswd </run/password && rm /run/password && mkdir -p /etc/corosync/qnetd && \
+        "mkdir -p /etc/corosync/qnetd && \
          corosync-qnetd-certutil -i -G && systemctl start ssh corosync-qnetd && \
          sed -i 's/^#*PermitRootLogin.*/PermitRootLogin yes/' /etc/ssh/sshd_config && systemctl reload ssh",
     );
@@ -71,15 +64,8 @@ fn serve_votes(nodes: &PveLab, id: usize) {
 
 /// Runs `pvecm qdevice setup`, and answers the questions of ssh.
 fn set_up(nodes: &PveLab, id: usize, server: usize, options: &str) -> String {
-    let host = nodes.host(id);
-    let answers =
-        format!("#!/bin/sh\ncase $1 in *yes/no*) echo yes;; *) echo '{PASSWORD}';; esac\n");
-    fs::write(host.path("/run/answers"), answers).unwrap();
     let at = nodes.host(server).address(0);
-    host.run(&format!(
-        "chmod 700 /run/answers; export SSH_ASKPASS_REQUIRE=force SSH_ASKPASS=/run/answers; \
-         exec pvecm qdevice setup {at} {options}"
-    ))
+    answering_ssh(nodes.host(id), &format!("qdevice setup {at} {options}"))
 }
 
 /// Lets root of a node log in to the server without questions. Returns its address.
@@ -182,8 +168,7 @@ fn qdevice_vote_keeps_one_node_quorate() {
     step("server lost", || {
         nodes.host(3).run("systemctl stop corosync-qnetd");
         await_votes(&nodes, &[1, 2], 2);
-        let said = fails(&nodes, 1, "qdevice status >&2", 1);
-        assert_contains(&said, "does not respond");
+        fails_with(&nodes, 1, "qdevice status >&2", 1, "does not respond");
     });
     step("removed", || nodes.pvecm(2, "qdevice remove"));
     for id in [1, 2] {
@@ -329,8 +314,8 @@ fn forced_qdevice_keeps_last_node_quorate() {
         return;
     };
     let at = trust(&nodes, 1, 4);
-    let said = fails(&nodes, 1, &format!("qdevice setup {at}"), 2);
-    assert_contains(&said, "none while the server is down");
+    let args = format!("qdevice setup {at}");
+    fails_with(&nodes, 1, &args, 2, "none while the server is down");
     set_up(&nodes, 1, 4, "--force");
     await_votes(&nodes, &[1, 2, 3], 5);
     for id in [1, 2] {
@@ -382,9 +367,7 @@ fn qdevice_server_distinguishes_clusters_by_name() {
     await_votes(&nodes, &[1, 2], 2);
     set_up(&nodes, 1, 5, "");
     for (name, has_vote) in [("lab", false), ("other", true)] {
-        let link = link_args(&nodes, 3, 1);
-        nodes.pvecm(3, &format!("create {name} {link}"));
-        nodes.await_online(&[3]).unwrap();
+        create(&nodes, 3, name, 1);
         join(&nodes, 3, 4, 1);
         nodes.await_online(&[3, 4]).unwrap();
         nodes.pvecm(4, "updatecerts");
@@ -396,8 +379,8 @@ fn qdevice_server_distinguishes_clusters_by_name() {
             continue;
         }
         let at = trust(&nodes, 3, 5);
-        let said = fails(&nodes, 3, &format!("qdevice setup {at}"), 2);
-        assert_contains(&said, "another cluster with the name 'lab'");
+        let args = format!("qdevice setup {at}");
+        fails_with(&nodes, 3, &args, 2, "another cluster with the name 'lab'");
         for id in [4, 3] {
             nodes.pvecm(id, "leave --yes");
             nodes.await_writable(id, true).unwrap();
@@ -447,17 +430,7 @@ fn qdevice_remedies_of_doctor_work() {
     nodes.pvecm(2, &format!("qdevice setup {at}"));
     let follow = |id: usize, fault: &str, on: usize, words: &str| {
         nodes.host(on).run(fault);
-        let remedy = eventually_ok(NOTICED, words, || {
-            let output = nodes.try_pvecm(id, "doctor --output-format json")?;
-            let report: Value = serde_json::from_str(&output.stdout)?;
-            let mut findings = report["findings"].as_array().into_iter().flatten();
-            let found = findings.find(|it| it["what"].to_string().contains(words));
-            let remedy = found
-                .and_then(|it| it["remedy"].as_str())
-                .map(str::to_owned);
-            remedy.with_context(|| format!("{report:#}"))
-        });
-        for command in remedy.unwrap().split('\'').skip(1).step_by(2) {
+        for command in remedy(&nodes, id, words).split('\'').skip(1).step_by(2) {
             nodes.host(on).run(command);
         }
         await_votes(&nodes, &[1, 2], 3);

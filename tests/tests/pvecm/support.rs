@@ -11,6 +11,8 @@ use tests::lab::{available, needs};
 use tests::wait::now;
 use tests::writers::Writers;
 
+/// The configuration that Corosync reads on a host.
+pub(crate) const CONF: &str = "/etc/corosync/corosync.conf";
 /// Files that a node copies from a member when it is joined manually.
 const COPIED: [(&str, &str); 2] = [
     ("/etc/corosync/authkey", "/etc/corosync/authkey"),
@@ -35,12 +37,17 @@ fn make_keys(nodes: &PveLab, id: usize) {
     nodes.host(id).run(make);
 }
 
+/// Creates a cluster on one node.
+pub(crate) fn create(nodes: &PveLab, id: usize, name: &str, links: usize) {
+    let args = link_args(nodes, id, links);
+    nodes.pvecm(id, &format!("create {name} {args}"));
+    nodes.await_online(&[id]).unwrap();
+}
+
 /// Creates a cluster of these nodes, starting with the first.
 pub(crate) fn cluster(messaging: &[Messaging], links: usize) -> Option<PveLab> {
     let nodes = fresh(messaging)?;
-    let args = link_args(&nodes, 1, links);
-    nodes.pvecm(1, &format!("create lab {args}"));
-    nodes.await_online(&[1]).unwrap();
+    create(&nodes, 1, "lab", links);
     for id in 2..=messaging.len() {
         join(&nodes, 1, id, links);
         nodes.await_online(&(1..=id).collect::<Vec<_>>()).unwrap();
@@ -117,6 +124,13 @@ pub(crate) fn fails(nodes: &PveLab, id: usize, args: &str, code: i32) -> String 
     let said = output.stderr;
     assert_eq!(output.status.code(), Some(code), "{args}: {said}");
     said
+}
+
+/// As [`fails`], with an error output that contains `text`.
+#[track_caller]
+pub(crate) fn fails_with(nodes: &PveLab, id: usize, args: &str, code: i32, text: &str) {
+    let said = fails(nodes, id, args, code);
+    assert!(said.contains(text), "{args}: {text:?} is not in: {said}");
 }
 
 /// Creates writers on these nodes.

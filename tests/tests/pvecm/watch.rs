@@ -70,12 +70,8 @@ fn watchers_see_what_they_may(nodes: &PveLab) {
     }
     await_text(nodes, &[2], &names, "/etc/pve/priv/secret\0");
     await_text(nodes, &[2], &names, "/etc/pve/nginx/$(a) \n b\0");
-    await_text(
-        nodes,
-        &[2],
-        &user,
-        r#""path":"/etc/pve/nginx/$(a) \n b","type":"file"}"#,
-    );
+    let event = r#""path":"/etc/pve/nginx/$(a) \n b","type":"file"}"#;
+    await_text(nodes, &[2], &user, event);
     let seen = fs::read_to_string(nodes.host(2).path(user)).unwrap();
     assert!(!seen.contains("/priv"), "{seen}");
 }
