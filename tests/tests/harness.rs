@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tests::expect::await_true;
 use tests::lab::corosync::{Corosync, Settings, await_quorate};
-use tests::lab::{Host, Lab, available, needs};
+use tests::lab::{Host, Lab, Program, available, needs};
 use tests::ring::is_complaint;
 
 /// Environment variable that marks the process to be killed.
@@ -34,6 +34,11 @@ fn reaches(lab: &Lab, from: usize, to: usize, link: usize) -> bool {
 fn must_reach(lab: &Lab, from: usize, to: usize, link: usize) {
     let what = format!("{from} to {to} on link {link}");
     await_true(REACH_DEADLINE, &what, || reaches(lab, from, to, link));
+}
+
+/// Starts a program that does nothing.
+fn sleeper(host: &Host) -> Program {
+    host.start("sleep", Path::new("sleep"), &["1000"]).unwrap()
 }
 
 fn lab(hosts: usize) -> Option<Lab> {
@@ -124,10 +129,7 @@ fn packet_loss_matches_requested_rate() {
 #[test]
 fn powered_off_host_keeps_only_files() {
     let Some(mut lab) = lab(2) else { return };
-    let program = lab
-        .host(1)
-        .start("sleep", Path::new("sleep"), &["1000"])
-        .unwrap();
+    let program = sleeper(lab.host(1));
     lab.host(1)
         .run("echo kept > /etc/kept; echo lost > /run/lost");
     lab.power_off(1);
@@ -156,10 +158,7 @@ fn lab_traffic_stays_in_lab() {
 #[test]
 fn lab_leaves_nothing_behind() {
     let Some(lab) = lab(2) else { return };
-    let program = lab
-        .host(2)
-        .start("sleep", Path::new("sleep"), &["1000"])
-        .unwrap();
+    let program = sleeper(lab.host(2));
     lab.host(2).run("setsid sleep 1000 > /dev/null 2>&1 &");
     let (dir, namespaces) = (lab.dir().to_owned(), open(&namespaces_of(&lab)));
     assert!(in_use(&namespaces) > 2);
@@ -203,10 +202,7 @@ fn lab_owner_waits_for_kill() {
         return;
     }
     let lab = Lab::new(2).unwrap();
-    let program = lab
-        .host(1)
-        .start("sleep", Path::new("sleep"), &["1000"])
-        .unwrap();
+    let program = sleeper(lab.host(1));
     lab.host(2).run("setsid sleep 1000 > /dev/null 2>&1 &");
     println!("namespaces: {}", namespaces_of(&lab).join(" "));
     std::io::stdin().read_line(&mut String::new()).unwrap();

@@ -79,8 +79,7 @@ pub fn run(ring: &mut Ring, plan: &Plan, mut say: impl FnMut(&str)) -> Result<Ou
             ring.await_ring(&rest)?;
             await_messages(ring, rest[0], 1 + random.index(300))?;
         }
-        ring.start_daemon(victim)?;
-        ring.await_ring(&all)?;
+        ring.start_daemons(&[victim])?;
         ring.await_group(&all)?;
         ring.check()?;
         say(&format!(

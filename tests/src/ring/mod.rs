@@ -81,10 +81,7 @@ impl Ring {
     pub fn start(kinds: &[Messaging], settings: Settings, program: &Path) -> Result<Self> {
         let mut ring = Self::new(kinds, settings, program)?;
         let all = ring.nodes();
-        for id in &all {
-            ring.start_daemon(*id)?;
-        }
-        ring.await_ring(&all)?;
+        ring.start_daemons(&all)?;
         ring.join(&all)?;
         Ok(ring)
     }
@@ -135,6 +132,15 @@ impl Ring {
     pub fn start_daemon(&mut self, id: usize) -> Result<()> {
         self.settings.install(self.host(id))?;
         self.spawn_daemon(id)
+    }
+
+    /// Starts the daemons of these nodes, and waits until all running ones are in one ring.
+    ///
+    /// # Errors
+    /// If one cannot be started, or the ring does not form.
+    pub fn start_daemons(&mut self, ids: &[usize]) -> Result<()> {
+        ids.iter().try_for_each(|id| self.start_daemon(*id))?;
+        self.await_ring(&self.running())
     }
 
     /// Starts the daemon of a node with the configuration that is on its host.

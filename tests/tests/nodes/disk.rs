@@ -14,7 +14,7 @@ use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::read_database;
 
-use crate::support::{Load, holds_on_all, is_in, three_nodes};
+use crate::support::{Load, holds_on_all, is_in, stop, three_nodes};
 
 const DATABASE_DIR: &str = "/var/lib/pve-cluster";
 
@@ -95,8 +95,7 @@ fn change_is_stored_before_it_is_answered() {
     }
 
     for id in [2, 3] {
-        let daemon = cluster.pmxcfs[id - 1].take().unwrap();
-        assert!(daemon.stop().unwrap().success());
+        stop(&mut cluster, id);
     }
     let mut numbers = 0..;
     let mut write_alone = || {
@@ -124,8 +123,7 @@ fn waiting_for_disk_delays_no_other_node() {
         files::replace(&cluster.path(1, "f"), number.to_string().as_bytes()).unwrap();
     }
     // All members take part in the synchronization after that.
-    let left = cluster.pmxcfs[2].take().unwrap().stop().unwrap();
-    assert!(left.success());
+    stop(&mut cluster, 3);
     cluster.start_pmxcfs(3, &[]).unwrap();
     cluster.await_writable(3, true).unwrap();
     files::replace(&cluster.path(3, "f"), b"last").unwrap();
@@ -173,7 +171,7 @@ fn full_disk_makes_node_read_only() {
         return;
     };
     // Move the database to a small file system.
-    assert!(cluster.pmxcfs[1].take().unwrap().stop().unwrap().success());
+    stop(&mut cluster, 2);
     let host = cluster.lab.host(2);
     host.run(&format!(
         "mkdir /run/disk; mount -t tmpfs -o size=6m tmpfs /run/disk;

@@ -17,7 +17,7 @@ use tests::lab::corosync::Settings;
 use tests::lab::daemon::binary;
 use tests::lab::quorum::QuorumView;
 
-use crate::support::{Load, NODES, gone_on_all, holds_on_all, three_nodes, three_nodes_with};
+use crate::support::{Load, NODES, gone_on_all, holds_on_all, log, three_nodes, three_nodes_with};
 
 #[test]
 fn isolated_node_is_completely_read_only() {
@@ -223,9 +223,8 @@ fn cluster_survives_loss_of_one_link() {
         return;
     };
     let changes = || -> usize {
-        let log = |id: usize| cluster.pmxcfs(id).unwrap().log();
-        let count = |id| log(id).matches("members of the group changed").count();
-        NODES.map(count).into_iter().sum()
+        let logs = NODES.map(|id| log(&cluster, id)).concat();
+        logs.matches("members of the group changed").count()
     };
     let before = changes();
     let mut load = Load::new(&cluster, &NODES);

@@ -197,24 +197,12 @@ fn plant(cluster: &Cluster) -> tests::lab::Program {
 fn without_its_parts(mut cluster: Cluster) {
     cluster.pmxcfs[0].take().unwrap().kill();
     let host = cluster.lab.host(1);
-    has(
-        &document(host, "doctor"),
-        "fail",
-        &["mount /etc/pve: the mount is stale"],
-    );
+    let finds = |words: &[&str]| has(&document(host, "doctor"), "fail", words);
+    finds(&["mount /etc/pve: the mount is stale"]);
     host.run("umount -l /etc/pve");
-    has(
-        &document(host, "doctor"),
-        "fail",
-        &["mount /etc/pve: the cluster file system is not mounted"],
-    );
+    finds(&["mount /etc/pve: the cluster file system is not mounted"]);
     cluster.corosync[0].take().unwrap().stop().unwrap();
-    let report = document(host, "doctor");
-    has(
-        &report,
-        "fail",
-        &["quorum n1", "no daemon offers the service"],
-    );
+    finds(&["quorum n1", "no daemon offers the service"]);
 
     // All that remains is a file that is not a database.
     let database = host.database();
@@ -222,11 +210,7 @@ fn without_its_parts(mut cluster: Cluster) {
         drop(fs::remove_file(format!("{}{suffix}", database.display())));
     }
     fs::write(&database, vec![7; 8192]).unwrap();
-    has(
-        &document(host, "doctor"),
-        "fail",
-        &["database", "config.db"],
-    );
+    finds(&["database", "config.db"]);
 }
 
 #[test]

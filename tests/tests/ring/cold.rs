@@ -19,11 +19,9 @@ fn two_nodes_wait_for_each_other_once() {
         let mut settings = encrypted(2);
         settings.quorum.push("two_node: 1".to_owned());
         let mut ring = Ring::new(&kinds, settings, client()).unwrap();
-        ring.start_daemon(1).unwrap();
-        ring.await_ring(&[1]).unwrap();
+        ring.start_daemons(&[1]).unwrap();
         assert!(!is_quorate(&ring, 1), "it has not seen the other");
-        ring.start_daemon(2).unwrap();
-        ring.await_ring(&[1, 2]).unwrap();
+        ring.start_daemons(&[2]).unwrap();
         for id in [1, 2] {
             await_true(DEADLINE, "quorum", || is_quorate(&ring, id));
             let flags = QuorumView::of(ring.host(id)).unwrap().flags;
@@ -32,8 +30,7 @@ fn two_nodes_wait_for_each_other_once() {
         ring.kill_daemon(2);
         ring.await_ring(&[1]).unwrap();
         assert!(is_quorate(&ring, 1), "one of two is enough");
-        ring.start_daemon(2).unwrap();
-        ring.await_ring(&[1, 2]).unwrap();
+        ring.start_daemons(&[2]).unwrap();
         ring.kill_daemon(1);
         ring.await_ring(&[2]).unwrap();
         assert!(is_quorate(&ring, 2), "one of two is enough");
@@ -49,20 +46,15 @@ fn three_nodes_wait_for_all() {
     let mut settings = encrypted(3);
     settings.quorum.push("wait_for_all: 1".to_owned());
     let mut ring = Ring::new(&[L, C, L], settings, client()).unwrap();
-    for id in [1, 2] {
-        ring.start_daemon(id).unwrap();
-    }
-    ring.await_ring(&[1, 2]).unwrap();
+    ring.start_daemons(&[1, 2]).unwrap();
     assert!(!is_quorate(&ring, 1) && !is_quorate(&ring, 2));
-    ring.start_daemon(3).unwrap();
-    ring.await_ring(&[1, 2, 3]).unwrap();
+    ring.start_daemons(&[3]).unwrap();
     for id in [1, 2, 3] {
         await_true(DEADLINE, "quorum", || is_quorate(&ring, id));
     }
     ring.kill_daemon(2);
     ring.await_ring(&[1, 3]).unwrap();
     assert!(is_quorate(&ring, 1) && is_quorate(&ring, 3));
-    ring.start_daemon(2).unwrap();
-    ring.await_ring(&[1, 2, 3]).unwrap();
+    ring.start_daemons(&[2]).unwrap();
     ring.finish().unwrap();
 }

@@ -46,8 +46,7 @@ fn change_keys(kinds: &[Messaging]) {
     // A node that was offline gets the new key from its files.
     for id in [1, 3] {
         ring.kill_daemon(id);
-        ring.start_daemon(id).unwrap();
-        ring.await_ring(&[1, 2, 3]).unwrap();
+        ring.start_daemons(&[id]).unwrap();
     }
     ring.await_group(&[1, 2, 3]).unwrap();
     ring.exchange(&[1, 2, 3], &[10]).unwrap();

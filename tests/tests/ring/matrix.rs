@@ -61,8 +61,7 @@ fn lose_and_regain(ring: &mut Ring, id: usize, reasons: &[u8], lose: impl Fn(&mu
         assert!(is_told, "n{survivor}: {told:?}");
     }
     ring.exchange(&rest, &FEW).unwrap();
-    ring.start_daemon(id).unwrap();
-    ring.await_ring(&all).unwrap();
+    ring.start_daemons(&[id]).unwrap();
     ring.await_group(&all).unwrap();
     ring.exchange(&all, &FEW).unwrap();
 }

@@ -51,10 +51,7 @@ fn nodes_start_while_name_server_is_down() {
     for id in [1, 2, 3] {
         ring.stop_daemon(id).unwrap();
     }
-    for id in [1, 2, 3] {
-        ring.start_daemon(id).unwrap();
-    }
-    ring.await_ring(&[1, 2, 3]).unwrap();
+    ring.start_daemons(&[1, 2, 3]).unwrap();
     let text = || ring.host(1).sh_ok(&status).unwrap_or_default();
     await_true(DEADLINE, "both links", || {
         text().matches(" up ").count() == 4

@@ -5,14 +5,10 @@ use std::collections::BTreeMap;
 
 use tests::expect::await_true;
 use tests::lab::tenants::pacemaker;
-use tests::lab::{Program, Requirement, available};
+use tests::lab::{Requirement, available};
 use tests::ring::Ring;
 
 use crate::support::{DEADLINE, L, can_run, client, encrypted};
-
-fn start_manager(ring: &Ring, id: usize) -> Program {
-    pacemaker(ring.host(id), &[]).unwrap()
-}
 
 /// Returns the output of the tools on each node: the members of the partition, the online nodes,
 /// and where the resource runs.
@@ -54,12 +50,9 @@ fn pacemaker_moves_resource_when_node_dies() {
     }
     let mut ring = Ring::new(&[L, L, L], encrypted(3), client()).unwrap();
     let mut managers = BTreeMap::new();
+    ring.start_daemons(&[1, 2, 3]).unwrap();
     for id in [1, 2, 3] {
-        ring.start_daemon(id).unwrap();
-    }
-    ring.await_ring(&[1, 2, 3]).unwrap();
-    for id in [1, 2, 3] {
-        managers.insert(id, start_manager(&ring, id));
+        managers.insert(id, pacemaker(ring.host(id), &[]).unwrap());
     }
     let lost = await_service(&ring, &[1, 2, 3]);
     ring.kill_daemon(lost);
@@ -71,7 +64,7 @@ fn pacemaker_moves_resource_when_node_dies() {
     await_service(&ring, &rest);
 
     ring.start_daemon(lost).unwrap();
-    managers.insert(lost, start_manager(&ring, lost));
+    managers.insert(lost, pacemaker(ring.host(lost), &[]).unwrap());
     await_service(&ring, &[1, 2, 3]);
     drop(managers);
     ring.finish().unwrap();

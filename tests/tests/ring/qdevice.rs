@@ -55,8 +55,7 @@ fn qdevice_keeps_remaining_node_quorate() {
         await_view(DEADLINE, ring.host(left), |view| {
             view.members == [left] && view.total == 2 && view.quorate
         });
-        ring.start_daemon(gone).unwrap();
-        ring.await_ring(&[1, 2]).unwrap();
+        ring.start_daemons(&[gone]).unwrap();
         devices[gone - 1] = device(ring.host(gone)).unwrap();
         await_votes(&ring, &[1, 2], 3);
     }

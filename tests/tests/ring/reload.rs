@@ -83,10 +83,7 @@ fn reload_works_from_either_implementation() {
     let mut settings = lasting(4);
     settings.nodes = vec![1, 2];
     let mut ring = Ring::new(&[L, C, L, C], settings, crate::support::client()).unwrap();
-    for id in [1, 2] {
-        ring.start_daemon(id).unwrap();
-    }
-    ring.await_ring(&[1, 2]).unwrap();
+    ring.start_daemons(&[1, 2]).unwrap();
     for (from, new) in [(1, 3), (2, 4)] {
         let before = ring_id(&ring, 1);
         ring.settings.nodes.push(new);
@@ -95,9 +92,7 @@ fn reload_works_from_either_implementation() {
         assert_eq!(ring_id(&ring, 1), before, "a reload needs no new ring");
         let token = ring.settings.token.as_millis();
         await_map(&ring, "runtime.config.totem.token", token);
-        ring.start_daemon(new).unwrap();
-        let members = ring.settings.nodes.clone();
-        ring.await_ring(&members).unwrap();
+        ring.start_daemons(&[new]).unwrap();
         let view = QuorumView::of(ring.host(new)).unwrap();
         assert_eq!(view.expected, new);
     }

@@ -6,8 +6,9 @@ use std::time::Duration;
 use tests::bench::Side;
 use tests::bench::lossy::TunnelRing;
 use tests::bench::slow::{Situation, SlowRing};
-use tests::lab::daemon::built;
 use tests::lab::{Limited, available, needs};
+
+use crate::support::L;
 
 /// How long all nodes write, not including the wait for pending messages.
 const TIME: Duration = Duration::from_secs(2);
@@ -15,7 +16,7 @@ const TIME: Duration = Duration::from_secs(2);
 fn side() -> Side {
     Side {
         name: "corosync-lite".to_owned(),
-        binary: built("corosync-lite", "COROSYNC_LITE_BIN").unwrap(),
+        binary: L.binary().unwrap(),
     }
 }
 

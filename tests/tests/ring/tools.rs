@@ -175,14 +175,8 @@ fn expected_votes_work_from_either_implementation() {
     let mut ring = ring(&[L, C, C]);
     // An expected-votes value below the number of nodes is rejected everywhere.
     for id in [1, 2] {
-        assert!(
-            !ring
-                .host(id)
-                .sh("corosync-quorumtool -e 1")
-                .unwrap()
-                .status
-                .success()
-        );
+        let output = ring.host(id).sh("corosync-quorumtool -e 1").unwrap();
+        assert!(!output.status.success());
     }
     for (from, expected) in [(1, 5), (2, 4)] {
         ring.host(from)
@@ -217,9 +211,7 @@ fn nodes_of_either_implementation_stop_on_request() {
     ring.await_ring(&[1, 2, 4]).unwrap();
     ring.host(1).run("corosync-cfgtool -k 4");
     ring.await_end(4).unwrap();
-    ring.start_daemon(3).unwrap();
-    ring.start_daemon(4).unwrap();
-    ring.await_ring(&[1, 2, 3, 4]).unwrap();
+    ring.start_daemons(&[3, 4]).unwrap();
     for id in [1, 2] {
         ring.host(id).run("corosync-cfgtool -H");
         let status = ring.await_end(id).unwrap();

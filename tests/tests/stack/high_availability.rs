@@ -26,20 +26,16 @@ struct Managed<'a> {
 }
 
 impl<'a> Managed<'a> {
-    fn start(cluster: &'a mut Cluster) -> Self {
+    fn start(cluster: &'a mut Cluster, nodes: &[usize]) -> Self {
         let mut resources = String::new();
-        for id in NODES {
+        for &id in nodes {
             let guest = cluster.path(id, format!("nodes/n{id}/qemu-server/{id}00.conf"));
             fs::write(guest, format!("name: g{id}\nmemory: 512\n")).unwrap();
             resources += &format!("vm: {id}00\n\tstate started\n\n");
         }
         fs::write(cluster.path(1, "ha/resources.cfg"), resources).unwrap();
-        let services = cluster
-            .lab
-            .hosts()
-            .iter()
-            .map(|host| start(host, "ha", &[]));
-        let services = services.collect();
+        let hosts = nodes.iter().map(|id| cluster.lab.host(*id));
+        let services = hosts.map(|host| start(host, "ha", &[])).collect();
         Self { cluster, services }
     }
 
@@ -69,14 +65,8 @@ impl<'a> Managed<'a> {
     /// The node on which the guest of a node runs.
     fn place(&self, nodes: &[usize], state: &Value, id: usize) -> Result<usize> {
         let service = &state["service_status"][format!("vm:{id}00")];
-        let runs = |node: &usize| {
-            let guest = self
-                .cluster
-                .lab
-                .host(*node)
-                .path(format!("/run/guests/{id}00"));
-            guest.exists()
-        };
+        let guest = format!("/run/guests/{id}00");
+        let runs = |node: &usize| self.cluster.lab.host(*node).path(&guest).exists();
         let places: Vec<_> = nodes.iter().copied().filter(runs).collect();
         ensure!(places.len() == 1, "guest {id}00 runs on {places:?}");
         let place = places[0];
@@ -87,6 +77,17 @@ impl<'a> Managed<'a> {
         let file = format!("nodes/n{place}/qemu-server/{id}00.conf");
         fs::metadata(self.cluster.path(nodes[0], file)).context("its file is elsewhere")?;
         Ok(place)
+    }
+
+    /// Orders on node `on` that the guest of node `id` moves, and waits until it runs on `target`.
+    fn migrate(&self, on: usize, id: usize, target: usize) {
+        let command = format!("migrate vm:{id}00 n{target}");
+        run(self.cluster.lab.host(on), "ha-command", &[&command]);
+        await_ok(ROUNDS, "the guest on its target", || {
+            let place = self.place(&NODES, &self.state(on)?, id)?;
+            ensure!(place == target, "it runs on n{place}");
+            Ok(())
+        });
     }
 
     /// Asserts that no service lost its lock or met an error.
@@ -102,7 +103,7 @@ impl<'a> Managed<'a> {
 #[test]
 fn guests_of_dead_master_start_elsewhere() {
     on_clusters(|cluster| {
-        let managed = Managed::start(cluster);
+        let managed = Managed::start(cluster, &NODES);
         assert_eq!(managed.await_running(&NODES, ROUNDS), NODES);
 
         let dead = managed.master(1);
@@ -113,14 +114,7 @@ fn guests_of_dead_master_start_elsewhere() {
             .unwrap();
         managed.cluster.start_pmxcfs(dead, &[]).unwrap();
         let target = dead % NODES.len() + 1;
-        let command = format!("migrate vm:{dead}00 n{target}");
-        run(managed.cluster.lab.host(target), "ha-command", &[&command]);
-        await_ok(ROUNDS, "the guest on its target", || {
-            let state = managed.state(target)?;
-            let place = managed.place(&NODES, &state, dead)?;
-            ensure!(place == target, "it runs on n{place}");
-            Ok(())
-        });
+        managed.migrate(target, dead, target);
         assert_eq!(
             managed.master(target),
             dead,
@@ -132,14 +126,7 @@ fn guests_of_dead_master_start_elsewhere() {
             .into_iter()
             .find(|id| ![dead, target].contains(id))
             .unwrap();
-        let command = format!("migrate vm:{other}00 n{dead}");
-        run(managed.cluster.lab.host(target), "ha-command", &[&command]);
-        await_ok(ROUNDS, "a guest on the master", || {
-            let state = managed.state(target)?;
-            let place = managed.place(&NODES, &state, other)?;
-            ensure!(place == dead, "it runs on n{place}");
-            Ok(())
-        });
+        managed.migrate(target, other, dead);
 
         managed.cluster.lab.power_off(dead);
         let alive: Vec<_> = NODES.into_iter().filter(|id| *id != dead).collect();
@@ -158,19 +145,10 @@ fn no_guest_is_recovered_to_host_without_proxmox_ve() {
     let pvecm = built("pvecm", "PVECM_BIN").unwrap();
     let update = format!("{} updatecerts", pvecm.display());
     cluster.lab.host(3).run(&update);
-    let mut resources = String::new();
     for id in [1, 2] {
         install(cluster.lab.host(id));
-        let guest = cluster.path(id, format!("nodes/n{id}/qemu-server/{id}00.conf"));
-        fs::write(guest, format!("name: g{id}\nmemory: 512\n")).unwrap();
-        resources += &format!("vm: {id}00\n\tstate started\n\n");
     }
-    fs::write(cluster.path(1, "ha/resources.cfg"), resources).unwrap();
-    let services = [1, 2].map(|id| start(cluster.lab.host(id), "ha", &[]));
-    let managed = Managed {
-        cluster: &mut cluster,
-        services: services.into(),
-    };
+    let managed = Managed::start(&mut cluster, &[1, 2]);
     let await_on = |managed: &Managed<'_>, guest, node, limit| {
         let running = || managed.place(&[node], &managed.state(node)?, guest);
         await_ok(limit, "the guest running", running);
