@@ -1,6 +1,7 @@
 //! The outcome of a simulated history.
 
 use std::fmt::Debug;
+use std::panic::{self, AssertUnwindSafe};
 
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +18,14 @@ impl Failure {
         let text = text.into();
         Self { checker, text }
     }
+}
+
+/// Runs a history, and prints its seed if it panics.
+pub(super) fn with_seed<T>(seed: u64, history: impl FnOnce() -> T) -> T {
+    panic::catch_unwind(AssertUnwindSafe(history)).unwrap_or_else(|cause| {
+        eprintln!("panic in the history of seed {seed}");
+        panic::resume_unwind(cause)
+    })
 }
 
 /// The outcome of a history with these parameters and event counters.

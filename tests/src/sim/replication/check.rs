@@ -89,7 +89,7 @@ pub struct Observed {
 }
 
 /// See the module documentation.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Checker {
     /// Event counters.
     pub counts: Counts,
@@ -126,16 +126,10 @@ impl Checker {
             is_skipped: false,
         };
         Self {
-            counts: Counts::default(),
             nodes: disks.iter().map(observed).collect(),
             has_legacy,
             is_strict: !has_legacy,
-            failure: None,
-            synced: BTreeMap::new(),
-            committed: BTreeMap::new(),
-            traced: Vec::new(),
-            refused: Vec::new(),
-            tokens: 0,
+            ..Self::default()
         }
     }
 

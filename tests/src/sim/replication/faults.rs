@@ -51,7 +51,7 @@ impl World {
     /// Injects a fault on a node.
     pub(super) fn cause(&mut self, fault: Fault, node: Node) {
         let now = self.env.now_ms;
-        self.env.trace.say(now, node, format!("fault: {fault:?}"));
+        self.env.trace.log(now, node, format!("fault: {fault:?}"));
         match fault {
             Fault::Partition => self.partition(),
             Fault::OneWay => self.later(1500, Repair::Toggle(node, 3)),
@@ -208,7 +208,7 @@ impl World {
                 return;
             }
             if let Some(token) = token {
-                env.trace.say(
+                env.trace.log(
                     env.now_ms,
                     node,
                     format!("locally {}", token.escape_ascii()),
@@ -278,7 +278,7 @@ impl World {
         }
         let (disk, ahead) = (daemon.disk.clone(), daemon.clock_ahead);
         let answers = daemon.answers.clone();
-        self.env.trace.say(self.env.now_ms, node, "starts".into());
+        self.env.trace.log(self.env.now_ms, node, "starts".into());
         self.daemons[node] = Daemon::start(node, disk, &mut self.env, ahead);
         self.daemons[node].answers = answers;
     }

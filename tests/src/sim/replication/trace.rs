@@ -72,7 +72,7 @@ impl Trace {
     }
 
     /// Adds an event described by a text.
-    pub fn say(&mut self, at_ms: u64, node: Node, text: String) {
+    pub fn log(&mut self, at_ms: u64, node: Node, text: String) {
         (at_ms, node, &text).hash(&mut self.hasher);
         self.keep(Happened {
             at_ms,

@@ -13,7 +13,7 @@ use super::{
     trace::Trace,
     workload::{self, Deed},
 };
-use crate::sim::report::Failure;
+use crate::sim::report::{Failure, with_seed};
 use crate::sim::rng::Rng;
 
 /// Virtual time limit for a healed cluster to recover, in milliseconds.
@@ -104,9 +104,7 @@ impl World {
     /// Runs both phases.
     #[must_use]
     pub fn run(mut self) -> Report {
-        let named = Named(self.env.options.seed);
-        let failure = self.phases().err();
-        drop(named);
+        let failure = with_seed(self.env.options.seed, || self.phases().err());
         let (events, nodes) = if failure.is_some() {
             let nodes = self.daemons.iter().map(|daemon| daemon.describe(&self.env));
             (self.env.trace.lines(), nodes.collect())
@@ -304,7 +302,7 @@ impl World {
     fn heal(&mut self) {
         self.env
             .trace
-            .say(self.env.now_ms, 0, "all faults end".into());
+            .log(self.env.now_ms, 0, "all faults end".into());
         self.busy = false;
         // Cluster logs are merged when members come back.
         self.env.net.set_omits_changes(false);
@@ -431,17 +429,6 @@ impl World {
     #[must_use]
     pub fn has_group(&self, group: Group) -> bool {
         group == Group::Config || self.env.options.status
-    }
-}
-
-/// Prints the seed if a history panics.
-struct Named(u64);
-
-impl Drop for Named {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("panic in the history of seed {}", self.0);
-        }
     }
 }
 

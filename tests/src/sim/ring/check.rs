@@ -115,7 +115,7 @@ struct Life {
 }
 
 /// See the module documentation.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Checker {
     pub(super) counts: Counts,
     /// An event held back by a defect.
@@ -143,22 +143,11 @@ pub(super) struct Checker {
 impl Checker {
     pub(super) fn new(options: &Options) -> Self {
         Self {
-            counts: Counts::default(),
-            held: None,
-            overlap: Overlap::default(),
             nodes: options.nodes,
             is_safe: options.votes.is_safe(),
             breaks_ties: options.votes == Votes::TieBreaker,
             forgets: options.has(Fault::CrashAndForget),
-            failure: None,
-            lives: BTreeMap::new(),
-            started: BTreeMap::new(),
-            members: BTreeMap::new(),
-            spans: Spans::default(),
-            places: BTreeMap::new(),
-            views: BTreeMap::new(),
-            own: BTreeMap::new(),
-            quorate: BTreeSet::new(),
+            ..Self::default()
         }
     }
 
@@ -372,9 +361,9 @@ impl Checker {
         let sum: BTreeSet<Who> = listener.view.difference(left).copied().collect();
         let sum: BTreeSet<Who> = sum.union(joined).copied().collect();
         let is_sum = sum == members && left.is_subset(&listener.view);
-        let is_news =
+        let is_new =
             joined.is_disjoint(&listener.view) || joined.iter().all(|it| left.contains(it));
-        let adds_up = is_first || (is_sum && is_news);
+        let adds_up = is_first || (is_sum && is_new);
         if !adds_up {
             let text = format!("{:?} - {left:?} + {joined:?} = {members:?}", listener.view);
             return Err(("changes add up", text));
@@ -500,11 +489,11 @@ impl Checker {
             return false;
         };
         let Some(ring) = life.ring else { return false };
-        let is_news = std::mem::replace(&mut life.is_quorate, quorate) != quorate;
-        self.counts.quorum += u64::from(is_news);
+        let changed = std::mem::replace(&mut life.is_quorate, quorate) != quorate;
+        self.counts.quorum += u64::from(changed);
         // Checked once per ring.
         if !quorate || !self.is_safe || !self.quorate.insert(ring) {
-            return is_news;
+            return changed;
         }
         let is_disjoint = |other: &Ring| {
             let mut others = self.members[other].iter();
@@ -520,7 +509,7 @@ impl Checker {
             let members = [ring, other].map(|ring| &self.members[&ring]);
             self.fail("only one partition is quorate", format!("{members:?}"));
         }
-        is_news
+        changed
     }
 
     /// Checks the invariants that need the whole history. `joined` lists the processes that are
@@ -528,10 +517,8 @@ impl Checker {
     pub(super) fn finish(&self, joined: &[(u32, u32)]) -> Result<(), Failure> {
         for (pid, sent) in joined {
             if self.own(*pid) != *sent {
-                return Err(Failure {
-                    checker: "senders receive their own messages",
-                    text: format!("{pid} sent {sent}, received {}", self.own(*pid)),
-                });
+                let text = format!("{pid} sent {sent}, received {}", self.own(*pid));
+                return Err(Failure::new("senders receive their own messages", text));
             }
         }
         let mut quorate = BTreeMap::new();
@@ -539,10 +526,8 @@ impl Checker {
             let Some(ring) = life.ring else { continue };
             let known = *quorate.entry(ring).or_insert(life.is_quorate);
             if known != life.is_quorate {
-                return Err(Failure {
-                    checker: "a partition agrees on quorum",
-                    text: format!("n{id} in {ring:?}"),
-                });
+                let text = format!("n{id} in {ring:?}");
+                return Err(Failure::new("a partition agrees on quorum", text));
             }
         }
         self.spans.check(self.forgets)

@@ -46,8 +46,7 @@ impl World {
         self.agenda.plan(self.now + gap, Happening::Fault);
         let fault = *self.rng.pick(&self.options.faults);
         let id = 1 + u32::try_from(self.rng.below(self.options.nodes.into())).unwrap_or(0);
-        self.journal
-            .say(self.now, id, format_args!("fault: {fault:?}"));
+        self.note(id, format_args!("fault: {fault:?}"));
         self.cause(fault, id);
     }
 
@@ -134,8 +133,7 @@ impl World {
                 for way in ways {
                     self.network.cut.remove(&way);
                 }
-                self.journal
-                    .say(self.now, 0, format_args!("paths work again"));
+                self.note(0, format_args!("paths work again"));
             }
             Repair::Fill(ways) => {
                 for way in ways {
@@ -170,8 +168,7 @@ impl World {
                 }
             }
         }
-        self.journal
-            .say(self.now, 0, format_args!("sides {sides:?}"));
+        self.note(0, format_args!("sides {sides:?}"));
         self.cut(ways, 15_000);
     }
 
@@ -186,7 +183,7 @@ impl World {
             let (from, to) = if hears { (id, other) } else { (other, id) };
             ways.extend((0..self.cluster.links).map(|link| (from, to, link)));
         }
-        self.journal.say(self.now, id, format_args!("cut {ways:?}"));
+        self.note(id, format_args!("cut {ways:?}"));
         self.cut(ways, 10_000);
     }
 

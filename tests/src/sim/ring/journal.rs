@@ -20,8 +20,8 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Logs a line. Node 0 stands for the simulator itself.
-    pub(super) fn say(&mut self, at: u64, node: u32, text: fmt::Arguments<'_>) {
+    /// Logs a line.
+    pub(super) fn log(&mut self, at: u64, node: u32, text: fmt::Arguments<'_>) {
         let us = at / 1000;
         let line = format!("{:5}.{:06} n{node} {text}", us / 1_000_000, us % 1_000_000);
         line.hash(&mut self.hasher);

@@ -70,8 +70,7 @@ impl World {
 
     /// Ends all faults.
     pub(super) fn heal(&mut self) {
-        self.journal
-            .say(self.now, 0, format_args!("all faults end"));
+        self.note(0, format_args!("all faults end"));
         self.busy = false;
         self.network.heal();
         if let Some(replicas) = &mut self.replicas {

@@ -148,7 +148,7 @@ impl World {
     }
 
     fn befall(&mut self, incident: &Incident) -> Result<(), Failure> {
-        self.journal.say(self.now, 0, format_args!("{incident:?}"));
+        self.note(0, format_args!("{incident:?}"));
         let all = 1..=self.options.nodes;
         match *incident {
             Incident::Cut(ref side) => self.sever(|a, b| side.contains(&a) != side.contains(&b)),

@@ -2,7 +2,8 @@
 //! nodes.
 
 use std::{
-    net::SocketAddr,
+    fmt,
+    net::{Ipv4Addr, SocketAddr},
     time::{Duration, Instant},
 };
 
@@ -26,7 +27,10 @@ use super::{
     options::{Defect, Options},
     replicas::Replicas,
 };
-use crate::sim::{report::Failure, rng::Rng};
+use crate::sim::{
+    report::{Failure, with_seed},
+    rng::Rng,
+};
 
 /// Nanoseconds per millisecond.
 pub(super) const MS: u64 = 1_000_000;
@@ -98,9 +102,7 @@ impl World {
     /// Runs both phases.
     #[must_use]
     pub fn run(mut self) -> Report {
-        let named = Named(self.options.seed);
-        let failure = self.phases().err();
-        drop(named);
+        let failure = with_seed(self.options.seed, || self.phases().err());
         let (mut events, mut nodes) = (Vec::new(), Vec::new());
         if failure.is_some() {
             events = self.journal.lines();
@@ -135,6 +137,11 @@ impl World {
 
     fn instant(&self) -> Instant {
         self.base + Duration::from_nanos(self.now)
+    }
+
+    /// Adds a line to the event log. Node 0 stands for the simulator itself.
+    pub(super) fn note(&mut self, id: u32, text: fmt::Arguments<'_>) {
+        self.journal.log(self.now, id, text);
     }
 
     /// Returns a number that no process had before.
@@ -178,7 +185,7 @@ impl World {
         member.is_blocked = false;
         member.wake_at = None;
         self.check.started(id);
-        self.journal.say(self.now, id, format_args!("starts"));
+        self.note(id, format_args!("starts"));
         self.with(id, Node::start);
         if let Some(replicas) = &mut self.replicas {
             replicas.messaging_started(id);
@@ -206,7 +213,7 @@ impl World {
         member.claim = None;
         self.check.stopped(id);
         self.note_claims();
-        self.journal.say(self.now, id, format_args!("exits"));
+        self.note(id, format_args!("exits"));
         if let Some(replicas) = &mut self.replicas {
             replicas.messaging_gone(id);
         }
@@ -380,7 +387,7 @@ impl World {
         }
         member.paused = false;
         let waiting = std::mem::take(&mut member.waiting);
-        self.journal.say(self.now, id, format_args!("continues"));
+        self.note(id, format_args!("continues"));
         self.note_claims();
         if timers_first {
             self.with(id, Node::handle_timeout);
@@ -414,7 +421,7 @@ impl World {
             return;
         }
         if std::mem::take(&mut member.must_stop) {
-            self.journal.say(self.now, id, format_args!("shuts down"));
+            self.note(id, format_args!("shuts down"));
             self.leave(id);
             return;
         }
@@ -452,7 +459,7 @@ impl World {
         let quorate = node.is_quorate() || claims;
         if node.is_synchronized() && self.check.quorum(id, quorate) {
             self.journal
-                .say(self.now, id, format_args!("quorate: {quorate}"));
+                .log(self.now, id, format_args!("quorate: {quorate}"));
         }
         if let Some(replicas) = &mut self.replicas {
             replicas.set_quorate(id, node.is_quorate());
@@ -519,15 +526,14 @@ impl World {
             Output::Reload => member.reload_wanted = true,
             Output::Shutdown(reason) => {
                 member.must_stop = true;
-                self.journal
-                    .say(self.now, id, format_args!("shutdown: {reason}"));
+                self.note(id, format_args!("shutdown: {reason}"));
             }
             Output::Log(log) => self.log(id, &log),
         }
     }
 
     fn log(&mut self, id: u32, log: &Log) {
-        self.journal.say(self.now, id, format_args!("{log}"));
+        self.note(id, format_args!("{log}"));
         match log {
             Log::Ring { phase, .. } => self.check.phase(id, *phase),
             Log::Membership {
@@ -586,10 +592,7 @@ impl World {
             }
             (Err(_), _) => return,
         };
-        let to_all = match transmit.to.ip() {
-            std::net::IpAddr::V4(ip) => ip.is_multicast() || ip.is_broadcast(),
-            std::net::IpAddr::V6(ip) => ip.is_multicast(),
-        };
+        let to_all = transmit.to.ip().is_multicast() || transmit.to.ip() == Ipv4Addr::BROADCAST;
         let receivers: Vec<SocketAddr> = if to_all {
             let others = (1..=self.options.nodes).filter(|other| *other != id);
             let port = transmit.to.port();
@@ -619,8 +622,7 @@ impl World {
         };
         let result = Reload::of_file(&running, member.file.text().as_bytes(), [], &Machine(id));
         let version = member.file.version;
-        self.journal
-            .say(self.now, id, format_args!("loads configuration {version}"));
+        self.note(id, format_args!("loads configuration {version}"));
         self.with(id, |node, now| match &result {
             Ok(reload) => node.reload(now, reload),
             Err(refusal) => node.reload_failed(now, refusal),
@@ -666,24 +668,12 @@ impl World {
             self.journal.mix((self.now, id, nodeid, pid, data.len()));
         } else if let cpg::Event::Confchg { members, .. } = &event {
             let members: Vec<_> = members.iter().map(|it| (it.nodeid, it.pid)).collect();
-            let (now, number) = (self.now, client.0);
-            self.journal
-                .say(now, id, format_args!("client {number} members {members:?}"));
+            let number = client.0;
+            self.note(id, format_args!("client {number} members {members:?}"));
         }
         self.check.event(id, client, &event);
         if let Some(owner) = owner {
             self.told(id, owner, event);
-        }
-    }
-}
-
-/// Prints the seed if a history panics.
-struct Named(u64);
-
-impl Drop for Named {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("panic in the history of seed {}", self.0);
         }
     }
 }

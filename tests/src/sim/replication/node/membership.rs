@@ -58,7 +58,7 @@ impl Membership {
                     }
                     Action::Leave { reason } => {
                         let text = format!("leaves {group:?}: {reason}");
-                        env.trace.say(env.now_ms, node_of(member), text);
+                        env.trace.log(env.now_ms, node_of(member), text);
                         env.net.leave(group, member);
                         dfsm.restart();
                         *self = Self {

@@ -87,7 +87,7 @@ impl Daemon {
                 if let Some(node) = (0..env.options.nodes).find(is_skip) {
                     env.check.nodes[node].is_skipped = true;
                 }
-                env.trace.say(env.now_ms, self.node, text);
+                env.trace.log(env.now_ms, self.node, text);
             }
             Output::Conf(..) => {}
         }
@@ -134,7 +134,7 @@ impl Daemon {
                 env.check.acknowledged(self.node, call.before);
                 if let Some(token) = token {
                     let text = format!("acknowledges {}", token.escape_ascii());
-                    env.trace.say(env.now_ms, self.node, text);
+                    env.trace.log(env.now_ms, self.node, text);
                     let members: Vec<_> = committer.members().map(node_of).collect();
                     env.check.acknowledged_token(self.node, token, &members);
                 }
