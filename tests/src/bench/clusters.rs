@@ -95,16 +95,16 @@ impl fmt::Display for Growth {
 }
 
 /// Measures clusters of these sizes, one at a time.
-pub fn grow(side: &Side, sizes: &[usize], mut say: impl FnMut(&str)) -> Growth {
+pub fn grow(side: &Side, sizes: &[usize], mut log: impl FnMut(&str)) -> Growth {
     let mut growth = Growth::default();
     for nodes in sizes {
         growth.nodes.push(*nodes);
         let start = now();
-        let result = measure(side, *nodes, &mut growth, &mut say);
+        let result = measure(side, *nodes, &mut growth, &mut log);
         let name = format!("{nodes} nodes");
-        say(&format!("{name}: {:.0} s", start.elapsed().as_secs_f64()));
+        log(&format!("{name}: {:.0} s", start.elapsed().as_secs_f64()));
         if let Err(error) = result {
-            say(&format!("{name}: {error:#}"));
+            log(&format!("{name}: {error:#}"));
             growth.failures.push(format!("{name}: {error:#}"));
         }
     }
@@ -115,7 +115,7 @@ fn measure(
     side: &Side,
     nodes: usize,
     growth: &mut Growth,
-    say: &mut impl FnMut(&str),
+    log: &mut impl FnMut(&str),
 ) -> Result<()> {
     let mut settings = Settings::new(nodes);
     settings.use_default_timers();
@@ -130,7 +130,7 @@ fn measure(
     let steps = [latency, idle, frozen, isolation, outage];
     for step in steps {
         step(&mut cluster, growth)?;
-        growth.news.drain(..).for_each(|line| say(&line));
+        growth.news.drain(..).for_each(|line| log(&line));
     }
     Ok(())
 }

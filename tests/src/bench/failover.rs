@@ -283,7 +283,7 @@ pub fn compare(
     sides: &[Side; 2],
     cases: &[Case],
     rounds: usize,
-    mut say: impl FnMut(&str),
+    mut log: impl FnMut(&str),
 ) -> Report {
     let mut report = Report::new(sides.clone().map(|side| side.name));
     let [first, second] = [0, 1].map(|at| sides[at].binary.as_path());
@@ -298,7 +298,7 @@ pub fn compare(
                         case.note(kind, &outcomes[0], &mut sheets[0]);
                         case.note(kind, outcome, &mut sheets[1]);
                     }
-                    say(&format!("{}, {} nodes", case.name, case.nodes));
+                    log(&format!("{}, {} nodes", case.name, case.nodes));
                 }
                 Err(error) => report.fail(format!("{}: {error:#}", case.name)),
             }

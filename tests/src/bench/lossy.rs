@@ -83,7 +83,7 @@ impl TunnelRing {
 ///
 /// # Errors
 /// If the path of the running program cannot be determined.
-pub fn compare(sides: &[Side; 2], time: Duration, mut say: impl FnMut(&str)) -> Result<Report> {
+pub fn compare(sides: &[Side; 2], time: Duration, mut log: impl FnMut(&str)) -> Result<Report> {
     let client = std::env::current_exe().context("cannot find this program")?;
     let mut report = Report::new(sides.clone().map(|side| side.name));
     let mut sheets = <[Sheet; 2]>::default();
@@ -106,7 +106,7 @@ pub fn compare(sides: &[Side; 2], time: Duration, mut say: impl FnMut(&str)) -> 
                     Ok(())
                 }),
             };
-            say(&format!("{what}, {}", side.name));
+            log(&format!("{what}, {}", side.name));
             if let Err(error) = result {
                 report.fail(format!("{what}, {}: {error:#}", side.name));
             }

@@ -244,7 +244,7 @@ pub fn compare(
     sides: &[Side; 2],
     situations: &[Situation],
     time: Duration,
-    mut say: impl FnMut(&str),
+    mut log: impl FnMut(&str),
 ) -> Result<Report> {
     let client = std::env::current_exe().context("cannot find this program")?;
     let mut report = Report::new(sides.clone().map(|side| side.name));
@@ -254,9 +254,9 @@ pub fn compare(
             let result = measure(side, &client, *situation, time, sheet);
             let name = format!("{situation}, {}", side.name);
             match result {
-                Ok(()) => say(&name),
+                Ok(()) => log(&name),
                 Err(error) => {
-                    say(&format!("{name}: {error:#}"));
+                    log(&format!("{name}: {error:#}"));
                     report.fail(format!("{name}: {error:#}"));
                 }
             }

@@ -15,7 +15,7 @@ use tests::wait::eventually;
 
 const VECTORS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/vectors/totem/conf-slips.json");
 /// A start, successful or not, takes less than a second.
-const PATIENCE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Deserialize)]
 struct Vectors {
@@ -85,7 +85,7 @@ fn verdict(host: &Host, number: usize) -> Result<(i32, String)> {
         &["-f"],
     )?;
     let mut ended = None;
-    eventually(PATIENCE, "a start or its failure", || {
+    eventually(START_TIMEOUT, "a start or its failure", || {
         ended = program.exit_status().ok().flatten();
         let runs = || {
             host.sh("corosync-cmapctl -g totem.version")

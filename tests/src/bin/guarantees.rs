@@ -74,7 +74,7 @@ fn check(arguments: &Arguments) -> Result<bool> {
     let (plans, left) = (plans(arguments)?, &AtomicI64::new(arguments.faults));
     let run = if arguments.offline { run_offline } else { run };
     let results: Vec<_> = thread::scope(|scope| {
-        let start = |plan| scope.spawn(move || run(plan, left, say));
+        let start = |plan| scope.spawn(move || run(plan, left, log));
         let running: Vec<_> = plans.iter().map(start).collect();
         running.into_iter().map(|it| it.join()).collect()
     });
@@ -89,7 +89,7 @@ fn check(arguments: &Arguments) -> Result<bool> {
     errors.pop().map_or(Ok(all.failures.is_empty()), Err)
 }
 
-fn say(line: &str) {
+fn log(line: &str) {
     println!("{line}");
 }
 

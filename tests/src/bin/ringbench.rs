@@ -83,13 +83,13 @@ fn measure(arguments: Arguments) -> Result<()> {
         return measure_clusters(&arguments.second, &plan.rings, arguments.json);
     }
     let sides = [arguments.first, arguments.second];
-    let say = |line: &str| eprintln!("{line}");
+    let log = |line: &str| eprintln!("{line}");
     let report = if arguments.failover {
         let mut cases = failover::cases();
         cases.retain(|case| plan.wants(case.name));
-        failover::compare(&sides, &cases, plan.rounds, say)
+        failover::compare(&sides, &cases, plan.rounds, log)
     } else {
-        run(&sides, &plan, say)
+        run(&sides, &plan, log)
     };
     print(&report, arguments.json)?;
     ensure!(

@@ -68,10 +68,10 @@ fn measure(arguments: Arguments) -> Result<()> {
     }
     let sides = [arguments.first, arguments.second];
     let time = Duration::from_secs(arguments.seconds);
-    let say = |line: &str| eprintln!("{line}");
+    let log = |line: &str| eprintln!("{line}");
     let report = match arguments.lossy {
-        true => lossy::compare(&sides, time, say)?,
-        false => compare(&sides, &situations, time, say)?,
+        true => lossy::compare(&sides, time, log)?,
+        false => compare(&sides, &situations, time, log)?,
     };
     print(&report, arguments.json)?;
     // A daemon that hangs is a result, not an error.

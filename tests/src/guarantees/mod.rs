@@ -49,13 +49,13 @@ pub use report::Report;
 const ROUND: Duration = Duration::from_secs(240);
 
 /// Runs rounds on a cluster as long as faults are `left`, a number that clusters share. Each round
-/// and each failure is reported to `say`.
+/// and each failure is reported to `log`.
 ///
 /// # Errors
 /// If the plan is invalid, or the cluster does not start.
-pub fn run(plan: &Plan, left: &AtomicI64, say: impl Fn(&str)) -> Result<Report> {
+pub fn run(plan: &Plan, left: &AtomicI64, log: impl Fn(&str)) -> Result<Report> {
     let mut sequence = Sequence::new(plan)?;
-    let mut run = Run::start(plan, &say)?;
+    let mut run = Run::start(plan, &log)?;
     loop {
         let faults = sequence.round();
         if !run.takes(faults.len(), left)? {
@@ -78,10 +78,10 @@ pub fn run(plan: &Plan, left: &AtomicI64, say: impl Fn(&str)) -> Result<Report> 
 ///
 /// # Errors
 /// If the plan is invalid, or the cluster does not start.
-pub fn run_offline(plan: &Plan, left: &AtomicI64, say: impl Fn(&str)) -> Result<Report> {
+pub fn run_offline(plan: &Plan, left: &AtomicI64, log: impl Fn(&str)) -> Result<Report> {
     let kinds = offline::KINDS.map(|(kind, name)| ((kind, name), name));
     let (mut deck, mut random) = (Deck::new(&kinds, &plan.only)?, Rng::new(plan.seed));
-    let mut run = Run::start(plan, &say)?;
+    let mut run = Run::start(plan, &log)?;
     while run.takes(1, left)? {
         let ((kind, name), away) = (deck.draw(&mut random), 1 + random.index(plan.nodes));
         let draws = (run.round, random.below(u64::MAX));
@@ -104,19 +104,19 @@ struct Run<'a> {
     plan: &'a Plan,
     nodes: Nodes,
     report: Report,
-    say: &'a dyn Fn(&str),
+    log: &'a dyn Fn(&str),
     round: u32,
     /// What was done in this round.
     journal: Vec<String>,
 }
 
 impl<'a> Run<'a> {
-    fn start(plan: &'a Plan, say: &'a dyn Fn(&str)) -> Result<Self> {
+    fn start(plan: &'a Plan, log: &'a dyn Fn(&str)) -> Result<Self> {
         Ok(Self {
             plan,
             nodes: Nodes::start(plan)?,
             report: Report::default(),
-            say,
+            log,
             round: 0,
             journal: Vec::new(),
         })
@@ -140,7 +140,7 @@ impl<'a> Run<'a> {
         title: &str,
         work: impl FnOnce(&mut Nodes, &mut Vec<String>) -> Result<T>,
     ) -> Result<Option<T>> {
-        (self.say)(&format!("{}: {title}", self.name()));
+        (self.log)(&format!("{}: {title}", self.name()));
         for name in faults {
             *self.report.faults.entry(name).or_default() += 1;
         }
@@ -194,7 +194,7 @@ impl<'a> Run<'a> {
         let count = self.report.violations.entry(kind.to_owned()).or_default();
         *count += 1;
         if *count > 1 {
-            (self.say)(&format!("{}: FAILED again: {kind}", self.name()));
+            (self.log)(&format!("{}: FAILED again: {kind}", self.name()));
             return Ok(());
         }
         let kept = self.nodes.keep()?;
@@ -208,7 +208,7 @@ impl<'a> Run<'a> {
         let calls: Vec<_> = calls.iter().map(Call::to_string).collect();
         fs::write(kept.join("calls.txt"), calls.join("\n"))?;
         fs::write(kept.join("error.txt"), &text)?;
-        (self.say)(&text);
+        (self.log)(&text);
         self.report.failures.push(text);
         Ok(())
     }

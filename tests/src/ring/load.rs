@@ -57,7 +57,7 @@ impl fmt::Display for Outcome {
 ///
 /// # Errors
 /// If they did not, the ring does not recover, or a daemon complains.
-pub fn run(ring: &mut Ring, plan: &Plan, mut say: impl FnMut(&str)) -> Result<Outcome> {
+pub fn run(ring: &mut Ring, plan: &Plan, mut log: impl FnMut(&str)) -> Result<Outcome> {
     let mut random = Rng::new(plan.seed);
     let mut outcome = Outcome::default();
     let all = ring.nodes();
@@ -82,7 +82,7 @@ pub fn run(ring: &mut Ring, plan: &Plan, mut say: impl FnMut(&str)) -> Result<Ou
         ring.start_daemons(&[victim])?;
         ring.await_group(&all)?;
         ring.check()?;
-        say(&format!(
+        log(&format!(
             "{:.0} s: n{victim} ({kind:?}) is back",
             start.elapsed().as_secs_f64()
         ));

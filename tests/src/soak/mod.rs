@@ -64,10 +64,10 @@ impl Plan {
 
 /// Runs a cluster. If something is wrong, it stops there, and the report names a directory with
 /// logs and databases.
-pub fn run(plan: &Plan, say: impl Fn(&str)) -> Report {
+pub fn run(plan: &Plan, log: impl Fn(&str)) -> Report {
     let mut report = Report::new(plan.name);
     let result = Hosts::start(plan).and_then(|mut hosts| {
-        let result = rounds(plan, &mut hosts, &mut report, &say);
+        let result = rounds(plan, &mut hosts, &mut report, &log);
         if let Err(error) = &result {
             report.logs = Some(hosts.keep_logs(&format!("{error:#}"))?);
         }
@@ -75,12 +75,12 @@ pub fn run(plan: &Plan, say: impl Fn(&str)) -> Report {
     });
     report.error = result.err().map(|error| format!("{error:#}"));
     if report.error.is_some() {
-        say(&report.to_string());
+        log(&report.to_string());
     }
     report
 }
 
-fn rounds(plan: &Plan, hosts: &mut Hosts, report: &mut Report, say: impl Fn(&str)) -> Result<()> {
+fn rounds(plan: &Plan, hosts: &mut Hosts, report: &mut Report, log: impl Fn(&str)) -> Result<()> {
     let peers: Vec<_> = NODES.into_iter().filter(|id| plan.is_peer(*id)).collect();
     let mut writers = Writers::new(hosts.roots())?
         .with_peers(&peers)
@@ -101,7 +101,7 @@ fn rounds(plan: &Plan, hosts: &mut Hosts, report: &mut Report, say: impl Fn(&str
         .with_context(|| format!("{:.0} s: {faults}", start.elapsed().as_secs_f64()))?;
         report.add(&faults, took, writers.acknowledged());
         memory.sample(start.elapsed(), &hosts.own_programs())?;
-        say(&format!(
+        log(&format!(
             "{}, {:.0} s: {faults}; in sync after {:.1} s",
             plan.name,
             start.elapsed().as_secs_f64(),

@@ -92,13 +92,13 @@ impl Plan {
 
 /// Runs `plan` for both daemons. Broken rings and lost messages do not end the run; see
 /// [`Report::failures`].
-pub fn run(sides: &[Side; 2], plan: &Plan, mut say: impl FnMut(&str)) -> Report {
+pub fn run(sides: &[Side; 2], plan: &Plan, mut log: impl FnMut(&str)) -> Report {
     let start = now();
     let mut report = Report::new(sides.clone().map(|side| side.name));
     let mut sheets: Vec<_> = plan.rings.iter().map(|_| <[_; 2]>::default()).collect();
     for round in 0..plan.rounds {
         if round > 0 && start.elapsed() >= plan.time {
-            say("time limit reached");
+            log("time limit reached");
             break;
         }
         for (nodes, sheets) in plan.rings.iter().zip(&mut sheets) {
@@ -108,9 +108,9 @@ pub fn run(sides: &[Side; 2], plan: &Plan, mut say: impl FnMut(&str)) -> Report 
                 let begun = now();
                 let result = measure::session(side, *nodes, plan, &mut sheets[which]);
                 let name = format!("round {}, {nodes} nodes, {}", round + 1, side.name);
-                say(&format!("{name}: {:.0} s", begun.elapsed().as_secs_f64()));
+                log(&format!("{name}: {:.0} s", begun.elapsed().as_secs_f64()));
                 if let Err(error) = result {
-                    say(&format!("{name}: {error:#}"));
+                    log(&format!("{name}: {error:#}"));
                     report.fail(format!("{name}: {error:#}"));
                 }
             }

@@ -51,12 +51,12 @@ pub struct Plan {
 ///
 /// # Errors
 /// If a cluster does not start, or does not keep what was written.
-pub fn measure(sides: &[Side], plan: Plan, mut say: impl FnMut(&str)) -> Result<Report> {
+pub fn measure(sides: &[Side], plan: Plan, mut log: impl FnMut(&str)) -> Result<Report> {
     let mut report = Report::new(plan.minutes);
     for side in sides {
         let begun = now();
         let nodes = one(side, plan).with_context(|| side.name.clone())?;
-        say(&format!(
+        log(&format!(
             "{}: {:.0} s",
             side.name,
             begun.elapsed().as_secs_f64()

@@ -88,7 +88,7 @@ pub struct Observed {
     pub is_skipped: bool,
 }
 
-/// See the module documentation.
+/// Observes all nodes, and keeps the first violated invariant.
 #[derive(Debug, Default)]
 pub struct Checker {
     /// Event counters.

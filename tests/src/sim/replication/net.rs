@@ -142,7 +142,7 @@ impl Ring {
 /// Maximum number of queued messages before flow control starts.
 const OUTGOING_MAX: usize = 256;
 
-/// See the module documentation.
+/// The model of Corosync: hosts, the rings that they form, and undelivered events.
 #[derive(Clone, Debug)]
 pub struct Net {
     hosts: Vec<Host>,

@@ -51,7 +51,7 @@ fn mode_name(mode: u64) -> &'static str {
     names.get(at).copied().unwrap_or("?")
 }
 
-/// See the module documentation.
+/// The most recent events of a history, and the hash of all of them.
 #[derive(Debug, Default)]
 pub struct Trace {
     hasher: DefaultHasher,

@@ -8,7 +8,7 @@ use crate::sim::rng::Rng;
 
 /// The next action of a client.
 #[derive(Clone, Debug)]
-pub enum Deed {
+pub enum Operation {
     /// A change that is checked before it is sent.
     Change(Op),
     /// A change by a daemon that does not check anything.
@@ -98,14 +98,14 @@ fn data(rng: &mut Rng, node: Node) -> Bytes {
 }
 
 /// Draws the next action of a client of a node.
-pub fn deed(rng: &mut Rng, node: Node, nodes: usize, unchecked: bool) -> Deed {
+pub fn operation(rng: &mut Rng, node: Node, nodes: usize, unchecked: bool) -> Operation {
     if unchecked && rng.chance(60) {
-        return Deed::Unchecked(careless(rng));
+        return Operation::Unchecked(careless(rng));
     }
     match rng.below(100) {
-        0..5 => Deed::Unlock((*rng.pick(&LOCKS)).into()),
-        5..12 => Deed::Change(lock(rng)),
-        12..17 => Deed::Log(format!("entry {:x}", rng.below(u64::MAX)).into()),
+        0..5 => Operation::Unlock((*rng.pick(&LOCKS)).into()),
+        5..12 => Operation::Change(lock(rng)),
+        12..17 => Operation::Log(format!("entry {:x}", rng.below(u64::MAX)).into()),
         17..24 => {
             let key = format!("key{}", rng.below(4)).into();
             let value = if rng.chance(200) {
@@ -113,12 +113,12 @@ pub fn deed(rng: &mut Rng, node: Node, nodes: usize, unchecked: bool) -> Deed {
             } else {
                 data(rng, node)
             };
-            Deed::Key(key, value)
+            Operation::Key(key, value)
         }
-        24..40 => Deed::Trace,
-        40..50 => Deed::Append,
-        50..55 => Deed::Sync,
-        _ => Deed::Change(change(rng, node, nodes)),
+        24..40 => Operation::Trace,
+        40..50 => Operation::Append,
+        50..55 => Operation::Sync,
+        _ => Operation::Change(change(rng, node, nodes)),
     }
 }
 

@@ -11,7 +11,7 @@ use super::{
     node::{Answer, Daemon, Env},
     options::Options,
     trace::Trace,
-    workload::{self, Deed},
+    workload::{self, Operation},
 };
 use crate::sim::report::{Failure, with_seed};
 use crate::sim::rng::Rng;
@@ -33,7 +33,7 @@ struct Client {
 /// The outcome of a history.
 pub type Report = crate::sim::report::Report<Options, Counts>;
 
-/// See the module documentation.
+/// A simulated cluster: its daemons, their environment and their clients.
 #[derive(Debug)]
 pub struct World {
     pub(super) env: Env,
@@ -277,9 +277,9 @@ impl World {
         }
         let nodes = self.env.options.nodes;
         let unchecked = self.env.options.unchecked_writers && self.env.options.is_legacy(node);
-        let deed = workload::deed(&mut self.env.rng, node, nodes, unchecked);
+        let operation = workload::operation(&mut self.env.rng, node, nodes, unchecked);
         let daemon = &mut self.daemons[node];
-        if daemon.serve(&mut self.env, at, deed) {
+        if daemon.serve(&mut self.env, at, operation) {
             self.clients[at].next_ms = None;
         }
         if !daemon.paused {
@@ -337,7 +337,7 @@ impl World {
             self.daemons[node].serve(
                 &mut self.env,
                 first + node,
-                Deed::Change(Op::Create { path }),
+                Operation::Change(Op::Create { path }),
             );
         }
         for _ in 0..STEP_LIMIT {

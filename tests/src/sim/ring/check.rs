@@ -114,7 +114,7 @@ struct Life {
     listeners: BTreeMap<ClientId, Listener>,
 }
 
-/// See the module documentation.
+/// Observes all nodes and processes, and keeps the first violated invariant.
 #[derive(Debug, Default)]
 pub(super) struct Checker {
     pub(super) counts: Counts,

@@ -10,7 +10,7 @@ use std::{
 /// Number of lines kept.
 const KEPT: usize = 400;
 
-/// See the module documentation.
+/// The most recent lines of a history, and the hash of all its events.
 #[derive(Debug, Default)]
 pub(super) struct Journal {
     hasher: DefaultHasher,

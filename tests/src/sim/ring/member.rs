@@ -55,7 +55,7 @@ pub(super) struct Process {
     pub(super) partial: Option<(Bytes, usize)>,
 }
 
-/// See the module documentation.
+/// A host with its daemon, its stored state and its processes.
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) id: u32,

@@ -41,7 +41,7 @@ pub(super) enum Happening {
     /// A timer of a node expires.
     Wake(u32),
     /// A process of a node acts.
-    Deed(u32, u32),
+    Operation(u32, u32),
     /// The replica on a node runs.
     Replica(u32),
     /// A fault is injected.
@@ -111,7 +111,7 @@ impl Agenda {
 /// A path: sender, receiver and link.
 pub(super) type Way = (u32, u32, u8);
 
-/// See the module documentation.
+/// The links between the hosts, with their faults and queues.
 #[derive(Debug, Default)]
 pub(super) struct Network {
     pub(super) weather: Weather,

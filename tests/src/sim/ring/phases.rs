@@ -58,7 +58,7 @@ impl World {
             self.agenda.plan(at, Happening::Repair(boot));
             for slot in self.members[Self::at(id)].slots() {
                 let at = at + MS * self.rng.below(1000);
-                self.agenda.plan(at, Happening::Deed(id, slot));
+                self.agenda.plan(at, Happening::Operation(id, slot));
             }
             if self.options.replicas {
                 self.agenda.plan(at, Happening::Replica(id));

@@ -25,7 +25,7 @@ use crate::sim::replication::{
     net::{Asked, Event, Group, Net},
     node::{Daemon, Env},
     trace::Trace,
-    workload::{self, Deed},
+    workload::{self, Operation},
 };
 use crate::sim::{report::Failure, rng::Rng};
 
@@ -33,7 +33,7 @@ use crate::sim::{report::Failure, rng::Rng};
 const SETTLE_MS: u64 = 60_000;
 const GROUPS: [&[u8]; 2] = [b"pve_dcdb_v1\0", b"pve_kvstore_v1\0"];
 
-/// See the module documentation.
+/// The pmxcfs of each node, with its connections to the simulated daemon.
 #[derive(Debug)]
 pub(super) struct Replicas {
     env: Env,
@@ -177,9 +177,9 @@ impl Replicas {
             return;
         }
         let nodes = self.env.options.nodes;
-        let deed = workload::deed(&mut self.env.rng, node, nodes, false);
-        if !matches!(deed, Deed::Key(..) | Deed::Log(_)) {
-            self.daemons[node].serve(&mut self.env, 0, deed);
+        let operation = workload::operation(&mut self.env.rng, node, nodes, false);
+        if !matches!(operation, Operation::Key(..) | Operation::Log(_)) {
+            self.daemons[node].serve(&mut self.env, 0, operation);
         }
     }
 
@@ -292,8 +292,8 @@ impl World {
         if let Some(replicas) = &mut self.replicas {
             for node in 0..replicas.daemons.len() {
                 let path = Bytes::from(format!("fresh-{node}"));
-                let deed = Deed::Change(Op::Create { path });
-                replicas.daemons[node].serve(&mut replicas.env, 0, deed);
+                let operation = Operation::Change(Op::Create { path });
+                replicas.daemons[node].serve(&mut replicas.env, 0, operation);
             }
         }
         self.settle_once()?;

@@ -26,14 +26,14 @@ const LONGEST: u64 = 1_100_000;
 
 impl World {
     /// Lets a process act and schedules its next action.
-    pub(super) fn deed(&mut self, id: u32, slot: u32) {
+    pub(super) fn operate(&mut self, id: u32, slot: u32) {
         if !self.busy {
             self.finish_partial(id, slot);
             return;
         }
         let gap = self.rng.between(1, 2 * self.options.deed_gap_ms);
         self.agenda
-            .plan(self.now + gap * MS, Happening::Deed(id, slot));
+            .plan(self.now + gap * MS, Happening::Operation(id, slot));
         if self.member(id).awake().is_none() {
             return;
         }
@@ -67,7 +67,7 @@ impl World {
                 self.send_part(id, slot);
             }
             self.agenda
-                .plan(self.now + 10 * MS, Happening::Deed(id, slot));
+                .plan(self.now + 10 * MS, Happening::Operation(id, slot));
         }
     }
 
@@ -151,7 +151,8 @@ impl World {
                 self.process(id, slot).partial = Some((data, 0));
                 self.send_part(id, slot);
                 if !self.busy {
-                    self.agenda.plan(self.now + MS, Happening::Deed(id, slot));
+                    self.agenda
+                        .plan(self.now + MS, Happening::Operation(id, slot));
                 }
                 return;
             }

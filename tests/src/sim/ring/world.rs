@@ -44,7 +44,7 @@ const DATAGRAM_MAX: usize = 1500 - 28;
 /// The outcome of a history.
 pub type Report = crate::sim::report::Report<Options, Counts>;
 
-/// See the module documentation.
+/// A simulated ring: its nodes, their network, the agenda and the checker.
 #[derive(Debug)]
 pub struct World {
     pub(super) options: Options,
@@ -286,7 +286,7 @@ impl World {
             Happening::Port(packet) => self.network.enter(self.now, packet, &mut self.agenda),
             Happening::Refusal(packet) => self.refuse(&packet),
             Happening::Wake(id) => self.wake(id),
-            Happening::Deed(id, slot) => self.deed(id, slot),
+            Happening::Operation(id, slot) => self.operate(id, slot),
             Happening::Replica(id) => self.run_replica(id),
             Happening::Fault => self.inject(),
             Happening::Repair(repair) => self.repair(repair),

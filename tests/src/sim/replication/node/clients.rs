@@ -11,7 +11,7 @@ use pmxcfs::{
 use super::{Daemon, Engine, Env};
 use crate::sim::replication::{
     net::Group,
-    workload::{self, Deed},
+    workload::{self, Operation},
 };
 
 /// A call that waits for its answer.
@@ -27,7 +27,7 @@ pub(super) struct Call {
 
 impl Daemon {
     /// Does what a client wants. Returns whether the client waits for an answer.
-    pub fn serve(&mut self, env: &mut Env, client: usize, deed: Deed) -> bool {
+    pub fn serve(&mut self, env: &mut Env, client: usize, operation: Operation) -> bool {
         let mut call = Call {
             client,
             before: env.check.traced(),
@@ -35,32 +35,32 @@ impl Daemon {
             synced: None,
         };
         let generation = self.published.generation();
-        let is_checked = !matches!(deed, Deed::Unchecked(_));
-        let request = match deed {
-            Deed::Change(op) | Deed::Unchecked(op) => Request::Change(op, generation),
-            Deed::Unlock(path) => {
+        let is_checked = !matches!(operation, Operation::Unchecked(_));
+        let request = match operation {
+            Operation::Change(op) | Operation::Unchecked(op) => Request::Change(op, generation),
+            Operation::Unlock(path) => {
                 // Not waited for: the client asks again.
                 self.with_committer(env, |it, now| drop(it.request_unlock(now, &path)));
                 Request::Change(Op::Mtime { path, mtime: 0 }, generation)
             }
-            Deed::Trace => {
+            Operation::Trace => {
                 let token = call.token.insert(env.check.token());
                 Request::Change(workload::traced_file(token), generation)
             }
             // Next to daemons of the old protocol, appends may overwrite each other.
-            Deed::Append if env.options.legacy > 0 => return false,
-            Deed::Append => {
+            Operation::Append if env.options.legacy > 0 => return false,
+            Operation::Append => {
                 Request::Append(workload::traced_line(call.token.insert(env.check.token())))
             }
-            Deed::Sync => {
+            Operation::Sync => {
                 call.synced = Some(self.published.clone());
                 Request::Sync
             }
-            Deed::Key(key, value) => {
+            Operation::Key(key, value) => {
                 self.set_key(env, &key, value);
                 return false;
             }
-            Deed::Log(text) => {
+            Operation::Log(text) => {
                 self.log(env, &text);
                 return false;
             }

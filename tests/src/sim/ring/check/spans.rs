@@ -32,7 +32,7 @@ struct Span {
     end: End,
 }
 
-/// See the module documentation.
+/// The events that each process received in each ring.
 #[derive(Debug, Default)]
 pub(super) struct Spans(Vec<Span>);
 
