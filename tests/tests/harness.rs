@@ -267,7 +267,7 @@ fn in_use(namespaces: &[File]) -> usize {
 
 #[test]
 fn lane_runs_all_commands_and_names_those_that_fail() {
-    let script = "set -eu; . ./lanes.sh
+    let script = "set -eu; . tests/lanes.sh
 lane one <<'END'
 false first
 # A comment.
@@ -281,13 +281,14 @@ END
 await_lanes";
     let output = Command::new("sh")
         .args(["-c", script])
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .output()
         .unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert_eq!(
         String::from_utf8_lossy(&output.stdout),
-        "=== tests: one\nsecond\nthird\n=== tests: two\nfourth\n"
+        "=== tests: one\nsecond\nthird\n=== tests: two\nfourth\n\
+         === counts\ntests: 0 passed, 0 failed, 0 skipped\n"
     );
     assert_eq!(
         String::from_utf8_lossy(&output.stderr),
