@@ -4,6 +4,7 @@
 //! `fs` (paths, permissions, open files), [`dcdb`] (proposes operations), [`dfsm`] (their order),
 //! [`memdb`] (applies them), [`store`] (keeps them). Reads stop at [`memdb`].
 
+pub mod address;
 pub mod clock;
 pub mod cluster;
 pub mod confwatch;

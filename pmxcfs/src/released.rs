@@ -16,6 +16,14 @@ pub(crate) mod in_corosync {
     pub const THREAD_STACK_BYTES: usize = 4 << 20;
 }
 
+pub(crate) mod in_daemon {
+    pub mod node {
+        pub use crate::address::{
+            NoAddress, Source, address, choose, group_id, is_connected, node_name as name,
+        };
+    }
+}
+
 pub(crate) mod in_dcdb {
     pub use crate::dcdb::BusyTimeout as Patience;
 }

@@ -3,7 +3,6 @@
 pub mod cli;
 mod commands;
 pub mod logging;
-pub mod node;
 pub mod settings;
 mod signals;
 mod start;
@@ -14,6 +13,8 @@ pub use commands::{
     Command, ConflictAction, HistoryAction, Mountpoint, Named, Replace, RestoreTo, Side,
     WatchOptions,
 };
-pub(crate) use node::{group_id, name as node_name};
 pub use start::run;
 pub use texts::Texts;
+
+#[doc(hidden)]
+pub use crate::released::in_daemon::*;

@@ -6,7 +6,8 @@ use std::{ffi::OsString, fs, io, path::Path};
 
 use clap::{CommandFactory as _, Parser as _, parser::ValueSource};
 
-use super::{cli::Cli, node};
+use super::cli::Cli;
+use crate::address::group_id;
 
 /// The file, with lines such as `metrics = 127.0.0.1:9105`.
 pub const PATH: &str = "/etc/pmxcfs.conf";
@@ -68,7 +69,7 @@ fn set(cli: &mut Cli, name: &str, value: &str) -> Result<(), String> {
         "group" => {
             // Not the default, which is the group that was to be kept out.
             "root".clone_into(&mut cli.group);
-            let found = node::group_id(&new.group);
+            let found = group_id(&new.group);
             found.map_err(|error| format!("{error:#}; only root can read the files"))?;
             cli.group = new.group;
         }

@@ -30,12 +30,11 @@ use nix::{
 use super::{
     cli::Cli,
     logging::LogControl,
-    node,
     signals::{ShutdownReason, Signals},
     texts::Texts,
 };
 use crate::{
-    clock,
+    address, clock,
     cluster::{ClusterDb, ClusterOptions, REPORT_FILE, SHOWN_FILE, StatusService, write_report},
     confwatch,
     dcdb::{Backend, LocalDb, Observer, commit::Summary, offline_storage},
@@ -81,8 +80,8 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
         bail!("only root can mount the file system: start it with sudo, or as a system service");
     }
     std::env::set_current_dir("/").context("cannot change to /")?;
-    let name = node::name()?;
-    let gid = node::group_id(&cli.group)?;
+    let name = address::node_name()?;
+    let gid = address::group_id(&cli.group)?;
     umask(Mode::from_bits_truncate(0o027));
     let signals = Signals::take().context("cannot take over signals")?;
     make_folder(&cli.database_dir, None)?;
@@ -287,8 +286,8 @@ fn stop(
 /// The address announced to other nodes. `conf`: the cluster configuration, if this node is in a
 /// cluster.
 fn own_address(name: &str, conf: Option<&[u8]>, signals: &Signals) -> Result<Option<String>> {
-    let mut found = node::address(name, conf);
-    if conf.is_some() && found.as_ref().is_err_and(node::NoAddress::may_pass) {
+    let mut found = address::address(name, conf);
+    if conf.is_some() && found.as_ref().is_err_and(address::NoAddress::may_pass) {
         tracing::warn!("this host has no address yet; waiting for the network");
         found = await_address(name, conf, signals);
     }
@@ -302,11 +301,11 @@ fn own_address(name: &str, conf: Option<&[u8]>, signals: &Signals) -> Result<Opt
         Err(error) => return Err(error.into()),
     };
     match source {
-        node::Source::Name => {}
-        node::Source::Only => {
+        address::Source::Name => {}
+        address::Source::Only => {
             tracing::info!("'{name}' resolves to no address of a network; this host has only one");
         }
-        node::Source::Configuration => {
+        address::Source::Configuration => {
             tracing::info!(
                 "'{name}' resolves to no address of a network; that of its first link is used"
             );
@@ -321,18 +320,18 @@ fn await_address(
     name: &str,
     conf: Option<&[u8]>,
     signals: &Signals,
-) -> Result<(IpAddr, node::Source), node::NoAddress> {
+) -> Result<(IpAddr, address::Source), address::NoAddress> {
     let end = clock::monotonic() + NETWORK_PATIENCE;
     let Ok(changes) = AddressWatch::new() else {
-        return node::address(name, conf);
+        return address::address(name, conf);
     };
     let mut is_asked_to_end = false;
     loop {
-        let found = node::address(name, conf);
+        let found = address::address(name, conf);
         let left = end.saturating_duration_since(clock::monotonic());
         if is_asked_to_end
             || left.is_zero()
-            || !found.as_ref().is_err_and(node::NoAddress::may_pass)
+            || !found.as_ref().is_err_and(address::NoAddress::may_pass)
         {
             return found;
         }

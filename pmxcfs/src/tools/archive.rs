@@ -13,8 +13,8 @@ use tar::{Builder, EntryType, Header};
 
 use super::{Database, output};
 use crate::{
+    address::group_id,
     clock,
-    daemon::group_id,
     dcdb::guard,
     fs::{dir_mode, file_mode},
     memdb::{Inode, Op, Stamp, Tree, TreeEntry, is_lock_path, join, printable},

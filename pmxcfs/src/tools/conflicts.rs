@@ -172,7 +172,7 @@ pub(super) fn run(action: &ConflictAction, out: &mut dyn Write) -> Result<()> {
 
 /// The conflicts with these IDs, or at or below these paths; all if there are none.
 fn select(mut conflicts: Vec<Conflict>, names: &[OsString]) -> Result<Vec<Conflict>> {
-    let node = crate::daemon::node_name()?;
+    let node = crate::address::node_name()?;
     let exists = |name: &[u8]| conflicts.iter().any(|conflict| conflict.matches(name));
     let names: Vec<_> = names
         .iter()

@@ -32,7 +32,8 @@ use corosync_lite::text;
 use self::copies::Extent;
 pub use self::{conflicts::count as count_conflicts, history::PathHistory};
 use crate::{
-    daemon::{Command, cli::EXIT_FAILURE, node_name},
+    address::node_name,
+    daemon::{Command, cli::EXIT_FAILURE},
     store::{self, DB_FILE, InstanceLock, LockError, Report, StoreError},
 };
 

@@ -17,8 +17,8 @@ use nix::{
 };
 
 use crate::{
+    address::node_name,
     confwatch,
-    daemon::node_name,
     memdb::{GuestKind, GuestPath, VIRTUAL_NAMES, components, join, printable},
     merge::{
         paths::{CONF, is_status},

@@ -20,8 +20,9 @@ use serde_json::json;
 
 use super::paths::tree_path;
 use crate::{
+    address::node_name,
     clock,
-    daemon::{WatchOptions, node_name},
+    daemon::WatchOptions,
     fs::is_private,
     memdb::{VIRTUAL_NAMES, printable},
     watch::{Event, Kind, REQUEST_MAX, SOCKET, Watch},

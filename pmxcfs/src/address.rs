@@ -14,7 +14,7 @@ use nix::unistd::{Gid, Group};
 ///
 /// # Errors
 /// If the host has no usable name.
-pub fn name() -> Result<String> {
+pub fn node_name() -> Result<String> {
     let uname = nix::sys::utsname::uname().context("cannot read the host name")?;
     let host = uname
         .nodename()
