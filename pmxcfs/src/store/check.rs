@@ -26,7 +26,7 @@ use super::{
     error::{Evidence, Problem, Refusal, StoreError, is_full},
     files::{new_scratch, resolved, sidecar},
     lock,
-    pages::MAGIC,
+    raw::pages::MAGIC,
     record,
     record::{LogState, Record},
     rows,

@@ -17,7 +17,6 @@
 //! independent of it, so that waiting for the disk blocks no other work.
 
 mod backup;
-mod btree;
 mod check;
 mod checkpoint;
 mod error;
@@ -26,12 +25,11 @@ mod install;
 mod ledger;
 mod lock;
 mod offline;
-mod pages;
+mod raw;
 mod record;
 mod replace;
 mod room;
 mod rows;
-mod salvage;
 mod schema;
 mod source;
 mod sqlite_storage;

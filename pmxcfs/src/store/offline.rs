@@ -11,9 +11,9 @@ use super::{
     check::{log_state, look, look_alone, quick_check, whole_state},
     files::{resolved, sidecar},
     lock,
+    raw::salvage::{Log, salvage},
     record::LogState,
     rows::{self, StoredRow},
-    salvage::{Log, salvage},
     schema::{self, Schema},
 };
 use crate::memdb::{Inode, Root};

@@ -26,10 +26,12 @@ use std::{
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    btree::{self, Kind},
     files::{FILE_MODE, sidecar},
-    pages::{Pages, log_salt, read_at, word},
-    salvage::root_page,
+    raw::{
+        btree::{self, Kind},
+        pages::{Pages, log_salt, read_at, word},
+        salvage::root_page,
+    },
 };
 
 /// A torn write leaves units of this size whole.

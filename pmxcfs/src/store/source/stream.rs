@@ -10,7 +10,7 @@ use ruzstd::decoding::{
     errors::{FrameDecoderError, ReadFrameHeaderError},
 };
 
-use crate::store::pages::MAGIC;
+use crate::store::raw::pages::MAGIC;
 
 /// Most bytes that are read of a backup, after decompression: a full tree in hexadecimal, with room
 /// to spare.

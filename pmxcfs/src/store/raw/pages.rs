@@ -7,33 +7,33 @@
 use std::{collections::BTreeMap, fs::File, io, os::unix::fs::FileExt as _, path::Path, sync::Arc};
 
 /// Start of every database file.
-pub(super) const MAGIC: &[u8] = b"SQLite format 3\0";
+pub(crate) const MAGIC: &[u8] = b"SQLite format 3\0";
 /// Size of the database header, at the start of the first page.
-pub(super) const DATABASE_HEADER: usize = 100;
+pub(crate) const DATABASE_HEADER: usize = 100;
 const LOG_HEADER: usize = 32;
 const FRAME_HEADER: usize = 24;
 
 /// A database file with its write-ahead log applied on top.
 #[derive(Debug)]
-pub(super) struct Pages {
+pub(crate) struct Pages {
     file: Arc<File>,
     page_size: usize,
     /// Bytes at the end of each page that SQLite leaves unused.
     reserved: usize,
     /// Pages in the file.
     in_file: u32,
-    pub(super) log: Option<Log>,
+    pub(crate) log: Option<Log>,
 }
 
 impl Pages {
     /// Opens a database file as its header describes it. `page_size` overrides the header if that
     /// is damaged.
-    pub(super) fn open(path: &Path, page_size: Option<usize>) -> io::Result<Option<Self>> {
+    pub(crate) fn open(path: &Path, page_size: Option<usize>) -> io::Result<Option<Self>> {
         Self::over(Arc::new(File::open(path)?), page_size)
     }
 
     /// Like [`Pages::open`], for an open file.
-    pub(super) fn over(file: Arc<File>, page_size: Option<usize>) -> io::Result<Option<Self>> {
+    pub(crate) fn over(file: Arc<File>, page_size: Option<usize>) -> io::Result<Option<Self>> {
         let mut header = [0; DATABASE_HEADER];
         let len = file.metadata()?.len();
         let has_header = len >= DATABASE_HEADER as u64;
@@ -64,7 +64,7 @@ impl Pages {
 
     /// Applies the committed part of a log, if it has the same page size. `with_ignored`: also what
     /// SQLite ignores.
-    pub(super) fn add_log(&mut self, log: File, with_ignored: bool) -> io::Result<()> {
+    pub(crate) fn add_log(&mut self, log: File, with_ignored: bool) -> io::Result<()> {
         let mut log = Log::read(log, self.page_size)?;
         if with_ignored {
             for (number, places) in std::mem::take(&mut log.ignored) {
@@ -76,23 +76,23 @@ impl Pages {
     }
 
     /// Bytes of a page that SQLite uses.
-    pub(super) fn usable(&self) -> usize {
+    pub(crate) fn usable(&self) -> usize {
         self.page_size - self.reserved
     }
 
     /// Whether the header claims that SQLite leaves the end of each page unused.
-    pub(super) fn has_reserved(&self) -> bool {
+    pub(crate) fn has_reserved(&self) -> bool {
         self.reserved > 0
     }
 
     /// Number of pages.
-    pub(super) fn count(&self) -> u32 {
+    pub(crate) fn count(&self) -> u32 {
         let logged = self.log.as_ref().and_then(|log| log.frames.keys().last());
         self.in_file.max(logged.copied().unwrap_or(0))
     }
 
     /// The newest state of a page; missing bytes are zero.
-    pub(super) fn page(&self, number: u32) -> io::Result<Vec<u8>> {
+    pub(crate) fn page(&self, number: u32) -> io::Result<Vec<u8>> {
         let newest = self
             .log
             .as_ref()
@@ -104,13 +104,13 @@ impl Pages {
     }
 
     /// A page as it is in the file, without the log.
-    pub(super) fn page_in_file(&self, number: u32) -> io::Result<Vec<u8>> {
+    pub(crate) fn page_in_file(&self, number: u32) -> io::Result<Vec<u8>> {
         let at = u64::from(number.saturating_sub(1)) * self.page_size as u64;
         read_at(&self.file, at, self.page_size)
     }
 
     /// All states of a page in the log.
-    pub(super) fn logged(&self, number: u32) -> io::Result<Vec<Vec<u8>>> {
+    pub(crate) fn logged(&self, number: u32) -> io::Result<Vec<Vec<u8>>> {
         let Some(log) = &self.log else {
             return Ok(Vec::new());
         };
@@ -122,7 +122,7 @@ impl Pages {
 }
 
 /// Reads as much as exists; the rest is zero.
-pub(super) fn read_at(file: &File, at: u64, len: usize) -> io::Result<Vec<u8>> {
+pub(crate) fn read_at(file: &File, at: u64, len: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; len];
     let mut done = 0;
     while done < len {
@@ -138,7 +138,7 @@ pub(super) fn read_at(file: &File, at: u64, len: usize) -> io::Result<Vec<u8>> {
 
 /// The committed part of a write-ahead log.
 #[derive(Debug)]
-pub(super) struct Log {
+pub(crate) struct Log {
     file: File,
     page_size: usize,
     /// Offsets of each page in the file, oldest first.
@@ -149,7 +149,7 @@ pub(super) struct Log {
 
 /// Identifies one use of a log file; SQLite changes it each time it restarts the log from the
 /// beginning.
-pub(super) fn log_salt(log: &File) -> io::Result<Option<u64>> {
+pub(crate) fn log_salt(log: &File) -> io::Result<Option<u64>> {
     let mut header = [0; LOG_HEADER];
     match log.read_exact_at(&mut header, 0) {
         Ok(()) => Ok(Some(u64::from_be_bytes(word(&header, 16)))),
@@ -237,12 +237,12 @@ impl Log {
     }
 
     /// Whether SQLite finds nothing to apply.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }
 
     /// Whether SQLite ignores transactions, because they follow a damaged part.
-    pub(super) fn is_damaged(&self) -> bool {
+    pub(crate) fn is_damaged(&self) -> bool {
         !self.ignored.is_empty()
     }
 }
@@ -254,7 +254,7 @@ fn stored_sum(bytes: &[u8], at: usize) -> (u32, u32) {
 }
 
 /// Bytes of a number; zeros if they are out of range.
-pub(super) fn word<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
+pub(crate) fn word<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     let found = bytes.get(at..at + N).and_then(|part| part.try_into().ok());
     found.unwrap_or([0; N])
 }

@@ -15,23 +15,25 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::{
     btree::{self, Cells, Field, Kind},
-    files::sidecar,
     pages::{MAGIC, Pages, word},
+};
+use crate::store::{
+    files::sidecar,
     rows::{KIND_DIRECTORY, KIND_FILE},
 };
 
 /// Rows recovered from a damaged database.
 #[derive(Debug)]
-pub(super) struct Salvage {
+pub(crate) struct Salvage {
     /// Holds them as the table `tree`.
-    pub(super) conn: Connection,
+    pub(crate) conn: Connection,
     /// Files whose end is lost, by inode, with the number of missing bytes.
-    pub(super) cut: BTreeMap<i64, usize>,
+    pub(crate) cut: BTreeMap<i64, usize>,
 }
 
 /// How much of the write-ahead log to apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Log {
+pub(crate) enum Log {
     None,
     /// What SQLite applies.
     Valid,
@@ -40,7 +42,7 @@ pub(super) enum Log {
 }
 
 /// Recovers all readable rows. The file is not changed.
-pub(super) fn salvage(path: &Path, apply: Log) -> io::Result<rusqlite::Result<Salvage>> {
+pub(crate) fn salvage(path: &Path, apply: Log) -> io::Result<rusqlite::Result<Salvage>> {
     let mut best = Found::default();
     // The page size is stored on the first page, which may be damaged.
     let guesses = [512, 1024, 2048, 4096, 8192, 16384, 32768, 65536];
@@ -308,7 +310,7 @@ fn roots(pages: &Pages) -> io::Result<Roots> {
 }
 
 /// Root page of the table `tree`, according to the first page of the database.
-pub(super) fn root_page(pages: &Pages) -> io::Result<Option<u32>> {
+pub(crate) fn root_page(pages: &Pages) -> io::Result<Option<u32>> {
     Ok(roots(pages)?.tree)
 }
 

@@ -9,7 +9,7 @@ const INTERIOR: u8 = 0x05;
 
 /// One value of a row.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Field {
+pub(crate) enum Field {
     Null,
     Integer(i64),
     Real(f64),
@@ -18,7 +18,7 @@ pub(super) enum Field {
 }
 
 impl Field {
-    pub(super) fn to_sql(&self) -> ToSqlOutput<'_> {
+    pub(crate) fn to_sql(&self) -> ToSqlOutput<'_> {
         match self {
             Self::Null => Null.into(),
             Self::Integer(value) => (*value).into(),
@@ -31,16 +31,16 @@ impl Field {
 
 /// A row of a table.
 #[derive(Clone, Debug)]
-pub(super) struct Cells {
-    pub(super) key: i64,
-    pub(super) fields: Vec<Field>,
+pub(crate) struct Cells {
+    pub(crate) key: i64,
+    pub(crate) fields: Vec<Field>,
     /// Bytes at the end that could not be read.
-    pub(super) missing: usize,
+    pub(crate) missing: usize,
 }
 
 /// Type of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Leaf,
     Interior,
     Other,
@@ -50,7 +50,7 @@ fn head(number: u32) -> usize {
     if number == 1 { DATABASE_HEADER } else { 0 }
 }
 
-pub(super) fn kind(page: &[u8], number: u32) -> Kind {
+pub(crate) fn kind(page: &[u8], number: u32) -> Kind {
     match page.get(head(number)) {
         Some(&LEAF) => Kind::Leaf,
         Some(&INTERIOR) => Kind::Interior,
@@ -59,7 +59,7 @@ pub(super) fn kind(page: &[u8], number: u32) -> Kind {
 }
 
 /// Offsets of the cells of a page.
-pub(super) fn cells(page: &[u8], number: u32) -> Vec<usize> {
+pub(crate) fn cells(page: &[u8], number: u32) -> Vec<usize> {
     let head = head(number);
     let start = head
         + if kind(page, number) == Kind::Interior {
@@ -76,7 +76,7 @@ pub(super) fn cells(page: &[u8], number: u32) -> Vec<usize> {
 }
 
 /// Child pages of an interior page, in order.
-pub(super) fn below(page: &[u8], number: u32) -> Vec<u32> {
+pub(crate) fn below(page: &[u8], number: u32) -> Vec<u32> {
     let mut pages: Vec<_> = cells(page, number)
         .into_iter()
         .map(|at| u32::from_be_bytes(word(page, at)))
@@ -101,7 +101,7 @@ fn varint(bytes: &[u8]) -> Option<(u64, usize)> {
 }
 
 /// The row whose cell begins at offset `at` of a leaf; `None` if there is no valid one.
-pub(super) fn row(pages: &Pages, page: &[u8], at: usize) -> Option<Cells> {
+pub(crate) fn row(pages: &Pages, page: &[u8], at: usize) -> Option<Cells> {
     let page = page.get(..pages.usable())?;
     let rest = page.get(at..)?;
     let (len, used) = varint(rest)?;
