@@ -28,6 +28,11 @@ pub(crate) mod in_dcdb {
     pub use crate::dcdb::BusyTimeout as Patience;
 }
 
+pub(crate) mod in_dfsm {
+    #[deprecated = "renamed to `STATE_TIMEOUT_SECS`"]
+    pub const PATIENCE_SECS: u64 = crate::dfsm::STATE_TIMEOUT_SECS;
+}
+
 pub(crate) mod in_fs {
     pub use crate::fs::{
         Invalidation as Stale, InvalidationQueue as Notes, PendingWrites as Session,

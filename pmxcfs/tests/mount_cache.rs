@@ -18,7 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use common::{Mounted, PATIENCE, bytes, clock, eventually};
+use common::{Mounted, TIMEOUT, bytes, clock, eventually};
 use pmxcfs::{dcdb::ProposeError, memdb::Op};
 
 fn rename(from: &str, to: &str) -> Op {
@@ -352,7 +352,7 @@ fn busy_mount_is_unmounted_cleanly() {
         .unwrap();
     let start = clock();
     mounted.session.take().unwrap().unmount();
-    assert!(start.elapsed() < PATIENCE / 10, "{:?}", start.elapsed());
+    assert!(start.elapsed() < TIMEOUT / 10, "{:?}", start.elapsed());
     assert_eq!(mounted.losses.load(Ordering::SeqCst), 0);
     assert_eq!(
         open.read_at(&mut [0], 0).unwrap_err().raw_os_error(),

@@ -294,8 +294,8 @@ fn events(inotify: &Inotify, expected: &[(AddWatchFlags, &str)]) {
     let mut found: Vec<(AddWatchFlags, String)> = Vec::new();
     while found.len() < expected.len() {
         let mut fds = [PollFd::new(inotify.as_fd(), PollFlags::POLLIN)];
-        let patience = u16::try_from(common::PATIENCE.as_millis()).unwrap();
-        let ready = poll(&mut fds, patience).unwrap();
+        let timeout = u16::try_from(common::TIMEOUT.as_millis()).unwrap();
+        let ready = poll(&mut fds, timeout).unwrap();
         assert!(ready > 0, "{found:?}, not {expected:?}");
         found.extend(read_events(inotify));
         found.dedup();

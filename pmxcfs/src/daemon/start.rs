@@ -51,10 +51,10 @@ use crate::{
 };
 
 /// How long to wait for another instance to exit.
-const LOCK_PATIENCE: Duration = Duration::from_secs(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a cluster member waits for its address, for example from DHCP.
-const NETWORK_PATIENCE: Duration = Duration::from_secs(30);
+const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// systemd restarts a cluster member that handles no messages for this long, in microseconds: after a
 /// membership change, all others wait for it.
@@ -321,7 +321,7 @@ fn await_address(
     conf: Option<&[u8]>,
     signals: &Signals,
 ) -> Result<(IpAddr, address::Source), address::NoAddress> {
-    let end = clock::monotonic() + NETWORK_PATIENCE;
+    let end = clock::monotonic() + NETWORK_TIMEOUT;
     let Ok(changes) = AddressWatch::new() else {
         return address::address(name, conf);
     };
@@ -365,10 +365,10 @@ fn lock(cli: &Cli) -> Result<InstanceLock> {
         let by = holder.map_or_else(String::new, |pid| format!(" by process {pid}"));
         tracing::warn!(
             "the database is locked{by}; waiting {} seconds for it to end",
-            LOCK_PATIENCE.as_secs()
+            LOCK_TIMEOUT.as_secs()
         );
     };
-    InstanceLock::acquire(&cli.database_dir, LOCK_PATIENCE, waiting)
+    InstanceLock::acquire(&cli.database_dir, LOCK_TIMEOUT, waiting)
         .context("unable to acquire pmxcfs lock")
 }
 

@@ -19,8 +19,8 @@
 
 mod claims;
 mod interface;
-mod patience;
 mod queue;
+mod state_timer;
 #[cfg(test)]
 mod tests;
 mod verification;
@@ -31,14 +31,16 @@ use bytes::Bytes;
 
 pub use self::{
     interface::{Action, App, Delivery, Evaluation, Mode, Opening, Violation},
-    patience::{PATIENCE_SECS, SILENT_MEMBER_SECS},
+    state_timer::{SILENT_MEMBER_SECS, STATE_TIMEOUT_SECS},
     verification::{VERIFY_INTERVAL_SECS, VERIFY_SETTLE_SECS},
 };
 use self::{
-    patience::{Patience, Verdict},
     queue::{MessageQueue, Waiting},
+    state_timer::{StateTimer, Verdict},
     verification::{Verification, first_verification},
 };
+#[doc(hidden)]
+pub use crate::released::in_dfsm::*;
 use crate::{
     memdb::Digest,
     wire::{
@@ -59,7 +61,7 @@ struct Member {
     state: Option<Bytes>,
 }
 
-/// See the module documentation.
+/// The state machine of one member of a group, with its application `A`.
 #[derive(Debug)]
 pub struct Dfsm<A> {
     app: A,
@@ -84,7 +86,7 @@ pub struct Dfsm<A> {
     /// ends with another tree.
     updated_others: bool,
     synced_since: u64,
-    patience: Patience,
+    state_timer: StateTimer,
     actions: VecDeque<Action>,
 }
 
@@ -110,7 +112,7 @@ impl<A: App> Dfsm<A> {
             next_verify: None,
             updated_others: false,
             synced_since: 0,
-            patience: Patience::default(),
+            state_timer: StateTimer::default(),
             actions: VecDeque::new(),
         }
     }
@@ -319,12 +321,12 @@ impl<A: App> Dfsm<A> {
 
     fn await_round(&mut self, now: u64) {
         self.mode = Mode::StartSync;
-        self.patience.begin(now);
+        self.state_timer.begin(now);
     }
 
     fn wait_for_states(&mut self, now: u64) {
         let lower = self.members.partition_point(|member| member.id < self.own);
-        let verdict = self.patience.check(now, lower);
+        let verdict = self.state_timer.check(now, lower);
         if verdict == Verdict::Wait {
             return;
         }
@@ -417,7 +419,7 @@ impl<A: App> Dfsm<A> {
             self.actions.push_back(Action::Log(text));
         }
         self.epoch = epoch;
-        self.patience.started();
+        self.state_timer.started();
         self.drop_round();
         if let Some(claim) = self.app.claim(now) {
             self.owes_state = true;
@@ -520,7 +522,7 @@ impl<A: App> Dfsm<A> {
     fn set_synced(&mut self, now: u64) {
         self.mode = Mode::Synced;
         self.synced_since = now;
-        self.patience.synced();
+        self.state_timer.synced();
     }
 
     /// Processes queued messages: delivers those of synced members or moves them to the sync queue;

@@ -507,7 +507,7 @@ fn member_without_state_is_reported() {
     assert!(text.contains("2/100"), "{text}");
     node.handle_tick(1010);
     assert_eq!(node.poll_action(), None, "logged once per synchronization");
-    node.handle_tick(1000 + PATIENCE_SECS);
+    node.handle_tick(1000 + STATE_TIMEOUT_SECS);
     assert_eq!(node.mode(), Mode::Leave, "joins again, which all notice");
     // The lowest node may be one that waits forever.
     let node = &mut group.nodes[1];
@@ -517,9 +517,9 @@ fn member_without_state_is_reported() {
         epoch: Epoch::default(),
     };
     node.handle_message(1000, members[0], &start.encode(1));
-    node.handle_tick(1000 + PATIENCE_SECS);
+    node.handle_tick(1000 + STATE_TIMEOUT_SECS);
     assert_eq!(node.mode(), Mode::StartSync);
-    node.handle_tick(1000 + 2 * PATIENCE_SECS);
+    node.handle_tick(1000 + 2 * STATE_TIMEOUT_SECS);
     assert_eq!(node.mode(), Mode::Leave);
 }
 
@@ -537,7 +537,7 @@ fn member_without_membership_change_follows_synchronization() {
         group.run();
         if unaware == 0 {
             // No node starts a synchronization. When the next node rejoins, all notice.
-            group.now += PATIENCE_SECS;
+            group.now += STATE_TIMEOUT_SECS;
             for node in &mut group.nodes {
                 node.handle_tick(group.now);
             }

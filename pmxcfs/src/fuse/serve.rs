@@ -4,7 +4,7 @@
 //! leader: it handles all waiting requests, stores the changes in one transaction, and polls for
 //! more requests for a moment before it sleeps. Nothing it does waits for other nodes. If a request
 //! or a transaction still delays it, for example because the disk is slow, the next thread becomes
-//! the leader, so that readers wait no longer than [`PATIENCE`].
+//! the leader, so that readers wait no longer than [`STEP_TIMEOUT`].
 //!
 //! `fuser` starts the threads, and each of them reads whenever its last request returns. So the
 //! others are kept in the request that they served last, after it was answered.
@@ -26,7 +26,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use crate::clock;
 
 /// How long one step may take before another thread becomes the leader.
-const PATIENCE: Duration = Duration::from_millis(2);
+const STEP_TIMEOUT: Duration = Duration::from_millis(2);
 
 /// How often an idle leader is checked before the watching thread sleeps.
 const QUIET_LOOKS: u32 = 50;
@@ -96,7 +96,7 @@ impl RequestLeader {
                 (seen, quiet) = (state.work, 0);
                 continue;
             }
-            let waited = self.changed.wait_timeout(state, PATIENCE);
+            let waited = self.changed.wait_timeout(state, STEP_TIMEOUT);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
             let is_held_up = state.work == seen && state.work % 2 == 1;
             if is_held_up {
@@ -272,7 +272,7 @@ mod tests {
         thread::scope(|scope| {
             let lead = &lead;
             scope.spawn(move || sender.send(lead.take()).unwrap());
-            assert!(receiver.recv_timeout(20 * PATIENCE).is_err());
+            assert!(receiver.recv_timeout(20 * STEP_TIMEOUT).is_err());
             lead.begin(first);
             let second = receiver.recv().unwrap().unwrap();
             assert!(!lead.is_led(first) && !lead.end(first));

@@ -99,7 +99,7 @@ impl Known {
     }
 }
 
-/// See the module documentation.
+/// Turns changes of files into the records to write, and remembers what the log has of each file.
 #[derive(Debug, Default)]
 pub(super) struct Keeper {
     /// By path. The keys are copies: paths in records that were read share the memory of a whole file
@@ -234,7 +234,7 @@ impl Keeper {
     }
 
     /// Records new files that still have their first name.
-    pub(super) fn settle(&mut self, now: u64) {
+    pub(super) fn record_new_files(&mut self, now: u64) {
         for entry in std::mem::take(&mut self.new).into_values() {
             self.offer(entry, now);
         }
@@ -303,7 +303,7 @@ fn is_blank(entry: &TreeEntry) -> bool {
 /// The record of a version that is being replaced.
 fn saved(path: &Bytes, entry: &TreeEntry) -> Entry {
     Entry {
-        record: Record::of(path, entry),
+        record: Record::new(path, entry),
         kind: if is_blank(entry) {
             Kind::Creation
         } else {
@@ -390,7 +390,7 @@ mod tests {
 
         /// What is recorded now, one word for each record.
         fn records(&mut self) -> String {
-            self.keeper.settle(self.now.into());
+            self.keeper.record_new_files(self.now.into());
             let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
             let word = |Entry { record, kind }| {
                 let path = text(&record.path);
@@ -513,7 +513,7 @@ mod tests {
     fn known_paths_do_not_keep_log_in_memory() {
         let mut node = Node::default();
         node.write("f", "1");
-        node.keeper.settle(0);
+        node.keeper.record_new_files(0);
         let mut log = Vec::new();
         for record in node.keeper.take_records() {
             record.encode(&mut log);
@@ -546,7 +546,7 @@ mod tests {
         let mut node = Node::default();
         node.write("small", "1");
         node.write("large", "12345");
-        node.keeper.settle(0);
+        node.keeper.record_new_files(0);
         assert_eq!(node.keeper.limit_content(4), 1);
         assert_eq!(node.records(), "small=1");
         let known: Vec<_> = node.keeper.known.into_keys().collect();

@@ -57,10 +57,10 @@ use crate::{
 };
 
 /// How long the end of the daemon waits until everything is recorded.
-const STOP_PATIENCE: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a reader waits for changes that the daemon is recording.
-const READ_PATIENCE: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// After this time, an answer that could not be written is tried again.
 const ANSWER_RETRY: Duration = Duration::from_secs(1);
@@ -136,7 +136,7 @@ impl History {
 impl Drop for History {
     fn drop(&mut self) {
         self.queue.close();
-        if self.end.recv_timeout(STOP_PATIENCE) == Err(RecvTimeoutError::Timeout) {
+        if self.end.recv_timeout(STOP_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             tracing::warn!(
                 "exiting before the history of files is written: the disk does not respond"
             );
@@ -180,7 +180,7 @@ impl Writer {
                     lost += self.keeper.limit_content(TRANSFER_MAX);
                 }
             }
-            self.keeper.settle(now);
+            self.keeper.record_new_files(now);
             if lost > 0 {
                 self.gap = Some(clock::unix_seconds_u32());
             }
@@ -270,7 +270,7 @@ pub(crate) fn entries(database: &Path) -> io::Result<Vec<Entry>> {
     let (done, wait) = sync_channel(1);
     thread::spawn(move || drop(done.try_send(lock.lock_shared())));
     // After that time, the versions until then are shown.
-    wait.recv_timeout(READ_PATIENCE).unwrap_or(Ok(()))?;
+    wait.recv_timeout(READ_TIMEOUT).unwrap_or(Ok(()))?;
     let mut entries = read(&dir)?;
     // A version can be recorded again, in a later segment or after a fault.
     let mut seen = BTreeSet::new();

@@ -126,7 +126,7 @@ impl Entry {
 
 impl Record {
     /// The record of a file whose author is unknown.
-    pub(super) fn of(path: &Bytes, entry: &TreeEntry) -> Self {
+    pub(super) fn new(path: &Bytes, entry: &TreeEntry) -> Self {
         Self {
             path: path.clone(),
             version: entry.version,

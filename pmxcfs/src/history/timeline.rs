@@ -137,7 +137,7 @@ impl Timeline {
         }
         for entry in tree.entries().values().filter(|entry| !entry.is_dir()) {
             let path = Bytes::from(tree.path_of(entry.inode).unwrap_or_default());
-            let record = Record::of(&path, entry);
+            let record = Record::new(&path, entry);
             timeline.lines.entry(path).or_default().set_current(record);
         }
         timeline

@@ -23,7 +23,7 @@ pub struct Root {
     pub mtime: u32,
 }
 
-/// The replicated tree. See the module documentation.
+/// The replicated tree. A clone is a cheap snapshot.
 #[derive(Clone, Debug)]
 pub struct Tree {
     pub(super) root: Root,

@@ -232,7 +232,7 @@ fn is_name(name: &str) -> bool {
     letters
         .next()
         .is_some_and(|first| first.is_ascii_alphanumeric())
-        && letters.all(|letter| letter.is_ascii_alphanumeric() || b"-_.".contains(&letter))
+        && letters.all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
 /// Whether librrd accepts this number for a source.

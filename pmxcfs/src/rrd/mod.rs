@@ -35,7 +35,7 @@ pub use self::{layout::Generation, queue::Samples};
 const GATHER: Duration = Duration::from_secs(1);
 
 /// How long the end of the daemon waits for the file that is being written.
-const STOP_PATIENCE: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where statistics are written.
 #[derive(Clone, Debug)]
@@ -96,7 +96,7 @@ impl Archive {
 impl Drop for Archive {
     fn drop(&mut self) {
         self.samples.close();
-        if self.end.recv_timeout(STOP_PATIENCE) == Err(RecvTimeoutError::Timeout) {
+        if self.end.recv_timeout(STOP_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             tracing::warn!(
                 "exiting before all statistics are written: the disk or rrdcached does not respond"
             );

@@ -41,8 +41,8 @@ pub(super) struct Rejected {
 pub(super) struct Client(BufReader<UnixStream>);
 
 impl Client {
-    /// Connects to the socket. This and each later step fails if it takes longer than `patience`.
-    pub(super) fn connect(path: &Path, patience: Duration) -> io::Result<Self> {
+    /// Connects to the socket. This and each later step fails if it takes longer than `timeout`.
+    pub(super) fn connect(path: &Path, timeout: Duration) -> io::Result<Self> {
         let socket = socket(
             AddressFamily::Unix,
             SockType::Stream,
@@ -51,13 +51,13 @@ impl Client {
         )?;
         // It also limits the time for which a daemon that hangs lets clients wait for a connection.
         let limit = TimeVal::from(libc::timeval {
-            tv_sec: patience.as_secs().try_into().unwrap_or(libc::time_t::MAX),
-            tv_usec: patience.subsec_micros().into(),
+            tv_sec: timeout.as_secs().try_into().unwrap_or(libc::time_t::MAX),
+            tv_usec: timeout.subsec_micros().into(),
         });
         setsockopt(&socket, SendTimeout, &limit)?;
         connect(socket.as_raw_fd(), &UnixAddr::new(path)?)?;
         let stream = UnixStream::from(socket);
-        stream.set_read_timeout(Some(patience))?;
+        stream.set_read_timeout(Some(timeout))?;
         Ok(Self(BufReader::new(stream)))
     }
 

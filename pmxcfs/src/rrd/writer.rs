@@ -25,7 +25,7 @@ use crate::{clock, reports::Reports};
 const BATCH: usize = 128;
 
 /// How long to wait for a response of `rrdcached`.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long samples wait for `rrdcached` to be restarted. It still has older updates in its journal,
 /// and files accept no updates that are older than their last one. A gap of less than 120 seconds
@@ -72,7 +72,7 @@ pub(super) struct Writer {
     responded: Option<Instant>,
     /// Whether the response to the last request was lost, so that files may have its samples.
     may_repeat: bool,
-    has_told_what_is_missing: bool,
+    has_reported_missing: bool,
     dropped: Reports,
     unknown: Reports,
     rejected: Reports,
@@ -89,7 +89,7 @@ impl Writer {
             rrdcached: None,
             responded: None,
             may_repeat: false,
-            has_told_what_is_missing: false,
+            has_reported_missing: false,
             dropped: Reports::default(),
             unknown: Reports::default(),
             rejected: Reports::default(),
@@ -129,7 +129,7 @@ impl Writer {
         match found {
             Ok(library) => Some(library),
             Err(cause) => {
-                if !std::mem::replace(&mut self.has_told_what_is_missing, true) {
+                if !std::mem::replace(&mut self.has_reported_missing, true) {
                     tracing::info!(
                         "no statistics are written on this host: {cause}; if it runs Proxmox VE, \
                          install the package 'rrdcached'"
@@ -192,7 +192,7 @@ impl Writer {
         if let Some(client) = self.rrdcached.take() {
             return Route::Rrdcached(client);
         }
-        let error = match Client::connect(&self.options.socket, PATIENCE) {
+        let error = match Client::connect(&self.options.socket, RESPONSE_TIMEOUT) {
             Ok(client) => return Route::Rrdcached(client),
             Err(error) => error,
         };

@@ -318,7 +318,7 @@ proptest! {
 }
 
 /// Delivers messages between members until none is left to send.
-fn settle(nodes: &mut [Dfsm<Status>], ids: &[MemberId]) {
+fn deliver_all(nodes: &mut [Dfsm<Status>], ids: &[MemberId]) {
     loop {
         let mut sent = Vec::new();
         for (node, id) in nodes.iter_mut().zip(ids) {
@@ -352,7 +352,7 @@ fn members_exchange_status_through_state_machine() {
     for node in &mut nodes {
         node.handle_membership(5, &ids, true);
     }
-    settle(&mut nodes, &ids);
+    deliver_all(&mut nodes, &ids);
     let late = nodes[0].app_mut().set(0, b"late", "2".into()).unwrap();
     let (_, message) = nodes[0].make_normal(5, late.subtype, late.payload);
     nodes

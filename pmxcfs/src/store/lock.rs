@@ -67,15 +67,15 @@ impl InstanceLock {
     /// Name of the lock file, in the directory of the database.
     pub const FILE: &str = ".pmxcfs.lockfile";
 
-    /// Takes the lock; if another process holds it, waits up to `patience` for its release.
+    /// Takes the lock; if another process holds it, waits up to `timeout` for its release.
     ///
     /// `waiting` is called once before a wait, with the holder, to inform the user.
     ///
     /// # Errors
-    /// [`LockError::Held`] after `patience` has passed.
+    /// [`LockError::Held`] after `timeout` has passed.
     pub fn acquire(
         dir: &Path,
-        patience: Duration,
+        timeout: Duration,
         waiting: impl FnOnce(Option<u32>),
     ) -> Result<Self, LockError> {
         let path = dir.join(Self::FILE);
@@ -94,7 +94,7 @@ impl InstanceLock {
             if let Some(waiting) = waiting.take() {
                 waiting(holder(&path));
             }
-            let locked = wait_for(file, patience).map_err(|source| io(&path, source))?;
+            let locked = wait_for(file, timeout).map_err(|source| io(&path, source))?;
             locked.ok_or_else(|| LockError::Held {
                 holder: holder(&path),
                 path: path.clone(),
@@ -161,7 +161,7 @@ fn last_start(file: &File) -> io::Result<Option<u32>> {
 /// Waits for the lock in a thread that blocks on it, so that it is taken as soon as it is free.
 ///
 /// After a timeout the thread keeps waiting; once it gets the lock, it releases it immediately.
-fn wait_for(file: File, patience: Duration) -> io::Result<Option<File>> {
+fn wait_for(file: File, timeout: Duration) -> io::Result<Option<File>> {
     let (sender, receiver) = sync_channel(0);
     thread::Builder::new()
         .name("instance-lock".into())
@@ -176,7 +176,7 @@ fn wait_for(file: File, patience: Duration) -> io::Result<Option<File>> {
             // If sending fails, the wait has timed out, and the lock is dropped with the message.
             drop(sender.send(result));
         })?;
-    match receiver.recv_timeout(patience) {
+    match receiver.recv_timeout(timeout) {
         Ok(result) => result.map(Some),
         Err(RecvTimeoutError::Timeout) => Ok(None),
         Err(RecvTimeoutError::Disconnected) => Err(io::Error::other("the waiting thread ended")),

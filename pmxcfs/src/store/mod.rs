@@ -110,7 +110,7 @@ pub struct Opened {
     pub fresh: bool,
 }
 
-/// The open database. See the module documentation.
+/// The open database, with the only connection that writes to it.
 #[derive(Debug)]
 pub struct Store {
     conn: Connection,
@@ -180,7 +180,7 @@ impl Store {
                  {version}"
             );
         }
-        let recorder = noted(&path, Recorder::begin(&path, &file, version));
+        let recorder = warn_on_error(&path, Recorder::begin(&path, &file, version));
         let store = Self {
             conn,
             sparse: sparse_inodes(&report.tree),
@@ -241,7 +241,7 @@ impl Store {
     pub(super) fn remember(&mut self, version: u64) {
         if let Some(recorder) = &mut self.recorder {
             // After a failure, the next log gets a record again.
-            noted(&self.path, recorder.follow(&self.syncer.log, version));
+            warn_on_error(&self.path, recorder.follow(&self.syncer.log, version));
         }
     }
 
@@ -430,8 +430,8 @@ impl Syncer {
     }
 }
 
-/// Logs a failure to keep the record, on which nothing depends.
-fn noted<T>(path: &Path, result: io::Result<T>) -> Option<T> {
+/// Logs a failure to write the record, which is only a hint.
+fn warn_on_error<T>(path: &Path, result: io::Result<T>) -> Option<T> {
     result
         .inspect_err(|error| {
             tracing::warn!("cannot write the record of '{}': {error}", path.display());

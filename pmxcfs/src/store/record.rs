@@ -141,7 +141,7 @@ impl Recorder {
             version,
         };
         // From here on, the file must stay open, even if there is no space for the record.
-        super::noted(database, recorder.continue_log(log));
+        super::warn_on_error(database, recorder.continue_log(log));
         Ok(recorder)
     }
 
@@ -184,7 +184,7 @@ impl Drop for Recorder {
     fn drop(&mut self) {
         if self.record.version != self.version {
             self.record.version = self.version;
-            super::noted(&self.database, self.record.write(&self.database));
+            super::warn_on_error(&self.database, self.record.write(&self.database));
         }
     }
 }

@@ -80,8 +80,8 @@ impl dcdb::Syncer for Syncer {
 }
 
 impl Storage for SqliteStorage {
-    fn set_busy_timeout(&mut self, patience: BusyTimeout) {
-        let timeout = match patience {
+    fn set_busy_timeout(&mut self, kind: BusyTimeout) {
+        let timeout = match kind {
             BusyTimeout::None => Duration::ZERO,
             BusyTimeout::Usual => super::Options::default().busy_timeout,
         };

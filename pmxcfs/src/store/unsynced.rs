@@ -131,7 +131,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// A thread whose syncs are reported, and fail with `error`.
     fn start(delay: Duration, error: Option<i32>) -> (Arc<Unsynced>, SyncThread, Receiver<()>) {
@@ -150,7 +150,7 @@ mod tests {
         let (unsynced, _thread, syncs) = start(delay, None);
         let first = clock::monotonic();
         while syncs.recv_timeout(delay / 50).is_err() {
-            assert!(clock::monotonic() - first < PATIENCE);
+            assert!(clock::monotonic() - first < TIMEOUT);
             unsynced.committed();
         }
         assert!(clock::monotonic() - first >= delay);
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn end_syncs_only_what_is_unsynced() {
         for (is_synced, expected) in [(false, 1), (true, 0)] {
-            let (unsynced, thread, syncs) = start(PATIENCE, None);
+            let (unsynced, thread, syncs) = start(TIMEOUT, None);
             unsynced.committed();
             if is_synced {
                 unsynced.sync(|| Ok(())).unwrap();
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn failure_is_reported_to_the_next_caller() {
-        let (unsynced, thread, _syncs) = start(PATIENCE, Some(libc::EIO));
+        let (unsynced, thread, _syncs) = start(TIMEOUT, Some(libc::EIO));
         unsynced.committed();
         drop(thread);
         let error = unsynced.sync(|| Ok(())).unwrap_err();

@@ -15,7 +15,7 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn of(entry: &TreeEntry) -> Self {
+    pub(super) fn new(entry: &TreeEntry) -> Self {
         let stamp = entry.digest().first_chunk().copied().unwrap_or_default();
         Self {
             is_dir: entry.is_dir(),

@@ -46,7 +46,7 @@ const WATCHERS_MAX: usize = 256;
 /// Most bytes that wait for all watchers but the one that is furthest behind.
 const BACKLOG_MAX: usize = 16 << 20;
 /// Pause after each comparison: a busy writer then seldom has to wake the thread.
-const REST: Duration = Duration::from_millis(2);
+const PAUSE: Duration = Duration::from_millis(2);
 
 /// Passes published trees to the thread that serves the watchers.
 #[derive(Debug)]
@@ -144,7 +144,7 @@ impl Server {
             self.limit_backlog();
             self.sent = Some(tree).filter(|_| !self.watchers.is_empty());
             if sent.is_some() {
-                clock::pause(REST);
+                clock::pause(PAUSE);
             }
         }
     }
@@ -173,7 +173,7 @@ impl Server {
         };
         let mut left = all.iter().map(has_left).collect::<Vec<_>>().into_iter();
         self.watchers.retain(|_| left.next() != Some(true));
-        // It fails if nobody has written to it.
+        // Fails if it was not signalled.
         self.notifier.wake.read().ok();
         Ok(())
     }
@@ -284,7 +284,7 @@ impl Watcher {
         let before = self.backlog.len();
         for path in paths.filter(is_watched) {
             if self.is_root || !is_private(path) {
-                let state = tree.find(path).map(|entry| State::of(entry));
+                let state = tree.find(path).map(|entry| State::new(entry));
                 self.backlog.extend(record::encode(path, state));
             }
         }

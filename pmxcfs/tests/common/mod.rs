@@ -32,7 +32,7 @@ use pmxcfs::{
 pub const GID: u32 = 33;
 
 /// How long a test waits for any condition before it fails.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A mounted file system; unmounted on drop, even if a test panics.
 pub struct Mounted {
@@ -171,10 +171,7 @@ pub fn bytes(path: impl AsRef<Path>) -> Bytes {
 pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let start = clock();
     while !condition() {
-        assert!(
-            start.elapsed() < PATIENCE,
-            "{what}: not within {PATIENCE:?}"
-        );
+        assert!(start.elapsed() < TIMEOUT, "{what}: not within {TIMEOUT:?}");
         let nothing = &mut [];
         nix::poll::poll(nothing, 1u8).unwrap();
     }

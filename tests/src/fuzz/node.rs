@@ -130,7 +130,7 @@ impl Pair {
         if id == 1 {
             self.clients.clear();
         }
-        self.settle();
+        self.run_until_idle();
     }
 
     fn node(&mut self, id: u32) -> &mut Node {
@@ -183,7 +183,7 @@ impl Pair {
         let client = self.client(service);
         let now = self.now;
         self.node(1).handle_request(now, client, request);
-        self.settle();
+        self.run_until_idle();
     }
 
     fn client(&mut self, service: Service) -> ClientId {
@@ -201,7 +201,7 @@ impl Pair {
         let result = self.node(1).client_connected(now, client, service, who);
         self.outcome.note(&result);
         self.clients.insert(service, client);
-        self.settle();
+        self.run_until_idle();
         client
     }
 
@@ -209,13 +209,13 @@ impl Pair {
         if let Some(client) = self.clients.remove(&service) {
             let now = self.now;
             self.node(1).client_gone(now, client);
-            self.settle();
+            self.run_until_idle();
         }
     }
 
     fn inject(&mut self, datagram: Bytes) {
         self.flying.push_back((1, address(2), datagram));
-        self.settle();
+        self.run_until_idle();
     }
 
     fn fail_sending(&mut self, kind: u8) {
@@ -232,11 +232,11 @@ impl Pair {
         };
         let now = self.now;
         self.node(1).handle_send_failure(now, &sent, failure);
-        self.settle();
+        self.run_until_idle();
     }
 
     /// Delivers datagrams until none are left.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         let mut carried = 0;
         loop {
             while let Some((id, output)) = self.next_output() {
@@ -328,7 +328,7 @@ impl Timed for Pair {
         for node in self.nodes.values_mut() {
             node.handle_timeout(now);
         }
-        self.settle();
+        self.run_until_idle();
     }
 }
 

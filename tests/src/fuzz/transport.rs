@@ -98,7 +98,7 @@ impl Pair {
                 let (now, id) = (self.now, u32::from(6 - op));
                 let sent = self.knet(id).send(now, Target::All, &payload.into());
                 self.outcome.note(&sent);
-                self.settle();
+                self.run_until_idle();
             }
             6 => {
                 if let Some(old) = self.record.get(fields.index(self.record.len())) {
@@ -131,7 +131,7 @@ impl Pair {
         let (now, from) = (self.now, address(2, link).ip());
         let result = self.knet(1).handle_datagram(now, from, datagram);
         self.outcome.note(&result);
-        self.settle();
+        self.run_until_idle();
     }
 
     fn fail_sending(&mut self, mut fields: Fields<'_>) {
@@ -150,11 +150,11 @@ impl Pair {
         };
         let now = self.now;
         self.knet(1).handle_send_failure(now, &sent, failure);
-        self.settle();
+        self.run_until_idle();
     }
 
     /// Delivers datagrams until none are left.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         let mut carried = 0;
         while let Some((from, sent)) = self.next_transmit() {
             carried += 1;
@@ -226,7 +226,7 @@ impl Timed for Pair {
         for knet in self.knets.values_mut() {
             knet.handle_timeout(now);
         }
-        self.settle();
+        self.run_until_idle();
     }
 }
 

@@ -19,7 +19,7 @@ use corosync_lite::client::votequorum::{Votequorum, resume_device};
 use corosync_lite::service::Status;
 use corosync_lite::service::votequorum::flags;
 
-use super::PATIENCE;
+use super::RESPONSE_TIMEOUT;
 use super::fd::{Ready, wait_ready};
 use crate::clock;
 use crate::group::{NodeInfo, retry};
@@ -64,7 +64,7 @@ pub(super) struct Votes {
 impl Votes {
     /// Opens the service.
     pub(super) fn open() -> Result<Self, Error> {
-        let service = match Votequorum::connect(PATIENCE) {
+        let service = match Votequorum::connect(RESPONSE_TIMEOUT) {
             Err(error) if error.is_busy() => return Err(error),
             service => service.ok(),
         };
@@ -147,7 +147,7 @@ impl Votes {
 fn end_suspension(nodes: &[NodeInfo], members: &[u32], listed: u32) {
     let present = nodes.iter().filter(|node| members.contains(&node.id));
     let present = present.map(|node| node.votes).fold(0, u32::saturating_add);
-    match resume_device(present, listed, PATIENCE) {
+    match resume_device(present, listed, RESPONSE_TIMEOUT) {
         Ok(false) => {}
         Ok(true) => tracing::info!("quorum is not forced any longer: the QDevice counts again"),
         Err(error) => tracing::warn!(
@@ -159,7 +159,7 @@ fn end_suspension(nodes: &[NodeInfo], members: &[u32], listed: u32) {
 fn set(service: &mut Votequorum, expected: u32) -> Result<(), Error> {
     let deadline = clock::monotonic() + AGREEMENT;
     loop {
-        match service.force_expected(expected, PATIENCE) {
+        match service.force_expected(expected, RESPONSE_TIMEOUT) {
             Err(error) if error.is_busy() && clock::monotonic() < deadline => {
                 retry::pause();
             }
@@ -176,7 +176,7 @@ pub(super) fn await_news(quorum: BorrowedFd<'_>, since: Instant) -> bool {
 
 /// Whether a node is reachable over any link. If unknown, it counts as reachable.
 fn is_reachable(node: u32) -> bool {
-    let status = Cfg::connect(PATIENCE).and_then(|mut service| service.node_status(node));
+    let status = Cfg::connect(RESPONSE_TIMEOUT).and_then(|mut service| service.node_status(node));
     match status {
         Ok(status) => status.reachable,
         // The reload has removed it.

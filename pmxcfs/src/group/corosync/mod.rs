@@ -35,7 +35,7 @@ mod slots;
 
 /// How long the daemon may take for one answer. It answers within microseconds unless the whole host
 /// stands still, and then there is nothing better to do than to wait.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Most events of one group that one [`Group::wait`] hands out.
 const BATCH_EVENTS: usize = 256;
@@ -150,7 +150,7 @@ impl Group for CorosyncGroup {
         if member.is_some() {
             return Err(GroupError::AlreadyJoined(group));
         }
-        let (sender, receiver) = cpg::join(group.wire_name().as_bytes(), PATIENCE)?;
+        let (sender, receiver) = cpg::join(group.wire_name().as_bytes(), RESPONSE_TIMEOUT)?;
         *member = Some(receiver);
         self.slots.set(group, Slot::Joined(sender));
         Ok(())
@@ -216,7 +216,7 @@ impl CorosyncGroup {
 /// # Errors
 /// If the local Corosync is unreachable or rejects the file.
 pub fn reload_config() -> Result<(), GroupError> {
-    Ok(Cfg::connect(PATIENCE)?.reload()?)
+    Ok(Cfg::connect(RESPONSE_TIMEOUT)?.reload()?)
 }
 
 /// Whether the local Corosync runs an older `corosync.conf` than this version, which other nodes run.
@@ -224,7 +224,7 @@ pub fn reload_config() -> Result<(), GroupError> {
 /// # Errors
 /// If the local Corosync is unreachable.
 pub fn missed_reload(version: u64) -> Result<bool, GroupError> {
-    let mut map = Map::configuration(PATIENCE)?;
+    let mut map = Map::configuration(RESPONSE_TIMEOUT)?;
     if map.number("totem.config_version")? >= Some(version) {
         return Ok(false);
     }
@@ -244,7 +244,7 @@ struct Polled {
 
 impl Link {
     fn open() -> Result<Self, GroupError> {
-        let mut quorum = Quorum::connect(PATIENCE)?;
+        let mut quorum = Quorum::connect(RESPONSE_TIMEOUT)?;
         if !quorum.has_provider()? {
             return Err(GroupError::NoQuorumProvider);
         }
@@ -254,7 +254,7 @@ impl Link {
         let nodes = map.read()?;
         Ok(Self {
             // Members are known by the id that CPG uses.
-            local: cpg::local_node(PATIENCE)?,
+            local: cpg::local_node(RESPONSE_TIMEOUT)?,
             quorum,
             votes,
             map,

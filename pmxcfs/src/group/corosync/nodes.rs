@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use corosync_lite::client::Error;
 use corosync_lite::client::cmap::Map;
 
-use super::PATIENCE;
+use super::RESPONSE_TIMEOUT;
 use crate::group::{NodeInfo, NodeList};
 
 /// Nodes after this position are ignored; Corosync supports far fewer.
@@ -17,7 +17,7 @@ pub(super) struct NodeMap(Map);
 impl NodeMap {
     /// Opens the map and starts tracking.
     pub(super) fn open() -> Result<Self, Error> {
-        let mut map = Map::configuration(PATIENCE)?;
+        let mut map = Map::configuration(RESPONSE_TIMEOUT)?;
         map.track("nodelist.node.", true)?;
         for key in ["totem.config_version", "totem.cluster_name"] {
             map.track(key, false)?;

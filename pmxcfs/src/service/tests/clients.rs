@@ -19,7 +19,7 @@ use nix::unistd::getgid;
 use super::{files, service};
 use crate::service::{Options, Service};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A service that this process may use, whoever runs the test.
 struct Running {
@@ -50,7 +50,7 @@ impl Running {
     }
 
     fn connect(&self) -> Client {
-        Client::connect(&self.name, PATIENCE).unwrap()
+        Client::connect(&self.name, TIMEOUT).unwrap()
     }
 
     /// Connects without the protocol, and sends these bytes.
@@ -68,7 +68,7 @@ impl Running {
 fn call(client: &mut Client, id: i32, body: &[u8]) -> Result<(i32, Vec<u8>), ClientError> {
     let size = i32::try_from(16 + body.len()).unwrap();
     let header = RequestHeader { id, size }.encode();
-    let answer = client.caller.call(&[&header, body], PATIENCE)?;
+    let answer = client.caller.call(&[&header, body], TIMEOUT)?;
     let header = ResponseHeader::decode(&answer).unwrap();
     Ok((header.error, answer[24..].to_vec()))
 }
@@ -128,7 +128,7 @@ fn socket_name_is_taken_over_when_free() {
     let gone = call(&mut client, 2, b"").unwrap_err();
     assert!(matches!(gone, ClientError::Disconnected), "{gone}");
     let mut client = loop {
-        match Client::connect(&second.name, PATIENCE) {
+        match Client::connect(&second.name, TIMEOUT) {
             Ok(client) => break client,
             Err(ClientError::NotRunning(_)) => std::thread::yield_now(),
             Err(error) => panic!("{error}"),

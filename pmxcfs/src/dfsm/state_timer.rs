@@ -7,7 +7,7 @@ pub const SILENT_MEMBER_SECS: u64 = 5;
 /// state. A C daemon whose Corosync left out a change of membership ignores the synchronization until
 /// it sees another change. The next node follows after twice the time, and so on. Members that are
 /// merely slow get more time with each attempt.
-pub const PATIENCE_SECS: u64 = 15;
+pub const STATE_TIMEOUT_SECS: u64 = 15;
 
 /// How often the time for silent members is doubled at most.
 const DOUBLED_MAX: u32 = 5;
@@ -20,18 +20,18 @@ pub(super) enum Verdict {
     Leave,
 }
 
-/// See the module documentation.
+/// Times the wait for the states of the other members.
 #[derive(Debug, Default)]
-pub(super) struct Patience {
+pub(super) struct StateTimer {
     since: u64,
     is_logged: bool,
     /// Whether a synchronization has started since the membership changed.
     is_started: bool,
     /// How often this process left because of silent members since it was last in sync.
-    left_in_vain: u32,
+    rejoins: u32,
 }
 
-impl Patience {
+impl StateTimer {
     /// The members are about to synchronize.
     pub(super) fn begin(&mut self, now: u64) {
         self.since = now;
@@ -46,7 +46,7 @@ impl Patience {
 
     /// This process is in sync.
     pub(super) fn synced(&mut self) {
-        self.left_in_vain = 0;
+        self.rejoins = 0;
     }
 
     /// `lower`: how many members come before this one.
@@ -58,8 +58,8 @@ impl Patience {
             lower.max(1)
         };
         let waited = now.saturating_sub(self.since);
-        if waited >= (PATIENCE_SECS * turn as u64) << self.left_in_vain {
-            self.left_in_vain = (self.left_in_vain + 1).min(DOUBLED_MAX);
+        if waited >= (STATE_TIMEOUT_SECS * turn as u64) << self.rejoins {
+            self.rejoins = (self.rejoins + 1).min(DOUBLED_MAX);
             Verdict::Leave
         } else if waited >= SILENT_MEMBER_SECS && !self.is_logged {
             self.is_logged = true;
