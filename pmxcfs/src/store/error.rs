@@ -357,3 +357,13 @@ impl Refusal {
 const OWN_DATABASE: &str = "/var/lib/pve-cluster/config.db";
 /// A damaged database can have a problem in every row.
 const PROBLEMS_SHOWN: usize = 20;
+
+/// The error for an oversized backup. `what` is the start of a sentence that ends with the limit.
+pub(super) fn too_large(what: &str, most: u64) -> io::Error {
+    let text = format!(
+        "{what} more than {} MiB, which no backup of /etc/pve does; if it has other files too, \
+         unpack it and use only /etc/pve or config.db",
+        most >> 20
+    );
+    io::Error::new(io::ErrorKind::FileTooLarge, text)
+}

@@ -19,6 +19,7 @@
 mod backup;
 mod check;
 mod checkpoint;
+mod dump;
 mod error;
 mod files;
 mod install;
@@ -52,6 +53,7 @@ use rusqlite::{Connection, MAIN_DB, OpenFlags, OptionalExtension};
 pub(crate) use backup::add_full_backup;
 pub use backup::new_backup;
 pub use check::{Note, Report, check, check_on};
+pub use dump::{DumpError, write_dump};
 pub use error::{Evidence, Problem, Refusal, StoreError};
 pub(crate) use files::new_scratch;
 pub use install::{finish_install, install, write_tree};

@@ -10,10 +10,10 @@ use std::{
 use bytes::Bytes;
 use tar::{Archive, Entry, EntryType};
 
-use super::stream::{Stream, UNPACKED_MAX, too_large};
+use super::stream::{Stream, UNPACKED_MAX};
 use crate::{
     memdb::{MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, components, printable, split},
-    store::files::write_new,
+    store::{error::too_large, files::write_new},
 };
 
 /// Most bytes of names and files that are kept in memory: a full tree, with room for its names.

@@ -3,14 +3,12 @@
 //! | module | task |
 //! |---|---|
 //! | `stream` | formats by their content; decompression |
-//! | `dump` | SQL dumps |
 //! | `members` | tar archives |
 //! | `layout` | where in an archive the tree or the database is |
 //!
 //! Invariant: a backup is read to its end. If a part is missing, [`Source::damage`] says so; if the
 //! content may be wrong, opening fails.
 
-mod dump;
 mod layout;
 mod members;
 mod stream;
@@ -28,10 +26,11 @@ use bytes::Bytes;
 use self::{
     layout::Layout,
     members::{Body, DATABASE_FILES, Members, invalid},
-    stream::{Format, Stream, UNPACKED_MAX, decompress, limited, recognize, too_large},
+    stream::{Format, Stream, UNPACKED_MAX, decompress, limited, recognize},
 };
 use super::{
-    DB_FILE, StoreError,
+    DB_FILE, StoreError, dump,
+    error::too_large,
     files::{new_scratch, sidecar, write_new},
     install::write_tree,
 };

@@ -10,7 +10,7 @@ use ruzstd::decoding::{
     errors::{FrameDecoderError, ReadFrameHeaderError},
 };
 
-use crate::store::raw::pages::MAGIC;
+use crate::store::{dump::BYTE_ORDER_MARK, error::too_large, raw::pages::MAGIC};
 
 /// Most bytes that are read of a backup, after decompression: a full tree in hexadecimal, with room
 /// to spare.
@@ -19,7 +19,6 @@ pub(super) const UNPACKED_MAX: u64 = 1 << 30;
 const XZ_MEMORY_KIB: u32 = 130 << 10;
 /// Size of a header in a tar archive.
 const BLOCK: usize = 512;
-pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 pub(super) type Stream = Box<dyn Read>;
 
@@ -178,14 +177,4 @@ impl Read for Limited {
             _ => Ok(read),
         }
     }
-}
-
-/// `what` is the start of a sentence that ends with the limit.
-pub(super) fn too_large(what: &str, most: u64) -> io::Error {
-    let text = format!(
-        "{what} more than {} MiB, which no backup of /etc/pve does; if it has other files too, \
-         unpack it and use only /etc/pve or config.db",
-        most >> 20
-    );
-    io::Error::new(io::ErrorKind::FileTooLarge, text)
 }
