@@ -1,5 +1,5 @@
 //! The library of RRDtool, loaded when it is needed, so that hosts without it can run the daemon.
-#![expect(unsafe_code, reason = "calls a C library and mktime")]
+#![expect(unsafe_code, reason = "calls a C library")]
 
 use std::{
     ffi::{CStr, CString, c_char, c_int, c_ulong},
@@ -100,16 +100,4 @@ impl Librrd {
 
 fn c_string(text: &str) -> Result<CString, String> {
     CString::new(text).map_err(|error| error.to_string())
-}
-
-/// The last midnight in the time zone of this host, both in seconds since 1970.
-pub(super) fn midnight_before(now: i64) -> i64 {
-    // SAFETY: all zeros is a valid value of this structure of numbers and a pointer.
-    let mut parts: libc::tm = unsafe { mem::zeroed() };
-    // SAFETY: both pointers are valid for the call. It reads the environment, which nothing here
-    // changes.
-    unsafe { libc::localtime_r(&raw const now, &raw mut parts) };
-    (parts.tm_sec, parts.tm_min, parts.tm_hour) = (0, 0, 0);
-    // SAFETY: the pointer is valid for the call, which reads the environment as well.
-    unsafe { libc::mktime(&raw mut parts) }
 }

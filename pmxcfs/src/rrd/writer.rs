@@ -10,12 +10,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use jiff::{Timestamp, tz::TimeZone};
 use nix::sys::statvfs::statvfs;
 
 use super::{
     Options,
     layout::{Generation, STEP, Sample, Subject},
-    librrd::{Librrd, midnight_before},
+    librrd::Librrd,
     queue::{Lines, Samples, pairs},
     rrdcached::{Client, Update},
 };
@@ -320,9 +321,9 @@ impl Writer {
             }
         }
         let path = self.path(sample);
-        let now = i64::try_from(clock::unix_seconds()).unwrap_or(i64::MAX);
+        let start = last_midnight().map_err(|error| error.to_string())?;
         let definition = sample.subject.definition(generation);
-        library.create(&path, STEP, midnight_before(now), &definition)?;
+        library.create(&path, STEP, start, &definition)?;
         // Otherwise a transaction of the database may have to wait for many of these files.
         File::open(&path)
             .and_then(|file| file.sync_data())
@@ -347,6 +348,13 @@ impl Writer {
             );
         }
     }
+}
+
+/// The start of this day in the time zone of the host, in seconds since 1970.
+fn last_midnight() -> Result<i64, jiff::Error> {
+    let now = Timestamp::from_second(clock::unix_seconds().cast_signed())?;
+    let start = now.to_zoned_datetime(TimeZone::system()).start_of_day()?;
+    Ok(start.timestamp().as_second())
 }
 
 fn put_back(all: impl IntoIterator<Item = Pending>, queue: &Samples) {
