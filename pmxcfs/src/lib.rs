@@ -11,6 +11,7 @@ pub mod confwatch;
 pub mod daemon;
 pub mod dcdb;
 pub mod dfsm;
+mod files;
 pub mod fs;
 pub mod fuse;
 pub mod group;

@@ -1,15 +1,14 @@
 //! Updates the host's own `corosync.conf` from the one in the tree.
 
-use std::fs::{self, File, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use corosync_lite::config::{self, ConfigError};
 use corosync_lite::host::any_node;
-use nix::unistd::{Gid, Uid, fchown, geteuid, mkstemp};
 
 use super::version::config_version;
+use crate::files;
 
 /// Name of the file in the root of the tree.
 pub const TREE_NAME: &str = "corosync.conf";
@@ -47,12 +46,11 @@ pub enum Outcome {
 /// The host's file could not be written; it is unchanged.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "unable to write {path}, Corosync keeps its old configuration: {doing}: {source}; make the directory writable and run 'systemctl restart pve-cluster'"
+    "unable to write {path}, Corosync keeps its old configuration: {source}; make the directory writable and run 'systemctl restart pve-cluster'"
 )]
 pub struct SyncError {
     /// The host's file.
     path: PathBuf,
-    doing: &'static str,
     source: io::Error,
 }
 
@@ -88,50 +86,17 @@ pub fn sync_host_file(tree_content: &[u8], host_path: &Path) -> Result<Outcome, 
     {
         return Ok(Outcome::Unusable(error));
     }
-    replace(host_path, tree_content).map_err(|(doing, source)| SyncError {
+    files::replace(host_path, tree_content, 0o644).map_err(|source| SyncError {
         path: host_path.to_owned(),
-        doing,
         source,
     })?;
     Ok(Outcome::Written { version, before })
 }
 
-type Failure = (&'static str, io::Error);
-
-fn replace(path: &Path, content: &[u8]) -> Result<(), Failure> {
-    let folder = path
-        .parent()
-        .filter(|folder| !folder.as_os_str().is_empty());
-    let folder = folder.unwrap_or(Path::new("."));
-    let mut template = path.as_os_str().to_owned();
-    template.push(".XXXXXX");
-    let (fd, temporary) = mkstemp(Path::new(&template))
-        .map_err(|errno| ("creating a temporary file next to it", errno.into()))?;
-    let result = fill(File::from(fd), content)
-        .and_then(|()| fs::rename(&temporary, path).map_err(|error| ("renaming", error)));
-    if result.is_err() {
-        // The error is reported; a leftover temporary file is harmless.
-        drop(fs::remove_file(&temporary));
-        return result;
-    }
-    let sync = || File::open(folder)?.sync_all();
-    sync().map_err(|error| ("syncing its directory", error))
-}
-
-fn fill(mut file: File, content: &[u8]) -> Result<(), Failure> {
-    file.write_all(content)
-        .map_err(|error| ("writing", error))?;
-    if geteuid().is_root() {
-        let root = (Some(Uid::from_raw(0)), Some(Gid::from_raw(0)));
-        fchown(&file, root.0, root.1).map_err(|errno| ("setting its owner", errno.into()))?;
-    }
-    file.set_permissions(Permissions::from_mode(0o644))
-        .map_err(|error| ("setting its mode", error))?;
-    file.sync_all().map_err(|error| ("syncing", error))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     struct Folder(tempfile::TempDir);

@@ -38,6 +38,7 @@ use crate::{
     cluster::{ClusterDb, ClusterOptions, REPORT_FILE, SHOWN_FILE, StatusService, write_report},
     confwatch,
     dcdb::{Backend, LocalDb, Observer, commit::Summary, offline_storage},
+    files::sidecar,
     fs::{Fs, FsConfig},
     fuse::{self, MountConfig},
     history::{History, Limits},
@@ -537,9 +538,7 @@ impl Database {
 }
 
 fn write_pid(path: &Path) -> Result<()> {
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".new");
-    let temporary = Path::new(&temporary);
+    let temporary = &sidecar(path, ".new");
     let text = format!("{}\n", std::process::id());
     fs::write(temporary, text)
         .and_then(|()| fs::set_permissions(temporary, Permissions::from_mode(0o644)))

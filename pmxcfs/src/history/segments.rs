@@ -11,6 +11,7 @@ use std::{
 use nix::sys::statvfs::fstatvfs;
 
 use super::record::{Entry, Record, Records};
+use crate::files;
 
 /// Number of files that share the limits.
 const SEGMENTS: u64 = 8;
@@ -104,8 +105,7 @@ impl Segments {
         let Some(current) = self.current.as_mut().filter(|_| !buffer.is_empty()) else {
             return Ok(());
         };
-        let disk = fstatvfs(&current.file)?;
-        if disk.blocks_available().saturating_mul(disk.fragment_size()) < ROOM_MIN {
+        if files::free_bytes(fstatvfs(&current.file)?) < ROOM_MIN {
             return Err(io::ErrorKind::StorageFull.into());
         }
         if let Err(error) = current.file.write_all(&buffer) {
@@ -127,10 +127,7 @@ impl Segments {
             }
             let target = path(&self.dir, number);
             if kept.len() as u64 != target.metadata()?.len() {
-                let mut new = tempfile::NamedTempFile::new_in(&self.dir)?;
-                new.write_all(&kept)?;
-                new.as_file().sync_all()?;
-                new.persist(target)?;
+                files::replace(&target, &kept, FILE_MODE)?;
             }
         }
         File::open(&self.dir)?.sync_all()
@@ -164,7 +161,7 @@ impl Segments {
 
     fn open(&self, number: u64) -> io::Result<Segment> {
         let mut options = OpenOptions::new();
-        let options = options.create(true).append(true).mode(0o600);
+        let options = options.create(true).append(true).mode(FILE_MODE);
         let file = options.open(path(&self.dir, number))?;
         let len = file.metadata()?.len();
         Ok(Segment { number, file, len })
@@ -194,6 +191,8 @@ impl Segments {
     }
 }
 
+/// Only root may read the log.
+const FILE_MODE: u32 = 0o600;
 const SUFFIX: &str = ".log";
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use super::{
     queue::{Lines, Samples, pairs},
     rrdcached::{Client, Update},
 };
-use crate::{clock, reports::Reports};
+use crate::{clock, files::free_bytes, reports::Reports};
 
 /// Updates per request to `rrdcached`, which reads the header of each file that is new to it.
 const BATCH: usize = 128;
@@ -301,7 +301,7 @@ impl Writer {
     ) -> Result<(), String> {
         let directory = &self.options.directory;
         let disk = statvfs(directory.as_str()).map_err(|error| error.to_string())?;
-        let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+        let free = free_bytes(disk);
         if free < ROOM_MIN {
             return Err(format!("only {} MiB are free on the disk", free >> 20));
         }

@@ -1,9 +1,9 @@
 //! Backup copies of the database, made before something overwrites it.
 
 use std::{
-    fs::{self, DirBuilder, OpenOptions},
+    fs::{self, DirBuilder},
     io,
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::{ffi::OsStrExt as _, fs::DirBuilderExt as _},
     path::{Path, PathBuf},
 };
 
@@ -14,7 +14,7 @@ use rusqlite::{
 
 use super::{
     Store, StoreError,
-    files::{FILE_MODE, remove, sidecar, sync_dir},
+    files::{remove, rename, sidecar, sync_name, write_database},
 };
 
 impl Store {
@@ -38,10 +38,7 @@ impl Store {
         let suffix = if keep.is_some() { AUTOMATIC } else { SUFFIX };
         let (now, copy) = free_name(folder, now, suffix);
         write_whole(&copy, |partial| write_copy(&self.conn, partial))?;
-        let Some(keep) = keep else {
-            return Ok(copy);
-        };
-        prune(folder, AUTOMATIC, now, keep)?;
+        keep.map_or(Ok(()), |keep| prune(folder, suffix, now, keep))?;
         Ok(copy)
     }
 }
@@ -94,19 +91,11 @@ fn free_name(folder: &Path, now: u64, suffix: &str) -> (u64, PathBuf) {
 
 /// Copies what a connection sees to a new database file; durable on return.
 pub(super) fn write_copy(conn: &Connection, target: &Path) -> Result<(), StoreError> {
-    use std::os::unix::ffi::OsStrExt;
-    // SQLite writes into an existing file if it is empty, and keeps its mode.
-    let file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(FILE_MODE)
-        .open(target)
-        .map_err(StoreError::io("create", target))?;
     let name = ToSqlOutput::Borrowed(ValueRef::Text(target.as_os_str().as_bytes()));
-    conn.execute("VACUUM main INTO ?1", [name])
-        .map_err(StoreError::sqlite("copy the database to", target))?;
-    file.sync_all().map_err(StoreError::io("sync", target))
+    write_database(target, || {
+        let copied = conn.execute("VACUUM main INTO ?1", [name]).map(drop);
+        copied.map_err(StoreError::sqlite("copy the database to", target))
+    })
 }
 
 /// Writes a file under a temporary name and renames it once it is complete.
@@ -115,10 +104,7 @@ pub(super) fn write_whole(
     write: impl FnOnce(&Path) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
     let partial = sidecar(target, ".partial");
-    let result = write(&partial).and_then(|()| {
-        fs::rename(&partial, target).map_err(StoreError::io("create", target))?;
-        sync_dir(target.parent().unwrap_or(Path::new(".")))
-    });
+    let result = write(&partial).and_then(|()| rename(&partial, target));
     if result.is_err() {
         remove(&partial)?;
     }
@@ -154,7 +140,7 @@ pub(super) fn newest(folder: &Path) -> Result<Vec<PathBuf>, StoreError> {
 
 pub(super) fn make_folder(folder: &Path) -> Result<(), StoreError> {
     match DirBuilder::new().mode(0o700).create(folder) {
-        Ok(()) => folder.parent().map_or(Ok(()), sync_dir),
+        Ok(()) => sync_name(folder),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(StoreError::io("create", folder)(error)),
     }

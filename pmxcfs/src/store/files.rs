@@ -12,6 +12,8 @@ use nix::sys::statvfs::statvfs;
 use tempfile::TempDir;
 
 use super::StoreError;
+pub(super) use crate::files::sidecar;
+use crate::files::{directory_of, free_bytes};
 
 /// Only root may read them.
 pub(super) const FILE_MODE: u32 = 0o600;
@@ -22,13 +24,6 @@ const SCRATCH_ROOM: u64 = 1 << 30;
 /// Resolves symbolic links: SQLite keeps its other files next to the real one.
 pub(super) fn resolved(path: &Path) -> PathBuf {
     fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf())
-}
-
-/// Path of a file that belongs to a database: its name with a suffix.
-pub(super) fn sidecar(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
 }
 
 /// Makes the database and its log readable only by root.
@@ -55,17 +50,36 @@ pub(super) fn remove(path: &Path) -> Result<(), StoreError> {
     }
 }
 
-/// Makes the names in a directory durable. The parent of a plain file name is an empty path, which
-/// means the current directory.
-pub(super) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
-    let dir = if dir.as_os_str().is_empty() {
-        Path::new(".")
-    } else {
-        dir
-    };
+/// Makes the name of a file durable.
+pub(super) fn sync_name(path: &Path) -> Result<(), StoreError> {
+    let dir = directory_of(path);
     File::open(dir)
         .and_then(|dir| dir.sync_all())
         .map_err(StoreError::io("sync", dir))
+}
+
+/// Renames a file; durable on return.
+pub(super) fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
+    fs::rename(from, to).map_err(StoreError::io("create", to))?;
+    sync_name(to)
+}
+
+/// Creates an empty file that only root can read, for SQLite to `fill`; durable on return.
+pub(super) fn write_database(
+    path: &Path,
+    fill: impl FnOnce() -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    // SQLite writes into an existing file if it is empty, and keeps its mode.
+    let file = create(path).map_err(StoreError::io("create", path))?;
+    fill()?;
+    file.sync_all().map_err(StoreError::io("sync", path))
+}
+
+/// Creates or empties a file that only root can read.
+pub(super) fn create(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(true);
+    options.mode(FILE_MODE).open(path)
 }
 
 /// Creates a file that only root can read; returns its length.
@@ -78,10 +92,7 @@ pub(super) fn write_new(path: &Path, content: &mut impl Read) -> io::Result<u64>
 /// A private directory for temporary files. A full disk is a common reason to need a backup, so this
 /// is in memory if the usual places have less room.
 pub(crate) fn new_scratch() -> io::Result<TempDir> {
-    let room = |dir: &PathBuf| {
-        let free = statvfs(dir).map(|it| it.blocks_available().saturating_mul(it.fragment_size()));
-        free.unwrap_or(0).min(SCRATCH_ROOM)
-    };
+    let room = |dir: &PathBuf| statvfs(dir).map_or(0, free_bytes).min(SCRATCH_ROOM);
     let mut places = [env::temp_dir(), "/var/tmp".into(), "/dev/shm".into()];
     places.sort_by_cached_key(|dir| std::cmp::Reverse(room(dir)));
     let mut builder = tempfile::Builder::new();

@@ -7,8 +7,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File, OpenOptions},
-    os::unix::fs::OpenOptionsExt as _,
+    fs::{self, File},
     path::{Path, PathBuf},
 };
 
@@ -17,7 +16,7 @@ use rusqlite::Connection;
 use super::{
     DB_FILE, NEW_PAGE_SIZE, StoreError,
     backup::{FOLDER, REPLACED, make_folder, write_whole},
-    files::{FILE_MODE, remove, resolved, sidecar, sync_dir},
+    files::{remove, rename, resolved, sidecar, sync_name, write_database},
     record,
     rows::KIND_FILE,
     schema,
@@ -103,11 +102,6 @@ pub(super) fn set_aside(path: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn rename(from: &Path, to: &Path) -> Result<(), StoreError> {
-    fs::rename(from, to).map_err(StoreError::io("create", to))?;
-    sync_dir(to.parent().unwrap_or(Path::new(".")))
-}
-
 /// How to keep files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
@@ -151,8 +145,8 @@ pub(super) fn keep(path: &Path, now: u64, way: Way) -> Result<Option<PathBuf>, S
                 .map_err(StoreError::io("copy", file))
         })?;
     }
-    sync_dir(&folder)?;
-    sync_dir(&backups)?;
+    sync_name(&folder.join(DB_FILE))?;
+    sync_name(&folder)?;
     Ok(Some(folder))
 }
 
@@ -161,14 +155,9 @@ pub(super) fn keep(path: &Path, now: u64, way: Way) -> Result<Option<PathBuf>, S
 /// # Errors
 /// [`StoreError`].
 pub fn write_tree(target: &Path, tree: &Tree) -> Result<(), StoreError> {
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true);
-    let file = options
-        .mode(FILE_MODE)
-        .open(target)
-        .map_err(StoreError::io("create", target))?;
-    fill(target, tree).map_err(StoreError::sqlite("write to", target))?;
-    file.sync_all().map_err(StoreError::io("sync", target))
+    write_database(target, || {
+        fill(target, tree).map_err(StoreError::sqlite("write to", target))
+    })
 }
 
 fn fill(target: &Path, tree: &Tree) -> rusqlite::Result<()> {

@@ -16,9 +16,8 @@ use std::{
     collections::BTreeSet,
     ffi::OsString,
     fmt::Write as _,
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -26,7 +25,7 @@ use std::{
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    files::{FILE_MODE, sidecar},
+    files::{create, sidecar},
     raw::{
         btree::{self, Kind},
         pages::{Pages, log_salt, read_at, word},
@@ -108,12 +107,7 @@ impl Record {
         }
         let path = path_of(database);
         let new = sidecar(&path, ".new");
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true);
-        options
-            .mode(FILE_MODE)
-            .open(&new)?
-            .write_all(text.as_bytes())?;
+        create(&new)?.write_all(text.as_bytes())?;
         fs::rename(&new, &path)
     }
 }

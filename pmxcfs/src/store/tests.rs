@@ -454,7 +454,7 @@ fn backups_of_one_second_are_all_kept() {
 
 #[test]
 fn current_directory_can_be_synced() {
-    files::sync_dir(Path::new("")).unwrap();
+    files::sync_name(Path::new("name")).unwrap();
 }
 
 #[test]

@@ -14,7 +14,7 @@ use nix::unistd::geteuid;
 use tar::{Builder, Header};
 
 use super::{Database, OWN_DATABASE, content::Content, mount::HOST_CONF, repair};
-use crate::{clock, confwatch, daemon::settings, memdb::printable, merge::paths::CONF};
+use crate::{clock, confwatch, daemon::settings, files, memdb::printable, merge::paths::CONF};
 
 /// Has the key of the cluster, and the certificates for a QDevice.
 const COROSYNC: &str = "/etc/corosync";
@@ -182,24 +182,16 @@ fn install(content: &Content, database: &Database, out: &mut dyn Write) -> Resul
 
 /// Replaces a file as a whole, and keeps the old one next to it.
 fn put(path: &Path, data: &[u8], mode: u32, out: &mut dyn Write) -> Result<()> {
-    let dir = path.parent().unwrap_or(path);
     match fs::read(path) {
         Ok(old) if old == data => return Ok(()),
         Ok(_) => {
-            let mut kept = path.as_os_str().to_owned();
-            kept.push(format!(".replaced-{}", clock::unix_seconds()));
+            let kept = files::sidecar(path, &format!(".replaced-{}", clock::unix_seconds()));
             fs::copy(path, &kept)?;
             writeln!(out, "the file as it was is '{}'", kept.display())?;
         }
-        Err(_) => fs::create_dir_all(dir)?,
+        Err(_) => fs::create_dir_all(files::directory_of(path))?,
     }
-    let mut new = tempfile::NamedTempFile::new_in(dir)?;
-    new.write_all(data)?;
-    new.as_file()
-        .set_permissions(fs::Permissions::from_mode(mode))?;
-    new.as_file().sync_all()?;
-    new.persist(path)?;
-    Ok(File::open(dir)?.sync_all()?)
+    Ok(files::replace(path, data, mode)?)
 }
 
 fn systemctl(action: &str, units: &[&str]) -> Result<()> {

@@ -34,6 +34,7 @@ pub use self::{conflicts::count as count_conflicts, history::PathHistory};
 use crate::{
     address::node_name,
     daemon::{Command, cli::EXIT_FAILURE},
+    files,
     store::{self, DB_FILE, InstanceLock, LockError, Report, StoreError},
 };
 
@@ -100,8 +101,7 @@ impl Database {
     }
 
     fn dir(&self) -> &Path {
-        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        dir.unwrap_or(Path::new("."))
+        files::directory_of(&self.path)
     }
 }
 

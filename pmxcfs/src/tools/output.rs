@@ -10,6 +10,8 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use flate2::{Compression, write::GzEncoder};
 
+use crate::files::directory_of;
+
 /// Extensions of formats that are not written.
 const OTHER_FORMATS: [&str; 10] = [
     "7z", "bz2", "lz4", "lzo", "tbz2", "txz", "tzst", "xz", "zip", "zst",
@@ -31,8 +33,7 @@ pub(super) fn is_compressed(file: &Path) -> Result<bool> {
 /// Creates a new file that only root can read, since it contains keys; durable on return.
 pub(super) fn create(file: &Path, write: impl FnOnce(&mut dyn Write) -> Result<()>) -> Result<()> {
     let is_compressed = is_compressed(file)?;
-    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
-    let dir = dir.unwrap_or(Path::new("."));
+    let dir = directory_of(file);
     let failed = || format!("cannot create '{}'", file.display());
     if file.exists() {
         bail!("{}: the file exists", failed());
