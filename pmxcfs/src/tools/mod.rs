@@ -30,7 +30,7 @@ use anyhow::{Result, anyhow};
 use corosync_lite::text;
 
 use self::copies::Extent;
-pub use self::{conflicts::count as count_conflicts, history::PathHistory};
+pub use self::{conflicts::count as count_conflicts, history::PathHistory, watch::run_with_input};
 use crate::{
     address::node_name,
     daemon::{Command, cli::EXIT_FAILURE},

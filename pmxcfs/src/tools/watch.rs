@@ -4,9 +4,9 @@ use std::{
     collections::BTreeMap,
     ffi::{OsStr, OsString},
     fs::File,
-    io::{self, BufWriter, ErrorKind, Seek as _, Write},
-    os::unix::ffi::OsStrExt as _,
-    process::Command,
+    io::{self, BufWriter, ErrorKind, Write},
+    os::unix::{ffi::OsStrExt as _, fs::FileExt as _},
+    process::{Command, ExitStatus},
     time::Duration,
 };
 
@@ -116,12 +116,10 @@ fn run_command(
     args: &[OsString],
     events: &[Event],
 ) -> Result<()> {
-    // Unlike a pipe, a file does not make this wait for a command that ignores its input.
-    let mut input = File::from(memfd_create("changes", MFdFlags::MFD_CLOEXEC)?);
+    let mut input = Vec::new();
     write(options, events, &mut input)?;
-    input.rewind()?;
     let shown = printable(program.as_bytes());
-    let status = Command::new(program).args(args).stdin(input).status();
+    let status = run_with_input(Command::new(program).args(args), &input);
     let status = status.with_context(|| format!("cannot run '{shown}'"))?;
     if !status.success() {
         let warning =
@@ -130,6 +128,17 @@ fn run_command(
         text::write(&mut io::stderr(), &warning).ok();
     }
     Ok(())
+}
+
+/// Runs a command with `input` as its standard input, and waits for it.
+///
+/// # Errors
+/// If it cannot be started.
+pub fn run_with_input(command: &mut Command, input: &[u8]) -> io::Result<ExitStatus> {
+    // Unlike a pipe, a file does not make this wait for a command that ignores its input.
+    let file = File::from(memfd_create("changes", MFdFlags::MFD_CLOEXEC)?);
+    file.write_all_at(input, 0)?;
+    command.stdin(file).status()
 }
 
 fn write(options: &WatchOptions, events: &[Event], out: &mut dyn Write) -> io::Result<()> {

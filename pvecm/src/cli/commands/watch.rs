@@ -1,13 +1,11 @@
 //! `watch`: reports when a problem of the cluster begins or ends.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Seek as _, Write as _};
-use std::process::{Command, ExitStatus};
+use std::process::Command;
 use std::time::Duration;
 
 use corosync_lite::text::{ShellCommand, printable};
-use nix::sys::memfd::{MFdFlags, memfd_create};
+use pmxcfs::tools::run_with_input;
 use serde_json::json;
 
 use crate::change::need_root;
@@ -25,7 +23,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 type Problems = BTreeMap<(Kind, String, String), Problem>;
 
 /// Follows the problems. One begins or ends when two looks in a row say so: a ring that forms again is
-/// no news.
+/// no event.
 #[derive(Debug, Default)]
 struct Follower {
     open: Problems,
@@ -77,7 +75,7 @@ pub(crate) fn run(host: &Host, args: &Watch) -> CommandResult {
         let text: String = lines.collect();
         match args.command.split_first() {
             _ if text.is_empty() => {}
-            Some((program, args)) => tell(program, args, &health, &text)?,
+            Some((program, args)) => run_command(program, args, &health, &text)?,
             None => show_as_is(&text)?,
         }
         wait::pause(INTERVAL);
@@ -102,22 +100,16 @@ fn line(format: Format, (has_begun, problem): &(bool, Problem)) -> String {
 }
 
 /// Runs the user's command with the changes as its input.
-fn tell(program: &str, args: &[String], health: &Health, text: &str) -> CommandResult {
-    let run = || -> io::Result<ExitStatus> {
-        let mut input = File::from(memfd_create("changes", MFdFlags::MFD_CLOEXEC)?);
-        input.write_all(text.as_bytes())?;
-        input.rewind()?;
-        let mut command = Command::new(program);
-        command.env(
-            "PVECM_HEALTH",
-            json!(health.level).as_str().unwrap_or_default(),
-        );
-        command.env("PVECM_SUMMARY", &health.sentence);
-        command.args(args).stdin(input).status()
-    };
+fn run_command(program: &str, args: &[String], health: &Health, text: &str) -> CommandResult {
+    let mut command = Command::new(program);
+    command.env(
+        "PVECM_HEALTH",
+        json!(health.level).as_str().unwrap_or_default(),
+    );
+    command.env("PVECM_SUMMARY", &health.sentence);
     let shown = ShellCommand::program(program);
-    let status =
-        run().map_err(|error| CommandError::failed(format!("cannot run {shown}: {error}")))?;
+    let status = run_with_input(command.args(args), text.as_bytes())
+        .map_err(|error| CommandError::failed(format!("cannot run {shown}: {error}")))?;
     if !status.success() {
         notice(&format!(
             "warning: {shown} failed ({status}) for:\n{}",
