@@ -6,16 +6,35 @@ mod http;
 mod serve;
 
 use std::{
-    fmt::{self, Write as _},
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        LazyLock,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
+};
+
+use prometheus_client::{
+    encoding::prometheus_text,
+    metrics::{
+        counter::ConstCounter,
+        family::Family,
+        gauge::{ConstGauge, Gauge},
+        histogram::Histogram,
+    },
+    registry::Registry,
 };
 
 pub use http::answer_scrapes;
 pub use serve::{SOCKET, serve};
 
 /// The counters of this process.
-pub static METRICS: Metrics = Metrics::new();
+pub static METRICS: LazyLock<Metrics> = LazyLock::new(Metrics::new);
+
+/// Upper limits of the buckets of durations, in seconds.
+const BUCKETS: [f64; 6] = [0.0001, 0.001, 0.01, 0.1, 1.0, 10.0];
+
+/// Name and value of the one label of a series.
+type Label = [(&'static str, &'static str); 1];
 
 /// Everything that is counted.
 #[derive(Debug)]
@@ -40,97 +59,68 @@ pub struct Metrics {
     pub invalidations: Number,
     /// Connected local clients.
     pub connections: Number,
+    /// The three latencies, by kind.
+    durations: Family<Label, Histogram>,
 }
 
 impl Metrics {
-    const fn new() -> Self {
+    fn new() -> Self {
+        let durations: Family<Label, Histogram> =
+            Family::new_with_constructor(|| Histogram::new(BUCKETS));
+        let latency = |kind| Latency(durations.get_or_create_owned(&[("kind", kind)]));
+        let zero = || Number(AtomicU64::new(0));
         Self {
-            requests: Latency::new(),
-            changes: Latency::new(),
-            clients: Latency::new(),
-            quorate: Number::new(),
-            members: Number::new(),
-            synchronizations: Number::new(),
-            database_queue: Number::new(),
-            message_queue: Number::new(),
-            invalidations: Number::new(),
-            connections: Number::new(),
+            requests: latency("request"),
+            changes: latency("change"),
+            clients: latency("client"),
+            quorate: zero(),
+            members: zero(),
+            synchronizations: zero(),
+            database_queue: zero(),
+            message_queue: zero(),
+            invalidations: zero(),
+            connections: zero(),
+            durations,
         }
     }
 
     /// The text that Prometheus reads. `written`: bytes that this process has written to disk.
     fn text(&self, written: Option<u64>) -> String {
+        let mut registry = Registry::with_prefix("pmxcfs");
+        let help = "Duration of operations";
+        registry.register("operation_duration_seconds", help, self.durations.clone());
+
+        let mut gauge = |name, help, number: &Number| {
+            registry.register(name, help, ConstGauge::new(number.get()));
+        };
+        gauge("quorate", "Whether the files can be changed", &self.quorate);
+        let help = "Connected nodes, this one included";
+        gauge("members", help, &self.members);
+        let help = "Connected local clients";
+        gauge("client_connections", help, &self.connections);
+
+        let queues = Family::<Label, Gauge<u64, AtomicU64>>::default();
+        let queue = |name| queues.get_or_create_owned(&[("queue", name)]);
+        queue("database").set(self.database_queue.get());
+        queue("messages").set(self.message_queue.get());
+        let help = "Changes waiting for the database, messages waiting for Corosync";
+        registry.register("queue_length", help, queues);
+
+        // The names of counters get the suffix `_total`.
+        let mut counter =
+            |name, help, value| registry.register(name, help, ConstCounter::new(value));
+        let help = "Completed synchronizations";
+        counter("synchronizations", help, self.synchronizations.get());
+        let help = "Cache entries that the kernel was told to drop";
+        counter("invalidations", help, self.invalidations.get());
+        if let Some(written) = written {
+            counter("written_bytes", "Bytes written to disk", written);
+        }
+
         let mut text = String::new();
-        self.write(&mut text, written)
-            .expect("a String takes everything");
+        prometheus_text::encode(&mut text, &registry).expect("a String takes everything");
         text
     }
-
-    fn write(&self, text: &mut String, written: Option<u64>) -> fmt::Result {
-        let name = "pmxcfs_operation_duration_seconds";
-        head(text, name, "histogram", "Duration of operations")?;
-        self.requests.write(text, name, "request")?;
-        self.changes.write(text, name, "change")?;
-        self.clients.write(text, name, "client")?;
-        for (name, kind, help, number) in [
-            (
-                "pmxcfs_quorate",
-                "gauge",
-                "Whether the files can be changed",
-                &self.quorate,
-            ),
-            (
-                "pmxcfs_members",
-                "gauge",
-                "Connected nodes, this one included",
-                &self.members,
-            ),
-            (
-                "pmxcfs_synchronizations_total",
-                "counter",
-                "Completed synchronizations",
-                &self.synchronizations,
-            ),
-            (
-                "pmxcfs_invalidations_total",
-                "counter",
-                "Cache entries that the kernel was told to drop",
-                &self.invalidations,
-            ),
-            (
-                "pmxcfs_client_connections",
-                "gauge",
-                "Connected local clients",
-                &self.connections,
-            ),
-        ] {
-            head(text, name, kind, help)?;
-            writeln!(text, "{name} {}", number.get())?;
-        }
-        let name = "pmxcfs_queue_length";
-        head(
-            text,
-            name,
-            "gauge",
-            "Changes waiting for the database, messages waiting for Corosync",
-        )?;
-        for (queue, number) in [
-            ("database", &self.database_queue),
-            ("messages", &self.message_queue),
-        ] {
-            writeln!(text, "{name}{{queue=\"{queue}\"}} {}", number.get())?;
-        }
-        if let Some(written) = written {
-            let name = "pmxcfs_written_bytes_total";
-            head(text, name, "counter", "Bytes written to disk")?;
-            writeln!(text, "{name} {written}")?;
-        }
-        Ok(())
-    }
-}
-
-fn head(text: &mut String, name: &str, kind: &str, help: &str) -> fmt::Result {
-    write!(text, "# HELP {name} {help}.\n# TYPE {name} {kind}\n")
 }
 
 /// A number that any thread may change.
@@ -138,10 +128,6 @@ fn head(text: &mut String, name: &str, kind: &str, help: &str) -> fmt::Result {
 pub struct Number(AtomicU64);
 
 impl Number {
-    const fn new() -> Self {
-        Self(AtomicU64::new(0))
-    }
-
     /// Counts one event.
     pub fn count(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
@@ -157,55 +143,14 @@ impl Number {
     }
 }
 
-/// Upper limits of the buckets in microseconds, and as Prometheus writes them.
-const LIMITS: [(u128, &str); 6] = [
-    (100, "0.0001"),
-    (1_000, "0.001"),
-    (10_000, "0.01"),
-    (100_000, "0.1"),
-    (1_000_000, "1"),
-    (10_000_000, "10"),
-];
-
 /// How long operations take.
 #[derive(Debug)]
-pub struct Latency {
-    /// One for each limit, and one for what took longer.
-    buckets: [Number; LIMITS.len() + 1],
-    microseconds: AtomicU64,
-}
+pub struct Latency(Histogram);
 
 impl Latency {
-    const fn new() -> Self {
-        Self {
-            buckets: [const { Number::new() }; LIMITS.len() + 1],
-            microseconds: AtomicU64::new(0),
-        }
-    }
-
     /// Counts an operation.
     pub fn record(&self, took: Duration) {
-        let took = took.as_micros();
-        let at = LIMITS.iter().position(|(limit, _)| took <= *limit);
-        self.buckets[at.unwrap_or(LIMITS.len())].count();
-        let took = u64::try_from(took).unwrap_or(u64::MAX);
-        self.microseconds.fetch_add(took, Ordering::Relaxed);
-    }
-
-    fn write(&self, text: &mut String, name: &str, kind: &str) -> fmt::Result {
-        let mut total = 0;
-        let limits = LIMITS.iter().map(|(_, limit)| *limit).chain(["+Inf"]);
-        for (limit, bucket) in limits.zip(&self.buckets) {
-            total += bucket.get();
-            writeln!(
-                text,
-                "{name}_bucket{{kind=\"{kind}\",le=\"{limit}\"}} {total}"
-            )?;
-        }
-        let sum = self.microseconds.load(Ordering::Relaxed);
-        let (seconds, rest) = (sum / 1_000_000, sum % 1_000_000);
-        writeln!(text, "{name}_sum{{kind=\"{kind}\"}} {seconds}.{rest:06}")?;
-        writeln!(text, "{name}_count{{kind=\"{kind}\"}} {total}")
+        self.0.observe(took.as_secs_f64());
     }
 }
 
@@ -232,6 +177,7 @@ mod tests {
             "pmxcfs_operation_duration_seconds_sum{kind=\"change\"} 22.000251",
             "pmxcfs_operation_duration_seconds_count{kind=\"change\"} 5",
             "pmxcfs_members 3",
+            "# TYPE pmxcfs_invalidations_total counter",
             "pmxcfs_invalidations_total 1",
             "pmxcfs_queue_length{queue=\"messages\"} 0",
             "pmxcfs_written_bytes_total 4096",
