@@ -27,6 +27,8 @@ pub mod rrd;
 pub mod service;
 pub mod status;
 pub mod store;
+#[cfg(test)]
+mod test_support;
 pub mod tools;
 mod watch;
 pub mod wire;

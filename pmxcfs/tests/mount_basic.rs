@@ -11,8 +11,11 @@ use std::{
     process::{Child, Command},
 };
 
-use common::{GID, Mounted, bytes};
-use pmxcfs::{dcdb::ProposeError, memdb::Op};
+use common::{
+    GID, Mounted,
+    ops::{bytes, rename},
+};
+use pmxcfs::dcdb::ProposeError;
 
 fn errno<T>(result: std::io::Result<T>) -> i32 {
     match result {
@@ -359,10 +362,7 @@ fn removed_files_stay_readable_for_handles() {
         .unwrap();
     writer.write_at(b"mine", 0).unwrap();
     mounted.backend.remote_write("tmp", b"theirs");
-    mounted.backend.remote(Op::Rename {
-        from: bytes("tmp"),
-        to: bytes("g"),
-    });
+    mounted.backend.remote(rename("tmp", "g"));
     let closed = nix::unistd::close(writer);
     assert_eq!(closed, Err(nix::errno::Errno::ENOENT));
     let mut text = String::new();

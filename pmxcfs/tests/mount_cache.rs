@@ -17,21 +17,13 @@ use std::{
     thread,
 };
 
-use bytes::Bytes;
-use common::{Mounted, TIMEOUT, bytes, clock, eventually};
-use pmxcfs::{dcdb::ProposeError, memdb::Op};
-
-fn rename(from: &str, to: &str) -> Op {
-    Op::Rename {
-        from: bytes(from),
-        to: bytes(to),
-    }
-}
+use common::{Mounted, TIMEOUT, eventually, ops::*};
+use pmxcfs::{clock, dcdb::ProposeError};
 
 #[test]
 fn remote_changes_invalidate_all_caches() {
     let mounted = Mounted::new();
-    mounted.backend.remote(Op::Mkdir { path: bytes("d") });
+    mounted.backend.remote(mkdir("d"));
     let path = mounted.path("d/f");
     let list = || fs::read_dir(mounted.path("d")).unwrap().count();
     let changed = |what: &str, condition: &mut dyn FnMut() -> bool| eventually(what, condition);
@@ -54,10 +46,7 @@ fn remote_changes_invalidate_all_caches() {
             &buffer[..read] == content.as_bytes()
         });
     }
-    mounted.backend.remote(Op::Mtime {
-        path: bytes("d/f"),
-        mtime: 77,
-    });
+    mounted.backend.remote(touch("d/f", 77));
     changed("time", &mut || fs::metadata(&path).unwrap().mtime() == 77);
     mounted.backend.remote(rename("d/f", "g"));
     changed("name gone", &mut || !path.exists());
@@ -68,7 +57,7 @@ fn remote_changes_invalidate_all_caches() {
     changed("replaced", &mut || {
         fs::read(mounted.path("g")).unwrap() == b"replacement"
     });
-    mounted.backend.remote(Op::Delete { path: bytes("g") });
+    mounted.backend.remote(delete("g"));
     changed("deleted", &mut || !mounted.path("g").exists());
 }
 
@@ -76,28 +65,9 @@ fn remote_changes_invalidate_all_caches() {
 fn replaced_tree_is_visible_at_once() {
     let mounted = Mounted::new();
     mounted.sh("mkdir d; echo a > d/f; echo b > g; cat d/f g; ! cat none");
-    mounted.backend.replace(|tree| {
-        let mut new = pmxcfs::memdb::Tree::new();
-        let stamp = pmxcfs::memdb::Stamp {
-            writer: 9,
-            mtime: 9,
-        };
-        for op in [
-            Op::Create { path: bytes("g") },
-            Op::Create {
-                path: bytes("none"),
-            },
-            Op::Write {
-                path: bytes("g"),
-                offset: 0,
-                data: bytes("new"),
-                truncate: true,
-            },
-        ] {
-            new.apply(&op, stamp).result.unwrap();
-        }
-        *tree = new;
-    });
+    let ops = [create("g"), create("none"), put("g", "new")];
+    let new = built(stamp(9, 9), &ops);
+    mounted.backend.replace(|tree| *tree = new);
     eventually("directory gone", || !mounted.path("d").exists());
     eventually("new content", || {
         fs::read(mounted.path("g")).is_ok_and(|text| text == b"new")
@@ -152,12 +122,9 @@ fn appends_follow_change_of_other_node() {
         .append(true)
         .open(mounted.path("log"))
         .unwrap();
-    mounted.backend.remote(Op::Write {
-        path: bytes("log"),
-        offset: 4,
-        data: Bytes::from_static(b"remote\n"),
-        truncate: false,
-    });
+    mounted
+        .backend
+        .remote(write_at("log", 4, "remote\n", false));
     log.write_all(b"two\n").unwrap();
     nix::unistd::close(log).unwrap();
     let expected = b"one\nremote\ntwo\n";
@@ -302,19 +269,11 @@ fn invalidations_under_load_complete() {
         }
         start.wait();
         for round in 0..2000 {
-            let write = |path: &str, data: String| Op::Write {
-                path: bytes(path),
-                offset: 0,
-                data: data.into(),
-                truncate: true,
-            };
             // Other threads move the files around, so some of these operations fail.
             for op in [
-                write(&format!("d/{}", round % 4), format!("remote {round}")),
-                Op::Create {
-                    path: bytes("d/tmp"),
-                },
-                write("d/tmp", "t".to_owned()),
+                put(&format!("d/{}", round % 4), format!("remote {round}")),
+                create("d/tmp"),
+                put("d/tmp", "t"),
                 rename("d/tmp", &format!("d/n{}", round % 7)),
             ] {
                 let _refused = mounted.backend.try_remote(&op);
@@ -350,7 +309,7 @@ fn busy_mount_is_unmounted_cleanly() {
         .current_dir(mounted.path("d"))
         .spawn()
         .unwrap();
-    let start = clock();
+    let start = clock::monotonic();
     mounted.session.take().unwrap().unmount();
     assert!(start.elapsed() < TIMEOUT / 10, "{:?}", start.elapsed());
     assert_eq!(mounted.losses.load(Ordering::SeqCst), 0);

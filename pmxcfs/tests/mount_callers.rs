@@ -11,7 +11,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use common::{GID, Mounted, bytes, eventually};
+use common::{GID, Mounted, eventually, ops::delete};
 use nix::{
     errno::Errno,
     poll::{PollFd, PollFlags, poll},
@@ -20,7 +20,7 @@ use nix::{
         statvfs,
     },
 };
-use pmxcfs::memdb::{MAX_ENTRIES, MAX_TOTAL_BYTES, Op};
+use pmxcfs::memdb::{MAX_ENTRIES, MAX_TOTAL_BYTES};
 
 /// Debian's Python: others may be in directories that only root can access.
 const PYTHON: &str = "/usr/bin/python3";
@@ -411,7 +411,7 @@ fn inotify_misses_remote_changes() {
     });
     mounted.backend.remote_write("d/new", b"new");
     eventually("the new file", || mounted.path("d/new").exists());
-    mounted.backend.remote(Op::Delete { path: bytes("d/f") });
+    mounted.backend.remote(delete("d/f"));
     eventually("its end", || !mounted.path("d/f").exists());
     // If there had been earlier events, they would arrive before that of this node's change.
     mounted.sh("mkdir d/mark");

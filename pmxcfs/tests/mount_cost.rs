@@ -5,14 +5,15 @@ mod common;
 
 use std::{fs, time::Duration};
 
-use common::{Mounted, clock};
+use common::Mounted;
+use pmxcfs::clock;
 
 const ROUNDS: u32 = 300;
 
 /// Returns the time of the fastest call, which other programs on the machine did not delay.
 fn measure(what: &str, mut call: impl FnMut()) -> Duration {
     let times = (0..ROUNDS).map(|_| {
-        let start = clock();
+        let start = clock::monotonic();
         call();
         start.elapsed()
     });

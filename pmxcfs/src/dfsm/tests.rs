@@ -8,11 +8,11 @@ use sha2::Digest as _;
 use super::*;
 use crate::{
     dcdb::{Effect, Replica},
-    memdb::{Content, Inode, Name, Op, Root, Stamp, Tree, TreeEntry},
+    memdb::{Content, Inode, Name, Op, Root, Tree, TreeEntry},
+    test_support::{built, create, hex, reference_tree, stamp},
     wire::{
-        fuse_msg::FuseMessage,
         index::{EntryKind, UpdateEntry},
-        vectors,
+        vectors::{self, unhex},
     },
 };
 
@@ -25,17 +25,9 @@ const N2: MemberId = MemberId {
     pid: 15695,
 };
 
-fn unhex(text: &str) -> Vec<u8> {
-    let text = if text == "-" { "" } else { text };
-    (0..text.len())
-        .step_by(2)
-        .map(|i| u8::from_str_radix(&text[i..i + 2], 16).unwrap())
-        .collect()
-}
-
 /// Builds the tree that a captured table of entries describes.
 fn tree_from(table: &str) -> Tree {
-    let text = std::fs::read_to_string(vectors::folder().join(table)).unwrap();
+    let text = vectors::text(table);
     let mut root = None;
     let mut rows = Vec::new();
     for line in text
@@ -53,13 +45,13 @@ fn tree_from(table: &str) -> Tree {
             });
             continue;
         }
-        let data = Bytes::from(unhex(fields[7]));
+        let data = unhex(fields[7]);
         let content = if number(5) == 4 {
             Content::Directory
         } else {
             Content::File(data)
         };
-        let name = Name::from(unhex(fields[6]).as_slice());
+        let name = Name::from(&unhex(fields[6])[..]);
         let (inode, parent) = (Inode(number(0)), Inode(number(1)));
         let entry = TreeEntry::new(inode, parent, number(2), short(3), short(4), name, content);
         rows.push(Arc::new(entry));
@@ -78,7 +70,7 @@ fn sent(dfsm: &mut Dfsm<Replica>) -> Vec<Bytes> {
 }
 
 fn trace_lines(name: &str) -> Vec<Vec<String>> {
-    let text = std::fs::read_to_string(vectors::folder().join(name)).unwrap();
+    let text = vectors::text(name);
     text.lines()
         .map(|line| line.split_ascii_whitespace().map(str::to_owned).collect())
         .collect()
@@ -99,31 +91,10 @@ fn digests_of_captured_trees_match() {
 
 #[test]
 fn index_of_known_tree_matches() {
-    let mut tree = Tree::new();
-    let stamp = Stamp {
-        writer: 0,
-        mtime: 1234,
-    };
-    for i in 0..100 {
-        let path = Bytes::from(format!("testfile{i}"));
-        let data = Bytes::from(vec![0; 32768]);
-        tree.apply(&Op::Create { path: path.clone() }, stamp)
-            .result
-            .unwrap();
-        let op = Op::Write {
-            path,
-            offset: 0,
-            data,
-            truncate: false,
-        };
-        tree.apply(&op, stamp).result.unwrap();
-    }
-    let blob = Dfsm::new(Replica::new(tree, 0), N1).app_mut().state(0);
+    let blob = Replica::new(reference_tree(), 0).state(0);
     assert_eq!(blob.len(), 4072);
-    let digest: Digest = sha2::Sha256::digest(&blob).into();
-    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(
-        hex,
+        hex(&sha2::Sha256::digest(&blob)),
         "913fd95015af9d93f10dd51ba2a7bb11351bcfe040be21e95fcba834adc3ec10"
     );
 }
@@ -143,10 +114,10 @@ fn leader_sends_captured_messages() {
     for line in trace_lines("trace-join-older.trace") {
         match line[1].as_str() {
             "confchg" => dfsm.handle_membership(time, &[N1, N2], true),
-            "send" => expected.push(Bytes::from(unhex(&line[3]))),
+            "send" => expected.push(unhex(&line[3])),
             "recv" => {
                 let from = if line[2] == "1/15657" { N1 } else { N2 };
-                dfsm.handle_message(time, from, &Bytes::from(unhex(&line[3])));
+                dfsm.handle_message(time, from, &unhex(&line[3]));
             }
             other => panic!("{other}"),
         }
@@ -193,7 +164,7 @@ fn older_node_becomes_equal_to_leader() {
             "confchg" => dfsm.handle_membership(time, &[N1, N2], true),
             "recv" => {
                 let from = if line[2] == "1/15657" { N1 } else { N2 };
-                dfsm.handle_message(time, from, &Bytes::from(unhex(&line[3])));
+                dfsm.handle_message(time, from, &unhex(&line[3]));
             }
             _ => {}
         }
@@ -202,18 +173,14 @@ fn older_node_becomes_equal_to_leader() {
     assert_eq!(states, [vectors::hex("dcdb-state-fresh.hex")]);
     assert_eq!(dfsm.mode(), Mode::Synced);
     assert_eq!(dfsm.app_mut().state(0), vectors::bin("memdb-index.bin"));
-    let replaced = std::iter::from_fn(|| dfsm.app_mut().poll_effect())
-        .filter(|effect| {
-            matches!(
-                effect,
-                Effect::Replaced {
-                    diverged: false,
-                    ..
-                }
-            )
-        })
-        .count();
-    assert_eq!(replaced, 1, "its own corosync.conf had the same text");
+    let effects = std::iter::from_fn(|| dfsm.app_mut().poll_effect());
+    let replaced =
+        effects.filter(|it| matches!(it, Effect::Replaced { diverged, .. } if !diverged));
+    assert_eq!(
+        replaced.count(),
+        1,
+        "its own corosync.conf had the same text"
+    );
 }
 
 /// A group with a total order of messages, without faults.
@@ -239,20 +206,41 @@ impl Group {
         }
     }
 
+    /// A group that has synchronized.
+    fn joined(trees: Vec<Tree>) -> Self {
+        let mut group = Self::new(trees);
+        group.join_all();
+        group
+    }
+
+    fn members(&self) -> Vec<MemberId> {
+        self.nodes.iter().map(Dfsm::own).collect()
+    }
+
+    fn tick(&mut self, seconds: u64) {
+        self.now += seconds;
+        for node in &mut self.nodes {
+            node.handle_tick(self.now);
+        }
+    }
+
     fn join_all(&mut self) {
-        let members: Vec<MemberId> = self.nodes.iter().map(Dfsm::own).collect();
+        let members = self.members();
         for node in &mut self.nodes {
             node.handle_membership(self.now, &members, true);
         }
         self.run();
     }
 
+    /// The message with which a node proposes an operation, and its sender.
+    fn propose(&mut self, at: usize, time: u32, op: Op) -> (MemberId, Bytes) {
+        let (node, message) = (&mut self.nodes[at], Replica::message_for(op));
+        let (_, bytes) = node.make_normal(time, message.subtype(), message.encode());
+        (node.own(), bytes)
+    }
+
     fn submit(&mut self, at: usize, op: Op) {
-        let message: FuseMessage = Replica::message_for(op);
-        let payload = message.encode();
-        let node = &mut self.nodes[at];
-        let (_, bytes) = node.make_normal(1000, message.subtype(), payload);
-        let from = node.own();
+        let (from, bytes) = self.propose(at, 1000, op);
         self.broadcast(from, &bytes);
         self.run();
     }
@@ -284,36 +272,18 @@ impl Group {
     }
 }
 
-fn create(path: &'static str) -> Op {
-    Op::Create {
-        path: Bytes::from_static(path.as_bytes()),
-    }
-}
-
-fn tree_with(paths: &[&'static str]) -> Tree {
-    let mut tree = Tree::new();
-    for path in paths {
-        tree.apply(
-            &create(path),
-            Stamp {
-                writer: 1,
-                mtime: 5,
-            },
-        )
-        .result
-        .unwrap();
-    }
-    tree
+fn tree_with(paths: &[&str]) -> Tree {
+    let ops: Vec<_> = paths.iter().copied().map(create).collect();
+    built(stamp(1, 5), &ops)
 }
 
 #[test]
 fn newest_tree_wins_including_deletions() {
-    let mut group = Group::new(vec![
+    let mut group = Group::joined(vec![
         tree_with(&["old"]),
         tree_with(&["a", "b"]),
         Tree::new(),
     ]);
-    group.join_all();
     assert_eq!(group.modes(), [Mode::Synced; 3]);
     for node in &group.nodes {
         assert!(*node.app().tree() == tree_with(&["a", "b"]));
@@ -326,8 +296,7 @@ fn newest_tree_wins_including_deletions() {
 
 #[test]
 fn lowest_node_leads_on_tie() {
-    let mut group = Group::new(vec![tree_with(&["x"]), tree_with(&["y"])]);
-    group.join_all();
+    let group = Group::joined(vec![tree_with(&["x"]), tree_with(&["y"])]);
     for node in &group.nodes {
         assert!(node.app().tree().find(b"x").is_some());
     }
@@ -335,8 +304,7 @@ fn lowest_node_leads_on_tie() {
 
 #[test]
 fn message_without_quorum_makes_receivers_leave() {
-    let mut group = Group::new(vec![Tree::new(), Tree::new()]);
-    group.join_all();
+    let mut group = Group::joined(vec![Tree::new(), Tree::new()]);
     for node in &mut group.nodes {
         node.app_mut().set_quorate(false);
     }
@@ -348,8 +316,7 @@ fn message_without_quorum_makes_receivers_leave() {
 /// next may have been offline for long.
 #[test]
 fn lone_member_without_quorum_refuses_and_stays() {
-    let mut group = Group::new(vec![tree_with(&["new", "newer"])]);
-    group.join_all();
+    let mut group = Group::joined(vec![tree_with(&["new", "newer"])]);
     group.nodes[0].app_mut().set_quorate(false);
     group.submit(0, create("refused"));
     assert_eq!(group.modes(), [Mode::Synced]);
@@ -367,27 +334,16 @@ fn lone_member_without_quorum_refuses_and_stays() {
 
 #[test]
 fn queued_messages_are_applied_by_count() {
-    let mut group = Group::new(vec![Tree::new(), Tree::new()]);
-    group.join_all();
+    let mut group = Group::joined(vec![Tree::new(), Tree::new()]);
     // The second node has sent more messages so far, so its next sequence number is higher.
     for path in ["p", "q"] {
         group.submit(1, create(path));
     }
-    let members: Vec<MemberId> = group.nodes.iter().map(Dfsm::own).collect();
+    let members = group.members();
     for node in &mut group.nodes {
         node.handle_membership(1001, &members, false);
     }
-    let late: Vec<(MemberId, Bytes)> = [1, 0]
-        .map(|at| {
-            let message = Replica::message_for(create(if at == 0 { "a" } else { "b" }));
-            let payload = message.encode();
-            let node: &mut Dfsm<Replica> = &mut group.nodes[at];
-            (
-                node.own(),
-                node.make_normal(1001, message.subtype(), payload).1,
-            )
-        })
-        .into();
+    let late = [(1, "b"), (0, "a")].map(|(at, path)| group.propose(at, 1001, create(path)));
     for (from, message) in &late {
         group.broadcast(*from, message);
     }
@@ -405,12 +361,7 @@ fn queued_messages_are_applied_by_count() {
 
 #[test]
 fn protocol_violation_makes_node_leave() {
-    let epoch_of = |dfsm: &Dfsm<Replica>| dfsm.epoch;
-    let synced = || {
-        let mut group = Group::new(vec![Tree::new(), Tree::new()]);
-        group.join_all();
-        group.nodes.remove(0)
-    };
+    let synced = || Group::joined(vec![Tree::new(); 2]).nodes.remove(0);
     let other = MemberId { node: 2, pid: 100 };
     let mode_after = |bytes: Bytes| {
         let mut node = synced();
@@ -418,7 +369,7 @@ fn protocol_violation_makes_node_leave() {
         node.mode()
     };
     assert_eq!(mode_after(Bytes::from_static(b"short")), Mode::Leave);
-    let epoch = epoch_of(&synced());
+    let epoch = synced().epoch;
     let complete = Message::UpdateComplete { time: 0, epoch };
     assert_eq!(mode_after(complete.encode(2)), Mode::VersionError);
     assert_eq!(mode_after(complete.encode(0)), Mode::Synced);
@@ -458,13 +409,9 @@ fn protocol_violation_makes_node_leave() {
 
 #[test]
 fn verification_removes_members_with_different_tree() {
-    let mut group = Group::new(vec![Tree::new(), Tree::new()]);
-    group.join_all();
-    group.now += VERIFY_INTERVAL_SECS;
-    for node in &mut group.nodes {
-        node.handle_tick(1000);
-        node.handle_tick(group.now);
-    }
+    let mut group = Group::joined(vec![Tree::new(), Tree::new()]);
+    group.tick(0);
+    group.tick(VERIFY_INTERVAL_SECS);
     let requests = sent(&mut group.nodes[0]);
     assert_eq!(requests.len(), 1, "the lowest node asks");
     assert!(sent(&mut group.nodes[1]).is_empty());
@@ -476,14 +423,10 @@ fn verification_removes_members_with_different_tree() {
 
 #[test]
 fn leader_verifies_updated_members() {
-    let mut group = Group::new(vec![Tree::new(), tree_with(&["newer"])]);
-    group.join_all();
+    let mut group = Group::joined(vec![Tree::new(), tree_with(&["newer"])]);
     // What a C daemon has after it wrote during the update.
     group.nodes[0].app_mut().reset(tree_with(&["other"]), 0);
-    group.now += VERIFY_SETTLE_SECS;
-    for node in &mut group.nodes {
-        node.handle_tick(group.now);
-    }
+    group.tick(VERIFY_SETTLE_SECS);
     group.run();
     assert_eq!(group.modes(), [Mode::Leave, Mode::Synced]);
 }
@@ -491,7 +434,7 @@ fn leader_verifies_updated_members() {
 #[test]
 fn member_without_state_is_reported() {
     let mut group = Group::new(vec![Tree::new(), Tree::new()]);
-    let members: Vec<MemberId> = group.nodes.iter().map(Dfsm::own).collect();
+    let members = group.members();
     let node = &mut group.nodes[0];
     node.handle_membership(1000, &members, true);
     for message in sent(node) {
@@ -526,9 +469,8 @@ fn member_without_state_is_reported() {
 /// Corosync may leave out that a member went away and came back.
 #[test]
 fn member_without_membership_change_follows_synchronization() {
-    let mut group = Group::new(vec![Tree::new(), tree_with(&["a"]), Tree::new()]);
-    group.join_all();
-    let members: Vec<MemberId> = group.nodes.iter().map(Dfsm::own).collect();
+    let mut group = Group::joined(vec![Tree::new(), tree_with(&["a"]), Tree::new()]);
+    let members = group.members();
     for unaware in 0..3 {
         let (before, after) = group.nodes.split_at_mut(unaware);
         for node in before.iter_mut().chain(&mut after[1..]) {
@@ -537,10 +479,7 @@ fn member_without_membership_change_follows_synchronization() {
         group.run();
         if unaware == 0 {
             // No node starts a synchronization. When the next node rejoins, all notice.
-            group.now += STATE_TIMEOUT_SECS;
-            for node in &mut group.nodes {
-                node.handle_tick(group.now);
-            }
+            group.tick(STATE_TIMEOUT_SECS);
             assert_eq!(group.modes(), [Mode::Synced, Mode::Leave, Mode::StartSync]);
             group.nodes[1].restart();
             group.join_all();

@@ -329,7 +329,8 @@ mod tests {
     use crate::{
         dcdb::{Applied, Step},
         history::{changes::Published, record::Records},
-        memdb::{Op, Stamp, Tree},
+        memdb::{Op, Tree},
+        test_support::{create, delete, put, rename, stamp, touch},
     };
 
     /// A tree whose changes go to a keeper.
@@ -353,11 +354,7 @@ mod tests {
 
         fn apply(&mut self, op: &Op) {
             let mut new = (*self.tree).clone();
-            let stamp = Stamp {
-                writer: 3,
-                mtime: self.now,
-            };
-            let change = new.apply(op, stamp).change.unwrap();
+            let change = new.apply(op, stamp(3, self.now)).change.unwrap();
             let applied = [Applied {
                 change,
                 own: true,
@@ -366,26 +363,11 @@ mod tests {
             self.published(new, Step::Changes(&applied));
         }
 
-        fn write(&mut self, path: &'static str, text: &str) {
-            let path = Bytes::from(path);
-            if self.tree.find(&path).is_none() {
-                self.apply(&Op::Create { path: path.clone() });
+        fn write(&mut self, path: &str, text: &str) {
+            if self.tree.find(path.as_bytes()).is_none() {
+                self.apply(&create(path));
             }
-            self.apply(&Op::Write {
-                path,
-                offset: 0,
-                data: Bytes::copy_from_slice(text.as_bytes()),
-                truncate: true,
-            });
-        }
-
-        fn rename(&mut self, from: &'static str, to: &'static str) {
-            let (from, to) = (from.into(), to.into());
-            self.apply(&Op::Rename { from, to });
-        }
-
-        fn remove(&mut self, path: &'static str) {
-            self.apply(&Op::Delete { path: path.into() });
+            self.apply(&put(path, text));
         }
 
         /// What is recorded now, one word for each record.
@@ -415,16 +397,13 @@ mod tests {
         let mut node = Node::default();
         node.write("f", "1");
         node.write("f", "2");
-        node.apply(&Op::Mtime {
-            path: "f".into(),
-            mtime: 9,
-        });
+        node.apply(&touch("f", 9));
         assert_eq!(node.records(), "f=1 f=2");
         node.write("f", "2");
         assert_eq!(node.records(), "");
-        node.rename("f", "g");
+        node.apply(&rename("f", "g"));
         assert_eq!(node.records(), "f>g=2 f>g");
-        node.remove("g");
+        node.apply(&delete("g"));
         assert_eq!(node.records(), "-g");
     }
 
@@ -433,7 +412,7 @@ mod tests {
         let mut node = Node::default();
         for (tmp, text) in [("f.tmp", "1"), (".f", "2")] {
             node.write(tmp, text);
-            node.rename(tmp, "f");
+            node.apply(&rename(tmp, "f"));
             assert_eq!(node.records(), format!("f={text}"));
         }
     }
@@ -442,7 +421,7 @@ mod tests {
     fn new_file_that_is_moved_aside_keeps_its_version() {
         let mut node = Node::default();
         node.write("f", "1");
-        node.rename("f", "f~");
+        node.apply(&rename("f", "f~"));
         node.write("f", "2");
         assert_eq!(node.records(), "f~=1 f=1 f>f~ f=2");
     }
@@ -467,7 +446,7 @@ mod tests {
             node.write("status", &round.to_string());
         }
         node.records();
-        node.remove("status");
+        node.apply(&delete("status"));
         assert_eq!(node.records(), "status=29 -status");
     }
 
@@ -501,7 +480,7 @@ mod tests {
         node.write("gone", "2");
         node.keeper = Keeper::default();
         node.write("old", "3");
-        node.remove("gone");
+        node.apply(&delete("gone"));
         assert_eq!(node.records(), "old=1 old=3 gone=2 -gone");
         // The segment with these records is deleted.
         node.keeper.begin_segment(5, 5);

@@ -297,13 +297,12 @@ fn read(dir: &Path) -> io::Result<Vec<Entry>> {
 mod tests {
     use std::fs;
 
-    use bytes::Bytes;
     use nix::{sys::stat::Mode, unistd::mkfifo};
 
     use super::*;
     use crate::{
         dcdb::{Applied, Step},
-        memdb::{Op, Stamp},
+        test_support::{new_file, stamp},
     };
 
     const LIMITS: Limits = Limits {
@@ -314,22 +313,11 @@ mod tests {
     /// Writes files, each of which a daemon publishes with its creation.
     fn write(observer: &dyn Observer, count: usize) {
         let mut old = Arc::new(Tree::new());
-        let stamp = Stamp {
-            writer: 0,
-            mtime: 1,
-        };
+
         for number in 0..count {
             let mut tree = (*old).clone();
-            let path = Bytes::from(format!("f{number}"));
-            let create = Op::Create { path: path.clone() };
-            let write = Op::Write {
-                path,
-                offset: 0,
-                data: Bytes::from_static(b"x"),
-                truncate: false,
-            };
-            let applied = [create, write].map(|op| Applied {
-                change: tree.apply(&op, stamp).change.unwrap(),
+            let applied = new_file(&format!("f{number}"), "x").map(|op| Applied {
+                change: tree.apply(&op, stamp(0, 1)).change.unwrap(),
                 own: true,
                 author: None,
             });

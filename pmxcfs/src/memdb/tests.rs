@@ -6,95 +6,32 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
+use crate::test_support::*;
 
-const STAMP: Stamp = Stamp {
-    writer: 0,
-    mtime: 1234,
-};
-
-fn bytes(text: &str) -> Bytes {
-    Bytes::copy_from_slice(text.as_bytes())
-}
-
-fn mkdir(path: &str) -> Op {
-    Op::Mkdir { path: bytes(path) }
-}
-
-fn create(path: &str) -> Op {
-    Op::Create { path: bytes(path) }
-}
+const STAMP: Stamp = stamp(0, 1234);
 
 fn write(path: &str, data: &str) -> Op {
-    Op::Write {
-        path: bytes(path),
-        offset: 0,
-        data: bytes(data),
-        truncate: false,
-    }
-}
-
-fn truncate(path: &str, len: u32) -> Op {
-    Op::Write {
-        path: bytes(path),
-        offset: len,
-        data: Bytes::new(),
-        truncate: true,
-    }
-}
-
-fn rename(from: &str, to: &str) -> Op {
-    Op::Rename {
-        from: bytes(from),
-        to: bytes(to),
-    }
-}
-
-fn delete(path: &str) -> Op {
-    Op::Delete { path: bytes(path) }
+    write_at(path, 0, data, false)
 }
 
 fn apply(tree: &mut Tree, op: &Op) -> Result<u32, OpError> {
     tree.apply(op, STAMP).result
 }
 
-fn built(ops: &[Op]) -> Tree {
-    let mut tree = Tree::new();
-    for op in ops {
-        apply(&mut tree, op).unwrap_or_else(|error| panic!("{op:?}: {error}"));
-    }
-    tree
-}
-
-fn hex(digest: Digest) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[test]
 fn checksum_of_known_tree_matches() {
-    let mut tree = Tree::new();
-    let zeros = Bytes::from(vec![0; 32768]);
-    for i in 0..100 {
-        let path = bytes(&format!("testfile{i}"));
-        apply(&mut tree, &Op::Create { path: path.clone() }).unwrap();
-        let op = Op::Write {
-            path,
-            offset: 0,
-            data: zeros.clone(),
-            truncate: false,
-        };
-        apply(&mut tree, &op).unwrap();
-    }
+    let tree = reference_tree();
     assert_eq!(tree.root().version, 201);
     assert_eq!(tree.last_inode(), Inode(200));
     assert_eq!(
-        hex(tree.checksum()),
+        hex(&tree.checksum()),
         "6f4b756a5d212d894deba9c2485bf1e0a6a006d94883ff9bef1b941afa137d2b"
     );
 }
 
 #[test]
 fn write_without_data_sets_exact_size() {
-    let mut tree = built(&[create("f"), truncate("f", 5)]);
+    let mut tree = built(STAMP, &[create("f"), truncate("f", 5)]);
     assert_eq!(tree.find(b"f").unwrap().content, Content::Sparse(5));
     assert_eq!(tree.find(b"f").unwrap().data(), Bytes::from_static(&[0; 5]));
     apply(&mut tree, &write("f", "ab")).unwrap();
@@ -103,7 +40,7 @@ fn write_without_data_sets_exact_size() {
 
 #[test]
 fn sparse_files_are_filled_for_digest() {
-    let mut tree = built(&[create("f"), truncate("f", 3)]);
+    let mut tree = built(STAMP, &[create("f"), truncate("f", 3)]);
     let before = tree.find(b"f").unwrap().digest();
     assert_eq!(tree.fill_sparse().len(), 1);
     let entry = tree.find(b"f").unwrap();
@@ -114,30 +51,12 @@ fn sparse_files_are_filled_for_digest() {
 
 #[test]
 fn write_at_offset_keeps_other_bytes() {
-    let mut tree = built(&[create("f"), write("f", "abcdef")]);
-    let op = Op::Write {
-        path: bytes("f"),
-        offset: 2,
-        data: bytes("XY"),
-        truncate: false,
-    };
-    assert_eq!(apply(&mut tree, &op), Ok(2));
+    let mut tree = built(STAMP, &[create("f"), write("f", "abcdef")]);
+    assert_eq!(apply(&mut tree, &write_at("f", 2, "XY", false)), Ok(2));
     assert_eq!(tree.find(b"f").unwrap().data(), "abXYef");
-    let op = Op::Write {
-        path: bytes("f"),
-        offset: 1,
-        data: bytes("-"),
-        truncate: true,
-    };
-    assert_eq!(apply(&mut tree, &op), Ok(1));
+    assert_eq!(apply(&mut tree, &write_at("f", 1, "-", true)), Ok(1));
     assert_eq!(tree.find(b"f").unwrap().data(), "a-");
-    let op = Op::Write {
-        path: bytes("f"),
-        offset: 4,
-        data: bytes("z"),
-        truncate: false,
-    };
-    apply(&mut tree, &op).unwrap();
+    apply(&mut tree, &write_at("f", 4, "z", false)).unwrap();
     assert_eq!(&tree.find(b"f").unwrap().data()[..], b"a-\0\0z");
     apply(&mut tree, &truncate("f", 0)).unwrap();
     assert_eq!(
@@ -148,13 +67,8 @@ fn write_at_offset_keeps_other_bytes() {
 
 #[test]
 fn size_limit_includes_offset() {
-    let mut tree = built(&[create("f")]);
-    let at = |offset, len: usize| Op::Write {
-        path: bytes("f"),
-        offset,
-        data: Bytes::from(vec![1; len]),
-        truncate: false,
-    };
+    let mut tree = built(STAMP, &[create("f")]);
+    let at = |offset, len: usize| write_at("f", offset, vec![1; len], false);
     assert_eq!(apply(&mut tree, &at(0, 1 << 20)), Ok(1 << 20));
     assert_eq!(apply(&mut tree, &at(1, 1 << 20)), Err(OpError::TooLarge));
     assert_eq!(apply(&mut tree, &at(u32::MAX, 1)), Err(OpError::TooLarge));
@@ -166,7 +80,7 @@ fn size_limit_includes_offset() {
 
 #[test]
 fn errors_are_checked_in_upstream_order() {
-    let mut tree = built(&[mkdir("d"), create("f"), create("d/x")]);
+    let mut tree = built(STAMP, &[mkdir("d"), create("f"), create("d/x")]);
     let expect = |tree: &mut Tree, op: Op, error| {
         let before = tree.clone();
         assert_eq!(apply(tree, &op), Err(error), "{op:?}");
@@ -193,7 +107,7 @@ fn errors_are_checked_in_upstream_order() {
 
 #[test]
 fn failed_rename_loses_target_like_upstream() {
-    let mut tree = built(&[mkdir("full"), create("full/x"), mkdir("empty")]);
+    let mut tree = built(STAMP, &[mkdir("full"), create("full/x"), mkdir("empty")]);
     let version = tree.root().version;
     let empty = tree.find(b"empty").unwrap().inode;
     let outcome = tree.apply(&rename("full", "empty"), STAMP);
@@ -206,7 +120,7 @@ fn failed_rename_loses_target_like_upstream() {
 
 #[test]
 fn rename_keeps_inode_and_replaces_target() {
-    let mut tree = built(&[create("a"), write("a", "1"), create("b")]);
+    let mut tree = built(STAMP, &[create("a"), write("a", "1"), create("b")]);
     let inode = tree.find(b"a").unwrap().inode;
     let replaced = tree.find(b"b").unwrap().inode;
     let outcome = tree.apply(&rename("a", "b"), STAMP);
@@ -219,37 +133,29 @@ fn rename_keeps_inode_and_replaces_target() {
 
 #[test]
 fn vmid_is_unique_across_nodes_and_types() {
-    let mut tree = built(&[
-        mkdir("nodes"),
-        mkdir("nodes/a"),
-        mkdir("nodes/a/qemu-server"),
-        mkdir("nodes/a/lxc"),
-        mkdir("nodes/b"),
-        mkdir("nodes/b/qemu-server"),
-        create("nodes/a/qemu-server/100.conf"),
-        create("tmp"),
-        create("nodes/b/qemu-server/200.conf"),
-    ]);
+    let mut tree = built(
+        STAMP,
+        &[
+            mkdir("nodes"),
+            mkdir("nodes/a"),
+            mkdir("nodes/a/qemu-server"),
+            mkdir("nodes/a/lxc"),
+            mkdir("nodes/b"),
+            mkdir("nodes/b/qemu-server"),
+            create("nodes/a/qemu-server/100.conf"),
+            create("tmp"),
+            create("nodes/b/qemu-server/200.conf"),
+        ],
+    );
+    let on_b = "nodes/b/qemu-server/100.conf";
     let exists = Err(OpError::GuestExists);
-    assert_eq!(
-        apply(&mut tree, &create("nodes/b/qemu-server/100.conf")),
-        exists
-    );
+    assert_eq!(apply(&mut tree, &create(on_b)), exists);
     assert_eq!(apply(&mut tree, &create("nodes/a/lxc/100.conf")), exists);
-    assert_eq!(
-        apply(&mut tree, &rename("tmp", "nodes/b/qemu-server/100.conf")),
-        exists
-    );
-    let moved = rename(
-        "nodes/a/qemu-server/100.conf",
-        "nodes/b/qemu-server/100.conf",
-    );
+    assert_eq!(apply(&mut tree, &rename("tmp", on_b)), exists);
+    let moved = rename("nodes/a/qemu-server/100.conf", on_b);
     assert_eq!(apply(&mut tree, &moved), Ok(0));
     assert_eq!(&*tree.guests().get(100).unwrap().node, "b");
-    assert_eq!(
-        apply(&mut tree, &delete("nodes/b/qemu-server/100.conf")),
-        Ok(0)
-    );
+    assert_eq!(apply(&mut tree, &delete(on_b)), Ok(0));
     assert!(tree.guests().get(100).is_none());
     assert_eq!(apply(&mut tree, &create("nodes/a/lxc/100.conf")), Ok(0));
     // Removing a directory named like a guest's configuration removes the guest from the list, as
@@ -261,45 +167,29 @@ fn vmid_is_unique_across_nodes_and_types() {
 
 #[test]
 fn lock_is_refreshed_only_by_holder() {
-    let mut tree = built(&[mkdir("priv"), mkdir("priv/lock")]);
-    let at = |writer, mtime| Stamp { writer, mtime };
-    let lock = mkdir("priv/lock/x");
-    assert!(matches!(
-        tree.apply(&lock, at(1, 100)).lock,
-        Some(LockEffect::Started(..))
-    ));
-    let refresh = |mtime| Op::Mtime {
-        path: bytes("priv/lock/x"),
-        mtime,
-    };
-    assert_eq!(
-        tree.apply(&refresh(0), at(1, 101)).result,
-        Err(OpError::Access)
-    );
-    assert_eq!(
-        tree.apply(&refresh(102), at(2, 102)).result,
-        Err(OpError::Access)
-    );
-    assert_eq!(tree.apply(&refresh(102), at(1, 102)).result, Ok(0));
+    let mut tree = built(STAMP, &[mkdir("priv"), mkdir("priv/lock")]);
+    let taken = tree.apply(&mkdir("priv/lock/x"), stamp(1, 100));
+    assert!(matches!(taken.lock, Some(LockEffect::Started(..))));
+    let mut refresh = |mtime, stamp| tree.apply(&touch("priv/lock/x", mtime), stamp).result;
+    assert_eq!(refresh(0, stamp(1, 101)), Err(OpError::Access));
+    assert_eq!(refresh(102, stamp(2, 102)), Err(OpError::Access));
+    assert_eq!(refresh(102, stamp(1, 102)), Ok(0));
     assert_eq!(tree.root().mtime, 102);
     let checksum = tree.find(b"priv/lock/x").unwrap().lock_checksum();
-    let unlock = |checksum| Op::Unlock {
-        path: bytes("priv/lock/x"),
-        checksum,
+    let mut unlock = |checksum| {
+        let path = bytes("priv/lock/x");
+        tree.apply(&Op::Unlock { path, checksum }, stamp(1, 300))
     };
-    assert_eq!(
-        tree.apply(&unlock([0; 32]), at(1, 300)).result,
-        Err(OpError::Access)
-    );
-    assert_eq!(tree.apply(&unlock(checksum), at(1, 300)).result, Ok(0));
-    let rename = rename("priv/lock/y", "z");
-    tree.apply(&mkdir("priv/lock/y"), at(1, 1));
-    assert_eq!(tree.apply(&rename, at(1, 1)).result, Err(OpError::Access));
+    assert_eq!(unlock([0; 32]).result, Err(OpError::Access));
+    assert_eq!(unlock(checksum).result, Ok(0));
+    tree.apply(&mkdir("priv/lock/y"), stamp(1, 1));
+    let renamed = tree.apply(&rename("priv/lock/y", "z"), stamp(1, 1));
+    assert_eq!(renamed.result, Err(OpError::Access));
 }
 
 #[test]
 fn lock_age_counts_from_first_sight() {
-    let mut tree = built(&[mkdir("priv"), mkdir("priv/lock")]);
+    let mut tree = built(STAMP, &[mkdir("priv"), mkdir("priv/lock")]);
     let mut table = LockTable::default();
     let outcome = tree.apply(&mkdir("priv/lock/x"), STAMP);
     table.follow(&outcome.lock.unwrap(), 1000);
@@ -319,26 +209,24 @@ fn lock_age_counts_from_first_sight() {
     );
 }
 
-#[test]
-fn load_reports_each_problem_with_row() {
-    let entry = |inode, parent, name: &str, content| {
-        let name = Name::from(name.as_bytes());
-        Arc::new(TreeEntry::new(
-            Inode(inode),
-            Inode(parent),
-            inode,
-            0,
-            0,
-            name,
-            content,
-        ))
-    };
-    let file = || Content::File(Bytes::new());
-    let root = Root {
-        version: 50,
+fn row(inode: u64, parent: u64, version: u64, name: &str, content: Content) -> Arc<TreeEntry> {
+    let (inode, parent, name) = (Inode(inode), Inode(parent), Name::from(name.as_bytes()));
+    Arc::new(TreeEntry::new(inode, parent, version, 0, 0, name, content))
+}
+
+fn root_at(version: u64) -> Root {
+    Root {
+        version,
         writer: 0,
         mtime: 0,
-    };
+    }
+}
+
+#[test]
+fn load_reports_each_problem_with_row() {
+    let entry = |inode, parent, name, content| row(inode, parent, inode, name, content);
+    let file = || Content::File(Bytes::new());
+    let root = root_at(50);
     let rows = vec![
         entry(2, 0, "a", file()),
         entry(3, 0, "a", file()),
@@ -363,12 +251,7 @@ fn load_reports_each_problem_with_row() {
     ];
     let (tree, issues) = Tree::load(root, rows).unwrap();
     assert_eq!(tree.entry_count(), 5);
-    let count = |problem| {
-        issues
-            .iter()
-            .filter(|issue| issue.problem == problem)
-            .count()
-    };
+    let count = |problem| issues.iter().filter(|it| it.problem == problem).count();
     assert_eq!(count(LoadProblem::Cycle), 2);
     assert_eq!(count(LoadProblem::InodeAboveVersion), 2);
     assert_eq!(count(LoadProblem::ParentIsFile), 1);
@@ -383,16 +266,12 @@ impl Model {
     fn parent_ok(&self, path: &str) -> Result<(), OpError> {
         match path.rsplit_once('/') {
             None => Ok(()),
-            Some((dir, _)) => match self.resolve(dir) {
+            Some((dir, _)) => match self.0.get(dir) {
                 None => Err(OpError::NotFound),
                 Some(None) => Ok(()),
                 Some(Some(_)) => Err(OpError::NotDirectory),
             },
         }
-    }
-
-    fn resolve(&self, path: &str) -> Option<&Option<Vec<u8>>> {
-        self.0.get(path)
     }
 
     fn is_full(&self, path: &str) -> bool {
@@ -407,7 +286,7 @@ impl Model {
             Op::Mkdir { .. } | Op::Create { .. } => {
                 self.parent_ok(&path)?;
                 let dir = matches!(op, Op::Mkdir { .. });
-                match self.resolve(&path) {
+                match self.0.get(&path) {
                     Some(None) if !dir => return Err(OpError::NotDirectory),
                     Some(_) => return Err(OpError::Exists),
                     None => {}
@@ -430,7 +309,7 @@ impl Model {
                 content[*offset as usize..end].copy_from_slice(data);
             }
             Op::Delete { .. } => {
-                self.resolve(&path).ok_or(OpError::NotFound)?;
+                self.0.get(&path).ok_or(OpError::NotFound)?;
                 if self.is_full(&path) {
                     return Err(OpError::NotEmpty);
                 }
@@ -438,8 +317,8 @@ impl Model {
             }
             Op::Rename { to, .. } => {
                 let to = String::from_utf8(to.to_vec()).unwrap();
-                self.resolve(&path).ok_or(OpError::NotFound)?;
-                if self.resolve(&to).is_none() {
+                self.0.get(&path).ok_or(OpError::NotFound)?;
+                if !self.0.contains_key(&to) {
                     self.parent_ok(&to)?;
                 }
                 if self.is_full(&to) {
@@ -461,7 +340,7 @@ impl Model {
             }
             Op::Mtime { .. } => {
                 self.parent_ok(&path)?;
-                self.resolve(&path).ok_or(OpError::NotFound)?;
+                self.0.get(&path).ok_or(OpError::NotFound)?;
             }
             Op::Unlock { .. } => {}
         }
@@ -479,17 +358,11 @@ fn any_op() -> impl Strategy<Value = Op> {
         3 => any_path().prop_map(|path| mkdir(&path)),
         3 => any_path().prop_map(|path| create(&path)),
         3 => (any_path(), 0_u32..20, prop::collection::vec(any::<u8>(), 1..10), any::<bool>())
-            .prop_map(|(path, offset, data, truncate)| Op::Write {
-                path: bytes(&path),
-                offset,
-                data: data.into(),
-                truncate
-            }),
+            .prop_map(|(path, offset, data, truncate)| write_at(&path, offset, data, truncate)),
         1 => any_path().prop_map(|path| truncate(&path, 0)),
         3 => (any_path(), any_path()).prop_map(|(from, to)| rename(&from, &to)),
         2 => any_path().prop_map(|path| delete(&path)),
-        1 => (any_path(), any::<u32>())
-            .prop_map(|(path, mtime)| Op::Mtime { path: bytes(&path), mtime }),
+        1 => (any_path(), any::<u32>()).prop_map(|(path, mtime)| touch(&path, mtime)),
     ]
 }
 
@@ -530,24 +403,8 @@ proptest! {
 #[test]
 fn deep_chain_is_loaded_linearly() {
     const DEPTH: u64 = 100_000;
-    let root = Root {
-        version: DEPTH,
-        writer: 0,
-        mtime: 0,
-    };
-    let entry = |inode, parent| {
-        let name = Name::from(&b"d"[..]);
-        let content = Content::Directory;
-        Arc::new(TreeEntry::new(
-            Inode(inode),
-            Inode(parent),
-            1,
-            0,
-            0,
-            name,
-            content,
-        ))
-    };
+    let root = root_at(DEPTH);
+    let entry = |inode, parent| row(inode, parent, 1, "d", Content::Directory);
     let chain = || (1..=DEPTH).map(|inode| entry(inode, inode - 1));
     let (tree, issues) = Tree::load(root, chain().collect()).unwrap();
     assert_eq!(issues, []);

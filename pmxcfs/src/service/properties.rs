@@ -156,8 +156,11 @@ fn trim(mut value: &[u8]) -> &[u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fs::testing::MemBackend;
-    use crate::{dcdb::Backend as _, memdb::Op};
+    use crate::{
+        dcdb::Backend as _,
+        fs::testing::MemBackend,
+        test_support::{delete, mkdir, rename},
+    };
 
     fn value(config: &str) -> Option<String> {
         let values = values(config.as_bytes(), &[b"lock"]);
@@ -195,25 +198,11 @@ mod tests {
         );
     }
 
-    fn write(backend: &MemBackend, path: &str, text: &str) {
-        let path = bytes::Bytes::copy_from_slice(path.as_bytes());
-        backend.propose(Op::Create { path: path.clone() }).ok();
-        let data = bytes::Bytes::copy_from_slice(text.as_bytes());
-        let op = Op::Write {
-            path,
-            offset: 0,
-            data,
-            truncate: true,
-        };
-        backend.propose(op).unwrap();
-    }
-
     #[test]
     fn cached_responses_follow_changes() {
         let backend = MemBackend::new();
         for dir in ["nodes", "nodes/a", "nodes/a/lxc", "nodes/b", "nodes/b/lxc"] {
-            let path = dir.into();
-            backend.propose(Op::Mkdir { path }).unwrap();
+            backend.remote(mkdir(dir));
         }
         let mut cache = PropertyCache::default();
         let mut check = |expected: &str| {
@@ -224,17 +213,15 @@ mod tests {
             assert_eq!(text.split_whitespace().collect::<String>(), expected);
         };
         check("{}");
-        write(&backend, "nodes/a/lxc/100.conf", "lock: x\n");
-        write(&backend, "nodes/a/lxc/102.conf", "lock: y\n");
-        write(&backend, "nodes/a/lxc/103.conf", "");
+        backend.remote_write("nodes/a/lxc/100.conf", b"lock: x\n");
+        backend.remote_write("nodes/a/lxc/102.conf", b"lock: y\n");
+        backend.remote_write("nodes/a/lxc/103.conf", b"");
         check(r#"{"100":{"lock":"x"},"102":{"lock":"y"}}"#);
-        write(&backend, "nodes/a/lxc/101.conf", "lock: z\n");
-        write(&backend, "nodes/a/lxc/100.conf", "name: x\n");
+        backend.remote_write("nodes/a/lxc/101.conf", b"lock: z\n");
+        backend.remote_write("nodes/a/lxc/100.conf", b"name: x\n");
         check(r#"{"101":{"lock":"z"},"102":{"lock":"y"}}"#);
-        let (from, to) = ("nodes/a/lxc/102.conf".into(), "nodes/b/lxc/102.conf".into());
-        backend.propose(Op::Rename { from, to }).unwrap();
-        let path = "nodes/a/lxc/101.conf".into();
-        backend.propose(Op::Delete { path }).unwrap();
+        backend.remote(rename("nodes/a/lxc/102.conf", "nodes/b/lxc/102.conf"));
+        backend.remote(delete("nodes/a/lxc/101.conf"));
         check(r#"{"102":{"lock":"y"}}"#);
     }
 

@@ -200,10 +200,7 @@ fn dump_has_documented_format() {
 
 #[test]
 fn captured_rings_dump_as_json() {
-    for name in vectors::names(".bin")
-        .iter()
-        .filter(|name| name.starts_with("clog-"))
-    {
+    for name in &vectors::names("clog-", ".bin") {
         let dump = log_from(&vectors::bin(name)).dump(usize::MAX, None);
         let value: serde_json::Value = serde_json::from_str(&dump).expect(name);
         let count = walk_blob(&vectors::bin(name)).unwrap().count();

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     dfsm::{Action, Dfsm},
-    wire::{dfsm::Message, vectors},
+    wire::vectors,
 };
 
 const N1: MemberId = MemberId { node: 1, pid: 11 };
@@ -39,51 +39,25 @@ fn deliver(status: &mut Status, from: MemberId, message: Outgoing) -> Result<(),
     status.deliver(100, from, message.subtype, message.payload)
 }
 
-/// The values to pass to `set` to get the captured message.
-fn captured(name: &str) -> (KvUpdate, u16) {
-    let Message::Normal {
-        subtype, payload, ..
-    } = Message::decode(0, vectors::hex(name)).unwrap()
-    else {
-        panic!("{name}");
-    };
-    (KvUpdate::decode(payload).unwrap(), subtype)
-}
-
 #[test]
 fn set_sends_captured_messages() {
     let mut status = status(N2, "n2");
-    for name in vectors::names(".hex") {
-        let is_key = ["kv-log", "kv-sync", "kv-state"]
-            .iter()
-            .all(|no| !name.starts_with(no));
-        if name.starts_with("kv-") && is_key {
-            let (update, subtype) = captured(&name);
-            let sent = status.set(0, &update.key, update.value.clone()).unwrap();
-            assert_eq!(
-                sent,
-                Outgoing {
-                    subtype,
-                    payload: update.encode()
-                },
-                "{name}"
-            );
-        }
+    let others = ["kv-log", "kv-sync", "kv-state"];
+    let is_key = |name: &&String| !others.iter().any(|other| name.starts_with(other));
+    for name in vectors::names("kv-", ".hex").iter().filter(is_key) {
+        let (subtype, payload) = vectors::normal(0, vectors::hex(name)).expect(name);
+        let update = KvUpdate::decode(payload).unwrap();
+        let payload = update.encode();
+        let sent = status.set(0, &update.key, update.value).unwrap();
+        assert_eq!(sent, Outgoing { subtype, payload }, "{name}");
     }
 }
 
 #[test]
 fn captured_messages_are_applied() {
     let mut status = status(N1, "n1");
-    for name in vectors::names(".hex")
-        .iter()
-        .filter(|name| name.starts_with("kv-"))
-    {
-        let bytes = vectors::hex(name);
-        if let Message::Normal {
-            subtype, payload, ..
-        } = Message::decode(0, bytes).unwrap()
-        {
+    for name in &vectors::names("kv-", ".hex") {
+        if let Some((subtype, payload)) = vectors::normal(0, vectors::hex(name)) {
             let result = status.deliver(100, N2, subtype, payload);
             match name.as_str() {
                 "kv-log-unterminated.hex" => {

@@ -13,54 +13,17 @@ use std::{
 use tempfile::TempDir;
 
 use super::*;
-use crate::memdb::Outcome;
+use crate::test_support::*;
 
 const NOW: u32 = 1_700_000_000;
-const STAMP: Stamp = Stamp {
-    writer: 3,
-    mtime: 1_700_000_100,
-};
-
-pub(super) fn bytes(text: &str) -> Bytes {
-    Bytes::copy_from_slice(text.as_bytes())
-}
-
-fn mkdir(path: &str) -> Op {
-    Op::Mkdir { path: bytes(path) }
-}
-
-fn create(path: &str) -> Op {
-    Op::Create { path: bytes(path) }
-}
-
-fn put(path: &str, data: impl Into<Bytes>) -> Op {
-    Op::Write {
-        path: bytes(path),
-        offset: 0,
-        data: data.into(),
-        truncate: true,
-    }
-}
-
-fn grow(path: &str, len: u32) -> Op {
-    Op::Write {
-        path: bytes(path),
-        offset: len,
-        data: Bytes::new(),
-        truncate: true,
-    }
-}
+const STAMP: Stamp = stamp(3, 1_700_000_100);
 
 fn open(dir: &Path) -> Opened {
     Store::open(dir, NOW).unwrap_or_else(|error| panic!("{}", error.chain()))
 }
 
 fn apply(tree: &mut Tree, op: &Op) -> Change {
-    let outcome: Outcome = tree.apply(op, STAMP);
-    outcome
-        .result
-        .unwrap_or_else(|error| panic!("{op:?}: {error}"));
-    outcome.change.unwrap()
+    apply_all(tree, STAMP, std::slice::from_ref(op)).remove(0)
 }
 
 /// Applies operations and commits each one.
@@ -100,10 +63,6 @@ fn rows_as_text(path: &Path) -> String {
 fn vector(name: &str) -> PathBuf {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vectors/config-db");
     Path::new(folder).join(name)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Copies the database and its log, as a crash would leave them.
@@ -191,12 +150,8 @@ fn changes_survive_restart() {
 fn batch_writes_each_row_once() {
     let dir = tempfile::tempdir().unwrap();
     let mut opened = open(dir.path());
-    let mut changes: Vec<_> = sample()
-        .iter()
-        .map(|op| apply(&mut opened.tree, op))
-        .collect();
-    let path = bytes("empty");
-    changes.push(apply(&mut opened.tree, &Op::Delete { path }));
+    let mut changes = apply_all(&mut opened.tree, STAMP, &sample());
+    changes.push(apply(&mut opened.tree, &delete("empty")));
     let before = opened.store.conn.total_changes();
     opened.store.commit(&changes).unwrap();
     // Five entries and the version row; the deleted entry was never written.
@@ -227,11 +182,8 @@ fn small_change_writes_two_pages_at_most() {
 fn rename_deletes_replaced_file() {
     let dir = tempfile::tempdir().unwrap();
     let mut opened = open(dir.path());
-    let rename = Op::Rename {
-        from: bytes("a"),
-        to: bytes("b"),
-    };
-    run(&mut opened, &[create("a"), create("b"), rename]);
+
+    run(&mut opened, &[create("a"), create("b"), rename("a", "b")]);
     opened.store.close().unwrap();
     let again = open(dir.path());
     assert_eq!(again.tree, opened.tree);
@@ -315,7 +267,7 @@ fn sparse_file_survives_restart() {
     let mut opened = open(dir.path());
     run(
         &mut opened,
-        &[create("f"), grow("f", 5), create("g"), grow("g", 6)],
+        &[create("f"), truncate("f", 5), create("g"), truncate("g", 6)],
     );
     assert_eq!(opened.tree.find(b"f").unwrap().content, Content::Sparse(5));
     opened.store.close().unwrap();
@@ -323,8 +275,8 @@ fn sparse_file_survives_restart() {
     assert_eq!(opened.tree.find(b"f").unwrap().content, Content::Sparse(5));
     // Other implementations see an empty file.
     assert!(rows_as_text(&dir.path().join(DB_FILE)).contains(" 8 66 0\n"));
-    let path = bytes("g");
-    run(&mut opened, &[put("f", "real"), Op::Delete { path }]);
+
+    run(&mut opened, &[put("f", "real"), delete("g")]);
     let left: i64 = opened
         .store
         .conn
@@ -339,7 +291,7 @@ fn sparse_file_survives_restart() {
 fn stale_sparse_size_is_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let mut opened = open(dir.path());
-    run(&mut opened, &[create("f"), grow("f", 5)]);
+    run(&mut opened, &[create("f"), truncate("f", 5)]);
     opened.store.close().unwrap();
     let conn = Connection::open(dir.path().join(DB_FILE)).unwrap();
     conn.execute("UPDATE tree SET version = 4", []).unwrap();
@@ -356,17 +308,14 @@ fn transfer_copies_rows_of_leader() {
     let old = opened.tree.clone();
 
     let mut leader = old.clone();
-    let path = bytes("big");
     let ops = [
-        Op::Delete { path },
+        delete("big"),
         put("empty", "x"),
         mkdir("more"),
         create("more/hollow"),
-        grow("more/hollow", 9),
+        truncate("more/hollow", 9),
     ];
-    for op in &ops {
-        apply(&mut leader, op);
-    }
+    apply_all(&mut leader, STAMP, &ops);
     opened.store.replace(&old, &leader).unwrap();
     let path = dir.path().join(DB_FILE);
     assert!(rows_as_text(&path).starts_with("0 0 14 3 1700000100 4 "));

@@ -1,6 +1,5 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use nix::unistd::getegid;
 use proptest::prelude::*;
 use tempfile::TempDir;
@@ -9,7 +8,7 @@ use super::{Kind::*, *};
 use crate::{
     dcdb::Backend as _,
     fs::testing::MemBackend,
-    memdb::{Op, Stamp},
+    test_support::{create, delete, mkdir, rename, stamp},
 };
 
 struct Daemon {
@@ -51,10 +50,6 @@ fn expect(watch: &mut Watch, wanted: &[(Kind, &str)]) {
     assert_eq!(found, wanted);
 }
 
-fn bytes(path: &'static str) -> Bytes {
-    path.into()
-}
-
 #[test]
 fn watcher_gets_changes_at_and_below_its_paths() {
     let daemon = Daemon::start();
@@ -63,12 +58,11 @@ fn watcher_gets_changes_at_and_below_its_paths() {
     let (mut watch, present) = daemon.watch(&["f", "dir"]);
     assert_eq!(present, [(Present, "f".to_owned())]);
     tree.remote_write("directory", b"not watched");
-    tree.remote(Op::Mkdir { path: bytes("dir") });
+    tree.remote(mkdir("dir"));
     expect(&mut watch, &[(Created, "dir")]);
     tree.remote_write("f", b"2");
     expect(&mut watch, &[(Changed, "f")]);
-    let (from, to) = (bytes("f"), bytes("dir/a\nb"));
-    tree.remote(Op::Rename { from, to });
+    tree.remote(rename("f", "dir/a\nb"));
     expect(&mut watch, &[(Created, "dir/a\nb"), (Removed, "f")]);
     assert_eq!(daemon.watch(&["", "dir"]).1.len(), 3);
 }
@@ -81,9 +75,7 @@ fn replaced_tree_reports_only_what_differs() {
     let (mut watch, _) = daemon.watch(&[""]);
     daemon.tree.replace(|tree| {
         let old = tree.clone();
-        let (writer, mtime) = (2, 1);
-        let path = bytes("goes");
-        drop(tree.apply(&Op::Delete { path }, Stamp { writer, mtime }));
+        drop(tree.apply(&delete("goes"), stamp(2, 1)));
         tree.continue_counters(&old);
     });
     expect(&mut watch, &[(Removed, "goes")]);
@@ -96,12 +88,9 @@ fn watcher_that_does_not_read_delays_no_other() {
     let (mut quick, _) = daemon.watch(&["last"]);
     // More than a socket holds.
     for number in 0..2000 {
-        let path = format!("{number:0>1000}").into();
-        daemon.tree.remote(Op::Create { path });
+        daemon.tree.remote(create(&format!("{number:0>1000}")));
     }
-    daemon.tree.remote(Op::Create {
-        path: bytes("last"),
-    });
+    daemon.tree.remote(create("last"));
     expect(&mut quick, &[(Created, "last")]);
     let mut count = 0;
     while count < 2001 {

@@ -3,31 +3,19 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::wire::{dfsm::Message, vectors};
+use crate::wire::vectors;
 
-fn payload(name: &str) -> Option<Bytes> {
-    match Message::decode(0, vectors::hex(name)).unwrap() {
-        Message::Normal {
-            subtype: SUBTYPE,
-            payload,
-            ..
-        } => Some(payload),
-        _ => None,
-    }
-}
-
-fn captured(name: &str) -> LogEntry {
-    LogEntry::decode(payload(name).unwrap()).expect(name)
+fn payload(name: &str) -> Bytes {
+    let (subtype, payload) = vectors::normal(0, vectors::hex(name)).unwrap();
+    assert_eq!(subtype, SUBTYPE, "{name}");
+    payload
 }
 
 #[test]
 fn captured_entries_round_trip() {
     let mut hits = 0;
-    for name in vectors::names(".hex")
-        .iter()
-        .filter(|name| name.starts_with("kv-log"))
-    {
-        let payload = payload(name).unwrap();
+    for name in &vectors::names("kv-log", ".hex") {
+        let payload = payload(name);
         let decoded = LogEntry::decode(payload.clone());
         if name == "kv-log-unterminated.hex" {
             assert!(
@@ -44,7 +32,7 @@ fn captured_entries_round_trip() {
 
 #[test]
 fn unterminated_entry_stays_inside_ring() {
-    let entry = LogEntry::parse(payload("kv-log-unterminated.hex").unwrap()).unwrap();
+    let entry = LogEntry::parse(payload("kv-log-unterminated.hex")).unwrap();
     assert_eq!(entry.size(), ENTRY_LEN_MAX);
     assert_eq!(entry.text().len(), 4037);
     assert!(entry.text().ends_with(b"m\\u00"));
@@ -64,14 +52,15 @@ fn draft<'a>(ident: &'a [u8], tag: &'a [u8], text: &'a [u8]) -> LogDraft<'a> {
 }
 
 /// Asserts that a new entry equals the captured one in everything that depends on the strings.
-fn assert_same_strings(name: &str, draft: &LogDraft<'_>) {
-    let captured = captured(name);
+fn assert_same_strings(name: &str, node: &[u8], draft: LogDraft<'_>) {
+    let captured = LogEntry::decode(payload(name)).expect(name);
     let entry = LogEntry::new(&LogDraft {
         uid: captured.uid(),
         time: captured.time(),
         pid: captured.pid(),
         priority: captured.priority(),
-        ..*draft
+        node,
+        ..draft
     });
     assert_eq!(entry.encode(), captured.encode(), "{name}");
     assert_eq!(entry, captured);
@@ -79,31 +68,15 @@ fn assert_same_strings(name: &str, draft: &LogDraft<'_>) {
 
 #[test]
 fn new_entries_match_captured_ones() {
-    assert_same_strings(
-        "kv-log.hex",
-        &LogDraft {
-            node: b"n1",
-            ..draft(b"root@pam", b"x", b"n1 second")
-        },
-    );
-    assert_same_strings("kv-log-empty.hex", &draft(b"", b"", b""));
-    assert_same_strings(
-        "kv-log-badutf8.hex",
-        &draft(b"bad@pam", b"t", b"bad \xff utf\"8\x01"),
-    );
+    assert_same_strings("kv-log.hex", b"n1", draft(b"root@pam", b"x", b"n1 second"));
+    assert_same_strings("kv-log-empty.hex", b"n2", draft(b"", b"", b""));
+    let invalid = draft(b"bad@pam", b"t", b"bad \xff utf\"8\x01");
+    assert_same_strings("kv-log-badutf8.hex", b"n2", invalid);
     let text = "starting task \"UPID:n2\" \u{e4} \u{20ac} \u{1f600} a\tb\u{7f}c\\d";
-    assert_same_strings(
-        "kv-log-utf8.hex",
-        &draft(b"root@pam", b"pvedaemon", text.as_bytes()),
-    );
-    let long = [b'm'; 5000];
-    assert_same_strings(
-        "kv-log-long.hex",
-        &LogDraft {
-            node: b"n1",
-            ..draft(b"u@pam", b"t", &long)
-        },
-    );
+    let valid = draft(b"root@pam", b"pvedaemon", text.as_bytes());
+    assert_same_strings("kv-log-utf8.hex", b"n2", valid);
+    let long = draft(b"u@pam", b"t", &[b'm'; 5000]);
+    assert_same_strings("kv-log-long.hex", b"n1", long);
 }
 
 #[test]
@@ -147,7 +120,7 @@ fn string_length_includes_nul() {
 
 #[test]
 fn decode_rejects_missing_or_extra_bytes() {
-    let payload = payload("kv-log.hex").unwrap();
+    let payload = payload("kv-log.hex");
     for len in 0..payload.len() {
         assert!(LogEntry::decode(payload.slice(..len)).is_err(), "{len}");
     }
@@ -190,7 +163,7 @@ proptest! {
         byte: u8,
         noise in prop::collection::vec(any::<u8>(), 0..200),
     ) {
-        let mut damaged = payload("kv-log.hex").unwrap().to_vec();
+        let mut damaged = payload("kv-log.hex").to_vec();
         let at = at.index(damaged.len());
         damaged[at] = byte;
         for bytes in [damaged, noise] {

@@ -352,7 +352,7 @@ mod tests {
 
     #[test]
     fn captured_messages_round_trip() {
-        for name in vectors::names(".hex") {
+        for name in vectors::names("", ".hex") {
             let bytes = vectors::hex(&name);
             let version = version_of(&name);
             let message = Message::decode(version, bytes.clone()).expect(&name);
@@ -397,10 +397,10 @@ mod tests {
 
     #[test]
     fn captured_traces_decode() {
-        for name in vectors::names(".trace") {
+        for name in vectors::names("", ".trace") {
             let received = vectors::trace_received(&name);
             assert!(!received.is_empty(), "{name}");
-            for (_, bytes) in received {
+            for bytes in received {
                 let message = Message::decode(1, bytes.clone()).expect(&name);
                 assert_eq!(message.encode(1), bytes, "{name}");
             }

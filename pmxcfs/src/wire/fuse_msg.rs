@@ -256,15 +256,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::wire::{dfsm::Message, vectors};
+    use crate::wire::vectors;
 
     fn check(bytes: Bytes, what: &str) -> Option<FuseMessage> {
-        let Message::Normal {
-            subtype, payload, ..
-        } = Message::decode(1, bytes).unwrap()
-        else {
-            return None;
-        };
+        let (subtype, payload) = vectors::normal(1, bytes)?;
         let message = FuseMessage::decode(subtype, payload.clone()).expect(what);
         assert_eq!(message.subtype(), subtype, "{what}");
         assert_eq!(message.encode(), payload, "{what}");
@@ -273,15 +268,11 @@ mod tests {
 
     #[test]
     fn captured_changes_round_trip() {
-        let names = vectors::names(".hex");
-        let changes = names
-            .iter()
-            .filter(|name| name.starts_with("dcdb-"))
-            .filter_map(|name| check(vectors::hex(name), name))
-            .count();
-        assert_eq!(changes, 14);
-        for name in vectors::names(".trace") {
-            for (_, bytes) in vectors::trace_received(&name) {
+        let names = vectors::names("dcdb-", ".hex").into_iter();
+        let changes = names.filter_map(|name| check(vectors::hex(&name), &name));
+        assert_eq!(changes.count(), 14);
+        for name in vectors::names("", ".trace") {
+            for bytes in vectors::trace_received(&name) {
                 check(bytes, &name);
             }
         }

@@ -238,22 +238,12 @@ mod tests {
 
     #[test]
     fn captured_blobs_and_updates_round_trip() {
-        let names = vectors::names(".hex");
-        let hits = names
-            .iter()
-            .filter(|name| name.starts_with("dcdb-"))
-            .filter(|name| check(vectors::hex(name), name))
-            .count();
-        assert_eq!(hits, 7);
-        for name in vectors::names(".trace") {
-            let received = vectors::trace_received(&name);
-            assert!(
-                received
-                    .into_iter()
-                    .filter(|(_, bytes)| check(bytes.clone(), &name))
-                    .count()
-                    > 0
-            );
+        let names = vectors::names("dcdb-", ".hex").into_iter();
+        let hits = names.filter(|name| check(vectors::hex(name), name));
+        assert_eq!(hits.count(), 7);
+        for name in vectors::names("", ".trace") {
+            let received = vectors::trace_received(&name).into_iter();
+            assert!(received.filter(|bytes| check(bytes.clone(), &name)).count() > 0);
         }
     }
 

@@ -55,17 +55,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::wire::{dfsm::Message, vectors};
+    use crate::wire::vectors;
 
     fn captured(name: &str) -> Option<(KvUpdate, Bytes)> {
-        match Message::decode(0, vectors::hex(name)).unwrap() {
-            Message::Normal {
-                subtype: SUBTYPE,
-                payload,
-                ..
-            } => Some((KvUpdate::decode(payload.clone()).expect(name), payload)),
-            _ => None,
-        }
+        let (subtype, payload) = vectors::normal(0, vectors::hex(name))?;
+        (subtype == SUBTYPE).then(|| (KvUpdate::decode(payload.clone()).expect(name), payload))
     }
 
     /// Zeroes the bytes after the key, where the captured messages contain garbage.
@@ -78,10 +72,7 @@ mod tests {
     #[test]
     fn captured_updates_round_trip() {
         let mut hits = 0;
-        for name in vectors::names(".hex")
-            .iter()
-            .filter(|name| name.starts_with("kv-"))
-        {
+        for name in &vectors::names("kv-", ".hex") {
             if let Some((update, payload)) = captured(name) {
                 assert_eq!(
                     update.encode(),
@@ -96,27 +87,17 @@ mod tests {
 
     #[test]
     fn captured_updates_have_known_fields() {
-        let fields = |name: &str| {
+        for (name, key, value) in [
+            ("kv-nodeip.hex", "nodeip", "10.77.0.2\0"),
+            ("kv-update-json.hex", "services", "{\"json\":1}\n"),
+            ("kv-delete.hex", "services", ""),
+            ("kv-longkey.hex", &"K".repeat(255), "x"),
+            ("kv-maxvalue.hex", "maxval", &"k".repeat(32768)),
+        ] {
             let update = captured(name).unwrap().0;
-            (update.key, update.value)
-        };
-        assert_eq!(
-            fields("kv-nodeip.hex"),
-            ("nodeip".into(), "10.77.0.2\0".into())
-        );
-        assert_eq!(
-            fields("kv-update-json.hex"),
-            ("services".into(), "{\"json\":1}\n".into())
-        );
-        assert_eq!(fields("kv-delete.hex"), ("services".into(), Bytes::new()));
-        assert_eq!(
-            fields("kv-longkey.hex"),
-            ("K".repeat(255).into(), "x".into())
-        );
-        assert_eq!(
-            fields("kv-maxvalue.hex"),
-            ("maxval".into(), "k".repeat(32768).into())
-        );
+            assert_eq!(update.key, key, "{name}");
+            assert_eq!(update.value, value, "{name}");
+        }
     }
 
     #[test]

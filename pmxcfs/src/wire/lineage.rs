@@ -263,8 +263,7 @@ mod tests {
     /// Databases hold these bytes.
     #[test]
     fn lineage_keeps_its_format() {
-        let encoded = sample().lineage.encode();
-        let text: String = encoded.iter().map(|byte| format!("{byte:02x}")).collect();
+        let text = crate::test_support::hex(&sample().lineage.encode());
         let fields = "0700000000000000 0900000000000000 0800000000000000 02 02 0a00000000000000 \
                       03 0b00000000000000 01000000 0c00000000000000 0d00000000000000 \
                       0e00000000000000 01000000 0f000000";

@@ -221,10 +221,7 @@ mod tests {
 
     #[test]
     fn captured_rings_are_rebuilt_by_appending() {
-        for name in vectors::names(".bin")
-            .iter()
-            .filter(|name| name.starts_with("clog-"))
-        {
+        for name in &vectors::names("clog-", ".bin") {
             let blob = vectors::bin(name);
             let mut entries: Vec<LogEntry> = walk_blob(&blob).unwrap().collect();
             entries.reverse();

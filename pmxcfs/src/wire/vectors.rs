@@ -4,19 +4,34 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use super::MemberId;
+use super::dfsm::Message;
 
 /// Directory of the captured messages.
-pub(crate) fn folder() -> PathBuf {
+fn folder() -> PathBuf {
     PathBuf::from(concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/../tests/vectors/replication"
     ))
 }
 
+/// Loads a text file.
+pub(crate) fn text(name: &str) -> String {
+    std::fs::read_to_string(folder().join(name)).unwrap()
+}
+
 /// Loads a message from a `.hex` file.
 pub(crate) fn hex(name: &str) -> Bytes {
-    unhex(std::fs::read_to_string(folder().join(name)).unwrap().trim())
+    unhex(text(name).trim())
+}
+
+/// Subtype and payload of a message; `None` unless it is a normal one.
+pub(crate) fn normal(version: u32, message: Bytes) -> Option<(u16, Bytes)> {
+    match Message::decode(version, message).unwrap() {
+        Message::Normal {
+            subtype, payload, ..
+        } => Some((subtype, payload)),
+        _ => None,
+    }
 }
 
 /// Loads the bytes of a `.bin` file.
@@ -24,38 +39,30 @@ pub(crate) fn bin(name: &str) -> Bytes {
     std::fs::read(folder().join(name)).unwrap().into()
 }
 
-/// Names of all files with this suffix, sorted.
-pub(crate) fn names(ending: &str) -> Vec<String> {
+/// Names of all files with this prefix and suffix, sorted.
+pub(crate) fn names(prefix: &str, suffix: &str) -> Vec<String> {
     let mut names: Vec<String> = std::fs::read_dir(folder())
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .filter(|name| name.ends_with(ending))
+        .filter(|name| name.starts_with(prefix) && name.ends_with(suffix))
         .collect();
     names.sort();
-    assert!(!names.is_empty(), "no *{ending} in {}", folder().display());
+    assert!(!names.is_empty(), "no {prefix}*{suffix}");
     names
 }
 
-/// All messages that a trace records as received, with their senders.
-pub(crate) fn trace_received(name: &str) -> Vec<(MemberId, Bytes)> {
-    let text = std::fs::read_to_string(folder().join(name)).unwrap();
-    text.lines()
-        .filter_map(|line| {
-            let mut words = line.split_ascii_whitespace().skip(1);
-            if words.next() != Some("recv") {
-                return None;
-            }
-            let (node_id, pid) = words.next().unwrap().split_once('/').unwrap();
-            let from = MemberId {
-                node: node_id.parse().unwrap(),
-                pid: pid.parse().unwrap(),
-            };
-            Some((from, unhex(words.next().unwrap())))
-        })
-        .collect()
+/// All messages that a trace records as received.
+pub(crate) fn trace_received(name: &str) -> Vec<Bytes> {
+    let received = |line: &str| match line.split_ascii_whitespace().collect::<Vec<_>>()[..] {
+        [_, "recv", _, message, ..] => Some(unhex(message)),
+        _ => None,
+    };
+    text(name).lines().filter_map(received).collect()
 }
 
-fn unhex(text: &str) -> Bytes {
+/// Decodes hexadecimal digits; `-` stands for none.
+pub(crate) fn unhex(text: &str) -> Bytes {
+    let text = if text == "-" { "" } else { text };
     assert!(text.len().is_multiple_of(2));
     (0..text.len())
         .step_by(2)

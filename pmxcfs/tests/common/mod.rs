@@ -6,26 +6,29 @@
     reason = "helpers of tests, of which each test program uses its own part"
 )]
 
+#[path = "../../src/test_support.rs"]
+pub mod ops;
+
 use std::{
     fs,
-    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
     process::{Command, Output, Stdio},
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use pmxcfs::{
+    clock,
     fs::{
         Fs, FsConfig,
         testing::{FixedStatus, MemBackend},
     },
     fuse::{MountConfig, Session, mount, mount_without_epoch},
-    memdb::Op,
+    memdb::{self, Op},
 };
 
 /// Group of all entries in these tests.
@@ -70,7 +73,7 @@ impl Mounted {
             status: status.clone(),
             node: "n1".to_owned(),
             gid: GID,
-            clock: now,
+            clock: clock::unix_seconds_u32,
         })));
         backend.observe(&fs);
         let dir = tempfile::tempdir().unwrap();
@@ -163,28 +166,12 @@ pub fn require_mounts() {
     );
 }
 
-pub fn bytes(path: impl AsRef<Path>) -> Bytes {
-    Bytes::copy_from_slice(path.as_ref().as_os_str().as_bytes())
-}
-
 /// Waits for a condition for which there is no event.
 pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let start = clock();
+    let start = clock::monotonic();
     while !condition() {
         assert!(start.elapsed() < TIMEOUT, "{what}: not within {TIMEOUT:?}");
         let nothing = &mut [];
         nix::poll::poll(nothing, 1u8).unwrap();
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "the clock of these tests")]
-pub fn clock() -> Instant {
-    Instant::now()
-}
-
-#[expect(clippy::disallowed_methods, reason = "the clock of these tests")]
-fn now() -> u32 {
-    let now = std::time::SystemTime::now();
-    let since = now.duration_since(std::time::UNIX_EPOCH).unwrap();
-    u32::try_from(since.as_secs()).unwrap()
 }

@@ -19,11 +19,14 @@ use std::{
     process::{Child, Command, Output, Stdio},
 };
 
-use bytes::Bytes;
-use common::{eventually, require_mounts};
+use common::{
+    eventually,
+    ops::{built, hex, new_file, stamp},
+    require_mounts,
+};
 use pmxcfs::{
     fs::{dir_mode, file_mode},
-    memdb::{Op, Stamp, Tree, TreeEntry},
+    memdb::{Tree, TreeEntry},
     store::{self, Store},
 };
 use sha2::{Digest as _, Sha256};
@@ -176,10 +179,6 @@ fn released_database_opens_as_it_was() {
     let listing: String = lines.into_iter().map(|(_, line)| line).collect();
     let wanted = fs::read_to_string(vectors.join("released.listing.txt")).unwrap();
     assert_eq!(listing, wanted);
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn fill(mount: &Path) {
@@ -375,25 +374,9 @@ fn restore_takes_every_kind_of_backup() {
 
 /// A tree with `files` files whose content starts with the number `set`.
 fn tree_of(set: u32, files: u32) -> Tree {
-    let mut tree = Tree::new();
-    let stamp = Stamp {
-        writer: 0,
-        mtime: 1_700_000_000,
-    };
-    for number in 0..files {
-        let path = Bytes::from(format!("file{number}"));
-        let data = Bytes::from(format!("{set} {}", "x".repeat(800)));
-        let write = Op::Write {
-            path: path.clone(),
-            offset: 0,
-            data,
-            truncate: true,
-        };
-        for op in [Op::Create { path }, write] {
-            tree.apply(&op, stamp).result.unwrap();
-        }
-    }
-    tree
+    let data = format!("{set} {}", "x".repeat(800));
+    let ops = (0..files).flat_map(|number| new_file(&format!("file{number}"), &data));
+    built(stamp(0, 1_700_000_000), &ops.collect::<Vec<_>>())
 }
 
 /// Runs a command on fresh databases and kills it a little later each time, until it finishes

@@ -8,11 +8,14 @@ use std::{
     thread,
 };
 
-use pmxcfs::{dcdb::ProposeError, memdb::Op};
+use pmxcfs::dcdb::ProposeError;
 
 use super::{
-    common::{Mounted, bytes, eventually},
-    rename, while_blocked,
+    common::{
+        Mounted, eventually,
+        ops::{delete, mkdir, rename, touch},
+    },
+    while_blocked,
 };
 
 fn on_both_kernels(test: impl Fn(&Mounted)) {
@@ -56,8 +59,7 @@ fn next_call_sees_change() {
                 expect(mounted, "a/f", Some(text));
                 assert_eq!(fs::metadata(mounted.path("a/f")).unwrap().ino(), number);
             }
-            let (path, mtime) = (bytes("a/f"), 77);
-            remote.remote(Op::Mtime { path, mtime });
+            remote.remote(touch("a/f", 77));
             assert_eq!(fs::metadata(mounted.path("a/f")).unwrap().mtime(), 77);
             expect(mounted, "b/f", None);
             remote.remote(rename("a/f", "b/f"));
@@ -68,7 +70,7 @@ fn next_call_sees_change() {
             remote.remote(rename("b/tmp", "b/f"));
             expect(mounted, "b/f", Some("new"));
             let _held = hold("b/f");
-            remote.remote(Op::Delete { path: bytes("b/f") });
+            remote.remote(delete("b/f"));
             expect(mounted, "b/f", None);
         }
     });
@@ -91,7 +93,7 @@ fn change_is_seen_while_own_change_waits() {
                 remote.remote_write("d/new", b"new");
                 remote.remote(rename("d/g", "d/f2"));
                 for path in ["d/f", "d/full/f", "d/full", "d/lock"] {
-                    remote.remote(Op::Delete { path: bytes(path) });
+                    remote.remote(delete(path));
                 }
                 // These may wait for the lock, but must not answer from the cache meanwhile.
                 let asking = [("d/new", Some("new")), ("d/f2", Some("x"))]
@@ -120,10 +122,10 @@ fn renamed_directory_is_gone_at_once() {
         for round in 0..50 {
             let [from, to] = ["from", "to"].map(|name| format!("{name}{round}"));
             let (remote, file) = (&mounted.backend, format!("{from}/f"));
-            remote.remote(Op::Mkdir { path: bytes(&from) });
+            remote.remote(mkdir(&from));
             remote.remote_write(&file, b"x");
             expect(mounted, &file, Some("x"));
-            remote.remote(Op::Delete { path: bytes(&file) });
+            remote.remote(delete(&file));
             remote.remote(rename(&from, &to));
             expect(mounted, &from, None);
             fs::write(mounted.path(&to).join("g"), "y").unwrap();
@@ -158,11 +160,7 @@ fn change_that_was_made_despite_ebusy_is_seen() {
 #[test]
 fn creation_succeeds_if_removed_before_its_answer() {
     on_both_kernels(|mounted| {
-        let remove = || {
-            mounted
-                .backend
-                .before_answer(Some(Op::Delete { path: bytes("x") }), None)
-        };
+        let remove = || mounted.backend.before_answer(Some(delete("x")), None);
         remove();
         fs::create_dir(mounted.path("x")).unwrap();
         expect(mounted, "x", None);

@@ -125,11 +125,8 @@ fn fill_up(dir: &Path, mut opened: Opened, free: impl FnOnce(&Store)) {
     let mut failed = None;
     for i in 0..2000 {
         let mut working = opened.tree.clone();
-        let path = format!("f{i}");
-        let changes = [
-            apply(&mut working, &create(&path)),
-            apply(&mut working, &put(&path, vec![1; 20_000])),
-        ];
+        let file = new_file(&format!("f{i}"), vec![1; 20_000]);
+        let changes = apply_all(&mut working, STAMP, &file);
         match opened.store.commit(&changes) {
             Ok(()) => opened.tree = working,
             Err(error) => {
@@ -230,25 +227,14 @@ fn free_space_is_checked_before_change() {
         for round in 0..2000_u32 {
             let len = [10, 30_000][round as usize % 2];
             let data = vec![u8::try_from(round % 251).unwrap(); len];
-            let write = Op::Write {
-                path: Bytes::from_static([&b"f"[..], b"g"][round as usize % 2]),
-                offset: 0,
-                data: data.into(),
-                truncate: true,
-            };
+            let write = put(["f", "g"][round as usize % 2], data);
             if round == 20 {
                 fs::write(dir.path().join("filler"), vec![1; 1 << 20]).unwrap_err();
             }
             let has_room = syncer.check_room(len as u64).is_ok();
             let mut working = opened.tree.clone();
-            let change = working.apply(
-                &write,
-                Stamp {
-                    writer: 0,
-                    mtime: NOW,
-                },
-            );
-            let result = opened.store.commit(&[change.change.unwrap()]);
+            let changes = apply_all(&mut working, stamp(0, NOW), &[write]);
+            let result = opened.store.commit(&changes);
             assert!(
                 result.is_ok() || !has_room,
                 "round {round}, {len} bytes: {result:?}"

@@ -4,39 +4,24 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn any_path() -> impl Strategy<Value = Bytes> {
+fn any_path() -> impl Strategy<Value = String> {
     let names = prop::sample::select(vec!["a", "b", "c", "nodes/n", "priv/lock/x"]);
-    (names, any::<bool>()).prop_map(|(name, below)| {
-        bytes(&if below {
-            format!("{name}/d")
-        } else {
-            name.to_owned()
-        })
-    })
+    let below = prop::sample::select(vec!["", "/d"]);
+    (names, below).prop_map(|(name, below)| format!("{name}{below}"))
 }
 
 fn any_op() -> impl Strategy<Value = Op> {
     let path = any_path;
     prop_oneof![
-        path().prop_map(|path| Op::Mkdir { path }),
-        path().prop_map(|path| Op::Create { path }),
+        path().prop_map(|path| mkdir(&path)),
+        path().prop_map(|path| create(&path)),
         (path(), 0..2000_u32, 0..3000_usize, any::<bool>()).prop_map(
-            |(path, offset, len, truncate)| Op::Write {
-                path,
-                offset,
-                data: vec![b'x'; len].into(),
-                truncate
-            }
+            |(path, offset, len, truncate)| write_at(&path, offset, vec![b'x'; len], truncate)
         ),
-        (path(), 0..20_u32).prop_map(|(path, offset)| Op::Write {
-            path,
-            offset,
-            data: Bytes::new(),
-            truncate: true
-        }),
-        (path(), path()).prop_map(|(from, to)| Op::Rename { from, to }),
-        path().prop_map(|path| Op::Delete { path }),
-        (path(), any::<u32>()).prop_map(|(path, mtime)| Op::Mtime { path, mtime }),
+        (path(), 0..20_u32).prop_map(|(path, len)| truncate(&path, len)),
+        (path(), path()).prop_map(|(from, to)| rename(&from, &to)),
+        path().prop_map(|path| delete(&path)),
+        (path(), any::<u32>()).prop_map(|(path, mtime)| touch(&path, mtime)),
     ]
 }
 

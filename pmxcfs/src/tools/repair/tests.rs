@@ -21,49 +21,32 @@ use super::{
 };
 use crate::{
     daemon::cli,
-    memdb::{Op, Stamp, Tree},
+    memdb::{Stamp, Tree},
     store::{self, DB_FILE, Store, StoreError},
+    test_support::{apply_all, delete, mkdir, new_file, stamp},
     tools,
 };
 
 const NOW: u32 = 1_700_000_000;
-
-fn apply(tree: &mut Tree, op: &Op) {
-    let stamp = Stamp {
-        writer: 1,
-        mtime: NOW,
-    };
-    tree.apply(op, stamp).result.unwrap();
-}
+const STAMP: Stamp = stamp(1, NOW);
 
 fn file(tree: &mut Tree, path: &str, data: &str) {
-    let path = Bytes::copy_from_slice(path.as_bytes());
-    apply(tree, &Op::Create { path: path.clone() });
-    let data = Bytes::copy_from_slice(data.as_bytes());
-    let write = Op::Write {
-        path,
-        offset: 0,
-        data,
-        truncate: true,
-    };
-    apply(tree, &write);
+    apply_all(tree, STAMP, &new_file(path, data));
 }
 
 /// Two nodes with guests, keys and settings, as in a cluster. All files differ.
 fn sample() -> Tree {
     let mut tree = Tree::new();
     file(&mut tree, "corosync.conf", "totem { }");
-    for dir in ["priv", "priv/lock", "ha", "nodes"] {
-        apply(&mut tree, &Op::Mkdir { path: dir.into() });
-    }
+    let dirs = ["priv", "priv/lock", "ha", "nodes"];
+    apply_all(&mut tree, STAMP, &dirs.map(mkdir));
     file(&mut tree, "storage.cfg", "dir: local");
     file(&mut tree, "priv/authorized_keys", "ssh-rsa AAA");
     file(&mut tree, "priv/shadow.cfg", "root:x");
     file(&mut tree, "ha/resources.cfg", "vm: 100");
     for (node, first) in [("n1", 100), ("n2", 200)] {
         for dir in ["", "/lxc", "/openvz", "/priv", "/qemu-server"] {
-            let path = format!("nodes/{node}{dir}").into();
-            apply(&mut tree, &Op::Mkdir { path });
+            apply_all(&mut tree, STAMP, &[mkdir(&format!("nodes/{node}{dir}"))]);
         }
         file(&mut tree, &format!("nodes/{node}/priv/key"), node);
         for id in first..first + 17 {
@@ -374,20 +357,9 @@ fn killed(tree: &Tree) -> (TempDir, Tree) {
     for name in ["early", "later", "late"] {
         drop(last.take());
         let mut opened = Store::open(running.path(), NOW).unwrap();
-        let path = Bytes::from_static(name.as_bytes());
-        let write = Op::Write {
-            path: path.clone(),
-            offset: 0,
-            data: name.repeat(1000).into(),
-            truncate: true,
-        };
-        for op in [Op::Create { path }, write] {
-            let stamp = Stamp {
-                writer: 1,
-                mtime: NOW,
-            };
-            let change = opened.tree.apply(&op, stamp).change;
-            opened.store.commit(&[change.unwrap()]).unwrap();
+        let ops = new_file(name, name.repeat(1000));
+        for change in apply_all(&mut opened.tree, STAMP, &ops) {
+            opened.store.commit(&[change]).unwrap();
         }
         last = Some(opened);
     }
@@ -406,12 +378,7 @@ fn repair_never_mixes_wal_with_backup() {
     assert_eq!(started(dir.path(), "crash"), last);
 
     let mut older = tree.clone();
-    apply(
-        &mut older,
-        &Op::Delete {
-            path: "storage.cfg".into(),
-        },
-    );
+    apply_all(&mut older, STAMP, &[delete("storage.cfg")]);
     for way in ["rewritten", "vacuumed", "older state", "no record"] {
         let (dir, _) = killed(&tree);
         let path = dir.path().join(DB_FILE);
