@@ -34,6 +34,38 @@ fn run(opened: &mut Opened, ops: &[Op]) {
     }
 }
 
+/// A new database with these changes.
+fn filled(ops: &[Op]) -> (TempDir, Opened) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut opened = open(dir.path());
+    run(&mut opened, ops);
+    (dir, opened)
+}
+
+/// Closes a database and opens it again.
+fn reopen(store: Store) -> Opened {
+    let dir = store.path.parent().unwrap().to_owned();
+    store.close().unwrap();
+    open(&dir)
+}
+
+/// Opens the database as another program does.
+fn other_connection(dir: &TempDir) -> Connection {
+    Connection::open(dir.path().join(DB_FILE)).unwrap()
+}
+
+/// The result of a query for one number.
+fn number(conn: &Connection, sql: &str) -> i64 {
+    conn.query_row(sql, [], |row| row.get(0)).unwrap()
+}
+
+/// The first column of the result of a query.
+fn texts(conn: &Connection, sql: &str) -> Vec<String> {
+    let mut statement = conn.prepare(sql).unwrap();
+    let rows = statement.query_map([], |row| row.get(0)).unwrap();
+    rows.map(Result::unwrap).collect()
+}
+
 /// Operations that create a small tree.
 fn sample() -> Vec<Op> {
     vec![
@@ -53,11 +85,7 @@ fn rows_as_text(path: &Path) -> String {
     let conn = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY).unwrap();
     let sql = "SELECT inode||' '||parent||' '||version||' '||writer||' '||mtime||' '||type||' '\
                ||lower(hex(name))||' '||coalesce(length(data),0) FROM tree ORDER BY inode";
-    let mut statement = conn.prepare(sql).unwrap();
-    let lines = statement
-        .query_map([], |row| row.get::<_, String>(0))
-        .unwrap();
-    lines.map(|line| line.unwrap() + "\n").collect()
+    texts(&conn, sql).join("\n") + "\n"
 }
 
 fn vector(name: &str) -> PathBuf {
@@ -76,8 +104,7 @@ fn crash_copy(from: &Path) -> TempDir {
 
 #[test]
 fn new_database_has_only_version_row() {
-    let dir = tempfile::tempdir().unwrap();
-    let opened = open(dir.path());
+    let (dir, opened) = filled(&[]);
     assert!(opened.fresh);
     assert_eq!(opened.tree, Tree::new());
     let path = dir.path().join(DB_FILE);
@@ -92,11 +119,7 @@ fn new_database_has_only_version_row() {
     let again = open(dir.path());
     assert!(!again.fresh);
     assert_eq!(again.tree.root().mtime, NOW);
-    let get = |name: &str| -> i64 {
-        let conn = &again.store.conn;
-        conn.pragma_query_value(None, name, |row| row.get(0))
-            .unwrap()
-    };
+    let get = |name| number(&again.store.conn, &format!("PRAGMA {name}"));
     assert_eq!(get("page_size"), 1024);
     assert_eq!(get("user_version"), 0);
     assert_eq!(get("application_id"), 0);
@@ -131,9 +154,7 @@ fn symlinked_database_is_used_in_place() {
 
 #[test]
 fn changes_survive_restart() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
-    run(&mut opened, &sample());
+    let (dir, opened) = filled(&sample());
     opened.store.sync().unwrap();
     let crashed = crash_copy(dir.path());
     opened.store.close().unwrap();
@@ -148,8 +169,7 @@ fn changes_survive_restart() {
 
 #[test]
 fn batch_writes_each_row_once() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
+    let (_dir, mut opened) = filled(&[]);
     let mut changes = apply_all(&mut opened.tree, STAMP, &sample());
     changes.push(apply(&mut opened.tree, &delete("empty")));
     let before = opened.store.conn.total_changes();
@@ -157,14 +177,12 @@ fn batch_writes_each_row_once() {
     // Five entries and the version row; the deleted entry was never written.
     assert_eq!(opened.store.conn.total_changes() - before, 6);
     opened.store.commit(&[]).unwrap();
-    opened.store.close().unwrap();
-    assert_eq!(open(dir.path()).tree, opened.tree);
+    assert_eq!(reopen(opened.store).tree, opened.tree);
 }
 
 #[test]
 fn small_change_writes_two_pages_at_most() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
+    let (_dir, mut opened) = filled(&[]);
     let files: Vec<_> = (0..100).map(|i| format!("file{i}")).collect();
     for file in &files {
         run(&mut opened, &[create(file), put(file, vec![b'x'; 300])]);
@@ -180,12 +198,8 @@ fn small_change_writes_two_pages_at_most() {
 
 #[test]
 fn rename_deletes_replaced_file() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
-
-    run(&mut opened, &[create("a"), create("b"), rename("a", "b")]);
-    opened.store.close().unwrap();
-    let again = open(dir.path());
+    let (_dir, opened) = filled(&[create("a"), create("b"), rename("a", "b")]);
+    let again = reopen(opened.store);
     assert_eq!(again.tree, opened.tree);
     assert_eq!(again.tree.entries().len(), 1);
 }
@@ -204,12 +218,7 @@ fn database_of_upstream_loads_identically() {
     let rows = fs::read_to_string(vector("original.rows.txt")).unwrap();
     assert_eq!(rows_as_text(&path), rows);
     // It keeps its page size.
-    let page_size: u32 = opened
-        .store
-        .conn
-        .pragma_query_value(None, "page_size", |row| row.get(0))
-        .unwrap();
-    assert_eq!(page_size, 4096);
+    assert_eq!(number(&opened.store.conn, "PRAGMA page_size"), 4096);
 }
 
 #[test]
@@ -219,13 +228,9 @@ fn schema_matches_upstream() {
     let declared = |path: &Path| -> Vec<String> {
         let conn = Connection::open(path).unwrap();
         let sql = "SELECT sql FROM sqlite_schema ORDER BY name";
-        let mut statement = conn.prepare(sql).unwrap();
-        let rows = statement
-            .query_map([], |row| row.get::<_, String>(0))
-            .unwrap();
         let squeezed = |sql: String| sql.split_whitespace().collect::<Vec<_>>().join(" ");
-        rows.map(|sql| squeezed(sql.unwrap()).replace("( ", "("))
-            .collect()
+        let rows = texts(&conn, sql).into_iter();
+        rows.map(|sql| squeezed(sql).replace("( ", "(")).collect()
     };
     assert_eq!(
         declared(&dir.path().join(DB_FILE)),
@@ -235,8 +240,7 @@ fn schema_matches_upstream() {
 
 #[test]
 fn first_configuration_is_imported_at_version_three() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
+    let (_dir, mut opened) = filled(&[]);
     let conf = bytes("totem {\n  version: 2\n}\n");
     opened
         .store
@@ -245,55 +249,39 @@ fn first_configuration_is_imported_at_version_three() {
     let entry = opened.tree.find(b"corosync.conf").unwrap();
     assert_eq!((entry.inode, entry.version, entry.writer), (Inode(2), 3, 0));
     assert_eq!(opened.tree.root().version, 3);
-    opened.store.close().unwrap();
-    assert_eq!(open(dir.path()).tree, opened.tree);
+    assert_eq!(reopen(opened.store).tree, opened.tree);
 }
 
 #[test]
 fn oversized_configuration_is_not_imported() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
+    let (_dir, mut opened) = filled(&[]);
     let conf = Bytes::from(vec![b'#'; (1 << 20) + 1]);
     let error = opened.store.import_conf(&mut opened.tree, &conf, NOW);
     assert!(matches!(error, Err(StoreError::Import { .. })));
     assert_eq!(opened.tree, Tree::new());
-    opened.store.close().unwrap();
-    assert_eq!(open(dir.path()).tree.entries().len(), 0);
+    assert_eq!(reopen(opened.store).tree.entries().len(), 0);
 }
 
 #[test]
 fn sparse_file_survives_restart() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
-    run(
-        &mut opened,
-        &[create("f"), truncate("f", 5), create("g"), truncate("g", 6)],
-    );
+    let (dir, opened) = filled(&[create("f"), truncate("f", 5), create("g"), truncate("g", 6)]);
     assert_eq!(opened.tree.find(b"f").unwrap().content, Content::Sparse(5));
-    opened.store.close().unwrap();
-    let mut opened = open(dir.path());
+    let mut opened = reopen(opened.store);
     assert_eq!(opened.tree.find(b"f").unwrap().content, Content::Sparse(5));
     // Other implementations see an empty file.
     assert!(rows_as_text(&dir.path().join(DB_FILE)).contains(" 8 66 0\n"));
 
     run(&mut opened, &[put("f", "real"), delete("g")]);
-    let left: i64 = opened
-        .store
-        .conn
-        .query_row("SELECT count(*) FROM pmxcfs_hollow", [], |row| row.get(0))
-        .unwrap();
+    let left = number(&opened.store.conn, "SELECT count(*) FROM pmxcfs_hollow");
     assert_eq!(left, 0);
-    opened.store.close().unwrap();
-    assert_eq!(open(dir.path()).tree, opened.tree);
+    assert_eq!(reopen(opened.store).tree, opened.tree);
 }
 
 #[test]
 fn stale_sparse_size_is_ignored() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
-    run(&mut opened, &[create("f"), truncate("f", 5)]);
+    let (dir, opened) = filled(&[create("f"), truncate("f", 5)]);
     opened.store.close().unwrap();
-    let conn = Connection::open(dir.path().join(DB_FILE)).unwrap();
+    let conn = other_connection(&dir);
     conn.execute("UPDATE tree SET version = 4", []).unwrap();
     drop(conn);
     let opened = open(dir.path());
@@ -302,9 +290,7 @@ fn stale_sparse_size_is_ignored() {
 
 #[test]
 fn transfer_copies_rows_of_leader() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
-    run(&mut opened, &sample());
+    let (dir, mut opened) = filled(&sample());
     let old = opened.tree.clone();
 
     let mut leader = old.clone();
@@ -321,18 +307,15 @@ fn transfer_copies_rows_of_leader() {
     assert!(rows_as_text(&path).starts_with("0 0 14 3 1700000100 4 "));
     let change = apply(&mut leader, &put("empty", "y"));
     opened.store.commit(&[change]).unwrap();
-    opened.store.close().unwrap();
-    let again = open(dir.path());
+    let again = reopen(opened.store);
     assert_eq!(again.tree, leader);
     assert_eq!(again.tree.checksum(), leader.checksum());
 }
 
 #[test]
 fn transfer_corrects_rows_changed_by_others() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
-    run(&mut opened, &sample());
-    let other = Connection::open(dir.path().join(DB_FILE)).unwrap();
+    let (dir, mut opened) = filled(&sample());
+    let other = other_connection(&dir);
     other
         .execute("UPDATE tree SET mtime = 1 WHERE name = 'nodes'", [])
         .unwrap();
@@ -346,23 +329,18 @@ fn transfer_corrects_rows_changed_by_others() {
 
 #[test]
 fn transfer_accepts_trees_upstream_rejects() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
-    run(&mut opened, &sample());
+    let (_dir, mut opened) = filled(&sample());
     // Members can reach this state: a file in place of the guest directory.
     let mut leader = opened.tree.clone();
     apply(&mut leader, &mkdir("nodes/n2"));
     apply(&mut leader, &create("nodes/n2/lxc"));
     opened.store.replace(&opened.tree, &leader).unwrap();
-    opened.store.close().unwrap();
-    assert_eq!(open(dir.path()).tree, leader);
+    assert_eq!(reopen(opened.store).tree, leader);
 }
 
 #[test]
 fn backups_are_complete_private_and_rotated() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
-    run(&mut opened, &sample());
+    let (dir, mut opened) = filled(&sample());
     let folder = dir.path().join("backup");
     fs::create_dir(&folder).unwrap();
     let foreign = folder.join("config-1.sql.gz");
@@ -384,8 +362,7 @@ fn backups_are_complete_private_and_rotated() {
 
 #[test]
 fn backups_of_one_second_are_all_kept() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
+    let (dir, mut opened) = filled(&[]);
     let folder = dir.path().join("backup");
     for keep in [None, Some(10)] {
         let mut states = Vec::new();
@@ -408,9 +385,7 @@ fn current_directory_can_be_synced() {
 
 #[test]
 fn database_is_readable_by_other_programs() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
-    run(&mut opened, &sample());
+    let (dir, mut opened) = filled(&sample());
     let before = rows_as_text(&dir.path().join(DB_FILE));
     run(&mut opened, &[create("one-more")]);
     assert_ne!(rows_as_text(&dir.path().join(DB_FILE)), before);
@@ -429,20 +404,15 @@ fn write_calls() -> u64 {
 /// Fails if SQLite writes its log in a way that `wal_vfs` does not expect.
 #[test]
 fn commit_of_many_pages_is_one_write() {
-    let dir = tempfile::tempdir().unwrap();
-    let Opened {
-        mut store,
-        mut tree,
-        ..
-    } = open(dir.path());
-    let other = Connection::open(dir.path().join(DB_FILE)).unwrap();
+    let (dir, mut opened) = filled(&[]);
+    let other = other_connection(&dir);
     for (round, len) in [20_000, 1, 100_000].into_iter().enumerate() {
         let name = format!("f{round}");
-        let changes = [create(&name), put(&name, vec![7; len])].map(|op| apply(&mut tree, &op));
+        let changes = apply_all(&mut opened.tree, STAMP, &new_file(&name, vec![7; len]));
         let batch = Batch::new(&changes).unwrap();
         let before = write_calls();
         let write = |writer: &mut RowWriter<'_>, _: &Path| batch.write(writer).map(Ok);
-        store.transaction("write to", write).unwrap();
+        opened.store.transaction("write to", write).unwrap();
         // The first transaction also begins the log.
         let calls = write_calls() - before;
         assert_eq!(calls, if round == 0 { 2 } else { 1 });

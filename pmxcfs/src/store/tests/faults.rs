@@ -3,19 +3,19 @@
 use std::{os::unix::fs::MetadataExt as _, thread};
 
 use nix::{
-    errno::Errno,
-    mount::{MsFlags, mount},
+    mount::{MntFlags, MsFlags, mount, umount2},
     sched::{CloneFlags, unshare},
 };
-use rusqlite::params;
 
 use super::*;
 use crate::memdb::Digest;
 
+/// Bytes of a page in the log.
+const FRAME: usize = 24 + NEW_PAGE_SIZE as usize;
+
 /// A crashed database and the checksums of all its states, oldest first.
 fn history() -> (TempDir, Vec<Digest>) {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
+    let (dir, mut opened) = filled(&[]);
     let mut history = vec![Tree::new().checksum()];
     for op in sample() {
         run(&mut opened, &[op]);
@@ -53,7 +53,6 @@ fn state_with_log(crashed: &Path, log: &[u8], history: &[Digest]) -> Option<usiz
 fn truncated_wal_gives_prefix_of_history() {
     let (crashed, history) = history();
     let log = fs::read(crashed.path().join("config.db-wal")).unwrap();
-    const FRAME: usize = 24 + NEW_PAGE_SIZE as usize;
     let mut cuts: Vec<usize> = (0..=log.len() / FRAME)
         .flat_map(|frame| [0, 1, 23, 24, 25, FRAME - 1].map(|more| 32 + frame * FRAME + more))
         .chain([0, 1, 31])
@@ -86,9 +85,7 @@ fn damaged_wal_gives_prefix_of_history() {
 
 #[test]
 fn garbage_after_wal_is_ignored() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
-    run(&mut opened, &sample());
+    let (dir, opened) = filled(&sample());
     let crashed = crash_copy(dir.path());
     let file = crashed.path().join("config.db-wal");
     let mut log = fs::read(&file).unwrap();
@@ -103,7 +100,6 @@ fn garbage_after_wal_is_ignored() {
 fn changes_after_damaged_frame_are_kept() {
     let (crashed, _) = history();
     let log = fs::read(crashed.path().join("config.db-wal")).unwrap();
-    const FRAME: usize = 24 + NEW_PAGE_SIZE as usize;
     for at in [9, 32 + 2 * FRAME + 700] {
         let copy = crash_copy(crashed.path());
         let mut damaged = log.clone();
@@ -120,7 +116,7 @@ fn changes_after_damaged_frame_are_kept() {
 }
 
 /// Fills the store until it fails, makes room with `free`, and continues.
-fn fill_up(dir: &Path, mut opened: Opened, free: impl FnOnce(&Store)) {
+fn fill_up(mut opened: Opened, free: impl FnOnce(&Store)) {
     run(&mut opened, &[create("grows")]);
     let mut failed = None;
     for i in 0..2000 {
@@ -143,35 +139,24 @@ fn fill_up(dir: &Path, mut opened: Opened, free: impl FnOnce(&Store)) {
     assert_eq!(opened.store.reload().unwrap(), opened.tree);
     free(&opened.store);
     run(&mut opened, &[put("grows", vec![2; 30_000])]);
-    opened.store.close().unwrap();
-    assert_eq!(open(dir).tree, opened.tree);
+    assert_eq!(reopen(opened.store).tree, opened.tree);
+}
+
+fn limit_pages(store: &Store, pages: u32) {
+    number(&store.conn, &format!("PRAGMA max_page_count = {pages}"));
 }
 
 #[test]
 fn full_database_fails_and_recovers() {
-    let dir = tempfile::tempdir().unwrap();
-    let opened = open(dir.path());
-    let limit = |store: &Store, pages: u32| {
-        let set = "max_page_count";
-        let conn = &store.conn;
-        conn.pragma_update_and_check(None, set, pages, |row| row.get::<_, i64>(0))
-            .unwrap();
-    };
-    limit(&opened.store, 300);
-    fill_up(dir.path(), opened, |store| limit(store, 100_000));
+    let (_dir, opened) = filled(&[]);
+    limit_pages(&opened.store, 300);
+    fill_up(opened, |store| limit_pages(store, 100_000));
 }
 
 #[test]
 fn oversized_transfer_changes_nothing() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
-    run(&mut opened, &sample());
-    let set = |pages: u32| {
-        let conn = &opened.store.conn;
-        conn.pragma_update_and_check(None, "max_page_count", pages, |row| row.get::<_, i64>(0))
-            .unwrap();
-    };
-    set(100);
+    let (_dir, mut opened) = filled(&sample());
+    limit_pages(&opened.store, 100);
     let mut leader = opened.tree.clone();
     apply(&mut leader, &put("big", vec![1; 300_000]));
     let error = opened.store.replace(&opened.tree, &leader).unwrap_err();
@@ -179,48 +164,39 @@ fn oversized_transfer_changes_nothing() {
     assert_eq!(opened.store.reload().unwrap(), opened.tree);
 }
 
-/// Runs `body` in a separate mount namespace; false if that is not permitted.
-fn in_private_mounts(body: impl FnOnce() + Send + 'static) -> bool {
-    let result = thread::spawn(move || {
+/// Runs `body` with a file system of that size, in a separate mount namespace.
+fn on_tmpfs(size: &str, body: impl FnOnce(&Path) + Send) {
+    let dir = tempfile::tempdir().unwrap();
+    let run = || {
         if unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FS).is_err() {
-            return false;
+            return eprintln!("skipped: mount namespaces need root");
         }
         let none = None::<&str>;
         let private = MsFlags::MS_PRIVATE | MsFlags::MS_REC;
         mount(none, "/", none, private, none).unwrap();
-        body();
-        true
-    });
-    result.join().unwrap()
+        mount_tmpfs(dir.path(), size, MsFlags::empty());
+        body(dir.path());
+        umount2(dir.path(), MntFlags::MNT_DETACH).unwrap();
+    };
+    thread::scope(|scope| scope.spawn(run).join().unwrap());
 }
 
-fn tmpfs(at: &Path, options: &str, flags: MsFlags) -> Result<(), Errno> {
-    mount(Some("tmpfs"), at, Some("tmpfs"), flags, Some(options))
+fn mount_tmpfs(at: &Path, size: &str, flags: MsFlags) {
+    let options = format!("size={size}");
+    mount(Some("tmpfs"), at, Some("tmpfs"), flags, Some(&*options)).unwrap();
 }
 
 #[test]
 fn full_disk_fails_and_recovers() {
-    let ran = in_private_mounts(|| {
-        let dir = tempfile::tempdir().unwrap();
-        tmpfs(dir.path(), "size=600k", MsFlags::empty()).unwrap();
-        let opened = open(dir.path());
-        let at = dir.path().to_path_buf();
-        fill_up(dir.path(), opened, |_| {
-            tmpfs(&at, "size=60m", MsFlags::MS_REMOUNT).unwrap();
-        });
-        nix::mount::umount2(dir.path(), nix::mount::MntFlags::MNT_DETACH).unwrap();
+    on_tmpfs("600k", |dir| {
+        fill_up(open(dir), |_| mount_tmpfs(dir, "60m", MsFlags::MS_REMOUNT));
     });
-    if !ran {
-        eprintln!("skipped: mount namespaces need root");
-    }
 }
 
 #[test]
 fn free_space_is_checked_before_change() {
-    let ran = in_private_mounts(|| {
-        let dir = tempfile::tempdir().unwrap();
-        tmpfs(dir.path(), "size=1m", MsFlags::empty()).unwrap();
-        let mut opened = open(dir.path());
+    on_tmpfs("1m", |dir| {
+        let mut opened = open(dir);
         run(&mut opened, &[create("f"), create("g")]);
         let syncer = opened.store.syncer();
         let (mut stored, mut refused) = (0, 0);
@@ -229,7 +205,7 @@ fn free_space_is_checked_before_change() {
             let data = vec![u8::try_from(round % 251).unwrap(); len];
             let write = put(["f", "g"][round as usize % 2], data);
             if round == 20 {
-                fs::write(dir.path().join("filler"), vec![1; 1 << 20]).unwrap_err();
+                fs::write(dir.join("filler"), vec![1; 1 << 20]).unwrap_err();
             }
             let has_room = syncer.check_room(len as u64).is_ok();
             let mut working = opened.tree.clone();
@@ -246,51 +222,32 @@ fn free_space_is_checked_before_change() {
             }
         }
         assert!(refused > 0 && stored > 20, "{refused} {stored}");
-        nix::mount::umount2(dir.path(), nix::mount::MntFlags::MNT_DETACH).unwrap();
     });
-    if !ran {
-        eprintln!("skipped: mount namespaces need root");
-    }
 }
 
 #[test]
 fn oversized_backup_leaves_nothing() {
-    let ran = in_private_mounts(|| {
-        let dir = tempfile::tempdir().unwrap();
-        let mut opened = open(dir.path());
-        run(&mut opened, &sample());
-        let folder = dir.path().join("backup");
-        fs::create_dir(&folder).unwrap();
-        tmpfs(&folder, "size=16k", MsFlags::empty()).unwrap();
-        let error = opened.store.backup(&folder, 1, Some(3)).unwrap_err();
+    on_tmpfs("16k", |folder| {
+        let (_dir, mut opened) = filled(&sample());
+        let error = opened.store.backup(folder, 1, Some(3)).unwrap_err();
         assert!(error.is_no_space(), "{}", error.chain());
-        assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(folder).unwrap().count(), 0);
         run(&mut opened, &[create("still-works")]);
-        nix::mount::umount2(&folder, nix::mount::MntFlags::MNT_DETACH).unwrap();
     });
-    if !ran {
-        eprintln!("skipped: mount namespaces need root");
-    }
 }
 
 #[test]
 fn read_only_disk_is_rejected_at_start() {
-    let ran = in_private_mounts(|| {
-        let dir = tempfile::tempdir().unwrap();
-        tmpfs(dir.path(), "size=1m", MsFlags::empty()).unwrap();
-        let mut opened = open(dir.path());
+    on_tmpfs("1m", |dir| {
+        let mut opened = open(dir);
         run(&mut opened, &[create("f")]);
         opened.store.close().unwrap();
         let read_only = MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
-        tmpfs(dir.path(), "size=1m", read_only).unwrap();
-        let error = Store::open(dir.path(), NOW).unwrap_err();
+        mount_tmpfs(dir, "1m", read_only);
+        let error = Store::open(dir, NOW).unwrap_err();
         assert!(error.is_io(), "{}", error.chain());
         assert!(error.chain().contains("read-only"), "{}", error.chain());
-        nix::mount::umount2(dir.path(), nix::mount::MntFlags::MNT_DETACH).unwrap();
     });
-    if !ran {
-        eprintln!("skipped: mount namespaces need root");
-    }
 }
 
 #[test]
@@ -303,9 +260,8 @@ fn missing_directory_is_named_in_error() {
 #[test]
 fn lock_of_other_program_causes_busy() {
     let dir = tempfile::tempdir().unwrap();
-    let busy_timeout = Duration::from_millis(20);
-    let mut opened = Store::open_with(dir.path(), NOW, patient(busy_timeout)).unwrap();
-    let other = Connection::open(dir.path().join(DB_FILE)).unwrap();
+    let mut opened = open_with_timeout(dir.path(), Duration::from_millis(20));
+    let other = other_connection(&dir);
     other.execute_batch("BEGIN IMMEDIATE").unwrap();
     let mut working = opened.tree.clone();
     let changes = [apply(&mut working, &create("f"))];
@@ -355,13 +311,9 @@ fn failed_record_keeps_database_locked() {
 #[test]
 fn reader_does_not_block_commits() {
     let dir = tempfile::tempdir().unwrap();
-    let busy_timeout = Duration::ZERO;
-    let mut opened = Store::open_with(dir.path(), NOW, patient(busy_timeout)).unwrap();
-    let other = Connection::open(dir.path().join(DB_FILE)).unwrap();
-    let count = || -> i64 {
-        let sql = "SELECT count(*) FROM tree WHERE inode > ?1";
-        other.query_row(sql, params![0], |row| row.get(0)).unwrap()
-    };
+    let mut opened = open_with_timeout(dir.path(), Duration::ZERO);
+    let other = other_connection(&dir);
+    let count = || number(&other, "SELECT count(*) FROM tree WHERE inode > 0");
     other.execute_batch("BEGIN").unwrap();
     assert_eq!(count(), 0);
     run(&mut opened, &sample());
@@ -382,9 +334,10 @@ fn change_between_check_and_open_is_detected() {
     assert!(!begin(&conn, &report, NOW).unwrap());
 }
 
-fn patient(busy_timeout: Duration) -> Options {
-    Options {
+fn open_with_timeout(dir: &Path, busy_timeout: Duration) -> Opened {
+    let options = Options {
         busy_timeout,
         ..Options::default()
-    }
+    };
+    Store::open_with(dir, NOW, options).unwrap()
 }

@@ -33,11 +33,7 @@ proptest! {
         batches in prop::collection::vec(prop::collection::vec(any_op(), 1..8), 1..12),
         other in prop::collection::vec(any_op(), 0..20),
     ) {
-        let dir = tempfile::tempdir().unwrap();
-        let mut opened = open(dir.path());
-        for op in [mkdir("nodes"), mkdir("priv"), mkdir("priv/lock")] {
-            run(&mut opened, &[op]);
-        }
+        let (dir, mut opened) = filled(&["nodes", "priv", "priv/lock"].map(mkdir));
         for batch in &batches {
             let outcomes = batch.iter().map(|op| opened.tree.apply(op, STAMP));
             let changes: Vec<_> = outcomes.filter_map(|outcome| outcome.change).collect();
@@ -53,8 +49,7 @@ proptest! {
             leader.apply(op, STAMP);
         }
         opened.store.replace(&opened.tree, &leader).unwrap();
-        opened.store.close().unwrap();
-        let again = open(dir.path());
+        let again = reopen(opened.store);
         prop_assert_eq!(&again.tree, &leader);
         prop_assert_eq!(again.tree.checksum(), leader.checksum());
     }
@@ -62,10 +57,7 @@ proptest! {
     #[test]
     fn names_can_have_any_bytes(name in prop::collection::vec(1..=255_u8, 1..40)) {
         prop_assume!(!name.contains(&b'/') && name != b"." && name != b"..");
-        let dir = tempfile::tempdir().unwrap();
-        let mut opened = open(dir.path());
-        run(&mut opened, &[Op::Create { path: name.into() }]);
-        opened.store.close().unwrap();
-        prop_assert_eq!(open(dir.path()).tree, opened.tree);
+        let (_dir, opened) = filled(&[Op::Create { path: name.into() }]);
+        prop_assert_eq!(reopen(opened.store).tree, opened.tree);
     }
 }

@@ -8,15 +8,17 @@ use crate::memdb::{LoadProblem, TreeHasher};
 const UNCHECKED: &str = "CREATE TABLE tree (inode INTEGER PRIMARY KEY NOT NULL, parent, version, \
      writer, mtime, type, name, data)";
 
+/// A database that these statements create.
+fn created_by(sql: &str) -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    other_connection(&dir).execute_batch(sql).unwrap();
+    dir
+}
+
 /// A database with a version row at 50 and the rows that `sql` adds.
 fn database(table: &str, sql: &str) -> TempDir {
-    let dir = tempfile::tempdir().unwrap();
-    let conn = Connection::open(dir.path().join(DB_FILE)).unwrap();
-    conn.execute_batch(table).unwrap();
     let version_row = "INSERT INTO tree VALUES (0, 0, 50, 2, 60, 8, '__version__', NULL)";
-    conn.execute(version_row, []).unwrap();
-    conn.execute_batch(sql).unwrap();
-    dir
+    created_by(&format!("{table}; {version_row}; {sql}"))
 }
 
 fn with_rows(sql: &str) -> TempDir {
@@ -55,10 +57,7 @@ fn empty_file_is_new_database() {
 
 #[test]
 fn interrupted_creation_is_new_database() {
-    let dir = tempfile::tempdir().unwrap();
-    let conn = Connection::open(dir.path().join(DB_FILE)).unwrap();
-    conn.pragma_update(None, "journal_mode", "WAL").unwrap();
-    drop(conn);
+    let dir = created_by("PRAGMA journal_mode = WAL");
     assert!(fs::metadata(dir.path().join(DB_FILE)).unwrap().len() > 0);
     assert!(open(dir.path()).fresh);
     assert!(!open(dir.path()).fresh);
@@ -113,9 +112,7 @@ fn emptied_database_is_rejected() {
         let conn = Connection::open(dir.join(DB_FILE)).unwrap();
         conn.execute_batch(sql).unwrap();
     };
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
-    run(&mut opened, &sample());
+    let (dir, opened) = filled(&sample());
     opened.store.close().unwrap();
     for sql in ["", "CREATE TABLE x (y)", schema::CREATE_TREE] {
         blank(dir.path(), sql);
@@ -130,8 +127,7 @@ fn emptied_database_is_rejected() {
     let opened = open(dir.path());
     assert!(opened.fresh);
     assert!(matches!(opened.notes[..], [Note::Missing(_)]));
-    opened.store.close().unwrap();
-    assert_eq!(open(dir.path()).notes, []);
+    assert_eq!(reopen(opened.store).notes, []);
 
     // A node of an older release has no record, but it has backups.
     let dir = tempfile::tempdir().unwrap();
@@ -330,14 +326,9 @@ fn name_ends_at_first_nul() {
 
 #[test]
 fn text_encoding_does_not_change_names() {
-    let dir = tempfile::tempdir().unwrap();
-    let conn = Connection::open(dir.path().join(DB_FILE)).unwrap();
-    conn.pragma_update(None, "encoding", "UTF-16le").unwrap();
-    conn.execute_batch(schema::CREATE_TREE).unwrap();
-    let rows = "INSERT INTO tree VALUES (0, 0, 50, 2, 60, 8, '__version__', NULL); \
-                INSERT INTO tree VALUES (2, 0, 50, 2, 60, 8, 'name', x'ff')";
-    conn.execute_batch(rows).unwrap();
-    drop(conn);
+    let table = format!("PRAGMA encoding = 'UTF-16le'; {}", schema::CREATE_TREE);
+    let row = "INSERT INTO tree VALUES (2, 0, 50, 2, 60, 8, 'name', x'ff')";
+    let dir = database(&table, row);
     let opened = open(dir.path());
     assert_eq!(opened.tree.find(b"name").unwrap().data(), &b"\xff"[..]);
 }
@@ -387,14 +378,8 @@ fn unusable_tables_are_rejected() {
         ),
     ];
     for schema in schemas {
-        let dir = tempfile::tempdir().unwrap();
-        let conn = Connection::open(dir.path().join(DB_FILE)).unwrap();
-        conn.execute_batch(&schema).unwrap();
-        drop(conn);
-        assert!(
-            matches!(refused(dir.path())[..], [Problem::Schema(_)]),
-            "{schema}"
-        );
+        let problems = refused(created_by(&schema).path());
+        assert!(matches!(problems[..], [Problem::Schema(_)]), "{schema}");
     }
 }
 
@@ -410,9 +395,7 @@ fn check_lists_every_problem() {
 
 #[test]
 fn rejected_database_keeps_its_wal() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut opened = open(dir.path());
-    run(&mut opened, &sample());
+    let (dir, opened) = filled(&sample());
     let sql = "INSERT INTO tree VALUES (99, 98, 9, 1, 1, 4, 'x', NULL)";
     opened.store.conn.execute(sql, []).unwrap();
     let crashed = crash_copy(dir.path());

@@ -100,7 +100,14 @@ fn damaged(sql: &str) -> (TempDir, Tree) {
     (dir, tree)
 }
 
-fn repair(dir: &Path) -> Result<String, (anyhow::Error, String)> {
+/// A directory with the sample as its database, and the path of that.
+fn intact() -> (TempDir, PathBuf, Tree) {
+    let (dir, tree) = damaged("");
+    let path = dir.path().join(DB_FILE);
+    (dir, path, tree)
+}
+
+fn try_repair(dir: &Path) -> Result<String, (anyhow::Error, String)> {
     let database = Database {
         path: dir.join(DB_FILE),
         is_own: false,
@@ -112,11 +119,44 @@ fn repair(dir: &Path) -> Result<String, (anyhow::Error, String)> {
     done.map(|()| text.clone()).map_err(|error| (error, text))
 }
 
+/// Returns the output of a repair that must succeed.
+fn repair(dir: &Path, what: &str) -> String {
+    try_repair(dir).unwrap_or_else(|(error, out)| panic!("{what}: {error:#}\n{out}"))
+}
+
 /// Opens the database, which must load without problems.
 fn started(dir: &Path, what: &str) -> Tree {
     let opened = Store::open(dir, NOW).unwrap_or_else(|error| panic!("{what}: {}", error.chain()));
     assert_eq!((opened.issues, opened.notes), (vec![], vec![]), "{what}");
     opened.tree
+}
+
+/// Repairs a database that must be rejected before; returns its tree afterwards.
+fn repaired(dir: &Path, what: &str) -> Tree {
+    let error = store::check(&dir.join(DB_FILE)).expect_err(what);
+    assert!(matches!(error, StoreError::Refused(_)), "{what}: {error}");
+    repair(dir, what);
+    started(dir, what)
+}
+
+/// Changes the bytes of a file.
+fn edit(path: &Path, change: impl FnOnce(&mut [u8])) {
+    let mut bytes = fs::read(path).unwrap();
+    change(&mut bytes);
+    fs::write(path, bytes).unwrap();
+}
+
+/// Asserts that all files and guests of `before` are left.
+#[track_caller]
+fn assert_nothing_lost(before: &Tree, after: &Tree, what: &str) {
+    assert!(contents(after).is_superset(&contents(before)), "{what}");
+    assert_eq!(guests(after), guests(before), "{what}");
+}
+
+/// Copies a database to its backup directory, as `config-7.db`.
+fn back_up(path: &Path) {
+    let folder = store::backup_folder(path).unwrap();
+    store::copy(path, &folder.join("config-7.db")).unwrap();
 }
 
 #[test]
@@ -171,14 +211,9 @@ fn repair_loses_no_file_and_no_guest() {
     for sql in samples {
         let (dir, tree) = damaged(sql);
         let before = fs::read(dir.path().join(DB_FILE)).unwrap();
-        let said =
-            repair(dir.path()).unwrap_or_else(|(error, out)| panic!("{sql}: {error:#}\n{out}"));
+        let said = repair(dir.path(), sql);
         let after = started(dir.path(), sql);
-        assert!(
-            contents(&after).is_superset(&contents(&tree)),
-            "{sql}\n{said}"
-        );
-        assert_eq!(guests(&after), guests(&tree), "{sql}\n{said}");
+        assert_nothing_lost(&tree, &after, &format!("{sql}\n{said}"));
         assert!(after.root().version <= tree.root().version, "{sql}\n{said}");
         if sql.contains("'text'") {
             assert!(contents(&after).contains(&b"text"[..]), "{sql}\n{said}");
@@ -190,10 +225,7 @@ fn repair_loses_no_file_and_no_guest() {
             before,
             "{sql}"
         );
-        assert!(
-            repair(dir.path()).unwrap().contains("needs no repair"),
-            "{sql}"
-        );
+        assert!(repair(dir.path(), sql).contains("needs no repair"), "{sql}");
     }
 }
 
@@ -203,13 +235,12 @@ fn repair_uses_names_of_older_copies() {
         "UPDATE tree SET name = 'odd' WHERE inode = $ha ; DELETE FROM tree WHERE inode = $priv/lock",
     );
     let path = dir.path().join(DB_FILE);
-    let backup = store::backup_folder(&path).unwrap().join("config-7.db");
-    store::copy(&path, &backup).unwrap();
+    back_up(&path);
     let conn = Connection::open(&path).unwrap();
     conn.execute("DELETE FROM tree WHERE name = 'odd'", [])
         .unwrap();
     drop(conn);
-    repair(dir.path()).unwrap();
+    repair(dir.path(), "copy");
     let after = started(dir.path(), "copy");
     assert!(after.find(b"odd/resources.cfg").is_some());
     assert_eq!(contents(&after), contents(&tree));
@@ -218,7 +249,7 @@ fn repair_uses_names_of_older_copies() {
 #[test]
 fn repair_without_directories_keeps_guests() {
     let (dir, tree) = damaged("DELETE FROM tree WHERE type = 4");
-    let said = repair(dir.path()).unwrap();
+    let said = repair(dir.path(), "directories");
     let after = started(dir.path(), "directories");
     assert!(contents(&after).is_superset(&contents(&tree)), "{said}");
     let ids = |tree: &Tree| tree.guests().iter().map(|(id, _)| id).collect::<Vec<_>>();
@@ -236,8 +267,7 @@ fn pages_of_kind(bytes: &[u8], kind: u8) -> Vec<usize> {
 
 #[test]
 fn repair_reads_around_damaged_pages() {
-    let (dir, tree) = damaged("SELECT 1");
-    let path = dir.path().join(DB_FILE);
+    let (dir, path, tree) = intact();
     let good = fs::read(&path).unwrap();
     let inner = pages_of_kind(&good, 5)[0];
     let leaf = pages_of_kind(&good, 13)[2];
@@ -251,24 +281,15 @@ fn repair_reads_around_damaged_pages() {
         let mut bad = good.clone();
         bad[at..at + len].fill(0);
         fs::write(&path, bad).unwrap();
-        let error = store::check(&path).unwrap_err();
-        assert!(matches!(error, StoreError::Refused(_)), "{what}: {error}");
-        let said =
-            repair(dir.path()).unwrap_or_else(|(error, out)| panic!("{what}: {error:#}\n{out}"));
-        let after = started(dir.path(), what);
-        assert!(
-            contents(&after).is_superset(&contents(&tree)),
-            "{what}\n{said}"
-        );
-        assert_eq!(guests(&after), guests(&tree), "{what}\n{said}");
+        assert_nothing_lost(&tree, &repaired(dir.path(), what), what);
     }
     // A destroyed leaf loses its own rows, and no others.
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join(DB_FILE);
     let mut bad = good.clone();
     bad[leaf..leaf + 1024].fill(0);
-    fs::write(&path, bad).unwrap();
-    repair(dir.path()).unwrap();
+    fs::write(&path, &bad).unwrap();
+    repair(dir.path(), "leaf");
     let after = started(dir.path(), "leaf");
     let lost = contents(&tree).difference(&contents(&after)).count();
     assert!((1..15).contains(&lost), "{lost}");
@@ -276,10 +297,8 @@ fn repair_reads_around_damaged_pages() {
     // Unless a backup contains them.
     let folder = store::backup_folder(&path).unwrap();
     fs::write(folder.join("config-9999999999.db"), &good).unwrap();
-    let mut bad = good.clone();
-    bad[leaf..leaf + 1024].fill(0);
     fs::write(&path, bad).unwrap();
-    repair(dir.path()).unwrap();
+    repair(dir.path(), "leaf and backup");
     let after = started(dir.path(), "leaf and backup");
     assert!(contents(&after).is_superset(&contents(&tree)));
 }
@@ -288,13 +307,10 @@ fn repair_reads_around_damaged_pages() {
 fn repair_brings_no_deleted_file_back() {
     let (dir, _) = damaged("DELETE FROM tree WHERE name LIKE '10%.conf'");
     let path = dir.path().join(DB_FILE);
-    let mut bad = fs::read(&path).unwrap();
     // A wrong count of free bytes in a leaf makes SQLite report damage.
-    let leaf = pages_of_kind(&bad, 13)[2];
-    bad[leaf + 7] = 200;
-    fs::write(&path, bad).unwrap();
+    edit(&path, |bytes| bytes[pages_of_kind(bytes, 13)[2] + 7] = 200);
     store::check(&path).unwrap_err();
-    repair(dir.path()).unwrap();
+    repair(dir.path(), "deleted");
     let after = started(dir.path(), "deleted");
     assert!(after.find(b"nodes/n1/qemu-server/104.conf").is_none());
     assert!(after.find(b"nodes/n1/qemu-server/112.conf").is_some());
@@ -302,41 +318,36 @@ fn repair_brings_no_deleted_file_back() {
 
 #[test]
 fn repair_of_empty_database_takes_newest_backup() {
-    let (dir, tree) = damaged("SELECT 1");
-    let path = dir.path().join(DB_FILE);
+    let (dir, path, tree) = intact();
     let folder = store::backup_folder(&path).unwrap();
-    store::copy(&path, &folder.join("config-7.db")).unwrap();
+    back_up(&path);
     fs::write(folder.join("config-8.db"), "no database").unwrap();
     fs::write(&path, "").unwrap();
-    let said = repair(dir.path()).unwrap();
+    let said = repair(dir.path(), "backup");
     assert!(said.contains("config-7.db"), "{said}");
     assert_eq!(started(dir.path(), "backup"), tree);
 
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join(DB_FILE), "no database").unwrap();
-    let (error, _) = repair(dir.path()).unwrap_err();
+    let (error, _) = try_repair(dir.path()).unwrap_err();
     assert!(error.to_string().contains("pmxcfs restore"), "{error}");
     assert_eq!(fs::read(dir.path().join(DB_FILE)).unwrap(), b"no database");
 }
 
 #[test]
 fn repair_of_missing_database_names_backup() {
-    let (dir, _) = damaged("SELECT 1");
-    let path = dir.path().join(DB_FILE);
-    let folder = store::backup_folder(&path).unwrap();
-    store::copy(&path, &folder.join("config-7.db")).unwrap();
+    let (dir, path, _) = intact();
+    back_up(&path);
     fs::remove_file(&path).unwrap();
-    let said = repair(dir.path()).unwrap();
+    let said = repair(dir.path(), "missing");
     assert!(said.contains("config-7.db"), "{said}");
 }
 
 #[test]
 fn printed_commands_restore_database() {
     for verb in ["repair", "restore"] {
-        let (dir, tree) = damaged("SELECT 1");
-        let path = dir.path().join(DB_FILE);
-        let folder = store::backup_folder(&path).unwrap();
-        store::copy(&path, &folder.join("config-7.db")).unwrap();
+        let (dir, path, tree) = intact();
+        back_up(&path);
         fs::write(&path, "").unwrap();
         let refusal = Store::open(dir.path(), NOW).err().unwrap().to_string();
         let start = format!("pmxcfs {verb} ");
@@ -418,7 +429,7 @@ fn repair_never_mixes_wal_with_backup() {
         let copy = dir.path().join("copy.db");
         store::copy(&path, &copy).unwrap();
         assert_eq!(store::check(&copy).unwrap().tree, wanted, "{way}");
-        let said = repair(dir.path()).unwrap();
+        let said = repair(dir.path(), way);
         assert_eq!(started(dir.path(), way), wanted, "{way}\n{said}");
         let kept = fs::read_dir(store::backup_folder(&path).unwrap()).unwrap();
         let kept = kept.map(|item| item.unwrap().path().join("config.db-wal"));
@@ -441,7 +452,7 @@ fn repair_reads_log_without_its_database() {
         }
         let error = Store::open(dir.path(), NOW).map(|_| ()).unwrap_err();
         assert!(matches!(error, StoreError::Refused(_)), "{error}");
-        let said = repair(dir.path()).unwrap_or_else(|(error, out)| panic!("{error:#}\n{out}"));
+        let said = repair(dir.path(), "log");
         assert_eq!(
             started(dir.path(), "log").entries(),
             tree.entries(),
@@ -457,7 +468,7 @@ fn repair_finishes_interrupted_one_first() {
     );
     // The log of the old database is gone, and the new one is ready.
     store::write_tree(&dir.path().join("config.db-next"), &tree).unwrap();
-    repair(dir.path()).unwrap();
+    repair(dir.path(), "interrupted");
     assert_eq!(started(dir.path(), "interrupted"), tree);
 }
 
@@ -473,7 +484,7 @@ fn repair_cost_grows_with_damage() {
          INSERT INTO tree {numbers} SELECT i + 60000, i + 80000, i + 60000, 0, 1, 8, 'lost', i FROM n; \
          UPDATE tree SET version = 200000 WHERE inode = 0"
     ));
-    repair(dir.path()).unwrap();
+    repair(dir.path(), "much");
     let after = started(dir.path(), "much");
     // Directories were created for entries that had lost theirs.
     assert!(after.entries().len() >= 50_000 + tree.entries().len());

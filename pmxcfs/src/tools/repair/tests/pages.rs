@@ -10,37 +10,20 @@ fn with_large_file() -> (TempDir, Tree) {
     (dir, tree)
 }
 
-/// Changes the bytes of a file.
-fn edit(path: &Path, change: impl FnOnce(&mut [u8])) {
-    let mut bytes = fs::read(path).unwrap();
-    change(&mut bytes);
-    fs::write(path, bytes).unwrap();
-}
-
-/// Repairs a database that must be rejected before; returns its tree afterwards.
-fn repaired(dir: &Path, what: &str) -> Tree {
-    let error = store::check(&dir.join(DB_FILE)).expect_err(what);
-    assert!(matches!(error, StoreError::Refused(_)), "{what}: {error}");
-    repair(dir).unwrap_or_else(|(error, out)| panic!("{what}: {error:#}\n{out}"));
-    started(dir, what)
-}
-
 #[test]
 fn repair_finds_leaves_without_link() {
-    let (dir, tree) = damaged("SELECT 1");
-    edit(&dir.path().join(DB_FILE), |bytes| {
+    let (dir, path, tree) = intact();
+    edit(&path, |bytes| {
         let inner = pages_of_kind(bytes, 5)[0];
         bytes[inner + 3..inner + 5].copy_from_slice(&[0, 1]);
     });
     let after = repaired(dir.path(), "cell count");
-    assert!(contents(&after).is_superset(&contents(&tree)));
-    assert_eq!(guests(&after), guests(&tree));
+    assert_nothing_lost(&tree, &after, "cell count");
 }
 
 #[test]
 fn lost_write_of_inner_page_is_damage() {
-    let (dir, _) = damaged("SELECT 1");
-    let path = dir.path().join(DB_FILE);
+    let (dir, path, _) = intact();
     let old = fs::read(&path).unwrap();
     let inner = pages_of_kind(&old, 5)[0];
     let mut opened = Store::open(dir.path(), NOW).unwrap();
@@ -55,14 +38,12 @@ fn lost_write_of_inner_page_is_damage() {
         bytes[inner..inner + 1024].copy_from_slice(&old[inner..inner + 1024]);
     });
     let after = repaired(dir.path(), "old page");
-    assert!(contents(&after).is_superset(&contents(&opened.tree)));
-    assert_eq!(guests(&after), guests(&opened.tree));
+    assert_nothing_lost(&opened.tree, &after, "old page");
 }
 
 #[test]
 fn freelist_hides_no_pages_in_use() {
-    let (dir, tree) = damaged("SELECT 1");
-    let path = dir.path().join(DB_FILE);
+    let (dir, path, tree) = intact();
     let mut bytes = fs::read(&path).unwrap();
     let number = |at: usize| u32::try_from(at / 1024 + 1).unwrap().to_be_bytes();
     let leaves: Vec<_> = pages_of_kind(&bytes, 13).into_iter().map(number).collect();
@@ -77,8 +58,7 @@ fn freelist_hides_no_pages_in_use() {
     bytes.extend(page);
     fs::write(&path, bytes).unwrap();
     let after = repaired(dir.path(), "freelist");
-    assert!(contents(&after).is_superset(&contents(&tree)));
-    assert_eq!(guests(&after), guests(&tree));
+    assert_nothing_lost(&tree, &after, "freelist");
 }
 
 #[test]
@@ -106,8 +86,7 @@ fn lost_header_revives_no_deleted_file() {
 fn shortened_file_is_completed_from_backup() {
     let (dir, tree) = with_large_file();
     let path = dir.path().join(DB_FILE);
-    let backup = store::backup_folder(&path).unwrap().join("config-7.db");
-    store::copy(&path, &backup).unwrap();
+    back_up(&path);
     edit(&path, |bytes| {
         let mut pages = bytes.chunks_mut(1024);
         let of_file =
@@ -139,7 +118,7 @@ fn damaged_sector_does_not_discard_wal() {
             "version row" => bytes[first_leaf(bytes) + 1000] ^= 4,
             _ => bytes[512..1024].fill(0),
         });
-        repair(dir.path()).unwrap_or_else(|(error, out)| panic!("{what}: {error:#}\n{out}"));
+        repair(dir.path(), what);
         let after = started(dir.path(), what);
         assert!(contents(&after).is_superset(&contents(&last)), "{what}");
     }
@@ -151,7 +130,7 @@ fn repair_finds_changes_after_damaged_frame() {
     edit(&dir.path().join("config.db-wal"), |bytes| bytes[100] ^= 1);
     let report = store::check(&dir.path().join(DB_FILE)).unwrap();
     assert!(!contents(&report.tree).is_superset(&contents(&last)));
-    repair(dir.path()).unwrap();
+    repair(dir.path(), "damaged log");
     let after = started(dir.path(), "damaged log");
     assert!(contents(&after).is_superset(&contents(&last)));
 }
@@ -160,8 +139,7 @@ fn repair_finds_changes_after_damaged_frame() {
 fn older_copies_never_make_a_repair_worse() {
     let whole = sample();
     let repair_with = |copies: &[&str]| {
-        let (dir, _) = damaged("SELECT 1");
-        let path = dir.path().join(DB_FILE);
+        let (dir, path, _) = intact();
         let folder = store::backup_folder(&path).unwrap();
         edit(&path, |bytes| bytes[..4096].fill(0));
         for (time, kind) in copies.iter().enumerate() {
