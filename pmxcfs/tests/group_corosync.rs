@@ -4,15 +4,17 @@
 
 #![expect(clippy::unwrap_used, reason = "a test")]
 
-use std::fmt::Write as _;
+mod common;
+
 use std::fs;
-use std::io;
+
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
+use common::{run, skip};
 use corosync_lite::client::cpg;
 use nix::mount::{MsFlags, mount};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -33,12 +35,7 @@ fn group_works_with_corosync() {
         return;
     }
     if let Some(missing) = missing() {
-        assert!(
-            std::env::var_os("PMXCFS_TEST_ALL").is_none(),
-            "this test cannot run here: it needs {missing}"
-        );
-        eprintln!("skipped: needs {missing}");
-        return;
+        return skip(missing);
     }
     let status = Command::new("unshare")
         .args(["-n", "-m", "-u", "-i", "--propagation", "private"])
@@ -86,7 +83,7 @@ fn inside() {
         Err(McastError::Disconnected)
     );
 
-    let mut corosync = start_corosync();
+    let corosync = start_corosync();
     host.connect();
     host.sees_the_cluster(1, &["alpha"]);
     host.joins_and_talks();
@@ -97,8 +94,7 @@ fn inside() {
     host.sees_a_changed_node_list();
 
     host.has_messages_waiting();
-    corosync.kill().unwrap();
-    corosync.wait().unwrap();
+    drop(corosync);
     for number in 0..WAITING {
         let number = number.to_le_bytes();
         host.until(
@@ -117,24 +113,22 @@ fn inside() {
     );
     assert!(host.group.connect().is_err());
 
-    let mut corosync = start_corosync();
+    let corosync = start_corosync();
     host.connect();
     host.sees_the_cluster(2, &["alpha", "beta"]);
     host.joins_and_talks();
     host.group.disconnect();
     assert!(!host.group.is_connected());
-    corosync.kill().unwrap();
-    corosync.wait().unwrap();
+    drop(corosync);
 
     let over_sockets = "system {\n qb_ipc_type: socket\n}\n";
     let nodes = configuration(3, &[(7, "alpha")]);
     fs::write(CONF, nodes + over_sockets).unwrap();
-    let mut corosync = start_corosync();
+    let corosync = start_corosync();
     host.connect();
     host.sees_the_cluster(3, &["alpha"]);
     host.joins_and_talks();
-    corosync.kill().unwrap();
-    corosync.wait().unwrap();
+    drop(corosync);
     host.until("loss", |event| {
         matches!(event, GroupEvent::Disconnected { .. })
     });
@@ -153,7 +147,7 @@ impl Host {
             if self.group.connect().is_ok() {
                 return;
             }
-            poll(&mut [], PollTimeout::from(100u8)).unwrap();
+            pause(Duration::from_millis(100));
         }
         panic!("no connection: {:?}", self.group.connect());
     }
@@ -223,18 +217,14 @@ impl Host {
             assert_eq!(sender.mcast(group, b"early"), Err(McastError::NotMember));
             self.join(group);
             assert!(self.group.join(group).is_err(), "joined twice");
-            match self.until("confchg", |e| matches!(e, GroupEvent::Confchg { .. })) {
-                GroupEvent::Confchg {
-                    group: at,
-                    members,
-                    left,
-                    joined,
-                } => {
-                    assert_eq!((at, members, joined), (group, vec![me], vec![me]));
-                    assert_eq!(left, vec![]);
-                }
-                other => panic!("{other:?}"),
-            }
+            let event = self.until("confchg", |e| matches!(e, GroupEvent::Confchg { .. }));
+            let alone = GroupEvent::Confchg {
+                group,
+                members: vec![me],
+                left: vec![],
+                joined: vec![me],
+            };
+            assert_eq!(event, alone);
             sender.mcast(group, b"hello").unwrap();
             assert_eq!(self.deliver(group), &b"hello"[..]);
         }
@@ -246,7 +236,7 @@ impl Host {
             if self.group.join(group).is_ok() {
                 return;
             }
-            poll(&mut [], PollTimeout::from(20u8)).unwrap();
+            pause(Duration::from_millis(20));
         }
         panic!("cannot join {group}: {:?}", self.group.join(group));
     }
@@ -277,14 +267,9 @@ impl Host {
         let sender = self.group.sender();
         // Sends from another thread while this one dispatches.
         let writer = std::thread::spawn(move || {
-            let (never, closed) = std::sync::mpsc::channel::<()>();
             for number in 0..COUNT {
-                let payload = number.to_le_bytes();
-                insist(&sender, &payload, |pause| {
-                    closed.recv_timeout(pause).unwrap_or_default();
-                });
+                insist(&sender, &number.to_le_bytes(), pause);
             }
-            drop(never);
         });
         for number in 0..COUNT {
             assert_eq!(self.deliver(GroupName::Config), &number.to_le_bytes()[..]);
@@ -322,9 +307,7 @@ impl Host {
         let (mut other, mut events) = cpg::join(b"other", Duration::from_secs(10)).unwrap();
         let sender = self.group.sender();
         for number in 0..WAITING {
-            insist(&sender, &number.to_le_bytes(), |pause| {
-                poll(&mut [], PollTimeout::try_from(pause).unwrap()).unwrap();
-            });
+            insist(&sender, &number.to_le_bytes(), pause);
         }
         // All groups share one order.
         other.mcast(b"after them").unwrap();
@@ -358,11 +341,7 @@ fn set_up(home: &Path) {
     for target in ["/run", "/dev/shm"] {
         mount(Some("none"), target, Some("tmpfs"), MsFlags::empty(), none).unwrap();
     }
-    let up = Command::new("ip")
-        .args(["link", "set", "lo", "up"])
-        .status()
-        .unwrap();
-    assert!(up.success());
+    run(Command::new("ip").args(["link", "set", "lo", "up"]));
     fs::write(CONF, configuration(1, &[(7, "alpha")])).unwrap();
 }
 
@@ -379,7 +358,7 @@ fn configuration(version: u64, nodes: &[(u32, &str)]) -> String {
         let node = format!(
             " node {{\n  name: {name}\n  nodeid: {id}\n  quorum_votes: {votes}\n  ring0_addr: 127.0.0.{host}\n }}\n"
         );
-        text.write_str(&node).unwrap();
+        text.push_str(&node);
     }
     text.push_str("}\n");
     text
@@ -397,18 +376,8 @@ fn start_corosync() -> Corosync {
     Corosync(child)
 }
 
-/// Kills Corosync when the test ends.
+/// Kills Corosync when it is dropped.
 struct Corosync(Child);
-
-impl Corosync {
-    fn kill(&mut self) -> io::Result<()> {
-        self.0.kill()
-    }
-
-    fn wait(&mut self) -> io::Result<std::process::ExitStatus> {
-        self.0.wait()
-    }
-}
 
 impl Drop for Corosync {
     fn drop(&mut self) {
@@ -421,6 +390,10 @@ impl Drop for Corosync {
         drop(self.0.kill());
         drop(self.0.wait());
     }
+}
+
+fn pause(time: Duration) {
+    poll(&mut [], PollTimeout::try_from(time).unwrap()).unwrap();
 }
 
 /// Sends a message, and retries while Corosync is busy.

@@ -6,7 +6,7 @@ mod common;
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::{Read, Seek, SeekFrom, Write},
+    io::{self, Seek, SeekFrom, Write},
     os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink},
     process::{Child, Command},
 };
@@ -17,7 +17,7 @@ use common::{
 };
 use pmxcfs::dcdb::ProposeError;
 
-fn errno<T>(result: std::io::Result<T>) -> i32 {
+fn errno<T>(result: io::Result<T>) -> i32 {
     match result {
         Ok(_) => 0,
         Err(error) => error.raw_os_error().unwrap(),
@@ -46,29 +46,16 @@ fn errno_by_operation_with_and_without_quorum() {
     let mounted = Mounted::new();
     mounted.sh("mkdir d e d/sub; echo x > f; echo y > g; echo z > h");
     let path = |name: &str| mounted.path(name);
-    let create_new = |name: &str| {
-        OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .open(path(name))
-    };
-    let truncating = |name: &str| {
-        OpenOptions::new()
-            .write(true)
-            .truncate(true)
-            .open(path(name))
-    };
+    let create_new = |name: &str| File::create_new(path(name));
+    let truncating = |name: &str| File::options().write(true).truncate(true).open(path(name));
     for quorate in [true, false] {
         let (source, target) = if quorate { ("e", "e2") } else { ("g", "g2") };
         let writable = |errno| if quorate { errno } else { libc::EACCES };
+        let if_made = if quorate { 0 } else { libc::ENOENT };
         mounted
             .backend
             .refuse((!quorate).then_some(ProposeError::NoQuorum));
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .open(path("f"))
-            .unwrap();
+        let file = mounted.open("f");
         assert_eq!(errno(truncating("g")), writable(0));
         assert_eq!(errno(create_new("f")), libc::EEXIST);
         assert_eq!(errno(file.write_at(b"z", 0)), writable(0));
@@ -88,14 +75,8 @@ fn errno_by_operation_with_and_without_quorum() {
             writable(0)
         );
         assert_eq!(errno(create_new("new")), writable(0));
-        assert_eq!(
-            errno(fs::remove_file(path("new"))),
-            if quorate { 0 } else { libc::ENOENT }
-        );
-        assert_eq!(
-            errno(fs::remove_dir(path("made"))),
-            if quorate { 0 } else { libc::ENOENT }
-        );
+        assert_eq!(errno(fs::remove_file(path("new"))), if_made);
+        assert_eq!(errno(fs::remove_dir(path("made"))), if_made);
         assert_eq!(errno(fs::rename(path(source), path(target))), writable(0));
         check_what_quorum_does_not_decide(&mounted, quorate);
     }
@@ -140,11 +121,7 @@ fn kernel_answered_calls_keep_errno() {
     use nix::{errno::Errno, fcntl, sys::stat};
     let mounted = Mounted::new();
     mounted.sh("echo x > f; mkdir d");
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open(mounted.path("f"))
-        .unwrap();
+    let file = mounted.open("f");
     let fallocate = fcntl::fallocate(&file, fcntl::FallocateFlags::empty(), 0, 100);
     assert_eq!(fallocate, Err(Errno::EOPNOTSUPP));
     let fifo = nix::unistd::mkfifo(&mounted.path("p"), stat::Mode::S_IRWXU);
@@ -154,18 +131,14 @@ fn kernel_answered_calls_keep_errno() {
         .custom_flags(libc::O_TMPFILE)
         .open(mounted.root());
     assert_eq!(errno(temporary), libc::EOPNOTSUPP);
-    for flags in [
-        fcntl::RenameFlags::RENAME_NOREPLACE,
-        fcntl::RenameFlags::RENAME_EXCHANGE,
+    for (flags, expected) in [
+        (fcntl::RenameFlags::RENAME_NOREPLACE, Errno::EINVAL),
+        (fcntl::RenameFlags::RENAME_EXCHANGE, Errno::ENOENT),
     ] {
         let (from, to) = (mounted.path("f"), mounted.path("h"));
         let here = fcntl::AT_FDCWD;
         let renamed = fcntl::renameat2(here, &from, here, &to, flags);
-        let expected = if flags == fcntl::RenameFlags::RENAME_EXCHANGE {
-            Errno::ENOENT
-        } else {
-            Errno::EINVAL
-        };
+
         assert_eq!(renamed, Err(expected), "{flags:?}");
     }
     assert_eq!(
@@ -183,14 +156,9 @@ fn virtual_files_behave_like_upstream() {
     let mounted = Mounted::new();
     mounted.status.set("text");
     let path = |name: &str| mounted.path(name);
-    assert_eq!(
-        fs::read_link(path("local")).unwrap().to_str(),
-        Some("nodes/n1")
-    );
-    assert_eq!(
-        fs::read_link(path("lxc")).unwrap().to_str(),
-        Some("nodes/n1/lxc")
-    );
+    for (link, target) in [("local", "nodes/n1"), ("lxc", "nodes/n1/lxc")] {
+        assert_eq!(fs::read_link(path(link)).unwrap().to_str(), Some(target));
+    }
     assert_eq!(fs::read(path(".members")).unwrap(), b"text");
     assert_eq!(fs::metadata(path(".members")).unwrap().len(), 4);
     mounted.status.set("longer text");
@@ -270,30 +238,21 @@ fn writes_are_visible_locally_at_once() {
     let mounted = Mounted::new();
     mounted.sh("echo 0123456789 > f");
     mounted.backend.take_log();
-    let mut file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open(mounted.path("f"))
-        .unwrap();
-    assert_eq!(fs::read(mounted.path("f")).unwrap(), b"0123456789\n");
+    let mut file = mounted.open("f");
+    assert_eq!(mounted.read("f"), b"0123456789\n");
     file.write_all(b"AB").unwrap();
-    assert_eq!(fs::read(mounted.path("f")).unwrap(), b"AB23456789\n");
+    assert_eq!(mounted.read("f"), b"AB23456789\n");
     file.seek(SeekFrom::End(0)).unwrap();
     file.write_all(b"more").unwrap();
     assert_eq!(fs::metadata(mounted.path("f")).unwrap().len(), 15);
-    assert_eq!(fs::read(mounted.path("f")).unwrap(), b"AB23456789\nmore");
-    let mut appender = OpenOptions::new()
-        .append(true)
-        .open(mounted.path("f"))
-        .unwrap();
+    assert_eq!(mounted.read("f"), b"AB23456789\nmore");
+    let mut appender = mounted.open_with("f", File::options().append(true));
     appender.write_all(b"!").unwrap();
-    assert_eq!(fs::read(mounted.path("f")).unwrap(), b"AB23456789\nmore!");
+    assert_eq!(mounted.read("f"), b"AB23456789\nmore!");
     file.set_len(3).unwrap();
-    assert_eq!(fs::read(mounted.path("f")).unwrap(), b"AB2");
+    assert_eq!(mounted.read("f"), b"AB2");
     file.rewind().unwrap();
-    let mut text = String::new();
-    file.read_to_string(&mut text).unwrap();
-    assert_eq!(text, "AB2");
+    assert_eq!(io::read_to_string(&file).unwrap(), "AB2");
     assert_eq!(mounted.backend.take_log(), []);
     drop((file, appender));
 }
@@ -304,12 +263,10 @@ fn large_write_is_one_operation() {
     let data = vec![7; 1 << 20];
     fs::write(mounted.path("f"), &data).unwrap();
     assert_eq!(mounted.writes_of("f").len(), 1);
-    assert_eq!(fs::read(mounted.path("f")).unwrap(), data);
+    assert_eq!(mounted.read("f"), data);
     let too_large = vec![8; (1 << 20) + 1];
     assert_eq!(errno(fs::write(mounted.path("f"), &too_large)), libc::EFBIG);
-    common::eventually("old content", || {
-        fs::read(mounted.path("f")).unwrap() == data
-    });
+    mounted.await_content("f", data);
     assert_eq!(mounted.writes_of("f").len(), 0);
 }
 
@@ -317,10 +274,7 @@ fn large_write_is_one_operation() {
 fn write_errors_surface_at_close_and_fsync() {
     let mounted = Mounted::new();
     mounted.sh("echo old > f");
-    let mut file = OpenOptions::new()
-        .write(true)
-        .open(mounted.path("f"))
-        .unwrap();
+    let mut file = mounted.open_with("f", File::options().write(true));
     file.write_all(b"new").unwrap();
     mounted.backend.fail_next(ProposeError::Busy);
     assert_eq!(errno(file.sync_all()), libc::EBUSY);
@@ -332,45 +286,30 @@ fn write_errors_surface_at_close_and_fsync() {
         .fail_next(ProposeError::Forbidden("no".to_owned()));
     let closed = nix::unistd::close(file);
     assert_eq!(closed, Err(nix::errno::Errno::EPERM));
-    common::eventually("old content", || {
-        fs::read(mounted.path("f")).unwrap() == b"new\n"
-    });
+    mounted.await_content("f", "new\n");
 }
 
 #[test]
 fn removed_files_stay_readable_for_handles() {
     let mounted = Mounted::new();
     mounted.sh("echo kept > f; echo other > g");
-    let mut file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open(mounted.path("f"))
-        .unwrap();
+    let mut file = mounted.open("f");
     fs::remove_file(mounted.path("f")).unwrap();
     file.seek(SeekFrom::End(0)).unwrap();
     file.write_all(b"more").unwrap();
     file.rewind().unwrap();
-    let mut text = String::new();
-    file.read_to_string(&mut text).unwrap();
-    assert_eq!(text, "kept\nmore");
+    assert_eq!(io::read_to_string(&file).unwrap(), "kept\nmore");
     assert_eq!(file.metadata().unwrap().nlink(), 0);
     nix::unistd::close(file).unwrap();
-    let mut reader = File::open(mounted.path("g")).unwrap();
-    let writer = OpenOptions::new()
-        .write(true)
-        .open(mounted.path("g"))
-        .unwrap();
+    let reader = File::open(mounted.path("g")).unwrap();
+    let writer = mounted.open_with("g", File::options().write(true));
     writer.write_at(b"mine", 0).unwrap();
     mounted.backend.remote_write("tmp", b"theirs");
     mounted.backend.remote(rename("tmp", "g"));
     let closed = nix::unistd::close(writer);
     assert_eq!(closed, Err(nix::errno::Errno::ENOENT));
-    let mut text = String::new();
-    reader.read_to_string(&mut text).unwrap();
-    assert_eq!(text, "other\n");
-    common::eventually("new file", || {
-        fs::read(mounted.path("g")).unwrap() == b"theirs"
-    });
+    assert_eq!(io::read_to_string(&reader).unwrap(), "other\n");
+    mounted.await_content("g", "theirs");
     assert!(!mounted.sh("ls -a").contains("fuse_hidden"));
 }
 

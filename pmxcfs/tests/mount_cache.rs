@@ -7,7 +7,7 @@ mod common;
 mod seen;
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::{Read, Write},
     os::unix::fs::{FileExt, MetadataExt},
     sync::{
@@ -26,39 +26,35 @@ fn remote_changes_invalidate_all_caches() {
     mounted.backend.remote(mkdir("d"));
     let path = mounted.path("d/f");
     let list = || fs::read_dir(mounted.path("d")).unwrap().count();
-    let changed = |what: &str, condition: &mut dyn FnMut() -> bool| eventually(what, condition);
+
     assert!(!path.exists(), "the absence is cached from here on");
     mounted.backend.remote_write("d/f", b"one");
-    changed("created", &mut || path.exists());
+    eventually("created", || path.exists());
     assert_eq!((fs::read(&path).unwrap(), list()), (b"one".to_vec(), 1));
-    let open = File::options().read(true).write(true).open(&path).unwrap();
+    let open = mounted.open("d/f");
     for content in ["two", "longer", "s", ""] {
         mounted.backend.remote_write("d/f", content.as_bytes());
-        changed("open and read", &mut || {
-            fs::read(&path).unwrap() == content.as_bytes()
-        });
-        changed("size", &mut || {
+        mounted.await_content("d/f", content);
+        eventually("size", || {
             fs::metadata(&path).unwrap().len() == content.len() as u64
         });
-        changed("writable descriptor", &mut || {
+        eventually("writable descriptor", || {
             let mut buffer = [0; 10];
             let read = open.read_at(&mut buffer, 0).unwrap();
             &buffer[..read] == content.as_bytes()
         });
     }
     mounted.backend.remote(touch("d/f", 77));
-    changed("time", &mut || fs::metadata(&path).unwrap().mtime() == 77);
+    eventually("time", || fs::metadata(&path).unwrap().mtime() == 77);
     mounted.backend.remote(rename("d/f", "g"));
-    changed("name gone", &mut || !path.exists());
-    changed("name there", &mut || mounted.path("g").exists());
+    eventually("name gone", || !path.exists());
+    eventually("name there", || mounted.path("g").exists());
     assert_eq!(list(), 0);
     mounted.backend.remote_write("tmp", b"replacement");
     mounted.backend.remote(rename("tmp", "g"));
-    changed("replaced", &mut || {
-        fs::read(mounted.path("g")).unwrap() == b"replacement"
-    });
+    mounted.await_content("g", "replacement");
     mounted.backend.remote(delete("g"));
-    changed("deleted", &mut || !mounted.path("g").exists());
+    eventually("deleted", || !mounted.path("g").exists());
 }
 
 #[test]
@@ -118,10 +114,7 @@ print('seen',flush=True)";
 fn appends_follow_change_of_other_node() {
     let mounted = Mounted::new();
     mounted.sh("echo one > log");
-    let mut log = OpenOptions::new()
-        .append(true)
-        .open(mounted.path("log"))
-        .unwrap();
+    let mut log = mounted.open_with("log", File::options().append(true));
     mounted
         .backend
         .remote(write_at("log", 4, "remote\n", false));
@@ -129,9 +122,7 @@ fn appends_follow_change_of_other_node() {
     nix::unistd::close(log).unwrap();
     let expected = b"one\nremote\ntwo\n";
     assert_eq!(mounted.backend.content("log").unwrap(), &expected[..]);
-    eventually("cached pages", || {
-        fs::read(mounted.path("log")).unwrap() == expected
-    });
+    mounted.await_content("log", expected);
 }
 
 /// Runs `change` on a thread until the backend blocks it, and then `meanwhile`.
@@ -151,7 +142,7 @@ fn invalidation_beside_blocked_change_cannot_deadlock() {
     let mounted = Mounted::standalone();
     mounted
         .sh("mkdir d e; echo x > d/f; echo x > d/r; echo x > e/f; cat d/* e/*; ! ls d/none e/none");
-    let path = |name: &str| mounted.path(name);
+    let (backend, path) = (&mounted.backend, |name: &str| mounted.path(name));
     let create = || drop(File::create(path("d/new")).unwrap());
     let rename = || fs::rename(path("d/r"), path("d/s")).unwrap();
     let unlink = || fs::remove_file(path("d/s")).unwrap();
@@ -160,33 +151,23 @@ fn invalidation_beside_blocked_change_cannot_deadlock() {
         ("rename", &rename),
         ("unlink", &unlink),
     ];
-    let open = File::options()
-        .read(true)
-        .write(true)
-        .open(path("d/f"))
-        .unwrap();
+    let open = mounted.open("d/f");
     for (what, change) in changes {
         while_blocked(&mounted, change, || {
             // In the blocked directory, invalidating names waits for the change, invalidating
             // content does not.
-            mounted
-                .backend
-                .remote_write(&format!("d/{what}"), b"remote");
-            mounted.backend.remote_write("d/f", what.as_bytes());
+            backend.remote_write(&format!("d/{what}"), b"remote");
+            backend.remote_write("d/f", what.as_bytes());
             eventually("content in the blocked directory", || {
                 let mut buffer = [0; 10];
                 let read = open.read_at(&mut buffer, 0).unwrap();
                 &buffer[..read] == what.as_bytes()
             });
             // Other directories are not affected.
-            mounted
-                .backend
-                .remote_write(&format!("e/{what}"), b"remote");
-            mounted.backend.remote_write("e/f", what.as_bytes());
+            backend.remote_write(&format!("e/{what}"), b"remote");
+            backend.remote_write("e/f", what.as_bytes());
             eventually("name elsewhere", || path(&format!("e/{what}")).exists());
-            eventually("content elsewhere", || {
-                fs::read(path("e/f")).unwrap() == what.as_bytes()
-            });
+            mounted.await_content("e/f", what);
         });
         eventually("name afterwards", || path(&format!("d/{what}")).exists());
     }
@@ -214,8 +195,8 @@ fn blocked_writers_do_not_delay_readers() {
         mounted.backend.wait_blocked(2);
         // This ends only if no reader waits for them.
         for _ in 0..200 {
-            assert!(fs::read(mounted.path("f")).unwrap().len() <= 2);
-            fs::read(mounted.path(".version")).unwrap();
+            assert!(mounted.read("f").len() <= 2);
+            mounted.read(".version");
             fs::metadata(mounted.path("f")).unwrap();
         }
         mounted.backend.unblock();
@@ -229,14 +210,14 @@ fn slow_disk_does_not_stop_readers() {
     for _ in 0..3 {
         mounted.backend.hold_disk();
         // The thread that stores next is blocked, and another one must take over.
-        fs::read(mounted.path(".version")).unwrap();
+        mounted.read(".version");
         mounted.backend.wait_blocked(1);
         for _ in 0..50 {
-            fs::read(mounted.path(".version")).unwrap();
+            mounted.read(".version");
             File::open(mounted.path("f")).unwrap();
         }
         mounted.backend.release_disk();
-        fs::read(mounted.path(".version")).unwrap();
+        mounted.read(".version");
     }
 }
 
@@ -298,11 +279,7 @@ fn invalidations_under_load_complete() {
 fn busy_mount_is_unmounted_cleanly() {
     let mut mounted = Mounted::new();
     mounted.sh("mkdir d; echo x > d/f");
-    let open = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .open(mounted.path("d/f"))
-        .unwrap();
+    let open = mounted.open("d/f");
     open.write_at(b"unpublished", 0).unwrap();
     let mut user = std::process::Command::new("sleep")
         .arg("1000")

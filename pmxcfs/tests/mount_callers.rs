@@ -8,10 +8,10 @@ use std::{
     fs::{self, File},
     os::fd::AsFd,
     os::unix::fs::MetadataExt,
-    process::{Command, Stdio},
+    process::Command,
 };
 
-use common::{GID, Mounted, eventually, ops::delete};
+use common::{GID, Mounted, eventually, ops::delete, run};
 use nix::{
     errno::Errno,
     poll::{PollFd, PollFlags, poll},
@@ -43,28 +43,22 @@ fn python(mounted: &Mounted, caller: Caller, script: &str) -> String {
         Caller::ExtraGroup => (4321, format!("--groups=4322,{GID}")),
         Caller::Other => (4321, "--clear-groups".to_owned()),
     };
-    let output = Command::new("setpriv")
+    run(Command::new("setpriv")
         .args(["--reuid=4321", &format!("--regid={gid}"), &groups])
         .args([PYTHON, "-c", script])
-        .current_dir(mounted.root())
-        .stdin(Stdio::null())
-        .output()
-        .unwrap();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{caller:?}: {errors}");
-    String::from_utf8(output.stdout).unwrap()
+        .current_dir(mounted.root()))
 }
 
-/// The errno of each expression, run as that user; `ok` for success.
-fn outcomes(mounted: &Mounted, caller: Caller, calls: &[(&str, &str)]) -> Vec<(String, String)> {
-    let calls: String = calls
+/// Runs Python expressions as that user, and compares the errno of each; `ok` for success.
+fn expect(mounted: &Mounted, caller: Caller, calls: &[(&str, &str)]) {
+    let list: String = calls
         .iter()
         .map(|(call, _)| format!("  ({call:?}, lambda: {call}),\n"))
         .collect();
     let script = format!(
         "import errno, os, socket
 calls = [
-{calls}]
+{list}]
 for text, call in calls:
     try:
         call()
@@ -75,17 +69,7 @@ for text, call in calls:
     );
     let printed = python(mounted, caller, &script);
     let lines = printed.lines().map(|line| line.split_once('\t').unwrap());
-    lines
-        .map(|(call, result)| (call.to_owned(), result.to_owned()))
-        .collect()
-}
-
-fn expect(mounted: &Mounted, caller: Caller, calls: &[(&str, &str)]) {
-    let expected: Vec<_> = calls
-        .iter()
-        .map(|(call, result)| ((*call).to_owned(), (*result).to_owned()))
-        .collect();
-    assert_eq!(outcomes(mounted, caller, calls), expected, "{caller:?}");
+    assert_eq!(lines.collect::<Vec<_>>(), calls, "{caller:?}");
 }
 
 /// A tree with all kinds of paths that differ in mode.
@@ -209,31 +193,18 @@ fn changes_require_root() {
         );
     }
     assert_eq!(mounted.backend.take_log(), []);
-    assert_eq!(fs::read(mounted.path("f")).unwrap(), b"x\n");
+    assert_eq!(mounted.read("f"), b"x\n");
 }
 
 #[test]
 fn descriptor_of_root_works_for_others() {
     let mounted = populated();
-    let file = File::options()
-        .append(true)
-        .open(mounted.path("f"))
-        .unwrap();
-    let status = Command::new("setpriv")
-        .args([
-            "--reuid=4321",
-            "--regid=4321",
-            "--clear-groups",
-            "echo",
-            "y",
-        ])
-        .stdout(file)
-        .status()
-        .unwrap();
-    assert!(status.success());
-    eventually("the line", || {
-        fs::read(mounted.path("f")).unwrap() == b"x\ny\n"
-    });
+    let file = mounted.open_with("f", File::options().append(true));
+    run(Command::new("setpriv")
+        .args(["--reuid=4321", "--regid=4321", "--clear-groups"])
+        .args(["echo", "y"])
+        .stdout(file));
+    mounted.await_content("f", "x\ny\n");
 }
 
 #[test]
@@ -274,19 +245,9 @@ for path in ['f', 'd', '.', '.version', 'priv/f']:
         except OSError as error:
             print(error.errno == errno.EOPNOTSUPP or error)
 ";
-    let output = Command::new(PYTHON)
-        .args(["-c", script])
-        .current_dir(mounted.root())
-        .output()
-        .unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    let expected = "True\n".repeat(5 * 6);
-    assert_eq!(
-        text,
-        expected,
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    let mut python = Command::new(PYTHON);
+    let text = run(python.args(["-c", script]).current_dir(mounted.root()));
+    assert_eq!(text, "True\n".repeat(5 * 6));
 }
 
 /// Waits for the expected events, with equal consecutive ones merged.
@@ -322,18 +283,19 @@ fn read_events(inotify: &Inotify) -> Vec<(AddWatchFlags, String)> {
         .collect()
 }
 
-const WATCHED: AddWatchFlags = AddWatchFlags::IN_CREATE
-    .union(AddWatchFlags::IN_DELETE)
-    .union(AddWatchFlags::IN_MODIFY)
-    .union(AddWatchFlags::IN_CLOSE_WRITE)
-    .union(AddWatchFlags::IN_MOVED_FROM)
-    .union(AddWatchFlags::IN_MOVED_TO)
-    .union(AddWatchFlags::IN_DELETE_SELF)
-    .union(AddWatchFlags::IN_ATTRIB);
+const ATTRIB: AddWatchFlags = AddWatchFlags::IN_ATTRIB;
+const CLOSE_WRITE: AddWatchFlags = AddWatchFlags::IN_CLOSE_WRITE;
+const CREATE: AddWatchFlags = AddWatchFlags::IN_CREATE;
+const DELETE: AddWatchFlags = AddWatchFlags::IN_DELETE;
+const MODIFY: AddWatchFlags = AddWatchFlags::IN_MODIFY;
+const MOVED_FROM: AddWatchFlags = AddWatchFlags::IN_MOVED_FROM;
+const MOVED_TO: AddWatchFlags = AddWatchFlags::IN_MOVED_TO;
 
 fn watch(mounted: &Mounted, path: &str) -> Inotify {
     let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC).unwrap();
-    inotify.add_watch(&mounted.path(path), WATCHED).unwrap();
+    let names = CREATE | DELETE | MOVED_FROM | MOVED_TO | AddWatchFlags::IN_DELETE_SELF;
+    let watched = names | MODIFY | CLOSE_WRITE | ATTRIB;
+    inotify.add_watch(&mounted.path(path), watched).unwrap();
     inotify
 }
 
@@ -343,38 +305,19 @@ fn inotify_reports_local_changes() {
     mounted.sh("mkdir d");
     let dir = watch(&mounted, "d");
     mounted.sh("echo x > d/f");
-    events(
-        &dir,
-        &[
-            (AddWatchFlags::IN_CREATE, "f"),
-            (AddWatchFlags::IN_MODIFY, "f"),
-            (AddWatchFlags::IN_CLOSE_WRITE, "f"),
-        ],
-    );
+    events(&dir, &[(CREATE, "f"), (MODIFY, "f"), (CLOSE_WRITE, "f")]);
     let file = watch(&mounted, "d/f");
     mounted.sh("echo y > d/f");
-    events(
-        &dir,
-        &[
-            (AddWatchFlags::IN_MODIFY, "f"),
-            (AddWatchFlags::IN_CLOSE_WRITE, "f"),
-        ],
-    );
+    events(&dir, &[(MODIFY, "f"), (CLOSE_WRITE, "f")]);
     mounted.sh("touch -d @5 d/f");
-    events(
-        &dir,
-        &[
-            (AddWatchFlags::IN_ATTRIB, "f"),
-            (AddWatchFlags::IN_CLOSE_WRITE, "f"),
-        ],
-    );
+    events(&dir, &[(ATTRIB, "f"), (CLOSE_WRITE, "f")]);
     events(
         &file,
         &[
-            (AddWatchFlags::IN_MODIFY, ""),
-            (AddWatchFlags::IN_CLOSE_WRITE, ""),
-            (AddWatchFlags::IN_ATTRIB, ""),
-            (AddWatchFlags::IN_CLOSE_WRITE, ""),
+            (MODIFY, ""),
+            (CLOSE_WRITE, ""),
+            (ATTRIB, ""),
+            (CLOSE_WRITE, ""),
         ],
     );
     // The way in which programs replace files.
@@ -382,22 +325,15 @@ fn inotify_reports_local_changes() {
     events(
         &dir,
         &[
-            (AddWatchFlags::IN_CREATE, "f.tmp"),
-            (AddWatchFlags::IN_MODIFY, "f.tmp"),
-            (AddWatchFlags::IN_CLOSE_WRITE, "f.tmp"),
-            (AddWatchFlags::IN_MOVED_FROM, "f.tmp"),
-            (AddWatchFlags::IN_MOVED_TO, "f"),
+            (CREATE, "f.tmp"),
+            (MODIFY, "f.tmp"),
+            (CLOSE_WRITE, "f.tmp"),
+            (MOVED_FROM, "f.tmp"),
+            (MOVED_TO, "f"),
         ],
     );
     mounted.sh("rm d/f; mkdir d/e; rmdir d/e");
-    events(
-        &dir,
-        &[
-            (AddWatchFlags::IN_DELETE, "f"),
-            (AddWatchFlags::IN_CREATE, "e"),
-            (AddWatchFlags::IN_DELETE, "e"),
-        ],
-    );
+    events(&dir, &[(DELETE, "f"), (CREATE, "e"), (DELETE, "e")]);
 }
 
 #[test]
@@ -406,15 +342,13 @@ fn inotify_misses_remote_changes() {
     mounted.sh("mkdir d; echo x > d/f; cat d/f; ls d");
     let (dir, file) = (watch(&mounted, "d"), watch(&mounted, "d/f"));
     mounted.backend.remote_write("d/f", b"other");
-    eventually("the change", || {
-        fs::read(mounted.path("d/f")).unwrap() == b"other"
-    });
+    mounted.await_content("d/f", "other");
     mounted.backend.remote_write("d/new", b"new");
     eventually("the new file", || mounted.path("d/new").exists());
     mounted.backend.remote(delete("d/f"));
     eventually("its end", || !mounted.path("d/f").exists());
     // If there had been earlier events, they would arrive before that of this node's change.
     mounted.sh("mkdir d/mark");
-    events(&dir, &[(AddWatchFlags::IN_CREATE, "mark")]);
+    events(&dir, &[(CREATE, "mark")]);
     assert_eq!(read_events(&file), []);
 }

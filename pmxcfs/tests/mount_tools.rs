@@ -19,7 +19,7 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use common::Mounted;
+use common::{Mounted, is_installed, run, text};
 use stops::{STOPS, Stop};
 
 /// Creates source files outside the mount.
@@ -40,12 +40,6 @@ fn requires(stop: &Stop) -> bool {
     is_set("PMXCFS_TOUR_ALL") || !stop.is_heavy && is_set("PMXCFS_TEST_ALL")
 }
 
-fn is_installed(program: &str) -> bool {
-    let path = env::var_os("PATH").unwrap_or_default();
-    Path::new(program).is_absolute() && Path::new(program).exists()
-        || env::split_paths(&path).any(|dir| dir.join(program).is_file())
-}
-
 struct Tour {
     mounted: Mounted,
     outside: tempfile::TempDir,
@@ -55,11 +49,8 @@ impl Tour {
     fn new() -> Self {
         let outside = tempfile::tempdir().unwrap();
         fs::create_dir(outside.path().join("src")).unwrap();
-        let made = Command::new("bash")
-            .args(["-ec", SOURCES])
-            .current_dir(outside.path().join("src"))
-            .status();
-        assert!(made.unwrap().success());
+        let src = outside.path().join("src");
+        run(Command::new("bash").args(["-ec", SOURCES]).current_dir(src));
         Self {
             mounted: Mounted::new(),
             outside,
@@ -76,8 +67,7 @@ impl Tour {
         let dir = self.mounted.path(&name);
         fs::create_dir(&dir).map_err(|error| error.to_string())?;
         let output = self.run(stop, &dir);
-        let said = [&output.stdout[..], &output.stderr[..]].concat();
-        let said = String::from_utf8_lossy(&said).into_owned();
+        let said = text(&output);
         if !output.status.success() {
             return Err(format!("{}\n{said}", output.status));
         }
@@ -88,7 +78,7 @@ impl Tour {
         let expected: BTreeMap<String, String> = stop
             .files
             .iter()
-            .map(|(path, text)| ((*path).to_owned(), (*text).to_owned()))
+            .map(|(path, data)| ((*path).to_owned(), (*data).to_owned()))
             .collect();
         if stop.files.is_empty() || found == expected {
             return Ok(());

@@ -17,12 +17,13 @@ use std::{
     process::{Child, Command},
 };
 
-use common::eventually;
+use common::{eventually, is_installed, run, skip};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
 use pmxcfs::{
+    clock::unix_seconds,
     rrd::{Archive, Generation, Options},
     status::{ClusterConfig, NodeInfo, Status},
     wire::MemberId,
@@ -82,25 +83,13 @@ const NINE_ARCHIVES: &str = "\
 
 /// Whether RRDtool is installed.
 fn available() -> bool {
-    let missing = ["rrdtool", "rrdcached"].into_iter().find(|name| {
-        let script = format!("command -v {name}");
-        let found = Command::new("sh").args(["-c", &script]).output();
-        !found.unwrap().status.success()
-    });
-    let Some(missing) = missing else { return true };
-    assert!(
-        std::env::var_os("PMXCFS_TEST_ALL").is_none(),
-        "this test cannot run here: it needs {missing}"
-    );
-    eprintln!("skipped: needs {missing}");
-    false
+    let mut programs = ["rrdtool", "rrdcached"].into_iter();
+    let missing = programs.find(|name| !is_installed(name));
+    missing.inspect(|name| skip(name)).is_none()
 }
 
 fn output(program: &str, args: &[&str]) -> String {
-    let output = Command::new(program).args(args).output().unwrap();
-    let error = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{program} {args:?}: {error}");
-    String::from_utf8(output.stdout).unwrap()
+    run(Command::new(program).args(args))
 }
 
 /// The status group of one node, its archive, and the directory of both.
@@ -175,10 +164,6 @@ impl Drop for Rrdcached {
     }
 }
 
-fn now() -> u64 {
-    output("date", &["+%s"]).trim().parse().unwrap()
-}
-
 fn midnight() -> String {
     output("date", &["--date=today 0:00", "+%s"])
         .trim()
@@ -214,7 +199,7 @@ fn check_generation(generation: Generation, files: &[(&str, String, &str)], mode
     let mut node = Node::new(generation);
     let _rrdcached = node.start_rrdcached();
     let earliest = midnight();
-    let time = now();
+    let time = unix_seconds();
     node.set(
         NODE,
         &format!("3600:c:{time}:0.5:4:0.1:0.01:1000:500:10:1:2000:200:50:60:400:0:0:0:0:0:0"),
@@ -288,7 +273,7 @@ fn samples_reach_files_without_rrdcached() {
         nodes: vec![peer],
         ..ClusterConfig::default()
     });
-    let time = now();
+    let time = unix_seconds();
     node.set("rrd/pve2-storage/n1/local", &format!("{time}:100000:50000"));
     // The same from another node, through a message.
     let mut other = Status::new(0, MemberId { node: 2, pid: 2 }, "n2", None);
@@ -319,7 +304,7 @@ fn restart_of_rrdcached_loses_no_samples() {
     let mut node = Node::new(Generation::Eight);
     let rrdcached = node.start_rrdcached();
     let file = EIGHT[2].0;
-    let time = now();
+    let time = unix_seconds();
     let first = format!("{time}:1:1");
     node.set(STORAGE, &first);
     eventually("the first sample arrives", || {
@@ -342,7 +327,7 @@ fn all_samples_of_burst_are_stored() {
     }
     let mut node = Node::new(Generation::Eight);
     let _rrdcached = node.start_rrdcached();
-    let time = now();
+    let time = unix_seconds();
     let lines: Vec<_> = (0..14).map(|at| format!("{}:{at}:1", time + at)).collect();
     // The file is new for the first burst, and exists for the second.
     for end in [7, 14] {
@@ -371,7 +356,7 @@ fn hung_rrdcached_delays_only_samples() {
             lines.next().unwrap().unwrap()
         }
     };
-    let time = now();
+    let time = unix_seconds();
     node.set(STORAGE, &format!("{time}:1:1"));
     // From here on, the thread waits for a response.
     let first = accept();

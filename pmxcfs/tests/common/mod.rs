@@ -10,7 +10,8 @@
 pub mod ops;
 
 use std::{
-    fs,
+    fmt::Debug,
+    fs::{self, File, OpenOptions},
     path::{Path, PathBuf},
     process::{Command, Output, Stdio},
     sync::{
@@ -107,17 +108,28 @@ impl Mounted {
         self.root().join(name)
     }
 
+    /// Opens a file for reading and writing.
+    pub fn open(&self, name: &str) -> File {
+        self.open_with(name, File::options().read(true).write(true))
+    }
+
+    pub fn open_with(&self, name: &str, options: &OpenOptions) -> File {
+        options.open(self.path(name)).unwrap()
+    }
+
+    pub fn read(&self, name: &str) -> Vec<u8> {
+        fs::read(self.path(name)).unwrap()
+    }
+
+    /// Waits until a file has that content.
+    pub fn await_content(&self, name: &str, content: impl AsRef<[u8]>) {
+        let what = format!("the content of {name}");
+        eventually(&what, || self.read(name) == content.as_ref());
+    }
+
     /// Runs a shell script in the root of the mount; panics if it fails.
     pub fn sh(&self, script: &str) -> String {
-        let output = self.try_sh(script);
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        assert!(
-            output.status.success(),
-            "{script}\n{}\n{}",
-            text(&output.stdout),
-            text(&output.stderr)
-        );
-        text(&output.stdout)
+        succeeded(script, self.try_sh(script))
     }
 
     pub fn try_sh(&self, script: &str) -> Output {
@@ -152,6 +164,40 @@ impl Drop for Mounted {
             eprintln!("{}: {error}", kept.display());
         }
     }
+}
+
+/// Standard output and standard error of a program.
+pub fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
+}
+
+/// The standard output of a program that must have succeeded.
+#[track_caller]
+pub fn succeeded(what: impl Debug, output: Output) -> String {
+    assert!(output.status.success(), "{what:?}: {}", text(&output));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Runs a program that must succeed; returns its standard output.
+#[track_caller]
+pub fn run(command: &mut Command) -> String {
+    let output = command.stdin(Stdio::null()).output().unwrap();
+    succeeded(command, output)
+}
+
+/// Reports that a test cannot run here; with `PMXCFS_TEST_ALL`, fails it.
+pub fn skip(missing: &str) {
+    assert!(
+        std::env::var_os("PMXCFS_TEST_ALL").is_none(),
+        "this test cannot run here: it needs {missing}"
+    );
+    eprintln!("skipped: needs {missing}");
+}
+
+/// Whether a program is in the search path, or at that absolute path.
+pub fn is_installed(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }
 
 /// Panics with the reason if real mounts are not possible.

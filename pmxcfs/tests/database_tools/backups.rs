@@ -5,28 +5,15 @@ use std::{
     fs,
     io::{self, Write as _},
     path::{Path, PathBuf},
-    process::{Command, Output, Stdio},
+    process::{Command, Stdio},
 };
 
 use pmxcfs::store;
 
-use super::{BINARY, Daemon, good, text, tool};
+use super::{BINARY, Daemon, bad, failed, good, sh, shell, text, tool};
 
 /// Contents by path.
 pub type Files = BTreeMap<String, Vec<u8>>;
-
-pub fn shell(dir: &Path, script: &str) -> Output {
-    let mut shell = Command::new("bash");
-    shell.args(["-ec", script]).current_dir(dir);
-    let shell = shell.env("pmxcfs", BINARY).stdin(Stdio::null());
-    shell.output().unwrap()
-}
-
-pub fn sh(dir: &Path, script: &str) -> String {
-    let output = shell(dir, script);
-    assert!(output.status.success(), "{script}: {}", text(&output));
-    String::from_utf8(output.stdout).unwrap()
-}
 
 /// The files of a database.
 pub fn files(database: &Path) -> Files {
@@ -38,9 +25,8 @@ pub fn files(database: &Path) -> Files {
 
 /// A node with 40 guests. Its directory has `etc/pve`, `etc/hosts` and `db`, as a host does.
 fn node() -> Daemon {
-    let daemon = Daemon::start(tempfile::tempdir().unwrap());
-    sh(
-        daemon.dir.path(),
+    let daemon = Daemon::start();
+    daemon.sh(
         "mkdir -p mnt/priv mnt/$(readlink mnt/local)/{qemu-server,lxc,openvz} mnt/nodes/other/lxc
          for id in {100..139}; do echo \"name: vm$id $RANDOM\" >mnt/qemu-server/$id.conf; done
          echo 'dir: local' >mnt/storage.cfg; echo secret >mnt/priv/key
@@ -56,6 +42,14 @@ fn place(daemon: &Daemon) -> PathBuf {
     dir.join("config.db")
 }
 
+/// The files of a new database after `restore` or `import` of a backup.
+fn files_after(command: &str, backup: &Path) -> Files {
+    let dir = tempfile::tempdir().unwrap();
+    let database = dir.path().join("config.db");
+    good(&database, &[command, backup.to_str().unwrap()]);
+    files(&database)
+}
+
 const DUMP: &str = "sqlite3 db/config.db .dump";
 
 #[test]
@@ -64,7 +58,6 @@ fn every_command_reads_every_format() {
     let wanted = files(&daemon.database());
     assert_eq!(wanted.len(), 43);
     let (dir, backup) = (daemon.dir.path(), daemon.path("backup"));
-    let name = backup.to_str().unwrap();
     for (number, script) in [
         "tar -c etc/pve".to_owned(),
         "tar -C etc -c pve".into(),
@@ -97,9 +90,7 @@ fn every_command_reads_every_format() {
     {
         sh(dir, &format!("({script}) >backup"));
         assert!(good(&backup, &["check"]).contains(" 41 guests"), "{script}");
-        let restored = place(&daemon);
-        good(&restored, &["restore", name]);
-        assert_eq!(files(&restored), wanted, "{script}");
+        assert_eq!(files_after("restore", &backup), wanted, "{script}");
         // They share the reader with these two.
         if number % 7 == 0 {
             assert_eq!(good(&backup, &["cat", "priv/key"]), "secret\n", "{script}");
@@ -126,16 +117,8 @@ fn guests_behind_the_links_of_the_mount_are_imported() {
     let daemon = node();
     let mut wanted = files(&daemon.database());
     wanted.retain(|path, _| path.contains("qemu-server") || path == "storage.cfg");
-    sh(
-        daemon.dir.path(),
-        "tar -cf a.tar etc/pve/storage.cfg etc/pve/qemu-server/*.conf",
-    );
-    let database = place(&daemon);
-    good(
-        &database,
-        &["import", daemon.path("a.tar").to_str().unwrap()],
-    );
-    assert_eq!(files(&database), wanted);
+    daemon.sh("tar -cf a.tar etc/pve/storage.cfg etc/pve/qemu-server/*.conf");
+    assert_eq!(files_after("import", &daemon.path("a.tar")), wanted);
 }
 
 #[test]
@@ -166,29 +149,18 @@ fn part_of_a_backup_is_an_error() {
             "incremental",
         ),
     ] {
-        sh(
-            daemon.dir.path(),
-            &format!("({script}) >backup; rm -f rest.tar"),
-        );
+        daemon.sh(&format!("({script}) >backup; rm -f rest.tar"));
         let rest = daemon.path("rest.tar");
-        for (of, args, code) in [
-            (&database, &["restore", name][..], 255),
-            (&database, &["import", name], 255),
-            (&backup, &["ls"], 255),
-            (&backup, &["export", rest.to_str().unwrap()], 255),
-            (&backup, &["check"], 3),
-        ] {
-            let output = tool(of, args);
-            assert_eq!(output.status.code(), Some(code), "{script}: {args:?}");
-            assert!(
-                text(&output).contains(reason),
-                "{script}: {}",
-                text(&output)
-            );
-        }
+        bad(&database, &["restore", name], reason);
+        bad(&database, &["import", name], reason);
+        bad(&backup, &["ls"], reason);
+        bad(&backup, &["export", rest.to_str().unwrap()], reason);
+        let output = tool(&backup, &["check"]);
+        assert_eq!(output.status.code(), Some(3), "{script}");
+        assert!(text(&output).contains(reason), "{}", text(&output));
         assert!(!database.exists(), "{script}");
         // The advice works.
-        good(&place(&daemon), &["restore", rest.to_str().unwrap()]);
+        files_after("restore", &rest);
     }
 }
 
@@ -198,10 +170,7 @@ fn flipped_bit_never_gives_other_content() {
     let wanted = files(&daemon.database());
     let (backup, scratch) = (daemon.path("backup"), daemon.path("scratch"));
     for program in ["gzip", "zstd", "xz", "bzip2"] {
-        sh(
-            daemon.dir.path(),
-            &format!("tar -c etc/pve | {program} >backup"),
-        );
+        daemon.sh(&format!("tar -c etc/pve | {program} >backup"));
         let whole = fs::read(&backup).unwrap();
         let mut refused = 0;
         for step in 0..40 {
@@ -235,8 +204,7 @@ fn wrong_names_are_errors() {
         ("backup --database . x.db.xz", "only gzip is written"),
     ] {
         let output = shell(dir.path(), &format!("$pmxcfs {command}"));
-        assert_eq!(output.status.code(), Some(255), "{command}");
-        assert!(text(&output).contains(reason), "{}", text(&output));
+        failed(command, &output, reason);
     }
     sh(
         dir.path(),
@@ -264,19 +232,11 @@ fn reading_stops_at_the_limit() {
     archive.get_mut().flush().unwrap();
     drop(archive);
     let output = import.wait_with_output().unwrap();
-    assert!(
-        text(&output).contains("more than 128 MiB"),
-        "{}",
-        text(&output)
-    );
+    failed("import", &output, "more than 128 MiB");
     assert!((128..170).contains(&sent), "{sent}");
 
     let output = shell(dir.path(), "truncate -s 1G zeros; $pmxcfs check zeros");
-    assert!(
-        text(&output).contains("more than 512 MiB"),
-        "{}",
-        text(&output)
-    );
+    failed("check", &output, "more than 512 MiB");
 }
 
 /// Made by release fcf0c29 from one tree.
@@ -286,13 +246,8 @@ fn released_backups_open_whole() {
     let wanted = files(&vectors.join("backup.db"));
     assert_eq!(wanted.len(), 5);
     for name in ["backup.db", "export.tar"] {
-        let dir = tempfile::tempdir().unwrap();
-        let database = dir.path().join("config.db");
-        good(
-            &database,
-            &["restore", vectors.join(name).to_str().unwrap()],
-        );
-        assert_eq!(files(&database), wanted, "{name}");
+        let restored = files_after("restore", &vectors.join(name));
+        assert_eq!(restored, wanted, "{name}");
     }
 }
 
@@ -311,7 +266,7 @@ fn full_disk_can_be_read_and_backed_up() {
         rm full/rest full/config.db-shm; mount -o remount,ro full
         $pmxcfs cat --database full priv/key";
     fs::write(daemon.path("script"), script).unwrap();
-    let said = sh(daemon.dir.path(), "unshare --mount bash -e script");
+    let said = daemon.sh("unshare --mount bash -e script");
     assert_eq!(said, "secret\nsecret\ncopy.db\nsecret\n");
     assert_eq!(files(&daemon.path("copy.db")), files(&daemon.database()));
 }
@@ -331,17 +286,10 @@ fn timer_keeps_a_bounded_number_of_full_backups() {
         command.unwrap()
     );
     fs::write(daemon.path("script"), script).unwrap();
-    assert_eq!(
-        sh(daemon.dir.path(), "unshare --mount bash -e script"),
-        "600\nkey\n"
-    );
+    assert_eq!(daemon.sh("unshare --mount bash -e script"), "600\nkey\n");
     let names = fs::read_dir(daemon.path("db/backup")).unwrap().count();
     assert_eq!(names, 14 + 1, "the one without '-auto' stays");
     assert!(daemon.path("db/backup/config-17-auto.tar.gz").exists());
-    let restored = place(&daemon);
-    good(
-        &restored,
-        &["restore", daemon.path("full").to_str().unwrap()],
-    );
-    assert_eq!(files(&restored), files(&daemon.database()));
+    let restored = files_after("restore", &daemon.path("full"));
+    assert_eq!(restored, files(&daemon.database()));
 }

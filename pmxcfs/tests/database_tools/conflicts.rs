@@ -8,13 +8,13 @@ use std::{
 
 use sha2::{Digest as _, Sha256};
 
-use super::{BINARY, Daemon, good, text};
+use super::{BINARY, Daemon, common::ops::hex, failed, good, succeeded};
 
 const GUEST: &str = "nodes/n1/lxc/100.conf";
 const MOVED: &str = "nodes/n2/qemu-server/100.conf";
 
 fn start(files: &[(&str, &str)]) -> Daemon {
-    let daemon = Daemon::start(tempfile::tempdir().unwrap());
+    let daemon = Daemon::start();
     files
         .iter()
         .for_each(|(path, data)| put(&daemon, path, data));
@@ -34,10 +34,7 @@ fn get(daemon: &Daemon, path: &str) -> Option<String> {
 /// Writes a conflict in the documented format; returns its ID.
 fn conflict(daemon: &Daemon, change: &str, path: &str, data: &str) -> String {
     let digest = Sha256::digest(format!("{path}\0{change}{data}"));
-    let id = format!(
-        "{:016x}",
-        u64::from_be_bytes(digest[..8].try_into().unwrap())
-    );
+    let id = hex(&digest[..8]);
     if change == "write" {
         put(daemon, &format!("priv/conflicts/{id}.data"), data);
     }
@@ -59,16 +56,12 @@ fn run(daemon: &Daemon, args: &[&str]) -> Output {
 }
 
 fn succeeds(daemon: &Daemon, args: &[&str]) -> String {
-    let output = run(daemon, args);
-    assert!(output.status.success(), "{args:?}: {}", text(&output));
-    String::from_utf8(output.stdout).unwrap()
+    succeeded(args, run(daemon, args))
 }
 
 #[track_caller]
 fn fails(daemon: &Daemon, args: &[&str], words: &str) {
-    let output = run(daemon, args);
-    assert_eq!(output.status.code(), Some(255), "{}", text(&output));
-    assert!(text(&output).contains(words), "{}", text(&output));
+    failed(args, &run(daemon, args), words);
 }
 
 pub fn conf(version: u32, token: u32) -> String {

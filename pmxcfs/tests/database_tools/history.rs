@@ -1,8 +1,8 @@
 //! `pmxcfs history`, with and without the daemon.
 
-use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
+use std::{fs, os::unix::fs::PermissionsExt as _};
 
-use super::{Daemon, good, text, tool};
+use super::{Daemon, bad, good};
 
 /// A line of the list, without the time.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,14 +31,12 @@ fn rest(lines: &[Line]) -> Vec<&str> {
 }
 
 fn sh(daemon: &Daemon, script: &str) {
-    let mut shell = Command::new("bash");
-    let shell = shell.args(["-ec", script]).current_dir(daemon.path("mnt"));
-    assert!(shell.status().unwrap().success());
+    super::sh(&daemon.path("mnt"), script);
 }
 
 #[test]
 fn history_lists_compares_and_restores() {
-    let mut daemon = Daemon::start(tempfile::tempdir().unwrap());
+    let mut daemon = Daemon::start();
     let (mount, database) = (daemon.path("mnt"), daemon.database());
     sh(
         &daemon,
@@ -71,27 +69,16 @@ fn history_lists_compares_and_restores() {
     assert_eq!(restored.len(), 4);
     assert_eq!(restored[3].rest, "root pmxcfs 4 current");
     let removed = list(&daemon, "copy").remove(1).version;
-    let output = tool(&database, &["history", "show", "copy", &removed]);
-    assert!(
-        text(&output).contains("choose the one before"),
-        "{}",
-        text(&output)
-    );
+    let show = ["history", "show", "copy", &removed];
+    bad(&database, &show, "choose the one before");
 
     daemon.stop();
     assert_eq!(list(&daemon, "motd"), restored);
-    for (args, message) in [
-        (&restore[..], "the daemon is not running"),
-        (&["history", "nothing"], "no version of it is kept"),
-        (
-            &["history", "show", "motd", "7000"],
-            "there is no version '7000'",
-        ),
-    ] {
-        let output = tool(&database, args);
-        assert_eq!(output.status.code(), Some(255), "{args:?}");
-        assert!(text(&output).contains(message), "{}", text(&output));
-    }
+    bad(&database, &restore, "the daemon is not running");
+    let nothing = ["history", "nothing"];
+    bad(&database, &nothing, "no version of it is kept");
+    let show = ["history", "show", "motd", "7000"];
+    bad(&database, &show, "there is no version '7000'");
     let directory = database.with_file_name("history");
     let files = fs::read_dir(&directory)
         .unwrap()
@@ -104,7 +91,7 @@ fn history_lists_compares_and_restores() {
 
 #[test]
 fn history_survives_replaced_database() {
-    let mut daemon = Daemon::start(tempfile::tempdir().unwrap());
+    let mut daemon = Daemon::start();
     let (database, backup) = (daemon.database(), daemon.path("backup.db"));
     let backup = backup.to_str().unwrap();
     sh(&daemon, "echo 1 >f");

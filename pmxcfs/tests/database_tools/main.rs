@@ -13,8 +13,9 @@ mod history;
 mod undo;
 
 use std::{
+    fmt::Debug,
     fs,
-    os::unix::fs::{MetadataExt as _, PermissionsExt},
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     process::{Child, Command, Output, Stdio},
 };
@@ -22,7 +23,7 @@ use std::{
 use common::{
     eventually,
     ops::{built, hex, new_file, stamp},
-    require_mounts,
+    require_mounts, succeeded, text,
 };
 use pmxcfs::{
     fs::{dir_mode, file_mode},
@@ -41,7 +42,11 @@ struct Daemon {
 }
 
 impl Daemon {
-    fn start(dir: TempDir) -> Self {
+    fn start() -> Self {
+        Self::start_in(tempfile::tempdir().unwrap())
+    }
+
+    fn start_in(dir: TempDir) -> Self {
         require_mounts();
         let path = |name: &str| dir.path().join(name);
         let process = Command::new(BINARY)
@@ -64,11 +69,17 @@ impl Daemon {
     /// Starts again with the same files.
     fn restart(&mut self) {
         let dir = std::mem::replace(&mut self.dir, tempfile::tempdir().unwrap());
-        *self = Self::start(dir);
+        *self = Self::start_in(dir);
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
+    }
+
+    /// Runs a script in the directory of the daemon.
+    #[track_caller]
+    fn sh(&self, script: &str) -> String {
+        sh(self.dir.path(), script)
     }
 
     fn database(&self) -> PathBuf {
@@ -110,14 +121,36 @@ fn tool(path: &Path, args: &[&str]) -> Output {
     command.stdin(Stdio::null()).output().unwrap()
 }
 
-fn text(output: &Output) -> String {
-    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
+/// Runs a command that must succeed; returns its output.
+#[track_caller]
+fn good(path: &Path, args: &[&str]) -> String {
+    succeeded(args, tool(path, args))
 }
 
-fn good(path: &Path, args: &[&str]) -> String {
-    let output = tool(path, args);
-    assert!(output.status.success(), "{args:?}: {}", text(&output));
-    String::from_utf8(output.stdout).unwrap()
+/// Runs a command that must fail for that reason.
+#[track_caller]
+fn bad(path: &Path, args: &[&str], reason: &str) {
+    failed(args, &tool(path, args), reason);
+}
+
+#[track_caller]
+fn failed(what: impl Debug, output: &Output, reason: &str) {
+    let text = text(output);
+    assert_eq!(output.status.code(), Some(255), "{what:?}: {text}");
+    assert!(text.contains(reason), "{what:?}: {text}");
+}
+
+/// Runs a script in which `$pmxcfs` is the program.
+fn shell(dir: &Path, script: &str) -> Output {
+    let mut shell = Command::new("bash");
+    shell.args(["-ec", script]).current_dir(dir);
+    let shell = shell.env("pmxcfs", BINARY).stdin(Stdio::null());
+    shell.output().unwrap()
+}
+
+#[track_caller]
+fn sh(dir: &Path, script: &str) -> String {
+    succeeded(script, shell(dir, script))
 }
 
 /// Paths, modes, owners, sizes and times in a directory, according to `stat`.
@@ -204,7 +237,7 @@ fn fill(mount: &Path) {
 
 #[test]
 fn tools_work_beside_running_daemon() {
-    let mut daemon = Daemon::start(tempfile::tempdir().unwrap());
+    let mut daemon = Daemon::start();
     let (mount, database) = (daemon.path("mnt"), daemon.database());
     fill(&mount);
     assert!(good(&database, &["check"]).contains("good"));
@@ -222,13 +255,7 @@ fn tools_work_beside_running_daemon() {
         &["restore", backup.to_str().unwrap()],
         &["import", archive.to_str().unwrap()],
     ] {
-        let output = tool(&database, args);
-        assert_eq!(output.status.code(), Some(255), "{args:?}");
-        assert!(
-            text(&output).contains("systemctl stop pve-cluster"),
-            "{}",
-            text(&output)
-        );
+        bad(&database, args, "systemctl stop pve-cluster");
     }
     fs::write(mount.join("late"), "x").unwrap();
     let before = listing(&mount);
@@ -236,16 +263,8 @@ fn tools_work_beside_running_daemon() {
     assert!(good(&database, &["ls"]).contains(" late\n"));
 
     // Unpacking the archive gives the same files as in the mount.
-    let unpacked = daemon.path("unpacked");
-    fs::create_dir(&unpacked).unwrap();
-    let tar = Command::new("tar")
-        .arg("-xpf")
-        .arg(&archive)
-        .arg("-C")
-        .arg(&unpacked)
-        .status();
-    assert!(tar.unwrap().success());
-    let mut exported = listing(&unpacked);
+    daemon.sh("mkdir unpacked; tar -xpf a.tar -C unpacked");
+    let mut exported = listing(&daemon.path("unpacked"));
     let late = before
         .iter()
         .find(|line| line.starts_with("\"late\""))
@@ -262,8 +281,7 @@ fn tools_work_beside_running_daemon() {
     fs::remove_file(&database).unwrap();
     let said = good(&database, &["import", archive.to_str().unwrap()]);
     assert_eq!(good(&database, &["ls", "-r"]), restored, "{said}");
-    let again = tool(&database, &["import", archive.to_str().unwrap()]);
-    assert!(again.status.success());
+    good(&database, &["import", archive.to_str().unwrap()]);
 }
 
 #[test]
@@ -271,30 +289,14 @@ fn import_takes_all_or_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (database, root) = (dir.path().join("config.db"), dir.path().join("files"));
     store::write_tree(&database, &Tree::new()).unwrap();
-    let sh = |script: &str| {
-        let done = Command::new("sh")
-            .args(["-ec", script])
-            .current_dir(dir.path())
-            .status();
-        assert!(done.unwrap().success());
-    };
-    fs::create_dir_all(root.join("etc/pve/priv")).unwrap();
-    fs::write(root.join("etc/pve/a"), "a").unwrap();
-    fs::write(root.join("etc/pve/secret"), "s").unwrap();
-    fs::set_permissions(
-        root.join("etc/pve/secret"),
-        PermissionsExt::from_mode(0o600),
-    )
-    .unwrap();
+    let sh = |script| sh(dir.path(), script);
+    sh(
+        "mkdir -p files/etc/pve/priv; cd files/etc/pve; printf a >a; printf s >secret; chmod 600 secret",
+    );
     sh("tar -czf secret.tar.gz -C files etc");
     let archive = dir.path().join("secret.tar.gz");
     let archive = archive.to_str().unwrap();
-    let output = tool(&database, &["import", archive]);
-    assert!(
-        text(&output).contains("'secret' (mode 0600)"),
-        "{}",
-        text(&output)
-    );
+    bad(&database, &["import", archive], "'secret' (mode 0600)");
     assert_eq!(good(&database, &["ls"]), "");
     good(&database, &["import", "--any-mode", archive]);
     assert_eq!(good(&database, &["cat", "secret"]), "s");
@@ -307,8 +309,11 @@ fn import_takes_all_or_nothing() {
     let before = good(&database, &["ls", "-r"]);
     for name in ["big.tar", "link.tar", "noise.tar", "missing.tar"] {
         let path = dir.path().join(name);
-        let output = tool(&database, &["import", path.to_str().unwrap()]);
-        assert_eq!(output.status.code(), Some(255), "{name}: {}", text(&output));
+        bad(
+            &database,
+            &["import", path.to_str().unwrap()],
+            "cannot import",
+        );
         assert_eq!(good(&database, &["ls", "-r"]), before, "{name}");
     }
 }
@@ -324,11 +329,7 @@ fn restore_takes_every_kind_of_backup() {
         INSERT INTO tree VALUES(0,0,9,1,5,8,'__version__',NULL);\n\
         INSERT INTO tree VALUES(2,0,9,1,5,8,'it''s; a\nname',X'6f6e65');\nCOMMIT;\n";
     fs::write(path("dump.sql"), dump).unwrap();
-    let gzip = Command::new("gzip")
-        .arg("-k")
-        .arg(path("dump.sql"))
-        .status();
-    assert!(gzip.unwrap().success());
+    sh(dir.path(), "gzip -k dump.sql");
     // The three files of a killed daemon; all content is in the log.
     let (running, tree) = (tempfile::tempdir().unwrap(), tree_of(3, 4));
     let mut opened = Store::open(running.path(), 1).unwrap();
@@ -347,11 +348,7 @@ fn restore_takes_every_kind_of_backup() {
         let said = good(&database, &["restore", path(backup).to_str().unwrap()]);
         let found = good(&database, &["cat", file]);
         assert!(found.starts_with(data), "{backup}: {said}{found}");
-        assert_eq!(
-            tool(&database, &["check"]).status.code(),
-            Some(0),
-            "{backup}"
-        );
+        good(&database, &["check"]);
     }
     // An invalid backup changes nothing, nor does an SQL dump that does more than fill a database.
     let before = fs::read(&database).unwrap();
@@ -360,12 +357,11 @@ fn restore_takes_every_kind_of_backup() {
     let attach = format!("BEGIN;\nATTACH '{}' AS x;\n", path("victim.db").display());
     fs::write(path("attach.sql"), attach).unwrap();
     for backup in ["empty.db", "noise.db", "attach.sql", "missing"] {
-        let output = tool(&database, &["restore", path(backup).to_str().unwrap()]);
-        assert_eq!(output.status.code(), Some(255), "{backup}");
-        assert!(
-            text(&output).contains("cannot restore"),
-            "{}",
-            text(&output)
+        let file = path(backup);
+        bad(
+            &database,
+            &["restore", file.to_str().unwrap()],
+            "cannot restore",
         );
         assert!(fs::read(&database).unwrap() == before, "{backup}");
     }
@@ -442,15 +438,8 @@ fn killed_repair_can_be_run_again() {
 fn full_disk_leaves_database_untouched() {
     require_mounts();
     let dir = tempfile::tempdir().unwrap();
-    let options = Some("size=1m");
-    nix::mount::mount(
-        Some("tmpfs"),
-        dir.path(),
-        Some("tmpfs"),
-        nix::mount::MsFlags::empty(),
-        options,
-    )
-    .unwrap();
+    let script = format!("mount -t tmpfs -o size=1m tmpfs {}", dir.path().display());
+    sh(Path::new("/"), &script);
     let result = std::panic::catch_unwind(|| {
         let database = dir.path().join("config.db");
         let tree = tree_of(1, 600);
@@ -464,9 +453,7 @@ fn full_disk_leaves_database_untouched() {
         let backup = source.path().join("backup.db");
         store::write_tree(&backup, &tree).unwrap();
         for args in [&["repair"][..], &["restore", backup.to_str().unwrap()]] {
-            let output = tool(&database, args);
-            assert_eq!(output.status.code(), Some(255), "{args:?}");
-            assert!(text(&output).contains("full"), "{}", text(&output));
+            bad(&database, args, "full");
             assert!(fs::read(&database).unwrap() == before, "{args:?}");
             let left: Vec<_> = fs::read_dir(dir.path()).unwrap().collect();
             assert_eq!(left.len(), 1, "{args:?}: {left:?}");

@@ -7,7 +7,7 @@ use super::{
     backups::{self, files},
     common::eventually,
     conflicts::conf,
-    good, text,
+    failed, good, succeeded,
 };
 
 /// Runs a script in the mount, where `history` and `restore` are the commands for this daemon.
@@ -19,20 +19,17 @@ fn shell(daemon: &Daemon, script: &str) -> Output {
          restore() {{ history restore \"$@\" --mountpoint {at}; }}
          {script}"
     );
-    backups::shell(&mount, &script)
+    super::shell(&mount, &script)
 }
 
+#[track_caller]
 fn sh(daemon: &Daemon, script: &str) -> String {
-    let output = shell(daemon, script);
-    assert!(output.status.success(), "{script}: {}", text(&output));
-    String::from_utf8(output.stdout).unwrap()
+    succeeded(script, shell(daemon, script))
 }
 
-fn fails(daemon: &Daemon, script: &str, reason: &str) -> String {
-    let output = shell(daemon, script);
-    assert_eq!(output.status.code(), Some(255), "{}", text(&output));
-    assert!(text(&output).contains(reason), "{}", text(&output));
-    text(&output)
+#[track_caller]
+fn fails(daemon: &Daemon, script: &str, reason: &str) {
+    failed(script, &shell(daemon, script), reason);
 }
 
 /// The first version in a list whose line has these words.
@@ -43,7 +40,7 @@ fn version(list: &str, words: &str) -> String {
 }
 
 fn start() -> Daemon {
-    let daemon = Daemon::start(tempfile::tempdir().unwrap());
+    let daemon = Daemon::start();
     sh(
         &daemon,
         "mkdir -p priv/lock $(readlink qemu-server) nodes/n2/{qemu-server,lxc,priv}
@@ -334,7 +331,7 @@ fn record(path: &str, version: u64, data: Option<&str>) -> Vec<u8> {
 #[test]
 fn removal_of_100_000_guests_is_listed_and_planned() {
     const COUNT: u64 = 100_000;
-    let daemon = Daemon::start(tempfile::tempdir().unwrap());
+    let daemon = Daemon::start();
     let records = (100..100 + COUNT).flat_map(|id| {
         let path = format!("nodes/n2/qemu-server/{id}.conf");
         let removal = record(&path, COUNT + id, None);

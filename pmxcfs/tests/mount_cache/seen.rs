@@ -287,10 +287,7 @@ fn appends_of_all_nodes_arrive() {
     on_both_kernels(|mounted| {
         mounted.sh("touch log");
         let append = |line: String| {
-            let mut log = File::options()
-                .append(true)
-                .open(mounted.path("log"))
-                .unwrap();
+            let mut log = mounted.open_with("log", File::options().append(true));
             log.write_all(line.as_bytes()).unwrap();
             nix::unistd::close(log).unwrap();
             let text = fs::read_to_string(mounted.path("log")).unwrap();
@@ -303,7 +300,7 @@ fn appends_of_all_nodes_arrive() {
                     .backend
                     .remote_append("log", format!("other {line}\n").as_bytes());
                 // At the pace of the mount.
-                fs::read(mounted.path("log")).unwrap();
+                mounted.read("log");
             }
         });
         let text = fs::read_to_string(mounted.path("log")).unwrap();
