@@ -154,7 +154,7 @@ impl Segments {
             }
         }
         // The clock may have been set back.
-        let number = last.map_or(now, |last| now.max(last + 1));
+        let number = last.map_or(now, |last| now.max(last.saturating_add(1)));
         self.current = Some(self.open(number)?);
         Ok((number, self.delete_old(now)?))
     }
@@ -257,6 +257,16 @@ mod tests {
             log.flush().unwrap();
         }
         assert_eq!(versions(dir.path()), [1, 2, 3]);
+    }
+
+    #[test]
+    fn highest_segment_number_does_not_overflow() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(path(dir.path(), u64::MAX), [0; 20_000]).unwrap();
+        let mut log = Segments::new(dir.path().into(), LIMITS);
+        log.append(&record(1), 7).unwrap();
+        log.flush().unwrap();
+        assert_eq!(versions(dir.path()), [1]);
     }
 
     #[test]
