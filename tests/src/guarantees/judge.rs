@@ -5,7 +5,7 @@
 //!
 //! | case | treated as |
 //! |---|---|
-//! | read on a node that is away: from a fault, its exclusion from a lossy ring or a refusal for lack of quorum until its next acknowledged change | may have happened at any earlier time |
+//! | read on a node that is away: from a fault, its exclusion from the ring or a refusal for lack of quorum until its next acknowledged change | may have happened at any earlier time |
 //! | error or missing name on a node whose daemon is down | says nothing |
 //! | change without `fsync` in the 5 s before all nodes lose power | may be undone by that; unless it is a lock or the object is changed again, it may come back with a late node |
 //! | read of a file that a process on the same node has open for writing | says nothing: it may see those writes |

@@ -94,9 +94,9 @@ impl Round<'_> {
         self.nodes.await_whole()?;
         self.history.whole = machine_clock();
         self.note("all nodes are in sync");
-        // Where only some packets are lost, the ring may go on without any of its nodes.
-        let is_partial = |fault: &Fault| matches!(fault.kind, Kind::Lossy | Kind::OneWay);
-        if let Some(begun) = begun.filter(|_| faults.iter().any(is_partial)) {
+        // While some links are up and others are not, the ring may go on without any of its nodes. That
+        // also happens after a fault, since a link that has failed often returns later.
+        if let Some(begun) = begun {
             for id in self.nodes.excluded_since(&logged) {
                 self.note(&format!("n{id} was excluded from the ring"));
                 self.history.away.push((id, begun..=self.history.healed));
