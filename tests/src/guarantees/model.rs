@@ -9,7 +9,7 @@ use std::time::Duration;
 use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 
 use super::call::{Answer, Call, LINE, Object, Request, repeats};
-use super::unseen::{Turn, with_turns};
+use super::unseen::{Turn, with_turns, without_unseen_appends};
 
 /// The numbers in a file, or the place of another object.
 type Value = Vec<u32>;
@@ -152,6 +152,10 @@ pub(super) fn after(old: &Value, call: &Call) -> Option<Value> {
 /// Whether the events have an order that fits their times and the model; `None` if the checker does
 /// not find out in time.
 pub(super) fn is_linearizable(events: &[Event], limit: Duration) -> Option<bool> {
+    let fewer = without_unseen_appends(events);
+    if fewer.len() < events.len() && is_linearizable_with(with_turns(&fewer), limit) == Some(true) {
+        return Some(true);
+    }
     is_linearizable_with(with_turns(events), limit)
 }
 

@@ -19,6 +19,20 @@ pub(super) struct Turn {
     pub(super) number: usize,
 }
 
+/// Leaves out the appends with an unknown outcome whose line no read has shown. They need not have happened,
+/// so a valid order of the rest is one of all; and each of them multiplies the possible contents.
+pub(super) fn without_unseen_appends(events: &[Event]) -> Vec<Event> {
+    let calls = || events.iter().filter_map(Event::call);
+    let is_seen = |number| {
+        calls().any(|it| matches!(&it.answer, Answer::Value(all) if all.contains(&number)))
+    };
+    let counts = |event: &&Event| match event.call().map(|it| (it.request, &it.answer)) {
+        Some((Request::Append(number), Answer::Unknown(_))) => is_seen(number),
+        _ => true,
+    };
+    events.iter().filter(counts).cloned().collect()
+}
+
 /// The events that decide, each with its turn if it has one.
 pub(super) fn with_turns(events: &[Event]) -> Vec<(&Event, Option<Turn>)> {
     let (mut numbers, mut sizes) = (BTreeSet::<u32>::new(), BTreeSet::new());
@@ -128,6 +142,14 @@ mod tests {
             verdicts[usize::from(expected)] += 1;
         }
         assert!(verdicts.iter().all(|count| *count > 200), "{verdicts:?}");
+    }
+
+    #[test]
+    fn many_appends_of_unknown_outcome_are_decided() {
+        let append = |at: u32| event(Request::Append(at), Answer::Unknown(0), [0, 1], false);
+        let mut events: Vec<Event> = (0..30).map(append).collect();
+        events.push(read(7, [200, 1]));
+        assert_eq!(is_linearizable(&events, LIMIT), Some(true));
     }
 
     #[test]
