@@ -21,8 +21,10 @@ use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::net::IpAddr;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
 use std::path::{Path, PathBuf};
+
+use corosync_os::file::{Durability, replace};
 
 use crate::proto::node::Stored;
 use crate::proto::srp::RING_SEQ_LIMIT;
@@ -210,17 +212,8 @@ impl StateStore {
     }
 
     fn write(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
-        let next = temporary(path);
-        let write = || {
-            let mut file = OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&next)?;
-            file.write_all(bytes)?;
-            fs::rename(&next, path)
-        };
+        let fill = |file: &mut File| file.write_all(bytes);
+        let write = || replace(path, &temporary(path), 0o600, Durability::Cached, fill);
         // A full disk has no room for a new file, but for other bytes in the old one.
         let overwrite = || {
             let file = OpenOptions::new().write(true).open(path)?;
@@ -231,7 +224,6 @@ impl StateStore {
         };
         let written = write().or_else(|error| match (error.kind(), path.parent()) {
             (io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded, _) => {
-                fs::remove_file(&next).ok();
                 overwrite().map_err(|_| error)
             }
             // Purging Debian's Corosync package removes the directory even while it is in use.

@@ -2,6 +2,7 @@
 
 pub mod background;
 pub mod clock;
+pub mod file;
 pub mod limits;
 pub mod net;
 mod sys;
