@@ -5,7 +5,6 @@
 //! | `settings` | the `logging` section |
 //! | `sinks` | system log, files, standard error, and what a line looks like there |
 //! | `system_log` | the journal, or else syslog |
-//! | `local_time` | the time zone of this host |
 //!
 //! Messages are `tracing` events; their target is the subsystem with Corosync's name (`TOTEM`,
 //! `KNET`, `QUORUM`, ...). An event of level `info` is what Corosync calls a notice.
@@ -30,7 +29,6 @@ use self::settings::{DEBUG, TRACE};
 use self::sinks::{Line, Sinks};
 use crate::clock;
 
-mod local_time;
 pub(crate) mod settings;
 mod sinks;
 #[cfg(test)]

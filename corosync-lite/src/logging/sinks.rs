@@ -10,12 +10,12 @@ use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use jiff::tz::TimeZone;
 use nix::sys::stat::fstat;
 
-use super::local_time::local_time;
 use super::settings::{DEBUG, Rules, Settings, Timestamp};
 use super::system_log::{Entry, SystemLog};
 use crate::text::one_line;
@@ -23,9 +23,6 @@ use crate::text::one_line;
 const JOURNAL: &str = "/run/systemd/journal/socket";
 /// The daemon's name in the system log.
 const NAME: &str = "corosync-lite";
-const MONTHS: [&str; 12] = [
-    "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
-];
 
 /// One message.
 #[derive(Clone, Debug)]
@@ -180,19 +177,18 @@ fn format_line(line: &Line, settings: &Settings) -> String {
     text
 }
 
+/// Formats a time since 1970 as local time.
 fn timestamp(time: Duration, kind: Timestamp) -> String {
-    if kind == Timestamp::Off {
-        return String::new();
-    }
-    let time = local_time(time);
-    let month = MONTHS.get(time.month).copied().unwrap_or("???");
-    let (day, hour, minute, second) = (time.day, time.hour, time.minute, time.second);
-    let mut text = format!("{month} {day:02} {hour:02}:{minute:02}:{second:02}");
-    if kind == Timestamp::Milliseconds {
-        write!(text, ".{:03}", time.millisecond).ok();
-    }
-    text.push(' ');
-    text
+    /// From `TZ` or `/etc/localtime`, read once; UTC if neither is usable.
+    static ZONE: LazyLock<TimeZone> = LazyLock::new(TimeZone::system);
+    let format = match kind {
+        Timestamp::Off => return String::new(),
+        Timestamp::Seconds => "%b %d %T ",
+        Timestamp::Milliseconds => "%b %d %T%.3f ",
+    };
+    let millis = i64::try_from(time.as_millis()).unwrap_or(0);
+    let time = jiff::Timestamp::from_millisecond(millis).unwrap_or_default();
+    ZONE.to_datetime(time).strftime(format).to_string()
 }
 
 fn entry(line: &Line, rules: &Rules) -> Entry {
@@ -245,6 +241,13 @@ mod tests {
             "{text}"
         );
         assert!(text.starts_with("Sep 0"), "{text}");
+        let time = Duration::from_secs(86_400 * 45 + 5);
+        let text = timestamp(time, Timestamp::Seconds);
+        assert!(
+            text.starts_with("Feb 1") && text.ends_with(":05 "),
+            "{text}"
+        );
+        assert!(timestamp(time, Timestamp::Milliseconds).ends_with(":05.000 "));
     }
 
     #[test]
