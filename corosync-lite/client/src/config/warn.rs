@@ -287,28 +287,8 @@ fn nearest(name: &str, known: &[&'static str]) -> Option<&'static str> {
     let most = if name.len() < 5 { 1 } else { 2 };
     known
         .iter()
-        .map(|other| (distance(name.as_bytes(), other.as_bytes()), *other))
+        .map(|other| (strsim::osa_distance(name, other), *other))
         .min()
         .filter(|(distance, _)| *distance <= most)
         .map(|(_, other)| other)
-}
-
-/// Edit distance in bytes: insertions, deletions, replacements and swaps of adjacent bytes.
-fn distance(one: &[u8], other: &[u8]) -> usize {
-    let start: Vec<usize> = (0..=other.len()).collect();
-    let mut rows = vec![start];
-    for (line, byte) in one.iter().enumerate() {
-        let mut row = vec![line + 1];
-        for (column, against) in other.iter().enumerate() {
-            let last = &rows[line];
-            let mut least = last[column] + usize::from(byte != against);
-            least = least.min(last[column + 1] + 1).min(row[column] + 1);
-            if line > 0 && column > 0 && one[line - 1] == *against && *byte == other[column - 1] {
-                least = least.min(rows[line - 1][column - 1] + 1);
-            }
-            row.push(least);
-        }
-        rows.push(row);
-    }
-    rows[one.len()][other.len()]
 }
