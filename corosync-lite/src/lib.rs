@@ -4,9 +4,9 @@
 //! Programs that only talk to the daemon need just [`corosync_client`] and [`corosync_os`].
 
 #[cfg(feature = "daemon")]
-pub mod conf;
-#[cfg(feature = "daemon")]
 pub mod daemon;
+#[cfg(feature = "daemon")]
+pub mod load;
 #[cfg(feature = "daemon")]
 pub mod logging;
 pub mod net;
@@ -22,3 +22,6 @@ pub mod wire;
 pub use corosync_client::status;
 pub use corosync_client::{client, config, host, names, qb, service};
 pub use corosync_os::{clock, text};
+#[cfg(feature = "daemon")]
+#[doc(hidden)]
+pub use released::in_root::*;

@@ -10,12 +10,12 @@ use crate::proto::knet::suite::Keyed;
 
 #[cfg(feature = "daemon")]
 pub(crate) mod in_daemon {
-    #[deprecated = "moved to `corosync_lite::conf`"]
+    #[deprecated = "moved to `corosync_lite::load`"]
     pub mod conf {
         use std::path::Path;
 
-        pub use crate::conf::{ReadError, Texts, keys, texts};
         use crate::config::{Config, Host};
+        pub use crate::load::{ReadError, Texts, keys, texts};
 
         pub fn config(path: &Path, host: &dyn Host) -> Result<Config, ReadError> {
             Config::from_keys(keys(path, host)?, host)
@@ -27,6 +27,14 @@ pub(crate) mod in_daemon {
     pub mod logging {
         pub use crate::logging::settings::{Rules, Timestamp};
         pub use crate::logging::{Log, Settings};
+    }
+}
+
+#[cfg(feature = "daemon")]
+pub(crate) mod in_root {
+    #[deprecated = "renamed to `corosync_lite::load`"]
+    pub mod conf {
+        pub use crate::load::{ReadError, Texts, config, keys, texts};
     }
 }
 

@@ -9,9 +9,9 @@ use super::cli::{Cli, code};
 use super::lock::{InstanceLock, LockError};
 use super::process::{self, Scheduling};
 use crate::clock;
-use crate::conf::{self, ReadError};
 use crate::config::{Config, ConfigError, Host as _, Keys, Problem};
 use crate::host::ThisHost;
+use crate::load::{self, ReadError};
 use crate::logging::{Log, Settings};
 use crate::names::{Addresses, Names};
 use crate::proto::node::{Node, NodeError, ShutdownReason, Stored};
@@ -50,7 +50,7 @@ impl Failure {
 #[must_use]
 pub fn run(cli: &Cli) -> u8 {
     if cli.test {
-        return match conf::config(&cli.config, Names::for_test) {
+        return match load::config(&cli.config, Names::for_test) {
             Ok(config) => judge(&config),
             Err(error) => refuse(&error),
         };
@@ -143,7 +143,7 @@ impl Start {
     fn read(cli: &Cli) -> Result<Self, ReadError> {
         let mut is_told = false;
         loop {
-            let keys = conf::keys(&cli.config, &ThisHost)?;
+            let keys = load::keys(&cli.config, &ThisHost)?;
             let last_names = StateStore::last_names(&state_directory(cli, &keys));
             let names = Names::for_start(&keys, last_names.clone());
             let error = match Config::from_keys(keys, &names).and_then(Config::checked) {

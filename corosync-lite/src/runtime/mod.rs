@@ -13,7 +13,7 @@
 //! | `state` | storing ring numbers, votes and names outside the loop |
 //! | `sys` | waiting for descriptors, and the scheduling of threads: the only `unsafe` code |
 //! | `waiter` | the descriptors to wait for |
-//! | `words` | log lines |
+//! | `log_text` | log lines |
 //!
 //! Each iteration of the loop processes a limited amount of input of each kind and then executes
 //! the node's actions. So neither the network nor clients can starve the others, and a token is
@@ -27,6 +27,7 @@
 mod background;
 mod buffers;
 mod clients;
+mod log_text;
 mod names;
 mod outbox;
 mod reload;
@@ -34,7 +35,6 @@ mod signals;
 mod state;
 mod sys;
 mod waiter;
-mod words;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -384,7 +384,7 @@ impl Runtime {
                     }
                     self.end = Some(ExitReason::Shutdown(reason));
                 }
-                Output::Log(log) => words::say(&log),
+                Output::Log(log) => log_text::say(&log),
             }
         }
         Ok(())
@@ -402,18 +402,18 @@ impl Runtime {
         for change in self.sockets.refresh(&present) {
             match change {
                 Change::Bound(id, address) => {
-                    tracing::info!(target: "TOTEM", "{} uses {address}", words::socket(id));
+                    tracing::info!(target: "TOTEM", "{} uses {address}", log_text::socket(id));
                 }
                 Change::Lost(id, address) => tracing::warn!(
                     target: "TOTEM",
                     "{} is down: this host has lost the address {}; waiting for it",
-                    words::socket(id),
+                    log_text::socket(id),
                     address.ip()
                 ),
                 Change::Failed(id, address, error) => tracing::warn!(
                     target: "TOTEM",
                     "{} cannot use {address}: {error}; retrying",
-                    words::socket(id)
+                    log_text::socket(id)
                 ),
             }
         }
@@ -428,7 +428,7 @@ impl Runtime {
                     self.log.reopen();
                     tracing::info!(target: "MAIN", "log files reopened");
                 }
-                Signal::SIGUSR2 => words::state(&self.node, self.clients.count()),
+                Signal::SIGUSR2 => log_text::state(&self.node, self.clients.count()),
                 signal => {
                     tracing::info!(target: "MAIN", "Node was shut down by a signal");
                     self.end = Some(ExitReason::Signal(signal));

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use super::background::Background;
 use super::sys;
-use crate::conf;
 use crate::config::{Config, Document, Keys, Refusal, Reload};
 use crate::host::ThisHost;
+use crate::load;
 use crate::names::Names;
 
 pub(super) type Outcome = Result<Box<Reload>, Box<Refusal>>;
@@ -71,7 +71,7 @@ impl AsFd for Reloads {
 }
 
 fn read(path: &Path, running: &Config) -> Outcome {
-    let texts = match conf::texts(path) {
+    let texts = match load::texts(path) {
         Ok(texts) => texts,
         Err(error) => return unreadable(error.to_string()),
     };

@@ -14,25 +14,25 @@
 //! | `services` | requests, messages and outputs of the services |
 //! | `reload` | configuration changes at run time |
 //! | `missed_reload` | catches up with a key change whose reload message was lost |
-//! | `deferred` | messages held back during a reload |
+//! | `rekey` | key changes; messages held back during a reload |
 //! | `liveness` | the failure detector |
 //! | `unreadable` | reports dropped datagrams; keeps away from nodes that it cannot read |
 //! | `facts` | the node's state for services |
-//! | `words` | log lines of the services |
+//! | `log_text` | log lines of the services |
 //!
 //! Invariants: a service's message is delivered in the configuration in which it is sent, and
 //! ordinary messages are sent only when all services are synchronized; a ring ID is output for
 //! storage before any datagram that contains it; responses to a client are in the order of its
 //! requests.
 
-mod deferred;
 mod drive;
 mod egress;
 mod facts;
-mod keys;
 mod liveness;
 mod log;
+mod log_text;
 mod missed_reload;
+mod rekey;
 mod reload;
 mod request;
 mod send_queues;
@@ -41,18 +41,17 @@ mod settings;
 mod surface;
 mod transport;
 mod unreadable;
-mod words;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use self::deferred::Deferred;
 use self::egress::Egress;
 use self::facts::{Connection, Facts, facts};
 use self::liveness::Liveness;
 pub use self::log::{Level, Log};
 use self::missed_reload::MissedReload;
+use self::rekey::Deferred;
 pub use self::request::{ClientEvent, Request, Response, Service};
 use self::send_queues::SendQueues;
 pub use self::surface::{
@@ -258,7 +257,7 @@ impl Node {
         self.egress.handle_timeout(now);
         self.transport.handle_timeout(now);
         for (node, link, percent) in self.transport.take_loss_changes() {
-            self.say(words::of_loss(node, link, percent));
+            self.say(log_text::of_loss(node, link, percent));
         }
         self.check_liveness(now);
         self.srp.handle_timeout(now);

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::log::Level;
 use super::surface::Output;
-use super::{Node, words};
+use super::{Node, log_text};
 use crate::config::{Change, Refusal, Reload, ReloadPlan};
 use crate::proto::cfg::Reloaded;
 use crate::proto::keys;
@@ -18,7 +18,7 @@ impl Node {
         }
         self.apply(now, &reload.plan, true);
         for note in &reload.notes {
-            self.say(words::of_reload(note));
+            self.say(log_text::of_reload(note));
         }
         self.cmap.reloaded(Ok(&self.config));
         let keys_changed = reload.keys_changed();

@@ -7,7 +7,7 @@ use super::log::{Level, Log};
 use super::request::{ClientEvent, Request, Response, Service};
 use super::send_queues::Outgoing;
 use super::surface::{Output, ShutdownReason};
-use super::{Node, words};
+use super::{Node, log_text};
 use crate::proto::srp::Lane;
 use crate::proto::{cfg, cmap, cpg, quorum};
 use crate::service::ClientId;
@@ -128,7 +128,7 @@ impl Node {
                 self.respond(client, Response::Cpg(response));
             }
             cpg::Output::Event(client, event) => self.tell(client, ClientEvent::Cpg(event)),
-            cpg::Output::Log(log) => self.say(words::of_cpg(&log)),
+            cpg::Output::Log(log) => self.say(log_text::of_cpg(&log)),
         }
     }
 
@@ -159,7 +159,7 @@ impl Node {
                 if let quorum::Log::Changed(status) = &log {
                     self.log(Log::Quorate(status.quorate));
                 }
-                self.say(words::of_quorum(&log));
+                self.say(log_text::of_quorum(&log));
             }
         }
     }
@@ -177,7 +177,7 @@ impl Node {
             cmap::Output::CancelWaitForAll => self.quorum.cancel_wait_for_all(),
             cmap::Output::ForceGather => self.srp.gather(now),
             cmap::Output::DumpState => {
-                let text = words::of_state(self);
+                let text = log_text::of_state(self);
                 self.say((Level::Info, text));
             }
             cmap::Output::DumpFlightData => {
@@ -189,7 +189,7 @@ impl Node {
                 let reason = ShutdownReason::OutdatedConfig { own, highest };
                 self.outputs.push_back(Output::Shutdown(reason));
             }
-            cmap::Output::Log(log) => self.say(words::of_cmap(&log)),
+            cmap::Output::Log(log) => self.say(log_text::of_cmap(&log)),
         }
     }
 
@@ -216,7 +216,7 @@ impl Node {
                 let reason = ShutdownReason::Killed { by, reason };
                 self.outputs.push_back(Output::Shutdown(reason));
             }
-            cfg::Output::Log(log) => self.say(words::of_cfg(&log)),
+            cfg::Output::Log(log) => self.say(log_text::of_cfg(&log)),
         }
     }
 

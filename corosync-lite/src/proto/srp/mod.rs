@@ -24,12 +24,12 @@
 //!   queues by frames, and node lists by the protocol's limit.
 
 mod config;
+mod congestion;
 mod hold;
 mod holding;
 mod long_path;
 mod membership;
 mod ordering;
-mod pace;
 mod recovery;
 mod stats;
 mod timeouts;
@@ -42,14 +42,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 pub use self::config::{Config, DATAGRAM_LEN_MAX, Delivery};
+pub use self::congestion::Path;
 pub use self::membership::RING_SEQ_LIMIT;
-pub use self::pace::Path;
 pub use self::stats::{Discard, GatherReason, Stats};
 pub(crate) use self::timeouts::Timeouts;
 use crate::wire::srp::{MCAST_HEADER_LEN, Message, NodeId, RingId, SeqNo};
+use congestion::Pace;
 use membership::FormerMember;
 use ordering::SortQueue;
-use pace::Pace;
 use recovery::Recovery;
 use timer::{Timer, TimerTable};
 use token::Rotation;

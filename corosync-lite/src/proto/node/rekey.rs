@@ -1,4 +1,5 @@
-//! Holds messages back while a changed configuration is being read.
+//! Key changes: connects the transport, which knows what the hosts do, with the ring and its votes,
+//! and holds messages back while a changed configuration is being read.
 //!
 //! Messages that follow the reload message are meant for the new configuration. Corosync applies
 //! it before it processes anything else and passes the token on with it active; two rotations later
@@ -12,8 +13,9 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::transport::TransportCore;
-use super::{Node, settings};
-use crate::proto::knet::Event;
+use super::{Node, log_text, settings};
+use crate::proto::knet::{Event, KeyStep, Ring};
+use crate::wire::NodeId;
 use crate::wire::srp::is_orf_token;
 
 /// Maximum wait.
@@ -80,5 +82,38 @@ impl Node {
         let patience = settings::ring(&self.config).token / 2;
         let until = now + patience.min(PATIENCE_MAX);
         self.deferred.until.get_or_insert(until);
+    }
+
+    /// Takes the steps of a key change that are due.
+    pub(super) fn change_keys(&mut self, now: Instant) {
+        if !self.transport.is_changing_keys() {
+            return;
+        }
+        let nodes = self.config.nodes.iter();
+        let ring = Ring {
+            members: &self.members,
+            votes: &nodes.map(|node| (NodeId(node.id), node.votes)).collect(),
+        };
+        let mut steps = Vec::new();
+        while let Some(step) = self.transport.change_keys(now, &ring) {
+            steps.push(step);
+        }
+        for step in &steps {
+            self.report_keys(step);
+        }
+    }
+
+    /// Uses the new keys if a member has been seen to use them.
+    pub(super) fn follow_keys(&mut self, now: Instant) {
+        if let Some(step) = self.transport.follow_keys(now) {
+            self.report_keys(&step);
+        }
+    }
+
+    fn report_keys(&mut self, step: &KeyStep) {
+        if matches!(step, KeyStep::Used { .. }) {
+            self.cfg.keys_used();
+        }
+        self.say(log_text::of_keys(step));
     }
 }
