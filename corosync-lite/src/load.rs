@@ -52,8 +52,8 @@ impl fmt::Display for ReadError {
         match self {
             Self::File(path, error) => {
                 let number = error.raw_os_error().map(Errno::from_raw);
-                let words = number.map_or_else(|| error.to_string(), |it| it.desc().to_owned());
-                write!(f, "Can't read file {}: {words}", path.display())?;
+                let text = number.map_or_else(|| error.to_string(), |it| it.desc().to_owned());
+                write!(f, "Can't read file {}: {text}", path.display())?;
                 if error.kind() == io::ErrorKind::NotFound {
                     f.write_str("; create it, or start the daemon with '-c FILE'")?;
                 }

@@ -31,8 +31,8 @@ fn main() -> ExitCode {
 
 fn reload() -> u8 {
     /// Names in the configuration may have to be resolved.
-    const PATIENCE: Duration = Duration::from_secs(30);
-    let reloaded = Cfg::connect(PATIENCE).and_then(|mut service| service.reload());
+    const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
+    let reloaded = Cfg::connect(RELOAD_TIMEOUT).and_then(|mut service| service.reload());
     let Err(error) = reloaded else { return 0 };
     if error.status().is_some() && !error.is_busy() {
         complain(&"cannot reload the configuration: the daemon rejected it; see its log");

@@ -93,11 +93,11 @@ impl Host for ThisHost {
         let file = File::open(path);
         let read = file.and_then(|file| file.take(KEY_LEN).read_to_end(&mut key));
         // The system's message without the trailing error number.
-        let words = |error: std::io::Error| match error.raw_os_error() {
+        let message = |error: std::io::Error| match error.raw_os_error() {
             Some(number) => nix::errno::Errno::from_raw(number).desc().to_owned(),
             None => error.to_string(),
         };
-        read.map_err(words).map(|_| key)
+        read.map_err(message).map(|_| key)
     }
 }
 

@@ -24,7 +24,7 @@ use crate::config::{Config, Host, Keys, short};
 use crate::host::ThisHost;
 
 /// Timeout for resolving all names together.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent lookups.
 const THREADS: usize = 32;
 /// The resolver's message for `EAI_AGAIN`: no name server answered.
@@ -98,7 +98,7 @@ impl Names {
             names.extend(values(".name"));
         }
         Self {
-            answers: ask(names, PATIENCE, look_up),
+            answers: ask(names, LOOKUP_TIMEOUT, look_up),
             known,
             awaited,
             is_corosync: false,
@@ -191,7 +191,7 @@ pub fn known(config: &Config) -> Addresses {
 /// Looks up names again. Those without an answer are missing from the result.
 #[must_use]
 pub fn find(names: BTreeSet<String>) -> Addresses {
-    let answers = ask(names, PATIENCE * 4, look_up);
+    let answers = ask(names, LOOKUP_TIMEOUT * 4, look_up);
     let found = answers
         .into_iter()
         .filter_map(|(name, answer)| match answer {
@@ -229,10 +229,10 @@ fn answer_of(error: &io::Error) -> Answer {
     }
 }
 
-/// Looks up all names concurrently, for at most `patience`.
+/// Looks up all names concurrently, for at most `timeout`.
 fn ask(
     names: BTreeSet<String>,
-    patience: Duration,
+    timeout: Duration,
     look_up: fn(&str) -> Answer,
 ) -> BTreeMap<String, Answer> {
     let (addresses, names): (Vec<_>, Vec<_>) = names
@@ -244,7 +244,7 @@ fn ask(
     });
     let mut answers: BTreeMap<_, _> = found.collect();
     answers.extend(names.iter().map(|name| (name.clone(), Answer::Silence)));
-    let until = clock::now() + patience;
+    let until = clock::now() + timeout;
     let receiver = start_threads(names, look_up);
     loop {
         let left = until.saturating_duration_since(clock::now());
@@ -314,7 +314,7 @@ mod tests {
             Ok(mask) if mask.contains(Signal::SIGHUP) => Answer::NotFound,
             _ => Answer::Silence,
         };
-        let answers = ask(["x".to_owned()].into(), PATIENCE, look_up);
+        let answers = ask(["x".to_owned()].into(), LOOKUP_TIMEOUT, look_up);
         assert_eq!(answers["x"], Answer::NotFound);
     }
 

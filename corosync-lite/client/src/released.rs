@@ -13,8 +13,8 @@ pub(crate) mod in_status {
 #[doc(hidden)]
 impl Client {
     #[deprecated = "use `caller.call`"]
-    pub fn call(&mut self, request: &[u8], patience: Duration) -> Result<Vec<u8>, ClientError> {
-        self.caller.call(&[request], patience)
+    pub fn call(&mut self, request: &[u8], timeout: Duration) -> Result<Vec<u8>, ClientError> {
+        self.caller.call(&[request], timeout)
     }
 
     #[deprecated = "use `caller.send`"]

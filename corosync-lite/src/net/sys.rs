@@ -148,7 +148,7 @@ pub(super) fn send<'a, 'b: 'a>(
         head.msg_hdr.msg_name = name.as_ptr().cast_mut().cast();
         head.msg_hdr.msg_namelen = name.len();
         if run.len() > 1 {
-            say_length(&mut head.msg_hdr, control, first.bytes.len());
+            set_segment_size(&mut head.msg_hdr, control, first.bytes.len());
         }
         count += 1;
         rest = behind;
@@ -168,7 +168,7 @@ pub(super) fn send<'a, 'b: 'a>(
 }
 
 /// Sets the segment size.
-fn say_length(head: &mut libc::msghdr, control: &mut Control, each: usize) {
+fn set_segment_size(head: &mut libc::msghdr, control: &mut Control, each: usize) {
     let each = u16::try_from(each).unwrap_or(u16::MAX);
     head.msg_control = ptr::from_mut(control).cast();
     // SAFETY: the buffer is aligned and larger than the message, which is at its start.

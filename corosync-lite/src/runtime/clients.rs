@@ -130,7 +130,7 @@ impl Clients {
             } => {
                 let client = ClientId(connection.number());
                 if let Some((_, service)) = self.table.remove(&client) {
-                    tell_end(service, reason);
+                    log_close(service, reason);
                     self.buffers.client_gone(client);
                     node.client_gone(now, client);
                 }
@@ -342,7 +342,7 @@ fn process_name(pid: i32) -> String {
 
 /// Most clients simply exit; only forced disconnects, and clients for which there was no memory or
 /// descriptor, are worth a log line.
-fn tell_end(service: Service, reason: CloseReason) {
+fn log_close(service: Service, reason: CloseReason) {
     let name = service.name();
     if matches!(
         reason,

@@ -7,14 +7,14 @@ use crate::proto::node::{Level, Log, Node, SocketId};
 use crate::wire::NodeId;
 
 /// Logs an event.
-pub(super) fn say(log: &Log) {
+pub(super) fn log(log: &Log) {
     match log {
         Log::LinkUp { node, link } => {
             tracing::info!(target: "KNET", "link: host: {node} link: {link} is up");
         }
         Log::LinkDown { node, link, .. } => {
-            let words = log.to_string();
-            let why = words.rsplit(": ").next().unwrap_or_default();
+            let text = log.to_string();
+            let why = text.rsplit(": ").next().unwrap_or_default();
             tracing::warn!(target: "KNET", "link: host: {node} link: {link} is down: {why}");
         }
         Log::PathNarrowed { .. } => tracing::warn!(target: "KNET", "{log}"),

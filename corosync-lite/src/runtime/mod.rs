@@ -384,7 +384,7 @@ impl Runtime {
                     }
                     self.end = Some(ExitReason::Shutdown(reason));
                 }
-                Output::Log(log) => log_text::say(&log),
+                Output::Log(log) => log_text::log(&log),
             }
         }
         Ok(())

@@ -13,7 +13,7 @@ use crate::names::{self, Addresses};
 /// Pause between a lookup and the next one.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// See the module documentation.
+/// The background lookup of unresolved names, and when the next one is due.
 #[derive(Debug)]
 pub(super) struct Lookups {
     work: Background<Addresses>,

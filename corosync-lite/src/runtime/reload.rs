@@ -84,6 +84,6 @@ fn read(path: &Path, running: &Config) -> Outcome {
         .map_err(Box::new)
 }
 
-fn unreadable(words: String) -> Outcome {
-    Err(Box::new(Refusal::Unreadable(words)))
+fn unreadable(text: String) -> Outcome {
+    Err(Box::new(Refusal::Unreadable(text)))
 }

@@ -55,7 +55,7 @@ struct Shared {
     changed: Condvar,
 }
 
-/// See the module documentation.
+/// Hands values to the thread that writes the state files.
 #[derive(Debug)]
 pub(super) struct StateWriter(Arc<Shared>);
 

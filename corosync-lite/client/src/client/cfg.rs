@@ -12,12 +12,12 @@ use crate::service::cfg::{NAME, NodeStatus, Request, Response};
 pub struct Cfg(Connection);
 
 impl Cfg {
-    /// Connects; `patience` limits the wait for each response.
+    /// Connects; `timeout` limits the wait for each response.
     ///
     /// # Errors
     /// If the daemon is not running or not ready.
-    pub fn connect(patience: Duration) -> Result<Self, Error> {
-        Connection::open(NAME, patience).map(Self)
+    pub fn connect(timeout: Duration) -> Result<Self, Error> {
+        Connection::open(NAME, timeout).map(Self)
     }
 
     /// Id of this node.

@@ -17,20 +17,20 @@ const KEYS_MAX: usize = 100_000;
 pub struct Map(Connection);
 
 impl Map {
-    /// Connects to the configuration; `patience` limits the wait for each response.
+    /// Connects to the configuration; `timeout` limits the wait for each response.
     ///
     /// # Errors
     /// If the daemon is not running or not ready.
-    pub fn configuration(patience: Duration) -> Result<Self, Error> {
-        Connection::open(NAME, patience).map(Self)
+    pub fn configuration(timeout: Duration) -> Result<Self, Error> {
+        Connection::open(NAME, timeout).map(Self)
     }
 
-    /// Connects to the statistics; `patience` limits the wait for each response.
+    /// Connects to the statistics; `timeout` limits the wait for each response.
     ///
     /// # Errors
     /// If the daemon is not running or not ready, or keeps no statistics.
-    pub fn statistics(patience: Duration) -> Result<Self, Error> {
-        let mut map = Self::configuration(patience)?;
+    pub fn statistics(timeout: Duration) -> Result<Self, Error> {
+        let mut map = Self::configuration(timeout)?;
         match map.ask(&Request::SetCurrentMap { map: 1 })? {
             Response::SetCurrentMap(status) => map.0.done(status)?,
             _ => return Err(map.0.unexpected()),

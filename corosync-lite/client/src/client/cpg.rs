@@ -47,7 +47,7 @@ pub enum Event {
 pub struct Sender {
     group: Group,
     caller: Caller,
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// The receiving half of a membership.
@@ -62,8 +62,8 @@ pub struct Receiver {
 ///
 /// # Errors
 /// See [`Error`]. Busy while an earlier leave of this process is still being delivered.
-pub fn join(group: &[u8], patience: Duration) -> Result<(Sender, Receiver), Error> {
-    let mut connection = Connection::open(NAME, patience)?;
+pub fn join(group: &[u8], timeout: Duration) -> Result<(Sender, Receiver), Error> {
+    let mut connection = Connection::open(NAME, timeout)?;
     let group = Group::new(group).map_err(because(NAME))?;
     let request = Request::Join {
         group: group.clone(),
@@ -77,7 +77,7 @@ pub fn join(group: &[u8], patience: Duration) -> Result<(Sender, Receiver), Erro
     let sender = Sender {
         group,
         caller: connection.caller,
-        patience,
+        timeout,
     };
     let receiver = Receiver {
         listener: connection.listener,
@@ -90,8 +90,8 @@ pub fn join(group: &[u8], patience: Duration) -> Result<(Sender, Receiver), Erro
 ///
 /// # Errors
 /// See [`Error`].
-pub fn local_node(patience: Duration) -> Result<u32, Error> {
-    let mut connection = Connection::open(NAME, patience)?;
+pub fn local_node(timeout: Duration) -> Result<u32, Error> {
+    let mut connection = Connection::open(NAME, timeout)?;
     match connection.call(&Request::LocalNode.encode(), Response::decode)? {
         Response::LocalNode(id) => Ok(id),
         _ => Err(connection.unexpected()),
@@ -164,7 +164,7 @@ impl Sender {
     }
 
     fn ask(&mut self, request: &[&[u8]]) -> Result<Response, Error> {
-        let answer = self.caller.call(request, self.patience);
+        let answer = self.caller.call(request, self.timeout);
         let answer = answer.map_err(because(NAME))?;
         Response::decode(&answer).map_err(because(NAME))
     }

@@ -94,7 +94,7 @@ struct Connection {
     service: &'static str,
     caller: Caller,
     listener: Listener,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl fmt::Debug for Connection {
@@ -106,14 +106,14 @@ impl fmt::Debug for Connection {
 }
 
 impl Connection {
-    /// Connects; `patience` limits the wait for each response.
-    fn open(service: &'static str, patience: Duration) -> Result<Self, Error> {
-        let client = Client::connect(service, patience).map_err(because(service))?;
+    /// Connects; `timeout` limits the wait for each response.
+    fn open(service: &'static str, timeout: Duration) -> Result<Self, Error> {
+        let client = Client::connect(service, timeout).map_err(because(service))?;
         Ok(Self {
             service,
             caller: client.caller,
             listener: client.listener,
-            patience,
+            timeout,
         })
     }
 
@@ -122,7 +122,7 @@ impl Connection {
         request: &[u8],
         decode: impl FnOnce(&[u8]) -> Result<R, DecodeError>,
     ) -> Result<R, Error> {
-        let answer = self.caller.call(&[request], self.patience);
+        let answer = self.caller.call(&[request], self.timeout);
         let answer = answer.map_err(because(self.service))?;
         decode(&answer).map_err(because(self.service))
     }
@@ -134,9 +134,9 @@ impl Connection {
 
     /// Waits for the next event.
     fn await_event(&mut self) -> Result<Vec<u8>, Error> {
-        let event = self.listener.wait(clock::now() + self.patience);
+        let event = self.listener.wait(clock::now() + self.timeout);
         let event = event.map_err(because(self.service))?;
-        event.ok_or_else(|| because(self.service)(ClientError::TimedOut(self.patience)))
+        event.ok_or_else(|| because(self.service)(ClientError::TimedOut(self.timeout)))
     }
 
     fn unexpected(&self) -> Error {

@@ -23,12 +23,12 @@ pub struct Partition {
 }
 
 impl Quorum {
-    /// Connects; `patience` limits the wait for each response.
+    /// Connects; `timeout` limits the wait for each response.
     ///
     /// # Errors
     /// If the daemon is not running or not ready.
-    pub fn connect(patience: Duration) -> Result<Self, Error> {
-        Connection::open(NAME, patience).map(Self)
+    pub fn connect(timeout: Duration) -> Result<Self, Error> {
+        Connection::open(NAME, timeout).map(Self)
     }
 
     /// Whether the daemon has a quorum provider. Without one, every partition is quorate.

@@ -17,12 +17,12 @@ const SUSPENDED_VOTES: &str = "pmxcfs.suspended_device_votes";
 pub struct Votequorum(Connection);
 
 impl Votequorum {
-    /// Connects; `patience` limits the wait for each response.
+    /// Connects; `timeout` limits the wait for each response.
     ///
     /// # Errors
     /// If the daemon is not running or not ready.
-    pub fn connect(patience: Duration) -> Result<Self, Error> {
-        Connection::open(NAME, patience).map(Self)
+    pub fn connect(timeout: Duration) -> Result<Self, Error> {
+        Connection::open(NAME, timeout).map(Self)
     }
 
     /// Reads the state of a node; 0 is this node.
@@ -78,7 +78,7 @@ impl Votequorum {
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn force_expected(&mut self, votes: u32, patience: Duration) -> Result<u32, Error> {
+    pub fn force_expected(&mut self, votes: u32, timeout: Duration) -> Result<u32, Error> {
         let own = self.info(0)?.unwrap_or_default();
         let is_silent = own.flags & flags::DEVICE_CAST_VOTE == 0;
         let lacking = if is_silent { own.device_votes } else { 0 };
@@ -86,7 +86,7 @@ impl Votequorum {
         let suffices = |expected: u32| own.total_votes > expected / 2;
         let suspends = votes >= own.total_votes && suffices(votes) && !suffices(raised);
         if suspends {
-            let mut map = Map::configuration(patience)?;
+            let mut map = Map::configuration(timeout)?;
             map.set_number(SUSPENDED_VOTES, lacking)?;
             map.set_number(DEVICE_VOTES, 0)?;
         }
@@ -111,8 +111,8 @@ impl Votequorum {
 ///
 /// # Errors
 /// See [`Error`].
-pub fn resume_device(present: u32, listed: u32, patience: Duration) -> Result<bool, Error> {
-    let mut map = Map::configuration(patience)?;
+pub fn resume_device(present: u32, listed: u32, timeout: Duration) -> Result<bool, Error> {
+    let mut map = Map::configuration(timeout)?;
     let suspended = map
         .number(SUSPENDED_VOTES)?
         .and_then(|it| it.try_into().ok());

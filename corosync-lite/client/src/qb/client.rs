@@ -52,7 +52,7 @@ pub enum ClientError {
     /// The daemon has not got so far.
     #[error("the daemon is not ready yet: it has no membership")]
     NotReady,
-    /// The daemon said no, with this number.
+    /// The daemon rejected the connection with this error code.
     #[error("the daemon refused the connection with {0}")]
     Refused(i32),
     /// The daemon is gone.
@@ -128,14 +128,14 @@ enum Events {
 }
 
 impl Client {
-    /// Connects to a service, and waits for the daemon's word for `patience`.
+    /// Connects to a service, and waits for the daemon's word for `timeout`.
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub fn connect(service: &str, patience: Duration) -> Result<Self, ClientError> {
+    pub fn connect(service: &str, timeout: Duration) -> Result<Self, ClientError> {
         let mut stream = connect(service)?;
         setsockopt(&stream, sockopt::PassCred, &true).map_err(io::Error::from)?;
-        stream.set_read_timeout(Some(patience))?;
+        stream.set_read_timeout(Some(timeout))?;
         let hello = Hello {
             max_message: MESSAGE_MAX,
         };
@@ -144,7 +144,7 @@ impl Client {
         stream
             .read_exact(&mut answer)
             .map_err(|error| match error.kind() {
-                io::ErrorKind::WouldBlock => ClientError::TimedOut(patience),
+                io::ErrorKind::WouldBlock => ClientError::TimedOut(timeout),
                 io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => {
                     ClientError::Disconnected
                 }
@@ -243,9 +243,9 @@ impl Caller {
     /// # Errors
     /// See [`ClientError`]. After a timeout the connection is of no more use: the response may
     /// still come.
-    pub fn call(&mut self, request: &[&[u8]], patience: Duration) -> Result<Vec<u8>, ClientError> {
+    pub fn call(&mut self, request: &[&[u8]], timeout: Duration) -> Result<Vec<u8>, ClientError> {
         self.put(request, HARD_STOP)?;
-        let end = clock::now() + patience;
+        let end = clock::now() + timeout;
         let mut message = Vec::new();
         loop {
             if self.channels.take(&mut message)? {
@@ -253,7 +253,7 @@ impl Caller {
             }
             let left = end.saturating_duration_since(clock::now());
             if left.is_zero() {
-                return Err(ClientError::TimedOut(patience));
+                return Err(ClientError::TimedOut(timeout));
             }
             self.channels.wait(left.min(SLICE));
             if self.is_over_after(Duration::ZERO)? && !self.channels.take(&mut message)? {

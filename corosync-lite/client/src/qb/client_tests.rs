@@ -6,7 +6,7 @@ use super::*;
 use crate::qb::test_client::next_event;
 use crate::qb::wire::{RESPONSE_HEADER_LEN, RequestHeader, ResponseHeader};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A request with a head.
 fn request(id: i32, data: &[u8]) -> Vec<u8> {
@@ -31,7 +31,7 @@ fn start(service: &str, refusal: Option<i32>) -> JoinHandle<()> {
         let id = server.listen(&name).unwrap();
         listening.send(()).unwrap();
         loop {
-            server.wait(Some(PATIENCE)).unwrap();
+            server.wait(Some(TIMEOUT)).unwrap();
             server.process(clock::now()).unwrap();
             while let Some(event) = next_event(&mut server) {
                 match (event, refusal) {
@@ -76,10 +76,10 @@ fn name(what: &str) -> String {
 fn client_gets_responses_and_events() {
     let service = name("calls");
     let server = start(&service, None);
-    let mut client = Client::connect(&service, PATIENCE).unwrap();
+    let mut client = Client::connect(&service, TIMEOUT).unwrap();
     for size in [0, 1, 5000, 1 << 19, 700_000] {
         let data = vec![7; size];
-        let response = client.caller.call(&[&request(0, &data)], PATIENCE).unwrap();
+        let response = client.caller.call(&[&request(0, &data)], TIMEOUT).unwrap();
         let head = ResponseHeader::decode(&response).unwrap();
         assert_eq!((head.id, head.error), (0, 1));
         assert_eq!(&response[RESPONSE_HEADER_LEN..], data);
@@ -87,11 +87,11 @@ fn client_gets_responses_and_events() {
     assert_eq!(client.listener.take().unwrap(), None);
     client
         .caller
-        .call(&[&request(1, b"hello")], PATIENCE)
+        .call(&[&request(1, b"hello")], TIMEOUT)
         .unwrap();
     let event = client
         .listener
-        .wait(clock::now() + PATIENCE)
+        .wait(clock::now() + TIMEOUT)
         .unwrap()
         .unwrap();
     assert_eq!(&event[RESPONSE_HEADER_LEN..], b"hello");
@@ -104,7 +104,7 @@ fn client_gets_responses_and_events() {
 fn client_detects_silent_or_gone_daemon() {
     let service = name("silent");
     let server = start(&service, None);
-    let mut client = Client::connect(&service, PATIENCE).unwrap();
+    let mut client = Client::connect(&service, TIMEOUT).unwrap();
     let moment = Duration::from_millis(20);
     let error = client.caller.call(&[&request(2, b"")], moment).unwrap_err();
     assert!(matches!(error, ClientError::TimedOut(_)), "{error}");
@@ -112,9 +112,9 @@ fn client_detects_silent_or_gone_daemon() {
     server.join().unwrap();
 
     let server = start(&service, None);
-    let mut client = Client::connect(&service, PATIENCE).unwrap();
+    let mut client = Client::connect(&service, TIMEOUT).unwrap();
     assert!(!client.caller.is_held_back().unwrap());
-    client.caller.call(&[&request(3, b"")], PATIENCE).unwrap();
+    client.caller.call(&[&request(3, b"")], TIMEOUT).unwrap();
     assert!(client.caller.is_held_back().unwrap());
     let error = client.caller.send(&[&request(0, b"")]).unwrap_err();
     assert!(matches!(error, ClientError::Busy), "{error}");
@@ -122,24 +122,24 @@ fn client_detects_silent_or_gone_daemon() {
     server.join().unwrap();
 
     let server = start(&service, None);
-    let mut client = Client::connect(&service, PATIENCE).unwrap();
-    client.caller.call(&[&request(5, b"")], PATIENCE).unwrap();
+    let mut client = Client::connect(&service, TIMEOUT).unwrap();
+    client.caller.call(&[&request(5, b"")], TIMEOUT).unwrap();
     let error = client
         .caller
-        .call(&[&request(0, b"")], PATIENCE)
+        .call(&[&request(0, b"")], TIMEOUT)
         .unwrap_err();
     assert!(matches!(error, ClientError::Busy), "{error}");
     drop(client);
     server.join().unwrap();
 
     let server = start(&service, None);
-    let mut client = Client::connect(&service, PATIENCE).unwrap();
+    let mut client = Client::connect(&service, TIMEOUT).unwrap();
     let error = client
         .caller
-        .call(&[&request(4, b"")], PATIENCE)
+        .call(&[&request(4, b"")], TIMEOUT)
         .unwrap_err();
     assert!(matches!(error, ClientError::Disconnected), "{error}");
-    let error = client.listener.wait(clock::now() + PATIENCE).unwrap_err();
+    let error = client.listener.wait(clock::now() + TIMEOUT).unwrap_err();
     assert!(matches!(error, ClientError::Disconnected), "{error}");
     server.join().unwrap();
 }
@@ -147,11 +147,11 @@ fn client_detects_silent_or_gone_daemon() {
 #[test]
 fn refusals_are_explained() {
     let service = name("refuse");
-    let error = Client::connect(&service, PATIENCE).unwrap_err();
+    let error = Client::connect(&service, TIMEOUT).unwrap_err();
     assert!(error.to_string().contains(&service), "{error}");
     for (number, word) in [(-13, "uidgid"), (-11, "not ready"), (-38, "-38")] {
         let server = start(&service, Some(number));
-        let error = Client::connect(&service, PATIENCE).unwrap_err();
+        let error = Client::connect(&service, TIMEOUT).unwrap_err();
         assert!(error.to_string().contains(word), "{error}");
         server.join().unwrap();
     }
@@ -173,7 +173,7 @@ fn send_returns_while_daemon_hangs() {
         server.listen(&service).unwrap();
         listening.send(()).unwrap();
         while server.connections().next().is_none() {
-            server.wait(Some(PATIENCE)).unwrap();
+            server.wait(Some(TIMEOUT)).unwrap();
             server.process(clock::now()).unwrap();
             if let Some(Event::Hello { connection, .. }) = server.poll_event() {
                 server.accept(connection).unwrap();
@@ -182,7 +182,7 @@ fn send_returns_while_daemon_hangs() {
         over.recv().unwrap_err();
     });
     ready.recv().unwrap();
-    let mut client = Client::connect(&name, PATIENCE).unwrap();
+    let mut client = Client::connect(&name, TIMEOUT).unwrap();
     let message = request(2, b"");
     let refusal = loop {
         if let Err(error) = client.caller.send(&[&message]) {

@@ -15,7 +15,7 @@ use crate::service::cmap::Raw;
 use crate::service::votequorum::{self, Info};
 
 /// How long one answer may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Below these are counters by reason.
 const DROPPED: &str = "stats.knet.handle.dropped.";
 /// Numbers of links are below this one.
@@ -29,7 +29,7 @@ const VOTEQUORUM: &str = "corosync_votequorum";
 pub fn ask() -> Result<Status, Error> {
     let keys = Keys::read()?;
     let (is_quorate, partition) = ask_quorum()?;
-    let mut service = Cfg::connect(PATIENCE)?;
+    let mut service = Cfg::connect(RESPONSE_TIMEOUT)?;
     let (node, links) = ask_links(&mut service, &keys)?;
     let (seq, members) = partition.map_or((0, Vec::new()), |it| (it.ring_seq, it.members));
     let provider = keys.text("quorum.provider").map(str::to_owned);
@@ -72,12 +72,12 @@ struct Keys(BTreeMap<String, Raw>);
 
 impl Keys {
     fn read() -> Result<Self, Error> {
-        let mut map = Map::configuration(PATIENCE)?;
+        let mut map = Map::configuration(RESPONSE_TIMEOUT)?;
         let mut keys = Self::default();
         for prefix in ["totem.", "nodelist.", "quorum.", "runtime.config.totem."] {
             keys.0.extend(map.entries(prefix, |_| true)?);
         }
-        let mut map = match Map::statistics(PATIENCE) {
+        let mut map = match Map::statistics(RESPONSE_TIMEOUT) {
             Ok(map) => map,
             // A daemon without statistics.
             Err(error) if error.status().is_some() => return Ok(keys),
@@ -191,14 +191,14 @@ fn ask_address(service: &mut Cfg, id: u32) -> Result<Result<IpAddr, Code>, Error
 
 /// Whether this node is quorate, and its partition; the latter is known only with a provider.
 fn ask_quorum() -> Result<(bool, Option<client::quorum::Partition>), Error> {
-    let mut service = QuorumClient::connect(PATIENCE)?;
+    let mut service = QuorumClient::connect(RESPONSE_TIMEOUT)?;
     let is_quorate = service.is_quorate()?;
     Ok((is_quorate, service.partition()?))
 }
 
 /// The counting, and what is known about the votes of each node.
 fn ask_votes(keys: &Keys, members: &[u32]) -> Result<(Option<Votes>, BTreeMap<u32, Info>), Error> {
-    let mut service = Votequorum::connect(PATIENCE)?;
+    let mut service = Votequorum::connect(RESPONSE_TIMEOUT)?;
     let own = service.info(0)?;
     let ids: BTreeSet<u32> = configured(keys)
         .into_keys()

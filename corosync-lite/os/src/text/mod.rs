@@ -33,26 +33,24 @@ pub fn write(output: &mut impl Write, text: &str) -> io::Result<()> {
 /// Escapes control characters in text of several lines, as `\u{1b}`. Line breaks and tabs are kept.
 #[must_use]
 pub fn printable(text: &str) -> Cow<'_, str> {
-    escaped(text, |letter| {
-        is_order(letter) && !matches!(letter, '\n' | '\t')
-    })
+    escaped(text, |ch| is_control(ch) && !matches!(ch, '\n' | '\t'))
 }
 
 /// Escapes control characters in a single line, including line breaks.
 #[must_use]
 pub fn one_line(text: &str) -> Cow<'_, str> {
-    escaped(text, |letter| is_order(letter) && letter != '\t')
+    escaped(text, |ch| is_control(ch) && ch != '\t')
 }
 
-fn escaped(text: &str, is_written_out: impl Fn(char) -> bool) -> Cow<'_, str> {
-    if !text.contains(&is_written_out) {
+fn escaped(text: &str, must_escape: impl Fn(char) -> bool) -> Cow<'_, str> {
+    if !text.contains(&must_escape) {
         return Cow::Borrowed(text);
     }
     let mut shown = String::with_capacity(text.len() + 16);
-    for letter in text.chars() {
-        match is_written_out(letter) {
-            true => shown.extend(letter.escape_default()),
-            false => shown.push(letter),
+    for ch in text.chars() {
+        match must_escape(ch) {
+            true => shown.extend(ch.escape_default()),
+            false => shown.push(ch),
         }
     }
     Cow::Owned(shown)
@@ -60,10 +58,10 @@ fn escaped(text: &str, is_written_out: impl Fn(char) -> bool) -> Cow<'_, str> {
 
 /// Whether a terminal interprets a character instead of showing it: control characters, line and
 /// paragraph separators, and characters that change the text direction.
-fn is_order(letter: char) -> bool {
-    letter.is_control()
+fn is_control(ch: char) -> bool {
+    ch.is_control()
         || matches!(
-            letter,
+            ch,
             '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
         )
 }
@@ -96,7 +94,7 @@ mod tests {
             let mut written = Vec::new();
             write(&mut written, &text).unwrap();
             let written = String::from_utf8(written).unwrap();
-            prop_assert!(!written.contains(|letter: char| letter.is_control() && !"\n\t".contains(letter)));
+            prop_assert!(!written.contains(|ch: char| ch.is_control() && !"\n\t".contains(ch)));
             prop_assert!(!one_line(&text).contains('\n'));
         }
     }

@@ -81,13 +81,13 @@ impl Vote {
 
     /// The result; `None` while replies are missing.
     pub(super) fn decision(&self) -> Option<Decision> {
-        let said = |what| {
+        let count = |what| {
             self.replies
                 .values()
                 .filter(|reply| **reply == what)
                 .count()
         };
-        let (yes, no, silent) = (said(Some(true)), said(Some(false)), said(None));
+        let (yes, no, silent) = (count(Some(true)), count(Some(false)), count(None));
         if silent > 0 && !self.ended {
             return None;
         }

@@ -31,7 +31,7 @@ use crate::wire::knet::{Body, Packet};
 const ANNOUNCE_FIRST: Duration = Duration::from_secs(1);
 const ANNOUNCE_MOST: Duration = Duration::from_secs(10);
 /// After this time, the hosts that hold up the change are reported.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REPORT_AFTER: Duration = Duration::from_secs(10);
 /// A host that lacks the new suite can restart within this time without being left behind.
 const ABSENCE: Duration = Duration::from_secs(300);
 
@@ -160,10 +160,10 @@ impl Knet {
         };
         let lacking = self.lacking(now, newest, ring);
         let change = self.key_change.as_mut()?;
-        let is_late = now.saturating_duration_since(change.since) >= PATIENCE;
-        let is_news = is_late && !lacking.is_empty() && !change.is_reported;
-        change.is_reported |= is_news;
-        is_news.then_some(KeyStep::HeldUp(lacking))
+        let is_late = now.saturating_duration_since(change.since) >= REPORT_AFTER;
+        let must_report = is_late && !lacking.is_empty() && !change.is_reported;
+        change.is_reported |= must_report;
+        must_report.then_some(KeyStep::HeldUp(lacking))
     }
 
     /// The suite loaded last for which this is true, if it is newer than the one in use.

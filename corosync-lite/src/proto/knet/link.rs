@@ -317,9 +317,9 @@ impl Link {
             *until = (*until).max(now + wait);
         }
         self.peer_pinged = self.peer_pinged.map(|_| now);
-        let is_news = !self.is_pinged && self.last_pong.is_none();
-        self.is_pinged |= is_news;
-        is_news
+        let is_first = !self.is_pinged && self.last_pong.is_none();
+        self.is_pinged |= is_first;
+        is_first
     }
 
     /// The peer has restarted, so the link's earlier failures no longer count.

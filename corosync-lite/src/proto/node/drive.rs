@@ -345,10 +345,10 @@ impl Node {
         if can_send && !is_sent && now < deadline {
             return false;
         }
-        let is_news = !self.is_stopped();
+        let changed = !self.is_stopped();
         self.srp.leave();
         self.leaving = None;
-        is_news
+        changed
     }
 
     /// Pauses clients during synchronization and while the send queue is too long.

@@ -18,7 +18,7 @@ const PAUSE_MIN: Duration = Duration::from_micros(250);
 const PAUSE_MAX: Duration = Duration::from_millis(4);
 /// Messages are retried for this long; the rest then leaves when the token returns. The interface's
 /// queue must not stay full, as the token has to pass through it.
-const PATIENCE: Duration = Duration::from_millis(25);
+const RETRY_TIMEOUT: Duration = Duration::from_millis(25);
 /// Maximum number of waiting priority datagrams. There are usually few; beyond this, the oldest are
 /// outdated.
 const FIRST_MAX: usize = 1024;
@@ -126,7 +126,7 @@ impl Egress {
         };
         self.refused_at = Some(now);
         let since = *self.refused_since.get_or_insert(now);
-        let is_late = now.saturating_duration_since(since) >= PATIENCE;
+        let is_late = now.saturating_duration_since(since) >= RETRY_TIMEOUT;
         for transmit in refused.into_iter().rev() {
             if transmit.purpose == Purpose::Message {
                 let len = transmit.datagram.len();

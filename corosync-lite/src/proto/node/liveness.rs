@@ -172,7 +172,7 @@ impl Node {
         }
         for (node, reason) in verdicts {
             if self.members.contains(&node) {
-                self.say((Level::Info, format!("giving up node {node}: {reason}")));
+                self.log_line((Level::Info, format!("giving up node {node}: {reason}")));
             }
         }
         self.srp.give_up(now, &lost);

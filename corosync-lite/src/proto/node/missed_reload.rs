@@ -74,7 +74,7 @@ impl Node {
                 let is_in_use = suite.is_some_and(|suite| self.transport.has_datagrams_of(suite));
                 if is_in_use {
                     let text = "reload: a member already uses the key in the file; loading it";
-                    self.say((Level::Info, text.to_owned()));
+                    self.log_line((Level::Info, text.to_owned()));
                     self.cfg.keys_loaded();
                 }
                 is_in_use

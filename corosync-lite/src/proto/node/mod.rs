@@ -78,7 +78,7 @@ use crate::wire::srp::SeqNo;
 use crate::wire::{NodeId, RingId};
 
 /// How long a leaving node waits for its last messages to be sent.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(1);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A cluster node; see the module documentation.
 #[derive(Debug)]
@@ -257,7 +257,7 @@ impl Node {
         self.egress.handle_timeout(now);
         self.transport.handle_timeout(now);
         for (node, link, percent) in self.transport.take_loss_changes() {
-            self.say(log_text::of_loss(node, link, percent));
+            self.log_line(log_text::of_loss(node, link, percent));
         }
         self.check_liveness(now);
         self.srp.handle_timeout(now);
@@ -332,7 +332,7 @@ impl Node {
             // leaves.
             self.forget_clients_of(Service::Cpg);
             self.quorum.leave();
-            self.leaving = Some(now + LEAVE_PATIENCE);
+            self.leaving = Some(now + LEAVE_TIMEOUT);
             self.settle(now);
         }
     }

@@ -19,13 +19,13 @@ use crate::wire::NodeId;
 use crate::wire::srp::is_orf_token;
 
 /// Maximum wait.
-const PATIENCE_MAX: Duration = Duration::from_millis(500);
+const TIMEOUT_MAX: Duration = Duration::from_millis(500);
 /// Maximum number of messages deferred.
 const COUNT_MAX: usize = 4096;
 /// Maximum total size.
 const BYTES_MAX: usize = 4 << 20;
 
-/// See the module documentation.
+/// Received messages that wait until a changed configuration has been read.
 #[derive(Debug, Default)]
 pub(super) struct Deferred {
     /// When the wait ends at the latest; `None` if messages need not wait.
@@ -78,9 +78,9 @@ impl Deferred {
 
 impl Node {
     /// Starts to hold messages, for less than the time that others wait for a token.
-    pub(super) fn hold(&mut self, now: Instant) {
-        let patience = settings::ring(&self.config).token / 2;
-        let until = now + patience.min(PATIENCE_MAX);
+    pub(super) fn defer_messages(&mut self, now: Instant) {
+        let timeout = settings::ring(&self.config).token / 2;
+        let until = now + timeout.min(TIMEOUT_MAX);
         self.deferred.until.get_or_insert(until);
     }
 
@@ -114,6 +114,6 @@ impl Node {
         if matches!(step, KeyStep::Used { .. }) {
             self.cfg.keys_used();
         }
-        self.say(log_text::of_keys(step));
+        self.log_line(log_text::of_keys(step));
     }
 }

@@ -18,7 +18,7 @@ impl Node {
         }
         self.apply(now, &reload.plan, true);
         for note in &reload.notes {
-            self.say(log_text::of_reload(note));
+            self.log_line(log_text::of_reload(note));
         }
         self.cmap.reloaded(Ok(&self.config));
         let keys_changed = reload.keys_changed();
@@ -29,7 +29,7 @@ impl Node {
     pub fn names_found(&mut self, now: Instant, found: &Reload) {
         self.apply(now, &found.plan, false);
         for note in &found.notes {
-            self.say((Level::Info, note.to_string()));
+            self.log_line((Level::Info, note.to_string()));
         }
         let config = &self.config;
         self.cmap.update(|map| keys::put_config(map, config));
@@ -41,7 +41,7 @@ impl Node {
         if !self.accepts_file(None) {
             return;
         }
-        self.say((Level::Error, format!("reload refused: {refusal}")));
+        self.log_line((Level::Error, format!("reload refused: {refusal}")));
         self.cmap.reloaded(Err(refusal));
         self.finish(now, Reloaded::Refused);
     }
@@ -63,7 +63,7 @@ impl Node {
         let config = plan.config.clone();
         if let Err(error) = self.transport.reconfigure(now, &config, self.local, rekey) {
             // The configuration was checked, so only the cryptographic library can reject it.
-            self.say((Level::Error, format!("transport: {error}")));
+            self.log_line((Level::Error, format!("transport: {error}")));
         }
         let parameters = super::settings::ring(&config);
         self.srp.reconfigure(parameters);

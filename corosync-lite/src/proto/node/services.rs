@@ -100,7 +100,7 @@ impl Node {
         }
     }
 
-    pub(super) fn say(&mut self, (level, text): (Level, String)) {
+    pub(super) fn log_line(&mut self, (level, text): (Level, String)) {
         self.log(Log::Service { level, text });
     }
 
@@ -128,7 +128,7 @@ impl Node {
                 self.respond(client, Response::Cpg(response));
             }
             cpg::Output::Event(client, event) => self.tell(client, ClientEvent::Cpg(event)),
-            cpg::Output::Log(log) => self.say(log_text::of_cpg(&log)),
+            cpg::Output::Log(log) => self.log_line(log_text::of_cpg(&log)),
         }
     }
 
@@ -159,7 +159,7 @@ impl Node {
                 if let quorum::Log::Changed(status) = &log {
                     self.log(Log::Quorate(status.quorate));
                 }
-                self.say(log_text::of_quorum(&log));
+                self.log_line(log_text::of_quorum(&log));
             }
         }
     }
@@ -178,18 +178,18 @@ impl Node {
             cmap::Output::ForceGather => self.srp.gather(now),
             cmap::Output::DumpState => {
                 let text = log_text::of_state(self);
-                self.say((Level::Info, text));
+                self.log_line((Level::Info, text));
             }
             cmap::Output::DumpFlightData => {
                 let text = "there is no flight recorder: the journal has the log".to_owned();
-                self.say((Level::Info, text));
+                self.log_line((Level::Info, text));
             }
             cmap::Output::ClearStatistics(which) => self.clear_statistics(which),
             cmap::Output::Stop { own, highest } => {
                 let reason = ShutdownReason::OutdatedConfig { own, highest };
                 self.outputs.push_back(Output::Shutdown(reason));
             }
-            cmap::Output::Log(log) => self.say(log_text::of_cmap(&log)),
+            cmap::Output::Log(log) => self.log_line(log_text::of_cmap(&log)),
         }
     }
 
@@ -201,7 +201,7 @@ impl Node {
             }
             cfg::Output::Event(client, event) => self.tell(client, ClientEvent::Cfg(event)),
             cfg::Output::Reload => {
-                self.hold(now);
+                self.defer_messages(now);
                 self.read_file();
             }
             cfg::Output::ReopenLogs => self.outputs.push_back(Output::ReopenLogs),
@@ -216,7 +216,7 @@ impl Node {
                 let reason = ShutdownReason::Killed { by, reason };
                 self.outputs.push_back(Output::Shutdown(reason));
             }
-            cfg::Output::Log(log) => self.say(log_text::of_cfg(&log)),
+            cfg::Output::Log(log) => self.log_line(log_text::of_cfg(&log)),
         }
     }
 

@@ -112,7 +112,7 @@ impl Node {
         if persists(datagrams, node, now, REPORT_AFTER) && is_due {
             reported.insert(node, now);
             let text = format!("dropping datagrams of node {node} from {from}: {why}");
-            self.say((Level::Warn, text));
+            self.log_line((Level::Warn, text));
         }
     }
 
@@ -134,7 +134,7 @@ impl Node {
         if self.node_with(from).is_none() {
             let text =
                 format!("dropping datagrams from {from}: the address is not in the node list");
-            self.say((Level::Warn, text));
+            self.log_line((Level::Warn, text));
         }
     }
 
@@ -157,7 +157,7 @@ impl Node {
              it restarts",
             time.as_secs()
         );
-        self.say((Level::Error, text));
+        self.log_line((Level::Error, text));
     }
 
     /// The token was here. If nothing is missing, the ring does not need what could not be read.

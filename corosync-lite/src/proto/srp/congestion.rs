@@ -63,7 +63,7 @@ const LOSSY: Duration = Duration::from_secs(10);
 /// A network that carries fewer bytes per share is slow.
 const NARROW: usize = 64 << 10;
 /// Minimum number of visits for which the measured rotation time without messages is valid.
-const REST_VISITS: u32 = 8;
+const BASE_VISITS: u32 = 8;
 /// Number of visits after which losses no longer concern messages sent before the window was
 /// reduced.
 const LOSS_VISITS: u32 = 6;
@@ -101,7 +101,7 @@ struct Doubt {
 
 /// The congestion control of a node.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct Congestion {
     path: Path,
     long: LongPath,
     doubt: Option<Doubt>,
@@ -114,11 +114,11 @@ pub(super) struct Pace {
     visit: Option<Visit>,
     /// Duration of the last rotation in which this node sent nothing, and the number of visits
     /// since.
-    rest: Duration,
-    rest_age: u32,
+    base_rotation: Duration,
+    base_age: u32,
     /// Number of visits for which that duration is valid. Differs between nodes, as nodes that
     /// pause at the same time learn nothing.
-    rest_visits: u32,
+    base_visits: u32,
     /// By how much the messages of the last measured visit delayed the token.
     waited: Duration,
     /// Nanoseconds per KiB at the last visits. The lowest counts, as other nodes may have sent at
@@ -131,17 +131,17 @@ pub(super) struct Pace {
     /// When the network was last found to be slow.
     narrow_at: Option<Instant>,
     /// Recent maximum of bytes sent at a visit.
-    flight: usize,
+    peak_bytes: usize,
     /// Duration of the last rotation.
     took: Duration,
     /// Duration of the slowest rotation, in the current and the previous span.
     slowest: [Duration; 2],
     span_since: Option<Instant>,
     /// Number of visits for which losses are ignored.
-    deaf: u32,
+    ignore_loss_visits: u32,
 }
 
-impl Pace {
+impl Congestion {
     pub(super) fn new(node: NodeId) -> Self {
         Self {
             path: Path::default(),
@@ -151,19 +151,19 @@ impl Pace {
             ceiling: WINDOW_MAX,
             room: 0,
             visit: None,
-            rest: Duration::ZERO,
-            rest_age: 0,
-            rest_visits: REST_VISITS + node.0 % REST_VISITS,
+            base_rotation: Duration::ZERO,
+            base_age: 0,
+            base_visits: BASE_VISITS + node.0 % BASE_VISITS,
             waited: Duration::ZERO,
             costs: [u64::MAX; 4],
             fits: WINDOW_MAX,
             lost_at: None,
             narrow_at: None,
-            flight: 0,
+            peak_bytes: 0,
             took: Duration::ZERO,
             slowest: [Duration::ZERO; 2],
             span_since: None,
-            deaf: 0,
+            ignore_loss_visits: 0,
         }
     }
 
@@ -238,11 +238,11 @@ impl Pace {
             resent: 0,
             resent_at: None,
         };
-        self.deaf = self.deaf.saturating_sub(1);
-        let mut must_rest = false;
+        self.ignore_loss_visits = self.ignore_loss_visits.saturating_sub(1);
+        let mut must_pause = false;
         if let Some(last) = self.visit.replace(visit) {
             self.took = now.saturating_duration_since(last.at);
-            self.flight = last.bytes.max(self.flight / 8 * 7);
+            self.peak_bytes = last.bytes.max(self.peak_bytes / 8 * 7);
             self.note_rotation(now, &last);
             self.long.note_visit();
             let has_sent = last.bytes >= self.path.datagram && !last.is_kept;
@@ -255,11 +255,11 @@ impl Pace {
             if last.is_kept || last.is_drawn_out {
                 self.long.note_held();
             } else if last.resent <= resent_max {
-                must_rest = self.learn(&last, others_sent);
+                must_pause = self.learn(&last, others_sent);
             }
         }
         // Messages that were held back go first.
-        self.room = if waiting > 0 || must_rest {
+        self.room = if waiting > 0 || must_pause {
             0
         } else {
             self.window
@@ -293,16 +293,17 @@ impl Pace {
     /// visit, to find out whether its own messages cause the delay.
     fn learn(&mut self, last: &Visit, others_sent: bool) -> bool {
         if last.bytes < self.path.datagram {
-            self.rest = self.took;
-            self.rest_age = 0;
+            self.base_rotation = self.took;
+            self.base_age = 0;
             if !others_sent {
                 self.learn_delay();
             }
             return false;
         }
         let (visit, took, window) = (*last, self.took, self.window);
-        let must_rest = self.adapt(last, took);
-        let is_doubtful = self.long.is_stale() && self.doubt.is_none() && took > self.rest + SHARE;
+        let must_pause = self.adapt(last, took);
+        let is_doubtful =
+            self.long.is_stale() && self.doubt.is_none() && took > self.base_rotation + SHARE;
         if is_doubtful {
             self.doubt = Some(Doubt {
                 visit,
@@ -310,7 +311,7 @@ impl Pace {
                 window,
             });
         }
-        must_rest || is_doubtful
+        must_pause || is_doubtful
     }
 
     /// No node has sent in the last rotation. If it was slow all the same, the messages before it were
@@ -330,10 +331,10 @@ impl Pace {
         }
     }
 
-    /// Adapts the window to the time that the messages of a visit took. Returns as [`Pace::learn`].
+    /// Adapts the window to the time that the messages of a visit took. Returns as [`Congestion::learn`].
     fn adapt(&mut self, last: &Visit, took: Duration) -> bool {
-        self.rest_age += 1;
-        let own = took.saturating_sub(self.rest);
+        self.base_age += 1;
+        let own = took.saturating_sub(self.base_rotation);
         self.waited = own;
         let kib = u64::try_from(last.bytes).unwrap_or(u64::MAX).div_ceil(1024);
         let cost = nanos(own) / kib;
@@ -350,7 +351,7 @@ impl Pace {
             self.narrow_at = Some(last.at);
         }
         let is_too_much = fits < self.window || (fits == self.window && last.is_full);
-        if is_too_much && self.rest_age > self.rest_visits && self.path.waiting == 0 {
+        if is_too_much && self.base_age > self.base_visits && self.path.waiting == 0 {
             return true;
         }
         if fits < self.window {
@@ -420,8 +421,8 @@ impl Pace {
 
     /// Another node requests a message that this node has sent.
     pub(super) fn message_lost(&mut self) {
-        if self.long.note_loss(self.waited) && self.deaf == 0 {
-            self.close_to(self.window.min(self.flight) / 2);
+        if self.long.note_loss(self.waited) && self.ignore_loss_visits == 0 {
+            self.close_to(self.window.min(self.peak_bytes) / 2);
             self.ceiling = self.window;
         }
     }
@@ -443,7 +444,7 @@ impl Pace {
 
     fn close_to(&mut self, window: usize) {
         self.window = window.max(self.window_min()).min(self.window);
-        self.deaf = LOSS_VISITS;
+        self.ignore_loss_visits = LOSS_VISITS;
         self.lost_at = self.visit.map(|visit| visit.at);
     }
 
@@ -454,7 +455,7 @@ impl Pace {
     }
 
     /// When to retransmit the token of a busy ring.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn resend_timeout(&self) -> Duration {
         self.share() + self.slowest() * 2
     }
 }
@@ -469,11 +470,11 @@ mod tests {
 
     /// Sends as much as is allowed, on a network that carries `rate` bytes per millisecond. Returns the
     /// bytes of the last visit that had any.
-    fn saturate(pace: &mut Pace, now: &mut Instant, rate: u64) -> u64 {
+    fn saturate(congestion: &mut Congestion, now: &mut Instant, rate: u64) -> u64 {
         let mut last = 0;
         for _ in 0..100 {
-            pace.begin_visit(*now, false);
-            let sent = (0..).take_while(|_| pace.take(1400)).count() as u64 * 1400;
+            congestion.begin_visit(*now, false);
+            let sent = (0..).take_while(|_| congestion.take(1400)).count() as u64 * 1400;
             *now += Duration::from_micros(300 + sent * 1000 / rate);
             last = if sent > 0 { sent } else { last };
         }
@@ -482,26 +483,26 @@ mod tests {
 
     #[test]
     fn window_follows_the_capacity_of_the_network() {
-        let (mut pace, mut now) = (Pace::new(NodeId(1)), crate::clock::now());
-        saturate(&mut pace, &mut now, 1_000_000);
-        assert!(pace.quota().is_none() && !pace.is_narrow());
+        let (mut congestion, mut now) = (Congestion::new(NodeId(1)), crate::clock::now());
+        saturate(&mut congestion, &mut now, 1_000_000);
+        assert!(congestion.quota().is_none() && !congestion.is_narrow());
         // 8 Mbit/s carry 25 kB in a share.
-        let sent = saturate(&mut pace, &mut now, 1000);
+        let sent = saturate(&mut congestion, &mut now, 1000);
         assert!((20_000..30_000).contains(&sent), "{sent}");
-        assert!(pace.is_narrow());
+        assert!(congestion.is_narrow());
     }
 
     #[test]
     fn losses_of_one_burst_halve_the_window_once() {
-        let (mut pace, mut now) = (Pace::new(NodeId(1)), crate::clock::now());
-        saturate(&mut pace, &mut now, 1_000_000);
-        pace.message_lost();
-        let window = pace.quota().unwrap();
+        let (mut congestion, mut now) = (Congestion::new(NodeId(1)), crate::clock::now());
+        saturate(&mut congestion, &mut now, 1_000_000);
+        congestion.message_lost();
+        let window = congestion.quota().unwrap();
         assert!(
             (WINDOW_MAX / 3..=WINDOW_MAX / 2).contains(&window),
             "{window}"
         );
-        pace.message_lost();
-        assert_eq!(pace.quota(), Some(window));
+        congestion.message_lost();
+        assert_eq!(congestion.quota(), Some(window));
     }
 }

@@ -14,7 +14,7 @@ impl Srp {
         let asks = self.config.seqno_unchanged_const <= IDLE_ROTATIONS
             && self.config.delivery == Delivery::Agreed
             && self.own_timeouts != Timeouts::Corosync
-            && !self.pace.is_narrow();
+            && !self.congestion.is_narrow();
         let announced = if asks { ASKS } else { 0 };
         self.note_announcement(self.node, seq, announced);
         announced
@@ -22,13 +22,13 @@ impl Srp {
 
     /// Notes what a member has announced.
     pub(super) fn note_announcement(&mut self, from: NodeId, seq: SeqNo, announced: u32) {
-        if self.members.contains(&from) {
+        if self.ring_order.contains(&from) {
             self.rotation.hold.note_announcement(from, seq, announced);
         }
     }
 
     fn all_ask(&self) -> bool {
-        self.rotation.hold.all_ask(self.members.len())
+        self.rotation.hold.all_ask(self.ring_order.len())
     }
 
     /// The token is about to leave this node, which has `sent` so many new messages with it; `before`
@@ -44,13 +44,13 @@ impl Srp {
         let visit = Ending {
             before,
             seq: token.seq,
-            members: self.members.len(),
+            members: self.ring_order.len(),
             is_representative: self.is_rep(),
             is_ready: matches!(self.state, State::Operational) && !self.synchronizing,
             is_idle: !forward,
             has_sent_new: sent > 0,
             has_more: self.next_len().is_some(),
-            is_sending: self.pace.is_sending(),
+            is_sending: self.congestion.is_sending(),
         };
         match self.rotation.hold.decide(visit) {
             Decision::Pass => None,
@@ -62,7 +62,7 @@ impl Srp {
     /// Whether this node holds a token that may carry messages at once.
     #[must_use]
     pub fn has_token(&self, now: Instant) -> bool {
-        let (hold, is_alone) = (&self.rotation.hold, self.members.len() == 1);
+        let (hold, is_alone) = (&self.rotation.hold, self.ring_order.len() == 1);
         hold.is_fresh(now) || is_alone && hold.is_here()
     }
 
@@ -92,7 +92,7 @@ impl Srp {
             && matches!(self.state, State::Operational)
         {
             self.timers.stop(Timer::Hold);
-            self.pace.begin_visit(now, false);
+            self.congestion.begin_visit(now, false);
             // The visit continues, and what was sent in it counts.
             let sent = self.rotation.sent_before;
             let allowed = self.flow_control(&token, self.backlog());
@@ -125,15 +125,15 @@ impl Srp {
                 .start(Timer::TokenRetransmit, now, self.config.token_retransmit);
         } else if self.all_ask() {
             // The token comes soon, or it is lost.
-            let patience = self.pace.patience();
+            let timeout = self.congestion.resend_timeout();
             self.timers
-                .bring_forward(Timer::TokenRetransmit, now, patience);
+                .bring_forward(Timer::TokenRetransmit, now, timeout);
         }
     }
 
     /// Sends the held token.
     pub(super) fn pass_held_token(&mut self, now: Instant) {
-        self.pace.draw_out_visit(now);
+        self.congestion.draw_out_visit(now);
         self.rotation.hold.let_go();
         if let Some(datagram) = self.rotation.last_token.clone()
             && matches!(self.state, State::Operational | State::Recovery(_))
@@ -151,7 +151,10 @@ impl Srp {
         }
         if self.rotation.hold.is_here() {
             self.release_hold(now);
-        } else if self.rotation.is_silent_for(now, self.pace.patience()) {
+        } else if self
+            .rotation
+            .is_silent_for(now, self.congestion.resend_timeout())
+        {
             self.resend_token(now);
         }
     }

@@ -144,7 +144,7 @@ impl Srp {
         let is_overtaken = join.ring_seq < self.ring.seq;
         match self.state {
             State::Operational => {
-                let is_stale = if self.memb.contains(&from) {
+                let is_stale = if self.installed_members.contains(&from) {
                     is_overtaken
                 } else {
                     self.is_stale_ring(now, from, join.ring_seq)
@@ -158,7 +158,7 @@ impl Srp {
             State::Commit | State::Recovery(_) => {
                 let is_refusal = matches!(self.state, State::Commit)
                     && self.has_extended_proposal(from, join.ring_seq, &proc, &failed);
-                if !self.members.contains(&from) || (is_overtaken && !is_refusal) {
+                if !self.ring_order.contains(&from) || (is_overtaken && !is_refusal) {
                     self.ring_seq_max = self.ring_seq_max.max(join.ring_seq);
                     return Err(Discard::Stale);
                 }
@@ -175,10 +175,11 @@ impl Srp {
         self.process_join(now, join, &proc, &failed)
     }
 
-    /// Whether to act on the news that a node goes on without this one. Corosync does not, and stays
+    /// Whether to react when a member continues without this node. Corosync does not, and stays
     /// quorate until its timers expire.
     fn heeds_exclusion_by(&self, node: NodeId) -> bool {
-        self.memb.contains(&node) && matches!(self.own_timeouts, Timeouts::StepsDown(_))
+        self.installed_members.contains(&node)
+            && matches!(self.own_timeouts, Timeouts::StepsDown(_))
     }
 
     /// Takes a node out of `failed` if it has formed its own ring since and has no failed nodes
@@ -192,8 +193,9 @@ impl Srp {
             return;
         }
         let before = self.shown.insert(from, join.ring_seq);
-        let is_anew = before.is_some_and(|before| before < join.ring_seq) && join.failed.is_empty();
-        if is_anew && self.failed.contains(&from) && self.readmitted.insert(from) {
+        let has_restarted =
+            before.is_some_and(|before| before < join.ring_seq) && join.failed.is_empty();
+        if has_restarted && self.failed.contains(&from) && self.readmitted.insert(from) {
             self.failed.remove(&from);
             self.unreachable.remove(&from);
             self.enter_gather(now, GatherReason::JoinNews);
@@ -205,7 +207,9 @@ impl Srp {
     /// can reach the node.
     fn is_unreachable(&self, now: Instant, node: NodeId) -> bool {
         let reporter = self.unreachable.get(&node);
-        reporter.is_some_and(|(reporter, until)| self.memb.contains(reporter) && now < *until)
+        reporter.is_some_and(|(reporter, until)| {
+            self.installed_members.contains(reporter) && now < *until
+        })
     }
 
     /// Records the nodes that a member has failed, if it did so quickly enough that its transport must
@@ -222,8 +226,8 @@ impl Srp {
         }
     }
 
-    /// The transport has lost a node, or the node has restarted: whoever could not reach it did not
-    /// reach what is gone.
+    /// The transport has lost a node, or the node has restarted: earlier reports that it is
+    /// unreachable no longer apply.
     pub(crate) fn forget_unreachable(&mut self, node: NodeId) {
         self.unreachable.remove(&node);
     }
@@ -239,7 +243,7 @@ impl Srp {
 
     /// The members of the ring in use or being formed, in the order of the token.
     pub(crate) fn ring_order(&self) -> &[NodeId] {
-        &self.members
+        &self.ring_order
     }
 
     /// The nodes of this node's proposal, or of its ring, that have not failed.
@@ -247,7 +251,7 @@ impl Srp {
         self.proc.difference(&self.failed).copied().collect()
     }
 
-    /// Whether a token of `members` is on its way.
+    /// Whether a token of `ring_order` is on its way.
     fn has_token_path(&self) -> bool {
         !matches!(self.state, State::Gather | State::Stopped)
     }
@@ -279,12 +283,12 @@ impl Srp {
             return;
         }
         let since = self.gathering_since.unwrap_or(now);
-        let patience = (self.config.token * 2 / 5).min(HEAL_TIME_MAX);
-        let is_late = now.saturating_duration_since(since) >= patience;
+        let heal_time = (self.config.token * 2 / 5).min(HEAL_TIME_MAX);
+        let is_late = now.saturating_duration_since(since) >= heal_time;
         let is_lost = |node: &&NodeId| {
             lost.contains(node)
                 && !self.failed.contains(node)
-                && (!is_gathering || is_late || self.memb.contains(node))
+                && (!is_gathering || is_late || self.installed_members.contains(node))
         };
         let lost: Vec<NodeId> = self.proc.iter().filter(is_lost).copied().collect();
         if !lost.is_empty() {
@@ -312,16 +316,16 @@ impl Srp {
     /// left behind, which means that the datagram is late or replayed. A node that has lost its
     /// stored state sends the same; it is believed if it persists for a token timeout.
     fn is_stale_ring(&mut self, now: Instant, from: NodeId, ring_seq: u64) -> bool {
-        let patience = self.config.token;
+        let timeout = self.config.token;
         let Some(former) = self.former_members.get_mut(&from) else {
             return false;
         };
         let (since, last) = match former.heard {
-            Some((since, last)) if now.saturating_duration_since(last) < patience => (since, now),
+            Some((since, last)) if now.saturating_duration_since(last) < timeout => (since, now),
             _ => (now, now),
         };
         let is_stale = ring_seq < former.ring_seq_min;
-        if is_stale && now.saturating_duration_since(since) < patience {
+        if is_stale && now.saturating_duration_since(since) < timeout {
             former.heard = Some((since, last));
             return true;
         }
@@ -386,7 +390,7 @@ impl Srp {
     ) -> Result<bool, Discard> {
         let mut all: BTreeSet<NodeId> = self.proc.union(proc).copied().collect();
         all.insert(self.node);
-        let believed: BTreeSet<NodeId> = if !self.memb.contains(&from) {
+        let believed: BTreeSet<NodeId> = if !self.installed_members.contains(&from) {
             // Not even its opinion of this node: it may not have heard yet that this node has
             // started over, and if many nodes answered each such proposal in kind, they would never
             // agree. If it still disagrees at the consensus timeout, it is failed then.
@@ -402,10 +406,10 @@ impl Srp {
         if all.len() > NODES_MAX || all_failed.len() > NODES_MAX {
             return Err(Discard::NoRoom);
         }
-        let is_news = all != self.proc || all_failed != self.failed;
+        let changed = all != self.proc || all_failed != self.failed;
         self.proc = all;
         self.failed = all_failed;
-        Ok(is_news)
+        Ok(changed)
     }
 
     fn agreed_on(&self) -> Vec<NodeId> {
@@ -529,7 +533,7 @@ impl Srp {
             State::Gather => gather,
             _ => return Err(Discard::Foreign),
         };
-        let is_stale = if self.memb.contains(&from) {
+        let is_stale = if self.installed_members.contains(&from) {
             ring.seq <= self.installed.seq
         } else {
             matches!(self.state, State::Operational) && self.is_stale_ring(now, from, ring.seq)
@@ -561,7 +565,7 @@ impl Srp {
         let is_passed_on = self.has_token_path() && !self.timers.is_running(Timer::Hold);
         if node == self.successor && is_passed_on {
             self.resend_token(now);
-        } else if !self.memb.contains(&node) {
+        } else if !self.installed_members.contains(&node) {
             self.send_merge_detect(Destination::Node(node));
         }
     }

@@ -47,7 +47,7 @@ pub use self::membership::RING_SEQ_LIMIT;
 pub use self::stats::{Discard, GatherReason, Stats};
 pub(crate) use self::timeouts::Timeouts;
 use crate::wire::srp::{MCAST_HEADER_LEN, Message, NodeId, RingId, SeqNo};
-use congestion::Pace;
+use congestion::Congestion;
 use membership::FormerMember;
 use ordering::SortQueue;
 use recovery::Recovery;
@@ -201,15 +201,15 @@ pub struct Srp {
     state: State,
     /// The ring in use or being formed; changes on entering the commit state.
     ring: RingId,
-    /// The ring of `regular` and `memb`; differs from `ring` while a new one is being formed.
+    /// The ring of `regular` and `installed_members`; differs from `ring` while a new one is being formed.
     installed: RingId,
     /// Highest ring sequence number seen.
     ring_seq_max: u64,
     /// Members of the installed ring.
-    memb: BTreeSet<NodeId>,
+    installed_members: BTreeSet<NodeId>,
     /// Members of `ring` in ascending order, which is the order of the token.
-    members: Vec<NodeId>,
-    /// The next node after this one in `members`.
+    ring_order: Vec<NodeId>,
+    /// The next node after this one in `ring_order`.
     successor: NodeId,
     proc: BTreeSet<NodeId>,
     failed: BTreeSet<NodeId>,
@@ -234,7 +234,7 @@ pub struct Srp {
     /// Messages of the installed ring.
     regular: SortQueue,
     rotation: Rotation,
-    pace: Pace,
+    congestion: Congestion,
     ordinary: VecDeque<Bytes>,
     sync: VecDeque<Bytes>,
     synchronizing: bool,
@@ -266,8 +266,8 @@ impl Srp {
             ring,
             installed: ring,
             ring_seq_max: ring.seq,
-            memb: BTreeSet::new(),
-            members: Vec::new(),
+            installed_members: BTreeSet::new(),
+            ring_order: Vec::new(),
             successor: node,
             proc: BTreeSet::new(),
             failed: BTreeSet::new(),
@@ -283,7 +283,7 @@ impl Srp {
             former_members: BTreeMap::new(),
             regular: SortQueue::default(),
             rotation: Rotation::default(),
-            pace: Pace::new(node),
+            congestion: Congestion::new(node),
             ordinary: VecDeque::new(),
             sync: VecDeque::new(),
             synchronizing: true,
@@ -446,30 +446,30 @@ impl Srp {
 
     /// Sets the path properties reported by the transport. Call before passing in a token.
     pub fn set_path(&mut self, mut path: Path) {
-        if self.members.len() == 1 {
+        if self.ring_order.len() == 1 {
             // The token returns at once, so a node alone would wait for its network for ever.
             path.waiting = 0;
         }
-        self.pace.set_path(path);
+        self.congestion.set_path(path);
     }
 
     /// Bytes of messages per receiver that the transport may send until the token returns; `None`
     /// for no limit.
     #[must_use]
     pub fn quota(&self) -> Option<usize> {
-        self.pace.quota()
+        self.congestion.quota()
     }
 
     /// The best frame length at present: losing one datagram of a frame loses the whole frame.
     #[must_use]
     pub fn frame_len(&self) -> usize {
-        let useful = self.pace.frame_len(MCAST_HEADER_LEN);
+        let useful = self.congestion.frame_len(MCAST_HEADER_LEN);
         useful.min(self.config.frame_len_max)
     }
 
     /// Whether a rotation takes so long that each visit should carry frames of the best length.
     pub(crate) fn has_long_path(&self) -> bool {
-        self.pace.has_long_path()
+        self.congestion.has_long_path()
     }
 
     /// Number of free frames in a lane's queue.
@@ -547,7 +547,7 @@ impl Srp {
 
     /// Members of the installed ring; empty before the first one.
     pub fn members(&self) -> impl Iterator<Item = NodeId> {
-        self.memb.iter().copied()
+        self.installed_members.iter().copied()
     }
 
     /// Whether a sync phase is in progress.

@@ -113,7 +113,7 @@ impl Srp {
                 if token.ring != self.ring || index != nodes.len() {
                     return Err(Discard::Duplicate);
                 }
-                if nodes != self.members {
+                if nodes != self.ring_order {
                     return Err(Discard::Implausible);
                 }
                 self.enter_recovery(now, token);
@@ -153,13 +153,13 @@ impl Srp {
         }
         self.outputs.push_back(Output::Persist(token.ring.seq));
         self.timers.stop_protocol();
-        self.members = token.members.iter().map(|(node, _)| *node).collect();
-        let next = self.members.get(index + 1).or(self.members.first());
+        self.ring_order = token.members.iter().map(|(node, _)| *node).collect();
+        let next = self.ring_order.get(index + 1).or(self.ring_order.first());
         self.successor = next.copied().unwrap_or(self.node);
         self.ring = token.ring;
         self.ring_seq_max = self.ring_seq_max.max(self.ring.seq);
         self.rotation = Rotation::default();
-        self.pace.end_ring();
+        self.congestion.end_ring();
         self.state = State::Commit;
         self.stats.commits += 1;
         self.stats.gathers_in_vain = 0;
@@ -182,7 +182,7 @@ impl Srp {
     /// exchanged.
     fn enter_recovery(&mut self, now: Instant, token: CommitToken) {
         let comes_along = |(node, entry): &&(NodeId, CommitEntry)| -> bool {
-            self.memb.contains(node) && entry.ring == self.installed
+            self.installed_members.contains(node) && entry.ring == self.installed
         };
         let along: Vec<_> = token.members.iter().filter(comes_along).copied().collect();
         let mut recovery = Recovery {
@@ -263,8 +263,8 @@ impl Srp {
             Delivery::Safe => self.stable().later(high_delivered),
         };
         self.deliver_up_to(limit);
-        let members: BTreeSet<NodeId> = self.members.iter().copied().collect();
-        let left: Vec<NodeId> = self.memb.difference(&trans).copied().collect();
+        let members: BTreeSet<NodeId> = self.ring_order.iter().copied().collect();
+        let left: Vec<NodeId> = self.installed_members.difference(&trans).copied().collect();
         for node in &left {
             self.remember(*node, self.installed.seq);
         }
@@ -286,14 +286,14 @@ impl Srp {
         }
         self.event(Event::Regular {
             ring,
-            members: self.members.clone(),
+            members: self.ring_order.clone(),
             joined,
         });
         self.regular = queue;
         self.installed = ring;
         self.proc.clone_from(&members);
         self.failed.clear();
-        self.memb = members;
+        self.installed_members = members;
         self.timeouts.retain(|node, _| trans.contains(node));
         self.rotation.stable = SeqNo::ZERO;
         self.stats.rings_installed += 1;

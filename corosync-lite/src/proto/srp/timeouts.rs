@@ -63,7 +63,7 @@ impl Srp {
 
     /// Notes the announcement in a delivered message.
     pub(super) fn note_timeouts(&mut self, sender: NodeId, timeouts: Timeouts) {
-        if !self.memb.contains(&sender) {
+        if !self.installed_members.contains(&sender) {
             return;
         }
         let known = self.timeouts.entry(sender).or_insert(timeouts);

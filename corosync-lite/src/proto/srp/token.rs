@@ -116,7 +116,8 @@ impl Srp {
         let high = self.active_queue().high();
         // Sequence numbers are assigned only at token visits, so none can be higher than the
         // token's. An `aru` set by a node that is not a member would never rise again.
-        let is_stranger = token.aru_addr != NodeId::NONE && !self.members.contains(&token.aru_addr);
+        let is_stranger =
+            token.aru_addr != NodeId::NONE && !self.ring_order.contains(&token.aru_addr);
         if token.seq.is_before(high) || token.seq.is_before(token.aru) || is_stranger {
             return Err(Discard::Implausible);
         }
@@ -133,7 +134,7 @@ impl Srp {
 
         let backlog = self.backlog();
         self.stats.tokens.note(now, backlog);
-        self.pace
+        self.congestion
             .begin_visit(now, token.fcc != self.rotation.sent_before);
         let mut allowed = self.flow_control(&token, backlog);
         let is_repeating = self.repeat_messages(token.seq);
@@ -192,7 +193,7 @@ impl Srp {
         self.rotation.token_seq = token.token_seq;
         let holding_time = self.holding_time(&token, before, new, forward);
         if self.rotation.hold.is_likely {
-            self.pace.token_kept();
+            self.congestion.token_kept();
         }
         self.pass_on(now, token, holding_time);
         true
@@ -200,8 +201,11 @@ impl Srp {
 
     /// The node that sends the token to this one.
     pub(super) fn predecessor(&self) -> NodeId {
-        let before = self.members.iter().rev().find(|node| **node < self.node);
-        before.or(self.members.last()).copied().unwrap_or(self.node)
+        let before = self.ring_order.iter().rev().find(|node| **node < self.node);
+        before
+            .or(self.ring_order.last())
+            .copied()
+            .unwrap_or(self.node)
     }
 
     /// Counts rotations without messages; returns whether to pass the token on at once by the rule
@@ -293,14 +297,14 @@ impl Srp {
             let Some(stored) = queue.get(request.seq).filter(|_| *allowed > 0) else {
                 return true;
             };
-            if !self.pace.take(stored.raw.len()) {
+            if !self.congestion.take(stored.raw.len()) {
                 return true;
             }
             *allowed -= 1;
             resent.push(stored.raw.clone());
             let is_own = stored.sender == node;
             if queue.note_sent_again(request.seq) || is_own {
-                self.pace.message_lost();
+                self.congestion.message_lost();
             }
             false
         });
@@ -315,7 +319,7 @@ impl Srp {
     /// Requests missing messages.
     fn request_missing(&mut self, token: &mut OrfToken) {
         let miss_count = self.config.miss_count_const;
-        let (ring, rotations) = (self.ring, self.pace.rotations());
+        let (ring, rotations) = (self.ring, self.congestion.rotations());
         let queue = self.active_queue();
         let added = queue.request_missing(token.seq, ring, (miss_count, rotations), &mut token.rtr);
         self.stats.requests += added;
@@ -363,7 +367,7 @@ impl Srp {
         let mut sent = 0;
         while sent < allowed
             && let Some(len) = self.next_len()
-            && self.pace.take(MCAST_HEADER_LEN + len)
+            && self.congestion.take(MCAST_HEADER_LEN + len)
             && let Some((encapsulated, body)) = self.next_message()
         {
             let seq = token.seq.next();
@@ -387,7 +391,7 @@ impl Srp {
                 break;
             }
             token.seq = seq;
-            self.pace.note_new();
+            self.congestion.note_new();
             self.this_seqno = self.this_seqno.wrapping_add(1);
             self.transmit(Destination::Others, raw);
             sent += 1;
@@ -494,7 +498,7 @@ impl Srp {
         let usual = self.config.token_retransmit;
         match self.state {
             State::Operational if !is_busy => usual,
-            State::Operational => usual.min(self.pace.patience()),
+            State::Operational => usual.min(self.congestion.resend_timeout()),
             _ => usual.min(FORMING_RETRANSMIT),
         }
     }
@@ -542,7 +546,7 @@ impl Srp {
         if let Some(datagram) = self.rotation.last_token.clone() {
             self.stats.tokens_resent += 1;
             self.rotation.visited = Some(now);
-            self.pace.token_lost(now);
+            self.congestion.token_lost(now);
             self.transmit(Destination::Node(self.successor), datagram);
             let next = (self.retransmit_after() * 2).min(self.config.token_retransmit);
             self.timers.start(Timer::TokenRetransmit, now, next);

@@ -54,7 +54,7 @@ fn replayed_former_member_does_not_break_ring() {
     assert!(configurations(&sim, 1, since).is_empty());
     // The real node is admitted, even if it has lost its stored state.
     sim.wipe(NodeId(3));
-    sim.is_lawless = true;
+    sim.is_unchecked = true;
     sim.start(NodeId(3)).unwrap();
     sim.run(ms(15_000)).unwrap();
     assert!(sim.is_whole(), "{}", sim.status());
@@ -158,7 +158,7 @@ fn ring_survives_corrupted_bytes() {
         };
         let mut sim = Sim::new(seed, 4, config);
         sim.mangled = 30;
-        sim.is_lawless = true;
+        sim.is_unchecked = true;
         for id in sim.ids() {
             // Violations reported by the checker do not matter here.
             sim.start(id).ok();

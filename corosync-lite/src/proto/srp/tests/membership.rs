@@ -153,7 +153,7 @@ fn node_fails_members_that_fail_it() {
     assert_eq!(srp.phase(), Phase::Gather);
     srp.handle_datagram(now, &join(&[1])).unwrap();
     assert!(srp.failed.is_empty());
-    srp.memb.insert(NodeId(2));
+    srp.installed_members.insert(NodeId(2));
     srp.handle_datagram(now, &join(&[1])).unwrap();
     assert_eq!(srp.failed.iter().copied().collect::<Vec<_>>(), [NodeId(2)]);
 }

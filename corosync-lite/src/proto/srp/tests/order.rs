@@ -31,7 +31,7 @@ fn idle_ring_is_quiet_until_needed() {
 fn lone_writer_causes_few_rotations() {
     let mut sim = ring_of(3, Config::default());
     // The token does not overtake messages.
-    sim.weather.delay_us_max = 1;
+    sim.conditions.delay_us_max = 1;
     for sender in [1, 2, 3] {
         sim.submit(NodeId(sender), 10).unwrap();
         sim.run(ms(2)).unwrap();

@@ -112,12 +112,12 @@ impl Stand {
         };
         srp.installed = srp.ring;
         srp.ring_seq_max = ring_seq;
-        srp.memb = members.iter().copied().collect();
-        srp.proc = srp.memb.clone();
+        srp.installed_members = members.iter().copied().collect();
+        srp.proc = srp.installed_members.clone();
         srp.failed.clear();
         let next = members.iter().copied().find(|node| *node > srp.node);
         srp.successor = next.unwrap_or(members[0]);
-        srp.members = members;
+        srp.ring_order = members;
         srp.rotation = super::super::token::Rotation::default();
         srp.regular = SortQueue::starting_after(SeqNo(seq));
         srp.this_seqno = this_seqno;

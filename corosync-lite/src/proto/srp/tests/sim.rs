@@ -42,7 +42,7 @@ impl Random {
 
 /// Network faults.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Weather {
+pub(super) struct NetworkConditions {
     pub(super) loss: u64,
     pub(super) duplicate: u64,
     /// Datagrams that take up to 200 times as long.
@@ -52,8 +52,8 @@ pub(super) struct Weather {
     pub(super) delay_us_max: u64,
 }
 
-impl Weather {
-    pub(super) const FAIR: Self = Self {
+impl NetworkConditions {
+    pub(super) const GOOD: Self = Self {
         loss: 0,
         duplicate: 0,
         slow: 0,
@@ -89,7 +89,7 @@ pub(super) struct Sim {
     /// Nanoseconds since `base`.
     pub(super) now: u64,
     pub(super) random: Random,
-    pub(super) weather: Weather,
+    pub(super) conditions: NetworkConditions,
     config: Config,
     pub(super) nodes: BTreeMap<NodeId, Node>,
     /// The partition of each node; only nodes with the same number can reach each other.
@@ -113,7 +113,7 @@ pub(super) struct Sim {
     /// Datagrams per 1000 in which one byte is changed.
     pub(super) mangled: u64,
     /// Disables the checker, because stored numbers were lost or datagrams corrupted.
-    pub(super) is_lawless: bool,
+    pub(super) is_unchecked: bool,
 }
 
 /// From, to, datagram.
@@ -130,7 +130,7 @@ impl Sim {
             base: super::origin(),
             now: 0,
             random: Random(seed),
-            weather: Weather::FAIR,
+            conditions: NetworkConditions::GOOD,
             config,
             nodes: BTreeMap::new(),
             side: BTreeMap::new(),
@@ -146,7 +146,7 @@ impl Sim {
             journal: Vec::new(),
             sent: 0,
             mangled: 0,
-            is_lawless: false,
+            is_unchecked: false,
         };
         for id in 1..=node_count {
             let node = Node {
@@ -231,7 +231,7 @@ impl Sim {
         self.note(format!("{id} is stopped"));
     }
 
-    pub(super) fn go_on(&mut self, id: NodeId) -> Result<(), String> {
+    pub(super) fn resume(&mut self, id: NodeId) -> Result<(), String> {
         let timers_first = self.random.chance(500);
         let now = self.time();
         self.note(format!("{id} goes on"));
@@ -400,7 +400,7 @@ impl Sim {
         if self.recorded.len() < RECORDED_MAX {
             self.recorded.push(datagram.clone());
         }
-        if self.weather.replay > 0 && self.random.chance(self.weather.replay) {
+        if self.conditions.replay > 0 && self.random.chance(self.conditions.replay) {
             let old = self.random.below(self.recorded.len() as u64);
             let old = self.recorded[usize::try_from(old).unwrap()].clone();
             self.post(to, old);
@@ -410,10 +410,10 @@ impl Sim {
             .filter
             .is_some_and(|is_lost| is_lost(from, to, datagram));
         let is_cut = self.side.get(&from) != self.side.get(&to) || is_filtered;
-        if is_cut || self.random.chance(self.weather.loss) {
+        if is_cut || self.random.chance(self.conditions.loss) {
             return;
         }
-        if self.random.chance(self.weather.duplicate) {
+        if self.random.chance(self.conditions.duplicate) {
             self.post(to, datagram.clone());
         }
         if self.mangled > 0 && self.random.chance(self.mangled) {
@@ -443,8 +443,8 @@ impl Sim {
     }
 
     fn post(&mut self, to: NodeId, datagram: Bytes) {
-        let mut delay = 20 + self.random.below(self.weather.delay_us_max);
-        if self.random.chance(self.weather.slow) {
+        let mut delay = 20 + self.random.below(self.conditions.delay_us_max);
+        if self.random.chance(self.conditions.slow) {
             delay *= 1 + self.random.below(200);
         }
         self.counter += 1;
@@ -501,7 +501,7 @@ impl Sim {
             }
             _ => {}
         }
-        if self.is_lawless {
+        if self.is_unchecked {
             Ok(())
         } else {
             self.checker.note(process, event)

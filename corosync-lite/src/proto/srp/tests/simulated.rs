@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::checker::Process;
-use super::sim::{Random, Sim, Weather};
+use super::sim::{NetworkConditions, Random, Sim};
 use crate::proto::srp::{Config, Delivery};
 use crate::wire::srp::NodeId;
 
@@ -38,7 +38,7 @@ fn config(random: &mut Random) -> Config {
     config
 }
 
-fn weather(random: &mut Random) -> Weather {
+fn conditions(random: &mut Random) -> NetworkConditions {
     let pick = |random: &mut Random, most: u64| {
         if random.chance(500) {
             random.below(most)
@@ -46,7 +46,7 @@ fn weather(random: &mut Random) -> Weather {
             0
         }
     };
-    Weather {
+    NetworkConditions {
         loss: pick(random, 150),
         duplicate: pick(random, 100),
         slow: pick(random, 30),
@@ -61,7 +61,7 @@ fn disturb(sim: &mut Sim, random: &mut Random, id: NodeId) -> Result<(), String>
         0 => sim.crash(id),
         1 => sim.leave(id)?,
         2 => sim.stop(id),
-        3 | 4 => sim.go_on(id)?,
+        3 | 4 => sim.resume(id)?,
         5 => {
             for side in sim.side.values_mut() {
                 *side = u8::from(random.chance(500));
@@ -70,17 +70,17 @@ fn disturb(sim: &mut Sim, random: &mut Random, id: NodeId) -> Result<(), String>
         6 => {
             sim.side.values_mut().for_each(|side| *side = 0);
         }
-        7 => sim.weather = weather(random),
+        7 => sim.conditions = conditions(random),
         _ => sim.start(id)?,
     }
     Ok(())
 }
 
 fn heal(sim: &mut Sim) -> Result<(), String> {
-    sim.weather = Weather::FAIR;
+    sim.conditions = NetworkConditions::GOOD;
     sim.side.values_mut().for_each(|side| *side = 0);
     for id in sim.ids() {
-        sim.go_on(id)?;
+        sim.resume(id)?;
         sim.start(id)?;
     }
     for _ in 0..600 {
@@ -122,7 +122,7 @@ fn history(seed: u64, steps: u64, is_verbose: bool) -> (Sim, Result<(), String>)
     let mut sim = Sim::new(random.next(), u32::try_from(node_count).unwrap(), config);
     sim.checker.is_safe = is_safe;
     sim.is_verbose = is_verbose;
-    sim.weather = weather(&mut random);
+    sim.conditions = conditions(&mut random);
     let mut play = || -> Result<(), String> {
         for id in sim.ids() {
             sim.start(id)?;
