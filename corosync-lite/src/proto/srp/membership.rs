@@ -31,7 +31,7 @@ const HEAL_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// What is known about a node that is not a member.
 #[derive(Debug, Default)]
-pub(super) struct FormerMember {
+struct FormerMember {
     /// Minimum ring sequence number that the node can have: above any ring shared with it, and not
     /// below what it has sent since. (On its way to a new ring, a node still sends the number of
     /// the last one. If that were ignored too, two nodes could chase each other forever.)
@@ -40,20 +40,135 @@ pub(super) struct FormerMember {
     heard: Option<(Instant, Instant)>,
 }
 
+/// This node's proposal for a membership, and what it knows about those of the others.
+#[derive(Debug, Default)]
+pub(super) struct Membership {
+    pub(super) proc: BTreeSet<NodeId>,
+    pub(super) failed: BTreeSet<NodeId>,
+    /// Nodes whose join message matched this node's proposal, with its ring sequence number.
+    consensus: BTreeMap<NodeId, u64>,
+    /// Ring sequence numbers in join messages since the last ring, and nodes readmitted since.
+    shown: BTreeMap<NodeId, u64>,
+    readmitted: BTreeSet<NodeId>,
+    /// Nodes whose last proposal was different.
+    dissent: BTreeSet<NodeId>,
+    /// Failed nodes that a member cannot reach, with that member and the time it has to notice when
+    /// it can.
+    unreachable: BTreeMap<NodeId, (NodeId, Instant)>,
+    /// When the last ring was left.
+    gathering_since: Option<Instant>,
+    pub(super) failed_to_receive: bool,
+    /// Nodes that are not members, at most as many as a ring may have.
+    former_members: BTreeMap<NodeId, FormerMember>,
+    /// Until then join messages are dropped, because they were queued during a pause.
+    pub(super) joins_ignored_until: Option<Instant>,
+}
+
+impl Membership {
+    /// The proposed nodes that have not failed, in ascending order.
+    fn agreed_on(&self) -> Vec<NodeId> {
+        self.proc.difference(&self.failed).copied().collect()
+    }
+
+    /// Whether all these nodes currently agree.
+    fn agree(&self, nodes: &[NodeId]) -> bool {
+        let agrees = |node| self.consensus.contains_key(node) && !self.dissent.contains(node);
+        nodes.iter().all(agrees)
+    }
+
+    /// Those of `nodes` that have not agreed.
+    fn silent(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let is_silent = |node: &NodeId| !self.consensus.contains_key(node);
+        nodes.iter().copied().filter(is_silent).collect()
+    }
+
+    fn gathering_for(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.gathering_since.unwrap_or(now))
+    }
+
+    /// A ring of `members` replaces the one with `old_ring_seq`, which the nodes in `left` were in.
+    pub(super) fn install(
+        &mut self,
+        members: &BTreeSet<NodeId>,
+        left: &[NodeId],
+        old_ring_seq: u64,
+    ) {
+        for node in left {
+            self.remember(*node, old_ring_seq);
+        }
+        self.former_members
+            .retain(|node, _| !members.contains(node));
+        self.proc.clone_from(members);
+        self.failed.clear();
+    }
+
+    /// Whether a node that agreed to the ring being committed has since extended its proposal. It
+    /// will not accept the commit token, so waiting for the token to time out would waste time. A
+    /// proposal sent before it agreed contains less, and one for an older ring does not count.
+    fn has_extended_proposal(
+        &self,
+        from: NodeId,
+        ring_seq: u64,
+        proc: &BTreeSet<NodeId>,
+        failed: &BTreeSet<NodeId>,
+    ) -> bool {
+        let is_more = (proc, failed) != (&self.proc, &self.failed);
+        let is_all = proc.is_superset(&self.proc) && failed.is_superset(&self.failed);
+        self.consensus.get(&from) == Some(&ring_seq) && is_all && is_more
+    }
+
+    /// Whether a node that is not a member sends a ring sequence number that it is known to have
+    /// left behind, which means that the datagram is late or replayed. A node that has lost its
+    /// stored state sends the same; it is believed if it persists for `timeout`.
+    fn is_stale_ring(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        ring_seq: u64,
+        timeout: Duration,
+    ) -> bool {
+        let Some(former) = self.former_members.get_mut(&from) else {
+            return false;
+        };
+        let (since, last) = match former.heard {
+            Some((since, last)) if now.saturating_duration_since(last) < timeout => (since, now),
+            _ => (now, now),
+        };
+        let is_stale = ring_seq < former.ring_seq_min;
+        if is_stale && now.saturating_duration_since(since) < timeout {
+            former.heard = Some((since, last));
+            return true;
+        }
+        former.ring_seq_min = ring_seq;
+        former.heard = None;
+        false
+    }
+
+    /// Records that a node has left the ring with this sequence number.
+    fn remember(&mut self, node: NodeId, shared_ring_seq: u64) {
+        if self.former_members.len() >= NODES_MAX && !self.former_members.contains_key(&node) {
+            self.former_members.pop_first();
+        }
+        let former = self.former_members.entry(node).or_default();
+        former.ring_seq_min = shared_ring_seq.saturating_add(1);
+        former.heard = None;
+    }
+}
+
 impl Srp {
     /// Starts to agree on a membership, with `proc` and `failed` as the proposal.
     pub(super) fn enter_gather(&mut self, now: Instant, reason: GatherReason) {
         self.timers.stop_protocol();
         if matches!(self.state, State::Operational | State::Stopped) {
-            self.shown.clear();
-            self.readmitted.clear();
-            self.unreachable.clear();
-            self.gathering_since = Some(now);
+            self.membership.shown.clear();
+            self.membership.readmitted.clear();
+            self.membership.unreachable.clear();
+            self.membership.gathering_since = Some(now);
         }
         self.rotation.hold.end();
-        self.proc.insert(self.node);
-        self.consensus = BTreeMap::from([(self.node, self.ring.seq)]);
-        self.dissent.clear();
+        self.membership.proc.insert(self.node);
+        self.membership.consensus = BTreeMap::from([(self.node, self.ring.seq)]);
+        self.membership.dissent.clear();
         self.state = State::Gather;
         *self.stats.gathers.entry(reason).or_default() += 1;
         if reason == GatherReason::ConsensusTimeout {
@@ -75,15 +190,14 @@ impl Srp {
     /// Interval of join messages. Each node receives those of all others, so in a large ring they are
     /// repeated less often.
     pub(super) fn join_interval(&self) -> Duration {
-        let nodes = u32::try_from(self.proc.len()).unwrap_or(u32::MAX);
+        let nodes = u32::try_from(self.membership.proc.len()).unwrap_or(u32::MAX);
         self.config.join * (nodes / JOINS_NODES).max(1)
     }
 
     /// Whether the last ring was left only a moment ago. Most gathers end within that time.
     #[must_use]
     pub fn has_just_left(&self, now: Instant) -> bool {
-        let since = self.gathering_since.unwrap_or(now);
-        now.saturating_duration_since(since) < GATHER_USUAL
+        self.membership.gathering_for(now) < GATHER_USUAL
     }
 
     /// Multicasts this node's proposal.
@@ -91,8 +205,8 @@ impl Srp {
         let join = MembJoin {
             header: Header::new(self.node, NodeId::NONE),
             system_from: self.node,
-            proc: self.proc.iter().copied().collect(),
-            failed: self.failed.iter().copied().collect(),
+            proc: self.membership.proc.iter().copied().collect(),
+            failed: self.membership.failed.iter().copied().collect(),
             ring_seq: self.ring.seq,
         };
         self.stats.joins.sent += 1;
@@ -101,17 +215,10 @@ impl Srp {
 
     /// Multicasts the leave message: a proposal without this node, sent by no node.
     pub(super) fn send_leave(&mut self) {
-        let proc = self
-            .proc
-            .iter()
-            .copied()
-            .filter(|node| *node != self.node)
-            .collect();
-        let others = self
-            .failed
-            .iter()
-            .copied()
-            .filter(|node| *node != self.node);
+        let Membership { proc, failed, .. } = &self.membership;
+        let is_other = |node: &NodeId| *node != self.node;
+        let proc = proc.iter().copied().filter(is_other).collect();
+        let others = failed.iter().copied().filter(is_other);
         let leave = MembJoin {
             header: Header::new(NodeId::NONE, NodeId::NONE),
             system_from: self.node,
@@ -124,7 +231,8 @@ impl Srp {
     }
 
     pub(super) fn handle_join(&mut self, now: Instant, join: &MembJoin) -> Result<(), Discard> {
-        if self.joins_ignored_until.is_some_and(|until| now < until) {
+        let ignored_until = self.membership.joins_ignored_until;
+        if ignored_until.is_some_and(|until| now < until) {
             return Err(Discard::Paused);
         }
         let from = join.system_from;
@@ -147,7 +255,8 @@ impl Srp {
                 let is_stale = if self.installed_members.contains(&from) {
                     is_overtaken
                 } else {
-                    self.is_stale_ring(now, from, join.ring_seq)
+                    self.membership
+                        .is_stale_ring(now, from, join.ring_seq, self.config.token)
                 };
                 let is_ignored = failed.contains(&self.node) && !self.heeds_exclusion_by(from);
                 if is_stale || is_ignored || self.is_unreachable(now, from) {
@@ -157,7 +266,9 @@ impl Srp {
             State::Gather => self.readmit(now, join),
             State::Commit | State::Recovery(_) => {
                 let is_refusal = matches!(self.state, State::Commit)
-                    && self.has_extended_proposal(from, join.ring_seq, &proc, &failed);
+                    && self
+                        .membership
+                        .has_extended_proposal(from, join.ring_seq, &proc, &failed);
                 if !self.ring_order.contains(&from) || (is_overtaken && !is_refusal) {
                     self.ring_seq_max = self.ring_seq_max.max(join.ring_seq);
                     return Err(Discard::Stale);
@@ -189,15 +300,18 @@ impl Srp {
     /// forming theirs.
     fn readmit(&mut self, now: Instant, join: &MembJoin) {
         let from = join.system_from;
-        if self.shown.len() >= NODES_MAX && !self.shown.contains_key(&from) {
+        if self.membership.shown.len() >= NODES_MAX && !self.membership.shown.contains_key(&from) {
             return;
         }
-        let before = self.shown.insert(from, join.ring_seq);
+        let before = self.membership.shown.insert(from, join.ring_seq);
         let has_restarted =
             before.is_some_and(|before| before < join.ring_seq) && join.failed.is_empty();
-        if has_restarted && self.failed.contains(&from) && self.readmitted.insert(from) {
-            self.failed.remove(&from);
-            self.unreachable.remove(&from);
+        if has_restarted
+            && self.membership.failed.contains(&from)
+            && self.membership.readmitted.insert(from)
+        {
+            self.membership.failed.remove(&from);
+            self.membership.unreachable.remove(&from);
             self.enter_gather(now, GatherReason::JoinNews);
         }
     }
@@ -206,7 +320,7 @@ impl Srp {
     /// repeated attempts would interrupt the existing one each time. The member will notice when it
     /// can reach the node.
     fn is_unreachable(&self, now: Instant, node: NodeId) -> bool {
-        let reporter = self.unreachable.get(&node);
+        let reporter = self.membership.unreachable.get(&node);
         reporter.is_some_and(|(reporter, until)| {
             self.installed_members.contains(reporter) && now < *until
         })
@@ -216,12 +330,12 @@ impl Srp {
     /// have reported them, or if this node has their agreement. Nodes that were merely slow to agree
     /// may be readmitted at once.
     fn note_unreachable(&mut self, now: Instant, reporter: NodeId, failed: &BTreeSet<NodeId>) {
-        let since = self.gathering_since.unwrap_or(now);
-        let is_quick = now.saturating_duration_since(since) < self.config.consensus / 2;
+        let is_quick = self.membership.gathering_for(now) < self.config.consensus / 2;
         let until = now + self.config.token * UNREACHABLE_TOKENS;
-        for node in failed.difference(&self.failed) {
-            if is_quick || self.consensus.contains_key(node) {
-                self.unreachable.entry(*node).or_insert((reporter, until));
+        for node in failed.difference(&self.membership.failed) {
+            if is_quick || self.membership.consensus.contains_key(node) {
+                let entry = self.membership.unreachable.entry(*node);
+                entry.or_insert((reporter, until));
             }
         }
     }
@@ -229,7 +343,7 @@ impl Srp {
     /// The transport has lost a node, or the node has restarted: earlier reports that it is
     /// unreachable no longer apply.
     pub(crate) fn forget_unreachable(&mut self, node: NodeId) {
-        self.unreachable.remove(&node);
+        self.membership.unreachable.remove(&node);
     }
 
     /// The transport has lost a node, or the node has restarted. If its daemon exited (`is_gone`), it
@@ -248,7 +362,7 @@ impl Srp {
 
     /// The nodes of this node's proposal, or of its ring, that have not failed.
     pub(crate) fn candidates(&self) -> BTreeSet<NodeId> {
-        self.proc.difference(&self.failed).copied().collect()
+        self.membership.agreed_on().into_iter().collect()
     }
 
     /// Whether a token of `ring_order` is on its way.
@@ -262,12 +376,7 @@ impl Srp {
     pub fn awaited(&self) -> BTreeSet<NodeId> {
         let mut awaited = match self.state {
             State::Stopped => BTreeSet::new(),
-            State::Gather => {
-                let nodes = self.proc.difference(&self.failed).copied();
-                nodes
-                    .filter(|node| !self.consensus.contains_key(node))
-                    .collect()
-            }
+            State::Gather => self.membership.silent(&self.candidates()),
             _ => BTreeSet::from([self.successor]),
         };
         awaited.remove(&self.node);
@@ -282,71 +391,19 @@ impl Srp {
         if !is_gathering && !self.has_token_path() {
             return;
         }
-        let since = self.gathering_since.unwrap_or(now);
         let heal_time = (self.config.token * 2 / 5).min(HEAL_TIME_MAX);
-        let is_late = now.saturating_duration_since(since) >= heal_time;
+        let is_late = self.membership.gathering_for(now) >= heal_time;
         let is_lost = |node: &&NodeId| {
             lost.contains(node)
-                && !self.failed.contains(node)
+                && !self.membership.failed.contains(node)
                 && (!is_gathering || is_late || self.installed_members.contains(node))
         };
-        let lost: Vec<NodeId> = self.proc.iter().filter(is_lost).copied().collect();
+        let proposed = self.membership.proc.iter();
+        let lost: Vec<NodeId> = proposed.filter(is_lost).copied().collect();
         if !lost.is_empty() {
-            self.failed.extend(lost);
+            self.membership.failed.extend(lost);
             self.enter_gather(now, GatherReason::Unreachable);
         }
-    }
-
-    /// Whether a node that agreed to the ring being committed has since extended its proposal. It
-    /// will not accept the commit token, so waiting for the token to time out would waste time. A
-    /// proposal sent before it agreed contains less, and one for an older ring does not count.
-    fn has_extended_proposal(
-        &self,
-        from: NodeId,
-        ring_seq: u64,
-        proc: &BTreeSet<NodeId>,
-        failed: &BTreeSet<NodeId>,
-    ) -> bool {
-        let is_more = (proc, failed) != (&self.proc, &self.failed);
-        let is_all = proc.is_superset(&self.proc) && failed.is_superset(&self.failed);
-        self.consensus.get(&from) == Some(&ring_seq) && is_all && is_more
-    }
-
-    /// Whether a node that is not a member sends a ring sequence number that it is known to have
-    /// left behind, which means that the datagram is late or replayed. A node that has lost its
-    /// stored state sends the same; it is believed if it persists for a token timeout.
-    fn is_stale_ring(&mut self, now: Instant, from: NodeId, ring_seq: u64) -> bool {
-        let timeout = self.config.token;
-        let Some(former) = self.former_members.get_mut(&from) else {
-            return false;
-        };
-        let (since, last) = match former.heard {
-            Some((since, last)) if now.saturating_duration_since(last) < timeout => (since, now),
-            _ => (now, now),
-        };
-        let is_stale = ring_seq < former.ring_seq_min;
-        if is_stale && now.saturating_duration_since(since) < timeout {
-            former.heard = Some((since, last));
-            return true;
-        }
-        former.ring_seq_min = ring_seq;
-        former.heard = None;
-        false
-    }
-
-    /// Records that a node has left the ring with this sequence number.
-    pub(super) fn remember(&mut self, node: NodeId, shared_ring_seq: u64) {
-        if self.former_members.len() >= NODES_MAX && !self.former_members.contains_key(&node) {
-            self.former_members.pop_first();
-        }
-        let ring_seq_min = shared_ring_seq.saturating_add(1);
-        self.former_members.insert(
-            node,
-            FormerMember {
-                ring_seq_min,
-                heard: None,
-            },
-        );
     }
 
     /// Compares a proposal with this node's, in the gather or operational state.
@@ -358,11 +415,11 @@ impl Srp {
         failed: &BTreeSet<NodeId>,
     ) -> Result<(), Discard> {
         let (from, ring_seq) = (join.system_from, join.ring_seq);
-        if proc.is_subset(&self.proc) && failed.is_subset(&self.failed) {
+        if proc.is_subset(&self.membership.proc) && failed.is_subset(&self.membership.failed) {
             if matches!(self.state, State::Operational) {
                 self.enter_gather(now, GatherReason::JoinInOperational);
             }
-        } else if self.failed.contains(&from) {
+        } else if self.membership.failed.contains(&from) {
             return Err(Discard::Stale);
         } else if self.adopt(now, from, proc, failed)? {
             self.enter_gather(now, GatherReason::JoinNews);
@@ -370,11 +427,11 @@ impl Srp {
             // The leave message of a node that was not a member needs no action.
             return Err(Discard::Stale);
         }
-        if *proc != self.proc || *failed != self.failed {
-            self.dissent.insert(from);
+        if *proc != self.membership.proc || *failed != self.membership.failed {
+            self.membership.dissent.insert(from);
         } else if !join.is_leave() {
-            self.dissent.remove(&from);
-            self.consensus.insert(from, ring_seq);
+            self.membership.dissent.remove(&from);
+            self.membership.consensus.insert(from, ring_seq);
             self.check_consensus(now);
         }
         Ok(())
@@ -388,7 +445,7 @@ impl Srp {
         proc: &BTreeSet<NodeId>,
         failed: &BTreeSet<NodeId>,
     ) -> Result<bool, Discard> {
-        let mut all: BTreeSet<NodeId> = self.proc.union(proc).copied().collect();
+        let mut all: BTreeSet<NodeId> = self.membership.proc.union(proc).copied().collect();
         all.insert(self.node);
         let believed: BTreeSet<NodeId> = if !self.installed_members.contains(&from) {
             // Not even its opinion of this node: it may not have heard yet that this node has
@@ -402,24 +459,15 @@ impl Srp {
             self.note_unreachable(now, from, failed);
             failed.clone()
         };
-        let all_failed: BTreeSet<NodeId> = self.failed.union(&believed).copied().collect();
+        let all_failed: BTreeSet<NodeId> =
+            self.membership.failed.union(&believed).copied().collect();
         if all.len() > NODES_MAX || all_failed.len() > NODES_MAX {
             return Err(Discard::NoRoom);
         }
-        let changed = all != self.proc || all_failed != self.failed;
-        self.proc = all;
-        self.failed = all_failed;
+        let changed = all != self.membership.proc || all_failed != self.membership.failed;
+        self.membership.proc = all;
+        self.membership.failed = all_failed;
         Ok(changed)
-    }
-
-    fn agreed_on(&self) -> Vec<NodeId> {
-        self.proc.difference(&self.failed).copied().collect()
-    }
-
-    /// Whether all these nodes currently agree.
-    fn agree(&self, nodes: &[NodeId]) -> bool {
-        let agrees = |node| self.consensus.contains_key(node) && !self.dissent.contains(node);
-        nodes.iter().all(agrees)
     }
 
     /// Creates the commit token if all nodes agree and this node is responsible for it.
@@ -432,15 +480,15 @@ impl Srp {
         if !matches!(self.state, State::Gather) {
             return;
         }
-        let agreed_on = self.agreed_on();
-        if !self.agree(&agreed_on) {
+        let agreed_on = self.membership.agreed_on();
+        if !self.membership.agree(&agreed_on) {
             return;
         }
-        if self.failed_to_receive {
+        if self.membership.failed_to_receive {
             // All others know that this node has failed, so it starts over alone.
-            self.failed_to_receive = false;
-            self.proc = BTreeSet::from([self.node]);
-            self.failed.clear();
+            self.membership.failed_to_receive = false;
+            self.membership.proc = BTreeSet::from([self.node]);
+            self.membership.failed.clear();
             self.create_commit_token(now, vec![self.node]);
         } else if agreed_on.first() == Some(&self.node) {
             self.create_commit_token(now, agreed_on);
@@ -471,20 +519,15 @@ impl Srp {
         if !matches!(self.state, State::Gather) {
             return false;
         }
-        let agreed_on = self.agreed_on();
-        if self.agree(&agreed_on) {
+        let agreed_on = self.membership.agreed_on();
+        if self.membership.agree(&agreed_on) {
             // All nodes agree, but the one responsible for the commit token has not sent it.
-            self.consensus = BTreeMap::from([(self.node, self.ring.seq)]);
+            self.membership.consensus = BTreeMap::from([(self.node, self.ring.seq)]);
             self.timers.start(Timer::Token, now, self.config.token);
             return false;
         }
-        let silent: Vec<NodeId> = self
-            .proc
-            .iter()
-            .copied()
-            .filter(|node| !self.consensus.contains_key(node))
-            .collect();
-        self.failed.extend(silent);
+        let silent = self.membership.silent(&self.membership.proc);
+        self.membership.failed.extend(silent);
         self.enter_gather(now, GatherReason::ConsensusTimeout);
         true
     }
@@ -536,7 +579,10 @@ impl Srp {
         let is_stale = if self.installed_members.contains(&from) {
             ring.seq <= self.installed.seq
         } else {
-            matches!(self.state, State::Operational) && self.is_stale_ring(now, from, ring.seq)
+            matches!(self.state, State::Operational)
+                && self
+                    .membership
+                    .is_stale_ring(now, from, ring.seq, self.config.token)
         };
         if matches!(self.state, State::Operational) && self.is_unreachable(now, from) {
             return Err(Discard::Foreign);
@@ -544,18 +590,21 @@ impl Srp {
         if is_stale {
             return Err(Discard::Stale);
         }
-        if ring.seq > self.ring.seq && self.heeds_exclusion_by(from) && self.failed.insert(from) {
+        if ring.seq > self.ring.seq
+            && self.heeds_exclusion_by(from)
+            && self.membership.failed.insert(from)
+        {
             // That ring was formed without this node, whose proposals it would take for stale ones.
             self.enter_gather(now, reason);
             return Ok(());
         }
-        if matches!(self.state, State::Gather) && self.proc.contains(&from) {
+        if matches!(self.state, State::Gather) && self.membership.proc.contains(&from) {
             return Err(Discard::Foreign);
         }
-        if !self.proc.contains(&from) && self.proc.len() >= NODES_MAX {
+        if !self.membership.proc.contains(&from) && self.membership.proc.len() >= NODES_MAX {
             return Err(Discard::NoRoom);
         }
-        self.proc.insert(from);
+        self.membership.proc.insert(from);
         self.enter_gather(now, reason);
         Ok(())
     }

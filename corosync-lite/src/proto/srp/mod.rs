@@ -48,7 +48,7 @@ pub use self::stats::{Discard, GatherReason, Stats};
 pub(crate) use self::timeouts::Timeouts;
 use crate::wire::srp::{MCAST_HEADER_LEN, Message, NodeId, RingId, SeqNo};
 use congestion::Congestion;
-use membership::FormerMember;
+use membership::Membership;
 use ordering::SortQueue;
 use recovery::Recovery;
 use timer::{Timer, TimerTable};
@@ -211,26 +211,10 @@ pub struct Srp {
     ring_order: Vec<NodeId>,
     /// The next node after this one in `ring_order`.
     successor: NodeId,
-    proc: BTreeSet<NodeId>,
-    failed: BTreeSet<NodeId>,
-    /// Nodes whose join message matched this node's proposal, with its ring sequence number.
-    consensus: BTreeMap<NodeId, u64>,
-    /// Ring sequence numbers in join messages since the last ring, and nodes readmitted since.
-    shown: BTreeMap<NodeId, u64>,
-    readmitted: BTreeSet<NodeId>,
-    /// Nodes whose last proposal was different.
-    dissent: BTreeSet<NodeId>,
-    /// Failed nodes that a member cannot reach, with that member and the time it has to notice when
-    /// it can.
-    unreachable: BTreeMap<NodeId, (NodeId, Instant)>,
-    /// When the last ring was left.
-    gathering_since: Option<Instant>,
-    failed_to_receive: bool,
+    membership: Membership,
     /// What this node announces about its timers, and what the members have announced.
     own_timeouts: Timeouts,
     timeouts: BTreeMap<NodeId, Timeouts>,
-    /// Nodes that are not members, at most as many as a ring may have.
-    former_members: BTreeMap<NodeId, FormerMember>,
     /// Messages of the installed ring.
     regular: SortQueue,
     rotation: Rotation,
@@ -243,8 +227,6 @@ pub struct Srp {
     /// Counter of sent messages, for information only.
     this_seqno: i32,
     timers: TimerTable,
-    /// Until then join messages are dropped, because they were queued during a pause.
-    joins_ignored_until: Option<Instant>,
     random: u64,
     outputs: VecDeque<Output>,
     stats: Stats,
@@ -269,18 +251,9 @@ impl Srp {
             installed_members: BTreeSet::new(),
             ring_order: Vec::new(),
             successor: node,
-            proc: BTreeSet::new(),
-            failed: BTreeSet::new(),
-            consensus: BTreeMap::new(),
-            shown: BTreeMap::new(),
-            readmitted: BTreeSet::new(),
-            dissent: BTreeSet::new(),
-            unreachable: BTreeMap::new(),
-            gathering_since: None,
-            failed_to_receive: false,
+            membership: Membership::default(),
             own_timeouts: Timeouts::Unannounced,
             timeouts: BTreeMap::new(),
-            former_members: BTreeMap::new(),
             regular: SortQueue::default(),
             rotation: Rotation::default(),
             congestion: Congestion::new(node),
@@ -290,7 +263,6 @@ impl Srp {
             is_to_repeat: false,
             this_seqno: 0,
             timers: TimerTable::default(),
-            joins_ignored_until: None,
             random: seed,
             outputs: VecDeque::new(),
             stats: Stats::default(),
@@ -629,7 +601,7 @@ impl Srp {
     fn check_pause(&mut self, now: Instant, due: Instant) {
         let late = now.saturating_duration_since(due);
         if late > self.config.token / 2 - self.config.token / 5 {
-            self.joins_ignored_until = now.checked_add(self.config.join);
+            self.membership.joins_ignored_until = now.checked_add(self.config.join);
         }
         self.timers.start(Timer::Pause, now, self.config.token / 5);
     }

@@ -100,7 +100,7 @@ impl Srp {
         }
         match &mut self.state {
             State::Gather => {
-                let agreed = self.proc.difference(&self.failed);
+                let agreed = self.membership.proc.difference(&self.membership.failed);
                 if !agreed.eq(nodes.iter()) || token.ring.seq <= self.ring.seq {
                     return Err(Discard::Stale);
                 }
@@ -265,11 +265,7 @@ impl Srp {
         self.deliver_up_to(limit);
         let members: BTreeSet<NodeId> = self.ring_order.iter().copied().collect();
         let left: Vec<NodeId> = self.installed_members.difference(&trans).copied().collect();
-        for node in &left {
-            self.remember(*node, self.installed.seq);
-        }
-        self.former_members
-            .retain(|node, _| !members.contains(node));
+        self.membership.install(&members, &left, self.installed.seq);
         let joined = members.difference(&trans).copied().collect();
         let ring = self.ring;
         self.event(Event::Transitional {
@@ -291,8 +287,6 @@ impl Srp {
         });
         self.regular = queue;
         self.installed = ring;
-        self.proc.clone_from(&members);
-        self.failed.clear();
         self.installed_members = members;
         self.timeouts.retain(|node, _| trans.contains(node));
         self.rotation.stable = SeqNo::ZERO;

@@ -185,8 +185,8 @@ impl Srp {
         self.rotation.backlog_before = backlog;
 
         if self.lower_aru(&mut token, last_aru) {
-            self.failed_to_receive = true;
-            self.failed.insert(self.node);
+            self.membership.failed_to_receive = true;
+            self.membership.failed.insert(self.node);
             self.enter_gather(now, GatherReason::FailedToReceive);
             return false;
         }

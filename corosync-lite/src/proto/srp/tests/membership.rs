@@ -152,10 +152,13 @@ fn node_fails_members_that_fail_it() {
     srp.handle_datagram(now, &join(&[])).unwrap();
     assert_eq!(srp.phase(), Phase::Gather);
     srp.handle_datagram(now, &join(&[1])).unwrap();
-    assert!(srp.failed.is_empty());
+    assert!(srp.membership.failed.is_empty());
     srp.installed_members.insert(NodeId(2));
     srp.handle_datagram(now, &join(&[1])).unwrap();
-    assert_eq!(srp.failed.iter().copied().collect::<Vec<_>>(), [NodeId(2)]);
+    assert_eq!(
+        srp.membership.failed.iter().copied().collect::<Vec<_>>(),
+        [NodeId(2)]
+    );
 }
 
 #[test]
@@ -182,7 +185,7 @@ fn commit_waits_for_dissenting_node() {
         srp.handle_timeout(due);
     }
     assert_eq!(srp.phase(), Phase::Gather);
-    assert!(srp.failed.is_empty());
+    assert!(srp.membership.failed.is_empty());
     srp.handle_datagram(later, &join(3, &[])).unwrap();
     srp.handle_datagram(later, &join(2, &[])).unwrap();
     assert_eq!(srp.phase(), Phase::Commit);
@@ -205,12 +208,12 @@ fn failed_node_rejoins_once() {
     for _ in 0..2 {
         srp.handle_datagram(now, &join(1)).unwrap();
     }
-    srp.proc.insert(NodeId(4));
+    srp.membership.proc.insert(NodeId(4));
     for ring_seq in [5, 5, 9, 13] {
-        srp.failed.insert(NodeId(2));
+        srp.membership.failed.insert(NodeId(2));
         now += ms(1);
         srp.handle_datagram(now, &join(ring_seq)).unwrap();
-        given_up.push(srp.failed.contains(&NodeId(2)));
+        given_up.push(srp.membership.failed.contains(&NodeId(2)));
     }
     assert_eq!(given_up, [false, true, true, true]);
     assert_eq!(srp.phase(), Phase::Gather);
@@ -238,5 +241,5 @@ fn extended_proposal_ends_commit() {
     assert_eq!(srp.phase(), Phase::Commit);
     srp.handle_datagram(now, &join(&[1, 2, 3], 1)).unwrap();
     assert_eq!(srp.phase(), Phase::Gather);
-    assert!(srp.proc.contains(&NodeId(3)));
+    assert!(srp.membership.proc.contains(&NodeId(3)));
 }

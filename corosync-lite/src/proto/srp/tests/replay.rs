@@ -113,8 +113,8 @@ impl Stand {
         srp.installed = srp.ring;
         srp.ring_seq_max = ring_seq;
         srp.installed_members = members.iter().copied().collect();
-        srp.proc = srp.installed_members.clone();
-        srp.failed.clear();
+        srp.membership.proc = srp.installed_members.clone();
+        srp.membership.failed.clear();
         let next = members.iter().copied().find(|node| *node > srp.node);
         srp.successor = next.unwrap_or(members[0]);
         srp.ring_order = members;
