@@ -59,7 +59,7 @@ impl Message {
         let message = match u16::try_from(function) {
             Ok(FUNCTION_RING_REENABLE) => Self::RingReenable(Source::decode(reader)?),
             Ok(FUNCTION_KILL_NODE) => {
-                let node = NodeId(reader.u32()?);
+                let node = reader.node()?;
                 reader.skip(4)?;
                 let reason = decode_name(reader, bytes)?;
                 Self::KillNode { node, reason }

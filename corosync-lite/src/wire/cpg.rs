@@ -304,9 +304,7 @@ impl Downlist {
         if count > MAX_DOWNLIST {
             return Err(DecodeError::Malformed("number of lost nodes"));
         }
-        let left = (0..count)
-            .map(|_| reader.u32().map(NodeId))
-            .collect::<Result<_, _>>()?;
+        let left = reader.nodes(count)?;
         reader.skip(4 * (MAX_DOWNLIST - count))?;
         Ok(Self { old_members, left })
     }
@@ -316,7 +314,7 @@ impl Downlist {
         put_padded_u32(self.old_members, out);
         out.put_length(left.len());
         out.put_zeros(4);
-        left.iter().for_each(|node| out.put_u32(node.0));
+        out.put_u32s(left.iter().map(|node| node.0));
         out.put_zeros(4 * (MAX_DOWNLIST - left.len()));
     }
 }

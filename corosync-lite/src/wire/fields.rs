@@ -19,7 +19,7 @@ pub struct Source {
 impl Source {
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(reader.take(SOURCE_LEN)?);
-        let node = NodeId(reader.u32()?);
+        let node = reader.node()?;
         reader.skip(4)?;
         let connection = reader.u64()?;
         Ok(Self { node, connection })

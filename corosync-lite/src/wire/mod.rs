@@ -68,20 +68,6 @@ pub enum DecodeError {
     Malformed(&'static str),
 }
 
-impl RingId {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            rep: NodeId(reader.u32()?),
-            seq: reader.u64()?,
-        })
-    }
-
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.put_u32(self.rep.0);
-        out.put_u64(self.seq);
-    }
-}
-
 /// Bounds-checked cursor over a received message.
 #[derive(Debug, Clone)]
 pub(crate) struct Reader<'a> {
@@ -155,6 +141,23 @@ impl<'a> Reader<'a> {
         self.array().map(u64::from_le_bytes)
     }
 
+    pub(crate) fn i32(&mut self) -> Result<i32, DecodeError> {
+        self.array().map(i32::from_le_bytes)
+    }
+
+    pub(crate) fn node(&mut self) -> Result<NodeId, DecodeError> {
+        self.u32().map(NodeId)
+    }
+
+    pub(crate) fn nodes(&mut self, count: usize) -> Result<Vec<NodeId>, DecodeError> {
+        (0..count).map(|_| self.node()).collect()
+    }
+
+    pub(crate) fn ring(&mut self) -> Result<RingId, DecodeError> {
+        let (rep, seq) = (self.node()?, self.u64()?);
+        Ok(RingId { rep, seq })
+    }
+
     /// Reads a length or count as `usize`.
     pub(crate) fn length(&mut self) -> Result<usize, DecodeError> {
         usize::try_from(self.u32()?).map_err(|_| DecodeError::Malformed("length"))
@@ -194,6 +197,15 @@ pub(crate) trait Put {
 
     fn put_u64(&mut self, value: u64) {
         self.put_bytes(&value.to_le_bytes());
+    }
+
+    fn put_u32s(&mut self, values: impl IntoIterator<Item = u32>) {
+        values.into_iter().for_each(|value| self.put_u32(value));
+    }
+
+    fn put_ring(&mut self, ring: RingId) {
+        self.put_u32(ring.rep.0);
+        self.put_u64(ring.seq);
     }
 
     /// Writes a length or count. Messages are far below 4 GiB, so it always fits.

@@ -11,6 +11,8 @@ use std::fmt;
 use bytes::Bytes;
 pub use corosync_client::NodeId;
 
+use super::{Put, Reader};
+
 /// Magic number, which shows the sender's byte order.
 const MAGIC: u16 = 0xC070;
 /// Protocol version.
@@ -322,10 +324,7 @@ impl Message {
     /// # Errors
     /// [`DecodeError`] if the datagram is not a valid message.
     pub fn decode(datagram: &Bytes) -> Result<Self, DecodeError> {
-        let mut r = Reader {
-            data: datagram,
-            at: 0,
-        };
+        let mut r = Reader::new(datagram);
         let magic = r.u16()?;
         if magic == MAGIC.swap_bytes() {
             return Err(DecodeError::ByteOrder);
@@ -345,7 +344,7 @@ impl Message {
         };
         match kind {
             0 => OrfToken::read(header, &mut r).map(Self::OrfToken),
-            1 => Mcast::read(header, &mut r).map(Self::Mcast),
+            1 => Mcast::read(header, &mut r, datagram).map(Self::Mcast),
             2 => Ok(Self::MergeDetect(MergeDetect {
                 header,
                 system_from: r.node()?,
@@ -379,9 +378,9 @@ impl OrfToken {
     fn read(header: Header, r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let mut token = Self {
             header,
-            seq: r.seq()?,
-            token_seq: r.seq()?,
-            aru: r.seq()?,
+            seq: SeqNo(r.u32()?),
+            token_seq: SeqNo(r.u32()?),
+            aru: SeqNo(r.u32()?),
             aru_addr: r.node()?,
             ring: r.ring()?,
             backlog: r.u32()?,
@@ -389,12 +388,12 @@ impl OrfToken {
             retrans_flg: r.u32()?,
             rtr: Vec::new(),
         };
-        let count = r.count(RTR_MAX)?;
+        let count = read_count(r, RTR_MAX)?;
         token.rtr.reserve(count);
         for _ in 0..count {
             token.rtr.push(Rtr {
                 ring: r.ring()?,
-                seq: r.seq()?,
+                seq: SeqNo(r.u32()?),
             });
         }
         Ok(token)
@@ -403,52 +402,50 @@ impl OrfToken {
     /// Encodes the token.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut w = Writer::new(0, self.header);
-        w.u32(self.seq.0)
-            .u32(self.token_seq.0)
-            .u32(self.aru.0)
-            .u32(self.aru_addr.0);
-        w.ring(self.ring)
-            .u32(self.backlog)
-            .u32(self.fcc)
-            .u32(self.retrans_flg);
-        w.len(self.rtr.len());
+        let mut out = start(0, self.header);
+        out.put_u32s([self.seq.0, self.token_seq.0, self.aru.0, self.aru_addr.0]);
+        out.put_ring(self.ring);
+        out.put_u32s([self.backlog, self.fcc, self.retrans_flg]);
+        out.put_length(self.rtr.len());
         for rtr in &self.rtr {
-            w.ring(rtr.ring).u32(rtr.seq.0);
+            out.put_ring(rtr.ring);
+            out.put_u32(rtr.seq.0);
         }
-        w.finish()
+        out.into()
     }
 }
 
 impl Mcast {
-    fn read(header: Header, r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn read(header: Header, r: &mut Reader<'_>, all: &Bytes) -> Result<Self, DecodeError> {
         if header.encapsulated != ENCAPSULATED_OLD && header.encapsulated != ENCAPSULATED_NOT {
             return Err(DecodeError::Encapsulation(header.encapsulated));
         }
         Ok(Self {
             header,
             system_from: r.node()?,
-            seq: r.seq()?,
+            seq: SeqNo(r.u32()?),
             this_seqno: r.i32()?,
             ring: r.ring()?,
             announcement: r.u32()?,
             guarantee: r.i32()?,
-            body: r.rest(),
+            body: all.slice(r.position()..),
         })
     }
 
     /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut w = Writer::new(1, self.header);
-        w.0.reserve_exact(MCAST_HEADER_LEN - HEADER_LEN + self.body.len());
-        w.u32(self.system_from.0)
-            .u32(self.seq.0)
-            .i32(self.this_seqno)
-            .ring(self.ring);
-        w.u32(self.announcement).i32(self.guarantee);
-        w.0.extend_from_slice(&self.body);
-        w.finish()
+        let mut out = start(1, self.header);
+        out.reserve_exact(MCAST_HEADER_LEN - HEADER_LEN + self.body.len());
+        out.put_u32s([
+            self.system_from.0,
+            self.seq.0,
+            self.this_seqno.cast_unsigned(),
+        ]);
+        out.put_ring(self.ring);
+        out.put_u32s([self.announcement, self.guarantee.cast_unsigned()]);
+        out.put_bytes(&self.body);
+        out.into()
     }
 }
 
@@ -456,17 +453,18 @@ impl MergeDetect {
     /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut w = Writer::new(2, self.header);
-        w.u32(self.system_from.0).ring(self.ring);
-        w.finish()
+        let mut out = start(2, self.header);
+        out.put_u32(self.system_from.0);
+        out.put_ring(self.ring);
+        out.into()
     }
 }
 
 impl MembJoin {
     fn read(header: Header, r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let system_from = r.node()?;
-        let proc_count = r.count(NODES_MAX)?;
-        let failed_count = r.count(NODES_MAX)?;
+        let proc_count = read_count(r, NODES_MAX)?;
+        let failed_count = read_count(r, NODES_MAX)?;
         let ring_seq = r.u64()?;
         let proc = r.nodes(proc_count)?;
         let failed = r.nodes(failed_count)?;
@@ -482,32 +480,30 @@ impl MembJoin {
     /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut w = Writer::new(3, self.header);
-        w.u32(self.system_from.0)
-            .len(self.proc.len())
-            .len(self.failed.len())
-            .u64(self.ring_seq);
-        for node in self.proc.iter().chain(&self.failed) {
-            w.u32(node.0);
-        }
-        w.finish()
+        let mut out = start(3, self.header);
+        out.put_u32(self.system_from.0);
+        out.put_length(self.proc.len());
+        out.put_length(self.failed.len());
+        out.put_u64(self.ring_seq);
+        out.put_u32s(self.proc.iter().chain(&self.failed).map(|node| node.0));
+        out.into()
     }
 }
 
 impl CommitToken {
     fn read(header: Header, r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let token_seq = r.seq()?;
+        let token_seq = SeqNo(r.u32()?);
         let ring = r.ring()?;
         let retrans_flg = r.u32()?;
         let memb_index = r.i32()?;
-        let count = r.count(NODES_MAX)?;
+        let count = read_count(r, NODES_MAX)?;
         let nodes = r.nodes(count)?;
         let mut members = Vec::with_capacity(count);
         for node in nodes {
             let entry = CommitEntry {
                 ring: r.ring()?,
-                aru: r.seq()?,
-                high_delivered: r.seq()?,
+                aru: SeqNo(r.u32()?),
+                high_delivered: SeqNo(r.u32()?),
                 received_flg: r.u32()?,
             };
             members.push((node, entry));
@@ -525,22 +521,17 @@ impl CommitToken {
     /// Encodes the token.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut w = Writer::new(4, self.header);
-        w.u32(self.token_seq.0)
-            .ring(self.ring)
-            .u32(self.retrans_flg)
-            .i32(self.memb_index);
-        w.len(self.members.len());
-        for (node, _) in &self.members {
-            w.u32(node.0);
-        }
+        let mut out = start(4, self.header);
+        out.put_u32(self.token_seq.0);
+        out.put_ring(self.ring);
+        out.put_u32s([self.retrans_flg, self.memb_index.cast_unsigned()]);
+        out.put_length(self.members.len());
+        out.put_u32s(self.members.iter().map(|(node, _)| node.0));
         for (_, entry) in &self.members {
-            w.ring(entry.ring)
-                .u32(entry.aru.0)
-                .u32(entry.high_delivered.0);
-            w.u32(entry.received_flg);
+            out.put_ring(entry.ring);
+            out.put_u32s([entry.aru.0, entry.high_delivered.0, entry.received_flg]);
         }
-        w.finish()
+        out.into()
     }
 }
 
@@ -548,115 +539,33 @@ impl HoldCancel {
     /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut w = Writer::new(5, self.header);
-        w.ring(self.ring);
-        w.finish()
+        let mut out = start(5, self.header);
+        out.put_ring(self.ring);
+        out.into()
     }
 }
 
-struct Reader<'a> {
-    data: &'a Bytes,
-    at: usize,
-}
-
-impl Reader<'_> {
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let bytes = self.data.get(self.at..).and_then(<[u8]>::first_chunk::<N>);
-        self.at += N;
-        bytes.copied().ok_or(DecodeError::Short)
-    }
-
-    fn u8(&mut self) -> Result<u8, DecodeError> {
-        Ok(u8::from_le_bytes(self.array()?))
-    }
-
-    fn u16(&mut self) -> Result<u16, DecodeError> {
-        Ok(u16::from_le_bytes(self.array()?))
-    }
-
-    fn u32(&mut self) -> Result<u32, DecodeError> {
-        Ok(u32::from_le_bytes(self.array()?))
-    }
-
-    fn i32(&mut self) -> Result<i32, DecodeError> {
-        Ok(i32::from_le_bytes(self.array()?))
-    }
-
-    fn u64(&mut self) -> Result<u64, DecodeError> {
-        Ok(u64::from_le_bytes(self.array()?))
-    }
-
-    fn node(&mut self) -> Result<NodeId, DecodeError> {
-        Ok(NodeId(self.u32()?))
-    }
-
-    fn seq(&mut self) -> Result<SeqNo, DecodeError> {
-        Ok(SeqNo(self.u32()?))
-    }
-
-    fn ring(&mut self) -> Result<RingId, DecodeError> {
-        Ok(RingId {
-            rep: self.node()?,
-            seq: self.u64()?,
-        })
-    }
-
-    fn count(&mut self, max: usize) -> Result<usize, DecodeError> {
-        let count = usize::try_from(self.i32()?).map_err(|_| DecodeError::ListLength)?;
-        if count > max {
-            Err(DecodeError::ListLength)
-        } else {
-            Ok(count)
-        }
-    }
-
-    fn nodes(&mut self, count: usize) -> Result<Vec<NodeId>, DecodeError> {
-        (0..count).map(|_| self.node()).collect()
-    }
-
-    fn rest(&self) -> Bytes {
-        self.data.slice(self.at.min(self.data.len())..)
+/// The reader fails only at the end of the datagram.
+#[doc(hidden)]
+impl From<super::DecodeError> for DecodeError {
+    fn from(_: super::DecodeError) -> Self {
+        Self::Short
     }
 }
 
-struct Writer(Vec<u8>);
+/// Reads the length of a list.
+fn read_count(r: &mut Reader<'_>, max: usize) -> Result<usize, DecodeError> {
+    let count = usize::try_from(r.i32()?).ok().filter(|count| *count <= max);
+    count.ok_or(DecodeError::ListLength)
+}
 
-impl Writer {
-    fn new(kind: u8, header: Header) -> Self {
-        let mut w = Self(Vec::with_capacity(80));
-        w.0.extend_from_slice(&MAGIC.to_le_bytes());
-        w.0.extend_from_slice(&[VERSION, kind, header.encapsulated]);
-        w.u32(header.node.0).u32(header.target.0);
-        w
-    }
-
-    fn u32(&mut self, value: u32) -> &mut Self {
-        self.0.extend_from_slice(&value.to_le_bytes());
-        self
-    }
-
-    fn i32(&mut self, value: i32) -> &mut Self {
-        self.0.extend_from_slice(&value.to_le_bytes());
-        self
-    }
-
-    fn u64(&mut self, value: u64) -> &mut Self {
-        self.0.extend_from_slice(&value.to_le_bytes());
-        self
-    }
-
-    fn ring(&mut self, ring: RingId) -> &mut Self {
-        self.u32(ring.rep.0).u64(ring.seq)
-    }
-
-    /// Writes the length of a list; all lists are far shorter than 2^31.
-    fn len(&mut self, len: usize) -> &mut Self {
-        self.i32(i32::try_from(len).unwrap_or(i32::MAX))
-    }
-
-    fn finish(self) -> Bytes {
-        Bytes::from(self.0)
-    }
+/// Starts a message with the common header.
+fn start(kind: u8, header: Header) -> Vec<u8> {
+    let mut out = Vec::with_capacity(80);
+    out.put_u16(MAGIC);
+    out.put_bytes(&[VERSION, kind, header.encapsulated]);
+    out.put_u32s([header.node.0, header.target.0]);
+    out
 }
 
 #[cfg(test)]

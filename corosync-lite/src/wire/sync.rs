@@ -35,7 +35,7 @@ impl Message {
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let id = decode_header(&mut reader)?;
-        let ring = RingId::decode(&mut reader)?;
+        let ring = reader.ring()?;
         reader.skip(4)?;
         let message = match id {
             ID_BARRIER => Self::Barrier { ring },
@@ -59,16 +59,16 @@ impl Message {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Barrier { ring } => encode_message(ID_BARRIER, out, |out| {
-                ring.encode(out);
+                out.put_ring(*ring);
                 out.put_zeros(4);
             }),
             Self::Build { ring, services } => encode_message(ID_BUILD, out, |out| {
                 let services = services.get(..MAX_SERVICES).unwrap_or(services);
-                ring.encode(out);
+                out.put_ring(*ring);
                 out.put_zeros(4);
                 out.put_length(services.len());
                 out.put_zeros(4);
-                services.iter().for_each(|service| out.put_u32(*service));
+                out.put_u32s(services.iter().copied());
                 out.put_zeros(4 * (MAX_SERVICES - services.len()));
             }),
         }

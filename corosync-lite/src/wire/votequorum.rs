@@ -138,13 +138,13 @@ impl Message {
     ) -> Result<Self, DecodeError> {
         let message = match u16::try_from(function) {
             Ok(FUNCTION_NODE_INFO) => Self::NodeInfo(NodeInfo {
-                node: NodeId(reader.u32()?),
+                node: reader.node()?,
                 votes: reader.u32()?,
                 expected_votes: reader.u32()?,
                 flags: NodeFlags(reader.u32()?),
             }),
             Ok(FUNCTION_RECONFIGURE) => {
-                let node = NodeId(reader.u32()?);
+                let node = reader.node()?;
                 let value = reader.u32()?;
                 let parameter = match reader.u8()? {
                     1 => Parameter::ExpectedVotes,
@@ -184,18 +184,14 @@ impl Message {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::NodeInfo(info) => {
-                out.put_u32(info.node.0);
-                out.put_u32(info.votes);
-                out.put_u32(info.expected_votes);
-                out.put_u32(info.flags.0);
+                out.put_u32s([info.node.0, info.votes, info.expected_votes, info.flags.0]);
             }
             Self::Reconfigure {
                 node,
                 value,
                 parameter,
             } => {
-                out.put_u32(node.0);
-                out.put_u32(*value);
+                out.put_u32s([node.0, *value]);
                 out.put_u8(match parameter {
                     Parameter::ExpectedVotes => 1,
                     Parameter::Votes => 2,
