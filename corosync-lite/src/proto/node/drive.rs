@@ -122,8 +122,10 @@ impl Node {
         let resent = self.srp.stats().messages_resent;
         self.srp.handle_datagram(now, token)?;
         self.note_progress();
-        if self.srp.stats().messages_resent != resent {
-            self.transport.handle_loss(now);
+        if self.srp.stats().messages_resent != resent
+            && let Some(knet) = self.transport.knet_mut()
+        {
+            knet.handle_loss(now);
         }
         let is_alone = self.members.len() <= 1;
         let window = self.srp.quota().filter(|_| !is_alone);

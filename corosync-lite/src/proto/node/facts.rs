@@ -10,7 +10,7 @@ use super::transport::TransportCore;
 use crate::config::Config;
 use crate::proto::cmap::View;
 use crate::proto::keys::{self, Pause, Statistics, Traffic};
-use crate::proto::knet::LinkStatus;
+use crate::proto::knet::{Knet, LinkStatus};
 use crate::proto::srp::Srp;
 use crate::service::ClientId;
 use crate::service::cmap::Raw;
@@ -112,7 +112,7 @@ impl View for Facts<'_> {
             queued: count(queued),
             ring: self.srp.stats().clone(),
             links: self.links(),
-            transport: self.transport.stats(),
+            transport: self.transport.knet().map(Knet::stats),
             connections: self.connections().collect(),
             closed: self.closed,
             pauses: self.pauses.iter().copied().collect(),
@@ -130,7 +130,7 @@ impl Facts<'_> {
             let (link, address) = node.addresses.first_key_value()?;
             Some((*link, *address))
         });
-        if let (Some((link, address)), true) = (address, self.transport.stats().is_some()) {
+        if let (Some((link, address)), true) = (address, self.transport.knet().is_some()) {
             links.push(LinkStatus::of_oneself(local, link, address));
         }
         links

@@ -165,10 +165,12 @@ impl Node {
             return;
         }
         let mut lost: BTreeSet<NodeId> = verdicts.keys().copied().collect();
-        self.transport.abandon(now, &lost);
-        if is_gathering && limits.give_up.is_some() {
-            // They have no part in the quorum of this ring.
-            lost.extend(self.transport.silent(now).difference(&self.members));
+        if let Some(knet) = self.transport.knet_mut() {
+            knet.abandon(now, &lost);
+            if is_gathering && limits.give_up.is_some() {
+                // They have no part in the quorum of this ring.
+                lost.extend(knet.silent(now).difference(&self.members));
+            }
         }
         for (node, reason) in verdicts {
             if self.members.contains(&node) {
@@ -235,11 +237,15 @@ impl Node {
         }
         watched.remove(&self.local);
         if before != self.liveness.predecessor {
-            self.transport.expect_pings(now, before);
+            if let Some(knet) = self.transport.knet_mut() {
+                knet.expect_pings(now, before);
+            }
             self.liveness.predecessor = before;
         }
         if watched != self.liveness.watched {
-            self.transport.watch(now, &watched);
+            if let Some(knet) = self.transport.knet_mut() {
+                knet.watch(now, &watched);
+            }
             self.liveness.watched = watched;
         }
     }

@@ -71,7 +71,8 @@ impl Node {
             Reading::Unasked => {
                 let reload = reload.filter(|reload| reload.keys_changed());
                 let suite = reload.and_then(|reload| settings::suite(&reload.plan.config).ok());
-                let is_in_use = suite.is_some_and(|suite| self.transport.has_datagrams_of(suite));
+                let both = self.transport.knet().zip(suite);
+                let is_in_use = both.is_some_and(|(knet, suite)| knet.has_datagrams_of(suite));
                 if is_in_use {
                     let text = "reload: a member already uses the key in the file; loading it";
                     self.log_line((Level::Info, text.to_owned()));

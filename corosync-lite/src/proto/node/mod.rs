@@ -65,7 +65,7 @@ use super::cmap::Cmap;
 use super::cpg::Cpg;
 pub use super::keys::Pause;
 use super::keys::Traffic;
-use super::knet::{Discard, LinkStatus};
+use super::knet::{Discard, Knet, LinkStatus};
 use super::pg::Assembler;
 use super::quorum::{self, Part, Quorum};
 use super::srp::{self, Phase, Srp};
@@ -255,9 +255,11 @@ impl Node {
     pub fn handle_timeout(&mut self, now: Instant) {
         self.deferred.handle_timeout(now);
         self.egress.handle_timeout(now);
-        self.transport.handle_timeout(now);
-        for (node, link, percent) in self.transport.take_loss_changes() {
-            self.log_line(log_text::of_loss(node, link, percent));
+        if let Some(knet) = self.transport.knet_mut() {
+            knet.handle_timeout(now);
+            for (node, link, percent) in knet.take_loss_changes() {
+                self.log_line(log_text::of_loss(node, link, percent));
+            }
         }
         self.check_liveness(now);
         self.srp.handle_timeout(now);
@@ -272,7 +274,7 @@ impl Node {
     pub fn poll_timeout(&self) -> Option<Instant> {
         let all = [
             self.egress.poll_timeout(),
-            self.transport.poll_timeout(),
+            self.transport.knet().and_then(Knet::poll_timeout),
             self.liveness.poll_timeout(),
             self.srp.poll_timeout(),
             self.quorum.poll_timeout(),

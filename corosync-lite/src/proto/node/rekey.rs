@@ -86,18 +86,16 @@ impl Node {
 
     /// Takes the steps of a key change that are due.
     pub(super) fn change_keys(&mut self, now: Instant) {
-        if !self.transport.is_changing_keys() {
+        let knet = self.transport.knet_mut();
+        let Some(knet) = knet.filter(|knet| knet.is_changing_keys()) else {
             return;
-        }
+        };
         let nodes = self.config.nodes.iter();
         let ring = Ring {
             members: &self.members,
             votes: &nodes.map(|node| (NodeId(node.id), node.votes)).collect(),
         };
-        let mut steps = Vec::new();
-        while let Some(step) = self.transport.change_keys(now, &ring) {
-            steps.push(step);
-        }
+        let steps: Vec<_> = std::iter::from_fn(|| knet.change_keys(now, &ring)).collect();
         for step in &steps {
             self.report_keys(step);
         }
@@ -105,7 +103,8 @@ impl Node {
 
     /// Uses the new keys if a member has been seen to use them.
     pub(super) fn follow_keys(&mut self, now: Instant) {
-        if let Some(step) = self.transport.follow_keys(now) {
+        let knet = self.transport.knet_mut();
+        if let Some(step) = knet.and_then(|knet| knet.follow_keys(now)) {
             self.report_keys(&step);
         }
     }

@@ -8,6 +8,7 @@ use super::request::{ClientEvent, Request, Response, Service};
 use super::send_queues::Outgoing;
 use super::surface::{Output, ShutdownReason};
 use super::{Node, log_text};
+use crate::proto::knet::Knet;
 use crate::proto::srp::Lane;
 use crate::proto::{cfg, cmap, cpg, quorum};
 use crate::service::ClientId;
@@ -206,7 +207,9 @@ impl Node {
             }
             cfg::Output::ReopenLogs => self.outputs.push_back(Output::ReopenLogs),
             // Members that lack a message may lack the new keys, too.
-            cfg::Output::FollowKeys if self.transport.is_behind() => self.srp.repeat_now(),
+            cfg::Output::FollowKeys if self.transport.knet().is_some_and(Knet::is_behind) => {
+                self.srp.repeat_now()
+            }
             cfg::Output::FollowKeys => {}
             cfg::Output::Shutdown => {
                 let reason = ShutdownReason::Requested;
@@ -221,9 +224,9 @@ impl Node {
     }
 
     fn clear_statistics(&mut self, which: cmap::Counters) {
-        use cmap::Counters::{All, Ipc, Knet, Schedmiss, Totem};
-        if matches!(which, All | Knet) {
-            self.transport.clear_stats();
+        use cmap::Counters::{self, All, Ipc, Schedmiss, Totem};
+        if let (All | Counters::Knet, Some(knet)) = (which, self.transport.knet_mut()) {
+            knet.clear_stats();
         }
         if matches!(which, All | Totem) {
             self.srp.clear_stats();

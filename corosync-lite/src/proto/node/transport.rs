@@ -1,6 +1,6 @@
 //! A common interface to the configured transport.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::settings;
 use super::surface::{NodeError, Purpose, SendFailure, SocketId, Transmit};
 use crate::config::{Config, Transport};
-use crate::proto::knet::{self, KeyStep, Knet};
+use crate::proto::knet::{self, Knet};
 use crate::proto::plain::{self, Origin, Plain};
 use crate::proto::srp::{Destination, Path};
 use crate::wire::NodeId;
@@ -91,31 +91,19 @@ impl TransportCore {
         found.map(|link| link.host)
     }
 
-    pub(super) fn handle_timeout(&mut self, now: Instant) {
-        if let Self::Knet(knet) = self {
-            knet.handle_timeout(now);
-        }
-    }
-
-    /// Unreachable nodes, if the transport monitors links.
-    pub(super) fn silent(&self, now: Instant) -> BTreeSet<NodeId> {
+    /// The transport, if it is the one that monitors links and has keys.
+    pub(super) fn knet(&self) -> Option<&Knet> {
         match self {
-            Self::Knet(knet) => knet.silent(now),
-            Self::Plain(_) => BTreeSet::new(),
+            Self::Knet(knet) => Some(knet),
+            Self::Plain(_) => None,
         }
     }
 
-    /// Watches exactly these nodes, if the transport monitors links.
-    pub(super) fn watch(&mut self, now: Instant, awaited: &BTreeSet<NodeId>) {
-        if let Self::Knet(knet) = self {
-            knet.watch(now, awaited);
-        }
-    }
-
-    /// Expects frequent pings of this node, if the transport monitors links.
-    pub(super) fn expect_pings(&mut self, now: Instant, watcher: Option<NodeId>) {
-        if let Self::Knet(knet) = self {
-            knet.expect_pings(now, watcher);
+    /// As [`TransportCore::knet`].
+    pub(super) fn knet_mut(&mut self) -> Option<&mut Knet> {
+        match self {
+            Self::Knet(knet) => Some(knet),
+            Self::Plain(_) => None,
         }
     }
 
@@ -124,42 +112,6 @@ impl TransportCore {
         match self {
             Self::Knet(knet) => knet.contact(node),
             Self::Plain(_) => knet::Contact::default(),
-        }
-    }
-
-    /// The ring has given up these nodes.
-    pub(super) fn abandon(&mut self, now: Instant, lost: &BTreeSet<NodeId>) {
-        if let Self::Knet(knet) = self {
-            knet.abandon(now, lost);
-        }
-    }
-
-    /// Treats a node as unreachable for some time, if the transport monitors links.
-    pub(super) fn ignore(&mut self, now: Instant, node: NodeId, until: Instant) {
-        if let Self::Knet(knet) = self {
-            knet.ignore(now, node, until);
-        }
-    }
-
-    /// See [`Knet::take_loss_changes`].
-    pub(super) fn take_loss_changes(&mut self) -> Vec<(NodeId, u8, Option<u8>)> {
-        match self {
-            Self::Knet(knet) => knet.take_loss_changes(),
-            Self::Plain(_) => Vec::new(),
-        }
-    }
-
-    /// Messages were retransmitted.
-    pub(super) fn handle_loss(&mut self, now: Instant) {
-        if let Self::Knet(knet) = self {
-            knet.handle_loss(now);
-        }
-    }
-
-    pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        match self {
-            Self::Knet(knet) => knet.poll_timeout(),
-            Self::Plain(_) => None,
         }
     }
 
@@ -250,7 +202,7 @@ impl TransportCore {
     }
 
     /// Applies a new configuration; links with unchanged addresses are not disturbed. New keys are
-    /// accepted at once, and used after [`TransportCore::change_keys`].
+    /// accepted at once, and used after [`Knet::change_keys`].
     pub(super) fn reconfigure(
         &mut self,
         now: Instant,
@@ -288,40 +240,6 @@ impl TransportCore {
         Ok(())
     }
 
-    /// See [`Knet::has_datagrams_of`].
-    pub(super) fn has_datagrams_of(&self, suite: knet::suite::Suite) -> bool {
-        matches!(self, Self::Knet(knet) if knet.has_datagrams_of(suite))
-    }
-
-    /// Whether a key change is in progress.
-    pub(super) fn is_changing_keys(&self) -> bool {
-        match self {
-            Self::Knet(knet) => knet.is_changing_keys(),
-            Self::Plain(_) => false,
-        }
-    }
-
-    /// Takes the next step of a key change, if it is due.
-    pub(super) fn change_keys(&mut self, now: Instant, ring: &knet::Ring<'_>) -> Option<KeyStep> {
-        match self {
-            Self::Knet(knet) => knet.change_keys(now, ring),
-            Self::Plain(_) => None,
-        }
-    }
-
-    /// See [`Knet::is_behind`].
-    pub(super) fn is_behind(&self) -> bool {
-        matches!(self, Self::Knet(knet) if knet.is_behind())
-    }
-
-    /// See [`Knet::follow_keys`].
-    pub(super) fn follow_keys(&mut self, now: Instant) -> Option<KeyStep> {
-        match self {
-            Self::Knet(knet) => knet.follow_keys(now),
-            Self::Plain(_) => None,
-        }
-    }
-
     /// Dropped datagrams by reason, as far as the transport distinguishes them.
     pub(super) fn dropped(&self) -> BTreeMap<&'static str, u64> {
         match self {
@@ -333,21 +251,6 @@ impl TransportCore {
                     .collect()
             }
             Self::Plain(plain) => BTreeMap::from([("any", plain.stats().dropped)]),
-        }
-    }
-
-    /// Counters, if the transport monitors links.
-    pub(super) fn stats(&self) -> Option<knet::Stats> {
-        match self {
-            Self::Knet(knet) => Some(knet.stats()),
-            Self::Plain(_) => None,
-        }
-    }
-
-    /// Resets the counters.
-    pub(super) fn clear_stats(&mut self) {
-        if let Self::Knet(knet) = self {
-            knet.clear_stats();
         }
     }
 

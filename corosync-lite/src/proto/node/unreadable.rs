@@ -151,7 +151,9 @@ impl Node {
         let time = ignored.get(&node).map_or(IGNORE_FIRST, |last| *last * 2);
         let time = time.min(IGNORE_MAX);
         ignored.insert(node, time);
-        self.transport.ignore(now, node, now + time);
+        if let Some(knet) = self.transport.knet_mut() {
+            knet.ignore(now, node, now + time);
+        }
         let text = format!(
             "cannot read the messages of node {node}: {why}. Staying away from it for {} s, or until \
              it restarts",
