@@ -7,7 +7,6 @@ use std::io::Read as _;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::Path;
 
-use nix::ifaddrs::getifaddrs;
 use nix::unistd::{Group, User, gethostname};
 
 use crate::config::{AnyNode, Host};
@@ -34,22 +33,7 @@ impl Host for ThisHost {
     }
 
     fn addresses(&self) -> Vec<IpAddr> {
-        let Ok(interfaces) = getifaddrs() else {
-            return Vec::new();
-        };
-        let address = |storage: nix::sys::socket::SockaddrStorage| {
-            let v4 = storage
-                .as_sockaddr_in()
-                .map(|address| IpAddr::V4(address.ip()));
-            v4.or_else(|| {
-                storage
-                    .as_sockaddr_in6()
-                    .map(|address| IpAddr::V6(address.ip()))
-            })
-        };
-        interfaces
-            .filter_map(|interface| interface.address.and_then(address))
-            .collect()
+        corosync_os::net::addresses().unwrap_or_default()
     }
 
     fn has_corosync_lite(&self) -> bool {

@@ -1,11 +1,14 @@
-//! Socket options, and changes of this host's addresses.
+//! Socket options, and the addresses of this host.
 
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 
 use nix::errno::Errno;
+use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::{
-    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket,
+    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, SockaddrStorage, bind,
+    recv, socket,
 };
 
 pub use crate::sys::set_option;
@@ -30,6 +33,25 @@ pub fn set_mtu_probe(socket: BorrowedFd<'_>, v4: bool) -> io::Result<()> {
         )
     };
     set_option(socket, level, option, value)
+}
+
+/// All addresses of the host.
+///
+/// # Errors
+/// If the kernel does not return them.
+pub fn addresses() -> io::Result<Vec<IpAddr>> {
+    let address = |storage: Option<_>| Some(socket_address(&storage?)?.ip());
+    Ok(getifaddrs()?
+        .filter_map(|interface| address(interface.address))
+        .collect())
+}
+
+/// An IP address and port; `None` for other families.
+pub fn socket_address(storage: &SockaddrStorage) -> Option<SocketAddr> {
+    let v4 = storage.as_sockaddr_in();
+    let v6 = storage.as_sockaddr_in6();
+    v4.map(|found| SocketAddr::from((found.ip(), found.port())))
+        .or_else(|| v6.map(|found| SocketAddr::from((found.ip(), found.port()))))
 }
 
 /// Reports when the addresses of the host may have changed.

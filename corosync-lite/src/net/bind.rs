@@ -11,12 +11,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-pub use corosync_os::net::AddressWatch;
+pub use corosync_os::net::{AddressWatch, addresses};
 use nix::errno::Errno;
-use nix::ifaddrs::getifaddrs;
 
 use super::sys::Outgoing;
-use super::udp::{Failure, Inbox, Socket, socket_address};
+use super::udp::{Failure, Inbox, Socket};
 use crate::proto::node::{SendFailure, SocketId, SocketSpec};
 
 /// A change of a socket's state.
@@ -182,17 +181,6 @@ impl Sockets {
         }
         result
     }
-}
-
-/// All addresses of the host.
-///
-/// # Errors
-/// If the kernel does not return them.
-pub fn addresses() -> io::Result<Vec<IpAddr>> {
-    let address = |storage: Option<_>| Some(socket_address(&storage?)?.ip());
-    Ok(getifaddrs()?
-        .filter_map(|interface| address(interface.address))
-        .collect())
 }
 
 #[cfg(test)]

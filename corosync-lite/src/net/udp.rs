@@ -16,6 +16,7 @@ use std::iter;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
 
+use corosync_os::net::{set_mtu_probe, socket_address};
 use nix::cmsg_space;
 use nix::errno::Errno;
 use nix::sys::socket::{
@@ -116,7 +117,7 @@ impl Socket {
         let is_group = spec.id == SocketId::Multicast;
         let socket = make(spec.bind.is_ipv4(), is_group)?;
         if spec.dont_fragment {
-            corosync_os::net::set_mtu_probe(socket.as_fd(), spec.bind.is_ipv4())?;
+            set_mtu_probe(socket.as_fd(), spec.bind.is_ipv4())?;
         }
         socket.set_broadcast(spec.broadcast)?;
         bind(socket.as_raw_fd(), &SockaddrStorage::from(spec.bind))?;
@@ -399,13 +400,6 @@ fn interface_of(address: IpAddr) -> io::Result<u32> {
     let found = interfaces.find(|interface| interface.address.as_ref().is_some_and(has));
     let name = found.ok_or(io::ErrorKind::AddrNotAvailable)?.interface_name;
     Ok(nix::net::if_::if_nametoindex(name.as_str())?)
-}
-
-pub(super) fn socket_address(storage: &SockaddrStorage) -> Option<SocketAddr> {
-    let v4 = storage.as_sockaddr_in();
-    let v6 = storage.as_sockaddr_in6();
-    v4.map(|found| SocketAddr::from((found.ip(), found.port())))
-        .or_else(|| v6.map(|found| SocketAddr::from((found.ip(), found.port()))))
 }
 
 fn classify(error: Errno, mtu: Option<u16>) -> SendFailure {

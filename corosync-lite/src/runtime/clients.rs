@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use nix::sys::resource::{Resource, getrlimit};
 
+use crate::config::votes::PROVIDER;
 use crate::proto::node::{Credentials, Flow, Node, Request, Service};
 use crate::qb::{
     self, CloseReason, ConnectionId, Event, FlowControl, SendError, Server, ServiceId,
@@ -25,7 +26,6 @@ const NOT_READY: i32 = -11;
 const SHARED_MEMORY: &str = "/dev/shm";
 /// ID of the response to a message sent from such a buffer.
 const MCAST: i32 = 2;
-const VOTEQUORUM: &str = "corosync_votequorum";
 
 /// The kind of event that was handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl Clients {
     pub(super) fn new(mut server: Server, node: &Node) -> io::Result<Self> {
         let provider = node.config().quorum.provider.as_deref();
         let offered =
-            |service: &Service| *service != Service::Votequorum || provider == Some(VOTEQUORUM);
+            |service: &Service| *service != Service::Votequorum || provider == Some(PROVIDER);
         let mut services = Vec::new();
         for service in Service::ALL.into_iter().filter(offered) {
             let id = server

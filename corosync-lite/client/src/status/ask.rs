@@ -10,6 +10,7 @@ use crate::client::cmap::Map;
 use crate::client::quorum::Quorum as QuorumClient;
 use crate::client::votequorum::Votequorum;
 use crate::client::{self, Error};
+use crate::config::votes::PROVIDER;
 use crate::service::Status as Code;
 use crate::service::cmap::Raw;
 use crate::service::votequorum::{self, Info};
@@ -20,7 +21,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const DROPPED: &str = "stats.knet.handle.dropped.";
 /// Numbers of links are below this one.
 const LINKS: u8 = 8;
-const VOTEQUORUM: &str = "corosync_votequorum";
 
 /// Asks the daemon of this host for everything.
 ///
@@ -34,7 +34,7 @@ pub fn ask() -> Result<Status, Error> {
     let (seq, members) = partition.map_or((0, Vec::new()), |it| (it.ring_seq, it.members));
     let provider = keys.text("quorum.provider").map(str::to_owned);
     let (votes, of_nodes) = match provider.as_deref() {
-        Some(VOTEQUORUM) => ask_votes(&keys, &members)?,
+        Some(PROVIDER) => ask_votes(&keys, &members)?,
         _ => (None, BTreeMap::new()),
     };
     let mut nodes = nodes(&keys, node, &members, links, of_nodes);
