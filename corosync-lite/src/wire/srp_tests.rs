@@ -2,20 +2,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-
-fn vector(name: &str) -> String {
-    let path = format!(
-        "{}/../tests/vectors/totem/{name}",
-        env!("CARGO_MANIFEST_DIR")
-    );
-    std::fs::read_to_string(path).unwrap()
-}
-
-fn unhex(hex: &str) -> Bytes {
-    (0..hex.len() / 2)
-        .map(|i| u8::from_str_radix(&hex[2 * i..2 * i + 2], 16).unwrap())
-        .collect()
-}
+use crate::wire::vectors::{text as vector, unhex};
 
 fn packet(name: &str) -> Bytes {
     let text = vector("srp-packets.txt");
@@ -23,7 +10,7 @@ fn packet(name: &str) -> Bytes {
         .lines()
         .find_map(|line| line.strip_prefix(&format!("{name}|")))
         .unwrap();
-    unhex(line)
+    unhex(line).into()
 }
 
 fn decoded(name: &str) -> Message {
@@ -35,13 +22,13 @@ fn captured_packets_round_trip() {
     let text = vector("srp-packets.txt");
     for line in text.lines() {
         let (name, hex) = line.split_once('|').unwrap();
-        let bytes = unhex(hex);
+        let bytes = Bytes::from(unhex(hex));
         let message = Message::decode(&bytes).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(message.encode(), bytes, "{name}");
     }
     for capture in ["form-node1", "form-node2", "knet-recovery-node2"] {
         for line in vector(&format!("srp-{capture}.txt")).lines() {
-            let bytes = unhex(line.rsplit(' ').next().unwrap());
+            let bytes = Bytes::from(unhex(line.rsplit(' ').next().unwrap()));
             let message = Message::decode(&bytes).unwrap();
             assert_eq!(message.encode(), bytes, "{capture}: {line}");
             if let Message::Mcast(outer) = &message

@@ -1,11 +1,12 @@
 //! Captured traffic of real rings, for tests: reads captures, and checks that all messages are
 //! decoded, and encoded to the same bytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
-use std::path::PathBuf;
 
 use bytes::Bytes;
+use corosync_client::testing::vectors;
+pub(crate) use corosync_client::testing::vectors::unhex;
 use flate2::read::GzDecoder;
 
 use super::knet::{Body, Packet};
@@ -25,30 +26,16 @@ pub(crate) struct Datagram {
     pub(crate) payload: Vec<u8>,
 }
 
-pub(crate) fn path(name: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-        .join("../tests/vectors/totem")
-        .join(name)
-}
-
+/// The text of a file among the captures of rings.
 pub(crate) fn text(name: &str) -> String {
-    std::fs::read_to_string(path(name)).unwrap()
-}
-
-pub(crate) fn hex(text: &str) -> Vec<u8> {
-    let text = text.trim();
-    (0..text.len())
-        .step_by(2)
-        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
-        .collect()
+    vectors::text(&format!("totem/{name}"))
 }
 
 /// The UDP datagrams of a capture, including those fragmented by IP.
 pub(crate) fn capture(name: &str) -> Vec<Datagram> {
     let mut bytes = Vec::new();
-    GzDecoder::new(std::fs::File::open(path(name)).unwrap())
-        .read_to_end(&mut bytes)
-        .unwrap();
+    let file = std::fs::File::open(vectors::path(&format!("totem/{name}"))).unwrap();
+    GzDecoder::new(file).read_to_end(&mut bytes).unwrap();
     let mut fragments: BTreeMap<(u32, u16), Vec<u8>> = BTreeMap::new();
     let mut datagrams = Vec::new();
     let mut rest = &bytes[24..];
@@ -88,22 +75,11 @@ fn datagram(ip: &[u8], fragments: &mut BTreeMap<(u32, u16), Vec<u8>>) -> Option<
     })
 }
 
-/// Messages between services, with their senders, in a capture of `knet` without encryption.
-pub(crate) fn executive(name: &str) -> Vec<(u32, exec::Message)> {
-    let mut checker = Checker::default();
-    for datagram in capture(name) {
-        checker.knet(&datagram.payload);
-    }
-    checker.executive
-}
-
 /// The contents of a capture.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(crate) struct Counts {
-    pub(crate) control: usize,
     pub(crate) data: usize,
     pub(crate) compressed: usize,
-    pub(crate) frames: usize,
     pub(crate) messages: usize,
 }
 
@@ -114,9 +90,7 @@ pub(crate) struct Checker {
     /// Fragments by sender and sequence number.
     fragments: BTreeMap<(u16, u16), BTreeMap<u8, Vec<u8>>>,
     /// Sequence numbers of ring messages, by ring and sender, to skip later copies.
-    seen: BTreeMap<Vec<u8>, ()>,
-    /// Every message, with its sender.
-    pub(crate) messages: Vec<(u32, Message)>,
+    seen: BTreeSet<Vec<u8>>,
     /// Fragment number and unfinished message of each sender.
     open: BTreeMap<u32, (u8, Vec<u8>)>,
     /// Messages between services with their senders, in capture order.
@@ -133,13 +107,26 @@ pub(crate) enum Delivered {
 }
 
 impl Checker {
+    /// Decodes a whole capture without encryption. Its name starts with its transport.
+    pub(crate) fn of(name: &str) -> Self {
+        let mut checker = Self::default();
+        for datagram in capture(&format!("{name}.pcap.gz")) {
+            assert!(datagram.port > 5000);
+            if name.starts_with("knet") {
+                checker.knet(&datagram.payload);
+            } else {
+                checker.srp(&datagram.payload);
+            }
+        }
+        checker
+    }
+
     pub(crate) fn knet(&mut self, bytes: &[u8]) {
         let packet = Packet::decode(bytes).unwrap();
         let mut again = Vec::new();
         packet.encode(&mut again);
         assert_eq!(again, bytes);
         let Body::Data(header, payload) = packet.body else {
-            self.counts.control += 1;
             return;
         };
         self.counts.data += 1;
@@ -152,13 +139,8 @@ impl Checker {
             let parts = self.fragments.entry(key).or_default();
             parts.insert(header.fragment, payload.to_vec());
             if parts.len() == usize::from(header.fragments) {
-                let whole: Vec<u8> = self
-                    .fragments
-                    .remove(&key)
-                    .unwrap()
-                    .into_values()
-                    .flatten()
-                    .collect();
+                let parts = self.fragments.remove(&key).unwrap();
+                let whole: Vec<u8> = parts.into_values().flatten().collect();
                 self.srp(&whole);
             }
         }
@@ -166,12 +148,7 @@ impl Checker {
 
     pub(crate) fn srp(&mut self, bytes: &[u8]) {
         let normal = bytes[3] == SRP_TYPE_MCAST && bytes[4] == SRP_NORMAL;
-        if !normal
-            || self
-                .seen
-                .insert(bytes[17..SRP_MCAST_LEN].to_vec(), ())
-                .is_some()
-        {
+        if !normal || !self.seen.insert(bytes[17..SRP_MCAST_LEN].to_vec()) {
             return;
         }
         let sender = u32::from_le_bytes(bytes[5..9].try_into().unwrap());
@@ -180,7 +157,6 @@ impl Checker {
     }
 
     fn frame(&mut self, sender: u32, bytes: &Bytes) {
-        self.counts.frames += 1;
         let frame = Frame::decode(bytes).unwrap();
         let mut again = Vec::new();
         frame.encode(&mut again).unwrap();
@@ -230,7 +206,6 @@ impl Checker {
             Group::Other(_) => panic!("unknown group"),
         }
         assert_eq!(again, expected, "id {:#x?}", &message.body[..4]);
-        self.messages.push((sender, message));
     }
 }
 
@@ -308,50 +283,41 @@ fn zero_executive_holes(bytes: &mut [u8]) {
     holes.into_iter().for_each(|hole| bytes[hole].fill(0));
 }
 
-/// All unencrypted captures, and whether they use `knet`.
-const OPEN_CAPTURES: [(&str, bool); 27] = [
-    ("knet-2link-active", true),
-    ("knet-2link-rr", true),
-    ("knet-cfg-kill-shutdown", true),
-    ("knet-compress-bzip2", true),
-    ("knet-compress-lz4", true),
-    ("knet-compress-lz4hc", true),
-    ("knet-compress-lzma", true),
-    ("knet-compress-lzo2", true),
-    ("knet-compress-zlib", true),
-    ("knet-compress-zstd", true),
-    ("knet-cpg10", true),
-    ("knet-cpg1m", true),
-    ("knet-death", true),
-    ("knet-form", true),
-    ("knet-leave", true),
-    ("knet-mtu-failure", true),
-    ("knet-partition-merge", true),
-    ("knet-qdevice", true),
-    ("knet-recovery", true),
-    ("knet-reload-add-link", true),
-    ("knet-retransmit", true),
-    ("knet-votequorum", true),
-    ("udp-multicast-form", false),
-    ("udpu-cpg1m", false),
-    ("udpu-form", false),
-    ("udpu-leave", false),
-    ("udpu-recovery-ipfragments", false),
+/// All unencrypted captures.
+const OPEN_CAPTURES: [&str; 27] = [
+    "knet-2link-active",
+    "knet-2link-rr",
+    "knet-cfg-kill-shutdown",
+    "knet-compress-bzip2",
+    "knet-compress-lz4",
+    "knet-compress-lz4hc",
+    "knet-compress-lzma",
+    "knet-compress-lzo2",
+    "knet-compress-zlib",
+    "knet-compress-zstd",
+    "knet-cpg10",
+    "knet-cpg1m",
+    "knet-death",
+    "knet-form",
+    "knet-leave",
+    "knet-mtu-failure",
+    "knet-partition-merge",
+    "knet-qdevice",
+    "knet-recovery",
+    "knet-reload-add-link",
+    "knet-retransmit",
+    "knet-votequorum",
+    "udp-multicast-form",
+    "udpu-cpg1m",
+    "udpu-form",
+    "udpu-leave",
+    "udpu-recovery-ipfragments",
 ];
 
 #[test]
 fn unencrypted_captures_round_trip() {
-    for (name, knet) in OPEN_CAPTURES {
-        let mut checker = Checker::default();
-        for datagram in capture(&format!("{name}.pcap.gz")) {
-            assert!(datagram.port > 5000);
-            if knet {
-                checker.knet(&datagram.payload);
-            } else {
-                checker.srp(&datagram.payload);
-            }
-        }
-        let counts = checker.counts;
+    for name in OPEN_CAPTURES {
+        let (counts, knet) = (Checker::of(name).counts, name.starts_with("knet"));
         assert!(
             counts.messages > 0 || counts.compressed > 0,
             "{name}: {counts:?}"
@@ -362,18 +328,11 @@ fn unencrypted_captures_round_trip() {
 
 #[test]
 fn forming_ring_matches_captured_counts() {
-    let mut checker = Checker::default();
-    for datagram in capture("knet-form.pcap.gz") {
-        checker.knet(&datagram.payload);
-    }
-    let expected = Counts {
-        control: checker.counts.control,
-        data: 427,
-        compressed: 0,
-        frames: checker.counts.frames,
-        messages: 45,
-    };
-    assert_eq!(checker.counts, expected);
+    let counts = Checker::of("knet-form").counts;
+    assert_eq!(
+        (counts.data, counts.compressed, counts.messages),
+        (427, 0, 45)
+    );
 }
 
 #[test]
@@ -384,7 +343,7 @@ fn single_packets_have_listed_fields() {
             continue;
         }
         let bytes = packet.get("clear").unwrap_or(&packet["wire"]);
-        let bytes = hex(bytes.as_str().unwrap());
+        let bytes = unhex(bytes.as_str().unwrap());
         let decoded = Packet::decode(&bytes).unwrap();
         let fields = &packet["decoded"];
         let number = |field: &serde_json::Value| field.as_u64().unwrap();
@@ -397,7 +356,7 @@ fn single_packets_have_listed_fields() {
             }
             Body::Ping(ping) | Body::Pong(ping) => {
                 let fields = &fields["knet.ping"];
-                assert_eq!(ping.time.to_vec(), hex(fields["time"].as_str().unwrap()));
+                assert_eq!(ping.time.to_vec(), unhex(fields["time"].as_str().unwrap()));
                 assert_eq!(u64::from(ping.seq), number(&fields["seq"]));
                 assert_eq!(u64::from(ping.timed), number(&fields["timed"]));
             }

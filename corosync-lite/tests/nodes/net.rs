@@ -152,12 +152,8 @@ pub struct Net {
 }
 
 impl Net {
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "any point in time serves as the start of the virtual clock"
-    )]
     pub fn new(cluster: &Cluster) -> Self {
-        let now = Instant::now();
+        let now = corosync_os::clock::now();
         let mut net = Self {
             now,
             start: now,

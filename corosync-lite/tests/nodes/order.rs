@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corosync_client::testing::vectors::{text, unhex};
 use corosync_lite::proto::pg::Assembler;
 use corosync_lite::proto::srp::Lane;
 use corosync_lite::wire::pg::{Group, Message as Packed};
@@ -13,7 +14,7 @@ use corosync_lite::wire::srp::{ENCAPSULATED_NOT, Message, NodeId, RingId};
 use crate::net::{Cluster, Net};
 
 /// Messages of one sender by ring, as (sent to the `Sync` group, ID).
-fn said(datagrams: impl Iterator<Item = Bytes>, by: u32) -> BTreeMap<u64, Vec<(bool, u32)>> {
+fn sent(datagrams: impl Iterator<Item = Bytes>, by: u32) -> BTreeMap<u64, Vec<(bool, u32)>> {
     let mut frames: BTreeMap<(u64, u32), (RingId, Bytes)> = BTreeMap::new();
     for datagram in datagrams {
         if let Ok(Message::Mcast(mcast)) = Message::decode(&datagram)
@@ -23,7 +24,7 @@ fn said(datagrams: impl Iterator<Item = Bytes>, by: u32) -> BTreeMap<u64, Vec<(b
             frames.insert((mcast.ring.seq, mcast.seq.0), (mcast.ring, mcast.body));
         }
     }
-    let mut said: BTreeMap<u64, Vec<(bool, u32)>> = BTreeMap::new();
+    let mut sent: BTreeMap<u64, Vec<(bool, u32)>> = BTreeMap::new();
     let mut assembler = Assembler::default();
     for (ring, frame) in frames.values() {
         let messages = assembler
@@ -33,24 +34,18 @@ fn said(datagrams: impl Iterator<Item = Bytes>, by: u32) -> BTreeMap<u64, Vec<(b
             let packed = Packed::decode(&message).unwrap();
             let id = u32::from_le_bytes(packed.body[..4].try_into().unwrap());
             let is_sync = packed.groups == [Group::Sync];
-            said.entry(ring.seq).or_default().push((is_sync, id));
+            sent.entry(ring.seq).or_default().push((is_sync, id));
         }
     }
-    said
+    sent
 }
 
 fn captured(name: &str, by: u32) -> BTreeMap<u64, Vec<(bool, u32)>> {
-    let path = format!(
-        "{}/../tests/vectors/totem/{name}.txt",
-        env!("CARGO_MANIFEST_DIR")
-    );
-    let text = std::fs::read_to_string(path).unwrap();
-    let datagrams = text.lines().map(|line| {
-        let hex = line.split(' ').nth(3).unwrap();
-        let byte = |at| u8::from_str_radix(&hex[2 * at..2 * at + 2], 16).unwrap();
-        (0..hex.len() / 2).map(byte).collect()
-    });
-    said(datagrams, by)
+    let text = text(&format!("totem/{name}.txt"));
+    let datagrams = text
+        .lines()
+        .map(|line| unhex(line.split(' ').nth(3).unwrap()).into());
+    sent(datagrams, by)
 }
 
 #[test]
@@ -77,8 +72,8 @@ fn synchronization_matches_captured_ring() {
     net.run(Duration::from_secs(1));
     let record = net.record.take().unwrap();
     for id in [1, 2, 3] {
-        let said = said(record.iter().cloned(), id);
-        let last = said.values().next_back().unwrap();
+        let sent = sent(record.iter().cloned(), id);
+        let last = sent.values().next_back().unwrap();
         assert_eq!(last[..9], expected, "node {id}");
     }
 }

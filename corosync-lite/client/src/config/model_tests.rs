@@ -14,8 +14,8 @@ fn read(text: &str) -> Config {
 /// The verdicts of the real Corosync on a set of files.
 #[test]
 fn model_agrees_with_corosync() {
-    let path = crate::testing::vectors::path("totem/conf-cases.json");
-    let cases: serde_json::Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+    let text = crate::testing::vectors::text("totem/conf-cases.json");
+    let cases: serde_json::Value = serde_json::from_str(&text).unwrap();
     let (mut accepted, mut refused) = (0, 0);
     for case in cases.as_array().unwrap() {
         let field = |name: &str| case[name].as_str().unwrap();

@@ -11,8 +11,8 @@ struct Case {
 
 /// Recorded with `cargo run -p tests --bin conf-verdicts`.
 fn cases() -> Vec<Case> {
-    let path = crate::testing::vectors::path("totem/conf-slips.json");
-    let all: serde_json::Value = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+    let text = crate::testing::vectors::text("totem/conf-slips.json");
+    let all: serde_json::Value = serde_json::from_str(&text).unwrap();
     let case = |case: &serde_json::Value| {
         let base = case["base"].as_str().unwrap_or("knet");
         let mut text = all["bases"][base].as_str().unwrap().to_owned();

@@ -49,7 +49,7 @@ impl Demo {
             service,
             name,
             directory,
-            start: base(),
+            start: corosync_os::clock::now(),
             opened: Vec::new(),
             closed: Vec::new(),
             swallowed: 0,
@@ -140,11 +140,6 @@ impl Demo {
         self.turn();
         assert_eq!(other.response().unwrap()[24..], *b"still here");
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "tests count from any moment")]
-fn base() -> Instant {
-    Instant::now()
 }
 
 #[test]

@@ -1,5 +1,5 @@
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use proptest::prelude::*;
 
@@ -207,7 +207,7 @@ fn handles_are_limited_and_private() {
 fn reload_removes_missing_keys() {
     let keys = |text: &str| {
         let document = crate::config::Document::parse(text.as_bytes()).unwrap();
-        Keys::read(&document, &NoHost).unwrap()
+        Keys::read(&document, &crate::testing::TestHost).unwrap()
     };
     let mut map = Map::default();
     map.set("runtime.x", Raw::u8(1));
@@ -228,37 +228,6 @@ fn reload_removes_missing_keys() {
     );
 }
 
-struct NoHost;
-
-impl crate::config::Host for NoHost {
-    fn name(&self) -> String {
-        String::new()
-    }
-    fn addresses(&self) -> Vec<std::net::IpAddr> {
-        Vec::new()
-    }
-    fn name_of(&self, _: std::net::IpAddr) -> Option<String> {
-        None
-    }
-    fn resolve(&self, _: &str) -> Vec<std::net::IpAddr> {
-        Vec::new()
-    }
-    fn user_id(&self, _: &str) -> Option<u32> {
-        None
-    }
-    fn group_id(&self, _: &str) -> Option<u32> {
-        None
-    }
-    fn read_key(&self, _: &str) -> Result<Vec<u8>, String> {
-        Err(String::new())
-    }
-}
-
-#[expect(clippy::disallowed_methods, reason = "tests count from any moment")]
-fn base() -> Instant {
-    Instant::now()
-}
-
 /// Serves the map during one run of the tool; returns its output and whether it succeeded.
 fn cmapctl(server: &mut Server, map: &mut Map, arguments: &[&str]) -> (String, bool) {
     let mut tool = Command::new("corosync-cmapctl");
@@ -267,7 +236,7 @@ fn cmapctl(server: &mut Server, map: &mut Map, arguments: &[&str]) -> (String, b
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
     let mut child = tool.spawn().unwrap();
-    let start = base();
+    let start = corosync_os::clock::now();
     let mut open = true;
     while open {
         let before = child.try_wait().unwrap().is_some();

@@ -47,11 +47,15 @@ pub fn path(name: &str) -> PathBuf {
         .join(name)
 }
 
+/// The text of a capture file.
+pub fn text(name: &str) -> String {
+    std::fs::read_to_string(path(name)).expect(name)
+}
+
 /// All frames in a file.
 pub fn frames(name: &str) -> Vec<Frame> {
-    let text = std::fs::read_to_string(path(name)).expect(name);
     let (mut note, mut frames) = (String::new(), Vec::new());
-    for line in text.lines() {
+    for line in text(name).lines() {
         let mut tokens = line.split_ascii_whitespace();
         let direction = match tokens.next() {
             Some(">") => Direction::Request,
@@ -84,9 +88,8 @@ pub fn frames(name: &str) -> Vec<Frame> {
             fixed.resize(bytes.len(), known);
         }
         assert_eq!(bytes.len(), length, "{line}");
-        let note = note.clone();
         frames.push(Frame {
-            note,
+            note: note.clone(),
             direction,
             bytes,
             fixed,
@@ -98,7 +101,7 @@ pub fn frames(name: &str) -> Vec<Frame> {
 /// Parses hexadecimal text.
 pub fn unhex(text: &str) -> Vec<u8> {
     let digit = |byte: u8| char::from(byte).to_digit(16).expect("a hexadecimal digit");
-    let pairs = text.as_bytes().chunks(2);
+    let pairs = text.trim().as_bytes().chunks(2);
     pairs
         .map(|pair| u8::try_from(digit(pair[0]) * 16 + digit(pair[1])).expect("two digits"))
         .collect()

@@ -46,11 +46,6 @@ struct Setup {
     now: Instant,
 }
 
-#[expect(clippy::disallowed_methods, reason = "any instant will do")]
-fn base() -> Instant {
-    Instant::now()
-}
-
 impl Setup {
     fn new(nodes: &[&str]) -> Self {
         let config = config(nodes);
@@ -60,7 +55,7 @@ impl Setup {
             traffic: Traffic::default(),
             statistics: Statistics::default(),
         };
-        let now = base();
+        let now = corosync_os::clock::now();
         Self { cmap, view, now }
     }
 

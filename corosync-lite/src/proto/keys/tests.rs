@@ -154,7 +154,7 @@ fn statistics_drop_removed_nodes() {
         requests: 9,
         ..Connection::default()
     };
-    let now = knet::tests_base();
+    let now = crate::clock::now();
     let mut ring = srp::Stats::default();
     ring.gathers.insert(srp::GatherReason::TokenLost, 4);
     let mut statistics = Statistics {

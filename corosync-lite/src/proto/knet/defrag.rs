@@ -252,6 +252,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::proto::knet::tests::base;
 
     fn header(seq: u16, fragments: u8, fragment: u8) -> DataHeader {
         DataHeader {
@@ -262,10 +263,6 @@ mod tests {
             fragment,
             channel: 0,
         }
-    }
-
-    fn base() -> Instant {
-        crate::proto::knet::tests_base()
     }
 
     proptest! {

@@ -461,31 +461,17 @@ impl Link {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::knet::tests_base;
-
-    const MS: Duration = Duration::from_millis(1);
+    use crate::proto::knet::tests::{MS, base, net::link_config};
 
     fn link() -> Link {
-        let config = LinkConfig {
-            ping_interval: 750 * MS,
-            ping_timeout: 1500 * MS,
-            pong_count: 2,
-            ping_precision: 2048,
-            priority: 1,
-        };
         let remote = "10.0.0.1:5405".parse().unwrap();
-        Link::new(
-            remote,
-            config,
-            Pmtud::new(576, 30_000 * MS, None),
-            tests_base(),
-            tests_base(),
-        )
+        let pmtud = Pmtud::new(576, 30_000 * MS, None);
+        Link::new(remote, link_config(), pmtud, base(), base())
     }
 
     /// Sends each ping when due until `until`, and answers it after `latency`, if given.
     fn run(link: &mut Link, now: &mut Instant, until: Instant, latency: Option<Duration>) {
-        let mut number = u64::try_from(now.duration_since(tests_base()).as_nanos()).unwrap();
+        let mut number = u64::try_from(now.duration_since(base()).as_nanos()).unwrap();
         loop {
             let due = link.next_ping().unwrap_or(*now).max(*now);
             let down = link.down_at().filter(|at| *at < due && *at <= until);
@@ -512,7 +498,7 @@ mod tests {
     #[test]
     fn link_needs_one_pong_above_count() {
         let mut link = link();
-        let mut now = tests_base();
+        let mut now = base();
         for (number, up) in [(1, false), (2, false), (3, true)] {
             assert!(link.ping_due(now) || number > 1);
             link.pinged(now, [number; 16], true);
@@ -526,7 +512,7 @@ mod tests {
     #[test]
     fn pong_counts_once_and_in_time() {
         let mut link = link();
-        let now = tests_base();
+        let now = base();
         link.pinged(now, [1; 16], true);
         assert_eq!(link.handle_pong(now, [2; 16]), Err(Discard::Unasked));
         assert_eq!(link.handle_pong(now, [1; 16]), Ok(false));
@@ -541,13 +527,8 @@ mod tests {
     #[test]
     fn silent_link_goes_down_within_timeout() {
         let mut link = link();
-        let mut now = tests_base();
-        run(
-            &mut link,
-            &mut now,
-            tests_base() + 60_000 * MS,
-            Some(10 * MS),
-        );
+        let mut now = base();
+        run(&mut link, &mut now, base() + 60_000 * MS, Some(10 * MS));
         assert!(link.is_up());
         let last = link.last_pong.unwrap();
         run(&mut link, &mut now, last + 1519 * MS, None);
@@ -559,8 +540,8 @@ mod tests {
     #[test]
     fn suspect_link_needs_pongs() {
         let mut link = link();
-        let mut now = tests_base();
-        run(&mut link, &mut now, tests_base() + 5000 * MS, Some(MS));
+        let mut now = base();
+        run(&mut link, &mut now, base() + 5000 * MS, Some(MS));
         // Repeatedly, like a flood of forged reports.
         let mut pings = 0;
         let end = now + 10_000 * MS;
@@ -590,8 +571,8 @@ mod tests {
     #[test]
     fn late_pong_makes_pings_faster() {
         let mut link = link();
-        let mut now = tests_base();
-        run(&mut link, &mut now, tests_base() + 5000 * MS, Some(MS));
+        let mut now = base();
+        run(&mut link, &mut now, base() + 5000 * MS, Some(MS));
         let last = link.last_ping.unwrap();
         link.pinged(last + 750 * MS, [9; 16], true);
         assert_eq!(link.next_ping(), Some(last + 950 * MS));
@@ -600,7 +581,7 @@ mod tests {
     #[test]
     fn remote_ping_triggers_own_ping() {
         let mut link = link();
-        let now = tests_base();
+        let now = base();
         link.pinged(now, [1; 16], true);
         assert_eq!(link.next_ping(), Some(now + 750 * MS));
         assert!(link.handle_ping(now));
@@ -614,7 +595,7 @@ mod tests {
     #[test]
     fn flapping_link_needs_more_pongs() {
         let mut link = link();
-        let mut now = tests_base();
+        let mut now = base();
         let mut times = Vec::new();
         for _ in 0..5 {
             let start = now;

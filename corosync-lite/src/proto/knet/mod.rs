@@ -51,8 +51,6 @@ pub use link::{LinkConfig, LinkDownReason};
 pub use outbox::Transmit;
 pub use stats::{Amount, Discard, Drops, Latencies, LinkStatus, Purpose, Stats, Traffic};
 pub use surface::{Event, SendError, SendFailure, Target};
-#[cfg(test)]
-pub(in crate::proto) use tests::base as tests_base;
 pub(crate) use watch::Contact;
 
 use crate::wire::NodeId;

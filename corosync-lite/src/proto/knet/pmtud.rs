@@ -336,7 +336,7 @@ mod tests {
     }
 
     fn up() -> (Pmtud, Instant) {
-        let now = crate::proto::knet::tests_base();
+        let now = crate::proto::knet::tests::base();
         let mut pmtud = Pmtud::new(576, INTERVAL, None);
         assert_eq!(pmtud.deadline(), None);
         pmtud.link_up(now);
@@ -469,7 +469,7 @@ mod tests {
 
     #[test]
     fn fixed_mtu_needs_no_probes() {
-        let now = crate::proto::knet::tests_base();
+        let now = crate::proto::knet::tests::base();
         let mut pmtud = Pmtud::new(576, INTERVAL, Some(1400));
         pmtud.link_up(now);
         assert_eq!((pmtud.mtu(), pmtud.deadline()), (1400, None));

@@ -194,7 +194,7 @@ mod tests {
     use super::super::suite::{Cipher, Hash, KeyError};
     use super::*;
     use crate::wire::knet::{Body, Pmtud};
-    use crate::wire::vectors::{Checker, capture, hex, text};
+    use crate::wire::vectors::{Checker, capture, text, unhex};
 
     const CIPHERS: [Cipher; 4] = [Cipher::None, Cipher::Aes128, Cipher::Aes192, Cipher::Aes256];
     const HASHES: [Hash; 6] = [
@@ -209,7 +209,7 @@ mod tests {
     fn suite(cipher: &str, hash: &str, key: &str) -> Suite {
         let cipher = Cipher::from_name(cipher).unwrap();
         let hash = Hash::from_name(hash).unwrap();
-        Suite::new(cipher, hash, &hex(&text(key))).unwrap()
+        Suite::new(cipher, hash, &unhex(&text(key))).unwrap()
     }
 
     fn seal(suite: Suite) -> Seal {

@@ -341,7 +341,7 @@ pub struct SealError;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::vectors::{hex, text};
+    use crate::wire::vectors::{text, unhex};
 
     #[test]
     fn captured_packets_open_and_seal_identically() {
@@ -354,8 +354,8 @@ mod tests {
             let field = |name: &str| packet[name].as_str().unwrap();
             let cipher = Cipher::from_name(field("cipher")).unwrap();
             let hash = Hash::from_name(field("hash")).unwrap();
-            let suite = Suite::new(cipher, hash, &hex(&text(field("key")))).unwrap();
-            let (wire, clear) = (hex(field("wire")), hex(clear.as_str().unwrap()));
+            let suite = Suite::new(cipher, hash, &unhex(&text(field("key")))).unwrap();
+            let (wire, clear) = (unhex(field("wire")), unhex(clear.as_str().unwrap()));
             let Suite::Keyed(keyed) = &suite else {
                 panic!("not sealed");
             };

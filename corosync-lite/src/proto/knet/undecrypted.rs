@@ -65,12 +65,12 @@ impl Undecrypted {
 mod tests {
     use std::net::Ipv4Addr;
 
-    use super::super::tests_base;
+    use super::super::tests::base;
     use super::*;
 
     #[test]
     fn undecrypted_datagrams_are_few_and_short_lived() {
-        let (mut undecrypted, start) = (Undecrypted::default(), tests_base());
+        let (mut undecrypted, start) = (Undecrypted::default(), base());
         let from = IpAddr::V4(Ipv4Addr::LOCALHOST);
         for number in 0..5000_u16 {
             undecrypted.keep(start, from, &number.to_le_bytes());

@@ -30,6 +30,7 @@ mod holding;
 mod long_path;
 mod membership;
 mod ordering;
+mod random;
 mod recovery;
 mod stats;
 mod timeouts;
@@ -50,6 +51,7 @@ use crate::wire::srp::{MCAST_HEADER_LEN, Message, NodeId, RingId, SeqNo};
 use congestion::Congestion;
 use membership::Membership;
 use ordering::SortQueue;
+use random::Random;
 use recovery::Recovery;
 use timer::{Timer, TimerTable};
 use token::Rotation;
@@ -227,7 +229,7 @@ pub struct Srp {
     /// Counter of sent messages, for information only.
     this_seqno: i32,
     timers: TimerTable,
-    random: u64,
+    random: Random,
     outputs: VecDeque<Output>,
     stats: Stats,
 }
@@ -263,7 +265,7 @@ impl Srp {
             is_to_repeat: false,
             this_seqno: 0,
             timers: TimerTable::default(),
-            random: seed,
+            random: Random(seed),
             outputs: VecDeque::new(),
             stats: Stats::default(),
         }
@@ -586,14 +588,10 @@ impl Srp {
         self.event(event);
     }
 
-    /// A random duration below `max` (SplitMix64).
+    /// A random duration below `max`.
     fn random_below(&mut self, max: Duration) -> Duration {
-        self.random = self.random.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.random;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        let nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX).max(1);
-        Duration::from_nanos((z ^ (z >> 31)) % nanos)
+        let nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
+        Duration::from_nanos(self.random.below(nanos))
     }
 
     /// Detects from a late timer that the process was suspended: the datagrams queued by then

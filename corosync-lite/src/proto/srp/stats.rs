@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn means_cover_last_hundred_tokens() {
         let mut tokens = Tokens::default();
-        let start = crate::proto::knet::tests_base();
+        let start = crate::clock::now();
         assert_eq!(
             (tokens.mean_interval(), tokens.mean_backlog()),
             (Duration::ZERO, 0)

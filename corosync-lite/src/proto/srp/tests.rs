@@ -14,15 +14,6 @@ use self::sim::Sim;
 use super::{Config, Destination, Event, Output, Phase, Srp};
 use crate::wire::srp::NodeId;
 
-/// The start of the virtual time.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "one origin for virtual time; only sums are used"
-)]
-fn origin() -> Instant {
-    Instant::now()
-}
-
 fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
 }
@@ -55,7 +46,7 @@ fn drain(srp: &mut Srp) -> Vec<Output> {
 
 /// A single node with its ring installed.
 fn alone(config: Config) -> (Srp, Instant) {
-    let now = origin();
+    let now = crate::clock::now();
     let mut srp = Srp::new(config, NodeId(1), 0, 0);
     srp.start(now);
     while srp.phase() != Phase::Operational {

@@ -14,7 +14,7 @@ use super::*;
 use crate::config::{Config, Transport};
 use crate::proto::knet;
 use crate::wire::exec;
-use crate::wire::vectors::executive;
+use crate::wire::vectors::Checker;
 use corosync_client::testing::TestHost;
 use corosync_client::testing::vectors::{Direction, frames};
 
@@ -70,11 +70,6 @@ impl View for TwoNodes {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "any instant will do")]
-fn base() -> Instant {
-    Instant::now()
-}
-
 struct Setup {
     cfg: Cfg,
     now: Instant,
@@ -85,7 +80,7 @@ impl Setup {
     fn new() -> Self {
         Self {
             cfg: Cfg::new(LOCAL),
-            now: base(),
+            now: corosync_os::clock::now(),
             view: TwoNodes::default(),
         }
     }
@@ -176,7 +171,7 @@ fn responses_match_corosync() {
 
 /// Commands that real nodes sent to each other.
 fn captured(name: &str) -> Vec<(NodeId, Message)> {
-    let messages = executive(name).into_iter();
+    let messages = Checker::of(name).executive.into_iter();
     let commands = messages.filter_map(|(sender, message)| match message {
         exec::Message::Cfg(message) => Some((NodeId(sender), message)),
         _ => None,
@@ -186,7 +181,7 @@ fn captured(name: &str) -> Vec<(NodeId, Message)> {
 
 #[test]
 fn captured_commands_are_executed_and_sent() {
-    let commands = captured("knet-cfg-kill-shutdown.pcap.gz");
+    let commands = captured("knet-cfg-kill-shutdown");
     let done_by = |local| {
         let mut cfg = Cfg::new(NodeId(local));
         for (sender, message) in &commands {
@@ -215,7 +210,7 @@ fn captured_commands_are_executed_and_sent() {
         reason: printable(reason),
     };
     assert_eq!(setup.ask(1, request)[0], mcast(kill.clone()));
-    let reloads = captured("knet-reload-add-link.pcap.gz");
+    let reloads = captured("knet-reload-add-link");
     let own: Vec<_> = reloads.iter().map(|(sender, _)| *sender).collect();
     assert_eq!(own, [LOCAL]);
     let (sender, reload) = &reloads[0];

@@ -3,8 +3,8 @@
 
 use super::super::request::source;
 use super::*;
-use crate::wire::vectors::{Checker, capture};
-use crate::wire::{exec, pg};
+use crate::wire::exec;
+use crate::wire::vectors::Checker;
 use corosync_client::testing::vectors::{Direction, Frame, frames};
 
 /// One connection of a capture, from its first request to finalize.
@@ -187,18 +187,7 @@ fn captured_two_node_sessions_match() {
 
 /// This service's messages in a capture.
 fn sent(name: &str) -> Vec<(NodeId, Message)> {
-    let mut checker = Checker::default();
-    for datagram in capture(&format!("{name}.pcap.gz")) {
-        if name.starts_with("knet") {
-            checker.knet(&datagram.payload);
-        } else {
-            checker.srp(&datagram.payload);
-        }
-    }
-    let messages = checker.messages.into_iter();
-    let to_services = messages.filter(|(_, message)| message.groups == [pg::Group::Executive]);
-    let decoded = to_services
-        .map(|(sender, message)| (sender, exec::Message::decode(&message.body).unwrap()));
+    let decoded = Checker::of(name).executive.into_iter();
     let of_cpg = decoded.filter_map(|(sender, message)| match message {
         exec::Message::Cpg(message) => Some((NodeId(sender), message)),
         _ => None,

@@ -4,7 +4,7 @@
 mod histories;
 mod hostile;
 mod keys;
-mod net;
+pub(super) mod net;
 mod vectors;
 
 use std::sync::OnceLock;
@@ -15,17 +15,13 @@ use super::suite::Suite;
 use super::*;
 use net::{Net, keyed, message};
 
-const MS: Duration = Duration::from_millis(1);
+pub(super) const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A reference point in time.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "there is no other way to make an instant"
-)]
-pub(in crate::proto) fn base() -> Instant {
+pub(super) fn base() -> Instant {
     static BASE: OnceLock<Instant> = OnceLock::new();
-    *BASE.get_or_init(Instant::now)
+    *BASE.get_or_init(crate::clock::now)
 }
 
 fn is_down(event: &Event) -> bool {

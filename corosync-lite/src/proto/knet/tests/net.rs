@@ -35,7 +35,7 @@ pub(super) fn address(node: u32, link: u8) -> SocketAddr {
     SocketAddr::from((ip, 5405 + u16::from(link)))
 }
 
-pub(super) fn link_config() -> LinkConfig {
+pub(crate) fn link_config() -> LinkConfig {
     LinkConfig {
         ping_interval: 750 * MS,
         ping_timeout: 1500 * MS,

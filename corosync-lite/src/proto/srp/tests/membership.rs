@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use super::{alone, configurations, drain, ms, origin, ring_of};
+use super::{alone, configurations, drain, ms, ring_of};
 use crate::proto::srp::{Config, Discard, Event, GatherReason, Output, Phase, Srp};
 use crate::wire::srp::{Header, MembJoin, Message, NodeId, RingId};
 
 #[test]
 fn ring_id_is_stored_before_use() {
-    let now = origin();
+    let now = crate::clock::now();
     let mut srp = Srp::new(Config::default(), NodeId(3), 8, 0);
     assert_eq!(
         srp.handle_datagram(now, &Bytes::new()),

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use crate::proto::srp::ordering::SortQueue;
 use crate::proto::srp::{Config, Destination, Event, Output, Phase, Srp, State};
 use crate::wire::srp::{ENCAPSULATED_NOT, Mcast, MembJoin, Message, NodeId, RingId, SeqNo};
+use crate::wire::vectors::{text, unhex};
 
 struct Line {
     at: u64,
@@ -20,16 +21,10 @@ struct Line {
 }
 
 fn capture(name: &str) -> Vec<Line> {
-    let path = format!(
-        "{}/../tests/vectors/totem/srp-{name}.txt",
-        env!("CARGO_MANIFEST_DIR")
-    );
-    let text = std::fs::read_to_string(path).unwrap();
+    let text = text(&format!("srp-{name}.txt"));
     let line = |line: &str| {
         let fields: Vec<&str> = line.split(' ').collect();
-        let hex = fields[3];
-        let bytes = (0..hex.len() / 2).map(|i| u8::from_str_radix(&hex[2 * i..2 * i + 2], 16));
-        let datagram: Bytes = bytes.map(Result::unwrap).collect();
+        let datagram = Bytes::from(unhex(fields[3]));
         Line {
             at: fields[0].parse().unwrap(),
             from: NodeId(fields[1].parse().unwrap()),
@@ -86,7 +81,7 @@ struct Stand {
 
 impl Stand {
     fn new(node: u32, net_mtu: usize, stored_ring_seq: u64) -> Self {
-        let base = super::origin();
+        let base = crate::clock::now();
         let config = Config::with_token(Duration::from_millis(3650)).with_net_mtu(net_mtu);
         Self {
             srp: Srp::new(config, NodeId(node), stored_ring_seq, 0),

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::checker::{Checker, Process};
+use crate::proto::srp::random::Random;
 use crate::proto::srp::{Config, Destination, Event, Lane, Output, Phase, Srp};
 use crate::wire::srp::{Message, NodeId, RingId};
 
@@ -17,23 +18,7 @@ const RECORDED_MAX: usize = 2000;
 /// Number of datagrams queued for a suspended process, as in a socket buffer.
 const SOCKET_LEN_MAX: usize = 500;
 
-/// SplitMix64.
-#[derive(Clone, Debug)]
-pub(super) struct Random(pub(super) u64);
-
 impl Random {
-    pub(super) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-
-    pub(super) fn below(&mut self, n: u64) -> u64 {
-        self.next() % n.max(1)
-    }
-
     /// Returns true with a probability of `permille` in 1000.
     pub(super) fn chance(&mut self, permille: u64) -> bool {
         self.below(1000) < permille
@@ -127,7 +112,7 @@ fn fnv(digest: u64, bytes: &[u8]) -> u64 {
 impl Sim {
     pub(super) fn new(seed: u64, node_count: u32, config: Config) -> Self {
         let mut sim = Self {
-            base: super::origin(),
+            base: crate::clock::now(),
             now: 0,
             random: Random(seed),
             conditions: NetworkConditions::GOOD,

@@ -1,9 +1,9 @@
 //! Seeded random histories: first faults (safety), then a repaired network (liveness).
 
-use std::time::Duration;
-
 use super::checker::Process;
-use super::sim::{NetworkConditions, Random, Sim};
+use super::ms;
+use super::sim::{NetworkConditions, Sim};
+use crate::proto::srp::random::Random;
 use crate::proto::srp::{Config, Delivery};
 use crate::wire::srp::NodeId;
 
@@ -11,10 +11,6 @@ use crate::wire::srp::NodeId;
 const SEEDS: u64 = 150;
 /// Number of steps in a history before the network is repaired.
 const STEPS: u64 = 150;
-
-fn ms(n: u64) -> Duration {
-    Duration::from_millis(n)
-}
 
 fn config(random: &mut Random) -> Config {
     let mut config = Config::with_token(ms(200 + random.below(800)));
