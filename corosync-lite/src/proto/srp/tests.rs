@@ -10,9 +10,11 @@ mod simulated;
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+
 use self::sim::Sim;
 use super::{Config, Destination, Event, Output, Phase, Srp};
-use crate::wire::srp::NodeId;
+use crate::wire::srp::{Header, MembJoin, NodeId, OrfToken, RingId, SeqNo};
 
 fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
@@ -38,6 +40,41 @@ fn configurations(sim: &Sim, node: u32, since: u64) -> Vec<(u64, Vec<u32>)> {
         _ => None,
     };
     sim.journal.iter().filter_map(regular).collect()
+}
+
+fn ring(rep: u32, seq: u64) -> RingId {
+    RingId {
+        rep: NodeId(rep),
+        seq,
+    }
+}
+
+fn join(from: u32, proc: &[u32], failed: &[u32], ring_seq: u64) -> Bytes {
+    let join = MembJoin {
+        header: Header::new(NodeId(from), NodeId::NONE),
+        system_from: NodeId(from),
+        proc: proc.iter().copied().map(NodeId).collect(),
+        failed: failed.iter().copied().map(NodeId).collect(),
+        ring_seq,
+    };
+    join.encode()
+}
+
+/// A token for node 1; all have received the messages up to `seq`.
+fn token(from: u32, ring: RingId, token_seq: u32, seq: SeqNo) -> Bytes {
+    let token = OrfToken {
+        header: Header::new(NodeId(from), NodeId(1)),
+        seq,
+        token_seq: SeqNo(token_seq),
+        aru: seq,
+        aru_addr: NodeId::NONE,
+        ring,
+        backlog: 0,
+        fcc: 0,
+        retrans_flg: 0,
+        rtr: Vec::new(),
+    };
+    token.encode()
 }
 
 fn drain(srp: &mut Srp) -> Vec<Output> {

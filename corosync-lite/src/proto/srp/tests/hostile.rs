@@ -4,11 +4,9 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::sim::Sim;
-use super::{alone, configurations, drain, ms, ring_of};
+use super::{alone, configurations, drain, join, ms, ring, ring_of, token};
 use crate::proto::srp::{Config, Destination, Discard, Output, Phase, State};
-use crate::wire::srp::{
-    CommitToken, Header, MembJoin, Message, NodeId, OrfToken, RingId, SeqNo, is_orf_token,
-};
+use crate::wire::srp::{CommitToken, Header, NodeId, SeqNo, is_orf_token};
 
 #[test]
 fn replayed_ring_changes_nothing() {
@@ -26,7 +24,7 @@ fn replayed_ring_changes_nothing() {
     assert!(recorded.iter().any(|datagram| is_orf_token(datagram)));
     for datagram in recorded {
         for id in sim.ids() {
-            sim.inject(id, datagram.clone()).unwrap();
+            sim.arrive(id, datagram.clone()).unwrap();
         }
     }
     sim.run(ms(10_000)).unwrap();
@@ -47,7 +45,7 @@ fn replayed_former_member_does_not_break_ring() {
     let since = sim.now / 1000;
     for datagram in sim.recorded() {
         for id in [1, 2] {
-            sim.inject(NodeId(id), datagram.clone()).unwrap();
+            sim.arrive(NodeId(id), datagram.clone()).unwrap();
         }
     }
     sim.run(ms(10_000)).unwrap();
@@ -63,41 +61,10 @@ fn replayed_former_member_does_not_break_ring() {
 #[test]
 fn discards_are_counted_by_reason() {
     let (mut srp, now) = alone(Config::default());
-    let join = |from: u32, proc: &[u32], ring_seq| {
-        Message::MembJoin(MembJoin {
-            header: Header::new(NodeId(from), NodeId::NONE),
-            system_from: NodeId(from),
-            proc: proc.iter().copied().map(NodeId).collect(),
-            failed: Vec::new(),
-            ring_seq,
-        })
-    };
-    let token = OrfToken {
-        header: Header::new(NodeId(2), NodeId(1)),
-        seq: SeqNo::ZERO,
-        token_seq: SeqNo(1000),
-        aru: SeqNo::ZERO,
-        aru_addr: NodeId::NONE,
-        ring: srp.ring(),
-        backlog: 0,
-        fcc: 0,
-        retrans_flg: 0,
-        rtr: Vec::new(),
-    };
-    let foreign = OrfToken {
-        ring: RingId {
-            rep: NodeId(2),
-            seq: 9,
-        },
-        ..token.clone()
-    };
     let commit = CommitToken {
         header: Header::new(NodeId(1), NodeId(1)),
         token_seq: SeqNo(1),
-        ring: RingId {
-            rep: NodeId(1),
-            seq: 99,
-        },
+        ring: ring(1, 99),
         retrans_flg: 0,
         memb_index: 1,
         members: vec![(NodeId(1), crate::wire::srp::CommitEntry::default())],
@@ -105,21 +72,19 @@ fn discards_are_counted_by_reason() {
     let cases = [
         (Bytes::from_static(b"rubbish"), Discard::Malformed),
         (Bytes::from_static(&[0xC0, 0x70, 3, 0]), Discard::ByteOrder),
-        (join(1, &[1], 5).encode(), Discard::Own),
-        (join(2, &[3], 5).encode(), Discard::Implausible),
-        (join(2, &[2, 0], 5).encode(), Discard::Implausible),
-        (join(2, &[2], u64::MAX).encode(), Discard::Implausible),
-        (token.encode(), Discard::Implausible),
-        (foreign.encode(), Discard::Foreign),
+        (join(1, &[1], &[], 5), Discard::Own),
+        (join(2, &[3], &[], 5), Discard::Implausible),
+        (join(2, &[2, 0], &[], 5), Discard::Implausible),
+        (join(2, &[2], &[], u64::MAX), Discard::Implausible),
+        (
+            token(2, srp.ring(), 1000, SeqNo::ZERO),
+            Discard::Implausible,
+        ),
+        (token(2, ring(2, 9), 1000, SeqNo::ZERO), Discard::Foreign),
         (commit.encode(), Discard::Unexpected),
     ];
     for (datagram, reason) in cases {
-        let before = srp
-            .stats()
-            .discards
-            .get(&reason)
-            .copied()
-            .unwrap_or_default();
+        let before = *srp.stats().discards.get(&reason).unwrap_or(&0);
         assert_eq!(srp.handle_datagram(now, &datagram), Err(reason));
         assert_eq!(srp.stats().discards[&reason], before + 1);
     }
@@ -132,18 +97,9 @@ fn joins_queued_during_pause_are_dropped() {
     drain(&mut srp);
     let later = now + ms(40_000);
     srp.handle_timeout(later);
-    let join = MembJoin {
-        header: Header::new(NodeId(2), NodeId::NONE),
-        system_from: NodeId(2),
-        proc: vec![NodeId(2)],
-        failed: Vec::new(),
-        ring_seq: 5,
-    };
-    assert_eq!(
-        srp.handle_datagram(later, &join.encode()),
-        Err(Discard::Paused)
-    );
-    assert_eq!(srp.handle_datagram(later + ms(60), &join.encode()), Ok(()));
+    let join = join(2, &[2], &[], 5);
+    assert_eq!(srp.handle_datagram(later, &join), Err(Discard::Paused));
+    assert_eq!(srp.handle_datagram(later + ms(60), &join), Ok(()));
     assert!(matches!(srp.state, State::Gather));
 }
 

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::{alone, configurations, drain, ms, ring_of};
+use super::{alone, configurations, drain, join, ms, ring, ring_of};
 use crate::proto::srp::{Config, Discard, Event, GatherReason, Output, Phase, Srp};
-use crate::wire::srp::{Header, MembJoin, Message, NodeId, RingId};
+use crate::wire::srp::{Message, NodeId};
 
 #[test]
 fn ring_id_is_stored_before_use() {
@@ -34,13 +34,7 @@ fn ring_id_is_stored_before_use() {
         Some(persist + 2),
         "{outputs:?}"
     );
-    assert_eq!(
-        srp.ring(),
-        RingId {
-            rep: NodeId(3),
-            seq: 13
-        }
-    );
+    assert_eq!(srp.ring(), ring(3, 13));
 }
 
 #[test]
@@ -114,22 +108,12 @@ fn deaf_node_fails_itself_and_returns() {
     let since = sim.now / 1000;
     sim.submit(NodeId(1), 100).unwrap();
     sim.run(ms(30_000)).unwrap();
-    assert!(
-        configurations(&sim, 3, since)
-            .iter()
-            .any(|(_, members)| *members == [3])
-    );
-    assert!(
-        configurations(&sim, 1, since)
-            .iter()
-            .any(|(_, members)| *members == [1, 2])
-    );
-    let srp = sim.nodes[&NodeId(3)].srp.as_ref().unwrap();
-    assert!(
-        srp.stats()
-            .gathers
-            .contains_key(&GatherReason::FailedToReceive)
-    );
+    for (node, members) in [(3, vec![3]), (1, vec![1, 2])] {
+        let seen = configurations(&sim, node, since);
+        assert!(seen.iter().any(|(_, seen)| *seen == members), "{seen:?}");
+    }
+    let gathers = &sim.stats(3).gathers;
+    assert!(gathers.contains_key(&GatherReason::FailedToReceive));
     sim.filter = None;
     sim.run(ms(10_000)).unwrap();
     assert!(sim.is_whole(), "{}", sim.status());
@@ -139,16 +123,7 @@ fn deaf_node_fails_itself_and_returns() {
 #[test]
 fn node_fails_members_that_fail_it() {
     let (mut srp, now) = alone(Config::default());
-    let join = |failed: &[u32]| {
-        let join = MembJoin {
-            header: Header::new(NodeId(2), NodeId::NONE),
-            system_from: NodeId(2),
-            proc: [1, 2, 3].map(NodeId).to_vec(),
-            failed: failed.iter().copied().map(NodeId).collect(),
-            ring_seq: 0,
-        };
-        join.encode()
-    };
+    let join = |failed| join(2, &[1, 2, 3], failed, 0);
     srp.handle_datagram(now, &join(&[])).unwrap();
     assert_eq!(srp.phase(), Phase::Gather);
     srp.handle_datagram(now, &join(&[1])).unwrap();
@@ -164,16 +139,7 @@ fn node_fails_members_that_fail_it() {
 #[test]
 fn commit_waits_for_dissenting_node() {
     let (mut srp, now) = alone(Config::default());
-    let join = |from: u32, failed: &[u32]| {
-        let join = MembJoin {
-            header: Header::new(NodeId(from), NodeId::NONE),
-            system_from: NodeId(from),
-            proc: [1, 2, 3].map(NodeId).to_vec(),
-            failed: failed.iter().copied().map(NodeId).collect(),
-            ring_seq: 0,
-        };
-        join.encode()
-    };
+    let join = |from, failed| join(from, &[1, 2, 3], failed, 0);
     srp.handle_datagram(now, &join(2, &[])).unwrap();
     srp.handle_datagram(now, &join(2, &[3])).unwrap();
     srp.handle_datagram(now, &join(3, &[])).unwrap();
@@ -194,16 +160,7 @@ fn commit_waits_for_dissenting_node() {
 #[test]
 fn failed_node_rejoins_once() {
     let (mut srp, mut now) = alone(Config::default());
-    let join = |ring_seq| {
-        let join = MembJoin {
-            header: Header::new(NodeId(2), NodeId::NONE),
-            system_from: NodeId(2),
-            proc: [1, 2, 3].map(NodeId).to_vec(),
-            failed: Vec::new(),
-            ring_seq,
-        };
-        join.encode()
-    };
+    let join = |ring_seq| join(2, &[1, 2, 3], &[], ring_seq);
     let mut given_up = Vec::new();
     for _ in 0..2 {
         srp.handle_datagram(now, &join(1)).unwrap();
@@ -222,16 +179,7 @@ fn failed_node_rejoins_once() {
 #[test]
 fn extended_proposal_ends_commit() {
     let (mut srp, now) = alone(Config::default());
-    let join = |proc: &[u32], ring_seq| {
-        let join = MembJoin {
-            header: Header::new(NodeId(2), NodeId::NONE),
-            system_from: NodeId(2),
-            proc: proc.iter().copied().map(NodeId).collect(),
-            failed: Vec::new(),
-            ring_seq,
-        };
-        join.encode()
-    };
+    let join = |proc, ring_seq| join(2, proc, &[], ring_seq);
     srp.handle_datagram(now, &join(&[1, 2], 1)).unwrap();
     assert_eq!(srp.phase(), Phase::Commit);
     for (proc, ring_seq) in [(&[2][..], 1), (&[1, 2], 1), (&[1, 2, 3], 0)] {

@@ -5,11 +5,15 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::sim::Sim;
-use super::{alone, drain, ms, ring_of};
+use super::{alone, drain, ms, ring_of, token};
 use crate::proto::srp::ordering::SortQueue;
 use crate::proto::srp::token::Rotation;
 use crate::proto::srp::{Backpressure, Config, Delivery, Destination, Event, Lane, Output, Phase};
-use crate::wire::srp::{Header, NodeId, OrfToken, SeqNo};
+use crate::wire::srp::{NodeId, SeqNo, is_mcast};
+
+fn is_message_from_1_to_2(from: NodeId, to: NodeId, datagram: &[u8]) -> bool {
+    (from, to) == (NodeId(1), NodeId(2)) && is_mcast(datagram)
+}
 
 #[test]
 fn idle_ring_is_quiet_until_needed() {
@@ -129,54 +133,35 @@ fn paused_node_with_old_token_delivers_nothing() {
 #[test]
 fn lost_message_is_retransmitted_in_same_ring() {
     let mut sim = ring_of(3, Config::default());
-    let rings = sim.nodes[&NodeId(1)]
-        .srp
-        .as_ref()
-        .unwrap()
-        .stats()
-        .rings_installed;
+    let rings = sim.stats(1).rings_installed;
     // Drops all ordinary messages from node 1 to node 2; retransmissions by node 3 arrive.
-    sim.filter = Some(|from, to, datagram| {
-        from == NodeId(1) && to == NodeId(2) && datagram.get(3) == Some(&1)
-    });
+    sim.filter = Some(is_message_from_1_to_2);
     let before = sim.nodes[&NodeId(2)].delivered;
     for _ in 0..40 {
         sim.submit(NodeId(1), 100).unwrap();
     }
     sim.run(ms(3000)).unwrap();
     assert_eq!(sim.nodes[&NodeId(2)].delivered, before + 40);
-    let stats = sim.nodes[&NodeId(2)].srp.as_ref().unwrap().stats().clone();
+    let stats = sim.stats(2);
     assert!(stats.requests > 0);
-    assert_eq!(
-        sim.nodes[&NodeId(1)]
-            .srp
-            .as_ref()
-            .unwrap()
-            .stats()
-            .rings_installed,
-        rings
-    );
+    assert_eq!(sim.stats(1).rings_installed, rings);
 }
 
 #[test]
 fn repeat_retransmits_without_request() {
     let mut sim = ring_of(3, Config::default());
-    sim.filter = Some(|from, to, datagram| {
-        from == NodeId(1) && to == NodeId(2) && datagram.get(3) == Some(&1)
-    });
+    sim.filter = Some(is_message_from_1_to_2);
     let before = sim.nodes[&NodeId(2)].delivered;
-    let stats = |sim: &Sim, id| sim.nodes[&NodeId(id)].srp.as_ref().unwrap().stats().clone();
-    let sent = stats(&sim, 1).messages_sent;
+    let sent = sim.stats(1).messages_sent;
     sim.submit(NodeId(1), 100).unwrap();
-    while stats(&sim, 1).messages_sent == sent {
+    while sim.stats(1).messages_sent == sent {
         sim.run(Duration::from_micros(20)).unwrap();
     }
-    let repeater = sim.nodes.get_mut(&NodeId(3)).unwrap().srp.as_mut().unwrap();
-    repeater.repeat();
+    sim.node(NodeId(3)).srp.as_mut().unwrap().repeat();
     sim.run(ms(2)).unwrap();
     assert_eq!(sim.nodes[&NodeId(2)].delivered, before + 1);
-    assert_eq!(stats(&sim, 2).requests, 0);
-    assert_eq!(stats(&sim, 3).messages_resent, 1);
+    assert_eq!(sim.stats(2).requests, 0);
+    assert_eq!(sim.stats(3).messages_resent, 1);
     let repeated = |(_, id, event): &(u64, NodeId, Event)| match event {
         Event::Repeated => Some(*id),
         _ => None,
@@ -188,29 +173,25 @@ fn repeat_retransmits_without_request() {
 #[test]
 fn repeat_now_retransmits_only_gaps() {
     let mut sim = ring_of(3, Config::default());
-    let stats = |sim: &Sim, id| sim.nodes[&NodeId(id)].srp.as_ref().unwrap().stats().clone();
     let repeat = |sim: &mut Sim| {
-        let repeater = sim.nodes.get_mut(&NodeId(3)).unwrap();
-        repeater.srp.as_mut().unwrap().repeat_now();
+        sim.node(NodeId(3)).srp.as_mut().unwrap().repeat_now();
         sim.run(ms(2)).unwrap();
-        stats(sim, 3).messages_resent
+        sim.stats(3).messages_resent
     };
     sim.submit(NodeId(1), 100).unwrap();
     sim.run(ms(2)).unwrap();
     assert_eq!(repeat(&mut sim), 0);
-    sim.filter = Some(|from, to, datagram| {
-        from == NodeId(1) && to == NodeId(2) && datagram.get(3) == Some(&1)
-    });
+    sim.filter = Some(is_message_from_1_to_2);
     let before = sim.nodes[&NodeId(2)].delivered;
     sim.submit(NodeId(1), 100).unwrap();
     // The token passes the node that lacks the message, then this one.
-    let passed = stats(&sim, 3).tokens_accepted + 2;
-    while stats(&sim, 3).tokens_accepted < passed {
+    let passed = sim.stats(3).tokens_accepted + 2;
+    while sim.stats(3).tokens_accepted < passed {
         sim.run(Duration::from_micros(20)).unwrap();
     }
     assert_eq!(repeat(&mut sim), 1);
     assert_eq!(sim.nodes[&NodeId(2)].delivered, before + 1);
-    assert_eq!(stats(&sim, 2).requests, 0);
+    assert_eq!(sim.stats(2).requests, 0);
 }
 
 #[test]
@@ -239,26 +220,13 @@ fn sequence_numbers_wrap_within_ring() {
     srp.rotation = Rotation::default();
     let ring = srp.ring();
     srp.sync_done(now, ring);
-    let token = OrfToken {
-        header: Header::new(NodeId(1), NodeId(1)),
-        seq: start,
-        token_seq: SeqNo(u32::MAX - 3),
-        aru: start,
-        aru_addr: NodeId::NONE,
-        ring,
-        backlog: 0,
-        fcc: 0,
-        retrans_flg: 0,
-        rtr: Vec::new(),
-    };
+    let token = token(1, ring, u32::MAX - 3, start);
     srp.rotation = Rotation::after(SeqNo(u32::MAX - 4), start);
-    srp.handle_datagram(now, &token.encode()).unwrap();
+    srp.handle_datagram(now, &token).unwrap();
     let mut delivered = Vec::new();
     for step in 0..60u8 {
-        assert_eq!(
-            srp.mcast(now, Lane::Ordinary, Bytes::from(vec![step])),
-            Ok(())
-        );
+        srp.mcast(now, Lane::Ordinary, Bytes::from(vec![step]))
+            .unwrap();
         for _ in 0..2 {
             for output in drain(&mut srp) {
                 match output {
@@ -298,10 +266,8 @@ fn full_queue_rejects_frames() {
     let too_long = Backpressure::TooLong { len: 11, max: 10 };
     assert_eq!(srp.mcast(now, Lane::Ordinary, long), Err(too_long));
     for _ in 0..2 {
-        assert_eq!(
-            srp.mcast(now, Lane::Ordinary, Bytes::from_static(b"x")),
-            Ok(())
-        );
+        srp.mcast(now, Lane::Ordinary, Bytes::from_static(b"x"))
+            .unwrap();
     }
     assert_eq!(
         srp.mcast(now, Lane::Ordinary, Bytes::new()),

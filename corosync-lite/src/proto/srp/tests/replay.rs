@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::ring;
 use crate::proto::srp::ordering::SortQueue;
 use crate::proto::srp::{Config, Destination, Event, Output, Phase, Srp, State};
 use crate::wire::srp::{ENCAPSULATED_NOT, Mcast, MembJoin, Message, NodeId, RingId, SeqNo};
@@ -101,10 +102,7 @@ impl Stand {
         while srp.poll_output().is_some() {}
         srp.timers.stop_protocol();
         srp.state = State::Operational;
-        srp.ring = RingId {
-            rep: members[0],
-            seq: ring_seq,
-        };
+        srp.ring = ring(members[0].0, ring_seq);
         srp.installed = srp.ring;
         srp.ring_seq_max = ring_seq;
         srp.installed_members = members.iter().copied().collect();
@@ -244,13 +242,6 @@ impl Stand {
 
     fn position(&self, is_it: impl Fn(&Event) -> bool) -> usize {
         self.events.iter().position(is_it).unwrap()
-    }
-}
-
-fn ring(rep: u32, seq: u64) -> RingId {
-    RingId {
-        rep: NodeId(rep),
-        seq,
     }
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::checker::{Checker, Process};
 use crate::proto::srp::random::Random;
-use crate::proto::srp::{Config, Destination, Event, Lane, Output, Phase, Srp};
+use crate::proto::srp::{Config, Destination, Event, Lane, Output, Phase, Srp, Stats};
 use crate::wire::srp::{Message, NodeId, RingId};
 
 /// Number of steps shown in a failure report.
@@ -53,7 +53,7 @@ enum Happening {
     Wake { node: NodeId },
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Node {
     pub(super) srp: Option<Srp>,
     pub(super) life: u32,
@@ -134,19 +134,7 @@ impl Sim {
             is_unchecked: false,
         };
         for id in 1..=node_count {
-            let node = Node {
-                srp: None,
-                life: 0,
-                stored_ring_seq: 0,
-                stopped: false,
-                socket: VecDeque::new(),
-                wake_at: None,
-                synced: BTreeSet::new(),
-                sent: 0,
-                regular: None,
-                delivered: 0,
-            };
-            sim.nodes.insert(NodeId(id), node);
+            sim.nodes.insert(NodeId(id), Node::default());
             sim.side.insert(NodeId(id), 0);
         }
         sim
@@ -169,11 +157,17 @@ impl Sim {
         self.nodes.keys().copied().collect()
     }
 
+    pub(super) fn node(&mut self, id: NodeId) -> &mut Node {
+        self.nodes.get_mut(&id).unwrap()
+    }
+
+    pub(super) fn stats(&self, id: u32) -> &Stats {
+        self.nodes[&NodeId(id)].srp.as_ref().unwrap().stats()
+    }
+
     pub(super) fn start(&mut self, id: NodeId) -> Result<(), String> {
         let (now, seed, config) = (self.time(), self.random.next(), self.config.clone());
-        let Some(node) = self.nodes.get_mut(&id) else {
-            return Ok(());
-        };
+        let node = self.nodes.get_mut(&id).unwrap();
         if node.srp.is_some() {
             return Ok(());
         }
@@ -190,11 +184,10 @@ impl Sim {
 
     /// Crashes the process; unsaved state is lost.
     pub(super) fn crash(&mut self, id: NodeId) {
-        if let Some(node) = self.nodes.get_mut(&id) {
-            node.srp = None;
-            node.socket.clear();
-            node.wake_at = None;
-        }
+        let node = self.node(id);
+        node.srp = None;
+        node.socket.clear();
+        node.wake_at = None;
         self.note(format!("{id} crashes"));
     }
 
@@ -210,9 +203,7 @@ impl Sim {
 
     /// Suspends a process without killing it.
     pub(super) fn stop(&mut self, id: NodeId) {
-        if let Some(node) = self.nodes.get_mut(&id) {
-            node.stopped = true;
-        }
+        self.node(id).stopped = true;
         self.note(format!("{id} is stopped"));
     }
 
@@ -220,9 +211,7 @@ impl Sim {
         let timers_first = self.random.chance(500);
         let now = self.time();
         self.note(format!("{id} goes on"));
-        let Some(node) = self.nodes.get_mut(&id) else {
-            return Ok(());
-        };
+        let node = self.nodes.get_mut(&id).unwrap();
         node.stopped = false;
         let socket = std::mem::take(&mut node.socket);
         if timers_first && let Some(srp) = &mut node.srp {
@@ -238,9 +227,7 @@ impl Sim {
     /// Submits a message that contains its sender.
     pub(super) fn submit(&mut self, id: NodeId, len: usize) -> Result<(), String> {
         let now = self.time();
-        let Some(node) = self.nodes.get_mut(&id) else {
-            return Ok(());
-        };
+        let node = self.nodes.get_mut(&id).unwrap();
         let Some(srp) = &mut node.srp else {
             return Ok(());
         };
@@ -282,9 +269,7 @@ impl Sim {
 
     fn wake(&mut self, id: NodeId) -> Result<(), String> {
         let (now, nanos) = (self.time(), self.now);
-        let Some(node) = self.nodes.get_mut(&id) else {
-            return Ok(());
-        };
+        let node = self.nodes.get_mut(&id).unwrap();
         if node.wake_at == Some(nanos) {
             node.wake_at = None;
         }
@@ -295,7 +280,8 @@ impl Sim {
         self.run_outputs(id)
     }
 
-    fn arrive(&mut self, id: NodeId, datagram: Bytes) -> Result<(), String> {
+    /// Delivers a datagram to a node at once.
+    pub(super) fn arrive(&mut self, id: NodeId, datagram: Bytes) -> Result<(), String> {
         let now = self.time();
         let Some(node) = self.nodes.get_mut(&id) else {
             return Ok(());
@@ -364,9 +350,7 @@ impl Sim {
     }
 
     fn plan_wake(&mut self, id: NodeId) {
-        let Some(node) = self.nodes.get_mut(&id) else {
-            return;
-        };
+        let node = self.nodes.get_mut(&id).unwrap();
         let Some(at) = node.srp.as_ref().and_then(Srp::poll_timeout) else {
             return;
         };
@@ -410,11 +394,6 @@ impl Sim {
         self.post(to, datagram.clone());
     }
 
-    /// Delivers a datagram to a node at once, as if from the network.
-    pub(super) fn inject(&mut self, to: NodeId, datagram: Bytes) -> Result<(), String> {
-        self.arrive(to, datagram)
-    }
-
     /// All datagrams sent so far, up to a limit.
     pub(super) fn recorded(&self) -> Vec<Bytes> {
         self.recorded.clone()
@@ -422,9 +401,7 @@ impl Sim {
 
     /// Deletes the node's stored state.
     pub(super) fn wipe(&mut self, id: NodeId) {
-        if let Some(node) = self.nodes.get_mut(&id) {
-            node.stored_ring_seq = 0;
-        }
+        self.node(id).stored_ring_seq = 0;
     }
 
     fn post(&mut self, to: NodeId, datagram: Bytes) {
@@ -449,9 +426,7 @@ impl Sim {
         }
         self.journal.push((self.now / 1000, id, event.clone()));
         let now = self.time();
-        let Some(node) = self.nodes.get_mut(&id) else {
-            return Ok(());
-        };
+        let node = self.nodes.get_mut(&id).unwrap();
         let Some(srp) = &mut node.srp else {
             return Ok(());
         };
