@@ -57,11 +57,7 @@ fn join_rejects_invalid_requests() {
 
 #[test]
 fn connection_is_reusable_after_leave() {
-    let mut desk = Desk::new();
-    desk.join(A, "g", 7, 0);
-    desk.join(B, "g", 8, 0);
-    desk.pump();
-    desk.events();
+    let mut desk = Desk::joined(&[(A, 7), (B, 8)]);
     assert_eq!(desk.leave(A, "g", 7), Status::OK);
     assert_eq!(desk.leave(A, "g", 7), Status::NOT_EXIST);
     desk.hear(LOCAL, mcast_message("g", 8, "before"));
@@ -99,11 +95,7 @@ fn leave_rejects_invalid_requests() {
 
 #[test]
 fn closed_connection_leaves_once() {
-    let mut desk = Desk::new();
-    desk.join(A, "g", 7, 0);
-    desk.join(B, "g", 8, 0);
-    desk.pump();
-    desk.events();
+    let mut desk = Desk::joined(&[(A, 7), (B, 8)]);
     desk.cpg.client_gone(A);
     desk.pump();
     let left = confchg("g", &[(1, 8)], &[at(1, 7, Reason::ProcessDown)], &[]);
@@ -140,10 +132,7 @@ fn successor_gets_no_messages_of_predecessor() {
 
 #[test]
 fn finalize_ends_delivery_before_membership() {
-    let mut desk = Desk::new();
-    desk.join(A, "g", 7, 0);
-    desk.pump();
-    desk.events();
+    let mut desk = Desk::joined(&[(A, 7)]);
     assert_eq!(
         desk.ask(A, Request::Finalize),
         Response::Finalize(Status::OK)
@@ -191,9 +180,7 @@ fn full_group_rejects_join() {
 
 #[test]
 fn membership_queries_are_answered() {
-    let mut desk = Desk::new();
-    desk.join(A, "g", 7, 0);
-    desk.pump();
+    let mut desk = Desk::joined(&[(A, 7)]);
     desk.hear(OTHER, join_message("g", 3));
     let members = vec![at(1, 7, Reason::None), at(2, 3, Reason::None)];
     let ask = |name| Request::Membership { group: group(name) };

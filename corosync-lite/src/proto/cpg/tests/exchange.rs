@@ -32,10 +32,7 @@ fn of_member(desk: &mut Desk) -> Vec<Event> {
 #[test]
 fn exchange_lists_processes_and_lost_nodes() {
     let mut desk = member(&[(OTHER, &[("g", 9)]), (THIRD, &[("g", 9)])]);
-    desk.cpg
-        .sync_init(&[LOCAL, THIRD], &[LOCAL, THIRD], ring(12));
-    desk.cpg.sync_process();
-    desk.drain();
+    desk.begin_exchange(&[LOCAL, THIRD], &[LOCAL, THIRD], ring(12));
     let downlist = Message::Downlist(wire::Downlist {
         old_members: 3,
         left: vec![OTHER],
@@ -47,9 +44,7 @@ fn exchange_lists_processes_and_lost_nodes() {
 #[test]
 fn exchange_without_processes_sends_no_list() {
     let mut desk = Desk::among(&[LOCAL]);
-    desk.cpg.sync_init(&[LOCAL], &[LOCAL], ring(12));
-    desk.cpg.sync_process();
-    desk.drain();
+    desk.begin_exchange(&[LOCAL], &[LOCAL], ring(12));
     let downlist = Message::Downlist(wire::Downlist {
         old_members: 1,
         left: Vec::new(),
@@ -63,9 +58,7 @@ fn long_list_uses_several_messages() {
     for pid in 0..7001 {
         desk.hear(LOCAL, join_message("g", pid));
     }
-    desk.cpg.sync_init(&[LOCAL], &[LOCAL], ring(12));
-    desk.cpg.sync_process();
-    desk.drain();
+    desk.begin_exchange(&[LOCAL], &[LOCAL], ring(12));
     let lengths = desk.sync.iter().filter_map(|message| match message {
         Message::Joinlist(entries) => Some(entries.len()),
         _ => None,

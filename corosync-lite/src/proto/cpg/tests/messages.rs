@@ -4,10 +4,7 @@ use super::*;
 
 #[test]
 fn messages_reach_all_local_members() {
-    let mut desk = Desk::new();
-    desk.join(A, "g", 7, 0);
-    desk.join(B, "g", 8, 0);
-    desk.pump();
+    let mut desk = Desk::joined(&[(A, 7), (B, 8)]);
     desk.hear(OTHER, join_message("g", 9));
     desk.events();
     desk.mcast(A, "own");
@@ -25,11 +22,7 @@ fn messages_reach_all_local_members() {
 
 #[test]
 fn payload_is_shared_by_receivers() {
-    let mut desk = Desk::new();
-    desk.join(A, "g", 7, 0);
-    desk.join(B, "g", 8, 0);
-    desk.pump();
-    desk.events();
+    let mut desk = Desk::joined(&[(A, 7), (B, 8)]);
     let message = mcast_message("g", 7, "shared");
     let Message::Mcast(mcast) = &message else {
         panic!();
@@ -72,10 +65,7 @@ fn non_members_cannot_send_or_receive() {
 
 #[test]
 fn messages_of_nodes_without_members_are_dropped() {
-    let mut desk = Desk::new();
-    desk.join(A, "g", 7, 0);
-    desk.pump();
-    desk.events();
+    let mut desk = Desk::joined(&[(A, 7)]);
     desk.hear(OTHER, mcast_message("g", 9, "x"));
     let (node, pid) = (OTHER, 9);
     let group = group("g");
@@ -90,9 +80,7 @@ fn messages_of_nodes_without_members_are_dropped() {
 
 #[test]
 fn oversized_messages_are_not_sent() {
-    let mut desk = Desk::new();
-    desk.join(A, "g", 7, 0);
-    desk.pump();
+    let mut desk = Desk::joined(&[(A, 7)]);
     let long = "x".repeat(MESSAGE_MAX + 1);
     desk.mcast(A, &long);
     assert_eq!(
@@ -118,10 +106,7 @@ fn pdeliver((nodeid, pid): (u32, u32), length: u32, part: Part, text: &str) -> E
 
 #[test]
 fn fragments_are_delivered_unjoined() {
-    let mut desk = Desk::new();
-    desk.join(A, "g", 7, 0);
-    desk.pump();
-    desk.events();
+    let mut desk = Desk::joined(&[(A, 7)]);
     assert_eq!(desk.part(A, Part::First, 6, "ab"), Status::OK);
     assert_eq!(desk.part(A, Part::Middle, 6, "c"), Status::OK);
     assert_eq!(desk.part(A, Part::Last, 6, "def"), Status::OK);
@@ -136,9 +121,7 @@ fn fragments_are_delivered_unjoined() {
 
 #[test]
 fn membership_change_interrupts_fragmented_message() {
-    let mut desk = Desk::new();
-    desk.join(A, "g", 7, 0);
-    desk.pump();
+    let mut desk = Desk::joined(&[(A, 7)]);
     assert_eq!(desk.part(A, Part::First, 6, "ab"), Status::OK);
     desk.hear(OTHER, join_message("h", 1));
     assert_eq!(desk.part(A, Part::Middle, 6, "c"), Status::OK);
@@ -153,9 +136,7 @@ fn membership_change_interrupts_fragmented_message() {
 
 #[test]
 fn inconsistent_fragments_are_rejected() {
-    let mut desk = Desk::new();
-    desk.join(A, "g", 7, 0);
-    desk.pump();
+    let mut desk = Desk::joined(&[(A, 7)]);
     let wrong = Status::INVALID_PARAM;
     assert_eq!(
         desk.part(A, Part::Middle, 6, "ab"),
@@ -176,9 +157,7 @@ fn inconsistent_fragments_are_rejected() {
 
 #[test]
 fn inconsistent_remote_fragments_are_dropped() {
-    let mut desk = Desk::new();
-    desk.join(A, "g", 7, 0);
-    desk.pump();
+    let mut desk = Desk::joined(&[(A, 7)]);
     desk.hear(OTHER, join_message("g", 9));
     desk.events();
     let from_other = |desk: &mut Desk, piece, total, text| {
@@ -205,9 +184,7 @@ fn inconsistent_remote_fragments_are_dropped() {
 
 #[test]
 fn new_member_gets_no_partial_message() {
-    let mut desk = Desk::new();
-    desk.join(A, "g", 7, 0);
-    desk.pump();
+    let mut desk = Desk::joined(&[(A, 7)]);
     desk.hear(OTHER, join_message("g", 9));
     desk.hear(OTHER, part_message("g", 9, Piece::First, 4, "ab"));
     desk.join(B, "g", 8, 0);

@@ -56,6 +56,17 @@ impl Desk {
         Self::among(&[LOCAL, OTHER])
     }
 
+    /// The same after these connections have joined the group `g` as these processes.
+    fn joined(processes: &[(ClientId, u32)]) -> Self {
+        let mut desk = Self::new();
+        for (client, pid) in processes {
+            desk.join(*client, "g", *pid, 0);
+        }
+        desk.pump();
+        desk.events();
+        desk
+    }
+
     fn among(members: &[NodeId]) -> Self {
         let mut desk = Self {
             cpg: Cpg::new(LOCAL),
@@ -146,6 +157,12 @@ impl Desk {
         self.drain();
     }
 
+    fn begin_exchange(&mut self, members: &[NodeId], transitional: &[NodeId], ring: RingId) {
+        self.cpg.sync_init(members, transitional, ring);
+        self.cpg.sync_process();
+        self.drain();
+    }
+
     /// Runs a whole synchronization; the node's own sync messages are delivered first.
     fn configure(
         &mut self,
@@ -154,9 +171,7 @@ impl Desk {
         ring: RingId,
         lists: &[(NodeId, Message)],
     ) {
-        self.cpg.sync_init(members, transitional, ring);
-        self.cpg.sync_process();
-        self.drain();
+        self.begin_exchange(members, transitional, ring);
         for message in std::mem::take(&mut self.sync) {
             self.cpg.handle_message(LOCAL, message);
         }

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::super::*;
-use super::net::{Net, address, key, keyed, message};
+use super::net::{Net, address, keyed, message};
 use super::{MS, SECOND};
-use crate::proto::knet::suite::{Cipher, Hash, Suite};
+use crate::proto::knet::suite::Suite;
 
 fn talk(net: &mut Net, rounds: u8) {
     for number in 0..rounds {
@@ -45,8 +45,7 @@ fn replayed_datagrams_change_nothing() {
 
 #[test]
 fn replayed_datagrams_keep_no_node_alive() {
-    let mut net = Net::new(3, 1, keyed());
-    net.run(20 * SECOND);
+    let mut net = Net::after(20 * SECOND, 3, 1);
     talk(&mut net, 50);
     let record = net.record.clone();
     net.kill(3);
@@ -70,11 +69,9 @@ fn replayed_datagrams_keep_no_node_alive() {
 
 #[test]
 fn dropped_datagrams_are_counted_by_reason() {
-    let mut net = Net::new(2, 2, keyed());
-    net.run(5 * SECOND);
+    let mut net = Net::after(5 * SECOND, 2, 2);
     let now = net.now;
-    let suite = || Suite::new(Cipher::Aes256, Hash::Sha256, &key()).unwrap();
-    let mut seal = Seal::new(suite(), [3; 32]);
+    let mut seal = Seal::new(keyed(), [3; 32]);
     let mut sealed = |packet: &[u8]| {
         let mut out = Vec::new();
         seal.seal(&mut out, |out| out.extend_from_slice(packet))
@@ -165,8 +162,7 @@ proptest! {
     fn malformed_sealed_datagrams_are_harmless(
         packets in prop::collection::vec(hostile_packet(), 1..200),
     ) {
-        let mut net = Net::new(2, 1, keyed());
-        net.run(SECOND);
+        let mut net = Net::after(SECOND, 2, 1);
         let mut seal = Seal::new(keyed(), [9; 32]);
         let mut datagram = Vec::new();
         for packet in packets {
@@ -191,8 +187,7 @@ proptest! {
     fn garbage_from_peer_address_is_harmless(
         datagrams in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..200), 1..50),
     ) {
-        let mut net = Net::new(2, 1, keyed());
-        net.run(SECOND);
+        let mut net = Net::after(SECOND, 2, 1);
         let now = net.now;
         for datagram in &datagrams {
             let result = net.knet(1).handle_datagram(now, address(2, 0).ip(), datagram);

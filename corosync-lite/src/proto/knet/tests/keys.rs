@@ -40,8 +40,7 @@ fn exchange(net: &mut Net, nodes: u32) {
 
 #[test]
 fn keys_change_while_messages_flow() {
-    let mut net = Net::new(3, 2, keyed());
-    net.run(5 * SECOND);
+    let mut net = Net::after(5 * SECOND, 3, 2);
     for node in [2, 1, 3] {
         load(&mut net, node, 1);
         exchange(&mut net, 3);
@@ -61,8 +60,7 @@ fn keys_change_while_messages_flow() {
 
 #[test]
 fn member_without_key_holds_up_change() {
-    let mut net = Net::new(3, 1, keyed());
-    net.run(5 * SECOND);
+    let mut net = Net::after(5 * SECOND, 3, 1);
     load(&mut net, 1, 1);
     load(&mut net, 2, 1);
     net.run(60 * SECOND);
@@ -83,8 +81,7 @@ fn member_without_key_holds_up_change() {
 
 #[test]
 fn returning_node_follows_the_others() {
-    let mut net = Net::new(3, 1, keyed());
-    net.run(5 * SECOND);
+    let mut net = Net::after(5 * SECOND, 3, 1);
     for node in 1..=3 {
         load(&mut net, node, 1);
     }
@@ -104,8 +101,7 @@ fn returning_node_follows_the_others() {
 
 #[test]
 fn lone_node_of_two_waits_for_the_other() {
-    let mut net = Net::new(2, 1, keyed());
-    net.run(5 * SECOND);
+    let mut net = Net::after(5 * SECOND, 2, 1);
     net.cut(1, 2, 0);
     net.run(400 * SECOND);
     load(&mut net, 1, 1);
@@ -120,8 +116,7 @@ fn lone_node_of_two_waits_for_the_other() {
 
 #[test]
 fn half_of_the_nodes_follow_a_restarted_one() {
-    let mut net = Net::new(4, 1, keyed());
-    net.run(5 * SECOND);
+    let mut net = Net::after(5 * SECOND, 4, 1);
     net.kill(3);
     net.kill(4);
     net.run(5 * SECOND);
@@ -149,8 +144,7 @@ fn half_of_the_nodes_follow_a_restarted_one() {
 
 #[test]
 fn change_can_be_rolled_back() {
-    let mut net = Net::new(3, 1, keyed());
-    net.run(5 * SECOND);
+    let mut net = Net::after(5 * SECOND, 3, 1);
     load(&mut net, 1, 1);
     load(&mut net, 2, 1);
     net.run(5 * SECOND);
@@ -191,8 +185,7 @@ fn cipher_alone_can_change() {
 
 #[test]
 fn early_datagrams_are_decrypted_with_new_key() {
-    let mut net = Net::new(2, 2, keyed());
-    net.run(5 * SECOND);
+    let mut net = Net::after(5 * SECOND, 2, 2);
     net.forget_events();
     // Like Corosync, which waits for no other node.
     load(&mut net, 2, 1);

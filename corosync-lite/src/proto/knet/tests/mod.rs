@@ -30,8 +30,7 @@ fn is_down(event: &Event) -> bool {
 
 #[test]
 fn links_deliver_messages_of_all_sizes() {
-    let mut net = Net::new(2, 2, keyed());
-    net.run(5 * SECOND);
+    let mut net = Net::after(5 * SECOND, 2, 2);
     for node in 1..=2 {
         let other = NodeId(3 - node);
         assert!(net.knet(node).is_reachable(other));
@@ -59,8 +58,7 @@ fn links_deliver_messages_of_all_sizes() {
 
 #[test]
 fn link_comes_up_within_one_second() {
-    let mut net = Net::new(2, 1, keyed());
-    net.run(SECOND);
+    let mut net = Net::after(SECOND, 2, 1);
     assert!(net.knet(1).is_reachable(NodeId(2)));
     assert!(net.knet(2).is_reachable(NodeId(1)));
 }
@@ -103,8 +101,7 @@ fn sequence_numbers_wait_for_reachable_node() {
 
 #[test]
 fn loss_and_reordering_never_duplicate_or_corrupt() {
-    let mut net = Net::new(3, 2, keyed());
-    net.run(5 * SECOND);
+    let mut net = Net::after(5 * SECOND, 3, 2);
     net.loss = 0.03;
     net.copies = 0.2;
     net.jitter = 20 * MS;
@@ -167,9 +164,7 @@ fn dead_link_is_abandoned_within_ping_timeout() {
 
 #[test]
 fn rejected_send_abandons_link_immediately() {
-    let mut net = Net::new(2, 2, keyed());
-    net.run(20 * SECOND);
-    net.forget_events();
+    let mut net = Net::settled(2, 2);
     net.refuse(1, 0);
     net.send(1, Target::All, &message(0, 100)).unwrap();
     net.run(MS);
@@ -191,9 +186,7 @@ fn rejected_send_abandons_link_immediately() {
 
 #[test]
 fn host_refusing_on_all_links_is_gone() {
-    let mut net = Net::new(3, 2, keyed());
-    net.run(20 * SECOND);
-    net.forget_events();
+    let mut net = Net::settled(3, 2);
     net.kill(2);
     net.closed.insert(2);
     net.send(1, Target::Node(NodeId(2)), &message(2, 100))
@@ -211,9 +204,7 @@ fn host_refusing_on_all_links_is_gone() {
 
 #[test]
 fn forged_refusal_keeps_link_up() {
-    let mut net = Net::new(2, 2, keyed());
-    net.run(20 * SECOND);
-    net.forget_events();
+    let mut net = Net::settled(2, 2);
     net.closed.insert(2);
     net.send(1, Target::Node(NodeId(2)), &message(2, 100))
         .unwrap();
@@ -225,9 +216,7 @@ fn forged_refusal_keeps_link_up() {
 
 #[test]
 fn host_without_links_goes_down_and_returns() {
-    let mut net = Net::new(2, 2, keyed());
-    net.run(20 * SECOND);
-    net.forget_events();
+    let mut net = Net::settled(2, 2);
     net.cut(1, 2, 0);
     net.cut(1, 2, 1);
     net.run(2 * SECOND);
@@ -242,9 +231,7 @@ fn host_without_links_goes_down_and_returns() {
 
 #[test]
 fn process_pause_keeps_links_up() {
-    let mut net = Net::new(2, 2, keyed());
-    net.run(20 * SECOND);
-    net.forget_events();
+    let mut net = Net::settled(2, 2);
     let mut paused = net.pause(1);
     net.run(700 * MS);
     net.resume(1, &mut paused);
@@ -260,8 +247,7 @@ fn process_pause_keeps_links_up() {
 
 #[test]
 fn mode_and_priority_select_links() {
-    let mut net = Net::new(2, 3, keyed());
-    net.run(5 * SECOND);
+    let mut net = Net::after(5 * SECOND, 2, 3);
     let links = |net: &mut Net| {
         for _ in 0..6 {
             net.send(1, Target::All, &message(0, 100)).unwrap();
@@ -308,8 +294,7 @@ fn path_mtu_is_discovered_and_followed() {
 
 #[test]
 fn restarted_node_is_accepted_immediately() {
-    let mut net = Net::new(2, 1, keyed());
-    net.run(5 * SECOND);
+    let mut net = Net::after(5 * SECOND, 2, 1);
     for _ in 0..100 {
         net.send(2, Target::All, &message(0, 100)).unwrap();
         net.send(1, Target::All, &message(0, 100)).unwrap();
@@ -370,8 +355,7 @@ fn repeatedly_restarted_node_gets_links_quickly() {
 
 #[test]
 fn fragments_are_not_joined_across_restart() {
-    let mut net = Net::new(2, 1, keyed());
-    net.run(5 * SECOND);
+    let mut net = Net::after(5 * SECOND, 2, 1);
     let [old, new] = [1, 2].map(|number| {
         let mut bytes = message(0, 2000).to_vec();
         bytes[13..].fill(number);
@@ -393,8 +377,7 @@ fn fragments_are_not_joined_across_restart() {
 
 #[test]
 fn idle_node_rarely_wakes_up() {
-    let mut net = Net::new(3, 2, keyed());
-    net.run(10 * SECOND);
+    let mut net = Net::after(10 * SECOND, 3, 2);
     net.timeouts = 0;
     net.run(60 * SECOND);
     // 80 pings per minute, and two runs of path MTU discovery.
@@ -431,8 +414,7 @@ fn sequence_numbers_wrap_around() {
 
 #[test]
 fn hosts_and_links_change_while_running() {
-    let mut net = Net::new(2, 1, keyed());
-    net.run(5 * SECOND);
+    let mut net = Net::after(5 * SECOND, 2, 1);
     net.forget_events();
     let now = net.now;
     let two: Addresses = (0..2).map(|link| (link, net::address(2, link))).collect();

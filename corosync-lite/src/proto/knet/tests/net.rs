@@ -15,12 +15,8 @@ use crate::proto::knet::suite::{Cipher, Hash, Suite};
 
 const INTERFACE_MTU: u16 = 1500;
 
-pub(super) fn key() -> Vec<u8> {
-    (0..=255).collect()
-}
-
 pub(super) fn keyed() -> Suite {
-    Suite::new(Cipher::Aes256, Hash::Sha256, &key()).unwrap()
+    Suite::new(Cipher::Aes256, Hash::Sha256, &Vec::from_iter(0..=255)).unwrap()
 }
 
 /// A message for `target` (0 for all), as far as the transport parses it.
@@ -130,6 +126,20 @@ impl Net {
         for node in 1..=nodes {
             net.restart(node, if clear { Suite::Clear } else { keyed() });
         }
+        net
+    }
+
+    /// Nodes with a key that have run for `time`.
+    pub(super) fn after(time: Duration, nodes: u32, links: u8) -> Self {
+        let mut net = Self::new(nodes, links, keyed());
+        net.run(time);
+        net
+    }
+
+    /// The same long after their links came up, without the events so far.
+    pub(super) fn settled(nodes: u32, links: u8) -> Self {
+        let mut net = Self::after(Duration::from_secs(20), nodes, links);
+        net.forget_events();
         net
     }
 
