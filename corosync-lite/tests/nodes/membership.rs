@@ -61,9 +61,7 @@ fn lost_node_is_removed_and_readmitted() {
     net.wait_for_ring(&[1, 2, 3]);
     assert!(net.node(3).is_quorate());
     let again = net.join(3, "group");
-    net.wait("view", |net| {
-        net.views(first).last() == Some(&vec![1, 2, 3])
-    });
+    net.wait_for_view(first, &[1, 2, 3]);
     assert_eq!(net.views(again).last(), Some(&vec![1, 2, 3]));
     assert_eq!(third.id, 3);
 }
@@ -99,9 +97,7 @@ fn leave_message_avoids_token_timeout() {
 fn processes_end_before_their_node_leaves() {
     let mut net = Net::formed(&Cluster::knet(&[1, 2]));
     let (staying, leaving) = (net.join(1, "group"), net.join(2, "group"));
-    net.wait("group", |net| {
-        net.views(staying).last() == Some(&vec![1, 2])
-    });
+    net.wait_for_view(staying, &[1, 2]);
     net.mcast(leaving, &payload(5000, 1));
     net.with(2, |node, now| node.leave(now));
     net.wait("goodbye", |net| net.node(2).is_stopped());

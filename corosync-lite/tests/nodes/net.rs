@@ -16,6 +16,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
 pub const MS: Duration = Duration::from_millis(1);
+pub const SECOND: Duration = Duration::from_secs(1);
 
 /// The configuration of a cluster.
 #[derive(Clone, Debug)]
@@ -235,13 +236,8 @@ impl Net {
     /// Nodes in different partitions cannot reach each other.
     pub fn partition(&mut self, sides: &[&[u32]]) {
         for (index, side) in sides.iter().enumerate() {
-            for (a, b) in side.iter().flat_map(|a| {
-                sides[index + 1..]
-                    .concat()
-                    .into_iter()
-                    .map(move |b| (*a, b))
-            }) {
-                self.cut(a, b);
+            for b in sides[index + 1..].concat() {
+                side.iter().for_each(|a| self.cut(*a, b));
             }
         }
     }
@@ -260,6 +256,25 @@ impl Net {
 
     pub fn node(&self, id: u32) -> &Node {
         &self.members[&id].node
+    }
+
+    pub fn member(&mut self, id: u32) -> &mut Member {
+        self.members.get_mut(&id).unwrap()
+    }
+
+    /// Passes a datagram to the first link of a node, as if `from` had sent it.
+    pub fn inject(&mut self, from: u32, to: u32, datagram: &[u8]) {
+        let from = SocketAddr::new(address(from, 0), 5405);
+        self.with(to, |node, now| {
+            node.handle_datagram(now, SocketId::Link(0), from, datagram);
+        });
+    }
+
+    /// Waits until these are the last members that a process was told of.
+    pub fn wait_for_view(&mut self, process: Process, ids: &[u32]) {
+        self.wait("view", |net| {
+            net.views(process).last().is_some_and(|view| view == ids)
+        });
     }
 
     /// Applies `act` to a node and executes its outputs.

@@ -4,12 +4,11 @@ use std::time::Duration;
 
 use corosync_lite::config::Reload;
 use corosync_lite::proto::node::{
-    ClientEvent, Credentials, Log, Refusal, Request, Response, Service, ShutdownReason, SocketId,
-    Stored,
+    ClientEvent, Credentials, Log, Refusal, Request, Response, Service, ShutdownReason, Stored,
 };
 use corosync_lite::service::{ClientId, Status, TRACK_CHANGES, cfg, cmap, quorum, votequorum};
 
-use crate::net::{Cluster, MS, Machine, Net, address, payload};
+use crate::net::{Cluster, MS, Machine, Net, payload};
 
 #[test]
 fn votes_survive_change_of_other_key() {
@@ -40,13 +39,7 @@ fn reload(net: &mut Net, cluster: &Cluster) -> Response {
         take_over(net, cluster, id);
     }
     net.run(Duration::from_secs(1));
-    let (_, response) = net
-        .members
-        .get_mut(&1)
-        .unwrap()
-        .responses
-        .pop_back()
-        .unwrap();
+    let (_, response) = net.member(1).responses.pop_back().unwrap();
     response
 }
 
@@ -61,7 +54,7 @@ fn ask_to_reload(net: &mut Net) {
 
 /// Applies the configuration in `cluster` on a node that was told to reload.
 fn take_over(net: &mut Net, cluster: &Cluster, id: u32) {
-    net.members.get_mut(&id).unwrap().reloads = 0;
+    net.member(id).reloads = 0;
     let running = net.node(id).config().clone();
     let text = cluster.text();
     let result = Reload::of_file(&running, text.as_bytes(), [], &Machine(id));
@@ -97,10 +90,7 @@ fn show_key(net: &mut Net, cluster: &Cluster) {
     other.record = Some(Vec::new());
     other.run(MS);
     let ping = other.record.unwrap().remove(0);
-    let from = (address(1, 0), 5405).into();
-    net.with(3, |node, now| {
-        node.handle_datagram(now, SocketId::Link(0), from, &ping);
-    });
+    net.inject(1, 3, &ping);
 }
 
 #[test]
@@ -304,20 +294,24 @@ fn map_shows_ring() {
     assert_eq!(get(&mut net, "runtime.members.2.status"), b"left\0");
 }
 
+/// Connects a client to node 1 that tracks statistics.
+fn track_statistics(net: &mut Net, key: &str, kinds: u32) -> ClientId {
+    let map = net.connect(1, Service::Cmap);
+    let track = cmap::Request::TrackAdd {
+        key: key.to_owned(),
+        kinds,
+        client_handle: 5,
+    };
+    for request in [cmap::Request::SetCurrentMap { map: 1 }, track] {
+        net.ask(1, map, Request::Cmap(request));
+    }
+    map
+}
+
 #[test]
 fn counter_trackers_are_notified_over_time() {
     let mut net = Net::formed(&Cluster::knet(&[1, 2]));
-    let map = net.connect(1, Service::Cmap);
-    for request in [
-        cmap::Request::SetCurrentMap { map: 1 },
-        cmap::Request::TrackAdd {
-            key: "stats.srp.orf_token_rx".to_owned(),
-            kinds: cmap::track::MODIFY,
-            client_handle: 5,
-        },
-    ] {
-        net.ask(1, map, Request::Cmap(request));
-    }
+    let map = track_statistics(&mut net, "stats.srp.orf_token_rx", cmap::track::MODIFY);
     net.run(Duration::from_secs(10));
     let told = net.members[&1].events.get(&map).map_or(0, Vec::len);
     assert!((4..=8).contains(&told), "{told}");
@@ -326,19 +320,9 @@ fn counter_trackers_are_notified_over_time() {
 #[test]
 fn connection_tracker_reports_short_lived_clients() {
     let mut net = Net::formed(&Cluster::knet(&[1, 2]));
-    let map = net.connect(1, Service::Cmap);
     let kinds = cmap::track::ADD | cmap::track::DELETE | cmap::track::PREFIX;
-    for request in [
-        cmap::Request::SetCurrentMap { map: 1 },
-        cmap::Request::TrackAdd {
-            key: "stats.ipcs.".to_owned(),
-            kinds,
-            client_handle: 5,
-        },
-    ] {
-        net.ask(1, map, Request::Cmap(request));
-    }
-    net.members.get_mut(&1).unwrap().events.clear();
+    let map = track_statistics(&mut net, "stats.ipcs.", kinds);
+    net.member(1).events.clear();
     let short = net.connect(1, Service::Cpg);
     net.with(1, |node, _| node.name_client(short, "short"));
     net.with(1, |node, now| node.client_gone(now, short));
@@ -356,36 +340,25 @@ fn connection_tracker_reports_short_lived_clients() {
 
 #[test]
 fn connection_requires_root_or_permission() {
-    let mut net = Net::new(&Cluster::knet(&[1]));
-    let who = Credentials {
-        pid: 7,
-        uid: 33,
-        gid: 33,
+    let connect = |net: &mut Net, service, id| {
+        let (pid, uid, gid) = (7, id, id);
+        let who = Credentials { pid, uid, gid };
+        net.with(1, |node, now| {
+            node.client_connected(now, ClientId(9), service, who)
+        })
     };
-    let refused = net.with(1, |node, now| {
-        node.client_connected(now, ClientId(9), Service::Cpg, who)
-    });
+    let mut net = Net::new(&Cluster::knet(&[1]));
     let reason = Refusal::NotAllowed { uid: 33, gid: 33 };
-    assert_eq!(refused, Err(reason));
+    assert_eq!(connect(&mut net, Service::Cpg, 33), Err(reason));
     let map = net.connect(1, Service::Cmap);
     let value = cmap::Raw::u8(1);
     let key = "uidgid.uid.33".to_owned();
     net.ask(1, map, Request::Cmap(cmap::Request::Set { key, value }));
-    let allowed = net.with(1, |node, now| {
-        node.client_connected(now, ClientId(9), Service::Cpg, who)
-    });
-    assert_eq!(allowed, Ok(()));
+    assert_eq!(connect(&mut net, Service::Cpg, 33), Ok(()));
     let mut cluster = Cluster::knet(&[1]);
     cluster.quorum.clear();
     let mut net = Net::new(&cluster);
-    let root = Credentials {
-        uid: 0,
-        gid: 0,
-        ..who
-    };
-    let refused = net.with(1, |node, now| {
-        node.client_connected(now, ClientId(9), Service::Votequorum, root)
-    });
+    let refused = connect(&mut net, Service::Votequorum, 0);
     assert_eq!(refused, Err(Refusal::NotLoaded));
     assert!(net.node(1).is_quorate());
 }
@@ -394,9 +367,9 @@ fn connection_requires_root_or_permission() {
 fn dead_client_leaves_its_group() {
     let mut net = Net::formed(&Cluster::knet(&[1, 2]));
     let [first, second] = [1, 2].map(|id| net.join(id, "group"));
-    net.wait("view", |net| net.views(first).last() == Some(&vec![1, 2]));
+    net.wait_for_view(first, &[1, 2]);
     net.with(2, |node, now| node.client_gone(now, second.client));
-    net.wait("view", |net| net.views(first).last() == Some(&vec![1]));
+    net.wait_for_view(first, &[1]);
     assert_eq!(net.views(second).len(), 1);
     net.run(10 * MS);
 }

@@ -1,15 +1,11 @@
 //! Tests with default timers that lost members are given up quickly, and that others never are.
 
-use std::time::Duration;
-
 use corosync_lite::proto::node::Log;
 use corosync_lite::proto::srp::Phase;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{RngCore, SeedableRng};
 
-use crate::net::{Cluster, MS, Net};
-
-const SECOND: Duration = Duration::from_secs(1);
+use crate::net::{Cluster, MS, Net, SECOND};
 
 fn ids(count: u32) -> Vec<u32> {
     (1..=count).collect()

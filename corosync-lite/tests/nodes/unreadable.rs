@@ -1,13 +1,8 @@
 //! Tests that a node says why it drops datagrams, and that one which cannot read its peers stays out.
 
-use std::net::SocketAddr;
-use std::time::Duration;
+use corosync_lite::proto::node::Stored;
 
-use corosync_lite::proto::node::{SocketId, Stored};
-
-use crate::net::{Cluster, MS, Net, address, payload};
-
-const SECOND: Duration = Duration::from_secs(1);
+use crate::net::{Cluster, MS, Net, SECOND, payload};
 
 /// Without encryption, so that datagrams can be changed on their way.
 fn clear(corosync: &[u32]) -> Cluster {
@@ -83,10 +78,7 @@ fn unreadable_message_that_nobody_needs_excludes_nobody() {
     for seq in 0..30 {
         let mut datagram = vec![1, 0, 0, 1, 0, 0, 0, seq, 99, 0, 1, 1, 0, 0];
         datagram.extend(payload(100, 1));
-        let from = SocketAddr::new(address(1, 0), 5405);
-        net.with(3, |node, now| {
-            node.handle_datagram(now, SocketId::Link(0), from, &datagram);
-        });
+        net.inject(1, 3, &datagram);
         net.run(200 * MS);
     }
     assert_eq!(net.node(3).statistics().dropped["compressed"], 30);
@@ -101,10 +93,7 @@ fn unlisted_addresses_are_reported_once_each() {
     for cluster in [Cluster::knet(&[1, 2]), Cluster::plain("udpu", &[1, 2])] {
         let mut net = Net::formed(&cluster);
         for last in (100..200).flat_map(|last| [last; 3]) {
-            let from = SocketAddr::new(address(last, 0), 5405);
-            net.with(1, |node, now| {
-                node.handle_datagram(now, SocketId::Link(0), from, &[0; 80]);
-            });
+            net.inject(last, 1, &[0; 80]);
         }
         assert_eq!(net.logged(1, "from 10.0.0.100: the address is not in"), 1);
         assert_eq!(net.logged(1, "not in the node list"), 16);
