@@ -106,21 +106,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::super::exec;
+    use super::super::test_values::{assert_round_trip, bytes, node, source};
     use super::*;
 
     fn message() -> impl Strategy<Value = Message> {
-        let source = any::<(u32, u64)>().prop_map(|(node, connection)| Source {
-            node: NodeId(node),
-            connection,
-        });
-        let reason = prop::collection::vec(any::<u8>(), 0..=256).prop_map(Bytes::from);
         prop_oneof![
-            source.clone().prop_map(Message::RingReenable),
-            source.prop_map(Message::Reload),
-            (any::<u32>(), reason).prop_map(|(node, reason)| Message::KillNode {
-                node: NodeId(node),
-                reason,
-            }),
+            source().prop_map(Message::RingReenable),
+            source().prop_map(Message::Reload),
+            (node(), bytes(256)).prop_map(|(node, reason)| Message::KillNode { node, reason }),
             Just(Message::Shutdown),
             Just(Message::CryptoReconfig(CryptoPhase::Activate)),
             Just(Message::CryptoReconfig(CryptoPhase::Cleanup)),
@@ -130,10 +123,7 @@ mod tests {
     proptest! {
         #[test]
         fn encode_decode_round_trip(message in message()) {
-            let message = exec::Message::Cfg(message);
-            let mut out = Vec::new();
-            message.encode(&mut out);
-            prop_assert_eq!(exec::Message::decode(&Bytes::from(out)), Ok(message));
+            assert_round_trip(exec::Message::Cfg(message));
         }
     }
 }

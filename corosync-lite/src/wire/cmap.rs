@@ -135,10 +135,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::super::exec;
+    use super::super::test_values::{assert_round_trip, bytes};
     use super::*;
 
     fn item() -> impl Strategy<Value = Item> {
-        let bytes = |max| prop::collection::vec(any::<u8>(), 0..max).prop_map(Bytes::from);
         (bytes(256), any::<u8>(), bytes(40)).prop_map(|(key, kind, value)| Item {
             key,
             kind,
@@ -156,10 +156,7 @@ mod tests {
             ],
             items in prop::collection::vec(item(), 0..4),
         ) {
-            let message = exec::Message::Cmap(Message { reason, items });
-            let mut out = Vec::new();
-            message.encode(&mut out);
-            prop_assert_eq!(exec::Message::decode(&Bytes::from(out)), Ok(message));
+            assert_round_trip(exec::Message::Cmap(Message { reason, items }));
         }
     }
 }

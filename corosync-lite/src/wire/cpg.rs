@@ -359,27 +359,15 @@ mod tests {
     use proptest::prelude::*;
 
     use super::super::exec;
+    use super::super::test_values::{assert_round_trip, bytes, node, source};
     use super::*;
 
-    fn bytes(max: usize) -> impl Strategy<Value = Bytes> {
-        prop::collection::vec(any::<u8>(), 0..=max).prop_map(Bytes::from)
-    }
-
-    fn process() -> impl Strategy<Value = Process> {
-        (bytes(MAX_GROUP_NAME_LEN), any::<u32>(), 0..8_u32).prop_map(|(group, pid, reason)| {
-            Process {
-                group,
-                pid,
-                reason: Reason::from_number(reason),
-            }
-        })
-    }
-
-    fn source() -> impl Strategy<Value = Source> {
-        any::<(u32, u64)>().prop_map(|(node, connection)| Source {
-            node: NodeId(node),
-            connection,
-        })
+    prop_compose! {
+        fn process()(
+            group in bytes(MAX_GROUP_NAME_LEN), pid in any::<u32>(), reason in 0..8_u32,
+        ) -> Process {
+            Process { group, pid, reason: Reason::from_number(reason) }
+        }
     }
 
     fn entry() -> impl Strategy<Value = JoinlistEntry> {
@@ -387,40 +375,18 @@ mod tests {
             .prop_map(|(pid, group)| JoinlistEntry { pid, group })
     }
 
-    fn client_message() -> impl Strategy<Value = Message> {
-        let pieces = vec![
-            None,
-            Some(Piece::First),
-            Some(Piece::Continued),
-            Some(Piece::Last),
-        ];
-        let numbers = any::<(u32, u32)>();
-        let piece = prop::sample::select(pieces);
-        (
-            bytes(MAX_GROUP_NAME_LEN),
-            numbers,
-            piece,
-            source(),
-            bytes(300),
-        )
-            .prop_map(
-                |(group, (pid, total), piece, source, payload)| match piece {
-                    None => Message::Mcast(Mcast {
-                        group,
-                        pid,
-                        source,
-                        payload,
-                    }),
-                    Some(piece) => Message::Partial(Partial {
-                        group,
-                        total,
-                        pid,
-                        piece,
-                        source,
-                        payload,
-                    }),
-                },
-            )
+    prop_compose! {
+        fn client_message()(
+            group in bytes(MAX_GROUP_NAME_LEN), (pid, total) in any::<(u32, u32)>(),
+            source in source(), payload in bytes(300), place in 0..4_usize,
+        ) -> Message {
+            match [Piece::First, Piece::Continued, Piece::Last].get(place).copied() {
+                None => Message::Mcast(Mcast { group, pid, source, payload }),
+                Some(piece) => {
+                    Message::Partial(Partial { group, total, pid, piece, source, payload })
+                }
+            }
+        }
     }
 
     fn message() -> impl Strategy<Value = Message> {
@@ -431,22 +397,16 @@ mod tests {
             client_message(),
             (
                 any::<u32>(),
-                prop::collection::vec(any::<u32>(), 0..=MAX_DOWNLIST)
+                prop::collection::vec(node(), 0..=MAX_DOWNLIST)
             )
-                .prop_map(|(old_members, left)| {
-                    let left = left.into_iter().map(NodeId).collect();
-                    Message::Downlist(Downlist { old_members, left })
-                }),
+                .prop_map(|(old_members, left)| Message::Downlist(Downlist { old_members, left })),
         ]
     }
 
     proptest! {
         #[test]
         fn encode_decode_round_trip(message in message()) {
-            let message = exec::Message::Cpg(message);
-            let mut out = Vec::new();
-            message.encode(&mut out);
-            prop_assert_eq!(exec::Message::decode(&Bytes::from(out)), Ok(message));
+            assert_round_trip(exec::Message::Cpg(message));
         }
 
         /// Makes the lengths and counts of a valid message invalid, one at a time.
@@ -461,9 +421,7 @@ mod tests {
             let at = at.index(out.len());
             out[at] = value;
             if let Ok(message) = exec::Message::decode(&Bytes::from(out)) {
-                let mut again = Vec::new();
-                message.encode(&mut again);
-                prop_assert_eq!(exec::Message::decode(&Bytes::from(again)), Ok(message));
+                assert_round_trip(message);
             }
         }
     }

@@ -118,6 +118,7 @@ pub(super) fn encode_message(id: u32, out: &mut Vec<u8>, body: impl FnOnce(&mut 
 mod tests {
     use proptest::prelude::*;
 
+    use super::super::test_values::assert_round_trip;
     use super::*;
 
     fn known_ids() -> Vec<u32> {
@@ -142,9 +143,7 @@ mod tests {
             let mut out = Vec::new();
             encode_message(id, &mut out, |out| out.put_bytes(&body));
             if let Ok(message) = Message::decode(&Bytes::from(out)) {
-                let mut again = Vec::new();
-                message.encode(&mut again);
-                prop_assert_eq!(Message::decode(&Bytes::from(again)), Ok(message));
+                assert_round_trip(message);
             }
         }
     }

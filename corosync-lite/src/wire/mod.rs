@@ -36,6 +36,8 @@ pub mod votequorum;
 pub use srp::{NodeId, RingId};
 
 #[cfg(test)]
+mod test_values;
+#[cfg(test)]
 pub(crate) mod vectors;
 
 /// Why received data is invalid.

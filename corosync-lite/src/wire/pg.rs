@@ -185,11 +185,8 @@ impl Message {
 mod tests {
     use proptest::prelude::*;
 
+    use super::super::test_values::bytes;
     use super::*;
-
-    fn bytes(max: usize) -> impl Strategy<Value = Bytes> {
-        prop::collection::vec(any::<u8>(), 0..max).prop_map(Bytes::from)
-    }
 
     proptest! {
         #[test]

@@ -2,6 +2,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::wire::test_values::{bytes, node, ring};
 use crate::wire::vectors::{text as vector, unhex};
 
 fn packet(name: &str) -> Bytes {
@@ -11,6 +12,11 @@ fn packet(name: &str) -> Bytes {
         .find_map(|line| line.strip_prefix(&format!("{name}|")))
         .unwrap();
     unhex(line).into()
+}
+
+fn ring_of_first(seq: u64) -> RingId {
+    let rep = NodeId(1);
+    RingId { rep, seq }
 }
 
 fn decoded(name: &str) -> Message {
@@ -60,10 +66,7 @@ fn token_with_requests_has_known_layout() {
     let Message::OrfToken(token) = decoded("orf_token with retransmit requests") else {
         panic!()
     };
-    let ring = RingId {
-        rep: NodeId(1),
-        seq: 21,
-    };
+    let ring = ring_of_first(21);
     assert_eq!(token.header, Header::new(NodeId(2), NodeId(3)));
     assert_eq!(
         (token.seq, token.token_seq, token.aru),
@@ -73,16 +76,7 @@ fn token_with_requests_has_known_layout() {
     assert_eq!((token.backlog, token.fcc, token.retrans_flg), (0, 1, 0));
     assert_eq!(
         token.rtr,
-        [
-            Rtr {
-                ring,
-                seq: SeqNo(17)
-            },
-            Rtr {
-                ring,
-                seq: SeqNo(18)
-            }
-        ]
+        [SeqNo(17), SeqNo(18)].map(|seq| Rtr { ring, seq })
     );
     assert!(is_orf_token(&packet("orf_token with retransmit requests")));
     assert!(!is_orf_token(&packet("leave")));
@@ -93,19 +87,10 @@ fn commit_token_pairs_members_with_entries() {
     let Message::CommitToken(token) = decoded("commit_token round 1") else {
         panic!()
     };
-    assert_eq!(
-        token.ring,
-        RingId {
-            rep: NodeId(1),
-            seq: 9
-        }
-    );
+    assert_eq!(token.ring, ring_of_first(9));
     assert_eq!((token.token_seq, token.memb_index), (SeqNo(1), 1));
     let first = CommitEntry {
-        ring: RingId {
-            rep: NodeId(1),
-            seq: 5,
-        },
+        ring: ring_of_first(5),
         aru: SeqNo(6),
         high_delivered: SeqNo(6),
         received_flg: 1,
@@ -173,113 +158,69 @@ fn sequence_numbers_keep_order_across_wrap() {
     assert!(SeqNo(7).is_up_to(SeqNo(7)) && !SeqNo(7).is_before(SeqNo(7)));
 }
 
-fn header() -> impl Strategy<Value = Header> {
-    (any::<u32>(), any::<u32>()).prop_map(|(a, b)| Header::new(NodeId(a), NodeId(b)))
-}
-
-fn ring() -> impl Strategy<Value = RingId> {
-    (any::<u32>(), any::<u64>()).prop_map(|(rep, seq)| RingId {
-        rep: NodeId(rep),
-        seq,
-    })
-}
-
 fn seq() -> impl Strategy<Value = SeqNo> {
     any::<u32>().prop_map(SeqNo)
 }
 
-fn node() -> impl Strategy<Value = NodeId> {
-    any::<u32>().prop_map(NodeId)
+prop_compose! {
+    fn header()(node in node(), target in node()) -> Header {
+        Header::new(node, target)
+    }
 }
 
-fn orf_token() -> impl Strategy<Value = Message> {
-    let rtr = vec(
-        (ring(), seq()).prop_map(|(ring, seq)| Rtr { ring, seq }),
-        0..=RTR_MAX,
-    );
-    (
-        (header(), seq(), seq(), seq(), node()),
-        (ring(), any::<[u32; 3]>(), rtr),
-    )
-        .prop_map(
-            |(
-                (header, seq, token_seq, aru, aru_addr),
-                (ring, [backlog, fcc, retrans_flg], rtr),
-            )| {
-                Message::OrfToken(OrfToken {
-                    header,
-                    seq,
-                    token_seq,
-                    aru,
-                    aru_addr,
-                    ring,
-                    backlog,
-                    fcc,
-                    retrans_flg,
-                    rtr,
-                })
-            },
-        )
+prop_compose! {
+    fn orf_token()(
+        header in header(), [seq, token_seq, aru] in [seq(), seq(), seq()], aru_addr in node(),
+        ring in ring(), [backlog, fcc, retrans_flg] in any::<[u32; 3]>(),
+        rtr in vec((ring(), seq()), 0..=RTR_MAX),
+    ) -> OrfToken {
+        let rtr = rtr.into_iter().map(|(ring, seq)| Rtr { ring, seq }).collect();
+        OrfToken { header, seq, token_seq, aru, aru_addr, ring, backlog, fcc, retrans_flg, rtr }
+    }
 }
 
-fn commit_token() -> impl Strategy<Value = Message> {
-    let entry = (ring(), seq(), seq(), any::<u32>()).prop_map(
-        |(ring, aru, high_delivered, received_flg)| CommitEntry {
-            ring,
-            aru,
-            high_delivered,
-            received_flg,
-        },
-    );
-    (
-        header(),
-        seq(),
-        ring(),
-        any::<(u32, i32)>(),
-        vec((node(), entry), 0..20),
-    )
-        .prop_map(
-            |(header, token_seq, ring, (retrans_flg, memb_index), members)| {
-                Message::CommitToken(CommitToken {
-                    header,
-                    token_seq,
-                    ring,
-                    retrans_flg,
-                    memb_index,
-                    members,
-                })
-            },
-        )
+prop_compose! {
+    fn commit_entry()(
+        ring in ring(), aru in seq(), high_delivered in seq(), received_flg in any::<u32>(),
+    ) -> CommitEntry {
+        CommitEntry { ring, aru, high_delivered, received_flg }
+    }
 }
 
-fn mcast() -> impl Strategy<Value = Message> {
-    let rest = (ring(), any::<(i32, u32, i32)>(), any::<Vec<u8>>());
-    ((header(), 1..=2u8, node(), seq()), rest).prop_map(
-        |(
-            (header, encapsulated, system_from, seq),
-            (ring, (this_seqno, announcement, g), body),
-        )| {
-            Message::Mcast(Mcast {
-                header: Header {
-                    encapsulated,
-                    ..header
-                },
-                system_from,
-                seq,
-                this_seqno,
-                ring,
-                announcement,
-                guarantee: g,
-                body: Bytes::from(body),
-            })
-        },
-    )
+prop_compose! {
+    fn commit_token()(
+        header in header(), token_seq in seq(), ring in ring(),
+        (retrans_flg, memb_index) in any::<(u32, i32)>(),
+        members in vec((node(), commit_entry()), 0..20),
+    ) -> CommitToken {
+        CommitToken { header, token_seq, ring, retrans_flg, memb_index, members }
+    }
+}
+
+prop_compose! {
+    fn mcast()(
+        header in header(), encapsulated in 1..=2u8, system_from in node(), seq in seq(),
+        ring in ring(), (this_seqno, announcement, guarantee) in any::<(i32, u32, i32)>(),
+        body in bytes(100),
+    ) -> Mcast {
+        let header = Header { encapsulated, ..header };
+        Mcast { header, system_from, seq, this_seqno, ring, announcement, guarantee, body }
+    }
+}
+
+prop_compose! {
+    fn join()(
+        header in header(), system_from in node(), proc in vec(node(), 0..20),
+        failed in vec(node(), 0..20), ring_seq in any::<u64>(),
+    ) -> MembJoin {
+        MembJoin { header, system_from, proc, failed, ring_seq }
+    }
 }
 
 fn message() -> impl Strategy<Value = Message> {
     prop_oneof![
-        orf_token(),
-        mcast(),
+        orf_token().prop_map(Message::OrfToken),
+        mcast().prop_map(Message::Mcast),
         (header(), node(), ring()).prop_map(|(header, system_from, ring)| {
             Message::MergeDetect(MergeDetect {
                 header,
@@ -287,23 +228,8 @@ fn message() -> impl Strategy<Value = Message> {
                 ring,
             })
         }),
-        (
-            header(),
-            node(),
-            vec(node(), 0..20),
-            vec(node(), 0..20),
-            any::<u64>()
-        )
-            .prop_map(|(header, system_from, proc, failed, ring_seq)| {
-                Message::MembJoin(MembJoin {
-                    header,
-                    system_from,
-                    proc,
-                    failed,
-                    ring_seq,
-                })
-            }),
-        commit_token(),
+        join().prop_map(Message::MembJoin),
+        commit_token().prop_map(Message::CommitToken),
         (header(), ring())
             .prop_map(|(header, ring)| Message::HoldCancel(HoldCancel { header, ring })),
     ]

@@ -79,18 +79,16 @@ impl Message {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::NodeId;
+    use super::super::test_values::ring;
     use super::*;
 
     proptest! {
         #[test]
         fn encode_decode_round_trip(
-            rep: u32,
-            seq: u64,
+            ring in ring(),
             services in prop::collection::vec(any::<u32>(), 0..=MAX_SERVICES),
             barrier: bool,
         ) {
-            let ring = RingId { rep: NodeId(rep), seq };
             let message = if barrier {
                 Message::Barrier { ring }
             } else {

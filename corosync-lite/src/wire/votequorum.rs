@@ -234,6 +234,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::super::exec;
+    use super::super::test_values::assert_round_trip;
     use super::*;
 
     fn message() -> impl Strategy<Value = Message> {
@@ -269,10 +270,7 @@ mod tests {
     proptest! {
         #[test]
         fn encode_decode_round_trip(message in message()) {
-            let message = exec::Message::Votequorum(message);
-            let mut out = Vec::new();
-            message.encode(&mut out);
-            prop_assert_eq!(exec::Message::decode(&Bytes::from(out)), Ok(message));
+            assert_round_trip(exec::Message::Votequorum(message));
         }
     }
 
