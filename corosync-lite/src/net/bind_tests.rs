@@ -1,14 +1,5 @@
-use std::os::fd::AsFd as _;
-
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-
 use super::*;
-
-fn wait_readable(socket: &Socket) {
-    let mut fds = [PollFd::new(socket.as_fd(), PollFlags::POLLIN)];
-    let ready = poll(&mut fds, PollTimeout::from(5000u16)).unwrap();
-    assert_eq!(ready, 1, "nothing came");
-}
+use crate::net::udp::tests::wait_readable;
 
 fn spec(link: u8, port: u16) -> SocketSpec {
     let bind = SocketAddr::from(([127, 0, 0, 1], port));

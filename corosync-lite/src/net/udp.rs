@@ -434,4 +434,4 @@ fn is_fatal(error: &io::Error) -> bool {
 
 #[cfg(test)]
 #[path = "udp_tests.rs"]
-mod tests;
+pub(super) mod tests;

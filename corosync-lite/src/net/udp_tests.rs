@@ -17,33 +17,36 @@ fn knet(bind: SocketAddr) -> io::Result<Socket> {
     })
 }
 
+fn open() -> Socket {
+    knet(local()).unwrap()
+}
+
+fn out(to: SocketAddr, bytes: &[u8]) -> Outgoing<'_> {
+    Outgoing { to, bytes }
+}
+
 fn at(socket: &Socket) -> SocketAddr {
     socket.socket.local_addr().unwrap()
 }
 
-fn wait_readable(socket: &Socket) {
-    let mut fds = [PollFd::new(socket.as_fd(), PollFlags::POLLIN)];
-    assert_eq!(
-        poll(&mut fds, PollTimeout::from(5000u16)).unwrap(),
-        1,
-        "nothing came"
-    );
+fn wait_for(socket: &Socket, events: PollFlags) {
+    let mut fds = [PollFd::new(socket.as_fd(), events)];
+    assert_eq!(poll(&mut fds, 5000u16), Ok(1), "nothing came");
+}
+
+pub(crate) fn wait_readable(socket: &Socket) {
+    wait_for(socket, PollFlags::POLLIN);
 }
 
 /// Waits until the error queue holds something.
 fn wait_for_report(socket: &Socket) {
-    let mut fds = [PollFd::new(socket.as_fd(), PollFlags::empty())];
-    assert_eq!(
-        poll(&mut fds, PollTimeout::from(5000u16)).unwrap(),
-        1,
-        "no report came"
-    );
+    wait_for(socket, PollFlags::empty());
 }
 
 #[test]
 fn oversized_datagram_reports_fitting_size() {
-    let socket = knet(local()).unwrap();
-    let other = knet(local()).unwrap();
+    let socket = open();
+    let other = open();
     let large = vec![0; 65_507 + 1];
     let small = [1];
     let to = at(&other);
@@ -77,33 +80,16 @@ fn oversized_datagram_reports_fitting_size() {
 
 #[test]
 fn unreachable_peer_is_reported_per_datagram() {
-    let socket = knet(local()).unwrap();
-    let there = knet(local()).unwrap();
-    let gone = at(&knet(local()).unwrap());
+    let socket = open();
+    let there = open();
+    let gone = at(&open());
     let mut failures = Vec::new();
-    assert_eq!(
-        socket.send(
-            &[Outgoing {
-                to: gone,
-                bytes: b"1"
-            }],
-            false,
-            &mut failures
-        ),
-        1
-    );
+    assert_eq!(socket.send(&[out(gone, b"1")], false, &mut failures), 1);
     assert_eq!(failures, []);
     wait_for_report(&socket);
     // The next call, which concerns another peer, returns the report and still does its work.
     assert_eq!(
-        socket.send(
-            &[Outgoing {
-                to: at(&there),
-                bytes: b"2"
-            }],
-            false,
-            &mut failures
-        ),
+        socket.send(&[out(at(&there), b"2")], false, &mut failures),
         1
     );
     assert_eq!(failures.len(), 1);
@@ -118,17 +104,10 @@ fn unreachable_peer_is_reported_per_datagram() {
 
 #[test]
 fn receive_clears_error_queue() {
-    let socket = knet(local()).unwrap();
-    let gone = at(&knet(local()).unwrap());
+    let socket = open();
+    let gone = at(&open());
     let mut failures = Vec::new();
-    socket.send(
-        &[Outgoing {
-            to: gone,
-            bytes: b"1",
-        }],
-        false,
-        &mut failures,
-    );
+    socket.send(&[out(gone, b"1")], false, &mut failures);
     wait_for_report(&socket);
     let mut inbox = Inbox::default();
     socket.receive(&mut inbox, &mut failures).unwrap();
@@ -148,16 +127,7 @@ fn ipv6_works_alike() {
     let other = knet(local).unwrap();
     let mut failures = Vec::new();
     let large = vec![0; 65_536];
-    let datagrams = [
-        Outgoing {
-            to: at(&other),
-            bytes: &large,
-        },
-        Outgoing {
-            to: at(&other),
-            bytes: b"six",
-        },
-    ];
+    let datagrams = [out(at(&other), &large), out(at(&other), b"six")];
     assert_eq!(socket.send(&datagrams, false, &mut failures), 2);
     assert!(matches!(failures[..], [Failure { index: Some(0), .. }]));
     let mut inbox = Inbox::default();
@@ -182,11 +152,7 @@ fn take(socket: &Socket, count: usize) -> Vec<Vec<u8>> {
 
 #[test]
 fn batches_are_split_and_joined() {
-    let (socket, one, two) = (
-        knet(local()).unwrap(),
-        knet(local()).unwrap(),
-        knet(local()).unwrap(),
-    );
+    let (socket, one, two) = (open(), open(), open());
     let bytes = |number: usize| {
         let len = if number % 70 == 69 { 3 } else { 1400 };
         vec![u8::try_from(number % 251).unwrap(); len]
@@ -214,8 +180,8 @@ fn batches_are_split_and_joined() {
 
 #[test]
 fn rejected_batch_has_result_per_datagram() {
-    let socket = knet(local()).unwrap();
-    let there = knet(local()).unwrap();
+    let socket = open();
+    let there = open();
     // Not the loopback address.
     let elsewhere = SocketAddr::from(([192, 0, 2, 1], 5405));
     let to = |to| Outgoing { to, bytes: b"four" };
@@ -234,10 +200,7 @@ fn batches_end_where_kernel_cannot_split() {
     let (one, two) = (local(), SocketAddr::from(([127, 0, 0, 2], 1)));
     let lens = |datagrams: &[(SocketAddr, usize)]| -> Vec<usize> {
         let bytes = vec![0; 65_000];
-        let outgoing = |(to, len): &(SocketAddr, usize)| Outgoing {
-            to: *to,
-            bytes: &bytes[..*len],
-        };
+        let outgoing = |(to, len): &(SocketAddr, usize)| out(*to, &bytes[..*len]);
         let outgoing: Vec<_> = datagrams.iter().map(outgoing).collect();
         runs(&outgoing, 0).map(<[_]>::len).collect()
     };

@@ -258,33 +258,25 @@ fn keys_have_types_expected_by_clients() {
            net {\nhost: h\n}\n}\n}\nlogging {\nlogger_subsys {\nsubsys: CPG\ndebug: on\n}\n}\n\
            uidgid {\nuid: hacluster\ngid: 33\n}\n";
     let keys = read(&text).keys;
-    let value = |key: &str| keys.entry(key).map(|entry| entry.value.clone());
-    assert_eq!(value("totem.config_version"), Some(Value::U64(7)));
-    assert_eq!(value("totem.version"), Some(Value::U32(2)));
-    assert_eq!(value("totem.secauth"), Some(Value::Text("on".into())));
-    assert_eq!(
-        value("totem.interface.0.knet_link_priority"),
-        Some(Value::U8(9))
-    );
-    assert_eq!(value("totem.interface.0.mcastport"), Some(Value::U16(5410)));
-    assert_eq!(value("totem.interface.0.linknumber"), None);
-    assert_eq!(value("nodelist.node.1.nodeid"), Some(Value::U32(2)));
-    assert_eq!(
-        value("nodelist.node.1.name"),
-        Some(Value::Text("n2".into()))
-    );
-    assert_eq!(value("quorum.two_node"), Some(Value::U8(1)));
-    assert_eq!(value("quorum.device.votes"), Some(Value::U32(1)));
-    assert_eq!(
-        value("quorum.device.net.host"),
-        Some(Value::Text("h".into()))
-    );
-    assert_eq!(
-        value("logging.logger_subsys.CPG.debug"),
-        Some(Value::Text("on".into()))
-    );
-    assert_eq!(value("uidgid.config.uid.189"), Some(Value::U8(1)));
-    assert_eq!(value("uidgid.config.gid.33"), Some(Value::U8(1)));
+    let text = |text: &str| Value::Text(text.to_owned());
+    for (key, value) in [
+        ("totem.config_version", Value::U64(7)),
+        ("totem.version", Value::U32(2)),
+        ("totem.secauth", text("on")),
+        ("totem.interface.0.knet_link_priority", Value::U8(9)),
+        ("totem.interface.0.mcastport", Value::U16(5410)),
+        ("nodelist.node.1.nodeid", Value::U32(2)),
+        ("nodelist.node.1.name", text("n2")),
+        ("quorum.two_node", Value::U8(1)),
+        ("quorum.device.votes", Value::U32(1)),
+        ("quorum.device.net.host", text("h")),
+        ("logging.logger_subsys.CPG.debug", text("on")),
+        ("uidgid.config.uid.189", Value::U8(1)),
+        ("uidgid.config.gid.33", Value::U8(1)),
+    ] {
+        assert_eq!(keys.entry(key).map(|it| &it.value), Some(&value), "{key}");
+    }
+    assert!(keys.entry("totem.interface.0.linknumber").is_none());
 }
 
 #[test]

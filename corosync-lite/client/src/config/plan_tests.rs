@@ -14,13 +14,14 @@ fn running() -> Config {
     Config::read(BASE.as_bytes(), &TestHost).unwrap()
 }
 
-fn reload(text: &str) -> Result<ReloadPlan, CutOff> {
+fn reload_from(running: &Config, text: &str) -> Result<ReloadPlan, CutOff> {
     let document = Document::parse(text.as_bytes()).unwrap();
-    plan(
-        &running(),
-        Keys::read(&document, &TestHost).unwrap(),
-        &TestHost,
-    )
+    let keys = Keys::read(&document, &TestHost).unwrap();
+    plan(running, keys, &TestHost)
+}
+
+fn reload(text: &str) -> Result<ReloadPlan, CutOff> {
+    reload_from(&running(), text)
 }
 
 fn changed(from: &str, to: &str) -> Vec<Change> {
@@ -52,13 +53,7 @@ fn nodes_are_added_and_removed() {
         Change::Quorum,
     ];
     assert_eq!(more.changes, expected);
-    let document = Document::parse(BASE.as_bytes()).unwrap();
-    let fewer = plan(
-        &more.config,
-        Keys::read(&document, &TestHost).unwrap(),
-        &TestHost,
-    )
-    .unwrap();
+    let fewer = reload_from(&more.config, BASE).unwrap();
     assert_eq!(fewer.changes[0], Change::NodeRemoved(3));
     assert_eq!(fewer.config, running());
 }
@@ -97,31 +92,25 @@ fn settings_apply_at_once() {
     let links = [Change::LinkSettings(0), Change::LinkSettings(1)];
     let token = changed("secauth: on", "secauth: on\n token: 5000");
     assert_eq!(token, [links.to_vec(), vec![Change::Timers]].concat());
-    assert_eq!(
-        changed("priority: 2", "priority: 3"),
-        [Change::LinkSettings(0)]
-    );
-    assert_eq!(
-        changed("secauth: on", "secauth: on\n keyfile: other"),
-        [Change::Crypto]
-    );
+    assert_eq!(changed("priority: 2", "priority: 3"), links[..1]);
     assert_eq!(changed("secauth: on", "secauth: off"), [Change::Crypto]);
-    assert_eq!(
-        changed("votequorum\n", "votequorum\n expected_votes: 5\n"),
-        [Change::Quorum]
-    );
-    assert_eq!(
-        changed("nodelist {", "logging {\n debug: on\n}\nnodelist {"),
-        [Change::Logging]
-    );
-    assert_eq!(
-        changed("nodelist {", "uidgid {\n uid: 5\n}\nnodelist {"),
-        [Change::Access]
-    );
-    assert_eq!(
-        changed("secauth: on", "secauth: on\n knet_mtu: 900"),
-        [Change::TransportSettings]
-    );
+    for (after, added, change) in [
+        ("secauth: on\n", " keyfile: other\n", Change::Crypto),
+        (
+            "secauth: on\n",
+            " knet_mtu: 900\n",
+            Change::TransportSettings,
+        ),
+        ("votequorum\n", " expected_votes: 5\n", Change::Quorum),
+        (
+            "votequorum\n}\n",
+            "logging {\n debug: on\n}\n",
+            Change::Logging,
+        ),
+        ("votequorum\n}\n", "uidgid {\n uid: 5\n}\n", Change::Access),
+    ] {
+        assert_eq!(changed(after, &format!("{after}{added}")), [change]);
+    }
 }
 
 #[test]

@@ -14,6 +14,18 @@ fn request(id: i32, data: &[u8]) -> Vec<u8> {
     [&RequestHeader { id, size }.encode()[..], data].concat()
 }
 
+fn call(client: &mut Client, id: i32, data: &[u8]) -> Result<Vec<u8>, ClientError> {
+    client.caller.call(&[&request(id, data)], TIMEOUT)
+}
+
+fn server_in(directory: &std::path::Path) -> Server {
+    let options = Options {
+        directory: directory.to_owned(),
+        ..Options::default()
+    };
+    Server::new(options).unwrap()
+}
+
 /// A server in a thread: it answers with what it was sent, tells it as an event too for id 1,
 /// answers nothing for id 2, holds back what may be refused for id 3 and everything for id 5, and ends
 /// for id 4.
@@ -22,12 +34,7 @@ fn start(service: &str, refusal: Option<i32>) -> JoinHandle<()> {
     let name = service.to_owned();
     let thread = std::thread::spawn(move || {
         let directory = tempfile::tempdir().unwrap();
-        let directory = directory.path().to_owned();
-        let mut server = Server::new(Options {
-            directory,
-            ..Options::default()
-        })
-        .unwrap();
+        let mut server = server_in(directory.path());
         let id = server.listen(&name).unwrap();
         listening.send(()).unwrap();
         loop {
@@ -79,16 +86,13 @@ fn client_gets_responses_and_events() {
     let mut client = Client::connect(&service, TIMEOUT).unwrap();
     for size in [0, 1, 5000, 1 << 19, 700_000] {
         let data = vec![7; size];
-        let response = client.caller.call(&[&request(0, &data)], TIMEOUT).unwrap();
+        let response = call(&mut client, 0, &data).unwrap();
         let head = ResponseHeader::decode(&response).unwrap();
         assert_eq!((head.id, head.error), (0, 1));
         assert_eq!(&response[RESPONSE_HEADER_LEN..], data);
     }
     assert_eq!(client.listener.take().unwrap(), None);
-    client
-        .caller
-        .call(&[&request(1, b"hello")], TIMEOUT)
-        .unwrap();
+    call(&mut client, 1, b"hello").unwrap();
     let event = client
         .listener
         .wait(clock::now() + TIMEOUT)
@@ -114,7 +118,7 @@ fn client_detects_silent_or_gone_daemon() {
     let server = start(&service, None);
     let mut client = Client::connect(&service, TIMEOUT).unwrap();
     assert!(!client.caller.is_held_back().unwrap());
-    client.caller.call(&[&request(3, b"")], TIMEOUT).unwrap();
+    call(&mut client, 3, b"").unwrap();
     assert!(client.caller.is_held_back().unwrap());
     let error = client.caller.send(&[&request(0, b"")]).unwrap_err();
     assert!(matches!(error, ClientError::Busy), "{error}");
@@ -123,21 +127,15 @@ fn client_detects_silent_or_gone_daemon() {
 
     let server = start(&service, None);
     let mut client = Client::connect(&service, TIMEOUT).unwrap();
-    client.caller.call(&[&request(5, b"")], TIMEOUT).unwrap();
-    let error = client
-        .caller
-        .call(&[&request(0, b"")], TIMEOUT)
-        .unwrap_err();
+    call(&mut client, 5, b"").unwrap();
+    let error = call(&mut client, 0, b"").unwrap_err();
     assert!(matches!(error, ClientError::Busy), "{error}");
     drop(client);
     server.join().unwrap();
 
     let server = start(&service, None);
     let mut client = Client::connect(&service, TIMEOUT).unwrap();
-    let error = client
-        .caller
-        .call(&[&request(4, b"")], TIMEOUT)
-        .unwrap_err();
+    let error = call(&mut client, 4, b"").unwrap_err();
     assert!(matches!(error, ClientError::Disconnected), "{error}");
     let error = client.listener.wait(clock::now() + TIMEOUT).unwrap_err();
     assert!(matches!(error, ClientError::Disconnected), "{error}");
@@ -165,11 +163,7 @@ fn send_returns_while_daemon_hangs() {
     let service = name.clone();
     let thread = std::thread::spawn(move || {
         let directory = tempfile::tempdir().unwrap();
-        let mut server = Server::new(Options {
-            directory: directory.path().to_owned(),
-            ..Options::default()
-        })
-        .unwrap();
+        let mut server = server_in(directory.path());
         server.listen(&service).unwrap();
         listening.send(()).unwrap();
         while server.connections().next().is_none() {

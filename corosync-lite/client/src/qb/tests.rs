@@ -142,6 +142,11 @@ impl Demo {
     }
 }
 
+/// The body of a request for `count` events of `size` bytes.
+fn events(count: u32, size: u32) -> Vec<u8> {
+    [count.to_le_bytes(), size.to_le_bytes()].concat()
+}
+
 #[test]
 fn requests_responses_and_events_pass() {
     let mut demo = Demo::new(|_| {});
@@ -293,9 +298,7 @@ fn client_above_limit_is_rejected() {
 fn client_ignoring_events_is_disconnected() {
     let mut demo = Demo::new(|options| options.event_bytes_max = 4 << 20);
     let mut lazy = demo.client();
-    let mut ask = 100u32.to_le_bytes().to_vec();
-    ask.extend(100_000u32.to_le_bytes());
-    assert!(lazy.send(3, &ask));
+    assert!(lazy.send(3, &events(100, 100_000)));
     demo.turn();
     assert_eq!(demo.closed, [CloseReason::EventOverrun]);
     demo.still_serves();
@@ -305,9 +308,7 @@ fn client_ignoring_events_is_disconnected() {
 fn events_wait_until_client_reads() {
     let mut demo = Demo::new(|_| {});
     let mut client = demo.client();
-    let mut ask = 40u32.to_le_bytes().to_vec();
-    ask.extend(200_000u32.to_le_bytes());
-    assert!(client.send(3, &ask));
+    assert!(client.send(3, &events(40, 200_000)));
     demo.turn();
     assert!(demo.server.traffic(demo.opened[0]).unwrap().queued > 30);
     for index in 0..40 {
@@ -328,9 +329,7 @@ fn events_wait_until_client_reads() {
 fn wakeups_that_do_not_fit_are_delayed() {
     let mut demo = Demo::new(|_| {});
     let mut client = demo.client();
-    let mut ask = 2000u32.to_le_bytes().to_vec();
-    ask.extend(0u32.to_le_bytes());
-    assert!(client.send(3, &ask));
+    assert!(client.send(3, &events(2000, 0)));
     demo.turn();
     for index in 0..2000 {
         demo.turn();
@@ -374,26 +373,8 @@ fn malformed_requests_end_only_their_connection() {
 #[test]
 fn damaged_memory_ends_only_its_connection() {
     let damage: [fn(&Client); 4] = [
-        |client| {
-            client
-                .request
-                .as_ref()
-                .unwrap()
-                .memory()
-                .0
-                .word(8208)
-                .store(9, Ordering::Relaxed)
-        },
-        |client| {
-            client
-                .response
-                .as_ref()
-                .unwrap()
-                .memory()
-                .0
-                .word(4)
-                .store(!0, Ordering::Relaxed)
-        },
+        |client| overwrite(client.request.as_ref(), 8208, 9),
+        |client| overwrite(client.response.as_ref(), 4, !0),
         |client| cut(&client.channels.as_ref().unwrap().request, "-data"),
         |client| cut(&client.channels.as_ref().unwrap().response, "-header"),
     ];
@@ -407,6 +388,11 @@ fn damaged_memory_ends_only_its_connection() {
         assert_eq!(demo.closed, [CloseReason::BadMemory]);
         demo.still_serves();
     }
+}
+
+fn overwrite(ring: Option<&ring::Ring>, offset: usize, value: u32) {
+    let (header, _) = ring.unwrap().memory();
+    header.word(offset).store(value, Ordering::Relaxed);
 }
 
 fn cut(base: &str, end: &str) {
@@ -440,7 +426,6 @@ fn slow_reader_is_held_back() {
     let mut demo = Demo::new(|options| options.event_bytes_max = 4 << 20);
     let mut client = demo.client();
     let flow = |client: &Client| client.request.as_ref().unwrap().flow_control();
-    let events = |count: u32, size: u32| [count.to_le_bytes(), size.to_le_bytes()].concat();
     // Events that fit in the client's ring are not queued.
     assert!(client.send(3, &events(10, 100_000)));
     demo.turn();

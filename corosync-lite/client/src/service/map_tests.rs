@@ -11,6 +11,10 @@ use crate::testing::vectors::{Direction, frames};
 /// Corosync's handles and the corresponding ones of this map.
 type Handles = BTreeMap<u64, u64>;
 
+fn ask(map: &mut Map, client: ClientId, request: Request) -> Response {
+    map.handle_request(client, request).response
+}
+
 /// Replaces Corosync's handle in a captured request with ours.
 fn mapped(request: Request, handles: &Handles) -> Request {
     let ours = |handle: u64| handles.get(&handle).copied().unwrap_or(u64::MAX);
@@ -90,8 +94,7 @@ fn keys_per_client_are_limited() {
     let set = |map: &mut Map, number: usize| {
         let key = format!("my.key.{number}");
         let value = Raw::u8(1);
-        map.handle_request(ClientId(1), Request::Set { key, value })
-            .response
+        ask(map, ClientId(1), Request::Set { key, value })
     };
     for number in 0..KEYS_MAX {
         assert_eq!(set(&mut map, number), Response::Set(Status::OK));
@@ -106,12 +109,13 @@ fn keys_per_client_are_limited() {
 
 #[test]
 fn texts_are_stored_with_single_nul() {
-    let text = |bytes: &[u8]| {
+    let raw = |kind, bytes: &[u8]| {
         checked(Raw {
-            kind: kind::TEXT,
+            kind,
             bytes: bytes.to_vec(),
         })
     };
+    let text = |bytes: &[u8]| raw(kind::TEXT, bytes);
     for bytes in [&b"hello"[..], b"hello\0"] {
         assert_eq!(text(bytes), Some(Raw::text("hello")));
     }
@@ -119,20 +123,8 @@ fn texts_are_stored_with_single_nul() {
     assert_eq!(text(b"hello\0\0"), None);
     assert_eq!(text(b"he\0llo"), None);
     assert_eq!(text(&[b'x'; VALUE_MAX + 1]), None);
-    assert_eq!(
-        checked(Raw {
-            kind: kind::U32,
-            bytes: vec![0; 8]
-        }),
-        None
-    );
-    assert_eq!(
-        checked(Raw {
-            kind: 13,
-            bytes: vec![0]
-        }),
-        None
-    );
+    assert_eq!(raw(kind::U32, &[0; 8]), None);
+    assert_eq!(raw(13, &[0]), None);
 }
 
 #[test]
@@ -144,13 +136,10 @@ fn iteration_survives_changes() {
     let init = Request::IterInit {
         prefix: "a.".into(),
     };
-    let Response::IterInit(Ok(handle)) = map.handle_request(ClientId(1), init).response else {
+    let Response::IterInit(Ok(handle)) = ask(&mut map, ClientId(1), init) else {
         panic!()
     };
-    let next = |map: &mut Map| match map
-        .handle_request(ClientId(1), Request::IterNext { handle })
-        .response
-    {
+    let next = |map: &mut Map| match ask(map, ClientId(1), Request::IterNext { handle }) {
         Response::IterNext(result) => result.map(|(key, ..)| key),
         other => panic!("{other:?}"),
     };
@@ -167,13 +156,13 @@ fn iteration_survives_changes() {
 fn handles_are_limited_and_private() {
     let mut map = Map::default();
     let init = |map: &mut Map, client| {
-        map.handle_request(
+        ask(
+            map,
             client,
             Request::IterInit {
                 prefix: String::new(),
             },
         )
-        .response
     };
     for _ in 0..HANDLES_MAX {
         assert!(matches!(
@@ -188,9 +177,7 @@ fn handles_are_limited_and_private() {
     let Response::IterInit(Ok(handle)) = init(&mut map, ClientId(2)) else {
         panic!()
     };
-    let stolen = map
-        .handle_request(ClientId(1), Request::IterNext { handle })
-        .response;
+    let stolen = ask(&mut map, ClientId(1), Request::IterNext { handle });
     assert_eq!(stolen, Response::IterNext(Err(Status::BAD_HANDLE)));
     let room = Request::Get {
         key: "a.b".into(),
@@ -198,7 +185,7 @@ fn handles_are_limited_and_private() {
     };
     map.set("a.b", Raw::u8(1));
     assert_eq!(
-        map.handle_request(ClientId(1), room).response,
+        ask(&mut map, ClientId(1), room),
         Response::NotGot(Status::INVALID_PARAM)
     );
 }
@@ -376,7 +363,7 @@ fn counters_are_tracked_and_cleared_individually() {
             kinds,
             client_handle: 5,
         };
-        map.handle_request(client, request).response
+        ask(map, client, request)
     };
     let all = track::ADD | track::DELETE | track::MODIFY;
     let refused = track(&mut map, "stats.", track::PREFIX | track::MODIFY);
