@@ -76,7 +76,7 @@ pub enum LinkMode {
     RoundRobin,
 }
 
-/// Cipher for datagrams.
+/// Cipher for datagrams. Keep the order: its number is part of the ID by which nodes compare keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "their own names")]
 pub enum Cipher {
@@ -84,6 +84,20 @@ pub enum Cipher {
     Aes128,
     Aes192,
     Aes256,
+}
+
+impl Cipher {
+    /// Parses the cipher's name in the configuration file.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        Some(match name {
+            "none" => Self::None,
+            "aes128" => Self::Aes128,
+            "aes192" => Self::Aes192,
+            "aes256" => Self::Aes256,
+            _ => return None,
+        })
+    }
 }
 
 /// Hash that authenticates datagrams.

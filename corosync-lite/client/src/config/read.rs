@@ -134,11 +134,9 @@ fn totem(keys: &Keys, host: &dyn Host) -> Result<Totem, ConfigError> {
 fn crypto(keys: &Keys, host: &dyn Host) -> Result<Option<Crypto>, ConfigError> {
     let on = keys.text("totem.secauth") == Some("on");
     let cipher = match keys.text("totem.crypto_cipher") {
-        Some("aes128") => Cipher::Aes128,
-        Some("aes192") => Cipher::Aes192,
-        Some("aes256") => Cipher::Aes256,
+        Some(name) => Cipher::from_name(name).unwrap_or(Cipher::None),
         None if on => Cipher::Aes256,
-        _ => Cipher::None,
+        None => Cipher::None,
     };
     let hash = match keys.text("totem.crypto_hash") {
         Some("md5") => Some(Hash::Md5),

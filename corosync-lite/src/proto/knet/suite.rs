@@ -20,6 +20,8 @@ use rand_core::RngCore as _;
 use sha1::Sha1;
 use sha2::{Digest, Sha256, Sha384, Sha512};
 
+pub use crate::config::Cipher;
+
 /// Minimum length of a key file.
 pub const MIN_KEY_LEN: usize = 128;
 /// Maximum length of a key file.
@@ -29,19 +31,6 @@ const SALT_LEN: usize = 16;
 const BLOCK_LEN: usize = 16;
 /// Sizes below this are announcements of suites; real probes are larger.
 pub(super) const ANNOUNCEMENTS: u16 = 512;
-
-/// Cipher for packets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Cipher {
-    /// No encryption.
-    None,
-    /// AES-128-CBC.
-    Aes128,
-    /// AES-192-CBC.
-    Aes192,
-    /// AES-256-CBC.
-    Aes256,
-}
 
 /// Hash for the HMAC that authenticates packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,20 +47,6 @@ pub enum Hash {
     Sha384,
     /// SHA-512.
     Sha512,
-}
-
-impl Cipher {
-    /// Parses the cipher's name in the configuration file.
-    #[must_use]
-    pub fn from_name(name: &str) -> Option<Self> {
-        Some(match name {
-            "none" => Self::None,
-            "aes128" => Self::Aes128,
-            "aes192" => Self::Aes192,
-            "aes256" => Self::Aes256,
-            _ => return None,
-        })
-    }
 }
 
 impl Hash {

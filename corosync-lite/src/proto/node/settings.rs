@@ -144,12 +144,6 @@ pub(super) fn suite(config: &Config) -> Result<Suite, NodeError> {
     let Some(crypto) = &config.totem.crypto else {
         return Ok(Suite::Clear);
     };
-    let cipher = match crypto.cipher {
-        config::Cipher::None => suite::Cipher::None,
-        config::Cipher::Aes128 => suite::Cipher::Aes128,
-        config::Cipher::Aes192 => suite::Cipher::Aes192,
-        config::Cipher::Aes256 => suite::Cipher::Aes256,
-    };
     let hash = match crypto.hash {
         config::Hash::Md5 => suite::Hash::Md5,
         config::Hash::Sha1 => suite::Hash::Sha1,
@@ -157,7 +151,7 @@ pub(super) fn suite(config: &Config) -> Result<Suite, NodeError> {
         config::Hash::Sha384 => suite::Hash::Sha384,
         config::Hash::Sha512 => suite::Hash::Sha512,
     };
-    Ok(Suite::new(cipher, hash, &crypto.key)?)
+    Ok(Suite::new(crypto.cipher, hash, &crypto.key)?)
 }
 
 /// Settings of the unencrypted transports.
