@@ -101,14 +101,12 @@ pub fn protect_key() -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use corosync_client::testing::keys;
+
     use super::*;
-    use crate::config::Document;
-    use crate::host::ThisHost;
 
     fn scheduling(text: &str) -> Result<Scheduling, String> {
-        let text = format!("system {{\n{text}\n}}\n");
-        let document = Document::parse(text.as_bytes()).unwrap();
-        Scheduling::read(&Keys::read(&document, &ThisHost).unwrap())
+        Scheduling::read(&keys(&format!("system {{\n{text}\n}}\n")))
     }
 
     #[test]

@@ -1,15 +1,12 @@
 use std::path::PathBuf;
 
+use corosync_client::testing::keys;
+
 use super::settings::{Rules, Timestamp};
 use super::*;
-use crate::config::Document;
-use crate::config::Keys;
-use crate::host::ThisHost;
 
 fn settings(text: &str) -> Settings {
-    let text = format!("logging {{\n{text}\n}}\n");
-    let document = Document::parse(text.as_bytes()).unwrap();
-    Settings::read(&Keys::read(&document, &ThisHost).unwrap())
+    Settings::read(&keys(&format!("logging {{\n{text}\n}}\n")))
 }
 
 #[test]

@@ -168,6 +168,12 @@ mod tests {
 
     const ME: ClientId = ClientId(1);
 
+    fn setup(descriptors: usize) -> (tempfile::TempDir, u32, Buffers) {
+        let root = tempfile::tempdir().unwrap();
+        let buffers = Buffers::new(root.path(), descriptors);
+        (root, nix::unistd::getuid().as_raw(), buffers)
+    }
+
     fn alloc(path: &Path, size: u64) -> Vec<u8> {
         let mut request = vec![0; 16];
         request.extend(size.to_le_bytes());
@@ -184,9 +190,7 @@ mod tests {
 
     #[test]
     fn buffer_is_readable_until_freed() {
-        let root = tempfile::tempdir().unwrap();
-        let uid = nix::unistd::getuid().as_raw();
-        let mut buffers = Buffers::new(root.path(), usize::MAX);
+        let (root, uid, mut buffers) = setup(usize::MAX);
         let path = file(root.path(), "corosync_zerocopy-abc", 100);
         let kept = OpenOptions::new()
             .read(true)
@@ -228,9 +232,7 @@ mod tests {
 
     #[test]
     fn foreign_files_are_not_opened() {
-        let root = tempfile::tempdir().unwrap();
-        let uid = nix::unistd::getuid().as_raw();
-        let mut buffers = Buffers::new(root.path(), usize::MAX);
+        let (root, uid, mut buffers) = setup(usize::MAX);
         let refused = Outcome::Done(Status::INVALID_PARAM);
         let other = file(root.path(), "other", 100);
         let link = root.path().join("corosync_zerocopy-link");
@@ -253,9 +255,7 @@ mod tests {
 
     #[test]
     fn buffers_per_client_are_limited_and_removed() {
-        let root = tempfile::tempdir().unwrap();
-        let uid = nix::unistd::getuid().as_raw();
-        let mut buffers = Buffers::new(root.path(), usize::MAX);
+        let (root, uid, mut buffers) = setup(usize::MAX);
         for number in 0..=BUFFERS_MAX {
             let path = file(root.path(), &format!("corosync_zerocopy-{number}"), 40);
             let outcome = buffers.handle(ME, uid, ALLOC, &alloc(&path, 40));
@@ -269,9 +269,7 @@ mod tests {
 
     #[test]
     fn buffers_leave_descriptors_for_others() {
-        let root = tempfile::tempdir().unwrap();
-        let uid = nix::unistd::getuid().as_raw();
-        let mut buffers = Buffers::new(root.path(), 8);
+        let (root, uid, mut buffers) = setup(8);
         let fits = (1..=4_u64).filter(|client| {
             let path = file(root.path(), &format!("corosync_zerocopy-{client}"), 40);
             let outcome = buffers.handle(ClientId(*client), uid, ALLOC, &alloc(&path, 40));

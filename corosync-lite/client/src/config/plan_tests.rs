@@ -1,6 +1,5 @@
-use super::super::syntax::Document;
 use super::*;
-use crate::testing::TestHost;
+use crate::testing::{TestHost, keys};
 
 const BASE: &str = "totem {\n version: 2\n cluster_name: c\n config_version: 1\n secauth: on\n \
     interface {\n  linknumber: 0\n  knet_link_priority: 2\n }\n}\nquorum {\n \
@@ -14,14 +13,8 @@ fn running() -> Config {
     Config::read(BASE.as_bytes(), &TestHost).unwrap()
 }
 
-fn reload_from(running: &Config, text: &str) -> Result<ReloadPlan, CutOff> {
-    let document = Document::parse(text.as_bytes()).unwrap();
-    let keys = Keys::read(&document, &TestHost).unwrap();
-    plan(running, keys, &TestHost)
-}
-
 fn reload(text: &str) -> Result<ReloadPlan, CutOff> {
-    reload_from(&running(), text)
+    plan(&running(), keys(text), &TestHost)
 }
 
 fn changed(from: &str, to: &str) -> Vec<Change> {
@@ -53,7 +46,7 @@ fn nodes_are_added_and_removed() {
         Change::Quorum,
     ];
     assert_eq!(more.changes, expected);
-    let fewer = reload_from(&more.config, BASE).unwrap();
+    let fewer = plan(&more.config, keys(BASE), &TestHost).unwrap();
     assert_eq!(fewer.changes[0], Change::NodeRemoved(3));
     assert_eq!(fewer.config, running());
 }

@@ -3,7 +3,7 @@ use std::collections::VecDeque;
 use proptest::prelude::*;
 
 use super::*;
-use crate::testing::vectors::{path as vector, unhex};
+use crate::testing::vectors::{text, unhex};
 
 struct Pair {
     _directory: tempfile::TempDir,
@@ -41,7 +41,7 @@ fn head(ring: &Ring, offset: usize, length: usize) -> Vec<u8> {
 /// Replays the captured use of a request and a response ring, and compares all bytes.
 #[test]
 fn ring_memory_matches_libqb() {
-    let text = std::fs::read_to_string(vector("ipc/qb-shm-rings.hex")).unwrap();
+    let text = text("ipc/qb-shm-rings.hex");
     let (mut request, mut response) = (pair(1 << 20), pair(1 << 20));
     let (mut name, mut compared) = (String::new(), 0);
     for line in text
@@ -140,22 +140,15 @@ fn malformed_rings_are_rejected() {
     let mut message = Vec::new();
     // A count without a message.
     let mut empty = pair(12_328);
-    empty
-        .writer
-        .memory()
-        .0
-        .double_word(SEMAPHORE)
-        .store(u64::MAX, Ordering::Relaxed);
+    let semaphore = empty.writer.memory().0.double_word(SEMAPHORE);
+    semaphore.store(u64::MAX, Ordering::Relaxed);
     assert_eq!(empty.reader.take(&mut message), Err(RingError::Corrupt));
     // Lengths that exceed the ring.
     for length in [u32::MAX, 0x8000_0000, 16_384] {
         let mut long = pair(12_328);
         assert!(long.writer.put(&[b"abc"]).unwrap());
-        long.writer
-            .memory()
-            .1
-            .word(0)
-            .store(length, Ordering::Relaxed);
+        let (_, data) = long.writer.memory();
+        data.word(0).store(length, Ordering::Relaxed);
         assert_eq!(
             long.reader.take(&mut message),
             Err(RingError::Corrupt),
@@ -164,12 +157,8 @@ fn malformed_rings_are_rejected() {
     }
     // An index past the end.
     let mut index = pair(12_328);
-    index
-        .reader
-        .memory()
-        .0
-        .word(READ_INDEX)
-        .store(4096, Ordering::Relaxed);
+    let (header, _) = index.reader.memory();
+    header.word(READ_INDEX).store(4096, Ordering::Relaxed);
     assert_eq!(index.writer.put(&[b"abc"]), Err(RingError::Corrupt));
 }
 

@@ -192,10 +192,7 @@ fn handles_are_limited_and_private() {
 
 #[test]
 fn reload_removes_missing_keys() {
-    let keys = |text: &str| {
-        let document = crate::config::Document::parse(text.as_bytes()).unwrap();
-        Keys::read(&document, &crate::testing::TestHost).unwrap()
-    };
+    let keys = crate::testing::keys;
     let mut map = Map::default();
     map.set("runtime.x", Raw::u8(1));
     map.load(&keys("totem {\n version: 2\n token: 5\n}\n"));

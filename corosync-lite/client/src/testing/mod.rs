@@ -9,3 +9,10 @@ mod host;
 pub mod vectors;
 
 pub use host::TestHost;
+
+use crate::config::{Document, Keys};
+
+/// The keys of a valid configuration text on [`TestHost`].
+pub fn keys(text: &str) -> Keys {
+    Keys::read(&Document::parse(text.as_bytes()).unwrap(), &TestHost).unwrap()
+}

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::config::{Change, Note};
+use crate::config::{Change, Note, Value};
 use crate::service::cmap::track;
 use corosync_client::testing::TestHost;
 use corosync_client::testing::vectors::{Direction, frames};
@@ -72,6 +72,14 @@ impl Setup {
     fn set(&mut self, key: &str, value: Raw) -> Vec<Output> {
         let key = key.to_owned();
         self.ask(Request::Set { key, value })
+    }
+
+    fn track(&mut self, key: &str, kinds: u32) {
+        self.ask(Request::TrackAdd {
+            key: key.to_owned(),
+            kinds,
+            client_handle: 5,
+        });
     }
 
     fn value(&self, key: &str) -> Option<&Raw> {
@@ -280,19 +288,13 @@ fn aborted_phase_decides_nothing() {
 #[test]
 fn reload_progress_is_in_map() {
     let mut setup = Setup::new(&[SECOND]);
-    let tracked = Request::TrackAdd {
-        key: "config.totemconfig_reload_in_progress".to_owned(),
-        kinds: track::ADD | track::MODIFY,
-        client_handle: 5,
-    };
-    setup.ask(tracked);
+    setup.track(
+        "config.totemconfig_reload_in_progress",
+        track::ADD | track::MODIFY,
+    );
     let mut newer = config(&[SECOND]);
-    newer
-        .keys
-        .change(VERSION, Some(crate::config::Value::U64(5)));
-    newer
-        .keys
-        .change("totem.token", Some(crate::config::Value::U32(5000)));
+    newer.keys.change(VERSION, Some(Value::U64(5)));
+    newer.keys.change("totem.token", Some(Value::U32(5000)));
     newer.totem.timers.token = 5000;
     setup.cmap.reloaded(Ok(&newer));
     let outputs = setup.drain();
@@ -330,12 +332,10 @@ fn reload_progress_is_in_map() {
 #[test]
 fn reload_reports_only_changed_keys() {
     let mut setup = Setup::new(&[SECOND]);
-    let all = Request::TrackAdd {
-        key: String::new(),
-        kinds: track::ADD | track::MODIFY | track::DELETE | track::PREFIX,
-        client_handle: 5,
-    };
-    setup.ask(all);
+    setup.track(
+        "",
+        track::ADD | track::MODIFY | track::DELETE | track::PREFIX,
+    );
     setup.cmap.reloaded(Ok(&config(&[SECOND])));
     let keys = |outputs: Vec<Output>| -> Vec<String> {
         let key = |output| match output {
@@ -469,11 +469,7 @@ fn counter_trackers_are_notified_periodically() {
     let mut setup = Setup::new(&[SECOND]);
     setup.ask(Request::SetCurrentMap { map: 1 });
     assert_eq!(setup.cmap.poll_timeout(), None);
-    setup.ask(Request::TrackAdd {
-        key: "stats.srp.mcast_tx".to_owned(),
-        kinds: track::MODIFY,
-        client_handle: 5,
-    });
+    setup.track("stats.srp.mcast_tx", track::MODIFY);
     let due = setup.now + TOLD_EVERY;
     assert_eq!(setup.cmap.poll_timeout(), Some(due));
     setup.view.statistics.ring.messages_sent = 7;

@@ -236,8 +236,8 @@ impl Hold {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proto::srp::tests::token;
     use crate::wire::RingId;
-    use crate::wire::srp::Header;
 
     /// A visit in a ring of two in which nothing has happened since message 7.
     const QUIET: Ending = Ending {
@@ -253,6 +253,11 @@ mod tests {
         has_sent_new: false,
         has_more: false,
         is_sending: false,
+    };
+
+    const IDLE: Ending = Ending {
+        is_idle: true,
+        ..QUIET
     };
 
     /// A node that has just sent, in a ring that is old enough for holding.
@@ -284,16 +289,7 @@ mod tests {
         assert_eq!(decide(ASKS, QUIET), Decision::Linger);
         assert_eq!(decide(ASKS, representative), Decision::Park);
         assert_eq!(decide(0, representative), Decision::Pass);
-        assert_eq!(
-            decide(
-                0,
-                Ending {
-                    is_idle: true,
-                    ..QUIET
-                }
-            ),
-            Decision::Park
-        );
+        assert_eq!(decide(0, IDLE), Decision::Park);
         let arrived = |seq, is_complete| Arrived {
             seq: SeqNo(seq),
             is_complete,
@@ -326,16 +322,10 @@ mod tests {
 
     #[test]
     fn requested_token_goes_round_once() {
-        let (mut hold, idle) = (
-            after_sending(ASKS),
-            Ending {
-                is_idle: true,
-                ..QUIET
-            },
-        );
+        let mut hold = after_sending(ASKS);
         hold.note_request();
         assert_eq!(
-            [idle; 2].map(|it| hold.decide(it)),
+            [IDLE; 2].map(|it| hold.decide(it)),
             [Decision::Pass, Decision::Park]
         );
     }
@@ -343,18 +333,7 @@ mod tests {
     #[test]
     fn only_a_sender_has_a_fresh_token_and_uses_it_once() {
         let (mut hold, now) = (after_sending(ASKS), crate::clock::now());
-        let token = OrfToken {
-            header: Header::new(NodeId(1), NodeId(2)),
-            seq: SeqNo(7),
-            token_seq: SeqNo(1),
-            aru: SeqNo(7),
-            aru_addr: NodeId::NONE,
-            ring: RingId::default(),
-            backlog: 0,
-            fcc: 0,
-            retrans_flg: 0,
-            rtr: Vec::new(),
-        };
+        let token = token(2, RingId::default(), 1, SeqNo(7));
         hold.decide(QUIET);
         hold.keep(now, token.clone());
         assert!(hold.is_fresh(now) && !hold.is_fresh(now + FRESH));

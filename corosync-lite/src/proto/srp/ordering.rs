@@ -271,15 +271,19 @@ impl SortQueue {
 mod tests {
     use super::*;
 
-    const BYTES_MAX: usize = 1000;
+    const RING: RingId = RingId {
+        rep: NodeId(1),
+        seq: 4,
+    };
 
-    fn stored(len: usize) -> Stored {
-        Stored {
+    fn insert(queue: &mut SortQueue, seq: SeqNo, len: usize) -> Result<(), Discard> {
+        let stored = Stored {
             timeouts: Timeouts::Corosync,
             raw: Bytes::from(vec![0; len]),
             sender: NodeId(1),
             is_encapsulated: false,
-        }
+        };
+        queue.insert(seq, stored, 1000)
     }
 
     fn delivered(queue: &mut SortQueue) -> Vec<u32> {
@@ -293,85 +297,52 @@ mod tests {
         let start = SeqNo(u32::MAX - 1);
         let mut queue = SortQueue::starting_after(start);
         for step in [1, 3, 4] {
-            queue
-                .insert(start.plus(step), stored(10), BYTES_MAX)
-                .unwrap();
+            insert(&mut queue, start.plus(step), 10).unwrap();
         }
         assert_eq!(delivered(&mut queue), [u32::MAX]);
-        queue.insert(start.plus(2), stored(10), BYTES_MAX).unwrap();
+        insert(&mut queue, start.plus(2), 10).unwrap();
         assert_eq!(delivered(&mut queue), [0, 1, 2]);
         assert_eq!((queue.aru(), queue.high()), (SeqNo(2), SeqNo(2)));
         queue.release(SeqNo(1));
         assert_eq!(queue.len(), 1);
-        assert_eq!(
-            queue.insert(SeqNo(0), stored(1), BYTES_MAX),
-            Err(Discard::Duplicate)
-        );
+        assert_eq!(insert(&mut queue, SeqNo(0), 1), Err(Discard::Duplicate));
     }
 
     #[test]
     fn queue_rejects_duplicates_and_distant_messages() {
         let mut queue = SortQueue::default();
-        queue.insert(SeqNo(2), stored(1), BYTES_MAX).unwrap();
-        assert_eq!(
-            queue.insert(SeqNo(2), stored(1), BYTES_MAX),
-            Err(Discard::Duplicate)
-        );
-        assert_eq!(
-            queue.insert(SeqNo(0), stored(1), BYTES_MAX),
-            Err(Discard::Duplicate)
-        );
+        insert(&mut queue, SeqNo(2), 1).unwrap();
+        assert_eq!(insert(&mut queue, SeqNo(2), 1), Err(Discard::Duplicate));
+        assert_eq!(insert(&mut queue, SeqNo(0), 1), Err(Discard::Duplicate));
         let beyond = SeqNo(1).plus(WINDOW);
-        assert_eq!(
-            queue.insert(beyond, stored(1), BYTES_MAX),
-            Err(Discard::OutsideWindow)
-        );
-        queue.insert(SeqNo(WINDOW), stored(1), BYTES_MAX).unwrap();
+        assert_eq!(insert(&mut queue, beyond, 1), Err(Discard::OutsideWindow));
+        insert(&mut queue, SeqNo(WINDOW), 1).unwrap();
     }
 
     #[test]
     fn out_of_order_bytes_are_bounded() {
         let mut queue = SortQueue::default();
-        queue.insert(SeqNo(2), stored(900), BYTES_MAX).unwrap();
-        assert_eq!(
-            queue.insert(SeqNo(3), stored(200), BYTES_MAX),
-            Err(Discard::NoRoom)
-        );
-        queue.insert(SeqNo(1), stored(5000), BYTES_MAX).unwrap();
+        insert(&mut queue, SeqNo(2), 900).unwrap();
+        assert_eq!(insert(&mut queue, SeqNo(3), 200), Err(Discard::NoRoom));
+        insert(&mut queue, SeqNo(1), 5000).unwrap();
         assert_eq!(queue.aru(), SeqNo(2));
-        queue.insert(SeqNo(3), stored(200), BYTES_MAX).unwrap();
+        insert(&mut queue, SeqNo(3), 200).unwrap();
     }
 
     #[test]
     fn gap_is_requested_once_at_fifth_visit() {
-        let ring = RingId {
-            rep: NodeId(1),
-            seq: 4,
-        };
         let mut queue = SortQueue::default();
-        queue.insert(SeqNo(2), stored(1), BYTES_MAX).unwrap();
+        insert(&mut queue, SeqNo(2), 1).unwrap();
         let mut rtr = Vec::new();
         for _ in 0..4 {
-            assert_eq!(queue.request_missing(SeqNo(3), ring, (5, 1), &mut rtr), 0);
+            assert_eq!(queue.request_missing(SeqNo(3), RING, (5, 1), &mut rtr), 0);
         }
-        assert_eq!(queue.request_missing(SeqNo(3), ring, (5, 1), &mut rtr), 2);
-        assert_eq!(
-            rtr,
-            [
-                Rtr {
-                    ring,
-                    seq: SeqNo(1)
-                },
-                Rtr {
-                    ring,
-                    seq: SeqNo(3)
-                }
-            ]
-        );
-        assert_eq!(queue.request_missing(SeqNo(3), ring, (5, 1), &mut rtr), 0);
+        assert_eq!(queue.request_missing(SeqNo(3), RING, (5, 1), &mut rtr), 2);
+        assert_eq!(rtr, [SeqNo(1), SeqNo(3)].map(|seq| Rtr { ring: RING, seq }));
+        assert_eq!(queue.request_missing(SeqNo(3), RING, (5, 1), &mut rtr), 0);
         // An absurd end neither hangs nor grows beyond the window.
         for end in [1 << 30, 1 << 31, (1 << 31) + WINDOW, u32::MAX] {
-            queue.request_missing(SeqNo(end), ring, (u32::MAX, 1), &mut Vec::new());
+            queue.request_missing(SeqNo(end), RING, (u32::MAX, 1), &mut Vec::new());
             queue.release(SeqNo(end));
             assert!(queue.len() <= WINDOW as usize);
         }
@@ -379,35 +350,23 @@ mod tests {
 
     #[test]
     fn slow_ring_requests_gap_sooner() {
-        let ring = RingId {
-            rep: NodeId(1),
-            seq: 4,
-        };
         let mut queue = SortQueue::default();
         let mut rtr = Vec::new();
-        assert_eq!(queue.request_missing(SeqNo(1), ring, (5, 100), &mut rtr), 0);
-        assert_eq!(queue.request_missing(SeqNo(1), ring, (5, 4), &mut rtr), 1);
+        assert_eq!(queue.request_missing(SeqNo(1), RING, (5, 100), &mut rtr), 0);
+        assert_eq!(queue.request_missing(SeqNo(1), RING, (5, 4), &mut rtr), 1);
     }
 
     #[test]
     fn closing_ring_delivers_over_gaps() {
         let mut queue = SortQueue::default();
         for seq in [1, 2, 5, 7] {
-            queue.insert(SeqNo(seq), stored(1), BYTES_MAX).unwrap();
+            insert(&mut queue, SeqNo(seq), 1).unwrap();
         }
         assert_eq!(delivered(&mut queue), [1, 2]);
-        assert_eq!(
-            queue
-                .after(SeqNo(1))
-                .map(|(seq, _)| seq.0)
-                .collect::<Vec<_>>(),
-            [2, 5, 7]
-        );
-        let rest: Vec<_> = std::iter::from_fn(|| queue.deliver_next_over_holes()).collect();
-        assert_eq!(
-            rest.iter().map(|(seq, _)| seq.0).collect::<Vec<_>>(),
-            [5, 7]
-        );
+        let after = queue.after(SeqNo(1)).map(|(seq, _)| seq.0);
+        assert_eq!(Vec::from_iter(after), [2, 5, 7]);
+        let rest = std::iter::from_fn(|| queue.deliver_next_over_holes());
+        assert_eq!(Vec::from_iter(rest.map(|(seq, _)| seq.0)), [5, 7]);
         assert_eq!(queue.after(SeqNo(7)).count(), 0);
     }
 }

@@ -61,8 +61,8 @@ fn join(from: u32, proc: &[u32], failed: &[u32], ring_seq: u64) -> Bytes {
 }
 
 /// A token for node 1; all have received the messages up to `seq`.
-fn token(from: u32, ring: RingId, token_seq: u32, seq: SeqNo) -> Bytes {
-    let token = OrfToken {
+pub(super) fn token(from: u32, ring: RingId, token_seq: u32, seq: SeqNo) -> OrfToken {
+    OrfToken {
         header: Header::new(NodeId(from), NodeId(1)),
         seq,
         token_seq: SeqNo(token_seq),
@@ -73,8 +73,7 @@ fn token(from: u32, ring: RingId, token_seq: u32, seq: SeqNo) -> Bytes {
         fcc: 0,
         retrans_flg: 0,
         rtr: Vec::new(),
-    };
-    token.encode()
+    }
 }
 
 fn drain(srp: &mut Srp) -> Vec<Output> {

@@ -69,6 +69,7 @@ fn discards_are_counted_by_reason() {
         memb_index: 1,
         members: vec![(NodeId(1), crate::wire::srp::CommitEntry::default())],
     };
+    let token = |ring| token(2, ring, 1000, SeqNo::ZERO).encode();
     let cases = [
         (Bytes::from_static(b"rubbish"), Discard::Malformed),
         (Bytes::from_static(&[0xC0, 0x70, 3, 0]), Discard::ByteOrder),
@@ -76,11 +77,8 @@ fn discards_are_counted_by_reason() {
         (join(2, &[3], &[], 5), Discard::Implausible),
         (join(2, &[2, 0], &[], 5), Discard::Implausible),
         (join(2, &[2], &[], u64::MAX), Discard::Implausible),
-        (
-            token(2, srp.ring(), 1000, SeqNo::ZERO),
-            Discard::Implausible,
-        ),
-        (token(2, ring(2, 9), 1000, SeqNo::ZERO), Discard::Foreign),
+        (token(srp.ring()), Discard::Implausible),
+        (token(ring(2, 9)), Discard::Foreign),
         (commit.encode(), Discard::Unexpected),
     ];
     for (datagram, reason) in cases {

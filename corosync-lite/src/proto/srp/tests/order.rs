@@ -220,7 +220,7 @@ fn sequence_numbers_wrap_within_ring() {
     srp.rotation = Rotation::default();
     let ring = srp.ring();
     srp.sync_done(now, ring);
-    let token = token(1, ring, u32::MAX - 3, start);
+    let token = token(1, ring, u32::MAX - 3, start).encode();
     srp.rotation = Rotation::after(SeqNo(u32::MAX - 4), start);
     srp.handle_datagram(now, &token).unwrap();
     let mut delivered = Vec::new();
