@@ -238,9 +238,16 @@ impl Known {
     pub(super) fn retire(&mut self, ino: u64, old: Retired) {
         if let Some(known) = self.inodes.get_mut(&ino) {
             known.retired.get_or_insert(old);
-            if self.current.get(&known.inode) == Some(&ino) {
-                self.current.remove(&known.inode);
-            }
+        }
+        self.supersede(ino);
+    }
+
+    /// From here on lookups get another inode.
+    pub(super) fn supersede(&mut self, ino: u64) {
+        if let Some(known) = self.inodes.get(&ino)
+            && self.current.get(&known.inode) == Some(&ino)
+        {
+            self.current.remove(&known.inode);
         }
     }
 
@@ -248,10 +255,8 @@ impl Known {
     pub(super) fn unlist(&mut self, ino: u64) {
         if let Some(known) = self.inodes.get(&ino) {
             self.of_entry.remove(&(known.inode, ino));
-            if self.current.get(&known.inode) == Some(&ino) {
-                self.current.remove(&known.inode);
-            }
         }
+        self.supersede(ino);
     }
 
     /// The content of an entry differs from what the kernel has seen being written.

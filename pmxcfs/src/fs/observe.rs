@@ -259,13 +259,16 @@ impl Follower<'_> {
             let retires = if new.is_dir() {
                 is_moved && self.known.was_named(ino)
             } else {
-                // A moved file too: a kernel that finds one inode under both names takes the same
-                // rename for done. The attributes of an inode that is not open may be under way.
+                // The attributes of an inode that is not open may be under way.
                 !is_written && (is_rewritten || is_moved || it.handles == 0)
             };
             if retires {
                 self.known
                     .retire(ino, Retired::new(old, self.fs.mode_of(self.tree, old)));
+            }
+            if is_moved && !new.is_dir() {
+                // A kernel that finds one inode under both names takes the same rename for done.
+                self.known.supersede(ino);
             }
             if new.is_dir() || !retires {
                 self.known.drop_attributes(ino);
@@ -277,9 +280,11 @@ impl Follower<'_> {
         if is_moved || self.fs.is_standalone {
             self.queue_name(old);
         }
+        if is_written && (is_rewritten || is_moved) {
+            self.known.share(new.inode);
+        }
         if is_rewritten {
             if is_written {
-                self.known.share(new.inode);
                 self.fs.pages_are_stale(self.known, new.inode);
             }
             self.extend_retired(new);

@@ -85,6 +85,21 @@ fn moved_file_gets_another_inode() {
 }
 
 #[test]
+fn moved_file_gets_another_inode_while_it_is_written() {
+    let (backend, fs) = setup();
+    let (file, before) = (create(&fs, "a"), ino(&fs, "a"));
+    let (from, to) = (bytes("a"), bytes("b"));
+    backend.remote(Op::Rename { from, to });
+    let after = ino(&fs, "b");
+    assert_ne!(before, after);
+    assert!(!fs.getattr(before).unwrap().lasting && !fs.getattr(after).unwrap().lasting);
+    write(&fs, file, 0, b"text");
+    assert_eq!(fs.getattr(after).unwrap().size, 4);
+    release(&fs, file);
+    assert_eq!(backend.content("b").unwrap(), "text");
+}
+
+#[test]
 fn replaced_file_can_be_read_until_it_is_forgotten() {
     let (backend, fs) = setup();
     put(&fs, &backend, "f", b"old");
