@@ -27,10 +27,10 @@ use std::net::IpAddr;
 pub use corosync_lite::service::votequorum::{Info, flags};
 use corosync_lite::status::Node;
 pub(crate) use print::mixed_membership;
-pub use print::{Form, blocks, complaints, flag_names, header, membership};
+pub use print::{Form, blocks, complaints, date, flag_names, header, membership};
 pub(crate) use query::force_expected;
 pub use query::{NoState, Peer, query, query_peers, set_expected};
-pub use sys::{date, interface_mtu};
+pub use sys::interface_mtu;
 
 /// The state of the quorum, as seen by this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

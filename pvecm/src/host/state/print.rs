@@ -1,6 +1,10 @@
 //! The output of `corosync-quorumtool`, character by character, including its trailing spaces.
 
 use std::fmt::Write as _;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 
 use super::{Info, Member, State, flags};
 use crate::cluster::conf::ClusterConf;
@@ -30,6 +34,16 @@ const FLAGS: [(u32, &str); 7] = [
 pub fn flag_names(set: u32) -> Vec<&'static str> {
     let set = FLAGS.into_iter().filter(|(flag, _)| set & flag != 0);
     set.map(|(_, name)| name).collect()
+}
+
+/// A local time in the format of `ctime`, without the line break.
+#[must_use]
+pub fn date(since_1970: Duration) -> String {
+    let time = Timestamp::UNIX_EPOCH.checked_add(since_1970);
+    let local = time
+        .unwrap_or_default()
+        .to_zoned_datetime(TimeZone::system());
+    local.strftime("%a %b %e %H:%M:%S %Y").to_string()
 }
 
 /// The first block of `status`.

@@ -1,14 +1,10 @@
 //! Functions of the C library that have no safe wrapper.
-#![expect(
-    unsafe_code,
-    reason = "localtime_r, getnameinfo and SIOCGIFMTU have no safe form"
-)]
+#![expect(unsafe_code, reason = "getnameinfo and SIOCGIFMTU have no safe form")]
 
 use std::ffi::CStr;
 use std::mem;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
-use std::time::Duration;
 
 use nix::sys::socket::{
     AddressFamily, SockFlag, SockType, SockaddrLike as _, SockaddrStorage, socket,
@@ -16,30 +12,6 @@ use nix::sys::socket::{
 
 /// Buffer size for a host name, including its NUL.
 const NAME_ROOM: libc::socklen_t = 1025;
-
-/// A local time in the format of `ctime`, without the line break.
-#[must_use]
-pub fn date(since_1970: Duration) -> String {
-    let seconds = libc::time_t::try_from(since_1970.as_secs()).unwrap_or(0);
-    // SAFETY: all bytes zero is a valid value of this structure of numbers and a pointer.
-    let mut parts: libc::tm = unsafe { mem::zeroed() };
-    // SAFETY: both live until the call ends. It reads the environment, which nothing here changes.
-    unsafe { libc::localtime_r(&raw const seconds, &raw mut parts) };
-    let part = |names: &[&'static str], index: i32| {
-        let index = usize::try_from(index).unwrap_or(0);
-        names.get(index).copied().unwrap_or("???")
-    };
-    format!(
-        "{} {} {:2} {:02}:{:02}:{:02} {}",
-        part(&DAYS, parts.tm_wday),
-        part(&MONTHS, parts.tm_mon),
-        parts.tm_mday,
-        parts.tm_hour,
-        parts.tm_min,
-        parts.tm_sec,
-        1900 + parts.tm_year
-    )
-}
 
 /// The host name of an address, or the address itself if there is none.
 pub(super) fn name_of(address: IpAddr) -> String {
@@ -87,11 +59,6 @@ pub fn interface_mtu(name: &str) -> Option<u32> {
     u32::try_from(mtu).ok().filter(|_| failed == 0)
 }
 
-const DAYS: [&str; 7] = ["Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat"];
-const MONTHS: [&str; 12] = [
-    "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
-];
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -101,16 +68,6 @@ mod tests {
         assert!(interface_mtu("lo").is_some_and(|mtu| mtu >= 1280));
         assert_eq!(interface_mtu("none"), None);
         assert_eq!(interface_mtu(&"x".repeat(16)), None);
-    }
-
-    #[test]
-    fn dates_match_c_library() {
-        // The exact text depends on the time zone of this machine.
-        let text = date(Duration::from_secs(0));
-        let words: Vec<_> = text.split_whitespace().collect();
-        assert_eq!(words.len(), 5, "{text}");
-        assert_eq!(text.len(), 24, "{text}");
-        assert!(["1969", "1970"].contains(&words[4]), "{text}");
     }
 
     #[test]

@@ -112,6 +112,16 @@ fn with_device() -> State {
 }
 
 #[test]
+fn dates_match_c_library() {
+    // The exact text depends on the time zone of this machine.
+    let text = date(std::time::Duration::from_secs(0));
+    let words: Vec<_> = text.split_whitespace().collect();
+    assert_eq!(words.len(), 5, "{text}");
+    assert_eq!(text.len(), 24, "{text}");
+    assert!(["1969", "1970"].contains(&words[4]), "{text}");
+}
+
+#[test]
 fn blocks_match_quorumtool_exactly() {
     assert_eq!(blocks(&with_device(), DATE), WITH_DEVICE);
 }
