@@ -337,9 +337,9 @@ pub(crate) mod in_host {
     use nix::net::if_::InterfaceFlags;
 
     pub use crate::host::network::{
-        interface_addresses, ip, local_networks, packets, ports, resolve,
+        interface_addresses, interface_mtu, ip, local_networks, packets, ports, resolve,
     };
-    pub use crate::host::state::interface_mtu;
+
     pub use crate::host::unix_time as calendar;
 
     #[deprecated = "moved to `host::network`"]
@@ -385,6 +385,10 @@ pub(crate) mod in_services {
     pub use crate::host::services::{
         control as tell, control_uninterrupted as put_back, scope_prefix as of_its_own,
     };
+}
+
+pub(crate) mod in_state {
+    pub use crate::host::network::interface_mtu;
 }
 
 pub(crate) mod in_wait {

@@ -3,21 +3,13 @@
 //! Invariant: only one command in the cluster changes it at a time, and always as a whole.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::path::{Path, PathBuf};
-
-use corosync_lite::config;
-use corosync_lite::host::any_node;
 
 use super::lock::ClusterLock;
 use super::network::{resolve, resolve_all};
-use super::{Host, files, pve};
+use super::{Host, conf_file, files, pve};
 use crate::cluster::conf::{self, ClusterConf, Fault};
 use crate::cluster::value::ip;
 use crate::error::{CommandError, CommandResult};
-
-/// Name of its cluster-wide lock.
-const LOCK: &str = "file-corosync_conf";
 
 /// Locks out the other nodes, if there are any. The node lock covers commands on the same node.
 ///
@@ -26,21 +18,7 @@ const LOCK: &str = "file-corosync_conf";
 pub fn lock(host: &Host) -> CommandResult<Option<ClusterLock>> {
     let others = pve::members(&host.paths)?.nodelist.len() > 1;
     let conf = host.paths.cluster_conf();
-    others.then(|| take(&conf)).transpose()
-}
-
-/// The lock `number` of a killed command of this node, if it still exists.
-pub(crate) fn inherited(conf: &Path, number: u64) -> CommandResult<Option<ClusterLock>> {
-    ClusterLock::inherit(&locks(conf), LOCK, number)
-}
-
-/// Takes the lock for the configuration at `conf`.
-pub(crate) fn take(conf: &Path) -> CommandResult<ClusterLock> {
-    ClusterLock::take(&locks(conf), LOCK)
-}
-
-fn locks(conf: &Path) -> PathBuf {
-    conf.with_file_name("priv").join("lock")
+    others.then(|| conf_file::take(&conf)).transpose()
 }
 
 /// Reads the configuration.
@@ -80,13 +58,12 @@ pub fn unchanged(host: &Host, last: &ClusterConf) -> CommandResult {
     )))
 }
 
-/// Writes the configuration as administrators are advised to: to a temporary file that is then
-/// renamed.
+/// Replaces the configuration.
 ///
 /// # Errors
 /// If the cluster file system rejects it.
 pub fn write(host: &Host, text: &[u8]) -> CommandResult {
-    write_to(&host.paths.cluster_conf(), text)
+    conf_file::write(&host.paths.cluster_conf(), text)
 }
 
 /// Checks whether Corosync would apply a new configuration.
@@ -94,50 +71,7 @@ pub fn write(host: &Host, text: &[u8]) -> CommandResult {
 /// # Errors
 /// Why it would not.
 pub fn check(host: &Host, new: &ClusterConf) -> CommandResult {
-    check_at(&host.paths.cluster_conf(), &new.text())
-}
-
-fn check_at(conf: &Path, text: &[u8]) -> CommandResult {
-    let old = files::read(conf)?;
-    config::check_change(text, old.as_deref(), any_node).map_err(|error| {
-        let advice = error.advice().map(|advice| format!("; {advice}"));
-        CommandError::refused(format!(
-            "cannot write '{}': {error}{}",
-            conf.display(),
-            advice.unwrap_or_default()
-        ))
-    })
-}
-
-/// [`write()`] to a given path.
-pub(crate) fn write_to(conf: &Path, text: &[u8]) -> CommandResult {
-    check_at(conf, text)?;
-    let new = temporary(conf);
-    let written = fs::write(&new, text).and_then(|()| fs::rename(&new, conf));
-    written.map_err(|error| {
-        // If it was not created, there is nothing to remove.
-        drop(fs::remove_file(&new));
-        let failure = files::failed("write", conf, &error);
-        if error.kind() == std::io::ErrorKind::InvalidInput {
-            return failure.context(refusal(conf, text));
-        }
-        failure
-    })
-}
-
-/// Why the cluster file system has refused a configuration: it can only return an errno.
-fn refusal(conf: &Path, text: &[u8]) -> String {
-    let own = fs::read_link(conf.with_file_name("local")).unwrap_or_default();
-    let own = own.file_name().unwrap_or_default().to_string_lossy();
-    match pmxcfs::confwatch::check_here(text, fs::read(conf).ok().as_deref(), &own) {
-        Err(reason) => reason.to_string(),
-        Ok(()) => "the cluster file system refuses the new configuration; 'journalctl -u pve-cluster' says why".to_owned(),
-    }
-}
-
-/// Path of the temporary file.
-pub(crate) fn temporary(conf: &Path) -> PathBuf {
-    conf.with_extension("conf.new")
+    conf_file::check(&host.paths.cluster_conf(), &new.text())
 }
 
 /// The error for an invalid configuration, with all its faults.

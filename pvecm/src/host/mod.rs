@@ -27,6 +27,7 @@ pub mod cert;
 pub mod changes;
 pub mod clusterconf;
 pub mod command;
+pub(crate) mod conf_file;
 pub mod database;
 pub mod doctor;
 pub mod files;

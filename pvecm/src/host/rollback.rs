@@ -17,7 +17,7 @@ use super::command::program_line;
 use super::files::{self, failed};
 use super::journal::{self, Journal, Undo, forget};
 use super::services::Verb;
-use super::{Host, clusterconf, ring, services, wait};
+use super::{Host, conf_file, ring, services, wait};
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 
@@ -170,12 +170,12 @@ fn restore_conf(
     }
     let lock = lock.filter(|_| by == By::Next);
     let inherited = match lock {
-        Some(number) => clusterconf::inherited(conf, number)?,
+        Some(number) => conf_file::inherited(conf, number)?,
         None => None,
     };
     let new: Vec<Vec<u8>> = new.iter().flat_map(fs::read).collect();
     if by == By::Next {
-        let temporary = clusterconf::temporary(conf);
+        let temporary = conf_file::temporary(conf);
         let begun = files::read(&temporary)?;
         // Only if it is ours: administrators use the same temporary name.
         if begun.is_some_and(|begun| new.iter().any(|text| text.starts_with(&begun))) {
@@ -190,7 +190,7 @@ fn restore_conf(
         return Ok(());
     }
     let _lock = match (inherited, lock) {
-        (None, Some(_)) => Some(clusterconf::take(conf)?),
+        (None, Some(_)) => Some(conf_file::take(conf)?),
         (inherited, _) => inherited,
     };
     let Some(current) = changed()? else {
@@ -206,7 +206,7 @@ fn restore_conf(
     let between: Vec<ClusterConf> = between.flat_map(|text| ClusterConf::parse(text)).collect();
     let way = parse(conf, &current)?.rollback_steps(&between, &old);
     for (number, step) in way.iter().enumerate() {
-        clusterconf::write_to(conf, &step.text())?;
+        conf_file::write(conf, &step.text())?;
         if number + 1 < way.len() {
             await_taken(step);
         }

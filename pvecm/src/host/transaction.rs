@@ -17,7 +17,7 @@ use crate::host::journal::{self, Journal, Undo};
 use crate::host::lock::ClusterLock;
 use crate::host::rollback::{self, By, Control};
 use crate::host::services::{self, Verb};
-use crate::host::{Host, clusterconf, unix_time};
+use crate::host::{Host, conf_file, unix_time};
 
 /// Changes that are not committed yet.
 #[derive(Debug)]
@@ -239,7 +239,7 @@ impl Transaction {
             new.push(copy);
         }
         self.write()?;
-        clusterconf::write_to(&path, text)
+        conf_file::write(&path, text)
     }
 
     /// Commits the changes.

@@ -24,7 +24,7 @@ use super::{access, certificates, services};
 use crate::cluster::conf::ClusterConf;
 use crate::host::cert::days_left;
 use crate::host::command::{is_installed, program};
-use crate::host::network::{ip, packets, resolve};
+use crate::host::network::{interface_mtu, ip, packets, resolve};
 use crate::host::pve::{self, State as Mounted};
 use crate::host::replication::Replication;
 use crate::host::state::{self, State};
@@ -336,7 +336,7 @@ pub fn interfaces() -> Vec<Interface> {
         Some(Interface {
             address,
             network: mask.and_then(|mask| IpNet::with_netmask(address, mask).ok()),
-            mtu: state::interface_mtu(&it.interface_name),
+            mtu: interface_mtu(&it.interface_name),
             is_connected: is_connected(it.flags),
             name: it.interface_name,
         })

@@ -7,12 +7,14 @@
 //! | [`packets`] | packet sizes that do not get through |
 //! | [`ports`] | free ports for migrations |
 //! | [`reach`] | whether other nodes are reachable |
+//! | `sys` | functions of the C library that have no safe wrapper |
 
 pub mod hosts;
 mod names;
 pub mod packets;
 pub mod ports;
 pub mod reach;
+mod sys;
 
 use std::io;
 use std::net::IpAddr;
@@ -22,6 +24,8 @@ use nix::ifaddrs::InterfaceAddress;
 use nix::net::if_::InterfaceFlags;
 
 pub use names::{resolve, resolve_all};
+pub use sys::interface_mtu;
+pub(crate) use sys::name_of;
 
 use crate::error::{CommandError, CommandResult};
 

@@ -17,7 +17,6 @@ use nix::sys::socket::{
 };
 use nix::sys::time::{TimeVal, TimeValLike as _};
 
-use crate::host::state;
 use crate::host::wait::now;
 
 /// How long to wait for replies.
@@ -73,7 +72,7 @@ fn one(from: IpAddr, to: IpAddr) -> io::Result<Option<usize>> {
 fn mtu(address: IpAddr) -> Option<usize> {
     let mut interfaces = nix::ifaddrs::getifaddrs().ok()?;
     let found = interfaces.find(|it| it.address.as_ref().and_then(super::ip) == Some(address))?;
-    let mtu = state::interface_mtu(&found.interface_name)?;
+    let mtu = super::interface_mtu(&found.interface_name)?;
     usize::try_from(mtu).ok().map(|mtu| mtu.min(PACKET_MAX))
 }
 

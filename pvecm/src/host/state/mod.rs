@@ -6,7 +6,6 @@
 //! | [`expected`] | preview of a change of the expected votes |
 //! | `print` | the output of `corosync-quorumtool`, character by character |
 //! | [`summary`] | the summary: which nodes are offline, why, and what to do |
-//! | `sys` | functions of the C library that have no safe wrapper |
 //!
 //! The client is this project's own, not the C libraries: those wait without a time limit, and
 //! their bindings lack the nodes' addresses and the total votes.
@@ -17,7 +16,6 @@ pub mod expected;
 mod print;
 mod query;
 pub mod summary;
-mod sys;
 
 #[cfg(test)]
 pub(super) mod tests;
@@ -30,7 +28,9 @@ pub(crate) use print::mixed_membership;
 pub use print::{Form, blocks, complaints, date, flag_names, header, membership};
 pub(crate) use query::force_expected;
 pub use query::{NoState, Peer, query, query_peers, set_expected};
-pub use sys::interface_mtu;
+
+#[doc(hidden)]
+pub use crate::released::in_state::*;
 
 /// The state of the quorum, as seen by this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

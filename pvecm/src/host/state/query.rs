@@ -11,8 +11,9 @@ use corosync_lite::qb::client::ClientError;
 use corosync_lite::service::{Status, cfg, quorum, votequorum};
 use corosync_lite::status::{self, Node};
 
-use super::{Member, State, Votes, sys};
+use super::{Member, State, Votes};
 use crate::error::CommandError;
+use crate::host::network::name_of;
 
 /// Time limit for a response.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -136,7 +137,7 @@ impl Member {
     fn read(node: &Node) -> Self {
         let address = node.address.unwrap_or(Err(Status::NOT_EXIST));
         let name = node.name.clone().filter(|name| !name.is_empty());
-        let name = name.or_else(|| address.ok().map(sys::name_of));
+        let name = name.or_else(|| address.ok().map(name_of));
         Self {
             id: node.id,
             info: node.counted.clone(),

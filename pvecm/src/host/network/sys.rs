@@ -14,7 +14,7 @@ use nix::sys::socket::{
 const NAME_ROOM: libc::socklen_t = 1025;
 
 /// The host name of an address, or the address itself if there is none.
-pub(super) fn name_of(address: IpAddr) -> String {
+pub(crate) fn name_of(address: IpAddr) -> String {
     let target = SockaddrStorage::from(SocketAddr::new(address, 0));
     let mut name = [0_u8; NAME_ROOM as usize];
     // SAFETY: the address and the room for the name live until the call ends, and their lengths
