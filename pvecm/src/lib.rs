@@ -1,11 +1,12 @@
 //! Creates, joins, changes and repairs clusters.
 //!
-//! Four layers, each of which only uses those below it:
+//! Five layers, each of which only uses those below it:
 //!
 //! | layer | module | owns |
 //! |---|---|---|
 //! | entrances | [`cli`], [`serve`] | the command line; the API over HTTPS |
 //! | changes | [`change`] | what changes a node or its cluster, and rolls it back |
+//! | diagnosis | [`doctor`] | checks of the node and its cluster, with a fix for each problem |
 //! | the node | [`host`] | files, services, keys, databases, Corosync, other nodes |
 //! | texts and values | [`cluster`] | what all members of a cluster agree on |
 //!
@@ -14,6 +15,7 @@
 pub mod change;
 pub mod cli;
 pub mod cluster;
+pub mod doctor;
 pub mod error;
 pub mod host;
 #[doc(hidden)]

@@ -6,7 +6,7 @@ use corosync_lite::text;
 use pvecm::cli;
 use pvecm::error::code;
 use pvecm::host::name;
-use pvecm::host::output::{notice, prompt};
+use pvecm::host::terminal::output::{notice, prompt};
 
 fn main() -> ExitCode {
     let mut words = std::env::args_os();

@@ -15,21 +15,22 @@ use crate::cluster::datacenter::Datacenter;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::Mode;
+use crate::host::corosync::state::NoState;
+use crate::host::keys::cert;
+use crate::host::keys::token::{Claim, Tokens};
 use crate::host::network::reach::Reach;
-use crate::host::output::notice;
 use crate::host::remote::client::{Call, CallError, Client, Reply, Trust};
 use crate::host::remote::peer::{ClusterGuest, VmidOwner};
-use crate::host::rollback::Control;
-use crate::host::state::NoState;
-use crate::host::token::{Claim, Tokens};
-use crate::host::transaction::Transaction;
-use crate::host::{Host, Paths, cert, files, services};
+use crate::host::terminal::output::notice;
+use crate::host::undo::rollback::Control;
+use crate::host::undo::transaction::Transaction;
+use crate::host::{Host, Paths, files, services};
 use crate::serve::ticket::Keys;
 
 pub(crate) mod in_crate {
-    #[deprecated = "moved to `host::cert`"]
+    #[deprecated = "moved to `host::keys::cert`"]
     pub mod cert {
-        pub use crate::host::cert::{
+        pub use crate::host::keys::cert::{
             Facts, authkey, fingerprint, fingerprint_of, list, rollover, update,
         };
     }
@@ -60,21 +61,16 @@ pub(crate) mod in_crate {
         pub use crate::cluster::datacenter::{Datacenter, NextId};
     }
 
-    #[deprecated = "moved to `host::doctor`"]
-    pub mod doctor {
-        pub use crate::host::doctor::{
-            Facts, Finding, Level, Report, examine, facts, gather, refuse_storage_network,
-        };
-    }
-
     #[deprecated = "moved to `error`"]
     pub mod failure {
         pub use crate::error::{CommandError as Failure, CommandResult as Outcome, code};
     }
 
-    #[deprecated = "moved to `host::info`"]
+    #[deprecated = "moved to `host::remote::info`"]
     pub mod info {
-        pub use crate::host::info::{Admitted, ConfView, JoinInfo, NotJoinInfo, join_info, line};
+        pub use crate::host::remote::info::{
+            Admitted, ConfView, JoinInfo, NotJoinInfo, join_info, line,
+        };
     }
 
     #[deprecated = "moved to `change::join` and `host::remote`"]
@@ -86,7 +82,8 @@ pub(crate) mod in_crate {
         pub use crate::cluster::{quorum, version};
         pub use crate::host::network::reach;
         pub use crate::host::remote::{api, over_ssh};
-        pub use crate::host::{database, machine, secret};
+        pub use crate::host::terminal::secret;
+        pub use crate::host::{database, machine};
 
         pub mod checks {
             pub use crate::change::join::checks::{cluster, leaving, local};
@@ -108,14 +105,15 @@ pub(crate) mod in_crate {
         }
     }
 
-    #[deprecated = "moved to `host::ssh`"]
+    #[deprecated = "moved to `host::keys::ssh`"]
     pub mod ssh {
         use crate::cluster::value::NodeName;
         use crate::error::CommandResult;
-        pub use crate::host::ssh::{
+        use crate::host::Host;
+        use crate::host::keys::ssh;
+        pub use crate::host::keys::ssh::{
             carry_over, command_line, local_files, merge, permit_root_login, pin, prepare, unmerge,
         };
-        use crate::host::{Host, ssh};
 
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct Remains {
@@ -131,10 +129,10 @@ pub(crate) mod in_crate {
         }
     }
 
-    #[deprecated = "moved to `host::state`"]
+    #[deprecated = "moved to `host::corosync::state`"]
     pub mod state {
-        use crate::host::state::{self, Form};
-        pub use crate::host::state::{
+        use crate::host::corosync::state::{self, Form};
+        pub use crate::host::corosync::state::{
             Info, Member, NoState, Peer, State, Votes, complaints, date, flag_names, flags, header,
             query_peers as ask_peers, set_expected,
         };
@@ -167,17 +165,17 @@ pub(crate) mod in_crate {
         }
 
         pub mod expected {
-            pub use crate::host::state::expected::{Change, preview as judge};
+            pub use crate::host::corosync::state::expected::{Change, preview as judge};
         }
 
         pub mod words {
             use corosync_lite::status::Node;
 
-            pub use crate::host::state::display_name as called;
-            pub use crate::host::state::summary::{
+            pub use crate::host::corosync::state::display_name as called;
+            pub use crate::host::corosync::state::summary::{
                 DOWNS_MANY, LATENCY_BAD_MS, LATENCY_WARN_MS, Summary as Words, quorum,
             };
-            use crate::host::state::{State, summary};
+            use crate::host::corosync::state::{State, summary};
 
             pub fn words(state: &State, nodes: &[Node]) -> Words {
                 summary::summarize(state, nodes, None)
@@ -185,20 +183,20 @@ pub(crate) mod in_crate {
         }
     }
 
-    #[deprecated = "moved to `host::output`"]
+    #[deprecated = "moved to `host::terminal::output`"]
     pub mod tell {
-        pub use crate::host::output::{
+        pub use crate::host::terminal::output::{
             copy_to, notice as tell, progress as announce, prompt as ask,
         };
     }
 
-    #[deprecated = "moved to `host::transaction`, `host::journal` and `host::rollback`"]
+    #[deprecated = "moved to `host::undo::transaction`, `host::undo::journal` and `host::undo::rollback`"]
     pub mod transaction {
-        pub use crate::host::journal::{
+        pub use crate::host::undo::journal::{
             InterruptedCommand as BrokenOff, directory, forget, interrupted as broken_off,
         };
-        pub use crate::host::rollback::{Control, Recovered, recover, recover_with};
-        pub use crate::host::transaction::Transaction;
+        pub use crate::host::undo::rollback::{Control, Recovered, recover, recover_with};
+        pub use crate::host::undo::transaction::Transaction;
     }
 
     #[deprecated = "moved to `cluster::value`"]
@@ -219,7 +217,7 @@ pub(crate) mod in_crate {
         };
         pub use crate::cluster::two_node;
         pub use crate::cluster::version::API_VERSION;
-        pub use crate::host::output::show;
+        pub use crate::host::terminal::output::show;
 
         pub mod addnode {
             pub use crate::change::addnode::{admit, grant_votes as settle, run};
@@ -231,7 +229,7 @@ pub(crate) mod in_crate {
             pub use crate::change::{
                 begin, begin_unless, need_root, show_plan, warn_interrupted as foresee,
             };
-            pub use crate::host::output::notice as tell;
+            pub use crate::host::terminal::output::notice as tell;
         }
 
         pub mod machine {
@@ -255,12 +253,13 @@ pub(crate) mod in_crate {
             use std::net::IpAddr;
 
             use crate::error::CommandResult;
+            use crate::host::Host;
             use crate::host::changes::{Changes, Mode};
             use crate::host::command::program;
+            use crate::host::keys::ssh;
+            use crate::host::keys::updatecerts::{UpdateOptions, cluster_files};
             use crate::host::machine::{Machine as _, ThisMachine};
-            use crate::host::transaction::Transaction;
-            use crate::host::updatecerts::{UpdateOptions, cluster_files};
-            use crate::host::{Host, ssh};
+            use crate::host::undo::transaction::Transaction;
 
             pub fn local(host: &Host, transaction: &mut Transaction) -> CommandResult {
                 ThisMachine::unwatched().prepare(host, transaction)
@@ -291,11 +290,11 @@ pub(crate) mod in_crate {
 
         pub mod updatecerts {
             pub use crate::change::updatecerts::run;
-            pub use crate::host::lock::SHARED_FILES as LOCK;
-            pub use crate::host::updatecerts::{
+            pub use crate::host::keys::updatecerts::{
                 TIMEOUT as PATIENCE, UpdateOptions, Updated, cluster_files, directories_of,
                 own_files, prepare_local,
             };
+            pub use crate::host::lock::SHARED_FILES as LOCK;
         }
     }
 }
@@ -327,7 +326,7 @@ pub(crate) mod in_cli {
     pub use crate::change::undo::Undo;
     pub use crate::change::updatecerts::Updatecerts;
     pub use crate::cluster::value::Links;
-    pub use crate::host::output::Format;
+    pub use crate::host::terminal::output::Format;
 }
 
 pub(crate) mod in_host {
@@ -340,6 +339,12 @@ pub(crate) mod in_host {
         interface_addresses, interface_mtu, ip, local_networks, packets, ports, resolve,
     };
 
+    pub use crate::doctor;
+    pub use crate::host::corosync::{qdevice, ring, running, state};
+    pub use crate::host::keys::{cert, ssh, token, updatecerts};
+    pub use crate::host::remote::info;
+    pub use crate::host::terminal::{output, question, secret};
+    pub use crate::host::undo::{journal, rollback, transaction};
     pub use crate::host::unix_time as calendar;
 
     #[deprecated = "moved to `host::network`"]
@@ -349,7 +354,7 @@ pub(crate) mod in_host {
 }
 
 pub(crate) mod in_serve {
-    pub use crate::host::token;
+    pub use crate::host::keys::token;
 
     #[deprecated = "moved to `host::task`"]
     pub mod task {

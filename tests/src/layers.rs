@@ -6,10 +6,11 @@ use std::fs;
 use std::path::Path;
 
 /// The modules of `pvecm`, layer by layer from the top.
-const PVECM: [&[&str]; 5] = [
+const PVECM: [&[&str]; 6] = [
     &["cli"],
     &["serve"],
     &["change"],
+    &["doctor"],
     &["host"],
     &["cluster", "error"],
 ];

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use pvecm::host::Paths;
-use pvecm::host::ssh;
+use pvecm::host::keys::ssh;
 use tests::expect::{assert_contains, await_log, await_ok};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::{Rows, read_database};

@@ -10,17 +10,18 @@ use crate::change::{begin, begin_unless, need_root, task};
 use crate::cluster::two_node;
 use crate::cluster::value::{Fingerprint, Links};
 use crate::error::{CommandError, CommandResult};
-use crate::host::info::JoinInfo;
+use crate::host::keys::token::JoinToken;
+use crate::host::keys::updatecerts;
 use crate::host::machine::{Machine, ThisMachine};
 use crate::host::network::API_PORT;
 use crate::host::remote::api::{Ask, Credentials, Session, authenticate};
 use crate::host::remote::client::{Client, Target, Trust};
 use crate::host::remote::connection::ssh_program;
+use crate::host::remote::info::JoinInfo;
 use crate::host::remote::over_ssh::SshPeer;
 use crate::host::remote::peer::{Peer, Request};
-use crate::host::secret::{self, Prompt, Secret};
-use crate::host::token::JoinToken;
-use crate::host::{Host, clusterconf, updatecerts};
+use crate::host::terminal::secret::{self, Prompt, Secret};
+use crate::host::{Host, clusterconf};
 
 /// `add`.
 #[derive(Args, Debug)]

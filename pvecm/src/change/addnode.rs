@@ -14,12 +14,14 @@ use crate::cluster::two_node;
 use crate::cluster::value::{Links, NodeName};
 use crate::error::{CommandError, CommandResult};
 use crate::host::command::program;
-use crate::host::info::Admitted;
+use crate::host::corosync::ring;
+use crate::host::keys::updatecerts;
 use crate::host::lock::{ClusterLock, NodeLock};
 use crate::host::machine::{Machine, ThisMachine, await_version, online_nodes, poll_for};
-use crate::host::output::notice;
-use crate::host::transaction::Transaction;
-use crate::host::{Host, clusterconf, files, pve, ring, updatecerts, wait};
+use crate::host::remote::info::Admitted;
+use crate::host::terminal::output::notice;
+use crate::host::undo::transaction::Transaction;
+use crate::host::{Host, clusterconf, files, pve, wait};
 
 /// `addnode`.
 #[derive(Args, Debug)]

@@ -8,10 +8,10 @@ use nix::unistd::geteuid;
 use super::unfinished::give_back_votes;
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
-use crate::host::journal::{self, InterruptedCommand};
 use crate::host::lock::NodeLock;
-use crate::host::output::notice;
-use crate::host::rollback::{self, Recovered};
+use crate::host::terminal::output::notice;
+use crate::host::undo::journal::{self, InterruptedCommand};
+use crate::host::undo::rollback::{self, Recovered};
 
 /// Checks that the caller is root.
 ///

@@ -16,10 +16,11 @@ use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 use crate::host::command::program_line;
 use crate::host::files::{self, PUBLIC};
+use crate::host::keys::ssh;
 use crate::host::network::resolve;
-use crate::host::output::{progress, show};
 use crate::host::services::{self, MESSAGING, Verb};
-use crate::host::{Host, pve, ssh};
+use crate::host::terminal::output::{progress, show};
+use crate::host::{Host, pve};
 
 /// Prints the configuration of a member, unless somebody is just editing it there.
 const READ: &str =

@@ -8,14 +8,14 @@ use serde_json::json;
 use super::need_root;
 use super::step::{self, Change, Node, Step, print_plan};
 use crate::error::CommandResult;
-use crate::host::cert::list::{Listed, list};
-use crate::host::cert::rollover::{self, Phase};
-use crate::host::cert::{self, Facts};
 use crate::host::changes::{Changes, Mode};
+use crate::host::keys::cert::list::{Listed, list};
+use crate::host::keys::cert::rollover::{self, Phase};
+use crate::host::keys::cert::{self, Facts};
+use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
 use crate::host::machine::ThisMachine;
-use crate::host::output::{Format, show, show_as_is};
-use crate::host::updatecerts::{self, UpdateOptions};
+use crate::host::terminal::output::{Format, show, show_as_is};
 use crate::host::{Host, pve, unix_time, wait};
 
 /// `certs`.

@@ -12,15 +12,17 @@ use super::step::{Change, Node, Step, print_plan, run_on_node};
 use crate::change::{self, need_root, task};
 use crate::cluster::conf::{self, ClusterConf, FirstNode};
 use crate::cluster::value::{ClusterName, Link, Links, ip};
+use crate::doctor;
 use crate::error::{CommandError, CommandResult};
+use crate::host::corosync::ring;
 use crate::host::database::FILES;
 use crate::host::files::{KEY, PUBLIC, failed};
+use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::machine::{ThisMachine, poll_for, wait_for_writable};
 use crate::host::network::{local_addresses, resolve};
 use crate::host::services::{FILE_SYSTEM, MESSAGING, Verb};
-use crate::host::transaction::Transaction;
-use crate::host::updatecerts::{self, UpdateOptions};
-use crate::host::{Host, clusterconf, doctor, pve, ring};
+use crate::host::undo::transaction::Transaction;
+use crate::host::{Host, clusterconf, pve};
 
 /// How much later than the write bits `.members` may show the cluster.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);

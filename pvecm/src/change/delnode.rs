@@ -20,7 +20,7 @@ use crate::cluster::two_node;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::machine::{Machine, ThisMachine, await_version, online_nodes};
-use crate::host::output::{notice, progress};
+use crate::host::terminal::output::{notice, progress};
 use crate::host::{Host, clusterconf, pve, wait};
 
 /// `delnode`.

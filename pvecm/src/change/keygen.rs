@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use crate::change::show_plan;
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, KEY};
-use crate::host::output::show;
+use crate::host::terminal::output::show;
 
 /// `keygen`.
 #[derive(Args, Debug)]

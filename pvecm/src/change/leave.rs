@@ -16,17 +16,19 @@ use crate::change::{self, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::{CommandError, CommandResult};
 use crate::host::command::program_line;
+use crate::host::corosync::ring;
 use crate::host::database::{self, FILES};
 use crate::host::files::{self, SECRET, failed};
+use crate::host::keys::updatecerts::{self, UpdateOptions};
+use crate::host::keys::{cert, ssh};
 use crate::host::machine::{Machine, ThisMachine};
 use crate::host::name::BESIDE;
-use crate::host::output::{notice, progress};
 use crate::host::pve::{self, State};
-use crate::host::question::confirm;
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
-use crate::host::transaction::Transaction;
-use crate::host::updatecerts::{self, UpdateOptions};
-use crate::host::{Host, cert, ring, ssh, unix_time};
+use crate::host::terminal::output::{notice, progress};
+use crate::host::terminal::question::confirm;
+use crate::host::undo::transaction::Transaction;
+use crate::host::{Host, unix_time};
 
 /// `leave`.
 #[derive(Args, Debug)]

@@ -8,7 +8,8 @@ use std::time::Duration;
 use crate::cluster::value::NodeName;
 use crate::error::CommandResult;
 use crate::host::files::{self, SECRET, failed};
-use crate::host::{Host, pve, ssh, unix_time};
+use crate::host::keys::ssh;
+use crate::host::{Host, pve, unix_time};
 
 /// How long the mount may be read-only while the ring forms without the node.
 const READ_ONLY_MAX: Duration = Duration::from_secs(30);

@@ -10,12 +10,13 @@ use super::step::{Node, print_plan};
 use crate::change::{self, need_root};
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::{NodeName, ip, is_address};
+use crate::doctor;
 use crate::error::{CommandError, CommandResult};
 use crate::host::lock::ClusterLock;
 use crate::host::machine::{ThisMachine, online_nodes};
 use crate::host::network::local_addresses;
-use crate::host::output::show;
-use crate::host::{Host, clusterconf, doctor, pve};
+use crate::host::terminal::output::show;
+use crate::host::{Host, clusterconf, pve};
 
 /// `link`.
 #[derive(Args, Debug)]

@@ -16,10 +16,10 @@ use crate::cluster::conf::ClusterConf;
 use crate::cluster::renumbering::{Move, Renumbering};
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, PUBLIC};
+use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::machine::{ThisMachine, online_nodes, poll_for};
 use crate::host::pve::{self, State};
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
-use crate::host::updatecerts::UpdateOptions;
 use crate::host::{Host, clusterconf};
 
 /// How long to wait for the nodes that have moved already.

@@ -13,8 +13,8 @@ use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::{CommandError, CommandResult};
 use crate::host::lock::ClusterLock;
 use crate::host::machine::{Machine, poll_for};
-use crate::host::output::notice;
-use crate::host::transaction::Transaction;
+use crate::host::terminal::output::notice;
+use crate::host::undo::transaction::Transaction;
 use crate::host::{clusterconf, wait};
 
 /// How long the nodes may take to apply a version.

@@ -7,10 +7,10 @@ use clap::Args;
 use super::need_root;
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::{Changes, Mode};
-use crate::host::output::{notice, show};
+use crate::host::keys::ssh::KeyFiles;
+use crate::host::keys::updatecerts::sync_keys;
 use crate::host::pve::{self, State};
-use crate::host::ssh::KeyFiles;
-use crate::host::updatecerts::sync_keys;
+use crate::host::terminal::output::{notice, show};
 use crate::host::{Host, wait};
 
 /// For how long a change must stay, so that a file is not taken while it is written.
@@ -84,7 +84,7 @@ fn dry_run(host: &Host) -> CommandResult {
     let found = KeyFiles::read(host)?;
     found.follow(&mut changes)?;
     if found.differ() {
-        crate::host::ssh::merge(&mut changes)?;
+        crate::host::keys::ssh::merge(&mut changes)?;
     }
     if changes.found().is_empty() {
         show("nothing to do\n")?;

@@ -18,13 +18,12 @@ use std::fmt;
 
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
-use crate::host::journal;
 use crate::host::lock::ClusterLock;
 use crate::host::machine::{Machine, wait_for_writable};
-use crate::host::output::{notice, show};
-use crate::host::rollback;
 use crate::host::services::{FILE_SYSTEM, Verb};
-use crate::host::transaction::Transaction;
+use crate::host::terminal::output::{notice, show};
+use crate::host::undo::transaction::Transaction;
+use crate::host::undo::{journal, rollback};
 
 /// The node that a change works on.
 #[derive(Clone, Copy)]

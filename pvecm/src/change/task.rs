@@ -9,7 +9,8 @@ use std::path::PathBuf;
 use crate::error::CommandResult;
 use crate::host::files::{failed, make_directory};
 use crate::host::task::{MARK, Upid, new_log, process_start};
-use crate::host::{Host, output, unix_time};
+use crate::host::terminal::output;
+use crate::host::{Host, unix_time};
 
 /// The user of commands from the command line.
 const USER: &str = "root@pam";

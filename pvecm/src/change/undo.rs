@@ -2,11 +2,11 @@
 
 use crate::change::{self, need_root, show_plan};
 use crate::error::CommandResult;
-use crate::host::journal::{self, InterruptedCommand};
 use crate::host::machine::ThisMachine;
-use crate::host::output::{notice, progress, show};
-use crate::host::question::confirm;
-use crate::host::rollback::{Control, recover_with};
+use crate::host::terminal::output::{notice, progress, show};
+use crate::host::terminal::question::confirm;
+use crate::host::undo::journal::{self, InterruptedCommand};
+use crate::host::undo::rollback::{Control, recover_with};
 use crate::host::{Host, services};
 use clap::Args;
 

@@ -12,9 +12,9 @@ use super::probation;
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, SECRET};
-use crate::host::output::notice;
 use crate::host::pve::{self, State};
 use crate::host::remote::peer::Facts;
+use crate::host::terminal::output::notice;
 use crate::host::wait::until;
 use crate::host::{Host, clusterconf};
 

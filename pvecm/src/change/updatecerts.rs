@@ -7,8 +7,8 @@ use clap::Args;
 use super::need_root;
 use crate::error::CommandResult;
 use crate::host::Host;
-use crate::host::output::notice;
-use crate::host::updatecerts::{Stop, UpdateOptions, update_node};
+use crate::host::keys::updatecerts::{Stop, UpdateOptions, update_node};
+use crate::host::terminal::output::notice;
 
 /// `updatecerts`.
 #[derive(Args, Clone, Copy, Debug, Default)]

@@ -21,7 +21,7 @@ use crate::change::ssh_keys::SshKeys;
 use crate::change::undo::Undo;
 use crate::change::updatecerts::Updatecerts;
 use crate::cluster::value::network;
-use crate::host::output::Format;
+use crate::host::terminal::output::Format;
 
 /// End of the manual page; commands with other exit codes list them in their help.
 const AFTER_HELP: &str = "\

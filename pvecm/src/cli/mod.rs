@@ -24,7 +24,7 @@ use self::usage::Fault;
 use crate::change;
 use crate::error::{CommandResult, code};
 use crate::host::Host;
-use crate::host::token::JoinToken;
+use crate::host::keys::token::JoinToken;
 
 #[doc(hidden)]
 pub use crate::released::in_cli::*;

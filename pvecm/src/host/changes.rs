@@ -18,7 +18,7 @@ use super::files::{self, failed};
 use super::wait::now;
 use super::{Host, pve};
 use crate::error::{CommandError, CommandResult};
-use crate::host::output::{progress, show};
+use crate::host::terminal::output::{progress, show};
 
 /// What to do with changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use super::corosync::conf_file;
 use super::lock::ClusterLock;
 use super::network::{resolve, resolve_all};
-use super::{Host, conf_file, files, pve};
+use super::{Host, files, pve};
 use crate::cluster::conf::{self, ClusterConf, Fault};
 use crate::cluster::value::ip;
 use crate::error::{CommandError, CommandResult};

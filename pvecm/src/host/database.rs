@@ -10,7 +10,7 @@ pub use pmxcfs::store::{DumpError as BackupError, write_dump as dump};
 
 use crate::error::CommandResult;
 use crate::host::files::failed;
-use crate::host::transaction::Transaction;
+use crate::host::undo::transaction::Transaction;
 
 /// Files of an SQLite database.
 pub const FILES: [&str; 3] = ["config.db", "config.db-wal", "config.db-shm"];

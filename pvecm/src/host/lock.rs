@@ -48,7 +48,7 @@ impl NodeLock {
             Ok(()) => Some(Ok(())),
             Err(TryLockError::WouldBlock) => {
                 if !told {
-                    crate::host::output::notice("trying to acquire lock...");
+                    crate::host::terminal::output::notice("trying to acquire lock...");
                     told = true;
                 }
                 None

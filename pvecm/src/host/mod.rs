@@ -2,63 +2,45 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | `paths` | paths of files |
-//! | [`files`], [`changes`], [`transaction`] | atomic writes; only if something must change; with rollback |
-//! | [`journal`], [`rollback`] | how to roll a change back, and doing it |
-//! | [`lock`] | one change at a time |
+//! | [`machine`] | what a change needs besides files; tests replace it |
+//! | `health` | the verdict on the cluster |
+//! | [`remote`] | other nodes, over HTTPS and SSH; join information |
+//! | [`keys`] | certificates, SSH keys, join tokens |
 //! | [`clusterconf`], [`pve`] | the cluster configuration; the cluster file system's state |
 //! | [`replication`] | local mode, conflicts, and what limits the guarantees |
-//! | [`vmid`] | free and reserved VMIDs |
-//! | [`ring`], [`state`], [`qdevice`] | the running Corosync; quorum and members; the QDevice |
-//! | [`running`] | offline nodes whose hosts answer |
-//! | [`machine`], [`command`], [`services`], [`task`] | programs, services and background tasks |
-//! | [`cert`], [`ssh`], [`token`] | certificates, SSH keys, join tokens |
-//! | [`updatecerts`] | the files that a node needs in a cluster |
-//! | [`database`] | backups of the database |
-//! | [`remote`], [`info`] | other nodes, over HTTPS and SSH; join information |
+//! | [`database`], [`vmid`] | backups of the database; free and reserved VMIDs |
+//! | [`undo`] | reversible changes, and their rollback |
+//! | [`corosync`] | the running Corosync: ring, quorum, QDevice |
 //! | [`network`] | interfaces, names, ports, and whether others are reachable |
-//! | `health` | the verdict on the cluster |
-//! | [`doctor`] | diagnosis of the node and its cluster |
-//! | [`output`], [`question`], [`secret`] | messages to the user, and answers |
-//! | [`name`] | the name of this program in messages |
+//! | [`command`], [`services`], [`task`] | programs, services and background tasks |
+//! | `paths`, [`files`], [`changes`] | paths; atomic writes; writes only if something must change |
+//! | [`lock`] | one change at a time |
+//! | [`terminal`], [`name`] | messages to the user, and answers; this program's name in them |
 //! | [`stop`], [`wait`] | signals; polling for conditions without a notification |
 
-pub mod cert;
 pub mod changes;
 pub mod clusterconf;
 pub mod command;
-pub(crate) mod conf_file;
+pub mod corosync;
 pub mod database;
-pub mod doctor;
 pub mod files;
 pub(crate) mod health;
-pub mod info;
-pub mod journal;
+pub mod keys;
 pub mod lock;
 pub mod machine;
 pub mod name;
 pub mod network;
-pub mod output;
 mod paths;
 pub mod pve;
-pub mod qdevice;
-pub mod question;
 pub mod remote;
 pub mod replication;
-pub mod ring;
-pub mod rollback;
-pub mod running;
-pub mod secret;
 pub mod services;
-pub mod ssh;
-pub mod state;
 pub mod stop;
 pub mod task;
+pub mod terminal;
 #[cfg(test)]
 pub(crate) mod test_node;
-pub mod token;
-pub mod transaction;
-pub mod updatecerts;
+pub mod undo;
 pub mod vmid;
 pub mod wait;
 

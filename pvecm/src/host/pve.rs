@@ -8,11 +8,11 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde::Deserialize;
 
-use super::output::notice;
+use super::terminal::output::notice;
 use super::{Paths, files, unix_time, wait};
 use crate::cluster::datacenter::Datacenter;
 use crate::error::{CommandError, CommandResult};
-use crate::host::journal;
+use crate::host::undo::journal;
 
 /// Whether files can be read and written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -271,7 +271,7 @@ pub fn datacenter(paths: &Paths) -> CommandResult<Datacenter> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::transaction::Transaction;
+    use crate::host::undo::transaction::Transaction;
 
     #[test]
     fn only_refused_change_is_repeated() {

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 use super::answer::ApiError;
 use super::ticket::Keys;
 use crate::error::{CommandError, CommandResult};
-use crate::host::token::{SCHEME, TokenId, TokenRefused, TokenSecret, Tokens};
+use crate::host::keys::token::{SCHEME, TokenId, TokenRefused, TokenSecret, Tokens};
 use crate::host::{Host, Paths, files, pve, unix_time};
 
 /// Name of the ticket cookie.

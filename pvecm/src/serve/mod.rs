@@ -47,7 +47,7 @@ use crate::change::addnode::Addnode;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
-use crate::host::info::Admitted;
+use crate::host::remote::info::Admitted;
 use crate::host::task::{Upid, Work};
 use crate::host::wait::now;
 

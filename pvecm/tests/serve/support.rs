@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use pvecm::change::addnode::Addnode;
 use pvecm::cluster::value::{Fingerprint, NodeName};
 use pvecm::error::{CommandError, CommandResult};
-use pvecm::host::info::Admitted;
+use pvecm::host::remote::info::Admitted;
 use pvecm::host::task::{self, Upid, Work};
 use pvecm::host::wait::until;
 use pvecm::host::{Host, Paths};

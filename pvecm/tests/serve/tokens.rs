@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pvecm::host::token::{JoinToken, Tokens};
+use pvecm::host::keys::token::{JoinToken, Tokens};
 
 use crate::support::Api;
 

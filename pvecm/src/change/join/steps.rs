@@ -18,16 +18,17 @@ use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::database::{self, FILES};
 use crate::host::files::{KEY, PUBLIC, failed};
-use crate::host::info::Admitted;
-use crate::host::journal;
+use crate::host::keys::ssh;
+use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::machine::Machine;
+use crate::host::remote::info::Admitted;
 use crate::host::remote::peer::{Facts, NotAdmitted, Peer};
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::stop::interrupted;
-use crate::host::transaction::Transaction;
-use crate::host::updatecerts::UpdateOptions;
+use crate::host::undo::transaction::Transaction;
+use crate::host::undo::{journal, rollback};
 use crate::host::wait::until;
-use crate::host::{Host, clusterconf, rollback, ssh, unix_time};
+use crate::host::{Host, clusterconf, unix_time};
 
 /// Key sizes that Corosync accepts.
 const KEY_SIZES: std::ops::RangeInclusive<usize> = 128..=4096;

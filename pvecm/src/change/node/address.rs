@@ -15,10 +15,10 @@ use crate::change::step::{self, Change, Node, Step};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
+use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::lock::ClusterLock;
 use crate::host::machine::Machine;
 use crate::host::services::FILE_SYSTEM;
-use crate::host::updatecerts::UpdateOptions;
 use crate::host::{clusterconf, pve};
 
 /// The move of this node to another address.

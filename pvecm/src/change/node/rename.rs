@@ -21,13 +21,13 @@ use crate::change::step::{self, Change, Node, Step};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
-use crate::host::files::failed;
+use crate::host::files::{self, failed};
+use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::lock::ClusterLock;
 use crate::host::machine::Machine;
 use crate::host::network::hosts;
 use crate::host::services::FILE_SYSTEM;
-use crate::host::updatecerts::UpdateOptions;
-use crate::host::{Host, clusterconf, files, pve};
+use crate::host::{Host, clusterconf, pve};
 
 /// Files that are created again under the new name instead of moved.
 const MADE_ANEW: [&str; 4] = [

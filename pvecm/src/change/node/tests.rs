@@ -12,10 +12,10 @@ use super::{perform, plan};
 use crate::change::node::NodeAction;
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult, code};
+use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::machine::Machine;
 use crate::host::test_node::test_node;
-use crate::host::transaction::Transaction;
-use crate::host::updatecerts::UpdateOptions;
+use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, files};
 
 const CONF: &str = "totem {\n  cluster_name: lab\n  config_version: 4\n  secauth: on\n}\nnodelist {\n  \

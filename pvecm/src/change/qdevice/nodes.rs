@@ -13,7 +13,7 @@ use corosync_lite::text::ShellCommand;
 use crate::change::step::Node;
 use crate::error::CommandResult;
 use crate::host::command::{program, program_line};
-use crate::host::transaction::Transaction;
+use crate::host::undo::transaction::Transaction;
 use crate::host::unix_time;
 
 /// Directory with everything that the daemon's helper creates.

@@ -10,7 +10,7 @@ use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::two_node;
 use crate::error::{CommandError, CommandResult};
 use crate::host::machine::{Machine, ThisMachine, online_nodes};
-use crate::host::transaction::Transaction;
+use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, pve};
 
 /// Removes the QDevice.

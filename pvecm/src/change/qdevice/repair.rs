@@ -8,7 +8,7 @@ use crate::change::{self, need_root};
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 use crate::host::machine::{Machine as _, ThisMachine, online_nodes};
-use crate::host::transaction::Transaction;
+use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, pve};
 
 /// Repairs the QDevice on this node.

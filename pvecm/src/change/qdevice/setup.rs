@@ -19,11 +19,11 @@ use crate::change::{self, need_root, rollout};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::network;
 use crate::error::{CommandError, CommandResult};
+use crate::host::corosync::qdevice;
 use crate::host::machine::{Machine, ThisMachine, poll_for};
-use crate::host::remote::connection::Run;
-use crate::host::remote::connection::ssh_program;
-use crate::host::transaction::Transaction;
-use crate::host::{Host, clusterconf, pve, qdevice};
+use crate::host::remote::connection::{Run, ssh_program};
+use crate::host::undo::transaction::Transaction;
+use crate::host::{Host, clusterconf, pve};
 
 /// How long the server may take to give its vote to all nodes.
 const VOTE: Duration = Duration::from_secs(45);

@@ -10,11 +10,13 @@ use crate::cli::{self, Command};
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandResult, code};
 use crate::host::changes::{Changes, Mode};
+use crate::host::keys::ssh;
 use crate::host::lock::{ClusterLock, SHARED_FILES};
 use crate::host::machine::online_nodes;
-use crate::host::rollback::recover;
-use crate::host::transaction::Transaction;
-use crate::host::{clusterconf, journal, ssh, wait};
+use crate::host::undo::journal;
+use crate::host::undo::rollback::recover;
+use crate::host::undo::transaction::Transaction;
+use crate::host::{clusterconf, wait};
 
 const CONF: &str = "totem {\n  version: 2\n  cluster_name: lab\n  config_version: 4\n  ip_version: \
                     ipv4-6\n  interface {\n    linknumber: 0\n  }\n}\nnodelist {\n  node {\n    name: \

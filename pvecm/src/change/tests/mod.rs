@@ -16,12 +16,12 @@ use std::time::Duration;
 use crate::change::step::Node;
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
-use crate::host::journal;
+use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::machine::Machine;
-use crate::host::rollback::recover_with;
 use crate::host::test_node::{Tree, test_node, tree};
-use crate::host::transaction::Transaction;
-use crate::host::updatecerts::UpdateOptions;
+use crate::host::undo::journal;
+use crate::host::undo::rollback::recover_with;
+use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf};
 
 /// What happens at a given step of a command.

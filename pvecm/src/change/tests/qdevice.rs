@@ -10,7 +10,8 @@ use super::{Break, Fake};
 use crate::change::qdevice;
 use crate::cli::{Command, QdeviceAction};
 use crate::error::{CommandError, CommandResult, code};
-use crate::host::{Host, clusterconf, journal};
+use crate::host::undo::journal;
+use crate::host::{Host, clusterconf};
 
 /// Programs of the nodes. None of them uses the network.
 const PROGRAMS: [(&str, &str); 7] = [

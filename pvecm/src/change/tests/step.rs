@@ -3,11 +3,10 @@
 use std::fs;
 
 use super::{Break, Fake};
-use crate::change::begin;
 use crate::change::step::{Change, FailedChange, Node, Step, plan, run};
-use crate::change::undo;
+use crate::change::{begin, undo};
 use crate::error::{CommandError, CommandResult};
-use crate::host::journal;
+use crate::host::undo::journal;
 
 /// In place of a failing step: the journal cannot be removed after the second file.
 const BLOCKED_JOURNAL: usize = 10;

@@ -10,10 +10,10 @@ use super::{Break, Fake};
 use crate::change::undo::{Undo, plan, undo};
 use crate::change::{begin, begin_unless};
 use crate::error::{CommandError, CommandResult, code};
-use crate::host::journal;
-use crate::host::rollback::recover_with;
 use crate::host::services::Verb;
-use crate::host::transaction::Transaction;
+use crate::host::undo::journal;
+use crate::host::undo::rollback::recover_with;
+use crate::host::undo::transaction::Transaction;
 use crate::host::unix_time;
 
 const DATABASE: &str = "var/lib/pve-cluster/config.db";

@@ -4,10 +4,10 @@ use std::io::IsTerminal as _;
 
 use crate::change::need_root;
 use crate::cli::Doctor;
+use crate::doctor::{Report, examine, gather};
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::Host;
-use crate::host::doctor::{Report, examine, gather};
-use crate::host::output::{Format, notice, show, show_as_is};
+use crate::host::terminal::output::{Format, notice, show, show_as_is};
 
 /// Runs the checks and prints the findings.
 ///

@@ -6,10 +6,11 @@ use super::conf;
 use crate::change::need_root;
 use crate::cli::Expected;
 use crate::error::{CommandError, CommandResult};
-use crate::host::output::show;
+use crate::host::corosync::running;
+use crate::host::corosync::state::{self, State, expected};
 use crate::host::pve::{self, State as Mount};
-use crate::host::state::{self, State, expected};
-use crate::host::{Host, running, wait};
+use crate::host::terminal::output::show;
+use crate::host::{Host, wait};
 
 /// How long the daemons may take to agree on a new value.
 const AGREEMENT: Duration = Duration::from_secs(15);

@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use crate::cli::JoinInfo;
 use crate::error::{CommandError, CommandResult};
-use crate::host::info::{self, ConfView};
-use crate::host::output::{Format, show_as_is};
+use crate::host::remote::info::{self, ConfView};
+use crate::host::terminal::output::{Format, show_as_is};
 use crate::host::{Host, pve};
 
 /// Prints it as JSON or as a single line.

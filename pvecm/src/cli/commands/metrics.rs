@@ -9,7 +9,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::health::metrics::text;
 use crate::host::health::monitor::Monitor;
-use crate::host::output::show_as_is;
+use crate::host::terminal::output::show_as_is;
 use crate::host::wait::now;
 
 /// Scrapes within this time get the same answer, so that many cost no more than one.

@@ -20,7 +20,7 @@ pub(super) mod watch;
 
 use crate::cluster::version::API_VERSION;
 use crate::error::CommandResult;
-use crate::host::output::show;
+use crate::host::terminal::output::show;
 
 /// Prints the version of the join API.
 ///

@@ -11,8 +11,8 @@ use crate::change::{need_root, show_plan};
 use crate::cli::Nextid;
 use crate::cluster::datacenter::NextId;
 use crate::error::{CommandError, CommandResult};
-use crate::host::output::{Format, show};
 use crate::host::pve::{self, Guest};
+use crate::host::terminal::output::{Format, show};
 use crate::host::{Host, ask_for_release, files, vmid};
 
 /// Prints the VMID.

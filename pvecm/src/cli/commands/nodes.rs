@@ -9,8 +9,8 @@ use super::conf;
 use crate::cli::Show;
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::Host;
-use crate::host::output::{Format, notice, show, show_as_is};
-use crate::host::state::{self, Form, Info, Member, State, summary};
+use crate::host::corosync::state::{self, Form, Info, Member, State, summary};
+use crate::host::terminal::output::{Format, notice, show, show_as_is};
 
 /// Prints the members.
 ///

@@ -9,8 +9,8 @@ use crate::cli::Show;
 use crate::cluster::conf::{ClusterConf, Device};
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::Host;
-use crate::host::output::{Format, show, show_as_is};
-use crate::host::qdevice::{self, Report};
+use crate::host::corosync::qdevice::{self, Report};
+use crate::host::terminal::output::{Format, show, show_as_is};
 
 /// Shows whether the server responds, and which part of a divided cluster would continue.
 ///

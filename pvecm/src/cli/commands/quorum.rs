@@ -9,10 +9,11 @@ use super::{conf, expected};
 use crate::change::need_root;
 use crate::cli::{Expected, Quorum};
 use crate::error::{CommandError, CommandResult};
-use crate::host::output::show;
-use crate::host::question::confirm;
-use crate::host::state::{self, State, summary};
-use crate::host::{Host, pve, running};
+use crate::host::corosync::running;
+use crate::host::corosync::state::{self, State, summary};
+use crate::host::terminal::output::show;
+use crate::host::terminal::question::confirm;
+use crate::host::{Host, pve};
 
 /// Makes this partition quorate.
 ///
@@ -103,7 +104,7 @@ fn decide(state: &State, nodes: &[Node]) -> CommandResult<Decision> {
 mod tests {
     use super::*;
     use crate::error::code;
-    use crate::host::state::Member;
+    use crate::host::corosync::state::Member;
 
     fn state(quorate: bool, members: &[u32]) -> State {
         let member = |id: &u32| Member {

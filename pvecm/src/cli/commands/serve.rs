@@ -16,13 +16,14 @@ use crate::change::delnode::Delnode;
 use crate::cli::Serve;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
+use crate::host::Host;
 use crate::host::command::program;
-use crate::host::info::Admitted;
+use crate::host::keys::cert;
+use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::machine::ThisMachine;
 use crate::host::pve::{self, State};
+use crate::host::remote::info::Admitted;
 use crate::host::task::{self, Upid, Work};
-use crate::host::updatecerts::{self, UpdateOptions};
-use crate::host::{Host, cert};
 use crate::serve::{Actions, Limits, NodeUsers, Server, serve};
 
 /// Maximum number of connections that wait to be accepted.

@@ -10,11 +10,12 @@ use super::conf::{self, ActiveConf};
 use super::nodes;
 use crate::cli::Status;
 use crate::error::{CommandError, CommandResult, code};
+use crate::host::corosync::running;
+use crate::host::corosync::state::{self, NoState, State, summary};
 use crate::host::health::{Health, Kind, Seen, judge};
-use crate::host::output::{Format, notice, show, show_as_is};
 use crate::host::replication::{Daemon, LEAVE_LOCAL_MODE, LOCAL_MODE, Replication};
-use crate::host::state::{self, NoState, State, summary};
-use crate::host::{Host, running, unix_time, wait};
+use crate::host::terminal::output::{Format, notice, show, show_as_is};
+use crate::host::{Host, unix_time, wait};
 
 /// Polling interval of `--watch`.
 const INTERVAL: Duration = Duration::from_secs(1);

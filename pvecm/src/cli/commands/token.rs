@@ -8,9 +8,9 @@ use serde_json::json;
 use crate::change::{need_root, show_plan};
 use crate::cli::{Token, TokenAction};
 use crate::error::{CommandError, CommandResult};
-use crate::host::cert::fingerprint;
-use crate::host::output::{Format, notice, show, show_as_is};
-use crate::host::token::{JoinToken, Tokens};
+use crate::host::keys::cert::fingerprint;
+use crate::host::keys::token::{JoinToken, Tokens};
+use crate::host::terminal::output::{Format, notice, show, show_as_is};
 use crate::host::{Host, pve, unix_time};
 
 /// Creates, lists or revokes tokens.

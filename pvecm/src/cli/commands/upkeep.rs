@@ -5,13 +5,15 @@ use std::time::{Duration, Instant};
 
 use crate::change::{catch_up, need_root, node_lock};
 use crate::error::{CommandError, CommandResult};
-use crate::host::cert::authkey;
-use crate::host::output::notice;
+use crate::host::corosync::{ring, state};
+use crate::host::keys::cert::authkey;
+use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::pve::{self, State};
 use crate::host::replication::Replication;
-use crate::host::updatecerts::{self, UpdateOptions};
+use crate::host::terminal::output::notice;
+use crate::host::undo::journal;
 use crate::host::wait::{now, pause};
-use crate::host::{Host, journal, ring, state, unix_time};
+use crate::host::{Host, unix_time};
 
 /// Time between two turns.
 pub(super) const TURN: Duration = Duration::from_secs(3);

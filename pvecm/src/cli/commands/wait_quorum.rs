@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::cli::WaitQuorum;
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
-use crate::host::output::show;
 use crate::host::pve::{self, State};
+use crate::host::terminal::output::show;
 use crate::host::wait::until;
 
 /// Length of one wait if there is no limit; it is repeated.

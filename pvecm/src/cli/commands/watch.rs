@@ -13,7 +13,7 @@ use crate::cli::Watch;
 use crate::error::{CommandError, CommandResult};
 use crate::host::health::monitor::Monitor;
 use crate::host::health::{Health, Kind, Problem};
-use crate::host::output::{Format, notice, show_as_is};
+use crate::host::terminal::output::{Format, notice, show_as_is};
 use crate::host::{Host, unix_time, wait};
 
 /// Time between two looks. Corosync announces changes of quorum, but not those of links.

@@ -4,8 +4,8 @@ use corosync_lite::status::{Link, Node};
 use serde::Serialize;
 
 use crate::cluster::conf::ClusterConf;
+use crate::host::corosync::state::{State, summary};
 use crate::host::replication::{Daemon, Note, Replication};
-use crate::host::state::{State, summary};
 
 /// What the verdict rests on.
 #[derive(Clone, Copy, Debug)]

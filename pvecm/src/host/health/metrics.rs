@@ -10,7 +10,7 @@ use nix::sys::statvfs::{Statvfs, statvfs};
 
 use super::judge::{Level, name_of};
 use super::monitor::Look;
-use crate::host::state::summary;
+use crate::host::corosync::state::summary;
 use crate::host::{Paths, database, unix_time};
 
 /// Time limit for the metrics of the daemon.

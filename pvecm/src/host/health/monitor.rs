@@ -9,9 +9,9 @@ use nix::sys::statvfs::{Statvfs, statvfs};
 
 use super::judge::{Health, Seen, judge};
 use crate::cluster::conf::ClusterConf;
-use crate::host::cert::list::{Shown, list};
+use crate::host::corosync::state::{self, State};
+use crate::host::keys::cert::list::{Shown, list};
 use crate::host::replication::Replication;
-use crate::host::state::{self, State};
 use crate::host::{Host, files, pve, unix_time};
 
 /// A mount that does not answer for this long counts as missing.

@@ -4,9 +4,9 @@ use super::judge::Level;
 use super::metrics::GAUGES;
 use super::*;
 use crate::cluster::conf::ClusterConf;
+use crate::host::corosync::state::tests::{nodes, state};
+use crate::host::corosync::state::{State, flags, summary};
 use crate::host::replication::{Daemon, Replication};
-use crate::host::state::tests::{nodes, state};
-use crate::host::state::{State, flags, summary};
 
 struct Cluster {
     conf: String,

@@ -12,8 +12,8 @@ use super::peer::{ClusterNode, Facts, NotAdmitted, Peer, Request, VmidOwner};
 use crate::cluster::value::{LINK_MAX, NodeName};
 use crate::cluster::version::{PROGRAM, Version};
 use crate::error::{CommandError, CommandResult};
-use crate::host::info::Admitted;
-use crate::host::secret::Secret;
+use crate::host::remote::info::Admitted;
+use crate::host::terminal::secret::Secret;
 use crate::host::unix_time;
 
 /// Prompts for the user.
@@ -77,7 +77,7 @@ pub fn authenticate(
     ));
     say(&format!("X509 SHA256 key fingerprint is {found}."));
     let answer = ask.line("Are you sure you want to continue connecting (yes/no)? ")?;
-    if crate::host::question::is_yes(&answer) {
+    if crate::host::terminal::question::is_yes(&answer) {
         Ok(Trust::Pinned(found))
     } else {
         Err(CommandError::refused(

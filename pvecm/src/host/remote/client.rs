@@ -24,8 +24,8 @@ use tokio_openssl::SslStream;
 
 use crate::cluster::value::Fingerprint;
 use crate::error::CommandError;
-use crate::host::cert::fingerprint_of;
-use crate::host::secret::Secret;
+use crate::host::keys::cert::fingerprint_of;
+use crate::host::terminal::secret::Secret;
 
 /// Time limit for the connection, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

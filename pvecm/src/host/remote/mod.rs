@@ -5,9 +5,11 @@
 //! | [`peer`] | a member of a cluster, independent of the transport |
 //! | [`client`], [`api`] | a member over HTTPS |
 //! | [`over_ssh`], [`connection`] | a member over SSH |
+//! | [`info`] | join information |
 
 pub mod api;
 pub mod client;
 pub mod connection;
+pub mod info;
 pub mod over_ssh;
 pub mod peer;

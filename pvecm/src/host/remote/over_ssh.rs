@@ -13,8 +13,8 @@ use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::NodeName;
 use crate::cluster::version::Version;
 use crate::error::{CommandError, CommandResult};
-use crate::host::info::Admitted;
 use crate::host::pve::{self, Members};
+use crate::host::remote::info::Admitted;
 use crate::host::{Host, unix_time};
 
 /// A member on which root of this node can log in.

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use crate::cluster::value::{Link, NodeName};
 use crate::cluster::version::Version;
 use crate::error::CommandResult;
-use crate::host::info::Admitted;
+use crate::host::remote::info::Admitted;
 
 /// A member of the cluster, as seen by the joining node.
 pub trait Peer {

@@ -11,8 +11,8 @@ use super::index as names;
 use crate::cluster::value::{ClusterName, Fingerprint, Links, NodeName, is_address};
 use crate::cluster::version::API_VERSION;
 use crate::host::Host;
-use crate::host::info::{self, ConfView};
-use crate::host::qdevice::{self, Report};
+use crate::host::corosync::qdevice::{self, Report};
+use crate::host::remote::info::{self, ConfView};
 use crate::host::task::Work;
 
 pub fn index(params: Params) -> Result<Value, ApiError> {

@@ -15,8 +15,8 @@ use super::super::params::Params;
 use crate::change::addnode::Addnode;
 use crate::cluster::value::NodeName;
 use crate::cluster::version::API_VERSION;
-use crate::host::info::Admitted;
-use crate::host::token::{Claim, TokenRefused, Tokens};
+use crate::host::keys::token::{Claim, TokenRefused, Tokens};
+use crate::host::remote::info::Admitted;
 use crate::host::{Host, clusterconf, pve, wait};
 
 /// How long a stopped node may still count as online.

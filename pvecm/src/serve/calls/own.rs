@@ -12,8 +12,8 @@ use super::super::params::Params;
 use super::config::{add_links, start};
 use super::{files, history};
 use crate::cluster::value::NodeName;
-use crate::host::doctor::interfaces;
-use crate::host::token::JoinToken;
+use crate::doctor::interfaces;
+use crate::host::keys::token::JoinToken;
 
 /// Runs a call.
 ///

@@ -11,7 +11,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::remote::api::{Ask, Credentials, Session, authenticate};
 use crate::host::remote::client::{Client, Target, Trust};
 use crate::host::remote::peer::{NotAdmitted, Peer as _, VmidOwner};
-use crate::host::secret::Secret;
+use crate::host::terminal::secret::Secret;
 
 /// Gives fixed answers and records the questions.
 #[derive(Default)]

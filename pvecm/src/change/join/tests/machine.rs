@@ -11,11 +11,11 @@ use super::ADDRESS;
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
+use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::machine::Machine;
 use crate::host::network::reach::Reach;
 use crate::host::test_node::{Tree, test_node, tree};
-use crate::host::transaction::Transaction;
-use crate::host::updatecerts::UpdateOptions;
+use crate::host::undo::transaction::Transaction;
 
 /// The steps of a join, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -337,7 +337,7 @@ impl Machine for FakeMachine {
 
     fn prepare(&self, host: &Host, transaction: &mut Transaction) -> CommandResult {
         transaction.make_directory(&host.paths.ssh(""))?;
-        for path in crate::host::ssh::local_files(host) {
+        for path in crate::host::keys::ssh::local_files(host) {
             transaction.save(&path)?;
         }
         fs::write(host.paths.ssh("id_rsa"), "new key").unwrap();

@@ -13,10 +13,10 @@ use crate::change::join::{Plan, is_member, join, refuse_self, unfinished};
 use crate::cluster::conf::{Admission, ClusterConf};
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
-use crate::host::info::Admitted;
 use crate::host::machine::Machine as _;
+use crate::host::remote::info::Admitted;
 use crate::host::remote::peer::{Facts, NotAdmitted, Peer, Request, VmidOwner};
-use crate::host::rollback::recover_with;
+use crate::host::undo::rollback::recover_with;
 use crate::host::{Host, clusterconf};
 
 /// The steps of a join without guests.
@@ -110,7 +110,7 @@ fn run(machine: &FakeMachine, peer: &mut FakePeer, plan: &mut Plan) -> CommandRe
 fn recover(machine: &FakeMachine) {
     let control = |verb: &str, units: &[&str]| machine.control(verb, units);
     let recovered = recover_with(
-        &crate::host::journal::directory(&machine.host.paths),
+        &crate::host::undo::journal::directory(&machine.host.paths),
         &control,
     );
     assert_eq!(recovered.unwrap().unwrap().failures, Vec::<String>::new());
@@ -141,7 +141,7 @@ fn join_backs_up_old_database_as_text() {
     // The authorized keys were saved to the file that is merged later.
     let keys = fs::read_to_string(host.paths.ssh("authorized_keys.org")).unwrap();
     assert_eq!(keys, KEYS);
-    assert!(!crate::host::journal::directory(&host.paths).exists());
+    assert!(!crate::host::undo::journal::directory(&host.paths).exists());
     assert!(!unfinished::applies(host, &facts()));
     assert!(!host.paths.database("pvecm-joining.json").exists());
     assert_eq!(

@@ -1,0 +1,110 @@
+//! Who can get at the cluster besides root: readers of its keys, and SSH keys that were removed.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use nix::unistd::{Gid, Group};
+
+use super::Finding;
+use super::facts::{Access, Facts};
+use crate::host::keys::ssh::KeyFiles;
+use crate::host::{Host, wait};
+
+const CHECK: &str = "access";
+/// The group of Debian's web servers, and the default of the file system.
+const WEB: &str = "www-data";
+
+/// Gathers the facts from a mount that responds. On Proxmox VE, its own services need the group.
+pub(super) fn gather(host: &Host) -> Option<Access> {
+    if host.has_proxmox_ve() {
+        return None;
+    }
+    let id = fs::metadata(host.paths.pve("")).ok()?.gid();
+    let group = Group::from_gid(Gid::from_raw(id)).ok().flatten();
+    // The service needs a moment to copy a change.
+    let are_equal = || {
+        KeyFiles::read(host)
+            .is_ok_and(|keys| !keys.differ())
+            .then_some(())
+    };
+    Some(Access {
+        group: group.map_or_else(|| id.to_string(), |group| group.name),
+        readers: programs_in(&host.paths.at("proc"), id),
+        has_other_keys: wait::until(4 * KeyFiles::INTERVAL, are_equal).is_none(),
+    })
+}
+
+/// Names of the running programs that are in a group, and not root.
+fn programs_in(proc: &Path, group: u32) -> BTreeSet<String> {
+    let group = group.to_string();
+    let reader = |status: String| {
+        let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name));
+        let is_root = field("Uid:")?.split_whitespace().all(|id| id == "0");
+        let lists = [field("Gid:")?, field("Groups:")?];
+        let mut groups = lists.into_iter().flat_map(str::split_whitespace);
+        let name = field("Name:")?.trim().to_owned();
+        (!is_root && groups.any(|id| id == group)).then_some(name)
+    };
+    let processes = fs::read_dir(proc).into_iter().flatten().flatten();
+    processes
+        .filter_map(|process| fs::read_to_string(process.path().join("status")).ok())
+        .filter_map(reader)
+        .collect()
+}
+
+pub(super) fn check(facts: &Facts) -> Vec<Finding> {
+    let Some(access) = &facts.access else {
+        return Vec::new();
+    };
+    let what = format!(
+        "the group {} can read the TLS keys of all nodes",
+        access.group
+    );
+    let mut findings = vec![match (access.group.as_str(), access.readers.is_empty()) {
+        ("root", _) => Finding::ok(CHECK, "/etc/pve", "only root can read it"),
+        (_, true) => Finding::ok(CHECK, "/etc/pve", format!("{what}; no program runs in it")),
+        (group, false) => {
+            let names: Vec<&str> = access.readers.iter().map(String::as_str).collect();
+            let what = format!("{what}; programs that run in it: {}", names.join(", "));
+            let remedy = "write 'group = root' to /etc/pmxcfs.conf, or another group, and run 'systemctl \
+                          restart pve-cluster'";
+            match group {
+                WEB => Finding::warn(CHECK, "/etc/pve", what, remedy),
+                _ => Finding::ok(CHECK, "/etc/pve", what),
+            }
+        }
+    }];
+    if access.has_other_keys {
+        findings.push(Finding::warn(
+            CHECK,
+            "/root/.ssh/authorized_keys",
+            "it differs from /etc/pve/priv/authorized_keys: removed keys may work, and new ones not",
+            "'systemctl enable --now pvecm-ssh-keys'; changes of this node also need quorum",
+        ));
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readers_are_in_group_and_not_root() {
+        let proc = tempfile::tempdir().unwrap();
+        for (name, user, group, more) in [
+            ("nginx", 33, 33, ""),
+            ("php", 1000, 1000, "4 33"),
+            ("master", 0, 33, ""),
+            ("other", 33, 330, "133"),
+        ] {
+            let status =
+                format!("Name:\t{name}\nUid:\t{user}\t{user}\nGid:\t{group}\nGroups:\t{more}\n");
+            fs::create_dir(proc.path().join(name)).unwrap();
+            fs::write(proc.path().join(name).join("status"), status).unwrap();
+        }
+        assert!(programs_in(proc.path(), 33).iter().eq(["nginx", "php"]));
+    }
+}

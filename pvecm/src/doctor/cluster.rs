@@ -1,0 +1,440 @@
+//! Checks of the cluster as seen by Corosync, of its networks and clocks.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use corosync_lite::status::{Link, Node};
+use corosync_lite::text::ShellCommand;
+
+use super::facts::{Facts, Interface, Messaging, Storage};
+use super::{Finding, Level};
+use crate::host::corosync::state::display_name;
+use crate::host::corosync::state::summary::{self, DOWNS_MANY, LATENCY_BAD_MS, LATENCY_WARN_MS};
+
+/// Maximum overhead of a packet in bytes: headers of IP, UDP and knet, and encryption.
+const OVERHEAD_MAX: u32 = 250;
+/// Above this difference between clocks in seconds, logs and tickets are confusing.
+const CLOCK_WARN: f64 = 2.0;
+/// Above this difference between clocks in seconds, certificates and logins fail.
+const CLOCK_BAD: f64 = 30.0;
+
+/// Checks whether this node is quorate.
+pub(super) fn quorum(facts: &Facts) -> Vec<Finding> {
+    const CHECK: &str = "quorum";
+    let node = facts.node.as_str();
+    let messaging = match &facts.messaging {
+        Ok(messaging) => messaging,
+        Err(_) if facts.replication.is_local() => {
+            return vec![Finding::unknown(CHECK, node, "not counted in local mode")];
+        }
+        Err(why) if facts.conf().is_some() => {
+            let remedy = "'systemctl start corosync', and see 'journalctl -u corosync -u corosync-lite' if that \
+                          fails; if its configuration version is not that of the others, 'pvecm catch-up' \
+                          fetches theirs";
+            return vec![Finding::fail(CHECK, node, why.clone(), remedy)];
+        }
+        Err(_) => {
+            return vec![Finding::ok(
+                CHECK,
+                node,
+                "not in a cluster: none is required",
+            )];
+        }
+    };
+    let Some(state) = &messaging.state else {
+        let remedy = "set 'provider: corosync_votequorum' in the section quorum of corosync.conf, then \
+                      'systemctl restart corosync' on all nodes";
+        let what = "no votes are counted: every side of a split cluster would act";
+        return vec![Finding::fail(CHECK, node, what, remedy)];
+    };
+    let (nodes, conf) = (&messaging.status.nodes, facts.conf());
+    let conf = conf.as_ref();
+    let said = summary::summarize(state, nodes, conf);
+    if !state.quorate {
+        let remedy = said.possible.join("; or ");
+        return vec![Finding::fail(CHECK, node, said.quorum, remedy)];
+    }
+    let mut findings = vec![Finding::ok(CHECK, node, said.quorum)];
+    if let Some((risk, remedy)) = summary::fragile_pair(state, nodes, conf) {
+        findings.push(Finding::warn(CHECK, node, risk, remedy));
+    }
+    findings
+}
+
+fn messaging(facts: &Facts) -> Option<&Messaging> {
+    facts.messaging.as_ref().ok()
+}
+
+fn others(messaging: &Messaging) -> impl Iterator<Item = &Node> {
+    let own = messaging.status.node;
+    messaging
+        .status
+        .nodes
+        .iter()
+        .filter(move |node| node.id != own)
+}
+
+/// Checks which nodes are offline, and whether all use the same configuration and protocol.
+pub(super) fn members(facts: &Facts) -> Vec<Finding> {
+    const CHECK: &str = "members";
+    let Some(messaging) = messaging(facts) else {
+        return Vec::new();
+    };
+    let mut findings = Vec::new();
+    for node in others(messaging).filter(|node| !node.member) {
+        let name = display_name(node);
+        findings.push(if node.reachable == Some(true) {
+            Finding::fail(
+                CHECK,
+                &name,
+                "is reachable, but not in the ring",
+                "on that node: 'journalctl -u corosync -u corosync-lite'; compare authkey and corosync.conf with \
+                 those of this node",
+            )
+        } else {
+            let at: Vec<_> = node.links.values().map(|link| link.to.as_str()).collect();
+            Finding::fail(
+                CHECK,
+                &name,
+                format!(
+                    "is not in the ring, and no link to it works ({})",
+                    at.join(", ")
+                ),
+                format!(
+                    "start it, or repair the network: UDP ports 5405 to 5412 between all nodes{}",
+                    other_key(messaging)
+                ),
+            )
+        });
+    }
+    let own = messaging.status.config_version;
+    for (id, peer) in &messaging.peers {
+        let name = messaging.status.nodes.iter().find(|node| node.id == *id);
+        let name = name.map_or_else(|| format!("node {id}"), display_name);
+        // For an offline node, this is its last known state.
+        let is_here = messaging.status.ring.members.contains(id);
+        if let (Some(own), Some(its)) = (own, peer.config_version)
+            && own != its
+            && is_here
+        {
+            let what = format!("runs version {its} of corosync.conf, this node version {own}");
+            let remedy = format!(
+                "{} has all nodes read their files again; else restart corosync on the node with the older one",
+                facts.reload()
+            );
+            findings.push(Finding::fail(CHECK, &name, what, remedy));
+        }
+    }
+    findings.extend(wires(messaging));
+    if findings.is_empty() {
+        let count = messaging.status.ring.members.len();
+        let what = format!("all {count} configured nodes are in the ring, with one configuration");
+        findings.push(Finding::ok(CHECK, &facts.node, what));
+    }
+    findings
+}
+
+/// Advice about different keys. A node with another key looks offline, except for these packets.
+fn other_key(messaging: &Messaging) -> &'static str {
+    let count = messaging.status.dropped.get("unauthentic").copied();
+    match count.unwrap_or_default() {
+        0 => "",
+        _ => {
+            "; packets encrypted with a different key have arrived: compare 'sha256sum \
+             /etc/corosync/authkey' on all nodes"
+        }
+    }
+}
+
+/// Checks the protocol versions.
+fn wires(messaging: &Messaging) -> Option<Finding> {
+    let highest = messaging
+        .peers
+        .values()
+        .filter_map(|peer| Some(peer.onwire?[1]));
+    let highest: BTreeSet<u8> = highest.collect();
+    (highest.len() > 1).then(|| {
+        let shown: Vec<_> = highest.iter().map(u8::to_string).collect();
+        let what = format!(
+            "nodes know the wire up to different versions: {}",
+            shown.join(", ")
+        );
+        let remedy = "bring all nodes to the same version of corosync and libknet";
+        Finding::warn("members", "cluster", what, remedy)
+    })
+}
+
+/// Checks the links to the members, and their latency.
+pub(super) fn links(facts: &Facts) -> Vec<Finding> {
+    const CHECK: &str = "links";
+    let Some(messaging) = messaging(facts) else {
+        return Vec::new();
+    };
+    let mut findings = Vec::new();
+    for node in others(messaging).filter(|node| node.member) {
+        let subject = display_name(node);
+        for (number, link) in &node.links {
+            findings.extend(link_trouble(&subject, *number, link, node.links.len()));
+        }
+    }
+    let members = || others(messaging).filter(|node| node.member);
+    let single = members().filter(|node| node.links.len() == 1);
+    let single: Vec<String> = single.map(display_name).collect();
+    if !single.is_empty() {
+        let what = "there is one link only: without it the node is lost";
+        let remedy = match has_knet(facts) {
+            true => "'pvecm link add' adds a second one, on a dedicated network",
+            false => {
+                "bond two interfaces: the transport of this cluster has one link (another transport needs a \
+                 restart of corosync on all nodes at once)"
+            }
+        };
+        findings.push(Finding::warn(CHECK, &single.join(", "), what, remedy));
+    }
+    let slowest = members().flat_map(|node| node.links.values());
+    let slowest = slowest.filter_map(|link| link.latency_ms).reduce(f64::max);
+    let is_well = |it: &Finding| it.level < Level::Fail;
+    if others(messaging).count() == 0 {
+        findings.push(Finding::ok(CHECK, &facts.node, "there are no other nodes"));
+    } else if members().count() > 0 && findings.iter().all(is_well) {
+        findings.push(match slowest {
+            Some(ms) => Finding::ok(
+                CHECK,
+                &facts.node,
+                format!("all links to members are up, with a latency of at most {ms:.2} ms"),
+            ),
+            None => Finding::unknown(
+                CHECK,
+                &facts.node,
+                "latency unknown: the transport does not measure it",
+            ),
+        });
+    }
+    findings
+}
+
+/// Whether the transport supports more than one link.
+fn has_knet(facts: &Facts) -> bool {
+    let conf = facts.conf();
+    let transport = conf
+        .as_ref()
+        .and_then(|conf| conf.setting("totem", "transport"));
+    transport.is_none_or(|transport| transport == "knet")
+}
+
+/// The problem of a link to a node that has `links` links.
+fn link_trouble(subject: &str, number: u8, link: &Link, links: usize) -> Option<Finding> {
+    const CHECK: &str = "links";
+    let Link { from, to, .. } = link;
+    if !link.up {
+        let what = format!("link {number} from {from} to {to} is down");
+        let remedy = format!(
+            "check cables, switch and firewall between {from} and {to}: {}",
+            ShellCommand::new("ping").arg(to)
+        );
+        return Some(Finding::fail(CHECK, subject, what, remedy));
+    }
+    if let Some(percent) = link.loss_percent {
+        let what = format!("link {number} from {from} to {to} loses {percent} % of its pings");
+        let remedy = format!("check cables and switch ports between {from} and {to}");
+        return Some(Finding::warn(CHECK, subject, what, remedy));
+    }
+    let remedy = match links {
+        1 => "keep other traffic (storage, migration, backups) off this network",
+        _ => {
+            "keep other traffic (storage, migration, backups) off this network, or raise the priority of a \
+             faster link with 'pvecm link set-priority'"
+        }
+    };
+    let slow = |ms: f64, limit: f64| {
+        format!("link {number} has a latency of {ms:.1} ms, the limit is {limit} ms")
+    };
+    match link.latency_ms {
+        Some(ms) if ms >= LATENCY_BAD_MS => {
+            return Some(Finding::fail(
+                CHECK,
+                subject,
+                slow(ms, LATENCY_BAD_MS),
+                remedy,
+            ));
+        }
+        Some(ms) if ms >= LATENCY_WARN_MS => {
+            return Some(Finding::warn(
+                CHECK,
+                subject,
+                slow(ms, LATENCY_WARN_MS),
+                remedy,
+            ));
+        }
+        _ => {}
+    }
+    let downs = link.downs.filter(|downs| *downs >= DOWNS_MANY)?;
+    let what = format!("link {number} went down {downs} times since the start of the daemon");
+    let remedy = format!("check cables and switch ports between {from} and {to}");
+    Some(Finding::warn(CHECK, subject, what, remedy))
+}
+
+/// Checks the packet sizes.
+pub(super) fn packets(facts: &Facts) -> Vec<Finding> {
+    const CHECK: &str = "mtu";
+    let Some(messaging) = messaging(facts) else {
+        return Vec::new();
+    };
+    let mut findings = Vec::new();
+    let mut sizes = BTreeSet::new();
+    for node in others(messaging).filter(|node| node.member) {
+        for (number, link) in node.links.iter().filter(|(_, link)| link.up) {
+            if link.mtu != 0 {
+                sizes.insert(link.mtu);
+            }
+            let own = facts
+                .interfaces
+                .iter()
+                .find(|it| it.address.to_string() == link.from);
+            let Some((own, mtu)) = own.and_then(|own| Some((own, own.mtu?))) else {
+                continue;
+            };
+            let lost = match facts.lost_packets.get(&link.to) {
+                Some(size) => format!("of {size} bytes"),
+                None if link.mtu != 0 && link.mtu + OVERHEAD_MAX < mtu => {
+                    format!("above {} bytes", link.mtu)
+                }
+                None => continue,
+            };
+            let what = format!(
+                "link {number}: packets {lost} are lost, though the MTU of interface {} is {mtu}",
+                own.name
+            );
+            let remedy = "give all interfaces and switches of this network the same MTU";
+            findings.push(Finding::warn(CHECK, &display_name(node), what, remedy));
+        }
+    }
+    if findings.is_empty() && !sizes.is_empty() {
+        let shown: Vec<_> = sizes.iter().map(u32::to_string).collect();
+        let what = format!(
+            "packets with a payload of {} bytes reach all members",
+            shown.join(" or ")
+        );
+        findings.push(Finding::ok(CHECK, &facts.node, what));
+    }
+    findings
+}
+
+/// Checks that the cluster's only network is not a storage network.
+pub(super) fn networks(facts: &Facts) -> Vec<Finding> {
+    const CHECK: &str = "networks";
+    let Some(conf) = facts.conf() else {
+        return Vec::new();
+    };
+    let Some(own) = conf.node(&facts.node) else {
+        return Vec::new();
+    };
+    let interface = |text: &String| {
+        let address: IpAddr = text.parse().ok()?;
+        facts.interfaces.iter().find(|it| it.address == address)
+    };
+    let used: Vec<&Interface> = own.addresses.values().filter_map(interface).collect();
+    let storages = facts.files.iter().flat_map(|files| &files.storages);
+    let mut findings = Vec::new();
+    for storage in storages {
+        if is_on_all(storage, &used) {
+            let what = format!(
+                "storage '{}' is on the only network of the cluster",
+                storage.name
+            );
+            let remedy = match has_knet(facts) {
+                true => "give the cluster a link on a network without storage: 'pvecm link add'",
+                false => "give the storage a dedicated network",
+            };
+            findings.push(Finding::warn(CHECK, &facts.node, what, remedy));
+        }
+    }
+    if findings.is_empty() {
+        let what = "no storage is on the only network of the cluster";
+        findings.push(Finding::ok(CHECK, &facts.node, what));
+    }
+    findings
+}
+
+/// Whether a storage is on the networks of all of these interfaces.
+pub(super) fn is_on_all(storage: &Storage, used: &[&Interface]) -> bool {
+    !used.is_empty() && used.iter().all(|it| is_in(storage.address, it))
+}
+
+fn is_in(address: IpAddr, interface: &Interface) -> bool {
+    let network = interface.network;
+    network.map_or(address == interface.address, |network| {
+        network.contains(&address)
+    })
+}
+
+/// Checks that the clocks are synchronized.
+pub(super) fn clocks(facts: &Facts) -> Vec<Finding> {
+    const CHECK: &str = "time";
+    let mut findings = Vec::new();
+    for (node, seen) in &facts.services {
+        let seen = match seen {
+            Ok(seen) => seen,
+            Err(why) => {
+                let what = format!("its clock is unknown: {why}");
+                findings.push(Finding::unknown(CHECK, node, what));
+                continue;
+            }
+        };
+        findings.push(clock(node, seen.ahead));
+        findings.extend(shown_certificate(facts, node, &seen.fingerprint));
+    }
+    let newest = facts.files.as_ref().and_then(|files| files.newest.as_ref());
+    if let Some((path, time)) = newest {
+        let ahead = time.as_secs_f64() - facts.now.as_secs_f64();
+        if ahead >= CLOCK_WARN {
+            let what = format!(
+                "was changed {ahead:.0} s in the future: a node's clock is ahead, or this one's is behind"
+            );
+            let subject = path.display().to_string();
+            let remedy = format!(
+                "{CLOCK_REMEDY}; then {} gives the file the right time",
+                ShellCommand::new("touch").arg(path)
+            );
+            findings.push(Finding::fail(CHECK, &subject, what, remedy));
+        }
+    }
+    findings
+}
+
+const CLOCK_REMEDY: &str =
+    "synchronize the clocks of all nodes: install chrony, and see 'chronyc tracking'";
+
+fn clock(node: &str, ahead: Option<f64>) -> Finding {
+    const CHECK: &str = "time";
+    let Some(ahead) = ahead else {
+        return Finding::unknown(CHECK, node, "its API service does not report the time");
+    };
+    let side = if ahead < 0.0 { "behind" } else { "ahead of" };
+    let off = ahead.abs();
+    let what = format!("its clock is {off:.1} s {side} this one's");
+    if off >= CLOCK_BAD {
+        Finding::fail(CHECK, node, what, CLOCK_REMEDY)
+    } else if off >= CLOCK_WARN {
+        Finding::warn(CHECK, node, what, CLOCK_REMEDY)
+    } else {
+        Finding::ok(CHECK, node, "its clock is synchronized with this one's")
+    }
+}
+
+/// Checks that a node uses the certificate that the cluster knows.
+fn shown_certificate(facts: &Facts, node: &str, shown: &str) -> Option<Finding> {
+    let files = facts.files.as_ref()?;
+    let of_node = files
+        .certificates
+        .iter()
+        .filter(|it| it.node.as_deref() == Some(node));
+    let mut known = of_node.filter_map(|it| it.content.as_ref().ok()).peekable();
+    known.peek()?;
+    if known.any(|content| content.fingerprint == shown) {
+        return None;
+    }
+    let what = format!("its service shows a certificate that the cluster does not know ({shown})");
+    let remedy = "on that node: restart the service on port 8006 so that it takes its certificate";
+    Some(Finding::warn("certificates", node, what, remedy))
+}

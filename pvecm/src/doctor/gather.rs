@@ -1,0 +1,497 @@
+//! Gathers the facts about this node, Corosync and the other nodes. Changes nothing, and never
+//! waits without a time limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use ipnet::IpNet;
+use nix::errno::Errno;
+use nix::ifaddrs::getifaddrs;
+use nix::sys::statvfs::statvfs;
+use pmxcfs::daemon::node::is_connected;
+
+use super::facts::{
+    ClusterFiles, Database, Disk, Facts, Interface, Journal, Lock, Messaging, Mode, Mount, Program,
+    QDevice, Storage, Text,
+};
+use super::{access, certificates, services};
+use crate::cluster::conf::ClusterConf;
+use crate::host::command::{is_installed, program};
+use crate::host::corosync::state::{self, State};
+use crate::host::corosync::{qdevice, running};
+use crate::host::keys::cert::days_left;
+use crate::host::network::{interface_mtu, ip, packets, resolve};
+use crate::host::pve::{self, State as Mounted};
+use crate::host::replication::Replication;
+use crate::host::undo::journal;
+use crate::host::{Host, Paths, files, unix_time, wait};
+
+/// Time after which a mount counts as hung.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for reading the mount, checking the database, and resolving names.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// Maximum number of files whose times are checked.
+const ENTRIES_MAX: usize = 5000;
+/// How often the database is checked if it changes during the check.
+const LOOKS: usize = 3;
+/// The cluster's programs, and their options for showing the version.
+const PROGRAMS: [(&str, &str); 3] = [
+    ("corosync", "-v"),
+    ("corosync-lite", "--version"),
+    ("pmxcfs", "--version"),
+];
+
+/// Gathers all facts.
+#[must_use]
+pub fn gather(host: &Host) -> Facts {
+    let paths = &host.paths;
+    let mount = {
+        let paths = paths.clone();
+        wait::with_timeout(MOUNT_TIMEOUT, move || look_at_mount(&paths))
+    };
+    let name = host.name.as_str();
+    let mut facts = Facts {
+        node: name.to_owned(),
+        now: unix_time(),
+        addresses: resolve_within(name),
+        interfaces: interfaces(),
+        mount: mount.unwrap_or(Mount::Hanging),
+        files: None,
+        replication: Replication::default(),
+        local_conf: Text::Absent,
+        authkey: None,
+        access: None,
+        resolved: BTreeMap::new(),
+        messaging: messaging(),
+        lost_packets: BTreeMap::new(),
+        hosts: Text::Absent,
+        database: Database::Absent,
+        disk: disk(&paths.database("")),
+        backup: None,
+        journal: None,
+        device: None,
+        services: BTreeMap::new(),
+        programs: programs(),
+        request_limit: None,
+    };
+    read_files(paths, &mut facts);
+    if facts.files.is_some() {
+        let host = host.clone();
+        facts.access = wait::with_timeout(TIMEOUT, move || access::gather(&host)).flatten();
+    }
+    facts.resolved = resolved(&facts);
+    facts.lost_packets = lost_packets(&facts);
+    facts.services = services::query(others(&facts));
+    facts.device = facts.conf().and_then(|conf| device(paths, &conf));
+    facts
+}
+
+/// The external vote, as seen by this node.
+fn device(paths: &Paths, conf: &ClusterConf) -> Option<QDevice> {
+    let device = conf.device()?;
+    let cluster = conf.cluster_name().unwrap_or_default();
+    let certificate = qdevice::certificate(&device, cluster);
+    Some(QDevice {
+        is_installed: is_installed("corosync-qdevice"),
+        has_certificate: paths.corosync("qdevice/net/nssdb").exists(),
+        report: qdevice::report(paths),
+        days_left: certificate.map(|certificate| days_left(&certificate, unix_time())),
+    })
+}
+
+/// Reads the local files, and those of the cluster if it is mounted.
+pub(super) fn read_files(paths: &Paths, facts: &mut Facts) {
+    let is_served = matches!(facts.mount, Mount::ReadOnly | Mount::Writable);
+    let files = is_served.then(|| {
+        let paths = paths.clone();
+        wait::with_timeout(TIMEOUT, move || cluster_files(&paths))
+    });
+    facts.files = files.flatten();
+    facts.replication = Replication::read(paths, facts.files.is_some());
+    facts.local_conf = text(&paths.corosync("corosync.conf"));
+    facts.authkey = mode(&paths.corosync("authkey"));
+    facts.hosts = text(&paths.at("etc/hosts"));
+    facts.database = database(&paths.database("config.db"));
+    facts.backup = super::backup::newest(&paths.database("config.db"));
+    facts.journal = journal(paths);
+    facts.request_limit = request_limit(paths);
+}
+
+/// The kernel's default time limit for FUSE requests.
+fn request_limit(paths: &Paths) -> Option<Duration> {
+    let seconds = |name: &str| {
+        let text = fs::read_to_string(paths.at("proc/sys/fs/fuse").join(name)).ok()?;
+        text.trim()
+            .parse()
+            .ok()
+            .filter(|seconds: &u64| *seconds != 0)
+    };
+    let limits = ["default_request_timeout", "max_request_timeout"];
+    limits
+        .into_iter()
+        .filter_map(seconds)
+        .min()
+        .map(Duration::from_secs)
+}
+
+fn look_at_mount(paths: &Paths) -> Mount {
+    match fs::symlink_metadata(paths.pve("local")) {
+        Err(error) if is_dead(&error) => return Mount::Dead(error.to_string()),
+        _ => {}
+    }
+    match pve::state(paths) {
+        Mounted::Writable => Mount::Writable,
+        Mounted::ReadOnly => Mount::ReadOnly,
+        Mounted::Unmounted => {
+            let entries = fs::read_dir(paths.pve("")).into_iter().flatten();
+            Mount::Absent(entries.count())
+        }
+    }
+}
+
+/// Whether an error means that the daemon of a mount has exited.
+fn is_dead(error: &io::Error) -> bool {
+    let code = error.raw_os_error().map(Errno::from_raw);
+    matches!(
+        code,
+        Some(Errno::ENOTCONN | Errno::ECONNABORTED | Errno::EIO)
+    )
+}
+
+fn text(path: &Path) -> Text {
+    match files::read(path) {
+        Ok(Some(text)) => Text::Found(text),
+        Ok(None) => Text::Absent,
+        Err(failure) => Text::Unreadable(failure.to_string()),
+    }
+}
+
+fn mode(path: &Path) -> Option<Mode> {
+    let found = fs::metadata(path).ok()?;
+    Some(Mode {
+        mode: found.mode() & 0o7777,
+        uid: found.uid(),
+        size: found.size(),
+    })
+}
+
+fn cluster_files(paths: &Paths) -> ClusterFiles {
+    let directories = directories(paths);
+    let now = unix_time();
+    let authority_path = paths.pve("pve-root-ca.pem");
+    let authorities = certificates::authorities(&authority_path);
+    let mut found = Vec::new();
+    found.extend(certificates::read(&authority_path, None, &[], now));
+    for node in directories.keys() {
+        let own = paths.node(node, "pve-ssl.pem");
+        found.extend(certificates::read(&own, Some(node), &authorities, now));
+        // The administrator's own certificate may have any issuer.
+        let custom = paths.node(node, certificates::CUSTOM);
+        found.extend(certificates::read(&custom, Some(node), &[], now));
+    }
+    let key = paths.pve("priv/pve-root-ca.key");
+    ClusterFiles {
+        authority_key: certificates::authority_key(
+            &key,
+            &authorities,
+            !authorities.is_empty() || !authority_path.exists(),
+        ),
+        members: pve::members(paths).ok(),
+        conf: text(&paths.cluster_conf()),
+        certificates: found,
+        locks: locks(&paths.pve("priv/lock"), now),
+        directories,
+        storages: storages(&paths.pve("storage.cfg")),
+        newest: newest(&paths.pve("")),
+    }
+}
+
+/// VMIDs by node directory: guests known to the cluster, and any other file, at any depth, that
+/// looks like a guest's configuration.
+fn directories(paths: &Paths) -> BTreeMap<String, Vec<u32>> {
+    let guests = pve::guests(paths).unwrap_or_default();
+    let with_guests = |name: String| {
+        let of_node = guests.iter().filter(|(_, guest)| guest.node == name);
+        let mut ids: BTreeSet<u32> = of_node.map(|(id, _)| *id).collect();
+        // Without a limit, as the advice may be to remove the directory.
+        each_below(&paths.node(&name, ""), usize::MAX, |path, _| {
+            let stem = path.file_stem().and_then(OsStr::to_str);
+            let id = stem.filter(|_| path.extension() == Some(OsStr::new("conf")));
+            ids.extend(id.and_then(|id| id.parse::<u32>().ok()));
+        });
+        (name, ids.into_iter().collect())
+    };
+    let names = pve::node_directories(paths).into_iter();
+    names.map(with_guests).collect()
+}
+
+fn locks(directory: &Path, now: Duration) -> Vec<Lock> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let lock = |entry: fs::DirEntry| {
+        let changed = changed(&entry.metadata().ok()?)?;
+        Some(Lock {
+            name: entry.file_name().to_string_lossy().into_owned(),
+            age: now.saturating_sub(changed),
+        })
+    };
+    entries.filter_map(lock).collect()
+}
+
+fn changed(found: &fs::Metadata) -> Option<Duration> {
+    found.modified().ok()?.duration_since(UNIX_EPOCH).ok()
+}
+
+/// Storages whose server is given by address.
+pub(super) fn storages(path: &Path) -> Vec<Storage> {
+    let text = files::read(path).ok().flatten().unwrap_or_default();
+    storages_of(&String::from_utf8_lossy(&text))
+}
+
+pub(super) fn storages_of(text: &str) -> Vec<Storage> {
+    let mut name = String::new();
+    let mut found = Vec::new();
+    for line in text.lines() {
+        let is_head = !line.starts_with(char::is_whitespace);
+        match line.split_once(':') {
+            Some((_, rest)) if is_head => rest.trim().clone_into(&mut name),
+            _ => {
+                let mut words = line
+                    .split([' ', '\t', ',', ';'])
+                    .filter(|it| !it.is_empty());
+                let is_server = words
+                    .next()
+                    .is_some_and(|key| ["server", "server2", "portal", "monhost"].contains(&key));
+                let addresses = words.filter_map(|word| word.parse().ok());
+                found.extend(addresses.filter(|_| is_server).map(|address| Storage {
+                    name: name.clone(),
+                    address,
+                }));
+            }
+        }
+    }
+    found
+}
+
+/// The last modified file in the mount.
+fn newest(root: &Path) -> Option<(PathBuf, Duration)> {
+    let mut newest: Option<(PathBuf, Duration)> = None;
+    each_below(root, ENTRIES_MAX, |path, found| {
+        if let Some(time) = changed(found)
+            && newest.as_ref().is_none_or(|(_, latest)| time > *latest)
+        {
+            newest = Some((path.to_owned(), time));
+        }
+    });
+    newest
+}
+
+/// Calls `look` for the files in a directory tree, up to `most` entries.
+fn each_below(root: &Path, most: usize, mut look: impl FnMut(&Path, &fs::Metadata)) {
+    let mut waiting = vec![root.to_owned()];
+    let mut seen = 0;
+    while let Some(directory) = waiting.pop() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            seen += 1;
+            if seen > most {
+                return;
+            }
+            match entry.metadata() {
+                Ok(found) if found.is_dir() => waiting.push(entry.path()),
+                Ok(found) if found.is_file() => look(&entry.path(), &found),
+                _ => {}
+            }
+        }
+    }
+}
+
+fn resolve_within(name: &str) -> Result<Vec<IpAddr>, String> {
+    let owned = name.to_owned();
+    let found = wait::with_timeout(TIMEOUT, move || resolve(&owned));
+    let found = found.ok_or_else(|| "the resolver does not answer".to_owned())?;
+    found.map_err(|error| error.to_string())
+}
+
+/// Resolves the host names in the active configuration.
+fn resolved(facts: &Facts) -> BTreeMap<String, Vec<IpAddr>> {
+    let nodes = facts.conf().map(|conf| conf.nodes()).unwrap_or_default();
+    let names = nodes
+        .iter()
+        .flat_map(|node| node.addresses.values())
+        .filter(|text| text.parse::<IpAddr>().is_err());
+    names
+        .map(|name| (name.clone(), resolve_within(name).unwrap_or_default()))
+        .collect()
+}
+
+/// Addresses of this node's interfaces.
+pub fn interfaces() -> Vec<Interface> {
+    let found = getifaddrs().into_iter().flatten();
+    let interface = |it: nix::ifaddrs::InterfaceAddress| {
+        let address = ip(&it.address?)?;
+        let mask = it.netmask.as_ref().and_then(ip);
+        Some(Interface {
+            address,
+            network: mask.and_then(|mask| IpNet::with_netmask(address, mask).ok()),
+            mtu: interface_mtu(&it.interface_name),
+            is_connected: is_connected(it.flags),
+            name: it.interface_name,
+        })
+    };
+    found.filter_map(interface).collect()
+}
+
+fn messaging() -> Result<Messaging, String> {
+    let mut status = corosync_lite::status::ask().map_err(|error| error.to_string())?;
+    let others = status.nodes.iter().map(|node| node.id);
+    let others: Vec<u32> = others.filter(|id| *id != status.node).collect();
+    let state = State::read(&status).ok();
+    if let Some(state) = &state {
+        running::mark_running(state, &mut status.nodes);
+    }
+    Ok(Messaging {
+        state,
+        peers: state::query_peers(&others).unwrap_or_default(),
+        status,
+    })
+}
+
+/// Tries whether packets of the interface's size reach the other members. Corosync tries that too,
+/// but less often.
+fn lost_packets(facts: &Facts) -> BTreeMap<String, usize> {
+    let nodes = facts.messaging.iter().flat_map(|it| &it.status.nodes);
+    let links = nodes
+        .filter(|node| node.member)
+        .flat_map(|node| node.links.values());
+    let pairs = links.filter_map(|link| Some((link.from.parse().ok()?, link.to.parse().ok()?)));
+    let pairs: Vec<(IpAddr, IpAddr)> = pairs.collect();
+    let sizes = packets::too_large(&pairs).into_iter();
+    let lost = pairs.iter().zip(sizes);
+    lost.filter_map(|((_, to), size)| Some((to.to_string(), size?)))
+        .collect()
+}
+
+/// Checks the database as the daemon does before opening it.
+fn database(path: &Path) -> Database {
+    if !path.exists() {
+        return Database::Absent;
+    }
+    let owned = path.to_owned();
+    let checked = wait::with_timeout(TIMEOUT, move || check(&owned));
+    checked.unwrap_or_else(|| Database::Unknown("the check takes too long".to_owned()))
+}
+
+fn check(path: &Path) -> Database {
+    let mut last = Database::Absent;
+    // Concurrent writes can make a valid database look damaged.
+    for _ in 0..LOOKS {
+        last = match pmxcfs::store::check(path) {
+            Ok(report) => {
+                let issues = report.issues.iter().map(ToString::to_string);
+                let notes = report.notes.iter().map(ToString::to_string);
+                return Database::Good {
+                    version: report.tree.root().version,
+                    notes: issues.chain(notes).collect(),
+                    mode: mode(path),
+                };
+            }
+            Err(error @ pmxcfs::store::StoreError::Refused(_)) => Database::Bad(error.to_string()),
+            Err(error) => Database::Unknown(error.chain()),
+        };
+    }
+    last
+}
+
+fn disk(directory: &Path) -> Result<Disk, String> {
+    let found = statvfs(directory).map_err(|error| format!("not known: {error}"))?;
+    let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
+    Ok(Disk {
+        free: bytes(found.blocks_available()),
+        size: bytes(found.blocks()),
+        files: (found.files() != 0).then(|| found.files_available()),
+    })
+}
+
+/// An interrupted change, or one in progress.
+fn journal(paths: &Paths) -> Option<Journal> {
+    let broken = journal::interrupted(&journal::directory(paths));
+    let broken = broken.transpose()?.ok();
+    let lock = File::open(paths.at("var/lock/pvecm.lock")).ok();
+    let goes_on = lock.is_some_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)));
+    Some(Journal {
+        is_stale: broken.as_ref().is_none_or(|broken| broken.is_stale),
+        when: broken
+            .as_ref()
+            .map(|broken| broken.when.clone())
+            .unwrap_or_default(),
+        command: broken.map_or_else(|| "(a command)".to_owned(), |broken| broken.command),
+        goes_on,
+    })
+}
+
+fn programs() -> Vec<Program> {
+    let of = |(name, option): (&'static str, &'static str)| {
+        let said = wait::with_timeout(MOUNT_TIMEOUT, move || program(name, [option]).output());
+        let version = said.and_then(Result::ok).and_then(|text| version_of(&text));
+        Program {
+            name: name.to_owned(),
+            version,
+            outdated: outdated(name),
+        }
+    };
+    let own = Program {
+        name: "pvecm".to_owned(),
+        version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+        outdated: Vec::new(),
+    };
+    PROGRAMS.into_iter().map(of).chain([own]).collect()
+}
+
+/// The first word that starts with a digit, without quotes.
+pub(super) fn version_of(text: &str) -> Option<String> {
+    let words = text.split_whitespace();
+    let mut bare = words.map(|word| word.trim_matches(|c: char| "'\",;()".contains(c)));
+    let found = bare.find(|word| word.starts_with(|c: char| c.is_ascii_digit()));
+    found.map(str::to_owned)
+}
+
+/// Processes of that name whose program was replaced since they started.
+pub(super) fn outdated(name: &str) -> Vec<u32> {
+    let own = fs::read_link("/proc/self/ns/pid").ok();
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let is_outdated = |pid: &u32| {
+        let at = |part: &str| format!("/proc/{pid}/{part}");
+        let is_it = fs::read_to_string(at("comm")).is_ok_and(|comm| comm.trim_end() == name);
+        is_it
+            && fs::read_link(at("ns/pid")).ok() == own
+            && fs::read_link(at("exe"))
+                .is_ok_and(|exe| exe.to_string_lossy().ends_with(" (deleted)"))
+    };
+    pids.filter(is_outdated).collect()
+}
+
+/// Addresses of the other nodes.
+fn others(facts: &Facts) -> BTreeMap<String, IpAddr> {
+    let nodes = facts.conf().map(|conf| conf.nodes()).unwrap_or_default();
+    let members = facts
+        .files
+        .as_ref()
+        .and_then(|files| files.members.as_ref());
+    let others = nodes.into_iter().filter(|node| node.name != facts.node);
+    others
+        .filter_map(|node| {
+            let told = members.and_then(|members| members.nodelist.get(&node.name)?.ip);
+            let configured = node.addresses.values().find_map(|text| {
+                let resolved = facts.resolved.get(text).and_then(|found| found.first());
+                text.parse().ok().or(resolved.copied())
+            });
+            Some((node.name, told.or(configured)?))
+        })
+        .collect()
+}

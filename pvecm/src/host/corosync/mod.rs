@@ -1,0 +1,14 @@
+//! The Corosync of this node; it may be corosync-lite.
+//!
+//! | module | owns |
+//! |---|---|
+//! | `conf_file` | locking and replacing the shared configuration |
+//! | [`ring`], [`state`] | requests to the daemon; quorum and members |
+//! | [`running`] | offline nodes whose hosts answer |
+//! | [`qdevice`] | the daemon and the server of the QDevice |
+
+pub(crate) mod conf_file;
+pub mod qdevice;
+pub mod ring;
+pub mod running;
+pub mod state;

@@ -1,0 +1,11 @@
+//! The keys and certificates of the node and its cluster.
+//!
+//! | module | owns |
+//! |---|---|
+//! | [`cert`], [`ssh`], [`token`] | certificates, SSH keys, join tokens |
+//! | [`updatecerts`] | creating and repairing the files that a node needs in a cluster |
+
+pub mod cert;
+pub mod ssh;
+pub mod token;
+pub mod updatecerts;

@@ -1,0 +1,388 @@
+//! `updatecerts`: creates and repairs certificates, keys and directories of this node.
+//!
+//! Runs whenever the API's services start, and when a cluster is created or joined. Files that are
+//! in order are not written again. All nodes may run it at once: shared files are checked again and
+//! changed under a cluster lock.
+//!
+//! Invariant: without the mount, nothing is changed; without quorum, only local files of the node.
+
+mod ha;
+#[cfg(test)]
+mod tests;
+
+use std::fs;
+use std::time::Duration;
+
+use crate::cluster::value::NodeName;
+use crate::error::{CommandError, CommandResult, code};
+use crate::host::changes::{Changes, Mode};
+use crate::host::files::{self, KEY, PUBLIC, SECRET, failed};
+use crate::host::keys::cert::{self, Facts};
+use crate::host::keys::ssh;
+use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
+use crate::host::pve::{self, State};
+use crate::host::terminal::output::{notice, progress, show};
+use crate::host::wait::{self, now, until};
+use crate::host::{Host, Paths};
+
+/// Limit for writes under the cluster lock, before it expires.
+pub const LOCK_USE: Duration = Duration::from_secs(100);
+/// How long to wait for quorum; must be shorter than the start timeout of the services.
+pub const TIMEOUT: Duration = Duration::from_secs(80);
+/// How long everything else may take before the cluster file system counts as hung.
+const GRACE: Duration = Duration::from_secs(8);
+/// Interval of reminders while waiting.
+const REMIND: Duration = Duration::from_secs(5);
+/// Mode of new directories; the cluster file system sets its own.
+const DIRECTORY: u32 = 0o755;
+/// Subdirectories of each node's directory.
+const OF_NODE: [&str; 5] = ["", "lxc", "qemu-server", "openvz", "priv"];
+/// Directories that all nodes watch.
+const OBSERVED: [&str; 7] = [
+    "ha",
+    "mapping",
+    "priv",
+    "priv/acme",
+    "firewall",
+    "sdn",
+    "virtual-guest",
+];
+/// Initial content of the backup schedule.
+const SCHEDULE: &str = "# cluster wide vzdump cron schedule\n\
+                        # Automatically generated file - do not edit\n\n\
+                        PATH=\"/usr/sbin:/usr/bin:/sbin:/bin\"\n\n";
+
+/// Options for updating the cluster's files.
+#[derive(Clone, Copy, Debug)]
+pub struct UpdateOptions {
+    /// Issue a new certificate for this node.
+    pub force: bool,
+    /// Do not report progress.
+    pub silent: bool,
+    /// Give this node its own `known_hosts` file.
+    pub unmerge_known_hosts: bool,
+    /// Show the steps without changing anything.
+    pub dry_run: bool,
+    /// How long to wait for the cluster lock.
+    pub timeout: Duration,
+}
+
+impl Default for UpdateOptions {
+    fn default() -> Self {
+        Self {
+            force: false,
+            silent: false,
+            unmerge_known_hosts: false,
+            dry_run: false,
+            timeout: TIMEOUT,
+        }
+    }
+}
+
+/// The result of an update.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Updated {
+    /// Number of changes.
+    pub changes: usize,
+    /// Whether this node has a new certificate, which its services must reload.
+    pub new_certificate: bool,
+}
+
+/// Why an update stops.
+#[derive(Debug)]
+pub enum Stop {
+    /// The cluster was not ready in time; no error when called at the start of services.
+    Late(CommandError),
+    /// Something else failed.
+    Failed(CommandError),
+}
+
+impl From<CommandError> for Stop {
+    fn from(failure: CommandError) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+/// Creates what this node needs on its own disk: root's SSH key and settings. Also restricts the
+/// permissions of the cluster key.
+///
+/// # Errors
+/// If something cannot be created.
+pub fn prepare_local(host: &Host) -> CommandResult {
+    let _lock = NodeLock::take(&node_lock(&host.paths))?;
+    let mut changes = Changes::new(host, Mode::Apply, false);
+    local_steps(&mut changes, false)?;
+    report(&changes);
+    Ok(())
+}
+
+/// Creates this node's files in the cluster file system and the links to them.
+///
+/// # Errors
+/// If there is no quorum, the lock is not free in time, or something cannot be created; the other
+/// files are created anyway.
+pub fn cluster_files(host: &Host, options: UpdateOptions) -> CommandResult<Updated> {
+    match update(host, options, &Facts::new(host)) {
+        Ok(updated) => Ok(updated),
+        Err(Stop::Late(failure) | Stop::Failed(failure)) => Err(failure),
+    }
+}
+
+/// Merges the SSH keys of all nodes into the file of the cluster.
+///
+/// # Errors
+/// If the lock is not free in time, or a file cannot be read or written.
+pub fn merge_keys(host: &Host) -> CommandResult {
+    let mut looked = Changes::new(host, Mode::Check, true);
+    ssh::merge(&mut looked)?;
+    if looked.found().is_empty() {
+        return Ok(());
+    }
+    let _own = NodeLock::take(&node_lock(&host.paths))?;
+    let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), SHARED_FILES)?;
+    ssh::merge(&mut Changes::new(host, Mode::Apply, true).before(now() + LOCK_USE))
+}
+
+/// Brings root's copy of the authorized keys up to date, and then gives its edits to the cluster if
+/// that is writable. In this order, a removed key does not wait for the cluster's lock.
+///
+/// # Errors
+/// If a lock is not free in time, or a file cannot be read or written.
+pub(crate) fn sync_keys(host: &Host) -> CommandResult {
+    {
+        let _own = NodeLock::take(&node_lock(&host.paths))?;
+        ssh::KeyFiles::read(host)?.follow(&mut Changes::new(host, Mode::Apply, true))?;
+    }
+    if ssh::KeyFiles::read(host)?.differ() && pve::state(&host.paths) == State::Writable {
+        merge_keys(host)?;
+    }
+    Ok(())
+}
+
+/// Directories of a node in the cluster file system.
+#[must_use]
+pub fn directories_of(paths: &Paths, name: &NodeName) -> Vec<std::path::PathBuf> {
+    let mut directories = vec![paths.pve("priv")];
+    directories.extend(OF_NODE.map(|directory| paths.node(name.as_str(), directory)));
+    directories
+}
+
+/// Runs all steps. Each has a time limit, as the mount may hang.
+///
+/// # Errors
+/// If the cluster file system is not mounted, there is no quorum in time, or something cannot be
+/// created.
+pub fn update_node(host: &Host, options: UpdateOptions) -> Result<(), Stop> {
+    let paths = host.paths.clone();
+    timed(GRACE, move || Ok(pve::need_mount(&paths)?))?;
+    if !options.dry_run {
+        let _lock = NodeLock::take(&node_lock(&host.paths)).map_err(Stop::Late)?;
+        let mut changes = Changes::new(host, Mode::Apply, options.silent);
+        local_steps(&mut changes, options.silent)?;
+        report(&changes);
+    }
+    let host = host.clone();
+    let (end, waiting) = (now() + options.timeout, host.clone());
+    if !options.dry_run {
+        timed(options.timeout + GRACE, move || {
+            await_quorum(&waiting, options)
+        })?;
+    }
+    let timeout = end.saturating_duration_since(now());
+    // Who does not wait for quorum still leaves time to generate keys.
+    let limit = timeout + TIMEOUT.saturating_sub(options.timeout) + GRACE;
+    timed(limit, move || {
+        shared(&host, UpdateOptions { timeout, ..options })
+    })
+}
+
+/// Runs `work` in a separate thread: a hung cluster file system must not block the start of
+/// services.
+fn timed(
+    limit: Duration,
+    work: impl FnOnce() -> Result<(), Stop> + Send + 'static,
+) -> Result<(), Stop> {
+    wait::with_timeout(limit, work).unwrap_or_else(|| Err(Stop::Late(CommandError::failed(LATE))))
+}
+
+const LATE: &str = "got timeout when trying to ensure cluster certificates and base file hierarchy \
+                    is set up - no quorum (yet) or hung pmxcfs?";
+
+fn shared(host: &Host, options: UpdateOptions) -> Result<(), Stop> {
+    if options.dry_run {
+        return dry_run(host, options);
+    }
+    update(host, options, &Facts::new(host)).map(drop)
+}
+
+fn dry_run(host: &Host, options: UpdateOptions) -> Result<(), Stop> {
+    let mut local = Changes::new(host, Mode::DryRun, options.silent);
+    local_steps(&mut local, options.silent)?;
+    report(&local);
+    let updated = update(host, options, &Facts::new(host))?;
+    if local.found().is_empty() && updated.changes == 0 {
+        show("nothing to do\n")?;
+    }
+    if pve::state(&host.paths) != State::Writable {
+        notice("there is no quorum: changes of the cluster's files have to wait for it");
+    }
+    Ok(())
+}
+
+fn await_quorum(host: &Host, options: UpdateOptions) -> Result<(), Stop> {
+    let mut told = now();
+    let ready = until(options.timeout, || {
+        let ready = pve::state(&host.paths) == State::Writable;
+        if !ready && !options.silent && told.elapsed() >= REMIND {
+            told = now();
+            notice("waiting for pmxcfs mount to appear and get quorate...");
+        }
+        ready.then_some(())
+    });
+    ready.ok_or_else(|| Stop::Late(CommandError::no_quorum(LATE)))
+}
+
+/// Checks first, and takes the locks only if something must change.
+fn update(host: &Host, options: UpdateOptions, facts: &Facts) -> Result<Updated, Stop> {
+    if options.dry_run {
+        let mut changes = Changes::new(host, Mode::DryRun, options.silent);
+        let new_certificate = shared_steps(&mut changes, options, facts);
+        report(&changes);
+        return Ok(Updated {
+            changes: changes.found().len(),
+            new_certificate: new_certificate?,
+        });
+    }
+    pve::need_quorum(&host.paths)?;
+    let _own = NodeLock::take(&node_lock(&host.paths)).map_err(Stop::Late)?;
+    let mut looked = Changes::new(host, Mode::Check, options.silent);
+    let found = shared_steps(&mut looked, options, facts);
+    if looked.found().is_empty() {
+        report(&looked);
+        found?;
+        if !options.silent {
+            progress("certificates, keys and directories are up to date");
+        }
+        return Ok(Updated::default());
+    }
+    let keys = cert::keys_for(&looked)?;
+    let _lock = take(&host.paths, options.timeout).map_err(Stop::Late)?;
+    let changes = Changes::new(host, Mode::Apply, options.silent).with_keys(keys);
+    let mut changes = changes.before(now() + LOCK_USE);
+    let new_certificate = shared_steps(&mut changes, options, facts);
+    report(&changes);
+    Ok(Updated {
+        changes: changes.found().len(),
+        new_certificate: new_certificate?,
+    })
+}
+
+/// Takes the lock, waiting as long as possible: all nodes of a large cluster may start at once.
+fn take(paths: &Paths, timeout: Duration) -> CommandResult<ClusterLock> {
+    let end = now() + timeout;
+    loop {
+        match ClusterLock::take(&paths.pve("priv/lock"), SHARED_FILES) {
+            Err(failure) if failure.code() == code::REFUSED && now() < end => {}
+            taken => return taken,
+        }
+    }
+}
+
+/// Path of the lock of this node for changes of its certificates and keys.
+#[must_use]
+pub fn node_lock(paths: &Paths) -> std::path::PathBuf {
+    paths.at("var/lock/pvecm-updatecerts.lock")
+}
+
+fn report(changes: &Changes<'_>) {
+    for warning in changes.warnings() {
+        notice(&format!("warning: {warning}"));
+    }
+}
+
+fn local_steps(changes: &mut Changes<'_>, silent: bool) -> CommandResult {
+    let paths = &changes.host().paths;
+    ssh::prepare(changes, silent)?;
+    changes.protected(&paths.corosync("authkey"), KEY)
+}
+
+/// Updates files in the cluster file system and links to them. Returns whether this node has a new
+/// certificate. A failed step does not stop the others.
+fn shared_steps(
+    changes: &mut Changes<'_>,
+    options: UpdateOptions,
+    facts: &Facts,
+) -> CommandResult<bool> {
+    changes.progress("(re)generate node files");
+    let name = changes.host().name.clone();
+    directories(changes, &name)?;
+    // Before keys are generated, which takes seconds: the HA manager sees a new node at once.
+    let declined = ha::decline_guests(changes);
+    if options.force {
+        changes.progress("generate new node certificate");
+    }
+    let certificate = cert::update(changes, facts, options.force);
+    changes.progress("merge authorized SSH keys");
+    let merged = ssh::merge(changes);
+    let unmerged = if options.unmerge_known_hosts {
+        changes.progress("unmerge SSH known hosts");
+        ssh::unmerge(changes)
+    } else {
+        Ok(())
+    };
+    let pinned = ssh::pin(changes, facts.address.clone().ok());
+    let schedule = schedule(changes);
+    for directory in OBSERVED {
+        let path = changes.host().paths.pve(directory);
+        if !path.is_dir() {
+            let shown = path.display();
+            changes.progress(&format!("creating directory '{shown}' for observed files"));
+            changes.directory(&path, DIRECTORY)?;
+        }
+    }
+    merged
+        .and(unmerged)
+        .and(pinned)
+        .and(schedule)
+        .and(declined)?;
+    certificate
+}
+
+fn directories(changes: &mut Changes<'_>, name: &NodeName) -> CommandResult {
+    for directory in directories_of(&changes.host().paths, name) {
+        changes.directory(&directory, DIRECTORY)?;
+    }
+    Ok(())
+}
+
+fn schedule(changes: &mut Changes<'_>) -> CommandResult {
+    let path = changes.host().paths.pve("vzdump.cron");
+    if !path.exists() {
+        changes.file(&path, SCHEDULE.as_bytes(), PUBLIC)?;
+    }
+    schedule_link(changes)
+}
+
+/// Files on this node's own disk that [`cluster_files`] may change, except for those of SSH.
+#[must_use]
+pub fn own_files(paths: &Paths) -> [std::path::PathBuf; 2] {
+    ["etc/cron.d/vzdump", "root/etc_cron_vzdump.org"].map(|file| paths.at(file))
+}
+
+/// Links the node's cron directory to the cluster's backup schedule. An existing file is kept.
+fn schedule_link(changes: &mut Changes<'_>) -> CommandResult {
+    let paths = &changes.host().paths;
+    let [link, kept] = own_files(paths);
+    let schedule = paths.pve("vzdump.cron");
+    let has_directory = link.parent().is_some_and(std::path::Path::is_dir);
+    if !schedule.exists() || !has_directory || link.is_symlink() {
+        return Ok(());
+    }
+    if link.exists() && changes.due(format!("move '{}' to '{}'", link.display(), kept.display()))? {
+        // Copied before it is removed, as the two may be on different disks.
+        let content = files::read(&link)?.unwrap_or_default();
+        files::replace(&kept, &content, SECRET)?;
+        fs::remove_file(&link).map_err(|error| failed("remove", &link, &error))?;
+    }
+    changes.link(&link, &schedule)
+}

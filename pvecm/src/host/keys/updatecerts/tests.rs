@@ -1,0 +1,484 @@
+use std::collections::BTreeMap;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::path::Path;
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::host::keys::cert::tests::install;
+
+const CONF: &str = "totem {\n  config_version: 1\n}\nnodelist {\n  node {\n    name: n1\n  }\n  \
+                    node {\n    name: n2\n  }\n  node {\n    name: ../../x\n  }\n}\n";
+
+/// Nodes of a cluster: one directory each, and one that they share.
+struct Nodes {
+    dir: TempDir,
+}
+
+fn nodes() -> Nodes {
+    let dir = TempDir::new().unwrap();
+    fs::create_dir(dir.path().join("pve")).unwrap();
+    fs::write(dir.path().join("pve/corosync.conf"), CONF).unwrap();
+    // Each node has its own link; for the mount check, any link will do.
+    symlink("nodes", dir.path().join("pve/local")).unwrap();
+    let nodes = Nodes { dir };
+    install(&nodes.host("n1"), crate::host::unix_time());
+    nodes
+}
+
+impl Nodes {
+    fn host(&self, name: &str) -> Host {
+        let paths = Paths::below(self.dir.path().join(name));
+        let host = Host {
+            paths,
+            name: name.parse().unwrap(),
+        };
+        if !host.paths.at("etc").exists() {
+            for path in [
+                "etc/ssh",
+                "etc/cron.d",
+                "etc/corosync",
+                "root/.ssh",
+                "var/lock",
+            ] {
+                fs::create_dir_all(host.paths.at(path)).unwrap();
+            }
+            symlink(self.dir.path().join("pve"), host.paths.at("etc/pve")).unwrap();
+            let key = host.paths.at("etc/ssh/ssh_host_ed25519_key");
+            keygen(&key, "ed25519", name);
+            // The key type does not matter, and RSA is slow.
+            keygen(
+                &host.paths.ssh("id_rsa"),
+                "ed25519",
+                &format!("root@{name}"),
+            );
+        }
+        host
+    }
+
+    fn text(&self, path: &str) -> String {
+        fs::read_to_string(self.dir.path().join("pve").join(path)).unwrap_or_default()
+    }
+
+    /// Inode, times and size of all files.
+    fn state(&self) -> BTreeMap<std::path::PathBuf, (u64, i64, i64, u64)> {
+        let mut all = BTreeMap::new();
+        let mut left = vec![self.dir.path().to_owned()];
+        while let Some(path) = left.pop() {
+            let found = path.symlink_metadata().unwrap();
+            if found.is_dir() {
+                left.extend(fs::read_dir(&path).unwrap().map(|it| it.unwrap().path()));
+            }
+            let at = (found.ino(), found.mtime(), found.mtime_nsec(), found.size());
+            all.insert(path, at);
+        }
+        all
+    }
+}
+
+fn keygen(path: &Path, kind: &str, comment: &str) {
+    let path = path.to_str().unwrap();
+    crate::host::command::program(
+        "ssh-keygen",
+        ["-q", "-t", kind, "-N", "", "-C", comment, "-f", path],
+    )
+    .output()
+    .unwrap();
+}
+
+fn facts() -> Facts {
+    Facts {
+        now: crate::host::unix_time(),
+        address: Ok("10.0.0.1".parse().unwrap()),
+    }
+}
+
+fn quiet() -> UpdateOptions {
+    UpdateOptions {
+        silent: true,
+        ..UpdateOptions::default()
+    }
+}
+
+fn do_update(host: &Host) -> Updated {
+    match update(host, quiet(), &facts()) {
+        Ok(updated) => updated,
+        Err(Stop::Late(failure) | Stop::Failed(failure)) => panic!("{failure}"),
+    }
+}
+
+fn own(host: &Host) -> String {
+    fs::read_to_string(host.paths.ssh("id_rsa.pub")).unwrap()
+}
+
+#[test]
+fn repeated_update_writes_nothing() {
+    let nodes = nodes();
+    let host = nodes.host("n1");
+    prepare_local(&host).unwrap();
+    let updated = do_update(&host);
+    assert!(
+        updated.new_certificate && updated.changes > 5,
+        "{updated:?}"
+    );
+    let before = nodes.state();
+    prepare_local(&host).unwrap();
+    assert_eq!(do_update(&host), Updated::default());
+    assert_eq!(nodes.state(), before);
+    let mode = |path: &str| host.paths.at(path).metadata().unwrap().mode() & 0o777;
+    assert_eq!(mode("root/.ssh/config"), 0o640);
+    assert_eq!(mode("root/.ssh/id_rsa"), 0o600);
+    assert_eq!(
+        fs::read_link(host.paths.at("etc/cron.d/vzdump")).unwrap(),
+        host.paths.pve("vzdump.cron")
+    );
+    for path in [
+        "nodes/n1/qemu-server",
+        "nodes/n1/lxc",
+        "nodes/n1/openvz",
+        "nodes/n1/priv",
+        "sdn",
+    ] {
+        assert!(host.paths.pve(path).is_dir(), "{path}");
+    }
+}
+
+#[test]
+fn only_node_without_proxmox_ve_declines_ha_guests() {
+    let nodes = nodes();
+    let hosts = ["n1", "n2"].map(|name| nodes.host(name));
+    fs::create_dir_all(hosts[1].paths.at("usr/sbin")).unwrap();
+    fs::write(hosts[1].paths.at("usr/sbin/pve-ha-lrm"), "").unwrap();
+    let active = r#"{"mode":"active"}"#;
+    for host in &hosts {
+        let name = host.name.as_str();
+        fs::create_dir_all(host.paths.node(name, "")).unwrap();
+        fs::write(host.paths.node(name, "lrm_status"), active).unwrap();
+        do_update(host);
+    }
+    let status = nodes.text("nodes/n1/lrm_status");
+    assert!(status.contains(r#""mode":"maintenance""#), "{status}");
+    assert_eq!(nodes.text("nodes/n2/lrm_status"), active);
+}
+
+#[test]
+fn dry_run_changes_nothing() {
+    let nodes = nodes();
+    let host = nodes.host("n1");
+    let before = nodes.state();
+    let options = UpdateOptions {
+        dry_run: true,
+        unmerge_known_hosts: true,
+        force: true,
+        ..quiet()
+    };
+    let updated = update(&host, options, &facts());
+    assert!(updated.is_ok_and(|updated| updated.changes > 5));
+    let mut local = Changes::new(&host, Mode::DryRun, false);
+    local_steps(&mut local, false).unwrap();
+    assert_eq!(nodes.state(), before);
+}
+
+#[test]
+fn update_without_mount_changes_nothing() {
+    let nodes = nodes();
+    let host = nodes.host("n1");
+    fs::remove_file(nodes.dir.path().join("pve/local")).unwrap();
+    let before = nodes.state();
+    let Err(Stop::Failed(failure)) = update_node(&host, quiet()) else {
+        panic!("it must refuse");
+    };
+    assert_eq!(failure.code(), code::REFUSED);
+    assert!(update(&host, quiet(), &facts()).is_err());
+    assert_eq!(nodes.state(), before);
+}
+
+#[test]
+fn authorized_keys_of_all_nodes_are_merged() {
+    let nodes = nodes();
+    let hosts = ["n1", "n2"].map(|name| nodes.host(name));
+    let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
+    let texts = [
+        format!("restrict {key} admin\n{key} admin\n"),
+        format!("{key} the same\nfrom=\"10.0.0.0/8\" {key}\n"),
+    ];
+    for (host, text) in hosts.iter().zip(&texts) {
+        fs::write(host.paths.ssh("authorized_keys"), text).unwrap();
+        do_update(host);
+    }
+    let expected = format!(
+        "{}{}from=\"10.0.0.0/8\" {key}\n{}",
+        texts[0],
+        own(&hosts[0]),
+        own(&hosts[1])
+    );
+    assert_eq!(nodes.text("priv/authorized_keys"), expected);
+    for host in &hosts {
+        let link = host.paths.ssh("authorized_keys");
+        assert_eq!(
+            fs::read_link(link).unwrap(),
+            host.paths.pve("priv/authorized_keys")
+        );
+    }
+    // A key that was lost in a concurrent write is restored by the next update of any node.
+    fs::write(hosts[0].paths.pve("priv/authorized_keys"), own(&hosts[0])).unwrap();
+    do_update(&hosts[0]);
+    let text = nodes.text("priv/authorized_keys");
+    assert_eq!(text, own(&hosts[0]) + &own(&hosts[1]));
+}
+
+/// Two nodes whose root has a copy of the cluster's keys, and two more keys.
+fn with_copies(nodes: &Nodes) -> ([Host; 2], [String; 2]) {
+    let hosts = ["n1", "n2"].map(|name| nodes.host(name));
+    for host in &hosts {
+        fs::create_dir_all(host.paths.database("")).unwrap();
+        // The first one has the link of an earlier version.
+        if host.name.as_str() == "n2" {
+            sync_keys(host).unwrap();
+        }
+        do_update(host);
+    }
+    sync_all(&hosts);
+    (hosts, ["ann", "bob"].map(|name| own(&nodes.host(name))))
+}
+
+fn sync_all(hosts: &[Host; 2]) {
+    for host in hosts.iter().chain(hosts) {
+        sync_keys(host).unwrap();
+    }
+}
+
+fn copy_of(host: &Host) -> String {
+    let path = host.paths.ssh("authorized_keys");
+    assert!(path.symlink_metadata().unwrap().is_file());
+    fs::read_to_string(path).unwrap()
+}
+
+fn set_copy(host: &Host, text: &str) {
+    fs::write(host.paths.ssh("authorized_keys"), text).unwrap();
+}
+
+#[test]
+fn copies_follow_changes_on_either_side() {
+    let nodes = nodes();
+    let (hosts, [ann, bob]) = with_copies(&nodes);
+    let roots = own(&hosts[0]) + &own(&hosts[1]);
+    let assert_everywhere = |keys: String| {
+        sync_all(&hosts);
+        hosts
+            .iter()
+            .for_each(|host| assert_eq!(copy_of(host), keys));
+        hosts
+            .iter()
+            .for_each(|host| assert_eq!(do_update(host).changes, 0));
+        assert_eq!(nodes.text("priv/authorized_keys"), keys);
+    };
+    assert_everywhere(roots.clone());
+    set_copy(&hosts[0], &format!("{roots}{ann}"));
+    assert_everywhere(format!("{roots}{ann}"));
+    // At the same time, one key leaves the cluster's file and another is added to a copy.
+    fs::write(hosts[0].paths.pve("priv/authorized_keys"), &roots).unwrap();
+    set_copy(&hosts[1], &format!("{roots}{ann}{bob}"));
+    assert_everywhere(format!("{roots}{bob}"));
+    // A copy that was replaced or deleted takes no key away.
+    set_copy(&hosts[0], &ann);
+    fs::remove_file(hosts[1].paths.ssh("authorized_keys")).unwrap();
+    assert_everywhere(format!("{roots}{bob}{ann}"));
+    set_copy(&hosts[1], &format!("{roots}{ann}"));
+    assert_everywhere(format!("{roots}{ann}"));
+}
+
+#[test]
+fn update_does_not_bring_back_removed_key() {
+    let nodes = nodes();
+    let (hosts, [ann, _]) = with_copies(&nodes);
+    let roots = copy_of(&hosts[0]);
+    set_copy(&hosts[0], &format!("{roots}{ann}"));
+    sync_all(&hosts);
+    fs::write(hosts[0].paths.pve("priv/authorized_keys"), &roots).unwrap();
+    do_update(&hosts[1]);
+    assert_eq!(nodes.text("priv/authorized_keys"), roots);
+    assert_eq!(copy_of(&hosts[1]), roots);
+}
+
+#[test]
+fn copy_keeps_its_keys_without_tree_and_during_join() {
+    let nodes = nodes();
+    let (hosts, [ann, bob]) = with_copies(&nodes);
+    let (host, shared) = (&hosts[0], hosts[0].paths.pve("priv/authorized_keys"));
+    let keys = copy_of(host) + &ann;
+    set_copy(host, &keys);
+    sync_all(&hosts);
+    fs::remove_file(&shared).unwrap();
+    sync_keys(host).unwrap();
+    assert_eq!(copy_of(host), keys);
+    do_update(host);
+    assert_eq!(nodes.text("priv/authorized_keys"), keys);
+
+    ssh::carry_over(host).unwrap();
+    fs::write(&shared, &bob).unwrap();
+    sync_keys(host).unwrap();
+    assert_eq!(copy_of(host), keys);
+    do_update(host);
+    assert_eq!(copy_of(host), bob + &keys);
+}
+
+#[test]
+fn new_key_replaces_old_one() {
+    let nodes = nodes();
+    let host = nodes.host("n1");
+    do_update(&host);
+    let old = own(&host);
+    for file in ["id_rsa", "id_rsa.pub"] {
+        fs::remove_file(host.paths.ssh(file)).unwrap();
+    }
+    keygen(&host.paths.ssh("id_rsa"), "ed25519", "root@n1");
+    do_update(&host);
+    assert_ne!(own(&host), old);
+    assert_eq!(nodes.text("priv/authorized_keys"), own(&host));
+    assert_eq!(nodes.text("nodes/n1/ssh_root_keys"), own(&host));
+}
+
+#[test]
+fn missing_public_key_is_derived() {
+    let nodes = nodes();
+    let host = nodes.host("n1");
+    let before = own(&host);
+    fs::remove_file(host.paths.ssh("id_rsa.pub")).unwrap();
+    prepare_local(&host).unwrap();
+    assert_eq!(own(&host), before);
+}
+
+#[test]
+fn secrets_lose_open_permissions() {
+    let nodes = nodes();
+    let host = nodes.host("n1");
+    let key = host.paths.corosync("authkey");
+    fs::write(&key, [0; 256]).unwrap();
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
+    prepare_local(&host).unwrap();
+    assert_eq!(key.metadata().unwrap().mode() & 0o777, 0o400);
+}
+
+#[test]
+fn join_keeps_authorized_keys_of_node() {
+    let nodes = nodes();
+    let host = nodes.host("n1");
+    do_update(&host);
+    let shared = host.paths.pve("priv/authorized_keys");
+    let old = nodes.text("priv/authorized_keys");
+    ssh::carry_over(&host).unwrap();
+    let other = own(&nodes.host("n2"));
+    fs::write(&shared, &other).unwrap();
+    do_update(&host);
+    assert_eq!(nodes.text("priv/authorized_keys"), other + &old);
+    assert!(!host.paths.ssh("authorized_keys.org").exists());
+}
+
+#[test]
+fn host_keys_of_all_types_are_pinned() {
+    let nodes = nodes();
+    let host = nodes.host("n1");
+    do_update(&host);
+    let public = |kind: &str| {
+        let path = host.paths.at(format!("etc/ssh/ssh_host_{kind}_key.pub"));
+        let text = fs::read_to_string(path).unwrap();
+        let words: Vec<_> = text.split(' ').take(2).collect();
+        format!("n1 {}\n", words.join(" "))
+    };
+    assert_eq!(nodes.text("nodes/n1/ssh_known_hosts"), public("ed25519"));
+    keygen(&host.paths.at("etc/ssh/ssh_host_rsa_key"), "rsa", "n1");
+    do_update(&host);
+    let both = public("rsa") + &public("ed25519");
+    assert_eq!(nodes.text("nodes/n1/ssh_known_hosts"), both);
+    let line = ssh::command_line(&host, "n1", "10.0.0.1".parse().unwrap());
+    let pins = host.paths.node("n1", "ssh_known_hosts");
+    assert_eq!(
+        line.join(" "),
+        format!(
+            "/usr/bin/ssh -o ConnectTimeout=10 -e none -o BatchMode=yes -o HostKeyAlias=n1 -o \
+             UserKnownHostsFile={} -o GlobalKnownHostsFile=none root@10.0.0.1 --",
+            pins.display()
+        )
+    );
+}
+
+#[test]
+fn shared_known_hosts_is_corrected_and_unmerged() {
+    let nodes = nodes();
+    let host = nodes.host("n1");
+    let other = nodes.host("n2");
+    let key = |host: &Host| {
+        let path = host.paths.at("etc/ssh/ssh_host_ed25519_key.pub");
+        let text = fs::read_to_string(path).unwrap();
+        text.split(' ').take(2).collect::<Vec<_>>().join(" ")
+    };
+    // The node had the other's key before, as after a reinstallation.
+    let stale = format!("n1,10.0.0.1 {0}\nn2 {0}\n", key(&other));
+    fs::write(host.paths.pve("priv/known_hosts"), stale).unwrap();
+    do_update(&host);
+    let expected = format!("n2 {0}\nn1 {1}\n10.0.0.1 {1}\n", key(&other), key(&host));
+    assert_eq!(nodes.text("priv/known_hosts"), expected);
+    assert_eq!(do_update(&host), Updated::default());
+
+    let global = host.paths.at("etc/ssh/ssh_known_hosts");
+    symlink(host.paths.pve("priv/known_hosts"), &global).unwrap();
+    let options = UpdateOptions {
+        unmerge_known_hosts: true,
+        ..quiet()
+    };
+    assert!(update(&host, options, &facts()).is_ok());
+    assert!(!global.is_symlink());
+    assert_eq!(fs::read_to_string(&global).unwrap(), expected);
+}
+
+#[test]
+fn purge_removes_all_keys_of_node() {
+    let nodes = nodes();
+    let (host, gone) = (nodes.host("n1"), nodes.host("n2"));
+    for host in [&host, &gone] {
+        do_update(host);
+    }
+    let name: NodeName = "n2".parse().unwrap();
+    // A key from before the last installation, known by its comment, and one that only looks
+    // similar.
+    let path = host.paths.pve("priv/authorized_keys");
+    let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
+    let blob = key.replace("HR4f", "HR4A");
+    let text = nodes.text("priv/authorized_keys");
+    fs::write(
+        &path,
+        format!("# mine\n{text}{key} root@n2.lab\n{blob} root@n20\n"),
+    )
+    .unwrap();
+    let pins = nodes.text("nodes/n2/ssh_known_hosts");
+    let pin = pins.trim().strip_prefix("n2 ").unwrap();
+    let known = format!("n2 {pin}\n10.9.9.9 {pin}\nn1 {key}\n");
+    fs::write(host.paths.pve("priv/known_hosts"), known).unwrap();
+
+    let before = nodes.state();
+    let remains = ssh::leftovers(&host, &name).unwrap();
+    assert_eq!(remains.len(), 5, "{remains:#?}");
+    assert_eq!(nodes.state(), before);
+    assert_eq!(ssh::purge(&host, &name).unwrap(), remains);
+    let kept = format!("# mine\n{}{blob} root@n20\n", own(&host));
+    assert_eq!(nodes.text("priv/authorized_keys"), kept);
+    assert_eq!(nodes.text("priv/known_hosts"), format!("n1 {key}\n"));
+    assert!(!host.paths.node("n2", "ssh_root_keys").exists());
+    assert!(!host.paths.node("n2", "ssh_known_hosts").exists());
+    assert_eq!(ssh::purge(&host, &name).unwrap(), [""; 0]);
+    assert!(!host.paths.pve("priv/lock/updatecerts").exists());
+}
+
+#[test]
+fn purge_keeps_keys_shared_with_others() {
+    let nodes = nodes();
+    let (host, gone) = (nodes.host("n1"), nodes.host("n2"));
+    // A cloned node.
+    fs::copy(host.paths.ssh("id_rsa.pub"), gone.paths.ssh("id_rsa.pub")).unwrap();
+    for host in [&host, &gone] {
+        do_update(host);
+    }
+    ssh::purge(&host, &"n2".parse().unwrap()).unwrap();
+    assert_eq!(nodes.text("priv/authorized_keys"), own(&host));
+}

@@ -1,0 +1,81 @@
+//! Messages to the user while a command runs.
+//!
+//! Invariant: a closed terminal or pipe does not stop the command. Control characters in texts from
+//! elsewhere are escaped. Commands have the name by which this program was started.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use clap::ValueEnum;
+use corosync_lite::text::{self, printable};
+
+use crate::error::{CommandError, CommandResult};
+use crate::host::name::in_commands;
+
+/// How results are shown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// Plain text, in the format of Proxmox VE.
+    #[default]
+    Text,
+    /// One JSON document.
+    Json,
+}
+
+/// A log that receives a copy of all messages.
+static COPY: Mutex<Option<File>> = Mutex::new(None);
+
+/// Starts copying all messages to a log, or stops it.
+pub fn copy_to(log: Option<File>) {
+    *copy() = log;
+}
+
+fn copy() -> MutexGuard<'static, Option<File>> {
+    COPY.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn write_copy(line: &str) {
+    if let Some(log) = copy().as_mut() {
+        drop(writeln!(log, "{}", printable(line)));
+    }
+}
+
+/// Prints a message on standard error, separate from the result.
+pub fn notice(line: &str) {
+    let line = &in_commands(line);
+    drop(text::write(&mut std::io::stderr(), &format!("{line}\n")));
+    write_copy(line);
+}
+
+/// Prints a question on standard error, without a line break.
+pub fn prompt(question: &str) {
+    drop(text::write(&mut std::io::stderr(), &in_commands(question)));
+}
+
+/// Prints the progress of a command that makes changes, on standard output.
+pub fn progress(line: &str) {
+    let line = &in_commands(line);
+    drop(text::write(&mut std::io::stdout(), &format!("{line}\n")));
+    write_copy(line);
+}
+
+/// Prints a result for people; control characters in it are escaped.
+///
+/// # Errors
+/// If the output is closed.
+pub fn show(text: &str) -> CommandResult {
+    show_as_is(&printable(text))
+}
+
+/// Prints a result for programs, without escapes.
+///
+/// # Errors
+/// If the output is closed.
+pub fn show_as_is(text: &str) -> CommandResult {
+    let mut output = std::io::stdout().lock();
+    let written = output
+        .write_all(in_commands(text).as_bytes())
+        .and_then(|()| output.flush());
+    written.map_err(|error| CommandError::failed(format!("cannot write the result: {error}")))
+}
