@@ -20,7 +20,7 @@ use crate::host::keys::ssh;
 use crate::host::network::resolve;
 use crate::host::services::{self, MESSAGING, Verb};
 use crate::host::terminal::output::{progress, show};
-use crate::host::{Host, pve};
+use crate::host::{Host, clusterconf, pve};
 
 /// Prints the configuration of a member, unless somebody is just editing it there.
 const READ: &str =
@@ -64,7 +64,7 @@ pub(crate) fn run(host: &Host, args: CatchUp) -> CommandResult {
 pub(crate) fn find(host: &Host) -> CommandResult<Option<Newer>> {
     // The host keys of the others are there.
     pve::need_mount(&host.paths)?;
-    let own = own_conf(host)?;
+    let own = clusterconf::read_local(host)?;
     let mut places = Vec::new();
     for node in own
         .nodes()
@@ -102,14 +102,6 @@ pub(crate) fn find(host: &Host) -> CommandResult<Option<Newer>> {
         )));
     }
     Ok(None)
-}
-
-fn own_conf(host: &Host) -> CommandResult<ClusterConf> {
-    let path = host.paths.corosync("corosync.conf");
-    let text = files::read(&path)?
-        .ok_or_else(|| CommandError::refused("this node is not in a cluster"))?;
-    ClusterConf::parse(&text)
-        .map_err(|error| CommandError::refused(format!("cannot use '{}': {error}", path.display())))
 }
 
 fn ask_all(host: &Host, places: &[(String, IpAddr)]) -> Vec<(String, CommandResult<ClusterConf>)> {
@@ -166,17 +158,13 @@ impl Newer {
 
     /// Writes it for Corosync, and restarts that if `starts`. The caller has the node's lock.
     pub(crate) fn install(&self, host: &Host, starts: bool) -> CommandResult {
-        if own_conf(host)? != self.own {
+        if clusterconf::read_local(host)? != self.own {
             return Err(CommandError::refused(
                 "corosync.conf of this node has changed meanwhile, and stays",
             ));
         }
         progress(&self.description());
-        files::replace(
-            &host.paths.corosync("corosync.conf"),
-            &self.conf.text(),
-            PUBLIC,
-        )?;
+        files::replace(&host.paths.local_conf(), &self.conf.text(), PUBLIC)?;
         if starts {
             services::control(Verb::Restart.word(), &[MESSAGING])
                 .map_err(CommandError::after_changes)?;

@@ -191,7 +191,7 @@ impl<'a> Change<'a> for Creation<'a> {
             true => format!("keep the key '{}'", key.display()),
             false => format!("create the key '{}'", key.display()),
         };
-        let (own, shared) = (paths.corosync("corosync.conf"), paths.cluster_conf());
+        let (own, shared) = (paths.local_conf(), paths.cluster_conf());
         let (own, shared) = (own.display(), shared.display());
         vec![
             Step::new(
@@ -250,7 +250,7 @@ impl Creation<'_> {
     }
 
     fn write_own(&mut self, transaction: &mut Transaction) -> CommandResult {
-        let path = self.node.host.paths.corosync("corosync.conf");
+        let path = self.node.host.paths.local_conf();
         transaction.replace(&path, self.text.as_bytes(), PUBLIC)
     }
 

@@ -16,7 +16,7 @@ use crate::change::{self, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::{CommandError, CommandResult};
 use crate::host::command::program_line;
-use crate::host::corosync::ring;
+use crate::host::corosync::{conf_file, ring};
 use crate::host::database::{self, FILES};
 use crate::host::files::{self, SECRET, failed};
 use crate::host::keys::updatecerts::{self, UpdateOptions};
@@ -28,7 +28,7 @@ use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::terminal::output::{notice, progress};
 use crate::host::terminal::question::confirm;
 use crate::host::undo::transaction::Transaction;
-use crate::host::{Host, unix_time};
+use crate::host::{Host, clusterconf, unix_time};
 
 /// `leave`.
 #[derive(Args, Debug)]
@@ -124,14 +124,8 @@ pub(crate) struct LeavePlan {
 impl LeavePlan {
     /// `is_joined` says which nodes are online.
     pub(crate) fn new(host: &Host, is_joined: &dyn Fn(u32) -> bool) -> CommandResult<Self> {
-        let in_tree = files::read(&host.paths.cluster_conf())?;
-        let text = match in_tree {
-            Some(text) => Some(text),
-            None => files::read(&host.paths.corosync("corosync.conf"))?,
-        };
-        let text = text.ok_or_else(|| CommandError::refused("this node is not in a cluster"))?;
-        let conf = ClusterConf::parse(&text)
-            .map_err(|error| CommandError::refused(format!("cannot use corosync.conf: {error}")))?;
+        let in_tree = conf_file::read(&host.paths.cluster_conf())?;
+        let conf = in_tree.map_or_else(|| clusterconf::read_local(host), Ok)?;
         let own = host.name.as_str();
         let joined = |node: &NodeEntry| {
             let id = node.id.filter(|_| node.name != own);

@@ -37,7 +37,7 @@ pub fn run(host: &Host, args: &Readd) -> CommandResult {
     if !args.add.dry_run {
         drop(super::begin(host)?);
     }
-    if !has_cluster(host) {
+    if !host.paths.has_cluster() {
         return add::again(host, &args.add);
     }
     refuse_member(host)?;
@@ -65,12 +65,6 @@ fn left_already(failure: &CommandError) -> CommandError {
         "{text}\nthis node has left its old cluster and has not joined again: fix the problem, \
          then run 'pvecm readd' again, which joins as 'pvecm add' does"
     ))
-}
-
-/// Whether this node has files of a cluster.
-fn has_cluster(host: &Host) -> bool {
-    let paths = &host.paths;
-    paths.cluster_conf().exists() || paths.corosync("corosync.conf").exists()
 }
 
 /// Rejects a node that is an active member of its cluster.
@@ -128,9 +122,9 @@ mod tests {
             name: "n2".parse().unwrap(),
         };
         fs::create_dir_all(host.paths.pve("")).unwrap();
-        assert!(!has_cluster(&host));
+        assert!(!host.paths.has_cluster());
         fs::write(host.paths.cluster_conf(), "").unwrap();
-        assert!(has_cluster(&host));
+        assert!(host.paths.has_cluster());
         let is_refused = |quorate: u8, own: &str, other: u8| {
             let text = format!(
                 r#"{{"nodename":"n2","version":1,"cluster":{{"name":"c","version":1,"nodes":2,"quorate":{quorate}}},

@@ -15,6 +15,7 @@ use crate::change::{self, need_root};
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::renumbering::{Move, Renumbering};
 use crate::error::{CommandError, CommandResult};
+use crate::host::corosync::conf_file;
 use crate::host::files::{self, PUBLIC};
 use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::machine::{ThisMachine, online_nodes, poll_for};
@@ -108,7 +109,7 @@ impl<'a> Renumbered<'a> {
     fn write_conf(&mut self) -> CommandResult {
         let Node { host, machine } = self.node;
         let text = self.new.text();
-        files::replace(&host.paths.corosync("corosync.conf"), &text, PUBLIC)?;
+        files::replace(&host.paths.local_conf(), &text, PUBLIC)?;
         machine.in_local_mode(
             host,
             &mut || match files::read(&host.paths.cluster_conf())? {
@@ -177,12 +178,8 @@ impl<'a> Change<'a> for Renumbered<'a> {
 
 /// The configuration of the tree, or that of Corosync if it is newer.
 fn newest_conf(host: &Host) -> CommandResult<ClusterConf> {
-    let paths = [
-        host.paths.corosync("corosync.conf"),
-        host.paths.cluster_conf(),
-    ];
-    let texts = paths.iter().filter_map(|path| files::read(path).ok()?);
-    let confs = texts.filter_map(|text| ClusterConf::parse(&text).ok());
+    let paths = [host.paths.local_conf(), host.paths.cluster_conf()];
+    let confs = paths.iter().filter_map(|path| conf_file::read(path).ok()?);
     confs.max_by_key(ClusterConf::version).ok_or_else(|| {
         CommandError::refused("this node has no usable corosync.conf; a standalone node only needs its line in /etc/hosts")
     })

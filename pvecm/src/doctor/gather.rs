@@ -114,7 +114,7 @@ pub(super) fn read_files(paths: &Paths, facts: &mut Facts) {
     });
     facts.files = files.flatten();
     facts.replication = Replication::read(paths, facts.files.is_some());
-    facts.local_conf = text(&paths.corosync("corosync.conf"));
+    facts.local_conf = text(&paths.local_conf());
     facts.authkey = mode(&paths.corosync("authkey"));
     facts.hosts = text(&paths.at("etc/hosts"));
     facts.database = database(&paths.database("config.db"));

@@ -42,6 +42,12 @@ pub fn read(host: &Host) -> CommandResult<ClusterConf> {
     })
 }
 
+/// Reads the copy that Corosync uses.
+pub(crate) fn read_local(host: &Host) -> CommandResult<ClusterConf> {
+    let conf = conf_file::read(&host.paths.local_conf())?;
+    conf.ok_or_else(|| CommandError::refused("this node is not in a cluster"))
+}
+
 /// Checks that the configuration is still the one that was last read or written.
 ///
 /// # Errors

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+const CONF: &str = "corosync.conf";
+
 /// Paths of a node, relative to a root directory: `/`, or that of a test.
 #[derive(Clone, Debug)]
 pub struct Paths {
@@ -34,7 +36,17 @@ impl Paths {
     /// The shared cluster configuration.
     #[must_use]
     pub fn cluster_conf(&self) -> PathBuf {
-        self.pve("corosync.conf")
+        self.pve(CONF)
+    }
+
+    /// The copy of it that Corosync reads.
+    pub(crate) fn local_conf(&self) -> PathBuf {
+        self.corosync(CONF)
+    }
+
+    /// Whether either of the two exists; otherwise the node is standalone.
+    pub(crate) fn has_cluster(&self) -> bool {
+        self.cluster_conf().exists() || self.local_conf().exists()
     }
 
     /// A path in Corosync's directory.

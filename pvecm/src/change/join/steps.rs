@@ -300,7 +300,7 @@ impl Join<'_> {
             return Ok(());
         };
         transaction.replace(&paths.corosync("authkey"), &admitted.authkey, KEY)?;
-        transaction.replace(&paths.corosync("corosync.conf"), &admitted.conf, PUBLIC)
+        transaction.replace(&paths.local_conf(), &admitted.conf, PUBLIC)
     }
 
     /// Backs up the old database as text, or else as it is.
@@ -427,7 +427,7 @@ impl Join<'_> {
             ))
         })?;
         let conf = self.examine(&admitted)?;
-        let path = host.paths.corosync("corosync.conf");
+        let path = host.paths.local_conf();
         transaction.replace(&path, &admitted.conf, PUBLIC)?;
         machine.control(Verb::Start.word(), &[MESSAGING])?;
         self.admitted = Some((admitted, conf));

@@ -107,7 +107,7 @@ struct Ring {
 
 impl Ring {
     fn read(host: &Host, machine: &dyn Machine) -> CommandResult<Self> {
-        if is_alone(host) {
+        if !host.paths.has_cluster() {
             let (conf, there) = (None, Vec::new());
             return Ok(Self { conf, there });
         }
@@ -134,13 +134,6 @@ impl Ring {
         }
         Ok(running)
     }
-}
-
-/// Whether this node is not in a cluster: neither the cluster file system nor Corosync has a
-/// configuration.
-fn is_alone(host: &Host) -> bool {
-    let paths = &host.paths;
-    !paths.cluster_conf().exists() && !paths.corosync("corosync.conf").exists()
 }
 
 fn plan(host: &Host, action: &NodeAction, machine: &dyn Machine) -> CommandResult<Vec<String>> {

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use corosync_lite::text::ShellCommand;
 
-use super::{Ring, is_alone, named, reload, restart};
+use super::{Ring, named, reload, restart};
 use crate::change::leftovers::Leftovers;
 use crate::change::rollout::{await_applied, pending};
 use crate::change::step::{self, Change, Node, Step};
@@ -88,7 +88,7 @@ impl<'a> Rename<'a> {
             lock: None,
             back: None,
         };
-        if is_alone(host) {
+        if !host.paths.has_cluster() {
             if !host.paths.node(old.as_str(), "").is_dir() {
                 return Err(CommandError::refused(format!(
                     "this node is not in a cluster, and its database has no files of a node '{old}'"

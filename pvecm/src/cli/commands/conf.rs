@@ -32,7 +32,7 @@ pub(super) fn read(paths: &Paths) -> CommandResult<ActiveConf> {
     let path = if mounted {
         paths.cluster_conf()
     } else {
-        paths.corosync("corosync.conf")
+        paths.local_conf()
     };
     let text = {
         let path = path.clone();

@@ -1,5 +1,4 @@
-//! The file of the shared configuration: its lock, and how it is replaced. Takes only a path,
-//! which is all that a rollback knows.
+//! Reads, locks and replaces a `corosync.conf` by its path, which is all that a rollback knows.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,12 +6,21 @@ use std::path::{Path, PathBuf};
 use corosync_lite::config;
 use corosync_lite::host::any_node;
 
+use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 use crate::host::files;
 use crate::host::lock::ClusterLock;
 
 /// Name of its cluster-wide lock.
 const LOCK: &str = "file-corosync_conf";
+
+/// Reads a configuration; returns nothing if the file does not exist.
+pub(crate) fn read(path: &Path) -> CommandResult<Option<ClusterConf>> {
+    let conf = files::read(path)?.map(|text| ClusterConf::parse(&text));
+    let invalid =
+        |error| CommandError::refused(format!("cannot use '{}': {error}", path.display()));
+    conf.transpose().map_err(invalid)
+}
 
 /// The lock `number` of a killed command of this node, if it still exists.
 pub(crate) fn inherited(conf: &Path, number: u64) -> CommandResult<Option<ClusterLock>> {

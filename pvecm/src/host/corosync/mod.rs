@@ -2,7 +2,7 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | `conf_file` | locking and replacing the shared configuration |
+//! | `conf_file` | reading, locking and replacing `corosync.conf` |
 //! | [`ring`], [`state`] | requests to the daemon; quorum and members |
 //! | [`running`] | offline nodes whose hosts answer |
 //! | [`qdevice`] | the daemon and the server of the QDevice |

@@ -9,10 +9,11 @@ use nix::sys::statvfs::{Statvfs, statvfs};
 
 use super::judge::{Health, Seen, judge};
 use crate::cluster::conf::ClusterConf;
+use crate::host::corosync::conf_file;
 use crate::host::corosync::state::{self, State};
 use crate::host::keys::cert::list::{Shown, list};
 use crate::host::replication::Replication;
-use crate::host::{Host, files, pve, unix_time};
+use crate::host::{Host, pve, unix_time};
 
 /// A mount that does not answer for this long counts as missing.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -20,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// What is read from the mount.
 #[derive(Debug)]
 pub(super) struct Mounted {
-    conf: Option<Vec<u8>>,
+    conf: Option<ClusterConf>,
     replication: Replication,
     pub(super) certificates: Vec<Shown>,
     pub(super) space: Option<Statvfs>,
@@ -59,11 +60,11 @@ impl Monitor {
         let (conf, replication) = match &mounted {
             Some(it) => (it.conf.clone(), it.replication.clone()),
             None => {
-                let conf = files::read(&paths.corosync("corosync.conf"));
+                let conf = conf_file::read(&paths.local_conf());
                 (conf.ok().flatten(), Replication::read(paths, false))
             }
         };
-        let conf = conf.and_then(|text| ClusterConf::parse(&text).ok());
+
         let ring = state::query().map_err(|error| error.to_string());
         let health = judge(Seen {
             node: self.host.name.as_str(),
@@ -109,7 +110,7 @@ impl Monitor {
 fn read(host: &Host, reads_certificates: bool) -> Option<Mounted> {
     let paths = &host.paths;
     (pve::state(paths) != pve::State::Unmounted).then(|| Mounted {
-        conf: files::read(&paths.cluster_conf()).ok().flatten(),
+        conf: conf_file::read(&paths.cluster_conf()).ok().flatten(),
         replication: Replication::read(paths, true),
         certificates: match reads_certificates {
             true => list(host, unix_time()).certificates,

@@ -173,7 +173,7 @@ impl FakeMachine {
     /// Replaces the node's files with the cluster's.
     fn mount(&self) -> std::io::Result<()> {
         let paths = &self.host.paths;
-        let conf = fs::read(paths.corosync("corosync.conf"))?;
+        let conf = fs::read(paths.local_conf())?;
         fs::write(paths.database("config.db"), "the cluster's")?;
         fs::write(paths.database("config.db-wal"), "the cluster's log")?;
         fs::rename(paths.pve(""), paths.at("etc/.pve-local")).unwrap();
@@ -252,7 +252,7 @@ impl Machine for FakeMachine {
             .borrow_mut()
             .push(format!("{verb} {}", units.join(" ")));
         let is_file_system = units.contains(&"pve-cluster.service");
-        let has_conf = self.host.paths.corosync("corosync.conf").exists();
+        let has_conf = self.host.paths.local_conf().exists();
         match verb {
             "stop" if is_file_system => self.unmount(),
             "start" if is_file_system && has_conf => {
@@ -265,7 +265,7 @@ impl Machine for FakeMachine {
             "start" if self.overtaken.get() > 0 => {
                 self.overtaken.update(|left| left - 1);
                 if self.overtaken.get() == 0 {
-                    let conf = fs::read(self.host.paths.corosync("corosync.conf")).unwrap();
+                    let conf = fs::read(self.host.paths.local_conf()).unwrap();
                     self.come_up(&conf).unwrap();
                 }
             }

@@ -456,7 +456,7 @@ fn overtaken_join_requests_configuration_again() {
     run(&machine, &mut peer, &mut patient()).unwrap();
     let asked: Vec<_> = peer.requests.iter().map(|it| (it.force, it.id)).collect();
     assert_eq!(asked, [(false, None), (true, Some(2)), (true, Some(2))]);
-    let started = fs::read(machine.host.paths.corosync("corosync.conf")).unwrap();
+    let started = fs::read(machine.host.paths.local_conf()).unwrap();
     assert_eq!(ClusterConf::parse(&started).unwrap().version(), 8);
     let calls = machine.calls.borrow();
     let starts = calls

@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use super::ROOT_KEYS;
 use super::copy::{BACKUP, KeyFiles, SHARED};
 use super::keys::{Entry, Key, entries, lines};
-use crate::cluster::conf::ClusterConf;
 use crate::error::CommandResult;
 use crate::host::Host;
 use crate::host::changes::Changes;
+use crate::host::corosync::conf_file;
 use crate::host::files::{self, PUBLIC, SECRET};
 
 /// Merges the keys, and updates the copy or creates the link.
@@ -142,8 +142,7 @@ fn own_record(host: &Host) -> CommandResult<Vec<u8>> {
 
 /// Names of the configured nodes; none if this node is not in a cluster.
 fn members(host: &Host) -> impl Iterator<Item = String> {
-    let text = files::read(&host.paths.cluster_conf()).ok().flatten();
-    let conf = text.and_then(|text| ClusterConf::parse(&text).ok());
+    let conf = conf_file::read(&host.paths.cluster_conf()).ok().flatten();
     let nodes = conf.map(|conf| conf.nodes()).unwrap_or_default();
     // The names come from a file edited by hand, and are used in paths.
     let names = nodes.into_iter().map(|node| node.name);
