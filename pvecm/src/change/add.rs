@@ -14,7 +14,7 @@ use crate::host::keys::token::JoinToken;
 use crate::host::keys::updatecerts;
 use crate::host::machine::{Machine, ThisMachine};
 use crate::host::network::API_PORT;
-use crate::host::remote::api::{Ask, Credentials, Session, authenticate};
+use crate::host::remote::api::{Credentials, Session, authenticate};
 use crate::host::remote::client::{Client, Target, Trust};
 use crate::host::remote::connection::ssh_program;
 use crate::host::remote::info::JoinInfo;
@@ -281,25 +281,13 @@ impl JoinTarget {
     }
 }
 
-struct TerminalPrompt<'a>(Prompt<'a>);
-
-impl Ask for TerminalPrompt<'_> {
-    fn line(&self, question: &str) -> CommandResult<String> {
-        self.0.line(question)
-    }
-
-    fn secret(&self, question: &str) -> CommandResult<Secret> {
-        self.0.secret(question)
-    }
-}
-
 fn over_https(
     target: JoinTarget,
     machine: &ThisMachine,
     args: &Add,
     work: Work<'_>,
 ) -> CommandResult {
-    let prompt = TerminalPrompt(Prompt::new(machine.signals()));
+    let prompt = Prompt::new(machine.signals());
     let credentials = match (target.authorization, &args.password_file) {
         (Some(authorization), _) => Credentials::Token(authorization),
         (None, Some(path)) => Credentials::Password(secret::from_file(path)?),

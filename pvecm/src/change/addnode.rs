@@ -83,10 +83,7 @@ pub fn run(host: &Host, args: &Addnode) -> CommandResult {
             notice(warning);
         }
         return print_plan(&Addition {
-            node: Node {
-                host,
-                machine: &machine,
-            },
+            node: Node::new(host, &machine),
             name: &args.node,
             decision,
         });

@@ -110,10 +110,7 @@ fn roll_over(host: &Host, step: rollover::Step, dry_run: bool) -> CommandResult 
         pve::need_quorum(&host.paths)?;
     }
     let machine = ThisMachine::unwatched();
-    let node = Node {
-        host,
-        machine: &machine,
-    };
+    let node = Node::new(host, &machine);
     let mut rollover = Rollover::prepare(node, step)?;
     if dry_run {
         return print_plan(&rollover);

@@ -41,7 +41,11 @@ impl fmt::Debug for Node<'_> {
     }
 }
 
-impl Node<'_> {
+impl<'a> Node<'a> {
+    pub(super) fn new(host: &'a Host, machine: &'a dyn Machine) -> Self {
+        Self { host, machine }
+    }
+
     /// Runs `verb` on services; the rollback runs `undo` on them.
     ///
     /// # Errors

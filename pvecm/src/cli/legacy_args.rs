@@ -5,6 +5,8 @@
 
 use clap::{Arg, ArgAction, Command};
 
+use crate::cluster::value::boolean;
+
 /// A command line with normalized options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LegacyArgs {
@@ -193,13 +195,4 @@ fn option_of(word: &str) -> Option<&str> {
 
 fn is_flag(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::SetTrue | ArgAction::Help)
-}
-
-/// Parses a boolean.
-fn boolean(word: &str) -> Option<bool> {
-    match word.to_ascii_lowercase().as_str() {
-        "1" | "on" | "yes" | "true" => Some(true),
-        "0" | "off" | "no" | "false" => Some(false),
-        _ => None,
-    }
 }

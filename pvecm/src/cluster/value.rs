@@ -300,6 +300,20 @@ pub fn is_address(text: &str) -> bool {
                 .all(|label| label.len() <= NODE_NAME_MAX && is_label(label)))
 }
 
+/// Parses a boolean as Proxmox VE does.
+pub(crate) fn boolean(word: &str) -> Option<bool> {
+    match word.to_ascii_lowercase().as_str() {
+        "1" | "on" | "yes" | "true" => Some(true),
+        "0" | "off" | "no" | "false" => Some(false),
+        _ => None,
+    }
+}
+
+/// Formats bytes as lower-case hexadecimal digits.
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 /// Parses an option that takes a network.
 ///
 /// # Errors

@@ -145,7 +145,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
                 continue;
             }
         };
-        let faults = faults(certificate, content, |node| members?.nodelist.get(node)?.ip);
+        let faults = faults(certificate, content, |node| members?.address(node));
         if faults.is_empty() {
             let what = format!("valid for another {} days", content.ends_in / DAY);
             findings.push(Finding::ok(CHECK, &subject, what));

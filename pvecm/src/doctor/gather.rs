@@ -486,7 +486,7 @@ fn others(facts: &Facts) -> BTreeMap<String, IpAddr> {
     let others = nodes.into_iter().filter(|node| node.name != facts.node);
     others
         .filter_map(|node| {
-            let told = members.and_then(|members| members.nodelist.get(&node.name)?.ip);
+            let told = members.and_then(|members| members.address(&node.name));
             let configured = node.addresses.values().find_map(|text| {
                 let resolved = facts.resolved.get(text).and_then(|found| found.first());
                 text.parse().ok().or(resolved.copied())

@@ -116,7 +116,7 @@ pub(super) fn names(facts: &Facts) -> Vec<Finding> {
         .files
         .as_ref()
         .and_then(|files| files.members.as_ref());
-    let known = known.and_then(|members| members.nodelist.get(name)?.ip);
+    let known = known.and_then(|members| members.address(name));
     if let Some(known) = known.filter(|known| *known != address) {
         let what = format!("the name resolves to {address}, but the other nodes know {known}");
         let remedy = format!(

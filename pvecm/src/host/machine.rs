@@ -75,8 +75,7 @@ pub trait Machine {
         if node == host.name.as_str() {
             return Ok(["bash", "-c"].map(str::to_owned).into());
         }
-        let members = pve::members(&host.paths)?.nodelist;
-        let address = members.get(node).and_then(|member| member.ip);
+        let address = pve::members(&host.paths)?.address(node);
         let address = address.ok_or_else(|| {
             CommandError::refused(format!(
                 "the address of node '{node}' is unknown: see 'systemctl status pve-cluster' there"

@@ -118,6 +118,11 @@ pub struct Members {
 }
 
 impl Members {
+    /// The address that a node has announced.
+    pub(crate) fn address(&self, node: &str) -> Option<IpAddr> {
+        self.nodelist.get(node)?.ip
+    }
+
     /// Whether a node is online.
     #[must_use]
     pub fn is_online(&self, node: &str) -> bool {

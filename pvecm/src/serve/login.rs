@@ -16,6 +16,7 @@ use super::Server;
 use super::answer::{Answer, ApiError, data};
 use super::auth::{ROOT, cannot_check, is_enabled};
 use super::params::Params;
+use super::threads::{busy, on_thread};
 use super::throttle::{Ended, Throttle, Turn};
 use super::ticket::Keys;
 use crate::error::CommandError;
@@ -76,7 +77,7 @@ impl Drop for Attempt {
 /// Handles `POST /access/ticket`.
 pub async fn login(server: &Arc<Server>, from: IpAddr, params: Params) -> Result<Answer, ApiError> {
     let login = read(params)?;
-    let busy = || ApiError::new(503, "this node is busy: try again in a moment");
+
     let begun = timeout(server.limits.turn, Attempt::begin(server, from)).await;
     let attempt = begun.map_err(|_| busy())?.map_err(|wait| {
         let seconds = wait.as_secs() + 1;
@@ -84,21 +85,9 @@ pub async fn login(server: &Arc<Server>, from: IpAddr, params: Params) -> Result
         let text = format!("too many failed logins: try again in {seconds} seconds");
         ApiError::new(429, text)
     })?;
-    let turn = Arc::clone(&server.login_turns).acquire_owned();
-    let turn = timeout(server.limits.turn, turn).await;
-    let turn = turn.map_err(|_| busy())?.map_err(|_| busy())?;
     // All of this continues if the client disconnects: its slot, its count and its log line.
-    let checked = tokio::task::spawn_blocking(move || {
-        let answer = conclude(attempt, &login);
-        drop(turn);
-        answer
-    });
-    checked.await.unwrap_or_else(|_| {
-        Err(ApiError::new(
-            500,
-            "internal error, see the log of this node",
-        ))
-    })
+    let check = move |_: &Server| conclude(attempt, &login);
+    on_thread(server, &server.login_turns, check).await
 }
 
 /// Checks a login, and records the result.

@@ -8,7 +8,7 @@
 //! | `routes` | the calls, and who may use them |
 //! | `own` | calls that Proxmox VE does not have |
 //! | `page` | the web page |
-//! | `calls` | implementation of the calls |
+//! | `calls`, `threads` | implementation of the calls, and where they run |
 //! | `form`, `params`, [`answer`], [`pieces`] | parameters, and responses in the format of Proxmox VE |
 //! | `auth`, [`ticket`], `login`, [`pam`], `throttle` | authentication |
 //! | `followers` | who can read the logs of tasks |
@@ -32,6 +32,7 @@ mod params;
 pub mod pieces;
 mod request;
 mod routes;
+mod threads;
 mod throttle;
 pub mod ticket;
 pub mod tls;

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use super::answer::ApiError;
 use super::form::Values;
-use crate::cluster::value::{LINK_MAX, Links};
+use crate::cluster::value::{LINK_MAX, Links, boolean};
 
 const MISSING: &str = "property is missing and it is not optional";
 const UNKNOWN: &str =
@@ -62,29 +62,19 @@ impl Params {
     /// An integer.
     pub fn integer(&mut self, name: &str, range: RangeInclusive<u32>) -> Option<u32> {
         let text = self.text(name, usize::MAX)?;
-        match text.parse::<i64>() {
-            Ok(number) if number < i64::from(*range.start()) => {
-                let least = range.start();
-                self.wrong(name, &format!("value must have a minimum value of {least}"));
-                None
+        let (least, most) = range.into_inner();
+        let error = match text.parse::<i64>() {
+            Ok(number) if number < i64::from(least) => {
+                format!("value must have a minimum value of {least}")
             }
-            Ok(number) => match u32::try_from(number) {
-                Ok(number) if range.contains(&number) => Some(number),
-                _ => {
-                    let most = range.end();
-                    self.wrong(name, &format!("value must have a maximum value of {most}"));
-                    None
-                }
-            },
-            Err(_) => {
-                let text = excerpt(&text);
-                self.wrong(
-                    name,
-                    &format!("type check ('integer') failed - got '{text}'"),
-                );
-                None
+            Ok(number) if number > i64::from(most) => {
+                format!("value must have a maximum value of {most}")
             }
-        }
+            Ok(number) => return number.try_into().ok(),
+            Err(_) => format!("type check ('integer') failed - got '{}'", excerpt(&text)),
+        };
+        self.wrong(name, &error);
+        None
     }
 
     /// A boolean; false if absent.
@@ -92,26 +82,15 @@ impl Params {
         let Some(text) = self.text(name, usize::MAX) else {
             return false;
         };
-        match text.to_ascii_lowercase().as_str() {
-            "1" | "on" | "yes" | "true" => true,
-            "0" | "off" | "no" | "false" => false,
-            _ => {
-                let text = excerpt(&text);
-                self.wrong(
-                    name,
-                    &format!("type check ('boolean') failed - got '{text}'"),
-                );
-                false
-            }
-        }
+        boolean(&text).unwrap_or_else(|| {
+            let error = format!("type check ('boolean') failed - got '{}'", excerpt(&text));
+            self.wrong(name, &error);
+            false
+        })
     }
 
     /// A value that is parsed with [`FromStr`].
-    pub fn parsed<T>(&mut self, name: &str) -> Option<T>
-    where
-        T: FromStr,
-        T::Err: Display,
-    {
+    pub fn parsed<T: FromStr<Err: Display>>(&mut self, name: &str) -> Option<T> {
         let text = self.text(name, 1024)?;
         match text.parse() {
             Ok(value) => Some(value),
@@ -123,11 +102,7 @@ impl Params {
     }
 
     /// A required value of that kind.
-    pub fn needed_parsed<T>(&mut self, name: &str) -> Option<T>
-    where
-        T: FromStr,
-        T::Err: Display,
-    {
+    pub fn needed_parsed<T: FromStr<Err: Display>>(&mut self, name: &str) -> Option<T> {
         if !self.values.contains_key(name) {
             self.wrong(name, MISSING);
         }

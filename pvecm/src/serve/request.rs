@@ -16,6 +16,7 @@ use super::auth::{Caller, SentCredentials};
 use super::form::{Values, decode_form, decode_json};
 use super::params::Params;
 use super::routes::{Call, Route, Who, find};
+use super::threads::on_thread;
 use super::{Server, calls, login, page};
 use crate::host::wait::now;
 
@@ -77,7 +78,7 @@ async fn handle(
     if !matches!(&route, Some(route) if route.who == Who::Anybody) {
         let shown = SentCredentials::from_headers(request.headers());
         let call = route.as_ref().map(|route| route.call);
-        *caller = on_thread(server, move |server| {
+        *caller = on_thread(server, &server.call_turns, move |server| {
             let known = shown.caller(&server.host, method != Method::GET);
             server.followers.recognize(shown.digest(), call, known)
         })
@@ -94,7 +95,7 @@ async fn handle(
         return login::login(server, from, params).await;
     }
     let caller = caller.clone();
-    on_thread(server, move |server| {
+    on_thread(server, &server.call_turns, move |server| {
         calls::run(server, &caller, route.call, params)
     })
     .await
@@ -188,31 +189,6 @@ async fn read_body(
         Err(error) if error.is::<http_body_util::LengthLimitError>() => Err(too_large()),
         Err(_) => Err(ApiError::new(400, "the data did not come whole")),
     }
-}
-
-/// Runs `work`, which accesses files, on one of a bounded number of threads. A disconnected client
-/// does not free its slot before the work is done.
-async fn on_thread<T: Send + 'static>(
-    server: &Arc<Server>,
-    work: impl FnOnce(&Server) -> Result<T, ApiError> + Send + 'static,
-) -> Result<T, ApiError> {
-    let busy = || ApiError::new(503, "this node is busy: try again in a moment");
-    let turn = Arc::clone(&server.call_turns).acquire_owned();
-    let turn = timeout(server.limits.turn, turn).await;
-    let turn = turn.map_err(|_| busy())?.map_err(|_| busy())?;
-    let held = Arc::clone(server);
-    let done = tokio::task::spawn_blocking(move || {
-        let done = work(&held);
-        drop(turn);
-        done
-    });
-    done.await.unwrap_or_else(|_| {
-        tracing::error!("a call has panicked");
-        Err(ApiError::new(
-            500,
-            "internal error, see the log of this node",
-        ))
-    })
 }
 
 /// A path for the log: shortened, and without line breaks.

@@ -11,8 +11,10 @@
 //! others; the table has a maximum size.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
+
+use ipnet::IpNet;
 
 /// Budget of an address: number of failures, and seconds until one is forgotten.
 const ADDRESS: Rate = Rate::new(5, 30);
@@ -221,17 +223,10 @@ pub fn client(from: IpAddr) -> IpAddr {
     subnet(from, 32, 64)
 }
 
-fn subnet(from: IpAddr, bits4: u32, bits6: u32) -> IpAddr {
-    match from.to_canonical() {
-        IpAddr::V4(ip) => {
-            let mask = u32::MAX.checked_shl(32 - bits4).unwrap_or(0);
-            Ipv4Addr::from_bits(ip.to_bits() & mask).into()
-        }
-        IpAddr::V6(ip) => {
-            let mask = u128::MAX.checked_shl(128 - bits6).unwrap_or(0);
-            Ipv6Addr::from_bits(ip.to_bits() & mask).into()
-        }
-    }
+fn subnet(from: IpAddr, bits4: u8, bits6: u8) -> IpAddr {
+    let from = from.to_canonical();
+    let bits = if from.is_ipv4() { bits4 } else { bits6 };
+    IpNet::new(from, bits).map_or(from, |subnet| subnet.network())
 }
 
 #[cfg(test)]
@@ -359,9 +354,9 @@ mod tests {
         let start = now();
         let mut throttle = Throttle::new(start);
         for number in 0..20_000u32 {
-            let from = Ipv4Addr::from_bits(number.wrapping_mul(2_654_435_761));
+            let from = IpAddr::from(number.wrapping_mul(2_654_435_761).to_be_bytes());
             throttle.everybody.empty_at = start;
-            login(&mut throttle, from.into(), start, Ended::Failed);
+            login(&mut throttle, from, start, Ended::Failed);
             assert!(throttle.buckets.len() <= ENTRIES_MAX);
         }
     }

@@ -156,10 +156,7 @@ pub fn is_member(
     let at = |name: &str| resolved.get(name).map_or(&[][..], Vec::as_slice);
     let wanted = at(bare);
     let is_it = nodes.iter().filter(|node| node.name != own).any(|node| {
-        let told = members
-            .nodelist
-            .get(&node.name)
-            .and_then(|member| member.ip);
+        let told = members.address(&node.name);
         let rings = node.addresses.values();
         let known = rings.flat_map(|ring| at(ring).iter().copied()).chain(told);
         node.name == peer || known.into_iter().any(|address| wanted.contains(&address))

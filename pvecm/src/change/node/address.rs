@@ -80,7 +80,7 @@ impl<'a> Move<'a> {
         refuse_taken(&conf, name, &all, &new.to_string())?;
         named(host, name, new, machine)?;
         let members = pve::members(&host.paths)?;
-        let told = members.nodelist.get(name).and_then(|member| member.ip);
+        let told = members.address(name);
         let old = from.or(told).filter(|old| *old != new);
         let places = places(&own, ring, machine)?;
         let behind = places.iter().filter(|place| place.has_to_move(old, new));
@@ -194,10 +194,7 @@ impl Move<'_> {
 
     fn restart(&mut self) -> CommandResult {
         let name = self.node.host.name.as_str();
-        let tells = |members: &pve::Members| {
-            let own = members.nodelist.get(name);
-            own.is_some_and(|own| own.ip == Some(self.new))
-        };
+        let tells = |members: &pve::Members| members.address(name) == Some(self.new);
         restart(self.node, &tells)
     }
 

@@ -248,10 +248,7 @@ impl Rename<'_> {
     /// and sent at startup. This node knows its own address immediately, so its state proves
     /// nothing.
     fn announce(&self) -> CommandResult {
-        let is_told = |members: &pve::Members| {
-            let own = members.nodelist.get(self.new.as_str());
-            own.is_some_and(|own| own.ip.is_some())
-        };
+        let is_told = |members: &pve::Members| members.address(self.new.as_str()).is_some();
         restart(self.node, &is_told)
     }
 
@@ -284,17 +281,10 @@ impl Rename<'_> {
         }
         let (from, to) = self.directories();
         let moved = move_files(&to, &from, &|| Ok(()));
-        let mut left: Vec<String> = moved
-            .err()
-            .map(|failure| failure.to_string())
-            .into_iter()
-            .collect();
+        let mut left = Vec::from_iter(moved.err().map(|failure| failure.to_string()));
+        let still_there = |file: &PathBuf| format!("'{}' is still there", file.display());
         match remaining(&to) {
-            Ok(files) => left.extend(
-                files
-                    .iter()
-                    .map(|file| format!("'{}' is still there", file.display())),
-            ),
+            Ok(files) => left.extend(files.iter().map(still_there)),
             Err(failure) => left.push(failure.to_string()),
         }
         if left.is_empty() {

@@ -26,18 +26,12 @@ pub fn repair(host: &Host, args: DryRun) -> CommandResult {
     if args.dry_run {
         change::warn_interrupted(host);
         let machine = ThisMachine::unwatched();
-        let node = Node {
-            host,
-            machine: &machine,
-        };
+        let node = Node::new(host, &machine);
         return print_plan(&Repair { node, conf });
     }
     let machine = ThisMachine::watched()?;
     let _lock = change::begin(host)?;
-    let node = Node {
-        host,
-        machine: &machine,
-    };
+    let node = Node::new(host, &machine);
     run_on_node(node, "pvecm qdevice repair", &mut Repair { node, conf })?;
     machine.progress("this node has the certificate and service of the QDevice");
     Ok(())

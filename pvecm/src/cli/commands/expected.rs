@@ -82,9 +82,7 @@ pub fn run(host: &Host, args: &Expected) -> CommandResult {
 }
 
 fn device_votes(state: &State) -> u32 {
-    let own = state.members.iter().find(|member| member.id == state.node);
-    own.and_then(|own| own.info.as_ref())
-        .map_or(0, |info| info.device_votes)
+    state.own_info().map_or(0, |info| info.device_votes)
 }
 
 /// Waits until the new value is active, and with it the quorum that it should give.

@@ -67,9 +67,11 @@ pub(super) fn document(state: &State, nodes: &[Node]) -> Value {
             "links": node.links,
         })
     };
-    let is_here = |node: &&Node| state.members.iter().any(|member| member.id == node.id);
     let here = state.members.iter().map(member);
-    let others = nodes.iter().filter(|node| !is_here(node)).map(missing);
+    let others = nodes
+        .iter()
+        .filter(|node| !state.has_member(node.id))
+        .map(missing);
     here.chain(others).collect()
 }
 

@@ -57,8 +57,10 @@ fn decide(state: &State, nodes: &[Node]) -> CommandResult<Decision> {
             summary::quorum(state)
         )));
     }
-    let is_here = |node: &&Node| state.members.iter().any(|member| member.id == node.id);
-    let missing: Vec<&Node> = nodes.iter().filter(|node| !is_here(node)).collect();
+    let missing: Vec<&Node> = nodes
+        .iter()
+        .filter(|node| !state.has_member(node.id))
+        .collect();
     let names = |nodes: &[&Node]| {
         let names: Vec<String> = nodes.iter().map(|node| state::display_name(node)).collect();
         names.join(", ")

@@ -186,7 +186,7 @@ fn of_nodes(seen: Seen<'_>, state: &State, nodes: &[Node]) -> Vec<Problem> {
             )
         });
     // Without quorum, all are read-only for that reason.
-    let is_member = |it: &&Daemon| state.members.iter().any(|member| member.id == it.id);
+    let is_member = |it: &&Daemon| state.has_member(it.id);
     let daemons = seen.replication.nodes.iter().filter(|_| state.quorate);
     let of_daemons = daemons
         .filter(is_member)

@@ -20,7 +20,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize as _, Zeroizing};
 
-use crate::cluster::value::{Fingerprint, NodeName};
+use crate::cluster::value::{Fingerprint, NodeName, hex};
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, SECRET, failed};
 use crate::host::{Paths, unix_time};
@@ -453,10 +453,6 @@ impl Claim {
         fs::rename(&path, self.tokens.path(&self.id, FRESH))
             .map_err(|error| failed("give back the token", &path, &error))
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

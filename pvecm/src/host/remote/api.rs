@@ -1,6 +1,6 @@
 //! The member over its HTTPS API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use corosync_lite::text::one_line;
@@ -13,7 +13,7 @@ use crate::cluster::value::{LINK_MAX, NodeName};
 use crate::cluster::version::{PROGRAM, Version};
 use crate::error::{CommandError, CommandResult};
 use crate::host::remote::info::Admitted;
-use crate::host::terminal::secret::Secret;
+use crate::host::terminal::secret::{Prompt, Secret};
 use crate::host::unix_time;
 
 /// Prompts for the user.
@@ -29,6 +29,16 @@ pub trait Ask {
     /// # Errors
     /// If there is no answer.
     fn secret(&self, question: &str) -> CommandResult<Secret>;
+}
+
+impl Ask for Prompt<'_> {
+    fn line(&self, question: &str) -> CommandResult<String> {
+        Prompt::line(self, question)
+    }
+
+    fn secret(&self, question: &str) -> CommandResult<Secret> {
+        Prompt::secret(self, question)
+    }
 }
 
 /// Credentials of the joining node.
@@ -254,14 +264,8 @@ impl Peer for Session<'_> {
         };
         facts.cluster = Some(text(&found["totem"]["cluster_name"]).unwrap_or_default());
         facts.nodes = list(&found["nodelist"]).map(known).collect();
-        let mut links: Vec<u8> = facts
-            .nodes
-            .iter()
-            .flat_map(|node| node.addresses.keys().copied())
-            .collect();
-        links.sort_unstable();
-        links.dedup();
-        facts.links = links;
+        let links = facts.nodes.iter().flat_map(|node| node.addresses.keys());
+        facts.links = BTreeSet::from_iter(links).into_iter().copied().collect();
         if let Some(found) = data(&self.get("/cluster/status")?) {
             for entry in list(found) {
                 if text(&entry["type"]).as_deref() == Some("cluster") {

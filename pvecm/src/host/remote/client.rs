@@ -97,30 +97,23 @@ pub struct Reply {
 }
 
 /// Why there is no response.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// No connection.
+    #[error("{0}")]
     Unreachable(String),
     /// A certificate that is not trusted.
+    #[error("its certificate has the fingerprint {0}")]
     Untrusted(Fingerprint),
     /// No response in time.
+    #[error("no response within {} seconds", ANSWER_TIMEOUT.as_secs())]
     Late,
     /// Not a valid response of the API.
+    #[error("invalid response: {0}")]
     Broken(String),
     /// Interrupted by the user.
+    #[error("interrupted")]
     Interrupted,
-}
-
-impl fmt::Display for CallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreachable(why) => write!(f, "{why}"),
-            Self::Untrusted(found) => write!(f, "its certificate has the fingerprint {found}"),
-            Self::Late => write!(f, "no response within {} seconds", ANSWER_TIMEOUT.as_secs()),
-            Self::Broken(why) => write!(f, "invalid response: {why}"),
-            Self::Interrupted => write!(f, "interrupted"),
-        }
-    }
 }
 
 /// The client.

@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use corosync_lite::config::{Document, Section};
 use serde_json::{Map, Value, json};
 
-use crate::cluster::value::{Fingerprint, LINK_MAX, is_address};
+use crate::cluster::value::{Fingerprint, LINK_MAX, hex, is_address};
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::cert::fingerprint;
 use crate::host::network::resolve_all;
@@ -75,12 +75,8 @@ impl ConfView {
         let document = document.map_err(|error| {
             CommandError::failed(format!("cannot use '{}': {error}", path.display()))
         })?;
-        let digest = openssl::hash::hash(openssl::hash::MessageDigest::sha1(), &text);
-        let digest = digest.map_err(|error| CommandError::failed(format!("no digest: {error}")))?;
-        Ok(Some(Self {
-            document,
-            digest: digest.iter().map(|byte| format!("{byte:02x}")).collect(),
-        }))
+        let digest = hex(&openssl::sha::sha1(&text));
+        Ok(Some(Self { document, digest }))
     }
 
     /// The nodes by name, each as an object of its keys.
@@ -223,7 +219,7 @@ fn addresses(
     let mut known = BTreeMap::new();
     let mut unknown = Vec::new();
     for (name, node) in nodes {
-        let told = members.nodelist.get(name).and_then(|member| member.ip);
+        let told = members.address(name);
         let links =
             (0..=LINK_MAX).filter_map(|link| node.get(&format!("ring{link}_addr"))?.as_str());
         let address = told.or_else(|| links.filter_map(|text| text.parse().ok()).next());

@@ -38,7 +38,7 @@ impl<'a> SshPeer<'a> {
     /// Creates the client without connecting. Pauses between requests are never longer than `idle`.
     #[must_use]
     pub fn new(host: &Host, name: &str, idle: Duration, run: Run<'a>) -> Self {
-        let bare = name.trim_start_matches('[').trim_end_matches(']');
+        let bare = super::client::bare(name);
         Self {
             name: bare.to_owned(),
             key: host.paths.ssh("id_rsa"),

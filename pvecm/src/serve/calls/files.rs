@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::super::answer::ApiError;
 use super::super::auth::Caller;
 use super::super::params::Params;
+use crate::cluster::value::hex;
 use crate::host::files::{self, PUBLIC};
 use crate::host::lock::ClusterLock;
 use crate::host::{Host, clusterconf, pve};
@@ -236,8 +237,7 @@ fn read(found: &Found) -> Result<Vec<u8>, ApiError> {
 }
 
 fn digest(content: &[u8]) -> String {
-    let digest = sha256(content);
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(&sha256(content))
 }
 
 /// The name that Proxmox VE uses for the lock of a file, such as `file-storage_cfg`.

@@ -52,8 +52,7 @@ pub fn preview(state: &State, nodes: &[Node], wanted: u32) -> Change {
          changed"
             .to_owned(),
     );
-    let is_here = |node: &Node| state.members.iter().any(|member| member.id == node.id);
-    let missing = || nodes.iter().filter(|node| !is_here(node));
+    let missing = || nodes.iter().filter(|node| !state.has_member(node.id));
     let running = missing().filter(|node| node.reachable == Some(true));
     let running: Vec<String> = running.map(display_name).collect();
     let missing: Vec<String> = missing().map(display_name).collect();

@@ -51,6 +51,25 @@ pub struct State {
     pub members: Vec<Member>,
 }
 
+impl State {
+    /// Whether a node is in the ring.
+    pub(crate) fn has_member(&self, id: u32) -> bool {
+        self.members.iter().any(|member| member.id == id)
+    }
+
+    /// The votes and QDevice state of this node.
+    pub(crate) fn own_info(&self) -> Option<&Info> {
+        let own = self.members.iter().find(|member| member.id == self.node);
+        own?.info.as_ref()
+    }
+
+    /// Whether this node has the vote of the QDevice.
+    pub(crate) fn has_device_vote(&self) -> bool {
+        self.own_info()
+            .is_some_and(|info| info.flags & flags::DEVICE_CAST_VOTE != 0)
+    }
+}
+
 /// The vote counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Votes {

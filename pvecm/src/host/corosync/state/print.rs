@@ -149,12 +149,8 @@ fn write_device(out: &mut String, state: &State, form: Form) -> std::fmt::Result
         device_name,
         ..
     } = first.unwrap_or_default();
-    let own = state.members.iter().find(|it| it.id == state.node);
-    let own = own
-        .and_then(|it| it.info.as_ref())
-        .map_or(0, |info| info.flags);
     let id = shown_id(0, form);
-    if own & flags::DEVICE_CAST_VOTE != 0 {
+    if state.has_device_vote() {
         writeln!(out, "{id} {device_votes:>10}            {device_name}")
     } else {
         let none = 0;

@@ -58,7 +58,7 @@ pub(crate) fn offline<'a>(
         |node: &Node| !entries.is_empty() && entries.iter().all(|entry| is_other(entry, node));
     let missing = nodes.iter();
     missing
-        .filter(|node| !is_here(state, node) && !is_removed(node))
+        .filter(|node| !state.has_member(node.id) && !is_removed(node))
         .collect()
 }
 
@@ -68,12 +68,11 @@ impl Summary {
     pub fn block(&self) -> String {
         let mut text = "\nSummary\n-------\n".to_owned();
         text += &labelled("Quorum:", std::slice::from_ref(&self.quorum));
-        let missing: Vec<String> = if self.missing.is_empty() {
-            vec!["none".to_owned()]
-        } else {
-            vec![self.missing.join(", ")]
+        let missing = match self.missing.is_empty() {
+            true => "none".to_owned(),
+            false => self.missing.join(", "),
         };
-        text += &labelled("Missing nodes:", &missing);
+        text += &labelled("Missing nodes:", &[missing]);
         text += &labelled("Links:", &self.links);
         text + &labelled("Next steps:", &self.possible)
     }
@@ -87,10 +86,6 @@ pub(crate) fn labelled(label: &str, values: &[String]) -> String {
         out += &format!("{label:<17} {value}\n");
     }
     out
-}
-
-fn is_here(state: &State, node: &Node) -> bool {
-    state.members.iter().any(|member| member.id == node.id)
 }
 
 fn votes(count: u32) -> String {
@@ -222,10 +217,7 @@ pub(crate) fn without_device_vote(
 /// Advice for a QDevice whose vote this node does not have.
 #[must_use]
 pub fn silent_device(state: &State, conf: Option<&ClusterConf>) -> Option<String> {
-    let own = state.members.iter().find(|member| member.id == state.node);
-    let own = own.and_then(|member| member.info.as_ref());
-    let votes = own.is_some_and(|info| info.flags & flags::DEVICE_CAST_VOTE != 0);
-    (has_device(state, conf) && !votes).then(|| {
+    (has_device(state, conf) && !state.has_device_vote()).then(|| {
         "the QDevice gives no vote to this node: 'pvecm qdevice status' shows why".to_owned()
     })
 }

@@ -19,6 +19,7 @@ use openssl::x509::extension::{BasicConstraints, KeyUsage};
 use openssl::x509::{X509, X509Name, X509NameBuilder, X509NameRef, X509Ref};
 
 use super::x509::{self, Wanted};
+use crate::cluster::value::hex;
 use crate::error::{CommandError, CommandResult};
 use crate::host::changes::Changes;
 use crate::host::files::{PUBLIC, SECRET};
@@ -196,7 +197,7 @@ fn uuid() -> Result<String, ErrorStack> {
     openssl::rand::rand_bytes(&mut bytes)?;
     bytes[6] = bytes[6] & 0x0f | 0x40;
     bytes[8] = bytes[8] & 0x3f | 0x80;
-    let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = hex(&bytes);
     let parts = [0..8, 8..12, 12..16, 16..20, 20..32];
     Ok(parts.map(|part| digits[part].to_owned()).join("-"))
 }
