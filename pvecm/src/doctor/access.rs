@@ -7,8 +7,8 @@ use std::path::Path;
 
 use nix::unistd::{Gid, Group};
 
-use super::Finding;
 use super::facts::{Access, Facts};
+use super::{Check, Finding};
 use crate::host::keys::ssh::KeyFiles;
 use crate::host::{Host, wait};
 
@@ -62,24 +62,23 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
         "the group {} can read the TLS keys of all nodes",
         access.group
     );
+    let check = Check::new(CHECK, "/etc/pve");
     let mut findings = vec![match (access.group.as_str(), access.readers.is_empty()) {
-        ("root", _) => Finding::ok(CHECK, "/etc/pve", "only root can read it"),
-        (_, true) => Finding::ok(CHECK, "/etc/pve", format!("{what}; no program runs in it")),
+        ("root", _) => check.ok("only root can read it"),
+        (_, true) => check.ok(format!("{what}; no program runs in it")),
         (group, false) => {
             let names: Vec<&str> = access.readers.iter().map(String::as_str).collect();
             let what = format!("{what}; programs that run in it: {}", names.join(", "));
             let remedy = "write 'group = root' to /etc/pmxcfs.conf, or another group, and run 'systemctl \
                           restart pve-cluster'";
             match group {
-                WEB => Finding::warn(CHECK, "/etc/pve", what, remedy),
-                _ => Finding::ok(CHECK, "/etc/pve", what),
+                WEB => check.warn(what, remedy),
+                _ => check.ok(what),
             }
         }
     }];
     if access.has_other_keys {
-        findings.push(Finding::warn(
-            CHECK,
-            "/root/.ssh/authorized_keys",
+        findings.push(Check::new(CHECK, "/root/.ssh/authorized_keys").warn(
             "it differs from /etc/pve/priv/authorized_keys: removed keys may work, and new ones not",
             "'systemctl enable --now pvecm-ssh-keys'; changes of this node also need quorum",
         ));

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::Finding;
 use super::facts::{Backup, Facts};
+use super::{Check, Finding};
 use crate::host::database;
 
 /// The timer runs daily, and may miss one day.
@@ -17,8 +17,7 @@ pub(super) fn newest(database: &Path) -> Option<Backup> {
 }
 
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
-    const CHECK: &str = "backup";
-    const DIRECTORY: &str = "/var/lib/pve-cluster/backup";
+    let check = Check::new("backup", "/var/lib/pve-cluster/backup");
     let Some(backup @ (Backup::Made(time) | Backup::NoneSince(time))) = facts.backup else {
         return Vec::new();
     };
@@ -33,7 +32,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let remedy = "'pmxcfs backup --full' makes one, and 'systemctl enable --now \
                   pve-cluster-backup.timer' one each day; 'journalctl -u pve-cluster-backup' shows failures";
     vec![match age > AGE_MAX {
-        true => Finding::warn(CHECK, DIRECTORY, what, remedy),
-        false => Finding::ok(CHECK, DIRECTORY, what),
+        true => check.warn(what, remedy),
+        false => check.ok(what),
     }]
 }

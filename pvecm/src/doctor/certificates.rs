@@ -10,7 +10,7 @@ use openssl::pkey::PKey;
 use openssl::x509::X509;
 
 use super::facts::{AuthorityKey, Certificate, CertificateContent, Facts};
-use super::{Finding, Level};
+use super::{Check, Finding, Level};
 use crate::host::files;
 use crate::host::keys::cert::{address_of, fingerprint_of, is_ours};
 
@@ -122,39 +122,27 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let own = |it: &Certificate| it.node.as_deref() == Some(facts.node.as_str());
     if !files.certificates.iter().any(own) {
         let what = "this node has none: the API service cannot start";
-        findings.push(Finding::warn(
-            CHECK,
-            &facts.node,
-            what,
-            "'pvecm updatecerts'",
-        ));
+        findings.push(Check::new(CHECK, &facts.node).warn(what, "'pvecm updatecerts'"));
     }
     findings.extend(signing(&files.authority_key));
     let members = files.members.as_ref();
     for certificate in &files.certificates {
         let subject = certificate.path.display().to_string();
+        let check = Check::new(CHECK, &subject);
         let content = match &certificate.content {
             Ok(content) => content,
             Err(why) => {
-                findings.push(Finding::fail(
-                    CHECK,
-                    &subject,
-                    why.clone(),
-                    renewal(certificate),
-                ));
+                findings.push(check.fail(why.clone(), renewal(certificate)));
                 continue;
             }
         };
         let faults = faults(certificate, content, |node| members?.address(node));
         if faults.is_empty() {
             let what = format!("valid for another {} days", content.ends_in / DAY);
-            findings.push(Finding::ok(CHECK, &subject, what));
+            findings.push(check.ok(what));
         }
         for (level, what) in faults {
-            findings.push(Finding {
-                level,
-                ..Finding::warn(CHECK, &subject, what, renewal(certificate))
-            });
+            findings.push(check.finding(level, what, Some(renewal(certificate))));
         }
     }
     findings
@@ -179,7 +167,7 @@ fn signing(key: &AuthorityKey) -> Option<Finding> {
         ),
     };
     let subject = "/etc/pve/priv/pve-root-ca.key";
-    Some(Finding::fail("certificates", subject, what, remedy))
+    Some(Check::new("certificates", subject).fail(what, remedy))
 }
 
 fn renewal(certificate: &Certificate) -> String {

@@ -7,7 +7,7 @@ use corosync_lite::status::{Link, Node};
 use corosync_lite::text::ShellCommand;
 
 use super::facts::{Facts, Interface, Messaging, Storage};
-use super::{Finding, Level};
+use super::{Check, Finding, Level};
 use crate::host::corosync::state::display_name;
 use crate::host::corosync::state::summary::{self, DOWNS_MANY, LATENCY_BAD_MS, LATENCY_WARN_MS};
 
@@ -20,43 +20,39 @@ const CLOCK_BAD: f64 = 30.0;
 
 /// Checks whether this node is quorate.
 pub(super) fn quorum(facts: &Facts) -> Vec<Finding> {
-    const CHECK: &str = "quorum";
-    let node = facts.node.as_str();
+    let check = Check::new("quorum", &facts.node);
+
     let messaging = match &facts.messaging {
         Ok(messaging) => messaging,
         Err(_) if facts.replication.is_local() => {
-            return vec![Finding::unknown(CHECK, node, "not counted in local mode")];
+            return vec![check.unknown("not counted in local mode")];
         }
         Err(why) if facts.conf().is_some() => {
             let remedy = "'systemctl start corosync', and see 'journalctl -u corosync -u corosync-lite' if that \
                           fails; if its configuration version is not that of the others, 'pvecm catch-up' \
                           fetches theirs";
-            return vec![Finding::fail(CHECK, node, why.clone(), remedy)];
+            return vec![check.fail(why.clone(), remedy)];
         }
         Err(_) => {
-            return vec![Finding::ok(
-                CHECK,
-                node,
-                "not in a cluster: none is required",
-            )];
+            return vec![check.ok("not in a cluster: none is required")];
         }
     };
     let Some(state) = &messaging.state else {
         let remedy = "set 'provider: corosync_votequorum' in the section quorum of corosync.conf, then \
                       'systemctl restart corosync' on all nodes";
         let what = "no votes are counted: every side of a split cluster would act";
-        return vec![Finding::fail(CHECK, node, what, remedy)];
+        return vec![check.fail(what, remedy)];
     };
     let (nodes, conf) = (&messaging.status.nodes, facts.conf());
     let conf = conf.as_ref();
     let said = summary::summarize(state, nodes, conf);
     if !state.quorate {
         let remedy = said.possible.join("; or ");
-        return vec![Finding::fail(CHECK, node, said.quorum, remedy)];
+        return vec![check.fail(said.quorum, remedy)];
     }
-    let mut findings = vec![Finding::ok(CHECK, node, said.quorum)];
+    let mut findings = vec![check.ok(said.quorum)];
     if let Some((risk, remedy)) = summary::fragile_pair(state, nodes, conf) {
-        findings.push(Finding::warn(CHECK, node, risk, remedy));
+        findings.push(check.warn(risk, remedy));
     }
     findings
 }
@@ -83,21 +79,15 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::new();
     for node in others(messaging).filter(|node| !node.member) {
         let name = display_name(node);
+        let check = Check::new(CHECK, &name);
         findings.push(if node.reachable == Some(true) {
-            Finding::fail(
-                CHECK,
-                &name,
-                "is reachable, but not in the ring",
+            check.fail("is reachable, but not in the ring",
                 "on that node: 'journalctl -u corosync -u corosync-lite'; compare authkey and corosync.conf with \
                  those of this node",
             )
         } else {
             let at: Vec<_> = node.links.values().map(|link| link.to.as_str()).collect();
-            Finding::fail(
-                CHECK,
-                &name,
-                format!(
-                    "is not in the ring, and no link to it works ({})",
+            check.fail(format!("is not in the ring, and no link to it works ({})",
                     at.join(", ")
                 ),
                 format!(
@@ -122,14 +112,14 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
                 "{} has all nodes read their files again; else restart corosync on the node with the older one",
                 facts.reload()
             );
-            findings.push(Finding::fail(CHECK, &name, what, remedy));
+            findings.push(Check::new(CHECK, &name).fail(what, remedy));
         }
     }
     findings.extend(wires(messaging));
     if findings.is_empty() {
         let count = messaging.status.ring.members.len();
         let what = format!("all {count} configured nodes are in the ring, with one configuration");
-        findings.push(Finding::ok(CHECK, &facts.node, what));
+        findings.push(Check::new(CHECK, &facts.node).ok(what));
     }
     findings
 }
@@ -160,7 +150,7 @@ fn wires(messaging: &Messaging) -> Option<Finding> {
             shown.join(", ")
         );
         let remedy = "bring all nodes to the same version of corosync and libknet";
-        Finding::warn("members", "cluster", what, remedy)
+        Check::new("members", "cluster").warn(what, remedy)
     })
 }
 
@@ -189,25 +179,20 @@ pub(super) fn links(facts: &Facts) -> Vec<Finding> {
                  restart of corosync on all nodes at once)"
             }
         };
-        findings.push(Finding::warn(CHECK, &single.join(", "), what, remedy));
+        findings.push(Check::new(CHECK, &single.join(", ")).warn(what, remedy));
     }
     let slowest = members().flat_map(|node| node.links.values());
     let slowest = slowest.filter_map(|link| link.latency_ms).reduce(f64::max);
+    let check = Check::new(CHECK, &facts.node);
     let is_well = |it: &Finding| it.level < Level::Fail;
     if others(messaging).count() == 0 {
-        findings.push(Finding::ok(CHECK, &facts.node, "there are no other nodes"));
+        findings.push(check.ok("there are no other nodes"));
     } else if members().count() > 0 && findings.iter().all(is_well) {
         findings.push(match slowest {
-            Some(ms) => Finding::ok(
-                CHECK,
-                &facts.node,
-                format!("all links to members are up, with a latency of at most {ms:.2} ms"),
-            ),
-            None => Finding::unknown(
-                CHECK,
-                &facts.node,
-                "latency unknown: the transport does not measure it",
-            ),
+            Some(ms) => check.ok(format!(
+                "all links to members are up, with a latency of at most {ms:.2} ms"
+            )),
+            None => check.unknown("latency unknown: the transport does not measure it"),
         });
     }
     findings
@@ -224,7 +209,7 @@ fn has_knet(facts: &Facts) -> bool {
 
 /// The problem of a link to a node that has `links` links.
 fn link_trouble(subject: &str, number: u8, link: &Link, links: usize) -> Option<Finding> {
-    const CHECK: &str = "links";
+    let check = Check::new("links", subject);
     let Link { from, to, .. } = link;
     if !link.up {
         let what = format!("link {number} from {from} to {to} is down");
@@ -232,12 +217,12 @@ fn link_trouble(subject: &str, number: u8, link: &Link, links: usize) -> Option<
             "check cables, switch and firewall between {from} and {to}: {}",
             ShellCommand::new("ping").arg(to)
         );
-        return Some(Finding::fail(CHECK, subject, what, remedy));
+        return Some(check.fail(what, remedy));
     }
     if let Some(percent) = link.loss_percent {
         let what = format!("link {number} from {from} to {to} loses {percent} % of its pings");
         let remedy = format!("check cables and switch ports between {from} and {to}");
-        return Some(Finding::warn(CHECK, subject, what, remedy));
+        return Some(check.warn(what, remedy));
     }
     let remedy = match links {
         1 => "keep other traffic (storage, migration, backups) off this network",
@@ -250,28 +235,16 @@ fn link_trouble(subject: &str, number: u8, link: &Link, links: usize) -> Option<
         format!("link {number} has a latency of {ms:.1} ms, the limit is {limit} ms")
     };
     match link.latency_ms {
-        Some(ms) if ms >= LATENCY_BAD_MS => {
-            return Some(Finding::fail(
-                CHECK,
-                subject,
-                slow(ms, LATENCY_BAD_MS),
-                remedy,
-            ));
+        Some(ms) if ms >= LATENCY_BAD_MS => Some(check.fail(slow(ms, LATENCY_BAD_MS), remedy)),
+        Some(ms) if ms >= LATENCY_WARN_MS => Some(check.warn(slow(ms, LATENCY_WARN_MS), remedy)),
+        _ => {
+            let downs = link.downs.filter(|downs| *downs >= DOWNS_MANY)?;
+            let what =
+                format!("link {number} went down {downs} times since the start of the daemon");
+            let remedy = format!("check cables and switch ports between {from} and {to}");
+            Some(check.warn(what, remedy))
         }
-        Some(ms) if ms >= LATENCY_WARN_MS => {
-            return Some(Finding::warn(
-                CHECK,
-                subject,
-                slow(ms, LATENCY_WARN_MS),
-                remedy,
-            ));
-        }
-        _ => {}
     }
-    let downs = link.downs.filter(|downs| *downs >= DOWNS_MANY)?;
-    let what = format!("link {number} went down {downs} times since the start of the daemon");
-    let remedy = format!("check cables and switch ports between {from} and {to}");
-    Some(Finding::warn(CHECK, subject, what, remedy))
 }
 
 /// Checks the packet sizes.
@@ -306,7 +279,7 @@ pub(super) fn packets(facts: &Facts) -> Vec<Finding> {
                 own.name
             );
             let remedy = "give all interfaces and switches of this network the same MTU";
-            findings.push(Finding::warn(CHECK, &display_name(node), what, remedy));
+            findings.push(Check::new(CHECK, &display_name(node)).warn(what, remedy));
         }
     }
     if findings.is_empty() && !sizes.is_empty() {
@@ -315,14 +288,14 @@ pub(super) fn packets(facts: &Facts) -> Vec<Finding> {
             "packets with a payload of {} bytes reach all members",
             shown.join(" or ")
         );
-        findings.push(Finding::ok(CHECK, &facts.node, what));
+        findings.push(Check::new(CHECK, &facts.node).ok(what));
     }
     findings
 }
 
 /// Checks that the cluster's only network is not a storage network.
 pub(super) fn networks(facts: &Facts) -> Vec<Finding> {
-    const CHECK: &str = "networks";
+    let check = Check::new("networks", &facts.node);
     let Some(conf) = facts.conf() else {
         return Vec::new();
     };
@@ -346,12 +319,12 @@ pub(super) fn networks(facts: &Facts) -> Vec<Finding> {
                 true => "give the cluster a link on a network without storage: 'pvecm link add'",
                 false => "give the storage a dedicated network",
             };
-            findings.push(Finding::warn(CHECK, &facts.node, what, remedy));
+            findings.push(check.warn(what, remedy));
         }
     }
     if findings.is_empty() {
         let what = "no storage is on the only network of the cluster";
-        findings.push(Finding::ok(CHECK, &facts.node, what));
+        findings.push(check.ok(what));
     }
     findings
 }
@@ -377,7 +350,7 @@ pub(super) fn clocks(facts: &Facts) -> Vec<Finding> {
             Ok(seen) => seen,
             Err(why) => {
                 let what = format!("its clock is unknown: {why}");
-                findings.push(Finding::unknown(CHECK, node, what));
+                findings.push(Check::new(CHECK, node).unknown(what));
                 continue;
             }
         };
@@ -396,7 +369,7 @@ pub(super) fn clocks(facts: &Facts) -> Vec<Finding> {
                 "{CLOCK_REMEDY}; then {} gives the file the right time",
                 ShellCommand::new("touch").arg(path)
             );
-            findings.push(Finding::fail(CHECK, &subject, what, remedy));
+            findings.push(Check::new(CHECK, &subject).fail(what, remedy));
         }
     }
     findings
@@ -406,19 +379,19 @@ const CLOCK_REMEDY: &str =
     "synchronize the clocks of all nodes: install chrony, and see 'chronyc tracking'";
 
 fn clock(node: &str, ahead: Option<f64>) -> Finding {
-    const CHECK: &str = "time";
+    let check = Check::new("time", node);
     let Some(ahead) = ahead else {
-        return Finding::unknown(CHECK, node, "its API service does not report the time");
+        return check.unknown("its API service does not report the time");
     };
     let side = if ahead < 0.0 { "behind" } else { "ahead of" };
     let off = ahead.abs();
     let what = format!("its clock is {off:.1} s {side} this one's");
     if off >= CLOCK_BAD {
-        Finding::fail(CHECK, node, what, CLOCK_REMEDY)
+        check.fail(what, CLOCK_REMEDY)
     } else if off >= CLOCK_WARN {
-        Finding::warn(CHECK, node, what, CLOCK_REMEDY)
+        check.warn(what, CLOCK_REMEDY)
     } else {
-        Finding::ok(CHECK, node, "its clock is synchronized with this one's")
+        check.ok("its clock is synchronized with this one's")
     }
 }
 
@@ -436,5 +409,5 @@ fn shown_certificate(facts: &Facts, node: &str, shown: &str) -> Option<Finding> 
     }
     let what = format!("its service shows a certificate that the cluster does not know ({shown})");
     let remedy = "on that node: restart the service on port 8006 so that it takes its certificate";
-    Some(Finding::warn("certificates", node, what, remedy))
+    Some(Check::new("certificates", node).warn(what, remedy))
 }

@@ -65,6 +65,28 @@ pub struct Facts {
     pub request_limit: Option<Duration>,
 }
 
+impl Facts {
+    /// The content of `.members`, if it could be read.
+    pub(super) fn members(&self) -> Option<&Members> {
+        self.files.as_ref()?.members.as_ref()
+    }
+
+    /// The vote counts, if Corosync reports them.
+    pub(super) fn state(&self) -> Option<&State> {
+        self.messaging.as_ref().ok()?.state.as_ref()
+    }
+
+    /// Whether the mount responds.
+    pub(super) fn is_served(&self) -> bool {
+        matches!(self.mount, Mount::ReadOnly | Mount::Writable)
+    }
+
+    /// Whether an address is on one of this node's interfaces.
+    pub(super) fn has_address(&self, address: IpAddr) -> bool {
+        self.interfaces.iter().any(|it| it.address == address)
+    }
+}
+
 /// The backups next to the database; times are since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backup {

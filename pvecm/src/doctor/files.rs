@@ -1,5 +1,6 @@
 //! Checks of the configuration, keys, locks and leftover files.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -8,8 +9,8 @@ use corosync_lite::config;
 use corosync_lite::host::any_node;
 use corosync_lite::text::ShellCommand;
 
-use super::Finding;
 use super::facts::{Facts, Interface, Text};
+use super::{Check, Finding};
 use crate::cluster::conf::{ClusterConf, NodeEntry, verify};
 use crate::cluster::value::NodeName;
 
@@ -25,6 +26,7 @@ const LEFT_OR_LOST: &str = "if this node has left the cluster: 'systemctl stop c
     /etc/corosync/corosync.conf /etc/corosync/authkey'; if not: 'cp /etc/corosync/corosync.conf \
     /etc/pve/corosync.conf', then 'systemctl restart pve-cluster'";
 
+const CONFIGURATION: &str = "configuration";
 const LOCAL: &str = "/etc/corosync/corosync.conf";
 const SHARED: &str = "/etc/pve/corosync.conf";
 
@@ -76,11 +78,10 @@ pub(super) fn configuration(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
-fn parsed(path: &str, text: &Text) -> Result<Option<(ClusterConf, Vec<u8>)>, Finding> {
-    const CHECK: &str = "configuration";
+fn parsed(check: Check<'_>, text: &Text) -> Result<Option<(ClusterConf, Vec<u8>)>, Finding> {
     match text {
         Text::Absent => Ok(None),
-        Text::Unreadable(why) => Err(Finding::unknown(CHECK, path, why.clone())),
+        Text::Unreadable(why) => Err(check.unknown(why.clone())),
         Text::Found(text) => match ClusterConf::parse(text) {
             Ok(conf) => Ok(Some((conf, text.clone()))),
             Err(error) => {
@@ -88,7 +89,7 @@ fn parsed(path: &str, text: &Text) -> Result<Option<(ClusterConf, Vec<u8>)>, Fin
                     "correct it in a copy and move that over '{SHARED}'; if corosync does not run: in \
                      '{LOCAL}' of all nodes"
                 );
-                Err(Finding::fail(CHECK, path, error.to_string(), remedy))
+                Err(check.fail(error.to_string(), remedy))
             }
         },
     }
@@ -96,80 +97,56 @@ fn parsed(path: &str, text: &Text) -> Result<Option<(ClusterConf, Vec<u8>)>, Fin
 
 /// Checks that the configurations of the cluster file system and of Corosync are the same.
 fn copies(facts: &Facts) -> Vec<Finding> {
-    const CHECK: &str = "configuration";
-    let local = parsed(LOCAL, &facts.local_conf);
+    const STANDALONE: &str = "not found: this node is not in a cluster";
+    let [own, cluster] = [LOCAL, SHARED].map(|path| Check::new(CONFIGURATION, path));
+    let local = parsed(own, &facts.local_conf);
     let Some(files) = &facts.files else {
-        return match local {
-            Ok(None) => vec![Finding::ok(
-                CHECK,
-                LOCAL,
-                "not found: this node is not in a cluster",
-            )],
-            Ok(Some((conf, _))) => vec![Finding::unknown(
-                CHECK,
-                LOCAL,
-                format!(
-                    "version {}; not compared, /etc/pve is not mounted",
-                    conf.version()
-                ),
-            )],
-            Err(finding) => vec![finding],
-        };
+        return vec![match local {
+            Ok(None) => own.ok(STANDALONE),
+            Ok(Some((conf, _))) => own.unknown(format!(
+                "version {}; not compared, /etc/pve is not mounted",
+                conf.version()
+            )),
+            Err(finding) => finding,
+        }];
     };
-    let (shared, local) = match (parsed(SHARED, &files.conf), local) {
+    let (shared, local) = match (parsed(cluster, &files.conf), local) {
         (Ok(shared), Ok(local)) => (shared, local),
         (shared, local) => return [shared.err(), local.err()].into_iter().flatten().collect(),
     };
-    let fail =
-        |subject, what: String, remedy: &str| vec![Finding::fail(CHECK, subject, what, remedy)];
-    match (shared, local) {
-        (None, None) => vec![Finding::ok(
-            CHECK,
-            SHARED,
-            "not found: this node is not in a cluster",
-        )],
-        (Some(_), None) => fail(
-            LOCAL,
-            "not found, though the cluster has one".to_owned(),
+    vec![match (shared, local) {
+        (None, None) => cluster.ok(STANDALONE),
+        (Some(_), None) => own.fail(
+            "not found, though the cluster has one",
             "'systemctl restart pve-cluster' makes it, then 'systemctl start corosync'",
         ),
-        (None, Some(_)) => fail(
-            SHARED,
+        (None, Some(_)) => cluster.fail(
             format!("not found, though this node has '{LOCAL}'"),
             LEFT_OR_LOST,
         ),
         (Some((shared, of_shared)), Some((local, of_local))) => {
             let (ours, theirs) = (local.version(), shared.version());
-            if ours > theirs {
-                let what = format!(
-                    "version {ours} is newer than the cluster's, {theirs}: it was edited here"
-                );
-                let remedy =
-                    format!("edit '{SHARED}' alone: raise its config_version above {ours}");
-                fail(LOCAL, what, &remedy)
-            } else if ours < theirs {
-                let what = format!("version {ours} is older than the cluster's, {theirs}");
-                fail(
-                    LOCAL,
-                    what,
+            match ours.cmp(&theirs) {
+                Ordering::Greater => own.fail(
+                    format!("version {ours} is newer than the cluster's, {theirs}: it was edited here"),
+                    format!("edit '{SHARED}' alone: raise its config_version above {ours}"),
+                ),
+                Ordering::Less => own.fail(
+                    format!("version {ours} is older than the cluster's, {theirs}"),
                     "'systemctl restart pve-cluster' copies it; else see 'journalctl -u pve-cluster'",
-                )
-            } else if of_shared != of_local {
-                let what =
-                    format!("its text is not that of '{SHARED}', though both are version {ours}");
-                let remedy = format!("raise config_version in '{SHARED}': the copy is replaced");
-                fail(LOCAL, what, &remedy)
-            } else {
-                let what = format!("version {ours}, the same as the cluster's");
-                vec![Finding::ok(CHECK, LOCAL, what)]
+                ),
+                Ordering::Equal if of_shared != of_local => own.fail(
+                    format!("its text is not that of '{SHARED}', though both are version {ours}"),
+                    format!("raise config_version in '{SHARED}': the copy is replaced"),
+                ),
+                Ordering::Equal => own.ok(format!("version {ours}, the same as the cluster's")),
             }
         }
-    }
+    }]
 }
 
 /// Checks for settings that permit quorum without a majority.
-fn majority(conf: &ClusterConf, subject: &str) -> Vec<Finding> {
-    const CHECK: &str = "configuration";
+fn majority(conf: &ClusterConf, check: Check<'_>) -> Vec<Finding> {
     let without = |key: &str| {
         format!(
             "take '{key}' out of the section quorum of a copy of '{SHARED}', raise config_version, and move it \
@@ -184,11 +161,11 @@ fn majority(conf: &ClusterConf, subject: &str) -> Vec<Finding> {
              all partitions of a split cluster at once",
             nodes.len()
         );
-        findings.push(Finding::fail(CHECK, subject, what, without("two_node")));
+        findings.push(check.fail(what, without("two_node")));
     } else if conf.is_two_node() && nodes.len() < 2 {
         let what = "'two_node: 1' with one node: it is for two, and waits for a second one";
         let remedy = format!("join that with 'pvecm add', or {}", without("two_node"));
-        findings.push(Finding::warn(CHECK, subject, what, remedy));
+        findings.push(check.warn(what, remedy));
     }
     let written = conf.setting("quorum", "expected_votes");
     let written = written.and_then(|text| text.parse::<u64>().ok());
@@ -200,7 +177,7 @@ fn majority(conf: &ClusterConf, subject: &str) -> Vec<Finding> {
                  them is quorate, in more than one partition of a split cluster at once"
             );
             let remedy = without("expected_votes") + ": the votes of the nodes are counted then";
-            findings.push(Finding::fail(CHECK, subject, what, remedy));
+            findings.push(check.fail(what, remedy));
         }
         // A QDevice adds its own votes.
         Some(written) if written > sum && !conf.has_device() => {
@@ -209,7 +186,7 @@ fn majority(conf: &ClusterConf, subject: &str) -> Vec<Finding> {
                  them must be online"
             );
             let remedy = without("expected_votes") + ": the votes of the nodes are counted then";
-            findings.push(Finding::warn(CHECK, subject, what, remedy));
+            findings.push(check.warn(what, remedy));
         }
         _ => {}
     }
@@ -218,26 +195,26 @@ fn majority(conf: &ClusterConf, subject: &str) -> Vec<Finding> {
 
 /// Checks the content of the configuration.
 fn content(facts: &Facts, conf: &ClusterConf) -> Vec<Finding> {
-    const CHECK: &str = "configuration";
     let subject = if facts.files.is_some() { SHARED } else { LOCAL };
+    let check = Check::new(CONFIGURATION, subject);
     let addresses = |name: &&str| ((*name).to_owned(), facts.resolve(name));
     let faults = verify(conf, |names| names.iter().map(addresses).collect());
     let edit = "edit a copy, raise config_version, and move it over '/etc/pve/corosync.conf'";
     let mut findings = Vec::new();
     for error in faults.errors {
-        findings.push(Finding::fail(CHECK, subject, error, edit));
+        findings.push(check.fail(error, edit));
     }
     let text = conf.text();
     if let Err(error) = config::check_shared(&text, &any_node(&text)) {
         let advice = error.advice().map(|advice| format!("{advice}: {edit}"));
         let remedy = advice.unwrap_or_else(|| edit.to_owned());
-        findings.push(Finding::fail(CHECK, subject, error.to_string(), remedy));
+        findings.push(check.fail(error.to_string(), remedy));
     }
     for warning in faults.warnings {
         let warning = warning.trim_start_matches("warning: ");
-        findings.push(Finding::warn(CHECK, subject, warning, edit));
+        findings.push(check.warn(warning, edit));
     }
-    findings.extend(majority(conf, subject));
+    findings.extend(majority(conf, check));
     let in_force = facts
         .messaging
         .as_ref()
@@ -258,24 +235,23 @@ fn content(facts: &Facts, conf: &ClusterConf) -> Vec<Finding> {
             "{}, and see 'journalctl -u corosync -u corosync-lite'; else restart corosync",
             facts.reload()
         );
-        findings.push(Finding::fail(CHECK, LOCAL, what, remedy));
+        findings.push(Check::new(CONFIGURATION, LOCAL).fail(what, remedy));
     }
     match conf.node(&facts.node) {
         None => {
-            findings.push(unknown(facts, conf, subject));
+            findings.push(unknown(facts, conf, check));
         }
         Some(own) => {
             for (link, text) in &own.addresses {
                 let found = conf.ip_version().choose(&facts.resolve(text));
-                let is_here = |at: IpAddr| facts.interfaces.iter().any(|it| it.address == at);
-                if found.is_some_and(is_here) {
+                if found.is_some_and(|at| facts.has_address(at)) {
                     continue;
                 }
                 let what = format!(
                     "this node's address {text} on link {link} is on none of its interfaces"
                 );
                 let remedy = set_address(facts, conf, *link, found);
-                findings.push(Finding::fail(CHECK, subject, what, remedy));
+                findings.push(check.fail(what, remedy));
             }
         }
     }
@@ -283,16 +259,15 @@ fn content(facts: &Facts, conf: &ClusterConf) -> Vec<Finding> {
 }
 
 /// The finding if this node is not in the configuration: it was removed or renamed.
-fn unknown(facts: &Facts, conf: &ClusterConf, subject: &str) -> Finding {
-    const CHECK: &str = "configuration";
+fn unknown(facts: &Facts, conf: &ClusterConf, check: Check<'_>) -> Finding {
     let own = &facts.node;
     let Some(old) = former(facts, conf) else {
         let what = format!("there is no node '{own}' in it");
         let remedy = "if this node was removed, 'pvecm leave' here separates it";
-        return Finding::fail(CHECK, subject, what, remedy);
+        return check.fail(what, remedy);
     };
     let what = format!("there is no node '{own}' in it: this machine is '{old}' there");
-    Finding::fail(CHECK, subject, what, rename(&old, own))
+    check.fail(what, rename(&old, own))
 }
 
 /// How to make the cluster's files and this machine agree on its name.
@@ -315,7 +290,7 @@ fn former(facts: &Facts, conf: &ClusterConf) -> Option<String> {
     let id = facts.messaging.as_ref().map(|it| it.status.node);
     let is_here = |text: &String| {
         let at = conf.ip_version().choose(&facts.resolve(text));
-        at.is_some_and(|at| !at.is_loopback() && facts.interfaces.iter().any(|it| it.address == at))
+        at.is_some_and(|at| !at.is_loopback() && facts.has_address(at))
     };
     let is_it = |node: &NodeEntry| match id {
         Ok(id) => node.id == Some(id),
@@ -353,8 +328,7 @@ fn set_address(facts: &Facts, conf: &ClusterConf, link: u8, lost: Option<IpAddr>
 
 /// Checks the cluster's key.
 pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
-    const CHECK: &str = "key";
-    const FILE: &str = "/etc/corosync/authkey";
+    let check = Check::new("key", "/etc/corosync/authkey");
     let Some(conf) = facts.conf() else {
         return Vec::new();
     };
@@ -368,34 +342,27 @@ pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
     let copy = "copy it from another node, then 'chmod 0400 /etc/corosync/authkey' and 'systemctl restart \
                 corosync'";
     match facts.authkey {
-        None if is_needed => vec![Finding::fail(CHECK, FILE, "not found", copy)],
+        None if is_needed => vec![check.fail("not found", copy)],
         None => Vec::new(),
         Some(key) if key.mode & 0o077 != 0 || key.uid != 0 => {
             let what = format!(
                 "owner {} and mode {:04o}: who reads it can join the cluster",
                 key.uid, key.mode
             );
-            vec![Finding::fail(
-                CHECK,
-                FILE,
+            vec![check.fail(
                 what,
                 "'chown root:root /etc/corosync/authkey; chmod 0400 /etc/corosync/authkey'",
             )]
         }
         Some(key) if !KEY_SIZES.contains(&key.size) => {
             let what = format!("{} bytes are no key", key.size);
-            vec![Finding::fail(CHECK, FILE, what, copy)]
+            vec![check.fail(what, copy)]
         }
         Some(key) if key.mode & 0o200 != 0 => {
             let what = format!("mode {:04o}, no program has to write it", key.mode);
-            vec![Finding::warn(
-                CHECK,
-                FILE,
-                what,
-                "'chmod 0400 /etc/corosync/authkey'",
-            )]
+            vec![check.warn(what, "'chmod 0400 /etc/corosync/authkey'")]
         }
-        Some(key) => vec![Finding::ok(CHECK, FILE, format!("mode {:04o}", key.mode))],
+        Some(key) => vec![check.ok(format!("mode {:04o}", key.mode))],
     }
 }
 
@@ -422,9 +389,9 @@ pub(super) fn directories(facts: &Facts) -> Vec<Finding> {
         findings.push(if *name == facts.node {
             // If the node was removed, or will get its old name back, it keeps its files.
             let remedy = "keep it: it is this node's own; see the finding about its configuration";
-            Finding::fail(CHECK, &subject, what, remedy)
+            Check::new(CHECK, &subject).fail(what, remedy)
         } else if guests.is_empty() {
-            Finding::warn(CHECK, &subject, what, removal(name, &subject))
+            Check::new(CHECK, &subject).warn(what, removal(name, &subject))
         } else {
             let ids: Vec<_> = guests.iter().map(u32::to_string).collect();
             let what = format!("{what}, but guests are in it: {}", ids.join(", "));
@@ -434,15 +401,11 @@ pub(super) fn directories(facts: &Facts) -> Vec<Finding> {
                     .arg(&subject)
                     .words("-name '*.conf'")
             );
-            Finding::fail(CHECK, &subject, what, remedy)
+            Check::new(CHECK, &subject).fail(what, remedy)
         });
     }
     if findings.is_empty() {
-        findings.push(Finding::ok(
-            CHECK,
-            "/etc/pve/nodes",
-            "all belong to nodes of the cluster",
-        ));
+        findings.push(Check::new(CHECK, "/etc/pve/nodes").ok("all belong to nodes of the cluster"));
     }
     findings
 }
@@ -480,7 +443,7 @@ fn former_directory(facts: &Facts, directories: &BTreeMap<String, Vec<u32>>) -> 
     );
     let remedy = rename(name, &facts.node);
     let subject = format!("/etc/pve/nodes/{name}");
-    Some(Finding::fail("directories", &subject, what, remedy))
+    Some(Check::new("directories", &subject).fail(what, remedy))
 }
 
 /// Checks for expired locks.
@@ -499,7 +462,7 @@ pub(super) fn locks(facts: &Facts) -> Vec<Finding> {
                 "the next one that wants it gets it; or {}",
                 ShellCommand::new("rmdir").arg(&subject)
             );
-            Finding::warn(CHECK, &subject, what, remedy)
+            Check::new(CHECK, &subject).warn(what, remedy)
         })
         .collect();
     if findings.is_empty() {
@@ -507,7 +470,7 @@ pub(super) fn locks(facts: &Facts) -> Vec<Finding> {
             0 => "none is taken".to_owned(),
             count => format!("{count} taken, none for long"),
         };
-        findings.push(Finding::ok(CHECK, "/etc/pve/priv/lock", what));
+        findings.push(Check::new(CHECK, "/etc/pve/priv/lock").ok(what));
     }
     findings
 }

@@ -107,8 +107,7 @@ fn device(paths: &Paths, conf: &ClusterConf) -> Option<QDevice> {
 
 /// Reads the local files, and those of the cluster if it is mounted.
 pub(super) fn read_files(paths: &Paths, facts: &mut Facts) {
-    let is_served = matches!(facts.mount, Mount::ReadOnly | Mount::Writable);
-    let files = is_served.then(|| {
+    let files = facts.is_served().then(|| {
         let paths = paths.clone();
         wait::with_timeout(TIMEOUT, move || cluster_files(&paths))
     });
@@ -479,14 +478,13 @@ pub(super) fn outdated(name: &str) -> Vec<u32> {
 /// Addresses of the other nodes.
 fn others(facts: &Facts) -> BTreeMap<String, IpAddr> {
     let nodes = facts.conf().map(|conf| conf.nodes()).unwrap_or_default();
-    let members = facts
-        .files
-        .as_ref()
-        .and_then(|files| files.members.as_ref());
+
     let others = nodes.into_iter().filter(|node| node.name != facts.node);
     others
         .filter_map(|node| {
-            let told = members.and_then(|members| members.address(&node.name));
+            let told = facts
+                .members()
+                .and_then(|members| members.address(&node.name));
             let configured = node.addresses.values().find_map(|text| {
                 let resolved = facts.resolved.get(text).and_then(|found| found.first());
                 text.parse().ok().or(resolved.copied())

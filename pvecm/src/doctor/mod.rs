@@ -81,48 +81,41 @@ pub struct Finding {
     pub remedy: Option<String>,
 }
 
-impl Finding {
-    fn ok(check: &'static str, subject: &str, what: impl Into<String>) -> Self {
-        Self {
-            level: Level::Ok,
-            check,
-            subject: subject.to_owned(),
-            what: what.into(),
-            remedy: None,
-        }
+/// A check, and the node or file that it examines.
+#[derive(Clone, Copy)]
+struct Check<'a> {
+    name: &'static str,
+    subject: &'a str,
+}
+
+impl<'a> Check<'a> {
+    const fn new(name: &'static str, subject: &'a str) -> Self {
+        Self { name, subject }
     }
 
-    fn unknown(check: &'static str, subject: &str, what: impl Into<String>) -> Self {
-        let level = Level::Unknown;
-        Self {
+    fn ok(self, what: impl Into<String>) -> Finding {
+        self.finding(Level::Ok, what.into(), None)
+    }
+
+    fn unknown(self, what: impl Into<String>) -> Finding {
+        self.finding(Level::Unknown, what.into(), None)
+    }
+
+    fn warn(self, what: impl Into<String>, remedy: impl Into<String>) -> Finding {
+        self.finding(Level::Warn, what.into(), Some(remedy.into()))
+    }
+
+    fn fail(self, what: impl Into<String>, remedy: impl Into<String>) -> Finding {
+        self.finding(Level::Fail, what.into(), Some(remedy.into()))
+    }
+
+    fn finding(self, level: Level, what: String, remedy: Option<String>) -> Finding {
+        Finding {
             level,
-            ..Self::ok(check, subject, what)
-        }
-    }
-
-    fn warn(
-        check: &'static str,
-        subject: &str,
-        what: impl Into<String>,
-        remedy: impl Into<String>,
-    ) -> Self {
-        Self {
-            level: Level::Warn,
-            remedy: Some(remedy.into()),
-            ..Self::ok(check, subject, what)
-        }
-    }
-
-    fn fail(
-        check: &'static str,
-        subject: &str,
-        what: impl Into<String>,
-        remedy: impl Into<String>,
-    ) -> Self {
-        let level = Level::Fail;
-        Self {
-            level,
-            ..Self::warn(check, subject, what, remedy)
+            check: self.name,
+            subject: self.subject.to_owned(),
+            what,
+            remedy,
         }
     }
 }

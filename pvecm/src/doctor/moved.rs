@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::{Facts, Finding};
+use super::{Check, Facts, Finding};
 use crate::cluster::renumbering::with_number_of;
 
 /// Comes first: most other findings follow from it, and go away with it.
@@ -17,7 +17,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
          the configuration"
     );
     let what = "this host is in another network than corosync.conf says";
-    vec![Finding::fail("networks", &facts.node, what, remedy)]
+    vec![Check::new("networks", &facts.node).fail(what, remedy)]
 }
 
 /// The arguments of `renumber` if this node is alone, and has left the networks of all its links.

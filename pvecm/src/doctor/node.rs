@@ -7,7 +7,7 @@ use pmxcfs::cluster::PROPOSE_LIMIT;
 use pmxcfs::daemon::node::{Source, choose};
 
 use super::facts::{Database, Disk, Facts, Mount, Program, Text};
-use super::{Finding, Level};
+use super::{Check, Finding, Level};
 use crate::host::network::hosts;
 
 /// Free bytes below which the database is at risk.
@@ -19,36 +19,36 @@ const FILES_LOW: u64 = 1000;
 
 /// Checks the cluster file system.
 pub(super) fn mount(facts: &Facts) -> Vec<Finding> {
-    const CHECK: &str = "mount";
-    let fail = |what: String, remedy: &str| Finding::fail(CHECK, "/etc/pve", what, remedy);
+    let check = Check::new("mount", "/etc/pve");
+
     let finding = match &facts.mount {
-        Mount::Writable => Finding::ok(CHECK, "/etc/pve", "mounted, writable"),
-        Mount::ReadOnly if has_quorum(facts) => fail(
-            "mounted, but read-only, though there is quorum: the node cannot store or agree on changes".to_owned(),
+        Mount::Writable => check.ok( "mounted, writable"),
+        Mount::ReadOnly if facts.state().is_some_and(|state| state.quorate) => check.fail(
+            "mounted, but read-only, though there is quorum: the node cannot store or agree on changes",
             "'journalctl -u pve-cluster' says why: a full disk, a database that cannot be written, nodes \
              that are still agreeing",
         ),
-        Mount::ReadOnly => fail(
-            "mounted, but read-only: there is no quorum".to_owned(),
+        Mount::ReadOnly => check.fail(
+            "mounted, but read-only: there is no quorum",
             "'pvecm status' shows which nodes are offline and what to do",
         ),
-        Mount::Absent(0) => fail(
-            "the cluster file system is not mounted".to_owned(),
+        Mount::Absent(0) => check.fail(
+            "the cluster file system is not mounted",
             "'systemctl start pve-cluster', and see 'journalctl -u pve-cluster' if that fails",
         ),
-        Mount::Absent(entries) => fail(
+        Mount::Absent(entries) => check.fail(
             format!(
                 "the cluster file system is not mounted, and {entries} entries lie in its place"
             ),
             "look what they are; then 'mv /etc/pve /etc/pve.before', 'mkdir /etc/pve' and 'systemctl start \
              pve-cluster', which mounts over nothing that it would hide",
         ),
-        Mount::Dead(error) => fail(
+        Mount::Dead(error) => check.fail(
             format!("the mount is stale, its daemon is gone ({error})"),
             "'umount -l /etc/pve', then 'systemctl restart pve-cluster'",
         ),
-        Mount::Hanging => fail(
-            "the mount does not answer".to_owned(),
+        Mount::Hanging => check.fail(
+            "the mount does not answer",
             "see 'journalctl -u pve-cluster', then 'systemctl restart pve-cluster'",
         ),
     };
@@ -62,19 +62,14 @@ pub(super) fn mount(facts: &Facts) -> Vec<Finding> {
         );
         let remedy = "'sysctl -w fs.fuse.default_request_timeout=0 fs.fuse.max_request_timeout=0', the same in \
                       /etc/sysctl.d for the next boot, then 'systemctl restart pve-cluster'";
-        findings.push(Finding::warn(CHECK, "/etc/pve", what, remedy));
+        findings.push(check.warn(what, remedy));
     }
     findings
 }
 
-fn has_quorum(facts: &Facts) -> bool {
-    let messaging = facts.messaging.as_ref();
-    messaging.is_ok_and(|known| known.state.as_ref().is_some_and(|state| state.quorate))
-}
-
 /// Checks the name of the node.
 pub(super) fn names(facts: &Facts) -> Vec<Finding> {
-    const CHECK: &str = "name";
+    let check = Check::new("name", &facts.node);
     // Advice on /etc/hosts would lead back to the old network.
     if super::moved::moves(facts).is_some() {
         return Vec::new();
@@ -97,33 +92,29 @@ pub(super) fn names(facts: &Facts) -> Vec<Finding> {
             Ok(_) => "the name resolves to a loopback address only".to_owned(),
         };
         return vec![match conf {
-            Some(_) => Finding::fail(CHECK, name, what, advice()),
+            Some(_) => check.fail(what, advice()),
             None => {
                 let what = format!("{what}; a standalone node works without, a cluster does not");
                 let remedy = format!(
                     "before it joins one, with the address that the other nodes reach: {}",
                     advice()
                 );
-                Finding::warn(CHECK, name, what, remedy)
+                check.warn(what, remedy)
             }
         }];
     };
-    if !facts.interfaces.iter().any(|it| it.address == address) {
+    if !facts.has_address(address) {
         let what = format!("the name resolves to {address}, which is no address of this node");
-        return vec![Finding::fail(CHECK, name, what, advice())];
+        return vec![check.fail(what, advice())];
     }
-    let known = facts
-        .files
-        .as_ref()
-        .and_then(|files| files.members.as_ref());
-    let known = known.and_then(|members| members.address(name));
+    let known = facts.members().and_then(|members| members.address(name));
     if let Some(known) = known.filter(|known| *known != address) {
         let what = format!("the name resolves to {address}, but the other nodes know {known}");
         let remedy = format!(
             "if {address} is right, 'systemctl restart pve-cluster' announces it; else first correct the line \
              of '{name}' in /etc/hosts"
         );
-        return vec![Finding::fail(CHECK, name, what, remedy)];
+        return vec![check.fail(what, remedy)];
     }
     let what = match source {
         Source::Name => format!("resolves to {address}"),
@@ -131,7 +122,7 @@ pub(super) fn names(facts: &Facts) -> Vec<Finding> {
             format!("resolves to no address of a network; the other nodes know {address}")
         }
     };
-    vec![Finding::ok(CHECK, name, what)]
+    vec![check.ok(what)]
 }
 
 /// Whether another online node has the cluster's files.
@@ -163,13 +154,11 @@ fn own_address(facts: &Facts) -> Option<IpAddr> {
 
 /// Checks the database of the cluster file system.
 pub(super) fn database(facts: &Facts) -> Vec<Finding> {
-    const CHECK: &str = "database";
     const FILE: &str = "/var/lib/pve-cluster/config.db";
-    let is_served = matches!(facts.mount, Mount::ReadOnly | Mount::Writable);
+    let check = Check::new("database", FILE);
+
     match &facts.database {
-        Database::Absent if is_served => vec![Finding::fail(
-            CHECK,
-            FILE,
+        Database::Absent if facts.is_served() => vec![check.fail(
             "not found, though the cluster file system runs",
             match has_others(facts) {
                 // The daemon rejects a log without its database.
@@ -185,11 +174,9 @@ pub(super) fn database(facts: &Facts) -> Vec<Finding> {
                 }
             },
         )],
-        Database::Absent => vec![Finding::ok(CHECK, FILE, "not created yet")],
-        Database::Unknown(why) => vec![Finding::unknown(CHECK, FILE, why.clone())],
-        Database::Bad(why) => vec![Finding::fail(
-            CHECK,
-            FILE,
+        Database::Absent => vec![check.ok( "not created yet")],
+        Database::Unknown(why) => vec![check.unknown( why.clone())],
+        Database::Bad(why) => vec![check.fail(
             why.clone(),
             match has_others(facts) {
                 true => {
@@ -211,20 +198,18 @@ pub(super) fn database(facts: &Facts) -> Vec<Finding> {
             for note in notes {
                 let remedy = "'systemctl stop pve-cluster', 'pmxcfs repair', then 'systemctl start \
                               pve-cluster'; or leave it, the daemon works with it";
-                findings.push(Finding::warn(CHECK, FILE, note.clone(), remedy));
+                findings.push(check.warn( note.clone(), remedy));
             }
             let readable = mode.filter(|mode| mode.mode & 0o077 != 0);
             if let Some(mode) = readable {
                 let what = format!("mode {:04o}: others may read the keys in it", mode.mode);
-                findings.push(Finding::warn(
-                    CHECK,
-                    FILE,
+                findings.push(check.warn(
                     what,
                     ShellCommand::new("chmod 0600").arg(FILE).to_string(),
                 ));
             }
             let what = format!("passed SQLite's check and that of the tree, version {version}");
-            findings.push(Finding::ok(CHECK, FILE, what));
+            findings.push(check.ok( what));
             findings
         }
     }
@@ -232,43 +217,35 @@ pub(super) fn database(facts: &Facts) -> Vec<Finding> {
 
 /// Checks the disk space for the database.
 pub(super) fn disk(facts: &Facts) -> Vec<Finding> {
-    const CHECK: &str = "disk";
-    const DIRECTORY: &str = "/var/lib/pve-cluster";
+    let check = Check::new("disk", "/var/lib/pve-cluster");
     let remedy = "make room: when the disk is full, changes of the cluster fail on this node";
     let Disk { free, size, files } = match &facts.disk {
         Ok(disk) => *disk,
-        Err(why) => return vec![Finding::unknown(CHECK, DIRECTORY, why.clone())],
+        Err(why) => return vec![check.unknown(why.clone())],
     };
     let what = format!("{} MiB of {} MiB are free", free >> 20, size >> 20);
     let too_few = files.filter(|files| *files < FILES_LOW);
     let level = match (free, too_few) {
         (..FREE_BAD, _) | (_, Some(_)) => Level::Fail,
         (..FREE_LOW, _) => Level::Warn,
-        _ => return vec![Finding::ok(CHECK, DIRECTORY, what)],
+        _ => return vec![check.ok(what)],
     };
     let what = match too_few {
         Some(files) => format!("{what}, and room for {files} files"),
         None => what,
     };
-    vec![Finding {
-        level,
-        ..Finding::warn(CHECK, DIRECTORY, what, remedy)
-    }]
+    vec![check.finding(level, what, Some(remedy.to_owned()))]
 }
 
 /// Checks for an interrupted change.
 pub(super) fn journal(facts: &Facts) -> Vec<Finding> {
-    const CHECK: &str = "changes";
+    let check = Check::new("changes", &facts.node);
     match &facts.journal {
-        None => vec![Finding::ok(CHECK, &facts.node, "no interrupted command")],
-        Some(journal) if journal.goes_on => vec![Finding::unknown(
-            CHECK,
-            &facts.node,
-            format!("'{}' is running", journal.command),
-        )],
-        Some(journal) => vec![Finding::fail(
-            CHECK,
-            &facts.node,
+        None => vec![check.ok("no interrupted command")],
+        Some(journal) if journal.goes_on => {
+            vec![check.unknown(format!("'{}' is running", journal.command))]
+        }
+        Some(journal) => vec![check.fail(
             format!(
                 "'{}' was interrupted {}; some of its changes were made",
                 journal.command, journal.when
@@ -293,7 +270,7 @@ fn restart(program: &Program) -> ShellCommand {
 
 /// Checks the versions of the cluster's programs.
 pub(super) fn programs(facts: &Facts) -> Vec<Finding> {
-    const CHECK: &str = "versions";
+    let check = Check::new("versions", &facts.node);
     let mut findings = Vec::new();
     for program in facts.programs.iter().filter(|it| !it.outdated.is_empty()) {
         let pids: Vec<_> = program.outdated.iter().map(u32::to_string).collect();
@@ -303,13 +280,13 @@ pub(super) fn programs(facts: &Facts) -> Vec<Finding> {
             program.name
         );
         let remedy = format!("{}, on one node after the other", restart(program));
-        findings.push(Finding::warn(CHECK, &facts.node, what, remedy));
+        findings.push(check.warn(what, remedy));
     }
     let installed = facts.programs.iter().filter_map(|program| {
         let version = program.version.as_ref()?;
         Some(format!("{} {version}", program.name))
     });
     let installed: Vec<_> = installed.collect();
-    findings.push(Finding::ok(CHECK, &facts.node, installed.join(", ")));
+    findings.push(check.ok(installed.join(", ")));
     findings
 }

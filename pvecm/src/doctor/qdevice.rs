@@ -3,7 +3,7 @@
 use corosync_lite::text::ShellCommand;
 
 use super::facts::QDevice;
-use super::{Facts, Finding};
+use super::{Check, Facts, Finding};
 use crate::cluster::conf::Device;
 use crate::host::corosync::state::{Member, State, flags, summary};
 use crate::host::health::Kind;
@@ -18,8 +18,7 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     let Some(device) = conf.as_ref().and_then(|conf| conf.device()) else {
         return Vec::new();
     };
-    let state = facts.messaging.as_ref().ok();
-    let state = state.and_then(|messaging| messaging.state.as_ref());
+    let state = facts.state();
     let mut findings = Vec::new();
     if let Some(found) = &facts.device {
         findings.extend(own(facts, &device, found));
@@ -30,48 +29,36 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
     match silent {
         Some(remedy) if findings.is_empty() => {
             let what = "a QDevice is configured, but this node does not have its vote";
-            findings.push(Finding::warn(CHECK, &facts.node, what, remedy));
+            findings.push(Check::new(CHECK, &facts.node).warn(what, remedy));
         }
         None if findings.is_empty() => {
             let problems = facts.health().problems.into_iter();
             let problems = problems.filter(|it| it.kind == Kind::Qdevice);
             findings.extend(
-                problems.map(|it| Finding::warn(CHECK, &it.node, it.note.what, it.note.remedy)),
+                problems.map(|it| Check::new(CHECK, &it.node).warn(it.note.what, it.note.remedy)),
             );
         }
         _ => {}
     }
     if findings.is_empty() {
         let what = "the server responds, and this node has its vote";
-        findings.push(Finding::ok(CHECK, &device.host, what));
+        findings.push(Check::new(CHECK, &device.host).ok(what));
     }
     findings
 }
 
 /// What keeps this node from the server's vote.
 fn own(facts: &Facts, device: &Device, found: &QDevice) -> Option<Finding> {
-    let fail = |what: &str, remedy: &str| Some(Finding::fail(CHECK, &facts.node, what, remedy));
     let Some(report) = &found.report else {
-        return match found {
-            QDevice {
-                is_installed: false,
-                ..
-            } => fail(
-                "corosync-qdevice is not installed on this node",
-                "'apt install corosync-qdevice', then 'pvecm qdevice repair'",
-            ),
-            QDevice {
-                has_certificate: false,
-                ..
-            } => fail(
-                "this node has no certificate for the server",
-                "'pvecm qdevice repair' copies it from another node",
-            ),
-            _ => fail(
-                "corosync-qdevice is not running on this node",
-                "'systemctl enable --now corosync-qdevice'; if that fails, see 'journalctl -u corosync-qdevice'",
-            ),
-        };
+        let check = Check::new(CHECK, &facts.node);
+        return Some(match (found.is_installed, found.has_certificate) {
+(false, _) => check.fail("corosync-qdevice is not installed on this node", "'apt install corosync-qdevice', then 'pvecm qdevice repair'"),
+(true, false) => check.fail("this node has no certificate for the server", "'pvecm qdevice repair' copies it from another node"),
+(true, true) => check.fail(
+    "corosync-qdevice is not running on this node",
+    "'systemctl enable --now corosync-qdevice'; if that fails, see 'journalctl -u corosync-qdevice'",
+),
+});
     };
     let state = report.get("State").map_or("unknown", String::as_str);
     (state != "Connected").then(|| {
@@ -80,7 +67,7 @@ fn own(facts: &Facts, device: &Device, found: &QDevice) -> Option<Finding> {
             "on the server: 'systemctl start corosync-qnetd', and open TCP port {} for all nodes",
             device.port
         );
-        Finding::fail(CHECK, &device.host, what, remedy)
+        Check::new(CHECK, &device.host).fail(what, remedy)
     })
 }
 
@@ -99,7 +86,7 @@ fn certificate(device: &Device, found: &QDevice) -> Option<Finding> {
          corosync-qnetd', 'systemctl restart corosync-qnetd'; then on one node of each of its clusters: {}",
         setup.words("--force")
     );
-    Some(Finding::warn(CHECK, &device.host, what, remedy))
+    Some(Check::new(CHECK, &device.host).warn(what, remedy))
 }
 
 /// Other members whose service does not respond. After a clean exit, it is not registered either.
@@ -112,12 +99,7 @@ fn others(state: &State) -> Vec<Finding> {
     };
     let finding = |member: &Member| {
         let what = "its corosync-qdevice does not respond";
-        Finding::fail(
-            CHECK,
-            &member.name,
-            what,
-            "on that node: 'pvecm qdevice repair'",
-        )
+        Check::new(CHECK, &member.name).fail(what, "on that node: 'pvecm qdevice repair'")
     };
     others.filter(is_silent).map(finding).collect()
 }

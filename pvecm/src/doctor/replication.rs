@@ -1,7 +1,7 @@
 //! Checks how the cluster file system replicates.
 
-use super::Finding;
-use super::facts::{Facts, Mount};
+use super::facts::Facts;
+use super::{Check, Finding};
 use crate::host::health::{Health, Kind, Problem, Seen, judge};
 
 impl Facts {
@@ -18,7 +18,7 @@ impl Facts {
         judge(Seen {
             node: &self.node,
             conf: self.conf().as_ref(),
-            is_mounted: matches!(self.mount, Mount::ReadOnly | Mount::Writable),
+            is_mounted: self.is_served(),
             ring,
             replication: &self.replication,
         })
@@ -33,28 +33,28 @@ pub(super) fn daemons(facts: &Facts) -> Vec<Finding> {
     let problems = problems.filter(|it| it.kind == Kind::Mount && !it.note.is_failure);
     problems
         .map(|Problem { node, note, .. }| match node == facts.node {
-            true => Finding::warn(CHECK, &node, note.what, note.remedy),
-            false => Finding::fail(CHECK, &node, note.what, note.remedy),
+            true => Check::new(CHECK, &node).warn(note.what, note.remedy),
+            false => Check::new(CHECK, &node).fail(note.what, note.remedy),
         })
         .collect()
 }
 
 /// Reports local mode, open conflicts, and whatever limits the guarantees.
 pub(super) fn check(facts: &Facts) -> Vec<Finding> {
-    const CHECK: &str = "replication";
-    let (node, state) = (facts.node.as_str(), &facts.replication);
+    let check = Check::new("replication", &facts.node);
+    let state = &facts.replication;
     let notes = state.notes().into_iter();
     let mut findings: Vec<_> = notes
         .map(|note| match note.is_failure {
-            true => Finding::fail(CHECK, node, note.what, note.remedy),
-            false => Finding::warn(CHECK, node, note.what, note.remedy),
+            true => check.fail(note.what, note.remedy),
+            false => check.warn(note.what, note.remedy),
         })
         .collect();
     if state.conflicts.is_none() && facts.files.is_some() {
         let what = "cannot read the conflicts in /etc/pve/priv/conflicts";
-        findings.push(Finding::unknown(CHECK, node, what));
+        findings.push(check.unknown(what));
     } else if findings.is_empty() && facts.files.is_some() {
-        findings.push(Finding::ok(CHECK, node, "no open conflicts"));
+        findings.push(check.ok("no open conflicts"));
     }
     findings
 }

@@ -351,7 +351,7 @@ fn storage_and_version_formats_are_parsed() {
 
 #[test]
 fn line_break_in_name_stays_in_its_line() {
-    let finding = Finding::warn("locks", "a\nb", "c\nd", "e\nf");
+    let finding = Check::new("locks", "a\nb").warn("c\nd", "e\nf");
     let text = Report::new(&healthy(), vec![finding]).to_string();
     assert!(
         text.contains(r"a\nb: c\nd") && text.contains(r"e\nf"),
