@@ -21,6 +21,8 @@ pub mod host;
 #[doc(hidden)]
 mod released;
 pub mod serve;
+#[cfg(test)]
+mod test_support;
 
 #[doc(hidden)]
 pub use released::in_crate::*;

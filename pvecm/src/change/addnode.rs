@@ -370,33 +370,28 @@ fn decide(host: &Host, machine: &dyn Machine, args: &Addnode) -> CommandResult<D
 #[cfg(test)]
 mod tests {
     use std::cell::{Cell, RefCell};
-    use std::fs;
 
     use super::*;
-    use crate::host::Paths;
+    use crate::host::test_node::TestNode;
 
     const CONF: &str = "totem {\n  config_version: 4\n}\nnodelist {\n  node {\n    name: n1\n    nodeid: \
                         1\n    ring0_addr: 10.0.0.1\n  }\n  node {\n    name: n3\n    nodeid: 3\n    \
                         quorum_votes: 0\n    ring0_addr: 10.0.0.3\n  }\n}\n";
 
-    fn host(directory: &std::path::Path) -> Host {
-        let paths = Paths::below(directory);
-        for path in ["etc/pve/priv/lock", "var/lock", "var/lib/pve-cluster"] {
-            fs::create_dir_all(paths.at(path)).unwrap();
-        }
-        fs::write(paths.cluster_conf(), CONF).unwrap();
+    fn host() -> TestNode {
+        let host = TestNode::new(
+            "n1",
+            &["etc/pve/priv/lock", "var/lock", "var/lib/pve-cluster"],
+        );
+        host.write("etc/pve/corosync.conf", CONF);
         let members = r#"{"nodename":"n1","version":1,"nodelist":{"n3":{"id":3,"online":1}}}"#;
-        fs::write(paths.pve(".members"), members).unwrap();
-        Host {
-            paths,
-            name: "n1".parse().unwrap(),
-        }
+        host.write("etc/pve/.members", members);
+        host
     }
 
     #[test]
     fn grant_votes_retries_after_failure() {
-        let directory = tempfile::tempdir().unwrap();
-        let host = host(directory.path());
+        let host = host();
         let (tries, said) = (Cell::new(0), RefCell::new(Vec::new()));
         let grant = VoteGrant {
             timeout: Duration::from_secs(20),
@@ -436,14 +431,13 @@ mod tests {
     #[test]
     fn grant_votes_removes_only_absent_node() {
         for replaced in [false, true] {
-            let directory = tempfile::tempdir().unwrap();
-            let host = host(directory.path());
+            let host = host();
             let grant = VoteGrant {
                 timeout: Duration::from_millis(1),
                 is_joined: &|_| {
                     if replaced {
                         let other = CONF.replace("10.0.0.3", "10.0.0.7");
-                        fs::write(host.paths.cluster_conf(), other).unwrap();
+                        host.write("etc/pve/corosync.conf", other);
                     }
                     false
                 },

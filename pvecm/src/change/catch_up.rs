@@ -177,29 +177,20 @@ impl Newer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::{conf, text};
 
     #[test]
     fn removed_or_replaced_node_takes_nothing() {
-        let conf = |name: &str, id: u32| {
-            let text = format!(
-                "nodelist {{\nnode {{\nname: {name}\nnodeid: {id}\nring0_addr: 10.0.0.3\n}}\n}}\nquorum {{\n\
-                 provider: corosync_votequorum\n}}\ntotem {{\nversion: 2\ncluster_name: lab\nconfig_version: 2\n}}\n"
-            );
-            ClusterConf::parse(text.as_bytes()).unwrap()
+        let own = conf([3], "");
+        let checked = |old, new| {
+            let conf = ClusterConf::parse(text(&own).replace(old, new).as_bytes()).unwrap();
+            let (from, own) = ("n1".to_owned(), own.clone());
+            Newer { from, own, conf }.checked("n3")
         };
-        let checked = |new| {
-            let (from, own) = ("n1".to_owned(), conf("n3", 3));
-            Newer {
-                from,
-                own,
-                conf: new,
-            }
-            .checked("n3")
-        };
-        checked(conf("n3", 3)).unwrap();
-        for other in [conf("n4", 3), conf("n3", 4)] {
+        checked("config_version: 4", "config_version: 5").unwrap();
+        for (old, new) in [("name: n3", "name: n4"), ("nodeid: 3", "nodeid: 4")] {
             assert!(
-                checked(other)
+                checked(old, new)
                     .unwrap_err()
                     .text()
                     .contains("it was removed")

@@ -289,27 +289,23 @@ fn protect(key: &std::path::Path) -> CommandResult {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::cli::{self, Command};
-    use crate::host::test_node::test_node;
+    use crate::cli::Command;
+    use crate::host::test_node::TestNode;
+    use crate::test_support::command;
 
     /// An existing cluster is reported before any fault of the command line.
     #[test]
     fn create_checks_mount_before_configuration() {
-        let (_directory, host) = test_node("n1", &["etc/pve"]);
-        let line = ["create", "lab", "--link0", "192.0.2.1"].map(str::to_owned);
-        let Ok(parsed) = cli::parse(&line) else {
-            panic!()
-        };
-        let Command::Create(args) = parsed.cli.command else {
+        let host = TestNode::new("n1", &["etc/pve"]);
+        let Command::Create(args) = command("create lab --link0 192.0.2.1") else {
             panic!()
         };
         let complaint = || check(&host, &args).unwrap_err().to_string();
         fs::write(host.paths.cluster_conf(), "").unwrap();
         assert!(complaint().contains("not mounted"), "{}", complaint());
-        symlink("nodes/n1", host.paths.pve("local")).unwrap();
+        host.mount();
         assert!(complaint().contains("already exists"), "{}", complaint());
     }
 

@@ -511,16 +511,11 @@ mod tests {
     use std::cell::RefCell;
 
     use super::*;
+    use crate::host::test_node::TestNode;
+    use crate::test_support;
 
     fn leave_plan() -> LeavePlan {
-        let node = |id: u32| {
-            format!(
-                "  node {{\n    name: n{id}\n    nodeid: {id}\n    ring0_addr: 10.0.0.{id}\n  }}\n"
-            )
-        };
-        let nodes: String = (1..=3).map(node).collect();
-        let text = format!("totem {{\n  config_version: 1\n}}\nnodelist {{\n{nodes}}}\n");
-        let conf = ClusterConf::parse(text.as_bytes()).unwrap();
+        let conf = test_support::conf(1..=3, "");
         LeavePlan {
             others: conf.nodes().into_iter().skip(1).collect(),
             conf,
@@ -558,9 +553,7 @@ mod tests {
         assert_eq!(*asked.borrow(), ["n2", "n2", "n3"]);
         assert!(!ask(&[broken(), broken(), broken(), broken()]).unwrap());
         // Removed, but the command failed without quorum.
-        *conf.borrow_mut() =
-            "totem {\n config_version: 2\n}\nnodelist {\n node {\n name: n2\n nodeid: 2\n }\n}\n"
-                .to_owned();
+        conf.replace(test_support::text(&test_support::conf([2], "")));
         assert!(ask(&[broken(), broken()]).unwrap());
     }
 
@@ -594,10 +587,7 @@ mod tests {
             lines[0].contains("the last one of its cluster"),
             "{lines:?}"
         );
-        let host = Host {
-            paths: crate::host::Paths::default(),
-            name: "n1".parse().unwrap(),
-        };
+        let host = TestNode::new("n1", &[]);
         let machine = ThisMachine::unwatched();
         assert!(Separation::new(&host, &machine, leave_plan).is_out);
     }

@@ -88,7 +88,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::host::Paths;
+    use crate::host::test_node::TestNode;
 
     #[test]
     fn refusal_after_leaving_is_failure() {
@@ -116,12 +116,7 @@ mod tests {
 
     #[test]
     fn readd_refuses_active_member() {
-        let directory = tempfile::tempdir().unwrap();
-        let host = Host {
-            paths: Paths::below(directory.path()),
-            name: "n2".parse().unwrap(),
-        };
-        fs::create_dir_all(host.paths.pve("")).unwrap();
+        let host = TestNode::new("n2", &["etc/pve"]);
         assert!(!host.paths.has_cluster());
         fs::write(host.paths.cluster_conf(), "").unwrap();
         assert!(host.paths.has_cluster());

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
     use crate::error::CommandError;
     use crate::host::task::status;
-    use crate::host::test_node::test_node;
+    use crate::host::test_node::TestNode;
     use std::fs;
     use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn task_log_has_messages_and_result() {
         let _alone = alone();
-        let (_directory, host) = test_node("n1", &[]);
+        let host = TestNode::new("n1", &[]);
         let good = logged(&host, "clustercreate", "lab", || {
             output::progress("begun");
             output::notice("half-way");
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn running_command_is_running_task() {
         let _alone = alone();
-        let (_directory, host) = test_node("n1", &[]);
+        let host = TestNode::new("n1", &[]);
         let outcome = logged(&host, "clusterjoin", "", || {
             let folder = host.paths.at("var/log/pve/tasks");
             let folder = fs::read_dir(folder).unwrap().flatten().next().unwrap();
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn task_runs_without_log() {
-        let (_directory, host) = test_node("n1", &[]);
+        let host = TestNode::new("n1", &[]);
         fs::write(host.paths.at("var"), "").unwrap();
         let mut is_done = false;
         let outcome = logged(&host, "clustercreate", "lab", || {

@@ -3,17 +3,11 @@ use clap::CommandFactory as _;
 use super::*;
 use crate::change::add::Add;
 use crate::cluster::value::Link;
+use crate::test_support::command;
 
 fn parsed(line: &str) -> Result<Parsed, Stop> {
     let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
     parse(&words)
-}
-
-fn command(line: &str) -> Command {
-    match parsed(line) {
-        Ok(parsed) => parsed.cli.command,
-        Err(stop) => panic!("{line}: {}", stop.text),
-    }
 }
 
 fn refused(line: &str) -> String {

@@ -122,6 +122,7 @@ pub(crate) fn with_number_of(network: IpNet, address: IpAddr) -> Option<IpAddr> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::conf;
 
     fn renumbering(moves: &str) -> Result<Renumbering, String> {
         let moves: Result<Vec<Move>, _> = moves.split(' ').map(str::parse).collect();
@@ -139,12 +140,8 @@ mod tests {
 
     #[test]
     fn version_is_raised_once() {
-        let text = "nodelist {\nnode {\nname: n1\nring0_addr: 10.0.0.1\n}\nnode {\nname: n2\n\
-                    ring0_addr: 10.0.0.2\n}\n}\ntotem {\nconfig_version: 4\n}\n";
         let it = renumbering("10.0.0.0/24=10.1.0.0/24").unwrap();
-        let new = it
-            .conf(&ClusterConf::parse(text.as_bytes()).unwrap())
-            .unwrap();
+        let new = it.conf(&conf(1..=2, "")).unwrap();
         assert_eq!(
             (new.version(), &*new.nodes()[1].addresses[&0]),
             (5, "10.1.0.2")

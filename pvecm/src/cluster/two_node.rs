@@ -54,41 +54,29 @@ pub fn leave_out(
 mod tests {
     use super::*;
     use crate::error::code;
-
-    fn conf(nodes: u32, option: &str) -> ClusterConf {
-        let nodes: String = (1..=nodes)
-            .map(|id| {
-                format!("  node {{\n    name: n{id}\n    nodeid: {id}\n    ring0_addr: 10.0.0.{id}\n  }}\n")
-            })
-            .collect();
-        let text = format!(
-            "totem {{\n  config_version: 4\n}}\nnodelist {{\n{nodes}}}\nquorum {{\n  provider: \
-             corosync_votequorum\n{option}}}\n"
-        );
-        ClusterConf::parse(text.as_bytes()).unwrap()
-    }
+    use crate::test_support::conf;
 
     #[test]
     fn two_nodes_get_hint() {
-        assert!(hint(&conf(2, "")).unwrap().contains("'two_node: 1'"));
+        assert!(hint(&conf(1..=2, "")).unwrap().contains("'two_node: 1'"));
         let device = "  device {\n    model: net\n  }\n";
         for (nodes, option) in [(1, ""), (2, "  two_node: 1\n"), (2, device), (3, "")] {
-            assert_eq!(hint(&conf(nodes, option)), None, "{nodes} {option}");
+            assert_eq!(hint(&conf(1..=nodes, option)), None, "{nodes} {option}");
         }
     }
 
     #[test]
     fn two_node_option_ends_with_third_node() {
-        let before = conf(2, "").nodes();
-        let mut with_three = conf(3, "  two_node: 1\n");
+        let before = conf(1..=2, "").nodes();
+        let mut with_three = conf(1..=3, "  two_node: 1\n");
         let alone = leave_out(&mut with_three, &before, &before[..1]).unwrap_err();
         assert_eq!(alone.code(), code::REFUSED);
         assert!(alone.text().contains("(n2)"), "{alone}");
         assert!(with_three.is_two_node());
         let said = leave_out(&mut with_three, &before, &before).unwrap();
         assert!(said.is_some());
-        assert_eq!(with_three.text(), conf(3, "").text());
-        for mut other in [conf(3, ""), conf(2, "  two_node: 1\n")] {
+        assert_eq!(with_three.text(), conf(1..=3, "").text());
+        for mut other in [conf(1..=3, ""), conf(1..=2, "  two_node: 1\n")] {
             let same = other.clone();
             assert_eq!(leave_out(&mut other, &before, &before).unwrap(), None);
             assert_eq!(other, same);

@@ -263,21 +263,13 @@ impl<'a> Changes<'a> {
 mod tests {
     use std::time::Duration;
 
-    use tempfile::TempDir;
-
     use super::*;
-    use crate::host::Paths;
     use crate::host::files::PUBLIC;
+    use crate::host::test_node::TestNode;
 
     #[test]
     fn shared_files_need_valid_lock_time() {
-        let dir = TempDir::new().unwrap();
-        let host = Host {
-            paths: Paths::below(dir.path()),
-            name: "n1".parse().unwrap(),
-        };
-        fs::create_dir_all(host.paths.pve("")).unwrap();
-        symlink("nodes/n1", host.paths.pve("local")).unwrap();
+        let host = TestNode::mounted(&[]);
         let (shared, own) = (host.paths.pve("a"), host.paths.at("b"));
         let mut late = Changes::new(&host, Mode::Apply, true).before(now());
         assert!(late.file(&shared, b"x", PUBLIC).is_err());

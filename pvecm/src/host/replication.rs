@@ -174,12 +174,12 @@ fn counted(count: u64, noun: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::test_node::test_node;
+    use crate::host::test_node::TestNode;
 
     #[test]
     fn report_counts_only_while_daemon_runs() {
         let dirs = ["run/pve-cluster", "proc/7", "etc/pve/priv/conflicts"];
-        let (_directory, host) = test_node("n1", &dirs);
+        let host = TestNode::new("n1", &dirs);
         let paths = &host.paths;
         let titles = |report: &str| {
             fs::write(paths.at(FILE), report).unwrap();

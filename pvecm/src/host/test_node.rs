@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::ops::{Deref, DerefMut};
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::Path;
 
 use tempfile::TempDir;
@@ -12,21 +13,68 @@ use super::{Host, Paths};
 /// Content of a directory tree by path: mode (with the file type) and content.
 pub(crate) type Tree = BTreeMap<String, (u32, Vec<u8>)>;
 
-/// A node with these directories, and the guard of its temporary directory.
-pub(crate) fn test_node(name: &str, directories: &[&str]) -> (TempDir, Host) {
-    // Each change is synced, and there are many: use memory instead of a disk.
-    let memory = Path::new("/dev/shm");
-    let root = if memory.is_dir() {
-        tempfile::tempdir_in(memory).unwrap()
-    } else {
-        tempfile::tempdir().unwrap()
-    };
-    let paths = Paths::below(root.path());
-    for path in directories {
-        fs::create_dir_all(paths.at(path)).unwrap();
+/// A node whose files are removed when it is dropped.
+pub(crate) struct TestNode {
+    host: Host,
+    _root: TempDir,
+}
+
+impl TestNode {
+    /// A node with these directories.
+    pub(crate) fn new(name: &str, directories: &[&str]) -> Self {
+        // Each change is synced, and there are many: use memory instead of a disk.
+        let root = TempDir::new_in("/dev/shm")
+            .or_else(|_| TempDir::new())
+            .unwrap();
+        let (paths, name) = (Paths::below(root.path()), name.parse().unwrap());
+        for path in directories {
+            fs::create_dir_all(paths.at(path)).unwrap();
+        }
+        let host = Host { paths, name };
+        Self { host, _root: root }
     }
-    let name = name.parse().unwrap();
-    (root, Host { paths, name })
+
+    /// Node n1, with a file system that looks mounted and writable.
+    pub(crate) fn mounted(directories: &[&str]) -> Self {
+        let node = Self::new("n1", directories);
+        node.mount();
+        node
+    }
+
+    pub(crate) fn mount(&self) {
+        fs::create_dir_all(self.paths.pve("")).unwrap();
+        symlink(format!("nodes/{}", self.name), self.paths.pve("local")).unwrap();
+    }
+
+    /// Writes a file, and creates its directory.
+    pub(crate) fn write(&self, path: &str, content: impl AsRef<[u8]>) {
+        let path = self.paths.at(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
+    }
+
+    pub(crate) fn read(&self, path: &str) -> String {
+        fs::read_to_string(self.paths.at(path)).unwrap()
+    }
+
+    /// The permissions of a file.
+    pub(crate) fn mode(&self, path: &str) -> u32 {
+        self.paths.at(path).metadata().unwrap().mode() & 0o777
+    }
+}
+
+impl Deref for TestNode {
+    type Target = Host;
+
+    fn deref(&self) -> &Host {
+        &self.host
+    }
+}
+
+impl DerefMut for TestNode {
+    fn deref_mut(&mut self) -> &mut Host {
+        &mut self.host
+    }
 }
 
 /// Reads a directory tree.

@@ -301,25 +301,17 @@ fn privileges() -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::test_node::TestNode;
 
-    use std::fs;
-
-    fn paths(files: &[(&str, &str)]) -> (tempfile::TempDir, Paths) {
-        let directory = tempfile::tempdir().unwrap();
-        let paths = Paths::below(directory.path());
-        fs::create_dir_all(paths.pve("priv")).unwrap();
-        for (name, text) in files {
-            fs::write(paths.pve(name), text).unwrap();
-        }
-        (directory, paths)
+    fn with_file(name: &str, text: &str) -> TestNode {
+        let node = TestNode::new("n1", &[]);
+        node.write(&format!("etc/pve/{name}"), text);
+        node
     }
 
     #[test]
     fn root_can_log_in_unless_disabled() {
-        let enabled = |text: &str| {
-            let (_directory, paths) = paths(&[("user.cfg", text)]);
-            is_enabled(&paths, ROOT).unwrap()
-        };
+        let enabled = |text: &str| is_enabled(&with_file("user.cfg", text).paths, ROOT).unwrap();
         assert!(enabled(""));
         assert!(enabled("user:root@pam:1:0:::root@example.com::\n"));
         assert!(enabled("user:admin@pve:0:0::::\n"));
@@ -330,25 +322,33 @@ mod tests {
 
     #[test]
     fn login_requires_second_factor() {
-        let has = |name: &str, text: &str| {
-            let (_directory, paths) = paths(&[(name, text)]);
-            has_second_factor(&paths).ok().unwrap()
-        };
-        assert!(!has("priv/tfa.cfg", ""));
-        assert!(!has(
-            "priv/tfa.cfg",
-            r#"{"users":{"root@pam":{"totp":[]}}}"#
-        ));
-        assert!(!has("priv/tfa.cfg", r#"{"users":{"a@pve":{"totp":[{}]}}}"#));
-        assert!(has(
-            "priv/tfa.cfg",
-            r#"{"users":{"root@pam":{"totp":[{}]}}}"#
-        ));
-        assert!(has("priv/tfa.cfg", "root@pam:oath:e30=:\n"));
-        assert!(!has(
-            "domains.cfg",
-            "pam: pam\n\tcomment x\n\nldap: x\n\ttfa a\n"
-        ));
-        assert!(has("domains.cfg", "pam: pam\n\ttfa type=oath\n"));
+        for (name, text, is_required) in [
+            ("priv/tfa.cfg", "", false),
+            (
+                "priv/tfa.cfg",
+                r#"{"users":{"root@pam":{"totp":[]}}}"#,
+                false,
+            ),
+            (
+                "priv/tfa.cfg",
+                r#"{"users":{"a@pve":{"totp":[{}]}}}"#,
+                false,
+            ),
+            (
+                "priv/tfa.cfg",
+                r#"{"users":{"root@pam":{"totp":[{}]}}}"#,
+                true,
+            ),
+            ("priv/tfa.cfg", "root@pam:oath:e30=:\n", true),
+            (
+                "domains.cfg",
+                "pam: pam\n\tcomment x\n\nldap: x\n\ttfa a\n",
+                false,
+            ),
+            ("domains.cfg", "pam: pam\n\ttfa type=oath\n", true),
+        ] {
+            let found = has_second_factor(&with_file(name, text).paths);
+            assert_eq!(found.ok(), Some(is_required), "{text}");
+        }
     }
 }

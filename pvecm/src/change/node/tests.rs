@@ -14,7 +14,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::machine::Machine;
-use crate::host::test_node::test_node;
+use crate::host::test_node::TestNode;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, files};
 
@@ -23,7 +23,7 @@ const CONF: &str = "totem {\n  cluster_name: lab\n  config_version: 4\n  secauth
                     name: n2\n    nodeid: 2\n    ring0_addr: 10.0.0.2\n  }\n}\n";
 
 struct Fake {
-    host: Host,
+    host: TestNode,
     addresses: Vec<IpAddr>,
     resolved: IpAddr,
     id: u32,
@@ -41,7 +41,6 @@ struct Fake {
     /// The version that the nodes have applied.
     applied: Cell<u64>,
     fails_at: Cell<Option<usize>>,
-    _directory: tempfile::TempDir,
 }
 
 impl Fake {
@@ -53,7 +52,7 @@ impl Fake {
             "etc/pve/priv/lock",
             "var/lib/pve-cluster",
         ];
-        let (directory, host) = test_node(name, &directories);
+        let host = TestNode::new(name, &directories);
         let paths = &host.paths;
         for (path, text) in [
             ("corosync.conf", CONF),
@@ -81,7 +80,6 @@ impl Fake {
             done: RefCell::default(),
             applied: Cell::new(4),
             fails_at: Cell::new(None),
-            _directory: directory,
         };
         fake.members("n1", "10.0.0.1");
         fake

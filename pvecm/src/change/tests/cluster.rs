@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Break, Fake, WAYS};
 use crate::change::rollout::Rollout;
 use crate::change::{addnode, delnode, link};
-use crate::cli::{self, Command};
+use crate::cli::Command;
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandResult, code};
 use crate::host::changes::{Changes, Mode};
@@ -17,6 +17,7 @@ use crate::host::undo::journal;
 use crate::host::undo::rollback::recover;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{clusterconf, wait};
+use crate::test_support::command;
 
 const CONF: &str = "totem {\n  version: 2\n  cluster_name: lab\n  config_version: 4\n  ip_version: \
                     ipv4-6\n  interface {\n    linknumber: 0\n  }\n}\nnodelist {\n  node {\n    name: \
@@ -36,14 +37,6 @@ pub(super) fn member(break_at: Break) -> Fake {
     fs::create_dir_all(node.host.paths.pve("priv/lock")).unwrap();
     ssh::merge(&mut Changes::new(&node.host, Mode::Apply, true)).unwrap();
     node
-}
-
-pub(super) fn command(line: &str) -> Command {
-    let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-    let Ok(parsed) = cli::parse(&words) else {
-        panic!("{line}")
-    };
-    parsed.cli.command
 }
 
 fn add(node: &Fake) -> CommandResult {

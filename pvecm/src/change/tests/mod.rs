@@ -18,7 +18,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::machine::Machine;
-use crate::host::test_node::{Tree, test_node, tree};
+use crate::host::test_node::{TestNode, Tree, tree};
 use crate::host::undo::journal;
 use crate::host::undo::rollback::recover_with;
 use crate::host::undo::transaction::Transaction;
@@ -38,7 +38,7 @@ const WAYS: [fn(usize) -> Break; 3] = [Break::Fails, Break::Signal, Break::Kille
 /// A node whose services change files as the real ones do: the tree has the content of the database
 /// as long as the file system runs.
 struct Fake {
-    host: Host,
+    host: TestNode,
     break_at: Break,
     points: Cell<usize>,
     interrupted: Cell<bool>,
@@ -51,7 +51,6 @@ struct Fake {
     settled: RefCell<Vec<String>>,
     /// Links on which no other node is reachable.
     down: RefCell<BTreeSet<u8>>,
-    _directory: tempfile::TempDir,
 }
 
 impl Fake {
@@ -63,7 +62,7 @@ impl Fake {
             "var/lib/pve-cluster",
             "var/lock",
         ];
-        let (directory, host) = test_node("n1", &directories);
+        let host = TestNode::new("n1", &directories);
         Self {
             host,
             break_at,
@@ -75,7 +74,6 @@ impl Fake {
             lags: Cell::new(false),
             settled: RefCell::default(),
             down: RefCell::default(),
-            _directory: directory,
         }
     }
 

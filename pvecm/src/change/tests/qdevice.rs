@@ -5,13 +5,14 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
-use super::cluster::{command, member, state};
+use super::cluster::{member, state};
 use super::{Break, Fake};
 use crate::change::qdevice;
 use crate::cli::{Command, QdeviceAction};
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::undo::journal;
 use crate::host::{Host, clusterconf};
+use crate::test_support::command;
 
 /// Programs of the nodes. None of them uses the network.
 const PROGRAMS: [(&str, &str); 7] = [

@@ -127,9 +127,7 @@ mod tests {
 
     #[test]
     fn unlisted_node_gets_advice() {
-        let text = "totem {\n config_version: 3\n}\nnodelist {\n node {\n  name: n1\n  nodeid: 1\n  \
-                    ring0_addr: 10.77.0.1\n }\n}\n";
-        let conf = ClusterConf::parse(text.as_bytes()).unwrap();
+        let conf = crate::test_support::conf([1], "");
         let said = |name: &str, id| advice_if_unlisted(&conf, &name.parse().unwrap(), id);
         assert_eq!(said("n1", Some(1)), None);
         for id in [None, Some(2)] {

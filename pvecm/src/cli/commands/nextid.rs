@@ -139,45 +139,28 @@ fn free_old_reservations(host: &Host, guests: &BTreeMap<u32, Guest>) {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::error::code;
-    use crate::host::Paths;
+    use crate::host::test_node::TestNode;
 
-    struct Node {
-        _root: tempfile::TempDir,
-        host: Host,
+    fn node(guests: &[u32], datacenter: &str) -> TestNode {
+        let node = TestNode::mounted(&[]);
+        node.write("etc/pve/datacenter.cfg", datacenter);
+        set_guests(&node, guests);
+        node
     }
 
-    impl Node {
-        fn new(guests: &[u32], datacenter: &str) -> Self {
-            let root = tempfile::tempdir().unwrap();
-            let host = Host {
-                paths: Paths::below(root.path()),
-                name: "n1".parse().unwrap(),
-            };
-            fs::create_dir_all(host.paths.pve("")).unwrap();
-            std::os::unix::fs::symlink("nodes/n1", host.paths.pve("local")).unwrap();
-            fs::write(host.paths.pve("datacenter.cfg"), datacenter).unwrap();
-            let node = Self { _root: root, host };
-            node.set_guests(guests);
-            node
-        }
-
-        fn set_guests(&self, guests: &[u32]) {
-            let ids: Vec<String> = guests
-                .iter()
-                .map(|id| {
-                    format!("\"{id}\": {{\"node\": \"n1\", \"type\": \"qemu\", \"version\": 1}}")
-                })
-                .collect();
-            let list = format!("{{\"version\": 1, \"ids\": {{{}}}}}", ids.join(","));
-            fs::write(self.host.paths.pve(".vmlist"), list).unwrap();
-        }
+    fn set_guests(node: &TestNode, guests: &[u32]) {
+        let guest = |id: &u32| (*id, json!({"node": "n1", "type": "qemu", "version": 1}));
+        let ids = BTreeMap::from_iter(guests.iter().map(guest));
+        node.write("etc/pve/.vmlist", json!({"ids": ids}).to_string());
     }
 
     #[test]
     fn nextid_finds_lowest_free_vmid() {
-        let find = |guests: &[u32], options: &str| find(&Node::new(guests, options).host, None);
+        let find = |guests: &[u32], options: &str| find(&node(guests, options), None);
         assert_eq!(find(&[], ""), Ok(100));
         assert_eq!(find(&[100, 101, 103], ""), Ok(102));
         assert_eq!(find(&[200], "next-id: lower=200,upper=300"), Ok(201));
@@ -191,46 +174,45 @@ mod tests {
 
     #[test]
     fn nextid_checks_given_vmid_outside_range() {
-        let node = Node::new(&[100], "next-id: lower=200,upper=300");
-        let conf = node.host.paths.node("n1", "qemu-server/100.conf");
-        fs::create_dir_all(conf.parent().unwrap()).unwrap();
-        fs::write(&conf, "cores: 1\nname: web\n[old]\nname: other\n").unwrap();
-        assert_eq!(find(&node.host, Some(101)), Ok(101));
-        let taken = find(&node.host, Some(100)).unwrap_err();
+        let node = node(&[100], "next-id: lower=200,upper=300");
+        let conf = "etc/pve/nodes/n1/qemu-server/100.conf";
+        node.write(conf, "cores: 1\nname: web\n[old]\nname: other\n");
+        assert_eq!(find(&node, Some(101)), Ok(101));
+        let taken = find(&node, Some(100)).unwrap_err();
         let wanted = "vmid: VM 100 already exists (qemu 'web' on node 'n1')";
         assert_eq!(taken.to_string(), wanted);
-        fs::write(&conf, "cores: 1\n[old]\nname: other\n").unwrap();
-        let taken = reserve(&node.host, Some(100)).unwrap_err();
+        node.write(conf, "cores: 1\n[old]\nname: other\n");
+        let taken = reserve(&node, Some(100)).unwrap_err();
         let wanted = "vmid: VM 100 already exists (qemu on node 'n1')";
         assert_eq!(taken.to_string(), wanted);
     }
 
     #[test]
     fn reserved_vmid_is_given_once() {
-        let node = Node::new(&[101], "");
-        assert_eq!(reserve(&node.host, None), Ok(100));
-        assert_eq!(reserve(&node.host, None), Ok(102));
-        assert_eq!(find(&node.host, None), Ok(103));
-        let taken = reserve(&node.host, Some(102)).unwrap_err();
+        let node = node(&[101], "");
+        assert_eq!(reserve(&node, None), Ok(100));
+        assert_eq!(reserve(&node, None), Ok(102));
+        assert_eq!(find(&node, None), Ok(103));
+        let taken = reserve(&node, Some(102)).unwrap_err();
         assert!(taken.to_string().contains("VM 102 is reserved"), "{taken}");
-        assert_eq!(reserve(&node.host, Some(500)), Ok(500));
+        assert_eq!(reserve(&node, Some(500)), Ok(500));
     }
 
     #[test]
     fn reservation_ends_when_guest_exists() {
-        let node = Node::new(&[], "");
-        assert_eq!(reserve(&node.host, None), Ok(100));
-        node.set_guests(&[100]);
-        assert_eq!(reserve(&node.host, None), Ok(101));
-        assert!(!vmid::reservation(&node.host, 100).exists());
-        assert!(vmid::reservation(&node.host, 101).exists());
+        let node = node(&[], "");
+        assert_eq!(reserve(&node, None), Ok(100));
+        set_guests(&node, &[100]);
+        assert_eq!(reserve(&node, None), Ok(101));
+        assert!(!vmid::reservation(&node, 100).exists());
+        assert!(vmid::reservation(&node, 101).exists());
     }
 
     #[test]
     fn nextid_needs_mount() {
-        let node = Node::new(&[], "");
-        fs::remove_file(node.host.paths.pve("local")).unwrap();
-        assert_eq!(find(&node.host, None).unwrap_err().code(), code::REFUSED);
-        assert!(reserve(&node.host, None).is_err());
+        let node = node(&[], "");
+        fs::remove_file(node.paths.pve("local")).unwrap();
+        assert_eq!(find(&node, None).unwrap_err().code(), code::REFUSED);
+        assert!(reserve(&node, None).is_err());
     }
 }

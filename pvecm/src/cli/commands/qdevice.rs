@@ -134,11 +134,7 @@ mod tests {
     use super::*;
 
     fn conf(nodes: u32) -> ClusterConf {
-        let nodes: String = (1..=nodes)
-            .map(|id| format!("node {{\nname: n{id}\nnodeid: {id}\nring0_addr: 10.0.0.{id}\n}}\n"))
-            .collect();
-        let text = format!("totem {{\nconfig_version: 4\n}}\nnodelist {{\n{nodes}}}\n");
-        let mut conf = ClusterConf::parse(text.as_bytes()).unwrap();
+        let mut conf = crate::test_support::conf(1..=nodes, "");
         conf.put_device("10.0.0.9".parse().unwrap());
         conf
     }

@@ -58,29 +58,17 @@ fn summarize(state: State) -> &'static str {
 mod tests {
     use super::*;
     use crate::error::code;
-    use crate::host::Paths;
+    use crate::host::test_node::TestNode;
 
     #[test]
     fn wait_quorum_ends_at_limit() {
-        let root = tempfile::tempdir().unwrap();
-        let host = Host {
-            paths: Paths::below(root.path()),
-            name: "n1".parse().unwrap(),
-        };
-        let wait = |seconds| {
-            run(
-                &host,
-                &WaitQuorum {
-                    timeout: Some(seconds),
-                },
-            )
-        };
-        let failure = wait(0).unwrap_err();
+        let host = TestNode::new("n1", &[]);
+        let wait = || run(&host, &WaitQuorum { timeout: Some(0) });
+        let failure = wait().unwrap_err();
         assert_eq!(failure.code(), code::NO_QUORUM);
         assert!(failure.text().contains("not mounted"), "{failure}");
         // Outside the cluster file system, a symbolic link always looks writable.
-        std::fs::create_dir_all(root.path().join("etc/pve")).unwrap();
-        std::os::unix::fs::symlink("nodes/n1", root.path().join("etc/pve/local")).unwrap();
-        wait(0).unwrap();
+        host.mount();
+        wait().unwrap();
     }
 }

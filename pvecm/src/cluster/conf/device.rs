@@ -141,27 +141,11 @@ impl ClusterConf {
 mod tests {
     use super::*;
     use crate::cluster::value::NodeName;
-
-    fn conf(nodes: u32) -> ClusterConf {
-        let nodes: String = (1..=nodes)
-            .map(|id| {
-                format!("  node {{\n    name: n{id}\n    nodeid: {id}\n    ring0_addr: 10.0.0.{id}\n  }}\n")
-            })
-            .collect();
-        let text = format!(
-            "totem {{\n  config_version: 4\n}}\nnodelist {{\n{nodes}}}\nquorum {{\n  provider: \
-             corosync_votequorum\n  two_node: 1\n}}\n"
-        );
-        ClusterConf::parse(text.as_bytes()).unwrap()
-    }
-
-    fn text(conf: &ClusterConf) -> String {
-        String::from_utf8(conf.text()).unwrap()
-    }
+    use crate::test_support::{conf, text};
 
     #[test]
     fn device_replaces_two_node() {
-        let before = conf(2);
+        let before = conf(1..=2, "  two_node: 1\n");
         let mut with = before.clone();
         with.put_device("10.0.0.9".parse().unwrap());
         let expected = "quorum {\n  provider: corosync_votequorum\n  device {\n    model: net\n    votes: 1\n    \
@@ -186,7 +170,7 @@ mod tests {
             let line = text.lines().find(|line| line.starts_with("    votes: "));
             line.map(|line| line.trim().to_owned())
         };
-        let mut odd = conf(3);
+        let mut odd = conf(1..=3, "  two_node: 1\n");
         odd.put_device("10.0.0.9".parse().unwrap());
         assert_eq!(votes(&odd), None);
         odd.put_node(&name, 8, 1, &links);
@@ -197,7 +181,7 @@ mod tests {
         odd.remove_node("n8").unwrap();
         odd.remove_node("n1").unwrap();
         assert_eq!(votes(&odd).unwrap(), "votes: 1");
-        let mut even = conf(2);
+        let mut even = conf(1..=2, "  two_node: 1\n");
         even.put_device("10.0.0.9".parse().unwrap());
         even.put_node(&name, 8, 1, &links);
         assert_eq!(votes(&even).unwrap(), "votes: 1");

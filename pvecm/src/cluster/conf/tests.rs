@@ -5,6 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::cluster::value::{Link, NodeName};
+use crate::test_support::text;
 
 fn resolve(names: &[&str]) -> BTreeMap<String, Vec<IpAddr>> {
     let address = |name: &str| match name {
@@ -67,10 +68,6 @@ fn addresses(list: &[&str]) -> BTreeMap<u8, String> {
 
 fn conf(text: &str) -> ClusterConf {
     ClusterConf::parse(text.as_bytes()).unwrap()
-}
-
-fn text(conf: &ClusterConf) -> String {
-    String::from_utf8(conf.text()).unwrap()
 }
 
 fn joiner(name: &str, at: &[&str]) -> Joiner {

@@ -1,6 +1,7 @@
 //! Tests of the checks of a single node.
 
 use super::*;
+use crate::host::test_node::TestNode;
 
 #[test]
 fn mount_problems_are_found() {
@@ -159,12 +160,7 @@ fn interrupted_changes_and_programs_are_found() {
 
 #[test]
 fn links_only_on_storage_network_are_refused() {
-    let directory = tempfile::tempdir().unwrap();
-    let host = Host {
-        paths: crate::host::Paths::below(directory.path()),
-        name: "n1".parse().unwrap(),
-    };
-    std::fs::create_dir_all(host.paths.pve("")).unwrap();
+    let host = TestNode::new("n1", &["etc/pve"]);
     let here = ["127.0.0.1".parse().unwrap()];
     assert_eq!(refuse_storage_network(&host, &here), Ok(()));
     let storage = "nfs: slow\n\tserver 127.0.0.9\n\texport /x\n";

@@ -3,18 +3,18 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File, FileTimes, Permissions};
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command as Process;
 
 use super::*;
 use crate::change::delnode;
-use crate::cli::{self, Command};
+use crate::cli::Command;
 use crate::doctor::gather::{outdated, read_files};
 use crate::host::changes::{Changes, Mode as Way};
 use crate::host::keys::cert;
 use crate::host::keys::cert::tests::install;
 use crate::host::machine::ThisMachine;
-use crate::host::test_node::test_node;
+use crate::host::test_node::TestNode;
 use crate::host::undo::{journal, rollback};
 use crate::host::unix_time;
 
@@ -46,18 +46,14 @@ const KEY: &str = "etc/corosync/authkey";
 const PLACES: [&str; 4] = ["/etc/", "/proc/", "/root/", "/var/lib/"];
 
 struct Node {
-    host: Host,
-    _directory: tempfile::TempDir,
+    host: TestNode,
 }
 
 impl Node {
     /// A healthy member of a cluster of three.
     fn new() -> Self {
-        let (directory, host) = test_node("n1", &DIRECTORIES);
-        let node = Self {
-            host,
-            _directory: directory,
-        };
+        let host = TestNode::mounted(&DIRECTORIES);
+        let node = Self { host };
         install(&node.host, unix_time());
         for (path, text) in [
             ("etc/corosync/authkey", "k".repeat(256).as_str()),
@@ -76,10 +72,10 @@ impl Node {
             ("proc/sys/fs/fuse/default_request_timeout", "0\n"),
             ("proc/sys/fs/fuse/max_request_timeout", "0\n"),
         ] {
-            node.write(path, text);
+            node.host.write(path, text);
         }
         node.set_mode("etc/corosync/authkey", 0o400);
-        symlink("nodes/n1", node.host.paths.pve("local")).unwrap();
+
         let database = node.host.paths.database("");
         let opened = pmxcfs::store::Store::open(&database, 0).unwrap();
         opened.store.close().unwrap();
@@ -88,14 +84,10 @@ impl Node {
         node
     }
 
-    fn write(&self, path: &str, text: &str) {
-        fs::write(self.host.paths.at(path), text).unwrap();
-    }
-
     /// Writes the cluster's configuration, which the cluster file system copies for Corosync.
     fn configure(&self, text: &str) {
         for path in ["etc/pve/corosync.conf", "etc/corosync/corosync.conf"] {
-            self.write(path, text);
+            self.host.write(path, text);
         }
     }
 
@@ -105,10 +97,6 @@ impl Node {
         let mut bad = self.bad();
         assert_eq!(bad.len(), 1, "{bad:#?}");
         bad.remove(0)
-    }
-
-    fn read(&self, path: &str) -> String {
-        fs::read_to_string(self.host.paths.at(path)).unwrap()
     }
 
     fn set_mode(&self, path: &str, mode: u32) {
@@ -126,7 +114,7 @@ impl Node {
         if let Some(key) = &mut facts.authkey {
             key.uid = 0;
         }
-        let hosts = self.read("etc/hosts");
+        let hosts = self.host.read("etc/hosts");
         let line = hosts
             .lines()
             .find(|line| line.split(' ').skip(1).any(|name| name == "n1"));
@@ -147,13 +135,17 @@ impl Node {
         if let Some((_, change)) = remedy.split_once("of /etc/hosts from '") {
             let (from, to) = change.split_once("' to '").unwrap();
             let to = to.trim_end_matches('\'');
-            self.write("etc/hosts", &self.read("etc/hosts").replace(from, to));
+            self.host
+                .write("etc/hosts", &self.host.read("etc/hosts").replace(from, to));
         } else if let Some((_, line)) = remedy.split_once("add the line '") {
             let (line, _) = line.split_once('\'').unwrap();
-            self.write("etc/hosts", &format!("{line}\n{}", self.read("etc/hosts")));
+            self.host.write(
+                "etc/hosts",
+                &format!("{line}\n{}", self.host.read("etc/hosts")),
+            );
         } else if remedy.starts_with("copy it from another node") {
             fs::remove_file(self.host.paths.at(KEY)).ok();
-            self.write(KEY, &"k".repeat(256));
+            self.host.write(KEY, &"k".repeat(256));
         } else if remedy.contains("or move it away on n1") {
             fs::remove_file(self.host.paths.node("n1", "pveproxy-ssl.pem")).unwrap();
         }
@@ -202,8 +194,7 @@ impl Node {
     }
 
     fn pvecm(&self, command: &str) {
-        let words: Vec<String> = command.split(' ').skip(1).map(str::to_owned).collect();
-        match cli::parse(&words).unwrap().cli.command {
+        match crate::test_support::command(command.trim_start_matches("pvecm ")) {
             Command::Updatecerts(args) => {
                 let facts = cert::Facts {
                     now: unix_time(),
@@ -286,7 +277,7 @@ fn remedies_of_unusable_key_work() {
     mends(&["key", "not found"], remove);
     mends(&["key", "5 bytes are no key"], |node| {
         remove(node);
-        node.write(KEY, "short");
+        node.host.write(KEY, "short");
         node.set_mode(KEY, 0o400);
     });
 }
@@ -314,7 +305,7 @@ fn remedy_of_copied_directory_spares_node() {
         node.shell("cp -r /etc/pve/nodes/n1 '/etc/pve/nodes/n1 old'; rm -r '/etc/pve/nodes/n1 old/qemu-server'");
     });
     assert_eq!(
-        node.read("etc/pve/nodes/n1/qemu-server/100.conf"),
+        node.host.read("etc/pve/nodes/n1/qemu-server/100.conf"),
         "name: a\n"
     );
 }
@@ -382,7 +373,7 @@ fn remedies_of_certificates_work() {
     const OWN: &str = "etc/pve/nodes/n1/pve-ssl.pem";
     let remove = |node: &Node, path: &str| fs::remove_file(node.host.paths.at(path)).unwrap();
     mends(&["pve-root-ca.key", "cannot be used"], |node| {
-        node.write(KEY, "garbage")
+        node.host.write(KEY, "garbage")
     });
     mends(&["pve-root-ca.key", "missing"], |node| remove(node, KEY));
     mends(&["pve-root-ca.key", "is of this key"], |node| {
@@ -392,7 +383,7 @@ fn remedies_of_certificates_work() {
         remove(node, CA)
     });
     mends(&["/etc/pve/pve-root-ca.pem: "], |node| {
-        node.write(CA, "garbage")
+        node.host.write(CA, "garbage")
     });
     // The clock was ahead when the certificate was issued.
     mends(&["pve-root-ca.pem", "not valid yet"], |node| {
@@ -405,7 +396,7 @@ fn remedies_of_certificates_work() {
         );
     });
     mends(&["n1: this node has none"], |node| remove(node, OWN));
-    mends(&["n1/pve-ssl.pem"], |node| node.write(OWN, "garbage"));
+    mends(&["n1/pve-ssl.pem"], |node| node.host.write(OWN, "garbage"));
     mends(&["n1/pve-ssl.pem", "expires in"], |node| {
         node.shell(
             "openssl req -x509 -key /etc/pve/nodes/n1/pve-ssl.key -days 9 -subj /CN=n1 -out \
@@ -469,7 +460,7 @@ fn remedy_of_guests_on_unknown_node_works() {
     // What is left is an empty directory.
     node.follow(&node.only().remedy.unwrap());
     assert_eq!(node.bad(), []);
-    assert_eq!(node.read("etc/pve/nodes/n1/lxc/777.conf"), "x\n");
+    assert_eq!(node.host.read("etc/pve/nodes/n1/lxc/777.conf"), "x\n");
 }
 
 #[test]
@@ -484,7 +475,7 @@ fn remedies_of_names_work() {
             for path in ["etc/pve/corosync.conf", "etc/corosync/corosync.conf"] {
                 fs::remove_file(node.host.paths.at(path)).unwrap();
             }
-            node.write("etc/hosts", hosts);
+            node.host.write("etc/hosts", hosts);
         });
     }
 }
@@ -493,11 +484,12 @@ fn remedies_of_names_work() {
 fn remedy_of_request_limits_works() {
     for name in ["default_request_timeout", "max_request_timeout"] {
         mends(&["mount /etc/pve", "waits for 30 s"], |node| {
-            node.write(&format!("proc/sys/fs/fuse/{name}"), "30\n");
+            node.host.write(&format!("proc/sys/fs/fuse/{name}"), "30\n");
         });
     }
     let node = Node::new();
-    node.write("proc/sys/fs/fuse/default_request_timeout", "300\n");
+    node.host
+        .write("proc/sys/fs/fuse/default_request_timeout", "300\n");
     assert_eq!(node.bad(), []);
 }
 
@@ -525,7 +517,7 @@ fn remedy_of_node_that_left_works() {
 fn remedies_of_interrupted_command_work() {
     for (command, stays) in [("pvecm undo", false), ("pvecm undo --forget", true)] {
         let node = Node::new();
-        node.write("etc/pve/half", "");
+        node.host.write("etc/pve/half", "");
         let half = node.host.paths.pve("half");
         let directory = journal::directory(&node.host.paths);
         fs::create_dir(&directory).unwrap();

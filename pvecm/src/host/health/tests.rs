@@ -3,13 +3,12 @@ use corosync_lite::status::Node;
 use super::judge::Level;
 use super::metrics::GAUGES;
 use super::*;
-use crate::cluster::conf::ClusterConf;
 use crate::host::corosync::state::tests::{nodes, state};
 use crate::host::corosync::state::{State, flags, summary};
 use crate::host::replication::{Daemon, Replication};
+use crate::test_support::conf;
 
 struct Cluster {
-    conf: String,
     state: State,
     nodes: Vec<Node>,
     replication: Replication,
@@ -17,7 +16,6 @@ struct Cluster {
 
 /// Node 1 of three, with these members.
 fn cluster(members: &[u32]) -> Cluster {
-    let entry = |id| format!("node {{\nname: n{id}\nnodeid: {id}\n}}\n");
     let daemon = |id| Daemon {
         name: format!("n{id}"),
         id,
@@ -25,11 +23,8 @@ fn cluster(members: &[u32]) -> Cluster {
         ..Daemon::default()
     };
     let down: Vec<u32> = (1..=3).filter(|id| !members.contains(id)).collect();
-    let list = [1, 2, 3].map(entry).concat();
+
     Cluster {
-        conf: format!(
-            "nodelist {{\n{list}}}\ntotem {{\ncluster_name: lab\nconfig_version: 1\n}}\n"
-        ),
         state: state(3, members, members.len() > 1),
         nodes: nodes(3, &down),
         replication: Replication {
@@ -43,7 +38,7 @@ impl Cluster {
     fn verdict(&self) -> (Level, String, usize) {
         let health = judge(Seen {
             node: "n1",
-            conf: Some(&ClusterConf::parse(self.conf.as_bytes()).unwrap()),
+            conf: Some(&conf(1..=3, "")),
             is_mounted: true,
             ring: Ok((&self.state, &self.nodes)),
             replication: &self.replication,

@@ -103,18 +103,14 @@ fn write(path: &Path, noted: &BTreeMap<u16, u64>) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
 
     use super::*;
+    use crate::host::test_node::TestNode;
 
     /// Each test uses its own address; all of 127.0.0.0/8 is local.
-    fn node(last: u8) -> (tempfile::TempDir, Paths, IpAddr) {
-        let root = tempfile::tempdir().unwrap();
-        for directory in ["var/lock", "var/tmp"] {
-            std::fs::create_dir_all(root.path().join(directory)).unwrap();
-        }
-        let paths = Paths::below(root.path());
-        (root, paths, Ipv4Addr::new(127, 60, 0, last).into())
+    fn node(last: u8) -> (TestNode, IpAddr) {
+        let node = TestNode::new("n1", &["var/lock", "var/tmp"]);
+        (node, [127, 60, 0, last].into())
     }
 
     fn port(listener: &TcpListener) -> u16 {
@@ -123,24 +119,24 @@ mod tests {
 
     #[test]
     fn port_is_given_once() {
-        let (_root, paths, ip) = node(1);
-        let first = listen(&paths, ip).unwrap();
+        let (node, ip) = node(1);
+        let first = listen(&node.paths, ip).unwrap();
         assert_eq!(port(&first), FIRST);
         // The port is free again, but still reserved.
         drop(first);
-        let second = listen(&paths, ip).unwrap();
+        let second = listen(&node.paths, ip).unwrap();
         assert_eq!(port(&second), FIRST + 1);
         // In use, but not reserved.
-        std::fs::remove_file(paths.at("var/tmp/pve-reserved-ports")).unwrap();
+        std::fs::remove_file(node.paths.at("var/tmp/pve-reserved-ports")).unwrap();
         let blocker = TcpListener::bind((ip, FIRST)).unwrap();
-        assert_eq!(port(&listen(&paths, ip).unwrap()), FIRST + 2);
+        assert_eq!(port(&listen(&node.paths, ip).unwrap()), FIRST + 2);
         drop(blocker);
     }
 
     #[test]
     fn reservation_lasts_five_seconds() {
-        let (_root, paths, _) = node(2);
-        let note = paths.at("var/tmp/pve-reserved-ports");
+        let (node, _) = node(2);
+        let note = node.paths.at("var/tmp/pve-reserved-ports");
         std::fs::write(
             &note,
             "60000 100\n60001 95\n60002 96\nx y\n60003\n70000 100\n",
@@ -152,12 +148,12 @@ mod tests {
 
     #[test]
     fn reservation_file_replaces_symlink() {
-        let (_root, paths, ip) = node(3);
-        let note = paths.at("var/tmp/pve-reserved-ports");
-        let secret = paths.at("var/secret");
+        let (node, ip) = node(3);
+        let note = node.paths.at("var/tmp/pve-reserved-ports");
+        let secret = node.paths.at("var/secret");
         std::fs::write(&secret, "60000 99999999999\n").unwrap();
         std::os::unix::fs::symlink(&secret, &note).unwrap();
-        assert_eq!(port(&listen(&paths, ip).unwrap()), FIRST);
+        assert_eq!(port(&listen(&node.paths, ip).unwrap()), FIRST);
         assert_eq!(
             std::fs::read_to_string(&secret).unwrap(),
             "60000 99999999999\n"
@@ -167,11 +163,11 @@ mod tests {
 
     #[test]
     fn missing_free_port_is_reported() {
-        let (_root, paths, ip) = node(4);
+        let (node, ip) = node(4);
         let now = unix_time().as_secs();
         let all = (FIRST..END).map(|port| (port, now + 60)).collect();
-        write(&paths.at("var/tmp/pve-reserved-ports"), &all).unwrap();
-        let failure = listen(&paths, ip).unwrap_err();
+        write(&node.paths.at("var/tmp/pve-reserved-ports"), &all).unwrap();
+        let failure = listen(&node.paths, ip).unwrap_err();
         assert!(
             failure
                 .to_string()

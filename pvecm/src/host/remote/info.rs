@@ -239,12 +239,10 @@ fn addresses(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    use std::fs;
+    use crate::host::keys::cert::tests::self_signed;
+    use crate::host::test_node::TestNode;
 
     use proptest::prelude::*;
-
-    use crate::host::test_node::test_node;
 
     const CONF: &str = "totem {\n  cluster_name: lab\n  config_version: 3\n  interface {\n    \
                         linknumber: 0\n  }\n  interface {\n    linknumber: 1\n    \
@@ -252,34 +250,22 @@ mod tests {
                         nodeid: 1\n    quorum_votes: 1\n    ring0_addr: 10.0.0.1\n    ring1_addr: \
                         10.0.1.1\n  }\n}\n";
 
-    fn host() -> (tempfile::TempDir, Host) {
-        let (directory, host) = test_node("n1", &["etc/pve/nodes/n1"]);
-        fs::write(host.paths.cluster_conf(), CONF).unwrap();
+    fn host() -> TestNode {
+        let host = TestNode::new("n1", &[]);
+        host.write("etc/pve/corosync.conf", CONF);
         let members = r#"{"nodename":"n1","version":1,"cluster":{"name":"lab","version":3,"nodes":1,"quorate":1},"nodelist":{"n1":{"id":1,"online":1,"ip":"10.0.0.1"}}}"#;
-        fs::write(host.paths.pve(".members"), members).unwrap();
-        (directory, host)
-    }
-
-    fn certificate() -> openssl::x509::X509 {
-        use openssl::pkey::PKey;
-        let key = PKey::from_rsa(openssl::rsa::Rsa::generate(2048).unwrap()).unwrap();
-        let mut builder = openssl::x509::X509::builder().unwrap();
-        builder.set_pubkey(&key).unwrap();
-        let day = |days| openssl::asn1::Asn1Time::days_from_now(days).unwrap();
-        builder.set_not_before(&day(0)).unwrap();
-        builder.set_not_after(&day(9)).unwrap();
-        builder
-            .sign(&key, openssl::hash::MessageDigest::sha256())
-            .unwrap();
-        builder.build()
+        host.write("etc/pve/.members", members);
+        host
     }
 
     #[test]
     fn join_information_has_two_formats() {
-        let (_directory, host) = host();
-        let certificate = certificate();
-        let path = host.paths.node("n1", "pve-ssl.pem");
-        fs::write(path, certificate.to_pem().unwrap()).unwrap();
+        let host = host();
+        let (certificate, _) = self_signed(crate::host::unix_time());
+        host.write(
+            "etc/pve/nodes/n1/pve-ssl.pem",
+            certificate.to_pem().unwrap(),
+        );
         let shown = fingerprint(&host, "n1").unwrap();
         let conf = ConfView::read(&host.paths).unwrap().unwrap();
         let info = join_info(&host, &conf, "n1").unwrap();
@@ -335,7 +321,7 @@ mod tests {
 
     #[test]
     fn join_information_needs_certificate() {
-        let (_directory, host) = host();
+        let host = host();
         let conf = ConfView::read(&host.paths).unwrap().unwrap();
         let text = join_info(&host, &conf, "n1").unwrap_err().to_string();
         assert!(text.contains("updatecerts"), "{text}");

@@ -286,16 +286,12 @@ pub fn log(paths: &Paths, upid: &Upid, first: usize, count: usize) -> CommandRes
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::test_node::TestNode;
 
     use std::time::Duration;
 
-    use crate::host::test_node::test_node;
     use crate::host::wait::until;
     use proptest::prelude::*;
-
-    fn host() -> (tempfile::TempDir, Host) {
-        test_node("n1", &[])
-    }
 
     fn run(host: &Host, script: &str, input: &str) -> (Upid, Value) {
         let work = Work {
@@ -315,7 +311,7 @@ mod tests {
 
     #[test]
     fn task_logs_output_and_result() {
-        let (_directory, host) = host();
+        let host = TestNode::new("n1", &[]);
         let (upid, status) = run(&host, "read word; echo got $word; echo odd >&2", "secret\n");
         assert_eq!(status["exitstatus"], "OK");
         assert_eq!(status["type"], "clusterjoin");
@@ -331,7 +327,7 @@ mod tests {
 
     #[test]
     fn failed_task_logs_reason() {
-        let (_directory, host) = host();
+        let host = TestNode::new("n1", &[]);
         let (_, status) = run(&host, "echo begun; echo it broke >&2; exit 3", "");
         assert_eq!(status["exitstatus"], "it broke");
         let (_, status) = run(&host, "exit 3", "");
@@ -342,7 +338,7 @@ mod tests {
 
     #[test]
     fn detached_task_keeps_pid() {
-        let (_directory, host) = host();
+        let host = TestNode::new("n1", &[]);
         let log = host.paths.at("log");
         // Like `systemd-run`, it replaces itself with the program.
         let apart = ["/bin/sh", "-c", r#"echo "$$"; exec "$@""#, "apart"];
@@ -371,7 +367,7 @@ mod tests {
     fn invalid_upid_is_rejected() {
         let good = "UPID:n1:000004D2:0000ABCD:69000000:clusterjoin::root@pam:";
         assert!(good.parse::<Upid>().is_ok());
-        let (_directory, host) = host();
+        let host = TestNode::new("n1", &[]);
         let unknown = status(&host.paths, &good.parse().unwrap()).unwrap_err();
         assert_eq!(unknown.to_string(), "no such task");
         for refused in [

@@ -14,7 +14,7 @@ use crate::host::Host;
 use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::machine::Machine;
 use crate::host::network::reach::Reach;
-use crate::host::test_node::{Tree, test_node, tree};
+use crate::host::test_node::{TestNode, Tree, tree};
 use crate::host::undo::transaction::Transaction;
 
 /// The steps of a join, in order.
@@ -60,7 +60,7 @@ pub enum Break {
 }
 
 pub struct FakeMachine {
-    pub host: Host,
+    pub host: TestNode,
     pub said: RefCell<Vec<String>>,
     pub calls: RefCell<Vec<String>>,
     pub votes: RefCell<Vec<(u32, u32)>>,
@@ -86,7 +86,6 @@ pub struct FakeMachine {
     pub there: Vec<(String, String)>,
     /// Configuration of the cluster when this node stopped.
     pub last_conf: RefCell<Vec<u8>>,
-    pub _directory: tempfile::TempDir,
 }
 
 pub const KEYS: &str = "ssh-ed25519 AAAA admin\n";
@@ -114,7 +113,7 @@ impl FakeMachine {
             "run",
             "var/lock",
         ];
-        let (directory, host) = test_node("n2", &directories);
+        let host = TestNode::new("n2", &directories);
         let paths = &host.paths;
         fs::write(paths.pve(".vmlist"), r#"{"version":1,"ids":{}}"#).unwrap();
         fs::write(paths.pve(".members"), r#"{"nodename":"n2","version":1}"#).unwrap();
@@ -153,7 +152,6 @@ impl FakeMachine {
             taken: "{}".to_owned(),
             there: Vec::new(),
             last_conf: RefCell::default(),
-            _directory: directory,
         }
     }
 

@@ -2,18 +2,15 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, Mutex};
 use std::time::UNIX_EPOCH;
 
-use openssl::asn1::Asn1Time;
-use openssl::hash::MessageDigest;
-use openssl::pkey::{PKey, Private};
-use openssl::rsa::Rsa;
 use openssl::ssl::{SslAcceptor, SslMethod};
-use openssl::x509::{X509, X509NameBuilder};
 
 use crate::cluster::value::Fingerprint;
 use crate::cluster::version::OWN;
+use crate::host::keys::cert::fingerprint_of;
+use crate::host::keys::cert::tests::self_signed;
 use crate::host::unix_time;
 
 pub const PASSWORD: &str = "open sesame & more";
@@ -49,8 +46,8 @@ pub struct Member {
 impl Member {
     /// Starts a healthy member; `script` can override its responses.
     pub fn start(script: impl Fn(&Seen) -> Option<Answer> + Send + Sync + 'static) -> Self {
-        let (certificate, key) = certificate();
-        let digest = certificate.digest(MessageDigest::sha256()).unwrap();
+        let (certificate, key) = self_signed(unix_time());
+
         let mut acceptor = SslAcceptor::mozilla_intermediate_v5(SslMethod::tls()).unwrap();
         acceptor.set_certificate(&certificate).unwrap();
         acceptor.set_private_key(&key).unwrap();
@@ -70,7 +67,7 @@ impl Member {
         });
         Self {
             port,
-            fingerprint: Fingerprint::new(digest.as_ref().try_into().unwrap()),
+            fingerprint: fingerprint_of(&certificate).unwrap(),
             seen,
         }
     }
@@ -78,29 +75,6 @@ impl Member {
     pub fn seen(&self) -> Vec<Seen> {
         self.seen.lock().unwrap().clone()
     }
-}
-
-pub fn certificate() -> (X509, PKey<Private>) {
-    /// Generating one takes long.
-    static KEY: LazyLock<PKey<Private>> =
-        LazyLock::new(|| PKey::from_rsa(Rsa::generate(2048).unwrap()).unwrap());
-    let key = KEY.clone();
-    let mut name = X509NameBuilder::new().unwrap();
-    name.append_entry_by_text("CN", "n1.example.com").unwrap();
-    let name = name.build();
-    let mut builder = X509::builder().unwrap();
-    builder.set_version(2).unwrap();
-    builder.set_subject_name(&name).unwrap();
-    builder.set_issuer_name(&name).unwrap();
-    builder.set_pubkey(&key).unwrap();
-    builder
-        .set_not_before(&Asn1Time::days_from_now(0).unwrap())
-        .unwrap();
-    builder
-        .set_not_after(&Asn1Time::days_from_now(9).unwrap())
-        .unwrap();
-    builder.sign(&key, MessageDigest::sha256()).unwrap();
-    (builder.build(), key)
 }
 
 fn serve(

@@ -5,31 +5,18 @@ use std::thread;
 
 use super::*;
 use crate::error::code;
-use crate::host::Paths;
-
-struct Node {
-    _root: tempfile::TempDir,
-    host: Host,
-}
+use crate::host::test_node::TestNode;
 
 /// A node with quorum.
-fn node(datacenter: &str) -> Node {
-    let root = tempfile::tempdir().unwrap();
-    let host = Host {
-        paths: Paths::below(root.path()),
-        name: "n1".parse().unwrap(),
-    };
-    for directory in ["etc/pve", "var/lock", "var/tmp"] {
-        fs::create_dir_all(root.path().join(directory)).unwrap();
-    }
-    std::os::unix::fs::symlink("nodes/n1", host.paths.pve("local")).unwrap();
-    fs::write(host.paths.pve("datacenter.cfg"), datacenter).unwrap();
-    Node { _root: root, host }
+fn node(datacenter: &str) -> TestNode {
+    let node = TestNode::mounted(&["var/lock", "var/tmp"]);
+    node.write("etc/pve/datacenter.cfg", datacenter);
+    node
 }
 
-fn said(node: &Node, args: &Mtunnel, input: &str) -> CommandResult<String> {
+fn said(node: &Host, args: &Mtunnel, input: &str) -> CommandResult<String> {
     let mut output = Vec::new();
-    tunnel(&node.host, args, &mut input.as_bytes(), &mut output)?;
+    tunnel(node, args, &mut input.as_bytes(), &mut output)?;
     Ok(String::from_utf8(output).unwrap())
 }
 
@@ -45,7 +32,7 @@ fn args() -> Mtunnel {
 #[test]
 fn mtunnel_reports_missing_quorum_and_succeeds() {
     let node = node("");
-    fs::remove_file(node.host.paths.pve("local")).unwrap();
+    fs::remove_file(node.paths.pve("local")).unwrap();
     assert_eq!(said(&node, &args(), ""), Ok("no quorum\n".to_owned()));
 }
 
@@ -113,7 +100,7 @@ fn tunnel_ends_with_quit_or_input() {
     assert_eq!(said(&node, &args(), "ping\nquit\n"), online);
     assert_eq!(said(&node, &args(), ""), online);
     let mut rest: &[u8] = b"\xff\nquit\nmore";
-    tunnel(&node.host, &args(), &mut rest, &mut Vec::new()).unwrap();
+    tunnel(&node, &args(), &mut rest, &mut Vec::new()).unwrap();
     assert_eq!(rest, b"more");
 }
 
@@ -136,7 +123,7 @@ impl Write for Lines {
 #[test]
 fn command_receives_data_from_port() {
     let node = node("");
-    let copy = node.host.paths.at("copy");
+    let copy = node.paths.at("copy");
     let script = |end: &str| Mtunnel {
         run_command: true,
         migration_network: Some("127.0.0.0/8".parse().unwrap()),
@@ -162,12 +149,7 @@ fn command_receives_data_from_port() {
             // Nothing is sent back: the command's output does not go to the connection.
             assert_eq!(stream.read(&mut [0]).unwrap(), 0);
         });
-        let ended = tunnel(
-            &node.host,
-            &script(end),
-            &mut io::empty(),
-            &mut Lines(sender),
-        );
+        let ended = tunnel(&node, &script(end), &mut io::empty(), &mut Lines(sender));
         assert_eq!(
             ended.map_err(|failure| failure.to_string()),
             expected.map_err(str::to_owned)

@@ -5,6 +5,7 @@ use corosync_lite::status::{Link, Node};
 use super::summary::{self, Summary};
 use super::*;
 use crate::cluster::conf::ClusterConf;
+use crate::test_support::conf;
 
 fn member(id: u32, flags: u32) -> Member {
     Member {
@@ -299,28 +300,15 @@ fn summary_names_slow_and_redundant_links() {
     );
 }
 
-/// The configuration of these nodes, with additional lines in the section `quorum`.
-fn conf(ids: &[u32], quorum: &str) -> ClusterConf {
-    let nodes: String = ids
-        .iter()
-        .map(|id| format!("node {{\nname: n{id}\nnodeid: {id}\nring0_addr: 10.77.0.{id}\n}}\n"))
-        .collect();
-    let text = format!(
-        "totem {{\nconfig_version: 3\n}}\nnodelist {{\n{nodes}}}\nquorum {{\nprovider: corosync_votequorum\n\
-         {quorum}}}\n"
-    );
-    ClusterConf::parse(text.as_bytes()).unwrap()
-}
-
 #[test]
 fn removed_node_is_only_advised_to_leave() {
     let alone = state(3, &[1], false);
-    let removed = summary::summarize(&alone, &nodes(3, &[2, 3]), Some(&conf(&[2, 3], "")));
+    let removed = summary::summarize(&alone, &nodes(3, &[2, 3]), Some(&conf([2, 3], "")));
     let [text] = removed.possible.as_slice() else {
         panic!("{removed:?}");
     };
     assert!(text.contains("'pvecm leave'"), "{text}");
-    let member = summary::summarize(&alone, &nodes(3, &[2, 3]), Some(&conf(&[1, 2, 3], "")));
+    let member = summary::summarize(&alone, &nodes(3, &[2, 3]), Some(&conf([1, 2, 3], "")));
     assert!(
         member.possible[1].contains("'pvecm quorum --force-local'"),
         "{member:?}"
@@ -331,13 +319,13 @@ fn removed_node_is_only_advised_to_leave() {
 fn removed_node_is_not_missing() {
     let state = state(3, &[1, 2], true);
     let missing = |conf| summary::summarize(&state, &nodes(3, &[3]), Some(&conf)).missing;
-    assert_eq!(missing(conf(&[1, 2, 3], "")), ["n3 (node 3)"]);
-    assert!(missing(conf(&[1, 2], "")).is_empty());
+    assert_eq!(missing(conf([1, 2, 3], "")), ["n3 (node 3)"]);
+    assert!(missing(conf([1, 2], "")).is_empty());
 }
 
 #[test]
 fn two_node_is_not_advised_with_qdevice() {
-    let conf = conf(&[1, 2], "device {\nmodel: net\n}\n");
+    let conf = conf([1, 2], "device {\nmodel: net\n}\n");
     // The QDevice daemon did not start, so no flag shows that there is one.
     let said = summary::summarize(&state(3, &[1, 2], true), &nodes(2, &[]), Some(&conf)).possible;
     assert!(said[0].contains("'pvecm qdevice status'"), "{said:?}");

@@ -1,26 +1,30 @@
 use std::fs;
-use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::LazyLock;
 
-use tempfile::TempDir;
+use openssl::pkey::{PKey, Private};
 
+use super::rollover::{Phase, Step, phase};
 use super::*;
-use crate::host::Paths;
 use crate::host::changes::Mode;
+use crate::host::test_node::TestNode;
 
 /// The time at which the tests create certificates.
 const NOW: Duration = Duration::from_secs(1_900_000_000);
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Installs the cluster's keys and CA, created as of `now`. They are shared between all tests, as
-/// generating keys is slow.
+/// A self-signed certificate, created as of `now`, and its key. All tests share the key, as
+/// generating one is slow.
+pub fn self_signed(now: Duration) -> (X509, PKey<Private>) {
+    static KEY: LazyLock<PKey<Private>> = LazyLock::new(|| x509::new_key(2048).unwrap());
+    (ca::issue(&KEY, None, now).unwrap(), KEY.clone())
+}
+
+/// Installs the cluster's keys and CA, created as of `now`.
 pub fn install(host: &Host, now: Duration) {
-    static KEY: OnceLock<Vec<u8>> = OnceLock::new();
-    let text = KEY.get_or_init(|| x509::key_text(&x509::new_key(2048).unwrap()).unwrap());
-    let key = openssl::pkey::PKey::private_key_from_pem(text).unwrap();
-    let authority = ca::issue(&key, None, now).unwrap();
+    let (authority, key) = self_signed(now);
+    let text = &x509::key_text(&key).unwrap();
     let paths = &host.paths;
     fs::create_dir_all(paths.pve("priv")).unwrap();
     for private in ["priv/pve-root-ca.key", "priv/authkey.key", "pve-www.key"] {
@@ -31,31 +35,18 @@ pub fn install(host: &Host, now: Duration) {
 }
 
 struct Node {
-    dir: TempDir,
-    host: Host,
+    host: TestNode,
     facts: Facts,
 }
 
 fn node() -> Node {
-    let dir = TempDir::new().unwrap();
-    let host = Host {
-        paths: Paths::below(dir.path()),
-        name: "n1".parse().unwrap(),
-    };
-    for path in ["priv", "nodes/n1", "nodes/n2"] {
-        fs::create_dir_all(host.paths.pve(path)).unwrap();
-    }
-    symlink("nodes/n1", host.paths.pve("local")).unwrap();
-    fs::write(
-        host.paths.at("etc/resolv.conf"),
-        "domain x\nsearch lab.test more\n",
-    )
-    .unwrap();
+    let host = TestNode::mounted(&["etc/pve/priv", "etc/pve/nodes/n1", "etc/pve/nodes/n2"]);
+    host.write("etc/resolv.conf", "domain x\nsearch lab.test more\n");
     let facts = Facts {
         now: NOW,
         address: Ok("10.0.0.1".parse().unwrap()),
     };
-    Node { dir, host, facts }
+    Node { host, facts }
 }
 
 /// A node of a cluster that has a CA.
@@ -86,11 +77,25 @@ impl Node {
         fs::read_to_string(self.pve(path)).unwrap()
     }
 
+    fn write(&self, path: &str, text: &str) {
+        self.host.write(&format!("etc/pve/{path}"), text);
+    }
+
+    fn copy(&self, from: &str, to: &str) {
+        self.write(to, &self.text(from));
+    }
+
+    /// Runs a step of the key rollover.
+    fn roll_over(&self, mode: Mode, step: Step) -> CommandResult<Phase> {
+        let mut changes = Changes::new(&self.host, mode, true);
+        rollover::step(&mut changes, &self.facts, step).map(|(phase, _)| phase)
+    }
+
     /// Runs the `openssl` command.
     fn openssl(&self, args: &str) -> String {
         let output = Command::new("openssl")
             .args(args.split(' '))
-            .current_dir(self.dir.path().join("etc/pve"))
+            .current_dir(self.pve(""))
             .output()
             .unwrap();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -193,10 +198,10 @@ fn certificate_is_reissued_if_necessary() {
     node.facts.now = NOW + DAY * 700;
     made(&node.updated(), "expires in 29 days");
     assert_eq!(node.updated(), [""; 0]);
-    fs::write(node.pve("nodes/n1/pve-ssl.pem"), "").unwrap();
+    node.write("nodes/n1/pve-ssl.pem", "");
     made(&node.updated(), "none found");
     assert_eq!(node.text("nodes/n1/pve-ssl.key"), key, "the key is kept");
-    fs::write(node.pve("nodes/n1/pve-ssl.key"), "broken").unwrap();
+    node.write("nodes/n1/pve-ssl.key", "broken");
     made(&node.updated(), "its key does not match");
     assert_eq!(node.text("priv/pve-root-ca.srl"), "06\n");
     fs::remove_file(node.pve("priv/pve-root-ca.srl")).unwrap();
@@ -225,7 +230,7 @@ fn ca_renewal_keeps_key_and_name() {
     assert_eq!(found.len(), 1, "{found:?}");
     node.verify(3290);
     node.verify(4000);
-    fs::write(node.pve("pve-root-ca.pem"), old).unwrap();
+    node.write("pve-root-ca.pem", &old);
     node.verify(3290);
 }
 
@@ -335,11 +340,7 @@ fn fingerprint_belongs_to_served_certificate() {
     let says = node.openssl("x509 -noout -fingerprint -sha256 -in nodes/n1/pve-ssl.pem");
     let found = fingerprint(&node.host, "n1").unwrap().to_string();
     assert_eq!(says.trim().split('=').nth(1), Some(&*found));
-    fs::copy(
-        node.pve("pve-root-ca.pem"),
-        node.pve("nodes/n1/pveproxy-ssl.pem"),
-    )
-    .unwrap();
+    node.copy("pve-root-ca.pem", "nodes/n1/pveproxy-ssl.pem");
     assert_ne!(fingerprint(&node.host, "n1").unwrap().to_string(), found);
 }
 
@@ -359,33 +360,31 @@ fn ticket_key_changes_daily() {
 
 #[test]
 fn rollover_keeps_all_certificates_valid() {
-    use rollover::{Phase, Step, phase, step};
     let node = member();
     node.updated();
-    let trusted = |file: &str| fs::copy(node.pve("pve-root-ca.pem"), node.pve(file)).unwrap();
+    let trusted = |file: &str| node.copy("pve-root-ca.pem", file);
     let verifies = |trust: &str| {
         let at = NOW.as_secs();
         let args = format!("verify -x509_strict -attime {at} -CAfile {trust} nodes/n1/pve-ssl.pem");
         node.openssl(&args);
     };
-    let done = |mode, wanted| {
-        let mut changes = Changes::new(&node.host, mode, true);
-        step(&mut changes, &node.facts, wanted).map(|(phase, _)| phase)
-    };
+
     // Another node that has not updated its certificate yet.
-    fs::copy(
-        node.pve("nodes/n1/pve-ssl.pem"),
-        node.pve("nodes/n2/pve-ssl.pem"),
-    )
-    .unwrap();
+    node.copy("nodes/n1/pve-ssl.pem", "nodes/n2/pve-ssl.pem");
     trusted("old.pem");
     assert_eq!(phase(&node.host), Phase::None);
-    assert_eq!(done(Mode::DryRun, Step::Announce), Ok(Phase::Announced));
+    assert_eq!(
+        node.roll_over(Mode::DryRun, Step::Announce),
+        Ok(Phase::Announced)
+    );
     assert_eq!(phase(&node.host), Phase::None, "a dry run does nothing");
 
     // Repeated: a step does not continue to the next one.
     for _ in 0..2 {
-        assert_eq!(done(Mode::Apply, Step::Announce), Ok(Phase::Announced));
+        assert_eq!(
+            node.roll_over(Mode::Apply, Step::Announce),
+            Ok(Phase::Announced)
+        );
         assert_eq!(phase(&node.host), Phase::Announced);
     }
     assert_eq!(node.updated(), [""; 0], "the old one signs");
@@ -395,7 +394,10 @@ fn rollover_keeps_all_certificates_valid() {
     let key = node.text("priv/pve-root-ca.key");
     let next_key = node.text("priv/pve-root-ca-next.key");
     for _ in 0..2 {
-        assert_eq!(done(Mode::Apply, Step::Switch), Ok(Phase::Switched));
+        assert_eq!(
+            node.roll_over(Mode::Apply, Step::Switch),
+            Ok(Phase::Switched)
+        );
         assert_eq!(phase(&node.host), Phase::Switched);
     }
     assert_ne!(node.text("priv/pve-root-ca.key"), key);
@@ -407,18 +409,21 @@ fn rollover_keeps_all_certificates_valid() {
     );
     verifies("both.pem");
     verifies("pve-root-ca.pem");
-    let early = done(Mode::Apply, Step::Finish).unwrap_err().to_string();
+    let early = node
+        .roll_over(Mode::Apply, Step::Finish)
+        .unwrap_err()
+        .to_string();
     assert!(early.contains("certificate of the old CA: n2;"), "{early}");
 
     // Killed during the switch.
-    fs::write(node.pve("priv/pve-root-ca-next.key"), &next_key).unwrap();
-    fs::copy(node.pve("both.pem"), node.pve("pve-root-ca.pem")).unwrap();
+    node.write("priv/pve-root-ca-next.key", &next_key);
+    node.copy("both.pem", "pve-root-ca.pem");
     assert_eq!(node.updated(), [""; 0]);
     assert_eq!(phase(&node.host), Phase::Switched);
 
     // Renewing the new certificate keeps the old one.
     fs::remove_dir_all(node.pve("nodes/n2")).unwrap();
-    assert_eq!(done(Mode::Apply, Step::Finish), Ok(Phase::None));
+    assert_eq!(node.roll_over(Mode::Apply, Step::Finish), Ok(Phase::None));
     assert_eq!(phase(&node.host), Phase::None);
     assert_eq!(node.updated(), [""; 0]);
     verifies("pve-root-ca.pem");
@@ -426,20 +431,19 @@ fn rollover_keeps_all_certificates_valid() {
     assert!(!node.pve("priv/pve-root-ca-next.key").exists());
 
     // Killed before the next key had a certificate: the same key is used again.
-    fs::write(node.pve("priv/pve-root-ca-next.key"), &key).unwrap();
-    assert_eq!(done(Mode::Apply, Step::Announce), Ok(Phase::Announced));
+    node.write("priv/pve-root-ca-next.key", &key);
+    assert_eq!(
+        node.roll_over(Mode::Apply, Step::Announce),
+        Ok(Phase::Announced)
+    );
     assert_eq!(node.text("priv/pve-root-ca-next.key"), key);
 }
 
 #[test]
 fn rollover_refuses_steps_out_of_order() {
-    use rollover::{Phase, Step, step};
     let node = member();
     node.updated();
-    let done = |wanted| {
-        let mut changes = Changes::new(&node.host, Mode::Apply, true);
-        step(&mut changes, &node.facts, wanted).map(|(phase, _)| phase)
-    };
+    let done = |step| node.roll_over(Mode::Apply, step);
     let refused = |wanted| {
         let before = node.text("pve-root-ca.pem");
         let failure = done(wanted).unwrap_err();
@@ -458,8 +462,8 @@ fn rollover_refuses_steps_out_of_order() {
     let switched = node.text("pve-root-ca.pem");
     assert_ne!(switched, both);
     // Killed during the step: the next run completes it.
-    fs::write(node.pve("pve-root-ca.pem"), both).unwrap();
-    fs::write(node.pve("priv/pve-root-ca-next.key"), key).unwrap();
+    node.write("pve-root-ca.pem", &both);
+    node.write("priv/pve-root-ca-next.key", &key);
     done(Step::Switch).unwrap();
     assert_eq!(node.text("pve-root-ca.pem"), switched);
     assert!(!node.pve("priv/pve-root-ca-next.key").exists());
@@ -469,8 +473,7 @@ fn rollover_refuses_steps_out_of_order() {
 #[test]
 fn ca_renewal_keeps_other_trusted_certificates() {
     let mut node = member();
-    let mut changes = Changes::new(&node.host, Mode::Apply, true);
-    rollover::step(&mut changes, &node.facts, rollover::Step::Announce).unwrap();
+    node.roll_over(Mode::Apply, Step::Announce).unwrap();
     node.facts.now = NOW + DAY * 3400;
     let found = node.updated();
     assert!(
@@ -480,21 +483,17 @@ fn ca_renewal_keeps_other_trusted_certificates() {
         "{found:?}"
     );
     assert_eq!(node.text("pve-root-ca.pem").matches("BEGIN").count(), 2);
-    assert_eq!(rollover::phase(&node.host), rollover::Phase::Announced);
+    assert_eq!(phase(&node.host), Phase::Announced);
 }
 
 #[test]
 fn list_has_all_certificates() {
     let node = member();
     node.updated();
-    fs::copy(
-        node.pve("nodes/n1/pve-ssl.pem"),
-        node.pve("nodes/n2/pveproxy-ssl.pem"),
-    )
-    .unwrap();
+    node.copy("nodes/n1/pve-ssl.pem", "nodes/n2/pveproxy-ssl.pem");
     // An invalid file does not hide the others.
-    fs::create_dir_all(node.pve("nodes/n3")).unwrap();
-    fs::write(node.pve("nodes/n3/pve-ssl.pem"), "rubbish").unwrap();
+
+    node.write("nodes/n3/pve-ssl.pem", "rubbish");
     let listed = list::list(&node.host, NOW);
     assert_eq!(listed.unusable.len(), 1);
     assert_eq!(listed.unusable[0].file, "nodes/n3/pve-ssl.pem");

@@ -200,23 +200,23 @@ fn setting(line: &[u8]) -> (String, String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::test_node::test_node;
+    use crate::host::test_node::TestNode;
 
     fn after(text: &str) -> Option<String> {
         permitted(text.as_bytes()).map(|text| String::from_utf8(text).unwrap())
     }
 
-    fn host(files: &[(&str, &str)]) -> (tempfile::TempDir, Host) {
-        let (directory, host) = test_node("n1", &["etc/ssh/sshd_config.d"]);
+    fn host(files: &[(&str, &str)]) -> TestNode {
+        let host = TestNode::new("n1", &["etc/ssh/sshd_config.d"]);
         for (name, text) in files {
-            fs::write(host.paths.at("etc/ssh").join(name), text).unwrap();
+            host.write(&format!("etc/ssh/{name}"), text);
         }
-        (directory, host)
+        host
     }
 
     /// The effective value, and the file that sets it.
     fn in_force(files: &[(&str, &str)]) -> Option<(String, String)> {
-        let (_directory, host) = host(files);
+        let host = host(files);
         let found = settings(&host).unwrap().into_iter();
         let mut found = found.filter(|it| it.name.eq_ignore_ascii_case(KEYWORD));
         let found = found.next()?;
@@ -273,7 +273,7 @@ mod tests {
             "sshd_config.d/50-cloud.conf",
             "Port 22\nPermitRootLogin no # x\nb c\n",
         );
-        let (_directory, host) = host(&[("sshd_config", MAIN), drop_in]);
+        let host = host(&[("sshd_config", MAIN), drop_in]);
         let (path, text) = change(&host).unwrap().unwrap();
         assert!(path.ends_with(drop_in.0));
         assert_eq!(text, b"Port 22\nPermitRootLogin yes\nb c\n");
@@ -294,7 +294,7 @@ mod tests {
     #[test]
     fn changed_file_keeps_owner_and_mode() {
         use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
-        let (_directory, host) = host(&[("private", "PermitRootLogin no\n")]);
+        let host = host(&[("private", "PermitRootLogin no\n")]);
         let ssh = host.paths.at("etc/ssh");
         let (file, link) = (ssh.join("private"), ssh.join("sshd_config.d/50-a.conf"));
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
