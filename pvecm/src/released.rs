@@ -27,6 +27,9 @@ use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, Paths, files, services};
 use crate::serve::ticket::Keys;
 
+#[deprecated = "moved to `host::system`"]
+pub mod machine;
+
 pub(crate) mod in_crate {
     #[deprecated = "moved to `host::keys::cert`"]
     pub mod cert {
@@ -80,10 +83,12 @@ pub(crate) mod in_crate {
         };
         pub use crate::change::{probation as member, unfinished as leftover};
         pub use crate::cluster::{quorum, version};
+        pub use crate::host::database;
         pub use crate::host::network::reach;
         pub use crate::host::remote::{api, over_ssh};
         pub use crate::host::terminal::secret;
-        pub use crate::host::{database, machine};
+        #[expect(deprecated)]
+        pub use crate::released::machine;
 
         pub mod checks {
             pub use crate::change::join::checks::{cluster, leaving, local};
@@ -233,10 +238,11 @@ pub(crate) mod in_crate {
         }
 
         pub mod machine {
-            pub use crate::host::machine::{
-                Machine, ThisMachine, await_version, online_nodes as present, poll_for as look_for,
-                wait_for_writable,
+            pub use crate::host::system::{
+                await_version, online_nodes as present, poll_for as look_for, wait_for_writable,
             };
+            #[expect(deprecated)]
+            pub use crate::released::machine::{Machine, ThisMachine};
         }
 
         pub mod nextid {
@@ -258,7 +264,7 @@ pub(crate) mod in_crate {
             use crate::host::command::program;
             use crate::host::keys::ssh;
             use crate::host::keys::updatecerts::{UpdateOptions, cluster_files};
-            use crate::host::machine::{Machine as _, ThisMachine};
+            use crate::host::system::{Services as _, ThisMachine};
             use crate::host::undo::transaction::Transaction;
 
             pub fn local(host: &Host, transaction: &mut Transaction) -> CommandResult {
@@ -346,6 +352,8 @@ pub(crate) mod in_host {
     pub use crate::host::terminal::{output, question, secret};
     pub use crate::host::undo::{journal, rollback, transaction};
     pub use crate::host::unix_time as calendar;
+    #[expect(deprecated)]
+    pub use crate::released::machine;
 
     #[deprecated = "moved to `host::network`"]
     pub fn local_addresses() -> io::Result<Vec<IpAddr>> {

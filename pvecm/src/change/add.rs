@@ -12,7 +12,6 @@ use crate::cluster::value::{Fingerprint, Links};
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::token::JoinToken;
 use crate::host::keys::updatecerts;
-use crate::host::machine::{Machine, ThisMachine};
 use crate::host::network::API_PORT;
 use crate::host::remote::api::{Credentials, Session, authenticate};
 use crate::host::remote::client::{Client, Target, Trust};
@@ -20,6 +19,7 @@ use crate::host::remote::connection::ssh_program;
 use crate::host::remote::info::JoinInfo;
 use crate::host::remote::over_ssh::SshPeer;
 use crate::host::remote::peer::{Peer, Request};
+use crate::host::system::{Machine, ThisMachine};
 use crate::host::terminal::secret::{self, Prompt, Secret};
 use crate::host::{Host, clusterconf};
 
@@ -121,7 +121,7 @@ impl Joining<'_> {
         let target = JoinTarget::find(args, &Prompt::new(machine.signals()))?;
         let lock = begin_unless(args.dry_run, host)?;
         if let Some(cluster) = join::is_member(host, &target.host, &machine, args.dry_run)? {
-            machine.progress(&format!(
+            machine.report(&format!(
                 "node '{}' is already a member of cluster '{cluster}': nothing to do",
                 host.name
             ));
@@ -174,11 +174,11 @@ impl Joining<'_> {
             checks::local
         };
         let found = check(host, machine, &mut links, import.as_deref());
-        found.into_result(args.force, &|line| machine.progress(line))?;
+        found.into_result(args.force, &|line| machine.report(line))?;
         let fallback = match links.is_empty() {
             true => {
-                let address = machine.own_address(host)?;
-                machine.progress(&format!(
+                let address = machine.network().own_address(host)?;
+                machine.report(&format!(
                     "No cluster network links passed explicitly, fallback to local node IP '{address}'"
                 ));
                 Some(address)
@@ -221,7 +221,7 @@ impl Joining<'_> {
             steps::finish(self.host, machine);
             let conf = clusterconf::read(self.host).ok();
             if let Some(hint) = conf.and_then(|conf| two_node::hint(&conf)) {
-                machine.progress(&hint);
+                machine.report(&hint);
             }
         }
     }
@@ -299,16 +299,16 @@ fn over_https(
             Credentials::Password(prompt.secret(&question)?)
         }
     };
-    let interrupted = || machine.interrupted();
+    let interrupted = || machine.is_interrupted();
     let client = Client::new(Target::new(&target.host, API_PORT), &interrupted)?;
-    machine.progress(&format!(
+    machine.report(&format!(
         "Establishing API connection with host '{}'",
         target.host
     ));
     let trust = target.fingerprint.map_or(Trust::System, Trust::Pinned);
-    let trust = authenticate(&client, trust, &prompt, &|line| machine.progress(line))?;
+    let trust = authenticate(&client, trust, &prompt, &|line| machine.report(line))?;
     let mut session = Session::login(client, trust, &credentials, &prompt)?;
-    machine.progress("Login succeeded.");
+    machine.report("Login succeeded.");
     work(&mut session)
 }
 
@@ -335,7 +335,7 @@ fn over_ssh(
             updatecerts::prepare_local(host)?;
         }
         if !std::io::stdin().is_terminal() {
-            machine.progress(
+            machine.report(
                 "the member does not know root's key yet: ssh asks for the password on the terminal",
             );
         }

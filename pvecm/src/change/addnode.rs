@@ -17,8 +17,8 @@ use crate::host::command::program;
 use crate::host::corosync::ring;
 use crate::host::keys::updatecerts;
 use crate::host::lock::{ClusterLock, NodeLock};
-use crate::host::machine::{Machine, ThisMachine, await_version, online_nodes, poll_for};
 use crate::host::remote::info::Admitted;
+use crate::host::system::{Machine, ThisMachine, await_version, online_nodes, poll_for};
 use crate::host::terminal::output::notice;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, files, pve, wait};
@@ -162,7 +162,9 @@ impl<'a> Change<'a> for Addition<'a> {
             steps.push(Step::new(description, |it: &mut Self, _| {
                 let votes = member::counted(it.decision.admission.votes);
                 let Node { host, machine } = it.node;
-                machine.grant_votes_later(host, it.name.as_str(), votes)
+                machine
+                    .services()
+                    .grant_votes_later(host, it.name.as_str(), votes)
             }));
         }
         steps
@@ -214,7 +216,7 @@ fn take_turn(
         let node_lock = change::begin(host)?;
         Ok((node_lock, clusterconf::lock(host)?))
     };
-    in_turn(machine, machine.timeout(TURN), is_turn, lock)
+    in_turn(machine, machine.time_limit(TURN), is_turn, lock)
 }
 
 /// Takes the lock once no other node is joining, and checks that again under the lock. Waits no

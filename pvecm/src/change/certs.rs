@@ -12,9 +12,9 @@ use crate::host::changes::{Changes, Mode};
 use crate::host::keys::cert::list::{Listed, list};
 use crate::host::keys::cert::rollover::{self, Phase};
 use crate::host::keys::cert::{self, Facts};
-use crate::host::keys::updatecerts::{self, UpdateOptions};
+use crate::host::keys::updatecerts;
 use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
-use crate::host::machine::ThisMachine;
+use crate::host::system::ThisMachine;
 use crate::host::terminal::output::{Format, show, show_as_is};
 use crate::host::{Host, pve, unix_time, wait};
 
@@ -178,10 +178,7 @@ impl<'a> Change<'a> for Rollover<'a> {
             // The service of each other node does that automatically.
             steps.push(Step::repeatable(
                 "issue a certificate of the new CA for this node, unless it has one",
-                |it: &mut Self| {
-                    let Node { host, machine } = it.node;
-                    machine.cluster_files(host, UpdateOptions::default())
-                },
+                |it: &mut Self| it.node.update_files(),
             ));
         }
         steps

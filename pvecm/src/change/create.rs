@@ -17,10 +17,10 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::ring;
 use crate::host::database::FILES;
 use crate::host::files::{KEY, PUBLIC, failed};
-use crate::host::keys::updatecerts::{self, UpdateOptions};
-use crate::host::machine::{ThisMachine, poll_for, wait_for_writable};
+use crate::host::keys::updatecerts;
 use crate::host::network::{local_addresses, resolve};
 use crate::host::services::{FILE_SYSTEM, MESSAGING, Verb};
+use crate::host::system::{ThisMachine, poll_for, wait_for_writable};
 use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, pve};
 
@@ -204,7 +204,12 @@ impl<'a> Change<'a> for Creation<'a> {
             ),
             Step::new(
                 "prepare root's SSH key and sshd on this node",
-                |it: &mut Self, transaction| it.node.machine.prepare(it.node.host, transaction),
+                |it: &mut Self, transaction| {
+                    it.node
+                        .machine
+                        .services()
+                        .prepare(it.node.host, transaction)
+                },
             ),
             Step::new(key, Self::make_key),
             // On a standalone node, the cluster file system does not write this file.
@@ -255,11 +260,10 @@ impl Creation<'_> {
     }
 
     fn certify(&mut self, transaction: &mut Transaction) -> CommandResult {
-        let Node { host, machine } = self.node;
-        for file in updatecerts::own_files(&host.paths) {
+        for file in updatecerts::own_files(&self.node.host.paths) {
             transaction.save(&file)?;
         }
-        machine.cluster_files(host, UpdateOptions::default())
+        self.node.update_files()
     }
 
     fn restart(&mut self, transaction: &mut Transaction) -> CommandResult {

@@ -19,7 +19,7 @@ use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::two_node;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult, code};
-use crate::host::machine::{Machine, ThisMachine, await_version, online_nodes};
+use crate::host::system::{Machine, ThisMachine, await_version, online_nodes};
 use crate::host::terminal::output::{notice, progress};
 use crate::host::{Host, clusterconf, pve, wait};
 
@@ -203,7 +203,7 @@ impl Removal<'_> {
             self.running = running_id(machine, conf, node, before);
         }
         // The interruption may have caused the failure.
-        machine.check_interrupt()
+        machine.checkpoint()
     }
 
     /// Stops the Corosync of the node. The node is removed already, so errors do not fail the
@@ -261,9 +261,9 @@ fn settle(
     );
     if new < old && !conf.has_device() {
         await_version(machine, conf.version(), TIMEOUT)?;
-        machine.lower_expected(old, new)?;
+        machine.ring().lower_expected(old, new)?;
     }
-    pve::await_accepted_change(&host.paths, machine.timeout(TIMEOUT))
+    pve::await_accepted_change(&host.paths, machine.time_limit(TIMEOUT))
 }
 
 /// Whether the node is already removed, and only its leftovers are to be purged.
@@ -336,10 +336,10 @@ fn running_id(
     let Some(id) = node.id else {
         return Ok(None);
     };
-    if !machine.is_joined(id)? {
+    if !machine.ring().is_joined(id)? {
         // Until then, it could return with its old configuration.
         if let Err(failure) = await_version(machine, conf.version(), TIMEOUT) {
-            machine.progress(&format!("warning: {failure}"));
+            machine.report(&format!("warning: {failure}"));
         }
         return Ok(None);
     }
@@ -363,9 +363,9 @@ fn running_id(
 
 /// Stops the Corosync of a node.
 fn kill_node(machine: &dyn Machine, id: u32) -> CommandResult<Vec<String>> {
-    machine.kill(id)?;
-    let gone = || (!machine.is_joined(id).unwrap_or(true)).then_some(());
-    wait::until(machine.timeout(TIMEOUT), gone).ok_or_else(|| {
+    machine.ring().kill(id)?;
+    let gone = || (!machine.ring().is_joined(id).unwrap_or(true)).then_some(());
+    wait::until(machine.time_limit(TIMEOUT), gone).ok_or_else(|| {
         CommandError::failed(format!("node {id} is still in the ring of this node"))
     })?;
     Ok(vec![format!("Killing node {id}")])

@@ -21,10 +21,10 @@ use crate::host::database::{self, FILES};
 use crate::host::files::{self, SECRET, failed};
 use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::keys::{cert, ssh};
-use crate::host::machine::{Machine, ThisMachine};
 use crate::host::name::BESIDE;
 use crate::host::pve::{self, State};
-use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
+use crate::host::services::{FILE_SYSTEM, MESSAGING};
+use crate::host::system::{Machine, ThisMachine, reload_api};
 use crate::host::terminal::output::{notice, progress};
 use crate::host::terminal::question::confirm;
 use crate::host::undo::transaction::Transaction;
@@ -99,7 +99,7 @@ pub(crate) fn separated(host: &Host, args: &Leave) -> CommandResult<bool> {
     separated?;
     // Restarted services run commands that need the lock.
     drop(lock);
-    for failure in services::reload_api(&|verb, units| machine.control(verb, units)) {
+    for failure in reload_api(&machine) {
         notice(&format!("warning: {failure}"));
     }
     progress(&format!(
@@ -218,7 +218,7 @@ impl LeavePlan {
     /// Asks the other nodes to remove this one. Returns whether that is done.
     fn leave(&self, host: &Host, machine: &dyn Machine) -> CommandResult<bool> {
         self.request_removal(host.name.as_str(), machine, &|name, command| {
-            let mut line = machine.shell_on(host, name)?;
+            let mut line = machine.services().shell_on(host, name)?;
             line.push(command.to_owned());
             program_line(&line).output()
         })
@@ -237,7 +237,7 @@ impl LeavePlan {
         for name in self.others.iter().map(|node| node.name.as_str()) {
             let mut told = String::new();
             for _ in 0..2 {
-                machine.check_interrupt()?;
+                machine.checkpoint()?;
                 match remove_on(name, own, run_on) {
                     Ok(said) => {
                         progress(said.trim_end());
@@ -333,7 +333,10 @@ impl<'a> Change<'a> for Separation<'a> {
         let own = host.paths.corosync("");
         let state = host.paths.at("var/lib/corosync");
         steps.extend([
-            Step::new(format!("stop {MESSAGING} and {FILE_SYSTEM}"), Self::stop),
+            Step::new(
+                format!("stop {MESSAGING} and {FILE_SYSTEM}"),
+                |it: &mut Self, transaction| it.node.stop_cluster(transaction),
+            ),
             Step::new(
                 format!("back up the database to '{BACKUP}'"),
                 Self::keep_database,
@@ -350,7 +353,9 @@ impl<'a> Change<'a> for Separation<'a> {
                 "remove corosync.conf, other nodes' directories and keys from the tree",
                 |it: &mut Self, transaction| {
                     let Node { host, machine } = it.node;
-                    machine.in_local_mode(host, &mut || forget_cluster(host, machine, transaction))
+                    machine
+                        .services()
+                        .in_local_mode(host, &mut || forget_cluster(host, machine, transaction))
                 },
             ),
             Step::new(
@@ -368,16 +373,6 @@ impl<'a> Change<'a> for Separation<'a> {
 }
 
 impl Separation<'_> {
-    fn stop(&mut self, transaction: &mut Transaction) -> CommandResult {
-        let mut units = vec![FILE_SYSTEM];
-        // Once the others have removed this node, it may have exited, and would not start again.
-        if self.node.machine.corosync_runs() {
-            units.push(MESSAGING);
-        }
-        self.node
-            .services(transaction, Verb::Stop, &units, Verb::Start)
-    }
-
     fn keep_database(&mut self, transaction: &mut Transaction) -> CommandResult {
         let host = self.node.host;
         for file in FILES {
@@ -392,7 +387,7 @@ impl Separation<'_> {
         for directory in [host.paths.corosync(""), host.paths.at("var/lib/corosync")] {
             for file in plain_files(&directory)? {
                 transaction.remove(&file)?;
-                machine.check_interrupt()?;
+                machine.checkpoint()?;
             }
         }
         Ok(())
@@ -408,10 +403,10 @@ impl Separation<'_> {
             silent: true,
             ..UpdateOptions::default()
         };
-        match machine.cluster_files(host, options) {
+        match machine.services().cluster_files(host, options) {
             // A node may leave because its network is gone; without an address it gets no certificate.
-            Err(failure) if machine.own_address(host).is_err() => {
-                machine.progress(&format!("warning: {failure}; then run 'pvecm updatecerts'"));
+            Err(failure) if machine.network().own_address(host).is_err() => {
+                machine.report(&format!("warning: {failure}; then run 'pvecm updatecerts'"));
                 Ok(())
             }
             made => made,
@@ -422,7 +417,7 @@ impl Separation<'_> {
         let own = DepartingNode::find(self.node, self.node.host.name.as_str());
         if let Err(failure) = own.and_then(|own| own.clean()) {
             // This node is out of its cluster in any case.
-            self.node.machine.progress(&format!("warning: {failure}"));
+            self.node.machine.report(&format!("warning: {failure}"));
         }
         Ok(())
     }
@@ -468,7 +463,7 @@ fn forget_cluster(
         if name == host.name.as_str() {
             continue;
         }
-        machine.check_interrupt()?;
+        machine.checkpoint()?;
         // Before its directory is removed, as that records which keys belong to the node.
         if let Ok(node) = name.parse() {
             ssh::purge(host, &node)?;

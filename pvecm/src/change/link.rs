@@ -13,8 +13,8 @@ use crate::cluster::value::{NodeName, ip, is_address};
 use crate::doctor;
 use crate::error::{CommandError, CommandResult};
 use crate::host::lock::ClusterLock;
-use crate::host::machine::{ThisMachine, online_nodes};
 use crate::host::network::local_addresses;
+use crate::host::system::{ThisMachine, online_nodes};
 use crate::host::terminal::output::show;
 use crate::host::{Host, clusterconf, pve};
 

@@ -5,7 +5,7 @@
 //! is therefore first written without votes: the node is on probation. It joins the ring, but does
 //! not count. When it is quorate, which is only possible together with the others, it gets its
 //! votes. Quorum is kept throughout by the order of the two changes: first the running ring counts
-//! the votes (see `Machine::give_votes`), then the configuration expects them.
+//! the votes (see `Ring::give_votes`), then the configuration expects them.
 //!
 //! | joining node | who ends the probation |
 //! |---|---|

@@ -17,10 +17,9 @@ use crate::cluster::renumbering::{Move, Renumbering};
 use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::conf_file;
 use crate::host::files::{self, PUBLIC};
-use crate::host::keys::updatecerts::UpdateOptions;
-use crate::host::machine::{ThisMachine, online_nodes, poll_for};
 use crate::host::pve::{self, State};
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
+use crate::host::system::{ThisMachine, online_nodes, poll_for, reload_api};
 use crate::host::{Host, clusterconf};
 
 /// How long to wait for the nodes that have moved already.
@@ -90,6 +89,7 @@ impl<'a> Renumbered<'a> {
     fn control(&self, verb: Verb) -> CommandResult {
         self.node
             .machine
+            .services()
             .control(verb.word(), &[FILE_SYSTEM, MESSAGING])
     }
 
@@ -110,33 +110,35 @@ impl<'a> Renumbered<'a> {
         let Node { host, machine } = self.node;
         let text = self.new.text();
         files::replace(&host.paths.local_conf(), &text, PUBLIC)?;
-        machine.in_local_mode(
-            host,
-            &mut || match files::read(&host.paths.cluster_conf())? {
-                Some(found) if found == text => Ok(()),
-                _ => clusterconf::write(host, &text),
-            },
-        )
+        machine
+            .services()
+            .in_local_mode(
+                host,
+                &mut || match files::read(&host.paths.cluster_conf())? {
+                    Some(found) if found == text => Ok(()),
+                    _ => clusterconf::write(host, &text),
+                },
+            )
     }
 
     fn finish(&mut self) -> CommandResult {
         let Node { host, machine } = self.node;
-        let is_quorate = || machine.is_quorate(host).then_some(());
+        let is_quorate = || machine.ring().is_quorate(host).then_some(());
         if poll_for(machine, QUORUM, is_quorate)?.is_some() {
-            machine.cluster_files(host, UpdateOptions::default())?;
-            machine.progress(
+            self.node.update_files()?;
+            machine.report(
                 "this node has quorum again; run the same command on the nodes that are offline",
             );
         } else {
-            machine.progress("this node has moved; it has quorum again when the same command has run on most nodes");
+            machine.report("this node has moved; it has quorum again when the same command has run on most nodes");
         }
         // They renew the certificate once there is quorum.
-        for failure in services::reload_api(&|verb, units| machine.control(verb, units)) {
-            machine.progress(&format!("warning: {failure}"));
+        for failure in reload_api(machine) {
+            machine.report(&format!("warning: {failure}"));
         }
         let device = self.new.device().and_then(|it| it.host.parse().ok());
         if let Some(server) = device.and_then(|it| self.moves.moved(it)) {
-            machine.progress(&format!(
+            machine.report(&format!(
                 "if the server of the QDevice has moved too: when all nodes are back, run 'pvecm qdevice \
                  remove' and 'pvecm qdevice setup {server}'"
             ));
@@ -161,7 +163,9 @@ impl<'a> Change<'a> for Renumbered<'a> {
         }
         let start = |it: &mut Self| {
             it.control(Verb::Start)?;
-            services::start_device(&it.new, &|verb, units| it.node.machine.control(verb, units));
+            services::start_device(&it.new, &|verb, units| {
+                it.node.machine.services().control(verb, units)
+            });
             Ok(())
         };
         vec![
@@ -188,13 +192,16 @@ fn newest_conf(host: &Host) -> CommandResult<ClusterConf> {
 /// Checks the addresses that the nodes will have.
 fn check_addresses(node: Node<'_>, moves: &Renumbering, new: &ClusterConf) -> CommandResult {
     let Node { host, machine } = node;
-    let (local, mut taken) = (machine.addresses()?, BTreeSet::<(u8, IpAddr)>::new());
+    let (local, mut taken) = (
+        machine.network().addresses()?,
+        BTreeSet::<(u8, IpAddr)>::new(),
+    );
     for entry in new.nodes() {
         for (link, text) in &entry.addresses {
             let found = text
                 .parse()
                 .ok()
-                .or_else(|| new.ip_version().choose(&machine.resolve(text)));
+                .or_else(|| new.ip_version().choose(&machine.network().resolve(text)));
             let Some(address) = found.map(|it| moves.moved(it).unwrap_or(it)) else {
                 continue;
             };

@@ -12,7 +12,7 @@ use super::step::{self, Change, FailedChange, Node, Step};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::{CommandError, CommandResult};
 use crate::host::lock::ClusterLock;
-use crate::host::machine::{Machine, poll_for};
+use crate::host::system::{Machine, poll_for};
 use crate::host::terminal::output::notice;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{clusterconf, wait};
@@ -70,7 +70,7 @@ impl Rollout<'_> {
     /// Nodes that are unreachable on a link that is the same in the first new configuration.
     fn staying_down(&self, first: &ClusterConf) -> CommandResult<Vec<String>> {
         let machine = self.node.machine;
-        let own = machine.own_id()?;
+        let own = machine.ring().own_id()?;
         let (before, after) = (self.old.nodes(), first.nodes());
         let mut down = Vec::new();
         for node in self.online {
@@ -122,7 +122,7 @@ impl Rollout<'_> {
         notice("not all nodes have applied the change; rolling back");
         let mut missing = Vec::new();
         // An interrupted user must still learn how it ended.
-        let applied = wait::until(machine.timeout(TIMEOUT), || {
+        let applied = wait::until(machine.time_limit(TIMEOUT), || {
             missing = pending(machine, &back, self.online);
             missing.is_empty().then_some(())
         });
@@ -215,7 +215,7 @@ pub(super) fn pending(
     let all = || {
         let mut missing = outdated(machine, conf, online)?;
         if missing.is_empty() {
-            let own = machine.own_id()?;
+            let own = machine.ring().own_id()?;
             for node in online {
                 let Some(id) = node.id.filter(|id| *id != own) else {
                     continue;
@@ -243,7 +243,7 @@ fn outdated(
     nodes: &[NodeEntry],
 ) -> CommandResult<Vec<String>> {
     let ids: Vec<u32> = nodes.iter().filter_map(|node| node.id).collect();
-    let versions = machine.versions(&ids)?;
+    let versions = machine.ring().versions(&ids)?;
     let outdated = nodes.iter().filter_map(|node| {
         let (name, wanted) = (&node.name, conf.version());
         match node.id.and_then(|id| versions.get(&id)) {
@@ -265,7 +265,7 @@ fn unreachable(
     id: u32,
     addresses: &BTreeMap<u8, String>,
 ) -> CommandResult<Vec<String>> {
-    let down = machine.links_down(id, addresses)?.into_iter();
+    let down = machine.ring().links_down(id, addresses)?.into_iter();
     let line = |link| format!("node '{name}' is unreachable on link {link}");
     Ok(down.map(line).collect())
 }

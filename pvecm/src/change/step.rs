@@ -18,9 +18,10 @@ use std::fmt;
 
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
+use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::lock::ClusterLock;
-use crate::host::machine::{Machine, wait_for_writable};
-use crate::host::services::{FILE_SYSTEM, Verb};
+use crate::host::services::{FILE_SYSTEM, MESSAGING, Verb};
+use crate::host::system::{Machine, wait_for_writable};
 use crate::host::terminal::output::{notice, show};
 use crate::host::undo::transaction::Transaction;
 use crate::host::undo::{journal, rollback};
@@ -57,8 +58,25 @@ impl<'a> Node<'a> {
         units: &[&str],
         undo: Verb,
     ) -> CommandResult {
-        let control = |verb: &str, units: &[&str]| self.machine.control(verb, units);
+        let control = |verb: &str, units: &[&str]| self.machine.services().control(verb, units);
         transaction.services_with(&control, verb, units, undo)
+    }
+
+    /// Creates or renews this node's certificate and its other files in the cluster.
+    pub(super) fn update_files(self) -> CommandResult {
+        self.machine
+            .services()
+            .cluster_files(self.host, UpdateOptions::default())
+    }
+
+    /// Stops the cluster file system, and Corosync if it runs: one that has exited, as it does when
+    /// its node is removed, would not start again in a rollback.
+    pub(super) fn stop_cluster(self, transaction: &mut Transaction) -> CommandResult {
+        let mut units = vec![FILE_SYSTEM];
+        if self.machine.ring().corosync_runs() {
+            units.push(MESSAGING);
+        }
+        self.services(transaction, Verb::Stop, &units, Verb::Start)
     }
 
     /// Starts the cluster file system, and waits until it is writable.
@@ -314,7 +332,7 @@ impl<'a, C: Change<'a>> Work<'a, '_, C> {
             self.is_final = true;
         }
         if let Some(line) = &step.reports {
-            self.node.machine.progress(line);
+            self.node.machine.report(line);
         }
         let done = match step.action {
             Action::Repeatable(action) => action(change),
@@ -329,7 +347,7 @@ impl<'a, C: Change<'a>> Work<'a, '_, C> {
     fn pass(&self) -> CommandResult {
         match self.is_final {
             true => Ok(()),
-            false => self.node.machine.check_interrupt(),
+            false => self.node.machine.checkpoint(),
         }
     }
 
@@ -375,7 +393,8 @@ impl<'a, C: Change<'a>> Work<'a, '_, C> {
             };
         };
         let lock = transaction.release();
-        let control = |verb: &str, units: &[&str]| machine.control_uninterrupted(verb, units);
+        let control =
+            |verb: &str, units: &[&str]| machine.services().control_uninterrupted(verb, units);
         let left = transaction.rollback(&control, &mut undo);
         FailedChange {
             failure,

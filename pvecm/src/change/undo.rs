@@ -2,7 +2,7 @@
 
 use crate::change::{self, need_root, show_plan};
 use crate::error::CommandResult;
-use crate::host::machine::ThisMachine;
+use crate::host::system::ThisMachine;
 use crate::host::terminal::output::{notice, progress, show};
 use crate::host::terminal::question::confirm;
 use crate::host::undo::journal::{self, InterruptedCommand};

@@ -2,7 +2,7 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`machine`] | what a change needs besides files; tests replace it |
+//! | [`system`] | what a change needs besides files; tests replace it |
 //! | `health` | the verdict on the cluster |
 //! | [`remote`] | other nodes, over HTTPS and SSH; join information |
 //! | [`keys`] | certificates, SSH keys, join tokens |
@@ -27,7 +27,7 @@ pub mod files;
 pub(crate) mod health;
 pub mod keys;
 pub mod lock;
-pub mod machine;
+
 pub mod name;
 pub mod network;
 mod paths;
@@ -36,6 +36,7 @@ pub mod remote;
 pub mod replication;
 pub mod services;
 pub mod stop;
+pub mod system;
 pub mod task;
 pub mod terminal;
 #[cfg(test)]

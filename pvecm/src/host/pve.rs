@@ -36,6 +36,11 @@ pub fn state(paths: &Paths) -> State {
     }
 }
 
+/// Whether the cluster file system is writable as part of a quorate cluster.
+pub(crate) fn is_quorate(paths: &Paths) -> bool {
+    state(paths) == State::Writable && members(paths).is_ok_and(|members| members.is_quorate())
+}
+
 /// Checks that the cluster file system is mounted.
 ///
 /// # Errors
@@ -118,6 +123,11 @@ pub struct Members {
 }
 
 impl Members {
+    /// Whether this node is in a cluster that has quorum.
+    pub(crate) fn is_quorate(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|it| it.quorate == 1)
+    }
+
     /// The address that a node has announced.
     pub(crate) fn address(&self, node: &str) -> Option<IpAddr> {
         self.nodelist.get(node)?.ip

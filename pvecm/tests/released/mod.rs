@@ -361,3 +361,29 @@ apart! {
         directories_of, own_files, prepare_local, run};
     use pvecm::verb::wait_quorum::run;
 }
+
+#[test]
+fn implementation_of_former_machine_is_used() {
+    use pvecm::host::machine::{Machine, ThisMachine};
+
+    struct Own;
+    impl Machine for Own {
+        fn interrupted(&self) -> bool {
+            true
+        }
+
+        fn own_id(&self) -> pvecm::error::CommandResult<u32> {
+            Ok(7)
+        }
+    }
+    let machines: [&dyn Machine; 2] = [&Own, &ThisMachine::unwatched()];
+    assert_eq!(machines.map(|it| it.interrupted()), [true, false]);
+    let host = &pvecm::host::Host {
+        paths: pvecm::host::Paths::default(),
+        name: "n1".parse().unwrap(),
+    };
+    let machine = machines[0];
+    let node = pvecm::change::step::Node { host, machine };
+    assert_eq!(node.machine.own_id(), Ok(7));
+    assert!(node.machine.check_interrupt().is_err());
+}

@@ -14,10 +14,10 @@ use super::{Plan, swapped};
 use crate::cluster::quorum::port;
 use crate::cluster::value::{LINK_MAX, Link};
 use crate::cluster::version::{self, API_VERSION, Fit};
-use crate::host::machine::Machine;
 use crate::host::network::reach::Reach;
 use crate::host::network::{resolve, resolve_all};
 use crate::host::remote::peer::{ClusterNode, Facts};
+use crate::host::system::Machine;
 use crate::host::{Host, pve};
 
 /// Above this difference in seconds between clocks, files look newer than they are.
@@ -98,7 +98,7 @@ fn in_cluster(host: &Host, machine: &dyn Machine, found: &mut Faults) {
             conf.display()
         ));
     }
-    if machine.corosync_runs() {
+    if machine.ring().corosync_runs() {
         found.overridable(
             "corosync is already running, is this node already in a cluster?! If not: 'systemctl stop \
              corosync'",
@@ -125,11 +125,11 @@ fn addresses(
     links: &mut BTreeMap<u8, Link>,
     found: &mut Faults,
 ) {
-    let local = match machine.addresses() {
+    let local = match machine.network().addresses() {
         Ok(local) => local,
         Err(failure) => return found.fatal(failure.to_string()),
     };
-    match machine.own_address(host) {
+    match machine.network().own_address(host) {
         // In the cluster, its address is that of its first link.
         Err(_) if !links.is_empty() => {}
         Err(failure) => found.overridable(failure.to_string()),
@@ -155,8 +155,8 @@ fn addresses(
         }
         let at: Option<IpAddr> = link.address.parse().ok();
         if let Some(at) = at.map(|address| SocketAddr::new(address, port(*number)))
-            && !machine.corosync_runs()
-            && !machine.is_free(at)
+            && !machine.ring().corosync_runs()
+            && !machine.network().is_free(at)
         {
             found.overridable(format!(
                 "link{number}: another program uses UDP {at}: 'ss -ulpn' shows which; stop it"
@@ -220,14 +220,20 @@ pub fn cluster(peer: &str, facts: &Facts, plan: &Plan, machine: &dyn Machine) ->
         found.fatal(no_quorum(peer, facts, plan));
     }
     // This node's own entry is online as long as it has not left the ring.
-    let is_here = plan.leaves && machine.corosync_runs();
+    let is_here = plan.leaves && machine.ring().corosync_runs();
     names(facts, plan, is_here, &mut found);
     links(facts, plan, &mut found);
     let addresses = facts.nodes.iter().flat_map(|node| node.addresses.values());
     let known = resolve_all(addresses.map(String::as_str));
-    swapped::check(facts, plan, &machine.networks(), &known, &mut found);
+    swapped::check(
+        facts,
+        plan,
+        &machine.network().networks(),
+        &known,
+        &mut found,
+    );
     clock(peer, facts, &mut found);
-    if facts.has_device && !machine.has_program("corosync-qdevice") {
+    if facts.has_device && !machine.services().has_program("corosync-qdevice") {
         found.overridable(
             "the cluster has a QDevice: run 'apt install corosync-qdevice' on this node first",
         );
@@ -389,8 +395,10 @@ fn check_reachability(
             }
         }
     }
-    for (((from, to), (node, link)), size) in
-        pairs.iter().zip(&names).zip(machine.too_large(&pairs))
+    for (((from, to), (node, link)), size) in pairs
+        .iter()
+        .zip(&names)
+        .zip(machine.network().too_large(&pairs))
     {
         if let Some(size) = size {
             found.warnings.push(format!(
@@ -400,7 +408,7 @@ fn check_reachability(
             ));
         }
     }
-    let results = machine.reach(&pairs);
+    let results = machine.network().reach(&pairs);
     for (((from, to), (node, link)), reach) in pairs.iter().zip(names).zip(results) {
         let is_down = facts
             .nodes

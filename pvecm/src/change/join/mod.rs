@@ -40,10 +40,10 @@ use std::time::Duration;
 use crate::change::step;
 use crate::error::{CommandError, CommandResult};
 use crate::host::lock::NodeLock;
-use crate::host::machine::Machine;
 use crate::host::network::{resolve, resolve_all};
 use crate::host::remote::client;
 use crate::host::remote::peer::{Facts, Peer, Request};
+use crate::host::system::Machine;
 use crate::host::{Host, clusterconf, services};
 use guests::Guest;
 
@@ -107,7 +107,7 @@ pub fn check_working_directory(host: &Host, here: &Path) -> CommandResult {
 /// # Errors
 /// If `peer` is this node.
 pub fn refuse_self(host: &Host, peer: &str, by_ssh: bool, machine: &dyn Machine) -> CommandResult {
-    let local = machine.addresses()?;
+    let local = machine.network().addresses()?;
     let at = match resolve(client::bare(peer)) {
         Ok(at) => at,
         // SSH may resolve the name through its own configuration.
@@ -165,7 +165,7 @@ pub fn is_member(
         return Ok(None);
     }
     let cluster = conf.cluster_name().unwrap_or_default().to_owned();
-    if !machine.is_quorate(host) {
+    if !machine.ring().is_quorate(host) {
         return Err(CommandError::refused(format!(
             "node '{own}' is configured as a member of cluster '{cluster}', but has no quorum: see 'pvecm \
              status'; if the cluster has removed it, 'pvecm readd' lets it join again"
@@ -173,7 +173,9 @@ pub fn is_member(
     }
     if !dry_run && member::is_on_probation(&conf, own) {
         let votes = unfinished::votes(host).unwrap_or(1);
-        member::confirm(host, own, votes, &|id, votes| machine.give_votes(id, votes))?;
+        member::confirm(host, own, votes, &|id, votes| {
+            machine.ring().give_votes(id, votes)
+        })?;
     }
     Ok(Some(cluster))
 }
@@ -229,7 +231,7 @@ fn print_plan(host: &Host, plan: &Plan, facts: &Facts, peer: &mut dyn Peer, mach
         "restart {}",
         services::api_names(host.has_proxmox_ve())
     )]) {
-        machine.progress(&format!("would {step}"));
+        machine.report(&format!("would {step}"));
     }
 }
 
@@ -243,7 +245,7 @@ fn check_cluster(
     peer: &mut dyn Peer,
     machine: &dyn Machine,
 ) -> CommandResult<Facts> {
-    machine.progress("check cluster join API version");
+    machine.report("check cluster join API version");
     let facts = peer.facts()?;
     plan.replaces_leftover = unfinished::applies(host, &facts);
     let name = peer.name();
@@ -253,10 +255,10 @@ fn check_cluster(
     {
         guests::check(guests, plan.request.name.as_str(), peer, &mut found);
     }
-    if machine.interrupted() {
+    if machine.is_interrupted() {
         return Err(crate::host::stop::interrupted());
     }
-    found.into_result(plan.force, &|line| machine.progress(line))?;
+    found.into_result(plan.force, &|line| machine.report(line))?;
     let own = plan.request.name.as_str();
     let known = facts.nodes.iter().find(|node| node.name == own);
     let replaced = known.filter(|_| (plan.force || plan.again) && !plan.replaces_leftover);

@@ -20,11 +20,11 @@ use crate::host::database::{self, FILES};
 use crate::host::files::{KEY, PUBLIC, failed};
 use crate::host::keys::ssh;
 use crate::host::keys::updatecerts::UpdateOptions;
-use crate::host::machine::Machine;
 use crate::host::remote::info::Admitted;
 use crate::host::remote::peer::{Facts, NotAdmitted, Peer};
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::stop::interrupted;
+use crate::host::system::{Machine, reload_api};
 use crate::host::undo::transaction::Transaction;
 use crate::host::undo::{journal, rollback};
 use crate::host::wait::until;
@@ -98,7 +98,7 @@ pub fn run(
     machine: &dyn Machine,
 ) -> CommandResult {
     let mut join = Join::new(host, plan, facts, peer, machine);
-    let told = |_: &CommandError| machine.progress("the join failed; rolling back the changes");
+    let told = |_: &CommandError| machine.report("the join failed; rolling back the changes");
     let command = ShellCommand::new("pvecm add").arg(join.peer.name());
     let ended = run_with(join.node, command.as_str(), &mut join, None, told);
     ended.map_err(|undone| join.explain(undone))
@@ -203,7 +203,7 @@ impl<'a> Join<'a> {
 impl Join<'_> {
     fn prepare_ssh(&mut self, transaction: &mut Transaction) -> CommandResult {
         let Node { host, machine } = self.node;
-        machine.prepare(host, transaction)?;
+        machine.services().prepare(host, transaction)?;
         ssh::carry_over(host)
     }
 
@@ -218,7 +218,7 @@ impl Join<'_> {
         let mut request = self.plan.request.clone();
         request.force |= self.has_leftover;
         unfinished::remember_votes(host, self.facts, request.votes)?;
-        machine.progress("Request addition of this node");
+        machine.report("Request addition of this node");
         self.entry = if self.plan.request.force {
             Entry::Replaced
         } else {
@@ -239,12 +239,12 @@ impl Join<'_> {
         }
         let admitted = admitted?;
         for warning in &admitted.warnings {
-            machine.progress(&format!("cluster: {warning}"));
+            machine.report(&format!("cluster: {warning}"));
         }
         let conf = self.examine(&admitted)?;
         self.has_votes = !member::is_on_probation(&conf, host.name.as_str());
         self.admitted = Some((admitted, conf));
-        machine.progress("Join request OK, finishing setup locally");
+        machine.report("Join request OK, finishing setup locally");
         Ok(())
     }
 
@@ -284,13 +284,8 @@ impl Join<'_> {
         if let Some(seen) = self.guests.take() {
             self.guests = Some(guests::again(host, &seen)?);
         }
-        machine.progress("stopping pve-cluster service");
-        let mut units = vec![FILE_SYSTEM];
-        if machine.corosync_runs() {
-            units.push(MESSAGING);
-        }
-        self.node
-            .services(transaction, Verb::Stop, &units, Verb::Start)
+        machine.report("stopping pve-cluster service");
+        self.node.stop_cluster(transaction)
     }
 
     fn configure(&mut self, transaction: &mut Transaction) -> CommandResult {
@@ -313,7 +308,7 @@ impl Join<'_> {
         let time = unix_time().as_secs();
         let directory = host.paths.database("backup");
         let copy = directory.join(database::copy_name(time));
-        machine.progress(&format!("backup old database to '{}'", copy.display()));
+        machine.report(&format!("backup old database to '{}'", copy.display()));
         database::make_directory(&directory, transaction)?;
         transaction.save(&copy)?;
         let error = match database::dump(&current, &copy, &journal::directory(&host.paths)) {
@@ -327,7 +322,7 @@ impl Join<'_> {
             )));
         }
         let whole = host.paths.database(format!("config.db.{time}.bak"));
-        machine.progress(&format!(
+        machine.report(&format!(
             "warning: no backup of the old database as text: {error}; it is kept as '{}'",
             whole.display()
         ));
@@ -376,11 +371,11 @@ impl Join<'_> {
         let timeout = self.plan.timeout;
         let mut looks = 0_u32;
         let seen = until(timeout, || {
-            if self.node.machine.interrupted() {
+            if self.node.machine.is_interrupted() {
                 return Some(Err(interrupted()));
             }
             // The cluster's files arrive after quorum.
-            let is_there = self.node.machine.is_quorate(self.node.host)
+            let is_there = self.node.machine.ring().is_quorate(self.node.host)
                 && clusterconf::read(self.node.host)
                     .is_ok_and(|conf| conf.node(self.node.host.name.as_str()).is_some());
             if is_there {
@@ -389,16 +384,17 @@ impl Join<'_> {
             // This check starts a process, so it runs less often.
             looks = looks.wrapping_add(1);
             let asks = may_end && looks.is_multiple_of(LOOKS_PER_QUESTION);
-            (asks && self.node.machine.corosync_has_exited()).then_some(Ok(Waited::Overtaken))
+            (asks && self.node.machine.services().corosync_has_exited())
+                .then_some(Ok(Waited::Overtaken))
         });
         if let Some(waited) = seen {
             if matches!(waited, Ok(Waited::Quorate)) {
-                self.node.machine.progress("OK");
+                self.node.machine.report("OK");
             }
             return waited;
         }
         let mut text = format!("no quorum within {} seconds", timeout.as_secs());
-        for line in self.node.machine.diagnosis(self.node.host, conf) {
+        for line in self.node.machine.ring().diagnosis(self.node.host, conf) {
             text += &format!("\n* {line}");
         }
         Err(CommandError::failed(text))
@@ -409,7 +405,7 @@ impl Join<'_> {
     /// while this node was joining.
     fn again(&mut self, transaction: &mut Transaction) -> CommandResult {
         let Node { host, machine } = self.node;
-        machine.progress(
+        machine.report(
             "corosync has exited, as it does when the cluster's configuration changes during a \
              join; requesting the current one",
         );
@@ -429,7 +425,9 @@ impl Join<'_> {
         let conf = self.examine(&admitted)?;
         let path = host.paths.local_conf();
         transaction.replace(&path, &admitted.conf, PUBLIC)?;
-        machine.control(Verb::Start.word(), &[MESSAGING])?;
+        machine
+            .services()
+            .control(Verb::Start.word(), &[MESSAGING])?;
         self.admitted = Some((admitted, conf));
         Ok(())
     }
@@ -438,12 +436,12 @@ impl Join<'_> {
     fn vote(&mut self) -> CommandResult {
         let votes = self.plan.request.votes.unwrap_or(1);
         let machine = self.node.machine;
-        let give = move |id: u32, votes: u32| machine.give_votes(id, votes);
+        let give = move |id: u32, votes: u32| machine.ring().give_votes(id, votes);
         let own = self.node.host.name.as_str();
-        member::await_others(self.node.host, own, || self.node.machine.interrupted());
+        member::await_others(self.node.host, own, || self.node.machine.is_interrupted());
         self.has_votes = true;
         if let Some(version) = member::confirm(self.node.host, own, votes, &give)? {
-            self.node.machine.progress(&format!(
+            self.node.machine.report(&format!(
                 "this node is online and has its votes since configuration version {version}"
             ));
             self.await_taken(version)?;
@@ -454,7 +452,7 @@ impl Join<'_> {
     /// Waits until the running cluster has applied a configuration version.
     fn await_taken(&self, version: u64) -> CommandResult {
         let taken = until(CONF_TIMEOUT, || {
-            if self.node.machine.interrupted() {
+            if self.node.machine.is_interrupted() {
                 return Some(Err(interrupted()));
             }
             self.has_taken(version).then_some(Ok(()))
@@ -481,7 +479,7 @@ impl Join<'_> {
             unmerge_known_hosts: true,
             ..UpdateOptions::default()
         };
-        machine.cluster_files(host, options)?;
+        machine.services().cluster_files(host, options)?;
         // What follows may log in to members, which announce nothing when they have copied the key.
         if ssh::KeyFiles::read(host).is_ok_and(|keys| keys.is_copy()) {
             crate::host::wait::pause(2 * ssh::KeyFiles::INTERVAL);
@@ -494,19 +492,19 @@ impl Join<'_> {
         if let Some((_, conf)) = &self.admitted
             && let Err(failure) = qdevice::install(self.node, transaction, conf)
         {
-            self.node.machine.progress(&format!(
+            self.node.machine.report(&format!(
                 "warning: this node does not have the vote of the QDevice: {failure}; then run 'pvecm qdevice \
                  repair'"
             ));
         }
-        self.node.machine.check_interrupt()
+        self.node.machine.checkpoint()
     }
 
     fn import(&mut self) -> CommandResult {
         let Node { host, machine } = self.node;
         let guests = self.guests.as_deref().unwrap_or_default();
         for line in guests::import(host, guests, &mut self.imported)? {
-            machine.progress(&line);
+            machine.report(&line);
         }
         Ok(())
     }
@@ -521,7 +519,7 @@ impl Join<'_> {
         // If the record stays, it is harmless: the next join finds this node in the cluster.
         drop(unfinished::forget(host));
         for old in database::prune(&host.paths.database("backup")) {
-            machine.progress(&format!("delete old backup '{}'", old.display()));
+            machine.report(&format!("delete old backup '{}'", old.display()));
         }
         Ok(())
     }
@@ -553,7 +551,7 @@ impl Join<'_> {
         let asked = self.withdrawn.take();
         let mut withdrawn = asked.unwrap_or_else(|| self.ask_to_withdraw());
         if withdrawn.is_err() && self.entry == Entry::Made && self.is_seen {
-            self.node.machine.progress(&format!(
+            self.node.machine.report(&format!(
                 "'{}' has not removed this node yet; retrying for {} seconds",
                 self.peer.name(),
                 GONE_TIMEOUT.as_secs()
@@ -590,7 +588,7 @@ impl Join<'_> {
         match (self.entry, self.withdrawn.take().unwrap_or(Ok(()))) {
             (Entry::Made, Ok(())) => {
                 drop(unfinished::forget(host));
-                machine.progress(&format!("'{member}' has removed this node again"));
+                machine.report(&format!("'{member}' has removed this node again"));
             }
             (Entry::None, _) | (_, Ok(())) => {}
             (_, Err(why)) => {
@@ -621,12 +619,12 @@ impl Join<'_> {
 /// The last steps after a successful join; their errors do not roll it back.
 pub fn finish(host: &Host, machine: &dyn Machine) {
     let names = services::api_names(host.has_proxmox_ve());
-    machine.progress(&format!("generated new node certificate, restart {names}"));
-    machine.progress(&format!(
+    machine.report(&format!("generated new node certificate, restart {names}"));
+    machine.report(&format!(
         "successfully added node '{}' to cluster.",
         host.name
     ));
-    for failure in services::reload_api(&|verb, units| machine.control(verb, units)) {
-        machine.progress(&format!("warning: {failure}"));
+    for failure in reload_api(machine) {
+        machine.report(&format!("warning: {failure}"));
     }
 }

@@ -15,10 +15,9 @@ use crate::change::step::{self, Change, Node, Step};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
-use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::lock::ClusterLock;
-use crate::host::machine::Machine;
 use crate::host::services::FILE_SYSTEM;
+use crate::host::system::Machine;
 use crate::host::{clusterconf, pve};
 
 /// The move of this node to another address.
@@ -101,7 +100,7 @@ impl<'a> Move<'a> {
                     links: &links,
                     address: &new.to_string(),
                     is_own: true,
-                    local: &machine.addresses()?,
+                    local: &machine.network().addresses()?,
                 };
                 moved(&conf, &moving)?
             }
@@ -158,10 +157,7 @@ impl<'a> Change<'a> for Move<'a> {
         steps.extend([
             Step::repeatable(
                 "issue a certificate with the new address, unless the current one has it",
-                |it: &mut Self| {
-                    let Node { host, machine } = it.node;
-                    machine.cluster_files(host, UpdateOptions::default())
-                },
+                |it: &mut Self| it.node.update_files(),
             ),
             Step::repeatable("have the API services take the certificate", Self::finish).is_final(),
         ]);
@@ -203,7 +199,7 @@ impl Move<'_> {
         let name = host.name.as_str();
         reload(machine);
         let places = self.places()?;
-        machine.progress(&match places.iter().any(|place| place.is_at(self.new)) {
+        machine.report(&match places.iter().any(|place| place.is_at(self.new)) {
             true => format!("node '{name}' is at '{}'", self.new),
             false => format!(
                 "node '{name}' has the address '{}', its links stay: {}",
@@ -215,9 +211,9 @@ impl Move<'_> {
             return Ok(());
         };
         for mention in mentions(host, |line| names_address(line, old))? {
-            machine.progress(&format!("the old address is still named in {mention}"));
+            machine.report(&format!("the old address is still named in {mention}"));
         }
-        machine.progress(&format!(
+        machine.report(&format!(
             "on the other nodes: replace '{old}' with '{}' in /etc/hosts; here: remove '{old}' \
              from the settings of its interface (but not from the running interface: the kernel \
              may remove other addresses of that network with it, unless \
@@ -269,7 +265,7 @@ fn places(own: &NodeEntry, ring: &Ring, machine: &dyn Machine) -> CommandResult<
         text: text.clone(),
         configured: match text.parse() {
             Ok(address) => vec![address],
-            Err(_) => machine.resolve(text),
+            Err(_) => machine.network().resolve(text),
         },
         running: running.get(link).copied(),
     };

@@ -26,9 +26,9 @@ use crate::change::{self, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
-use crate::host::machine::{Machine, ThisMachine, online_nodes, poll_for};
 use crate::host::network::hosts;
-use crate::host::services::{self, FILE_SYSTEM, Verb};
+use crate::host::services::{FILE_SYSTEM, Verb};
+use crate::host::system::{Machine, ThisMachine, online_nodes, poll_for, reload_api};
 use crate::host::{Host, clusterconf, files, pve};
 
 /// `node`.
@@ -119,7 +119,7 @@ impl Ring {
 
     /// Addresses of this node in the ring by link, as far as known.
     fn running(&self, machine: &dyn Machine) -> CommandResult<BTreeMap<u8, IpAddr>> {
-        let own = machine.own_id()?;
+        let own = machine.ring().own_id()?;
         let mut running = BTreeMap::new();
         let Some(conf) = &self.conf else {
             return Ok(running);
@@ -129,8 +129,11 @@ impl Ring {
             let Some(id) = node.id.filter(|id| *id != own && there.any(|it| it == *id)) else {
                 continue;
             };
-            running
-                .extend(machine.own_addresses(id, &clusterconf::resolved(conf, node.addresses)?)?);
+            running.extend(
+                machine
+                    .ring()
+                    .own_addresses(id, &clusterconf::resolved(conf, node.addresses)?)?,
+            );
         }
         Ok(running)
     }
@@ -175,9 +178,11 @@ fn perform(host: &Host, action: &NodeAction, machine: &dyn Machine) -> CommandRe
 /// reports.
 fn restart(node: Node<'_>, is_it: &dyn Fn(&pve::Members) -> bool) -> CommandResult {
     let Node { host, machine } = node;
-    machine.check_interrupt()?;
-    machine.progress(&format!("restart {FILE_SYSTEM}"));
-    machine.control(Verb::Restart.word(), &[FILE_SYSTEM])?;
+    machine.checkpoint()?;
+    machine.report(&format!("restart {FILE_SYSTEM}"));
+    machine
+        .services()
+        .control(Verb::Restart.word(), &[FILE_SYSTEM])?;
     let settled = || {
         let is_writable = pve::state(&host.paths) == pve::State::Writable;
         let members = pve::members(&host.paths).ok().filter(|_| is_writable)?;
@@ -195,20 +200,18 @@ fn restart(node: Node<'_>, is_it: &dyn Fn(&pve::Members) -> bool) -> CommandResu
 /// Makes the API services reload names and certificates.
 fn reload(machine: &dyn Machine) {
     // The change is complete, even if a service cannot reload.
-    drop(services::reload_api(&|verb, units| {
-        machine.control(verb, units)
-    }));
+    drop(reload_api(machine));
 }
 
 /// Checks that this node has an address and its name resolves to it.
 fn named(host: &Host, name: &str, address: IpAddr, machine: &dyn Machine) -> CommandResult {
-    if !machine.addresses()?.contains(&address) {
+    if !machine.network().addresses()?.contains(&address) {
         return Err(CommandError::refused(format!(
             "'{address}' is not an address of this node: add it to an interface first, next to the \
              old one"
         )));
     }
-    let found = machine.resolve(name);
+    let found = machine.network().resolve(name);
     if found.iter().find(|ip| !ip.is_loopback()) == Some(&address) {
         return Ok(());
     }

@@ -22,11 +22,10 @@ use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, failed};
-use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::lock::ClusterLock;
-use crate::host::machine::Machine;
 use crate::host::network::hosts;
 use crate::host::services::FILE_SYSTEM;
+use crate::host::system::Machine;
 use crate::host::{Host, clusterconf, pve};
 
 /// Files that are created again under the new name instead of moved.
@@ -111,7 +110,7 @@ impl<'a> Rename<'a> {
                 )));
             }
         };
-        let id = machine.own_id()?;
+        let id = machine.ring().own_id()?;
         if own.id != Some(id) {
             return Err(CommandError::refused(format!(
                 "this machine is node {id} of the cluster, and '{}' is another one: run the command there",
@@ -166,10 +165,7 @@ impl<'a> Change<'a> for Rename<'a> {
         steps.extend([
             Step::repeatable(
                 format!("make directories, certificate and keys of node '{new}'"),
-                |it: &mut Self| {
-                    let Node { host, machine } = it.node;
-                    machine.cluster_files(host, UpdateOptions::default())
-                },
+                |it: &mut Self| it.node.update_files(),
             )
             .undone_by(Self::move_back),
             Step::repeatable(
@@ -226,19 +222,19 @@ impl Rename<'_> {
         let Self { old, new, .. } = &*self;
         let leftovers = Leftovers::find(host, old)?;
         for line in leftovers.purge(host)? {
-            machine.progress(&line);
+            machine.report(&line);
         }
         reload(machine);
-        machine.progress(&format!("node '{old}' is called '{new}' now"));
+        machine.report(&format!("node '{old}' is called '{new}' now"));
         for line in Leftovers::find(host, old)?.lines() {
-            machine.progress(&line);
+            machine.report(&line);
         }
         if !self.is_alone() {
-            machine.progress(&format!(
+            machine.report(&format!(
                 "on the other nodes: replace '{old}' with '{new}' in /etc/hosts"
             ));
         }
-        machine.progress(
+        machine.report(
             "services of this node that started under the old name have to start again, a reboot does that",
         );
         Ok(())
@@ -256,8 +252,8 @@ impl Rename<'_> {
     fn move_files(&mut self) -> CommandResult {
         let machine = self.node.machine;
         let (from, to) = self.directories();
-        let moved = move_files(&from, &to, &|| machine.check_interrupt())?;
-        machine.progress(&format!("moved {moved} files to '{}'", to.display()));
+        let moved = move_files(&from, &to, &|| machine.checkpoint())?;
+        machine.report(&format!("moved {moved} files to '{}'", to.display()));
         Ok(())
     }
 
@@ -311,7 +307,7 @@ fn refuse_hostname(node: Node<'_>, new: &NodeName) -> CommandResult {
     let Node { host, machine } = node;
     if host.name != *new {
         let text = files::read(&host.paths.at("etc/hosts"))?.unwrap_or_default();
-        let known = machine.resolve(host.name.as_str());
+        let known = machine.network().resolve(host.name.as_str());
         let at = known.into_iter().find(|ip| !ip.is_loopback());
         let line = at.map_or_else(String::new, |at| hosts::advice(&text, new.as_str(), at));
         return Err(CommandError::refused(format!(
@@ -377,7 +373,7 @@ fn refuse_managed(host: &Host, names: [&NodeName; 2]) -> CommandResult {
 
 /// The address that the new name resolves to.
 fn address(new: &NodeName, machine: &dyn Machine) -> CommandResult<IpAddr> {
-    let found = machine.resolve(new.as_str());
+    let found = machine.network().resolve(new.as_str());
     found
         .into_iter()
         .find(|ip| !ip.is_loopback())

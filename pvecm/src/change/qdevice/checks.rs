@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use super::nodes::{Devices, NET};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::{CommandError, CommandResult};
-use crate::host::machine::{Machine, online_nodes};
+use crate::host::system::{Machine, online_nodes};
 
 /// What there is on a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

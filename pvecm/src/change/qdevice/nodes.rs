@@ -54,7 +54,7 @@ impl<'a> Devices<'a> {
 
     fn line(&self, on: &str, script: &str) -> CommandResult<Vec<String>> {
         let Node { host, machine } = self.node;
-        let mut line = machine.shell_on(host, on)?;
+        let mut line = machine.services().shell_on(host, on)?;
         line.push(one_at_a_time(script));
         Ok(line)
     }
@@ -154,7 +154,7 @@ impl DepartingNode {
     /// # Errors
     /// If its address is unknown.
     pub(crate) fn find(node: Node<'_>, name: &str) -> CommandResult<Self> {
-        let line = node.machine.shell_on(node.host, name)?;
+        let line = node.machine.services().shell_on(node.host, name)?;
         let name = name.to_owned();
         Ok(Self { name, line })
     }

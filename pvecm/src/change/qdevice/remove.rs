@@ -9,7 +9,7 @@ use crate::change::{self, need_root, rollout};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::two_node;
 use crate::error::{CommandError, CommandResult};
-use crate::host::machine::{Machine, ThisMachine, online_nodes};
+use crate::host::system::{Machine, ThisMachine, online_nodes};
 use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, pve};
 
@@ -30,21 +30,21 @@ pub fn remove(host: &Host, args: DryRun) -> CommandResult {
 pub(crate) fn make(host: &Host, machine: &dyn Machine) -> CommandResult {
     let _node_lock = change::begin(host)?;
     let mut removal = Removal::prepare(host, machine)?;
-    let told = |_: &CommandError| machine.progress("the removal failed; rolling back the changes");
+    let told = |_: &CommandError| machine.report("the removal failed; rolling back the changes");
     let command = "pvecm qdevice remove";
     step::run_with(removal.node, command, &mut removal, None, told)
         .map_err(|undone| undone.context(host, "the QDevice was not removed"))?;
-    machine.progress("Removed Qdevice.");
+    machine.report("Removed Qdevice.");
     let mut offline = removal.old.nodes();
     offline.retain(|node| removal.old.has_device() && !removal.nodes.contains(node));
     for node in offline {
-        machine.progress(&format!(
+        machine.report(&format!(
             "node '{}' is offline: when it is back, run 'pvecm qdevice remove' again for what is left there",
             node.name
         ));
     }
     if let Some(hint) = two_node::hint(&removal.new) {
-        machine.progress(&hint);
+        machine.report(&hint);
     }
     Ok(())
 }
@@ -65,7 +65,7 @@ impl<'a> Removal<'a> {
         let mut nodes = online_nodes(machine, &old)?;
         // Quorum with so few nodes was forced: the others are known to be off.
         if 2 * NodeEntry::votes_of(&nodes) > NodeEntry::votes_of(&old.nodes())
-            || !machine.with_device_vote().is_empty()
+            || !machine.ring().with_device_vote().is_empty()
         {
             nodes = all_online(machine, &old)?;
         }

@@ -7,7 +7,7 @@ use crate::change::step::{Change, Node, Step, print_plan, run_on_node};
 use crate::change::{self, need_root};
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
-use crate::host::machine::{Machine as _, ThisMachine, online_nodes};
+use crate::host::system::{Machine as _, ThisMachine, online_nodes};
 use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, pve};
 
@@ -33,7 +33,7 @@ pub fn repair(host: &Host, args: DryRun) -> CommandResult {
     let _lock = change::begin(host)?;
     let node = Node::new(host, &machine);
     run_on_node(node, "pvecm qdevice repair", &mut Repair { node, conf })?;
-    machine.progress("this node has the certificate and service of the QDevice");
+    machine.report("this node has the certificate and service of the QDevice");
     Ok(())
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn install(
 ) -> CommandResult {
     let own = node.host.name.as_str();
     let devices = Devices::new(node);
-    if !node.machine.has_program("corosync-qdevice") {
+    if !node.machine.services().has_program("corosync-qdevice") {
         return Err(CommandError::refused(
             "this node has no QDevice: run 'apt install corosync-qdevice'",
         ));

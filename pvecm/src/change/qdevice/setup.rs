@@ -20,8 +20,8 @@ use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::network;
 use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::qdevice;
-use crate::host::machine::{Machine, ThisMachine, poll_for};
 use crate::host::remote::connection::{Run, ssh_program};
+use crate::host::system::{Machine, ThisMachine, poll_for};
 use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, pve};
 
@@ -70,11 +70,11 @@ pub(crate) fn make(
 ) -> CommandResult {
     let _node_lock = change::begin(host)?;
     let mut work = Work::prepare(host, machine, args, run)?;
-    let told = |_: &CommandError| machine.progress("the setup failed; rolling back the changes");
+    let told = |_: &CommandError| machine.report("the setup failed; rolling back the changes");
     let command = ShellCommand::new("pvecm qdevice setup").arg(args.address.to_string());
     step::run_with(work.node, command.as_str(), &mut work, None, told)
         .map_err(|undone| undone.context(host, "the QDevice was not set up"))?;
-    machine.progress(&format!(
+    machine.report(&format!(
         "the cluster has the vote of {}: 'pvecm qdevice status' shows it",
         args.address
     ));
@@ -199,7 +199,7 @@ impl<'a> Work<'a> {
     fn await_vote(&mut self) -> CommandResult {
         let Node { host, machine } = self.node;
         let without = || -> Vec<&str> {
-            let with = machine.with_device_vote();
+            let with = machine.ring().with_device_vote();
             let has = |node: &&NodeEntry| node.id.is_some_and(|id| with.contains(&id));
             let without = self.nodes.iter().filter(|node| !has(node));
             without.map(|node| node.name.as_str()).collect()
@@ -223,7 +223,7 @@ impl<'a> Work<'a> {
         for node in &self.nodes {
             if let Err(failure) = self.devices.forget_old(&node.name) {
                 // The cluster works without that.
-                self.node.machine.progress(&format!("warning: {failure}"));
+                self.node.machine.report(&format!("warning: {failure}"));
             }
         }
         Ok(())

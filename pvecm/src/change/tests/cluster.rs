@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use super::{Break, Fake, WAYS};
+use super::{Fake, WAYS, at_each_point};
 use crate::change::rollout::Rollout;
 use crate::change::{addnode, delnode, link};
 use crate::cli::Command;
@@ -12,7 +12,8 @@ use crate::error::{CommandResult, code};
 use crate::host::changes::{Changes, Mode};
 use crate::host::keys::ssh;
 use crate::host::lock::{ClusterLock, SHARED_FILES};
-use crate::host::machine::online_nodes;
+use crate::host::system::online_nodes;
+use crate::host::test_node::Tree;
 use crate::host::undo::journal;
 use crate::host::undo::rollback::recover;
 use crate::host::undo::transaction::Transaction;
@@ -26,14 +27,13 @@ const CONF: &str = "totem {\n  version: 2\n  cluster_name: lab\n  config_version
                     ring0_addr: 10.0.0.2\n  }\n}\n";
 
 /// A member of a cluster of two.
-pub(super) fn member(break_at: Break) -> Fake {
-    let node = Fake::new(break_at);
+pub(super) fn member() -> Fake {
+    let node = Fake::new();
     node.mount();
-    node.write("etc/pve/corosync.conf", CONF);
-    node.write("etc/corosync/authkey", "key");
-    node.unmount();
-    node.mount();
-    node.joined.borrow_mut().extend([1, 2]);
+    node.host.write("etc/pve/corosync.conf", CONF);
+    node.host.write("etc/corosync/authkey", "key");
+    node.remount();
+    node.ring.joined.borrow_mut().extend([1, 2]);
     fs::create_dir_all(node.host.paths.pve("priv/lock")).unwrap();
     ssh::merge(&mut Changes::new(&node.host, Mode::Apply, true)).unwrap();
     node
@@ -44,7 +44,7 @@ fn add(node: &Fake) -> CommandResult {
 }
 
 fn add_and_watch(node: &Fake) -> CommandResult {
-    node.joined.borrow_mut().remove(&2);
+    node.ring.joined.borrow_mut().remove(&2);
     admit(node, "addnode n3 --new_node_ip 10.0.0.3")
 }
 
@@ -95,7 +95,7 @@ fn change(node: &Fake) -> CommandResult {
 }
 
 /// State of a node; the configuration is compared without its version.
-pub(super) fn state(node: &Fake) -> (super::Tree, u64) {
+pub(super) fn state(node: &Fake) -> (Tree, u64) {
     let (mut tree, _) = node.state();
     let path = node.host.paths.cluster_conf().display().to_string();
     let conf = ClusterConf::parse(&tree[&path].1).unwrap();
@@ -119,36 +119,28 @@ fn interrupted_cluster_change_is_rolled_back() {
     ];
     for (case, command) in cases {
         for way in WAYS {
-            let mut number = 0;
-            loop {
-                let break_at = way(number);
-                let mut node = member(break_at);
-                let (before, first) = state(&node);
-                let ended = node.run(|| command(&node));
-                if !node.is_broken() {
-                    assert!(matches!(ended, Some(Ok(()))), "{case}: {ended:?}");
-                    break;
-                }
-                if ended.is_none() {
-                    node.recover();
-                }
-                let (after, version) = state(&node);
-                let told = format!("{case} {break_at:?} {ended:?}");
-                if ended == Some(Ok(())) {
-                    // The interruption came too late, or had no effect.
-                    assert_ne!(after, before, "{told}");
-                } else if ended.is_none() && after != before {
-                    // Killed when only the follow-up steps were left.
-                    let directory = journal::directory(&node.host.paths);
-                    assert_eq!(case, "delete", "{told}");
-                    assert!(!directory.exists(), "{told}");
-                } else {
-                    assert_eq!(after, before, "{told}");
-                    assert!(version == first || version > first + 1, "{told} {version}");
-                }
-                number += 1;
-            }
-            assert!(number >= 5, "{case}: {number}");
+            let points = at_each_point(
+                way,
+                member,
+                state,
+                command,
+                |node, at, (before, first), ended| {
+                    let (after, version) = state(node);
+                    let told = format!("{case} {at:?} {ended:?}");
+                    if ended == Some(Ok(())) {
+                        // The interruption came too late, or had no effect.
+                        assert_ne!(after, before, "{told}");
+                    } else if ended.is_none() && after != before {
+                        // Killed when only the follow-up steps were left.
+                        assert_eq!(case, "delete", "{told}");
+                        assert!(!journal::directory(&node.host.paths).exists(), "{told}");
+                    } else {
+                        assert_eq!(after, before, "{told}");
+                        assert!(version == first || version > first + 1, "{told} {version}");
+                    }
+                },
+            );
+            assert!(points >= 5, "{case}: {points}");
         }
     }
 }
@@ -156,15 +148,15 @@ fn interrupted_cluster_change_is_rolled_back() {
 #[test]
 fn addnode_rolls_back_if_ring_lags() {
     for command in [add, replace] {
-        let node = member(Break::Never);
-        node.lags.set(true);
+        let node = member();
+        node.ring.lags.set(true);
         let (before, first) = state(&node);
         let failure = command(&node).unwrap_err().to_string();
         assert!(failure.contains("the node was not added"), "{failure}");
         let (after, version) = state(&node);
         assert_eq!(after, before);
         assert!(version > first + 1);
-        assert!(node.settled.borrow().is_empty());
+        assert!(node.ring.awaited.borrow().is_empty());
     }
 }
 
@@ -189,9 +181,9 @@ fn link_remove_needs_other_link_up() {
         roll_out(node, lock, &old, &steps)
     };
     for removes in [true, false] {
-        let node = member(Break::Never);
-        node.write("etc/pve/corosync.conf", &two);
-        node.down.borrow_mut().insert(1);
+        let node = member();
+        node.host.write("etc/pve/corosync.conf", &two);
+        node.ring.down.borrow_mut().insert(1);
         let failure = change(&node, removes).unwrap_err();
         assert_eq!(failure.code(), code::REFUSED);
         let text = failure.to_string();
@@ -201,7 +193,7 @@ fn link_remove_needs_other_link_up() {
         );
         assert_eq!(clusterconf::read(&node.host).unwrap().version(), 4);
         // A link that is down itself can be removed.
-        node.down.replace([0].into());
+        node.ring.down.replace([0].into());
         if removes {
             change(&node, removes).unwrap();
         }
@@ -214,7 +206,7 @@ fn delnode_fails_with_leftovers() {
         panic!()
     };
     let removed = |spoil: &dyn Fn(&Fake)| {
-        let node = member(Break::Never);
+        let node = member();
         spoil(&node);
         delnode::remove(&node.host, &node, &args)
             .unwrap()
@@ -224,15 +216,16 @@ fn delnode_fails_with_leftovers() {
     // A directory with guests is kept on purpose; that is not a failure.
     let guest = r#"{"version":1,"ids":{"200":{"node":"n2","type":"qemu"}}}"#;
     assert!(!removed(&|node| {
-        node.write("etc/pve/nodes/n2/qemu-server/200.conf", "cores: 1\n");
-        node.write("etc/pve/.vmlist", guest);
+        node.host
+            .write("etc/pve/nodes/n2/qemu-server/200.conf", "cores: 1\n");
+        node.host.write("etc/pve/.vmlist", guest);
     }));
-    assert!(removed(&|node| node.write("etc/pve/.vmlist", "?")));
+    assert!(removed(&|node| node.host.write("etc/pve/.vmlist", "?")));
 }
 
 #[test]
 fn lost_lock_prevents_write() {
-    let node = member(Break::Never);
+    let node = member();
     let old = clusterconf::read(&node.host).unwrap();
     let mut new = old.clone();
     new.set_priority(0, 7).unwrap();
@@ -262,18 +255,17 @@ fn lost_lock_prevents_write() {
 
 #[test]
 fn addnode_watches_node_that_costs_quorum() {
-    let node = member(Break::Never);
+    let node = member();
     add_and_watch(&node).unwrap();
-    assert_eq!(*node.settled.borrow(), ["n3"]);
+    assert_eq!(*node.ring.awaited.borrow(), ["n3"]);
 }
 
 #[test]
 fn votes_saturate_instead_of_overflow() {
-    let node = member(Break::Never);
+    let node = member();
     let most = CONF.replacen("quorum_votes: 1", "quorum_votes: 4294967295", 1);
-    node.unmount();
-    node.write("etc/pve/corosync.conf", most);
-    node.mount();
+    node.host.write("etc/pve/corosync.conf", most);
+    node.remount();
     add(&node).unwrap();
     delete(&node).unwrap();
 }
@@ -291,7 +283,7 @@ fn killed(node: &Fake) {
 
 #[test]
 fn rollback_inherits_lock_of_killed_command() {
-    let node = member(Break::Never);
+    let node = member();
     let (before, _) = state(&node);
     killed(&node);
     let lock = node.host.paths.pve("priv/lock/file-corosync_conf");
@@ -305,7 +297,7 @@ fn rollback_inherits_lock_of_killed_command() {
 
 #[test]
 fn rollback_keeps_configuration_of_others() {
-    let node = member(Break::Never);
+    let node = member();
     killed(&node);
     let mut conf = clusterconf::read(&node.host).unwrap();
     conf.set_priority(0, 5).unwrap();
@@ -324,7 +316,7 @@ fn rollback_keeps_configuration_of_others() {
 
 #[test]
 fn rollback_of_configuration_needs_mount() {
-    let node = member(Break::Never);
+    let node = member();
     killed(&node);
     node.unmount();
     let directory = journal::directory(&node.host.paths);
@@ -342,8 +334,8 @@ fn rollback_of_configuration_needs_mount() {
 fn addnode_keeps_concurrently_added_keys() {
     let own = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAAQE=";
     let others = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAAQI=";
-    let node = member(Break::Never);
-    node.write("root/.ssh/id_rsa.pub", own);
+    let node = member();
+    node.host.write("root/.ssh/id_rsa.pub", own);
     let keys = node.host.paths.pve("priv/authorized_keys");
     let lock = ClusterLock::take(&node.host.paths.pve("priv/lock"), SHARED_FILES).unwrap();
     let before = fs::read_to_string(&keys).unwrap_or_default();
@@ -363,7 +355,7 @@ fn addnode_keeps_concurrently_added_keys() {
 
 #[test]
 fn delnode_warns_about_keys_of_node() {
-    let node = member(Break::Never);
+    let node = member();
     let Command::Delnode(args) = command("delnode n2") else {
         panic!()
     };
@@ -375,7 +367,7 @@ fn delnode_warns_about_keys_of_node() {
 
 #[test]
 fn unchanged_priority_writes_no_version() {
-    let node = member(Break::Never);
+    let node = member();
     let conf = clusterconf::read(&node.host).unwrap();
     let steps = |conf: &ClusterConf, line: &str| {
         let Command::Link(change) = command(line) else {
@@ -393,18 +385,18 @@ fn unchanged_priority_writes_no_version() {
 #[test]
 fn third_node_removes_two_node_option() {
     let with_option = format!("{CONF}quorum {{\n  two_node: 1\n}}\n");
-    let node = member(Break::Never);
-    node.write("etc/pve/corosync.conf", &with_option);
+    let node = member();
+    node.host.write("etc/pve/corosync.conf", &with_option);
     let line = "addnode n3 --new_node_ip 10.0.0.3";
     // The other node is needed as soon as the option is gone.
-    node.joined.borrow_mut().remove(&2);
+    node.ring.joined.borrow_mut().remove(&2);
     let refused = admit(&node, line).unwrap_err();
     assert_eq!(refused.code(), code::REFUSED);
     assert!(refused.text().contains("(n2)"), "{refused}");
     let conf = clusterconf::read(&node.host).unwrap();
     assert_eq!(conf.text(), with_option.as_bytes());
 
-    node.joined.borrow_mut().insert(2);
+    node.ring.joined.borrow_mut().insert(2);
     admit(&node, line).unwrap();
     let conf = clusterconf::read(&node.host).unwrap();
     assert!(!conf.is_two_node() && conf.node("n3").is_some());
@@ -422,9 +414,9 @@ fn third_node_removes_two_node_option() {
 /// valid, then the request.
 #[test]
 fn addnode_checks_mount_before_configuration() {
-    let node = member(Break::Never);
+    let node = member();
     let broken = CONF.replace("    ring0_addr: 10.0.0.2\n", "");
-    node.write("etc/pve/corosync.conf", &broken);
+    node.host.write("etc/pve/corosync.conf", &broken);
     node.unmount();
     let complaint = || {
         let line = "addnode n2 --link0 10.0.0.1 --link1 10.1.0.1";
@@ -434,7 +426,7 @@ fn addnode_checks_mount_before_configuration() {
     node.mount();
     let fault = "node 'n2' is missing address for link 0";
     assert!(complaint().contains(fault), "{}", complaint());
-    node.write("etc/pve/corosync.conf", CONF);
+    node.host.write("etc/pve/corosync.conf", CONF);
     let taken = "address '10.0.0.1' already used";
     assert!(complaint().contains(taken), "{}", complaint());
 }

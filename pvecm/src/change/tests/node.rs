@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use super::{Break, Fake, WAYS};
+use super::{Break, Fake, WAYS, at_each_point};
 use crate::change::create::Creation;
 use crate::change::leave::{LeavePlan, Separation};
 use crate::change::step::{plan, run_on_node};
@@ -17,35 +17,31 @@ const FIRST: &str = "totem {\n  version: 2\n  cluster_name: lab\n  config_versio
                      10.0.0.1\n  }\n}\nquorum {\n  provider: corosync_votequorum\n}\n";
 
 /// A node that is not in a cluster.
-fn single(break_at: Break) -> Fake {
-    let node = Fake::new(break_at);
+fn single() -> Fake {
+    let node = Fake::new();
     node.mount();
-    node.write("etc/pve/storage.cfg", "dir: local\n");
-    node.write("etc/pve/nodes/n1/pve-ssl.pem", "old");
-    node.write("root/.ssh/id_rsa", "old key");
-    restart(&node);
+    node.host.write("etc/pve/storage.cfg", "dir: local\n");
+    node.host.write("etc/pve/nodes/n1/pve-ssl.pem", "old");
+    node.host.write("root/.ssh/id_rsa", "old key");
+    node.remount();
     node
 }
 
 /// A node that is in a cluster.
-fn member(break_at: Break) -> Fake {
-    let node = Fake::new(break_at);
+fn member() -> Fake {
+    let node = Fake::new();
     node.mount();
-    node.write("etc/pve/corosync.conf", CONF);
-    node.write("etc/pve/nodes/n1/qemu-server/100.conf", "cores: 1\n");
-    node.write("etc/pve/nodes/n2/qemu-server/200.conf", "cores: 1\n");
-    node.write("etc/corosync/corosync.conf", CONF);
-    node.write("etc/corosync/authkey", "key");
-    node.write("var/lib/corosync/ringid_1", "ring");
-    node.messaging.set(true);
-    restart(&node);
+    node.host.write("etc/pve/corosync.conf", CONF);
+    node.host
+        .write("etc/pve/nodes/n1/qemu-server/100.conf", "cores: 1\n");
+    node.host
+        .write("etc/pve/nodes/n2/qemu-server/200.conf", "cores: 1\n");
+    node.host.write("etc/corosync/corosync.conf", CONF);
+    node.host.write("etc/corosync/authkey", "key");
+    node.host.write("var/lib/corosync/ringid_1", "ring");
+    node.ring.runs.set(true);
+    node.remount();
     node
-}
-
-/// Remounts the file system from the database.
-fn restart(node: &Fake) {
-    node.unmount();
-    node.mount();
 }
 
 fn create(node: &Fake) -> CommandResult {
@@ -63,7 +59,7 @@ fn leave(node: &Fake) -> CommandResult {
 /// A dry run, and the same list when it is run.
 #[test]
 fn plan_lists_steps_and_changes_nothing() {
-    let node = single(Break::Never);
+    let node = single();
     let before = node.state();
     let text = FIRST.to_owned();
     let steps = plan(&Creation {
@@ -86,21 +82,21 @@ fn plan_lists_steps_and_changes_nothing() {
 
 #[test]
 fn create_and_leave_restore_node() {
-    let node = single(Break::Never);
+    let node = single();
     create(&node).unwrap();
     let paths = &node.host.paths;
     assert!(paths.cluster_conf().exists() && paths.corosync("authkey").exists());
-    assert!(node.messaging.get());
+    assert!(node.ring.runs.get());
     leave(&node).unwrap();
     let backup = paths.database("backup").metadata().unwrap();
     assert_eq!(backup.permissions().mode() & 0o777, 0o700);
     assert!(!paths.cluster_conf().exists() && !paths.corosync("authkey").exists());
-    assert!(!node.messaging.get());
+    assert!(!node.ring.runs.get());
 }
 
 #[test]
 fn leave_backs_up_guests_of_others() {
-    let node = member(Break::Never);
+    let node = member();
     leave(&node).unwrap();
     let backup = std::fs::read_dir(node.host.paths.database("backup")).unwrap();
     let mut kept = backup.map(|entry| entry.unwrap().path());
@@ -110,39 +106,36 @@ fn leave_backs_up_guests_of_others() {
 
 #[test]
 fn interrupted_create_and_leave_are_rolled_back() {
-    type Case = (fn(Break) -> Fake, fn(&Fake) -> CommandResult);
+    type Case = (fn() -> Fake, fn(&Fake) -> CommandResult);
     let cases: [Case; 2] = [(single, create), (member, leave)];
     for (make, command) in cases {
         for way in WAYS {
-            let mut number = 0;
-            loop {
-                let break_at = way(number);
-                let mut node = make(break_at);
-                let before = node.state();
-                let ended = node.run(|| command(&node));
-                if !node.is_broken() {
-                    break;
-                }
-                match (break_at, ended) {
-                    (Break::Killed(_), None) => node.recover(),
-                    (Break::Fails(_) | Break::Signal(_), Some(Err(failure))) => {
-                        let text = failure.to_string();
+            let points = at_each_point(
+                way,
+                make,
+                Fake::state,
+                command,
+                |node, at, before, ended| {
+                    match (at, ended) {
+                        (Break::Killed(_), None) => {}
                         // Before the first step, there is nothing to restore.
-                        assert!(
-                            number == 0 || text.contains("restored to its previous state"),
-                            "{break_at:?}: {text}"
-                        );
+                        (Break::Fails(0) | Break::Signal(0), Some(Err(_))) => {}
+                        (Break::Fails(_) | Break::Signal(_), Some(Err(failure))) => {
+                            let text = failure.to_string();
+                            assert!(
+                                text.contains("restored to its previous state"),
+                                "{at:?}: {text}"
+                            );
+                        }
+                        (_, other) => panic!("{at:?}: {other:?}"),
                     }
-                    (_, other) => panic!("{break_at:?}: {other:?}"),
-                }
-                assert_eq!(node.state(), before, "{break_at:?}");
-                // Nothing blocks the next attempt.
-                node.break_at = Break::Never;
-                node.interrupted.set(false);
-                command(&node).unwrap();
-                number += 1;
-            }
-            assert!(number > 10, "{number}");
+                    assert_eq!(node.state(), before, "{at:?}");
+                    // Nothing blocks the next attempt.
+                    node.break_at(Break::Never);
+                    command(node).unwrap();
+                },
+            );
+            assert!(points > 10, "{points}");
         }
     }
 }

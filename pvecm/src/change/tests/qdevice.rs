@@ -6,7 +6,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use super::cluster::{member, state};
-use super::{Break, Fake};
+use super::fake::Point;
+use super::{Break, Fake, at_each_point};
 use crate::change::qdevice;
 use crate::cli::{Command, QdeviceAction};
 use crate::error::{CommandError, CommandResult, code};
@@ -60,8 +61,8 @@ pub(super) fn with_device_vote(host: &Host) -> Vec<u32> {
     }
 }
 
-fn nodes(break_at: Break) -> Fake {
-    let node = member(break_at);
+fn nodes() -> Fake {
+    let node = member();
     let directory = node.host.paths.at("programs");
     fs::create_dir_all(&directory).unwrap();
     for (name, script) in PROGRAMS {
@@ -69,15 +70,15 @@ fn nodes(break_at: Break) -> Fake {
         fs::write(&path, format!("#!/bin/bash\n{script}\n")).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     }
-    node.write("other/n2/etc/corosync/uidgid.d/x", "");
+    node.host.write("other/n2/etc/corosync/uidgid.d/x", "");
     let conf = conf(&node) + "quorum {\n  provider: corosync_votequorum\n}\n";
-    node.write("etc/pve/corosync.conf", conf);
+    node.host.write("etc/pve/corosync.conf", conf);
     node
 }
 
 fn set_up(node: &Fake, line: &str) -> CommandResult {
     let server = |_: &str, args: &[String]| {
-        node.pass()?;
+        node.pass(Point::Other)?;
         let script = args.last().map_or("", String::as_str);
         Ok(match script {
             script if script.contains("certutil -s") => "c2lnbmVk".to_owned(),
@@ -109,40 +110,31 @@ fn interrupted_qdevice_change_is_rolled_back() {
         (Some(SETUP), "qdevice remove", Break::Killed),
     ];
     for (before, line, way) in cases {
-        let mut number = 0;
-        loop {
-            let mut node = nodes(Break::Never);
-            if let Some(before) = before {
-                set_up(&node, before).unwrap();
-            }
-            node.points.set(0);
-            node.break_at = way(number);
-            let (old, _) = state(&node);
-            let ended = node.run(|| set_up(&node, line));
-            if !node.is_broken() {
-                assert!(matches!(ended, Some(Ok(()))), "{line}: {ended:?}");
-                break;
-            }
-            if ended.is_none() {
-                node.recover();
-            }
-            let (new, _) = state(&node);
-            let told = format!("{line} {:?} {ended:?}", way(number));
-            if new != old {
+        let make = || {
+            let node = nodes();
+            before.map_or(Ok(()), |line| set_up(&node, line)).unwrap();
+            node
+        };
+        let command = |node: &Fake| set_up(node, line);
+        let points = at_each_point(way, make, state, command, |node, at, (old, _), ended| {
+            if state(node).0 != old {
                 // Only what is deleted at the end was left to do.
-                let has_device = line != "qdevice remove";
-                assert_eq!(conf(&node).contains("device {"), has_device, "{told}");
+                let has_device = conf(node).contains("device {");
+                assert_eq!(
+                    has_device,
+                    line != "qdevice remove",
+                    "{line} {at:?} {ended:?}"
+                );
                 assert!(!journal::directory(&node.host.paths).exists());
             }
-            number += 1;
-        }
-        assert!(number >= 8, "{line}: {number}");
+        });
+        assert!(points >= 8, "{line}: {points}");
     }
 }
 
 #[test]
 fn qdevice_remove_leaves_nothing() {
-    let node = nodes(Break::Never);
+    let node = nodes();
     let (before, _) = state(&node);
     set_up(&node, SETUP).unwrap();
     let text = conf(&node);
@@ -158,7 +150,7 @@ fn qdevice_remove_leaves_nothing() {
 #[test]
 fn qdevice_setup_names_missing_parts_first() {
     let refusal = |spoil: &dyn Fn(&Fake), line: &str| {
-        let node = nodes(Break::Never);
+        let node = nodes();
         spoil(&node);
         let before = state(&node);
         let failure = set_up(&node, line).unwrap_err();
@@ -182,7 +174,7 @@ fn qdevice_setup_names_missing_parts_first() {
         assert!(text.contains(words), "{text}");
     }
     let offline = refusal(
-        &|node| node.joined.borrow_mut().retain(|id| *id == 1),
+        &|node| node.ring.joined.borrow_mut().retain(|id| *id == 1),
         SETUP,
     );
     assert_eq!(

@@ -95,7 +95,7 @@ fn run_undoes_steps_in_reverse() {
             ],
         ),
     ] {
-        let node = Fake::new(Break::Never);
+        let node = Fake::new();
         let (ended, log) = example(&node, fails_at);
         assert_eq!(ended.unwrap_err().left, Some(Vec::new()));
         assert_eq!((log.as_slice(), files(&node)), (wanted, 0));
@@ -104,7 +104,7 @@ fn run_undoes_steps_in_reverse() {
 
 #[test]
 fn final_step_keeps_changes_despite_failure() {
-    let node = Fake::new(Break::Never);
+    let node = Fake::new();
     let (ended, log) = example(&node, 3);
     assert_eq!(ended.unwrap_err().left, None);
     assert_eq!((log.len(), files(&node)), (3, 2));
@@ -114,7 +114,7 @@ fn final_step_keeps_changes_despite_failure() {
 
 #[test]
 fn failed_commit_undoes_no_step() {
-    let node = Fake::new(Break::Never);
+    let node = Fake::new();
     let (ended, log) = example(&node, BLOCKED_JOURNAL);
     assert_eq!(ended.unwrap_err().left, None);
     assert_eq!(
@@ -127,8 +127,9 @@ fn failed_commit_undoes_no_step() {
 fn killed_change_is_undone_from_journal() {
     // Before the second file, and after it.
     for point in [2, 3] {
-        let node = Fake::new(Break::Killed(point));
-        assert!(node.run(|| Ok(example(&node, usize::MAX).1)).is_none());
+        let node = Fake::new();
+        node.break_at(Break::Killed(point));
+        assert!(node.run(|| example(&node, usize::MAX)).is_none());
         assert_eq!(files(&node), point - 1);
         let steps = undo::plan(&node.host, false).unwrap();
         assert_eq!(steps.len(), point - 1);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::{Break, Fake};
+use super::Fake;
 use crate::change::undo::{Undo, plan, undo};
 use crate::change::{begin, begin_unless};
 use crate::error::{CommandError, CommandResult, code};
@@ -20,8 +20,8 @@ const DATABASE: &str = "var/lib/pve-cluster/config.db";
 
 /// A node on which a command was killed after it had replaced the database.
 fn broken() -> Fake {
-    let node = Fake::new(Break::Never);
-    node.write(DATABASE, "old");
+    let node = Fake::new();
+    node.host.write(DATABASE, "old");
     let directory = journal::directory(&node.host.paths);
     let mut transaction = Transaction::begin(&directory, "pvecm create lab").unwrap();
     let path = node.host.paths.at(DATABASE);
@@ -177,7 +177,7 @@ fn undo_dry_run_lists_steps() {
 
 #[test]
 fn rollback_retries_only_failed_changes() {
-    let node = Fake::new(Break::Never);
+    let node = Fake::new();
     let paths = &node.host.paths;
     let calls = RefCell::new(Vec::new());
     let control = |verb: &str, _: &[&str]| -> CommandResult {
@@ -185,7 +185,7 @@ fn rollback_retries_only_failed_changes() {
         Ok(())
     };
     let directory = journal::directory(paths);
-    node.write(DATABASE, "old");
+    node.host.write(DATABASE, "old");
     let mut transaction = Transaction::begin(&directory, "pvecm create lab").unwrap();
     let units = ["pve-cluster.service"];
     transaction
@@ -210,7 +210,7 @@ fn rollback_retries_only_failed_changes() {
     assert_eq!(calls.take(), ["stop", "start"]);
 
     // The rest continues; later, the failed part is retried with the services that it needs.
-    node.write(DATABASE, "of a week later");
+    node.host.write(DATABASE, "of a week later");
     fs::remove_dir_all(&key).unwrap();
     let recovered = recover_with(&directory, &control).unwrap().unwrap();
     assert_eq!(recovered.failures, Vec::<String>::new());
@@ -221,7 +221,7 @@ fn rollback_retries_only_failed_changes() {
 
 #[test]
 fn rollback_repeats_only_failed_service_commands() {
-    let node = Fake::new(Break::Never);
+    let node = Fake::new();
     let directory = journal::directory(&node.host.paths);
     let calls = RefCell::new(Vec::new());
     let done = |_: &str, _: &[&str]| Ok(());
@@ -256,10 +256,10 @@ fn rollback_repeats_only_failed_service_commands() {
 
 #[test]
 fn retried_rollback_stops_services_before_it_restores_files() {
-    let node = Fake::new(Break::Never);
+    let node = Fake::new();
     let directory = journal::directory(&node.host.paths);
     let path = node.host.paths.at(DATABASE);
-    node.write(DATABASE, "old");
+    node.host.write(DATABASE, "old");
     let runs = Cell::new(true);
     let control = |verb: &str, _: &[&str]| -> CommandResult {
         runs.set(verb == "start");
@@ -277,7 +277,7 @@ fn retried_rollback_stops_services_before_it_restores_files() {
     assert!(runs.get());
 
     fs::remove_dir_all(&path).unwrap();
-    node.write(DATABASE, "new");
+    node.host.write(DATABASE, "new");
     let no_stop = |_: &str, _: &[&str]| Err(CommandError::failed("no"));
     let recovered = recover_with(&directory, &no_stop).unwrap().unwrap();
     assert_eq!(recovered.failures, ["no"]);

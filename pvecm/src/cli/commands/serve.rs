@@ -20,9 +20,9 @@ use crate::host::Host;
 use crate::host::command::program;
 use crate::host::keys::cert;
 use crate::host::keys::updatecerts::{self, UpdateOptions};
-use crate::host::machine::ThisMachine;
 use crate::host::pve::{self, State};
 use crate::host::remote::info::Admitted;
+use crate::host::system::ThisMachine;
 use crate::host::task::{self, Upid, Work};
 use crate::serve::{Actions, Limits, NodeUsers, Server, serve};
 

@@ -13,7 +13,7 @@ use crate::doctor::gather::{outdated, read_files};
 use crate::host::changes::{Changes, Mode as Way};
 use crate::host::keys::cert;
 use crate::host::keys::cert::tests::install;
-use crate::host::machine::ThisMachine;
+use crate::host::system::ThisMachine;
 use crate::host::test_node::TestNode;
 use crate::host::undo::{journal, rollback};
 use crate::host::unix_time;

@@ -2,15 +2,15 @@
 
 use std::fs;
 
-use super::machine::FakeMachine;
 use super::steps::FakePeer;
-use super::{facts, plan};
+use super::{facts, in_cluster, own_entry, plan};
 use crate::change::join::checks::{cluster, leaving, local};
 use crate::change::join::{Plan, leave_and_join};
+use crate::change::tests::fake::Fake;
 use crate::error::CommandResult;
 use crate::host::lock::NodeLock;
-use crate::host::machine::Machine as _;
 use crate::host::remote::peer::ClusterNode;
+use crate::host::system::Machine as _;
 
 /// The plan of a node that leaves its cluster first.
 fn leaves() -> Plan {
@@ -22,9 +22,9 @@ fn leaves() -> Plan {
 }
 
 /// Joins again; the messages of leaving are recorded among those of the machine.
-fn rejoin(machine: &FakeMachine, peer: &mut FakePeer, dry_run: bool) -> CommandResult {
+fn rejoin(machine: &Fake, peer: &mut FakePeer, dry_run: bool) -> CommandResult {
     let leave = || {
-        machine.progress("LEAVE");
+        machine.report("LEAVE");
         if dry_run {
             return Ok(None);
         }
@@ -40,7 +40,7 @@ fn rejoin(machine: &FakeMachine, peer: &mut FakePeer, dry_run: bool) -> CommandR
 
 #[test]
 fn readd_checks_then_leaves_then_joins() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let mut peer = FakePeer::new();
     rejoin(&machine, &mut peer, false).unwrap();
     let said = machine.said();
@@ -62,19 +62,16 @@ fn readd_checks_then_leaves_then_joins() {
 
 #[test]
 fn readd_gives_back_votes_of_old_entry() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let mut peer = FakePeer::new();
     peer.facts.nodes.push(ClusterNode {
-        name: "n2".to_owned(),
-        id: Some(2),
         votes: Some(3),
-        online: Some(false),
-        ..ClusterNode::default()
+        ..own_entry(false)
     });
     rejoin(&machine, &mut peer, false).unwrap();
     let request = &peer.requests[0];
     assert_eq!((request.force, request.votes), (true, Some(3)));
-    assert_eq!(machine.votes.take(), [(2, 3)]);
+    assert_eq!(machine.ring.votes.take(), [(2, 3)]);
 }
 
 #[test]
@@ -91,7 +88,7 @@ fn readd_fails_check_before_leaving() {
         (|peer| peer.broken = Some("no answer"), "no answer", 1),
     ];
     for (spoil, why, exit) in cases {
-        let machine = FakeMachine::new();
+        let machine = Fake::joining();
         let before = machine.tree();
         let mut peer = FakePeer::new();
         spoil(&mut peer);
@@ -106,7 +103,7 @@ fn readd_fails_check_before_leaving() {
 
 #[test]
 fn readd_dry_run_shows_leave_and_join() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let before = machine.tree();
     let mut peer = FakePeer::new();
     rejoin(&machine, &mut peer, true).unwrap();
@@ -118,7 +115,7 @@ fn readd_dry_run_shows_leave_and_join() {
 
 #[test]
 fn leaving_check_ignores_what_leave_removes() {
-    let machine = FakeMachine::in_cluster();
+    let machine = in_cluster();
     let paths = &machine.host.paths;
     let guests = |node: &str| {
         let list = format!(r#"{{"version":1,"ids":{{"100":{{"node":"{node}","type":"qemu"}}}}}}"#);
@@ -140,18 +137,13 @@ fn leaving_check_ignores_what_leave_removes() {
 #[test]
 fn readd_accepts_own_online_entry() {
     let mut facts = facts();
-    facts.nodes.push(ClusterNode {
-        name: "n2".to_owned(),
-        id: Some(2),
-        online: Some(true),
-        ..ClusterNode::default()
-    });
-    let mut machine = FakeMachine::new();
+    facts.nodes.push(own_entry(true));
+    let machine = Fake::joining();
     // The online entry is not this node.
     let found = cluster("n1", &facts, &leaves(), &machine);
     let text = &found.faults[0].text;
     assert!(text.contains("give this host another name"), "{text}");
-    machine.messaging = true;
+    machine.ring.runs.set(true);
     let found = cluster("n1", &facts, &leaves(), &machine);
     assert!(found.faults.is_empty(), "{found:?}");
 }

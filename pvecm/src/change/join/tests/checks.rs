@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use super::machine::FakeMachine;
-use super::{ADDRESS, facts, plan};
+use super::{ADDRESS, facts, in_cluster, own_entry, plan};
 use crate::change::join::checks::{cluster, local};
 use crate::change::join::faults::Faults;
 use crate::change::join::{Plan, check_working_directory};
+use crate::change::tests::fake::Fake;
 use crate::cluster::value::Link;
 use crate::cluster::version::Version;
 use crate::host::network::reach::Reach;
-use crate::host::remote::peer::{ClusterNode, Facts};
+use crate::host::remote::peer::Facts;
 
 fn texts(found: &Faults) -> Vec<&str> {
     found
@@ -35,7 +35,7 @@ fn links(list: &[(u8, &str)]) -> BTreeMap<u8, Link> {
 }
 
 fn ask(facts: &Facts, plan: &Plan) -> Faults {
-    cluster("n1", facts, plan, &FakeMachine::new())
+    cluster("n1", facts, plan, &Fake::joining())
 }
 
 fn space_is_short(found: &Faults) -> bool {
@@ -46,7 +46,7 @@ fn space_is_short(found: &Faults) -> bool {
 
 #[test]
 fn checks_pass_on_clean_node() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let mut given = links(&[(0, "localhost")]);
     let found = local(&machine.host, &machine, &mut given, None);
     assert!(
@@ -70,7 +70,7 @@ fn checks_compare_version_of_member() {
 
 #[test]
 fn checks_report_all_faults_together() {
-    let machine = FakeMachine::in_cluster();
+    let machine = in_cluster();
     let paths = &machine.host.paths;
     let guests = r#"{"version":1,"ids":{"100":{"node":"n2","type":"qemu","version":1}}}"#;
     fs::write(paths.pve(".vmlist"), guests).unwrap();
@@ -110,10 +110,8 @@ fn checks_report_all_faults_together() {
 
 #[test]
 fn checks_find_used_port_and_missing_mount() {
-    let machine = FakeMachine {
-        busy_port: true,
-        ..FakeMachine::new()
-    };
+    let mut machine = Fake::joining();
+    machine.network.is_port_busy = true;
     fs::remove_file(machine.host.paths.pve(".vmlist")).unwrap();
     let found = local(&machine.host, &machine, &mut links(&[(0, ADDRESS)]), None);
     let all = texts(&found).join("\n");
@@ -144,12 +142,7 @@ fn checks_reject_cluster_without_quorum() {
 #[test]
 fn checks_reject_taken_name_id_and_address() {
     let mut taken = facts();
-    taken.nodes.push(ClusterNode {
-        name: "n2".to_owned(),
-        id: Some(2),
-        online: Some(false),
-        ..ClusterNode::default()
-    });
+    taken.nodes.push(own_entry(false));
     let found = ask(&taken, &plan());
     only(&found, "can't add existing node 'n2'");
     assert!(found.faults[0].can_force);
@@ -249,16 +242,14 @@ fn checks_cover_clock_qdevice_and_reachability() {
     };
     only(&ask(&device, &plan()), "'apt install corosync-qdevice'");
 
-    let mut machine = FakeMachine {
-        reach: Reach::Unreachable("no route to host".to_owned()),
-        ..FakeMachine::new()
-    };
+    let mut machine = Fake::joining();
+    machine.network.reach = Reach::Unreachable("no route to host".to_owned());
     let found = cluster("n1", &facts(), &plan(), &machine);
     only(
         &found,
         "no way from 10.77.0.2 to node 'n1' at 10.77.0.1: no route to host",
     );
-    machine.reach = Reach::Silent;
+    machine.network.reach = Reach::Silent;
     let found = cluster("n1", &facts(), &plan(), &machine);
     assert!(
         found.faults.is_empty() && found.warnings[0].contains("UDP port 5405"),
@@ -272,7 +263,7 @@ fn checks_cover_clock_qdevice_and_reachability() {
 
 #[test]
 fn join_rejects_cwd_in_etc_pve() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let host = &machine.host;
     assert_eq!(
         check_working_directory(host, &host.paths.at("root")),
@@ -286,10 +277,8 @@ fn join_rejects_cwd_in_etc_pve() {
 
 #[test]
 fn checks_warn_about_lost_large_packets() {
-    let machine = FakeMachine {
-        too_large: Some(9000),
-        ..FakeMachine::new()
-    };
+    let mut machine = Fake::joining();
+    machine.network.too_large = Some(9000);
     let found = cluster("n1", &facts(), &plan(), &machine);
     assert!(found.faults.is_empty());
     let text = found.warnings.join("\n");

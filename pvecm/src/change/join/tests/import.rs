@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use super::machine::{Break, FakeMachine, Step};
-use super::plan;
 use super::steps::FakePeer;
+use super::{Step, plan};
 use crate::change::join::checks::local;
 use crate::change::join::guests::gather;
 use crate::change::join::{Plan, join};
+use crate::change::tests::fake::{Break, Fake};
 use crate::error::{CommandResult, code};
 use crate::host::remote::peer::{ClusterGuest, VmidOwner};
 
@@ -16,16 +16,13 @@ use crate::host::remote::peer::{ClusterGuest, VmidOwner};
 const FIRST: &str = "name: a\nscsi0: fast:vm-100-disk-0\n";
 
 /// A machine with two guests; the cluster has guests with the VMIDs `taken` on n1.
-fn machine(taken: &[u32]) -> FakeMachine {
+fn machine(taken: &[u32]) -> Fake {
     let ids = taken
         .iter()
         .map(|id| format!(r#""{id}":{{"node":"n1","type":"qemu","version":1}}"#));
-    let taken = format!("{{{}}}", ids.collect::<Vec<_>>().join(","));
-    let machine = FakeMachine {
-        taken,
-        ..FakeMachine::new()
-    };
-    let paths = &machine.host.paths;
+    let taken = ids.collect::<Vec<_>>().join(",");
+    let mut machine = Fake::joining();
+    machine.cluster.files = vec![(".vmlist", format!(r#"{{"ids":{{{taken}}}}}"#))];
     for (path, text) in [
         ("nodes/n2/qemu-server/100.conf", FIRST),
         (
@@ -38,14 +35,12 @@ fn machine(taken: &[u32]) -> FakeMachine {
             r#"{"version":1,"ids":{"100":{"node":"n2","type":"qemu"},"101":{"node":"n2","type":"lxc"}}}"#,
         ),
     ] {
-        let path = paths.pve(path);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, text).unwrap();
+        machine.host.write(&format!("etc/pve/{path}"), text);
     }
     machine
 }
 
-fn with_guests(machine: &FakeMachine) -> Plan {
+fn with_guests(machine: &Fake) -> Plan {
     Plan {
         import: Some(gather(&machine.host).unwrap()),
         ..plan()
@@ -61,12 +56,12 @@ fn holder(node: &str, folder: &str, conf: &str) -> VmidOwner {
     })
 }
 
-fn run(machine: &FakeMachine, peer: &mut FakePeer) -> CommandResult {
+fn run(machine: &Fake, peer: &mut FakePeer) -> CommandResult {
     let mut plan = with_guests(machine);
     join(&machine.host, &mut plan, peer, machine, false)
 }
 
-fn read(machine: &FakeMachine, path: &str) -> Option<String> {
+fn read(machine: &Fake, path: &str) -> Option<String> {
     fs::read_to_string(machine.host.paths.node("n2", path)).ok()
 }
 
@@ -180,17 +175,23 @@ fn taken_vmids_stop_join() {
 #[test]
 fn import_keeps_guests_of_earlier_run() {
     let mut machine = machine(&[]);
-    machine.taken = r#"{"100":{"node":"n2","type":"qemu"}}"#.to_owned();
+    let list = r#"{"ids":{"100":{"node":"n2","type":"qemu"}}}"#.to_owned();
+    let files = |conf: &str| {
+        vec![
+            (".vmlist", list.clone()),
+            ("nodes/n2/qemu-server/100.conf", conf.to_owned()),
+        ]
+    };
     let mut peer = FakePeer::new();
     peer.taken = Some(BTreeMap::from([(100, holder("n2", "qemu-server", FIRST))]));
     // Differs from what the member reported.
-    machine.there = vec![("qemu-server/100.conf".to_owned(), "name: x\n".to_owned())];
+    machine.cluster.files = files("name: x\n");
     let before = machine.tree();
     let failure = run(&machine, &mut peer).unwrap_err().to_string();
     assert!(failure.contains("one number, two guests"), "{failure}");
     assert_eq!(machine.tree(), before);
 
-    machine.there = vec![("qemu-server/100.conf".to_owned(), FIRST.to_owned())];
+    machine.cluster.files = files(FIRST);
     run(&machine, &mut peer).unwrap();
     assert_eq!(read(&machine, "qemu-server/100.conf").unwrap(), FIRST);
     assert!(read(&machine, "lxc/101.conf").is_some());
@@ -224,10 +225,8 @@ fn import_uses_latest_state_of_guests() {
 
 #[test]
 fn rollback_removes_imported_guests() {
-    let machine = FakeMachine {
-        break_at: Break::Fails(Step::Imported),
-        ..machine(&[])
-    };
+    let machine = machine(&[]);
+    machine.break_at(Break::Fails(Step::Imported as usize));
     let before = machine.tree();
     run(&machine, &mut FakePeer::new()).unwrap_err();
     assert_eq!(machine.tree(), before);

@@ -4,7 +4,7 @@ mod again;
 mod api;
 mod checks;
 mod import;
-mod machine;
+
 mod member;
 mod ssh;
 mod steps;
@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Plan;
+use crate::change::tests::fake::{ADDRESS, Break, Fake};
 use crate::cluster::version::{OWN, Version};
 use crate::host::remote::peer::{ClusterNode, Facts, Request};
 
@@ -38,8 +39,50 @@ nodelist {
 
 ";
 
-/// Address of the joining node.
-pub const ADDRESS: &str = "10.77.0.2";
+/// The steps of a join, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Step {
+    Prepared = 1,
+    Admitted,
+    Stopped,
+    Configured,
+    BackedUp,
+    MovedAway,
+    Started,
+    Quorate,
+    Voting,
+    Certified,
+    Imported,
+}
+
+impl Step {
+    /// A machine whose join breaks after this step.
+    pub fn then(self, way: fn(usize) -> Break) -> Fake {
+        let machine = Fake::joining();
+        machine.break_at(way(self as usize));
+        machine
+    }
+}
+
+/// A machine with all signs of being in a cluster.
+pub fn in_cluster() -> Fake {
+    let machine = Fake::joining();
+    machine.ring.runs.set(true);
+    machine.host.write("etc/corosync/authkey", "key");
+    machine.host.write("etc/pve/corosync.conf", "");
+    machine
+}
+
+/// An entry that the cluster has for the joining node.
+pub fn own_entry(is_online: bool) -> ClusterNode {
+    ClusterNode {
+        name: "n2".to_owned(),
+        id: Some(2),
+        votes: Some(1),
+        addresses: BTreeMap::from([(0, ADDRESS.to_owned())]),
+        online: Some(is_online),
+    }
+}
 
 pub fn plan() -> Plan {
     Plan {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
-use super::machine::FakeMachine;
 use super::{CONF, facts, plan};
+use crate::change::tests::fake::Fake;
 use crate::cluster::version::{OWN, Version};
 use crate::error::{CommandError, CommandResult};
 use crate::host::remote::over_ssh::SshPeer;
@@ -91,7 +91,7 @@ fn folded(content: &[u8]) -> String {
 fn ssh_member_names_owner_of_vmid() {
     let programs = Programs::new();
     let run = |name: &str, args: &[String]| programs.run(name, args);
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let mut peer = SshPeer::new(&machine.host, "n1", IDLE, &run);
     let taken = peer.taken(&[100, 101]).unwrap();
     let holder = ClusterGuest {
@@ -107,7 +107,7 @@ fn ssh_member_names_owner_of_vmid() {
 
 #[test]
 fn ssh_member_reports_facts_and_adds_node() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let before = machine.tree();
     let programs = Programs::new();
     let run = |name: &str, args: &[String]| programs.run(name, args);
@@ -156,7 +156,7 @@ fn ssh_member_reports_facts_and_adds_node() {
 #[test]
 fn ssh_asks_for_password_once() {
     let denied = Some("exit status: 255: root@n1: Permission denied (publickey,password).");
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let before = machine.tree();
     let open = |login: [Option<&'static str>; 2]| {
         let programs = Programs {
@@ -197,7 +197,7 @@ fn ssh_asks_for_password_once() {
 
 #[test]
 fn proxmox_member_adds_without_probation() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let programs = Programs {
         is_original: true,
         ..Programs::new()
@@ -215,7 +215,7 @@ fn proxmox_member_adds_without_probation() {
 
 #[test]
 fn ssh_refusal_differs_from_lost_connection() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let cases = [
         ("can't add existing node 'n2'", true),
         (

@@ -3,26 +3,31 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use super::machine::{ALL_STEPS, Break, FakeMachine, KEYS, Step};
-use super::{ADDRESS, CONF, facts, plan};
+use super::{ADDRESS, CONF, Step, facts, own_entry, plan};
 use crate::change::join::{Plan, is_member, join, refuse_self, unfinished};
+use crate::change::tests::fake::{Break, Fake, KEYS, Point};
 use crate::cluster::conf::{Admission, ClusterConf};
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
-use crate::host::machine::Machine as _;
+use crate::host::clusterconf;
 use crate::host::remote::info::Admitted;
 use crate::host::remote::peer::{Facts, NotAdmitted, Peer, Request, VmidOwner};
-use crate::host::undo::rollback::recover_with;
-use crate::host::{Host, clusterconf};
 
 /// The steps of a join without guests.
-fn steps() -> impl Iterator<Item = Step> {
-    ALL_STEPS.into_iter().filter(|step| *step != Step::Imported)
-}
+const STEPS: [Step; 10] = [
+    Step::Prepared,
+    Step::Admitted,
+    Step::Stopped,
+    Step::Configured,
+    Step::BackedUp,
+    Step::MovedAway,
+    Step::Started,
+    Step::Quorate,
+    Step::Voting,
+    Step::Certified,
+];
 
 type Admit = dyn Fn(&Request) -> Result<Admitted, NotAdmitted>;
 
@@ -103,35 +108,18 @@ fn admitted(probation: bool) -> Admitted {
     }
 }
 
-fn run(machine: &FakeMachine, peer: &mut FakePeer, plan: &mut Plan) -> CommandResult {
+fn run(machine: &Fake, peer: &mut FakePeer, plan: &mut Plan) -> CommandResult {
     join(&machine.host, plan, peer, machine, false)
-}
-
-fn recover(machine: &FakeMachine) {
-    let control = |verb: &str, units: &[&str]| machine.control(verb, units);
-    let recovered = recover_with(
-        &crate::host::undo::journal::directory(&machine.host.paths),
-        &control,
-    );
-    assert_eq!(recovered.unwrap().unwrap().failures, Vec::<String>::new());
-}
-
-fn mode(host: &Host, path: &str) -> u32 {
-    fs::metadata(host.paths.at(path))
-        .unwrap()
-        .permissions()
-        .mode()
-        & 0o777
 }
 
 #[test]
 fn join_backs_up_old_database_as_text() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let mut peer = FakePeer::new();
     run(&machine, &mut peer, &mut plan()).unwrap();
     let host = &machine.host;
-    assert_eq!(mode(host, "etc/corosync/authkey"), 0o400);
-    assert_eq!(mode(host, "var/lib/pve-cluster/backup"), 0o700);
+    assert_eq!(host.mode("etc/corosync/authkey"), 0o400);
+    assert_eq!(host.mode("var/lib/pve-cluster/backup"), 0o700);
     assert_eq!(
         fs::read(host.paths.database("config.db")).unwrap(),
         b"the cluster's"
@@ -148,7 +136,8 @@ fn join_backs_up_old_database_as_text() {
         *machine.calls.borrow(),
         [
             "stop pve-cluster.service",
-            "start corosync.service pve-cluster.service"
+            "start corosync.service pve-cluster.service",
+            "files"
         ]
     );
     let said = machine.said();
@@ -164,29 +153,26 @@ fn join_backs_up_old_database_as_text() {
 
 #[test]
 fn probation_ends_when_node_is_online() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     run(&machine, &mut FakePeer::new(), &mut plan()).unwrap();
-    assert_eq!(*machine.votes.borrow(), [(2, 1)]);
+    assert_eq!(*machine.ring.votes.borrow(), [(2, 1)]);
     let conf = clusterconf::read(&machine.host).unwrap();
     assert_eq!(conf.node("n2").unwrap().votes, 1);
     assert_eq!(conf.version(), 3);
 
     // A Proxmox VE member grants the votes immediately.
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let mut peer = FakePeer::new();
     peer.admit = Box::new(|_| Ok(admitted(false)));
     run(&machine, &mut peer, &mut plan()).unwrap();
-    assert!(machine.votes.borrow().is_empty());
+    assert!(machine.ring.votes.borrow().is_empty());
     assert_eq!(clusterconf::read(&machine.host).unwrap().version(), 2);
 }
 
 #[test]
 fn rollback_without_votes_precedes_waiting_for_member() {
-    let machine = FakeMachine {
-        comes_up: false,
-        interrupt_at: Some(Step::Started),
-        ..FakeMachine::new()
-    };
+    let mut machine = Step::Started.then(Break::Signal);
+    machine.cluster.gives_no_quorum = true;
     let mut peer = FakePeer::new();
     let key = machine.host.paths.corosync("authkey");
     peer.withdraw = Box::new(move || {
@@ -202,10 +188,7 @@ fn rollback_without_votes_precedes_waiting_for_member() {
     assert_eq!(peer.withdrawn, 1);
 
     // The others may need a vote that already counts.
-    let machine = FakeMachine {
-        break_at: Break::Fails(Step::Voting),
-        ..FakeMachine::new()
-    };
+    let machine = Step::Voting.then(Break::Fails);
     let mut peer = FakePeer::new();
     let key = machine.host.paths.corosync("authkey");
     peer.withdraw = Box::new(move || {
@@ -219,10 +202,7 @@ fn rollback_without_votes_precedes_waiting_for_member() {
 /// With a join token, the member only removes a node that is offline.
 #[test]
 fn failed_join_returns_its_votes_before_it_stops() {
-    let machine = FakeMachine {
-        break_at: Break::Fails(Step::Voting),
-        ..FakeMachine::new()
-    };
+    let machine = Step::Voting.then(Break::Fails);
     let mut peer = FakePeer::new();
     let key = machine.host.paths.corosync("authkey");
     peer.withdraw = Box::new(move || match key.exists() {
@@ -231,17 +211,15 @@ fn failed_join_returns_its_votes_before_it_stops() {
     });
     run(&machine, &mut peer, &mut plan()).unwrap_err();
     assert_eq!(peer.withdrawn, 2);
-    assert_eq!(*machine.votes.borrow(), [(2, 1)]);
-    let conf = ClusterConf::parse(&machine.last_conf.borrow()).unwrap();
+    assert_eq!(*machine.ring.votes.borrow(), [(2, 1)]);
+    let conf = ClusterConf::parse(&machine.cluster.last_conf.borrow()).unwrap();
     assert_eq!((conf.node("n2").unwrap().votes, conf.version()), (0, 4));
 }
 
 #[test]
 fn signal_interrupts_waiting_for_votes() {
-    let machine = FakeMachine {
-        takes_votes: false,
-        ..FakeMachine::new()
-    };
+    let mut machine = Fake::joining();
+    machine.cluster.ignores_votes = true;
     let failure = run(&machine, &mut FakePeer::new(), &mut plan()).unwrap_err();
     let text = failure.to_string();
     assert!(text.starts_with("interrupted"), "{text}");
@@ -249,11 +227,8 @@ fn signal_interrupts_waiting_for_votes() {
 
 #[test]
 fn join_rolls_back_after_each_failure() {
-    for step in steps() {
-        let machine = FakeMachine {
-            break_at: Break::Fails(step),
-            ..FakeMachine::new()
-        };
+    for step in STEPS {
+        let machine = step.then(Break::Fails);
         let before = machine.tree();
         let mut peer = FakePeer::new();
         let failure = run(&machine, &mut peer, &mut plan()).unwrap_err();
@@ -275,11 +250,8 @@ fn join_rolls_back_after_each_failure() {
 
 #[test]
 fn join_rolls_back_after_each_signal() {
-    for step in steps() {
-        let machine = FakeMachine {
-            interrupt_at: Some(step),
-            ..FakeMachine::new()
-        };
+    for step in STEPS {
+        let machine = step.then(Break::Signal);
         let before = machine.tree();
         let failure = run(&machine, &mut FakePeer::new(), &mut plan()).unwrap_err();
         assert!(failure.to_string().starts_with("interrupted"), "{failure}");
@@ -289,39 +261,28 @@ fn join_rolls_back_after_each_signal() {
 
 #[test]
 fn killed_join_is_rolled_back_and_repeatable() {
-    let kills = steps().map(Break::Killed);
-    let around = [0, 1]
-        .into_iter()
-        .flat_map(|number| [false, true].map(|after| Break::KilledAround(number, after)));
-    for break_at in kills.chain(around) {
-        let mut machine = FakeMachine {
-            break_at,
-            ..FakeMachine::new()
-        };
-        let mut before = machine.tree();
-        let killed = catch_unwind(AssertUnwindSafe(|| {
-            run(&machine, &mut FakePeer::new(), &mut plan())
-        }));
-        assert!(killed.is_err(), "{break_at:?}");
-        machine.break_at = Break::Never;
-        recover(&machine);
+    let after_steps = STEPS.map(|step| (step.then(Break::Killed), step > Step::Prepared));
+    // Before and after each of the two calls of the service manager.
+    let around_services = [0, 1, 2, 3].map(|point| {
+        let mut machine = Fake::joining();
+        machine.counted = &[Point::BeforeService, Point::AfterService];
+        machine.break_at(Break::Killed(point));
+        (machine, true)
+    });
+    let cases = after_steps.into_iter().chain(around_services);
+    for (case, (machine, is_asked)) in cases.enumerate() {
+        let before = machine.tree();
+        let ended = machine.run(|| run(&machine, &mut FakePeer::new(), &mut plan()));
+        assert!(ended.is_none() && machine.recover(), "{case}");
         let mut after = machine.tree();
         let note = machine.host.paths.database("pvecm-joining.json");
-        let note = note.display().to_string();
-        let is_asked = break_at != Break::Killed(Step::Prepared);
-        assert_eq!(after.remove(&note).is_some(), is_asked, "{break_at:?}");
-        before.remove(&note);
-        assert_eq!(after, before, "{break_at:?}");
+        let note = after.remove(&note.display().to_string());
+        assert_eq!((note.is_some(), after), (is_asked, before), "{case}");
 
         // The cluster still has the entry: it is removed first.
         let mut peer = FakePeer::new();
         if is_asked {
-            let mut entry = peer.facts.nodes[0].clone();
-            entry.name = "n2".to_owned();
-            entry.id = Some(2);
-            entry.addresses = BTreeMap::from([(0, ADDRESS.to_owned())]);
-            entry.online = Some(false);
-            peer.facts.nodes.push(entry);
+            peer.facts.nodes.push(own_entry(false));
         }
         run(&machine, &mut peer, &mut plan()).unwrap();
         assert_eq!(peer.withdrawn, usize::from(is_asked));
@@ -331,15 +292,10 @@ fn killed_join_is_rolled_back_and_repeatable() {
 
 #[test]
 fn leftover_entry_is_replaced_if_not_removable() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     unfinished::remember(&machine.host, &facts()).unwrap();
     let mut peer = FakePeer::new();
-    let mut entry = peer.facts.nodes[0].clone();
-    entry.name = "n2".to_owned();
-    entry.id = Some(2);
-    entry.addresses = BTreeMap::from([(0, ADDRESS.to_owned())]);
-    entry.online = Some(false);
-    peer.facts.nodes.push(entry);
+    peer.facts.nodes.push(own_entry(false));
     peer.withdraw = Box::new(|| Err(CommandError::failed("403 not with this token")));
     run(&machine, &mut peer, &mut plan()).unwrap();
     assert!(peer.requests[0].force);
@@ -347,7 +303,7 @@ fn leftover_entry_is_replaced_if_not_removable() {
 
 #[test]
 fn refused_join_changes_nothing() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let before = machine.tree();
     let mut peer = FakePeer::new();
     peer.admit = Box::new(|_| Err(NotAdmitted::Refused("no".to_owned())));
@@ -359,7 +315,7 @@ fn refused_join_changes_nothing() {
 
 #[test]
 fn lost_member_is_named_and_remembered() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let mut before = machine.tree();
     let mut peer = FakePeer::new();
     peer.admit = Box::new(|_| Err(NotAdmitted::Unknown("no answer".to_owned())));
@@ -377,17 +333,9 @@ fn lost_member_is_named_and_remembered() {
 
 #[test]
 fn rollback_keeps_previous_entry() {
-    let machine = FakeMachine {
-        break_at: Break::Fails(Step::Started),
-        ..FakeMachine::new()
-    };
+    let machine = Step::Started.then(Break::Fails);
     let mut peer = FakePeer::new();
-    let mut entry = peer.facts.nodes[0].clone();
-    entry.name = "n2".to_owned();
-    entry.id = Some(2);
-    entry.addresses.clear();
-    entry.online = Some(false);
-    peer.facts.nodes.push(entry);
+    peer.facts.nodes.push(own_entry(false));
     let refused = run(&machine, &mut peer, &mut plan()).unwrap_err();
     assert_eq!(refused.code(), 2, "{refused}");
     let mut plan = Plan {
@@ -405,14 +353,9 @@ fn rollback_keeps_previous_entry() {
 
 #[test]
 fn join_replaces_old_entry_of_node() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let mut peer = FakePeer::new();
-    let mut entry = peer.facts.nodes[0].clone();
-    entry.name = "n2".to_owned();
-    entry.id = Some(2);
-    entry.addresses = BTreeMap::from([(0, ADDRESS.to_owned())]);
-    entry.online = Some(true);
-    peer.facts.nodes.push(entry);
+    peer.facts.nodes.push(own_entry(true));
     let again = || Plan {
         again: true,
         ..plan()
@@ -427,15 +370,15 @@ fn join_replaces_old_entry_of_node() {
     assert!(peer.requests[0].force);
     // Without an entry, it is an ordinary join.
     let mut peer = FakePeer::new();
-    run(&FakeMachine::new(), &mut peer, &mut again()).unwrap();
+    run(&Fake::joining(), &mut peer, &mut again()).unwrap();
     assert!(!peer.requests[0].force);
 }
 
 #[test]
 fn overtaken_join_requests_configuration_again() {
     let overtaken = |times: usize| {
-        let machine = FakeMachine::new();
-        machine.overtaken.set(times);
+        let machine = Fake::joining();
+        machine.cluster.overtakes.set(times);
         machine
     };
     let patient = || Plan {
@@ -482,10 +425,8 @@ fn overtaken_join_requests_configuration_again() {
 
 #[test]
 fn quorum_timeout_shows_diagnosis() {
-    let machine = FakeMachine {
-        comes_up: false,
-        ..FakeMachine::new()
-    };
+    let mut machine = Fake::joining();
+    machine.cluster.gives_no_quorum = true;
     let before = machine.tree();
     let failure = run(&machine, &mut FakePeer::new(), &mut plan()).unwrap_err();
     let text = failure.to_string();
@@ -499,10 +440,8 @@ fn quorum_timeout_shows_diagnosis() {
 
 #[test]
 fn join_rolls_back_if_services_fail() {
-    let machine = FakeMachine {
-        starts: false,
-        ..FakeMachine::new()
-    };
+    let mut machine = Fake::joining();
+    machine.cluster.fails_to_start = true;
     let before = machine.tree();
     let failure = run(&machine, &mut FakePeer::new(), &mut plan()).unwrap_err();
     assert!(failure.to_string().contains("journalctl"), "{failure}");
@@ -525,7 +464,7 @@ fn join_validates_response_of_member() {
         },
     ];
     for spoil in sent {
-        let machine = FakeMachine::new();
+        let machine = Fake::joining();
         let before = machine.tree();
         let mut peer = FakePeer::new();
         peer.admit = Box::new(move |_| {
@@ -542,7 +481,7 @@ fn join_validates_response_of_member() {
 
 #[test]
 fn unreadable_database_is_kept_as_copy() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let damaged = "no database at all ".repeat(300);
     fs::write(machine.host.paths.database("config.db"), &damaged).unwrap();
     run(&machine, &mut FakePeer::new(), &mut plan()).unwrap();
@@ -557,7 +496,7 @@ fn unreadable_database_is_kept_as_copy() {
 
 #[test]
 fn join_of_member_changes_nothing() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     assert_eq!(
         is_member(&machine.host, "10.77.0.1", &machine, false),
         Ok(None)
@@ -577,7 +516,7 @@ fn join_of_member_changes_nothing() {
 
 #[test]
 fn join_rejects_own_address() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     for own in [ADDRESS, "[10.77.0.2]", "127.0.0.1", "localhost"] {
         let failure = refuse_self(&machine.host, own, false, &machine).unwrap_err();
         assert!(failure.text().contains("is this node itself"), "{failure}");
@@ -591,7 +530,7 @@ fn join_rejects_own_address() {
 
 #[test]
 fn dry_run_keeps_probation() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     run(&machine, &mut FakePeer::new(), &mut plan()).unwrap();
     let path = machine.host.paths.cluster_conf();
     let mut conf = ClusterConf::parse(&fs::read(&path).unwrap()).unwrap();
@@ -604,7 +543,7 @@ fn dry_run_keeps_probation() {
 
 #[test]
 fn dry_run_lists_steps_and_changes_nothing() {
-    let machine = FakeMachine::new();
+    let machine = Fake::joining();
     let before = machine.tree();
     let mut peer = FakePeer::new();
     join(&machine.host, &mut plan(), &mut peer, &machine, true).unwrap();
@@ -630,7 +569,7 @@ fn join_rolls_back_on_full_disk() {
         // Starts with a full disk, and frees one more page each time until the join succeeds.
         let mut failed = 0;
         loop {
-            let machine = FakeMachine::new();
+            let machine = Fake::joining();
             let path = machine.host.paths.database("config.db");
             let directory = machine.host.paths.database("");
             fs::remove_file(&path).unwrap();

@@ -98,6 +98,14 @@ pub struct Member {
     pub address: Result<IpAddr, i32>,
 }
 
+impl Member {
+    /// Whether it is known to have the vote of the QDevice.
+    pub(crate) fn has_device_vote(&self) -> bool {
+        let info = self.info.as_ref();
+        info.is_some_and(|info| info.flags & flags::DEVICE_CAST_VOTE != 0)
+    }
+}
+
 /// The name of a node in messages.
 #[must_use]
 pub fn display_name(node: &Node) -> String {

@@ -1,0 +1,184 @@
+//! The machine that a change works on, except for its files, which are accessed directly.
+//!
+//! Invariant: no default method touches the host, so a test reaches only what its fake provides.
+
+mod network;
+mod ring;
+mod services;
+
+use std::time::Duration;
+
+pub use network::Network;
+pub use ring::Ring;
+pub use services::Services;
+
+use super::pve::{self, State};
+use super::stop::{Signals, interrupted};
+use super::terminal::output::progress;
+use super::{Host, wait};
+use crate::cluster::conf::{ClusterConf, NodeEntry};
+use crate::error::{CommandError, CommandResult};
+
+/// How long a cluster of one node may take to become writable.
+const WRITABLE: Duration = Duration::from_secs(60);
+
+/// The three parts of a machine, and the user who watches a change and may interrupt it.
+pub trait Machine {
+    /// Its services and programs.
+    fn services(&self) -> &dyn Services;
+
+    /// The ring of its Corosync.
+    fn ring(&self) -> &dyn Ring;
+
+    /// Its network.
+    fn network(&self) -> &dyn Network;
+
+    /// Reports progress. The change continues even if the output is closed.
+    fn report(&self, line: &str);
+
+    /// Whether the command was interrupted.
+    fn is_interrupted(&self) -> bool;
+
+    /// Called between two changes; ends an interrupted command here.
+    ///
+    /// # Errors
+    /// If the command was interrupted.
+    fn checkpoint(&self) -> CommandResult {
+        match self.is_interrupted() {
+            true => Err(interrupted()),
+            false => Ok(()),
+        }
+    }
+
+    /// How long to wait for something that usually takes no longer than `usual`.
+    fn time_limit(&self, usual: Duration) -> Duration {
+        usual
+    }
+}
+
+/// The node that the command runs on.
+#[derive(Debug)]
+pub struct ThisMachine {
+    signals: Option<Signals>,
+}
+
+impl ThisMachine {
+    /// For a command: signals interrupt it. Must be called before other threads start.
+    ///
+    /// # Errors
+    /// Any error of the kernel.
+    pub fn watched() -> CommandResult<Self> {
+        Signals::block().map(|signals| Self {
+            signals: Some(signals),
+        })
+    }
+
+    /// For a server, which handles signals itself, and for dry runs.
+    #[must_use]
+    pub fn unwatched() -> Self {
+        Self { signals: None }
+    }
+
+    /// The signals that interrupt it.
+    #[must_use]
+    pub fn signals(&self) -> Option<&Signals> {
+        self.signals.as_ref()
+    }
+}
+
+impl Machine for ThisMachine {
+    fn services(&self) -> &dyn Services {
+        self
+    }
+
+    fn ring(&self) -> &dyn Ring {
+        self
+    }
+
+    fn network(&self) -> &dyn Network {
+        self
+    }
+
+    fn report(&self, line: &str) {
+        progress(line);
+    }
+
+    fn is_interrupted(&self) -> bool {
+        self.signals.as_ref().is_some_and(Signals::seen)
+    }
+}
+
+/// Polls until there is a result, `timeout` has passed, or the command is interrupted.
+///
+/// # Errors
+/// If the command is interrupted.
+pub fn poll_for<T>(
+    machine: &dyn Machine,
+    timeout: Duration,
+    mut look: impl FnMut() -> Option<T>,
+) -> CommandResult<Option<T>> {
+    let found = wait::until(machine.time_limit(timeout), || {
+        match machine.is_interrupted() {
+            true => Some(Err(interrupted())),
+            false => look().map(Ok),
+        }
+    });
+    found.transpose()
+}
+
+/// Waits until the cluster file system is writable.
+///
+/// # Errors
+/// If that takes too long, or the command is interrupted.
+pub fn wait_for_writable(host: &Host, machine: &dyn Machine) -> CommandResult {
+    let writable = || (pve::state(&host.paths) == State::Writable).then_some(());
+    poll_for(machine, WRITABLE, writable)?.ok_or_else(|| {
+        CommandError::failed(format!(
+            "the cluster file system is still read-only after {} seconds: see 'journalctl -u \
+             corosync -u pve-cluster'",
+            WRITABLE.as_secs()
+        ))
+    })
+}
+
+/// Waits until this node's Corosync has applied this configuration version or a newer one.
+///
+/// # Errors
+/// If that takes too long, or the command is interrupted.
+pub fn await_version(machine: &dyn Machine, version: u64, timeout: Duration) -> CommandResult {
+    let taken = || {
+        let running = machine.ring().active_version();
+        running
+            .is_some_and(|running| running >= version)
+            .then_some(())
+    };
+    poll_for(machine, timeout, taken)?.ok_or_else(|| {
+        CommandError::failed(format!(
+            "corosync has not applied version {version} of the configuration within {} seconds: \
+             see 'journalctl -u corosync -u corosync-lite'",
+            timeout.as_secs()
+        ))
+    })
+}
+
+/// Reloads the services that use the node's certificate and name; returns what failed.
+pub(crate) fn reload_api(machine: &dyn Machine) -> Vec<CommandError> {
+    super::services::reload_api(&|verb, units| machine.services().control(verb, units))
+}
+
+/// Configured nodes that are online.
+///
+/// # Errors
+/// If Corosync does not respond.
+pub fn online_nodes(machine: &dyn Machine, conf: &ClusterConf) -> CommandResult<Vec<NodeEntry>> {
+    let mut there = Vec::new();
+    for node in conf.nodes() {
+        if node
+            .id
+            .map_or(Ok(false), |id| machine.ring().is_joined(id))?
+        {
+            there.push(node);
+        }
+    }
+    Ok(there)
+}
