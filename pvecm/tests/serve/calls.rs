@@ -26,7 +26,7 @@ fn calls_require_login() {
         "/no/such/call",
     ];
     for path in paths {
-        let reply = api.send("GET", path, "", "");
+        let reply = api.get(path, "");
         assert_eq!(
             (reply.status, &reply.reason[..]),
             (401, "No ticket"),
@@ -46,7 +46,7 @@ fn calls_require_login() {
         ),
         ("Authorization: Basic cm9vdDp4\r\n", "No ticket"),
     ] {
-        let reply = api.send("GET", "/cluster/status", shown, "");
+        let reply = api.get("/cluster/status", shown);
         assert_eq!(reply.status, 401);
         assert!(reply.reason.starts_with(reason), "{reply:?}");
     }
@@ -80,10 +80,7 @@ fn released_calls_still_exist() {
 fn concurrent_logins_all_succeed() {
     let api = Api::start();
     std::thread::scope(|scope| {
-        let login = || {
-            api.send("POST", "/access/ticket", "", &login_form(PASSWORD))
-                .status
-        };
+        let login = || api.ticket(PASSWORD).status;
         let logins: Vec<_> = (0..10).map(|_| scope.spawn(login)).collect();
         for login in logins {
             assert_eq!(login.join().unwrap(), 200);
@@ -119,7 +116,7 @@ fn large_task_log_comes_in_pieces() {
 #[test]
 fn root_can_read_everything() {
     let api = Api::start();
-    let reply = api.send("POST", "/access/ticket", "", &login_form(PASSWORD));
+    let reply = api.ticket(PASSWORD);
     let data = &reply.body["data"];
     assert_eq!(data["username"], "root@pam");
     assert_eq!(data["clustername"], "lab");
@@ -130,7 +127,7 @@ fn root_can_read_everything() {
     );
     let login = api.login();
     let get = |path: &str| {
-        let reply = api.send("GET", path, &login, "");
+        let reply = api.get(path, &login);
         assert_eq!(reply.status, 200, "{path}: {reply:?}");
         reply.body["data"].clone()
     };
@@ -167,21 +164,21 @@ fn root_can_read_everything() {
     fs::create_dir_all(&reservation).unwrap();
     assert_eq!(get("/cluster/nextid"), "102");
     assert_eq!(get("/cluster/nextid?vmid=250&_dc=77"), "250");
-    let taken = api.send("GET", "/cluster/nextid?vmid=100", &login, "");
+    let taken = api.get("/cluster/nextid?vmid=100", &login);
     assert_eq!(taken.status, 400);
     assert_eq!(
         taken.body["errors"],
         json!({"vmid": "VM 100 already exists (qemu on node 'n1')"})
     );
-    let unknown = api.send("GET", "/cluster/config/join?node=n9", &login, "");
+    let unknown = api.get("/cluster/config/join?node=n9", &login);
     assert_eq!(unknown.body["message"], "unknown node 'n9'\n");
-    let absent = api.send("GET", "/access", &login, "");
+    let absent = api.get("/access", &login);
     assert_eq!(
         (absent.status, &absent.reason[..]),
         (501, "Method 'GET /access' not implemented")
     );
     fs::remove_file(api.host.paths.cluster_conf()).unwrap();
-    let alone = api.send("GET", "/cluster/config/join", &login, "");
+    let alone = api.get("/cluster/config/join", &login);
     let reason = "node is not in a cluster, no join info available!";
     assert_eq!((alone.status, &alone.reason[..]), (424, reason));
 }
@@ -191,10 +188,7 @@ fn logins_without_mount_say_what_to_do() {
     let api = Api::start();
     let login = api.login();
     fs::remove_dir_all(api.host.paths.pve("")).unwrap();
-    for reply in [
-        api.send("GET", "/cluster/status", &login, ""),
-        api.send("POST", "/access/ticket", "", &login_form(PASSWORD)),
-    ] {
+    for reply in [api.get("/cluster/status", &login), api.ticket(PASSWORD)] {
         assert_eq!(reply.status, 500);
         let message = reply.body["message"].as_str().unwrap();
         assert!(message.contains("'pvecm doctor'"), "{message}");
@@ -204,15 +198,15 @@ fn logins_without_mount_say_what_to_do() {
 #[test]
 fn ticket_replaces_password() {
     let api = Api::start();
-    let reply = api.send("POST", "/access/ticket", "", &login_form(PASSWORD));
+    let reply = api.ticket(PASSWORD);
     let ticket = reply.body["data"]["ticket"].as_str().unwrap().to_owned();
-    let renewed = api.send("POST", "/access/ticket", "", &login_form(&ticket));
+    let renewed = api.ticket(&ticket);
     assert_eq!(renewed.status, 200);
     let body = json!({"username": "root", "realm": "pam", "password": PASSWORD}).to_string();
     let kind = "Content-Type: application/json\r\n";
     assert_eq!(api.send("POST", "/access/ticket", kind, &body).status, 200);
     let shown = format!("Authorization: PVEAuthCookie={ticket}\r\n");
-    assert_eq!(api.send("GET", "/cluster/status", &shown, "").status, 200);
+    assert_eq!(api.get("/cluster/status", &shown).status, 200);
 }
 
 #[test]
@@ -308,10 +302,10 @@ fn options_are_written_to_file() {
     let wanted = "#about%3A us\n\nmigration: insecure,network=10.0.0.0/24\nnext-id: \
                   lower=300,upper=400\nother: kept\n";
     assert_eq!(text, wanted);
-    let shown = api.send("GET", path, &login, "");
+    let shown = api.get(path, &login);
     assert_eq!(shown.body["data"]["migration"]["network"], "10.0.0.0/24");
     assert_eq!(shown.body["data"]["description"], "about: us\n");
-    let next = api.send("GET", "/cluster/nextid", &login, "");
+    let next = api.get("/cluster/nextid", &login);
     assert_eq!(next.body["data"], "300");
     let upside_down = api.send("PUT", path, &login, "next-id=lower%3D500,upper%3D400");
     assert_eq!(
@@ -337,11 +331,11 @@ fn join_runs_as_task() {
     assert!(upid.starts_with("UPID:n1:") && upid.ends_with(":clusterjoin::root@pam:"));
     let path = format!("/nodes/n1/tasks/{}", encode(&upid));
     let status = until(Duration::from_secs(20), || {
-        let reply = api.send("GET", &format!("{path}/status"), &login, "");
+        let reply = api.get(&format!("{path}/status"), &login);
         (reply.body["data"]["status"] == "stopped").then_some(reply.body)
     });
     assert_eq!(status.unwrap()["data"]["exitstatus"], "OK");
-    let log = api.send("GET", &format!("{path}/log?start=0&limit=0"), &login, "");
+    let log = api.get(&format!("{path}/log?start=0&limit=0"), &login);
     let line = log.body["data"][0]["t"].as_str().unwrap();
     let wanted = format!(
         "add 10.77.0.9 --fingerprint {fingerprint} --password-file - --force --link0 address=10.77.0.1"
@@ -349,13 +343,9 @@ fn join_runs_as_task() {
     assert_eq!(line, wanted);
     assert_eq!(log.body["total"], 2);
     let elsewhere = path.replace("/n1/", "/n2/");
-    assert_eq!(api.send("GET", &elsewhere, &login, "").status, 200);
-    assert_eq!(
-        api.send("GET", &format!("{elsewhere}/log"), &login, "")
-            .status,
-        501
-    );
-    let none = api.send("GET", "/nodes/n1/tasks/..%2f..%2fx/log", &login, "");
+    assert_eq!(api.get(&elsewhere, &login).status, 200);
+    assert_eq!(api.get(&format!("{elsewhere}/log"), &login).status, 501);
+    let none = api.get("/nodes/n1/tasks/..%2f..%2fx/log", &login);
     assert_eq!(none.status, 501);
     let option = format!(
         "hostname=--force&password=x&fingerprint={}",
@@ -402,7 +392,7 @@ fn wrong_passwords_are_throttled_per_client() {
 #[test]
 fn disabled_root_cannot_log_in() {
     let api = Api::start();
-    let login = || api.send("POST", "/access/ticket", "", &login_form(PASSWORD));
+    let login = || api.ticket(PASSWORD);
     fs::write(api.host.paths.pve("user.cfg"), "user:root@pam:0:0::::\n").unwrap();
     assert_eq!(login().status, 401);
     fs::remove_file(api.host.paths.pve("user.cfg")).unwrap();

@@ -8,27 +8,23 @@ use openssl::ssl::{SslConnector, SslMethod, SslOptions, SslVerifyMode, SslVersio
 use pvecm::host::wait::{now, until};
 use pvecm::serve::Limits;
 
-use crate::support::{Api, Reply, hasty, limits, login_form};
+use crate::support::{Api, Reply, hasty, limits};
 
 /// Checks that the server still works.
 fn assert_alive(api: &Api) {
     let login = api.login();
-    assert_eq!(
-        api.send("GET", "/cluster/config/apiversion", &login, "")
-            .status,
-        200
-    );
+    assert_eq!(api.get("/cluster/config/apiversion", &login).status, 200);
 }
 
 #[test]
 fn large_headers_are_rejected() {
     let api = Api::start();
     let large = format!("X: {}\r\n", "a".repeat(40_000));
-    assert_eq!(api.send("GET", "/cluster/status", &large, "").status, 431);
+    assert_eq!(api.get("/cluster/status", &large).status, 431);
     let many = "X: a\r\n".repeat(100);
-    assert_eq!(api.send("GET", "/cluster/status", &many, "").status, 431);
+    assert_eq!(api.get("/cluster/status", &many).status, 431);
     let long = format!("/{}", "a".repeat(70_000));
-    let status = api.send("GET", &long, "", "").status;
+    let status = api.get(&long, "").status;
     assert!([414, 431].contains(&status), "{status}");
     let endless = api.raw(&b"A".repeat(1_000_000));
     assert!([0, 400, 414, 431].contains(&endless.status), "{endless:?}");
@@ -191,37 +187,36 @@ fn malformed_requests_get_errors() {
     ] {
         assert!(status("GET", path, "", "") >= 400, "{path}");
     }
-    assert_eq!(status("GET", "/%ff%fe", "", ""), 400);
-    assert_eq!(status("GET", "/cluster/nextid?vmid=%ff", "", ""), 400);
-    assert_eq!(status("GET", "/cluster/nextid?vmid=1&vmid=2", "", ""), 400);
-    assert_eq!(status("GET", "/cluster/nextid?vmid=-1", "", ""), 400);
-    assert_eq!(
-        status("GET", "/cluster/nextid?vmid=99999999999999999999", "", ""),
-        400
-    );
-    assert_eq!(
-        status("GET", "/cluster/config/join?node=..%2f..%2fpriv", "", ""),
-        400
-    );
-    assert_eq!(status("POST", "/cluster/config/nodes/a_b", "", ""), 400);
-    assert_eq!(status("POST", "/cluster/config/nodes/..%2fx", "", ""), 501);
-    assert_eq!(status("TRACE", "/cluster/status", "", ""), 501);
-    assert_eq!(status("OPTIONS", "/cluster/status", "", ""), 501);
+    for (method, path, wanted) in [
+        ("GET", "/%ff%fe", 400),
+        ("GET", "/cluster/nextid?vmid=%ff", 400),
+        ("GET", "/cluster/nextid?vmid=1&vmid=2", 400),
+        ("GET", "/cluster/nextid?vmid=-1", 400),
+        ("GET", "/cluster/nextid?vmid=99999999999999999999", 400),
+        ("GET", "/cluster/config/join?node=..%2f..%2fpriv", 400),
+        ("POST", "/cluster/config/nodes/a_b", 400),
+        ("POST", "/cluster/config/nodes/..%2fx", 501),
+        ("TRACE", "/cluster/status", 501),
+        ("OPTIONS", "/cluster/status", 501),
+    ] {
+        assert_eq!(status(method, path, "", ""), wanted, "{method} {path}");
+    }
     assert_eq!(status("GET", "/cluster/status", "", "a=b"), 501);
     let json = "Content-Type: application/json\r\n";
-    assert_eq!(status("PUT", "/cluster/options", json, "[1]"), 400);
-    assert_eq!(
-        status("PUT", "/cluster/options", json, &"[".repeat(300_000)),
-        400
-    );
-    assert_eq!(
-        status("PUT", "/cluster/options", json, r#"{"keyboard":{"a":1}}"#),
-        400
-    );
-    let upload = "Content-Type: multipart/form-data; boundary=x\r\n";
-    assert_eq!(status("PUT", "/cluster/options", upload, "x"), 415);
-    let newline = "keyboard=de%0aother%3a%20x";
-    assert_eq!(status("PUT", "/cluster/options", "", newline), 400);
+    for (kind, body, wanted) in [
+        (json, "[1]", 400),
+        (json, &"[".repeat(300_000), 400),
+        (json, r#"{"keyboard":{"a":1}}"#, 400),
+        (
+            "Content-Type: multipart/form-data; boundary=x\r\n",
+            "x",
+            415,
+        ),
+        ("", "keyboard=de%0aother%3a%20x", 400),
+    ] {
+        let found = status("PUT", "/cluster/options", kind, body);
+        assert_eq!(found, wanted, "{body:.40}");
+    }
     let chunked = "Transfer-Encoding: chunked\r\n";
     assert_eq!(status("POST", "/access/ticket", chunked, ""), 501);
     for request in [
@@ -270,9 +265,5 @@ fn clients_are_served_within_limits() {
             });
         }
     });
-    assert_eq!(
-        api.send("POST", "/access/ticket", "", &login_form("x"))
-            .status,
-        401
-    );
+    assert_eq!(api.ticket("x").status, 401);
 }

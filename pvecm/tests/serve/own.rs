@@ -44,7 +44,7 @@ fn page_is_not_loaded_with_replaced_certificate() {
 fn commands_run_with_validated_parameters() {
     let api = Api::start();
     let login = api.login();
-    let get = |path: &str| api.send("GET", path, &login, "").body["data"].clone();
+    let get = |path: &str| api.get(path, &login).body["data"].clone();
     assert_eq!(get("/pvecm/status"), "status");
     assert_eq!(get("/pvecm/doctor"), "doctor");
     let post = |path: &str, form: &str| api.send("POST", path, &login, form);
@@ -72,10 +72,10 @@ fn task_is_followed_after_key_change() {
     let upid = started.body["data"].as_str().unwrap();
     let public = new_key().public_key_to_pem().unwrap();
     fs::write(api.host.paths.pve("authkey.pub"), public).unwrap();
-    assert_eq!(api.send("GET", "/cluster/status", &starter, "").status, 401);
+    assert_eq!(api.get("/cluster/status", &starter).status, 401);
     assert_eq!(log_of(&api, &starter, upid)[0]["t"], "delnode n2");
     let path = format!("/nodes/n1/tasks/{upid}/log");
-    assert_eq!(api.send("GET", &path, &other, "").status, 401);
+    assert_eq!(api.get(&path, &other).status, 401);
 }
 
 #[test]
@@ -84,11 +84,7 @@ fn file_change_detects_concurrent_change() {
     let login = api.login();
     let path = api.host.paths.pve("storage.cfg");
     fs::write(&path, "dir: local\n").unwrap();
-    let read = || {
-        api.send("GET", "/pvecm/files?path=storage.cfg", &login, "")
-            .body["data"]
-            .clone()
-    };
+    let read = || api.get("/pvecm/files?path=storage.cfg", &login).body["data"].clone();
     let opened = read();
     assert_eq!(opened["content"], "dir: local\n");
     let write = |text: &str, digest: &serde_json::Value| {
@@ -110,7 +106,7 @@ fn secrets_and_outside_files_are_hidden() {
     let login = api.login();
     std::os::unix::fs::symlink("/etc", api.host.paths.pve("out")).unwrap();
     fs::write(api.host.paths.pve("image"), b"\xff\x00").unwrap();
-    let get = |path: &str| api.send("GET", &format!("/pvecm/files?path={path}"), &login, "");
+    let get = |path: &str| api.get(&format!("/pvecm/files?path={path}"), &login);
     let listed = get("").body["data"]["entries"].clone();
     let secret = |name: &str| {
         let entries = listed.as_array().unwrap().iter();
@@ -138,7 +134,7 @@ fn secrets_and_outside_files_are_hidden() {
 /// The log of a task, once it has ended.
 fn log_of(api: &Api, login: &str, upid: &str) -> serde_json::Value {
     let get = |what: &str| {
-        let reply = api.send("GET", &format!("/nodes/n1/tasks/{upid}/{what}"), login, "");
+        let reply = api.get(&format!("/nodes/n1/tasks/{upid}/{what}"), login);
         assert_eq!(reply.status, 200, "{reply:?}");
         reply.body["data"].clone()
     };
@@ -183,7 +179,7 @@ fn largest_file_that_opens_can_be_saved() {
     let login = api.login();
     let content = "\u{1}".repeat(256 << 10);
     fs::write(api.host.paths.pve("large"), &content).unwrap();
-    let opened = api.send("GET", "/pvecm/files?path=large", &login, "");
+    let opened = api.get("/pvecm/files?path=large", &login);
     let body =
         json!({"path": "large", "content": content, "digest": opened.body["data"]["digest"]});
     let body = body.to_string();
@@ -202,23 +198,17 @@ fn history_is_listed_and_compared_without_secrets() {
     let api = Api::start();
     let login = api.login();
     let vectors = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vectors/backups");
-    fs::create_dir_all(api.host.paths.database("history")).unwrap();
-    fs::copy(
-        format!("{vectors}/backup.db"),
+    let (database, history) = (
         api.host.paths.database("config.db"),
-    )
-    .unwrap();
-    for log in fs::read_dir(format!("{vectors}/history"))
-        .unwrap()
-        .flatten()
-    {
-        fs::copy(
-            log.path(),
-            api.host.paths.database("history").join(log.file_name()),
-        )
-        .unwrap();
+        api.host.paths.database("history"),
+    );
+    fs::create_dir_all(&history).unwrap();
+    fs::copy(format!("{vectors}/backup.db"), database).unwrap();
+    for log in fs::read_dir(format!("{vectors}/history")).unwrap() {
+        let log = log.unwrap();
+        fs::copy(log.path(), history.join(log.file_name())).unwrap();
     }
-    let get = |call: &str| api.send("GET", &format!("/pvecm/{call}"), &login, "");
+    let get = |call: &str| api.get(&format!("/pvecm/{call}"), &login);
     let recent = get("history").body["data"].to_string();
     assert!(
         recent.contains("\"removed\"") && !recent.contains("priv"),

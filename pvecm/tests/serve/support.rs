@@ -17,11 +17,13 @@ use openssl::ssl::{SslConnector, SslMethod, SslStream, SslVerifyMode};
 use openssl::x509::X509;
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpSocket};
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
 use pvecm::change::addnode::Addnode;
 use pvecm::cluster::value::{Fingerprint, NodeName};
 use pvecm::error::{CommandError, CommandResult};
+use pvecm::host::keys::cert::fingerprint_of;
 use pvecm::host::remote::info::Admitted;
 use pvecm::host::task::{self, Upid, Work};
 use pvecm::host::wait::until;
@@ -159,11 +161,7 @@ impl Api {
         let (end, ended) = oneshot::channel::<()>();
         let (tell, told) = channel();
         let thread = std::thread::spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .unwrap();
-            runtime.block_on(async move {
+            runtime().block_on(async move {
                 let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
                 tell.send(listener.local_addr().unwrap()).unwrap();
                 let end = async {
@@ -218,11 +216,7 @@ impl Api {
     }
 
     pub fn tcp_from(&self, from: &str) -> TcpStream {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
-        let stream = runtime.block_on(async {
+        let stream = runtime().block_on(async {
             let socket = TcpSocket::new_v4().unwrap();
             socket.bind(format!("{from}:0").parse().unwrap()).unwrap();
             socket.connect(self.address).await.unwrap()
@@ -266,9 +260,18 @@ impl Api {
         Reply::read(&mut stream)
     }
 
+    pub fn get(&self, path: &str, headers: &str) -> Reply {
+        self.send("GET", path, headers, "")
+    }
+
+    /// Asks for a ticket of root.
+    pub fn ticket(&self, password: &str) -> Reply {
+        self.send("POST", "/access/ticket", "", &login_form(password))
+    }
+
     /// Logs in; returns the headers with the credentials.
     pub fn login(&self) -> String {
-        let reply = self.send("POST", "/access/ticket", "", &login_form(PASSWORD));
+        let reply = self.ticket(PASSWORD);
         assert_eq!(reply.status, 200, "{reply:?}");
         let data = &reply.body["data"];
         format!(
@@ -281,9 +284,7 @@ impl Api {
     /// Fingerprint of the server's certificate.
     pub fn fingerprint(&self) -> Fingerprint {
         let stream = self.connect();
-        let certificate = stream.ssl().peer_certificate().unwrap();
-        let digest = certificate.digest(MessageDigest::sha256()).unwrap();
-        Fingerprint::new((&*digest).try_into().unwrap())
+        fingerprint_of(&stream.ssl().peer_certificate().unwrap()).unwrap()
     }
 }
 
@@ -329,6 +330,10 @@ impl Reply {
     }
 }
 
+fn runtime() -> Runtime {
+    Builder::new_current_thread().enable_all().build().unwrap()
+}
+
 pub fn login_form(password: &str) -> String {
     format!("username=root%40pam&password={}", encode(password))
 }
@@ -349,20 +354,16 @@ pub fn write_certificate(host: &Host, name: &str) -> Fingerprint {
 fn write_certificate_of(host: &Host, name: &str, key: &PKey<Private>) -> Fingerprint {
     let mut builder = X509::builder().unwrap();
     builder.set_pubkey(key).unwrap();
-    builder
-        .set_not_before(&Asn1Time::days_from_now(0).unwrap())
-        .unwrap();
-    builder
-        .set_not_after(&Asn1Time::days_from_now(9).unwrap())
-        .unwrap();
+    let day = |days| Asn1Time::days_from_now(days).unwrap();
+    builder.set_not_before(&day(0)).unwrap();
+    builder.set_not_after(&day(9)).unwrap();
     builder.sign(key, MessageDigest::sha256()).unwrap();
     let certificate = builder.build();
     let pem = key.private_key_to_pem_pkcs8().unwrap();
     fs::write(host.paths.node("n1", format!("{name}.key")), pem).unwrap();
     let pem = certificate.to_pem().unwrap();
     fs::write(host.paths.node("n1", format!("{name}.pem")), pem).unwrap();
-    let digest = certificate.digest(MessageDigest::sha256()).unwrap();
-    Fingerprint::new((&*digest).try_into().unwrap())
+    fingerprint_of(&certificate).unwrap()
 }
 
 fn set_up(host: &Host) {

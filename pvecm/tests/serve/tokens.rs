@@ -25,7 +25,7 @@ fn token(api: &Api) -> String {
 fn token_permits_one_join() {
     let api = Api::start();
     let token = token(&api);
-    let get = |path: &str| api.send("GET", path, &token, "").status;
+    let get = |path: &str| api.get(path, &token).status;
     assert_eq!(get("/version"), 200);
     assert_eq!(get("/cluster/config/apiversion"), 200);
     assert_eq!(get("/cluster/config/join"), 200);
@@ -105,7 +105,7 @@ fn revoked_and_forged_tokens_are_rejected() {
     let tokens = Tokens::new(&api.host.paths);
     let listed = tokens.list().unwrap();
     assert!(tokens.revoke(&listed[0].id.parse().unwrap()).unwrap());
-    let reply = api.send("GET", "/cluster/config/join", &token, "");
+    let reply = api.get("/cluster/config/join", &token);
     assert_eq!(reply.status, 401);
     for shown in [
         "Authorization: PVEJoinToken=0123456789abcdef:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\r\n",
@@ -114,7 +114,7 @@ fn revoked_and_forged_tokens_are_rejected() {
         "Authorization: PVEJoinToken=:\r\n",
     ] {
         assert_eq!(
-            api.send("GET", "/cluster/config/join", shown, "").status,
+            api.get("/cluster/config/join", shown).status,
             401,
             "{shown}"
         );

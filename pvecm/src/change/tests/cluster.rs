@@ -4,8 +4,9 @@ use std::fs;
 use std::time::Duration;
 
 use super::{Fake, WAYS, at_each_point};
+use crate::change::delnode::{self, Removed};
 use crate::change::rollout::Rollout;
-use crate::change::{addnode, delnode, link};
+use crate::change::{addnode, link};
 use crate::cli::Command;
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandResult, code};
@@ -60,10 +61,14 @@ fn admit(node: &Fake, line: &str) -> CommandResult {
 }
 
 fn delete(node: &Fake) -> CommandResult {
-    let Command::Delnode(args) = command("delnode n2") else {
-        panic!()
+    remove(node, "delnode n2").map(drop)
+}
+
+fn remove(node: &Fake, line: &str) -> CommandResult<Removed> {
+    let Command::Delnode(args) = command(line) else {
+        panic!("{line}")
     };
-    delnode::remove(&node.host, node, &args).map(drop)
+    delnode::remove(&node.host, node, &args)
 }
 
 /// Activates configurations one at a time.
@@ -202,15 +207,10 @@ fn link_remove_needs_other_link_up() {
 
 #[test]
 fn delnode_fails_with_leftovers() {
-    let Command::Delnode(args) = command("delnode n2 --purge") else {
-        panic!()
-    };
     let removed = |spoil: &dyn Fn(&Fake)| {
         let node = member();
         spoil(&node);
-        delnode::remove(&node.host, &node, &args)
-            .unwrap()
-            .is_incomplete
+        remove(&node, "delnode n2 --purge").unwrap().is_incomplete
     };
     assert!(!removed(&|_| {}));
     // A directory with guests is kept on purpose; that is not a failure.
@@ -234,10 +234,7 @@ fn lost_lock_prevents_write() {
     fs::rename(locks.join("file-corosync_conf"), locks.join("freed")).unwrap();
     let follow = |lock| roll_out(&node, lock, &old, &[new.clone()]);
     follow(lock).unwrap_err();
-    assert_eq!(
-        fs::read(node.host.paths.cluster_conf()).unwrap(),
-        old.text()
-    );
+    assert_eq!(clusterconf::read(&node.host).unwrap(), old);
     // Edited by hand in the meantime.
     let mut other = old.clone();
     other.set_priority(0, 9).unwrap();
@@ -247,10 +244,7 @@ fn lost_lock_prevents_write() {
         failure.to_string().contains("modified concurrently"),
         "{failure}"
     );
-    assert_eq!(
-        fs::read(node.host.paths.cluster_conf()).unwrap(),
-        other.text()
-    );
+    assert_eq!(clusterconf::read(&node.host).unwrap(), other);
 }
 
 #[test]
@@ -307,10 +301,7 @@ fn rollback_keeps_configuration_of_others() {
     let directory = journal::directory(&node.host.paths);
     let recovered = recover(&directory).unwrap().unwrap();
     assert!(recovered.failures.is_empty(), "{recovered:?}");
-    assert_eq!(
-        fs::read(node.host.paths.cluster_conf()).unwrap(),
-        conf.text()
-    );
+    assert_eq!(clusterconf::read(&node.host).unwrap(), conf);
     assert_eq!(fs::read(&draft).unwrap(), b"a draft");
 }
 
@@ -356,10 +347,7 @@ fn addnode_keeps_concurrently_added_keys() {
 #[test]
 fn delnode_warns_about_keys_of_node() {
     let node = member();
-    let Command::Delnode(args) = command("delnode n2") else {
-        panic!()
-    };
-    let removed = delnode::remove(&node.host, &node, &args).unwrap();
+    let removed = remove(&node, "delnode n2").unwrap();
     let told = |text: &str| removed.remains.iter().any(|line| line.contains(text));
     assert!(told("/etc/corosync/authkey"), "{removed:?}");
     assert!(told("pvecm certs rollover"), "{removed:?}");
@@ -401,10 +389,7 @@ fn third_node_removes_two_node_option() {
     let conf = clusterconf::read(&node.host).unwrap();
     assert!(!conf.is_two_node() && conf.node("n3").is_some());
     // With two nodes, the option is not set again, and the user is told.
-    let Command::Delnode(args) = command("delnode n3") else {
-        panic!()
-    };
-    let removed = delnode::remove(&node.host, &node, &args).unwrap();
+    let removed = remove(&node, "delnode n3").unwrap();
     assert!(!clusterconf::read(&node.host).unwrap().is_two_node());
     let told = |line: &String| line.contains("'two_node: 1'");
     assert!(removed.remains.iter().any(told), "{removed:?}");

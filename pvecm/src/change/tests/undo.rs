@@ -12,7 +12,7 @@ use crate::change::{begin, begin_unless};
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::services::Verb;
 use crate::host::undo::journal;
-use crate::host::undo::rollback::recover_with;
+use crate::host::undo::rollback::{Control, recover_with};
 use crate::host::undo::transaction::Transaction;
 use crate::host::unix_time;
 
@@ -22,8 +22,7 @@ const DATABASE: &str = "var/lib/pve-cluster/config.db";
 fn broken() -> Fake {
     let node = Fake::new();
     node.host.write(DATABASE, "old");
-    let directory = journal::directory(&node.host.paths);
-    let mut transaction = Transaction::begin(&directory, "pvecm create lab").unwrap();
+    let mut transaction = transaction(&node);
     let path = node.host.paths.at(DATABASE);
     transaction.replace(&path, b"new", 0o600).unwrap();
     // Neither committed nor rolled back.
@@ -31,8 +30,19 @@ fn broken() -> Fake {
     node
 }
 
+/// Starts a change that is going to be interrupted.
+fn transaction(node: &Fake) -> Transaction {
+    Transaction::begin(&journal::directory(&node.host.paths), "pvecm create lab").unwrap()
+}
+
 fn journal(node: &Fake) -> PathBuf {
     journal::directory(&node.host.paths).join("journal.json")
+}
+
+/// What cannot be rolled back with this service manager.
+fn retry(node: &Fake, control: Control<'_>) -> Vec<String> {
+    let directory = journal::directory(&node.host.paths);
+    recover_with(&directory, control).unwrap().unwrap().failures
 }
 
 fn change_journal(node: &Fake, key: &str, value: Value) {
@@ -186,7 +196,7 @@ fn rollback_retries_only_failed_changes() {
     };
     let directory = journal::directory(paths);
     node.host.write(DATABASE, "old");
-    let mut transaction = Transaction::begin(&directory, "pvecm create lab").unwrap();
+    let mut transaction = transaction(&node);
     let units = ["pve-cluster.service"];
     transaction
         .services_with(&control, Verb::Stop, &units, Verb::Start)
@@ -212,8 +222,7 @@ fn rollback_retries_only_failed_changes() {
     // The rest continues; later, the failed part is retried with the services that it needs.
     node.host.write(DATABASE, "of a week later");
     fs::remove_dir_all(&key).unwrap();
-    let recovered = recover_with(&directory, &control).unwrap().unwrap();
-    assert_eq!(recovered.failures, Vec::<String>::new());
+    assert_eq!(retry(&node, &control), Vec::<String>::new());
     assert_eq!(database(&node), "of a week later");
     assert_eq!(calls.take(), ["stop", "start"]);
     assert!(!directory.exists() && !paths.corosync("").exists());
@@ -225,7 +234,7 @@ fn rollback_repeats_only_failed_service_commands() {
     let directory = journal::directory(&node.host.paths);
     let calls = RefCell::new(Vec::new());
     let done = |_: &str, _: &[&str]| Ok(());
-    let mut transaction = Transaction::begin(&directory, "pvecm create lab").unwrap();
+    let mut transaction = transaction(&node);
     for (verb, back) in [(Verb::Stop, Verb::Start), (Verb::Start, Verb::Stop)] {
         transaction
             .services_with(&done, verb, &["a"], back)
@@ -239,18 +248,9 @@ fn rollback_repeats_only_failed_service_commands() {
         }
     };
     assert_eq!(transaction.rollback(&no_start, &mut |_| {}), ["no"]);
-    assert_eq!(
-        recover_with(&directory, &no_start)
-            .unwrap()
-            .unwrap()
-            .failures,
-        ["no"]
-    );
+    assert_eq!(retry(&node, &no_start), ["no"]);
     assert_eq!(calls.take(), ["stop", "start", "start"]);
-    assert_eq!(
-        recover_with(&directory, &done).unwrap().unwrap().failures,
-        Vec::<String>::new()
-    );
+    assert_eq!(retry(&node, &done), Vec::<String>::new());
     assert!(!directory.exists());
 }
 
@@ -265,7 +265,7 @@ fn retried_rollback_stops_services_before_it_restores_files() {
         runs.set(verb == "start");
         Ok(())
     };
-    let mut transaction = Transaction::begin(&directory, "pvecm create lab").unwrap();
+    let mut transaction = transaction(&node);
     transaction
         .services_with(&control, Verb::Stop, &["pve-cluster.service"], Verb::Start)
         .unwrap();
@@ -279,8 +279,7 @@ fn retried_rollback_stops_services_before_it_restores_files() {
     fs::remove_dir_all(&path).unwrap();
     node.host.write(DATABASE, "new");
     let no_stop = |_: &str, _: &[&str]| Err(CommandError::failed("no"));
-    let recovered = recover_with(&directory, &no_stop).unwrap().unwrap();
-    assert_eq!(recovered.failures, ["no"]);
+    assert_eq!(retry(&node, &no_stop), ["no"]);
     assert_eq!(database(&node), "new");
 
     let control = |verb: &str, _: &[&str]| -> CommandResult {
@@ -289,7 +288,6 @@ fn retried_rollback_stops_services_before_it_restores_files() {
         runs.set(verb == "start");
         Ok(())
     };
-    let recovered = recover_with(&directory, &control).unwrap().unwrap();
-    assert_eq!(recovered.failures, Vec::<String>::new());
+    assert_eq!(retry(&node, &control), Vec::<String>::new());
     assert!(runs.get() && !directory.exists());
 }

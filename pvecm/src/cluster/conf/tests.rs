@@ -70,6 +70,14 @@ fn conf(text: &str) -> ClusterConf {
     ClusterConf::parse(text.as_bytes()).unwrap()
 }
 
+/// The configuration with one more node, whose addresses end in its ID.
+fn with_node(id: u32) -> ClusterConf {
+    let mut conf = conf(CREATED);
+    let at = addresses(&[&format!("10.77.0.{id}"), &format!("10.77.1.{id}")]);
+    conf.put_node(&format!("n{id}").parse().unwrap(), id, 1, &at);
+    conf
+}
+
 fn joiner(name: &str, at: &[&str]) -> Joiner {
     Joiner {
         name: name.parse().unwrap(),
@@ -158,13 +166,7 @@ fn put_node_replaces_whole_entry() {
 
 #[test]
 fn links_come_and_go_on_all_nodes() {
-    let mut conf = conf(CREATED);
-    conf.put_node(
-        &"n2".parse().unwrap(),
-        2,
-        1,
-        &addresses(&["10.77.0.2", "10.77.1.2"]),
-    );
+    let mut conf = with_node(2);
     let at = |list: &[(&str, &str)]| -> BTreeMap<String, String> {
         list.iter()
             .map(|(node, at)| ((*node).to_owned(), (*at).to_owned()))
@@ -197,13 +199,7 @@ fn links_come_and_go_on_all_nodes() {
 
 #[test]
 fn admit_assigns_lowest_free_id() {
-    let mut conf = conf(CREATED);
-    conf.put_node(
-        &"n3".parse().unwrap(),
-        3,
-        1,
-        &addresses(&["10.77.0.3", "10.77.1.3"]),
-    );
+    let conf = with_node(3);
     let given = conf
         .admit(&joiner("n2", &["10.77.0.2", "10.77.1.2"]))
         .unwrap();
@@ -255,9 +251,7 @@ type Edit = fn(&mut Joiner);
 /// If several things are wrong, the first error is the same as in Proxmox VE.
 #[test]
 fn admit_checks_in_order() {
-    let mut conf = conf(CREATED);
-    let name: NodeName = "n3".parse().unwrap();
-    conf.put_node(&name, 3, 1, &addresses(&["10.77.0.3", "10.77.1.3"]));
+    let conf = with_node(3);
     let mut joiner = joiner("n3", &[]);
     joiner.id = Some(1);
     joiner.links = [(0, "10.77.1.1".to_owned()), (2, "10.77.2.3".to_owned())].into();

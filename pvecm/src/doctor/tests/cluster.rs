@@ -5,13 +5,10 @@ use super::*;
 #[test]
 fn missing_quorum_is_found() {
     let found = after(|facts| facts.messaging = Err("no daemon offers".to_owned()));
-    assert!(
-        found[0].contains("FAIL quorum n1: no daemon offers -> 'systemctl start corosync'"),
-        "{found:?}"
-    );
+    assert!(found[0].contains("FAIL quorum n1: no daemon offers -> 'systemctl start corosync'"));
     let found = after(|facts| {
         facts.mount = Mount::ReadOnly;
-        let messaging = facts.messaging.as_mut().unwrap();
+        let messaging = messaging(facts);
         let state = messaging.state.as_mut().unwrap();
         state.quorate = false;
         state.votes.total = 1;
@@ -37,7 +34,7 @@ fn missing_quorum_is_found() {
 #[test]
 fn different_key_is_suspected() {
     let found = after(|facts| {
-        let messaging = facts.messaging.as_mut().unwrap();
+        let messaging = messaging(facts);
         messaging.status.dropped = [("unauthentic".to_owned(), 7)].into();
         messaging.status.nodes[2].member = false;
         messaging.status.nodes[2].reachable = Some(false);
@@ -52,67 +49,62 @@ fn different_key_is_suspected() {
 
 #[test]
 fn differing_members_are_found() {
+    let found = after(|facts| messaging(facts).status.nodes[1].member = false);
     one(
+        &found,
         &[
             "FAIL members n2 (node 2)",
             "is reachable, but not in the ring",
         ],
-        |facts| {
-            let messaging = facts.messaging.as_mut().unwrap();
-            messaging.status.nodes[1].member = false;
-        },
     );
+    let found = after(|facts| peer(facts, 3).config_version = Some(3));
     one(
+        &found,
         &[
             "FAIL members n3 (node 3)",
             "runs version 3 of corosync.conf, this node version 4",
         ],
-        |facts| {
-            let messaging = facts.messaging.as_mut().unwrap();
-            messaging.peers.get_mut(&3).unwrap().config_version = Some(3);
-        },
     );
+    let found = after(|facts| peer(facts, 3).onwire = Some([1, 2, 1]));
     one(
+        &found,
         &["warn members cluster", "different versions: 1, 2"],
-        |facts| {
-            let messaging = facts.messaging.as_mut().unwrap();
-            messaging.peers.get_mut(&3).unwrap().onwire = Some([1, 2, 1]);
-        },
     );
 }
 
 #[test]
 fn link_problems_are_found() {
+    let found = after(|facts| link(facts).up = false);
     one(
+        &found,
         &[
             "FAIL links n2 (node 2)",
             "link 1 from 10.78.0.1 to 10.78.0.2 is down",
             "'ping 10.78.0.2'",
         ],
-        |facts| link(facts).up = false,
     );
+    let found = after(|facts| link(facts).latency_ms = Some(5.0));
     one(
+        &found,
         &[
             "warn links",
             "link 1 has a latency of 5.0 ms, the limit is 5 ms",
         ],
-        |facts| link(facts).latency_ms = Some(5.0),
     );
+    let found = after(|facts| link(facts).latency_ms = Some(10.4));
     one(
+        &found,
         &[
             "FAIL links",
             "link 1 has a latency of 10.4 ms, the limit is 10 ms",
         ],
-        |facts| link(facts).latency_ms = Some(10.4),
     );
-    one(&["warn links", "loses 60 % of its pings"], |facts| {
-        link(facts).loss_percent = Some(60)
-    });
-    one(&["warn links", "went down 5 times"], |facts| {
-        link(facts).downs = Some(5)
-    });
-    one(&["unknown links", "not measure"], |facts| {
-        let messaging = facts.messaging.as_mut().unwrap();
+    let found = after(|facts| link(facts).loss_percent = Some(60));
+    one(&found, &["warn links", "loses 60 % of its pings"]);
+    let found = after(|facts| link(facts).downs = Some(5));
+    one(&found, &["warn links", "went down 5 times"]);
+    let found = after(|facts| {
+        let messaging = messaging(facts);
         let links = messaging
             .status
             .nodes
@@ -120,35 +112,42 @@ fn link_problems_are_found() {
             .flat_map(|node| node.links.values_mut());
         links.for_each(|link| link.latency_ms = None);
     });
-    one(&["warn links n2 (node 2), n3", "one link only"], |facts| {
-        for node in &mut facts.messaging.as_mut().unwrap().status.nodes {
+    one(&found, &["unknown links", "not measure"]);
+    let found = after(|facts| {
+        for node in &mut messaging(facts).status.nodes {
             node.links.remove(&1);
         }
     });
+    one(&found, &["warn links n2 (node 2), n3", "one link only"]);
 }
 
 #[test]
 fn mtu_problems_are_found() {
+    let found = after(|facts| {
+        facts.interfaces[1].mtu = Some(9000);
+        messaging(facts).status.nodes[2]
+            .links
+            .get_mut(&1)
+            .unwrap()
+            .mtu = 8885;
+    });
     one(
+        &found,
         &[
             "warn mtu n2 (node 2)",
             "link 1: packets above 1397 bytes are lost, though the MTU of interface eth1 is 9000",
         ],
-        |facts| {
-            facts.interfaces[1].mtu = Some(9000);
-            let messaging = facts.messaging.as_mut().unwrap();
-            messaging.status.nodes[2].links.get_mut(&1).unwrap().mtu = 8885;
-        },
     );
     // Corosync has not noticed that yet.
+    let found = after(|facts| {
+        facts.lost_packets.insert("10.78.0.3".to_owned(), 1500);
+    });
     one(
+        &found,
         &[
             "warn mtu n3 (node 3)",
             "link 1: packets of 1500 bytes are lost",
         ],
-        |facts| {
-            facts.lost_packets.insert("10.78.0.3".to_owned(), 1500);
-        },
     );
 }
 
@@ -162,18 +161,18 @@ fn storage_on_only_network_is_found() {
         after(|facts| files(facts).storages.push(storage())),
         Vec::<String>::new()
     );
+    let found = after(|facts| {
+        files(facts).storages.push(storage());
+        let single: String = CONF
+            .lines()
+            .filter(|it| !it.contains("ring1"))
+            .map(|it| format!("{it}\n"))
+            .collect();
+        set_conf(facts, Text::Found(single.into()));
+    });
     one(
+        &found,
         &["warn networks n1", "storage 'nas' is on the only network"],
-        |facts| {
-            files(facts).storages.push(storage());
-            let single: String = CONF
-                .lines()
-                .filter(|it| !it.contains("ring1"))
-                .map(|it| format!("{it}\n"))
-                .collect();
-            facts.local_conf = Text::Found(single.clone().into());
-            files(facts).conf = Text::Found(single.into());
-        },
     );
 }
 
@@ -181,41 +180,37 @@ fn storage_on_only_network_is_found() {
 fn clock_differences_are_found() {
     let ahead = |seconds| {
         move |facts: &mut Facts| {
-            facts
-                .services
-                .get_mut("n3")
-                .unwrap()
-                .as_mut()
-                .unwrap()
-                .ahead = seconds;
+            service(facts, "n3").ahead = seconds;
         }
     };
+    let found = after(ahead(Some(7.0)));
     one(
+        &found,
         &[
             "warn time n3",
             "its clock is 7.0 s ahead of this one's",
             "chrony",
         ],
-        ahead(Some(7.0)),
     );
+    let found = after(ahead(Some(-3600.0)));
     one(
+        &found,
         &["FAIL time n3", "its clock is 3600.0 s behind this one's"],
-        ahead(Some(-3600.0)),
     );
-    one(
-        &["unknown time n3", "does not report the time"],
-        ahead(None),
-    );
-    one(&["unknown time n3", "unknown: no service"], |facts| {
+    let found = after(ahead(None));
+    one(&found, &["unknown time n3", "does not report the time"]);
+    let found = after(|facts| {
         facts
             .services
             .insert("n3".to_owned(), Err("no service".to_owned()));
     });
+    one(&found, &["unknown time n3", "unknown: no service"]);
+    let found = after(|facts| {
+        let time = facts.now + Duration::from_secs(90);
+        files(facts).newest = Some((PathBuf::from("/etc/pve/x"), time));
+    });
     one(
+        &found,
         &["FAIL time /etc/pve/x", "changed 90 s in the future"],
-        |facts| {
-            let time = facts.now + Duration::from_secs(90);
-            files(facts).newest = Some((PathBuf::from("/etc/pve/x"), time));
-        },
     );
 }

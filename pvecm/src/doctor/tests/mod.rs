@@ -15,7 +15,7 @@ use corosync_lite::status::{Link, Node, Ring, Status};
 use super::facts::*;
 use super::gather::{storages_of, version_of};
 use super::*;
-use crate::host::corosync::state::{Info, Member, Peer, State, Votes};
+use crate::host::corosync::state::{self, Info, Peer};
 use crate::host::pve::{Member as Known, Members};
 use crate::host::replication::Replication;
 
@@ -77,18 +77,6 @@ fn node(id: u32) -> Node {
     }
 }
 
-fn member(id: u32) -> Member {
-    Member {
-        id,
-        info: Some(Info {
-            votes: 1,
-            ..Info::default()
-        }),
-        name: format!("n{id}"),
-        address: Ok(format!("10.77.0.{id}").parse().unwrap()),
-    }
-}
-
 fn certificate(node: u32) -> Certificate {
     Certificate {
         path: PathBuf::from(format!("/etc/pve/nodes/n{node}/pve-ssl.pem")),
@@ -110,7 +98,7 @@ fn known(id: u32) -> (String, Known) {
     (format!("n{id}"), Known { id, online: 1, ip })
 }
 
-fn messaging() -> Messaging {
+fn healthy_ring() -> Messaging {
     let peer = Peer {
         onwire: Some([1, 1, 1]),
         config_version: Some(4),
@@ -127,19 +115,7 @@ fn messaging() -> Messaging {
             nodes: [1, 2, 3].map(node).to_vec(),
             ..Status::default()
         },
-        state: Some(State {
-            node: 1,
-            quorate: true,
-            votes: Votes {
-                expected: 3,
-                highest_expected: 3,
-                total: 3,
-                needed: 2,
-                flags: 2,
-            },
-            members: [1, 2, 3].map(member).to_vec(),
-            ..State::default()
-        }),
+        state: Some(state::tests::state(3, &[1, 2, 3], true)),
         peers: BTreeMap::from([(2, peer), (3, peer)]),
     }
 }
@@ -217,7 +193,7 @@ fn healthy() -> Facts {
             size: 256,
         }),
         resolved: BTreeMap::new(),
-        messaging: Ok(messaging()),
+        messaging: Ok(healthy_ring()),
         lost_packets: BTreeMap::new(),
         hosts: Text::Absent,
         database: Database::Good {
@@ -253,11 +229,10 @@ fn after(spoil: impl FnOnce(&mut Facts)) -> Vec<String> {
     .collect()
 }
 
-/// Checks that there is one such finding after `spoil`, and that it contains all `words`.
+/// Checks that there is one such finding, and that it contains all `words`.
 #[track_caller]
-fn one(words: &[&str], spoil: impl FnOnce(&mut Facts)) {
-    let found = after(spoil);
-    let [text] = found.as_slice() else {
+fn one(found: &[String], words: &[&str]) {
+    let [text] = found else {
         panic!("{words:?}: {found:#?}");
     };
     for word in words {
@@ -265,10 +240,9 @@ fn one(words: &[&str], spoil: impl FnOnce(&mut Facts)) {
     }
 }
 
-/// Checks that such a finding after `spoil` contains `words`.
+/// Checks that one of the findings contains `words`.
 #[track_caller]
-fn some(words: &str, spoil: impl FnOnce(&mut Facts)) {
-    let found = after(spoil);
+fn some(found: &[String], words: &str) {
     assert!(found.iter().any(|it| it.contains(words)), "{found:?}");
 }
 
@@ -280,9 +254,26 @@ fn content(facts: &mut Facts) -> &mut CertificateContent {
     files(facts).certificates[1].content.as_mut().unwrap()
 }
 
+fn messaging(facts: &mut Facts) -> &mut Messaging {
+    facts.messaging.as_mut().unwrap()
+}
+
+fn peer(facts: &mut Facts, id: u32) -> &mut Peer {
+    messaging(facts).peers.get_mut(&id).unwrap()
+}
+
+fn service<'a>(facts: &'a mut Facts, node: &str) -> &'a mut Seen {
+    facts.services.get_mut(node).unwrap().as_mut().unwrap()
+}
+
+/// Sets the configuration of the cluster, and this node's copy.
+fn set_conf(facts: &mut Facts, text: Text) {
+    facts.local_conf = text.clone();
+    files(facts).conf = text;
+}
+
 fn link(facts: &mut Facts) -> &mut Link {
-    let messaging = facts.messaging.as_mut().unwrap();
-    messaging.status.nodes[1].links.get_mut(&1).unwrap()
+    messaging(facts).status.nodes[1].links.get_mut(&1).unwrap()
 }
 
 fn edited(from: &str, to: &str) -> Text {
@@ -310,8 +301,7 @@ fn healthy_node_has_no_findings() {
 #[test]
 fn standalone_node_is_healthy() {
     let mut facts = healthy();
-    files(&mut facts).conf = Text::Absent;
-    facts.local_conf = Text::Absent;
+    set_conf(&mut facts, Text::Absent);
     facts.authkey = None;
     facts.services.clear();
     facts.messaging = Err("no daemon".to_owned());

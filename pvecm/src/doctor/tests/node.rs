@@ -23,9 +23,10 @@ fn mount_problems_are_found() {
         all(Mount::Hanging)
             .contains("unknown configuration /etc/corosync/corosync.conf: version 4; not compared")
     );
+    let found = after(|facts| facts.mount = Mount::ReadOnly);
     one(
+        &found,
         &["FAIL mount", "though there is quorum", "full disk"],
-        |facts| facts.mount = Mount::ReadOnly,
     );
     assert!(all(Mount::ReadOnly).contains("though there is quorum"));
     let alone = after(|facts: &mut Facts| {
@@ -46,23 +47,21 @@ fn name_problems_are_found() {
     assert_eq!(after(|facts| facts.addresses = at("127.0.1.1")), [""; 0]);
     // Without a cluster, it is unclear which of two addresses counts.
     let alone = |facts: &mut Facts| {
-        files(facts).conf = Text::Absent;
-        facts.local_conf = Text::Absent;
+        set_conf(facts, Text::Absent);
     };
+    let found = after(|facts| {
+        alone(facts);
+        facts.addresses = at("127.0.1.1");
+    });
     some(
+        &found,
         "warn name n1: the name resolves to a loopback address only",
-        |facts| {
-            alone(facts);
-            facts.addresses = at("127.0.1.1");
-        },
     );
-    some(
-        "reach: add the line '10.77.0.1 n1' to /etc/hosts",
-        |facts| {
-            alone(facts);
-            facts.addresses = Err("gone".to_owned());
-        },
-    );
+    let found = after(|facts| {
+        alone(facts);
+        facts.addresses = Err("gone".to_owned());
+    });
+    some(&found, "reach: add the line '10.77.0.1 n1' to /etc/hosts");
     // A bridge without a port has an address that no other node reaches.
     let found = after(|facts| {
         alone(facts);
@@ -70,28 +69,26 @@ fn name_problems_are_found() {
         facts.interfaces[1].is_connected = false;
     });
     assert!(!found.iter().any(|it| it.contains(" name ")), "{found:?}");
+    let found = after(|facts| facts.addresses = at("10.9.9.9"));
     one(
+        &found,
         &["FAIL name n1", "10.9.9.9, which is no address of this node"],
-        |facts| facts.addresses = at("10.9.9.9"),
     );
-    one(
-        &["FAIL name n1", "the other nodes know 10.77.0.1"],
-        |facts| facts.addresses = at("10.78.0.1"),
-    );
+    let found = after(|facts| facts.addresses = at("10.78.0.1"));
+    one(&found, &["FAIL name n1", "the other nodes know 10.77.0.1"]);
 }
 
 #[test]
 fn database_and_disk_problems_are_found() {
-    one(&["FAIL database", "not found, though"], |facts| {
-        facts.database = Database::Absent
-    });
+    let found = after(|facts| facts.database = Database::Absent);
+    one(&found, &["FAIL database", "not found, though"]);
+    let found = after(|facts| facts.database = Database::Bad("page 7".to_owned()));
     one(
+        &found,
         &["FAIL database", "page 7", "has the other nodes send it"],
-        |facts| facts.database = Database::Bad("page 7".to_owned()),
     );
-    one(&["unknown database"], |facts| {
-        facts.database = Database::Unknown("busy".to_owned())
-    });
+    let found = after(|facts| facts.database = Database::Unknown("busy".to_owned()));
+    one(&found, &["unknown database"]);
     let odd = |mode| Database::Good {
         version: 1,
         notes: vec!["odd".to_owned()],
@@ -101,11 +98,10 @@ fn database_and_disk_problems_are_found() {
             size: 1,
         }),
     };
-    one(&["warn database", "odd"], |facts| {
-        facts.database = odd(0o600)
-    });
+    let found = after(|facts| facts.database = odd(0o600));
+    one(&found, &["warn database", "odd"]);
     let found = after(|facts| facts.database = odd(0o644));
-    assert!(found[1].contains("mode 0644: others may read"), "{found:?}");
+    assert!(found[1].contains("mode 0644: others may read"));
     let disk = |free, files| {
         Ok(Disk {
             free,
@@ -113,16 +109,14 @@ fn database_and_disk_problems_are_found() {
             files,
         })
     };
-    one(&["FAIL disk", "5 MiB of"], |facts| {
-        facts.disk = disk(5 << 20, None)
-    });
-    one(&["warn disk", "500 MiB of"], |facts| {
-        facts.disk = disk(500 << 20, None)
-    });
-    one(&["FAIL disk", "room for 3 files"], |facts| {
-        facts.disk = disk(1 << 39, Some(3))
-    });
-    one(&["unknown disk"], |facts| facts.disk = Err("?".to_owned()));
+    let found = after(|facts| facts.disk = disk(5 << 20, None));
+    one(&found, &["FAIL disk", "5 MiB of"]);
+    let found = after(|facts| facts.disk = disk(500 << 20, None));
+    one(&found, &["warn disk", "500 MiB of"]);
+    let found = after(|facts| facts.disk = disk(1 << 39, Some(3)));
+    one(&found, &["FAIL disk", "room for 3 files"]);
+    let found = after(|facts| facts.disk = Err("?".to_owned()));
+    one(&found, &["unknown disk"]);
 }
 
 #[test]
@@ -136,25 +130,23 @@ fn interrupted_changes_and_programs_are_found() {
         })
     };
     let what = "'pvecm create lab' was interrupted on a day";
-    one(&["FAIL changes", what, "run it again"], |facts| {
-        facts.journal = journal(false, false);
-    });
-    one(&["FAIL changes", what, "'pvecm undo --forget'"], |facts| {
-        facts.journal = journal(true, false);
-    });
+    let found = after(|facts| facts.journal = journal(false, false));
+    one(&found, &["FAIL changes", what, "run it again"]);
+    let found = after(|facts| facts.journal = journal(true, false));
+    one(&found, &["FAIL changes", what, "'pvecm undo --forget'"]);
+    let found = after(|facts| facts.journal = journal(true, true));
     one(
+        &found,
         &["unknown changes", "'pvecm create lab' is running"],
-        |facts| {
-            facts.journal = journal(true, true);
-        },
     );
+    let found = after(|facts| facts.programs[0].outdated = vec![7, 9]);
     one(
+        &found,
         &[
             "warn versions",
             "process 7, 9 runs an older corosync",
             "'systemctl restart corosync'",
         ],
-        |facts| facts.programs[0].outdated = vec![7, 9],
     );
 }
 
@@ -176,18 +168,16 @@ fn links_only_on_storage_network_are_refused() {
 
 #[test]
 fn replication_names_conflicts_and_limiting_nodes() {
+    let found = after(|facts| facts.replication.conflicts = Some(2));
     one(
+        &found,
         &["warn replication", "2 open conflicts", "'pmxcfs conflicts'"],
-        |facts| {
-            facts.replication.conflicts = Some(2);
-        },
     );
-    one(&["warn replication", "limited by n2, n3"], |facts| {
-        facts.replication.limited_by = vec!["n2".to_owned(), "n3".to_owned()];
-    });
-    one(&["unknown replication"], |facts| {
-        facts.replication.conflicts = None
-    });
+    let found =
+        after(|facts| facts.replication.limited_by = vec!["n2".to_owned(), "n3".to_owned()]);
+    one(&found, &["warn replication", "limited by n2, n3"]);
+    let found = after(|facts| facts.replication.conflicts = None);
+    one(&found, &["unknown replication"]);
 }
 
 #[test]
@@ -214,10 +204,12 @@ fn web_server_and_stale_keys_are_reported() {
         move |facts: &mut Facts| facts.access = Some(access)
     };
     let words = ["warn access", "TLS keys", "nginx", "group = root"];
-    one(&words, with("www-data", &["nginx"], false));
+    let found = after(with("www-data", &["nginx"], false));
+    one(&found, &words);
     assert_eq!(after(with("www-data", &[], false)), [""; 0]);
     assert_eq!(after(with("backup", &["restic"], false)), [""; 0]);
-    one(&["pvecm-ssh-keys"], with("root", &[], true));
+    let found = after(with("root", &[], true));
+    one(&found, &["pvecm-ssh-keys"]);
 }
 
 #[test]
@@ -236,8 +228,8 @@ fn old_backup_is_found() {
         facts.backup = newest(&dir.path().join("config.db"));
     };
     assert_eq!(after(|facts| found(facts, 2)), [""; 0]);
-    one(&["warn backup", "3 days old"], |facts| found(facts, 3));
-    one(&["warn backup", "none yet"], |facts| {
-        facts.backup = Some(Backup::NoneSince(facts.now - day * 3));
-    });
+    let found = after(|facts| found(facts, 3));
+    one(&found, &["warn backup", "3 days old"]);
+    let found = after(|facts| facts.backup = Some(Backup::NoneSince(facts.now - day * 3)));
+    one(&found, &["warn backup", "none yet"]);
 }

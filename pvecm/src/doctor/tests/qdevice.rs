@@ -13,11 +13,9 @@ fn with_device(facts: &mut Facts) -> &mut QDevice {
     conf.put_device("10.77.0.9".parse().unwrap());
     // The votes are not checked here.
     conf.set_version(4);
-    files(facts).conf = Text::Found(conf.text());
-    facts.local_conf = Text::Found(conf.text());
-    let state = facts.messaging.as_mut().unwrap().state.as_mut().unwrap();
-    for member in &mut state.members {
-        member.info.as_mut().unwrap().flags =
+    set_conf(facts, Text::Found(conf.text()));
+    for number in 0..3 {
+        member(facts, number).flags =
             flags::DEVICE_REGISTERED | flags::DEVICE_ALIVE | flags::DEVICE_CAST_VOTE;
     }
     facts.device.insert(QDevice {
@@ -29,7 +27,7 @@ fn with_device(facts: &mut Facts) -> &mut QDevice {
 }
 
 fn member(facts: &mut Facts, number: usize) -> &mut Info {
-    let state = facts.messaging.as_mut().unwrap().state.as_mut().unwrap();
+    let state = messaging(facts).state.as_mut().unwrap();
     state.members[number].info.as_mut().unwrap()
 }
 
@@ -43,58 +41,60 @@ fn healthy_qdevice_has_no_findings() {
 
 #[test]
 fn qdevice_findings_name_their_remedy() {
+    let found = after(|facts| {
+        let device = with_device(facts);
+        (device.report, device.is_installed) = (None, false);
+    });
     one(
+        &found,
         &["FAIL qdevice n1", "'apt install corosync-qdevice'"],
-        |facts| {
-            let device = with_device(facts);
-            (device.report, device.is_installed) = (None, false);
-        },
     );
-    one(&["no certificate", "'pvecm qdevice repair'"], |facts| {
+    let found = after(|facts| {
         let device = with_device(facts);
         (device.report, device.has_certificate) = (None, false);
     });
+    one(&found, &["no certificate", "'pvecm qdevice repair'"]);
+    let found = after(|facts| with_device(facts).report = None);
     one(
+        &found,
         &["not running", "'systemctl enable --now corosync-qdevice'"],
-        |facts| {
-            with_device(facts).report = None;
-        },
     );
+    let found =
+        after(|facts| with_device(facts).report = Some(qdevice::parse("State:\tConnect failed\n")));
     one(
+        &found,
         &[
             "FAIL qdevice 10.77.0.9",
             "'systemctl start corosync-qnetd'",
             "port 5403",
         ],
-        |facts| {
-            with_device(facts).report = Some(qdevice::parse("State:\tConnect failed\n"));
-        },
     );
+    let found = after(|facts| with_device(facts).days_left = Ok(9));
     one(
+        &found,
         &[
             "expires in 9 days",
             "'pvecm qdevice setup 10.77.0.9 --force'",
         ],
-        |facts| {
-            with_device(facts).days_left = Ok(9);
-        },
     );
+    let found = after(|facts| {
+        with_device(facts);
+        member(facts, 1).flags = 0;
+    });
     one(
+        &found,
         &[
             "n2",
             "its corosync-qdevice does not respond",
             "'pvecm qdevice repair'",
         ],
-        |facts| {
-            with_device(facts);
-            member(facts, 1).flags = 0;
-        },
     );
+    let found = after(|facts| {
+        with_device(facts);
+        member(facts, 0).flags ^= flags::DEVICE_CAST_VOTE;
+    });
     one(
+        &found,
         &["does not have its vote", "'pvecm qdevice status'"],
-        |facts| {
-            with_device(facts);
-            member(facts, 0).flags ^= flags::DEVICE_CAST_VOTE;
-        },
     );
 }

@@ -61,6 +61,28 @@ fn login(
     Session::login(client(member.port), trust, credentials, person)
 }
 
+/// A session of root.
+fn session(member: &Member) -> Session<'static> {
+    login(member, &password(), &FakePrompt::default()).unwrap()
+}
+
+fn token_session(member: &Member, token: &str) -> Session<'static> {
+    let token = Credentials::Token(Secret::new(token));
+    login(member, &token, &FakePrompt::default()).unwrap()
+}
+
+/// The error of a connection to this port, if the user answers no question.
+fn untrusted(port: u16, trust: Trust) -> CommandError {
+    authenticate(&client(port), trust, &FakePrompt::default(), &|_| ()).unwrap_err()
+}
+
+/// Why the node is not added by a member that answers its request like this.
+fn not_admitted(status: &str, body: &str) -> NotAdmitted {
+    let answer = (status.to_owned(), body.to_owned());
+    let member = Member::start(at("POST /api2/json/cluster/config/nodes/n2", answer));
+    session(&member).admit(&plan().request).unwrap_err()
+}
+
 fn usual() -> Member {
     Member::start(|_| None)
 }
@@ -72,17 +94,12 @@ fn at(line: &'static str, answer: Answer) -> impl Fn(&Seen) -> Option<Answer> + 
 #[test]
 fn password_session_reads_cluster_and_adds_node() {
     let member = usual();
-    let mut session = login(&member, &password(), &FakePrompt::default()).unwrap();
+    let mut session = session(&member);
     let mut found = session.facts().unwrap();
-    let ahead = found.ahead.take().unwrap();
+    let ahead = found.ahead.unwrap();
     assert!((-2..=2).contains(&ahead), "{ahead}");
-    assert_eq!(
-        found,
-        crate::host::remote::peer::Facts {
-            ahead: None,
-            ..facts()
-        }
-    );
+    found.ahead = facts().ahead;
+    assert_eq!(found, facts());
     let admitted = session.admit(&plan().request).unwrap();
     let key: Vec<u8> = (0..=255).collect();
     assert_eq!(admitted.authkey, key);
@@ -106,17 +123,17 @@ fn session_reads_program_and_version() {
         (no("403 Permission check failed"), None),
     ] {
         let member = Member::start(at("GET /api2/json/version", answer));
-        let token = Credentials::Token(Secret::new(TOKEN));
-        let mut session = login(&member, &token, &FakePrompt::default()).unwrap();
-        assert_eq!(session.facts().unwrap().version, version);
+        assert_eq!(
+            token_session(&member, TOKEN).facts().unwrap().version,
+            version
+        );
     }
 }
 
 #[test]
 fn token_session_adds_node() {
     let member = usual();
-    let token = Credentials::Token(Secret::new(TOKEN));
-    let mut session = login(&member, &token, &FakePrompt::default()).unwrap();
+    let mut session = token_session(&member, TOKEN);
     assert_eq!(session.facts().unwrap().cluster.as_deref(), Some("lab"));
     session.admit(&plan().request).unwrap();
 }
@@ -128,9 +145,7 @@ fn token_session_works_with_few_permissions() {
         let is_hidden = hidden.iter().any(|path| seen.line.ends_with(path));
         is_hidden.then(|| no("403 Permission check failed"))
     });
-    let token = Credentials::Token(Secret::new(TOKEN));
-    let mut session = login(&member, &token, &FakePrompt::default()).unwrap();
-    let found = session.facts().unwrap();
+    let found = token_session(&member, TOKEN).facts().unwrap();
     assert_eq!((found.quorate, found.has_device), (None, false));
     assert_eq!(found.nodes[0].online, None);
 }
@@ -147,18 +162,14 @@ fn login_rejects_invalid_credentials() {
     );
     assert!(!failure.to_string().contains("guess"));
 
-    let wrong = Credentials::Token(Secret::new("PVEJoinToken=0011:bad"));
-    let mut session = login(&member, &wrong, &FakePrompt::default()).unwrap();
-    let failure = session.facts().unwrap_err();
+    let failure = token_session(&member, "PVEJoinToken=0011:bad")
+        .facts()
+        .unwrap_err();
     assert_eq!(failure.code(), 2);
     assert!(failure.to_string().contains("'pvecm token'"), "{failure}");
 
     let old = Member::start(|_| Some(no("401 the token has expired")));
-    let token = Credentials::Token(Secret::new(TOKEN));
-    let failure = login(&old, &token, &FakePrompt::default())
-        .unwrap()
-        .facts()
-        .unwrap_err();
+    let failure = token_session(&old, TOKEN).facts().unwrap_err();
     assert_eq!(failure.code(), 2);
     assert!(failure.to_string().contains("expired"), "{failure}");
 }
@@ -167,8 +178,7 @@ fn login_rejects_invalid_credentials() {
 fn session_sends_nothing_to_wrong_certificate() {
     let member = usual();
     let trust = Trust::Pinned(Fingerprint::new([1; 32]));
-    let failure = authenticate(&client(member.port), trust, &FakePrompt::default(), &|_| ());
-    let failure = failure.unwrap_err();
+    let failure = untrusted(member.port, trust);
     assert_eq!(failure.code(), 2);
     let text = failure.to_string();
     let wanted = format!("fingerprint '{}' not verified, abort!", member.fingerprint);
@@ -248,13 +258,7 @@ fn unreachable_member_is_named_with_fix() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     drop(listener);
-    let failure = authenticate(
-        &client(port),
-        Trust::System,
-        &FakePrompt::default(),
-        &|_| (),
-    );
-    let text = failure.unwrap_err().to_string();
+    let text = untrusted(port, Trust::System).to_string();
     assert!(
         text.contains("cannot reach the API of '127.0.0.1'"),
         "{text}"
@@ -269,13 +273,7 @@ fn unreachable_member_is_named_with_fix() {
             drop(stream.write_all(b"SSH-2.0-OpenSSH_9.2\r\n"));
         }
     });
-    let failure = authenticate(
-        &client(port),
-        Trust::System,
-        &FakePrompt::default(),
-        &|_| (),
-    );
-    assert!(failure.unwrap_err().to_string().contains("TLS"));
+    assert!(untrusted(port, Trust::System).to_string().contains("TLS"));
 }
 
 #[test]
@@ -297,8 +295,7 @@ fn proxmox_member_is_asked_without_probation() {
             )
         })
     });
-    let mut session = login(&member, &password(), &FakePrompt::default()).unwrap();
-    session.admit(&plan().request).unwrap();
+    session(&member).admit(&plan().request).unwrap();
     let seen = member.seen();
     assert_eq!(
         seen.last().unwrap().body,
@@ -308,13 +305,8 @@ fn proxmox_member_is_asked_without_probation() {
 
 #[test]
 fn refusal_is_shown_as_in_proxmox() {
-    let refused = (
-        "500 invalid corosync.conf".to_owned(),
-        r#"{"data":null,"errors":{"error0":"no nodes found","warning0":"doubtful"}}"#.to_owned(),
-    );
-    let member = Member::start(at("POST /api2/json/cluster/config/nodes/n2", refused));
-    let mut session = login(&member, &password(), &FakePrompt::default()).unwrap();
-    let NotAdmitted::Refused(text) = session.admit(&plan().request).unwrap_err() else {
+    let body = r#"{"data":null,"errors":{"error0":"no nodes found","warning0":"doubtful"}}"#;
+    let NotAdmitted::Refused(text) = not_admitted("500 invalid corosync.conf", body) else {
         panic!("it is known that nothing has changed");
     };
     assert_eq!(
@@ -322,32 +314,21 @@ fn refusal_is_shown_as_in_proxmox() {
         "An error occurred on the cluster node: invalid corosync.conf\n! no nodes found\n* doubtful\n\
          Cluster join aborted!"
     );
-    let absent = no("501 Method not implemented");
-    let member = Member::start(at("POST /api2/json/cluster/config/nodes/n2", absent));
-    let mut session = login(&member, &password(), &FakePrompt::default()).unwrap();
-    let refused = session.admit(&plan().request).unwrap_err();
+    let refused = not_admitted("501 Method not implemented", r#"{"data":null}"#);
     assert!(matches!(refused, NotAdmitted::Refused(text) if text.contains("--use_ssh")));
 }
 
 #[test]
 fn lost_response_means_unknown_result() {
-    let junk = [
-        "{",
-        r#"{"data":{"corosync_authkey":"\u0100","corosync_conf":""}}"#,
-        r#"{"data":{}}"#,
-    ];
-    for body in junk {
-        let answer = ("200 OK".to_owned(), body.to_owned());
-        let member = Member::start(at("POST /api2/json/cluster/config/nodes/n2", answer));
-        let mut session = login(&member, &password(), &FakePrompt::default()).unwrap();
-        let lost = session.admit(&plan().request).unwrap_err();
-        assert!(matches!(lost, NotAdmitted::Unknown(_)), "{body}: {lost:?}");
+    let huge = format!("\"{}\"", "x".repeat(5 << 20));
+    let wide_key = r#"{"data":{"corosync_authkey":"\u0100","corosync_conf":""}}"#;
+    for body in ["{", wide_key, r#"{"data":{}}"#, &huge] {
+        let lost = not_admitted("200 OK", body);
+        assert!(
+            matches!(lost, NotAdmitted::Unknown(_)),
+            "{body:.99}: {lost:?}"
+        );
     }
-    let huge = ("200 OK".to_owned(), format!("\"{}\"", "x".repeat(5 << 20)));
-    let member = Member::start(at("POST /api2/json/cluster/config/nodes/n2", huge));
-    let mut session = login(&member, &password(), &FakePrompt::default()).unwrap();
-    let lost = session.admit(&plan().request).unwrap_err();
-    assert!(matches!(lost, NotAdmitted::Unknown(_)), "{lost:?}");
 }
 
 #[test]
@@ -355,11 +336,11 @@ fn withdraw_succeeds_if_already_removed() {
     let path = "DELETE /api2/json/cluster/config/nodes/n2";
     let gone = no("500 Node/IP: n2 is not a known host of the cluster.");
     let member = Member::start(at(path, gone));
-    let mut session = login(&member, &password(), &FakePrompt::default()).unwrap();
-    session.withdraw(&"n2".parse().unwrap()).unwrap();
+    session(&member).withdraw(&"n2".parse().unwrap()).unwrap();
     let member = Member::start(at(path, no("500 cluster not ready - no quorum?")));
-    let mut session = login(&member, &password(), &FakePrompt::default()).unwrap();
-    let failure = session.withdraw(&"n2".parse().unwrap()).unwrap_err();
+    let failure = session(&member)
+        .withdraw(&"n2".parse().unwrap())
+        .unwrap_err();
     assert!(failure.to_string().contains("no quorum"), "{failure}");
 }
 
@@ -367,8 +348,7 @@ fn withdraw_succeeds_if_already_removed() {
 fn session_detects_member_without_cluster() {
     let alone = no("424 node is not in a cluster, no join info available!");
     let member = Member::start(at("GET /api2/json/cluster/config/join", alone));
-    let mut session = login(&member, &password(), &FakePrompt::default()).unwrap();
-    assert_eq!(session.facts().unwrap().cluster, None);
+    assert_eq!(session(&member).facts().unwrap().cluster, None);
 }
 
 #[test]
@@ -384,8 +364,7 @@ fn taken_vmid_names_its_owner() {
         let answer = ("400 Parameter verification failed.".to_owned(), body);
         let path = "GET /api2/json/cluster/nextid?vmid=100";
         let member = Member::start(at(path, answer));
-        let mut session = login(&member, &password(), &FakePrompt::default()).unwrap();
-        let taken = session.taken(&[100]).unwrap();
+        let taken = session(&member).taken(&[100]).unwrap();
         assert_eq!(taken[&100], VmidOwner::Unknown(whose.to_owned()));
     }
 }

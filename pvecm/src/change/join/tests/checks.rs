@@ -13,7 +13,7 @@ use crate::cluster::version::Version;
 use crate::host::network::reach::Reach;
 use crate::host::remote::peer::Facts;
 
-fn texts(found: &Faults) -> Vec<&str> {
+pub fn texts(found: &Faults) -> Vec<&str> {
     found
         .faults
         .iter()
@@ -38,6 +38,13 @@ fn ask(facts: &Facts, plan: &Plan) -> Faults {
     cluster("n1", facts, plan, &Fake::joining())
 }
 
+/// The findings for a cluster that differs from the usual one.
+fn ask_if(change: impl FnOnce(&mut Facts)) -> Faults {
+    let mut facts = facts();
+    change(&mut facts);
+    ask(&facts, &plan())
+}
+
 fn space_is_short(found: &Faults) -> bool {
     texts(found)
         .iter()
@@ -59,10 +66,7 @@ fn checks_pass_on_clean_node() {
 
 #[test]
 fn checks_compare_version_of_member() {
-    let of = |version| {
-        let version = Some(version);
-        ask(&Facts { version, ..facts() }, &plan())
-    };
+    let of = |version| ask_if(|facts| facts.version = Some(version));
     only(&of(Version::Own("77.0.0".to_owned())), "upgrade this node");
     let original = of(Version::Original("77.0.0".to_owned()));
     assert!(original.faults.is_empty(), "{original:?}");
@@ -74,12 +78,8 @@ fn checks_report_all_faults_together() {
     let paths = &machine.host.paths;
     let guests = r#"{"version":1,"ids":{"100":{"node":"n2","type":"qemu","version":1}}}"#;
     fs::write(paths.pve(".vmlist"), guests).unwrap();
-    let found = local(
-        &machine.host,
-        &machine,
-        &mut links(&[(1, "192.0.2.1")]),
-        None,
-    );
+    let mut given = links(&[(1, "192.0.2.1")]);
+    let found = local(&machine.host, &machine, &mut given, None);
     let all = texts(&found).join("\n");
     for part in [
         "authkey' already exists",
@@ -123,20 +123,11 @@ fn checks_find_used_port_and_missing_mount() {
 
 #[test]
 fn checks_reject_cluster_without_quorum() {
-    let found = ask(
-        &Facts {
-            quorate: Some(false),
-            ..facts()
-        },
-        &plan(),
-    );
+    let found = ask_if(|facts| facts.quorate = Some(false));
     only(&found, "has no quorum");
     assert_eq!(found.into_result(true, &|_| ()).unwrap_err().code(), 3);
-    let alone = Facts {
-        cluster: None,
-        ..facts()
-    };
-    only(&ask(&alone, &plan()), "'pvecm create NAME'");
+    let alone = ask_if(|facts| facts.cluster = None);
+    only(&alone, "'pvecm create NAME'");
 }
 
 #[test]
@@ -224,23 +215,13 @@ fn checks_warn_about_swapped_links() {
 
 #[test]
 fn checks_cover_clock_qdevice_and_reachability() {
-    let late = Facts {
-        ahead: Some(-5),
-        ..facts()
-    };
-    let found = ask(&late, &plan());
+    let found = ask_if(|facts| facts.ahead = Some(-5));
     assert!(found.faults.is_empty());
     assert!(found.warnings[0].contains("5 s behind"), "{found:?}");
-    let early = Facts {
-        ahead: Some(3600),
-        ..facts()
-    };
-    only(&ask(&early, &plan()), "3600 s ahead of");
-    let device = Facts {
-        has_device: true,
-        ..facts()
-    };
-    only(&ask(&device, &plan()), "'apt install corosync-qdevice'");
+    let early = ask_if(|facts| facts.ahead = Some(3600));
+    only(&early, "3600 s ahead of");
+    let device = ask_if(|facts| facts.has_device = true);
+    only(&device, "'apt install corosync-qdevice'");
 
     let mut machine = Fake::joining();
     machine.network.reach = Reach::Unreachable("no route to host".to_owned());

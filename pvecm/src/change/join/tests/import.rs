@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use super::steps::FakePeer;
+use super::checks::texts;
+use super::steps::{FakePeer, rolled_back};
 use super::{Step, plan};
 use crate::change::join::checks::local;
 use crate::change::join::guests::gather;
@@ -12,8 +13,9 @@ use crate::change::tests::fake::{Break, Fake};
 use crate::error::{CommandResult, code};
 use crate::host::remote::peer::{ClusterGuest, VmidOwner};
 
-/// The configuration of the first guest.
+/// The configurations of the two guests.
 const FIRST: &str = "name: a\nscsi0: fast:vm-100-disk-0\n";
+const SECOND: &str = "hostname: b\nrootfs: local:101/x.raw\n";
 
 /// A machine with two guests; the cluster has guests with the VMIDs `taken` on n1.
 fn machine(taken: &[u32]) -> Fake {
@@ -25,10 +27,7 @@ fn machine(taken: &[u32]) -> Fake {
     machine.cluster.files = vec![(".vmlist", format!(r#"{{"ids":{{{taken}}}}}"#))];
     for (path, text) in [
         ("nodes/n2/qemu-server/100.conf", FIRST),
-        (
-            "nodes/n2/lxc/101.conf",
-            "hostname: b\nrootfs: local:101/x.raw\n",
-        ),
+        ("nodes/n2/lxc/101.conf", SECOND),
         ("firewall/100.fw", "[OPTIONS]\n"),
         (
             ".vmlist",
@@ -61,8 +60,8 @@ fn run(machine: &Fake, peer: &mut FakePeer) -> CommandResult {
     join(&machine.host, &mut plan, peer, machine, false)
 }
 
-fn read(machine: &Fake, path: &str) -> Option<String> {
-    fs::read_to_string(machine.host.paths.node("n2", path)).ok()
+fn read(machine: &Fake, path: &str) -> String {
+    machine.host.read(&format!("etc/pve/nodes/n2/{path}"))
 }
 
 #[test]
@@ -70,18 +69,8 @@ fn guests_prevent_join_without_import() {
     let machine = machine(&[]);
     let said = |import: bool| {
         let guests = import.then(|| gather(&machine.host).unwrap());
-        let found = local(
-            &machine.host,
-            &machine,
-            &mut Default::default(),
-            guests.as_deref(),
-        );
-        found
-            .faults
-            .iter()
-            .map(|fault| fault.text.clone())
-            .collect::<Vec<_>>()
-            .join("\n")
+        let links = &mut BTreeMap::new();
+        texts(&local(&machine.host, &machine, links, guests.as_deref())).join("\n")
     };
     let text = said(false);
     assert!(
@@ -98,15 +87,8 @@ fn guests_prevent_join_without_import() {
 fn guests_keep_free_vmids() {
     let machine = machine(&[102]);
     run(&machine, &mut FakePeer::new()).unwrap();
-    assert_eq!(
-        read(&machine, "lxc/101.conf").unwrap(),
-        "hostname: b\nrootfs: local:101/x.raw\n"
-    );
-    assert!(
-        read(&machine, "qemu-server/100.conf")
-            .unwrap()
-            .starts_with("name: a\n")
-    );
+    assert_eq!(read(&machine, "lxc/101.conf"), SECOND);
+    assert!(read(&machine, "qemu-server/100.conf").starts_with("name: a\n"));
     let rules = machine.host.paths.pve("firewall/100.fw");
     assert_eq!(fs::read_to_string(rules).unwrap(), "[OPTIONS]\n");
     let said = machine.said();
@@ -151,10 +133,10 @@ fn taken_vmids_stop_join() {
         peer.taken = Some(BTreeMap::from([(100, holder), (102, told(""))]));
         let mut plan = with_guests(&machine);
         plan.again = again;
-        let failure = join(&machine.host, &mut plan, &mut peer, &machine, false).unwrap_err();
+        let failure = rolled_back(&machine, &mut peer, &mut plan);
         assert_eq!(failure.code(), code::REFUSED);
         assert!(failure.to_string().contains(words), "{failure}");
-        assert!(peer.requests.is_empty() && machine.tree() == before);
+        assert!(peer.requests.is_empty());
     }
 
     // If the member does not say, the user decides; everything is rolled back.
@@ -186,15 +168,16 @@ fn import_keeps_guests_of_earlier_run() {
     peer.taken = Some(BTreeMap::from([(100, holder("n2", "qemu-server", FIRST))]));
     // Differs from what the member reported.
     machine.cluster.files = files("name: x\n");
-    let before = machine.tree();
-    let failure = run(&machine, &mut peer).unwrap_err().to_string();
-    assert!(failure.contains("one number, two guests"), "{failure}");
-    assert_eq!(machine.tree(), before);
+    let failure = rolled_back(&machine, &mut peer, &mut with_guests(&machine));
+    assert!(
+        failure.to_string().contains("one number, two guests"),
+        "{failure}"
+    );
 
     machine.cluster.files = files(FIRST);
     run(&machine, &mut peer).unwrap();
-    assert_eq!(read(&machine, "qemu-server/100.conf").unwrap(), FIRST);
-    assert!(read(&machine, "lxc/101.conf").is_some());
+    assert_eq!(read(&machine, "qemu-server/100.conf"), FIRST);
+    assert_eq!(read(&machine, "lxc/101.conf"), SECOND);
     assert!(machine.said().contains("guest 100 was imported before"));
 }
 
@@ -207,10 +190,7 @@ fn import_uses_latest_state_of_guests() {
     change("qemu-server/100.conf");
     let mut peer = FakePeer::new();
     join(&machine.host, &mut plan, &mut peer, &machine, false).unwrap();
-    assert_eq!(
-        read(&machine, "qemu-server/100.conf").unwrap(),
-        "name: new\n"
-    );
+    assert_eq!(read(&machine, "qemu-server/100.conf"), "name: new\n");
 
     let machine = self::machine(&[]);
     let mut plan = with_guests(&machine);
@@ -227,9 +207,7 @@ fn import_uses_latest_state_of_guests() {
 fn rollback_removes_imported_guests() {
     let machine = machine(&[]);
     machine.break_at(Break::Fails(Step::Imported as usize));
-    let before = machine.tree();
-    run(&machine, &mut FakePeer::new()).unwrap_err();
-    assert_eq!(machine.tree(), before);
+    rolled_back(&machine, &mut FakePeer::new(), &mut with_guests(&machine));
     assert!(machine.said().contains("guest 100 imported"));
 }
 
@@ -238,14 +216,8 @@ fn dry_run_lists_imported_guests() {
     let machine = machine(&[]);
     let before = machine.tree();
     let mut plan = with_guests(&machine);
-    join(
-        &machine.host,
-        &mut plan,
-        &mut FakePeer::new(),
-        &machine,
-        true,
-    )
-    .unwrap();
+    let mut peer = FakePeer::new();
+    join(&machine.host, &mut plan, &mut peer, &machine, true).unwrap();
     assert!(machine.said().contains("would import guest 100, 101"));
     assert_eq!(machine.tree(), before);
 }

@@ -22,6 +22,7 @@ const IDLE: Duration = Duration::from_secs(150);
 const VMLIST: &str = r#"{"version":2,"ids":{"101":{"node":"n2","type":"lxc","version":1},"102":{"node":"n1","type":"qemu","version":1}}}"#;
 
 /// Programs that respond like a member of this project or of Proxmox VE.
+#[derive(Default)]
 struct Programs {
     is_original: bool,
     fails: Option<&'static str>,
@@ -31,15 +32,6 @@ struct Programs {
 }
 
 impl Programs {
-    fn new() -> Self {
-        Self {
-            is_original: false,
-            fails: None,
-            login: [None; 2],
-            ran: RefCell::default(),
-        }
-    }
-
     fn run(&self, name: &str, args: &[String]) -> CommandResult<String> {
         let line = format!("{name} {}", args.join(" "));
         self.ran.borrow_mut().push(line.clone());
@@ -89,7 +81,7 @@ fn folded(content: &[u8]) -> String {
 
 #[test]
 fn ssh_member_names_owner_of_vmid() {
-    let programs = Programs::new();
+    let programs = Programs::default();
     let run = |name: &str, args: &[String]| programs.run(name, args);
     let machine = Fake::joining();
     let mut peer = SshPeer::new(&machine.host, "n1", IDLE, &run);
@@ -109,7 +101,7 @@ fn ssh_member_names_owner_of_vmid() {
 fn ssh_member_reports_facts_and_adds_node() {
     let machine = Fake::joining();
     let before = machine.tree();
-    let programs = Programs::new();
+    let programs = Programs::default();
     let run = |name: &str, args: &[String]| programs.run(name, args);
     let mut peer = SshPeer::new(&machine.host, "n1", IDLE, &run);
     peer.open(&|| panic!("nobody is asked")).unwrap();
@@ -161,7 +153,7 @@ fn ssh_asks_for_password_once() {
     let open = |login: [Option<&'static str>; 2]| {
         let programs = Programs {
             login,
-            ..Programs::new()
+            ..Programs::default()
         };
         let run = |name: &str, args: &[String]| programs.run(name, args);
         let mut peer = SshPeer::new(&machine.host, "n1", IDLE, &run);
@@ -200,7 +192,7 @@ fn proxmox_member_adds_without_probation() {
     let machine = Fake::joining();
     let programs = Programs {
         is_original: true,
-        ..Programs::new()
+        ..Programs::default()
     };
     let run = |name: &str, args: &[String]| programs.run(name, args);
     let mut peer = SshPeer::new(&machine.host, "n1", IDLE, &run);
@@ -231,7 +223,7 @@ fn ssh_refusal_differs_from_lost_connection() {
     for (text, is_known) in cases {
         let programs = Programs {
             fails: Some(text),
-            ..Programs::new()
+            ..Programs::default()
         };
         let run = |name: &str, args: &[String]| programs.run(name, args);
         let mut peer = SshPeer::new(&machine.host, "n1", IDLE, &run);

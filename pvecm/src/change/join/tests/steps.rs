@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{ADDRESS, CONF, Step, facts, own_entry, plan};
 use crate::change::join::{Plan, is_member, join, refuse_self, unfinished};
 use crate::change::tests::fake::{Break, Fake, KEYS, Point};
-use crate::cluster::conf::{Admission, ClusterConf};
+use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 use crate::host::clusterconf;
@@ -90,16 +90,10 @@ impl Peer for FakePeer {
 
 fn admitted(probation: bool) -> Admitted {
     let mut conf = ClusterConf::parse(CONF.as_bytes()).unwrap();
-    let name: NodeName = "n2".parse().unwrap();
-    let admission = Admission {
-        id: 2,
-        votes: 1,
-        links: BTreeMap::from([(0, ADDRESS.to_owned())]),
-        replaces: false,
-    };
-    conf.put_node(&name, admission.id, admission.votes, &admission.links);
+    let links = BTreeMap::from([(0, ADDRESS.to_owned())]);
+    conf.put_node(&"n2".parse().unwrap(), 2, 1, &links);
     if probation {
-        conf.set_probation(name.as_str());
+        conf.set_probation("n2");
     }
     Admitted {
         authkey: vec![7; 256],
@@ -112,23 +106,33 @@ fn run(machine: &Fake, peer: &mut FakePeer, plan: &mut Plan) -> CommandResult {
     join(&machine.host, plan, peer, machine, false)
 }
 
+/// Runs a join that must fail and leave all files as they were.
+#[track_caller]
+pub fn rolled_back(machine: &Fake, peer: &mut FakePeer, plan: &mut Plan) -> CommandError {
+    let before = machine.tree();
+    let failure = run(machine, peer, plan).unwrap_err();
+    assert_eq!(machine.tree(), before, "{failure}");
+    failure
+}
+
+/// A machine that has joined.
+fn joined() -> Fake {
+    let machine = Fake::joining();
+    run(&machine, &mut FakePeer::new(), &mut plan()).unwrap();
+    machine
+}
+
 #[test]
 fn join_backs_up_old_database_as_text() {
-    let machine = Fake::joining();
-    let mut peer = FakePeer::new();
-    run(&machine, &mut peer, &mut plan()).unwrap();
+    let machine = joined();
     let host = &machine.host;
     assert_eq!(host.mode("etc/corosync/authkey"), 0o400);
     assert_eq!(host.mode("var/lib/pve-cluster/backup"), 0o700);
-    assert_eq!(
-        fs::read(host.paths.database("config.db")).unwrap(),
-        b"the cluster's"
-    );
+    assert_eq!(host.read("var/lib/pve-cluster/config.db"), "the cluster's");
     let copies = fs::read_dir(host.paths.database("backup")).unwrap().count();
     assert_eq!(copies, 1);
     // The authorized keys were saved to the file that is merged later.
-    let keys = fs::read_to_string(host.paths.ssh("authorized_keys.org")).unwrap();
-    assert_eq!(keys, KEYS);
+    assert_eq!(host.read("root/.ssh/authorized_keys.org"), KEYS);
     assert!(!crate::host::undo::journal::directory(&host.paths).exists());
     assert!(!unfinished::applies(host, &facts()));
     assert!(!host.paths.database("pvecm-joining.json").exists());
@@ -153,8 +157,7 @@ fn join_backs_up_old_database_as_text() {
 
 #[test]
 fn probation_ends_when_node_is_online() {
-    let machine = Fake::joining();
-    run(&machine, &mut FakePeer::new(), &mut plan()).unwrap();
+    let machine = joined();
     assert_eq!(*machine.ring.votes.borrow(), [(2, 1)]);
     let conf = clusterconf::read(&machine.host).unwrap();
     assert_eq!(conf.node("n2").unwrap().votes, 1);
@@ -229,9 +232,8 @@ fn signal_interrupts_waiting_for_votes() {
 fn join_rolls_back_after_each_failure() {
     for step in STEPS {
         let machine = step.then(Break::Fails);
-        let before = machine.tree();
         let mut peer = FakePeer::new();
-        let failure = run(&machine, &mut peer, &mut plan()).unwrap_err();
+        let failure = rolled_back(&machine, &mut peer, &mut plan());
         assert_eq!(failure.code(), 1, "{failure}");
         assert!(
             failure
@@ -239,12 +241,8 @@ fn join_rolls_back_after_each_failure() {
                 .contains("restored to its previous state"),
             "{failure}"
         );
-        assert_eq!(machine.tree(), before, "{step:?}");
-        assert_eq!(
-            peer.withdrawn,
-            usize::from(step > Step::Prepared),
-            "{step:?}"
-        );
+        let was_asked = step > Step::Prepared;
+        assert_eq!(peer.withdrawn, usize::from(was_asked), "{step:?}");
     }
 }
 
@@ -252,10 +250,8 @@ fn join_rolls_back_after_each_failure() {
 fn join_rolls_back_after_each_signal() {
     for step in STEPS {
         let machine = step.then(Break::Signal);
-        let before = machine.tree();
-        let failure = run(&machine, &mut FakePeer::new(), &mut plan()).unwrap_err();
+        let failure = rolled_back(&machine, &mut FakePeer::new(), &mut plan());
         assert!(failure.to_string().starts_with("interrupted"), "{failure}");
-        assert_eq!(machine.tree(), before, "{step:?}");
     }
 }
 
@@ -304,19 +300,17 @@ fn leftover_entry_is_replaced_if_not_removable() {
 #[test]
 fn refused_join_changes_nothing() {
     let machine = Fake::joining();
-    let before = machine.tree();
     let mut peer = FakePeer::new();
     peer.admit = Box::new(|_| Err(NotAdmitted::Refused("no".to_owned())));
-    let failure = run(&machine, &mut peer, &mut plan()).unwrap_err();
+    let failure = rolled_back(&machine, &mut peer, &mut plan());
     assert_eq!(failure.code(), 2);
-    assert_eq!(machine.tree(), before);
     assert_eq!(peer.withdrawn, 0);
 }
 
 #[test]
 fn lost_member_is_named_and_remembered() {
     let machine = Fake::joining();
-    let mut before = machine.tree();
+    let before = machine.tree();
     let mut peer = FakePeer::new();
     peer.admit = Box::new(|_| Err(NotAdmitted::Unknown("no answer".to_owned())));
     peer.withdraw = Box::new(|| Err(CommandError::failed("no answer")));
@@ -327,7 +321,7 @@ fn lost_member_is_named_and_remembered() {
     let mut after = machine.tree();
     let note = machine.host.paths.database("pvecm-joining.json");
     assert!(after.remove(&note.display().to_string()).is_some());
-    before.remove(&note.display().to_string());
+
     assert_eq!(after, before);
 }
 
@@ -409,9 +403,8 @@ fn overtaken_join_requests_configuration_again() {
 
     // If Corosync exits for another reason, the retries stop.
     let machine = overtaken(9);
-    let before = machine.tree();
     let mut peer = FakePeer::new();
-    let failure = run(&machine, &mut peer, &mut patient()).unwrap_err();
+    let failure = rolled_back(&machine, &mut peer, &mut patient());
     let text = failure.to_string();
     assert!(text.contains("no quorum within 3 seconds"), "{text}");
     assert!(
@@ -420,35 +413,30 @@ fn overtaken_join_requests_configuration_again() {
     );
     assert_eq!(peer.requests.len(), 3);
     assert_eq!(peer.withdrawn, 1);
-    assert_eq!(machine.tree(), before);
 }
 
 #[test]
 fn quorum_timeout_shows_diagnosis() {
     let mut machine = Fake::joining();
     machine.cluster.gives_no_quorum = true;
-    let before = machine.tree();
-    let failure = run(&machine, &mut FakePeer::new(), &mut plan()).unwrap_err();
+    let failure = rolled_back(&machine, &mut FakePeer::new(), &mut plan());
     let text = failure.to_string();
     assert!(text.contains("no quorum within 0 seconds"), "{text}");
     assert!(
         text.contains("UDP port 5405") && text.contains("10.77.0.1"),
         "{text}"
     );
-    assert_eq!(machine.tree(), before);
 }
 
 #[test]
 fn join_rolls_back_if_services_fail() {
     let mut machine = Fake::joining();
     machine.cluster.fails_to_start = true;
-    let before = machine.tree();
-    let failure = run(&machine, &mut FakePeer::new(), &mut plan()).unwrap_err();
+    let failure = rolled_back(&machine, &mut FakePeer::new(), &mut plan());
     assert!(failure.to_string().contains("journalctl"), "{failure}");
-    assert_eq!(machine.tree(), before);
     assert_eq!(
-        machine.calls.borrow().last().map(String::as_str),
-        Some("start pve-cluster.service")
+        machine.calls.take().pop().unwrap(),
+        "start pve-cluster.service"
     );
 }
 
@@ -465,17 +453,15 @@ fn join_validates_response_of_member() {
     ];
     for spoil in sent {
         let machine = Fake::joining();
-        let before = machine.tree();
         let mut peer = FakePeer::new();
         peer.admit = Box::new(move |_| {
             let mut sent = admitted(true);
             spoil(&mut sent);
             Ok(sent)
         });
-        let failure = run(&machine, &mut peer, &mut plan()).unwrap_err();
+        let failure = rolled_back(&machine, &mut peer, &mut plan());
         assert!(failure.to_string().contains("the member sent"), "{failure}");
         assert_eq!(peer.withdrawn, 1);
-        assert_eq!(machine.tree(), before);
     }
 }
 
@@ -497,21 +483,15 @@ fn unreadable_database_is_kept_as_copy() {
 #[test]
 fn join_of_member_changes_nothing() {
     let machine = Fake::joining();
-    assert_eq!(
-        is_member(&machine.host, "10.77.0.1", &machine, false),
-        Ok(None)
-    );
+    let cluster_of = |peer| is_member(&machine.host, peer, &machine, false).unwrap();
+    assert_eq!(cluster_of("10.77.0.1"), None);
     run(&machine, &mut FakePeer::new(), &mut plan()).unwrap();
     let before = machine.tree();
     for peer in ["10.77.0.1", "[10.77.0.1]", "n1"] {
-        let cluster = is_member(&machine.host, peer, &machine, false).unwrap();
-        assert_eq!(cluster.as_deref(), Some("lab"));
+        assert_eq!(cluster_of(peer).as_deref(), Some("lab"));
     }
     assert_eq!(machine.tree(), before);
-    assert_eq!(
-        is_member(&machine.host, "192.0.2.9", &machine, false),
-        Ok(None)
-    );
+    assert_eq!(cluster_of("192.0.2.9"), None);
 }
 
 #[test]
@@ -530,8 +510,7 @@ fn join_rejects_own_address() {
 
 #[test]
 fn dry_run_keeps_probation() {
-    let machine = Fake::joining();
-    run(&machine, &mut FakePeer::new(), &mut plan()).unwrap();
+    let machine = joined();
     let path = machine.host.paths.cluster_conf();
     let mut conf = ClusterConf::parse(&fs::read(&path).unwrap()).unwrap();
     conf.set_probation("n2");

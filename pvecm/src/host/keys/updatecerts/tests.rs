@@ -5,6 +5,7 @@ use std::path::Path;
 use tempfile::TempDir;
 
 use super::*;
+use crate::host::command::program;
 use crate::host::keys::cert::tests::install;
 
 const CONF: &str = "totem {\n  config_version: 1\n}\nnodelist {\n  node {\n    name: n1\n  }\n  \
@@ -78,12 +79,8 @@ impl Nodes {
 
 fn keygen(path: &Path, kind: &str, comment: &str) {
     let path = path.to_str().unwrap();
-    crate::host::command::program(
-        "ssh-keygen",
-        ["-q", "-t", kind, "-N", "", "-C", comment, "-f", path],
-    )
-    .output()
-    .unwrap();
+    let args = ["-q", "-t", kind, "-N", "", "-C", comment, "-f", path];
+    program("ssh-keygen", args).output().unwrap();
 }
 
 fn facts() -> Facts {
@@ -265,12 +262,8 @@ fn copies_follow_changes_on_either_side() {
     let roots = own(&hosts[0]) + &own(&hosts[1]);
     let assert_everywhere = |keys: String| {
         sync_all(&hosts);
-        hosts
-            .iter()
-            .for_each(|host| assert_eq!(copy_of(host), keys));
-        hosts
-            .iter()
-            .for_each(|host| assert_eq!(do_update(host).changes, 0));
+        assert_eq!(hosts.each_ref().map(copy_of), [keys.as_str(); 2]);
+        assert_eq!(hosts.each_ref().map(|host| do_update(host).changes), [0; 2]);
         assert_eq!(nodes.text("priv/authorized_keys"), keys);
     };
     assert_everywhere(roots.clone());
