@@ -1,7 +1,10 @@
 //! What the unit tests of all layers share.
 
+use std::fmt::Display;
+
 use crate::cli::{self, Command};
 use crate::cluster::conf::ClusterConf;
+use crate::error::CommandError;
 
 /// The configuration of the nodes with these IDs, with more lines in the section `quorum`.
 pub fn conf(ids: impl IntoIterator<Item = u32>, quorum: &str) -> ClusterConf {
@@ -24,4 +27,18 @@ pub fn command(line: &str) -> Command {
     let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
     let parsed = cli::parse(&words).unwrap_or_else(|stop| panic!("{line}: {}", stop.text));
     parsed.cli.command
+}
+
+/// Checks that a text or an error contains `part`.
+#[track_caller]
+pub fn assert_contains(text: &(impl Display + ?Sized), part: &str) {
+    let text = text.to_string();
+    assert!(text.contains(part), "{part:?} is not in: {text}");
+}
+
+/// Checks the exit code of an error, and a part of its text.
+#[track_caller]
+pub fn assert_error(failure: &CommandError, code: u8, part: &str) {
+    assert_eq!(failure.code(), code, "{failure}");
+    assert_contains(failure, part);
 }

@@ -297,7 +297,7 @@ mod tests {
     use super::*;
     use crate::cli::Command;
     use crate::host::test_node::TestNode;
-    use crate::test_support::command;
+    use crate::test_support::{assert_contains, command};
 
     /// An existing cluster is reported before any fault of the command line.
     #[test]
@@ -329,7 +329,7 @@ mod tests {
             ("10.0.0.2", "not found on local node!"),
         ] {
             let failure = own(address).unwrap_err();
-            assert!(failure.to_string().contains(why), "{failure}");
+            assert_contains(&failure, why);
         }
     }
 }

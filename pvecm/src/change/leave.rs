@@ -507,7 +507,7 @@ mod tests {
 
     use super::*;
     use crate::host::test_node::TestNode;
-    use crate::test_support;
+    use crate::test_support::{self, assert_contains};
 
     fn leave_plan() -> LeavePlan {
         let conf = test_support::conf(1..=3, "");
@@ -593,9 +593,6 @@ mod tests {
         leave_plan.others.pop();
         leave_plan.stranded.insert("n3".to_owned(), vec![300, 301]);
         let lines = leave_plan.consequences("n1").join("\n");
-        assert!(
-            lines.contains("guests of the offline node 'n3': 300, 301"),
-            "{lines}"
-        );
+        assert_contains(&lines, "guests of the offline node 'n3': 300, 301");
     }
 }

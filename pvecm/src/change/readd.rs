@@ -89,6 +89,7 @@ mod tests {
 
     use super::*;
     use crate::host::test_node::TestNode;
+    use crate::test_support::assert_contains;
 
     #[test]
     fn refusal_after_leaving_is_failure() {
@@ -103,14 +104,12 @@ mod tests {
             ..Faults::default()
         };
         let refused = found.into_result(false, &|_| {}).unwrap_err();
-        assert!(refused.text().contains("Nothing was changed"));
+        assert_contains(&refused.text(), "Nothing was changed");
         let failure = left_already(&refused);
         assert_eq!(failure.code(), code::FAILED);
         let text = failure.to_string();
-        assert!(
-            text.contains("no way") && text.contains("has left"),
-            "{text}"
-        );
+        assert_contains(&text, "no way");
+        assert_contains(&text, "has left");
         assert!(!text.contains("Nothing was changed"), "{text}");
     }
 

@@ -96,6 +96,7 @@ mod tests {
     use crate::error::CommandError;
     use crate::host::task::status;
     use crate::host::test_node::TestNode;
+    use crate::test_support::assert_contains;
     use std::fs;
     use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -143,7 +144,7 @@ mod tests {
         });
         assert_eq!(bad.unwrap_err().code(), 2);
         let (name, text) = only(&host);
-        assert!(name.contains(":clusterjoin::root@pam:"), "{name}");
+        assert_contains(&name, ":clusterjoin::root@pam:");
         let wanted = "detected the following error(s):\nTASK ERROR: * a\n";
         assert!(text.ends_with(wanted), "{text}");
     }

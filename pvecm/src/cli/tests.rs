@@ -3,7 +3,7 @@ use clap::CommandFactory as _;
 use super::*;
 use crate::change::add::Add;
 use crate::cluster::value::Link;
-use crate::test_support::command;
+use crate::test_support::{assert_contains, command};
 
 fn parsed(line: &str) -> Result<Parsed, Stop> {
     let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
@@ -67,7 +67,7 @@ fn booleans_can_have_value() {
         assert_eq!(added(&format!("add {words} h")).force, on, "{words}");
     }
     let text = refused("add h --force=perhaps");
-    assert!(text.contains("400 unable to parse option"), "{text}");
+    assert_contains(&text, "400 unable to parse option");
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn usage_errors_look_as_in_proxmox() {
     );
     let text = refused("create c --votes 0 --nodeid x --link0 10.0.0.1,priority=300");
     for part in [all, "\nvotes: ", "\nnodeid: ", "\nlink0: priority '300'"] {
-        assert!(text.contains(part), "{part}: {text}");
+        assert_contains(&text, part);
     }
     assert_eq!(text.lines().count(), 5, "{text}");
     assert_eq!(
@@ -174,15 +174,9 @@ fn usage_errors_look_as_in_proxmox() {
         "{needed}"
     );
     let choices = refused("certs rollover now");
-    assert!(
-        choices.contains("use one of announce, switch, finish"),
-        "{choices}"
-    );
+    assert_contains(&choices, "use one of announce, switch, finish");
     let large = refused("create c --nodeid 65536");
-    assert!(
-        large.contains("nodeid: '65536' is not a number from 1 to 65535"),
-        "{large}"
-    );
+    assert_contains(&large, "nodeid: '65536' is not a number from 1 to 65535");
     assert!(refused("add h --import-guests keep").starts_with("400 too many arguments\n"));
 }
 
@@ -209,7 +203,7 @@ fn help_needs_no_cluster() {
         "\n       pvecm updatecerts  [OPTIONS]\n",
         "\n       pvecm help [<extra-args>] [OPTIONS]\n",
     ] {
-        assert!(list.contains(line), "{line}: {list}");
+        assert_contains(&list, line);
     }
     for command in Cli::command().get_subcommands() {
         let line = format!("\n       pvecm {} ", command.get_name());
@@ -311,7 +305,7 @@ fn change_commands_support_dry_run() {
 #[test]
 fn join_with_address_leads_to_add() {
     let stop = parsed("join 10.0.0.1").unwrap_err();
-    assert!(stop.text.contains("'pvecm add ADDRESS' on the new node"));
+    assert_contains(&stop.text, "'pvecm add ADDRESS' on the new node");
     assert!(matches!(command("join"), Command::JoinInfo(_)));
 }
 

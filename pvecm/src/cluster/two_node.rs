@@ -54,11 +54,11 @@ pub fn leave_out(
 mod tests {
     use super::*;
     use crate::error::code;
-    use crate::test_support::conf;
+    use crate::test_support::{assert_contains, assert_error, conf};
 
     #[test]
     fn two_nodes_get_hint() {
-        assert!(hint(&conf(1..=2, "")).unwrap().contains("'two_node: 1'"));
+        assert_contains(&hint(&conf(1..=2, "")).unwrap(), "'two_node: 1'");
         let device = "  device {\n    model: net\n  }\n";
         for (nodes, option) in [(1, ""), (2, "  two_node: 1\n"), (2, device), (3, "")] {
             assert_eq!(hint(&conf(1..=nodes, option)), None, "{nodes} {option}");
@@ -70,8 +70,7 @@ mod tests {
         let before = conf(1..=2, "").nodes();
         let mut with_three = conf(1..=3, "  two_node: 1\n");
         let alone = leave_out(&mut with_three, &before, &before[..1]).unwrap_err();
-        assert_eq!(alone.code(), code::REFUSED);
-        assert!(alone.text().contains("(n2)"), "{alone}");
+        assert_error(&alone, code::REFUSED, "(n2)");
         assert!(with_three.is_two_node());
         let said = leave_out(&mut with_three, &before, &before).unwrap();
         assert!(said.is_some());

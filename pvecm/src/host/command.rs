@@ -166,13 +166,13 @@ impl fmt::Display for Program {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::assert_contains;
 
     #[test]
     fn endless_output_is_rejected() {
         for script in ["yes", "yes >&2"] {
             let failure = program("sh", ["-c", script]).output().unwrap_err();
-            let text = failure.to_string();
-            assert!(text.contains("more than 16777216 bytes"), "{text}");
+            assert_contains(&failure, "more than 16777216 bytes");
         }
         assert_eq!(program("echo", ["a"]).output().unwrap(), "a\n");
     }

@@ -248,6 +248,7 @@ impl Drop for ClusterLock {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::assert_contains;
 
     /// Makes the lock at `path` look old.
     fn age(path: &Path) {
@@ -302,11 +303,11 @@ mod tests {
         // The lock has expired, and another process has taken it.
         fs::rename(&path, directory.path().join("freed")).unwrap();
         let failure = lock.renew().unwrap_err();
-        assert!(failure.to_string().contains("was lost"), "{failure}");
+        assert_contains(&failure, "was lost");
         let other = ClusterLock::take(directory.path(), "x").unwrap();
         age(&path);
         let failure = lock.renew().unwrap_err();
-        assert!(failure.to_string().contains("has expired"), "{failure}");
+        assert_contains(&failure, "has expired");
         assert!(is_old(&path));
         drop(lock);
         assert!(path.exists());

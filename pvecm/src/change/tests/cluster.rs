@@ -19,7 +19,7 @@ use crate::host::undo::journal;
 use crate::host::undo::rollback::recover;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{clusterconf, wait};
-use crate::test_support::command;
+use crate::test_support::{assert_contains, assert_error, command};
 
 const CONF: &str = "totem {\n  version: 2\n  cluster_name: lab\n  config_version: 4\n  ip_version: \
                     ipv4-6\n  interface {\n    linknumber: 0\n  }\n}\nnodelist {\n  node {\n    name: \
@@ -157,7 +157,7 @@ fn addnode_rolls_back_if_ring_lags() {
         node.ring.lags.set(true);
         let (before, first) = state(&node);
         let failure = command(&node).unwrap_err().to_string();
-        assert!(failure.contains("the node was not added"), "{failure}");
+        assert_contains(&failure, "the node was not added");
         let (after, version) = state(&node);
         assert_eq!(after, before);
         assert!(version > first + 1);
@@ -190,11 +190,10 @@ fn link_remove_needs_other_link_up() {
         node.host.write("etc/pve/corosync.conf", &two);
         node.ring.down.borrow_mut().insert(1);
         let failure = change(&node, removes).unwrap_err();
-        assert_eq!(failure.code(), code::REFUSED);
-        let text = failure.to_string();
-        assert!(
-            text.contains("node 'n2' is unreachable on link 1"),
-            "{text}"
+        assert_error(
+            &failure,
+            code::REFUSED,
+            "node 'n2' is unreachable on link 1",
         );
         assert_eq!(clusterconf::read(&node.host).unwrap().version(), 4);
         // A link that is down itself can be removed.
@@ -240,10 +239,7 @@ fn lost_lock_prevents_write() {
     other.set_priority(0, 9).unwrap();
     clusterconf::write(&node.host, &other.text()).unwrap();
     let failure = follow(clusterconf::lock(&node.host).unwrap()).unwrap_err();
-    assert!(
-        failure.to_string().contains("modified concurrently"),
-        "{failure}"
-    );
+    assert_contains(&failure, "modified concurrently");
     assert_eq!(clusterconf::read(&node.host).unwrap(), other);
 }
 
@@ -312,7 +308,7 @@ fn rollback_of_configuration_needs_mount() {
     node.unmount();
     let directory = journal::directory(&node.host.paths);
     let recovered = recover(&directory).unwrap().unwrap();
-    assert!(recovered.failures[0].contains("systemctl start pve-cluster"));
+    assert_contains(&recovered.failures[0], "systemctl start pve-cluster");
     node.mount();
     // The lock has expired; the new one has another inode number.
     fs::remove_dir(node.host.paths.pve("priv/lock/file-corosync_conf")).unwrap();
@@ -379,8 +375,7 @@ fn third_node_removes_two_node_option() {
     // The other node is needed as soon as the option is gone.
     node.ring.joined.borrow_mut().remove(&2);
     let refused = admit(&node, line).unwrap_err();
-    assert_eq!(refused.code(), code::REFUSED);
-    assert!(refused.text().contains("(n2)"), "{refused}");
+    assert_error(&refused, code::REFUSED, "(n2)");
     let conf = clusterconf::read(&node.host).unwrap();
     assert_eq!(conf.text(), with_option.as_bytes());
 

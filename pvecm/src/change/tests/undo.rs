@@ -15,6 +15,7 @@ use crate::host::undo::journal;
 use crate::host::undo::rollback::{Control, recover_with};
 use crate::host::undo::transaction::Transaction;
 use crate::host::unix_time;
+use crate::test_support::assert_contains;
 
 const DATABASE: &str = "var/lib/pve-cluster/config.db";
 
@@ -106,14 +107,13 @@ fn old_interrupted_change_waits_for_user() {
         change_journal(&node, key, value);
         let failure = begin(&node.host).unwrap_err();
         assert_eq!(failure.code(), code::REFUSED);
-        let text = failure.to_string();
         for words in [
             words,
             "'pvecm create lab'",
             "'pvecm undo'",
             "'pvecm undo --forget'",
         ] {
-            assert!(text.contains(words), "{text}");
+            assert_contains(&failure, words);
         }
         assert_eq!(database(&node), "new");
         assert!(journal(&node).exists());

@@ -132,6 +132,7 @@ fn split(conf: &ClusterConf, device: &Device) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::assert_contains;
 
     fn conf(nodes: u32) -> ClusterConf {
         let mut conf = crate::test_support::conf(1..=nodes, "");
@@ -172,16 +173,13 @@ mod tests {
         );
         let stopped = view(&conf(2), None);
         assert!(!stopped.running && !stopped.votes, "{stopped:?}");
-        assert!(
-            stopped.text().contains("'pvecm qdevice repair'"),
-            "{stopped:?}"
-        );
+        assert_contains(&stopped.text(), "'pvecm qdevice repair'");
     }
 
     #[test]
     fn qdevice_status_warns_odd_cluster() {
         let text = view(&conf(3), Some(WELL)).text();
-        assert!(text.contains("even a single node"), "{text}");
-        assert!(text.contains("\nRisk:             "), "{text}");
+        assert_contains(&text, "even a single node");
+        assert_contains(&text, "\nRisk:             ");
     }
 }

@@ -107,6 +107,7 @@ mod tests {
     use super::*;
     use crate::error::code;
     use crate::host::corosync::state::Member;
+    use crate::test_support::assert_error;
 
     fn state(quorate: bool, members: &[u32]) -> State {
         let member = |id: &u32| Member {
@@ -157,8 +158,7 @@ mod tests {
             ),
         ] {
             let failure = decide(&state, &nodes).unwrap_err();
-            assert_eq!(failure.code(), code::REFUSED);
-            assert!(failure.to_string().contains(text), "{failure}");
+            assert_error(&failure, code::REFUSED, text);
         }
     }
 }

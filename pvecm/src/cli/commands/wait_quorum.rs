@@ -59,14 +59,14 @@ mod tests {
     use super::*;
     use crate::error::code;
     use crate::host::test_node::TestNode;
+    use crate::test_support::assert_error;
 
     #[test]
     fn wait_quorum_ends_at_limit() {
         let host = TestNode::new("n1", &[]);
         let wait = || run(&host, &WaitQuorum { timeout: Some(0) });
         let failure = wait().unwrap_err();
-        assert_eq!(failure.code(), code::NO_QUORUM);
-        assert!(failure.text().contains("not mounted"), "{failure}");
+        assert_error(&failure, code::NO_QUORUM, "not mounted");
         // Outside the cluster file system, a symbolic link always looks writable.
         host.mount();
         wait().unwrap();

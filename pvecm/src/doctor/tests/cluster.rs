@@ -1,11 +1,15 @@
 //! Tests of the checks that involve other nodes.
 
 use super::*;
+use crate::test_support::assert_contains;
 
 #[test]
 fn missing_quorum_is_found() {
     let found = after(|facts| facts.messaging = Err("no daemon offers".to_owned()));
-    assert!(found[0].contains("FAIL quorum n1: no daemon offers -> 'systemctl start corosync'"));
+    assert_contains(
+        &found[0],
+        "FAIL quorum n1: no daemon offers -> 'systemctl start corosync'",
+    );
     let found = after(|facts| {
         facts.mount = Mount::ReadOnly;
         let messaging = messaging(facts);
@@ -20,12 +24,15 @@ fn missing_quorum_is_found() {
         messaging.peers.clear();
     });
     let text = found.join("\n");
-    assert!(
-        text.contains("FAIL quorum n1: 1 of 3 votes present, 2 required: not quorate"),
-        "{text}"
+    assert_contains(
+        &text,
+        "FAIL quorum n1: 1 of 3 votes present, 2 required: not quorate",
     );
-    assert!(text.contains("'pvecm quorum --force-local'"), "{text}");
-    assert!(text.contains("FAIL members n2 (node 2): is not in the ring, and no link to it works (10.77.0.2, 10.78.0.2)"), "{text}");
+    assert_contains(&text, "'pvecm quorum --force-local'");
+    assert_contains(
+        &text,
+        "FAIL members n2 (node 2): is not in the ring, and no link to it works (10.77.0.2, 10.78.0.2)",
+    );
     assert!(!text.contains("another key"), "{text}");
     // Links to offline nodes are not reported separately.
     assert!(!text.contains("FAIL links"), "{text}");
@@ -42,7 +49,7 @@ fn different_key_is_suspected() {
         messaging.peers.get_mut(&3).unwrap().config_version = Some(1);
     });
     let text = found.join("\n");
-    assert!(text.contains("encrypted with a different key"), "{text}");
+    assert_contains(&text, "encrypted with a different key");
     // The active version of an offline node is unknown.
     assert!(!text.contains("runs version 1"), "{text}");
 }

@@ -1,6 +1,7 @@
 //! Tests of the checks of files.
 
 use super::*;
+use crate::test_support::assert_contains;
 
 /// Edits both copies of the configuration.
 fn both(from: &'static str, to: &'static str) -> impl FnOnce(&mut Facts) {
@@ -24,9 +25,9 @@ fn configuration_drift_is_found() {
         ],
     );
     let found = after(|facts| facts.local_conf = edited("config_version: 4", "config_version: 5"));
-    assert!(found[0].contains("version 5 is newer than the cluster's, 4"));
-    assert!(found[0].contains("raise its config_version above 5"));
-    assert!(found[1].contains("version 5 is on disk, corosync runs 4"));
+    assert_contains(&found[0], "version 5 is newer than the cluster's, 4");
+    assert_contains(&found[0], "raise its config_version above 5");
+    assert_contains(&found[1], "version 5 is on disk, corosync runs 4");
     let found =
         after(|facts| facts.local_conf = edited("secauth: on", "secauth: on\n  token: 3000"));
     one(&found, &["FAIL configuration", "its text is not that of"]);
@@ -36,7 +37,7 @@ fn configuration_drift_is_found() {
         &["FAIL configuration /etc/corosync/corosync.conf: not found"],
     );
     let found = after(|facts| files(facts).conf = Text::Absent);
-    assert!(found[0].contains("if this node has left the cluster"));
+    assert_contains(&found[0], "if this node has left the cluster");
     let found = after(|facts| {
         files(facts).conf = edited("config_version", "version_of_config");
         facts.services.clear();
@@ -63,10 +64,7 @@ fn configuration_faults_are_found() {
         set_conf(facts, edited(&CONF[node..end], ""));
     });
     let removed = removed.join("\n");
-    assert!(
-        removed.contains("'pvecm leave' here separates it"),
-        "{removed}"
-    );
+    assert_contains(&removed, "'pvecm leave' here separates it");
     assert!(
         !removed.contains("rm -r") && !removed.contains("--force-local"),
         "{removed}"

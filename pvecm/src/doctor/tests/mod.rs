@@ -18,6 +18,7 @@ use super::*;
 use crate::host::corosync::state::{self, Info, Peer};
 use crate::host::pve::{Member as Known, Members};
 use crate::host::replication::Replication;
+use crate::test_support::assert_contains;
 
 const CONF: &str = "\
 nodelist {
@@ -343,8 +344,6 @@ fn storage_and_version_formats_are_parsed() {
 fn line_break_in_name_stays_in_its_line() {
     let finding = Check::new("locks", "a\nb").warn("c\nd", "e\nf");
     let text = Report::new(&healthy(), vec![finding]).to_string();
-    assert!(
-        text.contains(r"a\nb: c\nd") && text.contains(r"e\nf"),
-        "{text}"
-    );
+    assert_contains(&text, r"a\nb: c\nd");
+    assert_contains(&text, r"e\nf");
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::host::test_node::TestNode;
+use crate::test_support::{assert_contains, assert_error};
 
 #[test]
 fn mount_problems_are_found() {
@@ -12,32 +13,32 @@ fn mount_problems_are_found() {
         }
     };
     let all = |mount| after(unmounted(mount)).join("\n");
-    assert!(
-        all(Mount::Absent(0))
-            .contains("FAIL mount /etc/pve: the cluster file system is not mounted ->")
+    assert_contains(
+        &all(Mount::Absent(0)),
+        "FAIL mount /etc/pve: the cluster file system is not mounted ->",
     );
-    assert!(all(Mount::Absent(3)).contains("3 entries lie in its place"));
-    assert!(all(Mount::Dead("gone".to_owned())).contains("-> 'umount -l /etc/pve'"));
-    assert!(all(Mount::Hanging).contains("does not answer"));
-    assert!(
-        all(Mount::Hanging)
-            .contains("unknown configuration /etc/corosync/corosync.conf: version 4; not compared")
+    assert_contains(&all(Mount::Absent(3)), "3 entries lie in its place");
+    assert_contains(
+        &all(Mount::Dead("gone".to_owned())),
+        "-> 'umount -l /etc/pve'",
+    );
+    assert_contains(&all(Mount::Hanging), "does not answer");
+    assert_contains(
+        &all(Mount::Hanging),
+        "unknown configuration /etc/corosync/corosync.conf: version 4; not compared",
     );
     let found = after(|facts| facts.mount = Mount::ReadOnly);
     one(
         &found,
         &["FAIL mount", "though there is quorum", "full disk"],
     );
-    assert!(all(Mount::ReadOnly).contains("though there is quorum"));
+    assert_contains(&all(Mount::ReadOnly), "though there is quorum");
     let alone = after(|facts: &mut Facts| {
         facts.mount = Mount::ReadOnly;
         facts.messaging = Err("gone".to_owned());
     });
     let alone = alone.join("\n");
-    assert!(
-        alone.contains("there is no quorum -> 'pvecm status'"),
-        "{alone}"
-    );
+    assert_contains(&alone, "there is no quorum -> 'pvecm status'");
 }
 
 #[test]
@@ -101,7 +102,7 @@ fn database_and_disk_problems_are_found() {
     let found = after(|facts| facts.database = odd(0o600));
     one(&found, &["warn database", "odd"]);
     let found = after(|facts| facts.database = odd(0o644));
-    assert!(found[1].contains("mode 0644: others may read"));
+    assert_contains(&found[1], "mode 0644: others may read");
     let disk = |free, files| {
         Ok(Disk {
             free,
@@ -158,10 +159,10 @@ fn links_only_on_storage_network_are_refused() {
     let storage = "nfs: slow\n\tserver 127.0.0.9\n\texport /x\n";
     std::fs::write(host.paths.pve("storage.cfg"), storage).unwrap();
     let refused = refuse_storage_network(&host, &here).unwrap_err();
-    assert_eq!(refused.code(), crate::error::code::REFUSED);
-    assert!(
-        refused.to_string().contains("storage 'slow' (127.0.0.9)"),
-        "{refused}"
+    assert_error(
+        &refused,
+        crate::error::code::REFUSED,
+        "storage 'slow' (127.0.0.9)",
     );
     assert_eq!(refuse_storage_network(&host, &[]), Ok(()));
 }

@@ -17,6 +17,7 @@ use crate::host::system::ThisMachine;
 use crate::host::test_node::TestNode;
 use crate::host::undo::{journal, rollback};
 use crate::host::unix_time;
+use crate::test_support::assert_contains;
 
 const DIRECTORIES: [&str; 8] = [
     "etc/corosync",
@@ -318,10 +319,7 @@ fn directory_with_guests_is_never_removed() {
         fs::create_dir_all(&directory).unwrap();
         fs::write(directory.join("777.conf"), "x").unwrap();
         let finding = node.only();
-        assert!(
-            finding.what.contains("guests are in it: 777"),
-            "{finding:?}"
-        );
+        assert_contains(&finding.what, "guests are in it: 777");
         assert_eq!(
             commands(finding.remedy.as_ref().unwrap()),
             Vec::<String>::new()
@@ -564,7 +562,7 @@ fn remedy_of_outdated_program_works() {
     assert_eq!(found(), [""; 0]);
     install();
     let old = found();
-    assert!(old[0].contains("-> 'systemctl restart"), "{old:?}");
+    assert_contains(&old[0], "-> 'systemctl restart");
     process.kill().unwrap();
     process.wait().unwrap();
     let mut process = start();

@@ -241,6 +241,7 @@ mod tests {
     use super::*;
     use crate::host::keys::cert::tests::self_signed;
     use crate::host::test_node::TestNode;
+    use crate::test_support::assert_contains;
 
     use proptest::prelude::*;
 
@@ -324,7 +325,7 @@ mod tests {
         let host = host();
         let conf = ConfView::read(&host.paths).unwrap().unwrap();
         let text = join_info(&host, &conf, "n1").unwrap_err().to_string();
-        assert!(text.contains("updatecerts"), "{text}");
+        assert_contains(&text, "updatecerts");
     }
 
     #[test]

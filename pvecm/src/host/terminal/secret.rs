@@ -183,6 +183,7 @@ impl Drop for Hidden {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::assert_error;
 
     #[test]
     fn secret_is_first_line_and_never_shown() {
@@ -213,8 +214,6 @@ mod tests {
     #[test]
     fn secret_rejects_endless_file() {
         let failure = from_file(Path::new("/dev/zero")).unwrap_err();
-        assert_eq!(failure.code(), 2);
-        let text = failure.to_string();
-        assert!(text.contains("a line of more than 4096 bytes"), "{text}");
+        assert_error(&failure, 2, "a line of more than 4096 bytes");
     }
 }

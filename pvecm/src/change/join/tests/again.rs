@@ -11,6 +11,7 @@ use crate::error::CommandResult;
 use crate::host::lock::NodeLock;
 use crate::host::remote::peer::ClusterNode;
 use crate::host::system::Machine as _;
+use crate::test_support::assert_contains;
 
 /// The plan of a node that leaves its cluster first.
 fn leaves() -> Plan {
@@ -93,7 +94,7 @@ fn readd_fails_check_before_leaving() {
         let mut peer = FakePeer::new();
         spoil(&mut peer);
         let failure = rejoin(&machine, &mut peer, false).unwrap_err();
-        assert!(failure.to_string().contains(why), "{failure}");
+        assert_contains(&failure, why);
         assert_eq!(i32::from(failure.code()), exit, "{failure}");
         let said = machine.said();
         assert!(!said.contains("LEAVE"), "{said}");
@@ -109,7 +110,7 @@ fn readd_dry_run_shows_leave_and_join() {
     rejoin(&machine, &mut peer, true).unwrap();
     let said = machine.said();
     let (_, after) = said.split_once("LEAVE").unwrap();
-    assert!(after.contains("would have 'n1' add node 'n2'"), "{said}");
+    assert_contains(&after, "would have 'n1' add node 'n2'");
     assert_eq!((peer.requests.len(), machine.tree()), (0, before));
 }
 
@@ -129,7 +130,7 @@ fn leaving_check_ignores_what_leave_removes() {
     // Other nodes' guests stay in the cluster that it leaves.
     assert_eq!(guests("n1"), Vec::<String>::new());
     let own = guests("n2").join("\n");
-    assert!(own.contains("virtual guests (100)"), "{own}");
+    assert_contains(&own, "virtual guests (100)");
     let now = local(&machine.host, &machine, &mut Default::default(), None);
     assert!(now.faults.len() >= 4, "{now:?}");
 }
@@ -142,7 +143,7 @@ fn readd_accepts_own_online_entry() {
     // The online entry is not this node.
     let found = cluster("n1", &facts, &leaves(), &machine);
     let text = &found.faults[0].text;
-    assert!(text.contains("give this host another name"), "{text}");
+    assert_contains(&text, "give this host another name");
     machine.ring.runs.set(true);
     let found = cluster("n1", &facts, &leaves(), &machine);
     assert!(found.faults.is_empty(), "{found:?}");

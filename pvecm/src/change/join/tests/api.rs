@@ -12,6 +12,7 @@ use crate::host::remote::api::{Ask, Credentials, Session, authenticate};
 use crate::host::remote::client::{Client, Target, Trust};
 use crate::host::remote::peer::{NotAdmitted, Peer as _, VmidOwner};
 use crate::host::terminal::secret::Secret;
+use crate::test_support::{assert_contains, assert_error};
 
 /// Gives fixed answers and records the questions.
 #[derive(Default)]
@@ -155,23 +156,17 @@ fn login_rejects_invalid_credentials() {
     let member = usual();
     let wrong = Credentials::Password(Secret::new("guess"));
     let failure = login(&member, &wrong, &FakePrompt::default()).unwrap_err();
-    assert_eq!(failure.code(), 2);
-    assert!(
-        failure.to_string().contains("401 authentication failure"),
-        "{failure}"
-    );
+    assert_error(&failure, 2, "401 authentication failure");
     assert!(!failure.to_string().contains("guess"));
 
     let failure = token_session(&member, "PVEJoinToken=0011:bad")
         .facts()
         .unwrap_err();
-    assert_eq!(failure.code(), 2);
-    assert!(failure.to_string().contains("'pvecm token'"), "{failure}");
+    assert_error(&failure, 2, "'pvecm token'");
 
     let old = Member::start(|_| Some(no("401 the token has expired")));
     let failure = token_session(&old, TOKEN).facts().unwrap_err();
-    assert_eq!(failure.code(), 2);
-    assert!(failure.to_string().contains("expired"), "{failure}");
+    assert_error(&failure, 2, "expired");
 }
 
 #[test]
@@ -248,7 +243,7 @@ fn login_prompts_for_second_factor() {
         .unwrap()
         .facts()
         .unwrap();
-    assert!(person.asked.borrow()[0].contains("totp"));
+    assert_contains(&person.asked.borrow()[0], "totp");
     let person = FakePrompt::saying(&["000000"]);
     assert_eq!(login(&member, &password(), &person).unwrap_err().code(), 2);
 }
@@ -259,10 +254,7 @@ fn unreachable_member_is_named_with_fix() {
     let port = listener.local_addr().unwrap().port();
     drop(listener);
     let text = untrusted(port, Trust::System).to_string();
-    assert!(
-        text.contains("cannot reach the API of '127.0.0.1'"),
-        "{text}"
-    );
+    assert_contains(&text, "cannot reach the API of '127.0.0.1'");
 
     // A server that does not speak TLS.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -273,7 +265,7 @@ fn unreachable_member_is_named_with_fix() {
             drop(stream.write_all(b"SSH-2.0-OpenSSH_9.2\r\n"));
         }
     });
-    assert!(untrusted(port, Trust::System).to_string().contains("TLS"));
+    assert_contains(&untrusted(port, Trust::System), "TLS");
 }
 
 #[test]
@@ -341,7 +333,7 @@ fn withdraw_succeeds_if_already_removed() {
     let failure = session(&member)
         .withdraw(&"n2".parse().unwrap())
         .unwrap_err();
-    assert!(failure.to_string().contains("no quorum"), "{failure}");
+    assert_contains(&failure, "no quorum");
 }
 
 #[test]

@@ -12,6 +12,7 @@ use crate::cluster::value::Link;
 use crate::cluster::version::Version;
 use crate::host::network::reach::Reach;
 use crate::host::remote::peer::Facts;
+use crate::test_support::assert_contains;
 
 pub fn texts(found: &Faults) -> Vec<&str> {
     found
@@ -88,7 +89,7 @@ fn checks_report_all_faults_together() {
         "corosync is already running",
         "link1: cannot use IP '192.0.2.1', not found on local node!",
     ] {
-        assert!(all.contains(part), "{part}: {all}");
+        assert_contains(&all, part);
     }
     let failure = found.clone().into_result(false, &|_| ()).unwrap_err();
     assert_eq!(failure.code(), 2);
@@ -102,9 +103,9 @@ fn checks_report_all_faults_together() {
     found
         .into_result(true, &|line| said.borrow_mut().push_str(line))
         .unwrap();
-    assert!(
-        said.borrow()
-            .contains("WARNING : detected error but forced to continue!")
+    assert_contains(
+        &said.borrow(),
+        "WARNING : detected error but forced to continue!",
     );
 }
 
@@ -115,8 +116,8 @@ fn checks_find_used_port_and_missing_mount() {
     fs::remove_file(machine.host.paths.pve(".vmlist")).unwrap();
     let found = local(&machine.host, &machine, &mut links(&[(0, ADDRESS)]), None);
     let all = texts(&found).join("\n");
-    assert!(all.contains("uses UDP 10.77.0.2:5405"), "{all}");
-    assert!(all.contains("systemctl start pve-cluster"), "{all}");
+    assert_contains(&all, "uses UDP 10.77.0.2:5405");
+    assert_contains(&all, "systemctl start pve-cluster");
     // Without the mount, the guests are unknown; that cannot be overridden.
     assert!(found.into_result(true, &|_| ()).is_err());
 }
@@ -217,7 +218,7 @@ fn checks_warn_about_swapped_links() {
 fn checks_cover_clock_qdevice_and_reachability() {
     let found = ask_if(|facts| facts.ahead = Some(-5));
     assert!(found.faults.is_empty());
-    assert!(found.warnings[0].contains("5 s behind"), "{found:?}");
+    assert_contains(&found.warnings[0], "5 s behind");
     let early = ask_if(|facts| facts.ahead = Some(3600));
     only(&early, "3600 s ahead of");
     let device = ask_if(|facts| facts.has_device = true);
@@ -263,8 +264,6 @@ fn checks_warn_about_lost_large_packets() {
     let found = cluster("n1", &facts(), &plan(), &machine);
     assert!(found.faults.is_empty());
     let text = found.warnings.join("\n");
-    assert!(
-        text.contains("link 0: 9000-byte packets") && text.contains("the same MTU"),
-        "{text}"
-    );
+    assert_contains(&text, "link 0: 9000-byte packets");
+    assert_contains(&text, "the same MTU");
 }

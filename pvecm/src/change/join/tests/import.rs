@@ -12,6 +12,7 @@ use crate::change::join::{Plan, join};
 use crate::change::tests::fake::{Break, Fake};
 use crate::error::{CommandResult, code};
 use crate::host::remote::peer::{ClusterGuest, VmidOwner};
+use crate::test_support::{assert_contains, assert_error};
 
 /// The configurations of the two guests.
 const FIRST: &str = "name: a\nscsi0: fast:vm-100-disk-0\n";
@@ -73,14 +74,11 @@ fn guests_prevent_join_without_import() {
         texts(&local(&machine.host, &machine, links, guests.as_deref())).join("\n")
     };
     let text = said(false);
-    assert!(
-        text.contains("(100, 101); '--import-guests' brings"),
-        "{text}"
-    );
+    assert_contains(&text, "(100, 101); '--import-guests' brings");
     assert_eq!(said(true), "");
     let list = r#"{"ids":{"100":{"node":"n2","type":"qemu"},"103":{"node":"old","type":"qemu"}}}"#;
     fs::write(machine.host.paths.pve(".vmlist"), list).unwrap();
-    assert!(said(true).contains("would be lost: 103;"));
+    assert_contains(&said(true), "would be lost: 103;");
 }
 
 #[test]
@@ -92,11 +90,8 @@ fn guests_keep_free_vmids() {
     let rules = machine.host.paths.pve("firewall/100.fw");
     assert_eq!(fs::read_to_string(rules).unwrap(), "[OPTIONS]\n");
     let said = machine.said();
-    assert!(said.contains("guest 101 imported"), "{said}");
-    assert!(
-        said.contains("storage 'fast' of guest 100 is not in"),
-        "{said}"
-    );
+    assert_contains(&said, "guest 101 imported");
+    assert_contains(&said, "storage 'fast' of guest 100 is not in");
 }
 
 #[test]
@@ -134,8 +129,7 @@ fn taken_vmids_stop_join() {
         let mut plan = with_guests(&machine);
         plan.again = again;
         let failure = rolled_back(&machine, &mut peer, &mut plan);
-        assert_eq!(failure.code(), code::REFUSED);
-        assert!(failure.to_string().contains(words), "{failure}");
+        assert_error(&failure, code::REFUSED, words);
         assert!(peer.requests.is_empty());
     }
 
@@ -145,11 +139,10 @@ fn taken_vmids_stop_join() {
     let mut plan = with_guests(&machine);
     plan.force = true;
     let failure = join(&machine.host, &mut plan, &mut peer, &machine, false).unwrap_err();
-    assert_eq!(failure.code(), code::FAILED);
-    let text = failure.to_string();
-    assert!(
-        text.contains("'nodes/n1/qemu-server/100.conf': one number"),
-        "{text}"
+    assert_error(
+        &failure,
+        code::FAILED,
+        "'nodes/n1/qemu-server/100.conf': one number",
     );
     assert_eq!(machine.tree(), before);
 }
@@ -169,16 +162,13 @@ fn import_keeps_guests_of_earlier_run() {
     // Differs from what the member reported.
     machine.cluster.files = files("name: x\n");
     let failure = rolled_back(&machine, &mut peer, &mut with_guests(&machine));
-    assert!(
-        failure.to_string().contains("one number, two guests"),
-        "{failure}"
-    );
+    assert_contains(&failure, "one number, two guests");
 
     machine.cluster.files = files(FIRST);
     run(&machine, &mut peer).unwrap();
     assert_eq!(read(&machine, "qemu-server/100.conf"), FIRST);
     assert_eq!(read(&machine, "lxc/101.conf"), SECOND);
-    assert!(machine.said().contains("guest 100 was imported before"));
+    assert_contains(&machine.said(), "guest 100 was imported before");
 }
 
 #[test]
@@ -197,10 +187,7 @@ fn import_uses_latest_state_of_guests() {
     let path = machine.host.paths.node("n2", "lxc/104.conf");
     fs::write(path, "hostname: late\n").unwrap();
     let failure = join(&machine.host, &mut plan, &mut peer, &machine, false).unwrap_err();
-    assert!(
-        failure.to_string().contains("after the checks: 104;"),
-        "{failure}"
-    );
+    assert_contains(&failure, "after the checks: 104;");
 }
 
 #[test]
@@ -208,7 +195,7 @@ fn rollback_removes_imported_guests() {
     let machine = machine(&[]);
     machine.break_at(Break::Fails(Step::Imported as usize));
     rolled_back(&machine, &mut FakePeer::new(), &mut with_guests(&machine));
-    assert!(machine.said().contains("guest 100 imported"));
+    assert_contains(&machine.said(), "guest 100 imported");
 }
 
 #[test]
@@ -218,6 +205,6 @@ fn dry_run_lists_imported_guests() {
     let mut plan = with_guests(&machine);
     let mut peer = FakePeer::new();
     join(&machine.host, &mut plan, &mut peer, &machine, true).unwrap();
-    assert!(machine.said().contains("would import guest 100, 101"));
+    assert_contains(&machine.said(), "would import guest 100, 101");
     assert_eq!(machine.tree(), before);
 }

@@ -14,6 +14,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::clusterconf;
 use crate::host::remote::info::Admitted;
 use crate::host::remote::peer::{Facts, NotAdmitted, Peer, Request, VmidOwner};
+use crate::test_support::{assert_contains, assert_error};
 
 /// The steps of a join without guests.
 const STEPS: [Step; 10] = [
@@ -151,7 +152,7 @@ fn join_backs_up_old_database_as_text() {
         "OK",
         "stopping pve-cluster service",
     ] {
-        assert!(said.contains(line), "{said}");
+        assert_contains(&said, line);
     }
 }
 
@@ -183,11 +184,7 @@ fn rollback_without_votes_precedes_waiting_for_member() {
         Ok(())
     });
     let failure = run(&machine, &mut peer, &mut plan()).unwrap_err();
-    let text = failure.to_string();
-    assert!(
-        text.contains("This node was restored to its previous state."),
-        "{text}"
-    );
+    assert_contains(&failure, "This node was restored to its previous state.");
     assert_eq!(peer.withdrawn, 1);
 
     // The others may need a vote that already counts.
@@ -234,13 +231,7 @@ fn join_rolls_back_after_each_failure() {
         let machine = step.then(Break::Fails);
         let mut peer = FakePeer::new();
         let failure = rolled_back(&machine, &mut peer, &mut plan());
-        assert_eq!(failure.code(), 1, "{failure}");
-        assert!(
-            failure
-                .to_string()
-                .contains("restored to its previous state"),
-            "{failure}"
-        );
+        assert_error(&failure, 1, "restored to its previous state");
         let was_asked = step > Step::Prepared;
         assert_eq!(peer.withdrawn, usize::from(was_asked), "{step:?}");
     }
@@ -315,8 +306,7 @@ fn lost_member_is_named_and_remembered() {
     peer.admit = Box::new(|_| Err(NotAdmitted::Unknown("no answer".to_owned())));
     peer.withdraw = Box::new(|| Err(CommandError::failed("no answer")));
     let failure = run(&machine, &mut peer, &mut plan()).unwrap_err();
-    let text = failure.to_string();
-    assert!(text.contains("pvecm delnode n2"), "{text}");
+    assert_contains(&failure, "pvecm delnode n2");
     assert_eq!(failure.code(), 1);
     let mut after = machine.tree();
     let note = machine.host.paths.database("pvecm-joining.json");
@@ -339,10 +329,7 @@ fn rollback_keeps_previous_entry() {
     let failure = run(&machine, &mut peer, &mut plan).unwrap_err();
     assert!(peer.requests[0].force);
     assert_eq!(peer.withdrawn, 0);
-    assert!(
-        failure.to_string().contains("was there before"),
-        "{failure}"
-    );
+    assert_contains(&failure, "was there before");
 }
 
 #[test]
@@ -355,10 +342,10 @@ fn join_replaces_old_entry_of_node() {
         ..plan()
     };
     let refused = run(&machine, &mut peer, &mut again()).unwrap_err();
-    assert!(refused.to_string().contains("it is running"), "{refused}");
+    assert_contains(&refused, "it is running");
     peer.facts.nodes[1].online = Some(false);
     let refused = run(&machine, &mut peer, &mut plan()).unwrap_err();
-    assert!(refused.to_string().contains("pvecm readd"), "{refused}");
+    assert_contains(&refused, "pvecm readd");
     assert!(peer.requests.is_empty());
     run(&machine, &mut peer, &mut again()).unwrap();
     assert!(peer.requests[0].force);
@@ -405,12 +392,8 @@ fn overtaken_join_requests_configuration_again() {
     let machine = overtaken(9);
     let mut peer = FakePeer::new();
     let failure = rolled_back(&machine, &mut peer, &mut patient());
-    let text = failure.to_string();
-    assert!(text.contains("no quorum within 3 seconds"), "{text}");
-    assert!(
-        text.contains("This node was restored to its previous state."),
-        "{text}"
-    );
+    assert_contains(&failure, "no quorum within 3 seconds");
+    assert_contains(&failure, "This node was restored to its previous state.");
     assert_eq!(peer.requests.len(), 3);
     assert_eq!(peer.withdrawn, 1);
 }
@@ -420,12 +403,9 @@ fn quorum_timeout_shows_diagnosis() {
     let mut machine = Fake::joining();
     machine.cluster.gives_no_quorum = true;
     let failure = rolled_back(&machine, &mut FakePeer::new(), &mut plan());
-    let text = failure.to_string();
-    assert!(text.contains("no quorum within 0 seconds"), "{text}");
-    assert!(
-        text.contains("UDP port 5405") && text.contains("10.77.0.1"),
-        "{text}"
-    );
+    assert_contains(&failure, "no quorum within 0 seconds");
+    assert_contains(&failure, "UDP port 5405");
+    assert_contains(&failure, "10.77.0.1");
 }
 
 #[test]
@@ -433,7 +413,7 @@ fn join_rolls_back_if_services_fail() {
     let mut machine = Fake::joining();
     machine.cluster.fails_to_start = true;
     let failure = rolled_back(&machine, &mut FakePeer::new(), &mut plan());
-    assert!(failure.to_string().contains("journalctl"), "{failure}");
+    assert_contains(&failure, "journalctl");
     assert_eq!(
         machine.calls.take().pop().unwrap(),
         "start pve-cluster.service"
@@ -460,7 +440,7 @@ fn join_validates_response_of_member() {
             Ok(sent)
         });
         let failure = rolled_back(&machine, &mut peer, &mut plan());
-        assert!(failure.to_string().contains("the member sent"), "{failure}");
+        assert_contains(&failure, "the member sent");
         assert_eq!(peer.withdrawn, 1);
     }
 }
@@ -499,12 +479,12 @@ fn join_rejects_own_address() {
     let machine = Fake::joining();
     for own in [ADDRESS, "[10.77.0.2]", "127.0.0.1", "localhost"] {
         let failure = refuse_self(&machine.host, own, false, &machine).unwrap_err();
-        assert!(failure.text().contains("is this node itself"), "{failure}");
+        assert_contains(&failure.text(), "is this node itself");
     }
     refuse_self(&machine.host, "10.77.0.1", false, &machine).unwrap();
     // No password prompt for a name that does not resolve; SSH may resolve it.
     let failure = refuse_self(&machine.host, "no-such-host.invalid", false, &machine).unwrap_err();
-    assert!(failure.text().contains("does not resolve"), "{failure}");
+    assert_contains(&failure.text(), "does not resolve");
     refuse_self(&machine.host, "no-such-host.invalid", true, &machine).unwrap();
 }
 
@@ -529,10 +509,8 @@ fn dry_run_lists_steps_and_changes_nothing() {
     assert_eq!(machine.tree(), before);
     assert!(peer.requests.is_empty());
     let said = machine.said();
-    assert!(
-        said.contains("would stop pve-cluster") && said.contains("at 10.77.0.2"),
-        "{said}"
-    );
+    assert_contains(&said, "would stop pve-cluster");
+    assert_contains(&said, "at 10.77.0.2");
 }
 
 /// Needs permission to mount a file system; reports if that is missing.

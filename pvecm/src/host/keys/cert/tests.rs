@@ -9,6 +9,7 @@ use super::rollover::{Phase, Step, phase};
 use super::*;
 use crate::host::changes::Mode;
 use crate::host::test_node::TestNode;
+use crate::test_support::assert_contains;
 
 /// The time at which the tests create certificates.
 const NOW: Duration = Duration::from_secs(1_900_000_000);
@@ -142,7 +143,7 @@ fn certificates_match_those_of_proxmox() {
         "Not Before: Mar 16 17:46:40 2030 GMT",
         "Not After : Mar 13 17:46:40 2040 GMT",
     ] {
-        assert!(authority.contains(part), "{part}: {authority}");
+        assert_contains(&authority, part);
     }
     for part in [
         "Serial Number: 1 (0x1)",
@@ -157,7 +158,7 @@ fn certificates_match_those_of_proxmox() {
         "Not Before: Mar 16 17:46:40 2030 GMT",
         "Not After : Mar 15 17:46:40 2032 GMT",
     ] {
-        assert!(made.contains(part), "{part}: {made}");
+        assert_contains(&made, part);
     }
     assert_eq!(node.text("priv/pve-root-ca.srl"), "01\n");
     for key in [
@@ -264,12 +265,7 @@ fn update_keeps_custom_ca() {
     );
     let theirs = node.text("pve-root-ca.pem");
     let (_, result) = node.update(false);
-    assert!(
-        result
-            .unwrap_err()
-            .to_string()
-            .contains("not the cluster's own CA")
-    );
+    assert_contains(&result.unwrap_err(), "not the cluster's own CA");
     node.openssl(
         "req -x509 -newkey rsa:2048 -nodes -keyout nodes/n1/pve-ssl.key \
          -out nodes/n1/pve-ssl.pem -subj /CN=n1",
@@ -307,7 +303,7 @@ fn certificates_from_future_are_renewed() {
     let found = node.updated();
     let authority = "issue a new certificate for the cluster CA";
     assert_eq!(found[0], authority);
-    assert!(found[1].contains("not valid before Mar 16"), "{found:?}");
+    assert_contains(&found[1], "not valid before Mar 16");
     assert_eq!(node.text("priv/pve-root-ca.key"), key);
     let at = node.facts.now.as_secs();
     node.openssl(&format!(
@@ -413,7 +409,7 @@ fn rollover_keeps_all_certificates_valid() {
         .roll_over(Mode::Apply, Step::Finish)
         .unwrap_err()
         .to_string();
-    assert!(early.contains("certificate of the old CA: n2;"), "{early}");
+    assert_contains(&early, "certificate of the old CA: n2;");
 
     // Killed during the switch.
     node.write("priv/pve-root-ca-next.key", &next_key);
@@ -447,7 +443,7 @@ fn rollover_refuses_steps_out_of_order() {
     let refused = |wanted| {
         let before = node.text("pve-root-ca.pem");
         let failure = done(wanted).unwrap_err();
-        assert!(failure.to_string().contains("certs rollover"), "{failure}");
+        assert_contains(&failure, "certs rollover");
         assert_eq!(node.text("pve-root-ca.pem"), before);
     };
     refused(Step::Switch);
@@ -497,7 +493,7 @@ fn list_has_all_certificates() {
     let listed = list::list(&node.host, NOW);
     assert_eq!(listed.unusable.len(), 1);
     assert_eq!(listed.unusable[0].file, "nodes/n3/pve-ssl.pem");
-    assert!(listed.unusable[0].error.contains("cannot use"));
+    assert_contains(&listed.unusable[0].error, "cannot use");
     let all = listed.certificates;
     let files: Vec<&str> = all.iter().map(|it| it.file.as_str()).collect();
     assert_eq!(
