@@ -106,7 +106,7 @@ struct Removal<'a> {
     entry: Option<Entry>,
     /// Node ID of the removed node if its Corosync must be stopped, or why that is unknown.
     running: CommandResult<Option<u32>>,
-    /// The way to the node, if it takes part in the votes of a QDevice.
+    /// How to reach the node, if the cluster has a QDevice.
     leaver: Option<CommandResult<DepartingNode>>,
     removed: Removed,
 }

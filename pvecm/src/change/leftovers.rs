@@ -154,8 +154,8 @@ fn keep_aside(from: &Path, to: &Path) -> CommandResult {
 
 /// Whether a line contains the name as a separate word.
 fn names(line: &str, name: &str) -> bool {
-    let inner = |letter: char| letter.is_ascii_alphanumeric() || letter == '-' || letter == '_';
-    line.split(|letter| !inner(letter)).any(|word| word == name)
+    let inner = |ch: char| ch.is_ascii_alphanumeric() || ch == '-' || ch == '_';
+    line.split(|ch| !inner(ch)).any(|word| word == name)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::host::pve::{self, State};
 use crate::host::terminal::output::{notice, show};
 use crate::host::{Host, wait};
 
-/// For how long a change must stay, so that a file is not taken while it is written.
+/// How long the files must stay unchanged, so that none is read while it is being written.
 const SETTLE: Duration = Duration::from_millis(100);
 
 /// `ssh-keys`.
@@ -63,7 +63,7 @@ fn warn(failure: &CommandError) {
     notice(&format!("warning: {failure}"));
 }
 
-/// Synchronizes if the files or the state of the mount are not those for which that is `done`.
+/// Synchronizes if the files or the state of the mount have changed since it was last `done`.
 fn look(host: &Host, done: &mut Option<(KeyFiles, State)>) -> CommandResult {
     let read = || CommandResult::Ok((KeyFiles::read(host)?, pve::state(&host.paths)));
     let found = read()?;

@@ -94,7 +94,7 @@ fn breaking(version: &str) -> Option<(u64, u64)> {
 
 /// Shortens a received text for messages and removes control characters.
 fn shown(text: &str) -> String {
-    let plain = text.chars().filter(|letter| !letter.is_control());
+    let plain = text.chars().filter(|ch| !ch.is_control());
     plain.take(32).collect()
 }
 

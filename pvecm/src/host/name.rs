@@ -51,8 +51,8 @@ fn renamed(text: &str, own: &str) -> String {
     out
 }
 
-fn is_of_word(letter: char) -> bool {
-    letter.is_ascii_alphanumeric() || "._-".contains(letter)
+fn is_of_word(ch: char) -> bool {
+    ch.is_ascii_alphanumeric() || "._-".contains(ch)
 }
 
 #[cfg(test)]

@@ -229,7 +229,7 @@ pub fn name_of_guest(conf: &[u8]) -> Option<String> {
         let (key, value) = line.split_once(':')?;
         matches!(key, "name" | "hostname").then(|| value.trim())
     })?;
-    let shown = name.chars().filter(|letter| !letter.is_control());
+    let shown = name.chars().filter(|ch| !ch.is_control());
     Some(shown.take(253).collect())
 }
 

@@ -36,7 +36,7 @@ pub fn decode_form(text: &[u8], into: &mut Values) -> Result<(), ApiError> {
 /// # Errors
 /// If the text is not a JSON object, or contains nested objects.
 pub fn decode_json(text: &[u8], into: &mut Values) -> Result<(), ApiError> {
-    let refused = || ApiError::new(400, "the body is no JSON object");
+    let refused = || ApiError::new(400, "the body is not a JSON object");
     let value: Value = serde_json::from_slice(text).map_err(|_| refused())?;
     let Value::Object(members) = value else {
         return Err(refused());

@@ -126,7 +126,7 @@ async fn connection(
     mut ended: watch::Receiver<bool>,
 ) {
     let limits = &server.limits;
-    let greeted = timeout(limits.handshake, async {
+    let accepted = timeout(limits.handshake, async {
         let mut first = [0];
         stream.peek(&mut first).await.ok()?;
         // No record of TLS begins with a letter.
@@ -134,10 +134,10 @@ async fn connection(
             note(peer, redirect(stream).await);
             return None;
         }
-        greet(server, stream, peer).await
+        tls_handshake(server, stream, peer).await
     })
     .await;
-    let Ok(Some((stream, acceptor))) = greeted else {
+    let Ok(Some((stream, acceptor))) = accepted else {
         return;
     };
     let service = service_fn(|request| {
@@ -184,7 +184,7 @@ async fn redirect(stream: TcpStream) -> hyper::Result<()> {
 }
 
 /// The TLS handshake.
-async fn greet(
+async fn tls_handshake(
     server: &Arc<Server>,
     stream: TcpStream,
     peer: SocketAddr,

@@ -195,6 +195,6 @@ async fn read_body(
 fn shown_path(path: &str) -> String {
     let shown = path.chars().take(120);
     shown
-        .map(|letter| if letter.is_control() { '?' } else { letter })
+        .map(|ch| if ch.is_control() { '?' } else { ch })
         .collect()
 }

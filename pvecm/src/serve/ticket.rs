@@ -137,7 +137,7 @@ impl Keys {
         let pem = self.file(name)?;
         PKey::public_key_from_pem(&pem).map_err(|error| {
             let path = self.paths.pve(name);
-            CommandError::failed(format!("'{}' is no public key: {error}", path.display()))
+            CommandError::failed(format!("'{}' is not a public key: {error}", path.display()))
         })
     }
 

@@ -21,7 +21,7 @@ use crate::host::{Host, files};
 /// Minimum interval between checks of the files.
 const LOOK: Duration = Duration::from_secs(1);
 /// How long to wait for the check of another connection, which hangs if the mount does.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Paths of a certificate and its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl Tls {
 
     /// The acceptor for the files as they are at this moment.
     pub(super) fn checked_acceptor(&self) -> Arc<SslAcceptor> {
-        if let Some(mut seen) = until(PATIENCE, || self.try_check()) {
+        if let Some(mut seen) = until(CHECK_TIMEOUT, || self.try_check()) {
             self.renew(&mut seen);
         }
         self.last_acceptor()

@@ -44,9 +44,9 @@ impl Faults {
     ///
     /// # Errors
     /// If there are faults that are not overridden; lists them.
-    pub fn into_result(self, force: bool, say: &dyn Fn(&str)) -> CommandResult {
+    pub fn into_result(self, force: bool, report: &dyn Fn(&str)) -> CommandResult {
         for warning in &self.warnings {
-            say(&format!("warning: {warning}"));
+            report(&format!("warning: {warning}"));
         }
         if self.faults.is_empty() {
             return Ok(());
@@ -56,8 +56,8 @@ impl Faults {
             text += &format!("\n* {}", fault.text);
         }
         if force && self.faults.iter().all(|fault| fault.can_force) {
-            say(&text);
-            say("WARNING : detected error but forced to continue!");
+            report(&text);
+            report("WARNING : detected error but forced to continue!");
             return Ok(());
         }
         text += "\nCheck if node may join a cluster failed!";

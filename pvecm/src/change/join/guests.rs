@@ -293,7 +293,7 @@ fn unknown_storages(storages: &str, guests: &[Guest]) -> BTreeMap<String, BTreeS
 /// The storage of the volume that a line of a guest's configuration names.
 fn storage_of(line: &str) -> Option<&str> {
     let (key, value) = line.split_once(':')?;
-    let kind = key.trim_end_matches(|letter: char| letter.is_ascii_digit());
+    let kind = key.trim_end_matches(|ch: char| ch.is_ascii_digit());
     let volume = value.trim().split(',').next()?;
     let volume = volume
         .strip_prefix("volume=")

@@ -480,7 +480,7 @@ impl Join<'_> {
             ..UpdateOptions::default()
         };
         machine.services().cluster_files(host, options)?;
-        // What follows may log in to members, which announce nothing when they have copied the key.
+        // The next steps may log in to members, which do not report when they have copied the key.
         if ssh::KeyFiles::read(host).is_ok_and(|keys| keys.is_copy()) {
             crate::host::wait::pause(2 * ssh::KeyFiles::INTERVAL);
         }

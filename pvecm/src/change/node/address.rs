@@ -284,8 +284,8 @@ fn words(places: &[Place]) -> String {
 
 /// Whether a line contains the address as a separate word.
 fn names_address(line: &str, address: IpAddr) -> bool {
-    let inner = |letter: char| letter.is_ascii_hexdigit() || letter == '.' || letter == ':';
-    let mut words = line.split(|letter| !inner(letter));
+    let inner = |ch: char| ch.is_ascii_hexdigit() || ch == '.' || ch == ':';
+    let mut words = line.split(|ch| !inner(ch));
     words.any(|word| word.trim_end_matches(['.', ':']).parse() == Ok(address))
 }
 

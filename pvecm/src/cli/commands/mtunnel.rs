@@ -40,7 +40,7 @@ fn tunnel(
 ) -> CommandResult {
     if pve::state(&host.paths) != pve::State::Writable {
         // Not an error: the other side parses this line.
-        return say(output, "no quorum\n");
+        return send(output, "no quorum\n");
     }
     if args.get_migration_ip {
         if args.run_command {
@@ -49,8 +49,8 @@ fn tunnel(
             ));
         }
         return match migration_address(host, args.migration_network)? {
-            Some(ip) => say(output, &format!("ip: '{ip}'\n")),
-            None => say(output, "no ip\n"),
+            Some(ip) => send(output, &format!("ip: '{ip}'\n")),
+            None => send(output, "no ip\n"),
         };
     }
     if args.run_command {
@@ -67,7 +67,7 @@ fn tunnel(
         command.args(rest).env("PATH", command::PATH);
         return run_with(command, program, stream);
     }
-    say(output, "tunnel online\n")?;
+    send(output, "tunnel online\n")?;
     wait_for_quit(input)
 }
 
@@ -107,7 +107,7 @@ fn only_address(network: IpNet, addresses: Vec<IpAddr>) -> CommandResult<IpAddr>
 fn accept(host: &Host, ip: IpAddr, output: &mut dyn Write) -> CommandResult<TcpStream> {
     let listener = ports::listen(&host.paths, ip)?;
     let port = listener.local_addr().map_err(no_connection)?.port();
-    say(output, &format!("{ip}\n{port}\n"))?;
+    send(output, &format!("{ip}\n{port}\n"))?;
     accept_within(&listener, TIMEOUT)
 }
 
@@ -164,7 +164,7 @@ fn wait_for_quit(input: &mut dyn BufRead) -> CommandResult {
     Ok(())
 }
 
-fn say(output: &mut dyn Write, text: &str) -> CommandResult {
+fn send(output: &mut dyn Write, text: &str) -> CommandResult {
     let written = output
         .write_all(text.as_bytes())
         .and_then(|()| output.flush());

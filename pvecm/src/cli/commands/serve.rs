@@ -188,7 +188,10 @@ impl Actions for Commands {
         let words = args.iter().chain(&["--output-format", "json"]);
         let text = program(&self.program.to_string_lossy(), words).report()?;
         serde_json::from_str(&text).map_err(|error| {
-            CommandError::failed(format!("'{}' is no JSON: {error}", args.join(" ")))
+            CommandError::failed(format!(
+                "'{}' printed invalid JSON: {error}",
+                args.join(" ")
+            ))
         })
     }
 }

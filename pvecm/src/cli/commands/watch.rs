@@ -16,14 +16,14 @@ use crate::host::health::{Health, Kind, Problem};
 use crate::host::terminal::output::{Format, notice, show_as_is};
 use crate::host::{Host, unix_time, wait};
 
-/// Time between two looks. Corosync announces changes of quorum, but not those of links.
+/// Polling interval. Corosync announces changes of quorum, but not those of links.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Problems by kind, node and title.
 type Problems = BTreeMap<(Kind, String, String), Problem>;
 
-/// Follows the problems. One begins or ends when two looks in a row say so: a ring that forms again is
-/// no event.
+/// Follows the problems. One begins or ends when two polls in a row agree, so that a ring that
+/// merely forms again is not reported.
 #[derive(Debug, Default)]
 struct Follower {
     open: Problems,

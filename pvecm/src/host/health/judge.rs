@@ -198,7 +198,7 @@ fn of_daemon(daemon: &Daemon, is_own: bool) -> Option<Problem> {
     const SEE_LOG: &str = "see 'journalctl -u pve-cluster' on that node";
     let name = &daemon.name;
     let (title, what, remedy) = if let Some(why) = &daemon.read_only {
-        // That of this node is among the notes.
+        // For this node, the notes of the replication report it.
         (!is_own).then(|| {
             (
                 "Node read-only",

@@ -33,7 +33,7 @@ pub const SCHEME: &str = "PVEJoinToken";
 const SECRET_SIZE: usize = 32;
 /// Length of an ID in bytes.
 const ID_SIZE: usize = 8;
-/// For how long the node that was admitted may undo that.
+/// How long an admitted node may withdraw its admission.
 const UNDO_LIFETIME: Duration = Duration::from_secs(900);
 /// File extension of an unused token.
 const FRESH: &str = "json";

@@ -67,7 +67,7 @@ pub fn authenticate(
     client: &Client<'_>,
     trust: Trust,
     ask: &dyn Ask,
-    say: &dyn Fn(&str),
+    report: &dyn Fn(&str),
 ) -> CommandResult<Trust> {
     let found = match client.verify_certificate(trust) {
         Ok(()) => return Ok(trust),
@@ -82,10 +82,10 @@ pub fn authenticate(
              intercepted"
         )));
     }
-    say(&format!(
+    report(&format!(
         "The authenticity of host '{host}' can't be established."
     ));
-    say(&format!("X509 SHA256 key fingerprint is {found}."));
+    report(&format!("X509 SHA256 key fingerprint is {found}."));
     let answer = ask.line("Are you sure you want to continue connecting (yes/no)? ")?;
     if crate::host::terminal::question::is_yes(&answer) {
         Ok(Trust::Pinned(found))
@@ -400,10 +400,7 @@ fn vmid_owner(reply: &Reply) -> String {
         .split_once('(')
         .and_then(|(_, rest)| rest.rsplit_once(')'));
     let shown = inner.map_or("", |(inner, _)| inner).chars();
-    shown
-        .filter(|letter| !letter.is_control())
-        .take(400)
-        .collect()
+    shown.filter(|ch| !ch.is_control()).take(400).collect()
 }
 
 fn data(reply: &Reply) -> Option<&Value> {

@@ -91,7 +91,7 @@ impl<'a> SshPeer<'a> {
     /// Reads a file of the member; transferred as base64, which works with every connection.
     fn file(&self, path: &str) -> CommandResult<Vec<u8>> {
         let mut text = self.remote(&["base64", path])?;
-        text.retain(|letter| !letter.is_ascii_whitespace());
+        text.retain(|ch| !ch.is_ascii_whitespace());
         BASE64.decode(text).map_err(|error| {
             CommandError::failed(format!("cannot read '{path}' of '{}': {error}", self.name))
         })

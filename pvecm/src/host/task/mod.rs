@@ -108,9 +108,7 @@ impl FromStr for Upid {
         };
         let is_word = |text: &str| {
             text.len() <= 128
-                && !text.contains(|letter: char| {
-                    letter == '/' || letter.is_whitespace() || letter.is_control()
-                })
+                && !text.contains(|ch: char| ch == '/' || ch.is_whitespace() || ch.is_control())
         };
         let is_plain = *tag == "UPID"
             && end.is_empty()

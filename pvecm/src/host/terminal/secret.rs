@@ -127,7 +127,7 @@ pub fn from_file(path: &Path) -> CommandResult<Secret> {
         (files::line(io::stdin().lock(), SECRET_MAX), source)
     } else {
         let file = File::open(path).map(BufReader::new);
-        // What names no file may be the secret itself.
+        // An argument that is not a file may be the secret itself.
         let source = match path.symlink_metadata() {
             Ok(_) => format!("'{}'", path.display()),
             Err(_) => "the given file".to_owned(),

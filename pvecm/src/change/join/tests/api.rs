@@ -192,9 +192,9 @@ fn session_sends_nothing_to_wrong_certificate() {
 fn unknown_certificate_needs_confirmation() {
     let member = usual();
     let said = RefCell::new(Vec::new());
-    let say = |line: &str| said.borrow_mut().push(line.to_owned());
+    let report = |line: &str| said.borrow_mut().push(line.to_owned());
     let person = FakePrompt::saying(&["yes"]);
-    let trust = authenticate(&client(member.port), Trust::System, &person, &say).unwrap();
+    let trust = authenticate(&client(member.port), Trust::System, &person, &report).unwrap();
     assert_eq!(trust, Trust::Pinned(member.fingerprint));
     assert_eq!(
         *said.borrow(),
@@ -209,7 +209,7 @@ fn unknown_certificate_needs_confirmation() {
     );
     for answer in ["no", "", "yep"] {
         let person = FakePrompt::saying(&[answer]);
-        let failure = authenticate(&client(member.port), Trust::System, &person, &say);
+        let failure = authenticate(&client(member.port), Trust::System, &person, &report);
         let failure = failure.unwrap_err();
         assert_eq!(failure.code(), 2);
         assert!(

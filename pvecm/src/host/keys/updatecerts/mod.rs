@@ -189,7 +189,7 @@ pub fn update_node(host: &Host, options: UpdateOptions) -> Result<(), Stop> {
         })?;
     }
     let timeout = end.saturating_duration_since(now());
-    // Who does not wait for quorum still leaves time to generate keys.
+    // Even without a wait for quorum, there must be time to generate keys.
     let limit = timeout + TIMEOUT.saturating_sub(options.timeout) + GRACE;
     timed(limit, move || {
         shared(&host, UpdateOptions { timeout, ..options })
