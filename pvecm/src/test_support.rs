@@ -29,16 +29,44 @@ pub fn command(line: &str) -> Command {
     parsed.cli.command
 }
 
-/// Checks that a text or an error contains `part`.
-#[track_caller]
-pub fn assert_contains(text: &(impl Display + ?Sized), part: &str) {
-    let text = text.to_string();
-    assert!(text.contains(part), "{part:?} is not in: {text}");
+/// Assertions on a text or an error that show the whole text if they fail.
+pub trait AssertText: Display {
+    /// Checks the whole text.
+    #[track_caller]
+    fn assert_is(&self, expected: &str) {
+        assert_eq!(self.to_string(), expected);
+    }
+
+    /// Checks that the text contains `part`.
+    #[track_caller]
+    fn assert_contains(&self, part: &str) {
+        assert!(self.to_string().contains(part), "no {part:?} in: {self}");
+    }
+
+    /// Checks that the text does not contain `part`.
+    #[track_caller]
+    fn assert_lacks(&self, part: &str) {
+        assert!(!self.to_string().contains(part), "{part:?} in: {self}");
+    }
+
+    /// Checks the start of the text.
+    #[track_caller]
+    fn assert_starts_with(&self, start: &str) {
+        assert!(self.to_string().starts_with(start), "{start:?}: {self}");
+    }
+
+    /// Checks the end of the text.
+    #[track_caller]
+    fn assert_ends_with(&self, end: &str) {
+        assert!(self.to_string().ends_with(end), "{end:?}: {self}");
+    }
 }
+
+impl<T: Display + ?Sized> AssertText for T {}
 
 /// Checks the exit code of an error, and a part of its text.
 #[track_caller]
 pub fn assert_error(failure: &CommandError, code: u8, part: &str) {
     assert_eq!(failure.code(), code, "{failure}");
-    assert_contains(failure, part);
+    failure.assert_contains(part);
 }

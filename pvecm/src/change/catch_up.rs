@@ -177,7 +177,7 @@ impl Newer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::{assert_contains, conf, text};
+    use crate::test_support::{AssertText as _, conf, text};
 
     #[test]
     fn removed_or_replaced_node_takes_nothing() {
@@ -189,7 +189,10 @@ mod tests {
         };
         checked("config_version: 4", "config_version: 5").unwrap();
         for (old, new) in [("name: n3", "name: n4"), ("nodeid: 3", "nodeid: 4")] {
-            assert_contains(&checked(old, new).unwrap_err().text(), "it was removed");
+            checked(old, new)
+                .unwrap_err()
+                .text()
+                .assert_contains("it was removed");
         }
     }
 }

@@ -297,7 +297,7 @@ mod tests {
     use super::*;
     use crate::cli::Command;
     use crate::host::test_node::TestNode;
-    use crate::test_support::{assert_contains, command};
+    use crate::test_support::{AssertText as _, command};
 
     /// An existing cluster is reported before any fault of the command line.
     #[test]
@@ -329,7 +329,7 @@ mod tests {
             ("10.0.0.2", "not found on local node!"),
         ] {
             let failure = own(address).unwrap_err();
-            assert_contains(&failure, why);
+            failure.assert_contains(why);
         }
     }
 }

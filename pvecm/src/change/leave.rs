@@ -14,7 +14,7 @@ use super::step::{Change, Node, Step, print_plan, run_on_node};
 use crate::change::qdevice::DepartingNode;
 use crate::change::{self, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
-use crate::error::{CommandError, CommandResult};
+use crate::error::CommandResult;
 use crate::host::command::program_line;
 use crate::host::corosync::{conf_file, ring};
 use crate::host::database::{self, FILES};
@@ -506,8 +506,9 @@ mod tests {
     use std::cell::RefCell;
 
     use super::*;
+    use crate::error::CommandError;
     use crate::host::test_node::TestNode;
-    use crate::test_support::{self, assert_contains};
+    use crate::test_support::{self, AssertText as _};
 
     fn leave_plan() -> LeavePlan {
         let conf = test_support::conf(1..=3, "");
@@ -578,10 +579,7 @@ mod tests {
             leave_plan.conf.remove_node(name).unwrap();
         }
         let lines = leave_plan.consequences("n1");
-        assert!(
-            lines[0].contains("the last one of its cluster"),
-            "{lines:?}"
-        );
+        lines[0].assert_contains("the last one of its cluster");
         let host = TestNode::new("n1", &[]);
         let machine = ThisMachine::unwatched();
         assert!(Separation::new(&host, &machine, leave_plan).is_out);
@@ -593,6 +591,6 @@ mod tests {
         leave_plan.others.pop();
         leave_plan.stranded.insert("n3".to_owned(), vec![300, 301]);
         let lines = leave_plan.consequences("n1").join("\n");
-        assert_contains(&lines, "guests of the offline node 'n3': 300, 301");
+        lines.assert_contains("guests of the offline node 'n3': 300, 301");
     }
 }

@@ -89,7 +89,7 @@ mod tests {
 
     use super::*;
     use crate::host::test_node::TestNode;
-    use crate::test_support::assert_contains;
+    use crate::test_support::AssertText as _;
 
     #[test]
     fn refusal_after_leaving_is_failure() {
@@ -104,13 +104,13 @@ mod tests {
             ..Faults::default()
         };
         let refused = found.into_result(false, &|_| {}).unwrap_err();
-        assert_contains(&refused.text(), "Nothing was changed");
+        refused.text().assert_contains("Nothing was changed");
         let failure = left_already(&refused);
         assert_eq!(failure.code(), code::FAILED);
         let text = failure.to_string();
-        assert_contains(&text, "no way");
-        assert_contains(&text, "has left");
-        assert!(!text.contains("Nothing was changed"), "{text}");
+        text.assert_contains("no way");
+        text.assert_contains("has left");
+        text.assert_lacks("Nothing was changed");
     }
 
     #[test]

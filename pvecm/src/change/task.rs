@@ -96,7 +96,7 @@ mod tests {
     use crate::error::CommandError;
     use crate::host::task::status;
     use crate::host::test_node::TestNode;
-    use crate::test_support::assert_contains;
+    use crate::test_support::AssertText as _;
     use std::fs;
     use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -129,8 +129,8 @@ mod tests {
         });
         good.unwrap();
         let (name, text) = only(&host);
-        assert!(name.starts_with("UPID:n1:"), "{name}");
-        assert!(name.ends_with(":clustercreate:lab:root@pam:"), "{name}");
+        name.assert_starts_with("UPID:n1:");
+        name.assert_ends_with(":clustercreate:lab:root@pam:");
         // Other tests write messages at the same time.
         let lines: Vec<&str> = text.lines().collect();
         let at = |line: &str| lines.iter().position(|it| *it == line);
@@ -144,7 +144,7 @@ mod tests {
         });
         assert_eq!(bad.unwrap_err().code(), 2);
         let (name, text) = only(&host);
-        assert_contains(&name, ":clusterjoin::root@pam:");
+        name.assert_contains(":clusterjoin::root@pam:");
         let wanted = "detected the following error(s):\nTASK ERROR: * a\n";
         assert!(text.ends_with(wanted), "{text}");
     }
@@ -164,10 +164,7 @@ mod tests {
         });
         outcome.unwrap_err();
         let (_, text) = only(&host);
-        assert!(
-            text.ends_with("TASK ERROR: it ended with code 1\n"),
-            "{text}"
-        );
+        text.assert_ends_with("TASK ERROR: it ended with code 1\n");
     }
 
     #[test]

@@ -3,7 +3,7 @@ use clap::CommandFactory as _;
 use super::*;
 use crate::change::add::Add;
 use crate::cluster::value::Link;
-use crate::test_support::{assert_contains, command};
+use crate::test_support::{AssertText as _, command};
 
 fn parsed(line: &str) -> Result<Parsed, Stop> {
     let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
@@ -67,7 +67,7 @@ fn booleans_can_have_value() {
         assert_eq!(added(&format!("add {words} h")).force, on, "{words}");
     }
     let text = refused("add h --force=perhaps");
-    assert_contains(&text, "400 unable to parse option");
+    text.assert_contains("400 unable to parse option");
 }
 
 #[test]
@@ -87,10 +87,7 @@ fn invalid_numbers_are_explained() {
         ),
     ] {
         let text = refused(line);
-        assert!(
-            text.contains(&format!("400 Parameter verification failed.\n{reason}")),
-            "{text}"
-        );
+        text.assert_contains(&format!("400 Parameter verification failed.\n{reason}"));
     }
 }
 
@@ -144,14 +141,11 @@ fn commands_may_be_shortened() {
 fn usage_errors_look_as_in_proxmox() {
     let all = "400 Parameter verification failed.\n";
     let text = refused("addnode n_1");
-    assert!(text.starts_with(&format!("{all}node: ")), "{text}");
-    assert!(
-        text.ends_with("\npvecm addnode <node> [OPTIONS]\n"),
-        "{text}"
-    );
+    text.assert_starts_with(&format!("{all}node: "));
+    text.assert_ends_with("\npvecm addnode <node> [OPTIONS]\n");
     let text = refused("create c --votes 0 --nodeid x --link0 10.0.0.1,priority=300");
     for part in [all, "\nvotes: ", "\nnodeid: ", "\nlink0: priority '300'"] {
-        assert_contains(&text, part);
+        text.assert_contains(part);
     }
     assert_eq!(text.lines().count(), 5, "{text}");
     assert_eq!(
@@ -169,14 +163,11 @@ fn usage_errors_look_as_in_proxmox() {
     assert!(refused("").starts_with("ERROR: no command specified\nUSAGE: "));
     assert!(refused("link").starts_with("ERROR: incomplete command 'pvecm link'\n"));
     let needed = refused("quorum");
-    assert!(
-        needed.starts_with("Option force-local is needed\n400 not enough arguments\n"),
-        "{needed}"
-    );
+    needed.assert_starts_with("Option force-local is needed\n400 not enough arguments\n");
     let choices = refused("certs rollover now");
-    assert_contains(&choices, "use one of announce, switch, finish");
+    choices.assert_contains("use one of announce, switch, finish");
     let large = refused("create c --nodeid 65536");
-    assert_contains(&large, "nodeid: '65536' is not a number from 1 to 65535");
+    large.assert_contains("nodeid: '65536' is not a number from 1 to 65535");
     assert!(refused("add h --import-guests keep").starts_with("400 too many arguments\n"));
 }
 
@@ -203,7 +194,7 @@ fn help_needs_no_cluster() {
         "\n       pvecm updatecerts  [OPTIONS]\n",
         "\n       pvecm help [<extra-args>] [OPTIONS]\n",
     ] {
-        assert_contains(&list, line);
+        list.assert_contains(line);
     }
     for command in Cli::command().get_subcommands() {
         let line = format!("\n       pvecm {} ", command.get_name());
@@ -229,7 +220,7 @@ fn released_command_lines_are_still_accepted() {
         let stop = parsed(line).err().filter(|stop| stop.code != code::OK)?;
         Some(format!("pvecm {line}: {}", stop.text))
     });
-    assert_eq!(refused.collect::<Vec<_>>(), Vec::<String>::new());
+    assert_eq!(refused.collect::<Vec<_>>(), [""; 0]);
 }
 
 /// Commands without a result, or with a protocol of their own.
@@ -258,7 +249,7 @@ fn read_commands_support_json() {
     for command in Cli::command().get_subcommands() {
         look(command, false, &mut missing);
     }
-    assert_eq!(missing, Vec::<String>::new());
+    assert_eq!(missing, [""; 0]);
     command("join-info --output-format json --base64");
     command("token list --output-format json");
 }
@@ -299,13 +290,14 @@ fn change_commands_support_dry_run() {
     for verb in Cli::command().get_subcommands() {
         look(verb, false, &mut missing);
     }
-    assert_eq!(missing, Vec::<String>::new());
+    assert_eq!(missing, [""; 0]);
 }
 
 #[test]
 fn join_with_address_leads_to_add() {
     let stop = parsed("join 10.0.0.1").unwrap_err();
-    assert_contains(&stop.text, "'pvecm add ADDRESS' on the new node");
+    stop.text
+        .assert_contains("'pvecm add ADDRESS' on the new node");
     assert!(matches!(command("join"), Command::JoinInfo(_)));
 }
 

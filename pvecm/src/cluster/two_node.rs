@@ -54,11 +54,13 @@ pub fn leave_out(
 mod tests {
     use super::*;
     use crate::error::code;
-    use crate::test_support::{assert_contains, assert_error, conf};
+    use crate::test_support::{AssertText as _, assert_error, conf};
 
     #[test]
     fn two_nodes_get_hint() {
-        assert_contains(&hint(&conf(1..=2, "")).unwrap(), "'two_node: 1'");
+        hint(&conf(1..=2, ""))
+            .unwrap()
+            .assert_contains("'two_node: 1'");
         let device = "  device {\n    model: net\n  }\n";
         for (nodes, option) in [(1, ""), (2, "  two_node: 1\n"), (2, device), (3, "")] {
             assert_eq!(hint(&conf(1..=nodes, option)), None, "{nodes} {option}");

@@ -326,7 +326,7 @@ pub fn network(text: &str) -> Result<IpNet, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::assert_contains;
+    use crate::test_support::AssertText as _;
 
     #[test]
     fn links_have_address_and_optional_priority() {
@@ -385,7 +385,7 @@ mod tests {
             Err(ValueError::ClusterName("a".repeat(16)))
         );
         let refused = "a b".parse::<ClusterName>().unwrap_err().to_string();
-        assert_contains(&refused, "use 1 to 15 letters");
+        refused.assert_contains("use 1 to 15 letters");
     }
 
     #[test]

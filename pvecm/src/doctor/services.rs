@@ -99,6 +99,7 @@ fn date_of(answer: &[u8]) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::AssertText as _;
 
     #[test]
     fn date_is_read_from_header() {
@@ -113,12 +114,9 @@ mod tests {
         // Nothing listens on this loopback address.
         let nodes = BTreeMap::from([("n2".to_owned(), "127.7.7.7".parse().unwrap())]);
         let seen = query(nodes);
-        assert!(
-            seen["n2"]
-                .as_ref()
-                .unwrap_err()
-                .contains("no service at 127.7.7.7:8006"),
-            "{seen:?}"
-        );
+        seen["n2"]
+            .as_ref()
+            .unwrap_err()
+            .assert_contains("no service at 127.7.7.7:8006");
     }
 }

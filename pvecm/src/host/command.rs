@@ -166,13 +166,13 @@ impl fmt::Display for Program {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::assert_contains;
+    use crate::test_support::AssertText as _;
 
     #[test]
     fn endless_output_is_rejected() {
         for script in ["yes", "yes >&2"] {
             let failure = program("sh", ["-c", script]).output().unwrap_err();
-            assert_contains(&failure, "more than 16777216 bytes");
+            failure.assert_contains("more than 16777216 bytes");
         }
         assert_eq!(program("echo", ["a"]).output().unwrap(), "a\n");
     }
@@ -183,6 +183,6 @@ mod tests {
         assert_eq!(run("echo a; exit 2").report().unwrap(), "a\n");
         assert!(run("echo a; exit 2").output().is_err());
         let failure = run("echo a >&2; exit 2").report().unwrap_err();
-        assert!(failure.to_string().ends_with(": a"), "{failure}");
+        failure.assert_ends_with(": a");
     }
 }

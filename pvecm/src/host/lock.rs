@@ -248,7 +248,7 @@ impl Drop for ClusterLock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::assert_contains;
+    use crate::test_support::AssertText as _;
 
     /// Makes the lock at `path` look old.
     fn age(path: &Path) {
@@ -303,11 +303,11 @@ mod tests {
         // The lock has expired, and another process has taken it.
         fs::rename(&path, directory.path().join("freed")).unwrap();
         let failure = lock.renew().unwrap_err();
-        assert_contains(&failure, "was lost");
+        failure.assert_contains("was lost");
         let other = ClusterLock::take(directory.path(), "x").unwrap();
         age(&path);
         let failure = lock.renew().unwrap_err();
-        assert_contains(&failure, "has expired");
+        failure.assert_contains("has expired");
         assert!(is_old(&path));
         drop(lock);
         assert!(path.exists());

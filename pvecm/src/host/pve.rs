@@ -287,7 +287,7 @@ pub fn datacenter(paths: &Paths) -> CommandResult<Datacenter> {
 mod tests {
     use super::*;
     use crate::host::undo::transaction::Transaction;
-    use crate::test_support::assert_contains;
+    use crate::test_support::AssertText as _;
 
     #[test]
     fn only_refused_change_is_repeated() {
@@ -305,7 +305,7 @@ mod tests {
             Ok(())
         );
         let full = run(&[libc::EACCES, libc::ENOSPC], long).unwrap_err();
-        assert_contains(&full, "No space");
+        full.assert_contains("No space");
         assert!(run(&[libc::EACCES; 9], Duration::ZERO).is_err());
     }
 
@@ -314,11 +314,11 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let paths = Paths::below(root.path());
         let said = || need_mount(&paths).unwrap_err().to_string();
-        assert_contains(&said(), "'systemctl start pve-cluster'");
+        said().assert_contains("'systemctl start pve-cluster'");
         let killed = Transaction::begin(&journal::directory(&paths), "pvecm add n1").unwrap();
         std::mem::forget(killed);
         let said = said();
-        assert_contains(&said, "'pvecm add n1'");
-        assert_contains(&said, "'pvecm undo'");
+        said.assert_contains("'pvecm add n1'");
+        said.assert_contains("'pvecm undo'");
     }
 }

@@ -271,6 +271,7 @@ fn unescape(user: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::AssertText as _;
 
     use openssl::rsa::Rsa;
     use proptest::prelude::*;
@@ -291,7 +292,7 @@ mod tests {
     fn ticket_has_format_of_proxmox() {
         let (private, public) = key();
         let ticket = sign(&private, "root@pam", NOW).unwrap();
-        assert!(ticket.starts_with("PVE:root@pam:69000000::"), "{ticket}");
+        ticket.assert_starts_with("PVE:root@pam:69000000::");
         let found = verify(&[public], &ticket, NOW).unwrap();
         assert_eq!((found.user.as_str(), found.made), ("root@pam", NOW));
     }

@@ -10,7 +10,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandResult, code};
 use crate::host::clusterconf;
 use crate::host::test_node::{Tree, tree};
-use crate::test_support::{assert_contains, assert_error};
+use crate::test_support::{AssertText as _, assert_error};
 
 const CONF: &str = "totem {\n  cluster_name: lab\n  config_version: 4\n  secauth: on\n}\nnodelist {\n  \
                     node {\n    name: n1\n    nodeid: 1\n    ring0_addr: 10.0.0.1\n  }\n  node {\n    \
@@ -101,10 +101,7 @@ fn set_address_moves_only_link() {
     let action = address("n1", "10.0.0.9");
     let before = files(&fake);
     let lines = plan(&fake.host, &action, &fake).unwrap().join("\n");
-    assert_contains(
-        &lines,
-        "move link 0 to '10.0.0.9' in 4 steps: versions 5 to 8",
-    );
+    lines.assert_contains("move link 0 to '10.0.0.9' in 4 steps: versions 5 to 8");
     assert!(done(&fake).is_empty() && files(&fake) == before);
 
     run(&fake, &action).unwrap();
@@ -121,7 +118,7 @@ fn set_address_moves_only_link() {
     assert_eq!(done(&fake), expected);
     assert_eq!(conf(&fake).node("n1").unwrap().addresses[&0], "10.0.0.9");
     let said = fake.said();
-    assert_contains(&said, "still named in storage.cfg:2: server 10.0.0.1");
+    said.assert_contains("still named in storage.cfg:2: server 10.0.0.1");
 
     // Run again: completed steps are kept, the others are checked.
     run(&fake, &action).unwrap();
@@ -219,7 +216,7 @@ fn rename_changes_configuration_and_moves_files() {
     let lines = plan(&fake.host, &rename("n1", "m1"), &fake)
         .unwrap()
         .join("\n");
-    assert_contains(&lines, "write version 5");
+    lines.assert_contains("write version 5");
     assert_eq!(files(&fake), before);
     run(&fake, &rename("n1", "m1")).unwrap();
     assert_eq!(
@@ -242,7 +239,7 @@ fn rename_changes_configuration_and_moves_files() {
     }
     assert!(!paths.node("n1", "").exists());
     let said = fake.said();
-    assert_contains(&said, "named in storage.cfg:3: nodes n1,n2");
+    said.assert_contains("named in storage.cfg:3: nodes n1,n2");
     run(&fake, &rename("n1", "m1")).unwrap();
     assert_eq!(done(&fake), ["files", "restart", "reload"]);
 }
@@ -278,7 +275,7 @@ fn failed_rename_undoes_earlier_run() {
     fs::rename(paths.node("n1", guest), paths.node("m1", guest)).unwrap();
     fake.break_at(Break::Fails(1));
     let failure = run(&fake, &rename("n1", "m1")).unwrap_err();
-    assert_contains(&failure, "were restored");
+    failure.assert_contains("were restored");
     assert_eq!(files(&fake), before);
 
     // A file that cannot be moved back is reported.
@@ -286,8 +283,8 @@ fn failed_rename_undoes_earlier_run() {
     fake.break_at(Break::Fails(0));
     let failure = run(&fake, &rename("n1", "m1")).unwrap_err();
     let text = failure.to_string();
-    assert_contains(&text, "m1/lxc/101.conf' is still there");
-    assert!(!text.contains("were restored"), "{text}");
+    text.assert_contains("m1/lxc/101.conf' is still there");
+    text.assert_lacks("were restored");
 }
 
 /// A database from other hardware, or a host name that changed before there was a cluster.
@@ -300,10 +297,8 @@ fn rename_without_cluster_moves_guests() {
     let before = files(&fake);
     let action = rename("n1", "m1");
     let plan = plan(&fake.host, &action, &fake).unwrap().join("\n");
-    assert!(
-        !plan.contains("restart") && !plan.contains("version"),
-        "{plan}"
-    );
+    plan.assert_lacks("restart");
+    plan.assert_lacks("version");
     fake.break_at(Break::Fails(0));
     run(&fake, &action).unwrap_err();
     assert_eq!(files(&fake), before);
@@ -328,7 +323,7 @@ fn rename_overwrites_no_new_files() {
     let other = CONF.replace("config_version: 4", "config_version: 5");
     fake.concurrent_conf.replace(Some(other));
     let failure = run(&fake, &rename("n1", "m1")).unwrap_err();
-    assert_contains(&failure, "modified concurrently");
+    failure.assert_contains("modified concurrently");
     assert_eq!((conf(&fake).version(), files(&fake)), (5, before));
 }
 
@@ -371,7 +366,7 @@ fn failure_after_change_is_no_refusal() {
             fake.break_at(Break::Refuses(number));
             let failure = run(&fake, &action).unwrap_err();
             assert_eq!(failure.code(), code::FAILED, "{action:?} {number}");
-            assert_contains(&failure, "run the command again");
+            failure.assert_contains("run the command again");
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::host::undo::journal;
 use crate::host::undo::rollback::recover;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{clusterconf, wait};
-use crate::test_support::{assert_contains, assert_error, command};
+use crate::test_support::{AssertText as _, assert_error, command};
 
 const CONF: &str = "totem {\n  version: 2\n  cluster_name: lab\n  config_version: 4\n  ip_version: \
                     ipv4-6\n  interface {\n    linknumber: 0\n  }\n}\nnodelist {\n  node {\n    name: \
@@ -157,7 +157,7 @@ fn addnode_rolls_back_if_ring_lags() {
         node.ring.lags.set(true);
         let (before, first) = state(&node);
         let failure = command(&node).unwrap_err().to_string();
-        assert_contains(&failure, "the node was not added");
+        failure.assert_contains("the node was not added");
         let (after, version) = state(&node);
         assert_eq!(after, before);
         assert!(version > first + 1);
@@ -239,7 +239,7 @@ fn lost_lock_prevents_write() {
     other.set_priority(0, 9).unwrap();
     clusterconf::write(&node.host, &other.text()).unwrap();
     let failure = follow(clusterconf::lock(&node.host).unwrap()).unwrap_err();
-    assert_contains(&failure, "modified concurrently");
+    failure.assert_contains("modified concurrently");
     assert_eq!(clusterconf::read(&node.host).unwrap(), other);
 }
 
@@ -308,7 +308,7 @@ fn rollback_of_configuration_needs_mount() {
     node.unmount();
     let directory = journal::directory(&node.host.paths);
     let recovered = recover(&directory).unwrap().unwrap();
-    assert_contains(&recovered.failures[0], "systemctl start pve-cluster");
+    recovered.failures[0].assert_contains("systemctl start pve-cluster");
     node.mount();
     // The lock has expired; the new one has another inode number.
     fs::remove_dir(node.host.paths.pve("priv/lock/file-corosync_conf")).unwrap();

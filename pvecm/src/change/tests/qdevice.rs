@@ -13,7 +13,7 @@ use crate::cli::{Command, QdeviceAction};
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::undo::journal;
 use crate::host::{Host, clusterconf};
-use crate::test_support::{assert_contains, command};
+use crate::test_support::{AssertText as _, command};
 
 /// Programs of the nodes. None of them uses the network.
 const PROGRAMS: [(&str, &str); 7] = [
@@ -138,7 +138,7 @@ fn qdevice_remove_leaves_nothing() {
     let (before, _) = state(&node);
     set_up(&node, SETUP).unwrap();
     let text = conf(&node);
-    assert_contains(&text, "host: 10.0.0.9\n");
+    text.assert_contains("host: 10.0.0.9\n");
     let key = root(&node.host, "n2").join("etc/corosync/qdevice/net/nssdb/qdevice-net-node.p12");
     assert_eq!(fs::metadata(key).unwrap().permissions().mode() & 0o77, 0);
     set_up(&node, "qdevice remove").unwrap();
@@ -171,18 +171,15 @@ fn qdevice_setup_names_missing_parts_first() {
         "node 'n2' cannot reach the server at 10.0.0.9, TCP port 5403",
         "from 10.0.0.1, which is not in --network",
     ] {
-        assert_contains(&text, words);
+        text.assert_contains(words);
     }
     let offline = refusal(
         &|node| node.ring.joined.borrow_mut().retain(|id| *id == 1),
         SETUP,
     );
-    assert_eq!(
-        offline,
-        "All nodes must be online! Node n2 is offline, aborting."
-    );
+    offline.assert_is("All nodes must be online! Node n2 is offline, aborting.");
     let own = refusal(&|_| {}, "qdevice setup 10.0.0.2");
-    assert_contains(&own, "10.0.0.2 is node 'n2'");
+    own.assert_contains("10.0.0.2 is node 'n2'");
     let again = refusal(&|node| set_up(node, SETUP).unwrap(), SETUP);
-    assert!(again.starts_with("QDevice already configured!"), "{again}");
+    again.assert_starts_with("QDevice already configured!");
 }

@@ -15,7 +15,7 @@ use crate::host::undo::journal;
 use crate::host::undo::rollback::{Control, recover_with};
 use crate::host::undo::transaction::Transaction;
 use crate::host::unix_time;
-use crate::test_support::assert_contains;
+use crate::test_support::AssertText as _;
 
 const DATABASE: &str = "var/lib/pve-cluster/config.db";
 
@@ -113,7 +113,7 @@ fn old_interrupted_change_waits_for_user() {
             "'pvecm undo'",
             "'pvecm undo --forget'",
         ] {
-            assert_contains(&failure, words);
+            failure.assert_contains(words);
         }
         assert_eq!(database(&node), "new");
         assert!(journal(&node).exists());
@@ -181,7 +181,7 @@ fn undo_dry_run_lists_steps() {
     assert!(journal(&node).exists());
     said(&node, true).unwrap();
     for forget in [false, true] {
-        assert_eq!(plan(&node.host, forget).unwrap(), Vec::<String>::new());
+        assert_eq!(plan(&node.host, forget).unwrap(), [""; 0]);
     }
 }
 
@@ -222,7 +222,7 @@ fn rollback_retries_only_failed_changes() {
     // The rest continues; later, the failed part is retried with the services that it needs.
     node.host.write(DATABASE, "of a week later");
     fs::remove_dir_all(&key).unwrap();
-    assert_eq!(retry(&node, &control), Vec::<String>::new());
+    assert_eq!(retry(&node, &control), [""; 0]);
     assert_eq!(database(&node), "of a week later");
     assert_eq!(calls.take(), ["stop", "start"]);
     assert!(!directory.exists() && !paths.corosync("").exists());
@@ -250,7 +250,7 @@ fn rollback_repeats_only_failed_service_commands() {
     assert_eq!(transaction.rollback(&no_start, &mut |_| {}), ["no"]);
     assert_eq!(retry(&node, &no_start), ["no"]);
     assert_eq!(calls.take(), ["stop", "start", "start"]);
-    assert_eq!(retry(&node, &done), Vec::<String>::new());
+    assert_eq!(retry(&node, &done), [""; 0]);
     assert!(!directory.exists());
 }
 
@@ -288,6 +288,6 @@ fn retried_rollback_stops_services_before_it_restores_files() {
         runs.set(verb == "start");
         Ok(())
     };
-    assert_eq!(retry(&node, &control), Vec::<String>::new());
+    assert_eq!(retry(&node, &control), [""; 0]);
     assert!(runs.get() && !directory.exists());
 }

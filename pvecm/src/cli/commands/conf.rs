@@ -124,7 +124,7 @@ pub(super) fn advice_if_unlisted(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::assert_contains;
+    use crate::test_support::AssertText as _;
 
     #[test]
     fn unlisted_node_gets_advice() {
@@ -133,10 +133,10 @@ mod tests {
         assert_eq!(said("n1", Some(1)), None);
         for id in [None, Some(2)] {
             let text = said("n2", id).unwrap();
-            assert_contains(&text, "'pvecm leave'");
+            text.assert_contains("'pvecm leave'");
         }
         let text = said("m1", Some(1)).unwrap();
-        assert_contains(&text, "'pvecm node rename n1 m1'");
-        assert!(!text.contains("leave"), "{text}");
+        text.assert_contains("'pvecm node rename n1 m1'");
+        text.assert_lacks("leave");
     }
 }

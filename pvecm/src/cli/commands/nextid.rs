@@ -144,7 +144,7 @@ mod tests {
     use super::*;
     use crate::error::code;
     use crate::host::test_node::TestNode;
-    use crate::test_support::assert_contains;
+    use crate::test_support::AssertText as _;
 
     fn node(guests: &[u32], datacenter: &str) -> TestNode {
         let node = TestNode::mounted(&[]);
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(reserve(&node, None), Ok(102));
         assert_eq!(find(&node, None), Ok(103));
         let taken = reserve(&node, Some(102)).unwrap_err();
-        assert_contains(&taken, "VM 102 is reserved");
+        taken.assert_contains("VM 102 is reserved");
         assert_eq!(reserve(&node, Some(500)), Ok(500));
     }
 

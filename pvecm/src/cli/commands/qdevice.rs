@@ -132,7 +132,7 @@ fn split(conf: &ClusterConf, device: &Device) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::assert_contains;
+    use crate::test_support::AssertText as _;
 
     fn conf(nodes: u32) -> ClusterConf {
         let mut conf = crate::test_support::conf(1..=nodes, "");
@@ -173,13 +173,13 @@ mod tests {
         );
         let stopped = view(&conf(2), None);
         assert!(!stopped.running && !stopped.votes, "{stopped:?}");
-        assert_contains(&stopped.text(), "'pvecm qdevice repair'");
+        stopped.text().assert_contains("'pvecm qdevice repair'");
     }
 
     #[test]
     fn qdevice_status_warns_odd_cluster() {
         let text = view(&conf(3), Some(WELL)).text();
-        assert_contains(&text, "even a single node");
-        assert_contains(&text, "\nRisk:             ");
+        text.assert_contains("even a single node");
+        text.assert_contains("\nRisk:             ");
     }
 }

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
     use crate::error::code;
     use crate::host::corosync::state::Member;
-    use crate::test_support::assert_error;
+    use crate::test_support::{AssertText as _, assert_error};
 
     fn state(quorate: bool, members: &[u32]) -> State {
         let member = |id: &u32| Member {
@@ -139,10 +139,9 @@ mod tests {
         let nodes = |reachable| [node(1, None), node(2, reachable), node(3, Some(false))];
         let decision = decide(&state(false, &[1]), &nodes(Some(false))).unwrap();
         assert_eq!(decision.expected, 1);
-        assert_eq!(
-            decision.question,
-            "Are these nodes powered off: n2 (node 2), n3 (node 3)"
-        );
+        decision
+            .question
+            .assert_is("Are these nodes powered off: n2 (node 2), n3 (node 3)");
         for (state, nodes, text) in [
             (state(true, &[1, 2]), nodes(None), "nothing to force"),
             (state(false, &[1, 2, 3]), nodes(None), "no node is missing"),

@@ -149,10 +149,7 @@ mod tests {
     /// Checks the invariant for two consecutive configurations.
     fn check(before: &ClusterConf, after: &ClusterConf) {
         assert_eq!(after.version(), before.version() + 1);
-        assert_eq!(
-            verify(after, |_| BTreeMap::new()).errors,
-            Vec::<String>::new()
-        );
+        assert_eq!(verify(after, |_| BTreeMap::new()).errors, [""; 0]);
         let both = before.links().into_iter();
         let both: Vec<u8> = both.filter(|link| after.links().contains(link)).collect();
         assert!(!both.is_empty(), "no link stays");

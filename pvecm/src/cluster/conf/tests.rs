@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::cluster::value::{Link, NodeName};
-use crate::test_support::text;
+use crate::test_support::{AssertText as _, text};
 
 fn resolve(names: &[&str]) -> BTreeMap<String, Vec<IpAddr>> {
     let address = |name: &str| match name {
@@ -147,10 +147,7 @@ quorum";
         before.replace("config_version: 1", "config_version: 3")
     );
     let unknown = conf.remove_node("n2").unwrap_err();
-    assert_eq!(
-        unknown.to_string(),
-        "Node/IP: n2 is not a known host of the cluster."
-    );
+    unknown.assert_is("Node/IP: n2 is not a known host of the cluster.");
     assert_eq!(conf.version(), 3);
 }
 
@@ -175,14 +172,14 @@ fn links_come_and_go_on_all_nodes() {
     let missing = conf
         .add_link(2, &at(&[("n1", "10.77.2.1")]), 0)
         .unwrap_err();
-    assert_eq!(missing.to_string(), "link 2 needs an address of node 'n2'");
+    missing.assert_is("link 2 needs an address of node 'n2'");
     let both = at(&[("n1", "10.77.2.1"), ("n2", "10.77.2.2")]);
     assert_eq!(conf.add_link(1, &both, 0), Err(EditError::LinkExists(1)));
     let before = conf.version();
     conf.add_link(2, &both, 7).unwrap();
     assert_eq!(conf.version(), before + 1);
     assert_eq!(conf.interfaces(), [(0, 15), (1, 0), (2, 7)].into());
-    assert_eq!(verify(&conf, resolve).errors, Vec::<String>::new());
+    assert_eq!(verify(&conf, resolve).errors, [""; 0]);
     conf.set_priority(2, 0).unwrap();
     conf.set_priority(0, 3).unwrap();
     assert_eq!(conf.interfaces(), [(0, 3), (1, 0), (2, 0)].into());
@@ -236,14 +233,11 @@ fn admit_rejects_conflicts() {
     assert!(refused(&same).starts_with("node id 65536 is too large"));
     same.id = Some(65535);
     assert_eq!(conf.admit(&same).unwrap().id, 65535);
-    assert!(
-        refused(&joiner("n2", &["10.77.0.2", "fd00::2"]))
-            .starts_with("cannot use address 'fd00::2' on link 1, where node 'n1' has '10.77.1.1'")
+    refused(&joiner("n2", &["10.77.0.2", "fd00::2"])).assert_starts_with(
+        "cannot use address 'fd00::2' on link 1, where node 'n1' has '10.77.1.1'",
     );
-    assert!(
-        refused(&joiner("n2", &["10.77.0.2", "10.77.0.2"]))
-            .starts_with("address '10.77.0.2' is given for two links")
-    );
+    refused(&joiner("n2", &["10.77.0.2", "10.77.0.2"]))
+        .assert_starts_with("address '10.77.0.2' is given for two links");
 }
 
 type Edit = fn(&mut Joiner);
@@ -282,17 +276,16 @@ fn admit_checks_in_order() {
         mend(&mut joiner);
     }
     let refused = conf.admit(&joiner).unwrap_err().to_string();
-    assert!(refused.starts_with("node id 1 is that of"), "{refused}");
+    refused.assert_starts_with("node id 1 is that of");
 }
 
 #[test]
 fn admit_replaces_known_node_by_force() {
     let conf = conf(CREATED);
     let mut again = joiner("n1", &["10.77.0.9", "10.77.1.9"]);
-    assert_eq!(
-        conf.admit(&again).unwrap_err().to_string(),
-        "can't add existing node 'n1'"
-    );
+    conf.admit(&again)
+        .unwrap_err()
+        .assert_is("can't add existing node 'n1'");
     again.force = true;
     let given = conf.admit(&again).unwrap();
     assert_eq!((given.id, given.replaces), (1, true));
@@ -323,7 +316,7 @@ fn verify_names_communication_faults() {
     );
     let open = conf_with_names();
     let fault = verify(&open, resolve);
-    assert_eq!(fault.errors, Vec::<String>::new());
+    assert_eq!(fault.errors, [""; 0]);
     assert_eq!(fault.warnings.len(), 3);
     assert!(fault.warnings[1].starts_with("ring0_addr: 'n2.example.com' resolves to '10.77.0.2'"));
     assert!(fault.warnings[2].starts_with("ring1_addr: unable to resolve 'nowhere'"));

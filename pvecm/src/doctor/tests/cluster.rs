@@ -1,15 +1,11 @@
 //! Tests of the checks that involve other nodes.
 
 use super::*;
-use crate::test_support::assert_contains;
 
 #[test]
 fn missing_quorum_is_found() {
     let found = after(|facts| facts.messaging = Err("no daemon offers".to_owned()));
-    assert_contains(
-        &found[0],
-        "FAIL quorum n1: no daemon offers -> 'systemctl start corosync'",
-    );
+    found.0[0].assert_contains("FAIL quorum n1: no daemon offers -> 'systemctl start corosync'");
     let found = after(|facts| {
         facts.mount = Mount::ReadOnly;
         let messaging = messaging(facts);
@@ -23,19 +19,12 @@ fn missing_quorum_is_found() {
         }
         messaging.peers.clear();
     });
-    let text = found.join("\n");
-    assert_contains(
-        &text,
-        "FAIL quorum n1: 1 of 3 votes present, 2 required: not quorate",
-    );
-    assert_contains(&text, "'pvecm quorum --force-local'");
-    assert_contains(
-        &text,
-        "FAIL members n2 (node 2): is not in the ring, and no link to it works (10.77.0.2, 10.78.0.2)",
-    );
-    assert!(!text.contains("another key"), "{text}");
+    found.assert_contains("FAIL quorum n1: 1 of 3 votes present, 2 required: not quorate");
+    found.assert_contains("'pvecm quorum --force-local'");
+    found.assert_contains("FAIL members n2 (node 2): is not in the ring, and no link to it works (10.77.0.2, 10.78.0.2)");
+    found.assert_lacks("another key");
     // Links to offline nodes are not reported separately.
-    assert!(!text.contains("FAIL links"), "{text}");
+    found.assert_lacks("FAIL links");
 }
 
 #[test]
@@ -48,68 +37,38 @@ fn different_key_is_suspected() {
         messaging.status.ring.members.retain(|id| *id != 3);
         messaging.peers.get_mut(&3).unwrap().config_version = Some(1);
     });
-    let text = found.join("\n");
-    assert_contains(&text, "encrypted with a different key");
+    found.assert_contains("encrypted with a different key");
     // The active version of an offline node is unknown.
-    assert!(!text.contains("runs version 1"), "{text}");
+    found.assert_lacks("runs version 1");
 }
 
 #[test]
 fn differing_members_are_found() {
     let found = after(|facts| messaging(facts).status.nodes[1].member = false);
-    one(
-        &found,
-        &[
-            "FAIL members n2 (node 2)",
-            "is reachable, but not in the ring",
-        ],
-    );
+    found.assert_one("FAIL members n2 (node 2) ... is reachable, but not in the ring");
     let found = after(|facts| peer(facts, 3).config_version = Some(3));
-    one(
-        &found,
-        &[
-            "FAIL members n3 (node 3)",
-            "runs version 3 of corosync.conf, this node version 4",
-        ],
+    found.assert_one(
+        "FAIL members n3 (node 3) ... runs version 3 of corosync.conf, this node version 4",
     );
     let found = after(|facts| peer(facts, 3).onwire = Some([1, 2, 1]));
-    one(
-        &found,
-        &["warn members cluster", "different versions: 1, 2"],
-    );
+    found.assert_one("warn members cluster ... different versions: 1, 2");
 }
 
 #[test]
 fn link_problems_are_found() {
     let found = after(|facts| link(facts).up = false);
-    one(
-        &found,
-        &[
-            "FAIL links n2 (node 2)",
-            "link 1 from 10.78.0.1 to 10.78.0.2 is down",
-            "'ping 10.78.0.2'",
-        ],
+    found.assert_one(
+        "FAIL links n2 (node 2) ... link 1 from 10.78.0.1 to 10.78.0.2 is down ... \
+         'ping 10.78.0.2'",
     );
     let found = after(|facts| link(facts).latency_ms = Some(5.0));
-    one(
-        &found,
-        &[
-            "warn links",
-            "link 1 has a latency of 5.0 ms, the limit is 5 ms",
-        ],
-    );
+    found.assert_one("warn links ... link 1 has a latency of 5.0 ms, the limit is 5 ms");
     let found = after(|facts| link(facts).latency_ms = Some(10.4));
-    one(
-        &found,
-        &[
-            "FAIL links",
-            "link 1 has a latency of 10.4 ms, the limit is 10 ms",
-        ],
-    );
+    found.assert_one("FAIL links ... link 1 has a latency of 10.4 ms, the limit is 10 ms");
     let found = after(|facts| link(facts).loss_percent = Some(60));
-    one(&found, &["warn links", "loses 60 % of its pings"]);
+    found.assert_one("warn links ... loses 60 % of its pings");
     let found = after(|facts| link(facts).downs = Some(5));
-    one(&found, &["warn links", "went down 5 times"]);
+    found.assert_one("warn links ... went down 5 times");
     let found = after(|facts| {
         let messaging = messaging(facts);
         let links = messaging
@@ -119,13 +78,13 @@ fn link_problems_are_found() {
             .flat_map(|node| node.links.values_mut());
         links.for_each(|link| link.latency_ms = None);
     });
-    one(&found, &["unknown links", "not measure"]);
+    found.assert_one("unknown links ... not measure");
     let found = after(|facts| {
         for node in &mut messaging(facts).status.nodes {
             node.links.remove(&1);
         }
     });
-    one(&found, &["warn links n2 (node 2), n3", "one link only"]);
+    found.assert_one("warn links n2 (node 2), n3 ... one link only");
 }
 
 #[test]
@@ -138,24 +97,15 @@ fn mtu_problems_are_found() {
             .unwrap()
             .mtu = 8885;
     });
-    one(
-        &found,
-        &[
-            "warn mtu n2 (node 2)",
-            "link 1: packets above 1397 bytes are lost, though the MTU of interface eth1 is 9000",
-        ],
+    found.assert_one(
+        "warn mtu n2 (node 2) ... \
+         link 1: packets above 1397 bytes are lost, though the MTU of interface eth1 is 9000",
     );
     // Corosync has not noticed that yet.
     let found = after(|facts| {
         facts.lost_packets.insert("10.78.0.3".to_owned(), 1500);
     });
-    one(
-        &found,
-        &[
-            "warn mtu n3 (node 3)",
-            "link 1: packets of 1500 bytes are lost",
-        ],
-    );
+    found.assert_one("warn mtu n3 (node 3) ... link 1: packets of 1500 bytes are lost");
 }
 
 #[test]
@@ -164,10 +114,7 @@ fn storage_on_only_network_is_found() {
         name: "nas".to_owned(),
         address: "10.77.0.200".parse().unwrap(),
     };
-    assert_eq!(
-        after(|facts| files(facts).storages.push(storage())),
-        Vec::<String>::new()
-    );
+    after(|facts| files(facts).storages.push(storage())).assert_none();
     let found = after(|facts| {
         files(facts).storages.push(storage());
         let single: String = CONF
@@ -177,10 +124,7 @@ fn storage_on_only_network_is_found() {
             .collect();
         set_conf(facts, Text::Found(single.into()));
     });
-    one(
-        &found,
-        &["warn networks n1", "storage 'nas' is on the only network"],
-    );
+    found.assert_one("warn networks n1 ... storage 'nas' is on the only network");
 }
 
 #[test]
@@ -191,33 +135,20 @@ fn clock_differences_are_found() {
         }
     };
     let found = after(ahead(Some(7.0)));
-    one(
-        &found,
-        &[
-            "warn time n3",
-            "its clock is 7.0 s ahead of this one's",
-            "chrony",
-        ],
-    );
+    found.assert_one("warn time n3 ... its clock is 7.0 s ahead of this one's ... chrony");
     let found = after(ahead(Some(-3600.0)));
-    one(
-        &found,
-        &["FAIL time n3", "its clock is 3600.0 s behind this one's"],
-    );
+    found.assert_one("FAIL time n3 ... its clock is 3600.0 s behind this one's");
     let found = after(ahead(None));
-    one(&found, &["unknown time n3", "does not report the time"]);
+    found.assert_one("unknown time n3 ... does not report the time");
     let found = after(|facts| {
         facts
             .services
             .insert("n3".to_owned(), Err("no service".to_owned()));
     });
-    one(&found, &["unknown time n3", "unknown: no service"]);
+    found.assert_one("unknown time n3 ... unknown: no service");
     let found = after(|facts| {
         let time = facts.now + Duration::from_secs(90);
         files(facts).newest = Some((PathBuf::from("/etc/pve/x"), time));
     });
-    one(
-        &found,
-        &["FAIL time /etc/pve/x", "changed 90 s in the future"],
-    );
+    found.assert_one("FAIL time /etc/pve/x ... changed 90 s in the future");
 }

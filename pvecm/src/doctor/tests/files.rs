@@ -1,7 +1,6 @@
 //! Tests of the checks of files.
 
 use super::*;
-use crate::test_support::assert_contains;
 
 /// Edits both copies of the configuration.
 fn both(from: &'static str, to: &'static str) -> impl FnOnce(&mut Facts) {
@@ -17,63 +16,42 @@ fn configuration_drift_is_found() {
             peer.config_version = Some(3);
         }
     });
-    one(
-        &found,
-        &[
-            "FAIL configuration /etc/corosync/corosync.conf",
-            "version 3 is older than the cluster's, 4",
-        ],
+    found.assert_one(
+        "FAIL configuration /etc/corosync/corosync.conf ... \
+         version 3 is older than the cluster's, 4",
     );
     let found = after(|facts| facts.local_conf = edited("config_version: 4", "config_version: 5"));
-    assert_contains(&found[0], "version 5 is newer than the cluster's, 4");
-    assert_contains(&found[0], "raise its config_version above 5");
-    assert_contains(&found[1], "version 5 is on disk, corosync runs 4");
+    found.0[0].assert_contains("version 5 is newer than the cluster's, 4");
+    found.0[0].assert_contains("raise its config_version above 5");
+    found.0[1].assert_contains("version 5 is on disk, corosync runs 4");
     let found =
         after(|facts| facts.local_conf = edited("secauth: on", "secauth: on\n  token: 3000"));
-    one(&found, &["FAIL configuration", "its text is not that of"]);
+    found.assert_one("FAIL configuration ... its text is not that of");
     let found = after(|facts| facts.local_conf = Text::Absent);
-    one(
-        &found,
-        &["FAIL configuration /etc/corosync/corosync.conf: not found"],
-    );
+    found.assert_one("FAIL configuration /etc/corosync/corosync.conf: not found");
     let found = after(|facts| files(facts).conf = Text::Absent);
-    assert_contains(&found[0], "if this node has left the cluster");
+    found.0[0].assert_contains("if this node has left the cluster");
     let found = after(|facts| {
         files(facts).conf = edited("config_version", "version_of_config");
         facts.services.clear();
     });
-    one(
-        &found,
-        &[
-            "FAIL configuration /etc/pve/corosync.conf",
-            "unable to read config version",
-        ],
-    );
+    found.assert_one("FAIL configuration /etc/pve/corosync.conf ... unable to read config version");
 }
 
 #[test]
 fn configuration_faults_are_found() {
     let found = after(both("secauth: on", "secauth: off"));
-    one(
-        &found,
-        &["warn configuration", "authentication/encryption is not"],
-    );
+    found.assert_one("warn configuration ... authentication/encryption is not");
     let removed = after(|facts| {
         let node = CONF.find("  node {\n    name: n1\n").unwrap();
         let end = node + CONF[node..].find("  }\n").unwrap() + 4;
         set_conf(facts, edited(&CONF[node..end], ""));
     });
-    let removed = removed.join("\n");
-    assert_contains(&removed, "'pvecm leave' here separates it");
-    assert!(
-        !removed.contains("rm -r") && !removed.contains("--force-local"),
-        "{removed}"
-    );
+    removed.assert_contains("'pvecm leave' here separates it");
+    removed.assert_lacks("rm -r");
+    removed.assert_lacks("--force-local");
     let found = after(both("ring1_addr: 10.78.0.1", "ring1_addr: 10.78.0.9"));
-    some(
-        &found,
-        "address 10.78.0.9 on link 1 is on none of its interfaces",
-    );
+    found.assert_contains("address 10.78.0.9 on link 1 is on none of its interfaces");
     // Every interface has a link-local address, too.
     let found = after(|facts| {
         both("ring1_addr: 10.78.0.1", "ring1_addr: 10.78.0.9")(facts);
@@ -86,85 +64,60 @@ fn configuration_faults_are_found() {
         };
         facts.interfaces.push(link_local);
     });
-    some(
-        &found,
-        "'pvecm link set-address 1 n1 10.78.0.1' on a member",
-    );
+    found.assert_contains("'pvecm link set-address 1 n1 10.78.0.1' on a member");
     let found = after(both("    ring1_addr: 10.78.0.3\n", ""));
-    some(&found, "node 'n3' is missing address for link 1");
+    found.assert_contains("node 'n3' is missing address for link 1");
     let found = after(|facts| {
         both("ring0_addr: 10.77.0.1", "ring0_addr: n1.lab")(facts);
         let at = vec!["10.77.0.1".parse().unwrap()];
         facts.resolved = BTreeMap::from([("n1.lab".to_owned(), at)]);
     });
-    assert_eq!(found.len(), 1, "{found:?}");
-    assert!(found[0].starts_with("warn configuration"), "{found:?}");
+    found.assert_one("configuration");
+    found.assert_starts_with("warn configuration");
 }
 
 #[test]
 fn key_problems_are_found() {
     let key = |mode, size| Some(Mode { mode, uid: 0, size });
     for (key, words) in [
-        (None, &["FAIL key", "not found"][..]),
+        (None, "FAIL key ... not found"),
         (
             key(0o644, 256),
-            &["FAIL key", "mode 0644: who reads it", "chmod 0400"],
+            "FAIL key ... mode 0644: who reads it ... chmod 0400",
         ),
-        (key(0o400, 5), &["FAIL key", "5 bytes are no key"]),
-        (key(0o600, 256), &["warn key", "mode 0600"]),
+        (key(0o400, 5), "FAIL key ... 5 bytes are no key"),
+        (key(0o600, 256), "warn key ... mode 0600"),
     ] {
-        one(&after(|facts| facts.authkey = key), words);
+        after(|facts| facts.authkey = key).assert_one(words);
     }
 }
 
 #[test]
 fn certificate_problems_are_found() {
-    const FILE: &str = "/etc/pve/nodes/n2/pve-ssl.pem";
     let found = after(|facts| content(facts).ends_in = -2 * DAY);
-    one(
-        &found,
-        &[
-            "FAIL certificates",
-            FILE,
-            "expired 2 days ago",
-            "on n2: 'pvecm updatecerts --force'",
-        ],
+    found.assert_one(
+        "FAIL certificates /etc/pve/nodes/n2/pve-ssl.pem ... expired 2 days ago ... \
+         on n2: 'pvecm updatecerts --force'",
     );
     let found = after(|facts| content(facts).ends_in = 9 * DAY + 5);
-    one(&found, &["warn certificates", FILE, "expires in 9 days"]);
+    found.assert_one("warn certificates /etc/pve/nodes/n2/pve-ssl.pem ... expires in 9 days");
     let found = after(|facts| content(facts).starts_in = 60);
-    one(&found, &["FAIL certificates", "not valid yet"]);
+    found.assert_one("FAIL certificates ... not valid yet");
     let found = after(|facts| files(facts).certificates[1].is_signed = Some(false));
-    one(&found, &["FAIL certificates", "not issued by the CA"]);
+    found.assert_one("FAIL certificates ... not issued by the CA");
     let found = after(|facts| content(facts).names.clear());
-    one(&found, &["warn certificates", "the name 'n2' is not in it"]);
+    found.assert_one("warn certificates ... the name 'n2' is not in it");
     let found = after(|facts| content(facts).addresses.clear());
-    one(
-        &found,
-        &["warn certificates", "address 10.77.0.2 is not in it"],
-    );
+    found.assert_one("warn certificates ... address 10.77.0.2 is not in it");
     let found = after(|facts| drop(files(facts).certificates.remove(0)));
-    one(
-        &found,
-        &[
-            "warn certificates",
-            "n1: this node has none",
-            "'pvecm updatecerts'",
-        ],
-    );
+    found.assert_one("warn certificates ... n1: this node has none ... 'pvecm updatecerts'");
     let found = after(|facts| {
         // The expected certificate is then unknown.
         files(facts).certificates[1].content = Err("garbage".to_owned());
     });
-    one(&found, &["FAIL certificates", "garbage"]);
+    found.assert_one("FAIL certificates ... garbage");
     let found = after(|facts| service(facts, "n2").fingerprint = "FF".to_owned());
-    one(
-        &found,
-        &[
-            "warn certificates n2",
-            "a certificate that the cluster does not know (FF)",
-        ],
-    );
+    found.assert_one("warn certificates n2 ... a certificate that the cluster does not know (FF)");
 }
 
 #[test]
@@ -184,40 +137,27 @@ fn unsuitable_settings_are_found() {
         }
     };
     let found = after(quorum("two_node: 1", 3));
-    one(
-        &found,
-        &[
-            "FAIL configuration",
-            "'two_node: 1' with 3 nodes",
-            "take 'two_node' out of the section quorum",
-        ],
+    found.assert_one(
+        "FAIL configuration ... 'two_node: 1' with 3 nodes ... \
+         take 'two_node' out of the section quorum",
     );
     let found = after(quorum("two_node: 1", 1));
-    some(&found, "'two_node: 1' with one node");
+    found.assert_contains("'two_node: 1' with one node");
     let found = after(quorum("expected_votes: 2", 3));
-    one(
-        &found,
-        &["FAIL configuration", "'expected_votes: 2'", "have 3 votes"],
-    );
+    found.assert_one("FAIL configuration ... 'expected_votes: 2' ... have 3 votes");
     let found = after(quorum("expected_votes: 5", 3));
-    one(
-        &found,
-        &[
-            "warn configuration",
-            "'expected_votes: 5'",
-            "take 'expected_votes' out of the section quorum",
-        ],
+    found.assert_one(
+        "warn configuration ... 'expected_votes: 5' ... \
+         take 'expected_votes' out of the section quorum",
     );
     for (fits, nodes) in [
         ("two_node: 1", 2),
         ("expected_votes: 3", 3),
         ("expected_votes: 0", 3),
     ] {
-        let found = after(quorum(fits, nodes)).join("\n");
-        assert!(
-            !found.contains("two_node") && !found.contains("expected_votes"),
-            "{found}"
-        );
+        let found = after(quorum(fits, nodes));
+        found.assert_lacks("two_node");
+        found.assert_lacks("expected_votes");
     }
 }
 
@@ -228,24 +168,13 @@ fn leftovers_of_others_are_found() {
         move |facts: &mut Facts| drop(files(facts).directories.insert("old".to_owned(), guests))
     };
     let found = after(ghost(&[]));
-    one(
-        &found,
-        &[
-            "warn directories /etc/pve/nodes/old",
-            "no node 'old'",
-            "'pvecm delnode old --purge'",
-        ],
+    found.assert_one(
+        "warn directories /etc/pve/nodes/old ... no node 'old' ... 'pvecm delnode old --purge'",
     );
     let found = after(ghost(&[101, 102]));
-    one(&found, &["FAIL directories", "guests are in it: 101, 102"]);
+    found.assert_one("FAIL directories ... guests are in it: 101, 102");
     let found = after(|facts| files(facts).locks[0].age = Duration::from_secs(300));
-    one(
-        &found,
-        &[
-            "warn locks /etc/pve/priv/lock/file-user_cfg",
-            "taken 300 s ago",
-        ],
-    );
+    found.assert_one("warn locks /etc/pve/priv/lock/file-user_cfg ... taken 300 s ago");
 }
 
 #[test]
@@ -259,36 +188,29 @@ fn guests_under_old_name_are_found() {
         }
     };
     let found = after(alone("old"));
-    one(
-        &found,
-        &[
-            "FAIL directories /etc/pve/nodes/old",
-            "'n1', does not have: 100, 101",
-            "'pvecm node rename old n1'",
-        ],
+    found.assert_one(
+        "FAIL directories /etc/pve/nodes/old ... 'n1', does not have: 100, 101 ... \
+         'pvecm node rename old n1'",
     );
-    assert_eq!(after(alone("n1")), Vec::<String>::new());
+    after(alone("n1")).assert_none();
     // On a member without its configuration, the guests belong to other nodes.
     let member = after(|facts| {
         alone("n2")(facts);
         facts.local_conf = Text::Found(CONF.into());
     });
-    assert!(!member.join("\n").contains("rename"), "{member:?}");
+    member.assert_lacks("rename");
 }
 
 #[test]
 fn renamed_node_differs_from_removed_node() {
     let found = after(both("name: n1", "name: other"));
-    some(
-        &found,
-        "this machine is 'other' there -> 'pvecm node rename other n1'",
-    );
+    found.assert_contains("this machine is 'other' there -> 'pvecm node rename other n1'");
     // Without Corosync, the node is identified by its addresses.
     let found = after(|facts| {
         both("name: n1", "name: other")(facts);
         facts.messaging = Err("no daemon".to_owned());
     });
-    some(&found, "'pvecm node rename other n1'");
+    found.assert_contains("'pvecm node rename other n1'");
     let found = after(both("    name: n1\n", ""));
-    some(&found, "add 'name: n1' to the entry of this node");
+    found.assert_contains("add 'name: n1' to the entry of this node");
 }

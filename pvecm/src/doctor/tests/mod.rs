@@ -7,6 +7,7 @@ mod qdevice;
 mod remedies;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use super::*;
 use crate::host::corosync::state::{self, Info, Peer};
 use crate::host::pve::{Member as Known, Members};
 use crate::host::replication::Replication;
-use crate::test_support::assert_contains;
+use crate::test_support::AssertText as _;
 
 const CONF: &str = "\
 nodelist {
@@ -216,35 +217,44 @@ fn healthy() -> Facts {
     }
 }
 
-/// Findings after `spoil` that are not OK, as `LEVEL check subject: what -> remedy`.
-fn after(spoil: impl FnOnce(&mut Facts)) -> Vec<String> {
+/// The findings that are not OK, as `LEVEL check subject: what -> remedy`.
+struct Findings(Vec<String>);
+
+impl Findings {
+    #[track_caller]
+    fn assert_none(&self) {
+        assert!(self.0.is_empty(), "{self}");
+    }
+
+    /// Checks that there is exactly one finding, and that it contains each part of `excerpts`, which
+    /// are separated by ` ... `.
+    #[track_caller]
+    fn assert_one(&self, excerpts: &str) {
+        assert_eq!(self.0.len(), 1, "{excerpts}: {self}");
+        for part in excerpts.split(" ... ") {
+            self.assert_contains(part);
+        }
+    }
+}
+
+impl fmt::Display for Findings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.join("\n"))
+    }
+}
+
+/// Examines a healthy node after `spoil` has changed its facts.
+fn after(spoil: impl FnOnce(&mut Facts)) -> Findings {
     let mut facts = healthy();
     spoil(&mut facts);
     let found = examine(&facts);
     let bad = found.into_iter().filter(|it| it.level != Level::Ok);
-    bad.map(|it| {
+    let lines = bad.map(|it| {
         let remedy = it.remedy.map_or_else(String::new, |it| format!(" -> {it}"));
         let (level, check) = (it.level.word(), it.check);
         format!("{level} {check} {}: {}{remedy}", it.subject, it.what)
-    })
-    .collect()
-}
-
-/// Checks that there is one such finding, and that it contains all `words`.
-#[track_caller]
-fn one(found: &[String], words: &[&str]) {
-    let [text] = found else {
-        panic!("{words:?}: {found:#?}");
-    };
-    for word in words {
-        assert!(text.contains(word), "'{word}' is not in: {text}");
-    }
-}
-
-/// Checks that one of the findings contains `words`.
-#[track_caller]
-fn some(found: &[String], words: &str) {
-    assert!(found.iter().any(|it| it.contains(words)), "{found:?}");
+    });
+    Findings(lines.collect())
 }
 
 fn files(facts: &mut Facts) -> &mut ClusterFiles {
@@ -283,20 +293,14 @@ fn edited(from: &str, to: &str) -> Text {
 
 #[test]
 fn healthy_node_has_no_findings() {
-    assert_eq!(after(|_| {}), Vec::<String>::new());
+    after(|_| {}).assert_none();
     let report = Report::new(&healthy(), examine(&healthy()));
     assert!(report.is_healthy());
     assert_eq!(report.document()["summary"]["fail"], 0);
     assert_eq!(report.document()["cluster"], "lab");
     let text = report.to_string();
-    assert!(
-        text.starts_with("Node n1 of cluster lab\n\nok       mount         /etc/pve: mounted"),
-        "{text}"
-    );
-    assert!(
-        text.ends_with(" ok, 0 warnings, 0 failures, 0 not checked\n"),
-        "{text}"
-    );
+    text.assert_starts_with("Node n1 of cluster lab\n\nok       mount         /etc/pve: mounted");
+    text.assert_ends_with(" ok, 0 warnings, 0 failures, 0 not checked\n");
 }
 
 #[test]
@@ -308,12 +312,7 @@ fn standalone_node_is_healthy() {
     facts.messaging = Err("no daemon".to_owned());
     let report = Report::new(&facts, examine(&facts));
     assert!(report.is_healthy(), "{report}");
-    assert!(
-        report
-            .to_string()
-            .starts_with("Node n1, not in a cluster\n"),
-        "{report}"
-    );
+    report.assert_starts_with("Node n1, not in a cluster\n");
 }
 
 #[test]
@@ -344,6 +343,6 @@ fn storage_and_version_formats_are_parsed() {
 fn line_break_in_name_stays_in_its_line() {
     let finding = Check::new("locks", "a\nb").warn("c\nd", "e\nf");
     let text = Report::new(&healthy(), vec![finding]).to_string();
-    assert_contains(&text, r"a\nb: c\nd");
-    assert_contains(&text, r"e\nf");
+    text.assert_contains(r"a\nb: c\nd");
+    text.assert_contains(r"e\nf");
 }

@@ -1,8 +1,9 @@
 //! Tests of the checks of a single node.
 
 use super::*;
+use crate::error::code;
 use crate::host::test_node::TestNode;
-use crate::test_support::{assert_contains, assert_error};
+use crate::test_support::assert_error;
 
 #[test]
 fn mount_problems_are_found() {
@@ -12,40 +13,30 @@ fn mount_problems_are_found() {
             facts.files = None;
         }
     };
-    let all = |mount| after(unmounted(mount)).join("\n");
-    assert_contains(
-        &all(Mount::Absent(0)),
-        "FAIL mount /etc/pve: the cluster file system is not mounted ->",
-    );
-    assert_contains(&all(Mount::Absent(3)), "3 entries lie in its place");
-    assert_contains(
-        &all(Mount::Dead("gone".to_owned())),
-        "-> 'umount -l /etc/pve'",
-    );
-    assert_contains(&all(Mount::Hanging), "does not answer");
-    assert_contains(
-        &all(Mount::Hanging),
+    let all = |mount| after(unmounted(mount));
+    all(Mount::Absent(0))
+        .assert_contains("FAIL mount /etc/pve: the cluster file system is not mounted ->");
+    all(Mount::Absent(3)).assert_contains("3 entries lie in its place");
+    all(Mount::Dead("gone".to_owned())).assert_contains("-> 'umount -l /etc/pve'");
+    all(Mount::Hanging).assert_contains("does not answer");
+    all(Mount::Hanging).assert_contains(
         "unknown configuration /etc/corosync/corosync.conf: version 4; not compared",
     );
     let found = after(|facts| facts.mount = Mount::ReadOnly);
-    one(
-        &found,
-        &["FAIL mount", "though there is quorum", "full disk"],
-    );
-    assert_contains(&all(Mount::ReadOnly), "though there is quorum");
+    found.assert_one("FAIL mount ... though there is quorum ... full disk");
+    all(Mount::ReadOnly).assert_contains("though there is quorum");
     let alone = after(|facts: &mut Facts| {
         facts.mount = Mount::ReadOnly;
         facts.messaging = Err("gone".to_owned());
     });
-    let alone = alone.join("\n");
-    assert_contains(&alone, "there is no quorum -> 'pvecm status'");
+    alone.assert_contains("there is no quorum -> 'pvecm status'");
 }
 
 #[test]
 fn name_problems_are_found() {
     let at = |text: &str| Ok(vec![text.parse().unwrap()]);
     // The node's address is that of its first link.
-    assert_eq!(after(|facts| facts.addresses = at("127.0.1.1")), [""; 0]);
+    after(|facts| facts.addresses = at("127.0.1.1")).assert_none();
     // Without a cluster, it is unclear which of two addresses counts.
     let alone = |facts: &mut Facts| {
         set_conf(facts, Text::Absent);
@@ -54,42 +45,33 @@ fn name_problems_are_found() {
         alone(facts);
         facts.addresses = at("127.0.1.1");
     });
-    some(
-        &found,
-        "warn name n1: the name resolves to a loopback address only",
-    );
+    found.assert_contains("warn name n1: the name resolves to a loopback address only");
     let found = after(|facts| {
         alone(facts);
         facts.addresses = Err("gone".to_owned());
     });
-    some(&found, "reach: add the line '10.77.0.1 n1' to /etc/hosts");
+    found.assert_contains("reach: add the line '10.77.0.1 n1' to /etc/hosts");
     // A bridge without a port has an address that no other node reaches.
     let found = after(|facts| {
         alone(facts);
         facts.addresses = at("127.0.1.1");
         facts.interfaces[1].is_connected = false;
     });
-    assert!(!found.iter().any(|it| it.contains(" name ")), "{found:?}");
+    found.assert_lacks(" name ");
     let found = after(|facts| facts.addresses = at("10.9.9.9"));
-    one(
-        &found,
-        &["FAIL name n1", "10.9.9.9, which is no address of this node"],
-    );
+    found.assert_one("FAIL name n1 ... 10.9.9.9, which is no address of this node");
     let found = after(|facts| facts.addresses = at("10.78.0.1"));
-    one(&found, &["FAIL name n1", "the other nodes know 10.77.0.1"]);
+    found.assert_one("FAIL name n1 ... the other nodes know 10.77.0.1");
 }
 
 #[test]
 fn database_and_disk_problems_are_found() {
     let found = after(|facts| facts.database = Database::Absent);
-    one(&found, &["FAIL database", "not found, though"]);
+    found.assert_one("FAIL database ... not found, though");
     let found = after(|facts| facts.database = Database::Bad("page 7".to_owned()));
-    one(
-        &found,
-        &["FAIL database", "page 7", "has the other nodes send it"],
-    );
+    found.assert_one("FAIL database ... page 7 ... has the other nodes send it");
     let found = after(|facts| facts.database = Database::Unknown("busy".to_owned()));
-    one(&found, &["unknown database"]);
+    found.assert_one("unknown database");
     let odd = |mode| Database::Good {
         version: 1,
         notes: vec!["odd".to_owned()],
@@ -100,9 +82,9 @@ fn database_and_disk_problems_are_found() {
         }),
     };
     let found = after(|facts| facts.database = odd(0o600));
-    one(&found, &["warn database", "odd"]);
+    found.assert_one("warn database ... odd");
     let found = after(|facts| facts.database = odd(0o644));
-    assert_contains(&found[1], "mode 0644: others may read");
+    found.0[1].assert_contains("mode 0644: others may read");
     let disk = |free, files| {
         Ok(Disk {
             free,
@@ -111,13 +93,13 @@ fn database_and_disk_problems_are_found() {
         })
     };
     let found = after(|facts| facts.disk = disk(5 << 20, None));
-    one(&found, &["FAIL disk", "5 MiB of"]);
+    found.assert_one("FAIL disk ... 5 MiB of");
     let found = after(|facts| facts.disk = disk(500 << 20, None));
-    one(&found, &["warn disk", "500 MiB of"]);
+    found.assert_one("warn disk ... 500 MiB of");
     let found = after(|facts| facts.disk = disk(1 << 39, Some(3)));
-    one(&found, &["FAIL disk", "room for 3 files"]);
+    found.assert_one("FAIL disk ... room for 3 files");
     let found = after(|facts| facts.disk = Err("?".to_owned()));
-    one(&found, &["unknown disk"]);
+    found.assert_one("unknown disk");
 }
 
 #[test]
@@ -130,24 +112,16 @@ fn interrupted_changes_and_programs_are_found() {
             goes_on,
         })
     };
-    let what = "'pvecm create lab' was interrupted on a day";
+    let what = "FAIL changes ... 'pvecm create lab' was interrupted on a day";
     let found = after(|facts| facts.journal = journal(false, false));
-    one(&found, &["FAIL changes", what, "run it again"]);
+    found.assert_one(&format!("{what} ... run it again"));
     let found = after(|facts| facts.journal = journal(true, false));
-    one(&found, &["FAIL changes", what, "'pvecm undo --forget'"]);
+    found.assert_one(&format!("{what} ... 'pvecm undo --forget'"));
     let found = after(|facts| facts.journal = journal(true, true));
-    one(
-        &found,
-        &["unknown changes", "'pvecm create lab' is running"],
-    );
+    found.assert_one("unknown changes ... 'pvecm create lab' is running");
     let found = after(|facts| facts.programs[0].outdated = vec![7, 9]);
-    one(
-        &found,
-        &[
-            "warn versions",
-            "process 7, 9 runs an older corosync",
-            "'systemctl restart corosync'",
-        ],
+    found.assert_one(
+        "warn versions ... process 7, 9 runs an older corosync ... 'systemctl restart corosync'",
     );
 }
 
@@ -159,26 +133,19 @@ fn links_only_on_storage_network_are_refused() {
     let storage = "nfs: slow\n\tserver 127.0.0.9\n\texport /x\n";
     std::fs::write(host.paths.pve("storage.cfg"), storage).unwrap();
     let refused = refuse_storage_network(&host, &here).unwrap_err();
-    assert_error(
-        &refused,
-        crate::error::code::REFUSED,
-        "storage 'slow' (127.0.0.9)",
-    );
+    assert_error(&refused, code::REFUSED, "storage 'slow' (127.0.0.9)");
     assert_eq!(refuse_storage_network(&host, &[]), Ok(()));
 }
 
 #[test]
 fn replication_names_conflicts_and_limiting_nodes() {
     let found = after(|facts| facts.replication.conflicts = Some(2));
-    one(
-        &found,
-        &["warn replication", "2 open conflicts", "'pmxcfs conflicts'"],
-    );
+    found.assert_one("warn replication ... 2 open conflicts ... 'pmxcfs conflicts'");
     let found =
         after(|facts| facts.replication.limited_by = vec!["n2".to_owned(), "n3".to_owned()]);
-    one(&found, &["warn replication", "limited by n2, n3"]);
+    found.assert_one("warn replication ... limited by n2, n3");
     let found = after(|facts| facts.replication.conflicts = None);
-    one(&found, &["unknown replication"]);
+    found.assert_one("unknown replication");
 }
 
 #[test]
@@ -187,11 +154,8 @@ fn local_mode_replaces_advice_on_corosync() {
         facts.replication.mode = Some("local".to_owned());
         facts.messaging = Err("enter its network namespace".to_owned());
     });
-    assert!(
-        found[0].starts_with("FAIL replication n1: this node is in local mode"),
-        "{found:?}"
-    );
-    assert!(!found.concat().contains("namespace"), "{found:?}");
+    found.0[0].assert_starts_with("FAIL replication n1: this node is in local mode");
+    found.assert_lacks("namespace");
 }
 
 #[test]
@@ -204,13 +168,13 @@ fn web_server_and_stale_keys_are_reported() {
         };
         move |facts: &mut Facts| facts.access = Some(access)
     };
-    let words = ["warn access", "TLS keys", "nginx", "group = root"];
+
     let found = after(with("www-data", &["nginx"], false));
-    one(&found, &words);
-    assert_eq!(after(with("www-data", &[], false)), [""; 0]);
-    assert_eq!(after(with("backup", &["restic"], false)), [""; 0]);
+    found.assert_one("warn access ... TLS keys ... nginx ... group = root");
+    after(with("www-data", &[], false)).assert_none();
+    after(with("backup", &["restic"], false)).assert_none();
     let found = after(with("root", &[], true));
-    one(&found, &["pvecm-ssh-keys"]);
+    found.assert_one("pvecm-ssh-keys");
 }
 
 #[test]
@@ -228,9 +192,9 @@ fn old_backup_is_found() {
         file.set_modified(time).unwrap();
         facts.backup = newest(&dir.path().join("config.db"));
     };
-    assert_eq!(after(|facts| found(facts, 2)), [""; 0]);
+    after(|facts| found(facts, 2)).assert_none();
     let found = after(|facts| found(facts, 3));
-    one(&found, &["warn backup", "3 days old"]);
+    found.assert_one("warn backup ... 3 days old");
     let found = after(|facts| facts.backup = Some(Backup::NoneSince(facts.now - day * 3)));
-    one(&found, &["warn backup", "none yet"]);
+    found.assert_one("warn backup ... none yet");
 }

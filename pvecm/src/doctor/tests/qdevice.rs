@@ -33,10 +33,7 @@ fn member(facts: &mut Facts, number: usize) -> &mut Info {
 
 #[test]
 fn healthy_qdevice_has_no_findings() {
-    assert_eq!(
-        after(|facts| drop(with_device(facts).clone())),
-        Vec::<String>::new()
-    );
+    after(|facts| drop(with_device(facts).clone())).assert_none();
 }
 
 #[test]
@@ -45,56 +42,27 @@ fn qdevice_findings_name_their_remedy() {
         let device = with_device(facts);
         (device.report, device.is_installed) = (None, false);
     });
-    one(
-        &found,
-        &["FAIL qdevice n1", "'apt install corosync-qdevice'"],
-    );
+    found.assert_one("FAIL qdevice n1 ... 'apt install corosync-qdevice'");
     let found = after(|facts| {
         let device = with_device(facts);
         (device.report, device.has_certificate) = (None, false);
     });
-    one(&found, &["no certificate", "'pvecm qdevice repair'"]);
+    found.assert_one("no certificate ... 'pvecm qdevice repair'");
     let found = after(|facts| with_device(facts).report = None);
-    one(
-        &found,
-        &["not running", "'systemctl enable --now corosync-qdevice'"],
-    );
+    found.assert_one("not running ... 'systemctl enable --now corosync-qdevice'");
     let found =
         after(|facts| with_device(facts).report = Some(qdevice::parse("State:\tConnect failed\n")));
-    one(
-        &found,
-        &[
-            "FAIL qdevice 10.77.0.9",
-            "'systemctl start corosync-qnetd'",
-            "port 5403",
-        ],
-    );
+    found.assert_one("FAIL qdevice 10.77.0.9 ... 'systemctl start corosync-qnetd' ... port 5403");
     let found = after(|facts| with_device(facts).days_left = Ok(9));
-    one(
-        &found,
-        &[
-            "expires in 9 days",
-            "'pvecm qdevice setup 10.77.0.9 --force'",
-        ],
-    );
+    found.assert_one("expires in 9 days ... 'pvecm qdevice setup 10.77.0.9 --force'");
     let found = after(|facts| {
         with_device(facts);
         member(facts, 1).flags = 0;
     });
-    one(
-        &found,
-        &[
-            "n2",
-            "its corosync-qdevice does not respond",
-            "'pvecm qdevice repair'",
-        ],
-    );
+    found.assert_one("n2 ... its corosync-qdevice does not respond ... 'pvecm qdevice repair'");
     let found = after(|facts| {
         with_device(facts);
         member(facts, 0).flags ^= flags::DEVICE_CAST_VOTE;
     });
-    one(
-        &found,
-        &["does not have its vote", "'pvecm qdevice status'"],
-    );
+    found.assert_one("does not have its vote ... 'pvecm qdevice status'");
 }

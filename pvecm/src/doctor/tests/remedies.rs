@@ -17,7 +17,6 @@ use crate::host::system::ThisMachine;
 use crate::host::test_node::TestNode;
 use crate::host::undo::{journal, rollback};
 use crate::host::unix_time;
-use crate::test_support::assert_contains;
 
 const DIRECTORIES: [&str; 8] = [
     "etc/corosync",
@@ -215,7 +214,7 @@ impl Node {
                     journal::forget(&directory).unwrap();
                 } else {
                     let undone = rollback::recover_with(&directory, &|_, _| Ok(())).unwrap();
-                    assert_eq!(undone.unwrap().failures, Vec::<String>::new());
+                    assert_eq!(undone.unwrap().failures, [""; 0]);
                 }
             }
             other => panic!("{command}: {other:?}"),
@@ -319,11 +318,8 @@ fn directory_with_guests_is_never_removed() {
         fs::create_dir_all(&directory).unwrap();
         fs::write(directory.join("777.conf"), "x").unwrap();
         let finding = node.only();
-        assert_contains(&finding.what, "guests are in it: 777");
-        assert_eq!(
-            commands(finding.remedy.as_ref().unwrap()),
-            Vec::<String>::new()
-        );
+        finding.what.assert_contains("guests are in it: 777");
+        assert_eq!(commands(finding.remedy.as_ref().unwrap()), [""; 0]);
     }
 }
 
@@ -412,10 +408,7 @@ fn remedies_of_settings_work() {
         node.configure(&CONF.replace(provider, &format!("{provider}  {line}\n")));
         let (key, _) = line.split_once(':').unwrap();
         let remedy = node.only().remedy.unwrap();
-        assert!(
-            remedy.starts_with(&format!("take '{key}' out of the section quorum")),
-            "{remedy}"
-        );
+        remedy.assert_starts_with(&format!("take '{key}' out of the section quorum"));
         node.configure(CONF);
         assert_eq!(node.bad(), []);
     }
@@ -559,15 +552,15 @@ fn remedy_of_outdated_program_works() {
     };
     install();
     let mut process = start();
-    assert_eq!(found(), [""; 0]);
+    found().assert_none();
     install();
     let old = found();
-    assert_contains(&old[0], "-> 'systemctl restart");
+    old.0[0].assert_contains("-> 'systemctl restart");
     process.kill().unwrap();
     process.wait().unwrap();
     let mut process = start();
     let new = found();
     process.kill().unwrap();
     process.wait().unwrap();
-    assert_eq!(new, [""; 0]);
+    new.assert_none();
 }

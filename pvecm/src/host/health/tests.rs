@@ -6,7 +6,7 @@ use super::*;
 use crate::host::corosync::state::tests::{nodes, state};
 use crate::host::corosync::state::{State, flags, summary};
 use crate::host::replication::{Daemon, Replication};
-use crate::test_support::conf;
+use crate::test_support::{AssertText as _, conf};
 
 struct Cluster {
     state: State,
@@ -106,6 +106,6 @@ fn alerts_and_manual_use_existing_metrics() {
         assert!(is_known(name), "{name}");
     }
     for (name, _) in GAUGES {
-        assert!(manual.contains(&format!("`pvecm_{name}`")), "{name}");
+        manual.assert_contains(&format!("`pvecm_{name}`"));
     }
 }

@@ -106,6 +106,7 @@ mod tests {
 
     use super::*;
     use crate::host::test_node::TestNode;
+    use crate::test_support::AssertText as _;
 
     /// Each test uses its own address; all of 127.0.0.0/8 is local.
     fn node(last: u8) -> (TestNode, IpAddr) {
@@ -168,11 +169,6 @@ mod tests {
         let all = (FIRST..END).map(|port| (port, now + 60)).collect();
         write(&node.paths.at("var/tmp/pve-reserved-ports"), &all).unwrap();
         let failure = listen(&node.paths, ip).unwrap_err();
-        assert!(
-            failure
-                .to_string()
-                .starts_with("unable to find free port (60000-60050) on 127.60.0.4"),
-            "{failure}"
-        );
+        failure.assert_starts_with("unable to find free port (60000-60050) on 127.60.0.4");
     }
 }

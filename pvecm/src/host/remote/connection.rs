@@ -186,7 +186,7 @@ fn given(options: &[String]) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::host::stop::Signals;
-    use crate::test_support::assert_contains;
+    use crate::test_support::AssertText as _;
 
     #[test]
     fn signal_ends_only_programs_with_prompt() {
@@ -196,8 +196,8 @@ mod tests {
             ssh_program("sh", &args).output()
         };
         let failure = run("ConnectTimeout=10").unwrap_err().to_string();
-        assert_contains(&failure, "signal: 2");
-        assert!(!failure.contains("env"), "{failure}");
+        failure.assert_contains("signal: 2");
+        failure.assert_lacks("env");
         assert_eq!(run(SILENT).unwrap(), "done\n");
     }
 }

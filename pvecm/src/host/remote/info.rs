@@ -241,7 +241,7 @@ mod tests {
     use super::*;
     use crate::host::keys::cert::tests::self_signed;
     use crate::host::test_node::TestNode;
-    use crate::test_support::assert_contains;
+    use crate::test_support::AssertText as _;
 
     use proptest::prelude::*;
 
@@ -297,7 +297,7 @@ mod tests {
         assert_eq!(written["peerLinks"]["1"], "10.0.1.1");
 
         let unknown = join_info(&host, &conf, "n9").unwrap_err();
-        assert_eq!(unknown.to_string(), "unknown node 'n9'");
+        unknown.assert_is("unknown node 'n9'");
     }
 
     #[test]
@@ -325,7 +325,7 @@ mod tests {
         let host = host();
         let conf = ConfView::read(&host.paths).unwrap().unwrap();
         let text = join_info(&host, &conf, "n1").unwrap_err().to_string();
-        assert_contains(&text, "updatecerts");
+        text.assert_contains("updatecerts");
     }
 
     #[test]

@@ -289,6 +289,7 @@ mod tests {
     use std::time::Duration;
 
     use crate::host::wait::until;
+    use crate::test_support::AssertText as _;
     use proptest::prelude::*;
 
     fn run(host: &Host, script: &str, input: &str) -> (Upid, Value) {
@@ -367,7 +368,7 @@ mod tests {
         assert!(good.parse::<Upid>().is_ok());
         let host = TestNode::new("n1", &[]);
         let unknown = status(&host.paths, &good.parse().unwrap()).unwrap_err();
-        assert_eq!(unknown.to_string(), "no such task");
+        unknown.assert_is("no such task");
         for refused in [
             "",
             "UPID:",

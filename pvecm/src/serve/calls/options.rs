@@ -315,7 +315,7 @@ fn encode(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::assert_contains;
+    use crate::test_support::AssertText as _;
 
     use proptest::prelude::*;
     use serde_json::json;
@@ -340,8 +340,8 @@ mod tests {
         assert_eq!(config.next_id(), NextId { lower, upper });
         let written = config.text();
         assert!(written.starts_with("#first%3A line\n#second\n\nconsole: html5\n"));
-        assert_contains(&written, "\nother: kept\n");
-        assert!(!written.contains("crs"), "{written}");
+        written.assert_contains("\nother: kept\n");
+        written.assert_lacks("crs");
         assert_eq!(Config::default().text(), "\n");
     }
 

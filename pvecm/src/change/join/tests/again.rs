@@ -11,7 +11,7 @@ use crate::error::CommandResult;
 use crate::host::lock::NodeLock;
 use crate::host::remote::peer::ClusterNode;
 use crate::host::system::Machine as _;
-use crate::test_support::assert_contains;
+use crate::test_support::AssertText as _;
 
 /// The plan of a node that leaves its cluster first.
 fn leaves() -> Plan {
@@ -94,10 +94,10 @@ fn readd_fails_check_before_leaving() {
         let mut peer = FakePeer::new();
         spoil(&mut peer);
         let failure = rejoin(&machine, &mut peer, false).unwrap_err();
-        assert_contains(&failure, why);
+        failure.assert_contains(why);
         assert_eq!(i32::from(failure.code()), exit, "{failure}");
         let said = machine.said();
-        assert!(!said.contains("LEAVE"), "{said}");
+        said.assert_lacks("LEAVE");
         assert_eq!(machine.tree(), before);
     }
 }
@@ -110,7 +110,7 @@ fn readd_dry_run_shows_leave_and_join() {
     rejoin(&machine, &mut peer, true).unwrap();
     let said = machine.said();
     let (_, after) = said.split_once("LEAVE").unwrap();
-    assert_contains(&after, "would have 'n1' add node 'n2'");
+    after.assert_contains("would have 'n1' add node 'n2'");
     assert_eq!((peer.requests.len(), machine.tree()), (0, before));
 }
 
@@ -128,9 +128,9 @@ fn leaving_check_ignores_what_leave_removes() {
             .collect::<Vec<_>>()
     };
     // Other nodes' guests stay in the cluster that it leaves.
-    assert_eq!(guests("n1"), Vec::<String>::new());
+    assert_eq!(guests("n1"), [""; 0]);
     let own = guests("n2").join("\n");
-    assert_contains(&own, "virtual guests (100)");
+    own.assert_contains("virtual guests (100)");
     let now = local(&machine.host, &machine, &mut Default::default(), None);
     assert!(now.faults.len() >= 4, "{now:?}");
 }
@@ -143,7 +143,7 @@ fn readd_accepts_own_online_entry() {
     // The online entry is not this node.
     let found = cluster("n1", &facts, &leaves(), &machine);
     let text = &found.faults[0].text;
-    assert_contains(&text, "give this host another name");
+    text.assert_contains("give this host another name");
     machine.ring.runs.set(true);
     let found = cluster("n1", &facts, &leaves(), &machine);
     assert!(found.faults.is_empty(), "{found:?}");

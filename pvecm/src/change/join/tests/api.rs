@@ -12,7 +12,7 @@ use crate::host::remote::api::{Ask, Credentials, Session, authenticate};
 use crate::host::remote::client::{Client, Target, Trust};
 use crate::host::remote::peer::{NotAdmitted, Peer as _, VmidOwner};
 use crate::host::terminal::secret::Secret;
-use crate::test_support::{assert_contains, assert_error};
+use crate::test_support::{AssertText as _, assert_error};
 
 /// Gives fixed answers and records the questions.
 #[derive(Default)]
@@ -212,11 +212,7 @@ fn unknown_certificate_needs_confirmation() {
         let failure = authenticate(&client(member.port), Trust::System, &person, &report);
         let failure = failure.unwrap_err();
         assert_eq!(failure.code(), 2);
-        assert!(
-            failure
-                .to_string()
-                .starts_with("Fingerprint not verified, abort!")
-        );
+        failure.assert_starts_with("Fingerprint not verified, abort!");
     }
     assert!(member.seen().is_empty());
 }
@@ -243,7 +239,7 @@ fn login_prompts_for_second_factor() {
         .unwrap()
         .facts()
         .unwrap();
-    assert_contains(&person.asked.borrow()[0], "totp");
+    person.asked.borrow()[0].assert_contains("totp");
     let person = FakePrompt::saying(&["000000"]);
     assert_eq!(login(&member, &password(), &person).unwrap_err().code(), 2);
 }
@@ -254,7 +250,7 @@ fn unreachable_member_is_named_with_fix() {
     let port = listener.local_addr().unwrap().port();
     drop(listener);
     let text = untrusted(port, Trust::System).to_string();
-    assert_contains(&text, "cannot reach the API of '127.0.0.1'");
+    text.assert_contains("cannot reach the API of '127.0.0.1'");
 
     // A server that does not speak TLS.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -265,7 +261,7 @@ fn unreachable_member_is_named_with_fix() {
             drop(stream.write_all(b"SSH-2.0-OpenSSH_9.2\r\n"));
         }
     });
-    assert_contains(&untrusted(port, Trust::System), "TLS");
+    untrusted(port, Trust::System).assert_contains("TLS");
 }
 
 #[test]
@@ -274,7 +270,7 @@ fn silent_member_can_be_interrupted() {
     let port = listener.local_addr().unwrap().port();
     let client = Client::new(Target::new("127.0.0.1", port), &|| true).unwrap();
     let failure = authenticate(&client, Trust::System, &FakePrompt::default(), &|_| ());
-    assert_eq!(failure.unwrap_err().to_string(), "interrupted");
+    failure.unwrap_err().assert_is("interrupted");
 }
 
 #[test]
@@ -333,7 +329,7 @@ fn withdraw_succeeds_if_already_removed() {
     let failure = session(&member)
         .withdraw(&"n2".parse().unwrap())
         .unwrap_err();
-    assert_contains(&failure, "no quorum");
+    failure.assert_contains("no quorum");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::cluster::value::Link;
 use crate::cluster::version::Version;
 use crate::host::network::reach::Reach;
 use crate::host::remote::peer::Facts;
-use crate::test_support::assert_contains;
+use crate::test_support::AssertText as _;
 
 pub fn texts(found: &Faults) -> Vec<&str> {
     found
@@ -89,24 +89,18 @@ fn checks_report_all_faults_together() {
         "corosync is already running",
         "link1: cannot use IP '192.0.2.1', not found on local node!",
     ] {
-        assert_contains(&all, part);
+        all.assert_contains(part);
     }
     let failure = found.clone().into_result(false, &|_| ()).unwrap_err();
     assert_eq!(failure.code(), 2);
-    assert!(
-        failure
-            .to_string()
-            .starts_with("detected the following error(s):\n* ")
-    );
+    failure.assert_starts_with("detected the following error(s):\n* ");
     // All of these can be overridden.
     let said = std::cell::RefCell::new(String::new());
     found
         .into_result(true, &|line| said.borrow_mut().push_str(line))
         .unwrap();
-    assert_contains(
-        &said.borrow(),
-        "WARNING : detected error but forced to continue!",
-    );
+    said.borrow()
+        .assert_contains("WARNING : detected error but forced to continue!");
 }
 
 #[test]
@@ -116,8 +110,8 @@ fn checks_find_used_port_and_missing_mount() {
     fs::remove_file(machine.host.paths.pve(".vmlist")).unwrap();
     let found = local(&machine.host, &machine, &mut links(&[(0, ADDRESS)]), None);
     let all = texts(&found).join("\n");
-    assert_contains(&all, "uses UDP 10.77.0.2:5405");
-    assert_contains(&all, "systemctl start pve-cluster");
+    all.assert_contains("uses UDP 10.77.0.2:5405");
+    all.assert_contains("systemctl start pve-cluster");
     // Without the mount, the guests are unknown; that cannot be overridden.
     assert!(found.into_result(true, &|_| ()).is_err());
 }
@@ -200,17 +194,14 @@ fn checks_warn_about_swapped_links() {
         ]
     );
     let warnings = given(["10.78.0.2", "10.79.0.2", "10.77.0.2"]);
-    assert!(
-        warnings[0].ends_with("--link0 10.77.0.2 --link1 10.78.0.2 --link2 10.79.0.2'?"),
-        "{warnings:?}"
-    );
+    warnings[0].assert_ends_with("--link0 10.77.0.2 --link1 10.78.0.2 --link2 10.79.0.2'?");
     // Correct links; links over routers; all links in one network.
     for right in [
         ["10.77.0.2", "10.78.0.2", "10.79.0.2"],
         ["10.77.0.2", "10.78.0.2", "172.16.0.2"],
         ["10.1.0.2", "10.2.0.2", "10.3.0.2"],
     ] {
-        assert_eq!(given(right), Vec::<String>::new());
+        assert_eq!(given(right), [""; 0]);
     }
 }
 
@@ -218,7 +209,7 @@ fn checks_warn_about_swapped_links() {
 fn checks_cover_clock_qdevice_and_reachability() {
     let found = ask_if(|facts| facts.ahead = Some(-5));
     assert!(found.faults.is_empty());
-    assert_contains(&found.warnings[0], "5 s behind");
+    found.warnings[0].assert_contains("5 s behind");
     let early = ask_if(|facts| facts.ahead = Some(3600));
     only(&early, "3600 s ahead of");
     let device = ask_if(|facts| facts.has_device = true);
@@ -264,6 +255,6 @@ fn checks_warn_about_lost_large_packets() {
     let found = cluster("n1", &facts(), &plan(), &machine);
     assert!(found.faults.is_empty());
     let text = found.warnings.join("\n");
-    assert_contains(&text, "link 0: 9000-byte packets");
-    assert_contains(&text, "the same MTU");
+    text.assert_contains("link 0: 9000-byte packets");
+    text.assert_contains("the same MTU");
 }

@@ -12,7 +12,7 @@ use crate::change::join::{Plan, join};
 use crate::change::tests::fake::{Break, Fake};
 use crate::error::{CommandResult, code};
 use crate::host::remote::peer::{ClusterGuest, VmidOwner};
-use crate::test_support::{assert_contains, assert_error};
+use crate::test_support::{AssertText as _, assert_error};
 
 /// The configurations of the two guests.
 const FIRST: &str = "name: a\nscsi0: fast:vm-100-disk-0\n";
@@ -74,11 +74,11 @@ fn guests_prevent_join_without_import() {
         texts(&local(&machine.host, &machine, links, guests.as_deref())).join("\n")
     };
     let text = said(false);
-    assert_contains(&text, "(100, 101); '--import-guests' brings");
+    text.assert_contains("(100, 101); '--import-guests' brings");
     assert_eq!(said(true), "");
     let list = r#"{"ids":{"100":{"node":"n2","type":"qemu"},"103":{"node":"old","type":"qemu"}}}"#;
     fs::write(machine.host.paths.pve(".vmlist"), list).unwrap();
-    assert_contains(&said(true), "would be lost: 103;");
+    said(true).assert_contains("would be lost: 103;");
 }
 
 #[test]
@@ -90,8 +90,8 @@ fn guests_keep_free_vmids() {
     let rules = machine.host.paths.pve("firewall/100.fw");
     assert_eq!(fs::read_to_string(rules).unwrap(), "[OPTIONS]\n");
     let said = machine.said();
-    assert_contains(&said, "guest 101 imported");
-    assert_contains(&said, "storage 'fast' of guest 100 is not in");
+    said.assert_contains("guest 101 imported");
+    said.assert_contains("storage 'fast' of guest 100 is not in");
 }
 
 #[test]
@@ -162,13 +162,15 @@ fn import_keeps_guests_of_earlier_run() {
     // Differs from what the member reported.
     machine.cluster.files = files("name: x\n");
     let failure = rolled_back(&machine, &mut peer, &mut with_guests(&machine));
-    assert_contains(&failure, "one number, two guests");
+    failure.assert_contains("one number, two guests");
 
     machine.cluster.files = files(FIRST);
     run(&machine, &mut peer).unwrap();
     assert_eq!(read(&machine, "qemu-server/100.conf"), FIRST);
     assert_eq!(read(&machine, "lxc/101.conf"), SECOND);
-    assert_contains(&machine.said(), "guest 100 was imported before");
+    machine
+        .said()
+        .assert_contains("guest 100 was imported before");
 }
 
 #[test]
@@ -187,7 +189,7 @@ fn import_uses_latest_state_of_guests() {
     let path = machine.host.paths.node("n2", "lxc/104.conf");
     fs::write(path, "hostname: late\n").unwrap();
     let failure = join(&machine.host, &mut plan, &mut peer, &machine, false).unwrap_err();
-    assert_contains(&failure, "after the checks: 104;");
+    failure.assert_contains("after the checks: 104;");
 }
 
 #[test]
@@ -195,7 +197,7 @@ fn rollback_removes_imported_guests() {
     let machine = machine(&[]);
     machine.break_at(Break::Fails(Step::Imported as usize));
     rolled_back(&machine, &mut FakePeer::new(), &mut with_guests(&machine));
-    assert_contains(&machine.said(), "guest 100 imported");
+    machine.said().assert_contains("guest 100 imported");
 }
 
 #[test]
@@ -205,6 +207,8 @@ fn dry_run_lists_imported_guests() {
     let mut plan = with_guests(&machine);
     let mut peer = FakePeer::new();
     join(&machine.host, &mut plan, &mut peer, &machine, true).unwrap();
-    assert_contains(&machine.said(), "would import guest 100, 101");
+    machine
+        .said()
+        .assert_contains("would import guest 100, 101");
     assert_eq!(machine.tree(), before);
 }

@@ -14,7 +14,7 @@ use crate::cluster::version::{OWN, Version};
 use crate::error::{CommandError, CommandResult};
 use crate::host::remote::over_ssh::SshPeer;
 use crate::host::remote::peer::{ClusterGuest, Facts, NotAdmitted, Peer as _, VmidOwner};
-use crate::test_support::assert_contains;
+use crate::test_support::AssertText as _;
 
 const MEMBERS: &str = r#"{"nodename":"n1","version":3,"cluster":{"name":"lab","version":1,"nodes":1,"quorate":1},"nodelist":{"n1":{"id":1,"online":1,"ip":"10.77.0.1"}}}"#;
 
@@ -171,12 +171,12 @@ fn ssh_asks_for_password_once() {
     assert_eq!(asking.len(), 2, "{asking:#?}");
     assert!(asking[0].contains("ControlMaster=yes"), "{asking:#?}");
     let copy = &asking[1];
-    assert!(copy.starts_with("ssh-copy-id -f -o ControlPath="), "{copy}");
-    assert!(copy.ends_with("/root/.ssh/id_rsa root@n1"), "{copy}");
+    copy.assert_starts_with("ssh-copy-id -f -o ControlPath=");
+    copy.assert_ends_with("/root/.ssh/id_rsa root@n1");
     // A wrong password.
     let (opened, asking) = open([denied, denied]);
     let text = opened.unwrap_err().to_string();
-    assert_contains(&text, "root cannot log in to 'n1'");
+    text.assert_contains("root cannot log in to 'n1'");
     assert_eq!(asking.len(), 1, "{asking:#?}");
     // Connections cannot be shared.
     let shared = Some("exit status: 255: unix_listener: cannot bind to path");

@@ -14,7 +14,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::clusterconf;
 use crate::host::remote::info::Admitted;
 use crate::host::remote::peer::{Facts, NotAdmitted, Peer, Request, VmidOwner};
-use crate::test_support::{assert_contains, assert_error};
+use crate::test_support::{AssertText as _, assert_error};
 
 /// The steps of a join without guests.
 const STEPS: [Step; 10] = [
@@ -152,7 +152,7 @@ fn join_backs_up_old_database_as_text() {
         "OK",
         "stopping pve-cluster service",
     ] {
-        assert_contains(&said, line);
+        said.assert_contains(line);
     }
 }
 
@@ -184,7 +184,7 @@ fn rollback_without_votes_precedes_waiting_for_member() {
         Ok(())
     });
     let failure = run(&machine, &mut peer, &mut plan()).unwrap_err();
-    assert_contains(&failure, "This node was restored to its previous state.");
+    failure.assert_contains("This node was restored to its previous state.");
     assert_eq!(peer.withdrawn, 1);
 
     // The others may need a vote that already counts.
@@ -222,7 +222,7 @@ fn signal_interrupts_waiting_for_votes() {
     machine.cluster.ignores_votes = true;
     let failure = run(&machine, &mut FakePeer::new(), &mut plan()).unwrap_err();
     let text = failure.to_string();
-    assert!(text.starts_with("interrupted"), "{text}");
+    text.assert_starts_with("interrupted");
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn join_rolls_back_after_each_signal() {
     for step in STEPS {
         let machine = step.then(Break::Signal);
         let failure = rolled_back(&machine, &mut FakePeer::new(), &mut plan());
-        assert!(failure.to_string().starts_with("interrupted"), "{failure}");
+        failure.assert_starts_with("interrupted");
     }
 }
 
@@ -306,7 +306,7 @@ fn lost_member_is_named_and_remembered() {
     peer.admit = Box::new(|_| Err(NotAdmitted::Unknown("no answer".to_owned())));
     peer.withdraw = Box::new(|| Err(CommandError::failed("no answer")));
     let failure = run(&machine, &mut peer, &mut plan()).unwrap_err();
-    assert_contains(&failure, "pvecm delnode n2");
+    failure.assert_contains("pvecm delnode n2");
     assert_eq!(failure.code(), 1);
     let mut after = machine.tree();
     let note = machine.host.paths.database("pvecm-joining.json");
@@ -329,7 +329,7 @@ fn rollback_keeps_previous_entry() {
     let failure = run(&machine, &mut peer, &mut plan).unwrap_err();
     assert!(peer.requests[0].force);
     assert_eq!(peer.withdrawn, 0);
-    assert_contains(&failure, "was there before");
+    failure.assert_contains("was there before");
 }
 
 #[test]
@@ -342,10 +342,10 @@ fn join_replaces_old_entry_of_node() {
         ..plan()
     };
     let refused = run(&machine, &mut peer, &mut again()).unwrap_err();
-    assert_contains(&refused, "it is running");
+    refused.assert_contains("it is running");
     peer.facts.nodes[1].online = Some(false);
     let refused = run(&machine, &mut peer, &mut plan()).unwrap_err();
-    assert_contains(&refused, "pvecm readd");
+    refused.assert_contains("pvecm readd");
     assert!(peer.requests.is_empty());
     run(&machine, &mut peer, &mut again()).unwrap();
     assert!(peer.requests[0].force);
@@ -392,8 +392,8 @@ fn overtaken_join_requests_configuration_again() {
     let machine = overtaken(9);
     let mut peer = FakePeer::new();
     let failure = rolled_back(&machine, &mut peer, &mut patient());
-    assert_contains(&failure, "no quorum within 3 seconds");
-    assert_contains(&failure, "This node was restored to its previous state.");
+    failure.assert_contains("no quorum within 3 seconds");
+    failure.assert_contains("This node was restored to its previous state.");
     assert_eq!(peer.requests.len(), 3);
     assert_eq!(peer.withdrawn, 1);
 }
@@ -403,9 +403,9 @@ fn quorum_timeout_shows_diagnosis() {
     let mut machine = Fake::joining();
     machine.cluster.gives_no_quorum = true;
     let failure = rolled_back(&machine, &mut FakePeer::new(), &mut plan());
-    assert_contains(&failure, "no quorum within 0 seconds");
-    assert_contains(&failure, "UDP port 5405");
-    assert_contains(&failure, "10.77.0.1");
+    failure.assert_contains("no quorum within 0 seconds");
+    failure.assert_contains("UDP port 5405");
+    failure.assert_contains("10.77.0.1");
 }
 
 #[test]
@@ -413,7 +413,7 @@ fn join_rolls_back_if_services_fail() {
     let mut machine = Fake::joining();
     machine.cluster.fails_to_start = true;
     let failure = rolled_back(&machine, &mut FakePeer::new(), &mut plan());
-    assert_contains(&failure, "journalctl");
+    failure.assert_contains("journalctl");
     assert_eq!(
         machine.calls.take().pop().unwrap(),
         "start pve-cluster.service"
@@ -440,7 +440,7 @@ fn join_validates_response_of_member() {
             Ok(sent)
         });
         let failure = rolled_back(&machine, &mut peer, &mut plan());
-        assert_contains(&failure, "the member sent");
+        failure.assert_contains("the member sent");
         assert_eq!(peer.withdrawn, 1);
     }
 }
@@ -479,12 +479,12 @@ fn join_rejects_own_address() {
     let machine = Fake::joining();
     for own in [ADDRESS, "[10.77.0.2]", "127.0.0.1", "localhost"] {
         let failure = refuse_self(&machine.host, own, false, &machine).unwrap_err();
-        assert_contains(&failure.text(), "is this node itself");
+        failure.text().assert_contains("is this node itself");
     }
     refuse_self(&machine.host, "10.77.0.1", false, &machine).unwrap();
     // No password prompt for a name that does not resolve; SSH may resolve it.
     let failure = refuse_self(&machine.host, "no-such-host.invalid", false, &machine).unwrap_err();
-    assert_contains(&failure.text(), "does not resolve");
+    failure.text().assert_contains("does not resolve");
     refuse_self(&machine.host, "no-such-host.invalid", true, &machine).unwrap();
 }
 
@@ -509,8 +509,8 @@ fn dry_run_lists_steps_and_changes_nothing() {
     assert_eq!(machine.tree(), before);
     assert!(peer.requests.is_empty());
     let said = machine.said();
-    assert_contains(&said, "would stop pve-cluster");
-    assert_contains(&said, "at 10.77.0.2");
+    said.assert_contains("would stop pve-cluster");
+    said.assert_contains("at 10.77.0.2");
 }
 
 /// Needs permission to mount a file system; reports if that is missing.

@@ -6,6 +6,7 @@ use std::thread;
 use super::*;
 use crate::error::code;
 use crate::host::test_node::TestNode;
+use crate::test_support::AssertText as _;
 
 /// A node with quorum.
 fn node(datacenter: &str) -> TestNode {
@@ -52,10 +53,9 @@ fn migration_address_is_in_network() {
     assert_eq!(ask(None, "migration: insecure"), Ok("no ip\n".to_owned()));
     assert_eq!(ask(None, ""), Ok("no ip\n".to_owned()));
     let none = ask(Some("203.0.113.0/24"), "").unwrap_err();
-    assert_eq!(
-        none.to_string(),
+    none.assert_is(
         "could not get migration ip: no IP address configured on local node for network \
-         '203.0.113.0/24'"
+         '203.0.113.0/24'",
     );
 }
 
@@ -65,10 +65,7 @@ fn migration_address_must_be_unique() {
     let ip = |last| IpAddr::from(Ipv4Addr::new(10, 0, 0, last));
     assert_eq!(only_address(network, vec![ip(1), ip(1)]), Ok(ip(1)));
     let two = only_address(network, vec![ip(1), ip(2)]).unwrap_err();
-    assert_eq!(
-        two.to_string(),
-        "multiple, different, IP address configured for network '10.0.0.0/8'"
-    );
+    two.assert_is("multiple, different, IP address configured for network '10.0.0.0/8'");
 }
 
 #[test]
@@ -90,7 +87,7 @@ fn mtunnel_modes_exclude_each_other() {
         run_command: true,
         ..args()
     });
-    assert_eq!(none.to_string(), "missing command");
+    none.assert_is("missing command");
 }
 
 #[test]
@@ -163,10 +160,5 @@ fn command_receives_data_from_port() {
 fn accept_has_time_limit() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let failure = accept_within(&listener, Duration::from_millis(10)).unwrap_err();
-    assert!(
-        failure
-            .to_string()
-            .starts_with("timed out waiting for client"),
-        "{failure}"
-    );
+    failure.assert_starts_with("timed out waiting for client");
 }

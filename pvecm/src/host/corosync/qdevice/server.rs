@@ -115,6 +115,7 @@ mod tests {
     use std::thread;
 
     use super::*;
+    use crate::test_support::AssertText as _;
 
     fn answer(tls: u8) -> Vec<u8> {
         message(PREINIT_REPLY, &[(SEQUENCE, &[0, 0, 0, 1]), (TLS, &[tls])])
@@ -144,7 +145,7 @@ mod tests {
             request
         });
         let error = ask(at, "lab").unwrap_err();
-        assert_eq!(error.to_string(), "it does not use TLS");
+        error.assert_is("it does not use TLS");
         let request = server.join().unwrap();
         assert_eq!(
             request,

@@ -97,7 +97,7 @@ fn refusal(state: &State, wanted: u32, needed: u32) -> Option<String> {
 mod tests {
     use super::*;
     use crate::host::corosync::state::tests::{nodes, state};
-    use crate::test_support::assert_contains;
+    use crate::test_support::AssertText as _;
 
     #[test]
     fn preview_shows_effect_and_risk() {
@@ -112,7 +112,7 @@ mod tests {
                 "this partition gets quorum: /etc/pve becomes writable, guests start"
             ]
         );
-        assert_contains(&change.risk[0], "n2 (node 2), n3 (node 3)");
+        change.risk[0].assert_contains("n2 (node 2), n3 (node 3)");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use corosync_lite::status::{Link, Node};
 use super::summary::{self, Summary};
 use super::*;
 use crate::cluster::conf::ClusterConf;
-use crate::test_support::{assert_contains, conf};
+use crate::test_support::{AssertText as _, conf};
 
 fn member(id: u32, flags: u32) -> Member {
     Member {
@@ -149,12 +149,11 @@ Membership information
 #[test]
 fn node_without_quorum_is_blocked() {
     let text = blocks(&state(3, &[1], false), DATE);
-    assert_contains(&text, "\nQuorate:          No\n");
-    assert_contains(&text, "\nQuorum:           2 Activity blocked\n");
-    assert_contains(&text, "\nFlags:            \n");
-    assert!(
-        text.ends_with("\n    Nodeid      Votes Name\n0x00000001          1 10.77.0.1 (local)\n"),
-        "{text}"
+    text.assert_contains("\nQuorate:          No\n");
+    text.assert_contains("\nQuorum:           2 Activity blocked\n");
+    text.assert_contains("\nFlags:            \n");
+    text.assert_ends_with(
+        "\n    Nodeid      Votes Name\n0x00000001          1 10.77.0.1 (local)\n",
     );
 }
 
@@ -202,23 +201,17 @@ Secure auth:      on
 "
     );
     let bare = header(&conf("totem {\n  config_version: 1\n}\n"));
-    assert_contains(&bare, "\nName:             UNKOWN?\n");
-    assert_contains(&bare, "\nSecure auth:      off\n");
+    bare.assert_contains("\nName:             UNKOWN?\n");
+    bare.assert_contains("\nSecure auth:      off\n");
 }
 
 #[test]
 fn summary_lists_missing_nodes_and_next_steps() {
     let words = summarize(&state(3, &[1], false), &nodes(3, &[2, 3]));
-    assert_eq!(
-        words.quorum,
-        "1 of 3 votes present, 2 required: not quorate, /etc/pve is read-only and guests do not start"
-    );
+    words.quorum.assert_is("1 of 3 votes present, 2 required: not quorate, /etc/pve is read-only and guests do not start");
     assert_eq!(words.missing, ["n2 (node 2)", "n3 (node 3)"]);
     assert_eq!(words.links.len(), 4);
-    assert_eq!(
-        words.links[0],
-        "link 0 to n2 (node 2) at 10.77.0.2 is down; no link to it works"
-    );
+    words.links[0].assert_is("link 0 to n2 (node 2) at 10.77.0.2 is down; no link to it works");
     assert_eq!(
         words.possible,
         [
@@ -236,9 +229,9 @@ fn running_nodes_prevent_advice_to_force_quorum() {
     let words = summarize(&state(3, &[1], false), &nodes)
         .possible
         .join("\n");
-    assert_contains(&words, "so not off: n2 (node 2);");
-    assert_contains(&words, "'pvecm readd'");
-    assert!(!words.contains("--force-local"), "{words}");
+    words.assert_contains("so not off: n2 (node 2);");
+    words.assert_contains("'pvecm readd'");
+    words.assert_lacks("--force-local");
     let risk = expected::preview(&state(3, &[1], false), &nodes, 1).risk;
     assert_eq!(risk[0], "still running: n2 (node 2)");
 }
@@ -259,7 +252,7 @@ Next steps:       1 vote can be lost without losing quorum
     let two = summarize(&state(2, &[1, 2], true), &nodes(2, &[]));
     assert!(two.possible[0].starts_with("no vote to spare"), "{two:?}");
     assert!(two.possible[1].starts_with("with two nodes"), "{two:?}");
-    assert_contains(&two.possible[1], "'two_node: 1'");
+    two.possible[1].assert_contains("'two_node: 1'");
     let mut with_option = state(2, &[1, 2], true);
     with_option.votes.flags |= flags::TWO_NODE | flags::WAIT_FOR_ALL;
     let two = summarize(&with_option, &nodes(2, &[]));
@@ -274,7 +267,7 @@ fn summary_explains_wait_for_all() {
     waiting.votes.needed = 1;
     let said = summarize(&waiting, &nodes(2, &[2]));
     assert!(said.quorum.contains("wait_for_all is set"), "{said:?}");
-    assert_contains(&said.possible[0], "all of them are required");
+    said.possible[0].assert_contains("all of them are required");
 }
 
 #[test]
@@ -284,11 +277,8 @@ fn summary_names_slow_and_redundant_links() {
     links.get_mut(&0).unwrap().latency_ms = Some(12.34);
     links.get_mut(&1).unwrap().up = false;
     let said = summarize(&state(2, &[1, 2], true), &nodes);
-    assert_contains(&said.links[0], "has a latency of 12.3 ms");
-    assert!(
-        said.links[1].ends_with("is down; another link to it works"),
-        "{said:?}"
-    );
+    said.links[0].assert_contains("has a latency of 12.3 ms");
+    said.links[1].assert_ends_with("is down; another link to it works");
 }
 
 #[test]
@@ -298,9 +288,9 @@ fn removed_node_is_only_advised_to_leave() {
     let [text] = removed.possible.as_slice() else {
         panic!("{removed:?}");
     };
-    assert_contains(&text, "'pvecm leave'");
+    text.assert_contains("'pvecm leave'");
     let member = summary::summarize(&alone, &nodes(3, &[2, 3]), Some(&conf([1, 2, 3], "")));
-    assert_contains(&member.possible[1], "'pvecm quorum --force-local'");
+    member.possible[1].assert_contains("'pvecm quorum --force-local'");
 }
 
 #[test]
@@ -316,7 +306,7 @@ fn two_node_is_not_advised_with_qdevice() {
     let conf = conf([1, 2], "device {\nmodel: net\n}\n");
     // The QDevice daemon did not start, so no flag shows that there is one.
     let said = summary::summarize(&state(3, &[1, 2], true), &nodes(2, &[]), Some(&conf)).possible;
-    assert_contains(&said[0], "'pvecm qdevice status'");
+    said[0].assert_contains("'pvecm qdevice status'");
     assert!(!said.join("\n").contains("two_node"), "{said:?}");
     let said = summary::summarize(&with_device(), &nodes(2, &[]), Some(&conf)).possible;
     assert_eq!(said, ["1 vote can be lost without losing quorum"]);

@@ -9,7 +9,7 @@ use super::rollover::{Phase, Step, phase};
 use super::*;
 use crate::host::changes::Mode;
 use crate::host::test_node::TestNode;
-use crate::test_support::assert_contains;
+use crate::test_support::AssertText as _;
 
 /// The time at which the tests create certificates.
 const NOW: Duration = Duration::from_secs(1_900_000_000);
@@ -143,7 +143,7 @@ fn certificates_match_those_of_proxmox() {
         "Not Before: Mar 16 17:46:40 2030 GMT",
         "Not After : Mar 13 17:46:40 2040 GMT",
     ] {
-        assert_contains(&authority, part);
+        authority.assert_contains(part);
     }
     for part in [
         "Serial Number: 1 (0x1)",
@@ -158,7 +158,7 @@ fn certificates_match_those_of_proxmox() {
         "Not Before: Mar 16 17:46:40 2030 GMT",
         "Not After : Mar 15 17:46:40 2032 GMT",
     ] {
-        assert_contains(&made, part);
+        made.assert_contains(part);
     }
     assert_eq!(node.text("priv/pve-root-ca.srl"), "01\n");
     for key in [
@@ -167,15 +167,11 @@ fn certificates_match_those_of_proxmox() {
         "pve-www.key",
         "nodes/n1/pve-ssl.key",
     ] {
-        assert!(
-            node.text(key).starts_with("-----BEGIN PRIVATE KEY-----"),
-            "{key}"
-        );
+        node.text(key)
+            .assert_starts_with("-----BEGIN PRIVATE KEY-----");
     }
-    assert!(
-        node.text("authkey.pub")
-            .starts_with("-----BEGIN PUBLIC KEY-----")
-    );
+    node.text("authkey.pub")
+        .assert_starts_with("-----BEGIN PUBLIC KEY-----");
     assert_eq!(node.updated(), [""; 0], "a second time changes nothing");
 }
 
@@ -265,7 +261,9 @@ fn update_keeps_custom_ca() {
     );
     let theirs = node.text("pve-root-ca.pem");
     let (_, result) = node.update(false);
-    assert_contains(&result.unwrap_err(), "not the cluster's own CA");
+    result
+        .unwrap_err()
+        .assert_contains("not the cluster's own CA");
     node.openssl(
         "req -x509 -newkey rsa:2048 -nodes -keyout nodes/n1/pve-ssl.key \
          -out nodes/n1/pve-ssl.pem -subj /CN=n1",
@@ -303,7 +301,7 @@ fn certificates_from_future_are_renewed() {
     let found = node.updated();
     let authority = "issue a new certificate for the cluster CA";
     assert_eq!(found[0], authority);
-    assert_contains(&found[1], "not valid before Mar 16");
+    found[1].assert_contains("not valid before Mar 16");
     assert_eq!(node.text("priv/pve-root-ca.key"), key);
     let at = node.facts.now.as_secs();
     node.openssl(&format!(
@@ -322,10 +320,10 @@ fn node_without_address_keeps_certificate() {
     node.facts.address = Err(CommandError::refused("does not resolve"));
     assert_eq!(node.updated(), [""; 0]);
     fs::remove_file(node.pve("nodes/n1/pve-ssl.pem")).unwrap();
-    assert_eq!(
-        node.update(false).1.unwrap_err().to_string(),
-        "does not resolve"
-    );
+    node.update(false)
+        .1
+        .unwrap_err()
+        .assert_is("does not resolve");
 }
 
 #[test]
@@ -409,7 +407,7 @@ fn rollover_keeps_all_certificates_valid() {
         .roll_over(Mode::Apply, Step::Finish)
         .unwrap_err()
         .to_string();
-    assert_contains(&early, "certificate of the old CA: n2;");
+    early.assert_contains("certificate of the old CA: n2;");
 
     // Killed during the switch.
     node.write("priv/pve-root-ca-next.key", &next_key);
@@ -443,7 +441,7 @@ fn rollover_refuses_steps_out_of_order() {
     let refused = |wanted| {
         let before = node.text("pve-root-ca.pem");
         let failure = done(wanted).unwrap_err();
-        assert_contains(&failure, "certs rollover");
+        failure.assert_contains("certs rollover");
         assert_eq!(node.text("pve-root-ca.pem"), before);
     };
     refused(Step::Switch);
@@ -493,7 +491,7 @@ fn list_has_all_certificates() {
     let listed = list::list(&node.host, NOW);
     assert_eq!(listed.unusable.len(), 1);
     assert_eq!(listed.unusable[0].file, "nodes/n3/pve-ssl.pem");
-    assert_contains(&listed.unusable[0].error, "cannot use");
+    listed.unusable[0].error.assert_contains("cannot use");
     let all = listed.certificates;
     let files: Vec<&str> = all.iter().map(|it| it.file.as_str()).collect();
     assert_eq!(
@@ -515,10 +513,9 @@ fn list_has_all_certificates() {
             "n1.lab.test"
         ]
     );
-    assert_eq!(
-        all[1].subject,
-        "OU=PVE Cluster Node, O=Proxmox Virtual Environment, CN=n1.lab.test"
-    );
+    all[1]
+        .subject
+        .assert_is("OU=PVE Cluster Node, O=Proxmox Virtual Environment, CN=n1.lab.test");
     assert_eq!(all[1].issuer, all[0].subject);
     assert_eq!(all[1].days, 729);
     let own = fingerprint(&node.host, "n1").unwrap().to_string();

@@ -315,7 +315,7 @@ mod tests {
         assert_eq!(fs::read(&file).unwrap(), b"PermitRootLogin yes\n");
         assert_eq!(look(), before);
         let left = transaction.rollback(&services::control_uninterrupted, &mut |_| {});
-        assert_eq!(left, Vec::<String>::new());
+        assert_eq!(left, [""; 0]);
         assert!(link.is_symlink());
         assert_eq!(fs::read(&file).unwrap(), b"PermitRootLogin no\n");
         assert_eq!(look(), before);

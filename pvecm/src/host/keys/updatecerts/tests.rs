@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::host::command::program;
 use crate::host::keys::cert::tests::install;
-use crate::test_support::assert_contains;
+use crate::test_support::AssertText as _;
 
 const CONF: &str = "totem {\n  config_version: 1\n}\nnodelist {\n  node {\n    name: n1\n  }\n  \
                     node {\n    name: n2\n  }\n  node {\n    name: ../../x\n  }\n}\n";
@@ -155,7 +155,7 @@ fn only_node_without_proxmox_ve_declines_ha_guests() {
         do_update(host);
     }
     let status = nodes.text("nodes/n1/lrm_status");
-    assert_contains(&status, r#""mode":"maintenance""#);
+    status.assert_contains(r#""mode":"maintenance""#);
     assert_eq!(nodes.text("nodes/n2/lrm_status"), active);
 }
 
