@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use super::answer::ApiError;
 use super::auth::{Caller, Digest, ROOT};
-use super::own;
 use super::routes::Call;
 use crate::host::wait::now;
 
@@ -70,7 +69,7 @@ impl Followers {
 fn starts(call: Call) -> bool {
     matches!(
         call,
-        Call::Create | Call::Join | Call::Own(own::Call::Add | own::Call::Delnode)
+        Call::Create | Call::Join | Call::JoinWithToken | Call::RemoveNode
     )
 }
 

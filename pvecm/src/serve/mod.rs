@@ -25,7 +25,6 @@ mod followers;
 mod form;
 mod listener;
 mod login;
-mod own;
 mod page;
 pub mod pam;
 mod params;

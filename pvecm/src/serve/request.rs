@@ -150,7 +150,7 @@ async fn params(
         }
         let limit = match route.call {
             Call::Login => server.limits.login_size,
-            Call::Own(super::own::Call::ChangeFile) => calls::FILE_BODY_MAX,
+            Call::ChangeFile => calls::FILE_BODY_MAX,
             _ => server.limits.body_size,
         };
         let body = read_body(server, body, limit).await?;

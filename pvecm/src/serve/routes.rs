@@ -2,8 +2,6 @@
 
 use hyper::Method;
 
-use super::own;
-
 /// Required permission; each level includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Who {
@@ -19,7 +17,7 @@ pub enum Who {
     Root,
 }
 
-/// A call.
+/// A call. Proxmox VE does not have those below `/pvecm`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     /// POST /access/ticket
@@ -62,8 +60,34 @@ pub enum Call {
     TaskStatus,
     /// GET /nodes/{node}/tasks/{upid}/log
     TaskLog,
-    /// Calls below /pvecm
-    Own(own::Call),
+    /// GET /pvecm/status
+    Report,
+    /// GET /pvecm/doctor
+    Doctor,
+    /// POST /pvecm/token
+    Token,
+    /// POST /pvecm/add
+    JoinWithToken,
+    /// POST /pvecm/delnode
+    RemoveNode,
+    /// GET /pvecm/addresses
+    Addresses,
+    /// GET /pvecm/files
+    ShowFile,
+    /// PUT /pvecm/files
+    ChangeFile,
+    /// POST /pvecm/files
+    CreateFile,
+    /// DELETE /pvecm/files
+    RemoveFile,
+    /// POST /pvecm/rename
+    RenameFile,
+    /// GET /pvecm/history
+    History,
+    /// GET /pvecm/diff
+    Diff,
+    /// POST /pvecm/restore
+    Restore,
 }
 
 /// A call with the parameters from its path.
@@ -84,6 +108,8 @@ pub struct Route {
 pub fn find(method: &Method, path: &str) -> Option<Route> {
     let get = *method == Method::GET;
     let post = *method == Method::POST;
+    let put = *method == Method::PUT;
+    let delete = *method == Method::DELETE;
     let segments: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     let (call, who) = match segments.as_slice() {
         ["access", "ticket"] if post => (Call::Login, Who::Anybody),
@@ -94,9 +120,7 @@ pub fn find(method: &Method, path: &str) -> Option<Route> {
         ["cluster", "config", "apiversion"] if get => (Call::ApiVersion, Who::Audit),
         ["cluster", "config", "nodes"] if get => (Call::Nodes, Who::Audit),
         ["cluster", "config", "nodes", _] if post => (Call::Addnode, Who::Root),
-        ["cluster", "config", "nodes", _] if *method == Method::DELETE => {
-            (Call::Delnode, Who::Root)
-        }
+        ["cluster", "config", "nodes", _] if delete => (Call::Delnode, Who::Root),
         ["cluster", "config", "join"] if get => (Call::JoinInfo, Who::Audit),
         ["cluster", "config", "join"] if post => (Call::Join, Who::Root),
         ["cluster", "config", "totem"] if get => (Call::Totem, Who::Audit),
@@ -104,11 +128,24 @@ pub fn find(method: &Method, path: &str) -> Option<Route> {
         ["cluster", "status"] if get => (Call::Status, Who::Audit),
         ["cluster", "nextid"] if get => (Call::Nextid, Who::User),
         ["cluster", "options"] if get => (Call::Options, Who::Audit),
-        ["cluster", "options"] if *method == Method::PUT => (Call::SetOptions, Who::Modify),
+        ["cluster", "options"] if put => (Call::SetOptions, Who::Modify),
         ["nodes", _, "tasks", _] if get => (Call::TaskIndex, Who::Root),
         ["nodes", _, "tasks", _, "status"] if get => (Call::TaskStatus, Who::Root),
         ["nodes", _, "tasks", _, "log"] if get => (Call::TaskLog, Who::Root),
-        ["pvecm", rest @ ..] => (Call::Own(own::find(method, rest)?), Who::Root),
+        ["pvecm", "status"] if get => (Call::Report, Who::Root),
+        ["pvecm", "doctor"] if get => (Call::Doctor, Who::Root),
+        ["pvecm", "token"] if post => (Call::Token, Who::Root),
+        ["pvecm", "add"] if post => (Call::JoinWithToken, Who::Root),
+        ["pvecm", "delnode"] if post => (Call::RemoveNode, Who::Root),
+        ["pvecm", "addresses"] if get => (Call::Addresses, Who::Root),
+        ["pvecm", "files"] if get => (Call::ShowFile, Who::Root),
+        ["pvecm", "files"] if put => (Call::ChangeFile, Who::Root),
+        ["pvecm", "files"] if post => (Call::CreateFile, Who::Root),
+        ["pvecm", "files"] if delete => (Call::RemoveFile, Who::Root),
+        ["pvecm", "rename"] if post => (Call::RenameFile, Who::Root),
+        ["pvecm", "history"] if get => (Call::History, Who::Root),
+        ["pvecm", "diff"] if get => (Call::Diff, Who::Root),
+        ["pvecm", "restore"] if post => (Call::Restore, Who::Root),
         _ => return None,
     };
     let part = |at: usize| segments.get(at).map(|part| (*part).to_owned());
@@ -154,6 +191,16 @@ mod tests {
         assert_eq!(found.from_path[1], ("upid", "UPID:x:".to_owned()));
         assert_eq!(find(&Method::GET, "/cluster/config/nodes/n2"), None);
         assert_eq!(find(&Method::GET, "/"), None);
+    }
+
+    #[test]
+    fn own_calls_have_one_method() {
+        let call = |method, path| find(&method, path).map(|route| route.call);
+        assert_eq!(call(Method::GET, "/pvecm/status"), Some(Call::Report));
+        assert_eq!(call(Method::PUT, "/pvecm/files"), Some(Call::ChangeFile));
+        for path in ["/pvecm/status/x", "/pvecm/token", "/pvecm"] {
+            assert_eq!(call(Method::GET, path), None, "{path}");
+        }
     }
 
     #[test]

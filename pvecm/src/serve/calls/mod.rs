@@ -77,7 +77,20 @@ pub fn run(
         Call::TaskIndex => tasks::index(params)?,
         Call::TaskStatus => tasks::status(host, params)?,
         Call::TaskLog => return tasks::log(server, params),
-        Call::Own(call) => own::run(server, caller, call, params)?,
+        Call::Report => own::report(server, params, &["status"])?,
+        Call::Doctor => own::report(server, params, &["doctor"])?,
+        Call::Token => own::token(server, params)?,
+        Call::JoinWithToken => own::add(server, caller, params)?,
+        Call::RemoveNode => own::delnode(server, caller, params)?,
+        Call::Addresses => own::addresses(params)?,
+        Call::ShowFile => files::show(host, params)?,
+        Call::ChangeFile => files::change(host, caller, params)?,
+        Call::CreateFile => files::create(host, caller, params)?,
+        Call::RemoveFile => files::remove(host, caller, params)?,
+        Call::RenameFile => files::rename(host, caller, params)?,
+        Call::History => history::list(host, params)?,
+        Call::Diff => history::diff(host, params)?,
+        Call::Restore => history::restore(host, caller, params)?,
     };
     Ok(data(answer))
 }

@@ -7,49 +7,20 @@ use zeroize::Zeroizing;
 use super::super::Server;
 use super::super::answer::ApiError;
 use super::super::auth::Caller;
-use super::super::own::Call;
 use super::super::params::Params;
 use super::config::{add_links, start};
-use super::{files, history};
 use crate::cluster::value::NodeName;
 use crate::doctor::interfaces;
 use crate::host::keys::token::JoinToken;
 
-/// Runs a call.
-///
-/// # Errors
-/// The error response for the caller.
-pub fn run(
-    server: &Server,
-    caller: &Caller,
-    call: Call,
-    params: Params,
-) -> Result<Value, ApiError> {
-    match call {
-        Call::Status => report(server, params, &["status"]),
-        Call::Doctor => report(server, params, &["doctor"]),
-        Call::Token => token(server, params),
-        Call::Add => add(server, caller, params),
-        Call::Delnode => delnode(server, caller, params),
-        Call::Addresses => addresses(params),
-        Call::ShowFile => files::show(&server.host, params),
-        Call::ChangeFile => files::change(&server.host, caller, params),
-        Call::CreateFile => files::create(&server.host, caller, params),
-        Call::RemoveFile => files::remove(&server.host, caller, params),
-        Call::RenameFile => files::rename(&server.host, caller, params),
-        Call::History => history::list(&server.host, params),
-        Call::Diff => history::diff(&server.host, params),
-        Call::Restore => history::restore(&server.host, caller, params),
-    }
-}
-
 /// What a command prints as JSON.
-fn report(server: &Server, params: Params, args: &[&str]) -> Result<Value, ApiError> {
+pub fn report(server: &Server, params: Params, args: &[&str]) -> Result<Value, ApiError> {
     params.finish()?;
     Ok(server.actions.report(args)?)
 }
 
-fn token(server: &Server, mut params: Params) -> Result<Value, ApiError> {
+/// Creates a join token.
+pub fn token(server: &Server, mut params: Params) -> Result<Value, ApiError> {
     let minutes = params.integer("minutes", 1..=u32::MAX);
     params.finish()?;
     let minutes = minutes.unwrap_or(60).to_string();
@@ -57,7 +28,7 @@ fn token(server: &Server, mut params: Params) -> Result<Value, ApiError> {
 }
 
 /// Lets this node join a cluster with a token.
-fn add(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
+pub fn add(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
     let token: Option<JoinToken> = params.needed_parsed("token");
     let links = params.links();
     let force = params.boolean("force");
@@ -74,7 +45,7 @@ fn add(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, Ap
 
 /// Removes a node. Unlike `DELETE /cluster/config/nodes/{node}`, it can also remove the node's keys
 /// and files, and its log says what remains to be done.
-fn delnode(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
+pub fn delnode(server: &Server, caller: &Caller, mut params: Params) -> Result<Value, ApiError> {
     let node: Option<NodeName> = params.needed_parsed("node");
     let purge = params.boolean("purge");
     params.finish()?;
@@ -88,7 +59,7 @@ fn delnode(server: &Server, caller: &Caller, mut params: Params) -> Result<Value
 }
 
 /// Addresses of this node that a link can use.
-fn addresses(params: Params) -> Result<Value, ApiError> {
+pub fn addresses(params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let found = interfaces().into_iter().filter(|it| it.is_connected);
     let shown = found.map(|it| {
