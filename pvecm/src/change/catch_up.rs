@@ -4,7 +4,6 @@
 //! the join. So it comes over SSH, with the keys that the nodes have exchanged.
 
 use std::net::IpAddr;
-use std::thread;
 
 use clap::Args;
 use corosync_lite::config;
@@ -20,7 +19,7 @@ use crate::host::keys::ssh;
 use crate::host::network::resolve;
 use crate::host::services::{self, MESSAGING, Verb};
 use crate::host::terminal::output::{progress, show};
-use crate::host::{Host, clusterconf, pve};
+use crate::host::{Host, clusterconf, parallel, pve};
 
 /// Prints the configuration of a member, unless somebody is just editing it there.
 const READ: &str =
@@ -80,8 +79,9 @@ pub(crate) fn find(host: &Host) -> CommandResult<Option<Newer>> {
     let mut failures = Vec::new();
     for some in places.chunks(AT_ONCE) {
         let mut found = Vec::new();
-        for (from, answer) in ask_all(host, some) {
-            match answer {
+        let answers = parallel::map(some, |(name, at)| ask(host, name, *at));
+        for ((from, _), answer) in some.iter().cloned().zip(answers) {
+            match answer.unwrap_or_else(|| Err(CommandError::failed("it could not be asked"))) {
                 Ok(conf) if conf.cluster_name() == own.cluster_name() => found.push((from, conf)),
                 Ok(_) => failures.push(format!("{from}: it is in another cluster")),
                 Err(failure) => failures.push(format!("{from}: {failure}")),
@@ -104,28 +104,15 @@ pub(crate) fn find(host: &Host) -> CommandResult<Option<Newer>> {
     Ok(None)
 }
 
-fn ask_all(host: &Host, places: &[(String, IpAddr)]) -> Vec<(String, CommandResult<ClusterConf>)> {
-    let ask = |name: &str, address| {
-        let mut line = ssh::command_line(host, name, address);
-        line.insert(1, "-oServerAliveInterval=5".to_owned());
-        line.push(format!("timeout 10 sh -c '{READ}'"));
-        let text = program_line(&line)
-            .shown_as(corosync_lite::text::ShellCommand::new("ssh"))
-            .output()?;
-        ClusterConf::parse(text.as_bytes()).map_err(CommandError::failed)
-    };
-    thread::scope(|scope| {
-        let asked = places
-            .iter()
-            .map(|(name, at)| (name.clone(), scope.spawn(move || ask(name, *at))));
-        // All are asked before the first answer is waited for.
-        let asked: Vec<_> = asked.collect();
-        let failed = |_| Err(CommandError::failed("it could not be asked"));
-        asked
-            .into_iter()
-            .map(|(name, it)| (name, it.join().unwrap_or_else(failed)))
-            .collect()
-    })
+/// Reads the configuration of another node over SSH.
+fn ask(host: &Host, name: &str, address: IpAddr) -> CommandResult<ClusterConf> {
+    let mut line = ssh::command_line(host, name, address);
+    line.insert(1, "-oServerAliveInterval=5".to_owned());
+    line.push(format!("timeout 10 sh -c '{READ}'"));
+    let text = program_line(&line)
+        .shown_as(corosync_lite::text::ShellCommand::new("ssh"))
+        .output()?;
+    ClusterConf::parse(text.as_bytes()).map_err(CommandError::failed)
 }
 
 impl Newer {

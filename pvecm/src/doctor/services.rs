@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::thread;
 use std::time::{Duration, SystemTime};
 
 use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
@@ -13,7 +12,7 @@ use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
 use super::facts::Seen;
 use crate::host::keys::cert::fingerprint_of;
 use crate::host::network::API_PORT;
-use crate::host::unix_time;
+use crate::host::{parallel, unix_time};
 
 /// Time limit for each step.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -22,22 +21,11 @@ const ANSWER_MAX: usize = 16 << 10;
 
 /// Queries all of these nodes at once.
 pub(super) fn query(nodes: BTreeMap<String, IpAddr>) -> BTreeMap<String, Result<Seen, String>> {
-    thread::scope(|scope| {
-        let looks = nodes.into_iter().map(|(node, address)| {
-            let look = scope.spawn(move || query_one(SocketAddr::new(address, API_PORT)));
-            (node, look)
-        });
-        // Starts all queries before waiting for the first.
-        let looks: Vec<_> = looks.collect();
-        let join = |look: thread::ScopedJoinHandle<'_, _>| {
-            look.join()
-                .unwrap_or_else(|_| Err("not looked at".to_owned()))
-        };
-        looks
-            .into_iter()
-            .map(|(node, look)| (node, join(look)))
-            .collect()
-    })
+    let nodes = Vec::from_iter(nodes);
+    let seen = parallel::map(&nodes, |(_, at)| query_one(SocketAddr::new(*at, API_PORT)));
+    let or_failed = |seen: Option<_>| seen.unwrap_or_else(|| Err("not looked at".to_owned()));
+    let names = nodes.into_iter().map(|(node, _)| node);
+    names.zip(seen.into_iter().map(or_failed)).collect()
 }
 
 fn query_one(at: SocketAddr) -> Result<Seen, String> {

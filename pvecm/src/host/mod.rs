@@ -16,7 +16,7 @@
 //! | `paths`, [`files`], [`changes`] | paths; atomic writes; writes only if something must change |
 //! | [`lock`] | one change at a time |
 //! | [`terminal`], [`name`] | messages to the user, and answers; this program's name in them |
-//! | [`stop`], [`wait`] | signals; polling for conditions without a notification |
+//! | [`stop`], [`wait`], `parallel` | signals; polling for conditions; many blocking calls at once |
 
 pub mod changes;
 pub mod clusterconf;
@@ -27,9 +27,9 @@ pub mod files;
 pub(crate) mod health;
 pub mod keys;
 pub mod lock;
-
 pub mod name;
 pub mod network;
+pub(crate) mod parallel;
 mod paths;
 pub mod pve;
 pub mod remote;

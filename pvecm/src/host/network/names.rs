@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs as _};
-use std::thread::{self, Builder};
+
+use crate::host::parallel;
 
 /// Maximum number of concurrent lookups.
 const AT_ONCE: usize = 64;
@@ -23,28 +24,16 @@ pub fn resolve(name: &str) -> io::Result<Vec<IpAddr>> {
 /// The lookups run concurrently, so the timeout of a dead name server passes only once.
 #[must_use]
 pub fn resolve_all<'a>(names: impl IntoIterator<Item = &'a str>) -> BTreeMap<String, Vec<IpAddr>> {
-    let names: Vec<&str> = BTreeSet::from_iter(names).into_iter().collect();
-    let mut known = BTreeMap::new();
+    // An address needs no thread.
+    let is_address = |name: &&str| name.parse::<IpAddr>().is_ok();
+    let names = BTreeSet::from_iter(names).into_iter();
+    let (addresses, names): (Vec<&str>, Vec<&str>) = names.partition(is_address);
+    let look_up = |name: &&str| resolve(name).unwrap_or_default();
+    let mut known = BTreeMap::from_iter(addresses.iter().map(|at| ((*at).to_owned(), look_up(at))));
     for names in names.chunks(AT_ONCE) {
-        thread::scope(|scope| {
-            let ask = |name: &&'a str| {
-                let name = *name;
-                let work = move || resolve(name).unwrap_or_default();
-                // An address needs no thread.
-                let is_name = name.parse::<IpAddr>().is_err();
-                let asked = is_name.then(|| Builder::new().spawn_scoped(scope, work));
-                (name, asked)
-            };
-            let asked: Vec<_> = names.iter().map(ask).collect();
-            for (name, asked) in asked {
-                let found = match asked {
-                    Some(Ok(asked)) => asked.join().unwrap_or_default(),
-                    // If no thread can be started, resolve it in this one.
-                    Some(Err(_)) | None => resolve(name).unwrap_or_default(),
-                };
-                known.insert(name.to_owned(), found);
-            }
-        });
+        for (name, found) in names.iter().zip(parallel::map(names, look_up)) {
+            known.insert((*name).to_owned(), found.unwrap_or_default());
+        }
     }
     known
 }

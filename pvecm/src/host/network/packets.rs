@@ -8,7 +8,6 @@
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
-use std::thread;
 use std::time::Duration;
 
 use nix::sys::socket::{
@@ -17,6 +16,7 @@ use nix::sys::socket::{
 };
 use nix::sys::time::{TimeVal, TimeValLike as _};
 
+use crate::host::parallel;
 use crate::host::wait::now;
 
 /// How long to wait for replies.
@@ -43,15 +43,8 @@ const SHORT_LENGTH: usize = 56;
 /// short packets arrive; nothing if all is well or the check was not possible.
 #[must_use]
 pub fn too_large(pairs: &[(IpAddr, IpAddr)]) -> Vec<Option<usize>> {
-    let tries: Vec<_> = pairs
-        .iter()
-        .copied()
-        .map(|(from, to)| thread::spawn(move || one(from, to)))
-        .collect();
-    tries
-        .into_iter()
-        .map(|one| one.join().ok().and_then(Result::ok).flatten())
-        .collect()
+    let sizes = parallel::map(pairs, |&(from, to)| one(from, to).ok().flatten());
+    sizes.into_iter().map(Option::flatten).collect()
 }
 
 fn one(from: IpAddr, to: IpAddr) -> io::Result<Option<usize>> {

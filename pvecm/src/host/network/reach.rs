@@ -3,13 +3,11 @@
 //! The ring uses UDP and does not respond to non-members, so the check uses TCP. A connection that
 //! is accepted or refused proves that packets travel in both directions.
 
-use std::future::Future;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
 use std::time::Duration;
 
-use tokio::net::TcpSocket;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 
 use super::API_PORT;
@@ -43,8 +41,7 @@ pub fn all(pairs: &[(IpAddr, IpAddr)], interrupted: &dyn Fn() -> bool) -> Vec<Re
         let mut tasks = JoinSet::new();
         for (position, (from, to)) in pairs.iter().copied().enumerate() {
             tasks.spawn(async move {
-                let tried: Pin<Box<dyn Future<Output = Reach> + Send>> = Box::pin(one(from, to));
-                let answer = tokio::time::timeout(TIMEOUT, tried).await;
+                let answer = tokio::time::timeout(TIMEOUT, one(from, to)).await;
                 (position, answer.unwrap_or(Reach::Silent))
             });
         }
@@ -61,19 +58,17 @@ pub fn all(pairs: &[(IpAddr, IpAddr)], interrupted: &dyn Fn() -> bool) -> Vec<Re
     })
 }
 
-async fn one(from: IpAddr, to: IpAddr) -> Reach {
+async fn connect(from: IpAddr, to: IpAddr) -> io::Result<TcpStream> {
     let socket = match to {
-        IpAddr::V4(_) => TcpSocket::new_v4(),
-        IpAddr::V6(_) => TcpSocket::new_v6(),
+        IpAddr::V4(_) => TcpSocket::new_v4()?,
+        IpAddr::V6(_) => TcpSocket::new_v6()?,
     };
-    let connected = match socket.and_then(|socket| {
-        socket.bind(SocketAddr::new(from, 0))?;
-        Ok(socket)
-    }) {
-        Ok(socket) => socket.connect(SocketAddr::new(to, API_PORT)).await,
-        Err(error) => Err(error),
-    };
-    match connected {
+    socket.bind(SocketAddr::new(from, 0))?;
+    socket.connect(SocketAddr::new(to, API_PORT)).await
+}
+
+async fn one(from: IpAddr, to: IpAddr) -> Reach {
+    match connect(from, to).await {
         Ok(_) => Reach::Answered,
         Err(error) => match error.kind() {
             ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset => Reach::Answered,
