@@ -173,14 +173,10 @@ fn root_can_read_everything() {
     let unknown = api.get("/cluster/config/join?node=n9", &login);
     assert_eq!(unknown.body["message"], "unknown node 'n9'\n");
     let absent = api.get("/access", &login);
-    assert_eq!(
-        (absent.status, &absent.reason[..]),
-        (501, "Method 'GET /access' not implemented")
-    );
+    absent.assert_is(501, "Method 'GET /access' not implemented");
     fs::remove_file(api.host.paths.cluster_conf()).unwrap();
     let alone = api.get("/cluster/config/join", &login);
-    let reason = "node is not in a cluster, no join info available!";
-    assert_eq!((alone.status, &alone.reason[..]), (424, reason));
+    alone.assert_is(424, "node is not in a cluster, no join info available!");
 }
 
 #[test]
@@ -255,17 +251,13 @@ fn nodes_are_added_and_removed() {
     let names: Vec<_> = wrong.body["errors"].as_object().unwrap().keys().collect();
     assert_eq!(names, ["link9", "nodeid", "votes"]);
     let refused = api.send("POST", "/cluster/config/nodes/refused", &login, "");
-    let text = "can't add existing node 'refused'";
-    assert_eq!((refused.status, &refused.reason[..]), (500, text));
+    refused.assert_is(500, "can't add existing node 'refused'");
     let other = api.send("POST", path, &login, "node=n3");
     assert_eq!(other.status, 400);
     let gone = api.send("DELETE", path, &login, "");
     assert_eq!((gone.status, gone.body), (200, json!({"data": null})));
     let unknown = api.send("DELETE", "/cluster/config/nodes/n9", &login, "");
-    assert_eq!(
-        unknown.reason,
-        "Node/IP: n9 is not a known host of the cluster."
-    );
+    unknown.assert_is(500, "Node/IP: n9 is not a known host of the cluster.");
     assert_eq!(api.send("DELETE", path, &login, "node=n2").status, 501);
 
     fs::write(
@@ -308,10 +300,7 @@ fn options_are_written_to_file() {
     let next = api.get("/cluster/nextid", &login);
     assert_eq!(next.body["data"], "300");
     let upside_down = api.send("PUT", path, &login, "next-id=lower%3D500,upper%3D400");
-    assert_eq!(
-        upside_down.reason,
-        "lower (500) <= upper (400) boundary rule broken"
-    );
+    upside_down.assert_is(500, "lower (500) <= upper (400) boundary rule broken");
     let wrong = api.send("PUT", path, &login, "fencing=none&stray=1&delete=nothing");
     assert_eq!(wrong.body["errors"].as_object().unwrap().len(), 3);
     assert_eq!(fs::read_to_string(&file).unwrap(), wanted);
@@ -351,11 +340,8 @@ fn join_runs_as_task() {
         "hostname=--force&password=x&fingerprint={}",
         encode(&fingerprint)
     );
-    assert_eq!(
-        api.send("POST", "/cluster/config/join", &login, &option)
-            .status,
-        400
-    );
+    let refused = api.send("POST", "/cluster/config/join", &login, &option);
+    assert_eq!(refused.status, 400);
     let exists = api.send("POST", "/cluster/config", &login, "clustername=lab");
     let text = "cluster config '/etc/pve/corosync.conf' already exists";
     assert_eq!(exists.reason, text);
@@ -373,10 +359,7 @@ fn wrong_passwords_are_throttled_per_client() {
     let from = |from: &str, form: &str| api.send_from(from, "POST", "/access/ticket", "", form);
     for _ in 0..5 {
         let reply = from("127.0.0.1", &wrong);
-        assert_eq!(
-            (reply.status, &reply.reason[..]),
-            (401, "authentication failure")
-        );
+        reply.assert_is(401, "authentication failure");
     }
     assert!(now() - start >= limits().failed_login * 5);
     assert_eq!(from("127.0.0.1", &wrong).status, 429);

@@ -312,6 +312,12 @@ pub struct Reply {
 }
 
 impl Reply {
+    /// Checks the status line.
+    #[track_caller]
+    pub fn assert_is(&self, status: u16, reason: &str) {
+        assert_eq!((self.status, self.reason.as_str()), (status, reason));
+    }
+
     /// Reads to the end; status 0 if there was no response.
     pub fn read(stream: &mut SslStream<TcpStream>) -> Self {
         let mut bytes = Vec::new();

@@ -106,24 +106,8 @@ fn decide(state: &State, nodes: &[Node]) -> CommandResult<Decision> {
 mod tests {
     use super::*;
     use crate::error::code;
-    use crate::host::corosync::state::Member;
+    use crate::host::corosync::state::tests::state;
     use crate::test_support::{AssertText as _, assert_error};
-
-    fn state(quorate: bool, members: &[u32]) -> State {
-        let member = |id: &u32| Member {
-            id: *id,
-            info: None,
-            name: format!("n{id}"),
-            address: Err(0),
-        };
-        let mut state = State {
-            quorate,
-            members: members.iter().map(member).collect(),
-            ..State::default()
-        };
-        state.votes.total = u32::try_from(members.len()).unwrap();
-        state
-    }
 
     fn node(id: u32, reachable: Option<bool>) -> Node {
         Node {
@@ -137,27 +121,19 @@ mod tests {
     #[test]
     fn force_local_needs_silent_partners() {
         let nodes = |reachable| [node(1, None), node(2, reachable), node(3, Some(false))];
-        let decision = decide(&state(false, &[1]), &nodes(Some(false))).unwrap();
+        let alone = state(3, &[1], false);
+        let decision = decide(&alone, &nodes(Some(false))).unwrap();
         assert_eq!(decision.expected, 1);
         decision
             .question
             .assert_is("Are these nodes powered off: n2 (node 2), n3 (node 3)");
-        for (state, nodes, text) in [
-            (state(true, &[1, 2]), nodes(None), "nothing to force"),
-            (state(false, &[1, 2, 3]), nodes(None), "no node is missing"),
-            (
-                state(false, &[1]),
-                nodes(Some(true)),
-                "still reachable: n2 (node 2);",
-            ),
-            (
-                state(false, &[1]),
-                nodes(Some(true)),
-                "try again in some seconds",
-            ),
-        ] {
-            let failure = decide(&state, &nodes).unwrap_err();
+        let refused = |state: &State, reachable, text| {
+            let failure = decide(state, &nodes(reachable)).unwrap_err();
             assert_error(&failure, code::REFUSED, text);
-        }
+        };
+        refused(&state(3, &[1, 2], true), None, "nothing to force");
+        refused(&state(3, &[1, 2, 3], false), None, "no node is missing");
+        refused(&alone, Some(true), "still reachable: n2 (node 2);");
+        refused(&alone, Some(true), "try again in some seconds");
     }
 }

@@ -207,22 +207,15 @@ fn admit_assigns_lowest_free_id() {
 fn admit_rejects_conflicts() {
     let conf = conf(CREATED);
     let refused = |joiner: &Joiner| conf.admit(joiner).unwrap_err().to_string();
-    assert_eq!(
-        refused(&joiner("n2", &["10.77.0.2", "10.77.0.1"])),
-        "corosync: address '10.77.0.1' already used on link ring0_addr by node 'n1'"
-    );
-    assert_eq!(
-        refused(&joiner("n2", &["10.77.0.2"])),
-        "corosync: link 1 exists in cluster config but wasn't specified for new node"
-    );
-    assert_eq!(
-        refused(&joiner("n2", &["10.77.0.2", "10.77.1.2", "10.77.2.2"])),
-        "corosync: link 2 specified for new node doesn't exist in cluster config"
-    );
-    assert_eq!(
-        refused(&joiner("n2", &[])),
-        "no links and no fallback ip (new_node_ip) given, cannot join cluster"
-    );
+    let with_links = |links: &[&str]| refused(&joiner("n2", links));
+    with_links(&["10.77.0.2", "10.77.0.1"])
+        .assert_is("corosync: address '10.77.0.1' already used on link ring0_addr by node 'n1'");
+    with_links(&["10.77.0.2"])
+        .assert_is("corosync: link 1 exists in cluster config but wasn't specified for new node");
+    with_links(&["10.77.0.2", "10.77.1.2", "10.77.2.2"])
+        .assert_is("corosync: link 2 specified for new node doesn't exist in cluster config");
+    with_links(&[])
+        .assert_is("no links and no fallback ip (new_node_ip) given, cannot join cluster");
     let mut alone = joiner("n2", &[]);
     alone.fallback = Some("10.77.0.2".parse().unwrap());
     assert!(refused(&alone).starts_with("no links given but multiple links found"));
@@ -233,10 +226,10 @@ fn admit_rejects_conflicts() {
     assert!(refused(&same).starts_with("node id 65536 is too large"));
     same.id = Some(65535);
     assert_eq!(conf.admit(&same).unwrap().id, 65535);
-    refused(&joiner("n2", &["10.77.0.2", "fd00::2"])).assert_starts_with(
+    with_links(&["10.77.0.2", "fd00::2"]).assert_starts_with(
         "cannot use address 'fd00::2' on link 1, where node 'n1' has '10.77.1.1'",
     );
-    refused(&joiner("n2", &["10.77.0.2", "10.77.0.2"]))
+    with_links(&["10.77.0.2", "10.77.0.2"])
         .assert_starts_with("address '10.77.0.2' is given for two links");
 }
 

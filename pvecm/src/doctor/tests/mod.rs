@@ -318,19 +318,9 @@ fn standalone_node_is_healthy() {
 #[test]
 fn storage_and_version_formats_are_parsed() {
     let text = "dir: local\n\tpath /var/lib/vz\n\nnfs: nas\n\tserver 10.1.0.5\n\tpath /x\n\nrbd: ceph\n\tmonhost 10.2.0.1 10.2.0.2;10.2.0.3\n\nnfs: named\n\tserver nas.lab\n";
-    let shown: Vec<_> = storages_of(text)
-        .into_iter()
-        .map(|it| format!("{} {}", it.name, it.address))
-        .collect();
-    assert_eq!(
-        shown,
-        [
-            "nas 10.1.0.5",
-            "ceph 10.2.0.1",
-            "ceph 10.2.0.2",
-            "ceph 10.2.0.3"
-        ]
-    );
+    let show = |it: &Storage| format!("{} {}", it.name, it.address);
+    let shown = Vec::from_iter(storages_of(text).iter().map(show)).join(", ");
+    shown.assert_is("nas 10.1.0.5, ceph 10.2.0.1, ceph 10.2.0.2, ceph 10.2.0.3");
     assert_eq!(
         version_of("Corosync Cluster Engine, version '3.1.7'\n"),
         Some("3.1.7".to_owned())

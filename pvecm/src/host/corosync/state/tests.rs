@@ -171,18 +171,8 @@ fn node_without_address_has_no_name() {
 
 #[test]
 fn flags_match_names_and_order_of_quorumtool() {
-    assert_eq!(
-        flag_names(0x7f),
-        [
-            "2Node",
-            "Quorate",
-            "WaitForAll",
-            "LastManStanding",
-            "AutoTieBreaker",
-            "AllowDownscale",
-            "Qdevice"
-        ]
-    );
+    let all = "2Node Quorate WaitForAll LastManStanding AutoTieBreaker AllowDownscale Qdevice";
+    assert_eq!(flag_names(0x7f).join(" "), all);
 }
 
 #[test]

@@ -14,6 +14,13 @@ use crate::test_support::AssertText as _;
 /// The time at which the tests create certificates.
 const NOW: Duration = Duration::from_secs(1_900_000_000);
 const DAY: Duration = Duration::from_secs(86_400);
+/// The private keys of the cluster and the node.
+const KEYS: [&str; 4] = [
+    "priv/pve-root-ca.key",
+    "priv/authkey.key",
+    "pve-www.key",
+    "nodes/n1/pve-ssl.key",
+];
 
 /// A self-signed certificate, created as of `now`, and its key. All tests share the key, as
 /// generating one is slow.
@@ -99,14 +106,8 @@ impl Node {
             .current_dir(self.pve(""))
             .output()
             .unwrap();
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        assert!(
-            output.status.success(),
-            "{args}: {}{}",
-            text(&output.stdout),
-            text(&output.stderr)
-        );
-        text(&output.stdout)
+        assert!(output.status.success(), "{args}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
     /// Verifies the certificate with the strict checks of `openssl`, `days` later.
@@ -161,12 +162,7 @@ fn certificates_match_those_of_proxmox() {
         made.assert_contains(part);
     }
     assert_eq!(node.text("priv/pve-root-ca.srl"), "01\n");
-    for key in [
-        "priv/pve-root-ca.key",
-        "priv/authkey.key",
-        "pve-www.key",
-        "nodes/n1/pve-ssl.key",
-    ] {
+    for key in KEYS {
         node.text(key)
             .assert_starts_with("-----BEGIN PRIVATE KEY-----");
     }
@@ -179,10 +175,8 @@ fn certificates_match_those_of_proxmox() {
 fn certificate_is_reissued_if_necessary() {
     let mut node = member();
     node.updated();
-    let (ca, key) = (
-        node.text("pve-root-ca.pem"),
-        node.text("nodes/n1/pve-ssl.key"),
-    );
+    let ca = node.text("pve-root-ca.pem");
+    let key = node.text("nodes/n1/pve-ssl.key");
     let made = |found: &[String], why: &str| {
         assert_eq!(found, [format!("issue a certificate for node 'n1': {why}")]);
     };
@@ -356,6 +350,7 @@ fn ticket_key_changes_daily() {
 fn rollover_keeps_all_certificates_valid() {
     let node = member();
     node.updated();
+    let done = |step| node.roll_over(Mode::Apply, step);
     let trusted = |file: &str| node.copy("pve-root-ca.pem", file);
     let verifies = |trust: &str| {
         let at = NOW.as_secs();
@@ -375,10 +370,7 @@ fn rollover_keeps_all_certificates_valid() {
 
     // Repeated: a step does not continue to the next one.
     for _ in 0..2 {
-        assert_eq!(
-            node.roll_over(Mode::Apply, Step::Announce),
-            Ok(Phase::Announced)
-        );
+        assert_eq!(done(Step::Announce), Ok(Phase::Announced));
         assert_eq!(phase(&node.host), Phase::Announced);
     }
     assert_eq!(node.updated(), [""; 0], "the old one signs");
@@ -388,10 +380,7 @@ fn rollover_keeps_all_certificates_valid() {
     let key = node.text("priv/pve-root-ca.key");
     let next_key = node.text("priv/pve-root-ca-next.key");
     for _ in 0..2 {
-        assert_eq!(
-            node.roll_over(Mode::Apply, Step::Switch),
-            Ok(Phase::Switched)
-        );
+        assert_eq!(done(Step::Switch), Ok(Phase::Switched));
         assert_eq!(phase(&node.host), Phase::Switched);
     }
     assert_ne!(node.text("priv/pve-root-ca.key"), key);
@@ -403,10 +392,7 @@ fn rollover_keeps_all_certificates_valid() {
     );
     verifies("both.pem");
     verifies("pve-root-ca.pem");
-    let early = node
-        .roll_over(Mode::Apply, Step::Finish)
-        .unwrap_err()
-        .to_string();
+    let early = done(Step::Finish).unwrap_err();
     early.assert_contains("certificate of the old CA: n2;");
 
     // Killed during the switch.
@@ -417,7 +403,7 @@ fn rollover_keeps_all_certificates_valid() {
 
     // Renewing the new certificate keeps the old one.
     fs::remove_dir_all(node.pve("nodes/n2")).unwrap();
-    assert_eq!(node.roll_over(Mode::Apply, Step::Finish), Ok(Phase::None));
+    assert_eq!(done(Step::Finish), Ok(Phase::None));
     assert_eq!(phase(&node.host), Phase::None);
     assert_eq!(node.updated(), [""; 0]);
     verifies("pve-root-ca.pem");
@@ -426,10 +412,7 @@ fn rollover_keeps_all_certificates_valid() {
 
     // Killed before the next key had a certificate: the same key is used again.
     node.write("priv/pve-root-ca-next.key", &key);
-    assert_eq!(
-        node.roll_over(Mode::Apply, Step::Announce),
-        Ok(Phase::Announced)
-    );
+    assert_eq!(done(Step::Announce), Ok(Phase::Announced));
     assert_eq!(node.text("priv/pve-root-ca-next.key"), key);
 }
 
@@ -448,10 +431,8 @@ fn rollover_refuses_steps_out_of_order() {
     assert_eq!(done(Step::Finish), Ok(Phase::None));
     done(Step::Announce).unwrap();
     refused(Step::Finish);
-    let (both, key) = (
-        node.text("pve-root-ca.pem"),
-        node.text("priv/pve-root-ca-next.key"),
-    );
+    let both = node.text("pve-root-ca.pem");
+    let key = node.text("priv/pve-root-ca-next.key");
     done(Step::Switch).unwrap();
     let switched = node.text("pve-root-ca.pem");
     assert_ne!(switched, both);
@@ -470,12 +451,8 @@ fn ca_renewal_keeps_other_trusted_certificates() {
     node.roll_over(Mode::Apply, Step::Announce).unwrap();
     node.facts.now = NOW + DAY * 3400;
     let found = node.updated();
-    assert!(
-        found
-            .iter()
-            .any(|line| line.contains("new certificate for the cluster CA")),
-        "{found:?}"
-    );
+    let found = found.join("\n");
+    found.assert_contains("new certificate for the cluster CA");
     assert_eq!(node.text("pve-root-ca.pem").matches("BEGIN").count(), 2);
     assert_eq!(phase(&node.host), Phase::Announced);
 }
@@ -502,17 +479,8 @@ fn list_has_all_certificates() {
             "nodes/n2/pveproxy-ssl.pem"
         ]
     );
-    assert_eq!(
-        all[1].names,
-        [
-            "127.0.0.1",
-            "::1",
-            "localhost",
-            "10.0.0.1",
-            "n1",
-            "n1.lab.test"
-        ]
-    );
+    let names = all[1].names.join(" ");
+    assert_eq!(names, "127.0.0.1 ::1 localhost 10.0.0.1 n1 n1.lab.test");
     all[1]
         .subject
         .assert_is("OU=PVE Cluster Node, O=Proxmox Virtual Environment, CN=n1.lab.test");
@@ -532,20 +500,14 @@ fn keys_are_generated_before_the_changes() {
         keys_for(&looked).unwrap()
     };
     assert!(keys_in_advance().is_empty());
-    let files = [
-        "priv/pve-root-ca.key",
-        "nodes/n1/pve-ssl.key",
-        "pve-www.key",
-        "priv/authkey.key",
-    ];
-    for file in files {
+    for file in KEYS {
         fs::remove_file(node.pve(file)).unwrap();
     }
     let keys = keys_in_advance();
     let mut texts = Vec::from_iter(keys.iter().map(|key| x509::key_text(key).unwrap()));
     let mut changes = Changes::new(&node.host, Mode::Apply, true).with_keys(keys);
     update(&mut changes, &node.facts, false).unwrap();
-    let mut stored = files.map(|file| node.text(file).into_bytes());
+    let mut stored = KEYS.map(|file| node.text(file).into_bytes());
     texts.sort();
     stored.sort();
     assert_eq!(texts, stored);

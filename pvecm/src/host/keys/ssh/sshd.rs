@@ -214,35 +214,26 @@ mod tests {
         host
     }
 
-    /// The effective value, and the file that sets it.
-    fn in_force(files: &[(&str, &str)]) -> Option<(String, String)> {
-        let host = host(files);
-        let found = settings(&host).unwrap().into_iter();
-        let mut found = found.filter(|it| it.name.eq_ignore_ascii_case(KEYWORD));
-        let found = found.next()?;
-        let file = found.file.file_name().unwrap().to_string_lossy();
-        Some((file.into_owned(), found.value))
+    /// The file that sets the effective value, and the value.
+    fn in_force(main: &str, drop_ins: &[(&str, &str)]) -> String {
+        let host = host(&[&[("sshd_config", main)], drop_ins].concat());
+        let mut found = settings(&host).unwrap().into_iter();
+        let found = found
+            .find(|it| it.name.eq_ignore_ascii_case(KEYWORD))
+            .unwrap();
+        let file = found.file.file_name().unwrap();
+        format!("{}: {}", file.display(), found.value)
     }
 
     const MAIN: &str = "Include /etc/ssh/sshd_config.d/*.conf\nPermitRootLogin yes\n";
 
     #[test]
     fn first_setting_counts_in_any_file() {
-        let said = |file: &str, value: &str| Some((file.to_owned(), value.to_owned()));
-        assert_eq!(
-            in_force(&[("sshd_config", MAIN)]),
-            said("sshd_config", "yes")
-        );
+        assert_eq!(in_force(MAIN, &[]), "sshd_config: yes");
         let second = ("sshd_config.d/50-cloud.conf", "# x\npermitrootlogin no\n");
-        assert_eq!(
-            in_force(&[("sshd_config", MAIN), second]),
-            said("50-cloud.conf", "no")
-        );
+        assert_eq!(in_force(MAIN, &[second]), "50-cloud.conf: no");
         let first = ("sshd_config.d/10-a.conf", "PermitRootLogin=yes\n");
-        assert_eq!(
-            in_force(&[("sshd_config", MAIN), second, first]),
-            said("10-a.conf", "yes")
-        );
+        assert_eq!(in_force(MAIN, &[second, first]), "10-a.conf: yes");
         // Ignored: files with another extension, `Match` blocks, and files after the first
         // occurrence.
         let other = ("sshd_config.d/10-a.conf.bak", "PermitRootLogin no\n");
@@ -250,21 +241,12 @@ mod tests {
             "sshd_config.d/20-b.conf",
             "Match User x\nPermitRootLogin no\n",
         );
-        assert_eq!(
-            in_force(&[("sshd_config", MAIN), other, some]),
-            said("sshd_config", "yes")
-        );
+        assert_eq!(in_force(MAIN, &[other, some]), "sshd_config: yes");
         let late = "PermitRootLogin no\nInclude sshd_config.d/*\n";
-        assert_eq!(
-            in_force(&[("sshd_config", late), first]),
-            said("sshd_config", "no")
-        );
+        assert_eq!(in_force(late, &[first]), "sshd_config: no");
         let loops = "Include sshd_conf?g\nPermitRootLogin no\n";
-        assert_eq!(
-            in_force(&[("sshd_config", loops)]),
-            said("sshd_config", "no")
-        );
-        assert_eq!(in_force(&[]), None);
+        assert_eq!(in_force(loops, &[]), "sshd_config: no");
+        assert!(settings(&host(&[])).unwrap().is_empty());
     }
 
     #[test]
@@ -281,11 +263,8 @@ mod tests {
         assert_eq!(change(&host).unwrap(), None);
         fs::remove_file(&path).unwrap();
         assert_eq!(change(&host).unwrap(), None);
-        fs::write(
-            main_file(&host),
-            "Include sshd_config.d/*.conf\n#PermitRootLogin no\n",
-        )
-        .unwrap();
+        let commented = "Include sshd_config.d/*.conf\n#PermitRootLogin no\n";
+        host.write("etc/ssh/sshd_config", commented);
         let (path, text) = change(&host).unwrap().unwrap();
         assert_eq!(path, main_file(&host));
         assert_eq!(text, b"Include sshd_config.d/*.conf\nPermitRootLogin yes\n");
