@@ -117,8 +117,8 @@ fn set_address_moves_only_link() {
     ];
     assert_eq!(done(&fake), expected);
     assert_eq!(conf(&fake).node("n1").unwrap().addresses[&0], "10.0.0.9");
-    let said = fake.said();
-    said.assert_contains("still named in storage.cfg:2: server 10.0.0.1");
+    fake.said()
+        .assert_contains("still named in storage.cfg:2: server 10.0.0.1");
 
     // Run again: completed steps are kept, the others are checked.
     run(&fake, &action).unwrap();
@@ -133,11 +133,8 @@ fn failed_set_address_continues_or_rolls_back() {
         let failure = run(&fake, &address("n1", "10.0.0.9")).unwrap_err();
         assert_eq!(failure.code(), code::FAILED);
         let at = conf(&fake).node("n1").unwrap().addresses[&0].clone();
-        assert_eq!(
-            at,
-            if fails_at < 4 { "10.0.0.1" } else { "10.0.0.9" },
-            "{fails_at}"
-        );
+        let expected = if fails_at < 4 { "10.0.0.1" } else { "10.0.0.9" };
+        assert_eq!(at, expected, "{fails_at}");
         assert_eq!(conf(&fake).links(), [0]);
         fake.break_at(Break::Never);
         run(&fake, &address("n1", "10.0.0.9")).unwrap();
@@ -175,12 +172,8 @@ fn set_address_detects_unmoved_ring() {
 #[test]
 fn set_address_checks_like_link_set_address() {
     let fake = machine("n1", "10.0.0.9");
-    let own_two = |second: &str| {
-        CONF.replace(
-            "10.0.0.1\n",
-            &format!("10.0.0.1\n    ring1_addr: {second}\n"),
-        )
-    };
+    let own_two =
+        |at: &str| CONF.replace("10.0.0.1\n", &format!("10.0.0.1\n    ring1_addr: {at}\n"));
     let both_two =
         own_two("10.0.0.9").replace("10.0.0.2\n", "10.0.0.2\n    ring1_addr: 10.0.1.2\n");
     let ipv6 = CONF.replace("totem {\n", "totem {\n  ip_version: ipv6\n");
@@ -224,10 +217,8 @@ fn rename_changes_configuration_and_moves_files() {
         ["restart", "files", "version 5", "restart", "reload"]
     );
     let node = conf(&fake).node("m1").unwrap();
-    assert_eq!(
-        (node.id, node.addresses[&0].as_str()),
-        (Some(1), "10.0.0.1")
-    );
+    assert_eq!(node.id, Some(1));
+    assert_eq!(node.addresses[&0], "10.0.0.1");
     let paths = &fake.host.paths;
     for (file, text) in [
         ("qemu-server/100.conf", "name: a\n"),
@@ -238,8 +229,8 @@ fn rename_changes_configuration_and_moves_files() {
         assert_eq!(fs::read_to_string(paths.node("m1", file)).unwrap(), text);
     }
     assert!(!paths.node("n1", "").exists());
-    let said = fake.said();
-    said.assert_contains("named in storage.cfg:3: nodes n1,n2");
+    fake.said()
+        .assert_contains("named in storage.cfg:3: nodes n1,n2");
     run(&fake, &rename("n1", "m1")).unwrap();
     assert_eq!(done(&fake), ["files", "restart", "reload"]);
 }
@@ -282,9 +273,8 @@ fn failed_rename_undoes_earlier_run() {
     fake.host.write("etc/pve/nodes/m1/lxc/101.conf", "another");
     fake.break_at(Break::Fails(0));
     let failure = run(&fake, &rename("n1", "m1")).unwrap_err();
-    let text = failure.to_string();
-    text.assert_contains("m1/lxc/101.conf' is still there");
-    text.assert_lacks("were restored");
+    failure.assert_contains("m1/lxc/101.conf' is still there");
+    failure.assert_lacks("were restored");
 }
 
 /// A database from other hardware, or a host name that changed before there was a cluster.

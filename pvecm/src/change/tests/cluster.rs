@@ -19,7 +19,7 @@ use crate::host::undo::journal;
 use crate::host::undo::rollback::recover;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{clusterconf, wait};
-use crate::test_support::{AssertText as _, assert_error, command};
+use crate::test_support::{AssertText as _, assert_error, command, text};
 
 const CONF: &str = "totem {\n  version: 2\n  cluster_name: lab\n  config_version: 4\n  ip_version: \
                     ipv4-6\n  interface {\n    linknumber: 0\n  }\n}\nnodelist {\n  node {\n    name: \
@@ -124,12 +124,8 @@ fn interrupted_cluster_change_is_rolled_back() {
     ];
     for (case, command) in cases {
         for way in WAYS {
-            let points = at_each_point(
-                way,
-                member,
-                state,
-                command,
-                |node, at, (before, first), ended| {
+            let check =
+                |node: &Fake, at, (before, first): (Tree, u64), ended: Option<CommandResult>| {
                     let (after, version) = state(node);
                     let told = format!("{case} {at:?} {ended:?}");
                     if ended == Some(Ok(())) {
@@ -143,8 +139,8 @@ fn interrupted_cluster_change_is_rolled_back() {
                         assert_eq!(after, before, "{told}");
                         assert!(version == first || version > first + 1, "{told} {version}");
                     }
-                },
-            );
+                };
+            let points = at_each_point(way, member, state, command, check);
             assert!(points >= 5, "{case}: {points}");
         }
     }
@@ -190,11 +186,8 @@ fn link_remove_needs_other_link_up() {
         node.host.write("etc/pve/corosync.conf", &two);
         node.ring.down.borrow_mut().insert(1);
         let failure = change(&node, removes).unwrap_err();
-        assert_error(
-            &failure,
-            code::REFUSED,
-            "node 'n2' is unreachable on link 1",
-        );
+        let words = "node 'n2' is unreachable on link 1";
+        assert_error(&failure, code::REFUSED, words);
         assert_eq!(clusterconf::read(&node.host).unwrap().version(), 4);
         // A link that is down itself can be removed.
         node.ring.down.replace([0].into());
@@ -233,14 +226,14 @@ fn lost_lock_prevents_write() {
     fs::rename(locks.join("file-corosync_conf"), locks.join("freed")).unwrap();
     let follow = |lock| roll_out(&node, lock, &old, &[new.clone()]);
     follow(lock).unwrap_err();
-    assert_eq!(clusterconf::read(&node.host).unwrap(), old);
+    assert_eq!(node.host.read("etc/pve/corosync.conf"), text(&old));
     // Edited by hand in the meantime.
     let mut other = old.clone();
     other.set_priority(0, 9).unwrap();
     clusterconf::write(&node.host, &other.text()).unwrap();
     let failure = follow(clusterconf::lock(&node.host).unwrap()).unwrap_err();
     failure.assert_contains("modified concurrently");
-    assert_eq!(clusterconf::read(&node.host).unwrap(), other);
+    assert_eq!(node.host.read("etc/pve/corosync.conf"), text(&other));
 }
 
 #[test]
@@ -271,6 +264,12 @@ fn killed(node: &Fake) {
     std::mem::forget(transaction);
 }
 
+/// Rolls back a killed change; returns what could not be undone.
+fn roll_back(node: &Fake) -> Vec<String> {
+    let recovered = recover(&journal::directory(&node.host.paths));
+    recovered.unwrap().unwrap().failures
+}
+
 #[test]
 fn rollback_inherits_lock_of_killed_command() {
     let node = member();
@@ -278,9 +277,7 @@ fn rollback_inherits_lock_of_killed_command() {
     killed(&node);
     let lock = node.host.paths.pve("priv/lock/file-corosync_conf");
     assert!(lock.exists());
-    let directory = journal::directory(&node.host.paths);
-    let recovered = recover(&directory).unwrap().unwrap();
-    assert!(recovered.failures.is_empty(), "{recovered:?}");
+    assert_eq!(roll_back(&node), [""; 0]);
     assert!(!lock.exists());
     assert_eq!(state(&node).0, before);
 }
@@ -294,10 +291,8 @@ fn rollback_keeps_configuration_of_others() {
     clusterconf::write(&node.host, &conf.text()).unwrap();
     let draft = node.host.paths.pve("corosync.conf.new");
     fs::write(&draft, "a draft").unwrap();
-    let directory = journal::directory(&node.host.paths);
-    let recovered = recover(&directory).unwrap().unwrap();
-    assert!(recovered.failures.is_empty(), "{recovered:?}");
-    assert_eq!(clusterconf::read(&node.host).unwrap(), conf);
+    assert_eq!(roll_back(&node), [""; 0]);
+    assert_eq!(node.host.read("etc/pve/corosync.conf"), text(&conf));
     assert_eq!(fs::read(&draft).unwrap(), b"a draft");
 }
 
@@ -306,14 +301,11 @@ fn rollback_of_configuration_needs_mount() {
     let node = member();
     killed(&node);
     node.unmount();
-    let directory = journal::directory(&node.host.paths);
-    let recovered = recover(&directory).unwrap().unwrap();
-    recovered.failures[0].assert_contains("systemctl start pve-cluster");
+    roll_back(&node)[0].assert_contains("systemctl start pve-cluster");
     node.mount();
     // The lock has expired; the new one has another inode number.
     fs::remove_dir(node.host.paths.pve("priv/lock/file-corosync_conf")).unwrap();
-    let recovered = recover(&directory).unwrap().unwrap();
-    assert!(recovered.failures.is_empty(), "{recovered:?}");
+    assert_eq!(roll_back(&node), [""; 0]);
     assert!(clusterconf::read(&node.host).unwrap().node("n2").is_some());
 }
 
@@ -398,15 +390,11 @@ fn addnode_checks_mount_before_configuration() {
     let broken = CONF.replace("    ring0_addr: 10.0.0.2\n", "");
     node.host.write("etc/pve/corosync.conf", &broken);
     node.unmount();
-    let complaint = || {
-        let line = "addnode n2 --link0 10.0.0.1 --link1 10.1.0.1";
-        admit(&node, line).unwrap_err().to_string()
-    };
-    assert!(complaint().contains("not mounted"), "{}", complaint());
+    let line = "addnode n2 --link0 10.0.0.1 --link1 10.1.0.1";
+    let complaint = || admit(&node, line).unwrap_err();
+    complaint().assert_contains("not mounted");
     node.mount();
-    let fault = "node 'n2' is missing address for link 0";
-    assert!(complaint().contains(fault), "{}", complaint());
+    complaint().assert_contains("node 'n2' is missing address for link 0");
     node.host.write("etc/pve/corosync.conf", CONF);
-    let taken = "address '10.0.0.1' already used";
-    assert!(complaint().contains(taken), "{}", complaint());
+    complaint().assert_contains("address '10.0.0.1' already used");
 }

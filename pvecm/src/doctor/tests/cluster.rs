@@ -129,11 +129,7 @@ fn storage_on_only_network_is_found() {
 
 #[test]
 fn clock_differences_are_found() {
-    let ahead = |seconds| {
-        move |facts: &mut Facts| {
-            service(facts, "n3").ahead = seconds;
-        }
-    };
+    let ahead = |seconds| move |facts: &mut Facts| service(facts, "n3").ahead = seconds;
     let found = after(ahead(Some(7.0)));
     found.assert_one("warn time n3 ... its clock is 7.0 s ahead of this one's ... chrony");
     let found = after(ahead(Some(-3600.0)));

@@ -38,9 +38,7 @@ fn name_problems_are_found() {
     // The node's address is that of its first link.
     after(|facts| facts.addresses = at("127.0.1.1")).assert_none();
     // Without a cluster, it is unclear which of two addresses counts.
-    let alone = |facts: &mut Facts| {
-        set_conf(facts, Text::Absent);
-    };
+    let alone = |facts: &mut Facts| set_conf(facts, Text::Absent);
     let found = after(|facts| {
         alone(facts);
         facts.addresses = at("127.0.1.1");

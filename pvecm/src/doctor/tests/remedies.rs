@@ -55,32 +55,23 @@ impl Node {
         let host = TestNode::mounted(&DIRECTORIES);
         let node = Self { host };
         install(&node.host, unix_time());
-        for (path, text) in [
-            ("etc/corosync/authkey", "k".repeat(256).as_str()),
-            ("etc/corosync/corosync.conf", CONF),
-            ("etc/hosts", "127.0.0.1 localhost\n10.77.0.1 n1\n"),
-            ("etc/pve/corosync.conf", CONF),
-            (
-                "etc/pve/.members",
-                r#"{"nodename":"n1","nodelist":{"n1":{"id":1,"online":1,"ip":"10.77.0.1"}}}"#,
-            ),
-            (
-                "etc/pve/.vmlist",
-                r#"{"version":1,"ids":{"100":{"node":"n1","type":"qemu"}}}"#,
-            ),
-            ("etc/pve/nodes/n1/qemu-server/100.conf", "name: a\n"),
-            ("proc/sys/fs/fuse/default_request_timeout", "0\n"),
-            ("proc/sys/fs/fuse/max_request_timeout", "0\n"),
-        ] {
-            node.host.write(path, text);
-        }
-        node.set_mode("etc/corosync/authkey", 0o400);
+        let members = r#"{"nodename":"n1","nodelist":{"n1":{"id":1,"online":1,"ip":"10.77.0.1"}}}"#;
+        let guests = r#"{"version":1,"ids":{"100":{"node":"n1","type":"qemu"}}}"#;
+        node.configure(CONF);
+        node.write(KEY, &"k".repeat(256));
+        node.write("etc/hosts", "127.0.0.1 localhost\n10.77.0.1 n1\n");
+        node.write("etc/pve/.members", members);
+        node.write("etc/pve/.vmlist", guests);
+        node.write("etc/pve/nodes/n1/qemu-server/100.conf", "name: a\n");
+        node.write("proc/sys/fs/fuse/default_request_timeout", "0\n");
+        node.write("proc/sys/fs/fuse/max_request_timeout", "0\n");
+        node.set_mode(KEY, 0o400);
 
         let database = node.host.paths.database("");
         let opened = pmxcfs::store::Store::open(&database, 0).unwrap();
         opened.store.close().unwrap();
         node.pvecm("pvecm updatecerts");
-        assert_eq!(node.bad(), Vec::<Finding>::new());
+        assert_eq!(node.bad(), []);
         node
     }
 
@@ -97,6 +88,14 @@ impl Node {
         let mut bad = self.bad();
         assert_eq!(bad.len(), 1, "{bad:#?}");
         bad.remove(0)
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        self.host.write(path, text);
+    }
+
+    fn remove(&self, path: &str) {
+        fs::remove_file(self.host.paths.at(path)).unwrap();
     }
 
     fn set_mode(&self, path: &str, mode: u32) {
@@ -132,20 +131,17 @@ impl Node {
 
     /// Follows a fix, as far as it consists of commands or lines for `/etc/hosts`.
     fn follow(&self, remedy: &str) {
+        let hosts = self.host.read("etc/hosts");
         if let Some((_, change)) = remedy.split_once("of /etc/hosts from '") {
             let (from, to) = change.split_once("' to '").unwrap();
             let to = to.trim_end_matches('\'');
-            self.host
-                .write("etc/hosts", &self.host.read("etc/hosts").replace(from, to));
+            self.write("etc/hosts", &hosts.replace(from, to));
         } else if let Some((_, line)) = remedy.split_once("add the line '") {
             let (line, _) = line.split_once('\'').unwrap();
-            self.host.write(
-                "etc/hosts",
-                &format!("{line}\n{}", self.host.read("etc/hosts")),
-            );
+            self.write("etc/hosts", &format!("{line}\n{hosts}"));
         } else if remedy.starts_with("copy it from another node") {
             fs::remove_file(self.host.paths.at(KEY)).ok();
-            self.host.write(KEY, &"k".repeat(256));
+            self.write(KEY, &"k".repeat(256));
         } else if remedy.contains("or move it away on n1") {
             fs::remove_file(self.host.paths.node("n1", "pveproxy-ssl.pem")).unwrap();
         }
@@ -239,45 +235,40 @@ fn commands(text: &str) -> Vec<String> {
     found
 }
 
-/// Breaks a node, follows the fix of the one finding that contains all `words`, and checks that the
-/// node is healthy.
+/// Breaks a node, follows the fix of the finding with these `excerpts` (separated by ` ... `), and
+/// checks that the node is healthy.
 #[track_caller]
-fn mends(words: &[&str], fault: impl FnOnce(&Node)) -> Node {
+fn mends(excerpts: &str, fault: impl FnOnce(&Node)) -> Node {
     let node = Node::new();
     fault(&node);
     let bad = node.bad();
     let fits = |it: &&Finding| {
         let text = format!("{} {}: {}", it.check, it.subject, it.what);
-        words.iter().all(|word| text.contains(word))
+        excerpts.split(" ... ").all(|part| text.contains(part))
     };
     let Some(finding) = bad.iter().find(fits) else {
-        panic!("{words:?}: {bad:#?}");
+        panic!("{excerpts}: {bad:#?}");
     };
     node.follow(finding.remedy.as_ref().unwrap());
-    assert_eq!(node.bad(), Vec::<Finding>::new(), "after {finding:?}");
+    assert_eq!(node.bad(), [], "after {finding:?}");
     node
 }
 
 #[test]
 fn remedies_of_modes_work() {
-    mends(&["database", "mode 0644"], |node| {
+    mends("database ... mode 0644", |node| {
         node.set_mode("var/lib/pve-cluster/config.db", 0o644);
     });
-    mends(&["key", "mode 0644"], |node| {
-        node.set_mode("etc/corosync/authkey", 0o644)
-    });
-    mends(&["key", "mode 0600"], |node| {
-        node.set_mode("etc/corosync/authkey", 0o600)
-    });
+    mends("key ... mode 0644", |node| node.set_mode(KEY, 0o644));
+    mends("key ... mode 0600", |node| node.set_mode(KEY, 0o600));
 }
 
 #[test]
 fn remedies_of_unusable_key_work() {
-    let remove = |node: &Node| fs::remove_file(node.host.paths.at(KEY)).unwrap();
-    mends(&["key", "not found"], remove);
-    mends(&["key", "5 bytes are no key"], |node| {
-        remove(node);
-        node.host.write(KEY, "short");
+    mends("key ... not found", |node| node.remove(KEY));
+    mends("key ... 5 bytes are no key", |node| {
+        node.remove(KEY);
+        node.write(KEY, "short");
         node.set_mode(KEY, 0o400);
     });
 }
@@ -290,7 +281,7 @@ fn remedies_of_database_work() {
         // Neither a file nor a directory.
         ("odd", "(77, 0, 1, 0, 1, 9, 'odd', x'31')"),
     ] {
-        mends(&["database", words], |node| {
+        mends(&format!("database ... {words}"), |node| {
             let path = node.host.paths.database("config.db");
             let database = rusqlite::Connection::open(path).unwrap();
             let insert = format!("INSERT INTO tree VALUES {rows}");
@@ -301,13 +292,11 @@ fn remedies_of_database_work() {
 
 #[test]
 fn remedy_of_copied_directory_spares_node() {
-    let node = mends(&["directories", "nodes/n1 old"], |node| {
+    let node = mends("directories ... nodes/n1 old", |node| {
         node.shell("cp -r /etc/pve/nodes/n1 '/etc/pve/nodes/n1 old'; rm -r '/etc/pve/nodes/n1 old/qemu-server'");
     });
-    assert_eq!(
-        node.host.read("etc/pve/nodes/n1/qemu-server/100.conf"),
-        "name: a\n"
-    );
+    let guest = node.host.read("etc/pve/nodes/n1/qemu-server/100.conf");
+    assert_eq!(guest, "name: a\n");
 }
 
 #[test]
@@ -325,7 +314,7 @@ fn directory_with_guests_is_never_removed() {
 
 #[test]
 fn remedy_of_removed_node_keeps_copy() {
-    let node = mends(&["directories", "nodes/gone"], |node| {
+    let node = mends("directories ... nodes/gone", |node| {
         node.shell(
             "mkdir -p /etc/pve/nodes/gone/qemu-server; echo x > /etc/pve/nodes/gone/host.fw",
         );
@@ -341,7 +330,7 @@ fn remedy_of_removed_node_keeps_copy() {
 #[test]
 fn remedy_of_lock_works_with_odd_names() {
     for name in ["file-x", "a b", "a'b", "$(reboot)", "a\nb"] {
-        mends(&["locks"], |node| {
+        mends("locks", |node| {
             let path = node.host.paths.pve("priv/lock").join(name);
             fs::create_dir(&path).unwrap();
             let hour_ago = std::time::UNIX_EPOCH + unix_time() - Duration::from_secs(3600);
@@ -365,33 +354,31 @@ fn remedies_of_certificates_work() {
     const KEY: &str = "etc/pve/priv/pve-root-ca.key";
     const CA: &str = "etc/pve/pve-root-ca.pem";
     const OWN: &str = "etc/pve/nodes/n1/pve-ssl.pem";
-    let remove = |node: &Node, path: &str| fs::remove_file(node.host.paths.at(path)).unwrap();
-    mends(&["pve-root-ca.key", "cannot be used"], |node| {
-        node.host.write(KEY, "garbage")
+
+    mends("pve-root-ca.key ... cannot be used", |node| {
+        node.write(KEY, "garbage")
     });
-    mends(&["pve-root-ca.key", "missing"], |node| remove(node, KEY));
-    mends(&["pve-root-ca.key", "is of this key"], |node| {
+    mends("pve-root-ca.key ... missing", |node| node.remove(KEY));
+    mends("pve-root-ca.key ... is of this key", |node| {
         node.shell("openssl genrsa -out /etc/pve/priv/pve-root-ca.key 2048");
     });
-    mends(&["pve-root-ca.key", "is of this key"], |node| {
-        remove(node, CA)
-    });
-    mends(&["/etc/pve/pve-root-ca.pem: "], |node| {
-        node.host.write(CA, "garbage")
+    mends("pve-root-ca.key ... is of this key", |node| node.remove(CA));
+    mends("/etc/pve/pve-root-ca.pem: ", |node| {
+        node.write(CA, "garbage")
     });
     // The clock was ahead when the certificate was issued.
-    mends(&["pve-root-ca.pem", "not valid yet"], |node| {
+    mends("pve-root-ca.pem ... not valid yet", |node| {
         install(&node.host, unix_time() + Duration::from_secs(400 * 86_400));
     });
-    mends(&["n1/pveproxy-ssl.pem", "expires in"], |node| {
+    mends("n1/pveproxy-ssl.pem ... expires in", |node| {
         node.shell(
             "openssl req -x509 -key /etc/pve/nodes/n1/pve-ssl.key -days 9 -subj /CN=www -out \
              /etc/pve/nodes/n1/pveproxy-ssl.pem",
         );
     });
-    mends(&["n1: this node has none"], |node| remove(node, OWN));
-    mends(&["n1/pve-ssl.pem"], |node| node.host.write(OWN, "garbage"));
-    mends(&["n1/pve-ssl.pem", "expires in"], |node| {
+    mends("n1: this node has none", |node| node.remove(OWN));
+    mends("n1/pve-ssl.pem", |node| node.write(OWN, "garbage"));
+    mends("n1/pve-ssl.pem ... expires in", |node| {
         node.shell(
             "openssl req -x509 -key /etc/pve/nodes/n1/pve-ssl.key -days 9 -subj /CN=n1 -out \
              /etc/pve/nodes/n1/pve-ssl.pem",
@@ -429,11 +416,8 @@ fn remedies_of_invalid_configuration_work() {
         let node = Node::new();
         node.configure(&CONF.replace(valid, invalid));
         let bad = node.bad();
-        let remedies = bad.iter().filter_map(|it| it.remedy.as_ref());
-        assert!(
-            remedies.clone().any(|remedy| remedy.contains(words)),
-            "{words}: {bad:#?}"
-        );
+        let remedies = Vec::from_iter(bad.into_iter().filter_map(|it| it.remedy));
+        remedies.join("\n").assert_contains(words);
         node.configure(CONF);
         assert_eq!(node.bad(), []);
     }
@@ -461,12 +445,12 @@ fn remedies_of_names_work() {
         "127.0.0.1 localhost\n10.9.9.9 n1\n",
         "127.0.0.1 localhost\n",
     ] {
-        mends(&["name n1"], |node| {
+        mends("name n1", |node| {
             // In a cluster, the configuration contains the address.
             for path in ["etc/pve/corosync.conf", "etc/corosync/corosync.conf"] {
-                fs::remove_file(node.host.paths.at(path)).unwrap();
+                node.remove(path);
             }
-            node.host.write("etc/hosts", hosts);
+            node.write("etc/hosts", hosts);
         });
     }
 }
@@ -474,19 +458,18 @@ fn remedies_of_names_work() {
 #[test]
 fn remedy_of_request_limits_works() {
     for name in ["default_request_timeout", "max_request_timeout"] {
-        mends(&["mount /etc/pve", "waits for 30 s"], |node| {
-            node.host.write(&format!("proc/sys/fs/fuse/{name}"), "30\n");
+        mends("mount /etc/pve ... waits for 30 s", |node| {
+            node.write(&format!("proc/sys/fs/fuse/{name}"), "30\n");
         });
     }
     let node = Node::new();
-    node.host
-        .write("proc/sys/fs/fuse/default_request_timeout", "300\n");
+    node.write("proc/sys/fs/fuse/default_request_timeout", "300\n");
     assert_eq!(node.bad(), []);
 }
 
 #[test]
 fn remedy_of_file_from_future_works() {
-    mends(&["time", "in the future"], |node| {
+    mends("time ... in the future", |node| {
         let path = node.host.paths.pve("user.cfg");
         let times = FileTimes::new()
             .set_modified(std::time::UNIX_EPOCH + unix_time() + Duration::from_secs(3600));
@@ -508,7 +491,7 @@ fn remedy_of_node_that_left_works() {
 fn remedies_of_interrupted_command_work() {
     for (command, stays) in [("pvecm undo", false), ("pvecm undo --forget", true)] {
         let node = Node::new();
-        node.host.write("etc/pve/half", "");
+        node.write("etc/pve/half", "");
         let half = node.host.paths.pve("half");
         let directory = journal::directory(&node.host.paths);
         fs::create_dir(&directory).unwrap();

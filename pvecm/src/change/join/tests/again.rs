@@ -96,8 +96,7 @@ fn readd_fails_check_before_leaving() {
         let failure = rejoin(&machine, &mut peer, false).unwrap_err();
         failure.assert_contains(why);
         assert_eq!(i32::from(failure.code()), exit, "{failure}");
-        let said = machine.said();
-        said.assert_lacks("LEAVE");
+        machine.said().assert_lacks("LEAVE");
         assert_eq!(machine.tree(), before);
     }
 }

@@ -24,10 +24,8 @@ pub fn texts(found: &Faults) -> Vec<&str> {
 
 fn only(found: &Faults, part: &str) {
     let texts = texts(found);
-    assert!(
-        texts.len() == 1 && texts[0].contains(part),
-        "{part}: {texts:?}"
-    );
+    assert_eq!(texts.len(), 1, "{part}: {texts:?}");
+    texts[0].assert_contains(part);
 }
 
 fn links(list: &[(u8, &str)]) -> BTreeMap<u8, Link> {
@@ -137,17 +135,13 @@ fn checks_reject_taken_name_id_and_address() {
 
     let mut wanted = plan();
     wanted.request.id = Some(1);
-    only(
-        &ask(&facts(), &wanted),
-        "node id 1 is that of node 'n1': choose another one, 2 is free",
-    );
+    let words = "node id 1 is that of node 'n1': choose another one, 2 is free";
+    only(&ask(&facts(), &wanted), words);
 
     let mut same = facts();
     same.nodes[0].addresses = BTreeMap::from([(0, ADDRESS.to_owned())]);
-    only(
-        &ask(&same, &plan()),
-        "already used on link ring0_addr by node 'n1'",
-    );
+    let words = "already used on link ring0_addr by node 'n1'";
+    only(&ask(&same, &plan()), words);
 }
 
 #[test]
@@ -176,10 +170,7 @@ fn checks_warn_about_swapped_links() {
         .collect();
     let given = |list: [&str; 3]| {
         let mut given = plan();
-        given.request.links = (0..)
-            .zip(list)
-            .map(|(number, text)| (number, text.parse().unwrap()))
-            .collect();
+        given.request.links = links(&Vec::from_iter((0..).zip(list)));
         let found = ask(&two, &given);
         assert!(found.faults.is_empty(), "{found:?}");
         found.warnings
@@ -218,16 +209,12 @@ fn checks_cover_clock_qdevice_and_reachability() {
     let mut machine = Fake::joining();
     machine.network.reach = Reach::Unreachable("no route to host".to_owned());
     let found = cluster("n1", &facts(), &plan(), &machine);
-    only(
-        &found,
-        "no way from 10.77.0.2 to node 'n1' at 10.77.0.1: no route to host",
-    );
+    let words = "no way from 10.77.0.2 to node 'n1' at 10.77.0.1: no route to host";
+    only(&found, words);
     machine.network.reach = Reach::Silent;
     let found = cluster("n1", &facts(), &plan(), &machine);
-    assert!(
-        found.faults.is_empty() && found.warnings[0].contains("UDP port 5405"),
-        "{found:?}"
-    );
+    assert!(found.faults.is_empty(), "{found:?}");
+    found.warnings[0].assert_contains("UDP port 5405");
     // An offline node need not respond.
     let mut off = facts();
     off.nodes[0].online = Some(false);
@@ -238,10 +225,7 @@ fn checks_cover_clock_qdevice_and_reachability() {
 fn join_rejects_cwd_in_etc_pve() {
     let machine = Fake::joining();
     let host = &machine.host;
-    assert_eq!(
-        check_working_directory(host, &host.paths.at("root")),
-        Ok(())
-    );
+    check_working_directory(host, &host.paths.at("root")).unwrap();
     for inside in ["", "priv/lock"] {
         let refused = check_working_directory(host, &host.paths.pve(inside));
         assert_eq!(refused.unwrap_err().code(), 2);

@@ -1,8 +1,6 @@
 //! Tests of the member over SSH, with fake programs.
 
 use std::cell::RefCell;
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -13,7 +11,7 @@ use crate::change::tests::fake::Fake;
 use crate::cluster::version::{OWN, Version};
 use crate::error::{CommandError, CommandResult};
 use crate::host::remote::over_ssh::SshPeer;
-use crate::host::remote::peer::{ClusterGuest, Facts, NotAdmitted, Peer as _, VmidOwner};
+use crate::host::remote::peer::{ClusterGuest, NotAdmitted, Peer as _, VmidOwner};
 use crate::test_support::AssertText as _;
 
 const MEMBERS: &str = r#"{"nodename":"n1","version":3,"cluster":{"name":"lab","version":1,"nodes":1,"quorate":1},"nodelist":{"n1":{"id":1,"online":1,"ip":"10.77.0.1"}}}"#;
@@ -92,10 +90,7 @@ fn ssh_member_names_owner_of_vmid() {
         folder: "lxc".to_owned(),
         conf: b"hostname: b\n".to_vec(),
     };
-    assert_eq!(
-        taken.into_iter().collect::<Vec<_>>(),
-        [(101, VmidOwner::Guest(holder))]
-    );
+    assert_eq!(Vec::from_iter(taken), [(101, VmidOwner::Guest(holder))]);
 }
 
 #[test]
@@ -106,23 +101,13 @@ fn ssh_member_reports_facts_and_adds_node() {
     let run = |name: &str, args: &[String]| programs.run(name, args);
     let mut peer = SshPeer::new(&machine.host, "n1", IDLE, &run);
     peer.open(&|| panic!("nobody is asked")).unwrap();
-    let found = peer.facts().unwrap();
+    let mut found = peer.facts().unwrap();
     assert!(found.ahead.is_some_and(|ahead| ahead.abs() <= 2));
-    assert_eq!(
-        Facts {
-            ahead: Some(0),
-            ..found
-        },
-        facts()
-    );
-    let directory = machine
-        .host
-        .paths
-        .at(format!("run/pvecm-ssh.{}", std::process::id()));
-    assert_eq!(
-        fs::metadata(&directory).unwrap().permissions().mode() & 0o777,
-        0o700
-    );
+    found.ahead = Some(0);
+    assert_eq!(found, facts());
+    let directory = format!("run/pvecm-ssh.{}", std::process::id());
+    assert_eq!(machine.host.mode(&directory), 0o700);
+    let directory = machine.host.paths.at(directory);
     let admitted = peer.admit(&plan().request).unwrap();
     assert_eq!(admitted.authkey, [0xfe; 256]);
     assert_eq!(admitted.conf, CONF.as_bytes());
@@ -175,8 +160,8 @@ fn ssh_asks_for_password_once() {
     copy.assert_ends_with("/root/.ssh/id_rsa root@n1");
     // A wrong password.
     let (opened, asking) = open([denied, denied]);
-    let text = opened.unwrap_err().to_string();
-    text.assert_contains("root cannot log in to 'n1'");
+    let failure = opened.unwrap_err();
+    failure.assert_contains("root cannot log in to 'n1'");
     assert_eq!(asking.len(), 1, "{asking:#?}");
     // Connections cannot be shared.
     let shared = Some("exit status: 255: unix_listener: cannot bind to path");
@@ -209,19 +194,13 @@ fn proxmox_member_adds_without_probation() {
 #[test]
 fn ssh_refusal_differs_from_lost_connection() {
     let machine = Fake::joining();
-    let cases = [
-        ("can't add existing node 'n2'", true),
-        (
-            "exit status: 255: Connection to n1 closed by remote host.",
-            false,
-        ),
-        (
-            "exit status: 255: ssh: connect to host n1 port 22: No route to host",
-            false,
-        ),
-        ("'ssh n1 -- pvecm addnode n2': exit status: 255: ", false),
-    ];
-    for (text, is_known) in cases {
+    let refusal = "can't add existing node 'n2'";
+    for text in [
+        refusal,
+        "exit status: 255: Connection to n1 closed by remote host.",
+        "exit status: 255: ssh: connect to host n1 port 22: No route to host",
+        "'ssh n1 -- pvecm addnode n2': exit status: 255: ",
+    ] {
         let programs = Programs {
             fails: Some(text),
             ..Programs::default()
@@ -229,10 +208,7 @@ fn ssh_refusal_differs_from_lost_connection() {
         let run = |name: &str, args: &[String]| programs.run(name, args);
         let mut peer = SshPeer::new(&machine.host, "n1", IDLE, &run);
         let refused = peer.admit(&plan().request).unwrap_err();
-        assert_eq!(
-            matches!(refused, NotAdmitted::Refused(_)),
-            is_known,
-            "{text}"
-        );
+        let is_refused = matches!(refused, NotAdmitted::Refused(_));
+        assert_eq!(is_refused, text == refusal, "{text}");
     }
 }

@@ -221,8 +221,7 @@ fn signal_interrupts_waiting_for_votes() {
     let mut machine = Fake::joining();
     machine.cluster.ignores_votes = true;
     let failure = run(&machine, &mut FakePeer::new(), &mut plan()).unwrap_err();
-    let text = failure.to_string();
-    text.assert_starts_with("interrupted");
+    failure.assert_starts_with("interrupted");
 }
 
 #[test]

@@ -76,13 +76,8 @@ fn mtunnel_modes_exclude_each_other() {
         run_command: true,
         ..args()
     });
-    assert_eq!(
-        (both.code(), both.to_string().as_str()),
-        (
-            code::REFUSED,
-            "cannot use --run-command with --get_migration_ip"
-        )
-    );
+    assert_eq!(both.code(), code::REFUSED);
+    both.assert_is("cannot use --run-command with --get_migration_ip");
     let none = refused(&Mtunnel {
         run_command: true,
         ..args()

@@ -463,7 +463,6 @@ fn list_has_all_certificates() {
     node.updated();
     node.copy("nodes/n1/pve-ssl.pem", "nodes/n2/pveproxy-ssl.pem");
     // An invalid file does not hide the others.
-
     node.write("nodes/n3/pve-ssl.pem", "rubbish");
     let listed = list::list(&node.host, NOW);
     assert_eq!(listed.unusable.len(), 1);

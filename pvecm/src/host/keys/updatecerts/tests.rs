@@ -49,11 +49,8 @@ impl Nodes {
             let key = host.paths.at("etc/ssh/ssh_host_ed25519_key");
             keygen(&key, "ed25519", name);
             // The key type does not matter, and RSA is slow.
-            keygen(
-                &host.paths.ssh("id_rsa"),
-                "ed25519",
-                &format!("root@{name}"),
-            );
+            let comment = format!("root@{name}");
+            keygen(&host.paths.ssh("id_rsa"), "ed25519", &comment);
         }
         host
     }
@@ -109,6 +106,13 @@ fn own(host: &Host) -> String {
     fs::read_to_string(host.paths.ssh("id_rsa.pub")).unwrap()
 }
 
+/// Type and data of a host key, without the comment.
+fn host_key(host: &Host, kind: &str) -> String {
+    let path = host.paths.at(format!("etc/ssh/ssh_host_{kind}_key.pub"));
+    let text = fs::read_to_string(path).unwrap();
+    text.split(' ').take(2).collect::<Vec<_>>().join(" ")
+}
+
 #[test]
 fn repeated_update_writes_nothing() {
     let nodes = nodes();
@@ -130,15 +134,10 @@ fn repeated_update_writes_nothing() {
         fs::read_link(host.paths.at("etc/cron.d/vzdump")).unwrap(),
         host.paths.pve("vzdump.cron")
     );
-    for path in [
-        "nodes/n1/qemu-server",
-        "nodes/n1/lxc",
-        "nodes/n1/openvz",
-        "nodes/n1/priv",
-        "sdn",
-    ] {
-        assert!(host.paths.pve(path).is_dir(), "{path}");
+    for folder in ["qemu-server", "lxc", "openvz", "priv"] {
+        assert!(host.paths.node("n1", folder).is_dir(), "{folder}");
     }
+    assert!(host.paths.pve("sdn").is_dir());
 }
 
 #[test]
@@ -374,12 +373,7 @@ fn host_keys_of_all_types_are_pinned() {
     let nodes = nodes();
     let host = nodes.host("n1");
     do_update(&host);
-    let public = |kind: &str| {
-        let path = host.paths.at(format!("etc/ssh/ssh_host_{kind}_key.pub"));
-        let text = fs::read_to_string(path).unwrap();
-        let words: Vec<_> = text.split(' ').take(2).collect();
-        format!("n1 {}\n", words.join(" "))
-    };
+    let public = |kind| format!("n1 {}\n", host_key(&host, kind));
     assert_eq!(nodes.text("nodes/n1/ssh_known_hosts"), public("ed25519"));
     keygen(&host.paths.at("etc/ssh/ssh_host_rsa_key"), "rsa", "n1");
     do_update(&host);
@@ -402,11 +396,7 @@ fn shared_known_hosts_is_corrected_and_unmerged() {
     let nodes = nodes();
     let host = nodes.host("n1");
     let other = nodes.host("n2");
-    let key = |host: &Host| {
-        let path = host.paths.at("etc/ssh/ssh_host_ed25519_key.pub");
-        let text = fs::read_to_string(path).unwrap();
-        text.split(' ').take(2).collect::<Vec<_>>().join(" ")
-    };
+    let key = |host| host_key(host, "ed25519");
     // The node had the other's key before, as after a reinstallation.
     let stale = format!("n1,10.0.0.1 {0}\nn2 {0}\n", key(&other));
     fs::write(host.paths.pve("priv/known_hosts"), stale).unwrap();
