@@ -266,7 +266,7 @@ impl Follower<'_> {
                 self.known
                     .retire(ino, Retired::new(old, self.fs.mode_of(self.tree, old)));
             }
-            if is_moved && !new.is_dir() {
+            if is_moved && !self.fs.is_standalone {
                 // A kernel that finds one inode under both names takes the same rename for done.
                 self.known.supersede(ino);
             }

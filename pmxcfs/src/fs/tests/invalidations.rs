@@ -100,6 +100,17 @@ fn moved_file_gets_another_inode_while_it_is_written() {
 }
 
 #[test]
+fn moved_directory_gets_another_inode_and_keeps_the_old_one() {
+    let (backend, fs) = setup();
+    let before = mkdir(&fs, ROOT_INO, "a").unwrap();
+    let (from, to) = (bytes("a"), bytes("b"));
+    backend.remote(Op::Rename { from, to });
+    assert_ne!(before, ino(&fs, "b"));
+    mkdir(&fs, before, "inner").unwrap();
+    assert!(fs.snapshot().find(b"b/inner").is_some());
+}
+
+#[test]
 fn replaced_file_can_be_read_until_it_is_forgotten() {
     let (backend, fs) = setup();
     put(&fs, &backend, "f", b"old");
