@@ -31,7 +31,7 @@ pub(super) struct Publisher {
     pub(super) unconfirmed_until: u64,
     /// A change of `corosync.conf` that the host has not got, since an unmerged one stands in its way.
     held_conf: Option<(Bytes, bool)>,
-    /// Whether the host still lacks the `corosync.conf` that the database had at the start.
+    /// Whether the host gets the `corosync.conf` of the working tree as soon as that is known to be committed.
     is_conf_withheld: bool,
     has_moved: bool,
 }
@@ -161,12 +161,14 @@ impl Committer {
         if session.is_some_and(|it| it.kind == Kind::Minority)
             && !self.quorum.is_quorate
             && app.rebase.is_empty()
-            && let Some(Pending {
-                tree, change: None, ..
-            }) = publisher.pending.front()
-            && tree.root().version <= app.known_committed()
+            && let Some(first @ Pending { change: None, .. }) = publisher.pending.front_mut()
         {
-            version = version.max(tree.root().version);
+            if first.tree.root().version <= app.known_committed() {
+                version = version.max(first.tree.root().version);
+            } else {
+                // The node may need the configuration in it to get quorum.
+                publisher.is_conf_withheld |= first.conf.take().is_some();
+            }
         }
         publisher.has_moved = false;
         while let Some(publication) = publisher.take(version) {
@@ -178,8 +180,11 @@ impl Committer {
             let shown = publisher.version().min(committed);
             app.standing.confirmed = app.standing.confirmed.max(shown);
         }
-        let is_settled = publisher.pending.is_empty() && app.known_committed() == app.version();
-        if is_settled && std::mem::take(&mut publisher.is_conf_withheld) {
+        if publisher.is_conf_withheld
+            && let Some(conf) = app.tree().find(TREE_NAME.as_bytes())
+            && conf.version <= app.known_committed()
+        {
+            publisher.is_conf_withheld = false;
             publisher.held_conf = app.tree().file(TREE_NAME.as_bytes()).map(|it| (it, true));
         }
         if !app.rebase.has_conf()
