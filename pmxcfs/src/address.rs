@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, ToSocketAddrs as _};
 
 use anyhow::{Context as _, Result, bail};
-use corosync_lite::config::Document;
+use corosync_client::config::Document;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;

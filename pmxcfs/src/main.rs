@@ -2,10 +2,8 @@
 
 use std::process::{ExitCode, exit};
 
-use corosync_lite::{
-    daemon::background::{self, Parent, Side},
-    text,
-};
+use corosync_os::background::{self, Parent, Side};
+use corosync_os::text;
 use pmxcfs::{
     daemon::{
         cli::{self, Cli, EXIT_FAILURE},

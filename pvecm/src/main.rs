@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use corosync_lite::text;
+use corosync_os::text;
 use pvecm::cli;
 use pvecm::error::code;
 use pvecm::host::name;

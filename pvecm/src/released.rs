@@ -5,8 +5,8 @@
 
 use std::fmt::Display;
 
-use corosync_lite::client::Cause;
-use corosync_lite::qb::client::ClientError;
+use corosync_client::client::Cause;
+use corosync_client::qb::client::ClientError;
 
 use crate::change::join::faults::Faults;
 use crate::change::step::FailedChange;
@@ -174,7 +174,7 @@ pub(crate) mod in_crate {
         }
 
         pub mod words {
-            use corosync_lite::status::Node;
+            use corosync_client::status::Node;
 
             pub use crate::host::corosync::state::display_name as called;
             pub use crate::host::corosync::state::summary::{

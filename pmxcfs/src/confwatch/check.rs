@@ -2,7 +2,7 @@
 //!
 //! A mistake in this file stops Corosync on all nodes at once. So the node where it is written
 //! rejects a file with which Corosync would not start, before any other node sees it.
-//! `corosync_lite::config` decides that, as at the start of the daemon. This module adds the rules
+//! `corosync_client::config` decides that, as at the start of the daemon. This module adds the rules
 //! for replacing a file: the version must increase, and this node must stay in the file.
 
 use std::fmt;
@@ -10,9 +10,9 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use corosync_lite::config::{self, ConfigError, Document, Host, Item, Keys, Place, Section};
-use corosync_lite::host::{ThisHost, any_node};
-use corosync_lite::names::Names;
+use corosync_client::config::{self, ConfigError, Document, Host, Item, Keys, Place, Section};
+use corosync_client::host::{ThisHost, any_node};
+use corosync_client::names::Names;
 
 use super::version::config_version;
 

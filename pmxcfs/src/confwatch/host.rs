@@ -4,8 +4,8 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use corosync_lite::config::{self, ConfigError};
-use corosync_lite::host::any_node;
+use corosync_client::config::{self, ConfigError};
+use corosync_client::host::any_node;
 
 use super::version::config_version;
 use crate::files;

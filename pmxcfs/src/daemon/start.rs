@@ -13,11 +13,10 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
-use corosync_lite::{
-    daemon::{background::Parent, process::raise_descriptor_limit},
-    net::AddressWatch,
-    qb,
-};
+use corosync_client::qb;
+use corosync_os::background::Parent;
+use corosync_os::limits::raise_descriptor_limit;
+use corosync_os::net::AddressWatch;
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
     sys::{

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use corosync_lite::logging::system_log::{Entry, SystemLog};
+use corosync_os::system_log::{Entry, SystemLog};
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 

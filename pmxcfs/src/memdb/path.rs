@@ -1,7 +1,7 @@
 //! Paths in the tree: byte strings with components separated by `/`, by convention without a
 //! leading slash, which is tolerated.
 
-use corosync_lite::text::one_line;
+use corosync_os::text::one_line;
 
 /// The non-empty components of a path, in order.
 pub fn components(path: &[u8]) -> impl Iterator<Item = &[u8]> {

@@ -22,7 +22,7 @@ mod statistics;
 pub use serve::{Options, SHARED_MEMORY, Service};
 
 /// Most data that a client can receive: all of them have a buffer of 1 MiB, header included.
-const ANSWER_MAX: usize = (1 << 20) - corosync_lite::qb::wire::RESPONSE_HEADER_LEN;
+const ANSWER_MAX: usize = (1 << 20) - corosync_client::qb::wire::RESPONSE_HEADER_LEN;
 
 #[cfg(test)]
 mod tests;

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use corosync_lite::qb::{self, ConnectionId, Credentials, Event, SendError, Server};
+use corosync_client::qb::{self, ConnectionId, Credentials, Event, SendError, Server};
 use nix::{
     errno::Errno,
     poll::{PollFd, PollFlags, PollTimeout, poll},

@@ -1,17 +1,13 @@
 //! Replays captured conversations, and real clients over the socket.
 
-#[path = "../../../corosync-lite/src/qb/vectors.rs"]
-mod vectors;
-
 mod clients;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use corosync_lite::qb::wire::{RESPONSE_HEADER_LEN, ResponseHeader};
+use corosync_client::qb::wire::{RESPONSE_HEADER_LEN, ResponseHeader};
 use nix::errno::Errno;
 
-use self::vectors::{Direction, frames};
 use super::answer::{Answers, Caller};
 use crate::{
     cluster::StatusService,
@@ -21,6 +17,7 @@ use crate::{
     status::{ClusterConfig, NodeInfo},
     wire::{MemberId, kv::KvUpdate, kv::SUBTYPE},
 };
+use corosync_client::testing::vectors::{Direction, frames};
 
 const ROOT: Caller = Caller {
     pid: 24_138,

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 use rusqlite::{ErrorCode, ffi};
 use thiserror::Error;
 

@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
-use corosync_lite::text;
+use corosync_os::text;
 
 use super::{
     Database, diff,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, path::Path};
 
 use anyhow::{Result, anyhow, bail};
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 
 use super::{Database, repair};
 use crate::{

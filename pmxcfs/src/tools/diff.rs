@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::Result;
-use corosync_lite::text;
+use corosync_os::text;
 use similar::TextDiff;
 
 /// After this time, a diff of large files may be longer than necessary.

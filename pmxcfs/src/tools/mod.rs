@@ -27,7 +27,7 @@ use std::{
 };
 
 use anyhow::{Result, anyhow};
-use corosync_lite::text;
+use corosync_os::text;
 
 use self::copies::Extent;
 pub use self::{conflicts::count as count_conflicts, history::PathHistory, watch::run_with_input};

@@ -3,7 +3,7 @@
 use std::{io::Write, path::Path};
 
 use anyhow::{Context as _, Result, bail};
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 
 use super::{
     Database,

@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use corosync_lite::text;
+use corosync_os::text;
 use nix::{
     sys::memfd::{MFdFlags, memfd_create},
     unistd::geteuid,

@@ -4,7 +4,7 @@ use clap::Args;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 
 use super::step::{self, Change, Node, Step, print_plan};
 use crate::change::join::member;

@@ -6,8 +6,8 @@
 use std::net::IpAddr;
 
 use clap::Args;
-use corosync_lite::config;
-use corosync_lite::host::any_node;
+use corosync_client::config;
+use corosync_client::host::any_node;
 
 use super::diff::version_change;
 use crate::change::{self, need_root, show_plan};
@@ -110,7 +110,7 @@ fn ask(host: &Host, name: &str, address: IpAddr) -> CommandResult<ClusterConf> {
     line.insert(1, "-oServerAliveInterval=5".to_owned());
     line.push(format!("timeout 10 sh -c '{READ}'"));
     let text = program_line(&line)
-        .shown_as(corosync_lite::text::ShellCommand::new("ssh"))
+        .shown_as(corosync_os::text::ShellCommand::new("ssh"))
         .output()?;
     ClusterConf::parse(text.as_bytes()).map_err(CommandError::failed)
 }

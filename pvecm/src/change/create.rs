@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use clap::Args;
-use corosync_lite::config::IpVersion;
-use corosync_lite::text::ShellCommand;
+use corosync_client::config::IpVersion;
+use corosync_os::text::ShellCommand;
 
 use super::step::{Change, Node, Step, print_plan, run_on_node};
 use crate::change::{self, need_root, task};

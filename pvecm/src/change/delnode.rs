@@ -9,7 +9,7 @@
 use clap::Args;
 use std::time::Duration;
 
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 
 use super::leftovers::Leftovers;
 use super::step::{self, Change, Node, Step, print_plan};

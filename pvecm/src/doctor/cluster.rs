@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use corosync_lite::status::{Link, Node};
-use corosync_lite::text::ShellCommand;
+use corosync_client::status::{Link, Node};
+use corosync_os::text::ShellCommand;
 
 use super::facts::{Facts, Interface, Messaging, Storage};
 use super::{Check, Finding, Level};

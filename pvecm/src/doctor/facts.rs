@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use corosync_lite::status::Status;
+use corosync_client::status::Status;
 
 use ipnet::IpNet;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use corosync_lite::config;
-use corosync_lite::host::any_node;
-use corosync_lite::text::ShellCommand;
+use corosync_client::config;
+use corosync_client::host::any_node;
+use corosync_os::text::ShellCommand;
 
 use super::facts::{Facts, Interface, Text};
 use super::{Check, Finding};

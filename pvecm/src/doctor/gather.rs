@@ -346,7 +346,7 @@ pub fn interfaces() -> Vec<Interface> {
 }
 
 fn messaging() -> Result<Messaging, String> {
-    let mut status = corosync_lite::status::ask().map_err(|error| error.to_string())?;
+    let mut status = corosync_client::status::ask().map_err(|error| error.to_string())?;
     let others = status.nodes.iter().map(|node| node.id);
     let others: Vec<u32> = others.filter(|id| *id != status.node).collect();
     let state = State::read(&status).ok();

@@ -30,7 +30,7 @@ mod tests;
 use std::fmt;
 use std::net::IpAddr;
 
-use corosync_lite::text::one_line;
+use corosync_os::text::one_line;
 use serde::Serialize;
 use serde_json::{Value, json};
 

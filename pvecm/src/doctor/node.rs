@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 use pmxcfs::cluster::PROPOSE_LIMIT;
 use pmxcfs::daemon::node::{Source, choose};
 

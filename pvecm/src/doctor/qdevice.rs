@@ -1,6 +1,6 @@
 //! Checks of the external vote.
 
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 
 use super::facts::QDevice;
 use super::{Check, Facts, Finding};

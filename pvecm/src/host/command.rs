@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::thread::{self, Builder};
 
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::files::{CONTENT_MAX, read_limited};

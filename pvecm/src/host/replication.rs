@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use corosync_lite::text::one_line;
+use corosync_os::text::one_line;
 use serde::{Deserialize, Serialize};
 
 use super::{Paths, pve, wait};

@@ -12,12 +12,12 @@
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
-use corosync_lite::client::Error;
-use corosync_lite::client::cfg::Cfg;
-use corosync_lite::client::quorum::Partition;
-use corosync_lite::client::votequorum::{Votequorum, resume_device};
-use corosync_lite::service::Status;
-use corosync_lite::service::votequorum::flags;
+use corosync_client::client::Error;
+use corosync_client::client::cfg::Cfg;
+use corosync_client::client::quorum::Partition;
+use corosync_client::client::votequorum::{Votequorum, resume_device};
+use corosync_client::service::Status;
+use corosync_client::service::votequorum::flags;
 
 use super::RESPONSE_TIMEOUT;
 use super::fd::{Ready, wait_ready};

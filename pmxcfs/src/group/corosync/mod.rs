@@ -11,12 +11,12 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corosync_lite::client::cfg::Cfg;
-use corosync_lite::client::cmap::Map;
-use corosync_lite::client::quorum::{Partition, Quorum};
-use corosync_lite::client::{Error, cpg};
-use corosync_lite::service::TRACK_CHANGES;
-use corosync_lite::service::cpg::Address;
+use corosync_client::client::cfg::Cfg;
+use corosync_client::client::cmap::Map;
+use corosync_client::client::quorum::{Partition, Quorum};
+use corosync_client::client::{Error, cpg};
+use corosync_client::service::TRACK_CHANGES;
+use corosync_client::service::cpg::Address;
 
 pub(crate) use self::fd::{Ready, wait_ready};
 use self::forced::Votes;

@@ -2,8 +2,8 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
-use corosync_lite::client::Error;
-use corosync_lite::client::cmap::Map;
+use corosync_client::client::Error;
+use corosync_client::client::cmap::Map;
 
 use super::RESPONSE_TIMEOUT;
 use crate::group::{NodeInfo, NodeList};

@@ -10,8 +10,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use corosync_lite::client::{Error, cpg};
-use corosync_lite::service::Status;
+use corosync_client::client::{Error, cpg};
+use corosync_client::service::Status;
 
 use crate::group::{GroupName, McastError, Multicast};
 
@@ -76,8 +76,8 @@ fn mcast_error(error: &Error) -> McastError {
 
 #[cfg(test)]
 mod tests {
-    use corosync_lite::client::Cause;
-    use corosync_lite::qb::client::ClientError;
+    use corosync_client::client::Cause;
+    use corosync_client::qb::client::ClientError;
 
     use super::*;
 

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use corosync_lite::qb::{
+use corosync_client::qb::{
     client::{Client, ClientError},
     wire::{Hello, RequestHeader, ResponseHeader, WELCOME_LEN, Welcome},
 };

@@ -4,7 +4,7 @@ use std::{cell::RefCell, collections::BTreeMap, ffi::OsStr, io::Write, ops::Boun
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use corosync_lite::config::Document;
+use corosync_client::config::Document;
 use nix::unistd::{Uid, User};
 
 use crate::{

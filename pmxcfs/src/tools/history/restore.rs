@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, io::Write, path::Path};
 
 use anyhow::{Context as _, Result, bail};
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 use jiff::{Timestamp, tz::TimeZone};
 
 use super::{listing::is_of_editor, past::Past};

@@ -6,7 +6,7 @@ use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 
 use super::faults::Faults;
 use super::guests::{self, Guest, listed};

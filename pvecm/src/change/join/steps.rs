@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 
 use super::guests::{self, Guest};
 use super::{Plan, member, unfinished};

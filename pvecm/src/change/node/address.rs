@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 
 use super::{Ring, named, reload, restart};
 use crate::change::leftovers::mentions;

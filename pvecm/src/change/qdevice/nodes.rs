@@ -8,7 +8,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 
 use crate::change::step::Node;
 use crate::error::CommandResult;

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use clap::Args;
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 use ipnet::IpNet;
 
 use super::checks::{self, Found};

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use corosync_lite::text::ShellCommand;
+use corosync_os::text::ShellCommand;
 
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::NodeName;

@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal as _;
 
-use corosync_lite::status::Node;
+use corosync_client::status::Node;
 use serde_json::{Value, json};
 
 use super::conf;

@@ -3,7 +3,7 @@
 //! A shortcut for `expected` with the votes that are present. It asks the one question that
 //! matters, whether the other nodes are powered off, and refuses if they are known to run.
 
-use corosync_lite::status::Node;
+use corosync_client::status::Node;
 
 use super::{conf, expected};
 use crate::change::need_root;

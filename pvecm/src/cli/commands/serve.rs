@@ -145,7 +145,7 @@ fn log_to_stderr() {
     // A program that embeds this may have installed another subscriber.
     drop(
         tracing_subscriber::fmt()
-            .fmt_fields(corosync_lite::text::log_fields())
+            .fmt_fields(corosync_os::text::log_fields())
             .with_env_filter(filter)
             .with_writer(std::io::stderr)
             .with_ansi(false)

@@ -3,7 +3,7 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use corosync_lite::status::Node;
+use corosync_client::status::Node;
 use serde_json::{Value, json};
 
 use super::conf::{self, ActiveConf};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::Duration;
 
-use corosync_lite::text::{ShellCommand, printable};
+use corosync_os::text::{ShellCommand, printable};
 use pmxcfs::tools::run_with_input;
 use serde_json::json;
 

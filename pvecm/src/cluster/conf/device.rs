@@ -10,7 +10,7 @@
 
 use std::net::IpAddr;
 
-use corosync_lite::config::Section;
+use corosync_client::config::Section;
 
 use super::{ClusterConf, NodeEntry};
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use corosync_lite::config::Section;
+use corosync_client::config::Section;
 
 use super::{ClusterConf, entry, interface_number, ring_key};
 use crate::cluster::value::{LINK_MAX, Link, NodeName};

@@ -23,7 +23,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use corosync_lite::config::{ConfigError, Document, IpVersion, Section};
+use corosync_client::config::{ConfigError, Document, IpVersion, Section};
 
 pub use check::{Admission, Fault, JoinRefused, Joiner, verify};
 pub use create::{FirstNode, create};

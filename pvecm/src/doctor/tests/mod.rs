@@ -11,7 +11,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use corosync_lite::status::{Link, Node, Ring, Status};
+use corosync_client::status::{Link, Node, Ring, Status};
 
 use super::facts::*;
 use super::gather::{storages_of, version_of};

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use corosync_lite::config;
-use corosync_lite::host::any_node;
+use corosync_client::config;
+use corosync_client::host::any_node;
 
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use corosync_lite::client::Error;
-use corosync_lite::client::cfg::Cfg;
-use corosync_lite::client::cmap::Map;
-use corosync_lite::client::votequorum::Votequorum;
-use corosync_lite::service::Status;
-use corosync_lite::service::cfg::LinkStatus;
+use corosync_client::client::Error;
+use corosync_client::client::cfg::Cfg;
+use corosync_client::client::cmap::Map;
+use corosync_client::client::votequorum::Votequorum;
+use corosync_client::service::Status;
+use corosync_client::service::cfg::LinkStatus;
 
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use corosync_lite::status::Node;
+use corosync_client::status::Node;
 
 use super::state::State;
 use crate::host::network::reach::{self, Reach};
@@ -42,7 +42,7 @@ pub fn mark_running(state: &State, nodes: &mut [Node]) {
 mod tests {
     use std::collections::BTreeMap;
 
-    use corosync_lite::status::Link;
+    use corosync_client::status::Link;
 
     use super::*;
 

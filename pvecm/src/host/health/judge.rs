@@ -1,6 +1,6 @@
 //! Judges what a node sees of its cluster.
 
-use corosync_lite::status::{Link, Node};
+use corosync_client::status::{Link, Node};
 use serde::Serialize;
 
 use crate::cluster::conf::ClusterConf;

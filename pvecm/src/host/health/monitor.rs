@@ -4,7 +4,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
-use corosync_lite::status::Node;
+use corosync_client::status::Node;
 use nix::sys::statvfs::{Statvfs, statvfs};
 
 use super::judge::{Health, Seen, judge};

@@ -1,4 +1,4 @@
-use corosync_lite::status::Node;
+use corosync_client::status::Node;
 
 use super::judge::Level;
 use super::metrics::GAUGES;

@@ -79,7 +79,7 @@ fn open(from: IpAddr, to: IpAddr) -> io::Result<OwnedFd> {
     let storage = |address: IpAddr| SockaddrStorage::from(SocketAddr::new(address, 0));
     bind(socket.as_raw_fd(), &storage(from))?;
     connect(socket.as_raw_fd(), &storage(to))?;
-    corosync_lite::net::set_mtu_probe(socket.as_fd(), to.is_ipv4())?;
+    corosync_os::net::set_mtu_probe(socket.as_fd(), to.is_ipv4())?;
     Ok(socket)
 }
 

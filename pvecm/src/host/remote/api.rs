@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use corosync_lite::text::one_line;
+use corosync_os::text::one_line;
 use hyper::Method;
 use serde_json::Value;
 

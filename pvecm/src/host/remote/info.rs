@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use corosync_lite::config::{Document, Section};
+use corosync_client::config::{Document, Section};
 use serde_json::{Map, Value, json};
 
 use crate::cluster::value::{Fingerprint, LINK_MAX, hex, is_address};
@@ -116,7 +116,7 @@ impl ConfView {
 }
 
 fn items(section: &Section) -> Map<String, Value> {
-    let item = |item: &corosync_lite::config::Item| (item.key().to_owned(), item.value().into());
+    let item = |item: &corosync_client::config::Item| (item.key().to_owned(), item.value().into());
     section.items().map(item).collect()
 }
 

@@ -8,7 +8,7 @@ use std::io::Write as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use clap::ValueEnum;
-use corosync_lite::text::{self, printable};
+use corosync_os::text::{self, printable};
 
 use crate::error::{CommandError, CommandResult};
 use crate::host::name::in_commands;

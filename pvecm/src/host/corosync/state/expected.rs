@@ -1,6 +1,6 @@
 //! Preview of a change of the expected votes.
 
-use corosync_lite::status::Node;
+use corosync_client::status::Node;
 
 use super::{State, display_name, flags};
 

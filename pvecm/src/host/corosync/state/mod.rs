@@ -22,8 +22,8 @@ pub(crate) mod tests;
 
 use std::net::IpAddr;
 
-pub use corosync_lite::service::votequorum::{Info, flags};
-use corosync_lite::status::Node;
+pub use corosync_client::service::votequorum::{Info, flags};
+use corosync_client::status::Node;
 pub(crate) use print::mixed_membership;
 pub use print::{Form, blocks, complaints, date, flag_names, header, membership};
 pub(crate) use query::force_expected;

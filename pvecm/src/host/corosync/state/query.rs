@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use corosync_lite::client::cfg::Cfg;
-use corosync_lite::client::cmap::Map;
-use corosync_lite::client::votequorum::Votequorum;
-use corosync_lite::client::{Cause, Error};
-use corosync_lite::qb::client::ClientError;
-use corosync_lite::service::{Status, cfg, quorum, votequorum};
-use corosync_lite::status::{self, Node};
+use corosync_client::client::cfg::Cfg;
+use corosync_client::client::cmap::Map;
+use corosync_client::client::votequorum::Votequorum;
+use corosync_client::client::{Cause, Error};
+use corosync_client::qb::client::ClientError;
+use corosync_client::service::{Status, cfg, quorum, votequorum};
+use corosync_client::status::{self, Node};
 
 use super::{Member, State, Votes};
 use crate::error::CommandError;

@@ -1,7 +1,7 @@
 //! The summary of the cluster's state: which nodes are offline, which links are down, and what to
 //! do.
 
-use corosync_lite::status::{Link, Node};
+use corosync_client::status::{Link, Node};
 use serde::Serialize;
 
 use super::{Member, State, display_name, expected, flags};

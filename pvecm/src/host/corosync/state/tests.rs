@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use corosync_lite::status::{Link, Node};
+use corosync_client::status::{Link, Node};
 
 use super::summary::{self, Summary};
 use super::*;
