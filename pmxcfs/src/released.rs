@@ -10,6 +10,7 @@ use crate::confwatch::Outcome;
 use crate::fs::{Fs, FsError, InvalidationQueue};
 use crate::history::History;
 use crate::memdb::{Content, Tree, TreeEntry};
+use crate::metrics::{Latency, Metrics};
 
 pub(crate) mod in_corosync {
     #[deprecated = "no longer used"]
@@ -98,3 +99,9 @@ impl Tree {
 // Only its own thread calls the backend that it refers to.
 impl UnwindSafe for History {}
 impl RefUnwindSafe for History {}
+
+// Their locks guard plain numbers.
+impl UnwindSafe for Metrics {}
+impl RefUnwindSafe for Metrics {}
+impl UnwindSafe for Latency {}
+impl RefUnwindSafe for Latency {}
