@@ -1,12 +1,13 @@
 //! Helpers for the files of the host, as opposed to those in the tree.
 
 use std::{
-    fs::{File, Permissions},
+    fs::Permissions,
     io::{self, Write as _},
     os::unix::fs::{PermissionsExt as _, fchown},
     path::{Path, PathBuf},
 };
 
+use corosync_os::file::{self, Durability};
 use nix::{sys::statvfs::Statvfs, unistd::geteuid};
 
 /// The directory that a file is in; the current one for a plain name.
@@ -28,25 +29,15 @@ pub(crate) fn free_bytes(disk: Statvfs) -> u64 {
 }
 
 /// Replaces a file as a whole; durable on return. After a crash, it has the old or the new content.
-/// An error names the step that failed.
 pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let step = |name: &'static str| {
-        move |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"))
-    };
-    let dir = directory_of(path);
     let prefix = sidecar(path.file_name().unwrap_or_default().as_ref(), ".");
-    let new = tempfile::NamedTempFile::with_prefix_in(prefix, dir);
-    let new = new.map_err(step("creating a temporary file next to it"))?;
-    let mut file = new.as_file();
-    file.write_all(content).map_err(step("writing"))?;
-    if geteuid().is_root() {
-        fchown(file, Some(0), Some(0)).map_err(step("setting its owner"))?;
-    }
-    file.set_permissions(Permissions::from_mode(mode))
-        .map_err(step("setting its mode"))?;
-    file.sync_all().map_err(step("syncing"))?;
-    let renamed = new.persist(path).map_err(io::Error::from);
-    renamed.map_err(step("renaming"))?;
-    let synced = File::open(dir).and_then(|dir| dir.sync_all());
-    synced.map_err(step("syncing its directory"))
+    let new = tempfile::NamedTempFile::with_prefix_in(prefix, directory_of(path))?;
+    let new = new.into_temp_path().keep()?;
+    file::replace(path, &new, mode, Durability::Synced, |file| {
+        file.write_all(content)?;
+        if geteuid().is_root() {
+            fchown(&*file, Some(0), Some(0))?;
+        }
+        file.set_permissions(Permissions::from_mode(mode))
+    })
 }

@@ -4,10 +4,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    fs::File,
+    io::Write as _,
     path::Path,
 };
 
+use corosync_os::file::{self, Durability};
 use serde_json::{Value, json};
 
 use super::StatusService;
@@ -98,10 +100,9 @@ pub(crate) fn write_report(path: &Path, mode: &str, summary: &Summary, nodes: &[
         "read_only": summary.read_only,
         "nodes": nodes,
     });
-    let temporary = path.with_extension("new");
-    let written: io::Result<()> =
-        fs::write(&temporary, format!("{report}\n")).and_then(|()| fs::rename(&temporary, path));
-    if let Err(error) = written {
+    let (new, text) = (path.with_extension("new"), format!("{report}\n"));
+    let fill = |file: &mut File| file.write_all(text.as_bytes());
+    if let Err(error) = file::replace(path, &new, 0o666, Durability::Cached, fill) {
         tracing::warn!("cannot write '{}': {error}", path.display());
     }
 }

@@ -15,6 +15,7 @@ use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use corosync_client::qb;
 use corosync_os::background::Parent;
+use corosync_os::file::{self, Durability};
 use corosync_os::limits::raise_descriptor_limit;
 use corosync_os::net::AddressWatch;
 use nix::{
@@ -537,12 +538,18 @@ impl Database {
 }
 
 fn write_pid(path: &Path) -> Result<()> {
-    let temporary = &sidecar(path, ".new");
-    let text = format!("{}\n", std::process::id());
-    fs::write(temporary, text)
-        .and_then(|()| fs::set_permissions(temporary, Permissions::from_mode(0o644)))
-        .and_then(|()| fs::rename(temporary, path))
-        .with_context(|| format!("cannot write '{}'", path.display()))
+    let fill = |file: &mut fs::File| {
+        writeln!(file, "{}", std::process::id())?;
+        file.set_permissions(Permissions::from_mode(0o644))
+    };
+    file::replace(
+        path,
+        &sidecar(path, ".new"),
+        0o644,
+        Durability::Cached,
+        fill,
+    )
+    .with_context(|| format!("cannot write '{}'", path.display()))
 }
 
 fn write_restart_flag(path: &Path, gid: Gid) -> io::Result<()> {

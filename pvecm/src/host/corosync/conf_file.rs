@@ -1,10 +1,12 @@
 //! Reads, locks and replaces a `corosync.conf` by its path, which is all that a rollback knows.
 
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use corosync_client::config;
 use corosync_client::host::any_node;
+use corosync_os::file::{self, Durability};
 
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
@@ -52,11 +54,8 @@ pub(crate) fn check(conf: &Path, text: &[u8]) -> CommandResult {
 /// Writes it as administrators are advised to: to a temporary file that is then renamed.
 pub(crate) fn write(conf: &Path, text: &[u8]) -> CommandResult {
     check(conf, text)?;
-    let new = temporary(conf);
-    let written = fs::write(&new, text).and_then(|()| fs::rename(&new, conf));
-    written.map_err(|error| {
-        // If it was not created, there is nothing to remove.
-        drop(fs::remove_file(&new));
+    let fill = |file: &mut fs::File| file.write_all(text);
+    file::replace(conf, &temporary(conf), 0o666, Durability::Cached, fill).map_err(|error| {
         let failure = files::failed("write", conf, &error);
         if error.kind() == std::io::ErrorKind::InvalidInput {
             return failure.context(refusal(conf, text));
