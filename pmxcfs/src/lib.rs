@@ -14,6 +14,8 @@ pub mod dfsm;
 mod files;
 pub mod fs;
 pub mod fuse;
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod group;
 pub mod history;
 pub mod memdb;

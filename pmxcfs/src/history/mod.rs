@@ -42,7 +42,7 @@ use self::{
     segments::Segments,
 };
 pub(crate) use self::{
-    record::{Entry, Kind},
+    record::{Entry, Kind, Records},
     timeline::{Line, Moment, State, Timeline},
 };
 pub use self::{

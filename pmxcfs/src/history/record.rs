@@ -105,7 +105,7 @@ impl Entry {
     }
 
     /// Appends the record to `out`.
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         self.record.encode(self.kind, out);
     }
 
@@ -231,13 +231,13 @@ fn field(reader: &mut Reader) -> Result<Bytes, DecodeError> {
 
 /// The records in the content of a log file, in order; damaged ones are left out.
 #[derive(Debug)]
-pub(super) struct Records {
+pub(crate) struct Records {
     rest: Bytes,
     damaged: usize,
 }
 
 impl Records {
-    pub(super) fn new(content: Bytes) -> Self {
+    pub(crate) fn new(content: Bytes) -> Self {
         Self {
             rest: content,
             damaged: 0,

@@ -24,18 +24,18 @@ const TOKENS: &[u8] = b"priv/token.cfg";
 
 /// A client, as far as answers depend on it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Caller {
+pub(crate) struct Caller {
     /// Process ID.
-    pub(super) pid: u32,
+    pub(crate) pid: u32,
     /// Whether it may neither change anything nor read private files.
-    pub(super) is_read_only: bool,
+    pub(crate) is_read_only: bool,
 }
 
 /// Returns the tree to answer from.
-pub(super) type Source = Box<dyn Fn() -> Arc<Tree> + Send>;
+pub(crate) type Source = Box<dyn Fn() -> Arc<Tree> + Send>;
 
 /// Answers requests. Never waits for other nodes or the disk.
-pub(super) struct Answers {
+pub(crate) struct Answers {
     status: Arc<StatusService>,
     tree: Source,
     properties: PropertyCache,
@@ -44,7 +44,7 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    pub(super) fn new(status: Arc<StatusService>, tree: Source) -> Self {
+    pub(crate) fn new(status: Arc<StatusService>, tree: Source) -> Self {
         Self {
             status,
             tree,
@@ -54,7 +54,7 @@ impl Answers {
     }
 
     /// The data for a request; `message` includes the header.
-    pub(super) fn answer(
+    pub(crate) fn answer(
         &mut self,
         caller: Caller,
         id: i32,

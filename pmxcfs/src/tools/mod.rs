@@ -35,6 +35,7 @@ use crate::{
     address::node_name,
     daemon::{Command, cli::EXIT_FAILURE},
     files,
+    memdb::Tree,
     store::{self, DB_FILE, InstanceLock, LockError, Report, StoreError},
 };
 
@@ -103,6 +104,11 @@ impl Database {
     fn dir(&self) -> &Path {
         files::directory_of(&self.path)
     }
+}
+
+/// The tree in a database or backup; if it is damaged, the tree that a repair would produce.
+pub(crate) fn readable_tree(path: &Path) -> Result<Tree> {
+    Ok(Database::new(Some(path)).content()?.tree)
 }
 
 /// Runs a command; returns the exit code of the program.

@@ -13,7 +13,7 @@
 //! daemon closes those that fall behind, and all when its tree is replaced, and nothing is missed.
 
 mod follow;
-mod record;
+pub(crate) mod record;
 mod serve;
 #[cfg(test)]
 mod tests;

@@ -8,14 +8,14 @@ const DIGITS: usize = 16;
 
 /// What is at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct State {
+pub(crate) struct State {
     pub(super) is_dir: bool,
     /// Differs after each change, and is the same after a restart.
     stamp: u64,
 }
 
 impl State {
-    pub(super) fn new(entry: &TreeEntry) -> Self {
+    pub(crate) fn new(entry: &TreeEntry) -> Self {
         let stamp = entry.digest().first_chunk().copied().unwrap_or_default();
         Self {
             is_dir: entry.is_dir(),
@@ -24,7 +24,7 @@ impl State {
     }
 }
 
-pub(super) fn encode(path: &[u8], state: Option<State>) -> Vec<u8> {
+pub(crate) fn encode(path: &[u8], state: Option<State>) -> Vec<u8> {
     let head = state.map_or_else(
         || "-".to_owned(),
         |State { is_dir, stamp }| format!("{}{stamp:0DIGITS$x}", if is_dir { 'd' } else { 'f' }),
@@ -33,7 +33,7 @@ pub(super) fn encode(path: &[u8], state: Option<State>) -> Vec<u8> {
 }
 
 /// Decodes a record without its NUL.
-pub(super) fn decode(record: &[u8]) -> Option<(&[u8], Option<State>)> {
+pub(crate) fn decode(record: &[u8]) -> Option<(&[u8], Option<State>)> {
     let (is_dir, rest) = match record.split_first()? {
         (b'-', path) => return Some((path, None)),
         (b'd', rest) => (true, rest),

@@ -53,6 +53,12 @@ pub fn join(steps: &[Step]) -> Vec<u8> {
     out
 }
 
+/// Encodes one step for each item, with the operation 0.
+pub(super) fn join_all(items: Vec<impl Into<Vec<u8>>>) -> Vec<u8> {
+    let steps = items.into_iter().map(|bytes| Step::new(0, bytes));
+    join(&steps.collect::<Vec<_>>())
+}
+
 /// Reads numbers and slices from the start of a step's data; zeros at the end.
 #[derive(Clone, Copy, Debug)]
 pub struct Fields<'a>(pub &'a [u8]);

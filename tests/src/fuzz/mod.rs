@@ -21,14 +21,16 @@ mod replication;
 mod ring;
 mod seeds;
 mod server;
+mod storage;
 mod transport;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use pmxcfs::fuzzing;
 
-use input::{Step, join};
+use input::{Step, join, join_all, shape};
 use mutate::Form;
 
 /// Code that processes hostile input.
@@ -45,7 +47,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 19] = [
+pub const TARGETS: [Target; 28] = [
     target(
         "transport",
         Form::Message,
@@ -100,6 +102,50 @@ pub const TARGETS: [Target; 19] = [
         seeds::configurations,
     ),
     target("status", Form::Steps, replication::status, status_seeds),
+    target(
+        "notes",
+        Form::Message,
+        |input| shape(&fuzzing::notes(input.to_vec().into())),
+        || fuzzing::note_seeds().into_iter().map(Vec::from).collect(),
+    ),
+    target("pve2", Form::Steps, replication::pve2, pve2_seeds),
+    target(
+        "watch",
+        Form::Message,
+        |input| shape(&fuzzing::watch(input)),
+        fuzzing::watch_seeds,
+    ),
+    target(
+        "conflict",
+        Form::Text,
+        |input| shape(&fuzzing::conflict(input)),
+        || vec![fuzzing::conflict_seed().into()],
+    ),
+    target(
+        "backup",
+        Form::Message,
+        storage::backup,
+        storage::backup_seeds,
+    ),
+    target(
+        "database",
+        Form::Steps,
+        storage::database,
+        storage::database_seeds,
+    ),
+    target(
+        "ledger",
+        Form::Steps,
+        storage::ledger,
+        storage::ledger_seeds,
+    ),
+    target(
+        "history",
+        Form::Steps,
+        storage::history,
+        storage::history_seeds,
+    ),
+    target("merge", Form::Steps, storage::merge, storage::merge_seeds),
 ];
 
 const fn target(
@@ -273,4 +319,13 @@ fn status_seeds() -> Vec<Vec<u8>> {
         .collect();
     seeds.push(join(&[states, vec![Step::new(4, [])]].concat()));
     seeds
+}
+
+/// Captured requests, a few at a time.
+fn pve2_seeds() -> Vec<Vec<u8>> {
+    let requests = seeds::local_frames(&seeds::vectors("ipc/pve2-ops.hex"), &[">"]);
+    requests
+        .chunks(8)
+        .map(|some| join_all(some.to_vec()))
+        .collect()
 }

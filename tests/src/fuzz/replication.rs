@@ -1,7 +1,6 @@
 //! Decoders of pmxcfs, and its status with arbitrary messages.
 
 use bytes::Bytes;
-use pmxcfs::confwatch;
 use pmxcfs::status::{ClusterConfig, NodeInfo, Status};
 use pmxcfs::wire::MemberId;
 use pmxcfs::wire::clusterlog::LogEntry;
@@ -10,6 +9,7 @@ use pmxcfs::wire::fuse_msg::FuseMessage;
 use pmxcfs::wire::index::{MemdbIndex, UpdateEntry};
 use pmxcfs::wire::kv::KvUpdate;
 use pmxcfs::wire::ring::walk_blob;
+use pmxcfs::{confwatch, fuzzing};
 
 use super::input::{Fields, Shape, shape, steps};
 
@@ -130,4 +130,25 @@ pub(super) fn configuration(input: &[u8]) -> u64 {
         after.is_ok(),
         version,
     ))
+}
+
+/// Requests to the service `pve2`; an odd operation is that of a client that may only read.
+pub(super) fn pve2(input: &[u8]) -> u64 {
+    /// Requests for versions, members, guests, the log, and properties of guests.
+    const WITH_JSON: [i32; 6] = [1, 2, 3, 8, 11, 13];
+    let (mut answer, mut outcome) = (fuzzing::service(), Shape::default());
+    for step in steps(input) {
+        let id = step
+            .bytes
+            .first_chunk()
+            .copied()
+            .map_or(0, i32::from_le_bytes);
+        let answer = answer(id, &step.bytes, step.op % 2 == 1);
+        if let (Ok(text), true) = (&answer, WITH_JSON.contains(&id)) {
+            let parsed = serde_json::from_slice::<serde_json::Value>(text);
+            assert!(parsed.is_ok(), "the answer is not JSON: {text:?}");
+        }
+        outcome.note(&answer.map(|text| text.is_empty()));
+    }
+    outcome.finish()
 }

@@ -85,16 +85,19 @@ pub fn local_messages(kinds: &[&str]) -> Vec<Vec<u8>> {
             if !name.contains(&format!("/cs-{service}")) {
                 continue;
             }
-            let text = fs::read_to_string(&name).unwrap_or_default();
-            let frames = text.lines().filter_map(|line| line.split_once(' '));
-            for (_, frame) in frames.filter(|(kind, _)| kinds.contains(kind)) {
-                let mut message = vec![number];
-                message.extend(frame_bytes(frame));
-                messages.push(message);
-            }
+            let frames = local_frames(Path::new(&name), kinds).into_iter();
+            messages.extend(frames.map(|frame| [vec![number], frame].concat()));
         }
     }
     messages
+}
+
+/// The frames of these kinds in a capture of a local service.
+pub(super) fn local_frames(path: &Path, kinds: &[&str]) -> Vec<Vec<u8>> {
+    let text = fs::read_to_string(path).unwrap_or_default();
+    let frames = text.lines().filter_map(|line| line.split_once(' '));
+    let frames = frames.filter(|(kind, _)| kinds.contains(kind));
+    frames.map(|(_, frame)| frame_bytes(frame)).collect()
 }
 
 /// Local services, as named in the files.

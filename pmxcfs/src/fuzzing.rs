@@ -1,0 +1,266 @@
+//! Entry points to private decoders, for the fuzz targets in `tests/src/fuzz`. Not part of the API.
+//!
+//! Each takes any bytes, panics if something is wrong, and returns a summary of the outcome. Next to
+//! it are valid inputs, made by the encoder.
+
+use std::{fmt::Debug, path::Path, sync::Arc};
+
+use bytes::Bytes;
+
+use crate::{
+    cluster::StatusService,
+    dcdb::Author,
+    history::{Entry, Event, Kind, Moment, Record, Records, Timeline},
+    memdb::{Op, Stamp, Tree},
+    merge::{self, Context, Divergence, Outcome, Rebase, Scope, Step, record::Version},
+    service::{Answers, Caller},
+    watch,
+    wire::{
+        MemberId,
+        lineage::{Claim, Lineage, Span},
+        note::{Note, Progress},
+    },
+};
+
+const STAMP: Stamp = Stamp {
+    writer: 1,
+    mtime: 1000,
+};
+const MEMBER: MemberId = MemberId { node: 1, pid: 100 };
+
+/// Writes files, with the directories that they lack.
+fn with_files(mut tree: Tree, files: &[(&'static str, &'static str)]) -> Tree {
+    for (path, text) in files {
+        let (path, data) = (Bytes::from(*path), Bytes::from(*text));
+        for end in (0..path.len()).filter(|at| path[*at] == b'/') {
+            let path = path.slice(..end);
+            tree.apply(&Op::Mkdir { path }, STAMP);
+        }
+        tree.apply(&Op::Create { path: path.clone() }, STAMP);
+        let (offset, truncate) = (0, true);
+        tree.apply(
+            &Op::Write {
+                path,
+                offset,
+                data,
+                truncate,
+            },
+            STAMP,
+        );
+    }
+    tree
+}
+
+/// A small tree with a guest and a private file.
+pub fn tree() -> Tree {
+    let guest = ("nodes/n1/qemu-server/100.conf", "name: a\nlock: b\n[c]\n");
+    let files = [guest, ("priv/token.cfg", "a!b c\n"), ("user.cfg", "d\n")];
+    with_files(Tree::new(), &files)
+}
+
+/// A claim, with its lineage, or a note of another member.
+pub fn notes(input: Bytes) -> impl Debug {
+    let claim = Claim::decode(input.clone());
+    if let Ok(claim) = &claim {
+        assert_eq!(Claim::decode(claim.encode()).as_ref(), Ok(claim));
+    }
+    let note = Note::decode(input);
+    if let Ok(note) = note {
+        assert_eq!(Note::decode(note.encode()), Ok(note));
+    }
+    (claim.map(|claim| claim.lineage.offline), note)
+}
+
+pub fn note_seeds() -> Vec<Bytes> {
+    let (session, count, start, term, version) = (1, 2, 3, 4, 5);
+    let lineage = Lineage {
+        spans: vec![Span {
+            session,
+            start,
+            term,
+        }],
+        nodes: vec![1, 2],
+        ..Lineage::default()
+    };
+    let claim = Claim {
+        votes: vec![(1, 1)],
+        steady: vec![2],
+        lineage,
+        ..Claim::default()
+    };
+    let (progress, member) = (Progress::default(), MEMBER);
+    let ack = Note::Ack {
+        session,
+        count,
+        progress,
+    };
+    let skip = Note::Skip {
+        session,
+        member,
+        version,
+    };
+    vec![claim.encode(), ack.encode(), skip.encode()]
+}
+
+/// A segment of the history.
+pub fn history(segment: Bytes) -> impl Debug {
+    let entries: Vec<Entry> = Records::new(segment).collect();
+    let mut again = Vec::new();
+    entries.iter().for_each(|entry| entry.encode(&mut again));
+    assert!(Records::new(again.into()).eq(entries.clone()));
+    let timeline = Timeline::new(entries.clone(), &tree());
+    for Entry { record, .. } in &entries {
+        let moments = [
+            Some(Moment::At(record.time)),
+            timeline.before(record.version),
+        ];
+        for moment in moments.into_iter().flatten() {
+            for line in timeline.lines.values() {
+                line.at(moment);
+            }
+        }
+    }
+    entries.iter().map(|entry| entry.kind).collect::<Vec<_>>()
+}
+
+/// Single records of the history.
+pub fn history_seeds() -> Vec<Vec<u8>> {
+    let (data, other) = (Bytes::from("a\n"), Some(Bytes::from("other")));
+    let events = [
+        (
+            Kind::Creation,
+            Event::Written {
+                data,
+                from: other.clone(),
+            },
+        ),
+        (Kind::Version, Event::Removed { to: other }),
+        (Kind::Gap, Event::Removed { to: None }),
+    ];
+    let encode = |(version, (kind, event))| {
+        let record = Record {
+            path: "user.cfg".into(),
+            version,
+            time: 1000,
+            node: 1,
+            author: Some(Author::new(0, b"sh")),
+            event,
+        };
+        let mut out = Vec::new();
+        Entry { record, kind }.encode(&mut out);
+        out
+    };
+    (2..).zip(events).map(encode).collect()
+}
+
+/// Rows with offline changes. Merging them must come to an end.
+pub fn merge(rows: Vec<Bytes>) -> impl Debug {
+    let node = Context {
+        id: 1,
+        name: "n1".to_owned(),
+        members: vec!["n1".to_owned(), "n2".to_owned()],
+        now: STAMP.mtime,
+    };
+    let most = 100 * (rows.len() + 1);
+    let (mut rebase, mut tree) = (Rebase::load((0..).zip(rows)), tree());
+    let mut submitted = Vec::new();
+    for _ in 0..most {
+        match rebase.next(&tree, &node) {
+            Step::Idle => return submitted,
+            Step::Submit(ops) => {
+                let apply = |(op, _): &(Op, _)| match tree.apply(op, STAMP).result {
+                    Ok(_) => Outcome::Done,
+                    Err(error) => Outcome::Refused(error.to_string()),
+                };
+                let outcomes: Vec<_> = ops.iter().map(apply).collect();
+                submitted.extend(outcomes.clone());
+                rebase.submitted(outcomes);
+            }
+            _ => {}
+        }
+    }
+    panic!("the merge does not end");
+}
+
+pub fn merge_seeds() -> Vec<Bytes> {
+    let base = tree();
+    let files = [("user.cfg", "own\n"), ("nodes/n2/lxc/101.conf", "new\n")];
+    let mut own = with_files(base.clone(), &files);
+    let path = "priv/token.cfg".into();
+    own.apply(&Op::Delete { path }, STAMP);
+    let trees = Divergence {
+        own: &own,
+        cluster: &base,
+        fork: base.root().version,
+        base: Some(&base),
+        scope: Scope::All,
+    };
+    let rows = Rebase::default().add(&trees, STAMP.mtime).into_iter();
+    rows.filter_map(|(_, row)| row).collect()
+}
+
+fn conflict_record() -> merge::record::Record {
+    merge::record::Record {
+        path: "a/b %\n".into(),
+        kept: Version::File("c".into()),
+        reason: "d".to_owned(),
+        node: "n1".to_owned(),
+        time: STAMP.mtime,
+    }
+}
+
+/// The description of a conflict.
+pub fn conflict(description: &[u8]) -> impl Debug + use<> {
+    let id = conflict_record().id();
+    let parse = |text: &[u8]| merge::record::Record::parse(&id, text, Some("c".into()));
+    let record = parse(description);
+    if let Ok(record) = &record {
+        assert_eq!(parse(record.description().as_bytes()).as_ref(), Ok(record));
+    }
+    record.map(drop)
+}
+
+pub fn conflict_seed() -> String {
+    conflict_record().description()
+}
+
+/// A record for a watcher, without its NUL.
+pub fn watch(input: &[u8]) -> impl Debug + use<> {
+    watch::record::decode(input).map(|(path, state)| {
+        let again = watch::record::encode(path, state);
+        assert_eq!(
+            watch::record::decode(&again[..again.len() - 1]),
+            Some((path, state))
+        );
+        state
+    })
+}
+
+pub fn watch_seeds() -> Vec<Vec<u8>> {
+    let tree = tree();
+    let encode = |path: &str| {
+        let state = tree
+            .find(path.as_bytes())
+            .map(|entry| watch::record::State::new(entry));
+        let mut record = watch::record::encode(path.as_bytes(), state);
+        record.pop();
+        record
+    };
+    ["priv", "user.cfg", "missing"].map(encode).into()
+}
+
+/// The service `pve2`. It takes the ID of a request, its message and whether the client may only read.
+pub fn service() -> impl FnMut(i32, &[u8], bool) -> nix::Result<Bytes> {
+    let status = Arc::new(StatusService::new(STAMP.mtime, MEMBER, "n1", None));
+    let tree = Arc::new(tree());
+    let mut answers = Answers::new(status, Box::new(move || Arc::clone(&tree)));
+    move |id, message, is_read_only| {
+        let pid = MEMBER.pid;
+        answers.answer(Caller { pid, is_read_only }, id, message)
+    }
+}
+
+/// A database or backup, as the commands read it: if it is damaged, as a repair would leave it.
+pub fn backup(path: &Path) -> anyhow::Result<Tree> {
+    crate::tools::readable_tree(path)
+}
