@@ -8,7 +8,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use crate::{
     dcdb::Author,
     memdb::{MAX_FILE_SIZE, TreeEntry},
-    wire::{DecodeError, Reader, length_field, size_of_field},
+    wire::{DecodeError, Reader, length_field, size_of_field, until_nul},
 };
 
 /// First bytes of each record; the last one is the version of the format.
@@ -187,7 +187,7 @@ impl Record {
         let (version, time, node) = (reader.u64()?, reader.u32()?, reader.u32()?);
         let author = match flags & AUTHOR {
             0 => None,
-            _ => Some(Author::new(reader.u32()?, &field(&mut reader)?)),
+            _ => Some(Author::new(reader.u32()?, &until_nul(&field(&mut reader)?))),
         };
         let path = field(&mut reader)?;
         let moved = match flags & MOVED {
