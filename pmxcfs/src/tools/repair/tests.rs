@@ -230,6 +230,13 @@ fn repair_loses_no_file_and_no_guest() {
 }
 
 #[test]
+fn repair_raises_version_without_free_inodes() {
+    let (dir, tree) = damaged("UPDATE tree SET version = 1");
+    let after = repaired(dir.path(), "low version");
+    assert_nothing_lost(&tree, &after, "low version");
+}
+
+#[test]
 fn repair_uses_names_of_older_copies() {
     let (dir, tree) = damaged(
         "UPDATE tree SET name = 'odd' WHERE inode = $ha ; DELETE FROM tree WHERE inode = $priv/lock",

@@ -132,12 +132,14 @@ impl Work {
     }
 
     /// An inode that no entry has or refers to, if possible below the version of the tree: a higher
-    /// version would make this tree win over those of healthy nodes.
+    /// version would make this tree win over those of healthy nodes. If there is none, the version
+    /// is raised.
     pub(super) fn free_number(&mut self) -> Inode {
         loop {
             let inode = Inode(self.next_number);
             self.next_number += 1;
             if !self.entries.contains_key(&inode) && !self.children.contains_key(&inode) {
+                self.root.version = self.root.version.max(inode.0);
                 return inode;
             }
         }
