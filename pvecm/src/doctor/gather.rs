@@ -14,7 +14,7 @@ use ipnet::IpNet;
 use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
 use nix::sys::statvfs::statvfs;
-use pmxcfs::daemon::node::is_connected;
+use pmxcfs::address::is_connected;
 
 use super::facts::{
     ClusterFiles, Database, Disk, Facts, Interface, Journal, Lock, Messaging, Mode, Mount, Program,

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use corosync_os::text::ShellCommand;
+use pmxcfs::address::{Source, choose};
 use pmxcfs::cluster::PROPOSE_LIMIT;
-use pmxcfs::daemon::node::{Source, choose};
 
 use super::facts::{Database, Disk, Facts, Mount, Program, Text};
 use super::{Check, Finding, Level};

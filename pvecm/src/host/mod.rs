@@ -51,7 +51,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub use paths::Paths;
-use pmxcfs::daemon::node;
+use pmxcfs::address::address;
 
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
@@ -102,7 +102,7 @@ impl Host {
     /// If there is none, or it is ambiguous.
     pub fn address(&self) -> CommandResult<IpAddr> {
         let conf = files::read(&self.paths.cluster_conf())?;
-        let found = node::address(self.name.as_str(), conf.as_deref());
+        let found = address(self.name.as_str(), conf.as_deref());
         found
             .map(|(address, _)| address)
             .map_err(CommandError::refused)
