@@ -17,9 +17,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 const DEVICE: &str = "device {\nmodel: net\n}";
 
-fn register() -> Request {
+fn register(name: &str) -> Request {
     Request::DeviceRegister {
-        name: NAME.to_owned(),
+        name: name.to_owned(),
     }
 }
 
@@ -62,13 +62,7 @@ fn ring(net: &mut Net, id: u32) -> RingId {
 
 fn vote(net: &mut Net, id: u32, cast_vote: bool) {
     let ring = ring(net, id);
-    let done = net.call(id, poll(NAME, cast_vote, ring));
-    assert_eq!(done, Response::Done(Status::OK));
-}
-
-fn ask(net: &mut Net, id: u32, request: Request, status: Status) {
-    let context = format!("{request:?}");
-    assert_eq!(net.call(id, request), Response::Done(status), "{context}");
+    net.ask(id, poll(NAME, cast_vote, ring), Status::OK);
 }
 
 /// Nodes that each have a voting device.
@@ -76,7 +70,7 @@ fn voting(nodes: usize, options: &[&str]) -> Net {
     let mut net = Net::together(Setup::new(nodes, options));
     let ids: Vec<u32> = net.peers.keys().copied().collect();
     for id in ids {
-        ask(&mut net, id, register(), Status::OK);
+        net.ask(id, register(NAME), Status::OK);
         vote(&mut net, id, true);
     }
     net
@@ -132,37 +126,29 @@ fn device_errors_have_order_of_corosync() {
         seq: now.seq + 4,
         ..now
     };
-    ask(&mut net, 1, poll(NAME, true, now), Status::NOT_EXIST);
-    ask(&mut net, 1, bless(true), Status::NOT_EXIST);
-    ask(&mut net, 1, unregister(NAME), Status::NOT_EXIST);
-    ask(&mut net, 1, update(NAME, "Q"), Status::NOT_EXIST);
-    ask(&mut net, 1, register(), Status::OK);
-    ask(&mut net, 1, register(), Status::OK);
-    let named = |name: &str| Request::DeviceRegister {
-        name: name.to_owned(),
-    };
-    ask(&mut net, 1, named("Other"), Status::EXIST);
+    net.ask(1, poll(NAME, true, now), Status::NOT_EXIST);
+    net.ask(1, bless(true), Status::NOT_EXIST);
+    net.ask(1, unregister(NAME), Status::NOT_EXIST);
+    net.ask(1, update(NAME, "Q"), Status::NOT_EXIST);
+    net.ask(1, register(NAME), Status::OK);
+    net.ask(1, register(NAME), Status::OK);
+    net.ask(1, register("Other"), Status::EXIST);
     // All nodes share the name.
-    ask(&mut net, 2, named("Other"), Status::EXIST);
-    ask(&mut net, 2, named(&"n".repeat(255)), Status::INVALID_PARAM);
-    ask(&mut net, 2, named(""), Status::INVALID_PARAM);
-    ask(
-        &mut net,
-        1,
-        poll("Other", true, other),
-        Status::MESSAGE_ERROR,
-    );
-    ask(&mut net, 1, poll("Other", true, now), Status::INVALID_PARAM);
-    ask(&mut net, 1, unregister("Other"), Status::INVALID_PARAM);
-    ask(&mut net, 1, update("Other", "Q"), Status::INVALID_PARAM);
-    ask(&mut net, 1, update(NAME, ""), Status::INVALID_PARAM);
-    ask(&mut net, 1, update(NAME, "Q"), Status::OK);
-    ask(&mut net, 1, poll(NAME, true, now), Status::INVALID_PARAM);
-    ask(&mut net, 2, named("Q"), Status::OK);
-    ask(&mut net, 1, unregister("Q"), Status::OK);
-    ask(&mut net, 1, named("Other"), Status::EXIST);
-    ask(&mut net, 2, unregister("Q"), Status::OK);
-    ask(&mut net, 1, named("Other"), Status::OK);
+    net.ask(2, register("Other"), Status::EXIST);
+    net.ask(2, register(&"n".repeat(255)), Status::INVALID_PARAM);
+    net.ask(2, register(""), Status::INVALID_PARAM);
+    net.ask(1, poll("Other", true, other), Status::MESSAGE_ERROR);
+    net.ask(1, poll("Other", true, now), Status::INVALID_PARAM);
+    net.ask(1, unregister("Other"), Status::INVALID_PARAM);
+    net.ask(1, update("Other", "Q"), Status::INVALID_PARAM);
+    net.ask(1, update(NAME, ""), Status::INVALID_PARAM);
+    net.ask(1, update(NAME, "Q"), Status::OK);
+    net.ask(1, poll(NAME, true, now), Status::INVALID_PARAM);
+    net.ask(2, register("Q"), Status::OK);
+    net.ask(1, unregister("Q"), Status::OK);
+    net.ask(1, register("Other"), Status::EXIST);
+    net.ask(2, unregister("Q"), Status::OK);
+    net.ask(1, register("Other"), Status::OK);
 }
 
 #[test]
@@ -171,9 +157,9 @@ fn excluded_device_has_no_access() {
     let config = Setup::new(3, &["last_man_standing: 1", DEVICE]).config(1);
     net.peer(1).core.reload(&config);
     let now = ring(&mut net, 1);
-    ask(&mut net, 1, register(), Status::ACCESS);
-    ask(&mut net, 1, poll(NAME, true, now), Status::ACCESS);
-    ask(&mut net, 1, bless(true), Status::ACCESS);
+    net.ask(1, register(NAME), Status::ACCESS);
+    net.ask(1, poll(NAME, true, now), Status::ACCESS);
+    net.ask(1, bless(true), Status::ACCESS);
     assert!(net.peer(1).logs.contains(&Log::DeviceExcluded));
     net.sleep(TIMEOUT);
     assert_eq!(net.status(1).device_withheld, 2);
@@ -254,16 +240,16 @@ fn unregistered_device_ends_wait() {
 fn master_wins_makes_partition_quorate() {
     let mut net = voting(4, &["device {\nmodel: net\nvotes: 1\n}"]);
     for id in 1..=4 {
-        ask(&mut net, id, bless(true), Status::OK);
+        net.ask(id, bless(true), Status::OK);
     }
     form(&mut net, &[1], true);
     form(&mut net, &[2, 3, 4], false);
     assert!(net.quorate(1));
-    ask(&mut net, 1, bless(false), Status::OK);
+    net.ask(1, bless(false), Status::OK);
     assert!(!net.quorate(1));
-    ask(&mut net, 1, bless(true), Status::OK);
+    net.ask(1, bless(true), Status::OK);
     assert!(net.quorate(1));
-    ask(&mut net, 1, unregister(NAME), Status::OK);
+    net.ask(1, unregister(NAME), Status::OK);
     assert!(!net.quorate(1));
 }
 
@@ -272,8 +258,8 @@ fn client_killed_during_registration_is_removed() {
     let mut net = Net::together(Setup::new(2, &[DEVICE]));
     let now = net.now;
     let core = &mut net.peer(1).core;
-    core.handle_votequorum_request(now, ClientId(5), register());
-    core.handle_votequorum_request(now, ClientId(6), register());
+    core.handle_votequorum_request(now, ClientId(5), register(NAME));
+    core.handle_votequorum_request(now, ClientId(6), register(NAME));
     net.peer(1).drain();
     let busy = Response::Done(Status::TRY_AGAIN);
     assert_eq!(net.peer(1).responses, [busy]);
@@ -281,23 +267,17 @@ fn client_killed_during_registration_is_removed() {
     net.peer(1).drain();
     net.run(&[1, 2]);
     assert_eq!(net.peer(1).responses.len(), 1);
-    let other = Request::DeviceRegister {
-        name: "Other".to_owned(),
-    };
-    ask(&mut net, 2, other, Status::OK);
-    ask(&mut net, 1, register(), Status::EXIST);
+    net.ask(2, register("Other"), Status::OK);
+    net.ask(1, register(NAME), Status::EXIST);
 }
 
 #[test]
 fn new_nodes_learn_device_name_and_votes() {
     let mut net = Net::up(Setup::new(3, &["device {\nmodel: net\nvotes: 1\n}"]));
     net.form(&[1, 2]);
-    ask(&mut net, 1, register(), Status::OK);
+    net.ask(1, register(NAME), Status::OK);
     net.form(&[1, 2, 3]);
-    let other = Request::DeviceRegister {
-        name: "Other".to_owned(),
-    };
-    ask(&mut net, 3, other, Status::EXIST);
+    net.ask(3, register("Other"), Status::EXIST);
     let refused = Log::DeviceRefused {
         known: NAME.to_owned(),
         refused: "Other".to_owned(),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::super::{Log, Output, Part, Quorum, Status};
 use super::Setup;
 use crate::proto::srp::Lane;
-use crate::service::{ClientId, quorum, votequorum};
+use crate::service::{self, ClientId, quorum, votequorum};
 use crate::wire::exec;
 use crate::wire::votequorum::Message;
 use crate::wire::{NodeId, RingId};
@@ -26,7 +26,7 @@ pub(super) struct Peer {
     pub(super) responses: Vec<votequorum::Response>,
     pub(super) quorum_events: Vec<(ClientId, quorum::Event)>,
     pub(super) events: Vec<(ClientId, votequorum::Event)>,
-    pub(super) keys: BTreeMap<&'static str, crate::service::cmap::Raw>,
+    pub(super) keys: BTreeMap<&'static str, service::cmap::Raw>,
     pub(super) tracked: u32,
     ordinary: VecDeque<Message>,
     sync: VecDeque<Message>,
@@ -157,6 +157,11 @@ impl Net {
     pub(super) fn kill(&mut self, id: u32) {
         let peer = self.peers.remove(&id).expect("a running node");
         self.tracked.insert(id, peer.tracked);
+    }
+
+    pub(super) fn restart(&mut self, id: u32) {
+        self.kill(id);
+        self.start(id);
     }
 
     pub(super) fn peer(&mut self, id: u32) -> &mut Peer {
@@ -310,6 +315,21 @@ impl Net {
             .into_iter()
             .filter(|group| !group.is_empty())
             .collect()
+    }
+
+    /// These nodes read a new configuration.
+    pub(super) fn reload(&mut self, ids: &[u32], setup: &Setup) {
+        for id in ids {
+            self.peer(*id).core.reload(&setup.config(*id));
+            self.peer(*id).drain();
+        }
+        self.run(&self.group(ids[0]));
+    }
+
+    /// Makes a request that must end with this status.
+    pub(super) fn ask(&mut self, id: u32, request: votequorum::Request, status: service::Status) {
+        let (context, done) = (format!("{request:?}"), votequorum::Response::Done(status));
+        assert_eq!(self.call(id, request), done, "{context}");
     }
 
     /// A request from a client of `votequorum`, including all its effects.

@@ -8,7 +8,7 @@ use super::net::Net;
 use crate::config::Conflict;
 use crate::proto::srp::Lane;
 use crate::service::cmap::Raw;
-use crate::service::votequorum::{Event, Request, Response};
+use crate::service::votequorum::{Event, Request};
 use crate::service::{ClientId, Status, TRACK_CHANGES};
 use crate::wire::NodeId;
 
@@ -86,8 +86,7 @@ fn two_node_needs_both_nodes_once() {
     assert!(net.quorate(1) && net.quorate(2));
     net.form(&[1]);
     assert!(net.quorate(1));
-    net.kill(2);
-    net.start(2);
+    net.restart(2);
     net.form(&[2]);
     assert!(!net.quorate(2));
     net.form(&[1, 2]);
@@ -114,8 +113,7 @@ fn wait_for_all_applies_once() {
     net.form(&[1, 2]);
     assert!(net.quorate(1));
     // A restarted node learns from the others that they are not waiting.
-    net.kill(3);
-    net.start(3);
+    net.restart(3);
     net.form(&[1, 2, 3]);
     assert!(net.quorate(3));
 }
@@ -125,10 +123,7 @@ fn quorate_node_ends_wait_for_all() {
     let mut net = Net::up(Setup::new(5, &["wait_for_all: 1"]));
     net.form(&[1, 2, 3, 4, 5]);
     net.form(&[1, 2, 3]);
-    [4, 5].into_iter().for_each(|id| {
-        net.kill(id);
-        net.start(id);
-    });
+    [4, 5].into_iter().for_each(|id| net.restart(id));
     // Nodes 2 and 3 leave at the same moment as the others arrive.
     for seed in 0..20 {
         net.seed(seed);
@@ -144,8 +139,7 @@ fn wait_for_all_returns_after_quorum_loss() {
     net.form(&[1, 2, 3]);
     assert!(net.quorate(3) && net.quorate(1));
     net.form(&[1, 2]);
-    net.kill(3);
-    net.start(3);
+    net.restart(3);
     net.form(&[1, 2, 3]);
     assert!(!net.quorate(1) && net.status(1).waiting_for_all);
     net.peer(2).core.cancel_wait_for_all();
@@ -163,7 +157,7 @@ fn wait_for_all_returns_after_quorum_loss() {
 fn aborted_synchronization_keeps_wait_for_all() {
     let mut net = Net::up(Setup::new(3, &["wait_for_all: 1"]));
     (1..=3).for_each(|id| net.form(&[id]));
-    assert_eq!(net.call(2, expect(1)), Response::Done(Status::OK));
+    net.ask(2, expect(1), Status::OK);
     assert!(net.quorate(2));
     let attempt = [2, 3];
     net.begin(&attempt);
@@ -283,16 +277,10 @@ fn leave_message_requires_downscale() {
 fn highest_expected_votes_survive_restart() {
     let setup = Setup::new(3, &["expected_votes_tracking: 1"]);
     let mut net = Net::together(setup);
-    assert_eq!(
-        net.call(1, expect(7)),
-        Response::Done(Status::INVALID_PARAM)
-    );
-    assert_eq!(net.call(1, expect(5)), Response::Done(Status::OK));
+    net.ask(1, expect(7), Status::INVALID_PARAM);
+    net.ask(1, expect(5), Status::OK);
     assert_eq!(net.peer(2).tracked, 5);
-    [1, 2, 3].into_iter().for_each(|id| {
-        net.kill(id);
-        net.start(id);
-    });
+    [1, 2, 3].into_iter().for_each(|id| net.restart(id));
     net.form(&[1, 2]);
     assert_eq!((net.status(1).expected, net.quorate(1)), (5, false));
     net.form(&[1, 2, 3]);
@@ -305,18 +293,12 @@ fn lowered_expected_votes_reach_new_members() {
     net.form(&[1]);
     net.form(&[2]);
     assert!(!net.quorate(1));
-    let call = net.call(
-        1,
-        Request::TrackStart {
-            context: 7,
-            flags: TRACK_CHANGES,
-        },
-    );
-    assert_eq!(call, Response::Done(Status::OK));
-    assert_eq!(net.call(1, expect(1)), Response::Done(Status::OK));
+    let (context, flags) = (7, TRACK_CHANGES);
+    net.ask(1, Request::TrackStart { context, flags }, Status::OK);
+    net.ask(1, expect(1), Status::OK);
     assert!(net.quorate(1));
     let told = Event::ExpectedVotes {
-        context: 7,
+        context,
         expected_votes: 1,
     };
     assert!(net.peer(1).events.contains(&(ClientId(1), told)));
@@ -334,35 +316,22 @@ fn commands_that_cost_quorum_are_rejected() {
         (0, Status::INVALID_PARAM),
         (5, Status::OK),
     ] {
-        assert_eq!(
-            net.call(2, expect(votes)),
-            Response::Done(status),
-            "{votes}"
-        );
+        net.ask(2, expect(votes), status);
     }
     assert_eq!((net.status(1).expected, net.status(3).quorum), (5, 3));
     let votes = |nodeid, votes| Request::SetVotes { nodeid, votes };
-    assert_eq!(
-        net.call(1, votes(9, 1)),
-        Response::Done(Status::NAME_NOT_FOUND)
-    );
-    assert_eq!(
-        net.call(1, votes(2, 0)),
-        Response::Done(Status::INVALID_PARAM)
-    );
+    net.ask(1, votes(9, 1), Status::NAME_NOT_FOUND);
+    net.ask(1, votes(2, 0), Status::INVALID_PARAM);
     assert_eq!(net.status(1).votes, 3, "a refused order changes nothing");
-    assert_eq!(net.call(1, votes(2, 2)), Response::Done(Status::OK));
+    net.ask(1, votes(2, 2), Status::OK);
     assert_eq!((net.status(3).votes, net.status(1).quorum), (4, 3));
 }
 
 #[test]
 fn node_that_is_removed_while_it_runs_is_not_expected() {
     let mut net = Net::together(Setup::new(2, &[]));
-    let alone = Setup::new(1, &[]).config(1);
-    net.peer(1).core.reload(&alone);
-    net.peer(1).drain();
     // The token visits this node once more.
-    net.run(&[1, 2]);
+    net.reload(&[1], &Setup::new(1, &[]));
     net.kill(2);
     net.form(&[1]);
     assert_eq!((net.status(1).expected, net.quorate(1)), (1, true));
@@ -372,12 +341,7 @@ fn node_that_is_removed_while_it_runs_is_not_expected() {
 fn changed_configuration_is_applied() {
     let mut net = Net::together(Setup::new(3, &[]));
     let wider = Setup::weighted(&[2, 1, 1, 1], &[]);
-    for id in 1..=3 {
-        let config = wider.config(id);
-        net.peer(id).core.reload(&config);
-        net.peer(id).drain();
-    }
-    net.run(&[1, 2, 3]);
+    net.reload(&[1, 2, 3], &wider);
     for id in 1..=3 {
         let status = net.status(id);
         assert_eq!((status.votes, status.expected, status.quorum), (4, 5, 3));
@@ -389,12 +353,7 @@ fn changed_configuration_is_applied() {
     assert_eq!(net.status(4).votes, 5);
     let smaller = Setup::new(2, &["two_node: 1"]);
     net.form(&[1, 2]);
-    for id in 1..=2 {
-        let config = smaller.config(id);
-        net.peer(id).core.reload(&config);
-        net.peer(id).drain();
-    }
-    net.run(&[1, 2]);
+    net.reload(&[1, 2], &smaller);
     let keys = &net.peer(1).keys;
     assert_eq!(keys["runtime.votequorum.two_node"], Raw::u8(1));
     // As in Corosync, this key exists from the first reload on.
@@ -421,18 +380,8 @@ fn invalid_change_keeps_running_settings() {
     let register = Request::DeviceRegister {
         name: "Q".to_owned(),
     };
-    assert_eq!(net.call(1, register), Response::Done(Status::ACCESS));
-    let foreign = Setup {
-        votes: vec![],
-        quorum: "provider: corosync_votequorum\n".to_owned(),
-    };
-    let mut empty = foreign.quorum;
-    empty.push_str("expected_votes: 0\n");
-    let mut config = Setup {
-        votes: vec![1],
-        quorum: empty,
-    }
-    .config(1);
+    net.ask(1, register, Status::ACCESS);
+    let mut config = Setup::new(1, &["expected_votes: 0"]).config(1);
     config.local = None;
     net.peer(1).core.reload(&config);
     net.peer(1).drain();
@@ -443,46 +392,23 @@ fn invalid_change_keeps_running_settings() {
 fn conflicting_options_are_rejected_at_start() {
     let device = "device {\nmodel: net\n}";
     let with_votes = "device {\nmodel: net\nvotes: 3\n}";
-    let cases: &[(&[u32], &[&str], Conflict)] = &[
-        (
-            &[1, 1],
-            &["two_node: 1", device],
-            Conflict::TwoNodeWithDevice,
-        ),
-        (
-            &[1, 1, 1],
-            &["last_man_standing: 1", device],
-            Conflict::DeviceWithLastMan,
-        ),
-        (
-            &[1, 1],
-            &["auto_tie_breaker: 1", device],
-            Conflict::DeviceWithTieBreaker,
-        ),
-        (
-            &[1, 1],
-            &["allow_downscale: 1", device],
-            Conflict::DeviceWithDownscale,
-        ),
-        (
-            &[1, 1],
-            &["expected_votes: 3", device],
-            Conflict::DeviceVotesWithExpected,
-        ),
-        (&[2, 1], &[device], Conflict::DeviceVotesUneven),
-        (
-            &[1, 1],
-            &["expected_votes: 4", with_votes],
-            Conflict::DeviceVotesTooHigh,
-        ),
-        (
-            &[1, 1, 1],
-            &["auto_tie_breaker: 1", "last_man_standing: 1"],
-            Conflict::OddTieBreakerWithLastMan,
-        ),
-    ];
-    for (votes, options, conflict) in cases {
-        assert_eq!(refused(&Setup::weighted(votes, options)), *conflict);
+    let with = |votes: &[u32], options: [&str; 2]| refused(&Setup::weighted(votes, &options));
+    for (option, conflict) in [
+        ("two_node: 1", Conflict::TwoNodeWithDevice),
+        ("auto_tie_breaker: 1", Conflict::DeviceWithTieBreaker),
+        ("allow_downscale: 1", Conflict::DeviceWithDownscale),
+        ("expected_votes: 3", Conflict::DeviceVotesWithExpected),
+    ] {
+        assert_eq!(with(&[1, 1], [option, device]), conflict);
+    }
+    assert_eq!(with(&[2, 1], ["", device]), Conflict::DeviceVotesUneven);
+    let too_high = with(&[1, 1], ["expected_votes: 4", with_votes]);
+    assert_eq!(too_high, Conflict::DeviceVotesTooHigh);
+    for (option, conflict) in [
+        (device, Conflict::DeviceWithLastMan),
+        ("auto_tie_breaker: 1", Conflict::OddTieBreakerWithLastMan),
+    ] {
+        assert_eq!(with(&[1, 1, 1], ["last_man_standing: 1", option]), conflict);
     }
     let mut setup = Setup::new(2, &[]);
     setup.quorum = "provider: corosync_ykd\n".to_owned();

@@ -212,12 +212,8 @@ impl World {
         }
     }
 
-    fn groups_now(&self) -> Vec<Vec<u32>> {
-        self.net.groups()
-    }
-
     fn check_agreement(&self) -> Result<(), TestCaseError> {
-        for group in self.groups_now() {
+        for group in self.net.groups() {
             let opinion = |id: &u32| {
                 let status = self.net.status(*id);
                 prop_assert_eq!(status.quorate, self.net.quorate(*id));
@@ -232,7 +228,7 @@ impl World {
     }
 
     fn check_one_quorate(&self) -> Result<(), TestCaseError> {
-        let groups = self.groups_now();
+        let groups = self.net.groups();
         let quorate = groups
             .iter()
             .filter(|group| group.iter().any(|id| self.net.quorate(*id)));
@@ -244,7 +240,7 @@ impl World {
     fn check_count(&self) -> Result<(), TestCaseError> {
         let votes = |id: &u32| self.net.setup.votes[usize::try_from(*id).unwrap() - 1];
         let all: u32 = self.net.setup.votes.iter().sum();
-        for group in self.groups_now() {
+        for group in self.net.groups() {
             let here: u32 = group.iter().map(votes).sum();
             prop_assert_eq!(self.net.quorate(group[0]), 2 * here > all, "{:?}", group);
         }
