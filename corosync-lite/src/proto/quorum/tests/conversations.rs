@@ -126,11 +126,13 @@ fn libvotequorum_session_with_membership_changes_matches() {
 #[test]
 fn unknown_model_is_rejected() {
     let mut net = Net::together(Setup::new(1, &[]));
-    let request = quorum::Request::ModelGetType(2);
-    net.peer(1).core.handle_quorum_request(ClientId(1), request);
+    for request in [0, 2].map(quorum::Request::ModelGetType) {
+        net.peer(1).core.handle_quorum_request(ClientId(1), request);
+    }
     net.peer(1).drain();
     let refused = quorum::Response::Refused(crate::service::Status::INVALID_PARAM);
-    assert_eq!(net.peer(1).quorum_responses, [refused]);
+    let known = quorum::Response::ModelType(true);
+    assert_eq!(net.peer(1).quorum_responses, [known, refused]);
 }
 
 #[test]
@@ -139,17 +141,17 @@ fn closed_clients_get_no_events() {
     let client = ClientId(4);
     let now = net.now;
     let core = &mut net.peer(1).core;
-    core.handle_quorum_request(client, quorum::Request::TrackStart(4));
-    let track = votequorum::Request::TrackStart {
-        context: 1,
-        flags: 4,
-    };
-    core.handle_votequorum_request(now, client, track);
+    // The second client asks for the current state only.
+    for (client, flags) in [(client, 4), (ClientId(5), 1)] {
+        core.handle_quorum_request(client, quorum::Request::TrackStart(flags));
+        let track = votequorum::Request::TrackStart { context: 1, flags };
+        core.handle_votequorum_request(now, client, track);
+    }
     net.form(&[1]);
     let peer = net.peer(1);
-    assert_eq!((peer.quorum_events.len(), peer.events.len()), (1, 2));
+    assert_eq!((peer.quorum_events.len(), peer.events.len()), (2, 4));
     peer.core.client_gone(client);
     net.form(&[1, 2]);
     let peer = net.peer(1);
-    assert_eq!((peer.quorum_events.len(), peer.events.len()), (1, 2));
+    assert_eq!((peer.quorum_events.len(), peer.events.len()), (2, 4));
 }

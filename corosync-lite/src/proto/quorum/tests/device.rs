@@ -8,9 +8,11 @@ use super::super::Log;
 use super::Setup;
 use super::net::Net;
 use crate::proto::srp::Lane;
+use crate::service::cmap::Raw;
 use crate::service::votequorum::{Request, Response};
 use crate::service::{ClientId, RingId, Status};
 use crate::wire::NodeId;
+use crate::wire::votequorum::{Message, NodeFlags, NodeInfo};
 
 const NAME: &str = "Qdevice";
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,6 +102,10 @@ fn default_device_votes_outweigh_other_nodes() {
     let mut net = voting(3, &[DEVICE]);
     let status = net.status(1);
     assert_eq!((status.votes, status.expected, status.quorum), (5, 5, 3));
+    assert_eq!(status.device_withheld, 0);
+    let keys = &net.peer(1).keys;
+    assert_eq!(keys["runtime.votequorum.qdevice_can_operate"], Raw::u8(1));
+    assert!(!keys.contains_key("runtime.votequorum.atb_type"));
     form(&mut net, &[1], true);
     form(&mut net, &[2, 3], false);
     assert!(net.quorate(1));
@@ -176,7 +182,7 @@ fn silent_device_loses_its_vote() {
     net.sleep(TIMEOUT - Duration::from_millis(1));
     assert!(net.quorate(1));
     net.sleep(Duration::from_millis(1));
-    assert!(!net.quorate(1));
+    assert_eq!((net.quorate(1), net.status(1).expected), (false, 3));
     let lost = Log::DeviceLost {
         name: NAME.to_owned(),
     };
@@ -206,7 +212,9 @@ fn synchronization_waits_for_device_with_limit() {
     assert_eq!(net.held(&ids), [2]);
     // Node 3 is not a member, and its device is silent too.
     net.kill(3);
-    net.sleep(SYNC_TIMEOUT);
+    net.sleep(SYNC_TIMEOUT - Duration::from_millis(1));
+    assert_eq!(net.held(&ids), [2]);
+    net.sleep(Duration::from_millis(1));
     assert!(net.held(&ids).is_empty());
     while net.deliver_one(&ids, Lane::Sync) {}
     assert_eq!(net.peer(1).announcements, announcements);
@@ -243,8 +251,8 @@ fn master_wins_makes_partition_quorate() {
         net.ask(id, bless(true), Status::OK);
     }
     form(&mut net, &[1], true);
-    form(&mut net, &[2, 3, 4], false);
-    assert!(net.quorate(1));
+    form(&mut net, &[2, 3], false);
+    assert!(net.quorate(1) && !net.quorate(2));
     net.ask(1, bless(false), Status::OK);
     assert!(!net.quorate(1));
     net.ask(1, bless(true), Status::OK);
@@ -323,19 +331,21 @@ proptest! {
     }
 }
 
+fn node_info(node: u32, votes: u32, expected_votes: u32, flags: NodeFlags) -> Message {
+    Message::NodeInfo(NodeInfo {
+        node: NodeId(node),
+        votes,
+        expected_votes,
+        flags,
+    })
+}
+
 #[test]
 fn unexpected_device_messages_are_reported() {
-    use crate::wire::votequorum::{Message, NodeFlags, NodeInfo};
     let mut net = Net::together(Setup::new(2, &[]));
     for node in [0, 2] {
-        let info = NodeInfo {
-            node: NodeId(node),
-            votes: 9,
-            expected_votes: 9,
-            flags: NodeFlags::default(),
-        };
-        let core = &mut net.peer(1).core;
-        core.handle_message(NodeId(7), Message::NodeInfo(info));
+        let message = node_info(node, 9, 9, NodeFlags::default());
+        net.peer(1).core.handle_message(NodeId(7), message);
     }
     net.peer(1).drain();
     let strange = net.peer(1).logs.iter();

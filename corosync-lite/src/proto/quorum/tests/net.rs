@@ -239,6 +239,8 @@ impl Net {
             let peer = self.peer(*id);
             peer.core.sync_process(Part::Quorum);
             peer.core.sync_activate(Part::Quorum);
+            peer.drain();
+            assert!(peer.sync.is_empty());
             peer.core.sync_process(Part::Votequorum);
             peer.drain();
         }

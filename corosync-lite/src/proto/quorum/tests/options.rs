@@ -25,6 +25,7 @@ fn refused(setup: &Setup) -> Conflict {
 #[test]
 fn quorum_needs_majority_of_votes() {
     let mut net = Net::together(Setup::new(3, &[]));
+    assert!(net.peer(1).core.has_votequorum());
     let status = net.status(1);
     assert_eq!((status.votes, status.expected, status.quorum), (3, 3, 2));
     net.form(&[1, 2]);
@@ -79,6 +80,7 @@ fn expected_votes_rise_with_more_nodes() {
 fn two_node_needs_both_nodes_once() {
     let mut net = Net::up(Setup::new(2, &["two_node: 1"]));
     net.form(&[1]);
+    net.reload(&[1], &net.setup.clone());
     assert!(!net.quorate(1));
     assert!(net.status(1).waiting_for_all);
     assert_eq!(net.status(1).short, 1);
@@ -93,6 +95,10 @@ fn two_node_needs_both_nodes_once() {
     assert!(net.quorate(1) && net.quorate(2));
     let key = "runtime.votequorum.wait_for_all_status";
     assert_eq!(net.peer(2).keys[key], Raw::u8(0));
+    assert!(!net.status(2).waiting_for_all);
+    for (votes, status) in [(2, Status::OK), (3, Status::INVALID_PARAM)] {
+        net.ask(1, Request::SetVotes { nodeid: 2, votes }, status);
+    }
 }
 
 #[test]
@@ -198,6 +204,47 @@ fn auto_tie_breaker_needs_previous_quorum() {
     assert!(net.quorate(2), "lowest of the last quorate partition");
     net.form(&[1, 4]);
     assert!(!net.quorate(1) && !net.quorate(4));
+}
+
+#[test]
+fn auto_tie_breaker_does_not_help_half_that_has_merged() {
+    let mut net = Net::together(Setup::new(4, &["auto_tie_breaker: 1"]));
+    net.restart(2);
+    net.form(&[1, 2]);
+    assert!(!net.quorate(1));
+}
+
+#[test]
+fn may_suffice_predicts_quorum() {
+    let four = |option| Setup::new(4, &[option]);
+    for setup in [
+        four(""),
+        four("auto_tie_breaker: 1"),
+        Setup::without_provider(4),
+    ] {
+        for ids in [&[1, 2, 3][..], &[1, 2], &[3, 4], &[1]] {
+            let mut net = Net::together(setup.clone());
+            let nodes = ids.iter().copied().map(NodeId).collect();
+            let predicted = net.peer(1).core.may_suffice(&nodes);
+            net.form(ids);
+            assert_eq!(predicted, net.quorate(ids[0]), "{ids:?} {setup:?}");
+        }
+    }
+}
+
+#[test]
+fn last_man_standing_needs_loss_or_won_tie() {
+    let mut net = Net::up(Setup::new(5, &["last_man_standing: 1"]));
+    net.form(&[1, 2, 3]);
+    net.form(&[1, 2, 3]);
+    net.sleep(WINDOW);
+    assert_eq!(net.status(1).expected, 5);
+    let options = ["last_man_standing: 1", "auto_tie_breaker: 1"];
+    let mut net = Net::together(Setup::new(4, &options));
+    net.sleep(WINDOW);
+    net.form(&[1, 2]);
+    net.sleep(WINDOW);
+    assert_eq!(net.status(1).expected, 2);
 }
 
 #[test]
@@ -448,5 +495,6 @@ fn missing_provider_makes_everything_quorate() {
     let said = net.peer(1).said.clone().expect("an announcement");
     assert_eq!((said.0, said.1), (true, vec![NodeId(1)]));
     assert!(net.status(1).quorate);
+    assert_eq!(net.peer(1).announcements, 1);
     assert!(!net.deliver_one(&[1], Lane::Sync));
 }
