@@ -154,6 +154,18 @@ impl World {
         true
     }
 
+    fn run_steps(&mut self, count: usize) {
+        for _ in 0..count {
+            let step = self.next();
+            self.run(step);
+        }
+    }
+
+    fn restart_after(&mut self, steps: usize) {
+        self.run_steps(steps);
+        self.rebase = Rebase::load(self.rows.clone());
+    }
+
     fn finish(&mut self) {
         for _ in 0..100_000 {
             let step = self.next();

@@ -104,9 +104,11 @@ fn rejected_change_becomes_conflict() {
     let mut w = world();
     w.offline().put("a", "own");
     w.add(Scope::All, true);
+    let mut attempts = 0;
     for _ in 0..100 {
         match w.next() {
             Step::Submit(ops) if ops[0].0.path() == "a" => {
+                attempts += 1;
                 w.rebase
                     .submitted(vec![Outcome::Refused("no space".to_owned())]);
             }
@@ -114,6 +116,7 @@ fn rejected_change_becomes_conflict() {
         }
     }
     assert_eq!(w.records()[0].reason, "the cluster rejected it: no space");
+    assert_eq!(attempts, 3);
 }
 
 #[test]
@@ -128,7 +131,7 @@ fn damaged_row_is_kept_and_reported() {
         for damaged in [damaged.into(), row.slice(..at)] {
             let mut w = w.clone();
             w.rows.insert(1, damaged);
-            w.rebase = Rebase::load(w.rows.clone());
+            w.restart_after(0);
             w.finish();
             assert_eq!([w.text("a").unwrap(), w.text("b").unwrap()], ["own", "old"]);
             assert!(w.log[0].starts_with("cannot read 1 saved") && w.rows.contains_key(&1));
@@ -144,10 +147,7 @@ fn second_return_during_merge_repeats_nothing() {
         w.add(Scope::All, true);
         // The node applies these steps alone, and then takes the cluster's tree again.
         let cluster = w.cluster.clone();
-        for _ in 0..steps {
-            let step = w.next();
-            w.run(step);
-        }
+        w.run_steps(steps);
         w.own = std::mem::replace(&mut w.cluster, cluster);
         w.offline().put("b", "later");
         w.merge(Scope::All, true);
@@ -164,6 +164,26 @@ fn second_return_during_merge_repeats_nothing() {
 }
 
 #[test]
+fn later_change_of_waiting_path_is_kept() {
+    let mut w = world();
+    for (text, rows) in [("own", 1), ("own", 1), ("later", 2)] {
+        w.offline().put("a", text);
+        w.add(Scope::All, true);
+        assert_eq!((w.rows.len(), w.rebase.has_conf()), (rows, false));
+    }
+    let mut moot = w.clone();
+    w.finish();
+    assert_eq!(w.conflicts(), ["write a later"]);
+    assert!(w.log[0].contains("did not write 'a'"));
+    // The first change becomes a conflict, and then the cluster gets its content.
+    moot.online().put("a", "later");
+    moot.run_steps(1);
+    moot.online().put("a", "own");
+    moot.finish();
+    assert!(moot.conflicts().is_empty());
+}
+
+#[test]
 fn nodes_restore_together_after_takeover() {
     let mut w = world();
     w.offline().put("new", "quorate");
@@ -173,6 +193,26 @@ fn nodes_restore_together_after_takeover() {
     w.finish();
     assert_eq!(w.text("new").unwrap(), "quorate");
     assert!(w.records().is_empty());
+}
+
+#[test]
+fn file_that_another_node_created_meanwhile_stays() {
+    for (scope, steps, text) in [
+        (Scope::All, 0, ""),
+        (Scope::All, 1, ""),
+        (Scope::Takeover, 0, "theirs"),
+    ] {
+        let mut w = world();
+        w.offline().put("new", "own");
+        w.add(scope, true);
+        w.restart_after(steps);
+        w.online().run(&Op::Create { path: bytes("new") });
+        if !text.is_empty() {
+            w.online().put("new", text);
+        }
+        w.finish();
+        assert_eq!(w.conflicts(), ["write new own"]);
+    }
 }
 
 fn cpu_time() -> Duration {

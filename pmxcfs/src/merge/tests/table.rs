@@ -35,12 +35,15 @@ pub(super) fn world() -> World {
     World::new(base)
 }
 
-/// The merged worlds with and without a known base.
+/// The merged worlds with and without a known base. The daemon restarts after the first step.
 fn merged(scope: Scope, change: impl Fn(&mut World)) -> [World; 2] {
     [true, false].map(|has_base| {
         let mut world = world();
         change(&mut world);
-        world.merge(scope, has_base);
+        world.add(scope, has_base);
+        world.restart_after(1);
+        world.finish();
+        assert!(world.rebase.is_empty());
         world
     })
 }
@@ -51,6 +54,7 @@ fn change_of_one_side_stands() {
         w.offline()
             .put("a", "own")
             .put("x/y/new", "new")
+            .rm("nodes/n1/pve-ssl.pem")
             .rm(GUEST_3);
         w.offline()
             .mkdir("empty")
@@ -63,7 +67,7 @@ fn change_of_one_side_stands() {
         assert_eq!((w.text(GUEST_3), w.text("dir/file")), (None, None));
         assert!(w.cluster.find(b"empty").unwrap().is_dir());
         assert_eq!(w.conflicts(), NONE);
-        assert_eq!(w.log, ["offline changes: 7 merged"]);
+        assert_eq!(w.log, ["offline changes: 8 merged"]);
     }
 }
 
@@ -125,6 +129,7 @@ fn vmid_in_two_places_conflicts() {
         assert_eq!(w.text(MOVED_2).unwrap(), "guest");
         let moved = format!("write {MOVED_3} guest");
         assert_eq!(w.conflicts(), ["write nodes/n3/lxc/101.conf own", &moved]);
+        assert!(w.records().iter().any(|it| it.reason.contains(MOVED_2)));
     }
 }
 
@@ -136,7 +141,9 @@ fn guest_of_another_member_moves() {
             .put("edit", "edited")
             .mv("edit", MOVED_3);
         w.offline()
-            .mv("nodes/n2/lxc/200.conf", "nodes/n3/lxc/200.conf");
+            .mv("nodes/n2/lxc/200.conf", "nodes/n3/lxc/200.conf")
+            .mv("nodes/gone/lxc/900.conf", "nodes/n3/lxc/900.conf")
+            .rm("nodes/gone");
     }) {
         assert_eq!(
             (w.text(GUEST_1), w.text(MOVED_3).unwrap().as_str()),
@@ -187,6 +194,7 @@ fn locks_and_status_files_are_ignored() {
     w.offline().rm("priv/lock/held").mkdir("priv/lock/own");
     w.offline()
         .put("nodes/n1/lrm_status", "own")
+        .rm("nodes/gone/lrm_status")
         .put("a.tmp.77", "half");
     w.online().put("nodes/n1/lrm_status", "theirs");
     w.add(Scope::All, true);
@@ -199,7 +207,7 @@ fn repaired_conf_reaches_cluster() {
         let mut w = world();
         w.offline().put("corosync.conf", conf(version, 33));
         w.add(Scope::All, true);
-        assert!(w.rebase.has_conf());
+        assert!(w.rebase.has_conf() && !w.rebase.is_empty());
         w.finish();
         assert!(!w.rebase.has_conf());
         assert_eq!(w.text("corosync.conf").unwrap(), conf(version, 33));
@@ -292,6 +300,8 @@ fn takeover_swaps_roles() {
             .rm("nodes/n2/lxc/200.conf");
         w.online().put("a", "away").put("b", "away").rm("dir/file");
         w.online().rm("nodes/n1").rm("corosync.conf");
+        w.online().mv(GUEST_3, "nodes/n2/lxc/300.conf");
+        w.online().mv("nodes/gone/lxc/900.conf", "aside");
     }) {
         let texts = ["a", "new", "b", GUEST_1, "nodes/n1/pve-ssl.pem"].map(|p| w.text(p).unwrap());
         assert_eq!(texts, ["quorate", "quorate", "away", "guest", "cert"]);
@@ -301,7 +311,7 @@ fn takeover_swaps_roles() {
             (None, None)
         );
         let conflicts = w.conflicts();
-        assert_eq!(conflicts.len(), 6, "{conflicts:?}");
+        assert_eq!(conflicts.len(), 7, "{conflicts:?}");
         assert!(conflicts.contains(&format!("delete {GUEST_1}")));
         assert!(conflicts.contains(&"write a away".to_owned()));
     }
