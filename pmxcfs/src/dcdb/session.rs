@@ -294,23 +294,27 @@ mod tests {
             ack(&mut session, node, [20, 20, 0]);
         }
         assert_eq!(session.late(10), [member(4)]);
-        let skip = Note::Skip {
-            session: 7,
+        let skip = |session| Note::Skip {
+            session,
             member: member(4),
             version: 10,
         };
-        session.handle(member(2), skip);
+        session.handle(member(2), skip(6));
+        assert_eq!(session.confirmed(), 0);
+        session.handle(member(2), skip(7));
         assert_eq!(session.confirmed(), 20);
         ack(&mut session, 4, [9, 9, 0]);
         assert_eq!(session.confirmed(), 20);
-        ack(&mut session, 4, [12, 12, 0]);
-        assert_eq!(session.confirmed(), 12);
+        ack(&mut session, 4, [10, 10, 0]);
+        // Too late: it has that version.
+        session.handle(member(2), skip(7));
+        assert_eq!(session.confirmed(), 10);
     }
 
     #[test]
     fn legacy_members_count_once_note_has_come_back() {
         let mut session = session(&[1], &[2, 3]);
-        assert_eq!(session.kind, Kind::Mixed);
+        assert_eq!((session.kind, session.is_alone()), (Kind::Mixed, false));
         session.set_own(Progress {
             stored: 10,
             ..Progress::default()

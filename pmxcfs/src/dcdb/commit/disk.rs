@@ -31,7 +31,7 @@ pub struct Job {
     pub new: Tree,
     edits: Vec<LedgerEdit>,
     /// Whether a copy of the database is kept first.
-    keeps_copy: bool,
+    pub(super) keeps_copy: bool,
     /// Whether the writes of the disk are tested first, because it has failed.
     probes: bool,
 }

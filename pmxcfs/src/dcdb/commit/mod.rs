@@ -21,6 +21,8 @@ mod link;
 mod merging;
 mod notes;
 mod publisher;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::VecDeque,
