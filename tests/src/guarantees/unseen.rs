@@ -1,12 +1,12 @@
-//! Spares the checker the orders of overwrites that no read has seen: fifteen at a time have more than
-//! it can try.
+//! Spares the checker the calls that decide nothing, above all the orders of overwrites that no read has
+//! seen: fifteen at a time have more than it can try.
 //!
 //! Such overwrites differ only in their times. One that lasts from before another until after it can take
 //! effect just before that one, and is left out. Of the others, the one that began first also ended first,
 //! so any valid order stays valid if they are put into that one.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::call::{Answer, LINE, Request, repeats};
@@ -33,6 +33,29 @@ pub(super) fn without_unseen_appends(events: &[Event]) -> Vec<Event> {
     events.iter().filter(counts).cloned().collect()
 }
 
+/// Leaves out the reads that others imply. Without a power cut, a file has each content during one stretch of
+/// time. If the read of it that ends first and the one that begins last both meet that stretch, all do.
+fn without_implied_reads(events: &[Event]) -> Vec<&Event> {
+    if events.iter().any(|event| event.call().is_none()) {
+        return events.iter().collect();
+    }
+    let (mut kept, mut reads) = (Vec::new(), BTreeMap::<&Answer, Vec<&Event>>::new());
+    for (event, call) in events.iter().filter_map(|it| Some((it, it.call()?))) {
+        match (&call.answer, call.object) {
+            (Answer::Value(_), object) if object.is_file() => {
+                reads.entry(&call.answer).or_default().push(event);
+            }
+            _ => kept.push(event),
+        }
+    }
+    for equal in reads.into_values() {
+        kept.extend(equal.iter().copied().min_by_key(|event| event.to));
+        let last = equal.iter().copied().max_by_key(|event| event.from);
+        kept.extend(last.filter(|_| equal.len() > 1));
+    }
+    kept
+}
+
 /// The events that decide, each with its turn if it has one.
 pub(super) fn with_turns(events: &[Event]) -> Vec<(&Event, Option<Turn>)> {
     let (mut numbers, mut sizes) = (BTreeSet::<u32>::new(), BTreeSet::new());
@@ -48,7 +71,7 @@ pub(super) fn with_turns(events: &[Event]) -> Vec<(&Event, Option<Turn>)> {
             if !numbers.contains(&number) && !sizes.contains(&(repeats(number) * LINE)))
     };
     let (mut all, mut unseen) = (Vec::new(), [Vec::new(), Vec::new()]);
-    for event in events {
+    for event in without_implied_reads(events) {
         match &event.step {
             // One whose outcome is unknown may as well not have happened.
             Step::Call(call, is_volatile) if is_unseen(call.request) => {
@@ -108,7 +131,7 @@ mod tests {
     #[test]
     fn verdicts_are_those_of_all_orders() {
         let mut verdicts = [0; 2];
-        for seed in 0..2000 {
+        for seed in 0..4000 {
             let mut random = Rng::new(seed);
             let mut draw = |limit| random.below(limit);
             let mut events = Vec::new();
@@ -123,7 +146,10 @@ mod tests {
                 events.push(event(Request::Write(number), answer, time, draw(2) == 0));
             }
             for _ in 0..2 {
-                events.push(read(draw(6).try_into().unwrap(), [10 + draw(30), draw(5)]));
+                let number = draw(6).try_into().unwrap();
+                for _ in 0..=draw(3) {
+                    events.push(read(number, [10 + draw(30), draw(5)]));
+                }
             }
             for step in [Step::PowerCut, Step::Return]
                 .into_iter()
