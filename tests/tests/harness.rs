@@ -266,6 +266,33 @@ fn in_use(namespaces: &[File]) -> usize {
 }
 
 #[test]
+fn skipped_tests_are_counted_with_their_reason() {
+    let log = "test a ... ignored, slow
+successes:
+---- b stdout ----
+skipped: no disk
+skipped: no disk
+failures:
+---- c stdout ----
+skipped: one part
+test result: FAILED. 3 passed; 1 failed; 1 ignored; 0 measured
+";
+    let output = Command::new("sh")
+        .args([
+            "-c",
+            "printf %s \"$0\" | awk -f counts.awk | LC_ALL=C sort",
+            log,
+        ])
+        .output()
+        .unwrap();
+    assert_eq!(
+        String::from_utf8_lossy(&output.stdout),
+        "   1 skipped: left to --long: slow\n   1 skipped: no disk\n=== counts\n\
+         tests: 2 passed, 1 failed, 2 skipped\n"
+    );
+}
+
+#[test]
 fn lane_runs_all_commands_and_names_those_that_fail() {
     let script = "set -eu; . tests/lanes.sh
 lane one <<'END'
