@@ -67,6 +67,7 @@ struct Cluster {
     /// What the messaging daemons answer to a message, and whether they then drop it.
     sending: Result<(), McastError>,
     is_dropping: bool,
+    messages: usize,
 }
 
 fn member(node: u32) -> MemberId {
@@ -118,6 +119,7 @@ impl Cluster {
             now,
             sending: Ok(()),
             is_dropping: false,
+            messages: 0,
         };
         let all: Vec<u32> = (1..=count).collect();
         cluster.form(&all, &all).wait(1);
@@ -180,6 +182,7 @@ impl Cluster {
                 has_moved = true;
             }
         }
+        self.messages += sent.len();
         for (from, message) in sent.iter().filter(|_| !self.is_dropping) {
             for node in self.nodes.iter_mut().filter(|it| it.members.contains(from)) {
                 node.core.handle_message(now, *from, message);
@@ -192,6 +195,7 @@ impl Cluster {
     fn wait(&mut self, seconds: u64) -> String {
         let (start, steady, mut lines) = (self.now.at, self.now.steady, Vec::new());
         let end = start + Duration::from_secs(seconds);
+        self.messages = 0;
         loop {
             let (elapsed, mut events) = (self.now.at - start, Vec::new());
             self.now.steady = steady + elapsed.as_secs();
@@ -214,6 +218,17 @@ impl Cluster {
 }
 
 const FULL: Option<Result<(), StorageError>> = Some(Err(StorageError::NoSpace(String::new())));
+
+#[test]
+fn only_needed_notes_are_sent() {
+    for (nodes, notes) in [(1, [0, 0]), (3, [3, 4]), (5, [9, 6])] {
+        let mut c = Cluster::new(nodes);
+        c.mkdir(1, "a").expect(5, "0: n1 done");
+        assert_eq!(c.messages, 1 + notes[0]);
+        c.ask(1, Request::Sync).expect(5, "0: n1 done");
+        assert_eq!(c.messages, notes[1]);
+    }
+}
 
 #[test]
 fn slow_member_is_skipped_and_read_only_until_it_has_caught_up() {
@@ -350,6 +365,32 @@ fn stop_answers_all_callers_and_stores_last_confirmation() {
         .ask(1, Request::Sync)
         .expect(1, "0: n1 ro, n1 EBUSY, n1 EBUSY, n1 EBUSY");
     assert!(c.node(1).core.is_stored() && c.node(1).core.unstored() == 0);
+}
+
+#[test]
+fn special_paths_have_their_effects() {
+    let mut c = Cluster::new(2);
+    c.mkdir(1, "priv").mkdir(1, "priv/lock").wait(1);
+    c.mkdir(1, "priv/lock/pmxcfs-backup")
+        .expect(121, "0: n1 copy, n2 copy, n1 done");
+    let (now, lock) = (c.now, Bytes::from_static(BACKUP_REQUEST));
+    c.node(2).core.request_unlock(now, &lock).unwrap();
+    c.wait(1);
+    assert!(c.node(1).core.tree().find(&lock).is_none());
+}
+
+#[test]
+fn new_votes_start_one_session() {
+    for (nodes, events) in [
+        (1, "0: n1 session"),
+        (3, "0: n1 session, n2 session, n3 session"),
+    ] {
+        let mut c = Cluster::new(nodes);
+        for node in &mut c.nodes {
+            node.core.handle_nodes(c.now, node_list(nodes + 1));
+        }
+        c.expect(3, events);
+    }
 }
 
 #[test]

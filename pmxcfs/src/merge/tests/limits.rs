@@ -8,7 +8,7 @@ use super::super::record::Version;
 use super::super::shelf::{MAX_BYTES, MAX_COUNT};
 use super::table::world;
 use super::*;
-use crate::memdb::MAX_FILE_SIZE;
+use crate::memdb::{MAX_FILE_SIZE, MAX_TOTAL_BYTES};
 
 /// Removes the files of a conflict.
 fn resolve(world: &mut World, record: &Record) {
@@ -120,6 +120,18 @@ fn rejected_change_becomes_conflict() {
 }
 
 #[test]
+fn creation_that_was_never_submitted_is_tried_again() {
+    let mut w = world();
+    w.offline().mkdir("new");
+    w.add(Scope::All, true);
+    w.run_steps(1);
+    w.rebase.interrupted();
+    w.online().put("b", "meanwhile");
+    w.finish();
+    assert!(w.cluster.find(b"new").is_some());
+}
+
+#[test]
 fn damaged_row_is_kept_and_reported() {
     let mut w = world();
     w.offline().put("a", "own").put("b", "own");
@@ -212,6 +224,37 @@ fn file_that_another_node_created_meanwhile_stays() {
         }
         w.finish();
         assert_eq!(w.conflicts(), ["write new own"]);
+    }
+}
+
+#[test]
+fn change_that_does_not_fit_becomes_conflict_once_there_is_room() {
+    let mut w = world();
+    w.offline().put("x", "fits").put("y", "too");
+    while let Some(free @ 1..) = (MAX_TOTAL_BYTES - 4).checked_sub(w.cluster.total_bytes()) {
+        let size = usize::try_from(free.min(MAX_FILE_SIZE.into())).unwrap();
+        w.online().put(format!("large/{free}"), vec![0; size]);
+    }
+    w.add(Scope::All, true);
+    w.finish();
+    assert_eq!((w.text("x").unwrap().as_str(), w.rebase.len()), ("fits", 1));
+    w.online().rm("large");
+    w.finish();
+    assert_eq!(w.records()[0].reason, "the cluster file system is full");
+}
+
+#[test]
+fn record_with_invalid_path_is_rejected() {
+    for (path, is_valid) in [("a/b", true), ("a/../b", false), ("a\0", false)] {
+        let record = Record {
+            path: bytes(path),
+            kept: Version::Directory,
+            reason: "why".to_owned(),
+            node: "n1".to_owned(),
+            time: 1,
+        };
+        let parsed = Record::parse(&record.id(), record.description().as_bytes(), None);
+        assert_eq!(parsed.ok(), is_valid.then_some(record));
     }
 }
 

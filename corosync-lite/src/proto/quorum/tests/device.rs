@@ -341,6 +341,27 @@ fn node_info(node: u32, votes: u32, expected_votes: u32, flags: NodeFlags) -> Me
 }
 
 #[test]
+fn only_quorate_member_lowers_votes() {
+    let mut net = Net::up(Setup::new(5, &[DEVICE]));
+    net.form(&[1, 2]);
+    let (none, quorate) = (NodeFlags::default(), NodeFlags::QUORATE);
+    // What node 2 says, and then the expected votes and those of the device on node 1.
+    for (message, votes) in [
+        (node_info(2, 1, 3, none), (9, 4)),
+        (node_info(0, 1, 0, none), (9, 4)),
+        (node_info(2, 1, 0, quorate), (9, 4)),
+        (node_info(0, 1, 0, none), (9, 1)),
+        (node_info(2, 1, 6, quorate), (6, 1)),
+        (node_info(0, 9, 0, none), (11, 9)),
+        (node_info(1, 9, 0, none), (11, 9)),
+    ] {
+        net.peer(1).core.handle_message(NodeId(2), message);
+        let status = net.status(1);
+        assert_eq!((status.expected, status.device_withheld), votes);
+    }
+}
+
+#[test]
 fn unexpected_device_messages_are_reported() {
     let mut net = Net::together(Setup::new(2, &[]));
     for node in [0, 2] {

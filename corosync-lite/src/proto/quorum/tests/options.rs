@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::super::votes::{State, Votes};
 use super::super::{Log, Quorum};
 use super::Setup;
 use super::net::Net;
@@ -11,6 +12,7 @@ use crate::service::cmap::Raw;
 use crate::service::votequorum::{Event, Request};
 use crate::service::{ClientId, Status, TRACK_CHANGES};
 use crate::wire::NodeId;
+use crate::wire::srp::NODES_MAX;
 
 const WINDOW: Duration = Duration::from_secs(10);
 
@@ -382,6 +384,42 @@ fn node_that_is_removed_while_it_runs_is_not_expected() {
     net.kill(2);
     net.form(&[1]);
     assert_eq!((net.status(1).expected, net.quorate(1)), (1, true));
+}
+
+#[test]
+fn removed_node_counts_until_it_is_gone() {
+    let mut net = Net::together(Setup::new(3, &[]));
+    for _ in 0..2 {
+        net.reload(&[1, 2], &Setup::new(2, &["two_node: 1"]));
+        net.form(&[1, 2, 3]);
+        assert_eq!(net.status(1).quorum, 2);
+    }
+    net.form(&[1, 2]);
+    assert_eq!(net.status(1).expected, 2);
+}
+
+#[test]
+fn reload_keeps_expected_votes_that_command_lowered() {
+    for (option, expected) in [("", 1), ("last_man_standing: 1", 3)] {
+        let mut net = Net::up(Setup::new(3, &[option]));
+        net.form(&[1]);
+        net.ask(1, expect(1), Status::OK);
+        net.sent.clear();
+        net.reload(&[1], &net.setup.clone());
+        assert_eq!(net.status(1).expected, expected);
+        // The node, its device, and what has changed.
+        assert_eq!(net.sent.len(), 2 + usize::from(expected != 1));
+    }
+}
+
+#[test]
+fn records_of_dead_nodes_are_limited() {
+    let mut votes = Votes::new(NodeId(1), 0);
+    let mut dead = votes.own();
+    dead.state = State::Dead;
+    (2..500).for_each(|id| votes.insert(NodeId(id), dead));
+    assert_eq!(votes.records().count(), NODES_MAX + 1);
+    assert!(votes.is_counted(NodeId(1)));
 }
 
 #[test]
