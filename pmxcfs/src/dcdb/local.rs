@@ -54,7 +54,7 @@ struct Working {
 /// A callback and its result.
 type Answer = (Done, Result<u32, ProposeError>);
 
-/// See the module documentation.
+/// The tree and the database of a node that needs no other one to accept a change.
 pub struct LocalDb {
     working: Mutex<Working>,
     disk: Mutex<Box<dyn Storage>>,

@@ -81,7 +81,7 @@ impl Round {
     }
 }
 
-/// See the module documentation.
+/// This node's copy of the tree, which follows the messages of the group.
 #[derive(Clone, Debug)]
 pub struct Replica {
     tree: Tree,

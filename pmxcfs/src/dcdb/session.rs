@@ -39,7 +39,7 @@ struct Peer {
     skipped: Option<u64>,
 }
 
-/// See the table above.
+/// The members since the last synchronization, and how far each has come.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
     pub(super) id: u64,

@@ -97,7 +97,7 @@ pub(super) struct KnownInode {
     named: Option<(Instant, u64)>,
 }
 
-/// See the module documentation.
+/// The kernel's inodes, by number and by the entry that they stand for.
 #[derive(Debug, Default)]
 pub(super) struct Known {
     inodes: BTreeMap<u64, KnownInode>,

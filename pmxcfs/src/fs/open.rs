@@ -43,7 +43,7 @@ pub(super) struct Edits {
     /// Order of the last write among all handles of the file.
     pub(super) last_write: u64,
     /// Offset and error of a refused write or truncation. The file is not published without that edit,
-    /// unless it is cut off at or before the offset.
+    /// unless it is truncated at or before the offset.
     pub(super) failed: Option<(usize, FsError)>,
     /// Time set after the last write; it must survive the publication of the edits.
     pub(super) mtime: Option<u32>,

@@ -25,7 +25,7 @@ const MAX_REFUSALS: u8 = 3;
 /// Conflicts of one merge that get a line in the log; the rest are counted.
 const MAX_LOGGED: usize = 10;
 
-/// See the module documentation.
+/// The offline changes of this node that are not merged yet, and how far each has come.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rebase {
     /// Changes to apply, by row, which is their order.
