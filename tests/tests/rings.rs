@@ -7,7 +7,7 @@ mod overlap;
 use tests::sim::histories::on_all_cores;
 use tests::sim::ring::{
     self, Counts, Defect, Fault, Options, Report, Tunnel, World,
-    options::{Narrow, Side, Transport, Votes, Weather},
+    options::{Narrow, NetworkConditions, Side, Transport, Votes},
 };
 
 /// Number of histories in a test run, limited to keep it short.
@@ -32,15 +32,15 @@ fn with_faults(seed: u64, nodes: u32, faults: &[Fault]) -> Options {
         token_ms: 500,
         corosync: Vec::new(),
         votes: Votes::Majority,
-        weather: Weather {
+        conditions: NetworkConditions {
             delay_us: 200,
-            ..Weather::default()
+            ..NetworkConditions::default()
         },
         faulty_ms: 12_000,
         faults: faults.to_vec(),
         fault_gap_ms: 1000,
         processes: 2,
-        deed_gap_ms: 50,
+        operation_gap_ms: 50,
         message_max: 3000,
         replicas: false,
         ..Options::draw(seed)
@@ -92,7 +92,7 @@ fn ring_of_32_nodes_survives_losses() {
         processes: 1,
         token_ms: 1000,
         faulty_ms: 8000,
-        deed_gap_ms: 500,
+        operation_gap_ms: 500,
         ..with_faults(seed, 32, &[Fault::Crash, Fault::Partition])
     };
     run_all(options, 2);
@@ -125,7 +125,7 @@ fn default_timers_keep_rules() {
         faulty_ms: 30_000,
         fault_gap_ms: 3000,
         processes: 1,
-        deed_gap_ms: 300,
+        operation_gap_ms: 300,
         ..with_faults(seed, 4 + u32::try_from(seed % 6).expect("small"), &faults)
     };
     run_all(options, 16);
@@ -178,7 +178,7 @@ fn narrow(seed: u64, side: Side, kbit: u64) -> Options {
         token_ms: 1000,
         faulty_ms: 20_000,
         processes: 1,
-        deed_gap_ms: 400,
+        operation_gap_ms: 400,
         message_max: 200_000,
         ..with_faults(seed, 3, &[])
     }

@@ -22,7 +22,7 @@ fn ring(seed: u64, nodes: u32) -> Options {
         totem: String::new(),
         corosync: Vec::new(),
         processes: u32::from(seed.is_multiple_of(2)),
-        deed_gap_ms: 150 * u64::from(nodes),
+        operation_gap_ms: 150 * u64::from(nodes),
         message_max: 100,
         ..with_faults(seed, nodes, &[])
     }

@@ -10,7 +10,7 @@ use super::{
     cluster::{address, place},
     member::Owner,
     network::{Happening, Packet, Way},
-    options::{Fault, Weather, draw_weather},
+    options::{Fault, NetworkConditions, draw_conditions},
     world::{MS, World},
 };
 
@@ -64,12 +64,12 @@ impl World {
             }
             Fault::Storm => {
                 let forgets = self.options.has(Fault::CrashAndForget);
-                let weather = Weather {
+                let conditions = NetworkConditions {
                     loss: self.rng.below(500),
                     slow: self.rng.below(100),
-                    ..draw_weather(&mut self.rng)
+                    ..draw_conditions(&mut self.rng)
                 };
-                self.network.weather = weather.of_rings_that_come_again(forgets);
+                self.network.conditions = conditions.without_replay_if(forgets);
                 self.later(3000, Repair::Calm);
             }
             Fault::Crash | Fault::CrashAndForget => self.kill(fault, id),
@@ -143,7 +143,7 @@ impl World {
             Repair::Usable(id, link) => {
                 self.member(id).unusable.remove(&link);
             }
-            Repair::Calm if self.busy => self.network.weather = self.options.weather,
+            Repair::Calm if self.busy => self.network.conditions = self.options.conditions,
             Repair::Calm => {}
         }
     }

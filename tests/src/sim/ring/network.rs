@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{
     cluster::place,
-    options::{Narrow, Side, Weather},
+    options::{Narrow, NetworkConditions, Side},
 };
 use crate::sim::rng::Rng;
 
@@ -114,7 +114,7 @@ pub(super) type Way = (u32, u32, u8);
 /// The links between the hosts, with their faults and queues.
 #[derive(Debug, Default)]
 pub(super) struct Network {
-    pub(super) weather: Weather,
+    pub(super) conditions: NetworkConditions,
     /// If set, each datagram takes exactly this many nanoseconds, so none overtakes another.
     pub(super) latency: Option<u64>,
     narrow: Option<Narrow>,
@@ -129,9 +129,9 @@ pub(super) struct Network {
 }
 
 impl Network {
-    pub(super) fn new(weather: Weather, narrow: Option<Narrow>) -> Self {
+    pub(super) fn new(conditions: NetworkConditions, narrow: Option<Narrow>) -> Self {
         Self {
-            weather,
+            conditions,
             narrow,
             ..Self::default()
         }
@@ -178,8 +178,8 @@ impl Network {
     /// Schedules the arrival of a datagram, subject to loss, delay, duplication and replay.
     pub(super) fn send(&mut self, now: u64, packet: Packet, rng: &mut Rng, agenda: &mut Agenda) {
         self.sent += 1;
-        let weather = self.weather;
-        if rng.chance(weather.replay)
+        let conditions = self.conditions;
+        if rng.chance(conditions.replay)
             && let Some(old) = self.old(rng)
         {
             agenda.plan(now + 1000 * rng.below(2000), Happening::Arrival(old));
@@ -188,13 +188,13 @@ impl Network {
         let (to, _) = place(packet.to.ip());
         let has_port = |narrow: &Narrow| narrow.side == Side::Port && narrow.node == to;
         let is_narrow = self.narrow.as_ref().is_some_and(has_port);
-        let copies = 1 + u64::from(rng.chance(weather.duplicate));
+        let copies = 1 + u64::from(rng.chance(conditions.duplicate));
         for _ in 0..copies {
-            if rng.chance(weather.loss) {
+            if rng.chance(conditions.loss) {
                 continue;
             }
-            let mut delay = 10 + rng.below(weather.delay_us);
-            if rng.chance(weather.slow) {
+            let mut delay = 10 + rng.below(conditions.delay_us);
+            if rng.chance(conditions.slow) {
                 delay *= 1 + rng.below(100);
             }
             let packet = packet.clone();
@@ -235,9 +235,9 @@ impl Network {
     pub(super) fn heal(&mut self) {
         self.cut.clear();
         self.holes.clear();
-        self.weather = Weather {
+        self.conditions = NetworkConditions {
             delay_us: 200,
-            ..Weather::default()
+            ..NetworkConditions::default()
         };
     }
 }

@@ -136,7 +136,7 @@ impl Votes {
 
 /// Network quality; probabilities are in thousandths.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Weather {
+pub struct NetworkConditions {
     /// Probability of loss.
     pub loss: u64,
     /// Probability of duplication.
@@ -197,7 +197,7 @@ pub struct Options {
     /// The quorum rules.
     pub votes: Votes,
     /// Network quality when no fault affects it.
-    pub weather: Weather,
+    pub conditions: NetworkConditions,
     /// A bandwidth limit that applies until the end.
     pub narrow: Option<Narrow>,
     /// Length of the first phase in milliseconds.
@@ -211,7 +211,7 @@ pub struct Options {
     /// Number of groups they join.
     pub groups: u64,
     /// Average time between two actions of a process in milliseconds.
-    pub deed_gap_ms: u64,
+    pub operation_gap_ms: u64,
     /// Maximum message length.
     pub message_max: u64,
     /// Whether the state machine of pmxcfs runs on top.
@@ -274,7 +274,7 @@ impl Options {
                 .filter(|id| seed % 7 == 3 && id % 2 == 0)
                 .collect(),
             votes: draw_votes(rng, nodes),
-            weather: draw_weather(rng).of_rings_that_come_again(forgets),
+            conditions: draw_conditions(rng).without_replay_if(forgets),
             narrow: None,
             faulty_ms,
             faults,
@@ -285,7 +285,7 @@ impl Options {
                 *rng.pick(&[1, 1, 2, 3])
             },
             groups: rng.between(1, 2),
-            deed_gap_ms: *rng.pick(&[20, 100, 300, 600]) * (1 + size / 3),
+            operation_gap_ms: *rng.pick(&[20, 100, 300, 600]) * (1 + size / 3),
             message_max: *rng.pick(&[30, 300, 300, 3000, 3000, 3000, 20_000, 1_100_000]),
             replicas: nodes <= 7 && rng.chance(250),
             defect: None,
@@ -341,22 +341,22 @@ fn draw_votes(rng: &mut Rng, nodes: u32) -> Votes {
     ])
 }
 
-impl Weather {
+impl NetworkConditions {
     /// Disables replay if nodes can lose their stored state. Ring IDs are then reused, and nothing
     /// in a captured token tells the old ring from the new one.
     #[must_use]
-    pub(super) fn of_rings_that_come_again(self, forgets: bool) -> Self {
+    pub(super) fn without_replay_if(self, forgets: bool) -> Self {
         let replay = if forgets { 0 } else { self.replay };
         Self { replay, ..self }
     }
 }
 
-pub(super) fn draw_weather(rng: &mut Rng) -> Weather {
+pub(super) fn draw_conditions(rng: &mut Rng) -> NetworkConditions {
     let pick = |rng: &mut Rng, most: u64| {
         if rng.chance(400) { rng.below(most) } else { 0 }
     };
     let most_us = *rng.pick(&[100, 400, 3000]);
-    Weather {
+    NetworkConditions {
         loss: pick(rng, 60),
         duplicate: pick(rng, 60),
         slow: pick(rng, 30),

@@ -100,7 +100,7 @@ impl World {
         // The MTU is found in the meantime.
         self.run_until(self.now + 15_000 * MS)?;
         self.network.latency = latency;
-        self.network.weather.loss = tunnel.loss;
+        self.network.conditions.loss = tunnel.loss;
         Ok(())
     }
 

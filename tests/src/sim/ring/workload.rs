@@ -31,7 +31,7 @@ impl World {
             self.finish_partial(id, slot);
             return;
         }
-        let gap = self.rng.between(1, 2 * self.options.deed_gap_ms);
+        let gap = self.rng.between(1, 2 * self.options.operation_gap_ms);
         self.agenda
             .plan(self.now + gap * MS, Happening::Operation(id, slot));
         if self.member(id).awake().is_none() {

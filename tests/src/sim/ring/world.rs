@@ -79,7 +79,7 @@ impl World {
             rng,
             journal: Journal::default(),
             agenda: Agenda::default(),
-            network: Network::new(options.weather, options.narrow),
+            network: Network::new(options.conditions, options.narrow),
             members,
             check: Checker::new(&options),
             replicas: None,
