@@ -62,8 +62,8 @@ impl OfflineStorage {
 }
 
 impl Storage for OfflineStorage {
-    fn set_busy_timeout(&mut self, patience: BusyTimeout) {
-        self.storage.set_busy_timeout(patience);
+    fn set_busy_timeout(&mut self, timeout: BusyTimeout) {
+        self.storage.set_busy_timeout(timeout);
     }
 
     fn commit(&mut self, changes: &[Change]) -> Result<(), StorageError> {

@@ -88,15 +88,15 @@ pub trait Storage: Send {
     /// [`BusyTimeout::Usual`].
     ///
     /// Must be implemented: the default only serves those who implement its former name.
-    fn set_busy_timeout(&mut self, patience: BusyTimeout) {
+    fn set_busy_timeout(&mut self, timeout: BusyTimeout) {
         #[expect(deprecated)]
-        self.set_patience(patience);
+        self.set_patience(timeout);
     }
 
     #[doc(hidden)]
     #[deprecated = "renamed to `set_busy_timeout`"]
-    fn set_patience(&mut self, patience: BusyTimeout) {
-        self.set_busy_timeout(patience);
+    fn set_patience(&mut self, timeout: BusyTimeout) {
+        self.set_busy_timeout(timeout);
     }
 
     /// Stores changes, in order.
