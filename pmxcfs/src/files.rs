@@ -7,14 +7,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+pub(crate) use corosync_os::file::directory_of;
 use corosync_os::file::{self, Durability};
 use nix::{sys::statvfs::Statvfs, unistd::geteuid};
-
-/// The directory that a file is in; the current one for a plain name.
-pub(crate) fn directory_of(path: &Path) -> &Path {
-    let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    parent.unwrap_or(Path::new("."))
-}
 
 /// Path of a file that belongs to another one: its name with a suffix.
 pub(crate) fn sidecar(path: &Path, suffix: &str) -> PathBuf {
@@ -30,10 +25,9 @@ pub(crate) fn free_bytes(disk: Statvfs) -> u64 {
 
 /// Replaces a file as a whole; durable on return. After a crash, it has the old or the new content.
 pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let prefix = sidecar(path.file_name().unwrap_or_default().as_ref(), ".");
-    let new = tempfile::NamedTempFile::with_prefix_in(prefix, directory_of(path))?;
-    let new = new.into_temp_path().keep()?;
-    file::replace(path, &new, mode, Durability::Synced, |file| {
+    let random = getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?;
+    let new = sidecar(path, &format!(".{random:08x}"));
+    file::replace_exclusively(path, &new, mode, Durability::Synced, |file| {
         file.write_all(content)?;
         if geteuid().is_root() {
             fchown(&*file, Some(0), Some(0))?;

@@ -19,7 +19,7 @@ pub enum Durability {
 ///
 /// `fill` writes to `temporary`, which is created with `mode` less the umask, and may set its owner
 /// and mode. An existing `temporary` is opened like any file, so its directory must not be writable
-/// by untrusted users.
+/// by untrusted users; otherwise use [`replace_exclusively`].
 ///
 /// # Errors
 /// If writing or renaming fails, the old content is kept and `temporary` is removed. If only the
@@ -33,7 +33,35 @@ pub fn replace(
 ) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(mode);
-    let written = options.open(temporary).and_then(|mut file| {
+    finish(options.open(temporary), path, temporary, durability, fill)
+}
+
+/// Like [`replace`], but removes an existing `temporary` and never writes through it.
+///
+/// # Errors
+/// As for [`replace`]; also if `temporary` exists and cannot be removed.
+pub fn replace_exclusively(
+    path: &Path,
+    temporary: &Path,
+    mode: u32,
+    durability: Durability,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    // If it stays, creating it fails.
+    fs::remove_file(temporary).ok();
+    let mut options = OpenOptions::new();
+    options.write(true).create_new(true).mode(mode);
+    finish(options.open(temporary), path, temporary, durability, fill)
+}
+
+fn finish(
+    opened: io::Result<File>,
+    path: &Path,
+    temporary: &Path,
+    durability: Durability,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    let written = opened.and_then(|mut file| {
         fill(&mut file)?;
         match durability {
             Durability::Cached => Ok(()),
@@ -46,10 +74,16 @@ pub fn replace(
         return Err(error);
     }
     if durability == Durability::Synced {
-        let directory = path.parent().filter(|it| !it.as_os_str().is_empty());
-        File::open(directory.unwrap_or(Path::new(".")))?.sync_all()?;
+        File::open(directory_of(path))?.sync_all()?;
     }
     Ok(())
+}
+
+/// The directory that a file is in; the current one for a plain name.
+#[must_use]
+pub fn directory_of(path: &Path) -> &Path {
+    let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    parent.unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]
@@ -74,5 +108,17 @@ mod tests {
                 assert!(!new.exists());
             }
         }
+    }
+
+    #[test]
+    fn link_at_temporary_name_is_not_followed() {
+        let root = tempfile::tempdir().unwrap();
+        let [path, new, other] = ["file", "new", "other"].map(|name| root.path().join(name));
+        fs::write(&other, "kept").unwrap();
+        std::os::unix::fs::symlink(&other, &new).unwrap();
+        let fill = |file: &mut File| file.write_all(b"new");
+        replace_exclusively(&path, &new, 0o600, Durability::Cached, fill).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "new");
+        assert_eq!(fs::read_to_string(&other).unwrap(), "kept");
     }
 }

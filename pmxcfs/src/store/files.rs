@@ -76,7 +76,7 @@ pub(super) fn write_database(
 }
 
 /// Creates or empties a file that only root can read.
-pub(super) fn create(path: &Path) -> io::Result<File> {
+fn create(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true);
     options.mode(FILE_MODE).open(path)

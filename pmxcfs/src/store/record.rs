@@ -22,10 +22,11 @@ use std::{
     sync::Arc,
 };
 
+use corosync_os::file::{self, Durability};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    files::{create, sidecar},
+    files::{FILE_MODE, sidecar},
     raw::{
         btree::{self, Kind},
         pages::{Pages, log_salt, read_at, word},
@@ -107,8 +108,8 @@ impl Record {
         }
         let path = path_of(database);
         let new = sidecar(&path, ".new");
-        create(&new)?.write_all(text.as_bytes())?;
-        fs::rename(&new, &path)
+        let fill = |file: &mut File| file.write_all(text.as_bytes());
+        file::replace(&path, &new, FILE_MODE, Durability::Cached, fill)
     }
 }
 

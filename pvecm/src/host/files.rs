@@ -3,10 +3,12 @@
 //! Invariant: an existing file has either its old or its new content, even after a crash.
 
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io::{self, BufRead, Read};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
+
+use corosync_os::file::{self, Durability};
 
 use crate::error::{CommandError, CommandResult};
 
@@ -50,15 +52,20 @@ pub fn copy(from: &Path, to: &Path, mode: u32) -> CommandResult {
     put(to, source, mode, None)
 }
 
-fn put(path: &Path, content: impl Read, mode: u32, owner: Option<Owner>) -> CommandResult {
-    let temporary = temporary(path);
-    let written =
-        write_new(&temporary, content, mode, owner).and_then(|()| fs::rename(&temporary, path));
-    written.map_err(|error| {
-        // If it was not created, there is nothing to remove.
-        drop(fs::remove_file(&temporary));
-        failed("write", path, &error)
-    })?;
+fn put(path: &Path, mut content: impl Read, mode: u32, owner: Option<Owner>) -> CommandResult {
+    let fill = |file: &mut File| {
+        io::copy(&mut content, file)?;
+        if let Some((user, group)) = owner {
+            fchown(&*file, Some(user), Some(group))?;
+        }
+        match file.set_permissions(Permissions::from_mode(mode)) {
+            Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
+            _ => file.sync_all(),
+        }
+    };
+    // Not `Synced`: a directory that cannot be synced is no error here.
+    file::replace(path, &temporary(path), mode, Durability::Cached, fill)
+        .map_err(|error| failed("write", path, &error))?;
     sync_directory(path);
     Ok(())
 }
@@ -161,29 +168,6 @@ pub fn names(directory: &Path) -> CommandResult<Vec<OsString>> {
         names.collect::<io::Result<Vec<OsString>>>()
     });
     listed.map_err(|error| failed("list", directory, &error))
-}
-
-fn write_new(
-    path: &Path,
-    mut content: impl Read,
-    mode: u32,
-    owner: Option<Owner>,
-) -> io::Result<()> {
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(mode)
-        .open(path)?;
-    io::copy(&mut content, &mut file)?;
-    if let Some((user, group)) = owner {
-        fchown(&file, Some(user), Some(group))?;
-    }
-    match file.set_permissions(Permissions::from_mode(mode)) {
-        Err(error) if error.kind() != io::ErrorKind::PermissionDenied => return Err(error),
-        _ => {}
-    }
-    file.sync_all()
 }
 
 /// Syncs the directory of `path`: a rename is only on disk when its directory is. File systems that

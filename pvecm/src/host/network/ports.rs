@@ -14,6 +14,8 @@ use std::net::{IpAddr, TcpListener};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
+use corosync_os::file::{self, Durability};
+
 use crate::error::{CommandError, CommandResult};
 use crate::host::lock::NodeLock;
 use crate::host::{Paths, files, unix_time};
@@ -90,15 +92,9 @@ fn read(path: &Path, now: u64) -> BTreeMap<u16, u64> {
 fn write(path: &Path, noted: &BTreeMap<u16, u64>) -> io::Result<()> {
     let lines = noted.iter().map(|(port, time)| format!("{port} {time}\n"));
     let beside = path.with_extension(format!("tmp.{}", std::process::id()));
-    // Left by a killed process that had the same PID.
-    drop(std::fs::remove_file(&beside));
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(files::PUBLIC)
-        .open(&beside)?;
-    file.write_all(lines.collect::<String>().as_bytes())?;
-    std::fs::rename(&beside, path)
+    file::replace_exclusively(path, &beside, files::PUBLIC, Durability::Cached, |file| {
+        file.write_all(lines.collect::<String>().as_bytes())
+    })
 }
 
 #[cfg(test)]
