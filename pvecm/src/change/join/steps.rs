@@ -19,7 +19,7 @@ use crate::error::{CommandError, CommandResult, code};
 use crate::host::database::{self, FILES};
 use crate::host::files::{KEY, PUBLIC, failed};
 use crate::host::keys::ssh;
-use crate::host::keys::updatecerts::UpdateOptions;
+use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::remote::info::Admitted;
 use crate::host::remote::peer::{Facts, NotAdmitted, Peer};
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
@@ -154,7 +154,7 @@ impl<'a> Change<'a> for Join<'a> {
             ),
             Step::new(
                 "create this node's certificate, directories and keys in the cluster",
-                |it: &mut Self, _| it.certify(),
+                Self::certify,
             ),
         ]);
         if self.facts.has_device {
@@ -472,8 +472,11 @@ impl Join<'_> {
         cluster.is_some_and(|cluster| cluster.version >= version && cluster.quorate == 1)
     }
 
-    fn certify(&mut self) -> CommandResult {
+    fn certify(&mut self, transaction: &mut Transaction) -> CommandResult {
         let Node { host, machine } = self.node;
+        for file in updatecerts::own_files(&host.paths) {
+            transaction.save(&file)?;
+        }
         let options = UpdateOptions {
             force: true,
             unmerge_known_hosts: true,

@@ -35,7 +35,13 @@ pub struct Cluster {
 impl Fake {
     /// Node n2, standalone. Only the points between steps count.
     pub fn joining() -> Self {
-        let directories = ["root/.ssh", "var/lib/pve-cluster", "run", "var/lock"];
+        let directories = [
+            "etc/cron.d",
+            "root/.ssh",
+            "var/lib/pve-cluster",
+            "run",
+            "var/lock",
+        ];
         let host = TestNode::new("n2", &directories);
         host.mount();
         host.write("etc/pve/.vmlist", r#"{"version":1,"ids":{}}"#);
