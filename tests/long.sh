@@ -3,7 +3,7 @@
 # shellcheck disable=SC2154 # logs is set by lanes.sh
 
 SEED=${SEED:-$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}
-export SEED BIN="${CARGO_TARGET_DIR:-$PWD/target}"
+export SEED PMXCFS_TEST_SEED="$SEED" BIN="${CARGO_TARGET_DIR:-$PWD/target}"
 echo "seed $SEED; repeat with: SEED=$SEED tests/all.sh --long"
 
 if [ -e /usr/share/perl5/PVE/Cluster.pm ]; then

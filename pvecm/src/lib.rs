@@ -17,6 +17,8 @@ pub mod cli;
 pub mod cluster;
 pub mod doctor;
 pub mod error;
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod host;
 #[doc(hidden)]
 mod released;

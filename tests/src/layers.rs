@@ -6,7 +6,8 @@ use std::fs;
 use std::path::Path;
 
 /// The modules of `pvecm`, layer by layer from the top.
-const PVECM: [&[&str]; 6] = [
+const PVECM: [&[&str]; 7] = [
+    &["fuzzing"],
     &["cli"],
     &["serve"],
     &["change"],

@@ -138,7 +138,6 @@ fn parts(list: &str) -> impl Iterator<Item = (Option<&str>, &str)> {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
 
     use super::*;
 
@@ -202,17 +201,5 @@ mod tests {
                 "datacenter.cfg: 'Migration' is ignored: write 'migration'",
             ]
         );
-    }
-
-    proptest! {
-        #[test]
-        fn parse_never_panics(text in "\\PC*") {
-            drop(Datacenter::parse(&text));
-        }
-
-        #[test]
-        fn list_parse_never_panics(list in "(lower|upper|network|type|secure|=|,|[0-9]|/|:)*") {
-            drop(Datacenter::parse(&format!("next-id: {list}\nmigration: {list}")));
-        }
     }
 }

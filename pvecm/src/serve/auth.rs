@@ -181,7 +181,6 @@ mod tests {
     use super::*;
 
     use hyper::header::HeaderValue;
-    use proptest::prelude::*;
 
     fn ticket(name: hyper::header::HeaderName, text: &str) -> Option<String> {
         let mut headers = HeaderMap::new();
@@ -204,13 +203,5 @@ mod tests {
         assert_eq!(ticket(COOKIE, "XPVEAuthCookie=a"), None);
         assert_eq!(ticket(COOKIE, "PVEAuthCookie="), None);
         assert_eq!(ticket(COOKIE, "PVEAuthCookie=%ff"), None);
-    }
-
-    proptest! {
-        #[test]
-        fn header_parse_never_panics(text in "[ -~]{0,100}") {
-            drop(ticket(COOKIE, &text));
-            drop(ticket(AUTHORIZATION, &format!("PVEAuthCookie={text}")));
-        }
     }
 }

@@ -137,11 +137,5 @@ mod tests {
             let values = form(&format!("{}={}", encode(&name), encode(&value)));
             prop_assert_eq!(&values[&name], &[value]);
         }
-
-        #[test]
-        fn decode_never_panics(text in proptest::collection::vec(any::<u8>(), 0..300)) {
-            drop(decode_form(&text, &mut Values::new()));
-            drop(decode_json(&text, &mut Values::new()));
-        }
     }
 }

@@ -19,18 +19,18 @@
 //! Invariants: without a login, nothing can be read; anything without a size limit is rejected.
 
 pub mod answer;
-mod auth;
+pub(crate) mod auth;
 mod calls;
 mod followers;
-mod form;
+pub(crate) mod form;
 mod listener;
 mod login;
 mod page;
 pub mod pam;
-mod params;
+pub(crate) mod params;
 pub mod pieces;
 mod request;
-mod routes;
+pub(crate) mod routes;
 mod threads;
 mod throttle;
 pub mod ticket;

@@ -179,8 +179,6 @@ pub fn find(method: &Method, path: &str) -> Option<Route> {
 mod tests {
     use super::*;
 
-    use proptest::prelude::*;
-
     #[test]
     fn paths_lead_to_calls() {
         let found = find(&Method::POST, "/cluster/config/nodes/n2").unwrap();
@@ -241,14 +239,6 @@ mod tests {
                 let is_node = path == "/cluster/config/nodes/x";
                 assert_eq!(route.for_joiners, is_node, "{method} {path}");
             }
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn find_never_panics(path in "(/[a-z%.\\x00]{0,9}){0,6}", text in ".*") {
-            drop(find(&Method::GET, &path));
-            drop(find(&Method::POST, &text));
         }
     }
 }

@@ -19,7 +19,7 @@ pub mod mutate;
 mod node;
 mod replication;
 mod ring;
-mod seeds;
+pub mod seeds;
 mod server;
 mod storage;
 mod transport;
@@ -148,7 +148,9 @@ pub const TARGETS: [Target; 28] = [
     target("merge", Form::Steps, storage::merge, storage::merge_seeds),
 ];
 
-const fn target(
+/// A target with these fields.
+#[must_use]
+pub const fn target(
     name: &'static str,
     form: Form,
     run: fn(&[u8]) -> u64,

@@ -460,8 +460,6 @@ mod tests {
     use super::*;
     use std::sync::Barrier;
 
-    use proptest::prelude::*;
-
     const HOUR: Duration = Duration::from_secs(3600);
 
     fn tokens() -> (tempfile::TempDir, Tokens) {
@@ -574,15 +572,6 @@ mod tests {
             "0123456789abcde/",
         ] {
             assert!(id.parse::<TokenId>().is_err(), "{id}");
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn token_parse_never_panics(text in ".*", bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            drop(text.parse::<JoinToken>());
-            drop(format!("{PREFIX}{text}").parse::<JoinToken>());
-            drop(format!("{PREFIX}{}", BASE64.encode(bytes)).parse::<JoinToken>());
         }
     }
 }

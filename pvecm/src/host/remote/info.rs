@@ -243,8 +243,6 @@ mod tests {
     use crate::host::test_node::TestNode;
     use crate::test_support::AssertText as _;
 
-    use proptest::prelude::*;
-
     const CONF: &str = "totem {\n  cluster_name: lab\n  config_version: 3\n  interface {\n    \
                         linknumber: 0\n  }\n  interface {\n    linknumber: 1\n    \
                         knet_link_priority: 7\n  }\n}\nnodelist {\n  node {\n    name: n1\n    \
@@ -337,13 +335,5 @@ mod tests {
         assert_eq!(read(r#"{"totem":{}}"#), "'ipAddress' is missing");
         let text = r#"{"totem":{},"ipAddress":"10.0.0.1"}"#;
         assert_eq!(read(text), "'fingerprint' is missing");
-    }
-
-    proptest! {
-        #[test]
-        fn join_information_parse_never_panics(text in ".*") {
-            drop(text.parse::<JoinInfo>());
-            drop(BASE64.encode(text).parse::<JoinInfo>());
-        }
     }
 }

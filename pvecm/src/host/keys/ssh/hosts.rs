@@ -143,7 +143,7 @@ pub(super) fn pinned(host: &Host, node: &str) -> CommandResult<BTreeSet<Key>> {
 }
 
 /// Removes these names from all entries whose key `is_wrong`.
-pub(super) fn without(text: &[u8], names: &[String], is_wrong: impl Fn(&Key) -> bool) -> Vec<u8> {
+pub(crate) fn without(text: &[u8], names: &[String], is_wrong: impl Fn(&Key) -> bool) -> Vec<u8> {
     let mut out = Vec::new();
     for line in lines(text) {
         let known = Known::parse(line).filter(|known| is_wrong(&known.key));

@@ -18,11 +18,11 @@
 
 mod authorized;
 mod copy;
-mod hosts;
-mod keys;
+pub(crate) mod hosts;
+pub(crate) mod keys;
 mod purge;
 mod root;
-mod sshd;
+pub(crate) mod sshd;
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -159,7 +159,7 @@ fn with_line(text: &[u8], number: usize) -> Vec<u8> {
 }
 
 /// The new settings, if a change is necessary.
-fn permitted(text: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn permitted(text: &[u8]) -> Option<Vec<u8>> {
     let lines: Vec<&[u8]> = super::keys::lines(text).collect();
     // Everything from here on only applies to some connections.
     let end = lines
