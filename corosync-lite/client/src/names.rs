@@ -1,7 +1,7 @@
 //! SHELL: resolves node names.
 //!
 //! After a power failure the name server often starts later than the nodes; it may even be a guest
-//! of their cluster. So a name that cannot be resolved yet is no error: the daemon continues
+//! of their cluster. So a name that cannot be resolved yet is not an error: the daemon continues
 //! without its address, or with the last known one, and retries.
 //!
 //! | resolver result | at startup | in a reload or test |

@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 struct State {
     last_turn: Instant,
-    /// Until when readers wait, since a pause was noticed.
+    /// Readers wait until this time after a pause was noticed.
     until: Option<Instant>,
     /// Whether the commit rules know of the pause.
     is_reported: bool,

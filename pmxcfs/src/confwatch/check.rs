@@ -334,7 +334,10 @@ mod tests {
         assert!(passes(&new, Some(&old)));
         assert!(passes(&new, None));
         assert!(passes(&new, Some("")));
-        assert!(passes(&old, Some(&old)), "the same text again is no change");
+        assert!(
+            passes(&old, Some(&old)),
+            "the same text again is not a change"
+        );
     }
 
     #[test]

@@ -348,7 +348,10 @@ impl<A: App> Dfsm<A> {
             return;
         }
         let Some(member) = self.members.iter().find(|member| member.id == message.from) else {
-            return self.leave(format!("message from {}, which is no member", message.from));
+            return self.leave(format!(
+                "message from {}, which is not a member",
+                message.from
+            ));
         };
         if self.queued() >= QUEUE_LIMIT {
             return self.leave(format!(
@@ -439,7 +442,7 @@ impl<A: App> Dfsm<A> {
             return;
         }
         let Some(member) = self.members.iter_mut().find(|member| member.id == from) else {
-            return self.leave(format!("state from {from}, which is no member"));
+            return self.leave(format!("state from {from}, which is not a member"));
         };
         if member.state.replace(blob).is_some() {
             return self.leave(format!("second state from {from} in one round"));

@@ -175,7 +175,7 @@ impl Keeper {
             return;
         }
         if let Some(new) = self.new.remove(&change.path) {
-            // `f~` or `f.old` is a copy of `f`, which therefore was no temporary name.
+            // `f~` or `f.old` is a copy of `f`, which therefore was not a temporary name.
             let is_final = |to: &Bytes| !to.starts_with(&change.path);
             if after.is_none() && change.moved.as_ref().is_some_and(is_final) {
                 // It is recorded under its new name.

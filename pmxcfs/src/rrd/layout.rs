@@ -189,7 +189,7 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    /// Reads a key without `rrd/`, and its line. Returns `None` if this is no sample of a node,
+    /// Reads a key without `rrd/`, and its line. Returns `None` if this is not a sample of a node,
     /// guest or storage.
     ///
     /// Both come from the network. A name stays in its directory, and an update has nothing but

@@ -512,7 +512,7 @@ fn size_of(path: &Path) -> Result<Option<u64>, StoreError> {
     match fs::metadata(path) {
         Ok(meta) if meta.is_file() => Ok(Some(meta.len())),
         Ok(_) => {
-            let problem = Problem::NotADatabase(format!("{} is no file", path.display()));
+            let problem = Problem::NotADatabase(format!("{} is not a file", path.display()));
             Err(refuse(path, vec![problem]))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -45,7 +45,7 @@ pub(super) fn backup(
             write(database, &target, false).map(|()| target)?
         }
         (false, Extent::Full(Some(_))) => bail!(
-            "--keep needs a directory, and '{}' is none",
+            "--keep needs a directory, and '{}' is not one",
             place.display()
         ),
         (false, _) => {
@@ -82,7 +82,7 @@ fn write(database: &Database, target: &Path, is_full: bool) -> Result<()> {
         })?;
     }
     let Ok(report) = store::check(copy) else {
-        bail!("'{to}' was written, but has what '{from}' has: run 'pmxcfs check'");
+        bail!("'{to}' was written, but has the same damage as '{from}': run 'pmxcfs check'");
     };
     eprintln!("{} entries", report.tree.entry_count() - 1);
     Ok(())
@@ -116,7 +116,7 @@ pub(super) fn restore(
     if content.tree.find(confwatch::TREE_NAME.as_bytes()).is_some() {
         writeln!(
             out,
-            "on a member of a cluster that has gone on since, the content of the other nodes replaces it; \
+            "on a member of a cluster that has changed since, the content of the other nodes replaces it; \
              'pmxcfs replace' sets a running cluster back"
         )?;
     }

@@ -128,7 +128,7 @@ fn check(content: &Content, database: &Database) -> Result<bool> {
         let file = content.source.host_files.get(&path.as_bytes()[1..]);
         file.map(|(data, _)| data.clone())
     };
-    // A host that is no member can have the example file of Corosync, but no key.
+    // A host that is not a member can have the example file of Corosync, but no key.
     let conf = content.tree.file(CONF).or(saved(KEY).and(saved(HOST_CONF)));
     let name = saved(NAME).map(|name| printable(name.trim_ascii()));
     match (&conf, name) {

@@ -47,7 +47,7 @@ fn write(path: &Path, data: &[u8]) -> io::Result<()> {
 pub(super) fn confirm(question: &str) -> Result<()> {
     let input = io::stdin();
     if !input.is_terminal() {
-        bail!("cannot ask for confirmation without a terminal: {question} Use --yes if so");
+        bail!("cannot ask for confirmation without a terminal: {question} Use --yes to confirm");
     }
     write!(io::stderr(), "{question} (yes/no) ")?;
     let mut answer = Vec::new();

@@ -19,7 +19,7 @@ pub(super) fn parse(text: &str, now: &ZonedDateTime) -> Result<u32> {
     let shown = printable(text.as_bytes());
     let time = timestamp(text.trim(), now).ok_or_else(|| {
         anyhow!(
-            "'{shown}' is no time; write '10 minutes ago', '14:30', 'yesterday 9:00' or \
+            "'{shown}' is not a time; write '10 minutes ago', '14:30', 'yesterday 9:00' or \
              '2026-12-23 14:30', or name a version with --before"
         )
     })?;

@@ -155,7 +155,7 @@ fn own_links(links: BTreeMap<u8, Link>, local: &[IpAddr]) -> CommandResult<BTree
         };
         if ip.is_loopback() {
             faults.push(format!(
-                "link{number}: '{ip}' is this node for itself alone, no other node would reach it: give an \
+                "link{number}: '{ip}' is a loopback address, which no other node can reach: give an \
                  address of a network"
             ));
         } else if !local.contains(&ip) {
@@ -324,8 +324,8 @@ mod tests {
         };
         assert_eq!(own("10.0.0.1").unwrap()[&0].address, "10.0.0.1");
         for (address, why) in [
-            ("127.0.0.1", "no other node would reach it"),
-            ("::1", "no other node would reach it"),
+            ("127.0.0.1", "is a loopback address"),
+            ("::1", "is a loopback address"),
             ("10.0.0.2", "not found on local node!"),
         ] {
             let failure = own(address).unwrap_err();

@@ -154,11 +154,8 @@ impl<'a> Removal<'a> {
         let found = Leftovers::find(self.node.host, name).map(|found| found.lines());
         let lines = found.unwrap_or_default();
         match lines.is_empty() {
-            true => format!("find nothing else of '{name}'"),
-            false => format!(
-                "{verb} what else there is of '{name}':\n{}",
-                lines.join("\n")
-            ),
+            true => format!("find no leftovers of '{name}'"),
+            false => format!("{verb} the leftovers of '{name}':\n{}", lines.join("\n")),
         }
     }
 }
@@ -348,7 +345,7 @@ fn running_id(
         .find(|other| other.name != node.name && other.id == Some(id));
     if let Some(other) = shares {
         return Err(CommandError::failed(format!(
-            "node id {id} is that of '{}' too, so nothing was put out of the ring",
+            "node id {id} also belongs to '{}', so nothing was removed from the ring",
             other.name
         )));
     }

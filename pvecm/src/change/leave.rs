@@ -163,7 +163,10 @@ impl LeavePlan {
         if is_removed {
             lines.push("the cluster has removed this node already".to_owned());
         } else if self.is_last(own) {
-            lines.push("this node is the last one of its cluster, which ends with this".to_owned());
+            lines.push(
+                "this node is the last one of its cluster, so leaving dissolves the cluster"
+                    .to_owned(),
+            );
         } else if names.is_empty() {
             lines.push("no other node is in reach".to_owned());
         } else {

@@ -74,7 +74,7 @@ pub enum LinkAction {
 }
 
 /// The answer if there is nothing to change.
-const NOTHING: &str = "that is so already: nothing to do\n";
+const NOTHING: &str = "already configured: nothing to do\n";
 
 /// Changes links.
 ///

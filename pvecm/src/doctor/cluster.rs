@@ -146,7 +146,7 @@ fn wires(messaging: &Messaging) -> Option<Finding> {
     (highest.len() > 1).then(|| {
         let shown: Vec<_> = highest.iter().map(u8::to_string).collect();
         let what = format!(
-            "nodes know the wire up to different versions: {}",
+            "nodes support different protocol versions: {}",
             shown.join(", ")
         );
         let remedy = "bring all nodes to the same version of corosync and libknet";

@@ -261,7 +261,7 @@ pub enum Database {
     Good {
         /// Version of the tree.
         version: u64,
-        /// Irregularities that are no errors.
+        /// Irregularities that are not errors.
         notes: Vec<String>,
         /// Owner and mode of the file.
         mode: Option<Mode>,

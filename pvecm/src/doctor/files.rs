@@ -355,7 +355,7 @@ pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
             )]
         }
         Some(key) if !KEY_SIZES.contains(&key.size) => {
-            let what = format!("{} bytes are no key", key.size);
+            let what = format!("{} bytes are not a valid key", key.size);
             vec![check.fail(what, copy)]
         }
         Some(key) if key.mode & 0o200 != 0 => {
@@ -467,8 +467,8 @@ pub(super) fn locks(facts: &Facts) -> Vec<Finding> {
         .collect();
     if findings.is_empty() {
         let what = match files.locks.len() {
-            0 => "none is taken".to_owned(),
-            count => format!("{count} taken, none for long"),
+            0 => "none is held".to_owned(),
+            count => format!("{count} held, none stale"),
         };
         findings.push(Check::new(CHECK, "/etc/pve/priv/lock").ok(what));
     }

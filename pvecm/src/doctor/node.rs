@@ -38,10 +38,10 @@ pub(super) fn mount(facts: &Facts) -> Vec<Finding> {
         ),
         Mount::Absent(entries) => check.fail(
             format!(
-                "the cluster file system is not mounted, and {entries} entries lie in its place"
+                "the cluster file system is not mounted, and its mountpoint has {entries} entries"
             ),
-            "look what they are; then 'mv /etc/pve /etc/pve.before', 'mkdir /etc/pve' and 'systemctl start \
-             pve-cluster', which mounts over nothing that it would hide",
+            "check them; then 'mv /etc/pve /etc/pve.before', 'mkdir /etc/pve' and 'systemctl start \
+             pve-cluster', which does not mount over existing files",
         ),
         Mount::Dead(error) => check.fail(
             format!("the mount is stale, its daemon is gone ({error})"),
@@ -104,7 +104,7 @@ pub(super) fn names(facts: &Facts) -> Vec<Finding> {
         }];
     };
     if !facts.has_address(address) {
-        let what = format!("the name resolves to {address}, which is no address of this node");
+        let what = format!("the name resolves to {address}, which is not an address of this node");
         return vec![check.fail(what, advice())];
     }
     let known = facts.members().and_then(|members| members.address(name));

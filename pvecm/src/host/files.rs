@@ -63,7 +63,7 @@ fn put(path: &Path, mut content: impl Read, mode: u32, owner: Option<Owner>) -> 
             _ => file.sync_all(),
         }
     };
-    // Not `Synced`: a directory that cannot be synced is no error here.
+    // Not `Synced`: a directory that cannot be synced is not an error here.
     file::replace(path, &temporary(path), mode, Durability::Cached, fill)
         .map_err(|error| failed("write", path, &error))?;
     sync_directory(path);

@@ -183,11 +183,11 @@ async fn read_body(
         return Err(too_large());
     }
     let whole = timeout(server.limits.body, Limited::new(body, limit).collect()).await;
-    let whole = whole.map_err(|_| ApiError::new(408, "the data did not come in time"))?;
+    let whole = whole.map_err(|_| ApiError::new(408, "the request body timed out"))?;
     match whole {
         Ok(whole) => Ok(Zeroizing::new(whole.to_bytes().to_vec())),
         Err(error) if error.is::<http_body_util::LengthLimitError>() => Err(too_large()),
-        Err(_) => Err(ApiError::new(400, "the data did not come whole")),
+        Err(_) => Err(ApiError::new(400, "the request body is incomplete")),
     }
 }
 

@@ -61,7 +61,7 @@ const PLANTED: [(&str, &[&str]); 10] = [
         ],
     ),
     ("warn", &["certificates n3", "does not know"]),
-    ("fail", &["name n1", "10.9.9.9, which is no address"]),
+    ("fail", &["name n1", "10.9.9.9, which is not an address"]),
     (
         "fail",
         &["changes n1", "'pvecm create lab' was interrupted"],

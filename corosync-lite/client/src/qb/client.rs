@@ -74,7 +74,7 @@ pub enum ClientError {
     )]
     TooLong,
     /// The daemon does not keep to the rules.
-    #[error("the daemon answered what no correct one does: {0}")]
+    #[error("the daemon sent an invalid response: {0}")]
     Malformed(#[from] WireError),
     /// The same, in memory.
     #[error("the memory shared with the daemon is damaged")]

@@ -88,7 +88,7 @@ pub(super) struct Liveness {
     watched: BTreeSet<NodeId>,
     /// The node whose pings the transport expects.
     predecessor: Option<NodeId>,
-    /// Until when this node may look dead to those that it cannot send to.
+    /// Until this time, nodes that this one cannot send to may consider it dead.
     looks_dead_until: Option<Instant>,
     /// The next time at which a verdict may be due.
     due: Option<Instant>,

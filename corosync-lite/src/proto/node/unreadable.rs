@@ -155,7 +155,7 @@ impl Node {
             knet.ignore(now, node, now + time);
         }
         let text = format!(
-            "cannot read the messages of node {node}: {why}. Staying away from it for {} s, or until \
+            "cannot read the messages of node {node}: {why}. Ignoring it for {} s, or until \
              it restarts",
             time.as_secs()
         );

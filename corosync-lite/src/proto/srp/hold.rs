@@ -46,7 +46,7 @@ enum Custody {
         token: OrfToken,
         fresh_until: Instant,
     },
-    /// A message waits for it since that time, at which it was fresh.
+    /// A message has been waiting for it; `since` is when the message arrived.
     Wanted {
         token: OrfToken,
         fresh_until: Instant,

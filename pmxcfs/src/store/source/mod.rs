@@ -90,7 +90,7 @@ impl Drop for Scratch {
 
 impl Source {
     /// Opens a backup: a database with its log and journal, a directory that contains one, a dump or a
-    /// tar archive. What is no plain database is unpacked into a new directory `scratch`.
+    /// tar archive. Anything but a plain database is unpacked into a new directory `scratch`.
     ///
     /// # Errors
     /// [`StoreError`], also for a backup that is not whole.
@@ -151,7 +151,7 @@ impl Source {
         let (format, stream) = recognize(stream)?;
         match (format, size) {
             (Format::Unknown, Some(size)) if size > DATABASE_MAX => {
-                return Err(too_large("it is no database, and has", DATABASE_MAX));
+                return Err(too_large("it is not a database, and has", DATABASE_MAX));
             }
             (Format::Database | Format::Unknown, Some(_)) => return Ok(()),
             _ => {}
@@ -233,7 +233,7 @@ impl Source {
                 None => {}
                 Some(Body::File(data)) => drop(write_new(&target, &mut &data[..])?),
                 Some(Body::Large(Some(saved))) => fs::rename(saved, target)?,
-                Some(_) => return Err(invalid(format!("its '{name}' is no file"))),
+                Some(_) => return Err(invalid(format!("its '{name}' is not a file"))),
             }
         }
         Ok(())

@@ -30,7 +30,7 @@ pub(super) fn run(
     mount.check_writable()?;
     if !yes {
         confirm(&format!(
-            "This deletes all earlier versions of '/etc/pve/{name}' on all nodes, for good. Continue?"
+            "This deletes all earlier versions of '/etc/pve/{name}' on all nodes, permanently. Continue?"
         ))?;
     }
     let nodes = nodes(mount)?;

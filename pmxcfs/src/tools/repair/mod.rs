@@ -143,7 +143,7 @@ fn from_rows(
     for step in steps {
         writeln!(out, "{step}")?;
     }
-    // What the repair has lost or made up is no change that the cluster should get.
+    // What the repair has lost or made up is not a change that the cluster should get.
     let ledger = if tree.find(TREE_NAME.as_bytes()).is_some() {
         dcdb::after_repair(&tree, stored.state().version, &store::readable_ledger(path))
     } else {

@@ -28,7 +28,7 @@ const SKEW_MAX: i64 = 30;
 const SPACE_MIN: u64 = 64 << 20;
 
 /// Checks this node, which is not in a cluster. Replaces host names of links with their addresses.
-/// Guests are no fault if they are to be imported.
+/// Guests are not an obstacle if they are to be imported.
 pub fn local(
     host: &Host,
     machine: &dyn Machine,
@@ -425,7 +425,7 @@ fn check_reachability(
                 port(link)
             )),
             Reach::Unreachable(why) => found.overridable(format!(
-                "link {link}: no way from {from} to node '{node}' at {to}: {why}; check addresses, cables \
+                "link {link}: no route from {from} to node '{node}' at {to}: {why}; check addresses, cables \
                  and routes of that network"
             )),
         }

@@ -51,7 +51,7 @@ fn differing_members_are_found() {
         "FAIL members n3 (node 3) ... runs version 3 of corosync.conf, this node version 4",
     );
     let found = after(|facts| peer(facts, 3).onwire = Some([1, 2, 1]));
-    found.assert_one("warn members cluster ... different versions: 1, 2");
+    found.assert_one("warn members cluster ... different protocol versions: 1, 2");
 }
 
 #[test]

@@ -85,7 +85,7 @@ fn key_problems_are_found() {
             key(0o644, 256),
             "FAIL key ... mode 0644: who reads it ... chmod 0400",
         ),
-        (key(0o400, 5), "FAIL key ... 5 bytes are no key"),
+        (key(0o400, 5), "FAIL key ... 5 bytes are not a valid key"),
         (key(0o600, 256), "warn key ... mode 0600"),
     ] {
         after(|facts| facts.authkey = key).assert_one(words);

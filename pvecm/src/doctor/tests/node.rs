@@ -16,7 +16,7 @@ fn mount_problems_are_found() {
     let all = |mount| after(unmounted(mount));
     all(Mount::Absent(0))
         .assert_contains("FAIL mount /etc/pve: the cluster file system is not mounted ->");
-    all(Mount::Absent(3)).assert_contains("3 entries lie in its place");
+    all(Mount::Absent(3)).assert_contains("its mountpoint has 3 entries");
     all(Mount::Dead("gone".to_owned())).assert_contains("-> 'umount -l /etc/pve'");
     all(Mount::Hanging).assert_contains("does not answer");
     all(Mount::Hanging).assert_contains(
@@ -57,7 +57,7 @@ fn name_problems_are_found() {
     });
     found.assert_lacks(" name ");
     let found = after(|facts| facts.addresses = at("10.9.9.9"));
-    found.assert_one("FAIL name n1 ... 10.9.9.9, which is no address of this node");
+    found.assert_one("FAIL name n1 ... 10.9.9.9, which is not an address of this node");
     let found = after(|facts| facts.addresses = at("10.78.0.1"));
     found.assert_one("FAIL name n1 ... the other nodes know 10.77.0.1");
 }

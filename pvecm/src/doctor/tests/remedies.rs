@@ -266,7 +266,7 @@ fn remedies_of_modes_work() {
 #[test]
 fn remedies_of_unusable_key_work() {
     mends("key ... not found", |node| node.remove(KEY));
-    mends("key ... 5 bytes are no key", |node| {
+    mends("key ... 5 bytes are not a valid key", |node| {
         node.remove(KEY);
         node.write(KEY, "short");
         node.set_mode(KEY, 0o400);
@@ -359,10 +359,12 @@ fn remedies_of_certificates_work() {
         node.write(KEY, "garbage")
     });
     mends("pve-root-ca.key ... missing", |node| node.remove(KEY));
-    mends("pve-root-ca.key ... is of this key", |node| {
+    mends("pve-root-ca.key ... matches this key", |node| {
         node.shell("openssl genrsa -out /etc/pve/priv/pve-root-ca.key 2048");
     });
-    mends("pve-root-ca.key ... is of this key", |node| node.remove(CA));
+    mends("pve-root-ca.key ... matches this key", |node| {
+        node.remove(CA)
+    });
     mends("/etc/pve/pve-root-ca.pem: ", |node| {
         node.write(CA, "garbage")
     });

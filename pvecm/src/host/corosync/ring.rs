@@ -25,7 +25,7 @@ pub fn is_running() -> bool {
     Cfg::connect(TIMEOUT).is_ok()
 }
 
-/// Removes a member from the ring: its Corosync exits. It is no error if the node is not a member.
+/// Removes a member from the ring: its Corosync exits. It is not an error if the node is not a member.
 ///
 /// # Errors
 /// If the local Corosync does not do it.

@@ -95,7 +95,7 @@ pub(crate) fn judge(seen: Seen<'_>) -> Health {
         problems.extend(of_device(seen, state));
         problems.extend(of_links(nodes));
     }
-    // Notes that are no failure, such as conflicts, can wait longest.
+    // Notes that are not failures, such as conflicts, can wait longest.
     problems.sort_by_key(|it| match (it.note.is_failure, it.kind) {
         (true, kind) => (0, kind),
         (false, Kind::Replication) => (3, it.kind),
@@ -246,7 +246,7 @@ fn of_device(seen: Seen<'_>, state: &State) -> Vec<Problem> {
         .collect()
 }
 
-/// Links to offline nodes are no problems of their own.
+/// Links to offline nodes are not reported separately.
 fn of_links(nodes: &[Node]) -> Vec<Problem> {
     let members = nodes.iter().filter(|node| node.member);
     let links = members.flat_map(|node| node.links.iter().map(move |link| (node, link)));
@@ -275,7 +275,7 @@ fn headline(seen: Seen<'_>, problems: &[Problem]) -> (String, String) {
     let Some(Problem { kind, note, .. }) = problems.first() else {
         let (title, sentence) = match seen.conf.map(|conf| conf.nodes().len()) {
             None => ("Standalone", format!("{node} is not in a cluster")),
-            Some(1) => ("Healthy", format!("The node of {cluster} online")),
+            Some(1) => ("Healthy", format!("The only node of {cluster} is online")),
             Some(count) => ("Healthy", format!("All {count} nodes of {cluster} online")),
         };
         return (title.to_owned(), sentence);

@@ -149,7 +149,7 @@ impl Checker {
         self.is_strict = false;
     }
 
-    /// Returns a token that no other change has, and that is no part of another one.
+    /// Returns a token that no other change has, and that is not part of another one.
     pub fn token(&mut self) -> Bytes {
         self.tokens += 1;
         format!("T{}T", self.tokens).into()

@@ -78,7 +78,7 @@ impl Checker {
         let gone: BTreeSet<_> = left.iter().copied().collect();
         let split: BTreeSet<_> = members.union(&gone).copied().collect();
         if split != before || !members.is_disjoint(&gone) {
-            return Err(format!("transitional {ring} is no part of the last"));
+            return Err(format!("transitional {ring} is not part of the last"));
         }
         if !before.is_empty() && !members.contains(&process.node) {
             return Err("not in its own transitional configuration".to_string());

@@ -209,7 +209,7 @@ fn checks_cover_clock_qdevice_and_reachability() {
     let mut machine = Fake::joining();
     machine.network.reach = Reach::Unreachable("no route to host".to_owned());
     let found = cluster("n1", &facts(), &plan(), &machine);
-    let words = "no way from 10.77.0.2 to node 'n1' at 10.77.0.1: no route to host";
+    let words = "no route from 10.77.0.2 to node 'n1' at 10.77.0.1: no route to host";
     only(&found, words);
     machine.network.reach = Reach::Silent;
     let found = cluster("n1", &facts(), &plan(), &machine);

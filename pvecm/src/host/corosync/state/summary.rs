@@ -302,7 +302,7 @@ fn spare(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -> Option<St
         None
     } else if counted.flags & flags::TWO_NODE != 0 {
         Some(
-            "two_node is set: either node may fail; if only the links fail, the faster node continues"
+            "two_node is set: either node may fail; if only the links fail, both continue (split-brain)"
                 .to_owned(),
         )
     } else if spare == 0 {

@@ -118,7 +118,7 @@ impl Daemon {
             counts.offline += 1;
             env.check.relax();
         }
-        // What a daemon of the old protocol answers is no promise.
+        // What a daemon of the old protocol answers is not a promise.
         let Engine::Current(committer) = &self.config else {
             return;
         };
