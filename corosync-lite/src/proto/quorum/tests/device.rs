@@ -5,14 +5,14 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::super::Log;
-use super::Setup;
 use super::net::Net;
+use super::{Setup, node_info};
 use crate::proto::srp::Lane;
 use crate::service::cmap::Raw;
 use crate::service::votequorum::{Request, Response};
 use crate::service::{ClientId, RingId, Status};
 use crate::wire::NodeId;
-use crate::wire::votequorum::{Message, NodeFlags, NodeInfo};
+use crate::wire::votequorum::NodeFlags;
 
 const NAME: &str = "Qdevice";
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -122,6 +122,20 @@ fn device_decides_between_two_nodes() {
     assert!(!net.quorate(1) && net.quorate(2));
     form(&mut net, &[1, 2], true);
     assert!(net.quorate(1) && net.quorate(2));
+}
+
+#[test]
+fn device_counts_as_third_node_under_two_node() {
+    assert_eq!(voting(2, &["two_node: 1"]).status(1).quorum, 2);
+}
+
+#[test]
+fn late_own_message_does_not_restore_withdrawn_vote() {
+    let mut net = voting(2, &[DEVICE]);
+    form(&mut net, &[1], false);
+    let late = node_info(1, 1, 3, NodeFlags::DEVICE_CAST_VOTE);
+    net.peer(1).core.handle_message(NodeId(1), late);
+    assert!(!net.status(1).quorate);
 }
 
 #[test]
@@ -329,15 +343,6 @@ proptest! {
             prop_assert!(one_vote || with.is_empty() || counts[0] > 0);
         }
     }
-}
-
-fn node_info(node: u32, votes: u32, expected_votes: u32, flags: NodeFlags) -> Message {
-    Message::NodeInfo(NodeInfo {
-        node: NodeId(node),
-        votes,
-        expected_votes,
-        flags,
-    })
 }
 
 #[test]

@@ -11,6 +11,17 @@ use std::fmt::Write;
 use std::net::IpAddr;
 
 use crate::config::{Config, Host};
+use crate::wire::NodeId;
+use crate::wire::votequorum::{Message, NodeFlags, NodeInfo};
+
+fn node_info(node: u32, votes: u32, expected_votes: u32, flags: NodeFlags) -> Message {
+    Message::NodeInfo(NodeInfo {
+        node: NodeId(node),
+        votes,
+        expected_votes,
+        flags,
+    })
+}
 
 /// The machine of node `id` in the list.
 struct Machine(u32);

@@ -4,15 +4,16 @@ use std::time::Duration;
 
 use super::super::votes::{State, Votes};
 use super::super::{Log, Quorum};
-use super::Setup;
 use super::net::Net;
+use super::{Setup, node_info};
 use crate::config::Conflict;
 use crate::proto::srp::Lane;
 use crate::service::cmap::Raw;
-use crate::service::votequorum::{Event, Request};
+use crate::service::votequorum::{Event, Request, Response};
 use crate::service::{ClientId, Status, TRACK_CHANGES};
 use crate::wire::NodeId;
 use crate::wire::srp::NODES_MAX;
+use crate::wire::votequorum::{Message, NodeFlags, Parameter};
 
 const WINDOW: Duration = Duration::from_secs(10);
 
@@ -141,6 +142,23 @@ fn quorate_node_ends_wait_for_all() {
 }
 
 #[test]
+fn member_that_becomes_quorate_is_followed() {
+    let mut net = Net::up(Setup::new(5, &["wait_for_all: 1"]));
+    net.form(&[1, 2, 3]);
+    // What node 2 says, and then whether node 1 is quorate, and its quorum.
+    for (expected, flags, state) in [
+        (5, NodeFlags::default(), (false, 3)),
+        (5, NodeFlags::QUORATE | NodeFlags::WAIT_FOR_ALL, (false, 3)),
+        (5, NodeFlags::QUORATE, (true, 3)),
+        (7, NodeFlags::QUORATE, (false, 4)),
+    ] {
+        let message = node_info(2, 1, expected, flags);
+        net.peer(1).core.handle_message(NodeId(2), message);
+        assert_eq!((net.status(1).quorate, net.status(1).quorum), state);
+    }
+}
+
+#[test]
 fn wait_for_all_returns_after_quorum_loss() {
     let mut net = Net::together(Setup::new(5, &["wait_for_all: 1"]));
     net.form(&[1, 2]);
@@ -217,6 +235,13 @@ fn auto_tie_breaker_does_not_help_half_that_has_merged() {
 }
 
 #[test]
+fn auto_tie_breaker_does_not_help_minority_of_odd_cluster() {
+    let mut net = Net::together(Setup::new(3, &["auto_tie_breaker: 1", "wait_for_all: 1"]));
+    net.form(&[1]);
+    assert!(!net.quorate(1));
+}
+
+#[test]
 fn may_suffice_predicts_quorum() {
     let four = |option| Setup::new(4, &[option]);
     for setup in [
@@ -263,6 +288,16 @@ fn last_man_standing_lowers_quorum() {
     net.sleep(WINDOW);
     net.form(&[1]);
     assert!(!net.quorate(1), "the last step needs a tie breaker");
+}
+
+#[test]
+fn last_man_standing_still_expects_device() {
+    let mut net = Net::together(Setup::new(4, &["last_man_standing: 1"]));
+    let (nodeid, votes) = (NodeId::NONE.0, 1);
+    net.ask(1, Request::SetVotes { nodeid, votes }, Status::OK);
+    net.form(&[1, 2, 3]);
+    net.sleep(WINDOW);
+    assert_eq!((net.status(1).expected, net.status(1).quorum), (4, 3));
 }
 
 #[test]
@@ -351,9 +386,30 @@ fn lowered_expected_votes_reach_new_members() {
         expected_votes: 1,
     };
     assert!(net.peer(1).events.contains(&(ClientId(1), told)));
+    // Only a completed synchronization passes them on.
+    net.begin(&[1, 2]);
+    net.process(&[1, 2]);
+    while net.deliver_one(&[1, 2], Lane::Sync) {}
+    net.peer(2).core.sync_abort();
+    let info = net.call(2, Request::GetInfo { nodeid: 1 });
+    assert!(matches!(info, Response::Info(Ok(info)) if info.expected_votes == 4));
     net.form(&[1, 2]);
     assert!(net.quorate(1) && net.quorate(2));
     assert_eq!((net.status(1).expected, net.status(2).expected), (2, 2));
+}
+
+#[test]
+fn message_that_expects_no_votes_is_ignored() {
+    let mut net = Net::together(Setup::new(2, &[]));
+    let (context, flags) = (7, TRACK_CHANGES);
+    net.ask(1, Request::TrackStart { context, flags }, Status::OK);
+    let message = Message::Reconfigure {
+        node: NodeId(2),
+        value: 0,
+        parameter: Parameter::ExpectedVotes,
+    };
+    net.peer(1).core.handle_message(NodeId(2), message);
+    assert_eq!(net.peer(1).core.poll_output(), None);
 }
 
 #[test]
@@ -396,6 +452,17 @@ fn removed_node_counts_until_it_is_gone() {
     }
     net.form(&[1, 2]);
     assert_eq!(net.status(1).expected, 2);
+}
+
+#[test]
+fn removal_does_not_lower_fixed_or_tracked_expected_votes() {
+    for option in ["expected_votes: 2", "expected_votes_tracking: 1"] {
+        let mut net = Net::together(Setup::new(3, &[option]));
+        net.reload(&[1, 2], &Setup::new(2, &[option]));
+        net.sent.clear();
+        net.form(&[1, 2]);
+        assert_eq!((net.status(1).expected, net.sent.len()), (3, 0), "{option}");
+    }
 }
 
 #[test]
