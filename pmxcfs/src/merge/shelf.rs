@@ -109,3 +109,30 @@ impl Shelf {
         Need::Ops { ops, is_last }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_limit_is_used_up_exactly() {
+        let record = Record {
+            path: "a".into(),
+            kept: Version::Directory,
+            reason: "why".to_owned(),
+            node: "n1".to_owned(),
+            time: 1,
+        };
+        let size = record.description().len() as u64;
+        for (count, bytes, entries) in [(2, 9 * size, 9), (9, 2 * size, 9), (9, 9 * size, 2)] {
+            let mut shelf = Shelf {
+                count,
+                bytes,
+                entries,
+            };
+            let needs = ["1", "2", "3"].map(|id| shelf.place(&Tree::new(), id, &record));
+            let two_fit = matches!(needs, [Need::Ops { .. }, Need::Ops { .. }, Need::Room]);
+            assert!(two_fit, "{needs:?}");
+        }
+    }
+}

@@ -144,6 +144,12 @@ impl World {
         match step {
             Step::Save(rows) => self.save(rows),
             Step::Submit(ops) => {
+                let size = |op: &Op| match op {
+                    Op::Write { data, .. } => data.len(),
+                    _ => 0,
+                };
+                // A chunk ends with the file that takes it to 4 MiB.
+                assert!(ops.iter().map(|(op, _)| size(op)).sum::<usize>() < 5 << 20);
                 let outcomes = ops.iter().map(|(op, c)| self.apply(op, *c)).collect();
                 self.rebase.submitted(outcomes);
             }

@@ -100,6 +100,18 @@ fn conflicts_about_conflicts_do_not_nest() {
 }
 
 #[test]
+fn conflict_that_cluster_gets_meanwhile_does_not_nest() {
+    for (name, conflicts) in [("0123456789abcdef.data", 0), ("cafe", 1)] {
+        let mut w = world();
+        w.offline().put(format!("{DIR}/{name}"), "own");
+        w.add(Scope::All, true);
+        w.online().put(format!("{DIR}/{name}"), "theirs");
+        w.finish();
+        assert_eq!(w.records().len(), conflicts, "{name}");
+    }
+}
+
+#[test]
 fn rejected_change_becomes_conflict() {
     let mut w = world();
     w.offline().put("a", "own");
@@ -137,17 +149,20 @@ fn damaged_row_is_kept_and_reported() {
     w.offline().put("a", "own").put("b", "own");
     w.add(Scope::All, true);
     let row = w.rows[&1].clone();
+    // The first has a valid checksum, but more fields than this version knows.
+    let mut damaged = vec![[&row[..], &crc32fast::hash(&row).to_le_bytes()].concat()];
     for at in 0..row.len() {
-        let mut damaged = row.to_vec();
-        damaged[at] ^= 1;
-        for damaged in [damaged.into(), row.slice(..at)] {
-            let mut w = w.clone();
-            w.rows.insert(1, damaged);
-            w.restart_after(0);
-            w.finish();
-            assert_eq!([w.text("a").unwrap(), w.text("b").unwrap()], ["own", "old"]);
-            assert!(w.log[0].starts_with("cannot read 1 saved") && w.rows.contains_key(&1));
-        }
+        let mut flipped = row.to_vec();
+        flipped[at] ^= 1;
+        damaged.extend([flipped, row[..at].to_vec()]);
+    }
+    for row in damaged {
+        let mut w = w.clone();
+        w.rows.insert(1, row.into());
+        w.restart_after(0);
+        w.finish();
+        assert_eq!([w.text("a").unwrap(), w.text("b").unwrap()], ["own", "old"]);
+        assert!(w.log[0].starts_with("cannot read 1 saved") && w.rows.contains_key(&1));
     }
 }
 
@@ -196,6 +211,18 @@ fn later_change_of_waiting_path_is_kept() {
 }
 
 #[test]
+fn later_change_of_attempted_path_is_kept() {
+    let mut w = world();
+    w.offline().put("a", "own");
+    w.add(Scope::All, true);
+    w.run_steps(1);
+    // Under forced quorum, the node writes with its own ID, as the merge does.
+    Editor(&mut w.own, OWN).put("a", "later");
+    w.merge(Scope::All, true);
+    assert_eq!(w.conflicts(), ["write a later"]);
+}
+
+#[test]
 fn nodes_restore_together_after_takeover() {
     let mut w = world();
     w.offline().put("new", "quorate");
@@ -210,16 +237,17 @@ fn nodes_restore_together_after_takeover() {
 #[test]
 fn file_that_another_node_created_meanwhile_stays() {
     for (scope, steps, text) in [
-        (Scope::All, 0, ""),
-        (Scope::All, 1, ""),
-        (Scope::Takeover, 0, "theirs"),
+        (Scope::All, 0, None),
+        (Scope::All, 1, None),
+        (Scope::Takeover, 0, Some("theirs")),
+        (Scope::Takeover, 0, Some("")),
     ] {
         let mut w = world();
         w.offline().put("new", "own");
         w.add(scope, true);
         w.restart_after(steps);
         w.online().run(&Op::Create { path: bytes("new") });
-        if !text.is_empty() {
+        if let Some(text) = text {
             w.online().put("new", text);
         }
         w.finish();
@@ -230,14 +258,22 @@ fn file_that_another_node_created_meanwhile_stays() {
 #[test]
 fn change_that_does_not_fit_becomes_conflict_once_there_is_room() {
     let mut w = world();
-    w.offline().put("x", "fits").put("y", "too");
+    w.offline().put("w", "large").put("x", "fits");
+    w.offline().put("y", "too");
     while let Some(free @ 1..) = (MAX_TOTAL_BYTES - 4).checked_sub(w.cluster.total_bytes()) {
         let size = usize::try_from(free.min(MAX_FILE_SIZE.into())).unwrap();
         w.online().put(format!("large/{free}"), vec![0; size]);
     }
     w.add(Scope::All, true);
     w.finish();
-    assert_eq!((w.text("x").unwrap().as_str(), w.rebase.len()), ("fits", 1));
+    assert_eq!((w.text("x").unwrap().as_str(), w.rebase.len()), ("fits", 2));
+    // Other nodes can take the tree beyond its limit. What does not grow still fits.
+    let mut beyond = w.clone();
+    beyond.online().put("b", "longer");
+    beyond.offline().put("a", "own");
+    beyond.add(Scope::All, true);
+    beyond.finish();
+    assert_eq!(beyond.text("a").unwrap(), "own");
     w.online().rm("large");
     w.finish();
     assert_eq!(w.records()[0].reason, "the cluster file system is full");

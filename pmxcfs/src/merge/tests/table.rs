@@ -130,6 +130,7 @@ fn vmid_in_two_places_conflicts() {
         let moved = format!("write {MOVED_3} guest");
         assert_eq!(w.conflicts(), ["write nodes/n3/lxc/101.conf own", &moved]);
         assert!(w.records().iter().any(|it| it.reason.contains(MOVED_2)));
+        assert!(w.cluster.find(b"nodes/n3/lxc").is_some());
     }
 }
 
@@ -199,18 +200,24 @@ fn locks_and_status_files_are_ignored() {
     w.online().put("nodes/n1/lrm_status", "theirs");
     w.add(Scope::All, true);
     assert!(w.rows.is_empty());
+    w.offline().put("a.tmp.", "without a process ID");
+    w.add(Scope::All, true);
+    assert_eq!(w.rows.len(), 1);
 }
 
 #[test]
-fn repaired_conf_reaches_cluster() {
+fn repaired_conf_reaches_cluster_first() {
     for version in [5, 6] {
         let mut w = world();
+        w.offline().put("a", "own");
         w.offline().put("corosync.conf", conf(version, 33));
         w.add(Scope::All, true);
         assert!(w.rebase.has_conf() && !w.rebase.is_empty());
         w.finish();
         assert!(!w.rebase.has_conf());
         assert_eq!(w.text("corosync.conf").unwrap(), conf(version, 33));
+        let written = |path: &[u8]| w.cluster.find(path).unwrap().version;
+        assert!(written(b"corosync.conf") < written(b"a"));
     }
 }
 
@@ -292,11 +299,21 @@ fn base_overrules_versions_of_other_history() {
 }
 
 #[test]
+fn last_write_before_fork_is_no_change() {
+    let mut w = world();
+    w.cluster = Tree::new();
+    w.online().put("b", "of another history");
+    w.add(Scope::All, false);
+    assert!(w.rows.is_empty());
+}
+
+#[test]
 fn takeover_swaps_roles() {
     for w in merged(Scope::Takeover, |w| {
         w.offline()
             .put("a", "quorate")
             .put("new", "quorate")
+            .put("nodes/n3/lxc/301.conf", "quorate")
             .rm("nodes/n2/lxc/200.conf");
         w.online().put("a", "away").put("b", "away").rm("dir/file");
         w.online().rm("nodes/n1").rm("corosync.conf");
