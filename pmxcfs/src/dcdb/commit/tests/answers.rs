@@ -1,0 +1,74 @@
+//! When callers are answered, and what they are told.
+
+use super::*;
+
+#[test]
+fn only_needed_notes_are_sent() {
+    for (nodes, notes) in [(1, [0, 0]), (3, [3, 4]), (5, [9, 6])] {
+        let mut c = Cluster::new(nodes);
+        c.mkdir(1, "a").expect(5, "0: n1 done");
+        assert_eq!(c.messages, 1 + notes[0]);
+        c.ask(1, Request::Sync).expect(5, "0: n1 done");
+        assert_eq!(c.messages, notes[1]);
+    }
+}
+
+#[test]
+fn dropped_change_is_sent_again_or_given_up() {
+    let mut c = Cluster::new(3);
+    c.is_dropping = true;
+    c.mkdir(1, "a").wait(0);
+    c.is_dropping = false;
+    c.expect(3, "2000: n1 done");
+    c.is_dropping = true;
+    c.mkdir(1, "b").expect(61, "60000: n1 EBUSY");
+}
+
+#[test]
+fn change_waits_for_busy_corosync_with_limit() {
+    let mut c = Cluster::new(3);
+    c.sending = Err(McastError::Backpressure);
+    c.mkdir(1, "a").expect(1, "");
+    c.sending = Ok(());
+    c.expect(1, "100: n1 done");
+    c.sending = Err(McastError::Backpressure);
+    c.mkdir(1, "b").expect(11, "10020: n1 EBUSY");
+}
+
+#[test]
+fn fsync_without_quorum_fails_if_others_may_not_have_synced() {
+    for (pause, answer) in [(9, "0: n1 EBUSY"), (10, "0: n1 done")] {
+        let mut c = Cluster::new(3);
+        c.mkdir(1, "a").wait(pause);
+        assert!(c.node(1).core.is_quorate());
+        c.form(&[1], &[1]).form(&[2, 3], &[2, 3]).wait(1);
+        assert!(!c.node(1).core.is_quorate());
+        c.ask(1, Request::Sync).expect(1, answer);
+    }
+}
+
+#[test]
+fn stop_answers_all_callers_and_stores_last_confirmation() {
+    let mut c = Cluster::new(3);
+    c.mkdir(1, "a").wait(1);
+    c.is_dropping = true;
+    c.mkdir(1, "b").wait(1);
+    c.node(1).core.stop();
+    assert_eq!(c.node(1).core.unstored(), 1);
+    c.mkdir(1, "c")
+        .ask(1, Request::Sync)
+        .expect(1, "0: n1 ro, n1 EBUSY, n1 EBUSY, n1 EBUSY");
+    assert!(c.node(1).core.is_stored() && c.node(1).core.unstored() == 0);
+}
+
+#[test]
+fn special_paths_have_their_effects() {
+    let mut c = Cluster::new(2);
+    c.mkdir(1, "priv").mkdir(1, "priv/lock").wait(1);
+    c.mkdir(1, "priv/lock/pmxcfs-backup")
+        .expect(121, "0: n1 copy, n2 copy, n1 done");
+    let (now, lock) = (c.now, Bytes::from_static(BACKUP_REQUEST));
+    c.node(2).core.request_unlock(now, &lock).unwrap();
+    c.wait(1);
+    assert!(c.node(1).core.tree().find(&lock).is_none());
+}

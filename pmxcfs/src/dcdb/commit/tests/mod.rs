@@ -1,0 +1,225 @@
+//! Scripted scenarios for what the simulator does not check: time limits, which error a caller
+//! gets, and what the shell and the administrator are told.
+
+mod answers;
+mod disks;
+mod members;
+mod offline;
+
+use super::*;
+use crate::{dcdb::StorageError, group::NodeInfo, memdb::Op};
+
+/// A committer with its shell.
+struct Node {
+    id: u32,
+    core: Committer,
+    /// The nodes whose daemons it reaches, and the members that it was last told of.
+    reaches: Vec<u32>,
+    members: Vec<MemberId>,
+    /// The result of jobs and syncs; `None` while the disk hangs.
+    disk: Option<Result<(), StorageError>>,
+    /// After this many more syncs, they hang.
+    syncs_left: u32,
+    has_slow_readers: bool,
+    /// Outputs that wait for the disk or the readers.
+    held: Vec<Output>,
+    was_writable: bool,
+}
+
+impl Node {
+    /// Carries out the outputs, and adds those of interest to `events`. False if there were none.
+    fn serve(&mut self, now: Now, events: &mut Vec<String>) -> bool {
+        let (mut outputs, core) = (std::mem::take(&mut self.held), &mut self.core);
+        outputs.extend(std::iter::from_fn(|| core.poll()));
+        let count = outputs.len();
+        let mut note = |text: &str| events.push(format!("n{} {text}", self.id));
+        if std::mem::replace(&mut self.was_writable, core.writable().is_ok()) != self.was_writable {
+            note(if self.was_writable { "rw" } else { "ro" });
+        }
+        for output in outputs {
+            match (output, self.disk.clone()) {
+                (Output::Publish(it), _) if !self.has_slow_readers => {
+                    core.handle_seen(it.tree.generation(), it.tree.root().version);
+                }
+                (Output::Store(job), Some(result)) => {
+                    job.keeps_copy.then(|| note("copy"));
+                    core.handle_stored(now, result);
+                }
+                (Output::Sync, Some(result)) if self.syncs_left > 0 => {
+                    self.syncs_left -= 1;
+                    core.handle_synced(now, result);
+                }
+                (Output::Answer(_, Ok(_)), _) => note("done"),
+                (Output::Answer(_, Err(error)), _) => {
+                    note(&format!("{:?}", nix::Error::from_raw(error.errno())));
+                }
+                (Output::Conf(_, reload), _) => note(if reload { "reload" } else { "conf" }),
+                (Output::Leave(_), _) => note("leaves"),
+                (Output::Synchronized, _) => note("session"),
+                (Output::Log(Severity::Detail, _), _) => {}
+                (Output::Log(severity, _), _) => note(&format!("{severity:?}")),
+                (output, _) => self.held.push(output),
+            }
+        }
+        self.held.len() < count
+    }
+}
+
+/// Nodes on a network without delay.
+struct Cluster {
+    nodes: Vec<Node>,
+    now: Now,
+    /// What the messaging daemons answer to a message, and whether they then drop it.
+    sending: Result<(), McastError>,
+    is_dropping: bool,
+    messages: usize,
+}
+
+fn member(node: u32) -> MemberId {
+    MemberId { node, pid: 1 }
+}
+
+fn node_list(count: u32) -> NodeList {
+    let node = |id| NodeInfo {
+        id,
+        name: format!("n{id}"),
+        votes: 1,
+        ring0_addr: None,
+    };
+    NodeList {
+        config_version: count.into(),
+        nodes: (1..=count).map(node).collect(),
+        ..NodeList::default()
+    }
+}
+
+impl Cluster {
+    /// Nodes 1 to `count`, synchronized.
+    fn new(count: u32) -> Self {
+        let now = Now {
+            at: crate::clock::monotonic(),
+            steady: 0,
+            unix: 1,
+        };
+        let node = |id: u32| {
+            let (name, seed) = (format!("n{id}"), u64::from(count * id));
+            let mut core = Committer::new(now, &name, Tree::new(), &[], seed);
+            core.handle_connected(now, member(id));
+            core.handle_nodes(now, node_list(count));
+            Node {
+                id,
+                core,
+                reaches: Vec::new(),
+                members: Vec::new(),
+                disk: Some(Ok(())),
+                syncs_left: u32::MAX,
+                has_slow_readers: false,
+                held: Vec::new(),
+                was_writable: false,
+            }
+        };
+        let nodes = (1..=count).map(node).collect();
+        let mut cluster = Self {
+            nodes,
+            now,
+            sending: Ok(()),
+            is_dropping: false,
+            messages: 0,
+        };
+        let all: Vec<u32> = (1..=count).collect();
+        cluster.form(&all, &all).wait(1);
+        cluster
+    }
+
+    fn node(&mut self, id: u32) -> &mut Node {
+        &mut self.nodes[id as usize - 1]
+    }
+
+    /// The daemons of `ids` meet, on the hosts of `ring`.
+    fn form(&mut self, ids: &[u32], ring: &[u32]) -> &mut Self {
+        let quorum = QuorumState {
+            is_quorate: 2 * ring.len() > self.nodes.len(),
+            is_forced: false,
+            ring: ring.to_vec(),
+        };
+        for node in self.nodes.iter_mut().filter(|it| ids.contains(&it.id)) {
+            node.reaches = ids.to_vec();
+            node.core.handle_quorum(self.now, quorum.clone());
+        }
+        self
+    }
+
+    fn ask(&mut self, id: u32, request: Request) -> &mut Self {
+        let now = self.now;
+        self.node(id).core.handle_request(now, 0, request);
+        self
+    }
+
+    fn mkdir(&mut self, id: u32, path: &'static str) -> &mut Self {
+        self.ask(id, Request::Change(Op::Mkdir { path: path.into() }, 0))
+    }
+
+    /// Gives each node a turn, and delivers what was sent. False if nothing has happened.
+    fn step(&mut self, events: &mut Vec<String>) -> bool {
+        let joined = self.nodes.iter().filter(|it| it.core.link.is_joined);
+        let joined: Vec<MemberId> = joined.map(|it| member(it.id)).collect();
+        let (now, mut sent, mut has_moved) = (self.now, Vec::new(), false);
+        for node in &mut self.nodes {
+            let mut members = joined.clone();
+            members.retain(|it| node.core.link.is_joined && node.reaches.contains(&it.node));
+            if members != node.members {
+                let mut new = members.clone();
+                new.retain(|it| !node.members.contains(it));
+                node.core.handle_membership(now, &members, &new);
+                node.members = members;
+            }
+            node.core.advance(now, &mut |message| {
+                sent.extend(
+                    self.sending
+                        .is_ok()
+                        .then(|| (member(node.id), message.clone())),
+                );
+                self.sending.clone()
+            });
+            has_moved |= node.serve(now, events);
+            if node.core.wants_join(now) {
+                node.core.handle_join(now, true);
+                has_moved = true;
+            }
+        }
+        self.messages += sent.len();
+        for (from, message) in sent.iter().filter(|_| !self.is_dropping) {
+            for node in self.nodes.iter_mut().filter(|it| it.members.contains(from)) {
+                node.core.handle_message(now, *from, message);
+            }
+        }
+        has_moved || !sent.is_empty()
+    }
+
+    /// Runs for some seconds. Returns what has happened, and after how many milliseconds.
+    fn wait(&mut self, seconds: u64) -> String {
+        let (start, steady, mut lines) = (self.now.at, self.now.steady, Vec::new());
+        let end = start + Duration::from_secs(seconds);
+        self.messages = 0;
+        loop {
+            let (elapsed, mut events) = (self.now.at - start, Vec::new());
+            self.now.steady = steady + elapsed.as_secs();
+            while self.step(&mut events) {}
+            if !events.is_empty() {
+                lines.push(format!("{}: {}", elapsed.as_millis(), events.join(", ")));
+            }
+            if self.now.at == end {
+                return lines.join("; ");
+            }
+            let deadlines = self.nodes.iter().map(|it| it.core.deadline(self.now));
+            self.now.at = deadlines.fold(end, Instant::min);
+        }
+    }
+
+    #[track_caller]
+    fn expect(&mut self, seconds: u64, events: &str) {
+        assert_eq!(self.wait(seconds), events);
+    }
+}
+
+const FULL: Option<Result<(), StorageError>> = Some(Err(StorageError::NoSpace(String::new())));
