@@ -26,8 +26,9 @@ enum State {
 #[derive(Debug, Default)]
 pub(super) struct Merging {
     state: State,
-    /// Distinguishes the answers to this step from those to earlier ones.
-    step: u64,
+    /// Distinguishes the answers to this attempt from those to interrupted ones. Otherwise a step ends
+    /// only when it has all its answers.
+    attempt: u64,
     /// Whether callers wait, so that their changes follow the merged ones.
     is_active: bool,
 }
@@ -51,7 +52,7 @@ impl Merging {
     }
 
     pub(super) fn interrupt(&mut self, rebase: &mut Rebase) {
-        self.step += 1;
+        self.attempt += 1;
         // What is being saved must be on disk before anything else is submitted.
         if !matches!(self.state, State::Saving(_)) {
             self.state = State::Ready;
@@ -60,12 +61,12 @@ impl Merging {
     }
 
     pub(super) fn is_current(&self, who: Who) -> bool {
-        !matches!(who, Who::Merge(step, _) if step != self.step)
+        !matches!(who, Who::Merge(attempt, _) if attempt != self.attempt)
     }
 
-    pub(super) fn answered(&mut self, step: u64, at: usize, result: Result<u32, ProposeError>) {
+    pub(super) fn answered(&mut self, attempt: u64, at: usize, result: Result<u32, ProposeError>) {
         match &mut self.state {
-            _ if step != self.step => {}
+            _ if attempt != self.attempt => {}
             State::Syncing(is_done) => *is_done = Some(result.is_ok()),
             State::Submitting(outcomes) => {
                 let outcome = match result {
@@ -113,7 +114,6 @@ impl Committer {
             if !is_ready {
                 return;
             }
-            self.merging.step += 1;
             self.merging.state = self.next_step(now);
         }
     }
@@ -136,9 +136,9 @@ impl Committer {
                 State::Saving(state)
             }
             Step::Submit(ops) => {
-                let step = self.merging.step;
+                let attempt = self.merging.attempt;
                 let proposal = |(at, (op, condition)): (usize, (_, Option<u64>))| Proposal {
-                    who: Who::Merge(step, at),
+                    who: Who::Merge(attempt, at),
                     op,
                     mark: condition.map_or(Mark::None, Mark::if_version),
                     generation: None,
@@ -151,7 +151,7 @@ impl Committer {
                 State::Submitting(outcomes)
             }
             Step::Sync => {
-                self.await_durable(now, Who::Merge(self.merging.step, 0), version);
+                self.await_durable(now, Who::Merge(self.merging.attempt, 0), version);
                 State::Syncing(None)
             }
             Step::Log { is_warning, text } => {
