@@ -315,6 +315,7 @@ mod tests {
     fn legacy_members_count_once_note_has_come_back() {
         let mut session = session(&[1], &[2, 3]);
         assert_eq!((session.kind, session.is_alone()), (Kind::Mixed, false));
+        assert_eq!(session.legacy(), [2, 3].map(member));
         session.set_own(Progress {
             stored: 10,
             ..Progress::default()

@@ -167,3 +167,17 @@ impl Committer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answer_to_interrupted_attempt_is_ignored() {
+        let mut merging = Merging::default();
+        merging.interrupt(&mut Rebase::default());
+        merging.state = State::Submitting(vec![None]);
+        merging.answered(0, 0, Err(ProposeError::Busy));
+        assert!(matches!(merging.state, State::Submitting(it) if it[0].is_none()));
+    }
+}

@@ -54,11 +54,15 @@ fn stop_answers_all_callers_and_stores_last_confirmation() {
     c.is_dropping = true;
     c.mkdir(1, "b").wait(1);
     c.node(1).core.stop();
-    assert_eq!(c.node(1).core.unstored(), 1);
+    assert!(!c.node(1).core.is_stored() && c.node(1).core.unstored() == 1);
     c.mkdir(1, "c")
         .ask(1, Request::Sync)
         .expect(1, "0: n1 ro, n1 EBUSY, n1 EBUSY, n1 EBUSY");
     assert!(c.node(1).core.is_stored() && c.node(1).core.unstored() == 0);
+    // Without a new confirmation, nothing is written.
+    c.node(1).core.stop();
+    c.restart(2, |_, _| {}).stop();
+    assert!(c.node(1).core.is_stored() && c.node(2).core.is_stored());
 }
 
 #[test]
@@ -68,7 +72,65 @@ fn special_paths_have_their_effects() {
     c.mkdir(1, "priv/lock/pmxcfs-backup")
         .expect(121, "0: n1 copy, n2 copy, n1 done");
     let (now, lock) = (c.now, Bytes::from_static(BACKUP_REQUEST));
+    c.node(2).core.request_unlock(now, &"priv".into()).unwrap();
     c.node(2).core.request_unlock(now, &lock).unwrap();
+    assert_eq!(c.node(2).core.unsent(), 1);
     c.wait(1);
     assert!(c.node(1).core.tree().find(&lock).is_none());
+}
+
+#[test]
+fn published_change_names_its_caller_on_own_node_only() {
+    let mut c = Cluster::new(2);
+    c.mkdir(2, "a").wait(1);
+    let ticket = |node: &mut Node| node.shown.take().unwrap().changes.unwrap()[0].1;
+    assert_eq!([ticket(c.node(1)), ticket(c.node(2))], [None, Some(2)]);
+}
+
+#[test]
+fn change_that_others_may_have_applied_fails_as_unknown() {
+    for (is_first_round, answer) in [(true, "n1 EACCES"), (false, "n1 EBUSY")] {
+        let mut c = Cluster::new(5);
+        c.is_dropping = true;
+        c.mkdir(1, "a").wait(0);
+        if !is_first_round {
+            c.form(&[1, 2, 3], &[1, 2, 3]).wait(0);
+        }
+        c.is_dropping = false;
+        c.form(&[1, 2], &[1, 2]).form(&[3, 4, 5], &[3, 4, 5]);
+        assert!(c.wait(1).contains(answer));
+    }
+}
+
+#[test]
+fn change_that_loss_of_quorum_overtakes_fails_as_unknown() {
+    let mut c = Cluster::new(5);
+    c.form(&[1, 2], &[1, 2, 3]).wait(6);
+    let (now, core) = (c.now, &mut c.mkdir(1, "a").node(1).core);
+    let mut sent = Bytes::new();
+    core.advance(now, &mut |message| {
+        sent = message.clone();
+        Ok(())
+    });
+    core.handle_quorum(now, QuorumState::default());
+    for id in [1, 2] {
+        c.node(id).core.handle_message(now, member(1), &sent);
+    }
+    assert!(c.wait(6).contains("n1 EBUSY") && c.node(2).shows("a"));
+}
+
+#[test]
+fn fsync_waits_for_majority_to_sync_what_is_published() {
+    let mut c = Cluster::new(3);
+    c.mkdir(1, "a").wait(1);
+    // What was synced with the promise of a session does not count for its term.
+    c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
+    c.node(2).syncs_left = 0;
+    c.ask(1, Request::Sync).expect(1, "");
+    assert!(!c.node(1).core.is_idle());
+    c.node(2).syncs_left = 1;
+    c.expect(1, "0: n1 done");
+    c.node(2).disk = None;
+    c.mkdir(1, "b").wait(1);
+    c.ask(1, Request::Sync).expect(1, "0: n1 done");
 }

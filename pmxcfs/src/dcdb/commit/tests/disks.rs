@@ -1,6 +1,53 @@
 //! Disks that hang or fail.
 
 use super::*;
+use crate::{
+    dcdb::{BusyTimeout, Closed, Storage, Syncer},
+    memdb::{Change, Root},
+};
+
+/// A storage that keeps the root of the last change, and refuses anything else.
+struct LastRoot(Option<Root>);
+
+impl Storage for LastRoot {
+    fn set_busy_timeout(&mut self, _: BusyTimeout) {}
+
+    fn commit(&mut self, changes: &[Change]) -> Result<(), StorageError> {
+        self.0 = changes.last().map(|change| change.root);
+        Ok(())
+    }
+
+    fn replace(&mut self, old: &Tree, new: &Tree) -> Result<(), StorageError> {
+        Closed.replace(old, new)
+    }
+
+    fn syncer(&self) -> Arc<dyn Syncer> {
+        Closed.syncer()
+    }
+
+    fn backup(&mut self) -> Result<(), StorageError> {
+        Closed.backup()
+    }
+
+    fn probe(&mut self) -> Result<(), StorageError> {
+        Closed.probe()
+    }
+}
+
+#[test]
+fn job_stores_version_of_changes_that_cancel_out() {
+    let mut c = Cluster::new(1);
+    c.node(1).disk = None;
+    c.mkdir(1, "a")
+        .change(1, Op::Delete { path: "a".into() })
+        .wait(0);
+    let (node, mut storage) = (c.node(1), LastRoot(None));
+    let [Output::Store(job)] = &node.held[..] else {
+        panic!("{:?}", node.held);
+    };
+    job.run(&mut storage).unwrap();
+    assert_eq!(storage.0, Some(node.core.tree().root()));
+}
 
 #[test]
 fn majority_goes_on_without_hanging_disk() {
@@ -30,6 +77,13 @@ fn member_leaves_if_others_wait_for_its_disk() {
         5,
         "2000: n2 Notice; 4000: n1 Warning, n1 session, n2 session, n2 rw, n1 done",
     );
+    // It stays away as long as its disk fails.
+    c.node(2).disk = FULL;
+    assert!(
+        c.mkdir(1, "b")
+            .wait(20)
+            .ends_with("n2 leaves, n1 session; 8000: n1 Warning, n1 done")
+    );
 }
 
 #[test]
@@ -43,6 +97,45 @@ fn only_member_rolls_back_what_it_cannot_store() {
     c.node(1).disk = FULL;
     c.ask(1, Request::Sync)
         .expect(1, "0: n1 ro, n1 ENOSPC, n1 Error");
+    assert_eq!(c.node(1).core.unstored(), 1);
     c.node(1).disk = Some(Ok(()));
     c.expect(2, "1000: n1 rw, n1 Notice");
+}
+
+#[test]
+fn member_with_failed_disk_stays_while_others_commit() {
+    let mut c = Cluster::new(3);
+    (c.node(2).disk, c.node(3).disk) = (None, FULL);
+    c.mkdir(1, "a").wait(1);
+    // Node 2 is always one change behind.
+    for path in ["b", "c", "d", "e"] {
+        c.mkdir(1, path).wait(0);
+        c.node(2).disk = Some(Ok(()));
+        c.step(&mut Vec::new());
+        c.node(2).disk = None;
+        c.expect(1, "0: n1 done");
+    }
+}
+
+#[test]
+fn fsync_on_failed_disk_fails_only_if_no_majority_can_help() {
+    let mut c = Cluster::new(3);
+    (c.node(1).disk, c.node(2).syncs_left) = (FULL, 0);
+    c.mkdir(2, "a").wait(1);
+    c.ask(1, Request::Sync).expect(1, "");
+    c.node(2).syncs_left = u32::MAX;
+    c.expect(1, "0: n1 done");
+    c.form(&[1], &[1]).form(&[2, 3], &[2, 3]).wait(1);
+    c.ask(1, Request::Sync).expect(1, "0: n1 ENOSPC");
+}
+
+#[test]
+fn requested_copy_gets_more_time_but_no_second_attempt() {
+    for (disk, events) in [(None, "10000: n3 ro, n3 Error"), (FULL, "")] {
+        let mut c = Cluster::new(3);
+        c.mkdir(1, "priv").mkdir(1, "priv/lock").wait(1);
+        c.node(3).disk = disk;
+        c.mkdir(1, "priv/lock/pmxcfs-backup").wait(0);
+        c.expect(11, events);
+    }
 }

@@ -7,7 +7,11 @@ mod members;
 mod offline;
 
 use super::*;
-use crate::{dcdb::StorageError, group::NodeInfo, memdb::Op};
+use crate::{
+    dcdb::{LedgerEdit, StorageError, ledger::Standing},
+    group::NodeInfo,
+    memdb::{Op, Stamp},
+};
 
 /// A committer with its shell.
 struct Node {
@@ -24,9 +28,35 @@ struct Node {
     /// Outputs that wait for the disk or the readers.
     held: Vec<Output>,
     was_writable: bool,
+    shown: Option<Box<Publication>>,
 }
 
 impl Node {
+    /// One of `count` nodes, whose daemon starts with this database.
+    fn new(now: Now, id: u32, count: u32, tree: Tree, rows: &[LedgerRow]) -> Self {
+        let seed = u64::from(count * id) + (now.steady << 8);
+        let mut core = Committer::new(now, &format!("n{id}"), tree, rows, seed);
+        core.handle_connected(now, member(id));
+        core.handle_nodes(now, node_list(count));
+        Self {
+            id,
+            core,
+            reaches: Vec::new(),
+            members: Vec::new(),
+            disk: Some(Ok(())),
+            syncs_left: u32::MAX,
+            has_slow_readers: false,
+            held: Vec::new(),
+            was_writable: false,
+            shown: None,
+        }
+    }
+
+    fn shows(&self, path: &str) -> bool {
+        let tree = self.shown.as_ref().map(|it| &it.tree);
+        tree.is_some_and(|it| it.find(path.as_bytes()).is_some())
+    }
+
     /// Carries out the outputs, and adds those of interest to `events`. False if there were none.
     fn serve(&mut self, now: Now, events: &mut Vec<String>) -> bool {
         let (mut outputs, core) = (std::mem::take(&mut self.held), &mut self.core);
@@ -40,6 +70,7 @@ impl Node {
             match (output, self.disk.clone()) {
                 (Output::Publish(it), _) if !self.has_slow_readers => {
                     core.handle_seen(it.tree.generation(), it.tree.root().version);
+                    self.shown = Some(it);
                 }
                 (Output::Store(job), Some(result)) => {
                     job.keeps_copy.then(|| note("copy"));
@@ -101,23 +132,7 @@ impl Cluster {
             steady: 0,
             unix: 1,
         };
-        let node = |id: u32| {
-            let (name, seed) = (format!("n{id}"), u64::from(count * id));
-            let mut core = Committer::new(now, &name, Tree::new(), &[], seed);
-            core.handle_connected(now, member(id));
-            core.handle_nodes(now, node_list(count));
-            Node {
-                id,
-                core,
-                reaches: Vec::new(),
-                members: Vec::new(),
-                disk: Some(Ok(())),
-                syncs_left: u32::MAX,
-                has_slow_readers: false,
-                held: Vec::new(),
-                was_writable: false,
-            }
-        };
+        let node = |id| Node::new(now, id, count, Tree::new(), &[]);
         let nodes = (1..=count).map(node).collect();
         let mut cluster = Self {
             nodes,
@@ -149,14 +164,40 @@ impl Cluster {
         self
     }
 
+    /// Restarts a daemon that has stored everything. In between, `edit` changes its database.
+    fn restart(&mut self, id: u32, edit: impl FnOnce(&mut Tree, &mut Standing)) -> &mut Committer {
+        let (now, count) = (self.now, self.nodes.len().try_into().unwrap());
+        let node = self.node(id);
+        let app = node.core.dfsm.app();
+        let (mut tree, mut standing) = (app.tree().clone(), app.standing.clone());
+        edit(&mut tree, &mut standing);
+        let (_, edits) = Ledger::load(tree.clone(), &[]).0.next(&tree, &standing);
+        let rows = edits.into_iter().filter_map(|edit| match edit {
+            LedgerEdit::Put(row) => Some(row),
+            _ => None,
+        });
+        *node = Node::new(now, id, count, tree, &Vec::from_iter(rows));
+        &mut node.core
+    }
+
+    /// The ticket of a caller is the ID of its node.
     fn ask(&mut self, id: u32, request: Request) -> &mut Self {
         let now = self.now;
-        self.node(id).core.handle_request(now, 0, request);
+        self.node(id).core.handle_request(now, id.into(), request);
         self
     }
 
+    fn change(&mut self, id: u32, op: Op) -> &mut Self {
+        let generation = self.node(id).core.tree().generation();
+        self.ask(id, Request::Change(op, generation))
+    }
+
     fn mkdir(&mut self, id: u32, path: &'static str) -> &mut Self {
-        self.ask(id, Request::Change(Op::Mkdir { path: path.into() }, 0))
+        self.change(id, Op::Mkdir { path: path.into() })
+    }
+
+    fn create(&mut self, id: u32, path: &'static str) -> &mut Self {
+        self.change(id, Op::Create { path: path.into() })
     }
 
     /// Gives each node a turn, and delivers what was sent. False if nothing has happened.
@@ -219,6 +260,18 @@ impl Cluster {
     #[track_caller]
     fn expect(&mut self, seconds: u64, events: &str) {
         assert_eq!(self.wait(seconds), events);
+    }
+}
+
+const CONF: &str = "quorum {\nprovider: corosync_votequorum\n}\ntotem {\ncluster_name: c\nversion: 2\n\
+                    config_version: 1\n}\nnodelist {\nnode {\nname: n1\nnodeid: 1\nring0_addr: 10.0.0.1\n}\n}\n";
+
+fn write_conf(text: &str) -> Op {
+    Op::Write {
+        path: "corosync.conf".into(),
+        offset: 0,
+        data: text.to_owned().into(),
+        truncate: true,
     }
 }
 

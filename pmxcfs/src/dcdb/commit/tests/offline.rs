@@ -39,3 +39,119 @@ fn minority_shows_committed_tree_and_writes_at_once_if_forced() {
     assert!(c.mkdir(1, "b").wait(0).ends_with("n1 done"));
     assert_eq!(c.node(1).core.dfsm.app().offline_kind, OfflineKind::Forced);
 }
+
+#[test]
+fn grace_starts_again_with_each_ring_and_each_return_of_quorum() {
+    let mut c = Cluster::new(5);
+    c.form(&[1, 2], &[1, 2, 3]).wait(3);
+    c.form(&[1, 2], &[1, 2, 4])
+        .mkdir(1, "a")
+        .expect(6, "5000: n1 Warning, n2 Warning, n1 done");
+    c.form(&[1, 2], &[1, 2, 3])
+        .mkdir(1, "b")
+        .expect(1, "0: n1 done");
+    c.form(&[1, 2], &[1, 2]).wait(1);
+    c.form(&[1, 2], &[1, 2, 3])
+        .mkdir(1, "c")
+        .expect(6, "5000: n1 rw, n1 Warning, n2 rw, n2 Warning, n1 done");
+}
+
+#[test]
+fn minority_stores_adopted_tree_of_same_lineage() {
+    let mut c = Cluster::new(5);
+    c.form(&[2], &[2]).wait(0);
+    c.mkdir(1, "a").wait(1);
+    c.form(&[1, 2], &[1, 2]).wait(1);
+    let node = c.node(2);
+    assert!(node.shows("a"));
+    assert_eq!(
+        node.core.disk.stored().version,
+        node.core.tree().root().version
+    );
+}
+
+#[test]
+fn minority_takes_committed_conf_from_uncommitted_tree() {
+    let mut c = Cluster::new(5);
+    c.form(&[1, 2, 3], &[1, 2, 3]).form(&[4, 5], &[4, 5]);
+    c.create(1, "corosync.conf").wait(1);
+    c.change(1, write_conf(CONF)).wait(1);
+    c.node(2).disk = None;
+    c.mkdir(1, "a").wait(1);
+    assert!(c.form(&[1, 4], &[1, 4]).wait(1).contains("n4 reload"));
+    assert!(!c.node(4).shows("a"));
+}
+
+#[test]
+fn conf_from_local_mode_stays_on_host_until_it_is_merged() {
+    let mut c = Cluster::new(3);
+    c.create(1, "corosync.conf").wait(1);
+    c.restart(1, |tree, Standing { lineage, base, .. }| {
+        lineage.go_offline(OfflineKind::Local, tree, base);
+        // The merge takes fewer changes, so the tree ends with a lower version.
+        for text in ["totem {", CONF] {
+            tree.apply(
+                &write_conf(text),
+                Stamp {
+                    writer: 0,
+                    mtime: 1,
+                },
+            );
+        }
+    });
+    c.node(1).syncs_left = 0;
+    c.form(&[1], &[1, 2])
+        .expect(6, "0: n1 session; 5000: n1 Warning, n1 Warning, n1 copy");
+    assert_eq!(c.node(1).core.conf_at_start(false), None);
+    c.node(1).syncs_left = u32::MAX;
+    c.expect(1, "0: n1 reload, n1 rw, n1 Notice");
+    assert_eq!(c.node(1).core.conf_at_start(false), Some(CONF.into()));
+}
+
+/// Node 1 has returned with the directory `a`, and submits it after its next sync.
+fn before_merge() -> Cluster {
+    let mut c = Cluster::new(3);
+    c.mkdir(1, "base").wait(1);
+    c.form(&[1], &[1, 2]).form(&[2, 3], &[2, 3]).wait(0);
+    c.mkdir(1, "a").mkdir(2, "b").wait(6);
+    c.node(1).syncs_left = 1;
+    c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
+    c.node(1).syncs_left = u32::MAX;
+    c
+}
+
+#[test]
+fn merge_outlasts_dropped_change_and_failed_sync() {
+    let mut c = before_merge();
+    (c.node(2).syncs_left, c.node(3).syncs_left) = (0, 0);
+    c.is_dropping = true;
+    c.wait(0);
+    c.is_dropping = false;
+    c.mkdir(2, "c").expect(3, "0: n2 done");
+    assert!(c.node(3).shows("a"));
+    (c.node(2).syncs_left, c.node(3).syncs_left) = (u32::MAX, u32::MAX);
+    c.form(&[1], &[1])
+        .form(&[1, 2, 3], &[1, 2, 3])
+        .expect(1, "0: n1 ro, n1 rw, n1 Notice");
+}
+
+#[test]
+fn merge_does_not_send_what_it_planned_for_replaced_tree() {
+    let mut c = before_merge();
+    c.sending = Err(McastError::Backpressure);
+    c.wait(0);
+    c.sending = Ok(());
+    c.form(&[1], &[1, 2]).form(&[2, 3], &[2, 3]).wait(0);
+    let delete = |path: &'static str| Op::Delete { path: path.into() };
+    c.mkdir(2, "a")
+        .change(2, delete("a"))
+        .create(2, "priv")
+        .wait(1);
+    c.form(&[1, 2, 3], &[1, 2, 3]).wait(2);
+    assert!(!c.node(1).shows("a"));
+    // The conflict waits until no file is in the way of its directory.
+    assert_eq!(c.node(1).core.summary().unmerged, 1);
+    c.change(2, delete("priv")).mkdir(2, "priv");
+    c.mkdir(2, "priv/conflicts").wait(2);
+    assert_eq!(c.node(1).core.summary().unmerged, 0);
+}
