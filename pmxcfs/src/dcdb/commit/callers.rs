@@ -29,7 +29,7 @@ const SYNCED_AFTER: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Who {
     Caller(Ticket),
-    /// The merge: number of its attempt, and position in the step.
+    /// The merge: number of its step, and position in it.
     Merge(u64, usize),
 }
 
@@ -176,7 +176,7 @@ impl Committer {
     fn reply(&mut self, who: Who, result: Result<u32, ProposeError>) {
         match who {
             Who::Caller(ticket) => self.outputs.push_back(Output::Answer(ticket, result)),
-            Who::Merge(attempt, at) => self.merging.answered(attempt, at, result),
+            Who::Merge(step, at) => self.merging.answered(step, at, result),
         }
     }
 

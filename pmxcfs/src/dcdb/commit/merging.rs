@@ -26,9 +26,8 @@ enum State {
 #[derive(Debug, Default)]
 pub(super) struct Merging {
     state: State,
-    /// Distinguishes the answers to this attempt from those to interrupted ones. Otherwise a step ends
-    /// only when it has all its answers.
-    attempt: u64,
+    /// Distinguishes the answers to this step from those to earlier ones.
+    step: u64,
     /// Whether callers wait, so that their changes follow the merged ones.
     is_active: bool,
 }
@@ -52,7 +51,7 @@ impl Merging {
     }
 
     pub(super) fn interrupt(&mut self, rebase: &mut Rebase) {
-        self.attempt += 1;
+        self.step += 1;
         // What is being saved must be on disk before anything else is submitted.
         if !matches!(self.state, State::Saving(_)) {
             self.state = State::Ready;
@@ -61,12 +60,12 @@ impl Merging {
     }
 
     pub(super) fn is_current(&self, who: Who) -> bool {
-        !matches!(who, Who::Merge(attempt, _) if attempt != self.attempt)
+        !matches!(who, Who::Merge(step, _) if step != self.step)
     }
 
-    pub(super) fn answered(&mut self, attempt: u64, at: usize, result: Result<u32, ProposeError>) {
+    pub(super) fn answered(&mut self, step: u64, at: usize, result: Result<u32, ProposeError>) {
         match &mut self.state {
-            _ if attempt != self.attempt => {}
+            _ if step != self.step => {}
             State::Syncing(is_done) => *is_done = Some(result.is_ok()),
             State::Submitting(outcomes) => {
                 let outcome = match result {
@@ -114,6 +113,7 @@ impl Committer {
             if !is_ready {
                 return;
             }
+            self.merging.step += 1;
             self.merging.state = self.next_step(now);
         }
     }
@@ -136,9 +136,9 @@ impl Committer {
                 State::Saving(state)
             }
             Step::Submit(ops) => {
-                let attempt = self.merging.attempt;
+                let step = self.merging.step;
                 let proposal = |(at, (op, condition)): (usize, (_, Option<u64>))| Proposal {
-                    who: Who::Merge(attempt, at),
+                    who: Who::Merge(step, at),
                     op,
                     mark: condition.map_or(Mark::None, Mark::if_version),
                     generation: None,
@@ -151,7 +151,7 @@ impl Committer {
                 State::Submitting(outcomes)
             }
             Step::Sync => {
-                self.await_durable(now, Who::Merge(self.merging.attempt, 0), version);
+                self.await_durable(now, Who::Merge(self.merging.step, 0), version);
                 State::Syncing(None)
             }
             Step::Log { is_warning, text } => {
