@@ -28,8 +28,9 @@ use crate::clock;
 /// How long one step may take before another thread becomes the leader.
 const STEP_TIMEOUT: Duration = Duration::from_millis(2);
 
-/// How often an idle leader is checked before the watching thread sleeps.
-const QUIET_LOOKS: u32 = 50;
+/// How often an idle leader is checked before the watching thread sleeps. Each check costs as much as
+/// waking the thread for the next request.
+const QUIET_LOOKS: u32 = 1;
 
 /// How long a thread polls for more requests before it sleeps: most arrive right after a reply, and
 /// waking a thread takes about as long.
