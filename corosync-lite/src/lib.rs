@@ -9,6 +9,8 @@ pub mod daemon;
 pub mod load;
 #[cfg(feature = "daemon")]
 pub mod logging;
+// Only the daemon uses its private parts.
+#[cfg_attr(not(feature = "daemon"), allow(dead_code))]
 pub mod net;
 pub mod proto;
 #[doc(hidden)]
