@@ -2,7 +2,7 @@
 # Runs the tests, and ends with their counts.
 #   tests/all.sh              those that every change has to pass; requires root, for mounts and namespaces
 #   tests/all.sh --long       all the rest, with new random seeds; requires root
-#   tests/all.sh --quick      the unit tests, which need neither root nor a cluster
+#   tests/all.sh --quick      nearly all unit tests, which need neither root nor a cluster
 #   tests/all.sh ARGUMENTS    one run of 'cargo test' with these arguments
 set -eu
 cd "$(dirname "$0")/.."
@@ -26,8 +26,9 @@ esac
 export PMXCFS_LAB_SHARED=1
 
 if [ "$*" = --quick ]; then
+    # The two longest simulations would take a quarter of the time.
     lane units <<'END'
-tests/units.sh
+tests/units.sh --skip keys_agree_after_any_history --skip knet_delivers_once_and_recovers
 END
     await_lanes
     exit
