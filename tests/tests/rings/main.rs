@@ -1,7 +1,6 @@
 //! Simulated histories of complete corosync-lite daemons: new seeds, regressions, fixed scenarios,
 //! and proof that the checkers detect defects.
 
-#[path = "rings/overlap.rs"]
 mod overlap;
 
 use tests::sim::histories::on_all_cores;
@@ -60,7 +59,7 @@ fn histories_keep_rules() {
 
 #[test]
 fn old_failures_stay_fixed() {
-    let seeds: Vec<u64> = include_str!("rings/seeds.txt")
+    let seeds: Vec<u64> = include_str!("seeds.txt")
         .lines()
         .filter(|line| !line.starts_with('#') && !line.trim().is_empty())
         .map(|line| line.trim().parse().expect("a seed"))
