@@ -8,34 +8,65 @@ use super::options::{Options, Transport, Votes};
 
 /// The contents of the configuration file.
 #[derive(Clone, Debug)]
-pub(super) struct Cluster {
-    pub(super) version: u64,
-    /// Number of nodes; their IDs start at 1.
-    pub(super) nodes: u32,
-    pub(super) links: u8,
-    pub(super) token_ms: u64,
-    /// Number of the current key.
-    pub(super) key: u8,
-    transport: Transport,
-    link_mode: &'static str,
-    crypto: Option<(&'static str, &'static str)>,
-    totem: String,
-    votes: Votes,
+pub struct Cluster {
+    /// The `config_version` setting.
+    pub version: u64,
+    /// The IDs in the node list.
+    pub nodes: Vec<u32>,
+    /// Number of links.
+    pub links: u8,
+    /// Token timeout in milliseconds.
+    pub token_ms: u64,
+    /// Number of the current key, a single digit.
+    pub key: u8,
+    /// The transport protocol.
+    pub transport: Transport,
+    /// The `link_mode` setting.
+    pub link_mode: &'static str,
+    /// Cipher and hash, if the traffic is encrypted or authenticated.
+    pub crypto: Option<(&'static str, &'static str)>,
+    /// Additional lines of the `totem` section.
+    pub totem: String,
+    /// The lines of the `quorum` section.
+    pub quorum: String,
 }
 
 impl Cluster {
     pub(super) fn new(options: &Options) -> Self {
         Self {
-            version: 1,
-            nodes: options.nodes,
             links: options.links,
             token_ms: options.token_ms,
-            key: 1,
-            transport: options.transport,
             link_mode: options.link_mode,
             crypto: options.crypto,
             totem: options.totem.clone(),
-            votes: options.votes,
+            quorum: quorum_section(options.votes).to_owned(),
+            ..Self::plain(options.transport, options.nodes)
+        }
+    }
+
+    /// This many nodes on one unencrypted link, with default timers.
+    #[must_use]
+    pub fn plain(transport: Transport, nodes: u32) -> Self {
+        Self {
+            version: 1,
+            nodes: (1..=nodes).collect(),
+            links: 1,
+            token_ms: 3000,
+            key: 1,
+            transport,
+            link_mode: "passive",
+            crypto: None,
+            totem: String::new(),
+            quorum: quorum_section(Votes::Majority).to_owned(),
+        }
+    }
+
+    /// As [`Self::plain`], but encrypted.
+    #[must_use]
+    pub fn knet(nodes: u32) -> Self {
+        Self {
+            crypto: Some(("aes256", "sha256")),
+            ..Self::plain(Transport::Knet, nodes)
         }
     }
 
@@ -71,37 +102,39 @@ impl Cluster {
             ));
         }
         text.push_str("}\nnodelist {\n");
-        for id in 1..=self.nodes {
+        for &id in &self.nodes {
             text.push_str(&format!("node {{\nnodeid: {id}\nname: n{id}\n"));
             for link in 0..self.links {
                 text.push_str(&format!("ring{link}_addr: {}\n", address(id, link)));
             }
             text.push_str("}\n");
         }
-        text.push_str("}\nquorum {\n");
-        text.push_str(match self.votes {
-            Votes::NoProvider => "",
-            Votes::Majority => "provider: corosync_votequorum\n",
-            Votes::WaitForAll => "provider: corosync_votequorum\nwait_for_all: 1\n",
-            Votes::TieBreaker => "provider: corosync_votequorum\nauto_tie_breaker: 1\n",
-            Votes::TwoNode => "provider: corosync_votequorum\ntwo_node: 1\n",
-            Votes::LastManStanding => {
-                "provider: corosync_votequorum\nlast_man_standing: 1\n\
-                 last_man_standing_window: 2000\n"
-            }
-        });
-        text.push_str("}\n");
-        text
+        text + &format!("}}\nquorum {{\n{}}}\n", self.quorum)
     }
 
     /// Parses the file as the given node does.
     ///
     /// # Panics
     /// If the simulator generated an invalid file.
-    pub(super) fn config(&self, node: u32) -> Config {
+    #[must_use]
+    pub fn config(&self, node: u32) -> Config {
         match Config::read(self.text().as_bytes(), &Machine(node)) {
             Ok(config) => config,
             Err(error) => panic!("{error}\n{}", self.text()),
+        }
+    }
+}
+
+fn quorum_section(votes: Votes) -> &'static str {
+    match votes {
+        Votes::NoProvider => "",
+        Votes::Majority => "provider: corosync_votequorum\n",
+        Votes::WaitForAll => "provider: corosync_votequorum\nwait_for_all: 1\n",
+        Votes::TieBreaker => "provider: corosync_votequorum\nauto_tie_breaker: 1\n",
+        Votes::TwoNode => "provider: corosync_votequorum\ntwo_node: 1\n",
+        Votes::LastManStanding => {
+            "provider: corosync_votequorum\nlast_man_standing: 1\n\
+             last_man_standing_window: 2000\n"
         }
     }
 }

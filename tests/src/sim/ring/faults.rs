@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use corosync_lite::{
-    proto::node::{Request, Service, Stored},
+    proto::node::{Request, Service},
     service::cfg,
 };
 
@@ -223,9 +223,7 @@ impl World {
             self.crash(id);
         }
         if fault == Fault::CrashAndForget {
-            let member = self.member(id);
-            member.stored = Stored::default();
-            member.installed_seq = 0;
+            self.member(id).forget();
             self.crash(id);
         }
         self.later(8000, Repair::Boot(id));

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use corosync_lite::{
-    proto::node::{Node, SocketSpec, Stored},
+    proto::node::{
+        ClientEvent, Flow, Log, Node, Output, Response, Service, ShutdownReason, SocketSpec, Stored,
+    },
     service::ClientId,
 };
 
@@ -21,7 +23,7 @@ pub(super) enum Owner {
     Process(usize),
     /// A group of the replica.
     Replica(ReplicaGroup),
-    /// A client that sends a single request.
+    /// A client that sends a single request, or one of a scenario.
     Passerby,
 }
 
@@ -55,6 +57,48 @@ pub(super) struct Process {
     pub(super) partial: Option<(Bytes, usize)>,
 }
 
+/// The outputs of a node in a scenario.
+#[derive(Debug, Default)]
+pub struct Observed {
+    /// Responses that the test has not taken yet.
+    pub responses: Vec<(ClientId, Response)>,
+    /// The events of each client.
+    pub events: BTreeMap<ClientId, Vec<ClientEvent>>,
+    /// Services that flow control blocks.
+    pub blocked: BTreeSet<Service>,
+    /// The log.
+    pub logs: Vec<Log>,
+    /// Why the node has asked to shut down.
+    pub shutdown: Option<ShutdownReason>,
+    /// How often it has asked to reload since it last did.
+    pub reloads: usize,
+    /// How often it has asked for other sockets.
+    pub socket_changes: usize,
+}
+
+impl Observed {
+    pub(super) fn add(&mut self, output: Output) {
+        match output {
+            Output::Respond(client, response) => self.responses.push((client, response)),
+            Output::Event(client, event) => self.events.entry(client).or_default().push(event),
+            Output::FlowControl(service, Flow::Blocked) => _ = self.blocked.insert(service),
+            Output::FlowControl(service, Flow::Open) => _ = self.blocked.remove(&service),
+            Output::Log(log) => self.logs.push(log),
+            Output::Shutdown(reason) => self.shutdown = Some(reason),
+            Output::Reload => self.reloads += 1,
+            Output::Sockets => self.socket_changes += 1,
+            _ => {}
+        }
+    }
+
+    /// Returns the number of log lines with this text.
+    #[must_use]
+    pub fn logged(&self, text: &str) -> usize {
+        let has_text = |log: &&Log| log.to_string().contains(text);
+        self.logs.iter().filter(has_text).count()
+    }
+}
+
 /// A host with its daemon, its stored state and its processes.
 #[derive(Debug)]
 pub(super) struct Member {
@@ -68,6 +112,8 @@ pub(super) struct Member {
     /// How often the daemon was started.
     pub(super) lives: u32,
     pub(super) paused: bool,
+    /// Whether the host does not report closed ports, as if it were off.
+    pub(super) is_silent: bool,
     /// Set while the daemon calls itself quorate.
     pub(super) claim: Option<Claim>,
     /// Whether the host reports closed ports although the daemon is running.
@@ -91,6 +137,8 @@ pub(super) struct Member {
     pub(super) must_stop: bool,
     /// Highest ring sequence installed since the node last lost its stored state.
     pub(super) installed_seq: u64,
+    /// Set in a scenario.
+    pub(super) observed: Option<Observed>,
 }
 
 impl Member {
@@ -103,6 +151,7 @@ impl Member {
             sockets: Vec::new(),
             lives: 0,
             paused: false,
+            is_silent: false,
             claim: None,
             rejects: false,
             is_filtered: false,
@@ -117,7 +166,14 @@ impl Member {
             reload_wanted: false,
             must_stop: false,
             installed_seq: 0,
+            observed: None,
         }
+    }
+
+    /// Deletes the stored state.
+    pub(super) fn forget(&mut self) {
+        self.stored = Stored::default();
+        self.installed_seq = 0;
     }
 
     /// Returns the daemon if it is running and not paused.

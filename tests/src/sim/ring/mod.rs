@@ -19,6 +19,7 @@
 //! | `faults` | fault injection |
 //! | `phases` | the phases of a history, and the final checks |
 //! | `trial` | a single fault, with the times of its consequences |
+//! | `scenario` | a ring that a test controls step by step |
 //! | `check` | the invariants: extended virtual synchrony, views, quorum |
 //! | `replicas` | the state machine of pmxcfs on top |
 //! | `journal` | the event log |
@@ -34,13 +35,17 @@ mod network;
 pub mod options;
 mod phases;
 mod replicas;
+mod scenario;
 mod trial;
 mod workload;
 mod world;
 
 pub use self::{
     check::Counts,
+    cluster::Cluster,
+    member::Observed,
     options::{Defect, Fault, Options},
+    scenario::{Process, Scenario},
     trial::{Incident, Outcome, Tunnel},
     world::{Report, World},
 };

@@ -3,6 +3,7 @@
 use std::{
     cmp::Ordering,
     collections::{BTreeMap, BTreeSet, BinaryHeap},
+    fmt,
     net::SocketAddr,
 };
 
@@ -53,13 +54,15 @@ pub(super) enum Happening {
 #[derive(Debug)]
 struct Planned {
     at: u64,
+    /// Whether it comes after the other events of the same moment.
+    is_last: bool,
     number: u64,
     happening: Happening,
 }
 
 impl Ord for Planned {
     fn cmp(&self, other: &Self) -> Ordering {
-        (other.at, other.number).cmp(&(self.at, self.number))
+        (other.at, other.is_last, other.number).cmp(&(self.at, self.is_last, self.number))
     }
 }
 
@@ -80,6 +83,9 @@ impl Eq for Planned {}
 /// The scheduled events, in order.
 #[derive(Debug, Default)]
 pub(super) struct Agenda {
+    /// Whether timers expire only after the datagrams of the same moment have arrived. Such
+    /// ties are common if all datagrams take the same time.
+    pub(super) timers_last: bool,
     heap: BinaryHeap<Planned>,
     number: u64,
 }
@@ -90,6 +96,7 @@ impl Agenda {
         let number = self.number;
         self.heap.push(Planned {
             at,
+            is_last: self.timers_last && matches!(happening, Happening::Wake(_)),
             number,
             happening,
         });
@@ -111,12 +118,24 @@ impl Agenda {
 /// A path: sender, receiver and link.
 pub(super) type Way = (u32, u32, u8);
 
+/// May change a datagram that is sent, and returns whether it passes.
+pub(super) struct Filter(pub(super) Box<dyn FnMut(&mut Packet) -> bool>);
+
+impl fmt::Debug for Filter {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Filter")
+    }
+}
+
 /// The links between the hosts, with their faults and queues.
 #[derive(Debug, Default)]
 pub(super) struct Network {
     pub(super) conditions: NetworkConditions,
     /// If set, each datagram takes exactly this many nanoseconds, so none overtakes another.
     pub(super) latency: Option<u64>,
+    /// The MTU of the hosts' interfaces, if it limits anything.
+    pub(super) mtu: Option<u16>,
+    pub(super) filter: Option<Filter>,
     narrow: Option<Narrow>,
     /// When the queue of each limited link is empty, in nanoseconds.
     empty_at: BTreeMap<u8, u64>,
@@ -132,6 +151,7 @@ impl Network {
     pub(super) fn new(conditions: NetworkConditions, narrow: Option<Narrow>) -> Self {
         Self {
             conditions,
+            mtu: Some(1500),
             narrow,
             ..Self::default()
         }
@@ -176,7 +196,16 @@ impl Network {
     }
 
     /// Schedules the arrival of a datagram, subject to loss, delay, duplication and replay.
-    pub(super) fn send(&mut self, now: u64, packet: Packet, rng: &mut Rng, agenda: &mut Agenda) {
+    pub(super) fn send(
+        &mut self,
+        now: u64,
+        mut packet: Packet,
+        rng: &mut Rng,
+        agenda: &mut Agenda,
+    ) {
+        if self.filter.as_mut().is_some_and(|it| !it.0(&mut packet)) {
+            return;
+        }
         self.sent += 1;
         let conditions = self.conditions;
         if rng.chance(conditions.replay)

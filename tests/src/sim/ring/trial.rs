@@ -85,7 +85,8 @@ impl World {
         times.map_err(|failure| world.explain(&failure))
     }
 
-    fn explain(&self, failure: &Failure) -> String {
+    /// Describes a failure, with the last events.
+    pub(super) fn explain(&self, failure: &Failure) -> String {
         let events = self.journal.lines().join("\n");
         format!("{}: {}\n{events}", failure.checker, failure.text)
     }
@@ -176,7 +177,7 @@ impl World {
     }
 
     /// Cuts all links from one node to another for which this is true.
-    fn sever(&mut self, is_cut: impl Fn(u32, u32) -> bool) {
+    pub(super) fn sever(&mut self, is_cut: impl Fn(u32, u32) -> bool) {
         let nodes = self.options.nodes;
         for from in 1..=nodes {
             for to in (1..=nodes).filter(|to| is_cut(from, *to)) {

@@ -342,7 +342,7 @@ impl World {
 }
 
 /// Returns the name of a group.
-fn group(number: u64) -> Group {
+pub(super) fn group(number: u64) -> Group {
     Group::new(format!("group{number}").as_bytes()).unwrap_or_default()
 }
 

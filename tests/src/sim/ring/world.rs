@@ -38,8 +38,8 @@ pub(super) const MS: u64 = 1_000_000;
 const QUEUED_MAX: usize = 20_000;
 /// Maximum number of scheduled events; more indicates a storm that feeds itself.
 const FLYING_MAX: usize = 400_000;
-/// Maximum payload of an untagged UDP datagram on Ethernet.
-const DATAGRAM_MAX: usize = 1500 - 28;
+/// Size of the IP and UDP headers of a datagram.
+const HEADERS: usize = 28;
 
 /// The outcome of a history.
 pub type Report = crate::sim::report::Report<Options, Counts>;
@@ -174,6 +174,8 @@ impl World {
                 }
                 member.node = Some(node);
                 member.lives += 1;
+                // Every other time that a daemon dies, its host is off too.
+                member.is_silent = !member.lives.is_multiple_of(2);
             }
             Err(error) => {
                 self.check.fail("nodes start", format!("n{id}: {error}"));
@@ -264,20 +266,27 @@ impl World {
 
     /// Processes events until the given time. Stops at the first violated invariant.
     pub(super) fn run_until(&mut self, end: u64) -> Result<(), Failure> {
-        while let Some((at, happening)) = self.agenda.next(end) {
-            self.now = self.now.max(at);
-            self.steps += 1;
-            self.happen(happening);
-            if let Some(failure) = self.check.take_failure() {
-                return Err(failure);
-            }
-            if self.agenda.len() > FLYING_MAX {
-                let text = format!("{} datagrams in flight", self.agenda.len());
-                return Err(Failure::new("no storm", text));
-            }
-        }
+        while self.step(end)? {}
         self.now = self.now.max(end);
         Ok(())
+    }
+
+    /// Processes the next event if it is due by `end`, and returns whether it was.
+    pub(super) fn step(&mut self, end: u64) -> Result<bool, Failure> {
+        let Some((at, happening)) = self.agenda.next(end) else {
+            return Ok(false);
+        };
+        self.now = self.now.max(at);
+        self.steps += 1;
+        self.happen(happening);
+        if let Some(failure) = self.check.take_failure() {
+            return Err(failure);
+        }
+        if self.agenda.len() > FLYING_MAX {
+            let text = format!("{} datagrams in flight", self.agenda.len());
+            return Err(Failure::new("no storm", text));
+        }
+        Ok(true)
     }
 
     fn happen(&mut self, happening: Happening) {
@@ -343,11 +352,10 @@ impl World {
         });
     }
 
-    /// Reports a closed port to the sender of a datagram. Hosts whose daemon has died are off every
-    /// other time, and say nothing.
+    /// Reports a closed port to the sender of a datagram, unless the host is silent.
     fn report(&mut self, packet: &Packet) {
         let (id, _) = place(packet.to.ip());
-        if self.members[Self::at(id)].lives.is_multiple_of(2) {
+        if !self.members[Self::at(id)].is_silent {
             self.refuse_soon(packet);
         }
     }
@@ -497,7 +505,8 @@ impl World {
             return;
         };
         let due = due.saturating_duration_since(base).as_nanos();
-        let due = u64::try_from(due).unwrap_or(u64::MAX).max(now + 1);
+        let earliest = now + u64::from(!self.agenda.timers_last);
+        let due = u64::try_from(due).unwrap_or(u64::MAX).max(earliest);
         if member.wake_at.is_none_or(|planned| due < planned) {
             member.wake_at = Some(due);
             self.agenda.plan(due, Happening::Wake(id));
@@ -506,6 +515,13 @@ impl World {
 
     fn carry_out(&mut self, id: u32, output: Output) {
         let member = &mut self.members[Self::at(id)];
+        if let Some(observed) = &mut member.observed {
+            observed.add(output.clone());
+            // The test decides whether and when these happen.
+            if matches!(output, Output::Reload | Output::Shutdown(_)) {
+                return;
+            }
+        }
         match output {
             Output::Transmit(transmit) => self.transmit(id, &transmit),
             Output::PersistRing(seq) => {
@@ -567,12 +583,14 @@ impl World {
         };
         let (from, dont_fragment) = (spec.bind, spec.dont_fragment);
         let (_, link) = place(from.ip());
+        let mtu = self.network.mtu;
+        let exceeds = |mtu| HEADERS + transmit.datagram.len() > usize::from(mtu);
         let failure = if member.unusable.contains(&link) {
             Some(SendFailure::LinkUnusable)
         } else if member.is_filtered {
             Some(SendFailure::Other)
-        } else if dont_fragment && transmit.datagram.len() > DATAGRAM_MAX {
-            Some(SendFailure::TooLarge { mtu: Some(1500) })
+        } else if dont_fragment && mtu.is_some_and(exceeds) {
+            Some(SendFailure::TooLarge { mtu })
         } else {
             None
         };
@@ -615,7 +633,7 @@ impl World {
     }
 
     /// Reloads the configuration file of a node.
-    fn reload(&mut self, id: u32) {
+    pub(super) fn reload(&mut self, id: u32) {
         let member = self.member(id);
         let Some(running) = member.node.as_ref().map(|node| node.config().clone()) else {
             return;
