@@ -1,16 +1,35 @@
 //! Simulated histories of complete corosync-lite daemons: new seeds, regressions, fixed scenarios,
 //! and proof that the checkers detect defects.
 
-mod overlap;
+#![expect(clippy::unwrap_used, reason = "a test that cannot continue has failed")]
 
+mod membership;
+mod messages;
+mod order;
+mod overlap;
+mod running;
+mod steady;
+mod unreadable;
+
+use std::time::Duration;
+
+use bytes::Bytes;
 use tests::sim::histories::on_all_cores;
 use tests::sim::ring::{
     self, Counts, Defect, Fault, Options, Report, Tunnel, World,
     options::{Narrow, NetworkConditions, Side, Transport, Votes},
 };
 
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
 /// Number of histories in a test run, limited to keep it short.
 const HISTORIES: u64 = 40;
+
+/// Bytes that identify their position.
+fn payload(len: usize, seed: usize) -> Bytes {
+    let byte = |at| u8::try_from((at * 7 + seed * 13) % 251).unwrap();
+    (0..len).map(byte).collect()
+}
 
 /// Runs histories on all cores. The first failure ends the test.
 fn run_all(histories: impl Fn(u64) -> Options + Sync, count: u64) -> Counts {

@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use tests::sim::ring::{Incident, Options, Outcome, World, options::Votes};
 
-use super::with_faults;
+use crate::{MS, SECOND, with_faults};
 
-const MS: Duration = Duration::from_millis(1);
-const SECOND: Duration = Duration::from_secs(1);
 /// Both sides form their rings at the same moment, but a larger one takes a few rotations longer.
 const FORMING: Duration = Duration::from_millis(20);
 

@@ -2,7 +2,6 @@
 //! ring.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 use corosync_client::testing::vectors::{text, unhex};
@@ -10,8 +9,9 @@ use corosync_lite::proto::pg::Assembler;
 use corosync_lite::proto::srp::Lane;
 use corosync_lite::wire::pg::{Group, Message as Packed};
 use corosync_lite::wire::srp::{ENCAPSULATED_NOT, Message, NodeId, RingId};
+use tests::sim::ring::{Cluster, Scenario, options::Transport};
 
-use crate::net::{Cluster, Net};
+use crate::SECOND;
 
 /// Messages of one sender by ring, as (sent to the `Sync` group, ID).
 fn sent(datagrams: impl Iterator<Item = Bytes>, by: u32) -> BTreeMap<u64, Vec<(bool, u32)>> {
@@ -66,11 +66,11 @@ fn synchronization_matches_captured_ring() {
     let last = captured.values().next_back().unwrap();
     assert_eq!(last[..9], expected);
 
-    let mut net = Net::new(&Cluster::plain("udpu", &[1, 2, 3]));
-    net.record = Some(Vec::new());
+    let mut net = Scenario::new(&Cluster::plain(Transport::Udpu, 3));
+    let record = net.record();
     net.wait_for_ring(&[1, 2, 3]);
-    net.run(Duration::from_secs(1));
-    let record = net.record.take().unwrap();
+    net.run(SECOND);
+    let record: Vec<_> = record.try_iter().collect();
     for id in [1, 2, 3] {
         let sent = sent(record.iter().cloned(), id);
         let last = sent.values().next_back().unwrap();

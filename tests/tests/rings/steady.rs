@@ -1,19 +1,21 @@
 //! Tests with default timers that lost members are given up quickly, and that others never are.
 
+use std::time::Duration;
+
 use corosync_lite::proto::node::Log;
 use corosync_lite::proto::srp::Phase;
-use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use tests::sim::ring::{Cluster, Scenario};
+use tests::sim::rng::Rng;
 
-use crate::net::{Cluster, MS, Net, SECOND};
+use crate::{MS, SECOND};
 
 fn ids(count: u32) -> Vec<u32> {
     (1..=count).collect()
 }
 
 /// A ring that has been idle for a while.
-fn idle(count: u32) -> Net {
-    let mut net = Net::formed(&Cluster::knet(&ids(count)));
+fn idle(count: u32) -> Scenario {
+    let mut net = Scenario::formed(&Cluster::knet(count));
     net.run(30 * SECOND);
     net
 }
@@ -24,11 +26,11 @@ fn isolation_changes_quorum_in_four_seconds() {
         let mut net = idle(count);
         let lost = 1 + count / 2;
         let others: Vec<u32> = ids(count).into_iter().filter(|id| *id != lost).collect();
-        net.partition(&[&[lost], &others]);
-        let start = net.now;
+        net.cut(&[lost], &others);
+        let start = net.now();
         net.wait("loss of quorum", |net| !net.node(lost).is_quorate());
         net.wait_for_ring(&others);
-        let took = net.now.duration_since(start);
+        let took = net.now() - start;
         assert!(took < 4 * SECOND, "{count} nodes: {took:?}");
         // The return does not wait for the long timers either.
         net.run(5 * SECOND);
@@ -77,40 +79,38 @@ fn node_frozen_while_ring_forms_is_given_up() {
 
 /// Plays a minute of short disturbances; returns how often a membership lost nodes.
 fn disturbed(seed: u64, cluster: &Cluster, losses: bool) -> usize {
-    let mut random = ChaCha8Rng::seed_from_u64(seed);
-    let mut net = Net::formed(cluster);
+    let mut rng = Rng::new(seed);
+    let mut net = Scenario::formed(cluster);
     net.run(10 * SECOND);
-    let count = u32::try_from(cluster.nodes.len()).unwrap();
     for _ in 0..15 {
-        let id = 1 + random.next_u32() % count;
-        let time = MS * (random.next_u32() % 2000);
-        let kind = random.next_u32() % 4;
-        match kind {
+        let id = *rng.pick(&cluster.nodes);
+        let time = Duration::from_millis(rng.below(2000));
+        match rng.below(4) {
             0 | 1 => {
                 net.pause(id);
                 net.run(time);
                 net.resume(id);
             }
             2 => {
-                net.rejecting.insert(id);
+                net.set_rejecting(id, true);
                 net.run(time.min(100 * MS));
-                net.rejecting.clear();
+                net.set_rejecting(id, false);
             }
             _ => {
                 // All daemons get the processor late.
-                net.delay = time / 10;
+                net.set_delay(time / 10);
                 if losses {
-                    net.lose_every = Some(u64::from(2 + random.next_u32() % 6));
+                    net.lose_every(rng.between(2, 7));
                 }
                 net.run(3 * SECOND);
-                net.delay = MS / 20;
-                net.lose_every = None;
+                net.set_delay(MS / 20);
+                net.remove_filter();
             }
         }
         net.run(2 * SECOND);
     }
     let has_lost = |log: &&Log| matches!(log, Log::Membership { left, .. } if !left.is_empty());
-    let logs = net.members.values().flat_map(|member| &member.logs);
+    let logs = cluster.nodes.iter().flat_map(|id| &net.observed(*id).logs);
     logs.filter(has_lost).count()
 }
 
@@ -118,7 +118,7 @@ fn disturbed(seed: u64, cluster: &Cluster, losses: bool) -> usize {
 fn short_disturbances_lose_no_member() {
     for seed in 0..20 {
         let count = [3, 4, 6, 9][usize::try_from(seed % 4).unwrap()];
-        let cluster = Cluster::knet(&ids(count));
+        let cluster = Cluster::knet(count);
         assert_eq!(disturbed(seed, &cluster, false), 0, "seed {seed}");
     }
 }
@@ -128,11 +128,11 @@ fn losses_exclude_members_no_more_often() {
     let mut lost = [0, 0];
     for seed in 100..120 {
         let count = [4, 6, 9, 12][usize::try_from(seed % 4).unwrap()];
-        let watched = Cluster::knet(&ids(count));
+        let watched = Cluster::knet(count);
         // The same token timeout, but of a kind that members may be silent for.
         let mut plain = watched.clone();
-        let token = 3000 + 650 * (count - 2);
-        plain.totem += &format!("token: {token}\ntoken_coefficient: 0\n");
+        plain.token_ms = 3000 + 650 * u64::from(count - 2);
+        plain.totem.push_str("token_coefficient: 0\n");
         lost[0] += disturbed(seed, &watched, true);
         lost[1] += disturbed(seed, &plain, true);
     }
