@@ -3,7 +3,6 @@
 //! The ring is configured as in real clusters: knet with two links, encryption, and votequorum.
 //! Only the timeouts are shorter, so that a lost node is detected within a second or two.
 
-use std::fmt::Write;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -141,73 +140,47 @@ impl Settings {
     /// Renders the configuration file.
     #[must_use]
     pub fn render(&self) -> String {
-        let mut text = String::new();
-        self.write(&mut text).unwrap_or_default();
-        text
+        let lines = |lines: &[String]| lines.iter().map(|it| format!("  {it}\n")).collect();
+        let [logging, quorum, totem]: [String; 3] = [
+            lines(&self.logging),
+            lines(&self.quorum),
+            lines(&self.totem),
+        ];
+        let nodes: String = self.nodes.iter().map(|id| self.render_node(*id)).collect();
+        let interface = |link| format!("  interface {{\n    linknumber: {link}\n  }}\n");
+        let interfaces: String = (0..self.links).map(interface).collect();
+        let (cipher, hash) = match self.encrypted {
+            true => ("aes256", "sha256"),
+            false => ("none", "none"),
+        };
+        let (name, version) = (&self.cluster_name, self.config_version);
+        let (token, coefficient) = (self.token.as_millis(), self.token_coefficient);
+        let transport = self.transport.name();
+        format!(
+            "logging {{\n  debug: off\n  timestamp: hires\n  to_stderr: yes\n  to_syslog: no\n\
+             {logging}}}\n\n\
+             nodelist {{\n{nodes}}}\n\n\
+             quorum {{\n  provider: corosync_votequorum\n{quorum}}}\n\n\
+             totem {{\n  cluster_name: {name}\n  config_version: {version}\n{interfaces}  \
+             ip_version: ipv4-6\n  link_mode: passive\n  transport: {transport}\n  \
+             crypto_cipher: {cipher}\n  crypto_hash: {hash}\n  \
+             token: {token}\n  token_coefficient: {coefficient}\n{totem}  version: 2\n}}\n\n\
+             system {{\n  move_to_root_cgroup: no\n}}\n"
+        )
     }
 
-    fn write(&self, out: &mut String) -> std::fmt::Result {
-        writeln!(
-            out,
-            "logging {{\n  debug: off\n  timestamp: hires\n  to_stderr: yes"
-        )?;
-        writeln!(out, "  to_syslog: no")?;
-        for line in &self.logging {
-            writeln!(out, "  {line}")?;
-        }
-        writeln!(out, "}}\n\nnodelist {{")?;
-        for id in &self.nodes {
-            writeln!(
-                out,
-                "  node {{\n    name: n{id}\n    nodeid: {id}\n    quorum_votes: 1"
-            )?;
-            for link in 0..self.links {
-                let place = match link {
-                    _ if !self.by_name => address(*id, link),
-                    0 => format!("n{id}"),
-                    _ => format!("n{id}-{link}"),
-                };
-                writeln!(out, "    ring{link}_addr: {place}")?;
-            }
-            writeln!(out, "  }}")?;
-        }
-        writeln!(out, "}}\n\nquorum {{\n  provider: corosync_votequorum")?;
-        for line in &self.quorum {
-            writeln!(out, "  {line}")?;
-        }
-        writeln!(out, "}}\n\ntotem {{\n  cluster_name: {}", self.cluster_name)?;
-        writeln!(out, "  config_version: {}", self.config_version)?;
+    fn render_node(&self, id: usize) -> String {
+        let mut text =
+            format!("  node {{\n    name: n{id}\n    nodeid: {id}\n    quorum_votes: 1\n");
         for link in 0..self.links {
-            writeln!(out, "  interface {{\n    linknumber: {link}\n  }}")?;
+            let place = match link {
+                _ if !self.by_name => address(id, link),
+                0 => format!("n{id}"),
+                _ => format!("n{id}-{link}"),
+            };
+            text += &format!("    ring{link}_addr: {place}\n");
         }
-        writeln!(
-            out,
-            "  ip_version: ipv4-6\n  link_mode: passive\n  transport: {}",
-            self.transport.name()
-        )?;
-        let security = if self.encrypted {
-            ("aes256", "sha256")
-        } else {
-            ("none", "none")
-        };
-        writeln!(
-            out,
-            "  crypto_cipher: {}\n  crypto_hash: {}",
-            security.0, security.1
-        )?;
-        writeln!(
-            out,
-            "  token: {}\n  token_coefficient: {}",
-            self.token.as_millis(),
-            self.token_coefficient
-        )?;
-        for line in &self.totem {
-            writeln!(out, "  {line}")?;
-        }
-        writeln!(
-            out,
-            "  version: 2\n}}\n\nsystem {{\n  move_to_root_cgroup: no\n}}"
-        )
+        text + "  }\n"
     }
 
     /// Writes the configuration and the key to a host, as on a real node.

@@ -210,12 +210,17 @@ impl Lab {
     /// # Errors
     /// If the kernel reports an error.
     pub fn partition(&mut self, groups: &[&[usize]]) -> Result<()> {
-        self.network.partition(groups)
+        let mut cut = Vec::new();
+        for (index, group) in groups.iter().enumerate() {
+            let later = groups[index + 1..].concat();
+            cut.extend(pairs(group, &later).chain(pairs(&later, group)));
+        }
+        self.network.lose(cut, None, 100)
     }
 
     /// Drops all packets from some hosts to others, in this direction only.
     pub(crate) fn block(&mut self, from: &[usize], to: &[usize]) -> Result<()> {
-        self.network.block(from, to)
+        self.network.lose(pairs(from, to), None, 100)
     }
 
     /// Drops a percentage of the packets from one host to another, on one link or on all.
@@ -223,7 +228,7 @@ impl Lab {
     /// # Errors
     /// If the kernel reports an error.
     pub fn lose(&mut self, from: usize, to: usize, link: Option<usize>, percent: u8) -> Result<()> {
-        self.network.lose(from, to, link, percent)
+        self.network.lose([(from, to)], link, percent)
     }
 
     /// Drops a percentage of the packets between a host and all others, in both directions and on
@@ -232,7 +237,9 @@ impl Lab {
     /// # Errors
     /// If the kernel reports an error.
     pub fn lose_around(&mut self, id: usize, percent: u8) -> Result<()> {
-        self.network.lose_around(id, percent)
+        let others = (1..=self.hosts.len()).filter(|other| *other != id);
+        let both_ways = others.flat_map(|other| [(id, other), (other, id)]);
+        self.network.lose(both_ways, None, percent)
     }
 
     /// Ends all network faults: cables are connected, no packets are dropped.
@@ -251,6 +258,12 @@ impl Drop for Lab {
         }
         self.network.power_off();
     }
+}
+
+/// Each sender with each receiver.
+fn pairs(senders: &[usize], receivers: &[usize]) -> impl Iterator<Item = (usize, usize)> {
+    let from = move |from| receivers.iter().map(move |to| (from, *to));
+    senders.iter().copied().flat_map(from)
 }
 
 /// A path in the file system as a process sees it.

@@ -128,14 +128,9 @@ impl Network {
     }
 
     pub(super) fn limit(&self, host: &Host, limit: Limit) -> Result<()> {
+        let (kbit, burst_kb, queue_ms) = (limit.kbit, limit.burst_kb, limit.queue_ms);
+        let queue = format!("tbf rate {kbit}kbit burst {burst_kb}kb latency {queue_ms}ms");
         for link in 0..LINKS {
-            let Limit {
-                kbit,
-                burst_kb,
-                queue_ms,
-                ..
-            } = limit;
-            let queue = format!("tbf rate {kbit}kbit burst {burst_kb}kb latency {queue_ms}ms");
             match limit.at {
                 Limited::Host => {
                     host.sh_ok(&format!("tc qdisc replace dev eth{link} root {queue}"))?;
@@ -151,49 +146,15 @@ impl Network {
         Ok(())
     }
 
-    pub(super) fn partition(&mut self, groups: &[&[usize]]) -> Result<()> {
-        for (index, group) in groups.iter().enumerate() {
-            for other in groups
-                .iter()
-                .enumerate()
-                .filter(|(i, _)| *i != index)
-                .map(|(_, g)| g)
-            {
-                for (from, to) in group
-                    .iter()
-                    .flat_map(|a| other.iter().map(move |b| (*a, *b)))
-                {
-                    self.set_loss(from, to, None, 100)?;
-                }
-            }
-        }
-        self.apply_losses()
-    }
-
-    pub(super) fn block(&mut self, senders: &[usize], receivers: &[usize]) -> Result<()> {
-        for from in senders {
-            for to in receivers {
-                self.set_loss(*from, *to, None, 100)?;
-            }
-        }
-        self.apply_losses()
-    }
-
+    /// Drops a percentage of the packets from each sender to its receiver, on one link or on all.
     pub(super) fn lose(
         &mut self,
-        from: usize,
-        to: usize,
+        paths: impl IntoIterator<Item = (usize, usize)>,
         link: Option<usize>,
         percent: u8,
     ) -> Result<()> {
-        self.set_loss(from, to, link, percent)?;
-        self.apply_losses()
-    }
-
-    pub(super) fn lose_around(&mut self, id: usize, percent: u8) -> Result<()> {
-        for other in (1..=self.count).filter(|other| *other != id) {
-            self.set_loss(id, other, None, percent)?;
-            self.set_loss(other, id, None, percent)?;
+        for (from, to) in paths {
+            self.set_loss(from, to, link, percent)?;
         }
         self.apply_losses()
     }
