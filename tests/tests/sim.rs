@@ -1,19 +1,15 @@
 //! Simulated histories of whole clusters: new seeds, regressions, fixed scenarios, and proof that
 //! the checkers detect defects.
 
-use tests::sim::histories::on_all_cores;
-use tests::sim::replication::{self, Defect, Fault, Options, Report, World, check::Counts};
+use tests::sim::histories::{assert_reproducible, on_all_cores, replay};
+use tests::sim::replication::{self, Defect, Fault, Options, World, check::Counts};
 
 /// Number of histories in a test run, limited to keep it short.
 const HISTORIES: u64 = 2000;
 
 /// Runs histories on all cores. The first failure ends the test.
 fn run_all(histories: impl Fn(u64) -> Options + Sync, count: u64) -> Counts {
-    let run = |at| {
-        let report = World::new(histories(at)).run();
-        report.failure_text().map_or(Ok(report.counts), Err)
-    };
-    on_all_cores(count, run, Counts::add)
+    on_all_cores(count, |at| World::new(histories(at)).run(), Counts::add)
 }
 
 /// A cluster with only these faults.
@@ -42,29 +38,12 @@ fn histories_keep_rules() {
 
 #[test]
 fn old_failures_stay_fixed() {
-    let seeds: Vec<u64> = include_str!("sim/seeds.txt")
-        .lines()
-        .filter(|line| !line.starts_with('#') && !line.trim().is_empty())
-        .map(|line| line.trim().parse().expect("a seed"))
-        .collect();
-    let count = seeds.len() as u64;
-    run_all(
-        |at| Options::draw(seeds[usize::try_from(at).expect("an index")]),
-        count,
-    );
+    replay(include_str!("sim/seeds.txt"), replication::run);
 }
 
 #[test]
 fn seed_reproduces_events() {
-    for seed in 1..=20 {
-        let [first, second] = [replication::run(seed), replication::run(seed)];
-        assert_eq!(
-            (first.hash, first.steps),
-            (second.hash, second.steps),
-            "seed {seed}"
-        );
-    }
-    assert_ne!(replication::run(1).hash, replication::run(2).hash);
+    assert_reproducible(20, replication::run);
 }
 
 #[test]
@@ -141,8 +120,8 @@ fn offline_changes_are_merged_or_listed() {
     }
 }
 
-/// Returns the first history in which a defect is detected.
-fn noticed(defect: Defect) -> Option<Report> {
+/// Returns the checker that first detects a defect.
+fn noticed(defect: Defect) -> Option<&'static str> {
     let history = |seed| {
         let mut options = Options::draw(seed);
         options.nodes = 3;
@@ -154,15 +133,13 @@ fn noticed(defect: Defect) -> Option<Report> {
         options.defect = Some((defect, usize::try_from(seed % 3).expect("small")));
         World::new(options).run()
     };
-    (0..60).map(history).find(|report| report.failure.is_some())
+    (0..60).find_map(|seed| Some(history(seed).failure?.checker))
 }
 
 #[test]
 fn checkers_detect_defects() {
     for defect in Defect::ALL {
-        let checker = noticed(defect)
-            .and_then(|report| report.failure)
-            .map(|failure| failure.checker);
+        let checker = noticed(defect);
         let expected: &[&str] = match defect {
             Defect::IgnoreQuorum => &["no change without quorum"],
             Defect::SwapOrder => &["synchronized members are equal", "one committed history"],

@@ -50,4 +50,10 @@ impl Rng {
     pub fn pick<'a, T>(&mut self, of: &'a [T]) -> &'a T {
         &of[self.index(of.len())]
     }
+
+    /// Returns a random item. If there is none, no number is drawn.
+    pub fn choose<T>(&mut self, of: impl IntoIterator<Item = T>) -> Option<T> {
+        let mut items: Vec<T> = of.into_iter().collect();
+        (!items.is_empty()).then(|| items.swap_remove(self.index(items.len())))
+    }
 }

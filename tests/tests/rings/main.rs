@@ -14,9 +14,9 @@ mod unreadable;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tests::sim::histories::on_all_cores;
+use tests::sim::histories::{assert_reproducible, on_all_cores, replay};
 use tests::sim::ring::{
-    self, Counts, Defect, Fault, Options, Report, Tunnel, World,
+    self, Counts, Defect, Fault, Options, Tunnel, World,
     options::{Narrow, NetworkConditions, Side, Transport, Votes},
 };
 
@@ -33,11 +33,7 @@ fn payload(len: usize, seed: usize) -> Bytes {
 
 /// Runs histories on all cores. The first failure ends the test.
 fn run_all(histories: impl Fn(u64) -> Options + Sync, count: u64) -> Counts {
-    let run = |at| {
-        let report = World::new(histories(at)).run();
-        report.failure_text().map_or(Ok(report.counts), Err)
-    };
-    on_all_cores(count, run, Counts::add)
+    on_all_cores(count, |at| World::new(histories(at)).run(), Counts::add)
 }
 
 /// Three nodes with two encrypted links, and only these faults.
@@ -78,29 +74,12 @@ fn histories_keep_rules() {
 
 #[test]
 fn old_failures_stay_fixed() {
-    let seeds: Vec<u64> = include_str!("seeds.txt")
-        .lines()
-        .filter(|line| !line.starts_with('#') && !line.trim().is_empty())
-        .map(|line| line.trim().parse().expect("a seed"))
-        .collect();
-    let count = seeds.len() as u64;
-    run_all(
-        |at| Options::draw(seeds[usize::try_from(at).expect("an index")]),
-        count,
-    );
+    replay(include_str!("seeds.txt"), ring::run);
 }
 
 #[test]
 fn seed_reproduces_events() {
-    for seed in 1..=10 {
-        let [first, second] = [ring::run(seed), ring::run(seed)];
-        assert_eq!(
-            (first.hash, first.steps),
-            (second.hash, second.steps),
-            "seed {seed}"
-        );
-    }
-    assert_ne!(ring::run(1).hash, ring::run(2).hash);
+    assert_reproducible(10, ring::run);
 }
 
 #[test]
@@ -151,11 +130,7 @@ fn default_timers_keep_rules() {
 
 #[test]
 fn ring_survives_loss_of_one_link() {
-    let options = |seed| Options {
-        faults: vec![],
-        ..with_faults(seed, 3, &[])
-    };
-    let quiet = run_all(options, 5);
+    let quiet = run_all(|seed| with_faults(seed, 3, &[]), 5);
     let cut = |seed| with_faults(seed, 3, &[Fault::LinkUnusable]);
     let counts = run_all(cut, 5);
     assert!(counts.delivered > quiet.delivered / 10, "{counts:?}");
@@ -191,7 +166,6 @@ fn narrow(seed: u64, side: Side, kbit: u64) -> Options {
         queue: 16_000 + kbit * 300 / 8,
     };
     Options {
-        faults: vec![],
         narrow: Some(narrow),
         token_ms: 1000,
         faulty_ms: 20_000,
@@ -266,23 +240,21 @@ fn short_queue_in_tunnel_is_survived() {
     }
 }
 
-/// Returns the first history in which a defect is detected.
-fn noticed(defect: Defect) -> Option<Report> {
+/// Returns the checker that first detects a defect.
+fn noticed(defect: Defect) -> Option<&'static str> {
     let history = |seed: u64| {
         let mut options = with_faults(seed, 3, &[Fault::Partition, Fault::Crash, Fault::Pause]);
         options.groups = 1;
         options.defect = Some((defect, u32::try_from(seed % 3).expect("small") + 1));
         World::new(options).run()
     };
-    (0..40).map(history).find(|report| report.failure.is_some())
+    (0..40).find_map(|seed| Some(history(seed).failure?.checker))
 }
 
 #[test]
 fn checkers_detect_defects() {
     for defect in Defect::ALL {
-        let checker = noticed(defect)
-            .and_then(|report| report.failure)
-            .map(|failure| failure.checker);
+        let checker = noticed(defect);
         let expected: &[&str] = match defect {
             Defect::LoseMessage => &[
                 "messages come in order",

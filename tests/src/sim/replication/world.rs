@@ -189,66 +189,47 @@ impl World {
     }
 
     fn progress(&mut self) -> bool {
-        let first = self.env.rng.index(3);
-        (0..3).any(|at| match (first + at) % 3 {
-            0 => {
-                let nodes: Vec<Node> = self.env.net.can_order().collect();
-                let any = !nodes.is_empty();
-                if any {
-                    let node = *self.env.rng.pick(&nodes);
-                    self.env.net.order(node);
+        let env = &mut self.env;
+        let first = env.rng.index(3);
+        let mut attempt = |kind| {
+            match kind {
+                0 => {
+                    let node = env.rng.choose(env.net.can_order())?;
+                    env.net.order(node);
                 }
-                any
-            }
-            1 => {
-                let nodes: Vec<Node> = self.env.net.can_advance().collect();
-                let any = !nodes.is_empty();
-                if any {
-                    let node = *self.env.rng.pick(&nodes);
-                    self.env.net.advance(node, &mut self.env.rng);
+                1 => {
+                    let node = env.rng.choose(env.net.can_advance())?;
+                    env.net.advance(node, &mut env.rng);
                 }
-                any
-            }
-            _ => {
-                let runnable = |daemon: &&Daemon| daemon.is_runnable(&self.env);
-                let nodes: Vec<Node> = self
-                    .daemons
-                    .iter()
-                    .filter(runnable)
-                    .map(|daemon| daemon.node)
-                    .collect();
-                let any = !nodes.is_empty();
-                if any {
-                    let node = *self.env.rng.pick(&nodes);
-                    self.daemons[node].run(&mut self.env);
+                _ => {
+                    let runnable = self.daemons.iter_mut().filter(|it| it.is_runnable(env));
+                    let runnable: Vec<_> = runnable.collect();
+                    env.rng.choose(runnable)?.run(env);
                 }
-                any
             }
-        })
+            Some(())
+        };
+        (0..3).any(|at| attempt((first + at) % 3).is_some())
     }
 
     fn store(&mut self) -> bool {
-        let with_items = self.daemons.iter().filter(|daemon| daemon.has_items());
-        let nodes: Vec<Node> = with_items.map(|daemon| daemon.node).collect();
-        if nodes.is_empty() {
+        let with_items = self.daemons.iter_mut().filter(|daemon| daemon.has_items());
+        let Some(daemon) = self.env.rng.choose(with_items) else {
             return false;
-        }
-        let node = *self.env.rng.pick(&nodes);
-        self.daemons[node].store(&mut self.env);
+        };
+        daemon.store(&mut self.env);
         match self.env.rng.below(40) {
-            0 => self.daemons[node].disk.make_copy(),
-            1 => self.daemons[node].disk.sync(),
+            0 => daemon.disk.make_copy(),
+            1 => daemon.disk.sync(),
             _ => {}
         }
         true
     }
 
     fn form(&mut self) -> bool {
-        let nodes = self.env.net.unsettled();
-        if nodes.is_empty() {
+        let Some(node) = self.env.rng.choose(self.env.net.unsettled()) else {
             return false;
-        }
-        let node = *self.env.rng.pick(&nodes);
+        };
         if self.env.rng.chance(600) {
             self.env.net.stall(node);
             return true;
@@ -263,13 +244,10 @@ impl World {
     fn client(&mut self) -> bool {
         let now = self.env.now_ms;
         let due = |client: &Client| client.next_ms.is_some_and(|at| at <= now);
-        let ready: Vec<usize> = (0..self.clients.len())
-            .filter(|at| due(&self.clients[*at]))
-            .collect();
-        if ready.is_empty() {
+        let ready = (0..self.clients.len()).filter(|at| due(&self.clients[*at]));
+        let Some(at) = self.env.rng.choose(ready) else {
             return false;
-        }
-        let at = *self.env.rng.pick(&ready);
+        };
         let node = self.clients[at].node;
         self.clients[at].next_ms = Some(now + self.env.rng.below(1500));
         if !self.daemons[node].is_up {
