@@ -15,7 +15,7 @@ use tests::lab::daemon::Pmxcfs;
 use tests::lab::{Host, Lab, available, needs};
 use tests::wait::now;
 
-use crate::support::{NODES, holds_on_all, three_nodes};
+use crate::support::{NODES, holds_on_all, settle, three_nodes};
 
 const HOST_FILE: &str = "/etc/corosync/corosync.conf";
 
@@ -58,8 +58,7 @@ fn edited_configuration_applies_to_all_or_none() {
     in_force_on(&cluster, &NODES[..2], &settings);
     cluster.start_pmxcfs(3, &[]).unwrap();
     in_force(&cluster, &settings);
-    cluster.await_in_sync().unwrap();
-    cluster.await_equal().unwrap();
+    settle(&cluster);
 }
 
 #[test]

@@ -2,19 +2,17 @@
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
-use std::sync::mpsc;
 use std::thread;
 
 use anyhow::ensure;
 use nix::errno::Errno;
-use nix::unistd::gettid;
 use rusqlite::{Connection, TransactionBehavior, types::Value};
 use tests::expect::{assert_contains, await_ok, await_true};
 use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::read_database;
 
-use crate::support::{Load, holds_on_all, is_in, stop, three_nodes};
+use crate::support::{Load, await_blocked, holds_on_all, log, spawn_change, stop, three_nodes};
 
 const DATABASE_DIR: &str = "/var/lib/pve-cluster";
 
@@ -146,18 +144,14 @@ fn text_is_appended_to_new_tree(cluster: &mut Cluster) {
     let lock = lock.unwrap();
     cluster.lab.heal().unwrap();
     cluster.await_writable(3, true).unwrap();
-    let (tell, told) = mpsc::channel();
     let path = cluster.path(3, "f");
     let mut file = OpenOptions::new().append(true).open(path).unwrap();
     thread::scope(|scope| {
-        let append = scope.spawn(move || {
-            tell.send(gettid()).unwrap();
+        let (append, thread) = spawn_change(scope, move || {
             file.write_all(b", and more")?;
             files::close(file)
         });
-        let thread = told.recv().unwrap();
-        let is_closing = || is_in(thread, libc::SYS_close);
-        await_true(SYNC_DEADLINE, "a change that waits", is_closing);
+        await_blocked(SYNC_DEADLINE, thread, libc::SYS_close);
         lock.rollback().unwrap();
         append.join().unwrap().unwrap();
     });
@@ -193,8 +187,7 @@ fn full_disk_makes_node_read_only() {
         assert_eq!(fs::read(cluster.path(2, "f")).unwrap(), b"before");
         let refused = files::errno(files::replace(&cluster.path(2, "f"), b"lost"));
         assert!(matches!(refused, Errno::ENOSPC | Errno::EIO), "{refused}");
-        let log = cluster.pmxcfs(2).unwrap().log();
-        assert_contains(&log, "could not be written");
+        assert_contains(&log(&cluster, 2), "could not be written");
         let shared = fs::read_to_string(cluster.path(1, ".clusterlog")).unwrap();
         assert_contains(&shared, "could not be written");
 

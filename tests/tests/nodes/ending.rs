@@ -2,13 +2,11 @@
 
 use std::fs;
 use std::io::{self, Read as _, Write as _};
-use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
 use anyhow::ensure;
 use nix::errno::Errno;
-use nix::unistd::gettid;
 use tests::expect::{await_path, await_true, await_view};
 use tests::files;
 use tests::lab::Host;
@@ -16,7 +14,7 @@ use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::quorum::QuorumView;
 use tests::wait::now;
 
-use crate::support::{gone_on_all, is_in, on_all, three_nodes};
+use crate::support::{await_blocked, gone_on_all, on_all, settle, spawn_change, three_nodes};
 
 /// Time limit for a clean shutdown. It takes a second or two regardless of pending changes, but
 /// longer on a busy machine.
@@ -61,8 +59,7 @@ fn a_cut_during_a_change(cluster: &mut Cluster) {
     });
     assert!(start.elapsed() < ANSWER_LIMIT, "{:?}", start.elapsed());
     cluster.lab.heal().unwrap();
-    cluster.await_in_sync().unwrap();
-    cluster.await_equal().unwrap();
+    settle(cluster);
     assert_eq!(fs::read(cluster.path(1, "many")).unwrap(), b"kept");
     assert_eq!(fs::read(cluster.path(1, "f")).unwrap(), b"text");
     assert_eq!(fs::read_dir(cluster.path(2, "lone")).unwrap().count(), 0);
@@ -71,20 +68,13 @@ fn a_cut_during_a_change(cluster: &mut Cluster) {
 /// The daemon learns at the same time that quorum was lost and that it is back.
 fn a_cut_that_is_noticed_late(cluster: &mut Cluster) {
     let lone = cluster.path(3, "lone");
-    let (tell, told) = mpsc::channel();
     let Cluster { lab, pmxcfs, .. } = cluster;
     let daemon = pmxcfs[2].as_ref().unwrap().program();
     lab.isolate(3).unwrap();
     thread::scope(|scope| {
-        let last = scope.spawn(|| {
-            tell.send(gettid()).unwrap();
-            files::create_new(&lone.join("lost"))
-        });
-        let thread = told.recv().unwrap();
+        let (last, thread) = spawn_change(scope, || files::create_new(&lone.join("lost")));
         await_token_away(lab.host(3), TOKEN_LOST);
-        await_true(ANSWER_LIMIT, "a change that waits", || {
-            is_in(thread, libc::SYS_openat)
-        });
+        await_blocked(ANSWER_LIMIT, thread, libc::SYS_openat);
         daemon.freeze().unwrap();
         await_view(SYNC_DEADLINE, lab.host(3), |view| !view.quorate);
         lab.heal().unwrap();
@@ -92,8 +82,7 @@ fn a_cut_that_is_noticed_late(cluster: &mut Cluster) {
         daemon.thaw().unwrap();
         assert_refused(last.join().unwrap());
     });
-    cluster.await_in_sync().unwrap();
-    cluster.await_equal().unwrap();
+    settle(cluster);
 }
 
 /// Waits until a node has not had the token for that long. From then on its changes wait for one.
@@ -144,16 +133,9 @@ fn an_end_during_a_change(cluster: &mut Cluster) {
     await_token_away(cluster.lab.host(3), TOKEN_LOST);
     let path = cluster.path(3, "blocked");
     thread::scope(|scope| {
-        let (sender, receiver) = mpsc::channel();
-        let change = scope.spawn(move || {
-            sender.send(gettid()).unwrap();
-            files::create_new(&path)
-        });
-        let thread = receiver.recv().unwrap();
+        let (change, thread) = spawn_change(scope, || files::create_new(&path));
         // A call made after the shutdown would succeed in the empty mount point.
-        await_true(ANSWER_LIMIT, "a change that waits", || {
-            is_in(thread, libc::SYS_openat)
-        });
+        await_blocked(ANSWER_LIMIT, thread, libc::SYS_openat);
         let daemon = cluster.pmxcfs[2].take().unwrap();
         let status = daemon.program().stop(STOP_LIMIT).unwrap();
         assert!(status.success(), "{status}");

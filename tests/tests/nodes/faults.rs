@@ -16,8 +16,11 @@ use tests::lab::compare::read_database;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::binary;
 use tests::lab::quorum::QuorumView;
+use tests::writers::Progress;
 
-use crate::support::{Load, NODES, gone_on_all, holds_on_all, log, three_nodes, three_nodes_with};
+use crate::support::{
+    Load, NODES, gone_on_all, holds_on_all, log, settle, three_nodes, three_nodes_with,
+};
 
 #[test]
 fn isolated_node_is_completely_read_only() {
@@ -126,8 +129,7 @@ pub(crate) fn apart_and_back(cluster: &mut Cluster) {
         cluster.await_writable(id, false).unwrap();
     }
     cluster.lab.heal().unwrap();
-    cluster.await_in_sync().unwrap();
-    cluster.await_equal().unwrap();
+    settle(cluster);
 }
 
 fn cold_start(cluster: &mut Cluster) {
@@ -151,6 +153,31 @@ fn cold_start(cluster: &mut Cluster) {
     cluster.await_in_sync().unwrap();
 }
 
+/// Starts a node's pmxcfs once the others have gone on without it.
+pub(crate) fn start_later(cluster: &mut Cluster, id: usize, progress: &Progress) {
+    progress.await_more(20).unwrap();
+    cluster.start_pmxcfs(id, &[]).unwrap();
+    cluster.await_writable(id, true).unwrap();
+}
+
+/// Kills a node's Corosync, and starts it once the others have gone on.
+pub(crate) fn lose_corosync(cluster: &mut Cluster, id: usize, progress: &Progress) {
+    drop(cluster.corosync[id - 1].take());
+    cluster.await_writable(id, false).unwrap();
+    progress.await_more(20).unwrap();
+    cluster.start_corosync(id).unwrap();
+    cluster.await_writable(id, true).unwrap();
+}
+
+/// Isolates a node until the others have gone on.
+pub(crate) fn lose_links(cluster: &mut Cluster, id: usize, progress: &Progress) {
+    cluster.lab.isolate(id).unwrap();
+    cluster.await_writable(id, false).unwrap();
+    progress.await_more(20).unwrap();
+    cluster.lab.heal().unwrap();
+    cluster.await_writable(id, true).unwrap();
+}
+
 #[test]
 fn killed_daemons_lose_no_acknowledged_change() {
     let Some(mut cluster) = three_nodes() else {
@@ -160,20 +187,12 @@ fn killed_daemons_lose_no_acknowledged_change() {
     for id in NODES {
         load.during(|progress| {
             cluster.pmxcfs[id - 1].take().unwrap().kill();
-            progress.await_more(20).unwrap();
-            cluster.start_pmxcfs(id, &[]).unwrap();
-            cluster.await_writable(id, true).unwrap();
+            start_later(&mut cluster, id, progress);
         });
         load.check(&cluster);
     }
     for id in NODES {
-        load.during(|progress| {
-            drop(cluster.corosync[id - 1].take());
-            cluster.await_writable(id, false).unwrap();
-            progress.await_more(20).unwrap();
-            cluster.start_corosync(id).unwrap();
-            cluster.await_writable(id, true).unwrap();
-        });
+        load.during(|progress| lose_corosync(&mut cluster, id, progress));
         cluster.await_in_sync().unwrap();
         load.check(&cluster);
     }
@@ -186,13 +205,7 @@ fn cut_links_lose_no_acknowledged_change() {
     };
     let mut load = Load::new(&cluster, &NODES);
     for id in NODES {
-        load.during(|progress| {
-            cluster.lab.isolate(id).unwrap();
-            cluster.await_writable(id, false).unwrap();
-            progress.await_more(20).unwrap();
-            cluster.lab.heal().unwrap();
-            cluster.await_writable(id, true).unwrap();
-        });
+        load.during(|progress| lose_links(&mut cluster, id, progress));
         load.check(&cluster);
     }
     load.during(|_| {

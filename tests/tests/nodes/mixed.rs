@@ -13,12 +13,12 @@ use tests::lab::daemon::{binary, peer_binary};
 use tests::lab::{available, needs};
 use tests::sample::write_sample_tree;
 
-use crate::faults::{apart_and_back, refuses_everything};
+use crate::faults::{apart_and_back, lose_corosync, lose_links, refuses_everything, start_later};
 use crate::operations::{
     files_from_nothing, largest_file, operations_of, races, readers_see_whole_files,
     too_large_files,
 };
-use crate::support::{Load, NODES, holds_on_all};
+use crate::support::{Load, NODES, holds_on_all, settle};
 
 /// The nodes that run the other implementation: the lowest one, or all but the lowest.
 const PLACES: [&[usize]; 2] = [&[1], &[2, 3]];
@@ -69,12 +69,6 @@ impl Mixed {
     fn load(&self) -> Load {
         Load::with_peers(&self.cluster, &NODES, self.peers)
     }
-
-    /// Waits until all nodes are synchronized and equal.
-    fn settle(&self) {
-        self.cluster.await_in_sync().unwrap();
-        self.cluster.await_equal().unwrap();
-    }
 }
 
 #[test]
@@ -95,7 +89,7 @@ fn mixed_cluster_keeps_one_tree() {
         races(cluster, mixed.peers);
         cluster.await_equal().unwrap();
         readers_see_whole_files(cluster, mixed.own().next().unwrap());
-        mixed.settle();
+        settle(&mixed.cluster);
     });
 }
 
@@ -133,7 +127,7 @@ fn all_at_once(mixed: &mut Mixed) {
     for id in NODES {
         mixed.cluster.start_pmxcfs(id, &[]).unwrap();
     }
-    mixed.settle();
+    settle(&mixed.cluster);
 }
 
 #[test]
@@ -142,16 +136,10 @@ fn cut_links_in_mixed_cluster_lose_nothing() {
         let mut load = mixed.load();
         let cluster = &mut mixed.cluster;
         for id in NODES {
-            load.during_loss_of(&[id], |progress| {
-                cluster.lab.isolate(id).unwrap();
-                cluster.await_writable(id, false).unwrap();
-                progress.await_more(20).unwrap();
-                cluster.lab.heal().unwrap();
-                cluster.await_writable(id, true).unwrap();
-            });
+            load.during_loss_of(&[id], |progress| lose_links(cluster, id, progress));
             load.check(cluster);
         }
-        mixed.settle();
+        settle(&mixed.cluster);
     });
 }
 
@@ -162,30 +150,22 @@ fn killed_daemons_in_mixed_cluster_lose_nothing() {
         for id in NODES {
             load.during(|progress| {
                 mixed.cluster.pmxcfs[id - 1].take().unwrap().kill();
-                progress.await_more(20).unwrap();
-                mixed.cluster.start_pmxcfs(id, &[]).unwrap();
-                mixed.cluster.await_writable(id, true).unwrap();
+                start_later(&mut mixed.cluster, id, progress);
             });
-            mixed.settle();
+            settle(&mixed.cluster);
             load.check(&mixed.cluster);
             load.during(|progress| {
                 mixed.end(id);
-                progress.await_more(20).unwrap();
-                mixed.cluster.start_pmxcfs(id, &[]).unwrap();
-                mixed.cluster.await_writable(id, true).unwrap();
+                start_later(&mut mixed.cluster, id, progress);
             });
-            mixed.settle();
+            settle(&mixed.cluster);
             load.check(&mixed.cluster);
         }
         for id in NODES {
             load.during_loss_of(&[id], |progress| {
-                drop(mixed.cluster.corosync[id - 1].take());
-                mixed.cluster.await_writable(id, false).unwrap();
-                progress.await_more(20).unwrap();
-                mixed.cluster.start_corosync(id).unwrap();
-                mixed.cluster.await_writable(id, true).unwrap();
+                lose_corosync(&mut mixed.cluster, id, progress)
             });
-            mixed.settle();
+            settle(&mixed.cluster);
             load.check(&mixed.cluster);
         }
     });

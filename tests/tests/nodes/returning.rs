@@ -7,7 +7,7 @@ use tests::expect::assert_contains;
 use tests::files;
 use tests::lab::Lab;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
-use tests::lab::compare::{Tree, read_tree};
+use tests::lab::compare::read_tree;
 use tests::lab::conflicts::Conflict;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{Pmxcfs, binary, peer_binary};
@@ -170,10 +170,8 @@ fn import_adds_only_its_file() {
 }
 
 fn contents(cluster: &Cluster, id: usize) -> Vec<(String, Vec<u8>)> {
-    let tree: Tree = read_tree(&cluster.path(id, "")).unwrap();
-    tree.into_iter()
-        .map(|(path, it)| (path, it.content))
-        .collect()
+    let tree = read_tree(&cluster.path(id, "")).unwrap().into_iter();
+    tree.map(|(path, it)| (path, it.content)).collect()
 }
 
 #[test]

@@ -2,10 +2,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::thread::{Scope, ScopedJoinHandle};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use nix::unistd::Pid;
-use tests::expect::await_ok;
+use nix::unistd::{Pid, gettid};
+use tests::expect::{await_ok, await_true};
 use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::equal_trees;
@@ -27,6 +30,12 @@ pub(crate) fn three_nodes() -> Option<Cluster> {
 /// As [`three_nodes`], with custom Corosync settings.
 pub(crate) fn three_nodes_with(settings: &Settings) -> Option<Cluster> {
     available(&needs::CLUSTER).then(|| Cluster::with_settings(settings).unwrap())
+}
+
+/// Waits until all nodes are in sync and equal.
+pub(crate) fn settle(cluster: &Cluster) {
+    cluster.await_in_sync().unwrap();
+    cluster.await_equal().unwrap();
 }
 
 /// Waits until `look` succeeds on every node.
@@ -137,10 +146,25 @@ pub(crate) fn merged(cluster: &mut Cluster) -> Vec<Conflict> {
     conflicts::open(cluster.lab.host(2)).unwrap()
 }
 
-/// Returns whether a thread of this process is blocked in a system call, or has exited.
-pub(crate) fn is_in(thread: Pid, call: i64) -> bool {
-    let current = fs::read_to_string(format!("/proc/self/task/{thread}/syscall"));
-    current.map_or(true, |current| current.starts_with(&format!("{call} ")))
+/// Makes a change on a new thread. Returns it with its ID, for [`await_blocked`].
+pub(crate) fn spawn_change<'scope, T: Send + 'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    change: impl FnOnce() -> T + Send + 'scope,
+) -> (ScopedJoinHandle<'scope, T>, Pid) {
+    let (sender, receiver) = mpsc::channel();
+    let handle = scope.spawn(move || {
+        sender.send(gettid()).unwrap();
+        change()
+    });
+    (handle, receiver.recv().unwrap())
+}
+
+/// Waits until a thread of this process is blocked in a system call, or has exited.
+pub(crate) fn await_blocked(deadline: Duration, thread: Pid, call: i64) {
+    await_true(deadline, "a change that waits", || {
+        let current = fs::read_to_string(format!("/proc/self/task/{thread}/syscall"));
+        current.map_or(true, |current| current.starts_with(&format!("{call} ")))
+    });
 }
 
 /// Writers on some nodes of a cluster.
