@@ -37,6 +37,8 @@ while read -r package name program; do
     fi
 done <"$TEST_PROGRAMS" >"$logs/ignored"
 lane ignored_tests <"$logs/ignored"
+# The fuzzer is a workspace of its own, and gets the same versions of the libraries.
+cp Cargo.lock tests/fuzz
 lane campaigns <<'END'
 tests/units.sh --ignored
 tests/campaign.sh cargo check --locked --package corosync-lite --no-default-features
