@@ -143,7 +143,7 @@ impl Knet {
         }
         let may_use = |suite| match is_majority {
             true => self.lacking(now, suite, ring).is_empty(),
-            false => self.may_follow(now, suite, ring),
+            false => self.may_follow(now, self.outbox.seal.current(), suite, ring),
         };
         if let Some(next) = self.newest(may_use) {
             return Some(self.use_keys(now, next, !is_majority));
@@ -190,9 +190,8 @@ impl Knet {
         hosts.any(|(node, host)| !ring.members.contains(node) && host.keys.uses(now, suite))
     }
 
-    /// Whether a minority may use this suite.
-    fn may_follow(&self, now: Instant, suite: SuiteId, ring: &Ring<'_>) -> bool {
-        let current = self.outbox.seal.current();
+    /// Whether a minority that sends with `current` may use this suite.
+    fn may_follow(&self, now: Instant, current: SuiteId, suite: SuiteId, ring: &Ring<'_>) -> bool {
         // Those outside that use the same suite as this node are about to join it.
         let followers = self.hosts.iter().filter(|(node, host)| {
             let shown = host.keys.held.get(&suite);
@@ -222,14 +221,20 @@ impl Knet {
         stuck.map(|(node, _)| node)
     }
 
-    /// Sends with an older suite again if only that makes this node part of a majority.
+    /// Sends with an older suite again if only that makes this node part of a majority. It never returns
+    /// to one that it would leave again at once, so the steps of a change come to an end.
     fn return_to_old_keys(&mut self, now: Instant, ring: &Ring<'_>) {
-        let current = self.outbox.seal.current();
+        let seal = &self.outbox.seal;
+        let current = seal.current();
         let is_needed = |old: &SuiteId| {
             let stuck = || self.stuck_with(now, *old, current);
-            stuck().next().is_some() && ring.is_majority(stuck().chain([&self.local]))
+            let between = seal.older().skip_while(|id| id != old).skip(1);
+            let mut later = between.chain([current]).chain(seal.newer());
+            stuck().next().is_some()
+                && ring.is_majority(stuck().chain([&self.local]))
+                && !later.any(|suite| self.may_follow(now, *old, suite, ring))
         };
-        let old = self.outbox.seal.older().find(is_needed);
+        let old = seal.older().find(is_needed);
         if let Some(old) = old {
             self.outbox.seal.revert(old);
             self.refresh(now);

@@ -114,6 +114,27 @@ fn lone_node_of_two_waits_for_the_other() {
     assert!(has_only(&mut net, 1, 1));
 }
 
+/// Two nodes have only the old key and two only the new one, so the fifth makes either pair a majority.
+#[test]
+fn node_between_two_halves_stays_with_the_new_key() {
+    let mut net = Net::after(5 * SECOND, 5, 1);
+    load(&mut net, 5, 1);
+    let now = net.now;
+    let knet = net.knet(5);
+    for (node, number) in [(1, 0), (2, 0), (3, 1), (4, 1)] {
+        let keys = &mut knet.hosts.get_mut(&NodeId(node)).unwrap().keys;
+        keys.note_held(now, suite(number).id());
+        keys.used = Some((suite(number).id(), now));
+    }
+    let ring = Ring {
+        members: &[NodeId(5)].into(),
+        votes: &(1..=5).map(|node| (NodeId(node), 1)).collect(),
+    };
+    let steps = std::iter::from_fn(|| knet.change_keys(now, &ring)).take(3);
+    assert_eq!(Vec::from_iter(steps), [KeyStep::Used { follows: true }]);
+    assert_eq!(knet.outbox.seal.current(), suite(1).id());
+}
+
 #[test]
 fn half_of_the_nodes_follow_a_restarted_one() {
     let mut net = Net::after(5 * SECOND, 4, 1);
