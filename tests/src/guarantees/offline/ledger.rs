@@ -66,6 +66,17 @@ struct Change {
     is_acknowledged: bool,
 }
 
+impl Change {
+    /// Whether this change saw the guest exactly as a move on the other side has left it.
+    fn saw_result_of(&self, other: &Self) -> bool {
+        let (Action::Move(to), Some(moved), Some(saw)) = (&other.action, &other.saw, &self.saw)
+        else {
+            return false;
+        };
+        self.side != other.side && saw.path == *to && saw.numbers == moved.numbers
+    }
+}
+
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}: {:?} of ", self.side, self.action)?;
@@ -200,10 +211,13 @@ impl Ledger {
             let conflicts: Vec<_> = conflicts.iter().filter(is_item).collect();
             let changes: Vec<_> = self.changes.iter().filter(|it| it.item == *item).collect();
             let is_lost = |at: &usize| {
-                let (change, later) = (changes[*at], &changes[at + 1..]);
+                let change = changes[*at];
+                // A merge can put a change of the other side after this one, if it saw the same.
+                let merged = changes[..*at].iter().filter(|it| it.saw_result_of(change));
+                let later: Vec<_> = merged.chain(&changes[at + 1..]).copied().collect();
                 let may_conflict = change.side == Side::Offline || !cluster_stands;
                 let conflicts = if may_conflict { &conflicts[..] } else { &[] };
-                change.is_acknowledged && !is_kept(change, later, end.as_ref(), conflicts)
+                change.is_acknowledged && !is_kept(change, &later, end.as_ref(), conflicts)
             };
             if let Some(lost) = (0..changes.len()).find(is_lost) {
                 let mut text = String::new();
@@ -277,5 +291,34 @@ mod tests {
         };
         assert!(listed("0\n").unwrap().unwrap().contains("<- lost"));
         assert_eq!(listed(&text).unwrap(), None);
+    }
+
+    #[test]
+    fn move_there_and_back_yields_only_to_move_that_saw_the_same() {
+        let (root, item) = (tempfile::tempdir().unwrap(), Item::Guest(100));
+        fs::create_dir_all(root.path().join("nodes/n3/qemu-server")).unwrap();
+        fs::write(root.path().join(item.path(3)), "1\n").unwrap();
+        let moved = |side, from, to, number| Change {
+            side,
+            item,
+            saw: Some(Found {
+                path: item.path(from),
+                numbers: vec![number],
+            }),
+            action: Action::Move(item.path(to)),
+            is_acknowledged: true,
+        };
+        for (number, is_lost) in [(1, false), (2, true)] {
+            let mut ledger = Ledger::new(3, 0);
+            ledger.changes = vec![
+                moved(Side::Cluster, 1, 2, 1),
+                moved(Side::Offline, 1, 3, 1),
+                moved(Side::Cluster, 2, 1, number),
+            ];
+            assert_eq!(
+                ledger.loss(root.path(), &[], true).unwrap().is_some(),
+                is_lost
+            );
+        }
     }
 }
