@@ -282,10 +282,10 @@ mod tests {
         }
     }
 
-    fn whole(event: Option<Event>) -> Option<Bytes> {
-        match event? {
-            Event::Deliver { data, .. } => Some(data),
-            Event::Confchg { .. } => None,
+    fn whole(event: Option<Event>) -> Bytes {
+        match event {
+            Some(Event::Deliver { data, .. }) => data,
+            other => panic!("{other:?}"),
         }
     }
 
@@ -295,10 +295,8 @@ mod tests {
         assert_eq!(assembly.add(part(1, 5, Part::First, b"ab")), None);
         assert_eq!(assembly.add(part(2, 3, Part::First, b"xy")), None);
         assert_eq!(assembly.add(part(1, 5, Part::Middle, b"cd")), None);
-        let message = whole(assembly.add(part(2, 3, Part::Last, b"z")));
-        assert_eq!(message.as_deref(), Some(&b"xyz"[..]));
-        let message = whole(assembly.add(part(1, 5, Part::Last, b"e")));
-        assert_eq!(message.as_deref(), Some(&b"abcde"[..]));
+        assert_eq!(whole(assembly.add(part(2, 3, Part::Last, b"z"))), "xyz");
+        assert_eq!(whole(assembly.add(part(1, 5, Part::Last, b"e"))), "abcde");
         assert!(assembly.0.is_empty());
     }
 
@@ -315,8 +313,7 @@ mod tests {
         // A new first fragment discards the old ones, as does a sender that leaves.
         assembly.add(part(1, 9, Part::First, b"old"));
         assembly.add(part(1, 3, Part::First, b"ne"));
-        let message = whole(assembly.add(part(1, 3, Part::Last, b"w")));
-        assert_eq!(message.as_deref(), Some(&b"new"[..]));
+        assert_eq!(whole(assembly.add(part(1, 3, Part::Last, b"w"))), "new");
         assembly.add(part(1, 3, Part::First, b"ne"));
         let gone = Address {
             nodeid: 1,

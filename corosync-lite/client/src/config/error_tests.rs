@@ -88,82 +88,62 @@ const SLIPS: &[Slip] = &[
     ),
 ];
 
-/// Slips in settings of votes and of the log.
-const OPTIONS: &[Slip] = &[
-    (
-        VOTES,
-        " provider: corosync_votequorum\n two_node: 1\n device {\n  model: net\n }\n",
-        "remove two_node",
-        &[" provider: corosync_votequorum\n device {\n  model: net\n }\n"],
-    ),
-    (
-        VOTES,
-        " provider: corosync_votequorum\n last_man_standing: 1\n device {\n  model: net\n }\n",
-        "remove last_man_standing",
-        &[" provider: corosync_votequorum\n device {\n  model: net\n }\n"],
-    ),
-    (
-        VOTES,
-        " provider: corosync_votequorum\n auto_tie_breaker: 1\n device {\n  model: net\n }\n",
-        "remove auto_tie_breaker",
-        &[" provider: corosync_votequorum\n device {\n  model: net\n }\n"],
-    ),
-    (
-        VOTES,
-        " provider: corosync_votequorum\n expected_votes: 3\n device {\n  model: net\n }\n",
-        "remove expected_votes",
-        &[" provider: corosync_votequorum\n device {\n  model: net\n }\n"],
-    ),
-    (
-        VOTES,
-        " provider: corosync_votequorum\n expected_votes: 3\n device {\n  model: net\n  votes: 3\n }\n",
-        "remove expected_votes, or lower the votes",
-        &[
-            " provider: corosync_votequorum\n device {\n  model: net\n  votes: 3\n }\n",
-            " provider: corosync_votequorum\n expected_votes: 3\n device {\n  model: net\n  votes: 1\n }\n",
-        ],
-    ),
-    (
-        "quorum {",
-        "logging {\n debug: yes\n}\nquorum {",
-        "write on, off or trace",
-        &["logging {\n debug: trace\n}\nquorum {"],
-    ),
-    (
-        "quorum {",
-        "logging {\n timestamp: yes\n}\nquorum {",
-        "write on, off or hires",
-        &["logging {\n timestamp: hires\n}\nquorum {"],
-    ),
-    (
-        "quorum {",
-        "logging {\n to_syslog: true\n}\nquorum {",
-        "write yes, no, on or off",
-        &["logging {\n to_syslog: yes\n}\nquorum {"],
-    ),
-    (
-        "quorum {",
-        "system {\n priority: high\n}\nquorum {",
-        "write max, min or a number",
-        &["system {\n priority: max\n}\nquorum {"],
-    ),
-];
+/// The fields of a [`Slip`] as arguments.
+fn assert_advice(from: &str, slip: &str, advice: &str, fixes: &[&str]) {
+    assert!(GOOD.contains(from), "{from}");
+    let judge = |to: &str| check_shared(GOOD.replacen(from, to, 1).as_bytes(), &TestHost);
+    let Err(error) = judge(slip) else {
+        panic!("{slip:?} is accepted");
+    };
+    let said = error.advice().unwrap_or_default();
+    assert!(said.contains(advice), "{slip:?}: {error}: {said}");
+    for fix in fixes {
+        assert_eq!(judge(fix).map(drop), Ok(()), "{slip:?}: {said}: {fix:?}");
+    }
+}
 
 #[test]
 fn advice_leads_to_valid_text() {
-    let judge = |from: &str, to: &str| {
-        assert!(GOOD.contains(from), "{from}");
-        check_shared(GOOD.replacen(from, to, 1).as_bytes(), &TestHost)
+    for (from, slip, advice, fixes) in SLIPS {
+        assert_advice(from, slip, advice, fixes);
+    }
+}
+
+#[test]
+fn advice_resolves_conflicts_with_device() {
+    let quorum = |option: &str, votes: &str| {
+        format!("{VOTES}{option} device {{\n  model: net\n{votes} }}\n")
     };
-    for (from, slip, advice, fixes) in SLIPS.iter().chain(OPTIONS) {
-        let Err(error) = judge(from, slip) else {
-            panic!("{slip:?} is accepted");
-        };
-        let said = error.advice().unwrap_or_default();
-        assert!(said.contains(advice), "{slip:?}: {error}: {said}");
-        for fix in *fixes {
-            let fixed = judge(from, fix).map(drop);
-            assert_eq!(fixed, Ok(()), "{slip:?}: {said}: {fix:?}");
-        }
+    for (key, value) in [
+        ("two_node", 1),
+        ("last_man_standing", 1),
+        ("auto_tie_breaker", 1),
+        ("expected_votes", 3),
+    ] {
+        let slip = quorum(&format!(" {key}: {value}\n"), "");
+        assert_advice(VOTES, &slip, &format!("remove {key}"), &[&quorum("", "")]);
+    }
+    let (expected, three, one) = (" expected_votes: 3\n", "  votes: 3\n", "  votes: 1\n");
+    let (removed, lowered) = (quorum("", three), quorum(expected, one));
+    let advice = "remove expected_votes, or lower the votes";
+    assert_advice(
+        VOTES,
+        &quorum(expected, three),
+        advice,
+        &[&removed, &lowered],
+    );
+}
+
+#[test]
+fn advice_names_valid_values() {
+    for (section, key, slip, advice, fix) in [
+        ("logging", "debug", "yes", "on, off or trace", "trace"),
+        ("logging", "timestamp", "yes", "on, off or hires", "hires"),
+        ("logging", "to_syslog", "true", "yes, no, on or off", "yes"),
+        ("system", "priority", "high", "max, min or a number", "max"),
+    ] {
+        let text = |value| format!("{section} {{\n {key}: {value}\n}}\nquorum {{");
+        let advice = format!("write {advice}");
+        assert_advice("quorum {", &text(slip), &advice, &[&text(fix)]);
     }
 }

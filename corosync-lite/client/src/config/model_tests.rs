@@ -50,40 +50,30 @@ fn model_agrees_with_corosync() {
     assert_eq!((accepted, refused), (34, 89));
 }
 
-fn nodes(count: usize) -> String {
-    let node =
-        |n: usize| format!("node {{\nname: n{n}\nnodeid: {n}\nring0_addr: 10.77.0.{n}\n}}\n");
-    format!(
-        "nodelist {{\n{}}}\n",
-        (1..=count).map(node).collect::<String>()
-    )
+/// A text with these lines in the section `totem`, and with `count` nodes.
+fn with(totem: &str, count: usize) -> String {
+    let node = |n| format!("node {{\nname: n{n}\nnodeid: {n}\nring0_addr: 10.77.0.{n}\n}}\n");
+    let nodes: String = (1..=count).map(node).collect();
+    format!("totem {{\nversion: 2\ncluster_name: spdtest\n{totem}\n}}\nnodelist {{\n{nodes}}}\n")
 }
 
-fn with(totem: &str, count: usize) -> String {
-    format!(
-        "totem {{\nversion: 2\ncluster_name: spdtest\n{totem}\n}}\n{}",
-        nodes(count)
-    )
+fn warned_keys(config: Config) -> Vec<String> {
+    config.warnings.into_iter().map(|it| it.key).collect()
 }
 
 #[test]
 fn timers_depend_on_token_and_nodes() {
-    let of = |totem: &str, count| {
-        let timers = read(&with(totem, count)).totem.timers;
-        (
-            timers.token,
-            timers.token_retransmit,
-            timers.hold,
-            timers.consensus,
-        )
-    };
-    assert_eq!(of("", 2), (3000, 714, 561, 3600));
-    assert_eq!(of("", 3), (3650, 869, 685, 4380));
-    assert_eq!(of("token_coefficient: 125", 4), (3250, 773, 608, 3900));
-    assert_eq!(
-        of("token: 10000\nhold: 50\nconsensus: 20000", 1),
-        (10_000, 2380, 50, 20_000)
-    );
+    let fixed = "token: 10000\nhold: 50\nconsensus: 20000";
+    for (totem, count, expected) in [
+        ("", 2, (3000, 714, 561, 3600)),
+        ("", 3, (3650, 869, 685, 4380)),
+        ("token_coefficient: 125", 4, (3250, 773, 608, 3900)),
+        (fixed, 1, (10_000, 2380, 50, 20_000)),
+    ] {
+        let it = read(&with(totem, count)).totem.timers;
+        let timers = (it.token, it.token_retransmit, it.hold, it.consensus);
+        assert_eq!(timers, expected, "{totem}");
+    }
     let link = &read(&with("", 2)).links[&0];
     assert_eq!(
         (link.ping_interval, link.ping_timeout, link.port),
@@ -99,33 +89,22 @@ fn multicast_address_depends_on_cluster_name() {
 
 #[test]
 fn encryption_follows_settings() {
-    let of = |totem: &str| {
-        read(&with(totem, 2))
-            .totem
-            .crypto
-            .map(|c| (c.cipher, c.hash))
-    };
+    let of = |totem: &str| read(&with(totem, 2)).totem.crypto;
     assert_eq!(of(""), None);
-    assert_eq!(of("secauth: on"), Some((Cipher::Aes256, Hash::Sha256)));
-    assert_eq!(
-        of("secauth: on\ncrypto_hash: sha1"),
-        Some((Cipher::Aes256, Hash::Sha1))
-    );
-    assert_eq!(
-        of("crypto_hash: sha512"),
-        Some((Cipher::None, Hash::Sha512))
-    );
-    let crypto = read(&with("secauth: on", 2)).totem.crypto.unwrap();
+    for (totem, cipher, hash) in [
+        ("secauth: on", Cipher::Aes256, Hash::Sha256),
+        ("secauth: on\ncrypto_hash: sha1", Cipher::Aes256, Hash::Sha1),
+        ("crypto_hash: sha512", Cipher::None, Hash::Sha512),
+    ] {
+        let crypto = of(totem).unwrap();
+        assert_eq!((crypto.cipher, crypto.hash), (cipher, hash), "{totem}");
+    }
+    let crypto = of("secauth: on").unwrap();
     assert_eq!(crypto.key.len(), 256);
     assert_eq!(
         format!("{crypto:?}"),
         "Crypto { cipher: Aes256, hash: Sha256, .. }"
     );
-}
-
-fn warnings(text: &str) -> Vec<String> {
-    let warnings = read(text).warnings;
-    warnings.iter().map(ToString::to_string).collect()
 }
 
 #[test]
@@ -150,7 +129,9 @@ fn typing_errors_are_named() {
         "nodelist.node.1.ring0_addr: node 1 has the same address: one of them is wrong",
         "logging.to_logfile: no effect: 'logfile' is not set",
     ];
-    assert_eq!(warnings(&text), expected);
+    let warnings = read(&text).warnings;
+    let said: Vec<_> = warnings.iter().map(ToString::to_string).collect();
+    assert_eq!(said, expected);
 }
 
 /// A Corosync 2 file with two rings: Corosync 3 takes both for link 0.
@@ -160,23 +141,17 @@ fn ringnumber_is_ignored_with_warning() {
                 ip_version: ipv4\n rrp_mode: passive\n interface {\n  bindnetaddr: 10.77.0.1\n  \
                 ringnumber: 0\n }\n interface {\n  bindnetaddr: 10.77.1.1\n  ringnumber: 1\n  \
                 mcastport: 5500\n }\n}\nnodelist {\n node {\n  name: n1\n  nodeid: 1\n  \
-                ring0_addr: n1-is-10.77.0.1\n  ring1_addr: 10.77.1.1\n }\n}\n";
-    let text = text.replace("n1-is-", "");
-    let config = read(&text);
+                ring0_addr: 10.77.0.1\n  ring1_addr: 10.77.1.1\n }\n}\n";
+    let config = read(text);
     assert_eq!(config.links.keys().copied().collect::<Vec<_>>(), [0, 1]);
     assert_eq!((config.links[&0].port, config.links[&1].port), (5500, 5406));
     assert_eq!(config.totem.config_version, 4);
-    let keys: Vec<_> = config
-        .warnings
-        .iter()
-        .map(|warning| warning.key.as_str())
-        .collect();
     let expected = [
         "totem.interface.0.bindnetaddr",
         "totem.interface.ringnumber",
         "totem.rrp_mode",
     ];
-    assert_eq!(keys, expected);
+    assert_eq!(warned_keys(config), expected);
 }
 
 #[test]
@@ -225,12 +200,7 @@ fn own_node_is_found_like_corosync() {
 #[test]
 fn ignored_settings_are_named() {
     let warned = |totem: &str, more: &str| {
-        let config = read(&(with(&format!("secauth: on\n{totem}"), 2) + more));
-        config
-            .warnings
-            .into_iter()
-            .map(|it| it.key)
-            .collect::<Vec<_>>()
+        warned_keys(read(&(with(&format!("secauth: on\n{totem}"), 2) + more)))
     };
     assert_eq!(warned("", "nozzle {\nname: noz0\n}\n"), ["nozzle"]);
     assert_eq!(
@@ -282,19 +252,15 @@ fn keys_have_types_expected_by_clients() {
 #[test]
 fn uidgid_directory_accepts_only_permissions() {
     let mut keys = Keys::default();
-    let document = |text: &str| Document::parse(text.as_bytes()).unwrap();
-    keys.read_uidgid(&document("uidgid {\nuid: 1000\n}\n"), &TestHost)
-        .unwrap();
-    assert!(keys.entry("uidgid.config.uid.1000").is_some());
-    let error = keys
-        .read_uidgid(&document("# more\ntotem {\n}\n"), &TestHost)
-        .unwrap_err()
-        .to_string();
-    assert!(
-        error.starts_with("line 2, column 1: ") && error.contains("different than uidgid"),
-        "{error}"
-    );
-    assert!(keys.entry("uidgid.config.uid.1000").is_some());
+    let mut add = |text: &str| {
+        let result = keys.read_uidgid(&Document::parse(text.as_bytes()).unwrap(), &TestHost);
+        assert!(keys.entry("uidgid.config.uid.1000").is_some());
+        result
+    };
+    add("uidgid {\nuid: 1000\n}\n").unwrap();
+    let error = add("# more\ntotem {\n}\n").unwrap_err().to_string();
+    assert!(error.starts_with("line 2, column 1: "), "{error}");
+    assert!(error.contains("different than uidgid"), "{error}");
 }
 
 proptest! {

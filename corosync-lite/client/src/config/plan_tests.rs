@@ -17,9 +17,18 @@ fn reload(text: &str) -> Result<ReloadPlan, CutOff> {
     plan(&running(), keys(text), &TestHost)
 }
 
+/// Reloads [`BASE`] with each first text replaced by the second.
+fn edited(edits: &[(&str, &str)]) -> Result<ReloadPlan, CutOff> {
+    let mut text = BASE.to_owned();
+    for (from, to) in edits {
+        assert!(text.contains(from), "{from}");
+        text = text.replace(from, to);
+    }
+    reload(&text)
+}
+
 fn changed(from: &str, to: &str) -> Vec<Change> {
-    assert!(BASE.contains(from));
-    let plan = reload(&BASE.replace(from, to)).unwrap();
+    let plan = edited(&[(from, to)]).unwrap();
     assert_eq!(plan.refused, []);
     plan.changes
 }
@@ -53,19 +62,14 @@ fn nodes_are_added_and_removed() {
 
 #[test]
 fn links_and_addresses_change_separately() {
-    let removed = BASE
-        .replace("  ring1_addr: 10.77.1.1\n", "")
-        .replace("  ring1_addr: 10.77.1.2\n", "");
-    assert_eq!(reload(&removed).unwrap().changes, [Change::LinkRemoved(1)]);
-    let added = BASE.replace(
-        "1_addr: 10.77.1.1",
-        "1_addr: 10.77.1.1\n  ring4_addr: 10.77.4.1",
-    );
-    let added = added.replace(
-        "1_addr: 10.77.1.2",
-        "1_addr: 10.77.1.2\n  ring4_addr: 10.77.4.2",
-    );
-    assert_eq!(reload(&added).unwrap().changes, [Change::LinkAdded(4)]);
+    let (one, two) = ("  ring1_addr: 10.77.1.1\n", "  ring1_addr: 10.77.1.2\n");
+    let removed = edited(&[(one, ""), (two, "")]);
+    assert_eq!(removed.unwrap().changes, [Change::LinkRemoved(1)]);
+    let added = edited(&[
+        (one, &format!("{one}  ring4_addr: 10.77.4.1\n")),
+        (two, &format!("{two}  ring4_addr: 10.77.4.2\n")),
+    ]);
+    assert_eq!(added.unwrap().changes, [Change::LinkAdded(4)]);
     let (from, to) = ("10.77.1.1".parse().unwrap(), "10.77.9.1".parse().unwrap());
     let moved = Change::AddressChanged {
         node: 1,
@@ -74,10 +78,8 @@ fn links_and_addresses_change_separately() {
         to,
     };
     assert_eq!(changed("10.77.1.1", "10.77.9.1"), [moved]);
-    let both = BASE
-        .replace("10.77.1.1", "10.77.9.1")
-        .replace("10.77.0.1", "10.77.8.1");
-    assert_eq!(reload(&both), Err(CutOff::NoLinkLeft));
+    let both = edited(&[("10.77.1.1", "10.77.9.1"), ("10.77.0.1", "10.77.8.1")]);
+    assert_eq!(both, Err(CutOff::NoLinkLeft));
 }
 
 #[test]
@@ -87,20 +89,13 @@ fn settings_apply_at_once() {
     assert_eq!(token, [links.to_vec(), vec![Change::Timers]].concat());
     assert_eq!(changed("priority: 2", "priority: 3"), links[..1]);
     assert_eq!(changed("secauth: on", "secauth: off"), [Change::Crypto]);
+    let (totem, quorum, end) = ("secauth: on\n", "votequorum\n", "votequorum\n}\n");
     for (after, added, change) in [
-        ("secauth: on\n", " keyfile: other\n", Change::Crypto),
-        (
-            "secauth: on\n",
-            " knet_mtu: 900\n",
-            Change::TransportSettings,
-        ),
-        ("votequorum\n", " expected_votes: 5\n", Change::Quorum),
-        (
-            "votequorum\n}\n",
-            "logging {\n debug: on\n}\n",
-            Change::Logging,
-        ),
-        ("votequorum\n}\n", "uidgid {\n uid: 5\n}\n", Change::Access),
+        (totem, " keyfile: other\n", Change::Crypto),
+        (totem, " knet_mtu: 900\n", Change::TransportSettings),
+        (quorum, " expected_votes: 5\n", Change::Quorum),
+        (end, "logging {\n debug: on\n}\n", Change::Logging),
+        (end, "uidgid {\n uid: 5\n}\n", Change::Access),
     ] {
         assert_eq!(changed(after, &format!("{after}{added}")), [change]);
     }
@@ -108,26 +103,16 @@ fn settings_apply_at_once() {
 
 #[test]
 fn settings_that_need_restart_are_kept() {
-    let text = BASE
-        .replace(
-            "cluster_name: c",
-            "cluster_name: d\n token: 5000\n link_mode: active",
-        )
-        .replace("linknumber: 0", "linknumber: 0\n  mcastport: 6000");
-    let plan = reload(&text).unwrap();
-    let names: Vec<_> = plan
-        .refused
-        .iter()
-        .map(|refused| refused.key.as_str())
-        .collect();
-    assert_eq!(
-        names,
-        [
-            "totem.cluster_name",
-            "totem.link_mode",
-            "totem.interface.0.mcastport"
-        ]
-    );
+    let totem = ("name: c", "name: d\n token: 5000\n link_mode: active");
+    let link = ("linknumber: 0", "linknumber: 0\n  mcastport: 6000");
+    let plan = edited(&[totem, link]).unwrap();
+    let names: Vec<_> = plan.refused.iter().map(|it| it.key.as_str()).collect();
+    let kept = [
+        "totem.cluster_name",
+        "totem.link_mode",
+        "totem.interface.0.mcastport",
+    ];
+    assert_eq!(names, kept);
     let expected = "totem.cluster_name cannot be changed at run time: 'c' stays active; \
                     restart to use 'd'";
     assert_eq!(plan.refused[0].to_string(), expected);
@@ -141,21 +126,16 @@ fn settings_that_need_restart_are_kept() {
 
 #[test]
 fn plan_never_isolates_own_node() {
-    let gone = BASE
-        .replace("name: n1", "name: n9")
-        .replace("nodeid: 1", "nodeid: 9");
-    let gone = gone
-        .replace("10.77.0.1", "10.77.0.9")
-        .replace("10.77.1.1", "10.77.1.9");
-    assert_eq!(reload(&gone), Err(CutOff::NotListed { node: 1 }));
-    let renumbered = BASE.replace("nodeid: 1", "nodeid: 4");
-    assert_eq!(
-        reload(&renumbered),
-        Err(CutOff::OtherNodeId {
-            running: 1,
-            wanted: 4
-        })
-    );
+    let gone = edited(&[
+        ("name: n1", "name: n9"),
+        ("nodeid: 1", "nodeid: 9"),
+        ("10.77.0.1", "10.77.0.9"),
+        ("10.77.1.1", "10.77.1.9"),
+    ]);
+    assert_eq!(gone, Err(CutOff::NotListed { node: 1 }));
+    let renumbered = edited(&[("nodeid: 1", "nodeid: 4")]);
+    let (running, wanted) = (1, 4);
+    assert_eq!(renumbered, Err(CutOff::OtherNodeId { running, wanted }));
     let invalid = reload(&BASE.replace("secauth: on", "secauth: on\n token: 20"));
     assert!(matches!(invalid, Err(CutOff::Invalid(_))));
 }

@@ -16,10 +16,6 @@ fn reload(text: &str) -> Result<Reload, Refusal> {
     Reload::of_file(&running(), text.as_bytes(), [], &TestHost)
 }
 
-fn texts(reload: &Reload) -> Vec<String> {
-    reload.notes.iter().map(ToString::to_string).collect()
-}
-
 #[test]
 fn changes_are_reported_in_order() {
     let same = reload(BASE).unwrap();
@@ -38,7 +34,8 @@ fn changes_are_reported_in_order() {
         "totem.link_mode cannot be changed at run time: the default stays active; restart to \
          use 'active'",
     ];
-    assert_eq!(texts(&reload), expected);
+    let notes: Vec<_> = reload.notes.iter().map(ToString::to_string).collect();
+    assert_eq!(notes, expected);
     assert!(!reload.keys_changed());
 }
 

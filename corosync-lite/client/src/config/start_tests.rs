@@ -62,14 +62,8 @@ fn any_node_checks_like_real_host() {
     for case in cases() {
         let text = case.text.as_bytes();
         let here = check(text, &TestHost).is_ok() || of_machine.contains(&case.name.as_str());
-        let anywhere = check(text, &AnyNode::of(text));
-        assert_eq!(
-            anywhere.is_ok(),
-            here,
-            "{}: {:?}",
-            case.name.escape_debug(),
-            anywhere.map(|_| ())
-        );
+        let anywhere = check(text, &AnyNode::of(text)).map(drop);
+        assert_eq!(anywhere.is_ok(), here, "{:?}: {anywhere:?}", case.name);
     }
 }
 
@@ -105,11 +99,8 @@ fn shared_text_is_rejected_only_if_harmful() {
         let text = case.text.as_bytes();
         check(text, &TestHost).is_ok() && check_shared(text, &TestHost).is_err()
     };
-    let names: Vec<String> = cases()
-        .iter()
-        .filter(|case| refused(case))
-        .map(|case| case.name.clone())
-        .collect();
+    let refused = cases().into_iter().filter(refused);
+    let names: Vec<_> = refused.map(|case| case.name).collect();
     assert_eq!(names, HARMFUL);
 }
 
@@ -134,11 +125,8 @@ fn change_passes_with_previous_problem() {
 #[test]
 fn long_file_is_rejected_quickly() {
     let keys = |count: usize| -> String {
-        let key = |number| format!(" tokne{number}: 5\n");
-        format!(
-            "totem {{\n version: 2\n{}}}\n",
-            (0..count).map(key).collect::<String>()
-        )
+        let lines: String = (0..count).map(|n| format!(" tokne{n}: 5\n")).collect();
+        format!("totem {{\n version: 2\n{lines}}}\n")
     };
     let error = check(keys(80_000).as_bytes(), &TestHost).unwrap_err();
     assert_eq!(error.problem, Problem::TooLarge);

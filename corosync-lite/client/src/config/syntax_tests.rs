@@ -33,20 +33,19 @@ fn parser_reads_sections_items_and_comments() {
 
 #[test]
 fn problems_have_line_and_column() {
-    assert_eq!(problem("foo { a: b }"), (1, 7, Problem::TextAfterOpen));
-    assert_eq!(problem("a {\n {\n"), (2, 2, Problem::MissingSectionName));
-    assert_eq!(problem("totem\n{\n}"), (1, 1, Problem::NotASetting));
-    assert_eq!(problem("a {\n}\n }"), (3, 2, Problem::UnexpectedClose));
-    assert_eq!(
-        problem("a {\n b {\n } x\n"),
-        (3, 2, Problem::TextBesideClose)
-    );
-    assert_eq!(problem("a {\n b {\n"), (2, 2, Problem::MissingClose));
-    assert_eq!(problem("a {\n b: \0\n}"), (2, 5, Problem::NulByte));
-    let bad = Problem::BadKey {
-        key: "totem.x y".into(),
-    };
-    assert_eq!(problem("totem {\n x y: 1\n}"), (2, 2, bad));
+    let key = "totem.x y".into();
+    for (text, line, column, expected) in [
+        ("foo { a: b }", 1, 7, Problem::TextAfterOpen),
+        ("a {\n {\n", 2, 2, Problem::MissingSectionName),
+        ("totem\n{\n}", 1, 1, Problem::NotASetting),
+        ("a {\n}\n }", 3, 2, Problem::UnexpectedClose),
+        ("a {\n b {\n } x\n", 3, 2, Problem::TextBesideClose),
+        ("a {\n b {\n", 2, 2, Problem::MissingClose),
+        ("a {\n b: \0\n}", 2, 5, Problem::NulByte),
+        ("totem {\n x y: 1\n}", 2, 2, Problem::BadKey { key }),
+    ] {
+        assert_eq!(problem(text), (line, column, expected), "{text}");
+    }
     assert_eq!(
         problem(&"a {\n".repeat(10_000)).2,
         Problem::SectionPathTooLong
@@ -103,18 +102,12 @@ fn edits_change_only_their_lines() {
     totem.set("version", "3");
     totem.set("empty", "full");
     totem.set("token", "500");
-    assert!(totem.unset("nothing").eq(&false));
+    assert!(!totem.unset("nothing"));
     let expected = "# c\ntotem {\n\tversion: 3\r\n\tconfig_version : 8  \n\tempty: full\n\
                     \ttoken: 500\n\n  # end\n}\n";
     assert_eq!(String::from_utf8(document.print()).unwrap(), expected);
-    assert!(
-        document
-            .root_mut()
-            .named_mut("totem")
-            .next()
-            .unwrap()
-            .unset("token")
-    );
+    let totem = document.root_mut().named_mut("totem").next().unwrap();
+    assert!(totem.unset("token"));
     document.root_mut().add_section("nodelist", |list| {
         list.add_section("node", |node| node.set("nodeid", "1"));
         list.add_section("node", |node| node.set("nodeid", "2"));

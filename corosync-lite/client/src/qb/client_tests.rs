@@ -41,20 +41,16 @@ fn start(service: &str, refusal: Option<i32>) -> JoinHandle<()> {
             server.wait(Some(TIMEOUT)).unwrap();
             server.process(clock::now()).unwrap();
             while let Some(event) = next_event(&mut server) {
-                match (event, refusal) {
-                    (Event::Hello { connection, .. }, Some(error)) => {
-                        server.refuse(connection, error);
-                        return;
-                    }
-                    (Event::Hello { connection, .. }, None) => server.accept(connection).unwrap(),
-                    (
-                        Event::Request {
-                            connection,
-                            request,
-                            ..
-                        },
-                        _,
-                    ) => {
+                match event {
+                    Event::Hello { connection, .. } => match refusal {
+                        Some(error) => return server.refuse(connection, error),
+                        None => server.accept(connection).unwrap(),
+                    },
+                    Event::Request {
+                        connection,
+                        request,
+                        ..
+                    } => {
                         let data = &request.message[16..];
                         match request.id {
                             1 => server.notify(connection, 7, 1, &[data]).unwrap(),
@@ -66,7 +62,7 @@ fn start(service: &str, refusal: Option<i32>) -> JoinHandle<()> {
                         }
                         server.respond(connection, request.id, 1, &[data]).unwrap();
                     }
-                    (Event::Closed { .. }, _) => return,
+                    Event::Closed { .. } => return,
                 }
             }
         }
@@ -79,67 +75,60 @@ fn name(what: &str) -> String {
     format!("test-client-{what}-{}", std::process::id())
 }
 
-#[test]
-fn client_gets_responses_and_events() {
-    let service = name("calls");
+/// Runs `test` with the only client of a new server.
+fn with_client(what: &str, test: impl FnOnce(Client)) {
+    let service = name(what);
     let server = start(&service, None);
-    let mut client = Client::connect(&service, TIMEOUT).unwrap();
-    for size in [0, 1, 5000, 1 << 19, 700_000] {
-        let data = vec![7; size];
-        let response = call(&mut client, 0, &data).unwrap();
-        let head = ResponseHeader::decode(&response).unwrap();
-        assert_eq!((head.id, head.error), (0, 1));
-        assert_eq!(&response[RESPONSE_HEADER_LEN..], data);
-    }
-    assert_eq!(client.listener.take().unwrap(), None);
-    call(&mut client, 1, b"hello").unwrap();
-    let event = client
-        .listener
-        .wait(clock::now() + TIMEOUT)
-        .unwrap()
-        .unwrap();
-    assert_eq!(&event[RESPONSE_HEADER_LEN..], b"hello");
-    assert_eq!(client.listener.take().unwrap(), None);
-    drop(client);
+    test(Client::connect(&service, TIMEOUT).unwrap());
     server.join().unwrap();
 }
 
 #[test]
+fn client_gets_responses_and_events() {
+    with_client("calls", |mut client| {
+        for size in [0, 1, 5000, 1 << 19, 700_000] {
+            let data = vec![7; size];
+            let response = call(&mut client, 0, &data).unwrap();
+            let head = ResponseHeader::decode(&response).unwrap();
+            assert_eq!((head.id, head.error), (0, 1));
+            assert_eq!(&response[RESPONSE_HEADER_LEN..], data);
+        }
+        assert_eq!(client.listener.take().unwrap(), None);
+        call(&mut client, 1, b"hello").unwrap();
+        let event = client.listener.wait(clock::now() + TIMEOUT);
+        assert_eq!(&event.unwrap().unwrap()[RESPONSE_HEADER_LEN..], b"hello");
+        assert_eq!(client.listener.take().unwrap(), None);
+    });
+}
+
+#[test]
 fn client_detects_silent_or_gone_daemon() {
-    let service = name("silent");
-    let server = start(&service, None);
-    let mut client = Client::connect(&service, TIMEOUT).unwrap();
-    let moment = Duration::from_millis(20);
-    let error = client.caller.call(&[&request(2, b"")], moment).unwrap_err();
-    assert!(matches!(error, ClientError::TimedOut(_)), "{error}");
-    drop(client);
-    server.join().unwrap();
+    with_client("silent", |mut client| {
+        let moment = Duration::from_millis(20);
+        let error = client.caller.call(&[&request(2, b"")], moment).unwrap_err();
+        assert!(matches!(error, ClientError::TimedOut(_)), "{error}");
+    });
 
-    let server = start(&service, None);
-    let mut client = Client::connect(&service, TIMEOUT).unwrap();
-    assert!(!client.caller.is_held_back().unwrap());
-    call(&mut client, 3, b"").unwrap();
-    assert!(client.caller.is_held_back().unwrap());
-    let error = client.caller.send(&[&request(0, b"")]).unwrap_err();
-    assert!(matches!(error, ClientError::Busy), "{error}");
-    drop(client);
-    server.join().unwrap();
+    with_client("silent", |mut client| {
+        assert!(!client.caller.is_held_back().unwrap());
+        call(&mut client, 3, b"").unwrap();
+        assert!(client.caller.is_held_back().unwrap());
+        let error = client.caller.send(&[&request(0, b"")]).unwrap_err();
+        assert!(matches!(error, ClientError::Busy), "{error}");
+    });
 
-    let server = start(&service, None);
-    let mut client = Client::connect(&service, TIMEOUT).unwrap();
-    call(&mut client, 5, b"").unwrap();
-    let error = call(&mut client, 0, b"").unwrap_err();
-    assert!(matches!(error, ClientError::Busy), "{error}");
-    drop(client);
-    server.join().unwrap();
+    with_client("silent", |mut client| {
+        call(&mut client, 5, b"").unwrap();
+        let error = call(&mut client, 0, b"").unwrap_err();
+        assert!(matches!(error, ClientError::Busy), "{error}");
+    });
 
-    let server = start(&service, None);
-    let mut client = Client::connect(&service, TIMEOUT).unwrap();
-    let error = call(&mut client, 4, b"").unwrap_err();
-    assert!(matches!(error, ClientError::Disconnected), "{error}");
-    let error = client.listener.wait(clock::now() + TIMEOUT).unwrap_err();
-    assert!(matches!(error, ClientError::Disconnected), "{error}");
-    server.join().unwrap();
+    with_client("silent", |mut client| {
+        let error = call(&mut client, 4, b"").unwrap_err();
+        assert!(matches!(error, ClientError::Disconnected), "{error}");
+        let error = client.listener.wait(clock::now() + TIMEOUT).unwrap_err();
+        assert!(matches!(error, ClientError::Disconnected), "{error}");
+    });
 }
 
 #[test]

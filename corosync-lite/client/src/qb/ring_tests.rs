@@ -3,10 +3,12 @@ use std::collections::VecDeque;
 use proptest::prelude::*;
 
 use super::*;
+use crate::qb::test_client::{take, truncate};
 use crate::testing::vectors::{text, unhex};
 
 struct Pair {
     _directory: tempfile::TempDir,
+    base: PathBuf,
     writer: Ring,
     reader: Ring,
 }
@@ -14,21 +16,11 @@ struct Pair {
 fn pair(max: u32) -> Pair {
     let directory = tempfile::tempdir_in("/dev/shm").unwrap();
     let base = directory.path().join("qb-request-test");
-    let (writer, reader) = (
-        Ring::create(&base, max, Memory::Reserved).unwrap(),
-        Ring::open(&base, max).unwrap(),
-    );
     Pair {
         _directory: directory,
-        writer,
-        reader,
-    }
-}
-
-impl Pair {
-    fn taken(&mut self) -> Option<Vec<u8>> {
-        let mut message = Vec::new();
-        self.reader.take(&mut message).unwrap().then_some(message)
+        writer: Ring::create(&base, max, Memory::Reserved).unwrap(),
+        reader: Ring::open(&base, max).unwrap(),
+        base,
     }
 }
 
@@ -43,14 +35,12 @@ fn head(ring: &Ring, offset: usize, length: usize) -> Vec<u8> {
 fn ring_memory_matches_libqb() {
     let text = text("ipc/qb-shm-rings.hex");
     let (mut request, mut response) = (pair(1 << 20), pair(1 << 20));
-    let (mut name, mut compared) = (String::new(), 0);
-    for line in text
-        .lines()
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-    {
+    let (mut name, mut compared) = ("", 0);
+    let is_data = |line: &&str| !line.is_empty() && !line.starts_with('#');
+    for line in text.lines().filter(is_data) {
         let (key, value) = line.split_once(' ').unwrap();
         if key == "ring" {
-            value.clone_into(&mut name);
+            name = value;
             continue;
         }
         let pair = if name.starts_with("request") {
@@ -59,15 +49,12 @@ fn ring_memory_matches_libqb() {
             &mut response
         };
         let mut expected = unhex(value);
-        if key == "hdr0" {
-            act(
-                pair,
-                &name,
-                u32::from_le_bytes(expected[..4].try_into().unwrap()),
-            );
-        }
         match key {
-            "hdr0" => assert_eq!(head(&pair.writer, 0, 12), expected, "{name}"),
+            "hdr0" => {
+                let write_index = u32::from_le_bytes(expected[..4].try_into().unwrap());
+                act(pair, name, write_index);
+                assert_eq!(head(&pair.writer, 0, 12), expected, "{name}");
+            }
             // Only the longer file has the last four bytes.
             "hdr8204" => assert_eq!(head(&pair.writer, 8204, 44), expected[..44], "{name}"),
             _ => {
@@ -78,8 +65,8 @@ fn ring_memory_matches_libqb() {
                 let mut bytes = vec![0; expected.len()];
                 pair.writer.memory().1.read(0, &mut bytes);
                 // The padding in libqb's structures contains arbitrary stack data.
-                for hole in (0..bytes.len()).filter(|index| !same_kind(&name, *index)) {
-                    bytes[hole] = expected[hole];
+                if name.starts_with("response") && bytes.len() >= 24 {
+                    bytes[20..24].copy_from_slice(&expected[20..24]);
                 }
                 assert_eq!(bytes, expected, "{name}");
                 compared += 1;
@@ -87,11 +74,6 @@ fn ring_memory_matches_libqb() {
         }
     }
     assert_eq!(compared, 11);
-}
-
-/// Bytes 4 to 7, 12 to 15 and 20 to 23 of a header are padding.
-fn same_kind(name: &str, index: usize) -> bool {
-    !(name.starts_with("response") && (20..24).contains(&index))
 }
 
 fn act(pair: &mut Pair, name: &str, write_index: u32) {
@@ -107,7 +89,7 @@ fn act(pair: &mut Pair, name: &str, write_index: u32) {
         ("request-after-put", _) => assert!(pair.writer.put(&[&header(9, 16)[..16]]).unwrap()),
         ("response-filled", 0x11) => assert!(pair.writer.put(&[&header(2, 59), json]).unwrap()),
         ("response-filled", _) => assert!(pair.writer.put(&[&header(9, 24)]).unwrap()),
-        ("request-consumed" | "response-after-get", _) => assert!(pair.taken().is_some()),
+        ("request-consumed" | "response-after-get", _) => assert!(take(&mut pair.reader).is_some()),
         _ => {}
     }
 }
@@ -115,8 +97,7 @@ fn act(pair: &mut Pair, name: &str, write_index: u32) {
 #[test]
 fn ring_paths_and_sizes_match_libqb() {
     let pair = pair(1 << 20);
-    let base = pair._directory.path().join("qb-request-test");
-    let (header, data) = paths(&base);
+    let (header, data) = paths(&pair.base);
     assert_eq!(std::fs::metadata(&header).unwrap().len(), 8252);
     assert_eq!(std::fs::metadata(&data).unwrap().len(), 1_052_672);
     assert!(head(&pair.writer, 12, 4096).starts_with(header.as_os_str().as_encoded_bytes()));
@@ -130,9 +111,12 @@ fn longest_message_matches_libqb() {
     assert!(!pair.writer.put(&[&vec![1; 1_052_661]]).unwrap());
     assert!(pair.writer.put(&[&vec![1; 1_052_660]]).unwrap());
     assert!(!pair.writer.put(&[b"x"]).unwrap());
-    assert_eq!(pair.taken().map(|message| message.len()), Some(1_052_660));
+    assert_eq!(
+        take(&mut pair.reader).map(|message| message.len()),
+        Some(1_052_660)
+    );
     assert!(pair.writer.put(&[&vec![2; 1_052_660]]).unwrap());
-    assert_eq!(pair.taken(), Some(vec![2; 1_052_660]));
+    assert_eq!(take(&mut pair.reader), Some(vec![2; 1_052_660]));
 }
 
 #[test]
@@ -149,11 +133,8 @@ fn malformed_rings_are_rejected() {
         assert!(long.writer.put(&[b"abc"]).unwrap());
         let (_, data) = long.writer.memory();
         data.word(0).store(length, Ordering::Relaxed);
-        assert_eq!(
-            long.reader.take(&mut message),
-            Err(RingError::Corrupt),
-            "{length}"
-        );
+        let taken = long.reader.take(&mut message);
+        assert_eq!(taken, Err(RingError::Corrupt), "{length}");
     }
     // An index past the end.
     let mut index = pair(12_328);
@@ -167,13 +148,8 @@ fn truncated_file_ends_ring() {
     for which in [0, 1] {
         let mut pair = pair(12_328);
         assert!(pair.writer.put(&[b"abc"]).unwrap());
-        let paths: [PathBuf; 2] = paths(&pair._directory.path().join("qb-request-test")).into();
-        OpenOptions::new()
-            .write(true)
-            .open(&paths[which])
-            .unwrap()
-            .set_len(0)
-            .unwrap();
+        let paths: [PathBuf; 2] = paths(&pair.base).into();
+        truncate(&paths[which]);
         let mut message = Vec::new();
         assert_eq!(pair.reader.take(&mut message), Err(RingError::Lost));
         assert_eq!(pair.writer.put(&[b"abc"]), Err(RingError::Lost));
@@ -198,13 +174,13 @@ proptest! {
                 false => prop_assert!(length + 16 > room, "{length} did not fit in {room}"),
             }
             for _ in 1..takes {
-                prop_assert_eq!(pair.taken(), queue.pop_front());
+                prop_assert_eq!(take(&mut pair.reader), queue.pop_front());
             }
         }
         while let Some(message) = queue.pop_front() {
-            prop_assert_eq!(pair.taken(), Some(message));
+            prop_assert_eq!(take(&mut pair.reader), Some(message));
         }
-        prop_assert_eq!(pair.taken(), None);
+        prop_assert_eq!(take(&mut pair.reader), None);
         prop_assert_eq!(pair.reader.unread(), 0);
     }
 }

@@ -260,13 +260,14 @@ mod tests {
         file
     }
 
+    fn map(file: &File, length: usize) -> Shared {
+        Shared::map(file, length).unwrap()
+    }
+
     #[test]
     fn mappings_of_one_file_share_bytes() {
         let file = file(8192);
-        let (one, two) = (
-            Shared::map(&file, 8192).unwrap(),
-            Shared::map(&file, 8192).unwrap(),
-        );
+        let (one, two) = (map(&file, 8192), map(&file, 8192));
         one.write(4090, b"0123456789");
         let mut bytes = [0; 10];
         two.read(4090, &mut bytes);
@@ -279,10 +280,7 @@ mod tests {
     #[test]
     fn truncated_memory_is_detected() {
         let file = file(16_384);
-        let (cut, whole) = (
-            Shared::map(&file, 16_384).unwrap(),
-            Shared::map(&file, 4096).unwrap(),
-        );
+        let (cut, whole) = (map(&file, 16_384), map(&file, 4096));
         cut.write(0, &[1; 16_384]);
         file.set_len(4096).unwrap();
         let mut bytes = [7; 12];
@@ -299,15 +297,13 @@ mod tests {
     fn slots_are_used_again() {
         let file = file(4096);
         for _ in 0..=SLOT_COUNT {
-            drop(Shared::map(&file, 4096).unwrap());
+            drop(map(&file, 4096));
         }
     }
 
     #[test]
     #[should_panic(expected = "within")]
     fn access_past_end_is_rejected() {
-        Shared::map(&file(4096), 4096)
-            .unwrap()
-            .write(4090, b"0123456789");
+        map(&file(4096), 4096).write(4090, b"0123456789");
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixStream};
-use std::path::PathBuf;
+use std::path::Path;
 
 use nix::sys::socket::{setsockopt, sockopt};
 
@@ -51,8 +51,7 @@ impl Client {
             Welcome::Refused(error) => return Err(error),
             Welcome::Accepted(channels) => channels,
         };
-        let ring =
-            |name: &str| Some(Ring::open(&PathBuf::from(name), channels.max_message).unwrap());
+        let ring = |name: &str| Some(Ring::open(Path::new(name), channels.max_message).unwrap());
         self.request = ring(&channels.request);
         self.response = ring(&channels.response);
         self.event = ring(&channels.event);
@@ -75,24 +74,27 @@ impl Client {
     }
 
     pub(super) fn response(&mut self) -> Option<Vec<u8>> {
-        let mut message = Vec::new();
-        self.response
-            .as_mut()
-            .unwrap()
-            .take(&mut message)
-            .unwrap()
-            .then_some(message)
+        take(self.response.as_mut().unwrap())
     }
 
     /// Reads an event and its doorbell.
     pub(super) fn event(&mut self) -> Option<Vec<u8>> {
-        let mut message = Vec::new();
-        let taken = self.event.as_mut().unwrap().take(&mut message).unwrap();
-        if taken {
-            self.stream.read_exact(&mut [0]).unwrap();
-        }
-        taken.then_some(message)
+        let message = take(self.event.as_mut().unwrap())?;
+        self.stream.read_exact(&mut [0]).unwrap();
+        Some(message)
     }
+}
+
+/// The next message in a ring.
+pub(super) fn take(ring: &mut Ring) -> Option<Vec<u8>> {
+    let mut message = Vec::new();
+    ring.take(&mut message).unwrap().then_some(message)
+}
+
+/// Cuts a file of a ring to nothing.
+pub(super) fn truncate(path: impl AsRef<Path>) {
+    let file = std::fs::File::options().write(true).open(path).unwrap();
+    file.set_len(0).unwrap();
 }
 
 /// The next event of a server whose owner does nothing else before it waits.

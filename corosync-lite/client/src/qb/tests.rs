@@ -7,8 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use super::test_client::{Client, next_event};
-use super::wire::{Hello, ID_DISCONNECT, ResponseHeader, WireError};
+use super::test_client::{Client, next_event, truncate};
+use super::wire::{Hello, ID_DISCONNECT, RequestHeader, ResponseHeader, WireError};
 use super::*;
 
 const MIB: u32 = 1 << 20;
@@ -128,6 +128,12 @@ impl Demo {
         client
     }
 
+    /// Sends a request and serves it.
+    fn ask(&mut self, client: &mut Client, id: i32, data: &[u8]) {
+        assert!(client.send(id, data));
+        self.turn();
+    }
+
     fn files(&self) -> Vec<PathBuf> {
         let entries = std::fs::read_dir(self.directory.path()).unwrap();
         entries.map(|entry| entry.unwrap().path()).collect()
@@ -136,10 +142,16 @@ impl Demo {
     /// Checks that another client is served normally.
     fn still_serves(&mut self) {
         let mut other = self.client();
-        assert!(other.send(1, b"still here"));
-        self.turn();
+        self.ask(&mut other, 1, b"still here");
         assert_eq!(other.response().unwrap()[24..], *b"still here");
     }
+}
+
+/// A service with the default options, and its first client.
+fn connected() -> (Demo, Client) {
+    let mut demo = Demo::new(|_| {});
+    let client = demo.client();
+    (demo, client)
 }
 
 /// The body of a request for `count` events of `size` bytes.
@@ -149,39 +161,28 @@ fn events(count: u32, size: u32) -> Vec<u8> {
 
 #[test]
 fn requests_responses_and_events_pass() {
-    let mut demo = Demo::new(|_| {});
-    let mut client = demo.client();
+    let (mut demo, mut client) = connected();
     assert!(client.send(1, b"hello") && client.send(9, b""));
     demo.turn();
     let first = client.response().unwrap();
-    assert_eq!(
-        ResponseHeader::decode(&first),
-        Ok(ResponseHeader {
-            id: 1,
-            size: 29,
-            error: 0
-        })
-    );
+    let header = ResponseHeader::decode(&first).unwrap();
+    assert_eq!((header.id, header.size, header.error), (1, 29, 0));
     assert_eq!(&first[24..], b"hello");
     let second = ResponseHeader::decode(&client.response().unwrap()).unwrap();
     assert_eq!((second.id, second.error), (9, -44));
-    assert!(client.send(3, &[3, 0, 0, 0, 0, 0, 0, 0]));
-    demo.turn();
+    demo.ask(&mut client, 3, &events(3, 0));
     for index in 0..3 {
         assert_eq!(client.event().unwrap()[24..], u32::to_le_bytes(index));
     }
     assert_eq!(client.event(), None);
-    let traffic = demo.server.traffic(demo.opened[0]).unwrap();
-    assert_eq!(
-        traffic,
-        Traffic {
-            requests: 3,
-            responses: 3,
-            events: 3,
-            queued: 0,
-            is_behind: false,
-        }
-    );
+    let traffic = Traffic {
+        requests: 3,
+        responses: 3,
+        events: 3,
+        queued: 0,
+        is_behind: false,
+    };
+    assert_eq!(demo.server.traffic(demo.opened[0]).unwrap(), traffic);
     drop(client);
     demo.await_end();
     assert_eq!(demo.closed, [CloseReason::Disconnected]);
@@ -190,8 +191,7 @@ fn requests_responses_and_events_pass() {
 
 #[test]
 fn files_belong_to_client() {
-    let mut demo = Demo::new(|_| {});
-    let client = demo.client();
+    let (demo, client) = connected();
     let credentials = demo.server.credentials(demo.opened[0]).unwrap();
     let own = i32::try_from(std::process::id()).unwrap();
     assert_eq!(credentials.pid, own);
@@ -199,12 +199,10 @@ fn files_belong_to_client() {
     let about = std::fs::metadata(directory).unwrap();
     let uid = credentials.uid;
     assert_eq!((about.mode() & 0o7777, about.uid()), (0o770, uid));
-    let names: Vec<_> = std::fs::read_dir(directory)
-        .unwrap()
-        .map(|e| e.unwrap())
-        .collect();
-    assert_eq!(names.len(), 6);
-    for entry in names {
+    let entries = std::fs::read_dir(directory).unwrap();
+    let entries: Vec<_> = entries.map(Result::unwrap).collect();
+    assert_eq!(entries.len(), 6);
+    for entry in entries {
         let about = entry.metadata().unwrap();
         assert_eq!((about.mode() & 0o7777, about.uid()), (0o600, uid));
         assert!(entry.file_name().to_string_lossy().contains(&demo.name));
@@ -298,18 +296,15 @@ fn client_above_limit_is_rejected() {
 fn client_ignoring_events_is_disconnected() {
     let mut demo = Demo::new(|options| options.event_bytes_max = 4 << 20);
     let mut lazy = demo.client();
-    assert!(lazy.send(3, &events(100, 100_000)));
-    demo.turn();
+    demo.ask(&mut lazy, 3, &events(100, 100_000));
     assert_eq!(demo.closed, [CloseReason::EventOverrun]);
     demo.still_serves();
 }
 
 #[test]
 fn events_wait_until_client_reads() {
-    let mut demo = Demo::new(|_| {});
-    let mut client = demo.client();
-    assert!(client.send(3, &events(40, 200_000)));
-    demo.turn();
+    let (mut demo, mut client) = connected();
+    demo.ask(&mut client, 3, &events(40, 200_000));
     assert!(demo.server.traffic(demo.opened[0]).unwrap().queued > 30);
     for index in 0..40 {
         let event = client.event().unwrap_or_else(|| {
@@ -327,10 +322,8 @@ fn events_wait_until_client_reads() {
 
 #[test]
 fn wakeups_that_do_not_fit_are_delayed() {
-    let mut demo = Demo::new(|_| {});
-    let mut client = demo.client();
-    assert!(client.send(3, &events(2000, 0)));
-    demo.turn();
+    let (mut demo, mut client) = connected();
+    demo.ask(&mut client, 3, &events(2000, 0));
     for index in 0..2000 {
         demo.turn();
         assert_eq!(client.event().unwrap()[24..], u32::to_le_bytes(index));
@@ -340,29 +333,21 @@ fn wakeups_that_do_not_fit_are_delayed() {
 
 #[test]
 fn client_ignoring_responses_is_disconnected() {
-    let mut demo = Demo::new(|_| {});
-    let mut lazy = demo.client();
+    let (mut demo, mut lazy) = connected();
     for _ in 0..3 {
         assert!(lazy.send(1, &[0; 300_000]));
     }
     demo.turn();
-    assert!(lazy.send(1, &[0; 300_000]));
-    demo.turn();
+    demo.ask(&mut lazy, 1, &[0; 300_000]);
     assert_eq!(demo.closed, [CloseReason::ResponseOverrun]);
     demo.still_serves();
 }
 
 #[test]
 fn malformed_requests_end_only_their_connection() {
-    let bad_size = |size: i32| {
-        let mut head = [0; 16];
-        head[8..12].copy_from_slice(&size.to_le_bytes());
-        head
-    };
     for size in [i32::MIN, -1, 0, 15, 17, i32::MAX] {
-        let mut demo = Demo::new(|_| {});
-        let mut client = demo.client();
-        assert!(client.send_raw(&[&bad_size(size)]));
+        let (mut demo, mut client) = connected();
+        assert!(client.send_raw(&[&RequestHeader { id: 0, size }.encode()]));
         demo.turn();
         let reason = CloseReason::BadRequest(WireError::BadSize { size, have: 16 });
         assert_eq!(demo.closed, [reason]);
@@ -375,12 +360,11 @@ fn damaged_memory_ends_only_its_connection() {
     let damage: [fn(&Client); 4] = [
         |client| overwrite(client.request.as_ref(), 8208, 9),
         |client| overwrite(client.response.as_ref(), 4, !0),
-        |client| cut(&client.channels.as_ref().unwrap().request, "-data"),
-        |client| cut(&client.channels.as_ref().unwrap().response, "-header"),
+        |client| truncate(client.channels.clone().unwrap().request + "-data"),
+        |client| truncate(client.channels.clone().unwrap().response + "-header"),
     ];
     for damage in damage {
-        let mut demo = Demo::new(|_| {});
-        let mut client = demo.client();
+        let (mut demo, mut client) = connected();
         assert!(client.send(1, b"once"));
         damage(&client);
         client.stream.write_all(b"x").unwrap();
@@ -395,23 +379,13 @@ fn overwrite(ring: Option<&ring::Ring>, offset: usize, value: u32) {
     header.word(offset).store(value, Ordering::Relaxed);
 }
 
-fn cut(base: &str, end: &str) {
-    let file = std::fs::File::options()
-        .write(true)
-        .open(format!("{base}{end}"))
-        .unwrap();
-    file.set_len(0).unwrap();
-}
-
 #[test]
 fn flow_control_holds_requests_back() {
-    let mut demo = Demo::new(|_| {});
-    let mut client = demo.client();
+    let (mut demo, mut client) = connected();
     let service = demo.service;
     demo.server.set_flow_control(service, FlowControl::Soft);
     assert_eq!(client.request.as_ref().unwrap().flow_control(), 2);
-    assert!(client.send(1, b"later"));
-    demo.turn();
+    demo.ask(&mut client, 1, b"later");
     assert_eq!(client.response(), None);
     let late = demo.client();
     assert_eq!(late.request.as_ref().unwrap().flow_control(), 2);
@@ -427,17 +401,14 @@ fn slow_reader_is_held_back() {
     let mut client = demo.client();
     let flow = |client: &Client| client.request.as_ref().unwrap().flow_control();
     // Events that fit in the client's ring are not queued.
-    assert!(client.send(3, &events(10, 100_000)));
-    demo.turn();
+    demo.ask(&mut client, 3, &events(10, 100_000));
     assert_eq!(flow(&client), 0);
-    assert!(client.send(3, &events(24, 100_000)));
-    demo.turn();
+    demo.ask(&mut client, 3, &events(24, 100_000));
     assert_eq!(flow(&client), 2);
     // Other clients are not affected, and requests with a response are answered.
     let other = demo.client();
     assert_eq!(flow(&other), 0);
-    assert!(client.send(1, b"answered"));
-    demo.turn();
+    demo.ask(&mut client, 1, b"answered");
     let answers: Vec<_> = std::iter::from_fn(|| client.response()).collect();
     assert_eq!(answers[2][24..], *b"answered");
     let service = demo.service;
@@ -456,8 +427,7 @@ fn slow_reader_is_held_back() {
 
 #[test]
 fn requests_of_dead_client_are_completed() {
-    let mut demo = Demo::new(|_| {});
-    let mut client = demo.client();
+    let (mut demo, mut client) = connected();
     for _ in 0..50 {
         assert!(client.send(2, b"one way"));
     }
@@ -469,10 +439,8 @@ fn requests_of_dead_client_are_completed() {
 
 #[test]
 fn disconnect_request_closes_connection() {
-    let mut demo = Demo::new(|_| {});
-    let mut client = demo.client();
-    assert!(client.send(ID_DISCONNECT, b""));
-    demo.turn();
+    let (mut demo, mut client) = connected();
+    demo.ask(&mut client, ID_DISCONNECT, b"");
     assert_eq!(demo.closed, [CloseReason::Disconnected]);
 }
 
@@ -509,13 +477,10 @@ fn leftovers_of_dead_server_are_removed() {
     }
     std::fs::write(root.path().join("qb-77-3-4-ghijkl/not-ours"), "x").unwrap();
     assert_eq!(remove_leftovers(root.path(), 77).unwrap(), 1);
-    assert!(!root.path().join("qb-77-1-2-abcdef").exists());
-    assert!(root.path().join("qb-77-3-4-ghijkl/not-ours").exists());
-    assert!(
-        root.path()
-            .join("qb-778-1-2-abcdef/qb-request-pve2-data")
-            .exists()
-    );
+    let exists = |name| root.path().join(name).exists();
+    assert!(!exists("qb-77-1-2-abcdef"));
+    assert!(exists("qb-77-3-4-ghijkl/not-ours"));
+    assert!(exists("qb-778-1-2-abcdef/qb-request-pve2-data"));
 }
 
 #[test]
@@ -547,14 +512,9 @@ fn libqb_client(directory: &Path) -> Option<PathBuf> {
 
 impl Demo {
     fn run(&mut self, program: &Path, arguments: &[&str], count: usize) {
-        let start = || {
-            Command::new(program)
-                .arg(&self.name)
-                .args(arguments)
-                .spawn()
-                .unwrap()
-        };
-        let mut children: Vec<Child> = (0..count).map(|_| start()).collect();
+        let mut command = Command::new(program);
+        command.arg(&self.name).args(arguments);
+        let mut children: Vec<Child> = (0..count).map(|_| command.spawn().unwrap()).collect();
         // Each opens one connection and closes it when it exits.
         let end = self.closed.len() + count;
         while self.closed.len() < end {

@@ -8,27 +8,15 @@ use super::*;
 use crate::qb::{self, Options, Server};
 use crate::testing::vectors::{Direction, frames};
 
-/// Corosync's handles and the corresponding ones of this map.
-type Handles = BTreeMap<u64, u64>;
-
 fn ask(map: &mut Map, client: ClientId, request: Request) -> Response {
     map.handle_request(client, request).response
 }
 
-/// Replaces Corosync's handle in a captured request with ours.
-fn mapped(request: Request, handles: &Handles) -> Request {
-    let ours = |handle: u64| handles.get(&handle).copied().unwrap_or(u64::MAX);
-    match request {
-        Request::IterNext { handle } => Request::IterNext {
-            handle: ours(handle),
-        },
-        Request::IterFinalize { handle } => Request::IterFinalize {
-            handle: ours(handle),
-        },
-        Request::TrackDelete { handle } => Request::TrackDelete {
-            handle: ours(handle),
-        },
-        other => other,
+fn iterate(map: &mut Map, client: ClientId, prefix: &str) -> Result<u64, Status> {
+    let prefix = prefix.to_owned();
+    match ask(map, client, Request::IterInit { prefix }) {
+        Response::IterInit(result) => result,
+        other => panic!("{other:?}"),
     }
 }
 
@@ -41,21 +29,26 @@ fn map_responses_match_corosync() {
     map.set("totem.cluster_name", Raw::text("testcluster"));
     map.set("runtime.members.1.status", Raw::text("joined"));
     map.set_statistic("stats.srp.mcast_tx", Raw::u64(14));
-    let (mut handles, mut client, mut last) = (Handles::new(), 0, None);
+    // Our handle for each one in the capture.
+    let mut handles: BTreeMap<u64, u64> = BTreeMap::new();
+    let (mut client, mut last) = (0, None);
     let (mut compared, mut events) = (0, VecDeque::new());
     for frame in frames("ipc/cs-cmap.hex") {
         match frame.direction {
             Direction::Request => {
-                let request = Request::decode(&frame.bytes).unwrap();
+                let mut request = Request::decode(&frame.bytes).unwrap();
+                if let Request::IterNext { handle }
+                | Request::IterFinalize { handle }
+                | Request::TrackDelete { handle } = &mut request
+                {
+                    *handle = handles.get(handle).copied().unwrap_or(u64::MAX);
+                }
                 if matches!(request, Request::SetCurrentMap { .. }) {
                     // Each of them has its own connection.
                     map.client_gone(ClientId(client));
                     client += 1;
                 }
-                last = Some(
-                    map.handle_request(ClientId(client), mapped(request, &handles))
-                        .response,
-                );
+                last = Some(ask(&mut map, ClientId(client), request));
                 events.extend(std::iter::from_fn(|| map.poll_event()));
             }
             Direction::Response => {
@@ -75,11 +68,8 @@ fn map_responses_match_corosync() {
             }
             Direction::Event => {
                 let (_, event) = events.pop_front().unwrap();
-                assert!(
-                    frame.matches(&event.encode().to_bytes()),
-                    "{}: {event:?}",
-                    frame.note
-                );
+                let ours = event.encode().to_bytes();
+                assert!(frame.matches(&ours), "{}: {event:?}", frame.note);
                 compared += 1;
             }
             Direction::OneWay => unreachable!("cmap has none"),
@@ -133,12 +123,7 @@ fn iteration_survives_changes() {
     for key in ["a.1", "a.2", "a.3", "b.1"] {
         map.set(key, Raw::u8(1));
     }
-    let init = Request::IterInit {
-        prefix: "a.".into(),
-    };
-    let Response::IterInit(Ok(handle)) = ask(&mut map, ClientId(1), init) else {
-        panic!()
-    };
+    let handle = iterate(&mut map, ClientId(1), "a.").unwrap();
     let next = |map: &mut Map| match ask(map, ClientId(1), Request::IterNext { handle }) {
         Response::IterNext(result) => result.map(|(key, ..)| key),
         other => panic!("{other:?}"),
@@ -155,28 +140,14 @@ fn iteration_survives_changes() {
 #[test]
 fn handles_are_limited_and_private() {
     let mut map = Map::default();
-    let init = |map: &mut Map, client| {
-        ask(
-            map,
-            client,
-            Request::IterInit {
-                prefix: String::new(),
-            },
-        )
-    };
     for _ in 0..HANDLES_MAX {
-        assert!(matches!(
-            init(&mut map, ClientId(1)),
-            Response::IterInit(Ok(_))
-        ));
+        iterate(&mut map, ClientId(1), "").unwrap();
     }
     assert_eq!(
-        init(&mut map, ClientId(1)),
-        Response::IterInit(Err(Status::NO_RESOURCES))
+        iterate(&mut map, ClientId(1), ""),
+        Err(Status::NO_RESOURCES)
     );
-    let Response::IterInit(Ok(handle)) = init(&mut map, ClientId(2)) else {
-        panic!()
-    };
+    let handle = iterate(&mut map, ClientId(2), "").unwrap();
     let stolen = ask(&mut map, ClientId(1), Request::IterNext { handle });
     assert_eq!(stolen, Response::IterNext(Err(Status::BAD_HANDLE)));
     let room = Request::Get {
@@ -212,8 +183,8 @@ fn reload_removes_missing_keys() {
     );
 }
 
-/// Serves the map during one run of the tool; returns its output and whether it succeeded.
-fn cmapctl(server: &mut Server, map: &mut Map, arguments: &[&str]) -> (String, bool) {
+/// Serves the map during one run of the tool; returns its output if it succeeded.
+fn cmapctl(server: &mut Server, map: &mut Map, arguments: &[&str]) -> Option<String> {
     let mut tool = Command::new("corosync-cmapctl");
     let tool = tool
         .args(arguments)
@@ -240,11 +211,9 @@ fn cmapctl(server: &mut Server, map: &mut Map, arguments: &[&str]) -> (String, b
                     request,
                     ..
                 } => {
-                    let answer: Message = match Request::decode(&request.message) {
-                        Ok(request) => map
-                            .handle_request(ClientId(connection.number()), request)
-                            .response
-                            .encode(),
+                    let client = ClientId(connection.number());
+                    let answer = match Request::decode(&request.message) {
+                        Ok(request) => ask(map, client, request).encode(),
                         Err(error) => Message::rejected(error),
                     };
                     let parts = answer.parts();
@@ -257,10 +226,8 @@ fn cmapctl(server: &mut Server, map: &mut Map, arguments: &[&str]) -> (String, b
         assert!(!(before && idle), "the tool did not connect");
     }
     let output = child.wait_with_output().unwrap();
-    (
-        String::from_utf8(output.stdout).unwrap(),
-        output.status.success(),
-    )
+    let text = String::from_utf8(output.stdout).unwrap();
+    output.status.success().then_some(text)
 }
 
 /// Runs the unmodified tool in its own network namespace, as the name of the service is fixed.
@@ -287,23 +254,18 @@ fn corosync_cmapctl_works() {
     map.set("totem.version", Raw::u32(2));
     map.set("totem.cluster_name", Raw::text("c"));
     map.set_statistic("stats.srp.mtu", Raw::u32(9));
-    let list = cmapctl(&mut server, &mut map, &[]);
-    let expected = "totem.cluster_name (str) = c\ntotem.version (u32) = 2\n";
-    assert_eq!(list, (expected.to_owned(), true));
-    let set = cmapctl(
-        &mut server,
-        &mut map,
-        &["-s", "test.key", "str", "some value"],
-    );
-    assert!(set.1);
+    let mut run = |map: &mut Map, arguments: &[&str]| cmapctl(&mut server, map, arguments);
+    let all = "totem.cluster_name (str) = c\ntotem.version (u32) = 2\n";
+    assert_eq!(run(&mut map, &[]).unwrap(), all);
+    run(&mut map, &["-s", "test.key", "str", "some value"]).unwrap();
     assert_eq!(map.value("test.key"), Some(&Raw::text("some value")));
-    let get = cmapctl(&mut server, &mut map, &["-g", "test.key"]);
-    assert_eq!(get, ("test.key (str) = some value\n".to_owned(), true));
-    assert!(!cmapctl(&mut server, &mut map, &["-s", "totem.version", "u32", "3"]).1);
-    assert!(cmapctl(&mut server, &mut map, &["-d", "test.key"]).1);
-    assert!(!cmapctl(&mut server, &mut map, &["-g", "test.key"]).1);
-    let statistics = cmapctl(&mut server, &mut map, &["-m", "stats"]);
-    assert_eq!(statistics, ("stats.srp.mtu (u32) = 9\n".to_owned(), true));
+    let value = run(&mut map, &["-g", "test.key"]).unwrap();
+    assert_eq!(value, "test.key (str) = some value\n");
+    assert_eq!(run(&mut map, &["-s", "totem.version", "u32", "3"]), None);
+    run(&mut map, &["-d", "test.key"]).unwrap();
+    assert_eq!(run(&mut map, &["-g", "test.key"]), None);
+    let statistics = run(&mut map, &["-m", "stats"]).unwrap();
+    assert_eq!(statistics, "stats.srp.mtu (u32) = 9\n");
 }
 
 fn keys() -> impl Strategy<Value = String> {

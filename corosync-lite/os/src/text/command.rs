@@ -79,22 +79,28 @@ mod tests {
         assert_eq!(with_options.as_str(), "pvecm link add n1 --force");
     }
 
-    /// The arguments as parsed by a shell.
-    fn pasted(command: &ShellCommand) -> Vec<u8> {
+    /// A shell reads these arguments from a command that has no control characters.
+    fn assert_pasted(names: &[impl AsRef<str>]) {
+        let names = names.iter().map(|name| name.as_ref());
+        let command = names
+            .clone()
+            .fold(ShellCommand::new(r"printf '%s\0'"), ShellCommand::arg);
+        assert!(!command.as_str().contains(char::is_control));
         let output = Command::new("bash").args(["-c", command.as_str()]).output();
-        output.unwrap().stdout
+        let expected = names.collect::<Vec<_>>().join("\0") + "\0";
+        assert_eq!(output.unwrap().stdout, expected.as_bytes(), "{command}");
     }
 
     #[test]
     fn shell_gets_odd_names_unchanged() {
-        let names = [
+        assert_pasted(&[
             "n1 old",
             "",
             "a'b",
             "a\"b",
-            "$(reboot)",
-            "`reboot`",
-            "a;reboot",
+            "$(id)",
+            "`id`",
+            "a;id",
             "~",
             "*",
             "!x",
@@ -106,27 +112,14 @@ mod tests {
             "-n",
             "ä",
             "a\u{a0}b",
-        ];
-        let mut command = ShellCommand::new(r"printf '%s\0'");
-        for name in names {
-            command = command.arg(name);
-        }
-        assert!(!command.as_str().contains(char::is_control));
-        let expected: Vec<u8> = names
-            .iter()
-            .flat_map(|name| [name.as_bytes(), b"\0"].concat())
-            .collect();
-        assert_eq!(pasted(&command), expected, "{}", command.as_str());
+        ]);
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
         fn shell_gets_any_name_unchanged(names in proptest::collection::vec("[^\0]{0,12}", 1..20)) {
-            let command = names.iter().fold(ShellCommand::new(r"printf '%s\0'"), ShellCommand::arg);
-            prop_assert!(!command.as_str().contains(char::is_control));
-            let expected: Vec<u8> = names.iter().flat_map(|name| [name.as_bytes(), b"\0"].concat()).collect();
-            prop_assert_eq!(pasted(&command), expected);
+            assert_pasted(&names);
         }
     }
 }
