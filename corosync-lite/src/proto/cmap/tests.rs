@@ -74,6 +74,15 @@ impl Setup {
         self.ask(Request::Set { key, value })
     }
 
+    /// The length of a value, and as much of it as fits in `room`.
+    fn get(&mut self, key: &str, room: u64) -> (u64, Vec<u8>) {
+        let key = key.to_owned();
+        match &self.ask(Request::Get { key, room })[..] {
+            [Output::Respond(_, Response::Get { length, value, .. })] => (*length, value.clone()),
+            other => panic!("{other:?}"),
+        }
+    }
+
     fn track(&mut self, key: &str, kinds: u32) {
         self.ask(Request::TrackAdd {
             key: key.to_owned(),
@@ -95,14 +104,8 @@ impl Setup {
     fn sync(&mut self, transitional: &[NodeId], theirs: u64) -> Vec<Output> {
         self.cmap.sync_init(&[LOCAL, PEER], transitional, RING);
         self.cmap.sync_process();
-        assert!(matches!(
-            &self.drain()[..],
-            [Output::Mcast {
-                lane: Lane::Sync,
-                ..
-            }]
-        ));
         let own = self.cmap.version();
+        assert_eq!(self.drain(), [told(Lane::Sync, Reason::Sync, own)]);
         self.hear(LOCAL, Reason::Sync, own);
         self.hear(PEER, Reason::Sync, theirs);
         self.cmap.sync_activate();
@@ -120,8 +123,21 @@ fn telling(reason: Reason, version: u64) -> Message {
     Message { reason, items }
 }
 
+fn told(lane: Lane, reason: Reason, version: u64) -> Output {
+    let message = telling(reason, version);
+    Output::Mcast { lane, message }
+}
+
 fn done(response: Response) -> Output {
     Output::Respond(CLIENT, response)
+}
+
+/// The events among the outputs.
+fn events(outputs: &[Output]) -> impl Iterator<Item = &Event> {
+    outputs.iter().filter_map(|output| match output {
+        Output::Event(CLIENT, event) => Some(event),
+        _ => None,
+    })
 }
 
 const SET: Response = Response::Set(Status::OK);
@@ -159,23 +175,18 @@ fn replay(file: &str, nodes: &[&str], compared: usize) {
             continue;
         }
         if frame.direction == Direction::Request {
-            let request = match Request::decode(&frame.bytes).unwrap() {
+            let mut request = Request::decode(&frame.bytes).unwrap();
+            match &mut request {
                 // All connections of the capture share one client here, so stop before the
                 // statistics map.
                 Request::SetCurrentMap { map: 1 } => break,
-                Request::IterNext { handle } => Request::IterNext {
-                    handle: handles[&handle],
-                },
-                Request::IterFinalize { handle } => Request::IterFinalize {
-                    handle: handles[&handle],
-                },
                 // Iterations that the tool left open.
-                Request::SetCurrentMap { map } => {
-                    setup.cmap.client_gone(CLIENT);
-                    Request::SetCurrentMap { map }
+                Request::SetCurrentMap { .. } => setup.cmap.client_gone(CLIENT),
+                Request::IterNext { handle } | Request::IterFinalize { handle } => {
+                    *handle = handles[&*handle];
                 }
-                other => other,
-            };
+                _ => {}
+            }
             last = Some(setup.ask(request));
             continue;
         }
@@ -213,20 +224,16 @@ fn nodes_exchange_configuration_versions() {
     let mut setup = Setup::new(&[SECOND]);
     setup.cmap.sync_init(&[LOCAL, PEER], &[LOCAL], RING);
     setup.cmap.sync_process();
-    let lane = Lane::Sync;
-    let message = telling(Reason::Sync, 4);
-    assert_eq!(setup.drain(), [Output::Mcast { lane, message }]);
+    assert_eq!(setup.drain(), [told(Lane::Sync, Reason::Sync, 4)]);
+    let key = "runtime.members.2.config_version";
     setup.hear(PEER, Reason::Sync, 3);
-    let shown = setup.value("runtime.members.2.config_version");
-    assert_eq!(shown, Some(&Raw::u64(3)));
+    assert_eq!(setup.value(key), Some(&Raw::u64(3)));
     setup.hear(PEER, Reason::Other(7), 9);
-    let shown = setup.value("runtime.members.2.config_version");
-    assert_eq!(shown, Some(&Raw::u64(3)));
+    assert_eq!(setup.value(key), Some(&Raw::u64(3)));
     let mut broken = telling(Reason::NewConfigVersion, 5);
     broken.items[0].value = Bytes::from_static(b"123");
     setup.cmap.handle_message(PEER, &broken);
-    let shown = setup.value("runtime.members.2.config_version");
-    assert_eq!(shown, Some(&Raw::u64(0)));
+    assert_eq!(setup.value(key), Some(&Raw::u64(0)));
 }
 
 #[test]
@@ -298,18 +305,9 @@ fn reload_progress_is_in_map() {
     newer.totem.timers.token = 5000;
     setup.cmap.reloaded(Ok(&newer));
     let outputs = setup.drain();
-    let flags: Vec<_> = outputs
-        .iter()
-        .filter_map(|output| match output {
-            Output::Event(CLIENT, event) => event.new.clone(),
-            _ => None,
-        })
-        .collect();
+    let flags: Vec<_> = events(&outputs).filter_map(|it| it.new.clone()).collect();
     assert_eq!(flags, [Raw::u8(1), Raw::u8(0)]);
-    let told = Output::Mcast {
-        lane: Lane::Ordinary,
-        message: telling(Reason::NewConfigVersion, 5),
-    };
+    let told = told(Lane::Ordinary, Reason::NewConfigVersion, 5);
     assert_eq!(outputs.last(), Some(&told));
     assert_eq!(setup.value("config.reload_status"), Some(&Raw::i32(1)));
     let effective = setup.value("runtime.config.totem.token");
@@ -337,19 +335,10 @@ fn reload_reports_only_changed_keys() {
         track::ADD | track::MODIFY | track::DELETE | track::PREFIX,
     );
     setup.cmap.reloaded(Ok(&config(&[SECOND])));
-    let keys = |outputs: Vec<Output>| -> Vec<String> {
-        let key = |output| match output {
-            Output::Event(_, event) => Some(event.key),
-            _ => None,
-        };
-        outputs.into_iter().filter_map(key).collect()
-    };
-    let outputs = setup.drain();
-    assert!(keys(outputs).iter().all(|key| key.starts_with("config.")));
+    assert!(events(&setup.drain()).all(|event| event.key.starts_with("config.")));
     setup.cmap.reloaded(Ok(&config(&[])));
-    let outputs = setup.drain();
-    let of_list = |key: &&String| key.starts_with("nodelist.");
-    assert_eq!(keys(outputs).iter().filter(of_list).count(), 5);
+    let of_list = |event: &&Event| event.key.starts_with("nodelist.");
+    assert_eq!(events(&setup.drain()).filter(of_list).count(), 5);
 }
 
 #[test]
@@ -391,10 +380,7 @@ fn client_writes_take_effect() {
 #[test]
 fn new_version_is_sent() {
     let mut setup = Setup::new(&[SECOND]);
-    let told = Output::Mcast {
-        lane: Lane::Ordinary,
-        message: telling(Reason::NewConfigVersion, 6),
-    };
+    let told = told(Lane::Ordinary, Reason::NewConfigVersion, 6);
     assert_eq!(setup.set(VERSION, Raw::u64(6)), [told, done(SET)]);
     assert_eq!(setup.set(VERSION, Raw::u64(6)), [done(SET)]);
 }
@@ -420,20 +406,11 @@ fn trigger_keys_are_reset() {
 #[test]
 fn counters_are_computed_on_read() {
     let mut setup = Setup::new(&[SECOND]);
-    let key = || "runtime.services.cfg.3.rx".to_owned();
-    assert_eq!(setup.value(&key()), None);
+    let key = "runtime.services.cfg.3.rx";
+    assert_eq!(setup.value(key), None);
     setup.view.traffic.received(1, 3);
     setup.view.traffic.received(9, 9);
-    let get = |setup: &mut Setup| {
-        let outputs = setup.ask(Request::Get {
-            key: key(),
-            room: 8,
-        });
-        match outputs.as_slice() {
-            [Output::Respond(_, Response::Get { value, .. })] => value[0],
-            other => panic!("{other:?}"),
-        }
-    };
+    let get = |setup: &mut Setup| setup.get(key, 8).1[0];
     assert_eq!(get(&mut setup), 1);
     setup.view.traffic.received(1, 3);
     assert_eq!(get(&mut setup), 1);
@@ -441,12 +418,7 @@ fn counters_are_computed_on_read() {
     assert_eq!(get(&mut setup), 2);
     setup.view.statistics.connections = vec![keys::Connection::default(); 3];
     setup.ask(Request::SetCurrentMap { map: 1 });
-    let key = "stats.ipcs.global.active".to_owned();
-    let outputs = setup.ask(Request::Get { key, room: 0 });
-    assert!(matches!(
-        &outputs[..],
-        [Output::Respond(_, Response::Get { length: 8, .. })]
-    ));
+    assert_eq!(setup.get("stats.ipcs.global.active", 0).0, 8);
     let outputs = setup.set("stats.clear.knet", Raw::u32(1));
     assert_eq!(
         outputs,
@@ -454,12 +426,7 @@ fn counters_are_computed_on_read() {
     );
     // Clearing also drops the cached counters, so the next read returns new values.
     setup.view.statistics.connections.clear();
-    let key = "stats.ipcs.global.active".to_owned();
-    let outputs = setup.ask(Request::Get { key, room: 8 });
-    assert!(matches!(
-        &outputs[..],
-        [Output::Respond(_, Response::Get { value, .. })] if value[..] == [0; 8]
-    ));
+    assert_eq!(setup.get("stats.ipcs.global.active", 8).1, [0; 8]);
     let outputs = setup.set("stats.clear.nothing", Raw::u32(1));
     assert_eq!(outputs, [done(Response::Set(Status::NOT_SUPPORTED))]);
 }

@@ -2,8 +2,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::proto::{knet, srp};
-use crate::service::ClientId;
-use crate::service::cmap::{Event, Request, track};
+use crate::service::cmap::{Event, Request, Response, track};
+use crate::service::{ClientId, Status};
 use corosync_client::testing::TestHost;
 
 fn tracked() -> Map {
@@ -22,6 +22,11 @@ fn told(map: &mut Map) -> Vec<String> {
     events.map(|(_, Event { key, .. })| key).collect()
 }
 
+#[track_caller]
+fn assert_value(map: &Map, key: &str, value: Raw) {
+    assert_eq!(map.value(key), Some(&value), "{key}");
+}
+
 #[test]
 fn left_members_stay_in_map() {
     let mut map = tracked();
@@ -31,24 +36,15 @@ fn left_members_stay_in_map() {
     let node = NodeId(1);
     put_joined(&mut map, node, &addresses);
     let ip = Raw::text("r(0) ip(10.77.0.1) r(1) ip(10.77.1.1) ");
-    assert_eq!(map.value("runtime.members.1.ip"), Some(&ip));
-    assert_eq!(
-        map.value("runtime.members.1.join_count"),
-        Some(&Raw::u32(1))
-    );
+    assert_value(&map, "runtime.members.1.ip", ip);
+    assert_value(&map, "runtime.members.1.join_count", Raw::u32(1));
     put_left(&mut map, node);
-    assert_eq!(
-        map.value("runtime.members.1.status"),
-        Some(&Raw::text("left"))
-    );
+    assert_value(&map, "runtime.members.1.status", Raw::text("left"));
     told(&mut map);
     put_joined(&mut map, node, &addresses);
     let keys = ["runtime.members.1.join_count", "runtime.members.1.status"];
     assert_eq!(told(&mut map), keys);
-    assert_eq!(
-        map.value("runtime.members.1.join_count"),
-        Some(&Raw::u32(2))
-    );
+    assert_value(&map, "runtime.members.1.join_count", Raw::u32(2));
 }
 
 #[test]
@@ -61,35 +57,26 @@ fn derived_settings_are_in_map() {
     };
     let mut map = tracked();
     put_config(&mut map, &read(""));
-    let expected = [
+    let ping = "runtime.config.totem.interface.0.knet_ping_timeout";
+    let model = "runtime.config.totem.knet_compression_model";
+    for (key, value) in [
         ("totem.interface.0.bindnetaddr", Raw::text("10.77.0.1")),
         ("nodelist.node.1.ring0_addr", Raw::text("host-two")),
         ("nodelist.local_node_pos", Raw::u32(0)),
         ("runtime.config.totem.token", Raw::u32(3000)),
-        (
-            "runtime.config.totem.knet_compression_model",
-            Raw::text("none"),
-        ),
-        (
-            "runtime.config.totem.interface.0.knet_ping_timeout",
-            Raw::u32(1500),
-        ),
-    ];
-    for (key, value) in expected {
-        assert_eq!(map.value(key), Some(&value), "{key}");
+        (model, Raw::text("none")),
+        (ping, Raw::u32(1500)),
+    ] {
+        assert_value(&map, key, value);
     }
     told(&mut map);
     put_config(&mut map, &read(""));
     assert_eq!(told(&mut map), Vec::<String>::new());
     let mut map = Map::default();
     put_config(&mut map, &read(" transport: udp\n"));
-    let ping = map.value("runtime.config.totem.interface.0.knet_ping_timeout");
-    assert_eq!(ping, Some(&Raw::u32(1500)));
+    assert_value(&map, ping, Raw::u32(1500));
     assert!(map.value("totem.interface.0.mcastaddr").is_some());
-    assert_eq!(
-        map.value("totem.interface.0.mcastport"),
-        Some(&Raw::u16(5405))
-    );
+    assert_value(&map, "totem.interface.0.mcastport", Raw::u16(5405));
 }
 
 #[test]
@@ -103,12 +90,9 @@ fn service_counters_are_in_map() {
     traffic.received(0, 1);
     traffic.received(5, 0);
     put_traffic(&mut map, &traffic);
-    assert_eq!(map.value("runtime.services.cmap.0.tx"), Some(&Raw::u64(2)));
-    assert_eq!(map.value("runtime.services.cmap.0.rx"), Some(&Raw::u64(1)));
-    assert_eq!(
-        map.value("runtime.services.cmap.service_id"),
-        Some(&Raw::u16(0))
-    );
+    assert_value(&map, "runtime.services.cmap.0.tx", Raw::u64(2));
+    assert_value(&map, "runtime.services.cmap.0.rx", Raw::u64(1));
+    assert_value(&map, "runtime.services.cmap.service_id", Raw::u16(0));
     assert_eq!(map.value("runtime.services.cmap.1.rx"), None);
     assert_eq!(map.value("runtime.services.votequorum.0.rx"), None);
     let name = map.value("internal_configuration.service.1.name");
@@ -116,6 +100,8 @@ fn service_counters_are_in_map() {
 }
 
 fn link() -> knet::LinkStatus {
+    let mut traffic = knet::Traffic::default();
+    (traffic.data.sent, traffic.data.refused, traffic.ping.sent) = (7, 1, 3);
     knet::LinkStatus {
         host: NodeId(2),
         link: 1,
@@ -127,18 +113,7 @@ fn link() -> knet::LinkStatus {
         data_room: 1397,
         ups: 3,
         downs: 2,
-        traffic: knet::Traffic {
-            data: knet::Amount {
-                sent: 7,
-                refused: 1,
-                ..knet::Amount::default()
-            },
-            ping: knet::Amount {
-                sent: 3,
-                ..knet::Amount::default()
-            },
-            ..knet::Traffic::default()
-        },
+        traffic,
         latencies: knet::Latencies::default(),
         loss_percent: Some(40),
     }
@@ -157,17 +132,15 @@ fn statistics_drop_removed_nodes() {
     let now = crate::clock::now();
     let mut ring = srp::Stats::default();
     ring.gathers.insert(srp::GatherReason::TokenLost, 4);
+    let pause = Pause {
+        at_ms: 1,
+        length_ms: 0.5,
+    };
     let mut statistics = Statistics {
         ring,
         links: vec![link()],
         connections: vec![connection],
-        pauses: vec![
-            Pause {
-                at_ms: 1,
-                length_ms: 0.5
-            };
-            20
-        ],
+        pauses: vec![pause; 20],
         ..Statistics::default()
     };
     let values = statistics.values(now);
@@ -202,10 +175,7 @@ fn statistics_drop_removed_nodes() {
     };
     map.handle_request(ClientId(2), request);
     let next = map.handle_request(ClientId(2), Request::IterNext { handle: 2 });
-    assert_eq!(
-        next.response,
-        crate::service::cmap::Response::IterNext(Err(crate::service::Status::NO_SECTIONS))
-    );
+    assert_eq!(next.response, Response::IterNext(Err(Status::NO_SECTIONS)));
     assert_eq!(told(&mut map), Vec::<String>::new());
 }
 

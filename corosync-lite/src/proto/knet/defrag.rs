@@ -304,22 +304,14 @@ mod tests {
     #[test]
     fn conflicting_fragment_discards_message() {
         let mut defrag = Defrag::default();
-        assert_eq!(defrag.insert(base(), &header(1, 3, 1), b"aa"), Ok(None));
-        assert_eq!(
-            defrag.insert(base(), &header(1, 3, 1), b"xx"),
-            Err(Discard::Conflict)
-        );
-        assert_eq!(
-            defrag.insert(base(), &header(1, 3, 2), b"bb"),
-            Err(Discard::Conflict)
-        );
+        let mut insert = |now, number, data: &[u8]| defrag.insert(now, &header(1, 3, number), data);
+        assert_eq!(insert(base(), 1, b"aa"), Ok(None));
+        assert_eq!(insert(base(), 1, b"xx"), Err(Discard::Conflict));
+        assert_eq!(insert(base(), 2, b"bb"), Err(Discard::Conflict));
         let later = base() + MAX_SILENCE;
-        assert_eq!(defrag.insert(later, &header(1, 3, 1), b"aa"), Ok(None));
-        assert_eq!(defrag.insert(later, &header(1, 3, 2), b"bb"), Ok(None));
-        assert_eq!(
-            defrag.insert(later, &header(1, 3, 3), b"c"),
-            Ok(Some(b"aabbc".to_vec()))
-        );
+        assert_eq!(insert(later, 1, b"aa"), Ok(None));
+        assert_eq!(insert(later, 2, b"bb"), Ok(None));
+        assert_eq!(insert(later, 3, b"c"), Ok(Some(b"aabbc".to_vec())));
     }
 
     #[test]
@@ -329,11 +321,9 @@ mod tests {
             assert_eq!(defrag.insert(base(), &header(seq, 2, 1), b"a"), Ok(None));
         }
         assert_eq!(defrag.open.len(), MAX_OPEN);
-        assert_eq!(
-            defrag.insert(base(), &header(2, 2, 2), b"b"),
-            Ok(Some(b"ab".to_vec()))
-        );
-        assert_eq!(defrag.insert(base(), &header(1, 2, 2), b"b"), Ok(None));
+        let mut complete = |seq| defrag.insert(base(), &header(seq, 2, 2), b"b");
+        assert_eq!(complete(2), Ok(Some(b"ab".to_vec())));
+        assert_eq!(complete(1), Ok(None));
     }
 
     #[test]
@@ -344,11 +334,7 @@ mod tests {
         let again = (4000..8000).filter(|number| recent.insert(print(*number)));
         assert!(again.count() < 100);
         assert!((8000..100_000).all(|number| recent.insert(print(number))));
-        assert!(
-            (0..8000)
-                .filter(|number| !recent.insert(print(*number)))
-                .count()
-                < 100
-        );
+        let remembered = (0..8000).filter(|number| !recent.insert(print(*number)));
+        assert!(remembered.count() < 100);
     }
 }

@@ -469,8 +469,9 @@ mod tests {
         Link::new(remote, link_config(), pmtud, base(), base())
     }
 
-    /// Sends each ping when due until `until`, and answers it after `latency`, if given.
-    fn run(link: &mut Link, now: &mut Instant, until: Instant, latency: Option<Duration>) {
+    /// Sends each ping when due for `time`, and answers it after `latency`, if given.
+    fn run(link: &mut Link, now: &mut Instant, time: Duration, latency: Option<Duration>) {
+        let until = *now + time;
         let mut number = u64::try_from(now.duration_since(base()).as_nanos()).unwrap();
         loop {
             let due = link.next_ping().unwrap_or(*now).max(*now);
@@ -495,10 +496,16 @@ mod tests {
         }
     }
 
+    /// A link whose pings were answered for `time`, and the time after that.
+    fn answered(time: Duration, latency: Duration) -> (Link, Instant) {
+        let (mut link, mut now) = (link(), base());
+        run(&mut link, &mut now, time, Some(latency));
+        (link, now)
+    }
+
     #[test]
     fn link_needs_one_pong_above_count() {
-        let mut link = link();
-        let mut now = base();
+        let (mut link, mut now) = (link(), base());
         for (number, up) in [(1, false), (2, false), (3, true)] {
             assert!(link.ping_due(now) || number > 1);
             link.pinged(now, [number; 16], true);
@@ -511,8 +518,7 @@ mod tests {
 
     #[test]
     fn pong_counts_once_and_in_time() {
-        let mut link = link();
-        let now = base();
+        let (mut link, now) = (link(), base());
         link.pinged(now, [1; 16], true);
         assert_eq!(link.handle_pong(now, [2; 16]), Err(Discard::Unasked));
         assert_eq!(link.handle_pong(now, [1; 16]), Ok(false));
@@ -526,42 +532,35 @@ mod tests {
 
     #[test]
     fn silent_link_goes_down_within_timeout() {
-        let mut link = link();
-        let mut now = base();
-        run(&mut link, &mut now, base() + 60_000 * MS, Some(10 * MS));
+        let (mut link, mut now) = answered(60_000 * MS, 10 * MS);
         assert!(link.is_up());
-        let last = link.last_pong.unwrap();
-        run(&mut link, &mut now, last + 1519 * MS, None);
+        let left = link.last_pong.unwrap() + 1519 * MS - now;
+        run(&mut link, &mut now, left, None);
         assert!(link.is_up());
-        run(&mut link, &mut now, last + 1521 * MS, None);
+        run(&mut link, &mut now, 2 * MS, None);
         assert!(!link.is_up());
     }
 
     #[test]
     fn suspect_link_needs_pongs() {
-        let mut link = link();
-        let mut now = base();
-        run(&mut link, &mut now, base() + 5000 * MS, Some(MS));
+        let (mut link, mut now) = answered(5000 * MS, MS);
         // Repeatedly, like a flood of forged reports.
         let mut pings = 0;
         let end = now + 10_000 * MS;
         while now < end {
             link.suspect(now);
             let before = link.last_ping;
-            let next = now + MS;
-            run(&mut link, &mut now, next, Some(MS));
+            run(&mut link, &mut now, MS, Some(MS));
             pings += u32::from(link.last_ping != before);
             assert!(link.is_up());
         }
         assert!(pings <= 220, "{pings}");
-        let later = now + 100 * MS;
-        run(&mut link, &mut now, later, Some(MS));
+        run(&mut link, &mut now, 100 * MS, Some(MS));
         assert_eq!(link.doubted_until, None);
         link.suspect(now);
-        let last = now;
-        run(&mut link, &mut now, last + 190 * MS, None);
+        run(&mut link, &mut now, 190 * MS, None);
         assert!(link.is_up());
-        run(&mut link, &mut now, last + 210 * MS, None);
+        run(&mut link, &mut now, 20 * MS, None);
         assert!(!link.is_up());
         // A link that is down cannot become suspect.
         link.suspect(now);
@@ -570,9 +569,7 @@ mod tests {
 
     #[test]
     fn late_pong_makes_pings_faster() {
-        let mut link = link();
-        let mut now = base();
-        run(&mut link, &mut now, base() + 5000 * MS, Some(MS));
+        let (mut link, _) = answered(5000 * MS, MS);
         let last = link.last_ping.unwrap();
         link.pinged(last + 750 * MS, [9; 16], true);
         assert_eq!(link.next_ping(), Some(last + 950 * MS));
@@ -580,8 +577,7 @@ mod tests {
 
     #[test]
     fn remote_ping_triggers_own_ping() {
-        let mut link = link();
-        let now = base();
+        let (mut link, now) = (link(), base());
         link.pinged(now, [1; 16], true);
         assert_eq!(link.next_ping(), Some(now + 750 * MS));
         assert!(link.handle_ping(now));
@@ -594,14 +590,12 @@ mod tests {
 
     #[test]
     fn flapping_link_needs_more_pongs() {
-        let mut link = link();
-        let mut now = base();
+        let (mut link, mut now) = (link(), base());
         let mut times = Vec::new();
         for _ in 0..5 {
             let start = now;
             while !link.is_up() {
-                let next = now + 100 * MS;
-                run(&mut link, &mut now, next, Some(MS));
+                run(&mut link, &mut now, 100 * MS, Some(MS));
             }
             times.push(now.duration_since(start));
             link.take_down(now);
@@ -610,11 +604,9 @@ mod tests {
         assert!(times[4] < 8000 * MS, "{times:?}");
         assert!(times[1] > times[0], "{times:?}");
         while !link.is_up() {
-            let next = now + 100 * MS;
-            run(&mut link, &mut now, next, Some(MS));
+            run(&mut link, &mut now, 100 * MS, Some(MS));
         }
-        let later = now + 40_000 * MS;
-        run(&mut link, &mut now, later, Some(MS));
+        run(&mut link, &mut now, 40_000 * MS, Some(MS));
         link.take_down(now);
         assert_eq!(link.pongs_needed(), 3);
     }

@@ -193,6 +193,7 @@ mod tests {
 
     use super::super::suite::{Cipher, Hash, KeyError};
     use super::*;
+    use crate::proto::knet::tests::sealed;
     use crate::wire::knet::{Body, Pmtud};
     use crate::wire::vectors::{Checker, capture, text, unhex};
 
@@ -206,6 +207,10 @@ mod tests {
         Hash::Sha512,
     ];
 
+    /// The keys of the captures.
+    const KEY: &str = "authkey256.hex";
+    const SHORT_KEY: &str = "authkey128.hex";
+
     fn suite(cipher: &str, hash: &str, key: &str) -> Suite {
         let cipher = Cipher::from_name(cipher).unwrap();
         let hash = Hash::from_name(hash).unwrap();
@@ -214,13 +219,6 @@ mod tests {
 
     fn seal(suite: Suite) -> Seal {
         Seal::new(suite, [7; 32])
-    }
-
-    fn sealed(seal: &mut Seal, packet: &[u8]) -> Vec<u8> {
-        let mut out = Vec::new();
-        seal.seal(&mut out, |out| out.extend_from_slice(packet))
-            .unwrap();
-        out
     }
 
     /// While there are several suites, only valid packets are opened.
@@ -240,16 +238,11 @@ mod tests {
     #[test]
     fn sealed_captures_open_and_decode() {
         for (name, cipher, hash, key) in [
-            ("knet-aes128-md5", "aes128", "md5", "authkey256.hex"),
-            ("knet-aes192-sha512", "aes192", "sha512", "authkey256.hex"),
-            ("knet-aes256-sha256", "aes256", "sha256", "authkey256.hex"),
-            (
-                "knet-aes256-sha256-nss-openssl",
-                "aes256",
-                "sha256",
-                "authkey256.hex",
-            ),
-            ("knet-none-sha1", "none", "sha1", "authkey128.hex"),
+            ("knet-aes128-md5", "aes128", "md5", KEY),
+            ("knet-aes192-sha512", "aes192", "sha512", KEY),
+            ("knet-aes256-sha256", "aes256", "sha256", KEY),
+            ("knet-aes256-sha256-nss-openssl", "aes256", "sha256", KEY),
+            ("knet-none-sha1", "none", "sha1", SHORT_KEY),
         ] {
             let seal = seal(suite(cipher, hash, key));
             let mut checker = Checker::default();
@@ -262,8 +255,8 @@ mod tests {
 
     #[test]
     fn key_change_is_followed() {
-        let mut seal = seal(suite("aes256", "sha256", "authkey256.hex"));
-        seal.load(suite("aes256", "sha256", "authkey128.hex"));
+        let mut seal = seal(suite("aes256", "sha256", KEY));
+        seal.load(suite("aes256", "sha256", SHORT_KEY));
         let mut checker = Checker::default();
         for datagram in capture("knet-rekey.pcap.gz") {
             checker.knet(&opened(&seal, &datagram.payload).unwrap());
@@ -302,7 +295,7 @@ mod tests {
     fn payload_size_matches_peers() {
         let ethernet = 1500 - 28;
         assert_eq!(seal(Suite::Clear).data_room(ethernet), 1446);
-        let sealed = seal(suite("aes256", "sha256", "authkey256.hex"));
+        let sealed = seal(suite("aes256", "sha256", KEY));
         assert_eq!(sealed.data_room(ethernet), 1397);
         assert_eq!(seal(Suite::Clear).data_room(576 - 28), 522);
         assert_eq!(sealed.data_room(576 - 28), 469);
@@ -312,7 +305,7 @@ mod tests {
     #[test]
     fn sealed_packet_fits_mtu() {
         for (cipher, hash) in [("aes256", "sha256"), ("aes128", "md5"), ("none", "sha512")] {
-            let mut seal = seal(suite(cipher, hash, "authkey256.hex"));
+            let mut seal = seal(suite(cipher, hash, KEY));
             for room in 200..300 {
                 let packet = vec![0; seal.packet_room(room)];
                 assert!(sealed(&mut seal, &packet).len() <= room);
@@ -324,8 +317,8 @@ mod tests {
 
     #[test]
     fn key_change_works_step_by_step() {
-        let old = || suite("aes256", "sha256", "authkey256.hex");
-        let new = || suite("aes256", "sha256", "authkey128.hex");
+        let old = || suite("aes256", "sha256", KEY);
+        let new = || suite("aes256", "sha256", SHORT_KEY);
         let (mut one, mut two) = (seal(old()), seal(old()));
         one.load(new());
         let from_one = sealed(&mut one, &packet());
@@ -346,10 +339,10 @@ mod tests {
     #[test]
     fn encryption_can_be_switched_on() {
         let mut one = seal(Suite::Clear);
-        one.load(suite("aes256", "sha256", "authkey256.hex"));
+        one.load(suite("aes256", "sha256", KEY));
         let clear = sealed(&mut one, &packet());
         assert_eq!(clear, packet());
-        one.activate(suite("aes256", "sha256", "authkey256.hex").id());
+        one.activate(suite("aes256", "sha256", KEY).id());
         assert!(one.is_keyed());
         assert_eq!(opened(&one, &clear).as_deref(), Some(&packet()[..]));
         let from_one = sealed(&mut one, &packet());
@@ -362,7 +355,7 @@ mod tests {
         #[test]
         fn arbitrary_bytes_never_open(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             for (cipher, hash) in [("aes256", "sha256"), ("aes128", "md5"), ("none", "sha512")] {
-                let seal = seal(suite(cipher, hash, "authkey256.hex"));
+                let seal = seal(suite(cipher, hash, KEY));
                 prop_assert_eq!(opened(&seal, &bytes), None);
             }
         }

@@ -35,11 +35,33 @@ fn push(packer: &mut Packer, message: &Bytes) {
     packer.push(|out| out.extend_from_slice(message));
 }
 
-/// The messages that a new member gets from these frames, except those without groups.
-fn at_newcomer(frames: &[Bytes]) -> Vec<Bytes> {
-    let mut messages = joined(&mut Assembler::default(), frames);
+/// The messages that a member gets from these frames, except those without groups.
+fn with_groups(assembler: &mut Assembler, frames: &[Bytes]) -> Vec<Bytes> {
+    let mut messages = joined(assembler, frames);
     messages.retain(|message| message[..] != [0, 0]);
     messages
+}
+
+fn at_newcomer(frames: &[Bytes]) -> Vec<Bytes> {
+    with_groups(&mut Assembler::default(), frames)
+}
+
+/// All frames, including the one that is not full.
+fn flushed(packer: &mut Packer) -> Vec<Bytes> {
+    packer.flush();
+    taken(packer)
+}
+
+fn frame(continuation: u8, fragmented: u8, lens: &[usize]) -> Bytes {
+    let pieces = lens.iter().map(|len| message(*len, 0)).collect();
+    let mut out = Vec::new();
+    let frame = Frame {
+        fragmented,
+        continuation,
+        pieces,
+    };
+    frame.encode(&mut out).unwrap();
+    Bytes::from(out)
 }
 
 proptest! {
@@ -54,8 +76,7 @@ proptest! {
         let messages: Vec<_> = lens.iter().enumerate()
             .map(|(seed, len)| message(*len, seed)).collect();
         messages.iter().for_each(|message| push(&mut packer, message));
-        packer.flush();
-        let mut frames = taken(&mut packer);
+        let mut frames = flushed(&mut packer);
         let mut unsent = VecDeque::from(frames.split_off(sent.min(frames.len())));
         if is_restarted {
             packer.restart(&unsent);
@@ -86,8 +107,7 @@ proptest! {
             }
             frames.extend(taken(&mut packer));
         }
-        packer.flush();
-        frames.extend(taken(&mut packer));
+        frames.extend(flushed(&mut packer));
         prop_assert!(packer.is_empty());
         prop_assert!(frames.iter().all(|frame| frame.len() <= frame_len_max));
         prop_assert_eq!(joined(&mut Assembler::default(), &frames), messages);
@@ -113,10 +133,8 @@ proptest! {
         let before = joined(&mut old, &frames);
         packer.restart(&unsent);
         second.iter().for_each(|message| push(&mut packer, message));
-        packer.flush();
-        let frames = taken(&mut packer);
-        let mut after = joined(&mut old, &frames);
-        after.retain(|message| message[..] != [0, 0]);
+        let frames = flushed(&mut packer);
+        let after = with_groups(&mut old, &frames);
         prop_assert_eq!(&after, &at_newcomer(&frames));
         prop_assert_eq!([before, after].concat(), messages);
     }
@@ -142,11 +160,9 @@ proptest! {
         }
         let mut old = Assembler::default();
         let before = joined(&mut old, &frames);
-        packer.flush();
-        let frames = taken(&mut packer);
+        let frames = flushed(&mut packer);
         prop_assert!(restarts || frames.iter().all(|frame| frame.len() <= frame_len_max));
-        let mut after = joined(&mut old, &frames);
-        after.retain(|message| message[..] != [0, 0]);
+        let after = with_groups(&mut old, &frames);
         if restarts {
             prop_assert_eq!(&after, &at_newcomer(&frames));
         }
@@ -174,8 +190,7 @@ proptest! {
         }
         let next = message(100, 99);
         push(&mut packer, &next);
-        packer.flush();
-        let frames = taken(&mut packer);
+        let frames = flushed(&mut packer);
         let at_member = joined(&mut old, &frames);
         prop_assert_eq!(at_member.last(), Some(&next));
         prop_assert_eq!(at_newcomer(&frames), [next]);
@@ -186,11 +201,9 @@ proptest! {
         (any::<bool>(), 0..4_u8, 0..4_u8, prop::collection::vec(0..50_usize, 0..4)), 0..20)) {
         let mut assembler = Assembler::default();
         for (sync, fragmented, continuation, lens) in frames {
-            let pieces = lens.iter().map(|len| message(*len, 0)).collect();
-            let mut out = Vec::new();
-            Frame { fragmented, continuation, pieces }.encode(&mut out).unwrap();
+            let frame = frame(continuation, fragmented, &lens);
             let lane = if sync { Lane::Sync } else { Lane::Ordinary };
-            std::hint::black_box(assembler.handle_frame(lane, SENDER, &Bytes::from(out)).is_ok());
+            std::hint::black_box(assembler.handle_frame(lane, SENDER, &frame).is_ok());
         }
     }
 }
@@ -212,8 +225,7 @@ fn oversized_message_alone_is_dropped() {
     push(&mut packer, &message(MESSAGE_LEN_MAX + 1, 0));
     push(&mut packer, &message(10, 1));
     push(&mut packer, &message(MESSAGE_LEN_MAX, 2));
-    packer.flush();
-    let frames = taken(&mut packer);
+    let frames = flushed(&mut packer);
     let mut assembler = Assembler::default();
     let messages = joined(&mut assembler, &frames);
     assert_eq!(messages, [message(10, 1), message(MESSAGE_LEN_MAX, 2)]);
@@ -223,17 +235,6 @@ fn oversized_message_alone_is_dropped() {
 /// Real Corosync behaves this way, and members that disagree would diverge.
 #[test]
 fn unmatched_end_drops_until_complete_frame() {
-    let frame = |continuation, fragmented, lens: &[usize]| {
-        let pieces = lens.iter().map(|len| message(*len, 0)).collect();
-        let mut out = Vec::new();
-        let frame = Frame {
-            fragmented,
-            continuation,
-            pieces,
-        };
-        frame.encode(&mut out).unwrap();
-        Bytes::from(out)
-    };
     let sent = [
         frame(3, 4, &[40]),
         // Ends that message, contains a whole one, and begins another.
@@ -244,21 +245,16 @@ fn unmatched_end_drops_until_complete_frame() {
         frame(0, 1, &[23, 10]),
         frame(1, 0, &[14]),
     ];
+    let lens = |assembler: &mut Assembler| -> Vec<_> {
+        joined(assembler, &sent).iter().map(Bytes::len).collect()
+    };
     let mut assembler = Assembler::default();
-    let lens: Vec<_> = joined(&mut assembler, &sent)
-        .iter()
-        .map(Bytes::len)
-        .collect();
-    assert_eq!(lens, [23, 24]);
+    assert_eq!(lens(&mut assembler), [23, 24]);
     assert_eq!(assembler.lost(), 6);
     // Without gaps nothing is dropped.
     let mut assembler = Assembler::default();
     joined(&mut assembler, &[frame(0, 3, &[5])]);
-    let lens: Vec<_> = joined(&mut assembler, &sent)
-        .iter()
-        .map(Bytes::len)
-        .collect();
-    assert_eq!(lens, [55, 20, 80, 21, 40, 22, 23, 24]);
+    assert_eq!(lens(&mut assembler), [55, 20, 80, 21, 40, 22, 23, 24]);
     assert_eq!(assembler.lost(), 0);
 }
 
@@ -266,8 +262,7 @@ fn unmatched_end_drops_until_complete_frame() {
 fn fragment_numbers_skip_zero() {
     let mut packer = Packer::new(20);
     push(&mut packer, &message(5000, 0));
-    packer.flush();
-    let frames = taken(&mut packer);
+    let frames = flushed(&mut packer);
     let decoded: Vec<_> = frames.iter().map(|f| Frame::decode(f).unwrap()).collect();
     assert_eq!(decoded[254].fragmented, 255);
     assert_eq!(
@@ -314,8 +309,7 @@ fn captured_frames_unpack_and_pack_identically() {
                     messages
                         .iter()
                         .for_each(|message| push(&mut packer, message));
-                    packer.flush();
-                    let again = taken(&mut packer);
+                    let again = flushed(&mut packer);
                     assert_eq!(again, std::slice::from_ref(frame), "{name}");
                     frames_packed += 1;
                 }

@@ -267,14 +267,12 @@ mod tests {
         hold.note_announcement(NodeId(2), SeqNo(3), announced);
         // An older message does not count.
         hold.note_announcement(NodeId(2), SeqNo(2), ASKS);
+        let sending = Ending {
+            has_sent_new: true,
+            ..QUIET
+        };
         for _ in 0..VISITS_HOLDING {
-            assert_eq!(
-                hold.decide(Ending {
-                    has_sent_new: true,
-                    ..QUIET
-                }),
-                Decision::Pass
-            );
+            assert_eq!(hold.decide(sending), Decision::Pass);
         }
         hold
     }
@@ -290,32 +288,16 @@ mod tests {
         assert_eq!(decide(ASKS, representative), Decision::Park);
         assert_eq!(decide(0, representative), Decision::Pass);
         assert_eq!(decide(0, IDLE), Decision::Park);
-        let arrived = |seq, is_complete| Arrived {
-            seq: SeqNo(seq),
-            is_complete,
-        };
-        for visit in [
-            Ending {
-                before: arrived(7, false),
-                ..QUIET
-            },
-            Ending {
-                before: arrived(8, true),
-                ..QUIET
-            },
-            Ending {
-                is_ready: false,
-                ..QUIET
-            },
-            Ending {
-                has_more: true,
-                ..QUIET
-            },
-            Ending {
-                is_sending: true,
-                ..QUIET
-            },
-        ] {
+        let changes: [fn(&mut Ending); 5] = [
+            |visit| visit.before.is_complete = false,
+            |visit| visit.before.seq = SeqNo(8),
+            |visit| visit.is_ready = false,
+            |visit| visit.has_more = true,
+            |visit| visit.is_sending = true,
+        ];
+        for change in changes {
+            let mut visit = QUIET;
+            change(&mut visit);
             assert_eq!(decide(ASKS, visit), Decision::Pass, "{visit:?}");
         }
     }

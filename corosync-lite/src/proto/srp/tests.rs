@@ -80,18 +80,23 @@ fn drain(srp: &mut Srp) -> Vec<Output> {
     std::iter::from_fn(|| srp.poll_output()).collect()
 }
 
+/// Drains the outputs of node 1, and returns the datagrams that it sends to itself.
+fn to_itself(srp: &mut Srp) -> Vec<Bytes> {
+    let own = |output| match output {
+        Output::Transmit(it) if it.to == Destination::Node(NodeId(1)) => Some(it.datagram),
+        _ => None,
+    };
+    drain(srp).into_iter().filter_map(own).collect()
+}
+
 /// A single node with its ring installed.
 fn alone(config: Config) -> (Srp, Instant) {
     let now = crate::clock::now();
     let mut srp = Srp::new(config, NodeId(1), 0, 0);
     srp.start(now);
     while srp.phase() != Phase::Operational {
-        for output in drain(&mut srp) {
-            if let Output::Transmit(transmit) = output
-                && transmit.to == Destination::Node(NodeId(1))
-            {
-                srp.handle_datagram(now, &transmit.datagram).unwrap();
-            }
+        for datagram in to_itself(&mut srp) {
+            srp.handle_datagram(now, &datagram).unwrap();
         }
     }
     (srp, now)

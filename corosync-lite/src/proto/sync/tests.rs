@@ -26,6 +26,16 @@ fn build(seq: u64, services: &[u32]) -> Message {
     Message::Build { ring, services }
 }
 
+/// The first outputs in a new ring, of a member that has all services.
+fn start(seq: u64, members: &[u32], transitional: &[u32]) -> Vec<Output> {
+    let init = Output::Init {
+        ring: ring(seq),
+        members: nodes(members),
+        transitional: nodes(transitional),
+    };
+    vec![init, Output::Mcast(build(seq, &[0, 2, 3, 5]))]
+}
+
 /// Members of one ring: every message reaches all of them in the same order.
 struct Ring {
     members: Vec<(NodeId, Sync, Vec<Output>)>,
@@ -81,14 +91,7 @@ fn services_synchronize_in_order_with_barriers() {
         assert!(sync.is_done());
         assert_eq!(sync.lane(), Lane::Ordinary);
     }
-    let mut expected = vec![
-        Output::Init {
-            ring: ring(4),
-            members: nodes(&[1, 2, 7]),
-            transitional: Vec::new(),
-        },
-        Output::Mcast(build(4, &[0, 2, 3, 5])),
-    ];
+    let mut expected = start(4, &[1, 2, 7], &[]);
     for service in SERVICES {
         expected.extend([
             Output::Process(service),
@@ -117,21 +120,11 @@ fn newer_configuration_aborts_every_phase() {
         let (_, mut sync, seen) = old.members.remove(0);
         let was_done = sync.is_done();
         assert_eq!(was_done, delivered == 10);
-        let activated = |output: &Output| match output {
-            Output::Activate(service) => Some(*service),
-            _ => None,
-        };
-        let activated: Vec<_> = seen.iter().filter_map(activated).collect();
         sync.handle_transitional(&nodes(&[1, 2]));
         assert!(!sync.is_done());
-        let aborted: Vec<_> = drain(&mut sync);
-        let left = SERVICES
-            .iter()
-            .filter(|service| !activated.contains(service));
-        assert_eq!(
-            aborted,
-            left.map(|it| Output::Abort(*it)).collect::<Vec<_>>()
-        );
+        let is_left = |service: &u16| !seen.contains(&Output::Activate(*service));
+        let aborted = SERVICES.into_iter().filter(is_left).map(Output::Abort);
+        assert_eq!(drain(&mut sync), aborted.collect::<Vec<_>>());
         // Remaining messages of the old ring are counted but have no effect.
         for (sender, message) in &old.order {
             sync.handle_message(*sender, message);
@@ -139,17 +132,7 @@ fn newer_configuration_aborts_every_phase() {
         assert!(drain(&mut sync).is_empty());
         sync.handle_regular(ring(8), &nodes(&[2, 1, 3]));
         assert_eq!(sync.lane(), Lane::Sync);
-        assert_eq!(
-            drain(&mut sync),
-            [
-                Output::Init {
-                    ring: ring(8),
-                    members: nodes(&[1, 2, 3]),
-                    transitional: nodes(&[1, 2]),
-                },
-                Output::Mcast(build(8, &[0, 2, 3, 5])),
-            ]
-        );
+        assert_eq!(drain(&mut sync), start(8, &[1, 2, 3], &[1, 2]));
         // Messages of the old ring and of other nodes have no effect.
         for node in nodes(&[1, 2, 3, 9]) {
             sync.handle_message(node, &build(4, &[0]));

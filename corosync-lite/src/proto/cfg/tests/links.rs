@@ -6,27 +6,28 @@ use super::*;
 #[test]
 fn link_states_match_corosync() {
     let mut setup = Setup::new();
-    let mut compared = 0;
-    let mut last = None;
+    let (mut compared, mut last) = (0, None);
     for frame in frames("ipc/tool-2node.hex") {
         if !frame.note.starts_with("cfg NODESTATUSGET") {
             continue;
         }
-        match frame.direction {
-            Direction::Request => {
-                last = Request::decode(&frame.bytes).ok();
-            }
-            _ => {
-                let Some(request) = last.take() else { continue };
-                let [Output::Respond(_, response)] = &setup.ask(1, request)[..] else {
-                    panic!("no answer");
-                };
-                assert!(frame.matches(&response.encode().to_bytes()));
-                compared += 1;
-            }
+        if frame.direction == Direction::Request {
+            last = Request::decode(&frame.bytes).ok();
+        } else if let Some(request) = last.take() {
+            let [Output::Respond(_, response)] = &setup.ask(1, request)[..] else {
+                panic!("no answer");
+            };
+            assert!(frame.matches(&response.encode().to_bytes()));
+            compared += 1;
         }
     }
     assert_eq!(compared, 6);
+}
+
+/// The status of both links of the local node.
+fn states([first, second]: [&str; 2]) -> [(String, String); 2] {
+    [("0 10.77.0.1", first), ("1 10.77.1.1", second)]
+        .map(|(name, state)| (name.to_owned(), state.to_owned()))
 }
 
 #[test]
@@ -36,16 +37,11 @@ fn link_status_shows_actual_state() {
         [Output::Respond(_, Response::RingStatus(rings))] => rings.clone(),
         other => panic!("{other:?}"),
     };
-    let names = |status: &str| {
-        ["0 10.77.0.1", "1 10.77.1.1"]
-            .map(|name| (name.to_owned(), status.to_owned()))
-            .to_vec()
-    };
-    assert_eq!(rings(&mut setup), names("n3"));
+    assert_eq!(rings(&mut setup), states(["n3"; 2]));
     setup.view.up = false;
-    assert_eq!(rings(&mut setup), names("n1"));
+    assert_eq!(rings(&mut setup), states(["n1"; 2]));
     setup.view.transport = Transport::Udpu;
-    assert_eq!(rings(&mut setup), names("OK"));
+    assert_eq!(rings(&mut setup), states(["OK"; 2]));
     let status = view::node_status(PEER, &setup.view).unwrap();
     assert!(!status.reachable);
     let link = &status.links[0];
@@ -61,25 +57,15 @@ fn link_view_combines_configuration_and_transport() {
     let text = "totem {\n version: 2\n transport: T\n}\nnodelist {\n node {\n  nodeid: 2\n  \
         name: n2\n  ring0_addr: 10.77.0.2\n  ring1_addr: 10.77.1.2\n }\n node {\n  nodeid: 1\n  \
         name: n1\n  ring0_addr: 10.77.0.1\n  ring1_addr: 10.77.1.1\n }\n}\n";
-    let read = |transport| {
-        let text = text.replace('T', transport);
-        Config::read(text.as_bytes(), &TestHost).unwrap()
+    let read = |text: &str, transport| {
+        Config::read(text.replace('T', transport).as_bytes(), &TestHost).unwrap()
     };
-    let config = read("knet");
+    let config = read(text, "knet");
     let link = |link, up| knet::LinkStatus {
-        host: PEER,
-        link,
-        remote: "10.77.0.2:5405".parse().unwrap(),
         up,
         usable: up,
-        loss_percent: None,
-        latency: None,
-        mtu: 1500,
         data_room: 1397,
-        ups: 0,
-        downs: 0,
-        traffic: knet::Traffic::default(),
-        latencies: knet::Latencies::default(),
+        ..knet::LinkStatus::of_oneself(PEER, link, [10, 77, 0, 2].into())
     };
     let members = BTreeSet::from([LOCAL]);
     let mut view = FromConfig {
@@ -89,15 +75,7 @@ fn link_view_combines_configuration_and_transport() {
         links: vec![link(0, false), link(1, true)],
         shutdown_timeout_ms: None,
     };
-    let expected = ["0 10.77.0.1", "1 10.77.1.1"].map(str::to_owned);
-    let rings = view::ring_status(&view);
-    assert_eq!(
-        rings,
-        expected
-            .into_iter()
-            .zip(["n1", "n3"].map(str::to_owned))
-            .collect::<Vec<_>>()
-    );
+    assert_eq!(view::ring_status(&view), states(["n1", "n3"]));
     assert_eq!(view.shutdown_timeout(), TIMEOUT);
     assert!(view.is_reachable(PEER) && !view.is_member(PEER));
     view.links.clear();
@@ -108,17 +86,11 @@ fn link_view_combines_configuration_and_transport() {
     let text = text
         .replace("  ring1_addr: 10.77.1.2\n", "")
         .replace("  ring1_addr: 10.77.1.1\n", "");
-    let config = Config::read(text.replace('T', "udpu").as_bytes(), &TestHost).unwrap();
+    let config = read(&text, "udpu");
     view.config = &config;
     let status = view::node_status(PEER, &view).unwrap();
-    assert_eq!(
-        (
-            status.reachable,
-            status.links[0].connected,
-            status.links[0].mtu
-        ),
-        (false, false, 1410)
-    );
+    assert!(!status.reachable && !status.links[0].connected);
+    assert_eq!(status.links[0].mtu, 1410);
     assert!(view::node_status(LOCAL, &view).unwrap().reachable);
 }
 

@@ -117,11 +117,9 @@ fn event(client: u64, status: Status, flags: u32) -> Output {
     Output::Event(ClientId(client), Event { status, flags })
 }
 
-fn own_reload(client: u64) -> Message {
-    Message::Reload(Source {
-        node: LOCAL,
-        connection: client,
-    })
+fn own_reload(connection: u64) -> Message {
+    let node = LOCAL;
+    Message::Reload(Source { node, connection })
 }
 
 const ASK: Request = Request::TryShutdown { flags: 0 };
@@ -183,13 +181,10 @@ fn captured(name: &str) -> Vec<(NodeId, Message)> {
 fn captured_commands_are_executed_and_sent() {
     let commands = captured("knet-cfg-kill-shutdown");
     let done_by = |local| {
-        let mut cfg = Cfg::new(NodeId(local));
-        for (sender, message) in &commands {
-            cfg.handle_message(*sender, message);
-        }
-        std::iter::from_fn(move || cfg.poll_output())
-            .filter(|output| !matches!(output, Output::Log(_)))
-            .collect::<Vec<_>>()
+        let mut setup = Setup::new();
+        setup.cfg = Cfg::new(NodeId(local));
+        let deliver = |(sender, message): &(NodeId, Message)| setup.deliver(*sender, message);
+        commands.iter().flat_map(deliver).collect::<Vec<_>>()
     };
     let (killer, kill) = &commands[0];
     let Message::KillNode { reason, .. } = kill else {

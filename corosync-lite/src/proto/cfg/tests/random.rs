@@ -32,10 +32,7 @@ fn request() -> impl Strategy<Value = Request> {
 fn message() -> impl Strategy<Value = Message> {
     let bytes = prop::collection::vec(any::<u8>(), 0..40).prop_map(Bytes::from);
     prop_oneof![
-        (0..9_u64).prop_map(|connection| Message::Reload(Source {
-            node: LOCAL,
-            connection
-        })),
+        (0..9_u64).prop_map(own_reload),
         (0..3_u32, bytes).prop_map(|(node, reason)| Message::KillNode {
             node: NodeId(node),
             reason

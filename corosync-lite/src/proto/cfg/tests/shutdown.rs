@@ -2,15 +2,21 @@
 
 use super::*;
 
+/// The outputs when a shutdown that this client asked for is agreed.
+fn stops(client: u64) -> [Output; 2] {
+    let agreed = respond(client, Response::TryShutdown(Status::OK));
+    [agreed, mcast(Message::Shutdown)]
+}
+
 #[test]
 fn killed_member_reports_reason() {
     let mut setup = Setup::new();
-    let kill = |nodeid| Request::KillNode {
-        nodeid,
-        reason: "by\nhand".to_owned(),
+    let kill = |nodeid, reason: &str| {
+        let reason = reason.to_owned();
+        Request::KillNode { nodeid, reason }
     };
     let gone = [respond(1, Response::KillNode(Status::NOT_EXIST))];
-    assert_eq!(setup.ask(1, kill(3)), gone);
+    assert_eq!(setup.ask(1, kill(3, "by\nhand")), gone);
     let message = |node| Message::KillNode {
         node,
         reason: Bytes::from_static(b"by\nhand\0"),
@@ -19,18 +25,14 @@ fn killed_member_reports_reason() {
         mcast(message(PEER)),
         respond(1, Response::KillNode(Status::OK)),
     ];
-    assert_eq!(setup.ask(1, kill(2)), sent);
+    assert_eq!(setup.ask(1, kill(2, "by\nhand")), sent);
     assert_eq!(setup.deliver(LOCAL, &message(PEER)), []);
     let killed = Output::Killed {
         by: PEER,
         reason: "by?hand".to_owned(),
     };
     assert_eq!(setup.deliver(PEER, &message(LOCAL)), [killed]);
-    let long = Request::KillNode {
-        nodeid: 2,
-        reason: "x".repeat(5000),
-    };
-    let sent = setup.ask(1, long);
+    let sent = setup.ask(1, kill(2, &"x".repeat(5000)));
     assert!(
         matches!(&sent[0], Output::Mcast { message: Message::KillNode { reason, .. }, .. } if reason.len() == 256)
     );
@@ -40,9 +42,7 @@ fn killed_member_reports_reason() {
 fn shutdown_is_announced_to_all_clients() {
     let mut setup = Setup::new();
     for flags in 0..3 {
-        let outputs = setup.ask(1, Request::TryShutdown { flags });
-        let agreed = respond(1, Response::TryShutdown(Status::OK));
-        assert_eq!(outputs, [agreed, mcast(Message::Shutdown)]);
+        assert_eq!(setup.ask(1, Request::TryShutdown { flags }), stops(1));
     }
     assert_eq!(setup.deliver(PEER, &Message::Shutdown), []);
     assert_eq!(setup.deliver(LOCAL, &Message::Shutdown), [Output::Shutdown]);
@@ -72,11 +72,7 @@ fn trackers_vote_on_shutdown() {
     assert_eq!(setup.ask(2, YES), [taken(2)]);
     // A client that disconnects agrees.
     setup.cfg.client_gone(ClientId(5));
-    let stops = [
-        respond(3, Response::TryShutdown(Status::OK)),
-        mcast(Message::Shutdown),
-    ];
-    assert_eq!(setup.drain(), stops);
+    assert_eq!(setup.drain(), stops(3));
     assert_eq!(setup.cfg.poll_timeout(), None);
 }
 
@@ -108,18 +104,13 @@ fn forced_shutdown_waits_but_happens() {
         let mut setup = Setup::new();
         setup.ask(1, Request::TrackStart);
         setup.ask(2, Request::TryShutdown { flags: 1 });
-        if answers {
-            setup
-                .cfg
-                .handle_request(setup.now, ClientId(1), NO, &setup.view);
+        let outputs = if answers {
+            setup.ask(1, NO)
         } else {
             setup.cfg.handle_timeout(setup.now + TIMEOUT);
-        }
-        let stops = [
-            respond(2, Response::TryShutdown(Status::OK)),
-            mcast(Message::Shutdown),
-        ];
-        assert_eq!(setup.drain()[..2], stops);
+            setup.drain()
+        };
+        assert_eq!(outputs[..2], stops(2));
     }
 }
 

@@ -47,8 +47,7 @@ impl Run {
         events.map(event).find_map(|event| match event {
             Event::TotemConfchg { ring, members } => {
                 let rep = NodeId(ring.nodeid);
-                let members = members.into_iter().map(NodeId).collect();
-                Some((RingId { rep, seq: ring.seq }, members))
+                Some((RingId { rep, seq: ring.seq }, nodes(&members)))
             }
             _ => None,
         })
@@ -93,17 +92,10 @@ impl Run {
     }
 
     fn request(&mut self, frame: &Frame) {
-        let request = Request::decode(&Bytes::from(frame.bytes.clone())).unwrap();
-        let walks = &self.walks;
-        let request = match request {
-            Request::IterNext { handle } => Request::IterNext {
-                handle: walks[&handle],
-            },
-            Request::IterFinalize { handle } => Request::IterFinalize {
-                handle: walks[&handle],
-            },
-            other => other,
-        };
+        let mut request = Request::decode(&Bytes::from(frame.bytes.clone())).unwrap();
+        if let Request::IterNext { handle } | Request::IterFinalize { handle } = &mut request {
+            *handle = self.walks[&*handle];
+        }
         self.desk.cpg.handle_request(A, request);
         self.desk.pump();
     }
@@ -198,11 +190,7 @@ fn sent(name: &str) -> Vec<(NodeId, Message)> {
 /// Makes a local client trigger a message from the node.
 fn provoke(desk: &mut Desk, message: &Message) {
     let request = match message {
-        Message::Join(process) => Request::Join {
-            group: Group::new(&process.group).unwrap(),
-            pid: process.pid,
-            flags: 0,
-        },
+        Message::Join(process) => join_request(Group::new(&process.group).unwrap(), process.pid, 0),
         Message::Leave(process) if process.reason == wire::Reason::ProcessDown => {
             return desk.cpg.client_gone(A);
         }
@@ -210,20 +198,15 @@ fn provoke(desk: &mut Desk, message: &Message) {
             group: Group::new(&process.group).unwrap(),
             pid: process.pid,
         },
-        Message::Mcast(mcast) => Request::Mcast {
-            guarantee: 2,
-            data: mcast.payload.clone(),
-        },
-        Message::Partial(partial) => Request::PartialMcast {
-            guarantee: 2,
-            length: partial.total,
-            part: match partial.piece {
+        Message::Mcast(mcast) => mcast_request(mcast.payload.clone()),
+        Message::Partial(partial) => {
+            let part = match partial.piece {
                 Piece::First => Part::First,
                 Piece::Continued => Part::Middle,
                 Piece::Last => Part::Last,
-            },
-            data: partial.payload.clone(),
-        },
+            };
+            part_request(part, partial.total, partial.payload.clone())
+        }
         Message::Joinlist(_) | Message::Downlist(_) => panic!("not sent for a client"),
     };
     desk.cpg.handle_request(A, request);
@@ -262,12 +245,6 @@ fn captured_client_messages_match() {
         assert!(own >= 3, "{name}: {own}");
         assert_eq!(seen_parts, parts, "{name}");
         assert_eq!(desk.logs, [], "{name}");
-        assert_eq!(
-            desk.cpg
-                .processes()
-                .filter(|(_, node, _)| *node == LOCAL)
-                .count(),
-            0
-        );
+        assert!(desk.cpg.processes().all(|(_, node, _)| node != LOCAL));
     }
 }

@@ -2,6 +2,11 @@
 
 use super::*;
 
+fn finalize(desk: &mut Desk) {
+    let response = desk.ask(A, Request::Finalize);
+    assert_eq!(response, Response::Finalize(Status::OK));
+}
+
 #[test]
 fn join_takes_effect_on_delivery() {
     let mut desk = Desk::new();
@@ -46,10 +51,7 @@ fn join_rejects_invalid_requests() {
     assert_eq!(desk.join(A, "h", 7, 0), Status::BUSY, "leaving");
     assert_eq!(desk.join(A, "g", 7, 0), Status::EXIST, "has it still");
     assert_eq!(desk.join(B, "g", 7, 0), Status::EXIST, "has it still");
-    assert!(matches!(
-        desk.ask(A, Request::Finalize),
-        Response::Finalize(Status::OK)
-    ));
+    finalize(&mut desk);
     assert_eq!(desk.join(B, "g", 7, 0), Status::TRY_AGAIN, "on its way out");
     desk.pump();
     assert_eq!(desk.join(B, "g", 7, 0), Status::OK);
@@ -133,10 +135,7 @@ fn successor_gets_no_messages_of_predecessor() {
 #[test]
 fn finalize_ends_delivery_before_membership() {
     let mut desk = Desk::joined(&[(A, 7)]);
-    assert_eq!(
-        desk.ask(A, Request::Finalize),
-        Response::Finalize(Status::OK)
-    );
+    finalize(&mut desk);
     desk.hear(LOCAL, mcast_message("g", 7, "x"));
     desk.hear(OTHER, join_message("g", 9));
     desk.configure(&[LOCAL], &[LOCAL], ring(8), &[]);
@@ -191,11 +190,16 @@ fn membership_queries_are_answered() {
     assert_eq!(desk.ask(B, Request::ZeroCopy { id: 9 }), refused);
 }
 
-fn walk(desk: &mut Desk, kind: IterKind, name: &str) -> Vec<(Group, u32, u32)> {
+fn iterate(desk: &mut Desk, kind: IterKind, name: &str) -> Result<u64, Status> {
     let group = group(name);
-    let Response::IterInit(Ok(handle)) = desk.ask(A, Request::IterInit { group, kind }) else {
-        panic!("no walk");
-    };
+    match desk.ask(A, Request::IterInit { group, kind }) {
+        Response::IterInit(result) => result,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn walk(desk: &mut Desk, kind: IterKind, name: &str) -> Vec<(Group, u32, u32)> {
+    let handle = iterate(desk, kind, name).unwrap();
     let mut rows = Vec::new();
     loop {
         match desk.ask(A, Request::IterNext { handle }) {
@@ -204,15 +208,10 @@ fn walk(desk: &mut Desk, kind: IterKind, name: &str) -> Vec<(Group, u32, u32)> {
             other => panic!("{other:?}"),
         }
     }
-    let finalize = Request::IterFinalize { handle };
-    assert_eq!(
-        desk.ask(A, finalize.clone()),
-        Response::IterFinalize(Status::OK)
-    );
-    assert_eq!(
-        desk.ask(A, finalize),
-        Response::IterFinalize(Status::LIBRARY)
-    );
+    for status in [Status::OK, Status::LIBRARY] {
+        let response = desk.ask(A, Request::IterFinalize { handle });
+        assert_eq!(response, Response::IterFinalize(status));
+    }
     let next = Request::IterNext { handle };
     assert_eq!(desk.ask(A, next), Response::IterNext(Err(Status::LIBRARY)));
     rows
@@ -247,13 +246,7 @@ fn iterations_survive_changes() {
     for name in ["a", "b", "c"] {
         desk.hear(OTHER, join_message(name, 1));
     }
-    let init = |kind| Request::IterInit {
-        group: Group::default(),
-        kind,
-    };
-    let Response::IterInit(Ok(handle)) = desk.ask(A, init(IterKind::All)) else {
-        panic!("no walk");
-    };
+    let handle = iterate(&mut desk, IterKind::All, "").unwrap();
     let next = Request::IterNext { handle };
     desk.ask(A, next.clone());
     let foreign = Response::IterNext(Err(Status::LIBRARY));
@@ -262,33 +255,17 @@ fn iterations_survive_changes() {
     desk.hear(OTHER, leave_message("b", 1, wire::Reason::Leave));
     let last = Response::IterNext(Ok((group("c"), 2, 1)));
     assert_eq!(desk.ask(A, next), last);
-    let mut open = 1;
-    while let Response::IterInit(Ok(_)) = desk.ask(A, init(IterKind::Names)) {
-        open += 1;
-    }
-    assert_eq!(open, 1024);
+    let more = std::iter::from_fn(|| iterate(&mut desk, IterKind::Names, "").ok());
+    assert_eq!(1 + more.count(), 1024);
 }
 
 #[test]
 fn sending_requests_have_cost() {
     let mut desk = Desk::new();
     let group = group("g");
-    let join = Request::Join {
-        group: group.clone(),
-        pid: 7,
-        flags: 0,
-    };
-    let (guarantee, data) = (2, bytes("hello"));
-    let mcast = Request::Mcast {
-        guarantee,
-        data: data.clone(),
-    };
-    let part = Request::PartialMcast {
-        guarantee,
-        length: 9,
-        part: Part::First,
-        data,
-    };
+    let join = join_request(group.clone(), 7, 0);
+    let mcast = mcast_request(bytes("hello"));
+    let part = part_request(Part::First, 9, bytes("hello"));
     let leave = Request::Leave { group, pid: 7 };
     for request in [join, mcast, part, leave] {
         let cost = cost(&request).expect("a cost");

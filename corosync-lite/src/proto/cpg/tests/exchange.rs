@@ -98,17 +98,22 @@ fn left_nodes_precede_joined_nodes() {
     assert_eq!(of_member(&mut desk), expected);
 }
 
-#[test]
-fn node_from_other_partition_leaves_and_joins() {
-    let mut desk = member(&[(OTHER, &[("g", 9)])]);
+/// The other node lists its known process in the next ring, which is reported as left and joined.
+fn assert_leaves_and_joins(desk: &mut Desk, transitional: &[NodeId], seq: u64) {
     let lists = [(OTHER, list(&[("g", 9)]))];
-    desk.configure(&[LOCAL, OTHER], &[LOCAL], ring(12), &lists);
+    desk.configure(&[LOCAL, OTHER], transitional, ring(seq), &lists);
     let expected = [
         confchg("g", &[(1, 7)], &[at(2, 9, Reason::NodeDown)], &[]),
         confchg("g", &[(1, 7), (2, 9)], &[], &[at(2, 9, Reason::NodeUp)]),
-        totem(12, &[1, 2]),
+        totem(seq, &[1, 2]),
     ];
-    assert_eq!(of_member(&mut desk), expected);
+    assert_eq!(of_member(desk), expected);
+}
+
+#[test]
+fn node_from_other_partition_leaves_and_joins() {
+    let mut desk = member(&[(OTHER, &[("g", 9)])]);
+    assert_leaves_and_joins(&mut desk, &[LOCAL], 12);
 }
 
 #[test]
@@ -120,14 +125,7 @@ fn aborted_exchange_reports_leave_and_join() {
     desk.cpg.sync_init(&[LOCAL, OTHER], &[LOCAL], ring(16));
     desk.cpg.sync_abort();
     desk.drain();
-    let lists = [(OTHER, list(&[("g", 9)]))];
-    desk.configure(&[LOCAL, OTHER], &[LOCAL, OTHER], ring(20), &lists);
-    let expected = [
-        confchg("g", &[(1, 7)], &[at(2, 9, Reason::NodeDown)], &[]),
-        confchg("g", &[(1, 7), (2, 9)], &[], &[at(2, 9, Reason::NodeUp)]),
-        totem(20, &[1, 2]),
-    ];
-    assert_eq!(of_member(&mut desk), expected);
+    assert_leaves_and_joins(&mut desk, &[LOCAL, OTHER], 20);
 }
 
 #[test]
@@ -225,12 +223,8 @@ fn own_processes_survive_any_configuration() {
 fn client_lists_have_maximum_length() {
     let mut desk = member(&[]);
     let entries: Vec<_> = (0..300).map(|pid| ("g", pid)).collect();
-    desk.configure(
-        &[LOCAL, OTHER],
-        &[LOCAL],
-        ring(8),
-        &[(OTHER, list(&entries))],
-    );
+    let lists = [(OTHER, list(&entries))];
+    desk.configure(&[LOCAL, OTHER], &[LOCAL], ring(8), &lists);
     let lengths: Vec<_> = of_member(&mut desk)
         .iter()
         .map(|event| match event {

@@ -52,24 +52,30 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// Returns `None` if the step names a node or a client, and there is none.
+fn take(world: &mut World, step: Step) -> Option<()> {
+    match step {
+        Step::Join { node, name, pid } => world.join(world.node(node)?, name, pid),
+        Step::Leave { client } => world.leave(world.client(client)?),
+        Step::Again { client, name } => world.join_again(world.client(client)?, name),
+        Step::Close { client } => world.close(world.client(client)?),
+        Step::Mcast { client } => world.mcast(world.client(client)?),
+        Step::Part { client } => world.part(world.client(client)?),
+        Step::Send { node, count } => world.send(world.node(node)?, count),
+        Step::Deliver { node, count } => world.deliver_to(world.node(node)?, count.into()),
+        Step::Configure {
+            places,
+            crash,
+            last,
+        } => world.configure(places, crash, last),
+    }
+    Some(())
+}
+
 fn run(steps: &[Step]) -> World {
     let mut world = World::new();
     for step in steps {
-        match *step {
-            Step::Join { node, name, pid } => world.join(node, name, pid),
-            Step::Leave { client } => world.leave(client),
-            Step::Again { client, name } => world.join_again(client, name),
-            Step::Close { client } => world.close(client),
-            Step::Mcast { client } => world.mcast(client),
-            Step::Part { client } => world.part(client),
-            Step::Send { node, count } => world.send(node, count),
-            Step::Deliver { node, count } => world.deliver(node, count),
-            Step::Configure {
-                places,
-                crash,
-                last,
-            } => world.configure(places, crash, last),
-        }
+        take(&mut world, *step);
     }
     world.heal();
     world
@@ -97,12 +103,8 @@ fn configure(places: [u8; 4], last: u8) -> Step {
 /// Delivers everything in flight.
 fn settle(steps: &mut Vec<Step>) {
     for _ in 0..3 {
-        for node in 0..4 {
-            steps.push(Step::Deliver { node, count: 90 });
-        }
-        for node in 0..4 {
-            steps.push(Step::Send { node, count: 90 });
-        }
+        steps.extend((0..4).map(|node| Step::Deliver { node, count: 90 }));
+        steps.extend((0..4).map(|node| Step::Send { node, count: 90 }));
     }
 }
 
@@ -110,10 +112,8 @@ fn settle(steps: &mut Vec<Step>) {
 fn together() -> Vec<Step> {
     let mut steps = vec![configure([0; 4], 0)];
     settle(&mut steps);
-    for node in 0..4 {
-        let (name, pid) = (0, 0);
-        steps.push(Step::Join { node, name, pid });
-    }
+    let (name, pid) = (0, 0);
+    steps.extend((0..4).map(|node| Step::Join { node, name, pid }));
     settle(&mut steps);
     steps
 }
@@ -122,9 +122,7 @@ fn together() -> Vec<Step> {
 fn members_receive_all_messages() {
     let mut steps = together();
     steps.push(Step::Mcast { client: 0 });
-    for _ in 0..3 {
-        steps.push(Step::Part { client: 1 });
-    }
+    steps.extend([Step::Part { client: 1 }; 3]);
     settle(&mut steps);
     assert_eq!(run(&steps).messages_delivered(), 8);
 }
@@ -137,9 +135,7 @@ fn messages_reach_only_members_of_configuration() {
     steps.push(configure([0; 4], 0));
     // All others complete the exchange. The first node gets the message only after the
     // configuration has ended.
-    for node in 1..4 {
-        steps.push(Step::Deliver { node, count: 90 });
-    }
+    steps.extend((1..4).map(|node| Step::Deliver { node, count: 90 }));
     steps.push(Step::Mcast { client: 1 });
     steps.push(Step::Send { node: 1, count: 90 });
     steps.push(configure([0, 1, 1, 1], 31));

@@ -59,32 +59,18 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 fn ask(cpg: &mut Cpg, client: ClientId, what: u8) {
-    let (guarantee, data, length) = (2, bytes("abc"), 6);
-    let part = |part| Request::PartialMcast {
-        guarantee,
-        length,
-        part,
-        data: data.clone(),
-    };
     let request = match what {
         0 => return cpg.client_connected(client),
         1 => return cpg.client_gone(client),
-        2 => Request::Mcast {
-            guarantee,
-            data: data.clone(),
-        },
-        3 => part(Part::First),
-        4 => part(Part::Last),
+        2 => mcast_request(bytes("abc")),
+        3 => part_request(Part::First, 6, bytes("abc")),
+        4 => part_request(Part::Last, 6, bytes("abc")),
         5 => Request::Finalize,
         6 => Request::Leave {
             group: group("g"),
             pid: 1,
         },
-        _ => Request::Join {
-            group: group("g"),
-            pid: u32::from(what) % 2,
-            flags: 1,
-        },
+        _ => join_request(group("g"), u32::from(what) % 2, 1),
     };
     cpg.handle_request(client, request);
 }
@@ -94,7 +80,6 @@ proptest! {
     fn cpg_never_panics_or_leaks_messages(steps in prop::collection::vec(step(), 0..80)) {
         let mut cpg = Cpg::new(LOCAL);
         let mut here = BTreeSet::new();
-        let nodes = |ids: &[u32]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
         for step in steps {
             match step {
                 Step::Hear(node, message) => cpg.handle_message(NodeId(node), message),

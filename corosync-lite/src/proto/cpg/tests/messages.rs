@@ -137,22 +137,18 @@ fn membership_change_interrupts_fragmented_message() {
 #[test]
 fn inconsistent_fragments_are_rejected() {
     let mut desk = Desk::joined(&[(A, 7)]);
-    let wrong = Status::INVALID_PARAM;
-    assert_eq!(
-        desk.part(A, Part::Middle, 6, "ab"),
-        wrong,
-        "without a first"
-    );
-    assert_eq!(
-        desk.part(A, Part::First, 1, "ab"),
-        wrong,
-        "longer than the whole"
-    );
-    assert_eq!(desk.part(A, Part::First, 6, "ab"), Status::OK);
-    assert_eq!(desk.part(A, Part::Middle, 6, "cdefg"), wrong, "too long");
-    assert_eq!(desk.part(A, Part::Last, 6, "cdef"), wrong, "of nothing");
-    assert_eq!(desk.part(A, Part::First, 6, "ab"), Status::OK);
-    assert_eq!(desk.part(A, Part::Last, 6, "cde"), wrong, "leaves a gap");
+    let (ok, wrong) = (Status::OK, Status::INVALID_PARAM);
+    for (part, length, text, status, what) in [
+        (Part::Middle, 6, "ab", wrong, "without a first"),
+        (Part::First, 1, "ab", wrong, "longer than the whole"),
+        (Part::First, 6, "ab", ok, "a start"),
+        (Part::Middle, 6, "cdefg", wrong, "too long"),
+        (Part::Last, 6, "cdef", wrong, "of nothing"),
+        (Part::First, 6, "ab", ok, "a new start"),
+        (Part::Last, 6, "cde", wrong, "leaves a gap"),
+    ] {
+        assert_eq!(desk.part(A, part, length, text), status, "{what}");
+    }
 }
 
 #[test]

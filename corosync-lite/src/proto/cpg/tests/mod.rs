@@ -40,6 +40,10 @@ fn at(nodeid: u32, pid: u32, reason: Reason) -> Address {
     }
 }
 
+fn nodes(ids: &[u32]) -> Vec<NodeId> {
+    ids.iter().copied().map(NodeId).collect()
+}
+
 /// A node and its outputs.
 struct Desk {
     cpg: Cpg,
@@ -115,8 +119,7 @@ impl Desk {
     }
 
     fn join(&mut self, client: ClientId, name: &str, pid: u32, flags: u32) -> Status {
-        let group = group(name);
-        match self.ask(client, Request::Join { group, pid, flags }) {
+        match self.ask(client, join_request(group(name), pid, flags)) {
             Response::Join(status) => status,
             other => panic!("{other:?}"),
         }
@@ -131,21 +134,13 @@ impl Desk {
     }
 
     fn mcast(&mut self, client: ClientId, text: &str) {
-        let (guarantee, data) = (2, bytes(text));
-        self.cpg
-            .handle_request(client, Request::Mcast { guarantee, data });
+        self.cpg.handle_request(client, mcast_request(bytes(text)));
         self.drain();
         assert!(self.responses.is_empty());
     }
 
     fn part(&mut self, client: ClientId, part: Part, length: u32, text: &str) -> Status {
-        let request = Request::PartialMcast {
-            guarantee: 2,
-            length,
-            part,
-            data: bytes(text),
-        };
-        match self.ask(client, request) {
+        match self.ask(client, part_request(part, length, bytes(text))) {
             Response::PartialMcast(status) => status,
             other => panic!("{other:?}"),
         }
@@ -185,6 +180,23 @@ impl Desk {
     fn events(&mut self) -> Vec<(ClientId, Event)> {
         self.drain();
         self.events.drain(..).collect()
+    }
+}
+
+fn join_request(group: Group, pid: u32, flags: u32) -> Request {
+    Request::Join { group, pid, flags }
+}
+
+fn mcast_request(data: Bytes) -> Request {
+    Request::Mcast { guarantee: 2, data }
+}
+
+fn part_request(part: Part, length: u32, data: Bytes) -> Request {
+    Request::PartialMcast {
+        guarantee: 2,
+        length,
+        part,
+        data,
     }
 }
 

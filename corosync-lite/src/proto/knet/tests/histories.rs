@@ -7,8 +7,8 @@ use bytes::Bytes;
 use rand_core::RngCore;
 
 use super::super::*;
-use super::net::{Net, keyed, message};
-use super::{MS, SECOND};
+use super::net::{Net, keyed, numbered};
+use super::{MODES, MS, SECOND};
 
 const NODES: u32 = 3;
 const LINKS: u8 = 2;
@@ -45,10 +45,8 @@ impl History {
 
     fn send(&mut self, node: u32) {
         let len = usize::try_from(20 + self.below(9000)).unwrap();
-        let mut bytes = message(0, len).to_vec();
-        bytes[13..17].copy_from_slice(&self.number.to_le_bytes());
+        let payload = numbered(self.number, len);
         self.number += 1;
-        let payload = Bytes::from(bytes);
         self.sent.insert((NodeId(node), payload.clone()));
         self.net.send(node, Target::All, &payload).unwrap();
     }
@@ -81,8 +79,7 @@ impl History {
             5 => self.net.heal(),
             6 => self.net.path_mtu = [300, 600, 1000, 1500][self.below(4) as usize],
             7 => {
-                let modes = [LinkMode::Passive, LinkMode::Active, LinkMode::RoundRobin];
-                let mode = modes[self.below(3) as usize];
+                let mode = MODES[self.below(3) as usize];
                 self.net.knet(node).set_link_mode(mode);
             }
             8 => {

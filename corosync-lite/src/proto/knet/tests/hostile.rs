@@ -6,16 +6,15 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::super::*;
-use super::net::{Net, address, keyed, message};
-use super::{MS, SECOND};
+use super::net::{Net, address, keyed, message, numbered};
+use super::{MS, SECOND, sealed};
 use crate::proto::knet::suite::Suite;
 
 fn talk(net: &mut Net, rounds: u8) {
     for number in 0..rounds {
         for node in 1..=3 {
-            let mut payload = message(0, 100 + usize::from(number) * 150).to_vec();
-            payload[14] = number;
-            net.send(node, Target::All, &Bytes::from(payload)).unwrap();
+            let payload = numbered(number.into(), 100 + usize::from(number) * 150);
+            net.send(node, Target::All, &payload).unwrap();
         }
         net.run(100 * MS);
     }
@@ -72,12 +71,7 @@ fn dropped_datagrams_are_counted_by_reason() {
     let mut net = Net::after(5 * SECOND, 2, 2);
     let now = net.now;
     let mut seal = Seal::new(keyed(), [3; 32]);
-    let mut sealed = |packet: &[u8]| {
-        let mut out = Vec::new();
-        seal.seal(&mut out, |out| out.extend_from_slice(packet))
-            .unwrap();
-        out
-    };
+    let mut sealed = |packet: &[u8]| sealed(&mut seal, packet);
     let ping = |node: u8, link: u8| {
         let mut packet = vec![0; 26];
         packet[..7].copy_from_slice(&[1, 0x81, 0, node, 0, 0, link]);
@@ -124,8 +118,7 @@ fn dropped_datagrams_are_counted_by_reason() {
     let datagram = sealed(&data(0, 3, 1, 0));
     let again = knet.handle_datagram(now, peer, &datagram);
     assert_eq!(again, Err(Discard::Conflict));
-    net.cut(1, 2, 0);
-    net.cut(1, 2, 1);
+    net.cut_all(1, 2);
     net.run(5 * SECOND);
     let (now, datagram) = (net.now, sealed(&data(0, 1, 0, 0)));
     let unreachable = net.knet(1).handle_datagram(now, peer, &datagram);
@@ -134,25 +127,20 @@ fn dropped_datagrams_are_counted_by_reason() {
 
 fn hostile_packet() -> impl Strategy<Value = Vec<u8>> {
     let kinds = prop::sample::select(vec![0x00, 0x00, 0x81, 0x82, 0x83, 0x84]);
-    (
-        kinds,
-        prop::collection::vec(any::<u8>(), 0..120),
-        0..4_u8,
-        any::<bool>(),
-    )
-        .prop_map(|(kind, body, fragments, all)| {
-            let mut packet = vec![1, kind, 0, 2, 0, 0];
-            packet.extend(body);
-            if kind == 0 && packet.len() > 30 {
-                packet[8] = 0;
-                packet[11] = fragments;
-                packet[13] = 0;
-                if all {
-                    packet[23..27].fill(0);
-                }
+    let body = prop::collection::vec(any::<u8>(), 0..120);
+    (kinds, body, 0..4_u8, any::<bool>()).prop_map(|(kind, body, fragments, all)| {
+        let mut packet = vec![1, kind, 0, 2, 0, 0];
+        packet.extend(body);
+        if kind == 0 && packet.len() > 30 {
+            packet[8] = 0;
+            packet[11] = fragments;
+            packet[13] = 0;
+            if all {
+                packet[23..27].fill(0);
             }
-            packet
-        })
+        }
+        packet
+    })
 }
 
 proptest! {
@@ -164,20 +152,18 @@ proptest! {
     ) {
         let mut net = Net::after(SECOND, 2, 1);
         let mut seal = Seal::new(keyed(), [9; 32]);
-        let mut datagram = Vec::new();
         for packet in packets {
-            seal.seal(&mut datagram, |out| out.extend_from_slice(&packet)).unwrap();
             let sent = super::net::Sent {
                 at: net.now,
                 from: address(2, 0),
                 to: 1,
-                datagram: Bytes::copy_from_slice(&datagram),
+                datagram: Bytes::from(sealed(&mut seal, &packet)),
             };
             net.arrive(&sent);
             net.run(MS);
         }
         let lasting = net.delivered(1).len();
-        net.send(2, Target::All, &message(0, 3000)).unwrap();
+        net.broadcast(2, 3000);
         net.run(10 * MS);
         prop_assert!(net.knet(1).is_reachable(NodeId(2)));
         prop_assert!(net.delivered(1).len() == 1, "{lasting}");

@@ -30,7 +30,7 @@ fn has_only(net: &mut Net, node: u32, number: u8) -> bool {
 fn exchange(net: &mut Net, nodes: u32) {
     for node in 1..=nodes {
         net.delivered(node);
-        net.send(node, Target::All, &message(0, 3000)).unwrap();
+        net.broadcast(node, 3000);
     }
     net.run(10 * MS);
     for node in 1..=nodes {
@@ -151,11 +151,7 @@ fn half_of_the_nodes_follow_a_restarted_one() {
     net.restart(3, suite(0));
     net.restart(4, suite(0));
     net.run(20 * SECOND);
-    assert!(
-        [3, 4]
-            .into_iter()
-            .all(|id| net.knet(1).is_reachable(NodeId(id)))
-    );
+    assert!((3..=4).all(|id| net.knet(1).is_reachable(NodeId(id))));
     load(&mut net, 3, 1);
     load(&mut net, 4, 1);
     net.run(60 * SECOND);

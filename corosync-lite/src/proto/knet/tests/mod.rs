@@ -13,15 +13,29 @@ use std::time::{Duration, Instant};
 use super::send::FORCED_PING_EVERY;
 use super::suite::Suite;
 use super::*;
-use net::{Net, keyed, message};
+use net::{Net, keyed, message, numbered};
 
 pub(super) const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
+const MODES: [LinkMode; 3] = [LinkMode::Passive, LinkMode::Active, LinkMode::RoundRobin];
 
 /// A reference point in time.
 pub(super) fn base() -> Instant {
     static BASE: OnceLock<Instant> = OnceLock::new();
     *BASE.get_or_init(crate::clock::now)
+}
+
+pub(super) fn sealed(seal: &mut Seal, packet: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    seal.seal(&mut out, |out| out.extend_from_slice(packet))
+        .unwrap();
+    out
+}
+
+/// The event of node 1 when link 0 to node 2 goes down.
+fn first_link_down(reason: LinkDownReason) -> Event {
+    let (host, link) = (NodeId(2), 0);
+    Event::LinkDown { host, link, reason }
 }
 
 fn is_down(event: &Event) -> bool {
@@ -34,13 +48,9 @@ fn links_deliver_messages_of_all_sizes() {
     for node in 1..=2 {
         let other = NodeId(3 - node);
         assert!(net.knet(node).is_reachable(other));
-        assert!(
-            net.knet(node)
-                .links()
-                .all(|link| link.usable && link.mtu == 1500)
-        );
         assert_eq!(net.knet(node).data_room(), 1397);
         for link in net.knet(node).links() {
+            assert!(link.usable && link.mtu == 1500);
             assert_eq!((link.data_room, link.ups, link.downs), (1397, 1, 0));
             assert!(link.traffic.total().sent > 5 && link.traffic.total().received_bytes > 400);
         }
@@ -90,12 +100,12 @@ fn unicast_reaches_only_its_target() {
 fn sequence_numbers_wait_for_reachable_node() {
     let mut net = Net::new(2, 1, keyed());
     for _ in 0..10 {
-        net.send(1, Target::All, &message(0, 100)).unwrap();
+        net.broadcast(1, 100);
     }
     assert_eq!(net.knet(1).stats().unreachable, 10);
     assert_eq!(net.knet(1).outbox.seq, 0);
     net.run(5 * SECOND);
-    net.send(1, Target::All, &message(0, 100)).unwrap();
+    net.broadcast(1, 100);
     assert_eq!(net.knet(1).outbox.seq, 1);
 }
 
@@ -105,16 +115,13 @@ fn loss_and_reordering_never_duplicate_or_corrupt() {
     net.loss = 0.03;
     net.copies = 0.2;
     net.jitter = 20 * MS;
-    for mode in [LinkMode::Passive, LinkMode::Active, LinkMode::RoundRobin] {
+    for mode in MODES {
         for node in 1..=3 {
             net.knet(node).set_link_mode(mode);
         }
         let mut sent = Vec::new();
-        for number in 0..300_usize {
-            let payload = message(0, 20 + number * 37 % 9000);
-            let mut bytes = payload.to_vec();
-            bytes[13..15].copy_from_slice(&u16::try_from(number).unwrap().to_le_bytes());
-            let payload = Bytes::from(bytes);
+        for number in 0..300_u32 {
+            let payload = numbered(number, 20 + number as usize * 37 % 9000);
             net.send(1, Target::All, &payload).unwrap();
             sent.push((NodeId(1), payload));
             net.run(5 * MS);
@@ -135,7 +142,7 @@ fn loss_and_reordering_never_duplicate_or_corrupt() {
 
 #[test]
 fn dead_link_is_abandoned_within_ping_timeout() {
-    for mode in [LinkMode::Passive, LinkMode::Active, LinkMode::RoundRobin] {
+    for mode in MODES {
         let mut net = Net::new(2, 2, keyed());
         for node in 1..=2 {
             net.knet(node).set_link_mode(mode);
@@ -144,15 +151,11 @@ fn dead_link_is_abandoned_within_ping_timeout() {
         net.forget_events();
         net.cut(1, 2, 0);
         net.run(1600 * MS);
-        let down = Event::LinkDown {
-            host: NodeId(2),
-            link: 0,
-            reason: LinkDownReason::NoPong,
-        };
+        let down = first_link_down(LinkDownReason::NoPong);
         assert!(net.events(1).contains(&down), "{mode:?}");
         assert!(!net.events(1).iter().any(is_down));
         for _ in 0..20 {
-            net.send(1, Target::All, &message(0, 5000)).unwrap();
+            net.broadcast(1, 5000);
             net.run(MS);
         }
         assert_eq!(net.delivered(2).len(), 20, "{mode:?}");
@@ -166,17 +169,11 @@ fn dead_link_is_abandoned_within_ping_timeout() {
 fn rejected_send_abandons_link_immediately() {
     let mut net = Net::settled(2, 2);
     net.refuse(1, 0);
-    net.send(1, Target::All, &message(0, 100)).unwrap();
+    net.broadcast(1, 100);
     net.run(MS);
-    let down = Event::LinkDown {
-        host: NodeId(2),
-        link: 0,
-        reason: LinkDownReason::SendFailed,
-    };
+    let down = first_link_down(LinkDownReason::SendFailed);
     assert!(net.events(1).contains(&down));
-    net.send(1, Target::All, &message(0, 100)).unwrap();
-    net.run(MS);
-    assert_eq!(net.delivered(2).len(), 1);
+    assert!(net.carries(100, MS));
     assert!(!net.events(1).iter().any(is_down));
     net.heal();
     net.run(10 * SECOND);
@@ -195,8 +192,7 @@ fn host_refusing_on_all_links_is_gone() {
     assert!(net.events(1).contains(&Event::HostDown(NodeId(2))));
     assert!(net.knet(1).is_gone(NodeId(2)));
     // Without a word from the host, it may still answer.
-    net.cut(1, 3, 0);
-    net.cut(1, 3, 1);
+    net.cut_all(1, 3);
     net.run(2 * SECOND);
     assert!(net.events(1).contains(&Event::HostDown(NodeId(3))));
     assert!(!net.knet(1).is_gone(NodeId(3)));
@@ -217,30 +213,27 @@ fn forged_refusal_keeps_link_up() {
 #[test]
 fn host_without_links_goes_down_and_returns() {
     let mut net = Net::settled(2, 2);
-    net.cut(1, 2, 0);
-    net.cut(1, 2, 1);
+    net.cut_all(1, 2);
     net.run(2 * SECOND);
     assert!(net.events(1).contains(&Event::HostDown(NodeId(2))));
     net.heal();
     net.run(5 * SECOND);
     assert!(net.events(1).contains(&Event::HostUp(NodeId(2))));
-    net.send(1, Target::All, &message(0, 100)).unwrap();
-    net.run(MS);
-    assert_eq!(net.delivered(2).len(), 1);
+    assert!(net.carries(100, MS));
 }
 
 #[test]
 fn process_pause_keeps_links_up() {
     let mut net = Net::settled(2, 2);
-    let mut paused = net.pause(1);
+    let paused = net.pause(1);
     net.run(700 * MS);
-    net.resume(1, &mut paused);
+    net.resume(1, paused);
     net.run(5 * SECOND);
     assert_eq!(net.events(1), []);
     assert_eq!(net.events(2), []);
-    let mut paused = net.pause(1);
+    let paused = net.pause(1);
     net.run(10 * SECOND);
-    net.resume(1, &mut paused);
+    net.resume(1, paused);
     net.run(MS);
     assert_eq!(net.events(1), []);
 }
@@ -250,7 +243,7 @@ fn mode_and_priority_select_links() {
     let mut net = Net::after(5 * SECOND, 2, 3);
     let links = |net: &mut Net| {
         for _ in 0..6 {
-            net.send(1, Target::All, &message(0, 100)).unwrap();
+            net.broadcast(1, 100);
         }
         net.run(MS);
         net.take_data_links(1)
@@ -275,14 +268,10 @@ fn path_mtu_is_discovered_and_followed() {
     net.run(20 * SECOND);
     let mtu = net.knet(1).links().next().unwrap().mtu;
     assert!((1392..=1400).contains(&mtu), "{mtu}");
-    net.send(1, Target::All, &message(0, 60_000)).unwrap();
-    net.run(10 * MS);
-    assert_eq!(net.delivered(2).len(), 1);
+    assert!(net.carries(60_000, 10 * MS));
     net.path_mtu = 1000;
     net.run(40 * SECOND);
-    net.send(1, Target::All, &message(0, 60_000)).unwrap();
-    net.run(10 * MS);
-    assert_eq!(net.delivered(2).len(), 1);
+    assert!(net.carries(60_000, 10 * MS));
     net.forget_events();
     net.path_mtu = 300;
     net.run(40 * SECOND);
@@ -296,16 +285,16 @@ fn path_mtu_is_discovered_and_followed() {
 fn restarted_node_is_accepted_immediately() {
     let mut net = Net::after(5 * SECOND, 2, 1);
     for _ in 0..100 {
-        net.send(2, Target::All, &message(0, 100)).unwrap();
-        net.send(1, Target::All, &message(0, 100)).unwrap();
+        net.broadcast(2, 100);
+        net.broadcast(1, 100);
     }
     net.run(100 * MS);
     net.forget_events();
     net.restart(2, keyed());
     net.run(3 * SECOND);
     for number in 0..100 {
-        net.send(2, Target::All, &message(0, 100 + number)).unwrap();
-        net.send(1, Target::All, &message(0, 100 + number)).unwrap();
+        net.broadcast(2, 100 + number);
+        net.broadcast(1, 100 + number);
     }
     net.run(100 * MS);
     assert_eq!(net.delivered(1).len(), 200);
@@ -342,7 +331,7 @@ fn repeatedly_restarted_node_gets_links_quickly() {
             net.run(10 * MS);
         }
         times.push(net.now.duration_since(start));
-        net.send(2, Target::All, &message(0, 100)).unwrap();
+        net.broadcast(2, 100);
         net.run(100 * MS);
         net.kill(2);
         while net.knet(1).is_reachable(NodeId(2)) {
@@ -390,12 +379,8 @@ fn sequence_numbers_wrap_around() {
     net.run(5 * SECOND);
     let mut zero = 0;
     for number in 0..66_000_u32 {
-        let mut bytes = message(0, 20).to_vec();
-        bytes[13..17].copy_from_slice(&number.to_le_bytes());
-        let now = net.now;
-        net.knet(1)
-            .send(now, Target::All, &Bytes::from(bytes))
-            .unwrap();
+        let (now, payload) = (net.now, numbered(number, 20));
+        net.knet(1).send(now, Target::All, &payload).unwrap();
         zero += u32::from(net.knet(1).outbox.seq == 0);
         let mut pings = 0;
         while let Some(transmit) = net.knet(1).poll_transmit() {
@@ -432,9 +417,7 @@ fn hosts_and_links_change_while_running() {
         let now = net.now;
         net.knet(node).remove_link(now, 0);
     }
-    net.send(1, Target::All, &message(0, 100)).unwrap();
-    net.run(10 * MS);
-    assert_eq!(net.delivered(2).len(), 1);
+    assert!(net.carries(100, 10 * MS));
     assert!(!net.events(1).iter().any(is_down));
     let now = net.now;
     net.knet(1).remove_host(now, NodeId(2));

@@ -26,6 +26,13 @@ pub(super) fn message(target: u32, len: usize) -> Bytes {
     Bytes::from(bytes)
 }
 
+/// A message for all that differs from those with another number.
+pub(super) fn numbered(number: u32, len: usize) -> Bytes {
+    let mut bytes = message(0, len).to_vec();
+    bytes[13..17].copy_from_slice(&number.to_le_bytes());
+    Bytes::from(bytes)
+}
+
 pub(super) fn address(node: u32, link: u8) -> SocketAddr {
     let ip = Ipv4Addr::new(10, 0, link, u8::try_from(node).unwrap());
     SocketAddr::from((ip, 5405 + u16::from(link)))
@@ -76,7 +83,6 @@ pub(super) struct Net {
     pub(super) record: Vec<Sent>,
     nodes: u32,
     links: u8,
-    start: Instant,
     pub(super) rng: ChaCha8Rng,
     started: BTreeMap<u32, Instant>,
     knets: BTreeMap<u32, Knet>,
@@ -107,7 +113,6 @@ impl Net {
             record: Vec::new(),
             nodes,
             links,
-            start: now,
             rng: ChaCha8Rng::seed_from_u64(1),
             started: BTreeMap::new(),
             knets: BTreeMap::new(),
@@ -149,7 +154,7 @@ impl Net {
         let mut seed = [u8::try_from(node).unwrap(); 32];
         seed[..8].copy_from_slice(&self.number.to_le_bytes());
         let config = config(node, self.nodes, self.links, suite);
-        let clock = Duration::from_secs(1000) + self.now.duration_since(self.start);
+        let clock = Duration::from_secs(1000) + self.now.duration_since(base());
         let knet = Knet::new(config, seed, clock, self.now).unwrap();
         self.knets.insert(node, knet);
         self.started.insert(node, self.now);
@@ -168,13 +173,13 @@ impl Net {
     }
 
     /// Suspends the process; incoming datagrams wait in its socket.
-    pub(super) fn pause(&mut self, node: u32) -> Option<Knet> {
+    pub(super) fn pause(&mut self, node: u32) -> Knet {
         self.waiting.clear();
-        self.knets.remove(&node)
+        self.knets.remove(&node).unwrap()
     }
 
-    pub(super) fn resume(&mut self, node: u32, paused: &mut Option<Knet>) {
-        self.knets.extend(paused.take().map(|knet| (node, knet)));
+    pub(super) fn resume(&mut self, node: u32, paused: Knet) {
+        self.knets.insert(node, paused);
         for sent in std::mem::take(&mut self.waiting) {
             self.arrive(&sent);
         }
@@ -187,6 +192,10 @@ impl Net {
     /// Cuts the link in both directions.
     pub(super) fn cut(&mut self, one: u32, other: u32, link: u8) {
         self.cut.extend([(one, other, link), (other, one, link)]);
+    }
+
+    pub(super) fn cut_all(&mut self, one: u32, other: u32) {
+        (0..self.links).for_each(|link| self.cut(one, other, link));
     }
 
     /// Makes the node's kernel refuse to send on the link.
@@ -209,6 +218,18 @@ impl Net {
         let result = self.knet(node).send(now, target, payload);
         self.drain(node);
         result
+    }
+
+    /// Sends a message of `len` bytes to all.
+    pub(super) fn broadcast(&mut self, node: u32, len: usize) {
+        self.send(node, Target::All, &message(0, len)).unwrap();
+    }
+
+    /// Whether a message of `len` bytes from node 1 arrives once at node 2 within `time`.
+    pub(super) fn carries(&mut self, len: usize, time: Duration) -> bool {
+        self.broadcast(1, len);
+        self.run(time);
+        self.delivered(2).len() == 1
     }
 
     /// Delivers only one of the datagrams in flight. Returns the number of lost ones.
@@ -238,10 +259,7 @@ impl Net {
 
     pub(super) fn take_data_links(&mut self, node: u32) -> Vec<u8> {
         let mine = |(from, link): (u32, u8)| (from == node).then_some(link);
-        std::mem::take(&mut self.data_links)
-            .into_iter()
-            .filter_map(mine)
-            .collect()
+        self.data_links.drain(..).filter_map(mine).collect()
     }
 
     pub(super) fn run(&mut self, time: Duration) {
@@ -265,17 +283,15 @@ impl Net {
     }
 
     fn time_out(&mut self) {
-        let due = |knet: &Knet| knet.poll_timeout().is_some_and(|at| at <= self.now);
-        let nodes: Vec<u32> = self
-            .knets
-            .iter()
-            .filter_map(|(node, knet)| due(knet).then_some(*node))
-            .collect();
-        for node in nodes {
-            self.timeouts += 1;
-            let now = self.now;
-            self.knet(node).handle_timeout(now);
-            self.drain(node);
+        let now = self.now;
+        for node in 1..=self.nodes {
+            if let Some(knet) = self.knets.get_mut(&node)
+                && knet.poll_timeout().is_some_and(|at| at <= now)
+            {
+                self.timeouts += 1;
+                knet.handle_timeout(now);
+                self.drain(node);
+            }
         }
     }
 

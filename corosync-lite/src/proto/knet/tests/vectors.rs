@@ -10,20 +10,30 @@ use crate::wire::pg::Frame;
 use crate::wire::srp::Message;
 use crate::wire::vectors::capture;
 
-/// Result for a node that receives all datagrams: messages, duplicates, other drops.
-fn receive(name: &str) -> (usize, usize, usize) {
+type Received = Result<Option<Bytes>, Discard>;
+
+/// The data packets of a capture: header, payload, and the result for a node that receives them all.
+fn receive_all(name: &str) -> Vec<(DataHeader, Vec<u8>, Received)> {
     let mut hosts: BTreeMap<u16, Host> = BTreeMap::new();
-    let (mut messages, mut duplicates, mut others) = (0, 0, 0);
-    let now = base();
+    let mut packets = Vec::new();
     for datagram in capture(name) {
         let packet = Packet::decode(&datagram.payload).unwrap();
-        let Body::Data(header, payload) = packet.body else {
-            continue;
-        };
-        let host = hosts.entry(packet.node).or_insert_with(Host::new);
-        host.reachable = true;
-        let fingerprint = Fingerprint::of(&datagram.payload);
-        match receive_data(now, host, fingerprint, &header, payload) {
+        if let Body::Data(header, payload) = packet.body {
+            let host = hosts.entry(packet.node).or_insert_with(Host::new);
+            host.reachable = true;
+            let fingerprint = Fingerprint::of(&datagram.payload);
+            let result = receive_data(base(), host, fingerprint, &header, payload);
+            packets.push((header, payload.to_vec(), result));
+        }
+    }
+    packets
+}
+
+/// Counts messages, duplicates and other drops.
+fn receive(name: &str) -> (usize, usize, usize) {
+    let (mut messages, mut duplicates, mut others) = (0, 0, 0);
+    for (_, _, result) in receive_all(name) {
+        match result {
             Ok(Some(_)) => messages += 1,
             Ok(None) => (),
             Err(Discard::Duplicate) => duplicates += 1,
@@ -48,33 +58,19 @@ fn captured_large_message_is_reassembled() {
 
 const MODELS: [&str; 7] = ["zlib", "lz4", "lz4hc", "lzo2", "lzma", "bzip2", "zstd"];
 
-/// Calls `check` for each compressed datagram in the capture of a model.
-fn for_compressed(model: &str, mut check: impl FnMut(u16, Fingerprint, &DataHeader, &[u8])) {
-    for datagram in capture(&format!("knet-compress-{model}.pcap.gz")) {
-        let packet = Packet::decode(&datagram.payload).unwrap();
-        if let Body::Data(header, payload) = packet.body
-            && header.compression != 0
-        {
-            check(
-                packet.node,
-                Fingerprint::of(&datagram.payload),
-                &header,
-                payload,
-            );
-        }
-    }
+/// The compressed packets in the capture of a model.
+fn compressed(model: &str) -> impl Iterator<Item = (DataHeader, Vec<u8>, Received)> {
+    let packets = receive_all(&format!("knet-compress-{model}.pcap.gz")).into_iter();
+    packets.filter(|(header, ..)| header.compression != 0)
 }
 
 #[test]
 fn captured_messages_of_all_models_are_decompressed() {
     for (number, model) in (1..).zip(MODELS) {
-        let mut hosts: BTreeMap<u16, Host> = BTreeMap::new();
         let mut frames = 0;
-        for_compressed(model, |node, fingerprint, header, payload| {
+        for (header, _, result) in compressed(model) {
             assert_eq!(header.compression, number);
-            let host = hosts.entry(node).or_insert_with(Host::new);
-            host.reachable = true;
-            match receive_data(base(), host, fingerprint, header, payload) {
+            match result {
                 Ok(Some(message)) => {
                     if let Message::Mcast(mcast) = Message::decode(&message).unwrap() {
                         Frame::decode(&mcast.body).unwrap();
@@ -84,7 +80,7 @@ fn captured_messages_of_all_models_are_decompressed() {
                 Ok(None) | Err(Discard::Duplicate) => {}
                 Err(error) => panic!("{model}: {error}"),
             }
-        });
+        }
         assert!(frames > 0, "{model}");
     }
 }
@@ -92,9 +88,8 @@ fn captured_messages_of_all_models_are_decompressed() {
 #[test]
 fn damaged_compressed_messages_are_survived() {
     for (number, model) in (1..).zip(MODELS) {
-        let mut samples = Vec::new();
-        for_compressed(model, |_, _, _, payload| samples.push(payload.to_vec()));
-        let sample = samples.into_iter().min_by_key(Vec::len).unwrap();
+        let samples = compressed(model).map(|(_, payload, _)| payload);
+        let sample = samples.min_by_key(Vec::len).unwrap();
         let whole = decompress(number, &sample).unwrap();
         let (half, _) = sample.split_at(sample.len() / 2);
         assert_ne!(decompress(number, half), Some(whole), "{model}");

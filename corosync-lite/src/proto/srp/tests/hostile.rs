@@ -4,8 +4,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::sim::Sim;
-use super::{alone, configurations, drain, join, ms, ring, ring_of, token};
-use crate::proto::srp::{Config, Destination, Discard, Output, Phase, State};
+use super::{alone, configurations, drain, join, ms, ring, ring_of, to_itself, token};
+use crate::proto::srp::{Config, Discard, Phase, State};
 use crate::wire::srp::{CommitToken, Header, NodeId, SeqNo, is_orf_token};
 
 #[test]
@@ -20,7 +20,7 @@ fn replayed_ring_changes_nothing() {
     sim.run(ms(8000)).unwrap();
     assert!(sim.is_whole());
     let since = sim.now / 1000;
-    let recorded = sim.recorded();
+    let recorded = sim.recorded.clone();
     assert!(recorded.iter().any(|datagram| is_orf_token(datagram)));
     for datagram in recorded {
         for id in sim.ids() {
@@ -43,7 +43,7 @@ fn replayed_former_member_does_not_break_ring() {
     sim.leave(NodeId(3)).unwrap();
     sim.run(ms(1000)).unwrap();
     let since = sim.now / 1000;
-    for datagram in sim.recorded() {
+    for datagram in sim.recorded.clone() {
         for id in [1, 2] {
             sim.arrive(NodeId(id), datagram.clone()).unwrap();
         }
@@ -161,12 +161,8 @@ proptest! {
             now += ms(wait * 400);
             srp.handle_timeout(now);
             srp.handle_datagram(now, &Bytes::from(bytes)).ok();
-            for output in drain(&mut srp) {
-                if let Output::Transmit(transmit) = output
-                    && transmit.to == Destination::Node(NodeId(1))
-                {
-                    srp.handle_datagram(now, &transmit.datagram).ok();
-                }
+            for datagram in to_itself(&mut srp) {
+                srp.handle_datagram(now, &datagram).ok();
             }
             prop_assert!(srp.queued() < 40_000);
         }

@@ -16,24 +16,12 @@ fn ring_id_is_stored_before_use() {
     );
     srp.start(now);
     let outputs = drain(&mut srp);
-    let persist = outputs
+    let persist = outputs.iter().position(|it| *it == Output::Persist(13));
+    let is_commit = |datagram| matches!(Message::decode(datagram), Ok(Message::CommitToken(_)));
+    let used = outputs
         .iter()
-        .position(|output| *output == Output::Persist(13))
-        .unwrap();
-    let uses_it = |output: &Output| match output {
-        Output::Transmit(transmit) => {
-            matches!(
-                Message::decode(&transmit.datagram),
-                Ok(Message::CommitToken(_))
-            )
-        }
-        _ => false,
-    };
-    assert_eq!(
-        outputs.iter().position(uses_it),
-        Some(persist + 2),
-        "{outputs:?}"
-    );
+        .position(|it| matches!(it, Output::Transmit(it) if is_commit(&it.datagram)));
+    assert_eq!(used, Some(persist.unwrap() + 2), "{outputs:?}");
     assert_eq!(srp.ring(), ring(3, 13));
 }
 
@@ -83,17 +71,10 @@ fn partitions_continue_and_merge() {
         Event::Transitional { members, .. } if *at >= since => Some((id.0, members.len())),
         _ => None,
     };
-    let together: Vec<_> = sim.journal.iter().filter_map(together).collect();
-    assert_eq!(
-        together.len(),
-        5,
-        "one configuration change each: {together:?}"
-    );
-    assert!(
-        together
-            .iter()
-            .all(|(id, count)| *count == if *id < 3 { 2 } else { 3 })
-    );
+    let mut together: Vec<_> = sim.journal.iter().filter_map(together).collect();
+    together.sort_unstable();
+    // One configuration change each, with the members of its own partition.
+    assert_eq!(together, [(1, 2), (2, 2), (3, 3), (4, 3), (5, 3)]);
     sim.checker.finish(&[]).unwrap();
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::sim::Sim;
-use super::{alone, drain, ms, ring_of, token};
+use super::{Srp, alone, drain, ms, ring_of, token};
 use crate::proto::srp::ordering::SortQueue;
 use crate::proto::srp::token::Rotation;
 use crate::proto::srp::{Backpressure, Config, Delivery, Destination, Event, Lane, Output, Phase};
@@ -262,21 +262,13 @@ fn full_queue_rejects_frames() {
     };
     let (mut srp, now) = alone(config.clone());
     assert_eq!(srp.room(Lane::Ordinary), 2);
-    let long = Bytes::from(vec![0; 11]);
+    let send = |srp: &mut Srp, len| srp.mcast(now, Lane::Ordinary, vec![0; len].into());
     let too_long = Backpressure::TooLong { len: 11, max: 10 };
-    assert_eq!(srp.mcast(now, Lane::Ordinary, long), Err(too_long));
-    for _ in 0..2 {
-        srp.mcast(now, Lane::Ordinary, Bytes::from_static(b"x"))
-            .unwrap();
-    }
-    assert_eq!(
-        srp.mcast(now, Lane::Ordinary, Bytes::new()),
-        Err(Backpressure::Full)
-    );
+    assert_eq!(send(&mut srp, 11), Err(too_long));
+    send(&mut srp, 1).unwrap();
+    send(&mut srp, 1).unwrap();
+    assert_eq!(send(&mut srp, 0), Err(Backpressure::Full));
     srp.leave();
-    assert_eq!(
-        srp.mcast(now, Lane::Ordinary, Bytes::new()),
-        Err(Backpressure::Stopped)
-    );
+    assert_eq!(send(&mut srp, 0), Err(Backpressure::Stopped));
     assert_eq!(srp.poll_timeout(), None);
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::ring;
 use crate::proto::srp::ordering::SortQueue;
-use crate::proto::srp::{Config, Destination, Event, Output, Phase, Srp, State};
+use crate::proto::srp::{Config, Destination, Discard, Event, Output, Phase, Srp, State};
 use crate::wire::srp::{ENCAPSULATED_NOT, Mcast, MembJoin, Message, NodeId, RingId, SeqNo};
 use crate::wire::vectors::{text, unhex};
 
@@ -200,39 +200,24 @@ impl Stand {
             }
             // Only the messages that it sends matter here, not those that it drops.
             let result = self.srp.handle_datagram(self.now, &line.datagram);
-            assert_ne!(
-                result,
-                Err(crate::proto::srp::Discard::Implausible),
-                "{:?}",
-                line.message
-            );
+            assert_ne!(result, Err(Discard::Implausible), "{:?}", line.message);
             self.run_outputs();
         }
     }
 
     /// Compares all messages that the captured node sent after `start`.
     fn compare(&self, lines: &[Line], start: u64) -> usize {
-        let mut count = 0;
-        let own = lines
-            .iter()
-            .filter(|line| line.from == self.srp.node() && line.at >= start);
-        for line in own {
+        let (node, mut count) = (self.srp.node(), 0);
+        for line in lines.iter().filter(|it| it.from == node && it.at >= start) {
+            let at = line.at;
             if let Some((key, expected)) = keyed(&line.message) {
-                let sent = self.sent.get(&key);
-                assert_eq!(
-                    sent,
-                    Some(&expected),
-                    "{} at {} us",
-                    self.srp.node(),
-                    line.at
-                );
+                assert_eq!(self.sent.get(&key), Some(&expected), "{node} at {at} us");
                 count += 1;
             }
             if let Message::MembJoin(join) = &line.message {
                 assert!(
                     self.proposals.contains(&proposal(join)),
-                    "{join:?} at {} us",
-                    line.at
+                    "{join:?} at {at} us"
                 );
                 count += 1;
             }

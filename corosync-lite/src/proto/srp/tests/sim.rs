@@ -67,6 +67,13 @@ pub(super) struct Node {
     pub(super) delivered: u64,
 }
 
+impl Node {
+    pub(super) fn process(&self, node: NodeId) -> Process {
+        let life = self.life;
+        Process { node, life }
+    }
+}
+
 /// The simulated cluster.
 #[derive(Debug)]
 pub(super) struct Sim {
@@ -81,7 +88,8 @@ pub(super) struct Sim {
     pub(super) side: BTreeMap<NodeId, u8>,
     agenda: BinaryHeap<Reverse<(u64, u64, Happening)>>,
     counter: u64,
-    recorded: Vec<Bytes>,
+    /// All datagrams sent so far, up to a limit.
+    pub(super) recorded: Vec<Bytes>,
     pub(super) checker: Checker,
     pub(super) trace: VecDeque<String>,
     /// Hash of all events.
@@ -111,14 +119,15 @@ fn fnv(digest: u64, bytes: &[u8]) -> u64 {
 
 impl Sim {
     pub(super) fn new(seed: u64, node_count: u32, config: Config) -> Self {
-        let mut sim = Self {
+        let ids = || (1..=node_count).map(NodeId);
+        Self {
             base: crate::clock::now(),
             now: 0,
             random: Random(seed),
             conditions: NetworkConditions::GOOD,
             config,
-            nodes: BTreeMap::new(),
-            side: BTreeMap::new(),
+            nodes: ids().map(|id| (id, Node::default())).collect(),
+            side: ids().map(|id| (id, 0)).collect(),
             agenda: BinaryHeap::new(),
             counter: 0,
             recorded: Vec::new(),
@@ -132,12 +141,7 @@ impl Sim {
             sent: 0,
             mangled: 0,
             is_unchecked: false,
-        };
-        for id in 1..=node_count {
-            sim.nodes.insert(NodeId(id), Node::default());
-            sim.side.insert(NodeId(id), 0);
         }
-        sim
     }
 
     pub(super) fn time(&self) -> Instant {
@@ -228,22 +232,15 @@ impl Sim {
     pub(super) fn submit(&mut self, id: NodeId, len: usize) -> Result<(), String> {
         let now = self.time();
         let node = self.nodes.get_mut(&id).unwrap();
-        let Some(srp) = &mut node.srp else {
+        let Some(srp) = node.srp.as_mut().filter(|_| !node.stopped) else {
             return Ok(());
         };
-        if node.stopped {
-            return Ok(());
-        }
         let mut frame = format!("M {id} {} {} ", node.life, node.sent).into_bytes();
         frame.resize(frame.len() + len, b'x');
         let frame = Bytes::from(frame);
         if srp.mcast(now, Lane::Ordinary, frame.clone()).is_ok() {
             node.sent += 1;
-            let process = Process {
-                node: id,
-                life: node.life,
-            };
-            self.checker.submitted(process, frame);
+            self.checker.submitted(node.process(id), frame);
         }
         self.run_outputs(id)
     }
@@ -359,9 +356,7 @@ impl Sim {
             .max(self.now);
         if node.wake_at.is_none_or(|planned| at < planned) && !node.stopped {
             node.wake_at = Some(at);
-            self.counter += 1;
-            self.agenda
-                .push(Reverse((at, self.counter, Happening::Wake { node: id })));
+            self.schedule(at, Happening::Wake { node: id });
         }
     }
 
@@ -394,11 +389,6 @@ impl Sim {
         self.post(to, datagram.clone());
     }
 
-    /// All datagrams sent so far, up to a limit.
-    pub(super) fn recorded(&self) -> Vec<Bytes> {
-        self.recorded.clone()
-    }
-
     /// Deletes the node's stored state.
     pub(super) fn wipe(&mut self, id: NodeId) {
         self.node(id).stored_ring_seq = 0;
@@ -409,13 +399,12 @@ impl Sim {
         if self.random.chance(self.conditions.slow) {
             delay *= 1 + self.random.below(200);
         }
+        self.schedule(self.now + delay * 1000, Happening::Arrival { to, datagram });
+    }
+
+    fn schedule(&mut self, at: u64, happening: Happening) {
         self.counter += 1;
-        let at = self.now + delay * 1000;
-        self.agenda.push(Reverse((
-            at,
-            self.counter,
-            Happening::Arrival { to, datagram },
-        )));
+        self.agenda.push(Reverse((at, self.counter, happening)));
     }
 
     /// A minimal upper layer: after each configuration every member sends one message, and ordinary
@@ -427,12 +416,9 @@ impl Sim {
         self.journal.push((self.now / 1000, id, event.clone()));
         let now = self.time();
         let node = self.nodes.get_mut(&id).unwrap();
+        let process = node.process(id);
         let Some(srp) = &mut node.srp else {
             return Ok(());
-        };
-        let process = Process {
-            node: id,
-            life: node.life,
         };
         match event {
             Event::Regular { ring, members, .. } => {
@@ -477,18 +463,17 @@ impl Sim {
     /// Whether all nodes are running in one ring.
     pub(super) fn is_one_ring(&self) -> bool {
         let all = self.ids();
-        let rings: BTreeSet<_> = self
-            .nodes
-            .values()
-            .map(|node| node.regular.clone())
-            .collect();
+        let rings: BTreeSet<_> = self.nodes.values().map(|node| &node.regular).collect();
         let is_ready = |node: &Node| {
             node.srp
                 .as_ref()
                 .is_some_and(|srp| srp.phase() == Phase::Operational)
         };
         rings.len() == 1
-            && rings.iter().flatten().all(|(_, members)| *members == all)
+            && rings
+                .into_iter()
+                .flatten()
+                .all(|(_, members)| *members == all)
             && self.nodes.values().all(is_ready)
     }
 

@@ -1,6 +1,5 @@
 //! Seeded random histories: first faults (safety), then a repaired network (liveness).
 
-use super::checker::Process;
 use super::ms;
 use super::sim::{NetworkConditions, Sim};
 use crate::proto::srp::random::Random;
@@ -95,18 +94,11 @@ fn heal(sim: &mut Sim) -> Result<(), String> {
     if !sim.is_whole() {
         return Err("the ring does not stay".to_string());
     }
-    let lives: Vec<Process> = sim
-        .nodes
-        .iter()
-        .map(|(id, node)| Process {
-            node: *id,
-            life: node.life,
-        })
-        .collect();
+    let lives = Vec::from_iter(sim.nodes.iter().map(|(id, node)| node.process(*id)));
     sim.checker.finish(&lives)
 }
 
-fn history(seed: u64, steps: u64, is_verbose: bool) -> (Sim, Result<(), String>) {
+fn history(seed: u64, is_verbose: bool) -> (Sim, Result<(), String>) {
     let mut random = Random(seed);
     let node_count = if random.chance(100) {
         16
@@ -124,7 +116,7 @@ fn history(seed: u64, steps: u64, is_verbose: bool) -> (Sim, Result<(), String>)
             sim.start(id)?;
         }
         let faults = 20 + random.below(200);
-        for _ in 0..steps {
+        for _ in 0..STEPS {
             let pause = random.below(60);
             sim.run(ms(pause))?;
             let ids = sim.ids();
@@ -144,10 +136,10 @@ fn history(seed: u64, steps: u64, is_verbose: bool) -> (Sim, Result<(), String>)
 }
 
 fn must_hold(seed: u64) -> Sim {
-    let (sim, result) = history(seed, STEPS, false);
+    let (sim, result) = history(seed, false);
     if let Err(error) = result {
         // Run it again with a full trace.
-        let (sim, _) = history(seed, STEPS, true);
+        let (sim, _) = history(seed, true);
         let trace: Vec<_> = sim.trace.iter().cloned().collect();
         panic!(
             "seed {seed}: {error}\n{}\n{}",
@@ -165,12 +157,9 @@ fn must_hold(seed: u64) -> Sim {
 
 #[test]
 fn histories_keep_virtual_synchrony() {
-    let first = std::env::var("SRP_SEED")
-        .ok()
-        .and_then(|seed| seed.parse().ok());
-    let count = std::env::var("SRP_SEEDS").ok().and_then(|n| n.parse().ok());
-    let first = first.unwrap_or(0);
-    for seed in first..first + count.unwrap_or(SEEDS) {
+    let variable = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+    let first = variable("SRP_SEED").unwrap_or(0);
+    for seed in first..first + variable("SRP_SEEDS").unwrap_or(SEEDS) {
         must_hold(seed);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::*;
 
 /// A client and its view.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Watch {
     pub(super) node: u32,
     pub(super) pid: u32,
@@ -39,12 +39,7 @@ impl Watch {
             pid,
             group,
             wants: true,
-            view: None,
-            sent: Vec::new(),
-            came_back: Vec::new(),
-            parts: BTreeMap::new(),
-            delivered: 0,
-            sending: None,
+            ..Self::default()
         }
     }
 
@@ -79,12 +74,8 @@ impl Watch {
                 data,
             } => {
                 assert_eq!(group, &self.group);
-                self.see_part(
-                    (*nodeid, *pid),
-                    usize::try_from(*length).unwrap(),
-                    *part,
-                    data,
-                );
+                let length = usize::try_from(*length).unwrap();
+                self.see_part((*nodeid, *pid), length, *part, data);
             }
         }
     }

@@ -61,6 +61,11 @@ pub(super) struct World {
     next_message: u32,
 }
 
+/// The key at this place, modulo the number of keys.
+fn pick<K: Copy, V>(map: &BTreeMap<K, V>, number: u8) -> Option<K> {
+    map.keys().cycle().nth(usize::from(number)).copied()
+}
+
 impl World {
     pub(super) fn new() -> Self {
         let mut world = Self::default();
@@ -91,7 +96,6 @@ impl World {
     fn enter(&mut self, members: &[u32], together: &BTreeMap<u32, Vec<u32>>) {
         let ring = self.rings.len();
         let seq = u64::try_from(ring).unwrap();
-        let ids = |list: &[u32]| list.iter().copied().map(NodeId).collect::<Vec<_>>();
         self.rings.push(Ring {
             members: members.to_vec(),
             log: Vec::new(),
@@ -104,7 +108,7 @@ impl World {
             self.paths.insert((ring, *id), node.path.clone());
             let rep = NodeId(members[0]);
             node.cpg
-                .sync_init(&ids(members), &ids(&together[id]), RingId { rep, seq });
+                .sync_init(&nodes(members), &nodes(&together[id]), RingId { rep, seq });
             node.cpg.sync_process();
             self.drain(*id, None);
             self.rings[ring].log.push((*id, Body::Barrier));
@@ -154,7 +158,7 @@ impl World {
         responses
     }
 
-    fn deliver_to(&mut self, id: u32, count: usize) {
+    pub(super) fn deliver_to(&mut self, id: u32, count: usize) {
         for _ in 0..count {
             let node = &self.nodes[&id];
             let (ring, at) = (node.ring, node.at);
@@ -260,14 +264,12 @@ impl World {
         }
     }
 
-    fn node(&self, number: u8) -> Option<u32> {
-        let ids: Vec<u32> = self.nodes.keys().copied().collect();
-        (!ids.is_empty()).then(|| ids[usize::from(number) % ids.len()])
+    pub(super) fn node(&self, number: u8) -> Option<u32> {
+        pick(&self.nodes, number)
     }
 
-    fn client(&self, number: u8) -> Option<ClientId> {
-        let ids: Vec<ClientId> = self.clients.keys().copied().collect();
-        (!ids.is_empty()).then(|| ids[usize::from(number) % ids.len()])
+    pub(super) fn client(&self, number: u8) -> Option<ClientId> {
+        pick(&self.clients, number)
     }
 
     /// Sends a request to a node, unless an exchange is in progress.
@@ -281,10 +283,7 @@ impl World {
         Some(self.drain(id, None))
     }
 
-    pub(super) fn join(&mut self, node: u8, name: u8, pid: u8) {
-        let Some(id) = self.node(node) else {
-            return;
-        };
+    pub(super) fn join(&mut self, id: u32, name: u8, pid: u8) {
         let group = group(["g", "h"][usize::from(name % 2)]);
         let pid = u32::from(pid % 3);
         self.next_client += 1;
@@ -298,12 +297,7 @@ impl World {
 
     fn ask_to_join(&mut self, client: ClientId, group: Group) {
         let pid = self.clients[&client].pid;
-        let request = Request::Join {
-            group: group.clone(),
-            pid,
-            flags: 1,
-        };
-        let responses = self.ask(client, request);
+        let responses = self.ask(client, join_request(group.clone(), pid, 1));
         let joining = responses.is_some_and(|got| got == [Response::Join(Status::OK)]);
         let watch = self.clients.get_mut(&client).unwrap();
         watch.wants = joining;
@@ -312,20 +306,14 @@ impl World {
         }
     }
 
-    pub(super) fn join_again(&mut self, client: u8, name: u8) {
-        let Some(client) = self.client(client) else {
-            return;
-        };
+    pub(super) fn join_again(&mut self, client: ClientId, name: u8) {
         let watch = &self.clients[&client];
         if !watch.wants && watch.view.is_none() {
             self.ask_to_join(client, group(["g", "h"][usize::from(name % 2)]));
         }
     }
 
-    pub(super) fn leave(&mut self, client: u8) {
-        let Some(client) = self.client(client) else {
-            return;
-        };
+    pub(super) fn leave(&mut self, client: ClientId) {
         let watch = &self.clients[&client];
         let (group, pid) = (watch.group.clone(), watch.pid);
         let responses = self.ask(client, Request::Leave { group, pid });
@@ -335,46 +323,29 @@ impl World {
         }
     }
 
-    pub(super) fn close(&mut self, client: u8) {
-        let Some(client) = self.client(client) else {
-            return;
-        };
+    pub(super) fn close(&mut self, client: ClientId) {
         let watch = self.clients.remove(&client).unwrap();
         let node = self.nodes.get_mut(&watch.node).unwrap();
         node.cpg.client_gone(client);
         self.drain(watch.node, None);
     }
 
-    pub(super) fn mcast(&mut self, client: u8) {
-        let Some(client) = self.client(client) else {
-            return;
-        };
+    pub(super) fn mcast(&mut self, client: ClientId) {
         self.next_message += 1;
         let id = self.next_message;
-        let (guarantee, data) = (2, payload(id));
-        if self
-            .ask(client, Request::Mcast { guarantee, data })
-            .is_some()
-        {
+        if self.ask(client, mcast_request(payload(id))).is_some() {
             let watch = self.clients.get_mut(&client).unwrap();
             watch.sent.extend(watch.wants.then_some(id));
         }
     }
 
-    pub(super) fn part(&mut self, client: u8) {
-        let Some(client) = self.client(client) else {
-            return;
-        };
+    pub(super) fn part(&mut self, client: ClientId) {
         let (id, out) = self.clients[&client].sending.unwrap_or_else(|| {
             self.next_message += 1;
             (self.next_message, 0)
         });
-        let request = Request::PartialMcast {
-            guarantee: 2,
-            length: WHOLE,
-            part: [Part::First, Part::Middle, Part::Last][usize::try_from(out).unwrap()],
-            data: payload(id),
-        };
+        let part = [Part::First, Part::Middle, Part::Last][usize::try_from(out).unwrap()];
+        let request = part_request(part, WHOLE, payload(id));
         let Some(responses) = self.ask(client, request) else {
             return;
         };
@@ -394,10 +365,7 @@ impl World {
         };
     }
 
-    pub(super) fn send(&mut self, node: u8, count: u8) {
-        let Some(id) = self.node(node) else {
-            return;
-        };
+    pub(super) fn send(&mut self, id: u32, count: u8) {
         let node = self.nodes.get_mut(&id).unwrap();
         if node.in_sync {
             return;
@@ -405,12 +373,6 @@ impl World {
         let count = usize::from(count).min(node.ordinary.len());
         for message in node.ordinary.drain(..count) {
             self.rings[node.ring].log.push((id, Body::Message(message)));
-        }
-    }
-
-    pub(super) fn deliver(&mut self, node: u8, count: u8) {
-        if let Some(id) = self.node(node) {
-            self.deliver_to(id, usize::from(count));
         }
     }
 
@@ -475,12 +437,11 @@ impl World {
         }
         self.configure([0; 4], 15, 255);
         for _ in 0..3 {
-            for number in 0..4 {
-                self.deliver(number, u8::MAX);
-                self.deliver(number, u8::MAX);
+            for id in 1..=NODES {
+                self.deliver_to(id, 2 * usize::from(u8::MAX));
             }
-            for number in 0..4 {
-                self.send(number, u8::MAX);
+            for id in 1..=NODES {
+                self.send(id, u8::MAX);
             }
         }
         for node in self.nodes.values() {
@@ -495,12 +456,8 @@ impl World {
                 processes.insert((watch.group.clone(), NodeId(watch.node), watch.pid));
             }
         }
-        for node in self.nodes.values() {
-            let table = node.cpg.processes();
-            let table: BTreeSet<_> = table
-                .map(|(group, id, pid)| (group.clone(), id, pid))
-                .collect();
-            assert_eq!(table, processes);
+        for id in 1..=NODES {
+            assert_eq!(BTreeSet::from_iter(self.table(id)), processes);
         }
     }
 
