@@ -194,27 +194,19 @@ mod tests {
     fn errors_name_their_file() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("corosync.conf");
-        let error = config(&path, |_| ThisHost).unwrap_err();
-        assert_eq!(error.exit_code(), 8);
-        assert!(error.render().contains("'-c FILE'"));
+        let exit_code = |expected: &str| {
+            let error = config(&path, |_| ThisHost).unwrap_err();
+            assert!(error.render().contains(expected), "{}", error.render());
+            error.exit_code()
+        };
+        assert_eq!(exit_code("'-c FILE'"), 8);
         fs::write(&path, CONF).unwrap();
         let directory = root.path().join("uidgid.d");
         fs::create_dir(&directory).unwrap();
         fs::write(directory.join("a"), "uidgid {\n  what\n}\n").unwrap();
-        let error = config(&path, |_| ThisHost).unwrap_err();
-        assert!(
-            error.render().contains("uidgid.d/a:2:"),
-            "{}",
-            error.render()
-        );
+        exit_code("uidgid.d/a:2:");
         fs::remove_file(directory.join("a")).unwrap();
         fs::write(&path, format!("{CONF}logging {{\n  debug: loud\n}}\n")).unwrap();
-        let error = config(&path, |_| ThisHost).unwrap_err();
-        assert_eq!(error.exit_code(), 7);
-        assert!(
-            error.render().contains("  debug: loud\n"),
-            "{}",
-            error.render()
-        );
+        assert_eq!(exit_code("  debug: loud\n"), 7);
     }
 }

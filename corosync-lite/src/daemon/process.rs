@@ -105,26 +105,18 @@ mod tests {
 
     use super::*;
 
-    fn scheduling(text: &str) -> Result<Scheduling, String> {
+    /// Whether it is round robin, and the nice value.
+    fn scheduling(text: &str) -> Result<(bool, i32), String> {
         Scheduling::read(&keys(&format!("system {{\n{text}\n}}\n")))
+            .map(|it| (it.round_robin, it.nice))
     }
 
     #[test]
     fn scheduling_follows_settings() {
-        let plain = Scheduling {
-            round_robin: true,
-            nice: 0,
-        };
-        assert_eq!(scheduling(""), Ok(plain));
-        let other = Scheduling {
-            round_robin: false,
-            nice: -5,
-        };
-        assert_eq!(scheduling("  sched_rr: no\n  priority: -5"), Ok(other));
-        assert_eq!(
-            scheduling("  priority: max").map(|it| it.nice),
-            Ok(i32::MIN)
-        );
+        assert_eq!(scheduling(""), Ok((true, 0)));
+        let both = "  sched_rr: no\n  priority: -5";
+        assert_eq!(scheduling(both), Ok((false, -5)));
+        assert_eq!(scheduling("  priority: max"), Ok((true, i32::MIN)));
         let error = scheduling("  priority: high").unwrap_err();
         assert_eq!(error, "Priority value high is invalid");
     }

@@ -393,14 +393,12 @@ mod tests {
             by: NodeId(2),
             reason: "test".to_owned(),
         };
-        assert_eq!(exit_code(&ExitReason::Shutdown(killed)), 255);
-        assert_eq!(
-            exit_code(&ExitReason::Shutdown(ShutdownReason::Requested)),
-            0
-        );
-        assert_eq!(
-            exit_code(&ExitReason::Signal(nix::sys::signal::Signal::SIGTERM)),
-            0
-        );
+        for (reason, code) in [
+            (ExitReason::Shutdown(killed), 255),
+            (ExitReason::Shutdown(ShutdownReason::Requested), 0),
+            (ExitReason::Signal(nix::sys::signal::Signal::SIGTERM), 0),
+        ] {
+            assert_eq!(exit_code(&reason), code);
+        }
     }
 }

@@ -59,17 +59,10 @@ fn subsystem_can_be_excluded_from_debug() {
 fn lines_are_written_in_order() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("log");
-    let rules = Rules {
-        to_stderr: false,
-        to_syslog: false,
-        file: Some(path.clone()),
-        ..Rules::default()
-    };
-    let settings = Arc::new(Settings {
-        rules,
-        timestamp: Timestamp::Off,
-        ..Settings::default()
-    });
+    let settings = Arc::new(settings(&format!(
+        "  to_stderr: no\n  to_syslog: no\n  to_logfile: yes\n  logfile: {}\n  timestamp: off",
+        path.display()
+    )));
     let sinks = Sinks::open(Arc::clone(&settings), false);
     let log = Log(Arc::new(Shared {
         settings: RwLock::new(settings),
@@ -111,10 +104,7 @@ fn slow_log_counts_dropped_lines() {
     for count in 0..6 {
         log.send(Job::Line(dropped_line(count)));
     }
-    let changed = Settings {
-        timestamp: Timestamp::Off,
-        ..Settings::default()
-    };
+    let changed = settings("  timestamp: off");
     log.set(changed.clone());
     log.reopen();
     assert_eq!(jobs.try_iter().count(), 4);

@@ -1,11 +1,12 @@
 use super::*;
-use crate::net::udp::tests::wait_readable;
+use crate::net::udp::tests::{out, wait_readable};
+
+const HERE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
 fn spec(link: u8, port: u16) -> SocketSpec {
-    let bind = SocketAddr::from(([127, 0, 0, 1], port));
     SocketSpec {
         id: SocketId::Link(link),
-        bind,
+        bind: SocketAddr::new(HERE, port),
         multicast: None,
         broadcast: false,
         dont_fragment: false,
@@ -24,14 +25,13 @@ fn sockets_follow_addresses() {
     let wanted = spec(3, free_port());
     sockets.set(vec![wanted.clone()]);
     assert!(sockets.is_incomplete());
-    let here = [IpAddr::from([127, 0, 0, 1])];
     let id = SocketId::Link(3);
     assert!(matches!(
-        sockets.refresh(&here)[..],
+        sockets.refresh(&[HERE])[..],
         [Change::Bound(SocketId::Link(3), _)]
     ));
-    sockets.set(vec![wanted]);
-    assert!(sockets.refresh(&here).is_empty());
+    sockets.set(vec![wanted.clone()]);
+    assert!(sockets.refresh(&[HERE]).is_empty());
     assert!(!sockets.is_incomplete());
     assert!(matches!(
         sockets.refresh(&[])[..],
@@ -39,13 +39,8 @@ fn sockets_follow_addresses() {
     ));
     assert!(sockets.is_incomplete());
 
-    let to = SocketAddr::from(([127, 0, 0, 1], 9));
-    let mut failures = Vec::new();
-    let datagram = Outgoing { to, bytes: b"x" };
-    assert_eq!(
-        sockets.send(id, &[datagram, datagram], false, &mut failures),
-        2
-    );
+    let (datagrams, mut failures) = ([out(wanted.bind, b"x"); 2], Vec::new());
+    assert_eq!(sockets.send(id, &datagrams, false, &mut failures), 2);
     assert_eq!(failures.len(), 2);
     assert_eq!(failures[1].index, Some(1));
     sockets.set(Vec::new());
@@ -72,19 +67,12 @@ fn missing_address_is_awaited_and_reported_once() {
 
 #[test]
 fn datagrams_arrive_in_order_with_sender() {
-    let here = [IpAddr::from([127, 0, 0, 1])];
     let (one, other) = (spec(0, free_port()), spec(1, free_port()));
     let mut sockets = Sockets::default();
     sockets.set(vec![one.clone(), other.clone()]);
-    assert_eq!(sockets.refresh(&here).len(), 2);
+    assert_eq!(sockets.refresh(&[HERE]).len(), 2);
     let bodies: Vec<Vec<u8>> = (0..70u8).map(|n| vec![n; usize::from(n) + 1]).collect();
-    let datagrams: Vec<_> = bodies
-        .iter()
-        .map(|bytes| Outgoing {
-            to: other.bind,
-            bytes,
-        })
-        .collect();
+    let datagrams: Vec<_> = bodies.iter().map(|body| out(other.bind, body)).collect();
     let mut failures = Vec::new();
     assert_eq!(sockets.send(one.id, &datagrams, false, &mut failures), 70);
     let (mut inbox, mut got) = (Inbox::default(), Vec::new());
@@ -109,10 +97,7 @@ fn datagrams_arrive_in_order_with_sender() {
 #[test]
 fn multicast_groups_use_interface_of_link() {
     let port = free_port();
-    let (group, interface) = (
-        IpAddr::from([239, 192, 55, 197]),
-        IpAddr::from([127, 0, 0, 1]),
-    );
+    let (group, interface) = (IpAddr::from([239, 192, 55, 197]), HERE);
     let multicast = Some(crate::proto::node::Multicast {
         group,
         interface,
@@ -145,7 +130,7 @@ fn address_watch_is_quiet_without_changes() {
     let watch = AddressWatch::new().unwrap();
     // Other tests on the machine may change addresses, so only check that it returns.
     watch.has_changed();
-    assert!(addresses().unwrap().contains(&IpAddr::from([127, 0, 0, 1])));
+    assert!(addresses().unwrap().contains(&HERE));
 }
 
 #[test]
@@ -154,7 +139,7 @@ fn sockets_carry_the_code_point() {
     for (dscp, tos) in [(0, 0x10), (46, 0xb8)] {
         let mut sockets = Sockets::marking(dscp);
         sockets.set(vec![spec(0, 0)]);
-        sockets.refresh(&[IpAddr::from([127, 0, 0, 1])]);
+        sockets.refresh(&[HERE]);
         let socket = sockets.get(SocketId::Link(0)).unwrap();
         assert_eq!(getsockopt(socket, sockopt::Ipv4Tos), Ok(tos));
         assert_eq!(getsockopt(socket, sockopt::Priority), Ok(6));

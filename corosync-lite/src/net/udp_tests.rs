@@ -21,7 +21,7 @@ fn open() -> Socket {
     knet(local()).unwrap()
 }
 
-fn out(to: SocketAddr, bytes: &[u8]) -> Outgoing<'_> {
+pub(crate) fn out(to: SocketAddr, bytes: &[u8]) -> Outgoing<'_> {
     Outgoing { to, bytes }
 }
 
@@ -43,23 +43,20 @@ fn wait_for_report(socket: &Socket) {
     wait_for(socket, PollFlags::empty());
 }
 
+/// Sends all datagrams, and returns the failures.
+fn send(socket: &Socket, datagrams: &[Outgoing<'_>]) -> Vec<Failure> {
+    let mut failures = Vec::new();
+    let count = socket.send(datagrams, false, &mut failures);
+    assert_eq!(count, datagrams.len());
+    failures
+}
+
 #[test]
 fn oversized_datagram_reports_fitting_size() {
-    let socket = open();
-    let other = open();
-    let large = vec![0; 65_507 + 1];
-    let small = [1];
+    let (socket, other) = (open(), open());
     let to = at(&other);
-    let mut failures = Vec::new();
-    let both = [
-        Outgoing { to, bytes: &large },
-        Outgoing { to, bytes: &small },
-    ];
-    assert_eq!(socket.send(&both, false, &mut failures), 2);
-    let own: Vec<_> = failures
-        .iter()
-        .filter(|failure| failure.index.is_some())
-        .collect();
+    let failures = send(&socket, &[out(to, &vec![0; 65_507 + 1]), out(to, b"small")]);
+    let own: Vec<_> = failures.iter().filter(|it| it.index.is_some()).collect();
     assert_eq!(own.len(), 1, "{failures:?}");
     assert_eq!((own[0].index, own[0].to), (Some(0), to));
     // The MTU of the loopback interface is one more than an IP packet can have. Newer kernels reject
@@ -72,10 +69,7 @@ fn oversized_datagram_reports_fitting_size() {
         kinds == by_host || kinds.iter().all(is_reported),
         "{failures:?}"
     );
-    wait_readable(&other);
-    let mut inbox = Inbox::default();
-    other.receive(&mut inbox, &mut failures).unwrap();
-    assert_eq!(inbox.iter().next().unwrap().1, small);
+    assert_eq!(take(&other, 1), [b"small"]);
 }
 
 #[test]
@@ -83,31 +77,22 @@ fn unreachable_peer_is_reported_per_datagram() {
     let socket = open();
     let there = open();
     let gone = at(&open());
-    let mut failures = Vec::new();
-    assert_eq!(socket.send(&[out(gone, b"1")], false, &mut failures), 1);
-    assert_eq!(failures, []);
+    assert_eq!(send(&socket, &[out(gone, b"1")]), []);
     wait_for_report(&socket);
     // The next call, which concerns another peer, returns the report and still does its work.
-    assert_eq!(
-        socket.send(&[out(at(&there), b"2")], false, &mut failures),
-        1
-    );
+    let failures = send(&socket, &[out(at(&there), b"2")]);
     assert_eq!(failures.len(), 1);
     let failure = failures[0];
     assert_eq!((failure.index, failure.to), (None, gone));
     assert_eq!(failure.failure, SendFailure::Refused);
-    let (mut inbox, mut none) = (Inbox::default(), Vec::new());
-    wait_readable(&there);
-    there.receive(&mut inbox, &mut none).unwrap();
-    assert_eq!(inbox.iter().next().unwrap().1, b"2");
+    assert_eq!(take(&there, 1), [b"2"]);
 }
 
 #[test]
 fn receive_clears_error_queue() {
     let socket = open();
     let gone = at(&open());
-    let mut failures = Vec::new();
-    socket.send(&[out(gone, b"1")], false, &mut failures);
+    let mut failures = send(&socket, &[out(gone, b"1")]);
     wait_for_report(&socket);
     let mut inbox = Inbox::default();
     socket.receive(&mut inbox, &mut failures).unwrap();
@@ -125,10 +110,9 @@ fn ipv6_works_alike() {
         return;
     };
     let other = knet(local).unwrap();
-    let mut failures = Vec::new();
     let large = vec![0; 65_536];
     let datagrams = [out(at(&other), &large), out(at(&other), b"six")];
-    assert_eq!(socket.send(&datagrams, false, &mut failures), 2);
+    let mut failures = send(&socket, &datagrams);
     assert!(matches!(failures[..], [Failure { index: Some(0), .. }]));
     let mut inbox = Inbox::default();
     wait_readable(&other);
@@ -168,12 +152,7 @@ fn batches_are_split_and_joined() {
     let datagrams: Vec<_> = in_a_row
         .chain(alternating.iter().flat_map(|(one, two)| [*one, *two]))
         .collect();
-    let mut failures = Vec::new();
-    assert_eq!(
-        socket.send(&datagrams, false, &mut failures),
-        datagrams.len()
-    );
-    assert_eq!(failures, []);
+    assert_eq!(send(&socket, &datagrams), []);
     assert_eq!(take(&one, sent.len()), sent);
     assert_eq!(take(&two, sent.len()), sent);
 }

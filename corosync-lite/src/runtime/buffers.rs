@@ -168,6 +168,9 @@ mod tests {
 
     const ME: ClientId = ClientId(1);
 
+    const DONE: Outcome = Outcome::Done(Status::OK);
+    const REFUSED: Outcome = Outcome::Done(Status::INVALID_PARAM);
+
     fn setup(descriptors: usize) -> (tempfile::TempDir, u32, Buffers) {
         let root = tempfile::tempdir().unwrap();
         let buffers = Buffers::new(root.path(), descriptors);
@@ -197,14 +200,10 @@ mod tests {
             .write(true)
             .open(&path)
             .unwrap();
-        let refused = Outcome::Done(Status::INVALID_PARAM);
-        assert_eq!(
-            buffers.handle(ME, uid + 1, ALLOC, &alloc(&path, 100)),
-            refused
-        );
-        assert_eq!(buffers.handle(ME, uid, ALLOC, &alloc(&path, 101)), refused);
-        let done = Outcome::Done(Status::OK);
-        assert_eq!(buffers.handle(ME, uid, ALLOC, &alloc(&path, 100)), done);
+        let mut allocate = |uid, size| buffers.handle(ME, uid, ALLOC, &alloc(&path, size));
+        assert_eq!(allocate(uid + 1, 100), REFUSED);
+        assert_eq!(allocate(uid, 101), REFUSED);
+        assert_eq!(allocate(uid, 100), DONE);
         assert!(!path.exists());
         let mut number = [0; 8];
         kept.read_exact_at(&mut number, NUMBER_AT).unwrap();
@@ -217,23 +216,22 @@ mod tests {
         let sent = Outcome::Send(request.clone().into());
         assert_eq!(buffers.handle(ME, uid, EXECUTE, &execute), sent);
         // The buffer belongs to another client, is too short, or has been truncated.
-        assert_eq!(buffers.handle(ClientId(2), uid, EXECUTE, &execute), refused);
+        assert_eq!(buffers.handle(ClientId(2), uid, EXECUTE, &execute), REFUSED);
         for length in [85_i32, -1, i32::MAX] {
             kept.write_all_at(&length.to_le_bytes(), HEAD_LEN + 8)
                 .unwrap();
-            assert_eq!(buffers.handle(ME, uid, EXECUTE, &execute), refused);
+            assert_eq!(buffers.handle(ME, uid, EXECUTE, &execute), REFUSED);
         }
         kept.set_len(20).unwrap();
-        assert_eq!(buffers.handle(ME, uid, EXECUTE, &execute), refused);
+        assert_eq!(buffers.handle(ME, uid, EXECUTE, &execute), REFUSED);
         let free = [&[0; 24][..], &number].concat();
-        assert_eq!(buffers.handle(ME, uid, FREE, &free), done);
-        assert_eq!(buffers.handle(ME, uid, FREE, &free), refused);
+        assert_eq!(buffers.handle(ME, uid, FREE, &free), DONE);
+        assert_eq!(buffers.handle(ME, uid, FREE, &free), REFUSED);
     }
 
     #[test]
     fn foreign_files_are_not_opened() {
         let (root, uid, mut buffers) = setup(usize::MAX);
-        let refused = Outcome::Done(Status::INVALID_PARAM);
         let other = file(root.path(), "other", 100);
         let link = root.path().join("corosync_zerocopy-link");
         std::os::unix::fs::symlink(&other, &link).unwrap();
@@ -241,15 +239,11 @@ mod tests {
         fs::create_dir(&deeper).unwrap();
         let inner = file(&deeper, "corosync_zerocopy-y", 100);
         for path in [&other, &link, &deeper, &inner] {
-            let request = alloc(path, 100);
-            assert_eq!(
-                buffers.handle(ME, uid, ALLOC, &request),
-                refused,
-                "{path:?}"
-            );
+            let outcome = buffers.handle(ME, uid, ALLOC, &alloc(path, 100));
+            assert_eq!(outcome, REFUSED, "{path:?}");
             assert!(fs::symlink_metadata(path).is_ok());
         }
-        assert_eq!(buffers.handle(ME, uid, ALLOC, &[0; 20]), refused);
+        assert_eq!(buffers.handle(ME, uid, ALLOC, &[0; 20]), REFUSED);
         assert_eq!(buffers.handle(ME, uid, 2, &[0; 20]), Outcome::NotMine);
     }
 
@@ -260,7 +254,7 @@ mod tests {
             let path = file(root.path(), &format!("corosync_zerocopy-{number}"), 40);
             let outcome = buffers.handle(ME, uid, ALLOC, &alloc(&path, 40));
             let fits = number < BUFFERS_MAX;
-            assert_eq!(outcome == Outcome::Done(Status::OK), fits, "{number}");
+            assert_eq!(outcome == DONE, fits, "{number}");
             assert!(!path.exists());
         }
         buffers.client_gone(ME);
@@ -273,7 +267,7 @@ mod tests {
         let fits = (1..=4_u64).filter(|client| {
             let path = file(root.path(), &format!("corosync_zerocopy-{client}"), 40);
             let outcome = buffers.handle(ClientId(*client), uid, ALLOC, &alloc(&path, 40));
-            outcome == Outcome::Done(Status::OK)
+            outcome == DONE
         });
         assert_eq!(fits.count(), 2);
     }

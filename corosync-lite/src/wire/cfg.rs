@@ -109,21 +109,19 @@ mod tests {
     use super::super::test_values::{assert_round_trip, bytes, node, source};
     use super::*;
 
-    fn message() -> impl Strategy<Value = Message> {
-        prop_oneof![
-            source().prop_map(Message::RingReenable),
-            source().prop_map(Message::Reload),
-            (node(), bytes(256)).prop_map(|(node, reason)| Message::KillNode { node, reason }),
-            Just(Message::Shutdown),
-            Just(Message::CryptoReconfig(CryptoPhase::Activate)),
-            Just(Message::CryptoReconfig(CryptoPhase::Cleanup)),
-        ]
-    }
-
     proptest! {
         #[test]
-        fn encode_decode_round_trip(message in message()) {
-            assert_round_trip(exec::Message::Cfg(message));
+        fn encode_decode_round_trip(source in source(), node in node(), reason in bytes(256)) {
+            for message in [
+                Message::RingReenable(source),
+                Message::Reload(source),
+                Message::KillNode { node, reason },
+                Message::Shutdown,
+                Message::CryptoReconfig(CryptoPhase::Activate),
+                Message::CryptoReconfig(CryptoPhase::Cleanup),
+            ] {
+                assert_round_trip(exec::Message::Cfg(message));
+            }
         }
     }
 }

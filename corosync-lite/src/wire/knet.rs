@@ -233,52 +233,38 @@ mod tests {
 
     use super::*;
 
-    fn body() -> impl Strategy<Value = (Body<'static>, Vec<u8>)> {
-        let payload = prop::collection::vec(any::<u8>(), 0..200);
-        let data = (any::<(u16, u8, bool, i8)>(), 1..=MAX_FRAGMENTS, payload).prop_flat_map(
-            |((seq, compression, broadcast, channel), fragments, payload)| {
-                let range = if fragments == 1 { 0..=1 } else { 1..=fragments };
-                range.prop_map(move |fragment| {
-                    let header = DataHeader {
-                        seq,
-                        compression,
-                        broadcast,
-                        fragments,
-                        fragment,
-                        channel,
-                    };
-                    (Body::Data(header, &[]), payload.clone())
-                })
-            },
-        );
-        let ping = any::<(u8, [u8; 16], u16, bool)>().prop_map(|(link, time, seq, timed)| Ping {
-            link,
-            time,
-            seq,
-            timed,
-        });
-        let pmtud = any::<(u8, u16)>().prop_map(|(link, size)| Pmtud { link, size });
-        prop_oneof![
-            data,
-            ping.clone().prop_map(|ping| (Body::Ping(ping), vec![])),
-            ping.prop_map(|ping| (Body::Pong(ping), vec![])),
-            (pmtud.clone(), 0..2000_usize)
-                .prop_map(|(pmtud, filling)| (Body::PmtudProbe { pmtud, filling }, vec![])),
-            pmtud.prop_map(|pmtud| (Body::PmtudReply(pmtud), vec![])),
-        ]
+    prop_compose! {
+        fn data_header()(fragments in 1..=MAX_FRAGMENTS)(
+            fragment in u8::from(fragments > 1)..=fragments, fragments in Just(fragments),
+            (seq, compression, broadcast, channel) in any::<(u16, u8, bool, i8)>(),
+        ) -> DataHeader {
+            DataHeader { seq, compression, broadcast, fragments, fragment, channel }
+        }
     }
 
     proptest! {
         #[test]
-        fn encode_decode_round_trip(node: u16, (body, payload) in body()) {
-            let body = match body {
-                Body::Data(header, _) => Body::Data(header, &payload),
-                other => other,
-            };
-            let packet = Packet { node, body };
-            let mut bytes = Vec::new();
-            packet.encode(&mut bytes);
-            prop_assert_eq!(Packet::decode(&bytes), Ok(packet));
+        fn encode_decode_round_trip(
+            node: u16,
+            header in data_header(),
+            payload in prop::collection::vec(any::<u8>(), 0..200),
+            (link, time, seq, timed) in any::<(u8, [u8; 16], u16, bool)>(),
+            size: u16,
+            filling in 0..2000_usize,
+        ) {
+            let (ping, pmtud) = (Ping { link, time, seq, timed }, Pmtud { link, size });
+            for body in [
+                Body::Data(header, &payload),
+                Body::Ping(ping),
+                Body::Pong(ping),
+                Body::PmtudProbe { pmtud, filling },
+                Body::PmtudReply(pmtud),
+            ] {
+                let packet = Packet { node, body };
+                let mut bytes = Vec::new();
+                packet.encode(&mut bytes);
+                prop_assert_eq!(Packet::decode(&bytes), Ok(packet));
+            }
         }
 
         #[test]

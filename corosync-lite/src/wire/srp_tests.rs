@@ -103,29 +103,19 @@ fn commit_token_pairs_members_with_entries() {
 
 #[test]
 fn decode_names_faults_of_malformed_datagrams() {
-    let token = packet("orf_token");
-    let refused = |at: usize, with: u8| {
-        let mut bytes = token.to_vec();
-        bytes[at] = with;
-        Message::decode(&Bytes::from(bytes)).unwrap_err()
-    };
-    assert_eq!(refused(0, 0), DecodeError::Magic);
-    assert_eq!(refused(2, 2), DecodeError::Version(2));
-    assert_eq!(refused(3, 6), DecodeError::Type(6));
-    assert_eq!(refused(53, 31), DecodeError::ListLength);
-    assert_eq!(refused(56, 0x80), DecodeError::ListLength);
-    let mut swapped = token.to_vec();
-    swapped.swap(0, 1);
-    assert_eq!(
-        Message::decode(&Bytes::from(swapped)),
-        Err(DecodeError::ByteOrder)
-    );
-    let mut mcast = packet("mcast cpg join").to_vec();
-    mcast[4] = 3;
-    assert_eq!(
-        Message::decode(&Bytes::from(mcast)),
-        Err(DecodeError::Encapsulation(3))
-    );
+    for (name, at, with, error) in [
+        ("orf_token", 0, &[0][..], DecodeError::Magic),
+        ("orf_token", 0, &[0xC0, 0x70], DecodeError::ByteOrder),
+        ("orf_token", 2, &[2], DecodeError::Version(2)),
+        ("orf_token", 3, &[6], DecodeError::Type(6)),
+        ("orf_token", 53, &[31], DecodeError::ListLength),
+        ("orf_token", 56, &[0x80], DecodeError::ListLength),
+        ("mcast cpg join", 4, &[3], DecodeError::Encapsulation(3)),
+    ] {
+        let mut bytes = packet(name).to_vec();
+        bytes[at..at + with.len()].copy_from_slice(with);
+        assert_eq!(Message::decode(&Bytes::from(bytes)), Err(error));
+    }
     for name in [
         "merge_detect",
         "memb_join",
@@ -135,11 +125,8 @@ fn decode_names_faults_of_malformed_datagrams() {
     ] {
         let whole = packet(name);
         for len in 0..whole.len() {
-            assert_eq!(
-                Message::decode(&whole.slice(..len)),
-                Err(DecodeError::Short),
-                "{name}"
-            );
+            let decoded = Message::decode(&whole.slice(..len));
+            assert_eq!(decoded, Err(DecodeError::Short), "{name}");
         }
     }
 }

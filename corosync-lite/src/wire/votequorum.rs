@@ -234,43 +234,32 @@ mod tests {
     use proptest::prelude::*;
 
     use super::super::exec;
-    use super::super::test_values::assert_round_trip;
+    use super::super::test_values::{assert_round_trip, node};
     use super::*;
 
-    fn message() -> impl Strategy<Value = Message> {
-        let name = || prop::collection::vec(1..=u8::MAX, 0..255).prop_map(Bytes::from);
-        let parameters = vec![
-            Parameter::ExpectedVotes,
-            Parameter::Votes,
-            Parameter::CancelWaitForAll,
-        ];
-        let parameter = prop::sample::select(parameters);
-        prop_oneof![
-            any::<(u32, u32, u32, u32)>().prop_map(|(node, votes, expected_votes, flags)| {
-                Message::NodeInfo(NodeInfo {
-                    node: NodeId(node),
-                    votes,
-                    expected_votes,
-                    flags: NodeFlags(flags),
-                })
-            }),
-            (any::<u32>(), any::<u32>(), parameter).prop_map(|(node, value, parameter)| {
-                Message::Reconfigure {
-                    node: NodeId(node),
-                    value,
-                    parameter,
-                }
-            }),
-            (any::<bool>(), name())
-                .prop_map(|(registered, name)| Message::Device { registered, name }),
-            (name(), name()).prop_map(|(old, new)| Message::DeviceRename { old, new }),
-        ]
+    fn name() -> impl Strategy<Value = Bytes> {
+        prop::collection::vec(1..=u8::MAX, 0..255).prop_map(Bytes::from)
     }
 
     proptest! {
         #[test]
-        fn encode_decode_round_trip(message in message()) {
-            assert_round_trip(exec::Message::Votequorum(message));
+        fn encode_decode_round_trip(
+            node in node(),
+            [votes, expected_votes, flags, value] in any::<[u32; 4]>(),
+            registered: bool,
+            (old, new) in (name(), name()),
+        ) {
+            let flags = NodeFlags(flags);
+            for message in [
+                Message::NodeInfo(NodeInfo { node, votes, expected_votes, flags }),
+                Message::Reconfigure { node, value, parameter: Parameter::ExpectedVotes },
+                Message::Reconfigure { node, value, parameter: Parameter::Votes },
+                Message::Reconfigure { node, value, parameter: Parameter::CancelWaitForAll },
+                Message::Device { registered, name: old.clone() },
+                Message::DeviceRename { old, new },
+            ] {
+                assert_round_trip(exec::Message::Votequorum(message));
+            }
         }
     }
 
