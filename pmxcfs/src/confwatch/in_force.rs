@@ -36,7 +36,7 @@ mod tests {
     use super::*;
     use crate::{
         confwatch::Problem,
-        memdb::{Op, Stamp},
+        test_support::{apply_all, built, create, delete, stamp},
     };
 
     fn conf(version: u32, note: &str) -> Bytes {
@@ -45,10 +45,6 @@ mod tests {
              crypto_cipher: none\n crypto_hash: none\n}}\nquorum {{\n provider: corosync_votequorum\n}}\n\
              nodelist {{\n node {{\n name: n1\n nodeid: 1\n ring0_addr: 127.0.0.1\n }}\n}}\n"
         ))
-    }
-
-    fn apply(tree: &mut Tree, op: Op, writer: u32) {
-        tree.apply(&op, Stamp { writer, mtime: 0 }).result.unwrap();
     }
 
     #[test]
@@ -76,10 +72,9 @@ mod tests {
         let host = tempfile::NamedTempFile::new().unwrap();
         fs::write(&host, conf(5, "")).unwrap();
         let deleted_by = |writer| {
-            let (mut tree, path) = (Tree::new(), Bytes::from(TREE_NAME));
-            apply(&mut tree, Op::Create { path: path.clone() }, 1);
+            let mut tree = built(stamp(1, 0), &[create(TREE_NAME)]);
             assert_eq!(deleted_in_cluster(&tree, host.path()), None);
-            apply(&mut tree, Op::Delete { path }, writer);
+            apply_all(&mut tree, stamp(writer, 0), &[delete(TREE_NAME)]);
             deleted_in_cluster(&tree, host.path())
         };
         assert_eq!(deleted_by(2), Some(conf(5, "")));

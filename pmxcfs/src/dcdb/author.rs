@@ -98,15 +98,11 @@ fn command(pid: u32, buffer: &mut [u8; COMMAND_MAX + 1]) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
 
     #[test]
     fn author_is_current_caller() {
-        let delete = Op::Delete {
-            path: Bytes::from_static(b"f"),
-        };
+        let delete = crate::test_support::delete("f");
         assert_eq!(Author::of(&delete), None);
         let (uid, pid) = (7, std::process::id());
         let name = std::fs::read("/proc/self/comm").unwrap();

@@ -200,26 +200,11 @@ fn resize(path: Bytes, entry: &TreeEntry, len: u32) -> Op {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::{
+        apply_all, built, create, mkdir, put, rename, stamp, truncate, write_at,
+    };
 
-    fn bytes(text: &str) -> Bytes {
-        Bytes::copy_from_slice(text.as_bytes())
-    }
-
-    fn tree(ops: &[Op]) -> Tree {
-        let mut tree = Tree::new();
-        for op in ops {
-            tree.apply(
-                op,
-                Stamp {
-                    writer: 0,
-                    mtime: 0,
-                },
-            )
-            .result
-            .unwrap();
-        }
-        tree
-    }
+    const STAMP: Stamp = stamp(0, 0);
 
     fn nodes() -> Tree {
         let dirs = [
@@ -230,7 +215,7 @@ mod tests {
             "full/x",
             "empty",
         ];
-        tree(&dirs.map(|path| Op::Mkdir { path: bytes(path) }))
+        built(STAMP, &dirs.map(mkdir))
     }
 
     fn is_forbidden(tree: &Tree, op: Op) -> bool {
@@ -239,49 +224,21 @@ mod tests {
 
     #[test]
     fn directory_cannot_have_guest_name() {
-        let tree = nodes();
-        let path = bytes("nodes/a/qemu-server/100.conf");
-        assert!(is_forbidden(&tree, Op::Mkdir { path: path.clone() }));
-        assert!(is_forbidden(
-            &tree,
-            Op::Rename {
-                from: bytes("empty"),
-                to: path
-            }
-        ));
+        let path = "nodes/a/qemu-server/100.conf";
+        assert!(is_forbidden(&nodes(), mkdir(path)));
+        assert!(is_forbidden(&nodes(), rename("empty", path)));
     }
 
     #[test]
     fn file_cannot_replace_guest_directory() {
         let mut tree = nodes();
-        assert!(is_forbidden(
-            &tree,
-            Op::Create {
-                path: bytes("nodes/a/lxc")
-            }
-        ));
-        tree.apply(
-            &Op::Create { path: bytes("f") },
-            Stamp {
-                writer: 0,
-                mtime: 0,
-            },
-        );
-        assert!(is_forbidden(
-            &tree,
-            Op::Rename {
-                from: bytes("f"),
-                to: bytes("nodes/a/lxc")
-            }
-        ));
+        assert!(is_forbidden(&tree, create("nodes/a/lxc")));
+        apply_all(&mut tree, STAMP, &[create("f")]);
+        assert!(is_forbidden(&tree, rename("f", "nodes/a/lxc")));
     }
 
     #[test]
     fn full_directory_cannot_be_renamed() {
-        let rename = |from: &str, to: &str| Op::Rename {
-            from: bytes(from),
-            to: bytes(to),
-        };
         let not_empty = Err(ProposeError::Op(OpError::NotEmpty));
         assert_eq!(checked(&nodes(), rename("full", "empty")), not_empty);
         let invalid = Err(ProposeError::Op(OpError::Invalid));
@@ -292,39 +249,14 @@ mod tests {
 
     #[test]
     fn truncate_is_sent_with_data() {
-        let data = bytes("abcd");
-        let mut tree = tree(&[
-            Op::Create { path: bytes("f") },
-            Op::Create { path: bytes("e") },
-            Op::Write {
-                path: bytes("f"),
-                offset: 0,
-                data,
-                truncate: false,
-            },
-        ]);
+        let ops = [create("f"), create("e"), write_at("f", 0, "abcd", false)];
+        let mut tree = built(STAMP, &ops);
         for (path, len) in [("f", 2), ("f", 9), ("e", 5), ("f", 0)] {
-            let op = Op::Write {
-                path: bytes(path),
-                offset: len,
-                data: Bytes::new(),
-                truncate: true,
-            };
-            let Ok(op) = checked(&tree, op) else {
-                panic!("refused")
-            };
+            let op = checked(&tree, truncate(path, len)).unwrap();
             if let Op::Write { data, offset, .. } = &op {
                 assert!(!data.is_empty() || *offset == 0, "{op:?}");
             }
-            tree.apply(
-                &op,
-                Stamp {
-                    writer: 0,
-                    mtime: 0,
-                },
-            )
-            .result
-            .unwrap();
+            apply_all(&mut tree, STAMP, &[op]);
             let entry = tree.find(path.as_bytes()).unwrap();
             assert_eq!(entry.size(), len);
             assert!(!matches!(entry.content, Content::Sparse(_)));
@@ -333,12 +265,7 @@ mod tests {
 
     #[test]
     fn truncate_of_missing_file_is_not_sent() {
-        let resize = |path: &str| Op::Write {
-            path: bytes(path),
-            offset: 5,
-            data: Bytes::new(),
-            truncate: true,
-        };
+        let resize = |path| truncate(path, 5);
         // Another node's create can be ordered first; the file would then have a length but no
         // data.
         let missing = Err(ProposeError::Op(OpError::NotFound));
@@ -350,54 +277,20 @@ mod tests {
 
     #[test]
     fn limits_are_checked_before_sending() {
-        let op = Op::Write {
-            path: bytes("f"),
-            offset: MAX_FILE_SIZE,
-            data: bytes("x"),
-            truncate: false,
-        };
+        let op = write_at("f", MAX_FILE_SIZE, "x", false);
         let too_large = Err(ProposeError::Op(OpError::TooLarge));
         assert_eq!(checked(&Tree::new(), op), too_large);
-        let chunk = Bytes::from(vec![1; MAX_FILE_SIZE as usize]);
+        let chunk = vec![1; MAX_FILE_SIZE as usize];
         let mut full = Tree::new();
-        let write = |path: String| Op::Write {
-            path: path.into(),
-            offset: 0,
-            data: chunk.clone(),
-            truncate: true,
-        };
-        for i in 0..=128 {
-            let path = Bytes::from(format!("f{i}"));
-            full.apply(
-                &Op::Create { path },
-                Stamp {
-                    writer: 0,
-                    mtime: 0,
-                },
-            )
-            .result
-            .unwrap();
-            if i < 128 {
-                let op = checked(&full, write(format!("f{i}"))).unwrap();
-                full.apply(
-                    &op,
-                    Stamp {
-                        writer: 0,
-                        mtime: 0,
-                    },
-                )
-                .result
-                .unwrap();
-            }
+        for path in (0..128).map(|number| format!("f{number}")) {
+            apply_all(&mut full, STAMP, &[create(&path)]);
+            let op = checked(&full, put(&path, &chunk)).unwrap();
+            apply_all(&mut full, STAMP, &[op]);
         }
-        assert!(
-            checked(&full, write("f3".into())).is_ok(),
-            "the same size again"
-        );
-        let refused = checked(&full, write("f128".into()));
-        assert!(
-            matches!(refused, Err(ProposeError::NoSpace(_))),
-            "{refused:?}"
-        );
+        apply_all(&mut full, STAMP, &[create("f128")]);
+        let again = checked(&full, put("f3", &chunk));
+        assert!(again.is_ok(), "the same size again");
+        let refused = checked(&full, put("f128", &chunk)).unwrap_err();
+        assert!(matches!(refused, ProposeError::NoSpace(_)), "{refused:?}");
     }
 }

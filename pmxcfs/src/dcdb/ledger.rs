@@ -282,20 +282,14 @@ mod tests {
 
     use super::*;
     use crate::{
-        memdb::{Op, Stamp},
+        test_support::{new_file, stamp},
         wire::lineage::OfflineKind,
     };
 
-    fn write(tree: &mut Tree, path: &'static str, text: &'static str) {
-        let (writer, mtime) = (0, 0);
-        let write = Op::Write {
-            path: path.into(),
-            offset: 0,
-            data: text.into(),
-            truncate: true,
-        };
-        for op in [Op::Create { path: path.into() }, write] {
-            tree.apply(&op, Stamp { writer, mtime });
+    /// Writes a file, which may exist.
+    fn write(tree: &mut Tree, path: &str, text: &str) {
+        for op in new_file(path, text) {
+            tree.apply(&op, stamp(0, 0));
         }
     }
 
@@ -306,11 +300,7 @@ mod tests {
             write(&mut base, path, "old");
         }
         let (mut ledger, mut standing) = Ledger::load(base.clone(), &[]);
-        let Standing {
-            lineage,
-            base: kept,
-            ..
-        } = &mut standing;
+        let (lineage, kept) = (&mut standing.lineage, &mut standing.base);
         (lineage.cluster, lineage.trust, lineage.is_detached) = (7, Trust::Verified, true);
         lineage.go_offline(OfflineKind::Local, &base, kept);
         let (mut tree, mut rows) = (base.clone(), BTreeMap::new());

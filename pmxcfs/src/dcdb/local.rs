@@ -314,6 +314,7 @@ impl fmt::Debug for LocalDb {
 mod tests {
     use super::*;
     use crate::dcdb::BusyTimeout;
+    use crate::test_support::{bytes, create, delete, mkdir, put, touch};
 
     /// A disk that can be full, and records what is stored.
     #[derive(Default)]
@@ -368,48 +369,44 @@ mod tests {
         }
     }
 
-    fn create(path: &str) -> Op {
-        Op::Create {
-            path: Bytes::copy_from_slice(path.as_bytes()),
+    fn start() -> (Shared, LocalDb) {
+        let disk = Shared::default();
+        (disk.clone(), LocalDb::new(Tree::new(), Box::new(disk)))
+    }
+
+    const LOCK: &str = "priv/lock/x";
+
+    fn with_lock() -> LocalDb {
+        let (_, db) = start();
+        for path in ["priv", "priv/lock", LOCK] {
+            db.propose(mkdir(path)).unwrap();
         }
+        db
     }
 
     #[test]
     fn parallel_writers_all_succeed() {
-        let disk = Shared::default();
-        let db = LocalDb::new(Tree::new(), Box::new(disk.clone()));
+        let (disk, db) = start();
         std::thread::scope(|scope| {
             for writer in 0..8 {
                 let db = &db;
                 scope.spawn(move || {
-                    for i in 0..50 {
-                        db.propose(create(&format!("f{writer}.{i}"))).unwrap();
-                        assert!(
-                            db.snapshot()
-                                .find(format!("f{writer}.{i}").as_bytes())
-                                .is_some()
-                        );
+                    for path in (0..50).map(|i| format!("f{writer}.{i}")) {
+                        db.propose(create(&path)).unwrap();
+                        assert!(db.snapshot().find(path.as_bytes()).is_some());
                     }
                 });
             }
         });
         assert_eq!(db.snapshot().entry_count(), 401);
-        let versions: Vec<u64> = LocalDb::lock(&disk.0)
-            .rows
-            .iter()
-            .map(|change| change.root.version)
-            .collect();
-        assert_eq!(
-            versions,
-            (2..=401).collect::<Vec<_>>(),
-            "stored in order, each once"
-        );
+        let stored = LocalDb::lock(&disk.0);
+        let versions: Vec<u64> = stored.rows.iter().map(|it| it.root.version).collect();
+        assert_eq!(versions, Vec::from_iter(2..=401), "in order, each once");
     }
 
     #[test]
     fn full_disk_fails_only_current_operation() {
-        let disk = Shared::default();
-        let db = LocalDb::new(Tree::new(), Box::new(disk.clone()));
+        let (disk, db) = start();
         db.propose(create("a")).unwrap();
         LocalDb::lock(&disk.0).room = Some(0);
         let error = db.propose(create("b")).unwrap_err();
@@ -424,8 +421,7 @@ mod tests {
 
     #[test]
     fn oversized_batch_is_stored_in_parts() {
-        let disk = Shared::default();
-        let db = LocalDb::new(Tree::new(), Box::new(disk.clone()));
+        let (disk, db) = start();
         // Two operations are queued while the disk is busy, and only one fits.
         let results = std::thread::scope(|scope| {
             let busy = LocalDb::lock(&db.disk);
@@ -448,8 +444,7 @@ mod tests {
 
     #[test]
     fn change_queued_during_failed_batch_is_retried() {
-        let disk = Shared::default();
-        let db = LocalDb::new(Tree::new(), Box::new(disk.clone()));
+        let (disk, db) = start();
         let answers = Arc::new(Mutex::new(Vec::new()));
         let submit = |name| {
             let answers = Arc::clone(&answers);
@@ -481,19 +476,13 @@ mod tests {
             }
             fn writability_changed(&self) {}
         }
-        let db = Arc::new(LocalDb::new(Tree::new(), Box::new(Shared::default())));
+        let db = Arc::new(start().1);
         let authors = Arc::new(Authors(Mutex::default()));
         db.observe(Arc::clone(&authors) as Arc<dyn Observer>);
         let pid = std::process::id();
         let user = |uid, request: &dyn Fn()| Caller::serve(Some(Caller { uid, pid }), request);
-        let write = |path: &'static str| Op::Write {
-            path: Bytes::from_static(path.as_bytes()),
-            offset: 0,
-            data: Bytes::from_static(b"x"),
-            truncate: true,
-        };
         user(1, &|| {
-            let (then, op) = (Arc::clone(&db), write("a"));
+            let (then, op) = (Arc::clone(&db), put("a", "x"));
             let fill = move |_| then.submit(op, Box::new(|_| {}));
             db.submit(create("a"), Box::new(fill));
         });
@@ -505,26 +494,17 @@ mod tests {
 
     #[test]
     fn lock_that_was_taken_over_is_not_released() {
-        let db = LocalDb::new(Tree::new(), Box::new(Shared::default()));
-        let mkdir = |path: &str| {
-            let path = Bytes::copy_from_slice(path.as_bytes());
-            db.propose(Op::Mkdir { path }).unwrap();
-        };
-        ["priv", "priv/lock", "priv/lock/x"]
-            .into_iter()
-            .for_each(mkdir);
-        let path = Bytes::from_static(b"priv/lock/x");
+        let (db, path) = (with_lock(), bytes(LOCK));
         let old = db.snapshot().find(&path).unwrap().lock_checksum();
-        db.propose(Op::Delete { path: path.clone() }).unwrap();
-        mkdir("priv/lock/x");
+        db.propose(delete(LOCK)).unwrap();
+        db.propose(mkdir(LOCK)).unwrap();
         assert_eq!(db.release(&path, old), Err(OpError::Access.into()));
         assert!(db.snapshot().find(&path).is_some());
     }
 
     #[test]
     fn writers_do_not_wait_for_other_syncs() {
-        let disk = Shared::default();
-        let db = LocalDb::new(Tree::new(), Box::new(disk.clone()));
+        let (disk, db) = start();
         let slow = Arc::clone(&LocalDb::lock(&disk.0).slow);
         std::thread::scope(|scope| {
             let held = LocalDb::lock(&slow.1);
@@ -546,16 +526,9 @@ mod tests {
 
     #[test]
     fn fresh_lock_is_not_released() {
-        let db = LocalDb::new(Tree::new(), Box::new(Shared::default()));
-        for path in ["priv", "priv/lock", "priv/lock/x"] {
-            db.propose(Op::Mkdir {
-                path: Bytes::copy_from_slice(path.as_bytes()),
-            })
-            .unwrap();
-        }
-        let path = Bytes::from_static(b"priv/lock/x");
-        assert_eq!(db.request_unlock(&path), Ok(()));
-        let refused = db.propose(Op::Mtime { path, mtime: 0 });
+        let db = with_lock();
+        assert_eq!(db.request_unlock(&bytes(LOCK)), Ok(()));
+        let refused = db.propose(touch(LOCK, 0));
         assert_eq!(refused, Err(OpError::Access.into()));
     }
 }

@@ -522,34 +522,18 @@ impl App for Replica {
 mod tests {
     use super::*;
     use crate::memdb::Content;
+    use crate::test_support::{apply_all, built, create, new_file, put, stamp, truncate};
 
     fn member(node: u32) -> MemberId {
         MemberId { node, pid: 1 }
     }
 
-    fn write(tree: &mut Tree, path: &'static [u8], offset: u32, data: &'static [u8]) {
-        let path = Bytes::from_static(path);
-        let stamp = Stamp {
-            writer: 2,
-            mtime: 1,
-        };
-        let create = Op::Create { path: path.clone() };
-        tree.apply(&create, stamp).result.unwrap();
-        let write = Op::Write {
-            path,
-            offset,
-            data: Bytes::from_static(data),
-            truncate: true,
-        };
-        tree.apply(&write, stamp).result.unwrap();
+    fn write(tree: &mut Tree, path: &str, text: &str) {
+        apply_all(tree, stamp(2, 1), &new_file(path, text));
     }
 
-    /// Synchronizes the lowest node, which has an empty tree, with a leader.
-    fn join(leader: Tree) -> (Replica, Replica) {
-        join_with(Tree::new(), leader)
-    }
-
-    fn join_with(lowest: Tree, leader: Tree) -> (Replica, Replica) {
+    /// Synchronizes the lowest node with a leader.
+    fn join(lowest: Tree, leader: Tree) -> (Replica, Replica) {
         let mut lowest = Replica::new(lowest, 0);
         let mut leader = Replica::new(leader, 0);
         lowest.membership(&[member(1), member(2)], true);
@@ -567,36 +551,17 @@ mod tests {
 
     #[test]
     fn sparse_file_is_copied_from_any_leader() {
-        let mut tree = Tree::new();
-        write(&mut tree, b"hollow", 7, b"");
-        write(&mut tree, b"zeros", 0, &[0; 7]);
-        let (lowest, leader) = join(tree);
+        let mut tree = built(stamp(2, 1), &[create("hollow"), truncate("hollow", 7)]);
+        write(&mut tree, "zeros", &"\0".repeat(7));
+        let (lowest, leader) = join(Tree::new(), tree);
         assert_eq!(lowest.tree(), leader.tree());
         let sparse = lowest.tree().find(b"hollow").unwrap();
         assert_eq!(sparse.content, Content::Sparse(7));
     }
 
     /// A tree as created on the first start from the host's file.
-    fn imported(now: u32, text: &'static [u8]) -> Tree {
-        let mut tree = Tree::new();
-        let (path, data) = (
-            Bytes::from_static(b"corosync.conf"),
-            Bytes::from_static(text),
-        );
-        let stamp = Stamp {
-            writer: 0,
-            mtime: now,
-        };
-        let create = Op::Create { path: path.clone() };
-        tree.apply(&create, stamp).result.unwrap();
-        let write = Op::Write {
-            path,
-            offset: 0,
-            data,
-            truncate: true,
-        };
-        tree.apply(&write, stamp).result.unwrap();
-        tree
+    fn imported(now: u32, text: &str) -> Tree {
+        built(stamp(0, now), &new_file("corosync.conf", text))
     }
 
     fn diverged(mut replica: Replica) -> bool {
@@ -610,44 +575,39 @@ mod tests {
 
     #[test]
     fn same_import_at_other_times_loses_nothing() {
-        let (first, leader) = join_with(imported(10, b"conf"), imported(12, b"conf"));
+        let (first, leader) = join(imported(10, "conf"), imported(12, "conf"));
         assert_eq!(first.tree(), leader.tree());
         assert!(!diverged(first));
-        let (first, _) = join_with(imported(10, b"mine"), imported(12, b"conf"));
+        let (first, _) = join(imported(10, "mine"), imported(12, "conf"));
         assert!(diverged(first), "another text");
     }
 
     #[test]
     fn new_node_loses_nothing() {
         let mut cluster = Tree::new();
-        write(&mut cluster, b"motd", 0, b"text");
-        write(&mut cluster, b"corosync.conf", 0, b"conf");
-        assert!(!diverged(join_with(imported(10, b"conf"), cluster).0));
+        write(&mut cluster, "motd", "text");
+        write(&mut cluster, "corosync.conf", "conf");
+        assert!(!diverged(join(imported(10, "conf"), cluster).0));
     }
 
-    fn rewrite(tree: &mut Tree, path: &'static [u8], writer: u32, times: u32) {
+    fn rewrite(tree: &mut Tree, path: &str, writer: u32, times: u32) {
         for mtime in 0..times {
-            let op = Op::Write {
-                path: Bytes::from_static(path),
-                offset: 0,
-                data: format!("{writer} {mtime}").into(),
-                truncate: true,
-            };
-            tree.apply(&op, Stamp { writer, mtime }).result.unwrap();
+            let op = put(path, format!("{writer} {mtime}"));
+            apply_all(tree, stamp(writer, mtime), &[op]);
         }
     }
 
     #[test]
     fn files_that_leader_lacks_are_kept_in_copy() {
         let mut base = Tree::new();
-        write(&mut base, b"motd", 0, b"text");
+        write(&mut base, "motd", "text");
         let (mut majority, mut local) = (base.clone(), base.clone());
-        write(&mut majority, b"guest", 0, b"memory: 512");
-        rewrite(&mut local, b"motd", 0, 5);
-        assert!(diverged(join_with(majority, local).0));
+        write(&mut majority, "guest", "memory: 512");
+        rewrite(&mut local, "motd", 0, 5);
+        assert!(diverged(join(majority, local).0));
 
         let mut later = base.clone();
-        rewrite(&mut later, b"motd", 1, 5);
-        assert!(!diverged(join_with(base, later).0), "merely behind");
+        rewrite(&mut later, "motd", 1, 5);
+        assert!(!diverged(join(base, later).0), "merely behind");
     }
 }

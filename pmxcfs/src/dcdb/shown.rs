@@ -94,12 +94,10 @@ fn undo(stored: &Tree, mut reader: Reader) -> Result<Option<Tree>, DecodeError> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memdb::{Op, Stamp};
+    use crate::test_support::{apply_all, create, delete, stamp};
 
     #[test]
     fn record_leads_back_from_the_trees_that_it_was_made_for() {
-        let create = |path: &'static str| Op::Create { path: path.into() };
-        let delete = |path: &'static str| Op::Delete { path: path.into() };
         let mut trees = vec![Tree::new()];
         for op in [
             create("a"),
@@ -108,8 +106,8 @@ mod tests {
             delete("b"),
             create("c"),
         ] {
-            let (mut next, writer, mtime) = (trees.last().unwrap().clone(), 1, 2);
-            assert!(next.apply(&op, Stamp { writer, mtime }).change.is_some());
+            let mut next = trees.last().unwrap().clone();
+            apply_all(&mut next, stamp(1, 2), &[op]);
             trees.push(next);
         }
         let shown = &trees[1];

@@ -1,6 +1,6 @@
 //! Tests of the file system, and their shared helpers.
 
-use std::sync::Arc;
+use std::{fmt::Debug, sync::Arc};
 
 use bytes::Bytes;
 
@@ -10,7 +10,8 @@ use super::{
 };
 use crate::{
     dcdb::ProposeError,
-    memdb::{MAX_FILE_SIZE, MAX_TOTAL_BYTES, Name, Op, OpError, Stamp},
+    memdb::{MAX_FILE_SIZE, MAX_TOTAL_BYTES, Name, OpError},
+    test_support::{self as op, apply_all, bytes, stamp},
 };
 
 mod attributes;
@@ -26,6 +27,13 @@ const NOW: u32 = 2_000_000;
 
 fn setup() -> (Arc<MemBackend>, Arc<Fs>) {
     let (backend, _, fs) = setup_with_status();
+    (backend, fs)
+}
+
+/// A file system with one file, which this node has written.
+fn with_file(name: &str, data: &[u8]) -> (Arc<MemBackend>, Arc<Fs>) {
+    let (backend, fs) = setup();
+    put(&fs, &backend, name, data);
     (backend, fs)
 }
 
@@ -83,8 +91,12 @@ fn ino(fs: &Fs, name: &str) -> u64 {
     fs.lookup(ROOT_INO, name.as_bytes()).unwrap().unwrap().ino
 }
 
+fn try_write(fs: &Fs, file: Opened, offset: u64, data: &[u8]) -> Result<u32, FsError> {
+    fs.write(file.handle, offset, data, false, 0)
+}
+
 fn write(fs: &Fs, file: Opened, offset: u64, data: &[u8]) {
-    let written = fs.write(file.handle, offset, data, false, 0).unwrap();
+    let written = try_write(fs, file, offset, data).unwrap();
     assert_eq!(written as usize, data.len());
 }
 
@@ -103,15 +115,8 @@ fn put(fs: &Arc<Fs>, backend: &MemBackend, name: &str, data: &[u8]) {
     backend.take_log();
 }
 
-fn bytes(text: &str) -> Bytes {
-    Bytes::from(text.to_owned())
-}
-
-fn whole(path: &str, data: &str) -> Op {
-    Op::Write {
-        path: bytes(path),
-        offset: 0,
-        data: bytes(data),
-        truncate: true,
-    }
+/// The error number of a call that must fail.
+#[track_caller]
+fn errno<T: Debug>(result: Result<T, FsError>) -> i32 {
+    result.unwrap_err().errno()
 }

@@ -13,8 +13,9 @@ use crate::{
     cluster::StatusService,
     dcdb::Backend,
     fs::testing::MemBackend,
-    memdb::{Op, Tree},
+    memdb::Tree,
     status::{ClusterConfig, NodeInfo},
+    test_support::{create, mkdir},
     wire::{MemberId, kv::KvUpdate, kv::SUBTYPE},
 };
 use corosync_client::testing::vectors::{Direction, frames};
@@ -51,10 +52,10 @@ fn files() -> Arc<MemBackend> {
         "nodes/n1/qemu-server",
         "nodes/n1/lxc",
     ] {
-        backend.remote(Op::Mkdir { path: path.into() });
+        backend.remote(mkdir(path));
     }
     for path in ["storage.cfg", "nodes/n1/lxc/102.conf"] {
-        backend.remote(Op::Create { path: path.into() });
+        backend.remote(create(path));
     }
     let vm = "name: vm100\nlock: backup\nmemory: 2048\nnet0: virtio=AA\ntags: a;b\"c\\d\n\
               [snap]\nparent: x\n";
@@ -194,10 +195,6 @@ fn captured_requests_in_cluster_match() {
         votes: Some(1),
     };
     let peer = MemberId { node: 2, pid: 7 };
-    let key = |key: &'static str, value: &'static str| {
-        let (key, value) = (Bytes::from(key), Bytes::from(value));
-        KvUpdate { key, value }.encode()
-    };
     {
         let mut dfsm = status.lock();
         let status = dfsm.app_mut();
@@ -207,12 +204,11 @@ fn captured_requests_in_cluster_match() {
             nodes: vec![node(1), node(2)],
         });
         status.confchg(&[OWN, peer]);
-        status
-            .deliver(0, peer, SUBTYPE, key("nodeip", "10.77.0.2\0"))
-            .unwrap();
-        status
-            .deliver(0, peer, SUBTYPE, key("kv/b", "hello-from-n2\0"))
-            .unwrap();
+        for (key, value) in [("nodeip", "10.77.0.2\0"), ("kv/b", "hello-from-n2\0")] {
+            let (key, value) = (key.into(), value.into());
+            let update = KvUpdate { key, value }.encode();
+            status.deliver(0, peer, SUBTYPE, update).unwrap();
+        }
         status.confchg(&[OWN]);
         status.confchg(&[OWN]);
     }

@@ -119,8 +119,9 @@ mod tests {
     use super::*;
     use crate::{
         clock,
-        memdb::{Op, Stamp, Tree},
+        memdb::Tree,
         store::{DB_FILE, check::look_alone, rows::read_root},
+        test_support::{apply_all, create, stamp},
     };
 
     fn open(dir: &Path, age: Duration) -> (Checkpoints, Tree) {
@@ -130,10 +131,9 @@ mod tests {
 
     /// Makes a change; returns how many the file alone lacks.
     fn change(logged: &mut Logged, tree: &mut Tree) -> u64 {
-        let path = tree.root().version.to_string().into();
-        let (writer, mtime) = (0, 0);
-        let change = tree.apply(&Op::Create { path }, Stamp { writer, mtime });
-        logged.store.commit(&[change.change.unwrap()]).unwrap();
+        let op = create(&tree.root().version.to_string());
+        let changes = apply_all(tree, stamp(0, 0), &[op]);
+        logged.store.commit(&changes).unwrap();
         logged.changed(1);
         behind(logged.store.path(), tree)
     }

@@ -2,10 +2,16 @@
 
 use super::*;
 
+fn mtime(time: TimeChange) -> SetAttr {
+    SetAttr {
+        mtime: Some(time),
+        ..SetAttr::default()
+    }
+}
+
 #[test]
 fn setattr_accepts_only_current_values() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"x");
+    let (backend, fs) = with_file("f", b"x");
     mkdir(&fs, ROOT_INO, "d").unwrap();
     mkdir(&fs, ROOT_INO, "priv").unwrap();
     backend.take_log();
@@ -40,10 +46,6 @@ fn setattr_accepts_only_current_values() {
     assert!(!try_set("f", &owner(None, Some(1))));
     assert!(!try_set("f", &owner(Some(1), None)));
     let same = fs.getattr(ino(&fs, "f")).unwrap().mtime;
-    let mtime = |mtime| SetAttr {
-        mtime: Some(mtime),
-        ..SetAttr::default()
-    };
     assert!(try_set("f", &mtime(TimeChange::At(same))));
     let atime = SetAttr {
         atime: Some(TimeChange::Now),
@@ -64,14 +66,8 @@ fn time_set_before_close_is_kept() {
     let file = create(&fs, "f");
     write(&fs, file, 0, b"x");
     let number = ino(&fs, "f");
-    let set = SetAttr {
-        mtime: Some(TimeChange::At(77)),
-        ..SetAttr::default()
-    };
-    assert_eq!(
-        fs.setattr(number, Some(file.handle), &set).unwrap().mtime,
-        77
-    );
+    let set = fs.setattr(number, Some(file.handle), &mtime(TimeChange::At(77)));
+    assert_eq!(set.unwrap().mtime, 77);
     assert_eq!(backend.content("f").unwrap(), "", "not a reason to publish");
     release(&fs, file);
     assert_eq!(fs.getattr(number).unwrap().mtime, 77);
@@ -94,10 +90,7 @@ fn lock_release_precedes_setting_time() {
     let held = fs.setattr(lock, None, &release).unwrap_err();
     assert_eq!(held, FsError::Change(ProposeError::Op(OpError::Access)));
     assert_eq!(backend.take_unlocks(), [bytes("priv/lock/x")]);
-    let refresh = SetAttr {
-        mtime: Some(TimeChange::Now),
-        ..SetAttr::default()
-    };
+    let refresh = mtime(TimeChange::Now);
     fs.setattr(lock, None, &refresh).unwrap();
     backend.take_log();
     fs.setattr(lock, None, &refresh).unwrap();

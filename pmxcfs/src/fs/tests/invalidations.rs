@@ -63,7 +63,7 @@ fn removed_directory_is_stale_if_its_name_was_cached() {
     backend.remote_write("full/f", b"");
     assert!(name_lasts(&fs, "full") && !name_lasts(&fs, "empty"));
     for path in ["full/f", "full", "empty"] {
-        backend.remote(Op::Delete { path: bytes(path) });
+        backend.remote(op::delete(path));
     }
     assert_eq!(kernel.take(), [Some(full), Some(empty)]);
     assert_eq!(fs.getattr(full), Err(FsError::Stale));
@@ -75,8 +75,7 @@ fn moved_file_gets_another_inode() {
     let (backend, fs) = setup();
     backend.remote_write("a", b"x");
     let before = ino(&fs, "a");
-    let (from, to) = (bytes("a"), bytes("b"));
-    backend.remote(Op::Rename { from, to });
+    backend.remote(op::rename("a", "b"));
     let after = ino(&fs, "b");
     assert_ne!(before, after);
     assert_eq!(fs.getattr(after).unwrap().ino, before);
@@ -88,8 +87,7 @@ fn moved_file_gets_another_inode() {
 fn moved_file_gets_another_inode_while_it_is_written() {
     let (backend, fs) = setup();
     let (file, before) = (create(&fs, "a"), ino(&fs, "a"));
-    let (from, to) = (bytes("a"), bytes("b"));
-    backend.remote(Op::Rename { from, to });
+    backend.remote(op::rename("a", "b"));
     let after = ino(&fs, "b");
     assert_ne!(before, after);
     assert!(!fs.getattr(before).unwrap().lasting && !fs.getattr(after).unwrap().lasting);
@@ -103,8 +101,7 @@ fn moved_file_gets_another_inode_while_it_is_written() {
 fn moved_directory_gets_another_inode_and_keeps_the_old_one() {
     let (backend, fs) = setup();
     let before = mkdir(&fs, ROOT_INO, "a").unwrap();
-    let (from, to) = (bytes("a"), bytes("b"));
-    backend.remote(Op::Rename { from, to });
+    backend.remote(op::rename("a", "b"));
     assert_ne!(before, ino(&fs, "b"));
     mkdir(&fs, before, "inner").unwrap();
     assert!(fs.snapshot().find(b"b/inner").is_some());
@@ -112,8 +109,7 @@ fn moved_directory_gets_another_inode_and_keeps_the_old_one() {
 
 #[test]
 fn replaced_file_can_be_read_until_it_is_forgotten() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"old");
+    let (backend, fs) = with_file("f", b"old");
     put(&fs, &backend, "tmp", b"newer");
     let found = ino(&fs, "f");
     rename(&fs, "tmp", "f").unwrap();

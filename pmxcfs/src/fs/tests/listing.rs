@@ -10,35 +10,20 @@ fn virtual_files_are_read_only_snapshots() {
     backend.remote_write("f", b"x");
     assert_eq!(read(&fs, file), text);
     assert_ne!(read(&fs, open(&fs, ".version", libc::O_RDONLY)), text);
-    assert_eq!(
-        fs.write(file.handle, 0, b"x", false, 0)
-            .unwrap_err()
-            .errno(),
-        libc::EIO
-    );
-    assert_eq!(unlink(&fs, ".version").unwrap_err().errno(), libc::EACCES);
-    assert_eq!(
-        mkdir(&fs, ROOT_INO, "local").unwrap_err().errno(),
-        libc::EEXIST
-    );
+    assert_eq!(errno(try_write(&fs, file, 0, b"x")), libc::EIO);
+    assert_eq!(errno(unlink(&fs, ".version")), libc::EACCES);
+    assert_eq!(errno(mkdir(&fs, ROOT_INO, "local")), libc::EEXIST);
     let debug = open(&fs, ".debug", libc::O_WRONLY | libc::O_TRUNC);
-    assert_eq!(fs.write(debug.handle, 0, b"1\nrest", false, 0), Ok(2));
+    assert_eq!(try_write(&fs, debug, 0, b"1\nrest"), Ok(2));
     assert_eq!(read(&fs, open(&fs, ".debug", libc::O_RDONLY)), "1\n");
-    assert_eq!(
-        fs.write(debug.handle, 2, b"0\n", false, 0)
-            .unwrap_err()
-            .errno(),
-        libc::EIO
-    );
+    assert_eq!(errno(try_write(&fs, debug, 2, b"0\n")), libc::EIO);
 }
 
 #[test]
 fn listings_hide_entries_behind_virtual_files() {
     let (backend, fs) = setup();
-    backend.remote(Op::Create {
-        path: bytes("local"),
-    });
-    backend.remote(Op::Create { path: bytes("zz") });
+    backend.remote(op::create("local"));
+    backend.remote(op::create("zz"));
     let handle = fs.opendir(ROOT_INO).unwrap();
     let names = list(&fs, handle, 0, usize::MAX);
     assert_eq!(names.iter().filter(|(name, _)| name == "local").count(), 1);
@@ -81,7 +66,7 @@ fn listing_is_refreshed_after_rewind() {
     assert_eq!(pieces(0), "...abcde");
     // New names only appear after a restart from the beginning; removed ones disappear immediately.
     backend.remote_write("d/aa", b"");
-    backend.remote(Op::Delete { path: bytes("d/c") });
+    backend.remote(op::delete("d/c"));
     assert_eq!(pieces(3), "bde");
     assert_eq!(pieces(0), "...aaabde");
 }

@@ -61,8 +61,7 @@ fn lasting_private_mode_is_rejected() {
 
 #[test]
 fn rewritten_content_can_be_private() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"old");
+    let (_, fs) = with_file("f", b"old");
     let file = open(&fs, "f", libc::O_WRONLY);
     let f = ino(&fs, "f");
     assert_eq!(set_mode(&fs, f, 0o600, 1), Err(FsError::NotPermitted));
@@ -119,8 +118,7 @@ fn link(fs: &Arc<Fs>, old: &str, new: &str) -> Result<Attr, FsError> {
 
 #[test]
 fn hard_link_is_copy() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"old");
+    let (backend, fs) = with_file("f", b"old");
     let copy = link(&fs, "f", "f.old").unwrap();
     assert_eq!((copy.size, copy.nlink), (3, 1));
     assert_ne!(copy.ino, ino(&fs, "f"));
@@ -133,8 +131,7 @@ fn hard_link_is_copy() {
 
 #[test]
 fn misleading_hard_link_is_rejected() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"old");
+    let (backend, fs) = with_file("f", b"old");
     let file = open(&fs, "f", libc::O_WRONLY);
     assert_eq!(link(&fs, "f", "f~"), Err(FsError::NotPermitted));
     release(&fs, file);
@@ -148,6 +145,6 @@ fn misleading_hard_link_is_rejected() {
     assert_eq!(elsewhere, Err(FsError::NotPermitted));
     // A failed link leaves nothing behind.
     backend.fail_second(ProposeError::NoSpace("full".into()));
-    assert_eq!(link(&fs, "f", "f~").unwrap_err().errno(), libc::ENOSPC);
+    assert_eq!(errno(link(&fs, "f", "f~")), libc::ENOSPC);
     assert_eq!(backend.content("f~"), None);
 }

@@ -73,8 +73,7 @@ proptest! {
         base in prop::collection::vec(any::<u8>(), 1..40),
         edits in prop::collection::vec(edit(), 1..8),
     ) {
-        let (backend, fs) = setup();
-        put(&fs, &backend, "f", &base);
+        let (backend, _fs) = with_file("f", &base);
         let mut pending = PendingWrites::default();
         let mut view = base.clone();
         for edit in &edits {
@@ -93,8 +92,7 @@ proptest! {
         base in prop::collection::vec(any::<u8>(), 0..40),
         edits in prop::collection::vec((0..3usize, edit(), any::<bool>()), 1..20),
     ) {
-        let (backend, fs) = setup();
-        put(&fs, &backend, "f", &base);
+        let (backend, fs) = with_file("f", &base);
         let files: Vec<_> = (0..3).map(|_| open(&fs, "f", libc::O_RDWR)).collect();
         let mut model = base;
         for (which, edit, sync) in edits {

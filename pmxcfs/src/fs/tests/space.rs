@@ -51,8 +51,7 @@ fn pending_writes_count_towards_limit() {
 
 #[test]
 fn writers_of_one_file_are_limited() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"");
+    let (_, fs) = with_file("f", b"");
     let data = vec![1; MIB];
     let writers = (0..1000).map(|_| open(&fs, "f", libc::O_WRONLY));
     let written = writers.take_while(|file| fs.write(file.handle, 0, &data, false, 0).is_ok());

@@ -11,29 +11,27 @@ fn close_merges_writes_into_one_operation() {
     assert_eq!(backend.content("f").unwrap(), "", "nothing before close");
     assert_eq!(read(&fs, file), "abcdef");
     assert_eq!(fs.getattr(ino(&fs, "f")).unwrap().size, 6);
-    assert_eq!(backend.take_log(), [Op::Create { path: bytes("f") }]);
+    assert_eq!(backend.take_log(), [op::create("f")]);
     fs.flush(file.handle).unwrap();
-    assert_eq!(backend.take_log(), [whole("f", "abcdef")]);
+    assert_eq!(backend.take_log(), [op::put("f", "abcdef")]);
     release(&fs, file);
     assert_eq!(backend.take_log(), []);
 }
 
 #[test]
 fn rewrite_is_atomic_replacement() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"old content");
+    let (backend, fs) = with_file("f", b"old content");
     let file = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
     assert_eq!(backend.content("f").unwrap(), "old content");
     assert_eq!(fs.getattr(ino(&fs, "f")).unwrap().size, 0);
     write(&fs, file, 0, b"new");
     release(&fs, file);
-    assert_eq!(backend.take_log(), [whole("f", "new")]);
+    assert_eq!(backend.take_log(), [op::put("f", "new")]);
 }
 
 #[test]
 fn rewrite_of_same_content_sends_nothing() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"same");
+    let (backend, fs) = with_file("f", b"same");
     let file = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
     write(&fs, file, 0, b"same");
     release(&fs, file);
@@ -42,34 +40,20 @@ fn rewrite_of_same_content_sends_nothing() {
 
 #[test]
 fn small_edit_sends_only_changed_range() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"0123456789");
+    let (backend, fs) = with_file("f", b"0123456789");
     let file = open(&fs, "f", libc::O_RDWR);
     write(&fs, file, 4, b"xy");
     fs.flush(file.handle).unwrap();
-    let edit = Op::Write {
-        path: bytes("f"),
-        offset: 4,
-        data: bytes("xy"),
-        truncate: false,
-    };
-    assert_eq!(backend.take_log(), [edit]);
+    assert_eq!(backend.take_log(), [op::write_at("f", 4, "xy", false)]);
     assert_eq!(backend.content("f").unwrap(), "0123xy6789");
 }
 
 #[test]
 fn appends_go_to_current_end() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "log", b"one\n");
+    let (backend, fs) = with_file("log", b"one\n");
     let file = open(&fs, "log", libc::O_WRONLY | libc::O_APPEND);
     fs.write(file.handle, 4, b"two\n", true, 0).unwrap();
-    let grown = Op::Write {
-        path: bytes("log"),
-        offset: 4,
-        data: bytes("remote\n"),
-        truncate: false,
-    };
-    backend.remote(grown);
+    backend.remote(op::write_at("log", 4, "remote\n", false));
     assert_eq!(read(&fs, file), "one\nremote\ntwo\n");
     release(&fs, file);
     assert_eq!(backend.content("log").unwrap(), "one\nremote\ntwo\n");
@@ -77,8 +61,7 @@ fn appends_go_to_current_end() {
 
 #[test]
 fn writers_of_one_file_see_each_other() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"..........");
+    let (backend, fs) = with_file("f", b"..........");
     let a = open(&fs, "f", libc::O_RDWR);
     let b = open(&fs, "f", libc::O_RDWR);
     write(&fs, a, 0, b"AAA");
@@ -95,8 +78,7 @@ fn writers_of_one_file_see_each_other() {
 
 #[test]
 fn unlinked_file_stays_for_open_handles() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"kept");
+    let (backend, fs) = with_file("f", b"kept");
     let file = open(&fs, "f", libc::O_RDWR);
     let number = ino(&fs, "f");
     unlink(&fs, "f").unwrap();
@@ -116,16 +98,12 @@ fn unlinked_file_stays_for_open_handles() {
 
 #[test]
 fn remote_replacement_keeps_readers_fails_writers() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"old");
+    let (backend, fs) = with_file("f", b"old");
     let reader = open(&fs, "f", libc::O_RDONLY);
     let writer = open(&fs, "f", libc::O_WRONLY);
     write(&fs, writer, 0, b"mine");
     backend.remote_write("tmp", b"theirs");
-    backend.remote(Op::Rename {
-        from: bytes("tmp"),
-        to: bytes("f"),
-    });
+    backend.remote(op::rename("tmp", "f"));
     assert_eq!(fs.flush(writer.handle), Err(FsError::Removed));
     assert_eq!(read(&fs, reader), "old");
     assert_eq!(read(&fs, open(&fs, "f", libc::O_RDONLY)), "theirs");
@@ -133,8 +111,7 @@ fn remote_replacement_keeps_readers_fails_writers() {
 
 #[test]
 fn replaced_tree_keeps_open_files() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"old");
+    let (backend, fs) = with_file("f", b"old");
     let file = open(&fs, "f", libc::O_RDONLY);
     backend.replace(|tree| *tree = Tree::new());
     assert_eq!(read(&fs, file), "old");
@@ -142,15 +119,11 @@ fn replaced_tree_keeps_open_files() {
 
 #[test]
 fn reused_inode_rejects_old_writes() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "common", b"same");
+    let (backend, fs) = with_file("common", b"same");
     put(&fs, &backend, "unchanged", b"");
     let before = (*backend.snapshot()).clone();
     put(&fs, &backend, "mine", b"mine");
-    let (kept, lost) = (
-        open(&fs, "common", libc::O_RDWR),
-        open(&fs, "mine", libc::O_RDWR),
-    );
+    let [kept, lost] = ["common", "mine"].map(|name| open(&fs, name, libc::O_RDWR));
     let number = ino(&fs, "mine");
     write(&fs, kept, 4, b" and more");
     write(&fs, lost, 0, b"MINE");
@@ -158,29 +131,15 @@ fn reused_inode_rejects_old_writes() {
     backend.replace(|tree| {
         let counters = tree.clone();
         *tree = before;
-        let stamp = Stamp {
-            writer: 2,
-            mtime: 9,
-        };
-        for op in [
-            Op::Create {
-                path: bytes("other"),
-            },
-            whole("other", "other"),
-            whole("common", "SAME"),
-        ] {
-            tree.apply(&op, stamp).result.unwrap();
-        }
+        apply_all(tree, stamp(2, 9), &op::new_file("other", "other"));
+        apply_all(tree, stamp(2, 9), &[op::put("common", "SAME")]);
         tree.continue_counters(&counters);
     });
     let other = fs.lookup(ROOT_INO, b"other").unwrap().unwrap();
     assert_ne!(other.ino, number);
     assert_eq!(fs.getattr(other.ino).unwrap().ino, number);
     let new = open(&fs, "other", libc::O_RDWR);
-    assert_eq!(
-        (read(&fs, lost), read(&fs, new)),
-        (bytes("MINE"), bytes("other"))
-    );
+    assert_eq!([read(&fs, lost), read(&fs, new)], ["MINE", "other"]);
     assert_eq!(fs.flush(lost.handle), Err(FsError::Removed));
     release(&fs, lost);
     write(&fs, new, 0, b"OTHER");
@@ -192,8 +151,7 @@ fn reused_inode_rejects_old_writes() {
 
 #[test]
 fn open_file_follows_rename() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "a", b"x");
+    let (backend, fs) = with_file("a", b"x");
     let file = open(&fs, "a", libc::O_WRONLY | libc::O_TRUNC);
     write(&fs, file, 0, b"new");
     rename(&fs, "a", "b").unwrap();
@@ -203,38 +161,34 @@ fn open_file_follows_rename() {
 
 #[test]
 fn failed_close_drops_writes_fsync_keeps_them() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"old");
+    let (backend, fs) = with_file("f", b"old");
     let file = open(&fs, "f", libc::O_RDWR);
     write(&fs, file, 0, b"new");
     backend.fail_next(ProposeError::Busy);
-    assert_eq!(fs.fsync(file.handle).unwrap_err().errno(), libc::EBUSY);
+    assert_eq!(errno(fs.fsync(file.handle)), libc::EBUSY);
     assert_eq!(read(&fs, file), "new");
     backend.fail_next(ProposeError::Busy);
-    assert_eq!(fs.flush(file.handle).unwrap_err().errno(), libc::EBUSY);
+    assert_eq!(errno(fs.flush(file.handle)), libc::EBUSY);
     assert_eq!(read(&fs, file), "old");
     let invalidations = fs.invalidations().next_inodes().unwrap();
     assert_eq!(invalidations.inodes[&ino(&fs, "f")], Invalidation::Content);
     let file = open(&fs, "f", libc::O_RDWR);
     write(&fs, file, 0, b"NEW");
     fs.fsync(file.handle).unwrap();
-    assert_eq!(
-        (backend.content("f").unwrap(), backend.syncs()),
-        (bytes("NEW"), 1)
-    );
+    assert_eq!(backend.content("f").unwrap(), "NEW");
+    assert_eq!(backend.syncs(), 1);
 }
 
 #[test]
 fn nothing_is_published_after_failed_close() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"the old text");
+    let (backend, fs) = with_file("f", b"the old text");
     let file = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
     write(&fs, file, 0, b"one");
     let error = ProposeError::InvalidContent("half".to_owned());
     backend.fail_next(error.clone());
     let failed = Err(FsError::from(error));
     assert_eq!(fs.flush(file.handle), failed);
-    assert_eq!(fs.write(file.handle, 3, b"two", false, 0).map(drop), failed);
+    assert_eq!(try_write(&fs, file, 3, b"two").map(drop), failed);
     assert_eq!(fs.fsync(file.handle), failed);
     assert_eq!(fs.flush(file.handle), failed);
     assert_eq!(backend.content("f").unwrap(), "the old text");
@@ -242,49 +196,44 @@ fn nothing_is_published_after_failed_close() {
 
 #[test]
 fn append_of_unknown_outcome_is_not_sent_again() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "log", b"one\n");
+    let (backend, fs) = with_file("log", b"one\n");
     let file = open(&fs, "log", libc::O_WRONLY | libc::O_APPEND);
     fs.write(file.handle, 4, b"two\n", true, 0).unwrap();
     backend.fail_next(ProposeError::Busy);
-    assert_eq!(fs.fsync(file.handle).unwrap_err().errno(), libc::EBUSY);
-    assert_eq!(fs.flush(file.handle).unwrap_err().errno(), libc::EBUSY);
+    assert_eq!(errno(fs.fsync(file.handle)), libc::EBUSY);
+    assert_eq!(errno(fs.flush(file.handle)), libc::EBUSY);
     assert_eq!(backend.take_log(), []);
 }
 
 #[test]
 fn oversized_file_is_rejected_completely() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"old");
+    let (backend, fs) = with_file("f", b"old");
     let file = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
     write(&fs, file, 0, &vec![1; MAX_FILE_SIZE as usize]);
-    let error = fs.write(file.handle, u64::from(MAX_FILE_SIZE), b"x", false, 0);
+    let error = try_write(&fs, file, u64::from(MAX_FILE_SIZE), b"x");
     assert_eq!(error, Err(FsError::TooLarge));
     assert_eq!(fs.flush(file.handle), Err(FsError::TooLarge));
     assert_eq!(backend.content("f").unwrap(), "old");
-    let far = fs.write(file.handle, u64::MAX, b"x", false, 0);
+    let far = try_write(&fs, file, u64::MAX, b"x");
     assert_eq!(far, Err(FsError::TooLarge));
 }
 
 #[test]
 fn changes_without_quorum_are_not_sent() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"old");
+    let (backend, fs) = with_file("f", b"old");
     backend.refuse(Some(ProposeError::NoQuorum));
     let number = ino(&fs, "f");
     let file = open(&fs, "f", libc::O_RDWR);
     let errnos = [
-        fs.open(number, request(libc::O_WRONLY | libc::O_TRUNC))
-            .unwrap_err(),
-        fs.write(file.handle, 0, b"x", false, 0).unwrap_err(),
-        mkdir(&fs, ROOT_INO, "d").unwrap_err(),
-        unlink(&fs, "f").unwrap_err(),
-    ]
-    .map(|error| error.errno());
+        errno(fs.open(number, request(libc::O_WRONLY | libc::O_TRUNC))),
+        errno(try_write(&fs, file, 0, b"x")),
+        errno(mkdir(&fs, ROOT_INO, "d")),
+        errno(unlink(&fs, "f")),
+    ];
     assert_eq!(errnos, [libc::EACCES; 4]);
     assert_eq!(unlink(&fs, "none"), Err(FsError::NotFound));
     assert_eq!(mkdir(&fs, ROOT_INO, "f"), Err(FsError::Exists));
-    assert_eq!(fs.write(file.handle, 0, b"", false, 0), Ok(0));
+    assert_eq!(try_write(&fs, file, 0, b""), Ok(0));
     assert_eq!(fs.getattr(number).unwrap().mode, 0o440);
     assert_eq!(fs.getattr(Virtual::Local.ino()).unwrap().mode, 0o555);
     assert!(fs.invalidations().next_inodes().unwrap().all_attributes);
@@ -293,16 +242,15 @@ fn changes_without_quorum_are_not_sent() {
 
 #[test]
 fn file_is_not_published_without_a_refused_write() {
-    let (backend, fs) = setup();
-    put(&fs, &backend, "f", b"old");
+    let (backend, fs) = with_file("f", b"old");
     for start in [&b""[..], b"start"] {
         let file = open(&fs, "f", libc::O_WRONLY | libc::O_TRUNC);
         write(&fs, file, 0, start);
         backend.refuse(Some(ProposeError::NoQuorum));
-        let refused = fs.write(file.handle, start.len() as u64, b"rest", false, 0);
+        let refused = try_write(&fs, file, start.len() as u64, b"rest");
         backend.refuse(None);
-        assert_eq!(refused.unwrap_err().errno(), libc::EACCES);
-        assert_eq!(fs.flush(file.handle).unwrap_err().errno(), libc::EACCES);
+        assert_eq!(errno(refused), libc::EACCES);
+        assert_eq!(errno(fs.flush(file.handle)), libc::EACCES);
         release(&fs, file);
         assert_eq!(backend.content("f").unwrap(), "old");
     }
@@ -323,7 +271,7 @@ fn refused_edit_counts_until_it_is_cut_off() {
         write(&fs, file, 0, b"new");
         if is_refused {
             backend.refuse(Some(ProposeError::NoQuorum));
-            fs.write(file.handle, 3, b"!", false, 0).unwrap_err();
+            try_write(&fs, file, 3, b"!").unwrap_err();
             backend.refuse(None);
         }
         let set = SetAttr {
@@ -357,7 +305,7 @@ fn release_reports_lost_writes() {
 
     let file = open(&fs, "f", libc::O_RDWR);
     write(&fs, file, 0, b"lost");
-    backend.remote(Op::Delete { path: "f".into() });
+    backend.remote(op::delete("f"));
     release(&fs, file);
     let [text] = status.take_losses().try_into().unwrap();
     assert!(text.contains("'f'") && text.contains("removed"), "{text}");
@@ -370,12 +318,7 @@ fn append_follows_text_of_replaced_tree() {
     for by_flush in [true, false] {
         let file = open(&fs, "log", libc::O_WRONLY | libc::O_APPEND);
         fs.write(file.handle, 0, b"more\n", true, 0).unwrap();
-        backend.replace_first(Op::Write {
-            path: bytes("log"),
-            offset: 0,
-            data: Bytes::from_static(b"a longer text\n"),
-            truncate: true,
-        });
+        backend.replace_first(op::put("log", "a longer text\n"));
         if by_flush {
             wait(|done| assert!(fs.flush_then(file.handle, done).is_ok())).unwrap();
         } else {
@@ -389,10 +332,10 @@ fn append_follows_text_of_replaced_tree() {
 #[test]
 fn lost_create_race_opens_existing_file() {
     let (backend, fs) = setup();
-    backend.remote_first(Op::Create { path: bytes("f") });
+    backend.remote_first(op::create("f"));
     let flags = libc::O_CREAT | libc::O_WRONLY;
     assert!(create_with(&fs, "f", flags).is_ok());
-    backend.remote_first(Op::Create { path: bytes("g") });
+    backend.remote_first(op::create("g"));
     let lost = create_with(&fs, "g", flags | libc::O_EXCL);
-    assert_eq!(lost.unwrap_err().errno(), libc::EEXIST);
+    assert_eq!(errno(lost), libc::EEXIST);
 }
