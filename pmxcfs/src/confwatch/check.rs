@@ -325,24 +325,22 @@ mod tests {
 
     const TWO: [(&str, &str); 2] = [("1", "n1"), ("2", "n2")];
 
+    fn at_version(version: u64) -> String {
+        conf(&format!("config_version: {version}"), &TWO)
+    }
+
     #[test]
     fn growing_version_passes() {
-        let (old, new) = (
-            conf("config_version: 3", &TWO),
-            conf("config_version: 4", &TWO),
-        );
+        let (old, new) = (at_version(3), at_version(4));
         assert!(passes(&new, Some(&old)));
         assert!(passes(&new, None));
         assert!(passes(&new, Some("")));
-        assert!(
-            passes(&old, Some(&old)),
-            "the same text again is not a change"
-        );
+        assert!(passes(&old, Some(&old)), "the same text is not a change");
     }
 
     #[test]
     fn version_must_grow() {
-        let old = conf("config_version: 3", &TWO);
+        let old = at_version(3);
         for new in [2, 3] {
             let text = conf(&format!("config_version: {new}"), &TWO[..1]);
             let problem = Problem::VersionNotGrown {
@@ -374,17 +372,16 @@ mod tests {
 
     #[test]
     fn version_leaves_room_for_later_versions() {
-        let text = |version: u64| conf(&format!("config_version: {version}"), &TWO);
-        let (old, new) = (text(3), VERSION_MAX + 1);
-        assert!(passes(&text(VERSION_MAX), Some(&old)));
+        let (old, new) = (at_version(3), VERSION_MAX + 1);
+        assert!(passes(&at_version(VERSION_MAX), Some(&old)));
         let problem = Problem::VersionTooHigh { new, wanted: 4 };
-        assert_eq!(refused(&text(new), Some(&old)), (Some(7), problem));
-        assert!(passes(&text(new + 1), Some(&text(new))));
+        assert_eq!(refused(&at_version(new), Some(&old)), (Some(7), problem));
+        assert!(passes(&at_version(new + 1), Some(&at_version(new))));
     }
 
     #[test]
     fn comment_hiding_version_is_rejected() {
-        let text = format!("# config_version: 77\n{}", conf("config_version: 4", &TWO));
+        let text = format!("# config_version: 77\n{}", at_version(4));
         let problem = Problem::MisleadingVersion { found: 77, real: 4 };
         assert_eq!(refused(&text, None), (Some(8), problem));
         let problem = Problem::VersionNotGrown {
@@ -392,15 +389,12 @@ mod tests {
             old: 77,
             wanted: 78,
         };
-        assert_eq!(
-            refused(&conf("config_version: 5", &TWO), Some(&text)),
-            (Some(7), problem)
-        );
+        assert_eq!(refused(&at_version(5), Some(&text)), (Some(7), problem));
     }
 
     #[test]
     fn advised_version_passes() {
-        let old = conf("config_version: 3", &TWO);
+        let old = at_version(3);
         let too_high = format!("config_version: {}", VERSION_MAX + 1);
         for slip in [
             "",
@@ -421,8 +415,8 @@ mod tests {
     #[test]
     fn broken_active_text_can_be_corrected() {
         let broken = "totem {\n config_version: 3\n";
-        assert!(passes(&conf("config_version: 4", &TWO), Some(broken)));
-        assert!(!passes(&conf("config_version: 3", &TWO), Some(broken)));
+        assert!(passes(&at_version(4), Some(broken)));
+        assert!(!passes(&at_version(3), Some(broken)));
     }
 
     #[test]
@@ -445,13 +439,13 @@ mod tests {
         let unnamed = |version| conf(version, &TWO).replace("name: n", "name: m");
         let new = unnamed("config_version: 4");
         assert!(passes(&new, Some(&unnamed("config_version: 3"))));
-        let old = conf("config_version: 3", &TWO);
+        let old = at_version(3);
         assert_eq!(refused(&new, Some(&old)), (Some(9), missing));
     }
 
     #[test]
     fn unusable_text_is_rejected_with_position() {
-        let text = conf("config_version: 4", &TWO);
+        let text = at_version(4);
         let said = |from: &str, to: &str| {
             let new = text.replace(from, to);
             check(new.as_bytes(), None, "n1").unwrap_err().to_string()
@@ -475,10 +469,7 @@ mod tests {
 
     #[test]
     fn old_problem_does_not_block_changes() {
-        let text = |version: u32, address: &str| {
-            let text = conf(&format!("config_version: {version}"), &TWO);
-            text.replace("10.0.0.2", address)
-        };
+        let text = |version, address: &str| at_version(version).replace("10.0.0.2", address);
         assert!(!passes(&text(4, "10.0.0.256"), None));
         assert!(!passes(&text(5, "10.0.0.256"), Some(&text(4, "10.0.0.2"))));
         assert!(passes(&text(5, "10.0.0.256"), Some(&text(4, "10.0.0.256"))));
@@ -486,7 +477,7 @@ mod tests {
 
     #[test]
     fn check_resolves_names_on_host() {
-        let text = conf("config_version: 4", &TWO).replace("10.0.0.2", "nobody.invalid");
+        let text = at_version(4).replace("10.0.0.2", "nobody.invalid");
         assert!(passes(&text, None), "other nodes may know the name");
         let name = ThisHost.name();
         let own = name.split('.').next().unwrap();

@@ -115,17 +115,18 @@ mod tests {
         }
 
         /// Updates the file, and checks that the directory contains nothing else afterwards.
-        fn sync(&self, tree: &str) -> (Outcome, Option<String>) {
+        fn sync(&self, tree: &str) -> (Outcome, String) {
             let outcome = sync_host_file(tree.as_bytes(), &self.file()).unwrap();
-            let names: Vec<_> = fs::read_dir(&self.0)
-                .unwrap()
-                .map(|e| e.unwrap().file_name())
-                .collect();
-            assert!(
-                names.iter().all(|name| name == "corosync.conf"),
-                "{names:?}"
-            );
-            (outcome, fs::read_to_string(self.file()).ok())
+            for entry in fs::read_dir(&self.0).unwrap() {
+                assert_eq!(entry.unwrap().file_name(), "corosync.conf");
+            }
+            (outcome, fs::read_to_string(self.file()).unwrap())
+        }
+
+        /// Updates the file, and checks the outcome and the text that the host has then.
+        #[track_caller]
+        fn expect(&self, tree: &str, outcome: Outcome, host: &str) {
+            assert_eq!(self.sync(tree), (outcome, host.to_owned()));
         }
     }
 
@@ -133,51 +134,38 @@ mod tests {
     const V3B: &str = "totem {\n config_version: 3\n token: 1\n}\n";
     const V4: &str = "totem {\n config_version: 4\n}\n";
 
-    fn kept(text: &str) -> Option<String> {
-        Some(text.to_owned())
+    fn written(version: u64, before: u64) -> Outcome {
+        Outcome::Written { version, before }
     }
 
     #[test]
     fn unusable_tree_version_changes_nothing() {
         let folder = Folder::new(Some(V3));
-        assert_eq!(folder.sync(""), (Outcome::Empty, kept(V3)));
-        assert_eq!(folder.sync("totem {\n}\n"), (Outcome::NoVersion, kept(V3)));
-        assert_eq!(
-            folder.sync("config_version: 0"),
-            (Outcome::NoVersion, kept(V3))
-        );
+        folder.expect("", Outcome::Empty, V3);
+        folder.expect("totem {\n}\n", Outcome::NoVersion, V3);
+        folder.expect("config_version: 0", Outcome::NoVersion, V3);
     }
 
     #[test]
     fn equal_file_is_not_written() {
         let folder = Folder::new(Some(V3));
-        let before = fs::metadata(folder.file()).unwrap().modified().unwrap();
-        assert_eq!(folder.sync(V3), (Outcome::Unchanged, kept(V3)));
-        assert_eq!(
-            fs::metadata(folder.file()).unwrap().modified().unwrap(),
-            before
-        );
+        let modified = || fs::metadata(folder.file()).unwrap().modified().unwrap();
+        let before = modified();
+        folder.expect(V3, Outcome::Unchanged, V3);
+        assert_eq!(modified(), before);
     }
 
     #[test]
     fn older_tree_version_is_not_written() {
         let folder = Folder::new(Some(V4));
-        assert_eq!(
-            folder.sync(V3),
-            (Outcome::HostNewer { tree: 3, host: 4 }, kept(V4))
-        );
+        folder.expect(V3, Outcome::HostNewer { tree: 3, host: 4 }, V4);
     }
 
     #[test]
     fn newer_version_is_written_and_reloaded() {
         let folder = Folder::new(Some(V3));
-        for (text, version) in [(V3B, 3), (V4, 4)] {
-            let (outcome, host) = folder.sync(text);
-            assert_eq!(
-                (outcome, host),
-                (Outcome::Written { version, before: 3 }, kept(text))
-            );
-        }
+        folder.expect(V3B, written(3, 3), V3B);
+        folder.expect(V4, written(4, 3), V4);
         let mode = fs::metadata(folder.file()).unwrap().permissions().mode();
         assert_eq!(mode & 0o7777, 0o644);
     }
@@ -194,30 +182,16 @@ mod tests {
         let folder = Folder::new(Some(&good));
         let (outcome, host) = folder.sync(&bad);
         assert!(matches!(outcome, Outcome::Unusable(_)), "{outcome:?}");
-        assert_eq!(host, kept(&good));
-        let (outcome, host) = folder.sync(&text(10, ""));
-        assert!(matches!(outcome, Outcome::Written { .. }));
-        assert_eq!(host, kept(&text(10, "")));
+        assert_eq!(host, good);
+        folder.expect(&text(10, ""), written(10, 3), &text(10, ""));
         // If Corosync would not start with the old file either, nothing is lost.
-        let (outcome, host) = Folder::new(Some(V3)).sync(&bad);
-        assert!(matches!(outcome, Outcome::Written { .. }));
-        assert_eq!(host, kept(&bad));
+        Folder::new(Some(V3)).expect(&bad, written(9, 3), &bad);
     }
 
     #[test]
     fn first_file_needs_no_reload() {
         for host in [None, Some(""), Some("totem {\n}\n")] {
-            let (outcome, text) = Folder::new(host).sync(V3);
-            assert_eq!(
-                (outcome, text),
-                (
-                    Outcome::Written {
-                        version: 3,
-                        before: 0
-                    },
-                    kept(V3)
-                )
-            );
+            Folder::new(host).expect(V3, written(3, 0), V3);
         }
     }
 

@@ -69,16 +69,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn first_match_wins_even_in_comment() {
-        assert_eq!(
-            config_version(b"totem {\n  config_version: 3\n}\n"),
-            Some(3)
-        );
-        assert_eq!(
-            config_version(b"# config_version: 77\ntotem {\n config_version: 3\n}"),
-            Some(77)
-        );
-        assert_eq!(config_version(b"my_config_version:5x"), Some(5));
+    fn first_complete_match_is_the_version() {
+        for (text, version) in [
+            ("totem {\n  config_version: 3\n}\n", 3),
+            // Also in a comment, or in another word.
+            ("# config_version: 77\ntotem {\n config_version: 3\n}", 77),
+            ("my_config_version:5x", 5),
+            // Blanks and line ends are skipped.
+            ("config_version \t:\n\n 12", 12),
+            ("config_version\x0b\x0c\r:1", 1),
+            // So are incomplete matches.
+            ("config_version 4\nconfig_version: x\nconfig_version:8", 8),
+            ("config_versionconfig_version:9", 9),
+            // Large numbers saturate.
+            ("config_version: 18446744073709551615", u64::MAX),
+            ("config_version: 99999999999999999999999", u64::MAX),
+            ("config_version: 0000007", 7),
+        ] {
+            assert_eq!(config_version(text.as_bytes()), Some(version), "{text:?}");
+        }
+        for text in ["config_version", "config_version:", ""] {
+            assert_eq!(config_version(text.as_bytes()), None, "{text:?}");
+        }
     }
 
     #[test]
@@ -88,37 +100,6 @@ mod tests {
         let new =
             b"# config_version, config_version:12\ntotem {\n config_version : 12\n version: 2\n}";
         assert_eq!(with_version(text, 12), new);
-    }
-
-    #[test]
-    fn blanks_and_line_ends_are_skipped() {
-        assert_eq!(config_version(b"config_version \t:\n\n 12"), Some(12));
-        assert_eq!(config_version(b"config_version\x0b\x0c\r:1"), Some(1));
-    }
-
-    #[test]
-    fn incomplete_matches_are_skipped() {
-        assert_eq!(
-            config_version(b"config_version 4\nconfig_version: x\nconfig_version:8"),
-            Some(8)
-        );
-        assert_eq!(config_version(b"config_versionconfig_version:9"), Some(9));
-        assert_eq!(config_version(b"config_version"), None);
-        assert_eq!(config_version(b"config_version:"), None);
-        assert_eq!(config_version(b""), None);
-    }
-
-    #[test]
-    fn large_numbers_saturate() {
-        assert_eq!(
-            config_version(b"config_version: 18446744073709551615"),
-            Some(u64::MAX)
-        );
-        assert_eq!(
-            config_version(b"config_version: 99999999999999999999999"),
-            Some(u64::MAX)
-        );
-        assert_eq!(config_version(b"config_version: 0000007"), Some(7));
     }
 
     proptest! {

@@ -216,11 +216,7 @@ mod tests {
     use super::*;
 
     fn args(list: &[&str]) -> Result<Cli, Stop> {
-        parse(
-            std::iter::once("pmxcfs")
-                .chain(list.iter().copied())
-                .map(Into::into),
-        )
+        parse(["pmxcfs"].iter().chain(list).map(|word| (*word).into()))
     }
 
     #[test]
@@ -263,24 +259,13 @@ mod tests {
 
     #[test]
     fn usage_errors_have_upstream_exit_codes() {
-        let unknown = args(&["--x"]).unwrap_err();
-        assert_eq!(unknown.code, 1);
-        assert!(
-            unknown
-                .text
-                .starts_with("option parsing failed: Unknown option --x")
-        );
-        let positional = args(&["/mnt"]).unwrap_err();
-        assert_eq!(
-            (positional.code, positional.text.as_str()),
-            (255, "too many arguments\n")
-        );
-        assert_eq!(args(&["--help"]).unwrap_err().code, 0);
-        assert!(
-            args(&["--version"])
-                .unwrap_err()
-                .text
-                .starts_with("pmxcfs ")
-        );
+        let stop = |word| args(&[word]).unwrap_err();
+        for (word, code) in [("--x", 1), ("/mnt", 255), ("--help", 0)] {
+            assert_eq!(stop(word).code, code, "{word}");
+        }
+        let unknown = "option parsing failed: Unknown option --x";
+        assert!(stop("--x").text.starts_with(unknown));
+        assert_eq!(stop("/mnt").text, "too many arguments\n");
+        assert!(stop("--version").text.starts_with("pmxcfs "));
     }
 }

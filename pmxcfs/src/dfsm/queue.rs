@@ -65,12 +65,9 @@ impl MessageQueue {
 mod tests {
     use super::*;
 
-    fn message(node_id: u32, count: u64) -> Waiting {
+    fn message(node: u32, count: u64) -> Waiting {
         Waiting {
-            from: MemberId {
-                node: node_id,
-                pid: 1,
-            },
+            from: MemberId { node, pid: 1 },
             count,
             subtype: 1,
             time: 0,

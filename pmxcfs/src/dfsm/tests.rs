@@ -11,7 +11,7 @@ use crate::{
     memdb::{Content, Inode, Name, Op, Root, Tree, TreeEntry},
     test_support::{built, create, hex, reference_tree, stamp},
     wire::{
-        index::{EntryKind, UpdateEntry},
+        index::EntryKind,
         vectors::{self, unhex},
     },
 };
@@ -69,11 +69,26 @@ fn sent(dfsm: &mut Dfsm<Replica>) -> Vec<Bytes> {
     sent
 }
 
-fn trace_lines(name: &str) -> Vec<Vec<String>> {
-    let text = vectors::text(name);
-    text.lines()
-        .map(|line| line.split_ascii_whitespace().map(str::to_owned).collect())
-        .collect()
+/// When the outdated node of the captured trace joined.
+const JOINED: u64 = 1_795_298_770;
+
+/// Replays the events of that trace. Returns what the node sends, and what the leader sent then.
+fn replay_join(dfsm: &mut Dfsm<Replica>) -> (Vec<Bytes>, Vec<Bytes>) {
+    let (mut got, mut captured) = (Vec::new(), Vec::new());
+    for line in vectors::text("trace-join-older.trace").lines() {
+        let words: Vec<_> = line.split_ascii_whitespace().collect();
+        match words[1] {
+            "confchg" => dfsm.handle_membership(JOINED, &[N1, N2], true),
+            "send" => captured.push(unhex(words[3])),
+            "recv" => {
+                let from = if words[2] == "1/15657" { N1 } else { N2 };
+                dfsm.handle_message(JOINED, from, &unhex(words[3]));
+            }
+            other => panic!("{other}"),
+        }
+        got.extend(sent(dfsm));
+    }
+    (got, captured)
 }
 
 #[test]
@@ -82,7 +97,7 @@ fn digests_of_captured_trees_match() {
     let mut dfsm = Dfsm::new(replica, N1);
     assert_eq!(dfsm.app_mut().state(0), vectors::bin("memdb-index.bin"));
 
-    let verify = Message::decode(1, vectors::hex("dcdb-verify.hex")).unwrap();
+    let verify = vectors::message("dcdb-verify.hex");
     let Message::Verify { checksum, .. } = verify else {
         panic!("{verify:?}")
     };
@@ -105,24 +120,11 @@ fn index_of_known_tree_matches() {
 fn leader_sends_captured_messages() {
     let replica = Replica::new(tree_from("memdb-index-entries.tsv"), 0);
     let mut dfsm = Dfsm::new(replica, N1);
-    let time = 1_795_298_770;
-    dfsm.handle_membership(time, &[N1], true);
+    dfsm.handle_membership(JOINED, &[N1], true);
     assert_eq!(dfsm.mode(), Mode::Synced);
     assert!(sent(&mut dfsm).is_empty());
 
-    let (mut expected, mut got) = (Vec::new(), Vec::new());
-    for line in trace_lines("trace-join-older.trace") {
-        match line[1].as_str() {
-            "confchg" => dfsm.handle_membership(time, &[N1, N2], true),
-            "send" => expected.push(unhex(&line[3])),
-            "recv" => {
-                let from = if line[2] == "1/15657" { N1 } else { N2 };
-                dfsm.handle_message(time, from, &unhex(&line[3]));
-            }
-            other => panic!("{other}"),
-        }
-        got.extend(sent(&mut dfsm));
-    }
+    let (mut got, mut expected) = replay_join(&mut dfsm);
     assert_eq!(got.len(), expected.len());
     assert_eq!(got.first(), expected.first(), "the round is opened alike");
     assert_eq!(got.last(), expected.last(), "the updates end alike");
@@ -135,41 +137,19 @@ fn leader_sends_captured_messages() {
 /// Replays the outdated node's side of the same trace.
 #[test]
 fn older_node_becomes_equal_to_leader() {
-    let conf = Message::decode(1, vectors::hex("dcdb-update-file-writer0.hex")).unwrap();
-    let Message::Update { payload, .. } = conf else {
-        panic!("{conf:?}")
-    };
-    let conf = UpdateEntry::decode(payload).unwrap();
-    let time = 1_795_298_770;
-    let entry = TreeEntry::new(
-        Inode(2),
-        Inode::ROOT,
-        3,
-        0,
-        1_795_298_770,
-        Name::from(&conf.name[..]),
-        Content::File(conf.data.clone()),
-    );
+    let conf = vectors::update("dcdb-update-file-writer0.hex");
     assert_eq!(conf.kind, EntryKind::File);
+    let (name, content) = (Name::from(&conf.name[..]), Content::File(conf.data));
+    let (version, writer, mtime) = (3, 0, u32::try_from(JOINED).unwrap());
+    let entry = TreeEntry::new(Inode(2), Inode::ROOT, version, writer, mtime, name, content);
     let root = Root {
-        version: 3,
-        writer: 0,
-        mtime: 1_795_298_770,
+        version,
+        writer,
+        mtime,
     };
     let tree = Tree::load(root, vec![Arc::new(entry)]).unwrap().0;
     let mut dfsm = Dfsm::new(Replica::new(tree, 0), N2);
-    let mut states = Vec::new();
-    for line in trace_lines("trace-join-older.trace") {
-        match line[1].as_str() {
-            "confchg" => dfsm.handle_membership(time, &[N1, N2], true),
-            "recv" => {
-                let from = if line[2] == "1/15657" { N1 } else { N2 };
-                dfsm.handle_message(time, from, &unhex(&line[3]));
-            }
-            _ => {}
-        }
-        states.extend(sent(&mut dfsm));
-    }
+    let (states, _) = replay_join(&mut dfsm);
     assert_eq!(states, [vectors::hex("dcdb-state-fresh.hex")]);
     assert_eq!(dfsm.mode(), Mode::Synced);
     assert_eq!(dfsm.app_mut().state(0), vectors::bin("memdb-index.bin"));
@@ -191,17 +171,13 @@ struct Group {
 
 impl Group {
     fn new(trees: Vec<Tree>) -> Self {
-        let member = |at: usize| MemberId {
-            node: u32::try_from(at + 1).unwrap(),
-            pid: 100,
-        };
-        let node = |(at, tree)| {
+        let node = |(node, tree)| {
             let mut replica = Replica::new(tree, 0);
             replica.set_quorate(true);
-            Dfsm::new(replica, member(at))
+            Dfsm::new(replica, MemberId { node, pid: 100 })
         };
         Self {
-            nodes: trees.into_iter().enumerate().map(node).collect(),
+            nodes: (1..).zip(trees).map(node).collect(),
             now: 1000,
         }
     }
@@ -279,11 +255,8 @@ fn tree_with(paths: &[&str]) -> Tree {
 
 #[test]
 fn newest_tree_wins_including_deletions() {
-    let mut group = Group::joined(vec![
-        tree_with(&["old"]),
-        tree_with(&["a", "b"]),
-        Tree::new(),
-    ]);
+    let trees = vec![tree_with(&["old"]), tree_with(&["a", "b"]), Tree::new()];
+    let mut group = Group::joined(trees);
     assert_eq!(group.modes(), [Mode::Synced; 3]);
     for node in &group.nodes {
         assert!(*node.app().tree() == tree_with(&["a", "b"]));
@@ -375,22 +348,18 @@ fn protocol_violation_makes_node_leave() {
     assert_eq!(mode_after(complete.encode(0)), Mode::Synced);
     assert_eq!(mode_after(complete.encode(1)), Mode::Synced);
     let normal = |subtype, payload: &'static [u8]| {
-        let payload = Bytes::from_static(payload);
-        Message::Normal {
+        let message = Message::Normal {
             subtype,
             time: 0,
             count: 1,
-            payload,
-        }
-        .encode(1)
+            payload: payload.into(),
+        };
+        message.encode(1)
     };
     assert_eq!(mode_after(normal(99, b"")), Mode::Leave);
     assert_eq!(mode_after(normal(1, b"x")), Mode::Leave);
-    assert_eq!(
-        mode_after(normal(1, &[0; 20])),
-        Mode::Synced,
-        "a change without path just fails"
-    );
+    // A change without path just fails.
+    assert_eq!(mode_after(normal(1, &[0; 20])), Mode::Synced);
     assert_eq!(mode_after(normal(4, &[0; 20])), Mode::Leave);
     let verify = Message::Verify {
         time: 0,
@@ -398,11 +367,8 @@ fn protocol_violation_makes_node_leave() {
         id: 0,
         checksum: [1; 32],
     };
-    assert_eq!(
-        mode_after(verify.encode(1)),
-        Mode::Synced,
-        "nothing was asked for"
-    );
+    // Nothing was asked for.
+    assert_eq!(mode_after(verify.encode(1)), Mode::Synced);
     let malformed = Bytes::from([&verify.encode(1)[..], b"x"].concat());
     assert_eq!(mode_after(malformed), Mode::Leave);
 }

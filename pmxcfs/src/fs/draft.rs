@@ -101,34 +101,19 @@ mod tests {
 
     #[test]
     fn draft_accepts_modes_without_protection() {
-        for (path, is_dir, accepted, refused) in [
-            (
-                &b"f"[..],
-                false,
-                &[0o640, 0o644, 0o755, 0o440, 0o444][..],
-                &[0o600, 0o400, 0o604, 0, 0o4640][..],
-            ),
-            (
-                b"priv/f",
-                false,
-                &[0o600, 0o400, 0o644, 0o700],
-                &[0, 0o200, 0o2600],
-            ),
-            (b"1.mount", false, &[0o640, 0o644, 0o740], &[0o700]),
-            (
-                b"d",
-                true,
-                &[0o755, 0o775, 0o555, 0o640],
-                &[0o750, 0o700, 0o1777, 0o2755],
-            ),
-            (b"priv", true, &[0o700, 0o755, 0o600], &[0o600 - 0o200, 0]),
-        ] {
-            for mode in accepted {
-                assert!(changes_nothing(path, is_dir, *mode), "{path:?} {mode:o}");
+        let check = |path: &str, is_dir, accepted: &[u32], refused: &[u32]| {
+            for mode in accepted.iter().chain(refused) {
+                let passes = changes_nothing(path.as_bytes(), is_dir, *mode);
+                assert_eq!(passes, accepted.contains(mode), "{path} {mode:o}");
             }
-            for mode in refused {
-                assert!(!changes_nothing(path, is_dir, *mode), "{path:?} {mode:o}");
-            }
-        }
+        };
+        let accepted = [0o640, 0o644, 0o755, 0o440, 0o444];
+        check("f", false, &accepted, &[0o600, 0o400, 0o604, 0, 0o4640]);
+        let accepted = [0o600, 0o400, 0o644, 0o700];
+        check("priv/f", false, &accepted, &[0, 0o200, 0o2600]);
+        check("1.mount", false, &[0o640, 0o644, 0o740], &[0o700]);
+        let accepted = [0o755, 0o775, 0o555, 0o640];
+        check("d", true, &accepted, &[0o750, 0o700, 0o1777, 0o2755]);
+        check("priv", true, &[0o700, 0o755, 0o600], &[0o400, 0]);
     }
 }

@@ -67,65 +67,41 @@ mod tests {
 
     #[test]
     fn private_paths_match_whole_components() {
-        for path in [
-            &b"priv"[..],
-            b"priv/x",
-            b"nodes/n1/priv",
-            b"nodes/n1/priv/a/b",
-        ] {
-            assert!(is_private(path), "{path:?}");
+        for path in ["priv", "priv/x", "nodes/n1/priv", "nodes/n1/priv/a/b"] {
+            assert!(is_private(path.as_bytes()), "{path}");
         }
         for path in [
-            &b"private"[..],
-            b"sub/priv",
-            b"nodes/n1/privy",
-            b"nodes/n1/y/priv",
-            b"nodes/priv",
-            b"",
+            "private",
+            "sub/priv",
+            "nodes/n1/privy",
+            "nodes/n1/y/priv",
+            "nodes/priv",
+            "",
         ] {
-            assert!(!is_private(path), "{path:?}");
+            assert!(!is_private(path.as_bytes()), "{path}");
         }
     }
 
     #[test]
     fn scripts_are_recognized_by_name() {
-        for name in [&b"vps.mount"[..], b"101.postumount", b"1.start"] {
-            assert!(is_script(name), "{name:?}");
+        for name in ["vps.mount", "101.postumount", "1.start"] {
+            assert!(is_script(name.as_bytes()), "{name}");
         }
-        for name in [
-            &b"0101.mount"[..],
-            b"x.mount",
-            b"101.conf",
-            b"101.mount.x",
-            b".mount",
-        ] {
-            assert!(!is_script(name), "{name:?}");
+        for name in ["0101.mount", "x.mount", "101.conf", "101.mount.x", ".mount"] {
+            assert!(!is_script(name.as_bytes()), "{name}");
         }
     }
 
     #[test]
     fn modes_without_quorum_are_read_only() {
-        assert_eq!([dir_mode(b"", true), dir_mode(b"", false)], [0o755, 0o755]);
-        assert_eq!(
-            [dir_mode(b"a", true), dir_mode(b"a", false)],
-            [0o755, 0o555]
-        );
-        assert_eq!(
-            [dir_mode(b"priv", true), dir_mode(b"priv", false)],
-            [0o700, 0o500]
-        );
-        assert_eq!(
-            [file_mode(b"a", true), file_mode(b"a", false)],
-            [0o640, 0o440]
-        );
-        assert_eq!(
-            [file_mode(b"priv/a", true), file_mode(b"priv/a", false)],
-            [0o600, 0o400]
-        );
-        assert_eq!(
-            [file_mode(b"x/1.stop", true), file_mode(b"x/1.stop", false)],
-            [0o740, 0o540]
-        );
+        let dir = |path: &[u8]| [true, false].map(|quorate| dir_mode(path, quorate));
+        assert_eq!(dir(b""), [0o755, 0o755]);
+        assert_eq!(dir(b"a"), [0o755, 0o555]);
+        assert_eq!(dir(b"priv"), [0o700, 0o500]);
+        let file = |path: &[u8]| [true, false].map(|quorate| file_mode(path, quorate));
+        assert_eq!(file(b"a"), [0o640, 0o440]);
+        assert_eq!(file(b"priv/a"), [0o600, 0o400]);
+        assert_eq!(file(b"x/1.stop"), [0o740, 0o540]);
         assert_eq!([link_mode(true), link_mode(false)], [0o755, 0o555]);
     }
 }

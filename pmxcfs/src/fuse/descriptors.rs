@@ -282,15 +282,12 @@ mod tests {
         let number = file.metadata().unwrap().dev();
         let device = format!("{}:{}", libc::major(number), libc::minor(number));
         let remains_on = |probe: &FlushProbe, device: &str, pid| {
-            let known_as = probe.ino;
-            remains(
-                &Wanted {
-                    probe,
-                    known_as,
-                    device,
-                },
-                pid,
-            )
+            let wanted = Wanted {
+                probe,
+                known_as: probe.ino,
+                device,
+            };
+            remains(&wanted, pid)
         };
         assert!(!remains_on(&probe, "0:0", me));
         let remains = |probe: &FlushProbe, pid| remains_on(probe, &device, pid);
@@ -320,19 +317,14 @@ mod tests {
             known_as: 7,
             device: "",
         };
-        assert!(is_same("flags:\t02001\nino:\t7\n", &probe));
-        assert!(is_same(
-            "pos:\t0\nflags:\t02102001\nmnt_id:\t5\nino:\t5\n",
-            &probe
-        ));
-        assert!(!is_same(
-            "pos:\t0\nflags:\t0100001\nmnt_id:\t5\nino:\t5\n",
-            &probe
-        ));
-        assert!(!is_same(
-            "pos:\t0\nflags:\t02102001\nmnt_id:\t5\nino:\t6\n",
-            &probe
-        ));
-        assert!(is_same("pos:\t0\nflags:\t02102001\n", &probe));
+        for (info, same) in [
+            ("flags:\t02001\nino:\t7\n", true),
+            ("pos:\t0\nflags:\t02102001\nmnt_id:\t5\nino:\t5\n", true),
+            ("pos:\t0\nflags:\t0100001\nmnt_id:\t5\nino:\t5\n", false),
+            ("pos:\t0\nflags:\t02102001\nmnt_id:\t5\nino:\t6\n", false),
+            ("pos:\t0\nflags:\t02102001\n", true),
+        ] {
+            assert_eq!(is_same(info, &probe), same, "{info:?}");
+        }
     }
 }

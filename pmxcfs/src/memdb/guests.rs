@@ -203,28 +203,23 @@ mod tests {
         );
         assert!(GuestPath::parse(b"nodes/a-b/lxc/4294967295.conf").is_some());
         for other in [
-            &b"nodes/n1/qemu-server/0100.conf"[..],
-            b"nodes/n1/qemu-server/0.conf",
-            b"nodes/n1/qemu-server/+1.conf",
-            b"nodes/n1/qemu-server/4294967296.conf",
-            b"nodes/n1/qemu-server/1.CONF",
-            b"nodes/n1/qemu-server/1.conf.tmp",
-            b"nodes/n1/qemu-server/1.5.conf",
-            b"nodes/n1/qemu-server/x/1.conf",
-            b"nodes/-n/qemu-server/1.conf",
-            b"nodes/n-/qemu-server/1.conf",
-            b"nodes/n.1/qemu-server/1.conf",
-            b"nodes/n_1/qemu-server/1.conf",
-            b"nodes//qemu-server/1.conf",
-            b"nodes/n1/kvm/1.conf",
-            b"/nodes/n1/lxc/1.conf",
+            "nodes/n1/qemu-server/0100.conf",
+            "nodes/n1/qemu-server/0.conf",
+            "nodes/n1/qemu-server/+1.conf",
+            "nodes/n1/qemu-server/4294967296.conf",
+            "nodes/n1/qemu-server/1.CONF",
+            "nodes/n1/qemu-server/1.conf.tmp",
+            "nodes/n1/qemu-server/1.5.conf",
+            "nodes/n1/qemu-server/x/1.conf",
+            "nodes/-n/qemu-server/1.conf",
+            "nodes/n-/qemu-server/1.conf",
+            "nodes/n.1/qemu-server/1.conf",
+            "nodes/n_1/qemu-server/1.conf",
+            "nodes//qemu-server/1.conf",
+            "nodes/n1/kvm/1.conf",
+            "/nodes/n1/lxc/1.conf",
         ] {
-            assert_eq!(
-                GuestPath::parse(other),
-                None,
-                "{}",
-                String::from_utf8_lossy(other)
-            );
+            assert_eq!(GuestPath::parse(other.as_bytes()), None, "{other}");
         }
     }
 

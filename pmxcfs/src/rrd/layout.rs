@@ -249,74 +249,51 @@ mod tests {
     use super::*;
     use Generation::{Eight, Nine};
 
-    fn parsed(generation: Generation, key: &str, line: &str) -> Option<(String, String)> {
+    fn parsed(generation: Generation, key: &str, line: &str) -> Option<[String; 2]> {
         let sample = Sample::parse(generation, key.as_bytes(), line.as_bytes())?;
         assert!(sample.update.starts_with(&sample.time.to_string()));
-        Some((sample.file, sample.update))
-    }
-
-    fn pair(file: &str, update: &str) -> Option<(String, String)> {
-        Some((file.to_owned(), update.to_owned()))
+        Some([sample.file, sample.update])
     }
 
     const NODE_8: &str = "3600:c:1795298798:0.5:4:0.1:0.01:1000:500:10:1:2000:200:50:60";
     const GUEST_8: &str = "60:vm100:running:0:1795298798:4:0.1:1000:500:2000:20:5:6:7:8";
+    /// What is stored of these.
+    const NODE_UPDATE: &str = "1795298798:0.5:4:0.1:0.01:1000:500:10:1:2000:200:50:60";
+    const GUEST_UPDATE: &str = "1795298798:4:0.1:1000:500:2000:20:5:6:7:8";
 
     #[test]
     fn old_samples_are_padded_for_nine() {
-        assert_eq!(
-            parsed(Nine, "pve2-node/n2", NODE_8),
-            pair(
-                "pve-node-9.0/n2",
-                "1795298798:0.5:4:0.1:0.01:1000:500:10:1:2000:200:50:60:U:U:U:U:U:U:U"
-            )
-        );
-        assert_eq!(
-            parsed(Nine, "pve2.3-vm/100", GUEST_8),
-            pair(
-                "pve-vm-9.0/100",
-                "1795298798:4:0.1:1000:500:2000:20:5:6:7:8:U:U:U:U:U:U:U"
-            )
-        );
-        assert_eq!(
-            parsed(Nine, "pve2-storage/n2/local", "1795298798:100000:50000"),
-            pair("pve-storage-9.0/n2/local", "1795298798:100000:50000")
-        );
+        let [file, update] = parsed(Nine, "pve2-node/n2", NODE_8).unwrap();
+        assert_eq!(file, "pve-node-9.0/n2");
+        assert_eq!(update, format!("{NODE_UPDATE}:U:U:U:U:U:U:U"));
+        let [file, update] = parsed(Nine, "pve2.3-vm/100", GUEST_8).unwrap();
+        assert_eq!(file, "pve-vm-9.0/100");
+        assert_eq!(update, format!("{GUEST_UPDATE}:U:U:U:U:U:U:U"));
+        let [file, update] =
+            parsed(Nine, "pve2-storage/n2/local", "1795298798:100000:50000").unwrap();
+        assert_eq!(file, "pve-storage-9.0/n2/local");
+        assert_eq!(update, "1795298798:100000:50000");
     }
 
     #[test]
     fn newer_samples_are_cut_for_eight() {
         for kind in ["pve-node-9.0", "pve-node-10.2"] {
             let line = format!("{NODE_8}:400:0:0:0:0:0:0");
-            assert_eq!(
-                parsed(Eight, &format!("{kind}/n2"), &line),
-                pair(
-                    "pve2-node/n2",
-                    "1795298798:0.5:4:0.1:0.01:1000:500:10:1:2000:200:50:60"
-                )
-            );
+            let node = parsed(Eight, &format!("{kind}/n2"), &line).unwrap();
+            assert_eq!(node, ["pve2-node/n2", NODE_UPDATE]);
         }
-        assert_eq!(
-            parsed(
-                Eight,
-                "pve-vm-9.0/100",
-                &format!("{GUEST_8}:510:0:0:0:0:0:0")
-            ),
-            parsed(Eight, "pve2.3-vm/100", GUEST_8)
-        );
-        assert_eq!(
-            parsed(Eight, "pve-storage-11.0/n2/local", "1795298798:3:2:1"),
-            pair("pve2-storage/n2/local", "1795298798:3:2")
-        );
+        let line = format!("{GUEST_8}:510:0:0:0:0:0:0");
+        let guest = parsed(Eight, "pve-vm-9.0/100", &line);
+        assert_eq!(guest, parsed(Eight, "pve2.3-vm/100", GUEST_8));
+        let storage = parsed(Eight, "pve-storage-11.0/n2/local", "1795298798:3:2:1").unwrap();
+        assert_eq!(storage, ["pve2-storage/n2/local", "1795298798:3:2"]);
     }
 
     #[test]
     fn unknown_readings_replace_unusable_ones() {
         let guest = "60:a:running:0:9:4:1e-05:x:inf::20:5.5:-6:1e5: 8";
-        assert_eq!(
-            parsed(Eight, "pve2.3-vm/100", guest),
-            pair("pve2-vm/100", "9:4:1e-05:U:U:U:20:U:-6:U:U")
-        );
+        let guest = parsed(Eight, "pve2.3-vm/100", guest).unwrap();
+        assert_eq!(guest, ["pve2-vm/100", "9:4:1e-05:U:U:U:20:U:-6:U:U"]);
     }
 
     #[test]

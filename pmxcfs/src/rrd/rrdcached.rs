@@ -125,19 +125,14 @@ mod tests {
     use super::*;
 
     const UPDATES: [Update<'_>; 3] = [
-        Update {
-            file: "/db/pve-vm-9.0/100",
-            values: "9:1:U",
-        },
-        Update {
-            file: "/db/pve-vm-9.0/101",
-            values: "9:2:U",
-        },
-        Update {
-            file: "/db/pve-vm-9.0/102",
-            values: "9:3:U",
-        },
+        update("/db/pve-vm-9.0/100", "9:1:U"),
+        update("/db/pve-vm-9.0/101", "9:2:U"),
+        update("/db/pve-vm-9.0/102", "9:3:U"),
     ];
+
+    const fn update(file: &'static str, values: &'static str) -> Update<'static> {
+        Update { file, values }
+    }
 
     /// Accepts a connection, sends `first`, reads the updates, sends `second`. Returns what it read.
     fn mock(socket: &Path, first: &'static str, second: &'static str) -> JoinHandle<String> {
@@ -177,18 +172,12 @@ mod tests {
     fn updates_travel_together_and_rejections_return() {
         let second = "2 errors\n1 illegal attempt to update\n3 No such file: /db/pve-vm-9.0/102\n";
         let (rejected, read) = update_with(GO_AHEAD, second);
-        let rejected = rejected.unwrap();
-        let rejected: Vec<(usize, &str)> = rejected
-            .iter()
-            .map(|one| (one.at, one.reason.as_str()))
-            .collect();
-        assert_eq!(
-            rejected,
-            [
-                (0, "illegal attempt to update"),
-                (2, "No such file: /db/pve-vm-9.0/102")
-            ]
-        );
+        let [first, last] = &rejected.unwrap()[..] else {
+            panic!("two were rejected");
+        };
+        assert_eq!((first.at, last.at), (0, 2));
+        assert_eq!(first.reason, "illegal attempt to update");
+        assert_eq!(last.reason, "No such file: /db/pve-vm-9.0/102");
         assert_eq!(
             read,
             "BATCH\nUPDATE /db/pve-vm-9.0/100 9:1:U\nUPDATE /db/pve-vm-9.0/101 9:2:U\n\

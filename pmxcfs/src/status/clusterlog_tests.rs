@@ -26,47 +26,33 @@ fn whole(state: &Bytes) -> Vec<u8> {
     blob
 }
 
-/// Merges on every member; all must get the same ring, byte for byte.
+/// Merges the rings in `clog-NAME.bin` on every member; all must get the same ring, byte for byte.
 fn assert_merge(members: &[&str], expected: &str) {
-    let blobs: Vec<Bytes> = members.iter().map(|name| vectors::bin(name)).collect();
-    let expected = vectors::bin(expected);
-    for own in 0..blobs.len() {
+    let captured = |name: &str| vectors::bin(&format!("clog-{name}.bin"));
+    let blobs: Vec<Bytes> = members.iter().copied().map(captured).collect();
+    for (own, name) in members.iter().enumerate() {
         let mut log = log_from(&blobs[own]);
-        assert!(
-            whole(&log.state()) == blobs[own],
-            "state of {}",
-            members[own]
-        );
+        assert!(whole(&log.state()) == blobs[own], "state of {name}");
         log.merge(&blobs, own);
         let merged = log.ring.encode();
-        assert!(whole(&merged) == expected, "merge on {}", members[own]);
-        assert!(log.state() == merged, "next state of {}", members[own]);
+        assert!(whole(&merged) == captured(expected), "merge on {name}");
+        assert!(log.state() == merged, "next state of {name}");
     }
 }
 
 #[test]
 fn merge_of_three_matches_capture() {
-    assert_merge(
-        &[
-            "clog-state-n1.bin",
-            "clog-state-n2.bin",
-            "clog-state-n3.bin",
-        ],
-        "clog-merged.bin",
-    );
+    assert_merge(&["state-n1", "state-n2", "state-n3"], "merged");
 }
 
 #[test]
 fn merge_of_full_rings_matches_capture() {
-    assert_merge(
-        &["clog-full-n1.bin", "clog-full-n2.bin"],
-        "clog-full-merged.bin",
-    );
+    assert_merge(&["full-n1", "full-n2"], "full-merged");
 }
 
 #[test]
 fn merge_of_equal_rings_changes_nothing() {
-    for name in ["clog-merged.bin", "clog-full-merged.bin"] {
+    for name in ["merged", "full-merged"] {
         assert_merge(&[name, name, name], name);
     }
 }
@@ -130,16 +116,9 @@ fn own_entries_follow_earlier_process() {
 #[test]
 fn priorities_above_seven_are_not_logged() {
     let mut log = ClusterLog::new("n1");
-    assert_eq!(
-        log.log(
-            1,
-            &LogRequest {
-                priority: 8,
-                ..request("x")
-            }
-        ),
-        None
-    );
+    let mut request = request("x");
+    request.priority = 8;
+    assert_eq!(log.log(1, &request), None);
     assert_eq!(log.ring.walk().count(), 0);
 }
 
@@ -158,26 +137,22 @@ fn entries_seen_before_are_dropped() {
 fn dump_has_documented_format() {
     let mut log = ClusterLog::new("n1");
     assert_eq!(log.dump(50, None), "{\n\"data\": [\n]\n}\n");
-    log.log(
-        1_795_299_296,
-        &LogRequest {
-            pid: 8682,
-            priority: 6,
-            ident: b"root",
-            tag: b"cluster",
-            text: b"starting cluster log",
-        },
-    );
-    log.log(
-        1_795_299_327,
-        &LogRequest {
-            pid: 9769,
-            priority: 5,
-            ident: b"root@pam",
-            tag: b"pvedaemon",
-            text: "hello \"x\" \t \u{e4}".as_bytes(),
-        },
-    );
+    let start = LogRequest {
+        pid: 8682,
+        priority: 6,
+        ident: b"root",
+        tag: b"cluster",
+        text: b"starting cluster log",
+    };
+    log.log(1_795_299_296, &start);
+    let hello = LogRequest {
+        pid: 9769,
+        priority: 5,
+        ident: b"root@pam",
+        tag: b"pvedaemon",
+        text: "hello \"x\" \t \u{e4}".as_bytes(),
+    };
+    log.log(1_795_299_327, &hello);
     let expected = r##"{
 "data": [
 {"uid": 2, "time": 1795299327, "pri": 5, "tag": "pvedaemon", "pid": 9769, "node": "n1", "user": "root@pam", "msg": "hello \"x\" #009 \u00e4"},
@@ -186,16 +161,9 @@ fn dump_has_documented_format() {
 }
 "##;
     assert_eq!(log.dump(50, None), expected);
-    let one = log.dump(50, Some(b"root"));
-    assert!(
-        one.contains("\"uid\": 1,") && !one.contains("\"uid\": 2,"),
-        "{one}"
-    );
-    let newest = log.dump(1, None);
-    assert!(
-        !newest.contains("\"uid\": 1,") && newest.contains("\"uid\": 2,"),
-        "{newest}"
-    );
+    let uids = |dump: String| [1, 2].map(|uid| dump.contains(&format!("\"uid\": {uid},")));
+    assert_eq!(uids(log.dump(50, Some(b"root"))), [true, false]);
+    assert_eq!(uids(log.dump(1, None)), [false, true]);
 }
 
 #[test]

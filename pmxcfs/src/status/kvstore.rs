@@ -315,24 +315,13 @@ mod tests {
     #[test]
     fn addresses_are_validated_and_belong_to_names() {
         let mut store = KvStore::default();
+        let mut set = |owner, address: &[u8]| store.set(0, owner, b"nodeip", address);
         for bad in [&b""[..], b"10.0.0.1", &[0; 256]] {
-            assert_eq!(
-                store.set(0, PEER, b"nodeip", bad),
-                Err(SetError::BadAddress)
-            );
+            assert_eq!(set(PEER, bad), Err(SetError::BadAddress));
         }
-        assert_eq!(
-            store.set(0, PEER, b"nodeip", b"10.0.0.2\0"),
-            Ok(Stored::NewAddress)
-        );
-        assert_eq!(
-            store.set(0, PEER, b"nodeip", b"10.0.0.2\0"),
-            Ok(Stored::Quietly)
-        );
-        assert_eq!(
-            store.set(0, OWN, b"nodeip", b"10.0.0.2\0"),
-            Ok(Stored::NewAddress)
-        );
+        assert_eq!(set(PEER, b"10.0.0.2\0"), Ok(Stored::NewAddress));
+        assert_eq!(set(PEER, b"10.0.0.2\0"), Ok(Stored::Quietly));
+        assert_eq!(set(OWN, b"10.0.0.2\0"), Ok(Stored::NewAddress));
         assert_eq!(store.address("n2").unwrap(), "10.0.0.2");
         assert!(store.own().row(b"nodeip").is_none());
     }

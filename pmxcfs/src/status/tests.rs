@@ -13,19 +13,15 @@ const N2: MemberId = MemberId { node: 2, pid: 22 };
 const N3: MemberId = MemberId { node: 3, pid: 33 };
 
 fn config(names: &[&str]) -> ClusterConfig {
-    let nodes = names
-        .iter()
-        .zip(1..)
-        .map(|(name, id)| NodeInfo {
-            id,
-            name: (*name).to_owned(),
-            votes: Some(1),
-        })
-        .collect();
+    let node = |(id, name): (u32, &&str)| NodeInfo {
+        id,
+        name: (*name).to_owned(),
+        votes: Some(1),
+    };
     ClusterConfig {
         name: "testcluster".into(),
         version: 3,
-        nodes,
+        nodes: (1..).zip(names).map(node).collect(),
     }
 }
 
@@ -101,19 +97,14 @@ fn own_messages_differ_from_foreign_ones() {
 #[test]
 fn rejected_values_are_not_sent() {
     let mut status = status(N1, "n1");
-    assert_eq!(
-        status.set(0, b"nodeip", "10.0.0.1".into()),
-        Err(SetError::BadAddress)
-    );
-    assert_eq!(
-        status.set(0, b"rrd/x", "1:2".into()),
-        Err(SetError::BadRrdLine)
-    );
     let large = Bytes::from(vec![0; 32_769]);
-    assert_eq!(
-        status.set(0, b"k", large),
-        Err(SetError::TooLarge { len: 32_769 })
-    );
+    for (key, value, error) in [
+        ("nodeip", "10.0.0.1".into(), SetError::BadAddress),
+        ("rrd/x", "1:2".into(), SetError::BadRrdLine),
+        ("k", large, SetError::TooLarge { len: 32_769 }),
+    ] {
+        assert_eq!(status.set(0, key.as_bytes(), value), Err(error));
+    }
     // The rejected address does not replace the one to announce.
     let sent = status.announce(0).unwrap();
     assert_eq!(KvUpdate::decode(sent.payload).unwrap().value, "10.77.0.9\0");
@@ -144,19 +135,11 @@ fn synchronization_spreads_keys_addresses_and_logs() {
         deliver(&mut nodes[1], N1, message).unwrap();
     }
     assert_eq!(nodes[1].value("n1", b"tasklist").unwrap(), "[]");
-    assert_eq!(nodes[0].log_text(0, None), nodes[1].log_text(0, None));
-    assert_eq!(
-        nodes[1]
-            .log_text(0, None)
-            .matches("starting cluster log")
-            .count(),
-        2
-    );
-    assert!(
-        nodes[1]
-            .members_text(true)
-            .contains("\"n1\": { \"id\": 1, \"online\": 1, \"ip\": \"10.77.0.9\"}")
-    );
+    let log = nodes[1].log_text(0, None);
+    assert_eq!(nodes[0].log_text(0, None), log);
+    assert_eq!(log.matches("starting cluster log").count(), 2);
+    let n1 = r#""n1": { "id": 1, "online": 1, "ip": "10.77.0.9"}"#;
+    assert!(nodes[1].members_text(true).contains(n1));
 }
 
 #[test]
@@ -237,12 +220,8 @@ fn members_has_documented_format() {
     status.set_cluster(config(&["n1", "n2", "n3"]));
     status.confchg(&[N1, N2]);
     status.announce(0).unwrap();
-    deliver(
-        &mut status,
-        N1,
-        key_message(b"nodeip", "10.77.0.1\0".into()),
-    )
-    .unwrap();
+    let address = key_message(b"nodeip", "10.77.0.1\0".into());
+    deliver(&mut status, N1, address).unwrap();
     assert_eq!(
         status.members_text(true),
         r#"{
@@ -318,10 +297,7 @@ fn deliver_all(nodes: &mut [Dfsm<Status>], ids: &[MemberId]) {
 #[test]
 fn members_exchange_status_through_state_machine() {
     let ids = [N1, N2];
-    let mut nodes = [
-        Dfsm::new(status(N1, "n1"), N1),
-        Dfsm::new(status(N2, "n2"), N2),
-    ];
+    let mut nodes = [(N1, "n1"), (N2, "n2")].map(|(id, name)| Dfsm::new(status(id, name), id));
     nodes[1].app_mut().set(0, b"early", "1".into()).unwrap();
     for node in &mut nodes {
         node.handle_membership(5, &ids, true);

@@ -344,7 +344,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::wire::vectors;
+    use crate::wire::{
+        DecodeError::{NewerVersion, OlderVersion},
+        vectors,
+    };
 
     fn version_of(name: &str) -> u32 {
         u32::from(name.starts_with("dcdb-"))
@@ -366,7 +369,7 @@ mod tests {
 
     #[test]
     fn captured_headers_have_known_fields() {
-        let message = Message::decode(1, vectors::hex("dcdb-verify.hex")).unwrap();
+        let message = vectors::message("dcdb-verify.hex");
         let Message::Verify {
             time,
             epoch,
@@ -384,15 +387,10 @@ mod tests {
         assert_eq!(epoch, Epoch::new(2, 1_795_298_770, member));
         assert_eq!(checksum[..4], [0xd2, 0x7c, 0xeb, 0x52]);
 
-        let message = Message::decode(1, vectors::hex("dcdb-write.hex")).unwrap();
-        assert!(matches!(
-            message,
-            Message::Normal {
-                subtype: 1,
-                count: 3,
-                ..
-            }
-        ));
+        let Message::Normal { subtype, count, .. } = vectors::message("dcdb-write.hex") else {
+            panic!("not a normal message")
+        };
+        assert_eq!((subtype, count), (1, 3));
     }
 
     #[test]
@@ -415,38 +413,28 @@ mod tests {
             out.put_u16_le(0);
             out.put_u32_le(version);
             out.put_u64_le(0);
-            out
+            out.freeze()
         };
-        let short = header(0, 9).freeze().slice(..15);
-        assert_eq!(
-            Message::decode(1, short),
-            Err(DecodeError::TooShort { need: 16, have: 15 })
-        );
-        assert_eq!(
-            Message::decode(1, header(0, 2).freeze()),
-            Err(DecodeError::NewerVersion { own: 1, theirs: 2 })
-        );
-        assert_eq!(
-            Message::decode(1, header(0, 0).freeze()),
-            Err(DecodeError::OlderVersion { own: 1, theirs: 0 })
-        );
-        assert_eq!(
-            Message::decode(1, header(0, 1).freeze()),
-            Err(DecodeError::TooShort { need: 24, have: 16 })
-        );
-        assert_eq!(
-            Message::decode(1, header(9, 1).freeze()),
-            Err(DecodeError::TooShort { need: 32, have: 16 })
-        );
+        let short = |need, have| DecodeError::TooShort { need, have };
+        for (bytes, error) in [
+            (header(0, 9).slice(..15), short(16, 15)),
+            (header(0, 2), NewerVersion { own: 1, theirs: 2 }),
+            (header(0, 0), OlderVersion { own: 1, theirs: 0 }),
+            (header(0, 1), short(24, 16)),
+            (header(9, 1), short(32, 16)),
+        ] {
+            assert_eq!(Message::decode(1, bytes), Err(error));
+        }
     }
 
     #[test]
     fn malformed_verification_keeps_epoch() {
         let epoch = Epoch::new(7, 8, MemberId { node: 9, pid: 10 });
+        let (time, id) = (1, 2);
         let verify = Message::Verify {
-            time: 1,
+            time,
             epoch,
-            id: 2,
+            id,
             checksum: [3; 32],
         }
         .encode(1);
@@ -455,80 +443,35 @@ mod tests {
             assert!(matches!(cut, Message::Malformed { kind: 6, .. }), "{cut:?}");
             assert_eq!(cut.epoch(), Some(epoch));
         }
-        let request = Message::VerifyRequest {
-            time: 1,
-            epoch,
-            id: 2,
-        }
-        .encode(1);
+        let request = Message::VerifyRequest { time, epoch, id }.encode(1);
         let longer: Bytes = [&request[..], &[0]].concat().into();
         let decoded = Message::decode(1, longer).unwrap();
         assert!(matches!(decoded, Message::Malformed { kind: 5, .. }));
     }
 
-    fn epochs() -> impl Strategy<Value = Epoch> {
-        any::<[u32; 4]>().prop_map(|[counter, time, node_id, pid]| Epoch {
-            counter,
-            time,
-            node_id,
-            pid,
-        })
-    }
-
-    fn payloads() -> impl Strategy<Value = Bytes> {
-        prop::collection::vec(any::<u8>(), 0..100).prop_map(Bytes::from)
-    }
-
-    fn messages() -> impl Strategy<Value = Message> {
-        prop_oneof![
-            (any::<u16>(), any::<u32>(), any::<u64>(), payloads()).prop_map(
-                |(subtype, time, count, payload)| Message::Normal {
-                    subtype,
-                    time,
-                    count,
-                    payload
-                }
-            ),
-            (any::<u32>(), epochs()).prop_map(|(time, epoch)| Message::SyncStart { time, epoch }),
-            (any::<u32>(), epochs(), payloads()).prop_map(|(time, epoch, blob)| Message::State {
-                time,
-                epoch,
-                blob
-            }),
-            (any::<u32>(), epochs(), payloads()).prop_map(|(time, epoch, payload)| {
-                Message::Update {
-                    time,
-                    epoch,
-                    payload,
-                }
-            }),
-            (any::<u32>(), epochs())
-                .prop_map(|(time, epoch)| Message::UpdateComplete { time, epoch }),
-            (any::<u32>(), epochs(), any::<u64>())
-                .prop_map(|(time, epoch, id)| Message::VerifyRequest { time, epoch, id }),
-            (any::<u32>(), epochs(), any::<u64>(), any::<[u8; 32]>()).prop_map(
-                |(time, epoch, id, checksum)| Message::Verify {
-                    time,
-                    epoch,
-                    id,
-                    checksum
-                }
-            ),
-            (7_u16.., any::<u32>(), epochs(), payloads()).prop_map(
-                |(kind, time, epoch, payload)| Message::Unknown {
-                    kind,
-                    time,
-                    epoch,
-                    payload
-                }
-            ),
-        ]
-    }
-
     proptest! {
         #[test]
-        fn decode_inverts_encode(message in messages(), version: u32) {
-            prop_assert_eq!(Message::decode(version, message.encode(version)), Ok(message));
+        fn decode_inverts_encode(
+            (version, time, subtype) in any::<(u32, u32, u16)>(),
+            (count, id, checksum) in any::<(u64, u64, [u8; 32])>(),
+            epoch in any::<[u32; 4]>(),
+            kind in 7_u16..,
+            payload in prop::collection::vec(any::<u8>(), 0..100).prop_map(Bytes::from),
+        ) {
+            let [counter, started, node, pid] = epoch;
+            let epoch = Epoch { counter, time: started, node_id: node, pid };
+            for message in [
+                Message::Normal { subtype, time, count, payload: payload.clone() },
+                Message::SyncStart { time, epoch },
+                Message::State { time, epoch, blob: payload.clone() },
+                Message::Update { time, epoch, payload: payload.clone() },
+                Message::UpdateComplete { time, epoch },
+                Message::VerifyRequest { time, epoch, id },
+                Message::Verify { time, epoch, id, checksum },
+                Message::Unknown { kind, time, epoch, payload },
+            ] {
+                prop_assert_eq!(Message::decode(version, message.encode(version)), Ok(message));
+            }
         }
 
         #[test]

@@ -281,46 +281,27 @@ mod tests {
     #[test]
     fn captured_changes_have_known_fields() {
         let change = |name: &str| check(vectors::hex(name), name).unwrap();
-        assert_eq!(
-            change("dcdb-write.hex"),
-            FuseMessage::Write {
-                path: "testdir/file.cfg".into(),
-                offset: 0,
-                truncate: false,
-                data: "hello\n".into(),
-            }
-        );
-        assert_eq!(
-            change("dcdb-truncate.hex"),
-            FuseMessage::Write {
-                path: "testdir/renamed.cfg".into(),
-                offset: 3,
-                truncate: true,
-                data: Bytes::new(),
-            }
-        );
+        let write = |path: &'static str, offset, truncate, data: &'static str| FuseMessage::Write {
+            path: path.into(),
+            offset,
+            truncate,
+            data: data.into(),
+        };
+        let (first, renamed) = ("testdir/file.cfg", "testdir/renamed.cfg");
+        assert_eq!(change("dcdb-write.hex"), write(first, 0, false, "hello\n"));
+        assert_eq!(change("dcdb-truncate.hex"), write(renamed, 3, true, ""));
+        let (from, to) = (renamed.into(), "testdir/other.cfg".into());
         assert_eq!(
             change("dcdb-rename-over.hex"),
-            FuseMessage::Rename {
-                from: "testdir/renamed.cfg".into(),
-                to: "testdir/other.cfg".into(),
-            }
+            FuseMessage::Rename { from, to }
         );
-        assert_eq!(
-            change("dcdb-mtime.hex"),
-            FuseMessage::Mtime {
-                path: "testdir/renamed.cfg".into(),
-                mtime: 1_600_000_000
-            }
-        );
+        let (path, mtime) = (renamed.into(), 1_600_000_000);
+        assert_eq!(change("dcdb-mtime.hex"), FuseMessage::Mtime { path, mtime });
         let unlock = change("dcdb-unlock.hex");
-        assert!(matches!(
-            &unlock,
-            FuseMessage::Unlock {
-                checksum: [0xe3, 0x89, ..],
-                ..
-            }
-        ));
+        let FuseMessage::Unlock { checksum, .. } = &unlock else {
+            panic!("{unlock:?}");
+        };
+        assert_eq!(checksum[..2], [0xe3, 0x89]);
         assert_eq!(unlock.path(), "priv/lock/vectorlock");
     }
 
@@ -333,28 +314,20 @@ mod tests {
     #[test]
     fn decode_distinguishes_faults() {
         let decode = FuseMessage::decode;
-        assert_eq!(decode(1, change(0, 0, 0, b"")), Err(DecodeError::EmptyPath));
-        assert_eq!(
-            decode(4, change(0, 0, 0, b"")),
-            Err(DecodeError::EmptyRenameTarget)
-        );
-        assert_eq!(
-            decode(4, change(0, 2, 0, b"a\0")),
-            Err(DecodeError::EmptyRenameTarget)
-        );
-        assert_eq!(
-            decode(4, change(0, 2, 1, b"a\0\0")),
-            Ok(FuseMessage::Rename {
-                from: "a".into(),
-                to: Bytes::new()
-            })
-        );
-        assert_eq!(
-            decode(2, change(0, 1, 0, b"\0")),
-            Ok(FuseMessage::Mkdir { path: Bytes::new() })
-        );
-        assert_eq!(decode(9, Bytes::new()), Err(DecodeError::UnknownSubtype(9)));
-        assert_eq!(decode(0, Bytes::new()), Err(DecodeError::UnknownSubtype(0)));
+        for (subtype, payload, error) in [
+            (1, change(0, 0, 0, b""), DecodeError::EmptyPath),
+            (4, change(0, 0, 0, b""), DecodeError::EmptyRenameTarget),
+            (4, change(0, 2, 0, b"a\0"), DecodeError::EmptyRenameTarget),
+            (9, Bytes::new(), DecodeError::UnknownSubtype(9)),
+            (0, Bytes::new(), DecodeError::UnknownSubtype(0)),
+        ] {
+            assert_eq!(decode(subtype, payload), Err(error));
+        }
+        let (from, to) = ("a".into(), Bytes::new());
+        let rename = FuseMessage::Rename { from, to };
+        assert_eq!(decode(4, change(0, 2, 1, b"a\0\0")), Ok(rename));
+        let mkdir = FuseMessage::Mkdir { path: Bytes::new() };
+        assert_eq!(decode(2, change(0, 1, 0, b"\0")), Ok(mkdir));
         for (size, path, to, rest) in [
             (0, 2, 0, &b"ab"[..]),
             (0, 2, 0, b"a\0x"),
@@ -363,21 +336,13 @@ mod tests {
             (u32::MAX, u32::MAX, u32::MAX, b"a\0"),
             (2_u32.wrapping_neg(), 2, 2, b"a\0"),
         ] {
-            let result = decode(4, change(size, path, to, rest));
-            assert!(
-                matches!(result, Err(DecodeError::Malformed(_))),
-                "{result:?}"
-            );
+            let error = decode(4, change(size, path, to, rest)).unwrap_err();
+            assert!(matches!(error, DecodeError::Malformed(_)), "{error:?}");
         }
-        assert!(matches!(
-            decode(1, Bytes::from_static(&[0; 19])),
-            Err(DecodeError::TooShort { .. })
-        ));
-        assert!(matches!(
-            decode(7, Bytes::from_static(&[0; 32])),
-            Err(DecodeError::Malformed(_))
-        ));
-        assert!(decode(8, Bytes::from_static(&[0; 33])).is_ok());
+        let zeros = |subtype, len| decode(subtype, vec![0; len].into());
+        assert!(matches!(zeros(1, 19), Err(DecodeError::TooShort { .. })));
+        assert!(matches!(zeros(7, 32), Err(DecodeError::Malformed(_))));
+        assert!(zeros(8, 33).is_ok());
     }
 
     #[test]
@@ -394,33 +359,27 @@ mod tests {
         prop::collection::vec(1_u8.., 0..40).prop_map(Bytes::from)
     }
 
-    fn messages() -> impl Strategy<Value = FuseMessage> {
-        let data = prop::collection::vec(any::<u8>(), 0..60).prop_map(Bytes::from);
-        prop_oneof![
-            (paths(), any::<u32>(), any::<bool>(), data).prop_map(
-                |(path, offset, truncate, data)| FuseMessage::Write {
-                    path,
-                    offset,
-                    truncate,
-                    data
-                }
-            ),
-            paths().prop_map(|path| FuseMessage::Mkdir { path }),
-            paths().prop_map(|path| FuseMessage::Delete { path }),
-            (paths(), paths()).prop_map(|(from, to)| FuseMessage::Rename { from, to }),
-            paths().prop_map(|path| FuseMessage::Create { path }),
-            (paths(), any::<u32>()).prop_map(|(path, mtime)| FuseMessage::Mtime { path, mtime }),
-            (any::<[u8; 32]>(), paths())
-                .prop_map(|(checksum, path)| FuseMessage::UnlockRequest { checksum, path }),
-            (any::<[u8; 32]>(), paths())
-                .prop_map(|(checksum, path)| FuseMessage::Unlock { checksum, path }),
-        ]
-    }
-
     proptest! {
         #[test]
-        fn decode_inverts_encode(message in messages()) {
-            prop_assert_eq!(FuseMessage::decode(message.subtype(), message.encode()), Ok(message));
+        fn decode_inverts_encode(
+            (path, to) in (paths(), paths()),
+            (offset, truncate) in any::<(u32, bool)>(),
+            (mtime, checksum) in any::<(u32, [u8; 32])>(),
+            data in prop::collection::vec(any::<u8>(), 0..60).prop_map(Bytes::from),
+        ) {
+            for message in [
+                FuseMessage::Write { path: path.clone(), offset, truncate, data },
+                FuseMessage::Mkdir { path: path.clone() },
+                FuseMessage::Delete { path: path.clone() },
+                FuseMessage::Rename { from: path.clone(), to },
+                FuseMessage::Create { path: path.clone() },
+                FuseMessage::Mtime { path: path.clone(), mtime },
+                FuseMessage::UnlockRequest { checksum, path: path.clone() },
+                FuseMessage::Unlock { checksum, path },
+            ] {
+                let decoded = FuseMessage::decode(message.subtype(), message.encode());
+                prop_assert_eq!(decoded, Ok(message));
+            }
         }
 
         #[test]

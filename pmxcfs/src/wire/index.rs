@@ -256,18 +256,10 @@ mod tests {
         assert_eq!(inodes, [0, 2, 4, 5, 6, 7, 8, 9, 10, 12, 15, 16]);
     }
 
-    fn update(name: &str) -> UpdateEntry {
-        let Message::Update { payload, .. } = Message::decode(1, vectors::hex(name)).unwrap()
-        else {
-            panic!("{name}");
-        };
-        UpdateEntry::decode(payload).unwrap()
-    }
-
     #[test]
     fn captured_updates_have_known_fields() {
         assert_eq!(
-            update("dcdb-update-root.hex"),
+            vectors::update("dcdb-update-root.hex"),
             UpdateEntry {
                 parent: 0,
                 inode: 0,
@@ -279,7 +271,7 @@ mod tests {
                 data: Bytes::new(),
             }
         );
-        let file = update("dcdb-update-file.hex");
+        let file = vectors::update("dcdb-update-file.hex");
         assert_eq!(
             (file.parent, file.inode, file.kind),
             (8, 12, EntryKind::File)
@@ -308,7 +300,7 @@ mod tests {
 
     #[test]
     fn decode_rejects_malformed_updates() {
-        let good = update("dcdb-update-file.hex").encode();
+        let good = vectors::update("dcdb-update-file.hex").encode();
         for len in 0..good.len() {
             assert!(UpdateEntry::decode(good.slice(..len)).is_err(), "{len}");
         }
@@ -324,53 +316,26 @@ mod tests {
         assert!(with(39, 0xff).is_err(), "huge name");
     }
 
-    fn indexes() -> impl Strategy<Value = MemdbIndex> {
-        let entries = prop::collection::btree_map(any::<u64>(), any::<[u8; 32]>(), 0..20);
-        (
-            any::<u64>(),
-            any::<u64>(),
-            any::<u32>(),
-            any::<u32>(),
-            entries,
-        )
-            .prop_map(|(version, last_inode, writer, mtime, entries)| MemdbIndex {
-                version,
-                last_inode,
-                writer,
-                mtime,
-                entries: entries
-                    .into_iter()
-                    .map(|(inode, digest)| IndexEntry { inode, digest })
-                    .collect(),
-            })
+    prop_compose! {
+        fn indexes()(
+            (version, last_inode, writer, mtime) in any::<(u64, u64, u32, u32)>(),
+            digests in prop::collection::btree_map(any::<u64>(), any::<[u8; 32]>(), 0..20),
+        ) -> MemdbIndex {
+            let entries = digests.into_iter().map(|(inode, digest)| IndexEntry { inode, digest });
+            MemdbIndex { version, last_inode, writer, mtime, entries: entries.collect() }
+        }
     }
 
-    fn updates() -> impl Strategy<Value = UpdateEntry> {
-        let name = prop::collection::vec(1_u8.., 0..30).prop_map(Bytes::from);
-        let data = prop::collection::vec(any::<u8>(), 0..60).prop_map(Bytes::from);
-        (
-            any::<[u64; 3]>(),
-            any::<[u32; 2]>(),
-            any::<bool>(),
-            name,
-            data,
-        )
-            .prop_map(
-                |([parent, inode, version], [writer, mtime], is_file, name, data)| UpdateEntry {
-                    parent,
-                    inode,
-                    version,
-                    writer,
-                    mtime,
-                    kind: if is_file {
-                        EntryKind::File
-                    } else {
-                        EntryKind::Directory
-                    },
-                    name,
-                    data: if is_file { data } else { Bytes::new() },
-                },
-            )
+    prop_compose! {
+        fn updates()(
+            (parent, inode, version, writer, mtime) in any::<(u64, u64, u64, u32, u32)>(),
+            name in prop::collection::vec(1_u8.., 0..30).prop_map(Bytes::from),
+            data in prop::option::of(prop::collection::vec(any::<u8>(), 0..60)),
+        ) -> UpdateEntry {
+            let kind = if data.is_some() { EntryKind::File } else { EntryKind::Directory };
+            let data = Bytes::from(data.unwrap_or_default());
+            UpdateEntry { parent, inode, version, writer, mtime, kind, name, data }
+        }
     }
 
     proptest! {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
-use super::dfsm::Message;
+use super::{dfsm::Message, index::UpdateEntry};
 
 /// Directory of the captured messages.
 fn folder() -> PathBuf {
@@ -22,6 +22,19 @@ pub(crate) fn text(name: &str) -> String {
 /// Loads a message from a `.hex` file.
 pub(crate) fn hex(name: &str) -> Bytes {
     unhex(text(name).trim())
+}
+
+/// Loads a message of the configuration group from a `.hex` file.
+pub(crate) fn message(name: &str) -> Message {
+    Message::decode(1, hex(name)).unwrap()
+}
+
+/// Loads the entry of an update from a `.hex` file.
+pub(crate) fn update(name: &str) -> UpdateEntry {
+    let Message::Update { payload, .. } = message(name) else {
+        panic!("{name} is not an update");
+    };
+    UpdateEntry::decode(payload).unwrap()
 }
 
 /// Subtype and payload of a message; `None` unless it is a normal one.

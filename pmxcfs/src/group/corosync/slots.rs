@@ -84,38 +84,24 @@ mod tests {
     #[test]
     fn send_needs_handle() {
         let slots = Slots::new();
-        assert_eq!(
-            slots.mcast(GroupName::Config, b"x"),
-            Err(McastError::Disconnected)
-        );
+        let send = |group| slots.mcast(group, b"x");
+        assert_eq!(send(GroupName::Config), Err(McastError::Disconnected));
         slots.set(GroupName::Config, Slot::NotMember);
-        assert_eq!(
-            slots.mcast(GroupName::Config, b"x"),
-            Err(McastError::NotMember)
-        );
-        assert_eq!(
-            slots.mcast(GroupName::Status, b"x"),
-            Err(McastError::Disconnected)
-        );
+        assert_eq!(send(GroupName::Config), Err(McastError::NotMember));
+        assert_eq!(send(GroupName::Status), Err(McastError::Disconnected));
     }
 
     #[test]
     fn temporary_errors_differ_from_final_ones() {
-        let refused = |status| {
-            mcast_error(&Error {
-                service: "cpg",
-                cause: Cause::Refused(status),
-            })
-        };
+        let service = "cpg";
+        let of = |cause| mcast_error(&Error { service, cause });
+        let refused = |status| of(Cause::Refused(status));
         assert_eq!(refused(Status::TRY_AGAIN), McastError::Backpressure);
         // The membership changed between the parts of a long message.
         assert_eq!(refused(Status::INTERRUPT), McastError::Backpressure);
         assert_eq!(refused(Status::NOT_EXIST), McastError::NotMember);
         assert!(matches!(refused(Status::TOO_BIG), McastError::Other(_)));
-        let gone = Error {
-            service: "cpg",
-            cause: Cause::Connection(ClientError::Disconnected),
-        };
-        assert_eq!(mcast_error(&gone), McastError::Disconnected);
+        let gone = Cause::Connection(ClientError::Disconnected);
+        assert_eq!(of(gone), McastError::Disconnected);
     }
 }
