@@ -21,8 +21,13 @@ fn database(table: &str, sql: &str) -> TempDir {
     created_by(&format!("{table}; {version_row}; {sql}"))
 }
 
-fn with_rows(sql: &str) -> TempDir {
+fn changed_by(sql: &str) -> TempDir {
     database(schema::CREATE_TREE, sql)
+}
+
+/// A database with these rows: inode, parent, version, writer, mtime, type, name and data.
+fn with_rows(rows: &[&str]) -> TempDir {
+    changed_by(&format!("INSERT INTO tree VALUES ({})", rows.join("), (")))
 }
 
 /// All files of a directory except the scratch index of a log.
@@ -35,7 +40,8 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Opens a database that must be rejected; its files must not change.
-fn refused(dir: &Path) -> Vec<Problem> {
+fn refused(dir: &TempDir) -> Vec<Problem> {
+    let dir = dir.path();
     let before = contents(dir);
     let error = Store::open(dir, NOW).map(|_| ()).unwrap_err();
     assert!(error.is_corrupt(), "{error}");
@@ -68,7 +74,7 @@ fn empty_file_with_wal_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join(DB_FILE), "").unwrap();
     fs::write(dir.path().join("config.db-wal"), "frames").unwrap();
-    assert_eq!(refused(dir.path()), [Problem::LogWithoutDatabase(6)]);
+    assert_eq!(refused(&dir), [Problem::LogWithoutDatabase(6)]);
 }
 
 #[test]
@@ -79,7 +85,7 @@ fn version_is_derived_from_rows() {
         ("UPDATE tree SET version = 0", Some(0)),
         ("UPDATE tree SET version = 10", Some(10)),
     ] {
-        let dir = with_rows(&format!("{sql} WHERE inode = 0; {rows}"));
+        let dir = changed_by(&format!("{sql} WHERE inode = 0; {rows}"));
         let mut opened = open(dir.path());
         assert_eq!(opened.tree.root().version, 12, "{sql}");
         assert_eq!(opened.notes, [Note::Version { stored, used: 12 }]);
@@ -94,7 +100,7 @@ fn version_is_derived_from_rows() {
 /// A tree with a version far above all others would replace them.
 #[test]
 fn damaged_version_of_entry_is_not_used() {
-    let dir = with_rows("INSERT INTO tree VALUES (9, 0, 12 + (1 << 40), 1, 1, 4, 'd', NULL)");
+    let dir = with_rows(&["9, 0, 12 + (1 << 40), 1, 1, 4, 'd', NULL"]);
     let mut opened = open(dir.path());
     assert_eq!(opened.tree.root().version, 50);
     assert_eq!(opened.notes, [Note::Ahead(12 + (1 << 40))]);
@@ -116,7 +122,7 @@ fn emptied_database_is_rejected() {
     opened.store.close().unwrap();
     for sql in ["", "CREATE TABLE x (y)", schema::CREATE_TREE] {
         blank(dir.path(), sql);
-        let problems = refused(dir.path());
+        let problems = refused(&dir);
         assert!(
             matches!(problems[..], [Problem::Emptied(Evidence::Record(_))]),
             "{sql}: {problems:?}"
@@ -134,7 +140,7 @@ fn emptied_database_is_rejected() {
     fs::create_dir(dir.path().join("backup")).unwrap();
     fs::write(dir.path().join("backup/config-17.sql.gz"), "x").unwrap();
     blank(dir.path(), "");
-    let problems = refused(dir.path());
+    let problems = refused(&dir);
     assert!(matches!(
         problems[..],
         [Problem::Emptied(Evidence::Backup(_))]
@@ -151,50 +157,47 @@ fn emptied_database_is_rejected() {
 
 #[test]
 fn misnamed_version_row_is_rejected() {
-    let dir = with_rows("UPDATE tree SET name = 'x'");
-    assert!(matches!(
-        refused(dir.path())[..],
-        [Problem::VersionRowName(_)]
-    ));
+    let dir = changed_by("UPDATE tree SET name = 'x'");
+    assert!(matches!(refused(&dir)[..], [Problem::VersionRowName(_)]));
 }
 
 #[test]
 fn rows_without_name_are_rejected() {
-    let dir = with_rows("INSERT INTO tree VALUES (9, 0, 9, 1, 1, 4, '', NULL)");
-    assert!(matches!(refused(dir.path())[..], [Problem::NoName(_)]));
+    let dir = with_rows(&["9, 0, 9, 1, 1, 4, '', NULL"]);
+    assert!(matches!(refused(&dir)[..], [Problem::NoName(_)]));
     let sql = "INSERT INTO tree VALUES (9, 0, 9, 1, 1, 4, NULL, NULL)";
     let dir = database(UNCHECKED, sql);
-    assert!(matches!(refused(dir.path())[..], [Problem::NoName(_)]));
+    assert!(matches!(refused(&dir)[..], [Problem::NoName(_)]));
 }
 
 #[test]
 fn type_is_read_from_lowest_byte() {
-    let dir = with_rows("INSERT INTO tree VALUES (9, 0, 9, 1, 1, 5, 'x', NULL)");
-    assert!(matches!(refused(dir.path())[..], [Problem::BadType(_, 5)]));
-    let dir = with_rows("INSERT INTO tree VALUES (9, 0, 9, 1, 1, 260, 'x', NULL)");
+    let dir = with_rows(&["9, 0, 9, 1, 1, 5, 'x', NULL"]);
+    assert!(matches!(refused(&dir)[..], [Problem::BadType(_, 5)]));
+    let dir = with_rows(&["9, 0, 9, 1, 1, 260, 'x', NULL"]);
     assert!(open(dir.path()).tree.find(b"x").unwrap().is_dir());
     // The type that a transfer gives the version row, and one that is never written.
-    let dir = with_rows("UPDATE tree SET type = 4");
+    let dir = changed_by("UPDATE tree SET type = 4");
     assert_eq!(open(dir.path()).tree.root().version, 50);
-    let dir = with_rows("UPDATE tree SET type = 6");
-    assert!(matches!(refused(dir.path())[..], [Problem::BadType(_, 6)]));
+    let dir = changed_by("UPDATE tree SET type = 6");
+    assert!(matches!(refused(&dir)[..], [Problem::BadType(_, 6)]));
 }
 
 #[test]
 fn directory_with_data_is_rejected() {
-    let dir = with_rows("INSERT INTO tree VALUES (9, 0, 9, 1, 1, 4, 'x', x'00')");
+    let dir = with_rows(&["9, 0, 9, 1, 1, 4, 'x', x'00'"]);
     assert!(matches!(
-        refused(dir.path())[..],
+        refused(&dir)[..],
         [Problem::DirectoryWithData(_, 1)]
     ));
-    let dir = with_rows("INSERT INTO tree VALUES (9, 0, 9, 1, 1, 4, 'x', x'')");
+    let dir = with_rows(&["9, 0, 9, 1, 1, 4, 'x', x''"]);
     assert!(open(dir.path()).tree.find(b"x").unwrap().is_dir());
 }
 
 #[test]
 fn missing_parent_is_rejected() {
-    let dir = with_rows("INSERT INTO tree VALUES (9, 8, 9, 1, 1, 4, 'x', NULL)");
-    let [Problem::Tree(issue)] = &refused(dir.path())[..] else {
+    let dir = with_rows(&["9, 8, 9, 1, 1, 4, 'x', NULL"]);
+    let [Problem::Tree(issue)] = &refused(&dir)[..] else {
         panic!("one problem expected");
     };
     assert_eq!(issue.problem, LoadProblem::MissingParent);
@@ -202,57 +205,48 @@ fn missing_parent_is_rejected() {
 
 #[test]
 fn file_as_parent_is_rejected() {
-    let file_first = "INSERT INTO tree VALUES (5, 0, 5, 1, 1, 8, 'f', NULL); \
-                      INSERT INTO tree VALUES (9, 5, 9, 1, 1, 8, 'x', NULL)";
-    let dir = with_rows(file_first);
-    assert!(matches!(refused(dir.path())[..], [Problem::Tree(_)]));
-    let child_first = "INSERT INTO tree VALUES (5, 9, 5, 1, 1, 8, 'x', NULL); \
-                       INSERT INTO tree VALUES (9, 0, 9, 1, 1, 8, 'f', NULL)";
-    let dir = with_rows(child_first);
-    assert!(matches!(refused(dir.path())[..], [Problem::Tree(_)]));
+    for rows in [
+        ["5, 0, 5, 1, 1, 8, 'f', NULL", "9, 5, 9, 1, 1, 8, 'x', NULL"],
+        ["5, 9, 5, 1, 1, 8, 'x', NULL", "9, 0, 9, 1, 1, 8, 'f', NULL"],
+    ] {
+        assert!(matches!(refused(&with_rows(&rows))[..], [Problem::Tree(_)]));
+    }
 }
 
 #[test]
 fn unreachable_rows_are_rejected() {
-    for (rows, count) in [
-        (
-            "INSERT INTO tree VALUES (5, 6, 5, 1, 1, 4, 'a', NULL); \
-             INSERT INTO tree VALUES (6, 5, 6, 1, 1, 4, 'b', NULL); \
-             INSERT INTO tree VALUES (7, 6, 7, 1, 1, 4, 'below', NULL)",
-            2,
-        ),
-        ("INSERT INTO tree VALUES (8, 0, 8, 1, 1, 8, '..', NULL)", 1),
-        ("INSERT INTO tree VALUES (8, 0, 8, 1, 1, 8, 'x/y', NULL)", 1),
-        (
-            "INSERT INTO tree VALUES (70, 0, 7, 1, 1, 8, 'ahead', NULL)",
-            1,
-        ),
-        (
-            "INSERT INTO tree VALUES (-1, 0, -2, 1, 1, 8, 'huge', NULL)",
-            1,
-        ),
+    let cycle = [
+        "5, 6, 5, 1, 1, 4, 'a', NULL",
+        "6, 5, 6, 1, 1, 4, 'b', NULL",
+        "7, 6, 7, 1, 1, 4, 'below', NULL",
+    ];
+    assert_eq!(refused(&with_rows(&cycle)).len(), 2);
+    for row in [
+        "8, 0, 8, 1, 1, 8, '..', NULL",
+        "8, 0, 8, 1, 1, 8, 'x/y', NULL",
+        "70, 0, 7, 1, 1, 8, 'ahead', NULL",
+        "-1, 0, -2, 1, 1, 8, 'huge', NULL",
     ] {
-        assert_eq!(refused(with_rows(rows).path()).len(), count, "{rows}");
+        assert_eq!(refused(&with_rows(&[row])).len(), 1, "{row}");
     }
 }
 
 #[test]
 fn duplicate_names_are_rejected_and_guests_reported() {
-    let names = "INSERT INTO tree VALUES (5, 0, 5, 1, 1, 8, 'f', NULL); \
-                 INSERT INTO tree VALUES (9, 0, 9, 1, 1, 4, 'f', NULL)";
-    let dir = with_rows(names);
-    let text = refused(dir.path())[0].to_string();
+    let dir = with_rows(&["5, 0, 5, 1, 1, 8, 'f', NULL", "9, 0, 9, 1, 1, 4, 'f', NULL"]);
+    let text = refused(&dir)[0].to_string();
     assert!(
         text.contains("inode 9 ") && text.contains("inode 5 "),
         "{text}"
     );
-    let guests = "INSERT INTO tree VALUES (1, 0, 1, 1, 1, 4, 'nodes', NULL); \
-                  INSERT INTO tree VALUES (2, 1, 1, 1, 1, 4, 'a', NULL); \
-                  INSERT INTO tree VALUES (3, 2, 1, 1, 1, 4, 'lxc', NULL); \
-                  INSERT INTO tree VALUES (4, 2, 1, 1, 1, 4, 'qemu-server', NULL); \
-                  INSERT INTO tree VALUES (5, 3, 1, 1, 1, 8, '7.conf', NULL); \
-                  INSERT INTO tree VALUES (6, 4, 1, 1, 1, 8, '7.conf', NULL)";
-    let dir = with_rows(guests);
+    let dir = with_rows(&[
+        "1, 0, 1, 1, 1, 4, 'nodes', NULL",
+        "2, 1, 1, 1, 1, 4, 'a', NULL",
+        "3, 2, 1, 1, 1, 4, 'lxc', NULL",
+        "4, 2, 1, 1, 1, 4, 'qemu-server', NULL",
+        "5, 3, 1, 1, 1, 8, '7.conf', NULL",
+        "6, 4, 1, 1, 1, 8, '7.conf', NULL",
+    ]);
     let opened = open(dir.path());
     assert!(opened.issues[0].to_string().contains("guest 7"));
     assert_eq!(
@@ -265,11 +259,11 @@ fn duplicate_names_are_rejected_and_guests_reported() {
 
 #[test]
 fn file_as_guest_directory_is_reported() {
-    let dir = with_rows(
-        "INSERT INTO tree VALUES (1, 0, 1, 1, 1, 4, 'nodes', NULL); \
-         INSERT INTO tree VALUES (2, 1, 1, 1, 1, 4, 'a', NULL); \
-         INSERT INTO tree VALUES (3, 2, 1, 1, 1, 8, 'openvz', NULL)",
-    );
+    let dir = with_rows(&[
+        "1, 0, 1, 1, 1, 4, 'nodes', NULL",
+        "2, 1, 1, 1, 1, 4, 'a', NULL",
+        "3, 2, 1, 1, 1, 8, 'openvz', NULL",
+    ]);
     let opened = open(dir.path());
     assert_eq!(opened.issues[0].problem, LoadProblem::GuestFolderIsFile);
     assert!(opened.tree.find(b"nodes/a/openvz").is_some());
@@ -277,7 +271,7 @@ fn file_as_guest_directory_is_reported() {
 
 #[test]
 fn odd_but_valid_rows_load() {
-    let dir = with_rows(
+    let dir = changed_by(
         "INSERT INTO tree VALUES (7, 0, 7, 1, 1, 8, 'large', zeroblob(2000000)); \
          INSERT INTO tree VALUES (8, 0, 7, 1, 1, 8, 'local', NULL); \
          INSERT INTO tree VALUES (10, 0, 10, -1, 4294967298, 8, 'cut', NULL); \
@@ -309,7 +303,7 @@ fn text_in_number_columns_is_converted() {
     let entry = opened.tree.find(b"42").unwrap();
     assert_eq!((entry.version, entry.writer, entry.mtime), (7, 0, 1));
     // Rows that violate the constraints of the table.
-    let dir = with_rows(
+    let dir = changed_by(
         "PRAGMA ignore_check_constraints = ON; \
          INSERT INTO tree VALUES (9, 0, 'x', 1, 1, 8, 'f', NULL)",
     );
@@ -319,8 +313,7 @@ fn text_in_number_columns_is_converted() {
 
 #[test]
 fn name_ends_at_first_nul() {
-    let dir =
-        with_rows("INSERT INTO tree VALUES (9, 0, 9, 1, 1, 8, CAST(x'610062' AS TEXT), NULL)");
+    let dir = with_rows(&["9, 0, 9, 1, 1, 8, CAST(x'610062' AS TEXT), NULL"]);
     assert!(open(dir.path()).tree.find(b"a").is_some());
 }
 
@@ -339,10 +332,7 @@ fn other_files_are_rejected() {
     let path = dir.path().join(DB_FILE);
     for content in ["x", "this is not a database, but long enough to be one"] {
         fs::write(&path, content).unwrap();
-        assert!(matches!(
-            refused(dir.path())[..],
-            [Problem::NotADatabase(_)]
-        ));
+        assert!(matches!(refused(&dir)[..], [Problem::NotADatabase(_)]));
     }
     fs::remove_file(&path).unwrap();
     fs::create_dir(&path).unwrap();
@@ -358,7 +348,7 @@ fn newer_file_format_is_rejected() {
         let mut newer = good.clone();
         newer[at] = 3;
         fs::write(dir.path().join(DB_FILE), newer).unwrap();
-        let problems = refused(dir.path());
+        let problems = refused(&dir);
         assert!(matches!(problems[..], [Problem::NotADatabase(_)]));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
@@ -378,19 +368,19 @@ fn unusable_tables_are_rejected() {
         ),
     ];
     for schema in schemas {
-        let problems = refused(created_by(&schema).path());
+        let problems = refused(&created_by(&schema));
         assert!(matches!(problems[..], [Problem::Schema(_)]), "{schema}");
     }
 }
 
 #[test]
 fn check_lists_every_problem() {
-    let dir = with_rows(
-        "INSERT INTO tree VALUES (5, 0, 5, 1, 1, 9, 'f', NULL); \
-         INSERT INTO tree VALUES (6, 77, 5, 1, 1, 8, 'g', NULL); \
-         INSERT INTO tree VALUES (7, 0, 5, 1, 1, 4, 'h', x'00')",
-    );
-    assert_eq!(refused(dir.path()).len(), 3);
+    let dir = with_rows(&[
+        "5, 0, 5, 1, 1, 9, 'f', NULL",
+        "6, 77, 5, 1, 1, 8, 'g', NULL",
+        "7, 0, 5, 1, 1, 4, 'h', x'00'",
+    ]);
+    assert_eq!(refused(&dir).len(), 3);
 }
 
 #[test]
@@ -399,16 +389,15 @@ fn rejected_database_keeps_its_wal() {
     let sql = "INSERT INTO tree VALUES (99, 98, 9, 1, 1, 4, 'x', NULL)";
     opened.store.conn.execute(sql, []).unwrap();
     let crashed = crash_copy(dir.path());
-    refused(crashed.path());
+    refused(&crashed);
     // Again, with the index that the first check has left.
-    refused(crashed.path());
+    refused(&crashed);
 }
 
 #[test]
 fn unfinished_transaction_of_others_is_rolled_back() {
-    let dir = with_rows("PRAGMA journal_mode = DELETE; PRAGMA cache_size = 1");
-    let path = dir.path().join(DB_FILE);
-    let conn = Connection::open(&path).unwrap();
+    let dir = changed_by("PRAGMA journal_mode = DELETE; PRAGMA cache_size = 1");
+    let conn = other_connection(&dir);
     // With such a small cache, changed pages are written to the file before the commit.
     let sql = "PRAGMA cache_size = 1; BEGIN; UPDATE tree SET version = 9; \
                INSERT INTO tree VALUES (99, 98, 9, 1, 1, 4, 'x', zeroblob(100000))";
@@ -417,28 +406,21 @@ fn unfinished_transaction_of_others_is_rolled_back() {
     for name in ["config.db", "config.db-journal"] {
         fs::copy(dir.path().join(name), crashed.path().join(name)).unwrap();
     }
-    assert!(
-        fs::metadata(crashed.path().join("config.db-journal"))
-            .unwrap()
-            .len()
-            > 512
-    );
+    let journal = crashed.path().join("config.db-journal");
+    assert!(fs::metadata(&journal).unwrap().len() > 512);
     let before = contents(crashed.path());
     let report = check(&crashed.path().join(DB_FILE)).unwrap();
     assert_eq!(report.tree.root().version, 50);
     assert!(contents(crashed.path()) == before);
 
     // The same journal next to no database, and next to another one.
-    let (none, other) = (
-        tempfile::tempdir().unwrap(),
-        with_rows(&"UPDATE tree SET version = version + 1;".repeat(9)),
-    );
+    let none = tempfile::tempdir().unwrap();
+    let other = changed_by(&"UPDATE tree SET version = version + 1;".repeat(9));
     for dir in [&none, &other] {
-        let name = "config.db-journal";
-        fs::copy(crashed.path().join(name), dir.path().join(name)).unwrap();
+        fs::copy(&journal, dir.path().join("config.db-journal")).unwrap();
     }
     assert_eq!(open(none.path()).tree.root().version, 1);
-    assert_eq!(refused(other.path()), [Problem::ForeignJournal]);
+    assert_eq!(refused(&other), [Problem::ForeignJournal]);
 
     assert_eq!(open(crashed.path()).tree.root().version, 50);
 }
@@ -483,7 +465,7 @@ fn check_never_panics_on_damaged_bytes() {
 
 #[test]
 fn root_row_counts_in_checksum_like_upstream() {
-    let dir = with_rows("INSERT INTO tree VALUES (2, 0, 2, 1, 1, 8, 'f', x'0102')");
+    let dir = with_rows(&["2, 0, 2, 1, 1, 8, 'f', x'0102'"]);
     let tree = open(dir.path()).tree;
     let mut hasher = TreeHasher::default();
     hasher.entry(&tree.root_entry());

@@ -76,34 +76,25 @@ fn guests(tree: &Tree) -> Vec<(u32, String)> {
         .collect()
 }
 
-/// A directory with the sample as its database, changed by `sql`, where `$PATH` is replaced by an
-/// inode.
-fn damaged(sql: &str) -> (TempDir, Tree) {
+/// A directory with the sample as its database, and the path of that.
+fn intact() -> (TempDir, PathBuf, Tree) {
     let (dir, tree) = (tempfile::tempdir().unwrap(), sample());
     let path = dir.path().join(DB_FILE);
     store::write_tree(&path, &tree).unwrap();
-    let words = sql.split(' ').map(|word| {
-        let path = word
-            .strip_prefix('$')
-            .map(|path| path.trim_end_matches([',', ')', ';']));
-        path.map_or_else(
-            || word.to_owned(),
-            |path| {
-                let inode = tree.find(path.as_bytes()).unwrap().inode.to_string();
-                word.replacen(&format!("${path}"), &inode, 1)
-            },
-        )
-    });
-    let sql = words.collect::<Vec<_>>().join(" ");
-    let conn = Connection::open(&path).unwrap();
-    conn.execute_batch(&sql).unwrap();
-    (dir, tree)
+    (dir, path, tree)
 }
 
-/// A directory with the sample as its database, and the path of that.
-fn intact() -> (TempDir, PathBuf, Tree) {
-    let (dir, tree) = damaged("");
-    let path = dir.path().join(DB_FILE);
+/// The same, changed by `sql`, where `$PATH` is replaced by an inode.
+fn damaged(sql: &str) -> (TempDir, PathBuf, Tree) {
+    let (dir, path, tree) = intact();
+    let mut parts = sql.split('$');
+    let mut sql = parts.next().unwrap().to_owned();
+    for part in parts {
+        let (name, rest) = part.split_at(part.find([' ', ',']).unwrap_or(part.len()));
+        sql += &format!("{}{rest}", tree.find(name.as_bytes()).unwrap().inode);
+    }
+    let conn = Connection::open(&path).unwrap();
+    conn.execute_batch(&sql).unwrap();
     (dir, path, tree)
 }
 
@@ -131,12 +122,17 @@ fn started(dir: &Path, what: &str) -> Tree {
     opened.tree
 }
 
-/// Repairs a database that must be rejected before; returns its tree afterwards.
+/// Repairs a database; returns its tree afterwards.
+fn after_repair(dir: &Path, what: &str) -> Tree {
+    repair(dir, what);
+    started(dir, what)
+}
+
+/// The same for a database that must be rejected before.
 fn repaired(dir: &Path, what: &str) -> Tree {
     let error = store::check(&dir.join(DB_FILE)).expect_err(what);
     assert!(matches!(error, StoreError::Refused(_)), "{what}: {error}");
-    repair(dir, what);
-    started(dir, what)
+    after_repair(dir, what)
 }
 
 /// Changes the bytes of a file.
@@ -209,8 +205,8 @@ fn repair_loses_no_file_and_no_guest() {
         "UPDATE tree SET type = 8, data = 'text' WHERE inode = $nodes/n1/openvz",
     ];
     for sql in samples {
-        let (dir, tree) = damaged(sql);
-        let before = fs::read(dir.path().join(DB_FILE)).unwrap();
+        let (dir, path, tree) = damaged(sql);
+        let before = fs::read(&path).unwrap();
         let said = repair(dir.path(), sql);
         let after = started(dir.path(), sql);
         assert_nothing_lost(&tree, &after, &format!("{sql}\n{said}"));
@@ -218,44 +214,39 @@ fn repair_loses_no_file_and_no_guest() {
         if sql.contains("'text'") {
             assert!(contents(&after).contains(&b"text"[..]), "{sql}\n{said}");
         }
-        let copies = store::backup_folder(&dir.path().join(DB_FILE)).unwrap();
+        let copies = store::backup_folder(&path).unwrap();
         let copy = fs::read_dir(copies).unwrap().next().unwrap().unwrap();
-        assert_eq!(
-            fs::read(copy.path().join(DB_FILE)).unwrap(),
-            before,
-            "{sql}"
-        );
+        let kept = fs::read(copy.path().join(DB_FILE)).unwrap();
+        assert_eq!(kept, before, "{sql}");
         assert!(repair(dir.path(), sql).contains("needs no repair"), "{sql}");
     }
 }
 
 #[test]
 fn repair_raises_version_without_free_inodes() {
-    let (dir, tree) = damaged("UPDATE tree SET version = 1");
+    let (dir, _, tree) = damaged("UPDATE tree SET version = 1");
     let after = repaired(dir.path(), "low version");
     assert_nothing_lost(&tree, &after, "low version");
 }
 
 #[test]
 fn repair_uses_names_of_older_copies() {
-    let (dir, tree) = damaged(
+    let (dir, path, tree) = damaged(
         "UPDATE tree SET name = 'odd' WHERE inode = $ha ; DELETE FROM tree WHERE inode = $priv/lock",
     );
-    let path = dir.path().join(DB_FILE);
     back_up(&path);
     let conn = Connection::open(&path).unwrap();
     conn.execute("DELETE FROM tree WHERE name = 'odd'", [])
         .unwrap();
     drop(conn);
-    repair(dir.path(), "copy");
-    let after = started(dir.path(), "copy");
+    let after = after_repair(dir.path(), "copy");
     assert!(after.find(b"odd/resources.cfg").is_some());
     assert_eq!(contents(&after), contents(&tree));
 }
 
 #[test]
 fn repair_without_directories_keeps_guests() {
-    let (dir, tree) = damaged("DELETE FROM tree WHERE type = 4");
+    let (dir, _, tree) = damaged("DELETE FROM tree WHERE type = 4");
     let said = repair(dir.path(), "directories");
     let after = started(dir.path(), "directories");
     assert!(contents(&after).is_superset(&contents(&tree)), "{said}");
@@ -296,8 +287,7 @@ fn repair_reads_around_damaged_pages() {
     let mut bad = good.clone();
     bad[leaf..leaf + 1024].fill(0);
     fs::write(&path, &bad).unwrap();
-    repair(dir.path(), "leaf");
-    let after = started(dir.path(), "leaf");
+    let after = after_repair(dir.path(), "leaf");
     let lost = contents(&tree).difference(&contents(&after)).count();
     assert!((1..15).contains(&lost), "{lost}");
 
@@ -305,20 +295,17 @@ fn repair_reads_around_damaged_pages() {
     let folder = store::backup_folder(&path).unwrap();
     fs::write(folder.join("config-9999999999.db"), &good).unwrap();
     fs::write(&path, bad).unwrap();
-    repair(dir.path(), "leaf and backup");
-    let after = started(dir.path(), "leaf and backup");
+    let after = after_repair(dir.path(), "leaf and backup");
     assert!(contents(&after).is_superset(&contents(&tree)));
 }
 
 #[test]
 fn repair_brings_no_deleted_file_back() {
-    let (dir, _) = damaged("DELETE FROM tree WHERE name LIKE '10%.conf'");
-    let path = dir.path().join(DB_FILE);
+    let (dir, path, _) = damaged("DELETE FROM tree WHERE name LIKE '10%.conf'");
     // A wrong count of free bytes in a leaf makes SQLite report damage.
     edit(&path, |bytes| bytes[pages_of_kind(bytes, 13)[2] + 7] = 200);
     store::check(&path).unwrap_err();
-    repair(dir.path(), "deleted");
-    let after = started(dir.path(), "deleted");
+    let after = after_repair(dir.path(), "deleted");
     assert!(after.find(b"nodes/n1/qemu-server/104.conf").is_none());
     assert!(after.find(b"nodes/n1/qemu-server/112.conf").is_some());
 }
@@ -413,11 +400,8 @@ fn repair_never_mixes_wal_with_backup() {
                 // As left by a clean exit of the daemon.
                 let other = tempfile::tempdir().unwrap();
                 store::write_tree(&other.path().join(DB_FILE), &older).unwrap();
-                Store::open(other.path(), NOW)
-                    .unwrap()
-                    .store
-                    .close()
-                    .unwrap();
+                let opened = Store::open(other.path(), NOW).unwrap();
+                opened.store.close().unwrap();
                 fs::copy(other.path().join(DB_FILE), &backup).unwrap();
             }
         }
@@ -470,7 +454,7 @@ fn repair_reads_log_without_its_database() {
 
 #[test]
 fn repair_finishes_interrupted_one_first() {
-    let (dir, tree) = damaged(
+    let (dir, _, tree) = damaged(
         "DELETE FROM tree WHERE name = '100.conf' ; UPDATE tree SET type = 5 WHERE name = 'ha'",
     );
     // The log of the old database is gone, and the new one is ready.
@@ -484,15 +468,14 @@ fn repair_finishes_interrupted_one_first() {
 fn repair_cost_grows_with_damage() {
     let numbers =
         "WITH RECURSIVE n(i) AS (SELECT 1000 UNION ALL SELECT i + 1 FROM n WHERE i < 10999)";
-    let (dir, tree) = damaged(&format!(
+    let (dir, _, tree) = damaged(&format!(
         "INSERT INTO tree {numbers} SELECT i, iif(i = 1000, 10999, i - 1), i, 0, 1, 4, 'ring', NULL FROM n; \
          INSERT INTO tree {numbers} SELECT i + 20000, 0, i + 20000, 0, 1, 8, '..', i FROM n; \
          INSERT INTO tree {numbers} SELECT i + 40000, 0, i + 40000, 0, 1, 8, 'same', i FROM n; \
          INSERT INTO tree {numbers} SELECT i + 60000, i + 80000, i + 60000, 0, 1, 8, 'lost', i FROM n; \
          UPDATE tree SET version = 200000 WHERE inode = 0"
     ));
-    repair(dir.path(), "much");
-    let after = started(dir.path(), "much");
+    let after = after_repair(dir.path(), "much");
     // Directories were created for entries that had lost theirs.
     assert!(after.entries().len() >= 50_000 + tree.entries().len());
 }

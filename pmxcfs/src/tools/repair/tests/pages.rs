@@ -73,8 +73,7 @@ fn damaged_header_shortens_no_file() {
 #[test]
 fn lost_header_revives_no_deleted_file() {
     for len in [512, 1024] {
-        let (dir, _) = damaged("DELETE FROM tree WHERE name LIKE '1__.conf'");
-        let path = dir.path().join(DB_FILE);
+        let (dir, path, _) = damaged("DELETE FROM tree WHERE name LIKE '1__.conf'");
         let wanted = store::check(&path).unwrap().tree;
         edit(&path, |bytes| bytes[..len].fill(0));
         let after = repaired(dir.path(), "header");
@@ -118,8 +117,7 @@ fn damaged_sector_does_not_discard_wal() {
             "version row" => bytes[first_leaf(bytes) + 1000] ^= 4,
             _ => bytes[512..1024].fill(0),
         });
-        repair(dir.path(), what);
-        let after = started(dir.path(), what);
+        let after = after_repair(dir.path(), what);
         assert!(contents(&after).is_superset(&contents(&last)), "{what}");
     }
 }
@@ -130,8 +128,7 @@ fn repair_finds_changes_after_damaged_frame() {
     edit(&dir.path().join("config.db-wal"), |bytes| bytes[100] ^= 1);
     let report = store::check(&dir.path().join(DB_FILE)).unwrap();
     assert!(!contents(&report.tree).is_superset(&contents(&last)));
-    repair(dir.path(), "damaged log");
-    let after = started(dir.path(), "damaged log");
+    let after = after_repair(dir.path(), "damaged log");
     assert!(contents(&after).is_superset(&contents(&last)));
 }
 
