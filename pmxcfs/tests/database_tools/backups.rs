@@ -57,7 +57,7 @@ fn every_command_reads_every_format() {
     let daemon = node();
     let wanted = files(&daemon.database());
     assert_eq!(wanted.len(), 43);
-    let (dir, backup) = (daemon.dir.path(), daemon.path("backup"));
+    let backup = daemon.path("backup");
     for (number, script) in [
         "tar -c etc/pve".to_owned(),
         "tar -C etc -c pve".into(),
@@ -88,7 +88,7 @@ fn every_command_reads_every_format() {
     .iter()
     .enumerate()
     {
-        sh(dir, &format!("({script}) >backup"));
+        daemon.sh(&format!("({script}) >backup"));
         assert!(good(&backup, &["check"]).contains(" 41 guests"), "{script}");
         assert_eq!(files_after("restore", &backup), wanted, "{script}");
         // They share the reader with these two.
@@ -97,18 +97,14 @@ fn every_command_reads_every_format() {
             assert!(good(&backup, &["ls", "-r"]).contains("/139.conf\n"));
             let imported = place(&daemon);
             let into = imported.display();
-            sh(
-                dir,
-                &format!("$pmxcfs export --database backup - | $pmxcfs import --database {into} -"),
-            );
+            daemon.sh(&format!(
+                "$pmxcfs export --database backup - | $pmxcfs import --database {into} -"
+            ));
             assert_eq!(files(&imported), wanted, "{script}");
         }
     }
     // All content of a young database is in its log.
-    sh(
-        dir,
-        "mkdir gz; cp db/config.db db/config.db-wal gz; gzip gz/*",
-    );
+    daemon.sh("mkdir gz; cp db/config.db db/config.db-wal gz; gzip gz/*");
     assert!(good(&daemon.path("gz/config.db.gz"), &["check"]).contains(" 41 guests"));
 }
 

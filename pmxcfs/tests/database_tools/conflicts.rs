@@ -46,21 +46,20 @@ fn conflict(daemon: &Daemon, change: &str, path: &str, data: &str) -> String {
     id
 }
 
-fn run(daemon: &Daemon, args: &[&str]) -> Output {
+/// Runs a command on the mount; spaces separate its arguments.
+fn run(daemon: &Daemon, args: &str) -> Output {
     let mut command = Command::new(BINARY);
-    command
-        .args(args)
-        .arg("--mountpoint")
-        .arg(daemon.path("mnt"));
+    command.args(args.split(' '));
+    command.arg("--mountpoint").arg(daemon.path("mnt"));
     command.stdin(Stdio::null()).output().unwrap()
 }
 
-fn succeeds(daemon: &Daemon, args: &[&str]) -> String {
+fn succeeds(daemon: &Daemon, args: &str) -> String {
     succeeded(args, run(daemon, args))
 }
 
 #[track_caller]
-fn fails(daemon: &Daemon, args: &[&str], words: &str) {
+fn fails(daemon: &Daemon, args: &str, words: &str) {
     failed(args, &run(daemon, args), words);
 }
 
@@ -80,42 +79,38 @@ fn conflicts_are_listed_shown_and_taken() {
         ("other", "cluster\n"),
         (GUEST, "a\n"),
     ]);
-    assert_eq!(succeeds(&daemon, &["conflicts"]), "no conflicts\n");
-    assert_eq!(succeeds(&daemon, &["conflicts", "--json"]), "[]\n");
+    assert_eq!(succeeds(&daemon, "conflicts"), "no conflicts\n");
+    assert_eq!(succeeds(&daemon, "conflicts --json"), "[]\n");
     let motd = conflict(&daemon, "write", "motd", "offline\n");
     let older = conflict(&daemon, "write", "motd", "older\n");
     conflict(&daemon, "write", MOVED, "b\n");
     conflict(&daemon, "write", "odd\"\nname", "x");
     conflict(&daemon, "delete", "other", "");
 
-    let list = succeeds(&daemon, &["conflicts"]);
+    let list = succeeds(&daemon, "conflicts");
     assert_eq!(list.lines().count(), 6, "{list}");
     assert_eq!(good(&daemon.database(), &["conflicts"]), list);
-    let json = succeeds(&daemon, &["conflicts", "--json"]);
+    let json = succeeds(&daemon, "conflicts --json");
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json[3]["path"], "odd\"\nname");
     assert_eq!(json[4]["change"], "delete");
-    let diff = succeeds(&daemon, &["conflicts", "show", &motd]);
+    let diff = succeeds(&daemon, &format!("conflicts show {motd}"));
     assert!(
         diff.ends_with("@@ -1 +1 @@\n-cluster\n+offline\n"),
         "{diff}"
     );
-    let diff = succeeds(&daemon, &["conflicts", "show", "/etc/pve/nodes"]);
+    let diff = succeeds(&daemon, "conflicts show /etc/pve/nodes");
     assert!(diff.contains(GUEST) && diff.ends_with("-a\n+b\n"), "{diff}");
 
+    fails(&daemon, "conflicts take cluster mot", "no conflict 'mot'");
     fails(
         &daemon,
-        &["conflicts", "take", "cluster", "mot"],
-        "no conflict 'mot'",
-    );
-    fails(
-        &daemon,
-        &["conflicts", "take", "offline", "--all"],
+        "conflicts take offline --all",
         "several offline versions",
     );
-    succeeds(&daemon, &["conflicts", "take", "cluster", &older, "other"]);
+    succeeds(&daemon, &format!("conflicts take cluster {older} other"));
     assert_eq!(get(&daemon, "motd").unwrap(), "cluster\n");
-    succeeds(&daemon, &["conflicts", "take", "offline", "--all"]);
+    succeeds(&daemon, "conflicts take offline --all");
     let texts = ["motd", "other", MOVED].map(|path| get(&daemon, path).unwrap());
     assert_eq!(texts, ["offline\n", "cluster\n", "b\n"]);
     assert_eq!(get(&daemon, GUEST), None);
@@ -142,25 +137,23 @@ fn dangerous_and_damaged_conflicts_are_guarded() {
     let modified = conflict(&daemon, "write", "motd", "x");
     put(&daemon, &format!("priv/conflicts/{modified}.data"), "y");
     assert_eq!(
-        succeeds(&daemon, &["conflicts"])
-            .matches("unreadable")
-            .count(),
+        succeeds(&daemon, "conflicts").matches("unreadable").count(),
         2
     );
 
-    fails(&daemon, &["conflicts", "take", "offline", "--all"], "--yes");
+    fails(&daemon, "conflicts take offline --all", "--yes");
     assert!(get(&daemon, GUEST).is_some());
     fails(
         &daemon,
-        &["conflicts", "take", "offline", "--all", "--yes"],
+        "conflicts take offline --all --yes",
         "3 of 6 conflicts stay",
     );
     assert!(!daemon.path("mnt/nodes/n1").exists() && !daemon.path("outside").exists());
     assert_eq!(get(&daemon, "corosync.conf").unwrap(), active);
-    succeeds(&daemon, &["conflicts", "take", "cluster", "--all"]);
+    succeeds(&daemon, "conflicts take cluster --all");
 
     conflict(&daemon, "write", "corosync.conf", &conf(3, 5000));
-    succeeds(&daemon, &["conflicts", "take", "offline", "corosync.conf"]);
+    succeeds(&daemon, "conflicts take offline corosync.conf");
     assert_eq!(get(&daemon, "corosync.conf").unwrap(), conf(8, 5000));
 }
 
@@ -194,16 +187,15 @@ fn replace_makes_trees_equal_and_can_be_undone() {
         ("priv/lock/ours/x", ""),
     ]);
     let (file, database) = (source.database(), daemon.database());
-    let replace = [
-        "replace",
-        file.to_str().unwrap(),
-        "--database",
-        database.to_str().unwrap(),
-    ];
-    let with = |more: &[&'static str]| [&replace[..], more].concat();
+    let replace = format!(
+        "replace {} --database {}",
+        file.display(),
+        database.display()
+    );
+    let with = |more: &str| format!("{replace} {more}");
     let mut before = content(&daemon);
 
-    let plan = succeeds(&daemon, &with(&["--dry-run"]));
+    let plan = succeeds(&daemon, &with("--dry-run"));
     assert!(
         plan.contains(&format!("move    {GUEST} to {MOVED}, and write it")),
         "{plan}"
@@ -213,15 +205,11 @@ fn replace_makes_trees_equal_and_can_be_undone() {
         "{plan}"
     );
     fails(&daemon, &replace, "--yes");
-    let log = daemon.path("log");
-    fails(
-        &daemon,
-        &["replace", log.to_str().unwrap(), "--yes"],
-        "cannot replace",
-    );
+    let from_log = format!("replace {} --yes", daemon.path("log").display());
+    fails(&daemon, &from_log, "cannot replace");
     assert_eq!(content(&daemon), before);
 
-    let done = succeeds(&daemon, &with(&["--yes", "--with-corosync-conf"]));
+    let done = succeeds(&daemon, &with("--yes --with-corosync-conf"));
     let (mut wanted, mut found) = (content(&source), content(&daemon));
     assert!(found.contains_key("priv/lock/ours") && !found.contains_key("priv/lock/theirs"));
     wanted.insert("corosync.conf".to_owned(), Some(conf(8, 5000)));
@@ -230,17 +218,16 @@ fn replace_makes_trees_equal_and_can_be_undone() {
     }
     assert_eq!(found, wanted);
     assert_eq!(
-        succeeds(&daemon, &with(&["--with-corosync-conf"])),
+        succeeds(&daemon, &with("--with-corosync-conf")),
         "nothing to change\n"
     );
 
-    let copy = done
-        .trim_end()
-        .trim_end_matches('\'')
-        .rsplit(' ')
-        .next()
-        .unwrap();
-    succeeds(&daemon, &["replace", copy, "--yes", "--with-corosync-conf"]);
+    let advice = done.trim_end().trim_end_matches('\'');
+    let copy = advice.rsplit(' ').next().unwrap();
+    succeeds(
+        &daemon,
+        &format!("replace {copy} --yes --with-corosync-conf"),
+    );
     before.insert("corosync.conf".to_owned(), Some(conf(9, 3000)));
     assert_eq!(content(&daemon), before);
 }

@@ -30,16 +30,11 @@ fn rest(lines: &[Line]) -> Vec<&str> {
     lines.iter().map(|line| line.rest.as_str()).collect()
 }
 
-fn sh(daemon: &Daemon, script: &str) {
-    super::sh(&daemon.path("mnt"), script);
-}
-
 #[test]
 fn history_lists_compares_and_restores() {
     let mut daemon = Daemon::start();
     let (mount, database) = (daemon.path("mnt"), daemon.database());
-    sh(
-        &daemon,
+    daemon.in_mount(
         "echo one >motd; cat >motd <<<two; cp motd copy; echo three | tee motd >/dev/null; rm copy",
     );
     let lines = list(&daemon, "motd");
@@ -94,9 +89,9 @@ fn history_survives_replaced_database() {
     let mut daemon = Daemon::start();
     let (database, backup) = (daemon.database(), daemon.path("backup.db"));
     let backup = backup.to_str().unwrap();
-    sh(&daemon, "echo 1 >f");
+    daemon.in_mount("echo 1 >f");
     good(&database, &["backup", backup]);
-    sh(&daemon, "echo 22 >f; echo 333 >new");
+    daemon.in_mount("echo 22 >f; echo 333 >new");
     daemon.stop();
     good(&database, &["restore", backup]);
     let restored = ["root bash 2 current", "root bash 3"];
@@ -106,7 +101,7 @@ fn history_survives_replaced_database() {
     // The older tree uses the numbers of its versions again.
     daemon.restart();
     assert_eq!(rest(&list(&daemon, "f")), restored);
-    sh(&daemon, "echo 4444 >f");
+    daemon.in_mount("echo 4444 >f");
     let lines = list(&daemon, "f");
     assert_eq!(
         rest(&lines),
@@ -124,20 +119,11 @@ fn history_survives_replaced_database() {
         let file = daemon.path(&format!("db/config.db{suffix}"));
         fs::remove_file(file).unwrap_or_default();
     }
-    assert_eq!(
-        rest(&list(&daemon, "f")),
-        ["root bash 2", "root bash 3", "root bash 5"]
-    );
+    let old = ["root bash 2", "root bash 3", "root bash 5"];
+    assert_eq!(rest(&list(&daemon, "f")), old);
     // A new database continues the same history.
     daemon.restart();
-    sh(&daemon, "echo 55555 >f");
-    assert_eq!(
-        rest(&list(&daemon, "f")),
-        [
-            "root bash 2",
-            "root bash 3",
-            "root bash 5",
-            "root bash 6 current"
-        ]
-    );
+    daemon.in_mount("echo 55555 >f");
+    let all = [&old[..], &["root bash 6 current"]].concat();
+    assert_eq!(rest(&list(&daemon, "f")), all);
 }

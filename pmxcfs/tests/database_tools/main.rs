@@ -82,6 +82,28 @@ impl Daemon {
         sh(self.dir.path(), script)
     }
 
+    /// Runs a script in the mount, where `history` and `restore` are the commands for this daemon.
+    fn try_in_mount(&self, script: &str) -> Output {
+        let (dir, mount) = (self.path("db"), self.path("mnt"));
+        let (dir, at) = (dir.display(), mount.display());
+        let script = format!(
+            "history() {{ flock -s {dir}/history true; $pmxcfs history \"$@\" --database {dir}; }}
+             restore() {{ history restore \"$@\" --mountpoint {at}; }}
+             {script}"
+        );
+        shell(&mount, &script)
+    }
+
+    #[track_caller]
+    fn in_mount(&self, script: &str) -> String {
+        succeeded(script, self.try_in_mount(script))
+    }
+
+    #[track_caller]
+    fn fails_in_mount(&self, script: &str, reason: &str) {
+        failed(script, &self.try_in_mount(script), reason);
+    }
+
     fn database(&self) -> PathBuf {
         self.path("db/config.db")
     }

@@ -1,36 +1,14 @@
 //! Mistakes in a mounted tree, and the commands that show and undo them.
 
-use std::{fs, path::Path, process::Output};
+use std::{fs, path::Path};
 
 use super::{
     Daemon,
     backups::{self, files},
     common::eventually,
     conflicts::conf,
-    failed, good, succeeded,
+    good,
 };
-
-/// Runs a script in the mount, where `history` and `restore` are the commands for this daemon.
-fn shell(daemon: &Daemon, script: &str) -> Output {
-    let (dir, mount) = (daemon.path("db"), daemon.path("mnt"));
-    let (dir, at) = (dir.display(), mount.display());
-    let script = format!(
-        "history() {{ flock -s {dir}/history true; $pmxcfs history \"$@\" --database {dir}; }}
-         restore() {{ history restore \"$@\" --mountpoint {at}; }}
-         {script}"
-    );
-    super::shell(&mount, &script)
-}
-
-#[track_caller]
-fn sh(daemon: &Daemon, script: &str) -> String {
-    succeeded(script, shell(daemon, script))
-}
-
-#[track_caller]
-fn fails(daemon: &Daemon, script: &str, reason: &str) {
-    failed(script, &shell(daemon, script), reason);
-}
 
 /// The first version in a list whose line has these words.
 fn version(list: &str, words: &str) -> String {
@@ -41,8 +19,7 @@ fn version(list: &str, words: &str) -> String {
 
 fn start() -> Daemon {
     let daemon = Daemon::start();
-    sh(
-        &daemon,
+    daemon.in_mount(
         "mkdir -p priv/lock $(readlink qemu-server) nodes/n2/{qemu-server,lxc,priv}
          echo 1 >qemu-server/100.conf; echo key >nodes/n2/priv/key; touch nodes/n2/empty
          for id in {200..219}; do echo \"name: vm$id\" >nodes/n2/qemu-server/$id.conf; done",
@@ -52,14 +29,14 @@ fn start() -> Daemon {
 
 /// All names in the mount, and all contents.
 fn state(daemon: &Daemon) -> (String, backups::Files) {
-    (sh(daemon, "find . | sort"), files(&daemon.database()))
+    (daemon.in_mount("find . | sort"), files(&daemon.database()))
 }
 
 #[test]
 fn paths_are_resolved_as_in_the_mount() {
     let daemon = start();
-    sh(&daemon, "echo 22 >qemu-server/100.conf");
-    let wanted = sh(&daemon, "history $(readlink qemu-server)/100.conf");
+    daemon.in_mount("echo 22 >qemu-server/100.conf");
+    let wanted = daemon.in_mount("history $(readlink qemu-server)/100.conf");
     assert_eq!(wanted.lines().count(), 3, "{wanted}");
     for script in [
         "history /etc/pve/qemu-server/100.conf",
@@ -69,25 +46,25 @@ fn paths_are_resolved_as_in_the_mount() {
         "cd priv; history qemu-server/100.conf",
         "cd ..; history mnt/qemu-server/100.conf",
     ] {
-        assert_eq!(sh(&daemon, script), wanted, "{script}");
+        assert_eq!(daemon.in_mount(script), wanted, "{script}");
     }
     let script = "db=$PWD/../db; cd qemu-server; $pmxcfs cat --database $db 100.conf";
-    assert_eq!(sh(&daemon, script), "22\n");
+    assert_eq!(daemon.in_mount(script), "22\n");
 }
 
 #[test]
 fn removed_directory_is_listed_and_restored() {
     let daemon = start();
     let before = state(&daemon);
-    sh(&daemon, "rm -r nodes/n2");
-    let list = sh(&daemon, "history nodes/n2");
+    daemon.in_mount("rm -r nodes/n2");
+    let list = daemon.in_mount("history nodes/n2");
     for name in ["qemu-server/219.conf", "lxc/", "empty"] {
         assert!(
             list.contains(&format!("nodes/n2/{name}, removed")),
             "{list}"
         );
     }
-    let recent = sh(&daemon, "history");
+    let recent = daemon.in_mount("history");
     assert!(
         recent.contains(" more)") && !recent.contains("210.conf, removed"),
         "{recent}"
@@ -95,69 +72,56 @@ fn removed_directory_is_listed_and_restored() {
     let first = version(&recent, "removed");
     assert_eq!(first, version(&list, "removed"));
 
-    sh(
-        &daemon,
-        "mkdir -p nodes/n2/new; echo new >nodes/n2/new/file; echo x >outside",
-    );
+    daemon.in_mount("mkdir -p nodes/n2/new; echo new >nodes/n2/new/file; echo x >outside");
     let broken = state(&daemon);
     let restore = format!("restore nodes/n2 --before {first}");
-    let plan = sh(&daemon, &format!("{restore} --dry-run"));
+    let plan = daemon.in_mount(&format!("{restore} --dry-run"));
     assert!(plan.contains("create  nodes/n2/priv/key\n"), "{plan}");
     assert_eq!(state(&daemon), broken);
-    sh(&daemon, &restore);
-    assert_eq!(sh(&daemon, "cat nodes/n2/new/file"), "new\n");
-    fails(&daemon, &format!("{restore} --delete"), "--yes");
-    let done = sh(&daemon, &format!("{restore} --delete --yes"));
+    daemon.in_mount(&restore);
+    assert_eq!(daemon.in_mount("cat nodes/n2/new/file"), "new\n");
+    daemon.fails_in_mount(&format!("{restore} --delete"), "--yes");
+    let done = daemon.in_mount(&format!("{restore} --delete --yes"));
 
     // That can be undone as well.
     let undo = done.split("pmxcfs history ").last().unwrap().trim_end();
     let undo = undo.trim_end_matches('\'');
-    sh(&daemon, &format!("{undo} --yes; test -s nodes/n2/new/file"));
-    sh(&daemon, &format!("{restore} --delete --yes; rm outside"));
+    daemon.in_mount(&format!("{undo} --yes; test -s nodes/n2/new/file"));
+    daemon.in_mount(&format!("{restore} --delete --yes; rm outside"));
     assert_eq!(state(&daemon), before);
-    fails(&daemon, "restore nodes/n2", "--at TIME");
-    fails(&daemon, "restore nodes/n3 --at now", "no such file");
+    daemon.fails_in_mount("restore nodes/n2", "--at TIME");
+    daemon.fails_in_mount("restore nodes/n3 --at now", "no such file");
 }
 
 #[test]
 fn whole_tree_goes_back_to_a_local_time() {
     let daemon = start();
     let before = state(&daemon);
-    let now = || sh(&daemon, "TZ=XYZ-5:30 date '+%F %T'");
+    let now = || daemon.in_mount("TZ=XYZ-5:30 date '+%F %T'");
     let time = now();
     eventually("the next second", || now() != time);
     // The last file pretends to be old.
-    sh(
-        &daemon,
-        "sed -i s/vm/oops/ nodes/*/qemu-server/*; rm -r priv; echo 2 >../f; touch -d 2001-01-01 ../f; cp --preserve=timestamps ../f qemu-server/100.conf",
+    daemon.in_mount(
+        "sed -i s/vm/oops/ nodes/*/qemu-server/*; rm -r priv; echo 2 >../f
+         touch -d 2001-01-01 ../f; cp --preserve=timestamps ../f qemu-server/100.conf",
     );
-    sh(
-        &daemon,
-        &format!("TZ=XYZ-5:30 restore . --at '{}'", time.trim()),
-    );
+    daemon.in_mount(&format!("TZ=XYZ-5:30 restore . --at '{}'", time.trim()));
     assert_eq!(state(&daemon), before);
 }
 
 #[test]
 fn state_before_a_mistake_is_kept_and_gaps_are_shown() {
     let daemon = start();
-    sh(
-        &daemon,
-        "history; for n in {1..30}; do echo $n >f; done; sed -i d f",
-    );
-    let list = sh(&daemon, "history f");
+    daemon.in_mount("history; for n in {1..30}; do echo $n >f; done; sed -i d f");
+    let list = daemon.in_mount("history f");
     let (_, after_gap) = list
         .rsplit_once("versions from here on were not kept\n")
         .expect(&list);
-    assert!(sh(&daemon, "history diff f").ends_with("\n-30\n"));
+    assert!(daemon.in_mount("history diff f").ends_with("\n-30\n"));
     let (mistake, last) = (version(&list, "sed"), version(after_gap, ""));
-    fails(
-        &daemon,
-        &format!("restore f --before {last}"),
-        "was not kept",
-    );
+    daemon.fails_in_mount(&format!("restore f --before {last}"), "was not kept");
     assert_eq!(
-        sh(&daemon, &format!("restore . --before {mistake} >&2; cat f")),
+        daemon.in_mount(&format!("restore . --before {mistake} >&2; cat f")),
         "30\n"
     );
 }
@@ -166,41 +130,38 @@ fn state_before_a_mistake_is_kept_and_gaps_are_shown() {
 fn history_follows_a_guest() {
     let daemon = start();
     let (old, new) = ("qemu-server/100.conf", "nodes/n2/qemu-server/100.conf");
-    sh(
-        &daemon,
-        &format!("echo 22 >{old}; mv {old} {new}; echo 333 >{new}"),
-    );
-    let list = sh(&daemon, &format!("history {new}"));
+    daemon.in_mount(&format!("echo 22 >{old}; mv {old} {new}; echo 333 >{new}"));
+    let list = daemon.in_mount(&format!("history {new}"));
     assert_eq!(list.lines().count(), 5, "{list}");
     let numbers = list.lines().skip(1).map(|line| version(line, ""));
     let numbers: Vec<_> = numbers.collect();
     for (path, number, wanted) in [(old, &numbers[0], "1\n"), (new, &numbers[1], "22\n")] {
         let script = format!("restore {path} {number} >&2; test ! -e {old}; cat {new}");
-        assert_eq!(sh(&daemon, &script), wanted);
+        assert_eq!(daemon.in_mount(&script), wanted);
     }
     let restore = format!("restore nodes/n2 --before {}", numbers[1]);
-    let said = sh(&daemon, &format!("{restore}; cat {new}"));
+    let said = daemon.in_mount(&format!("{restore}; cat {new}"));
     assert!(
         said.contains("stays in its place") && said.ends_with("\n1\n"),
         "{said}"
     );
     // It was not there then, but is not newer.
     let script = format!("{restore} --delete --yes >&2; cat {old}");
-    assert_eq!(sh(&daemon, &script), "1\n");
+    assert_eq!(daemon.in_mount(&script), "1\n");
 }
 
 #[test]
 fn diff_sees_through_the_save_of_an_editor() {
     let daemon = start();
     // As vim does it.
-    sh(
-        &daemon,
+    daemon.in_mount(
         r#"echo old >f
            perl -e 'open F, ">4913"; close F; unlink "4913"; rename "f", "f~";
                     open F, ">f"; print F "new\n"; close F; unlink "f~"'"#,
     );
-    assert!(sh(&daemon, "history diff f").ends_with("@@ -1 +1 @@\n-old\n+new\n"));
-    let recent = sh(&daemon, "history");
+    let diff = daemon.in_mount("history diff f");
+    assert!(diff.ends_with("@@ -1 +1 @@\n-old\n+new\n"), "{diff}");
+    let recent = daemon.in_mount("history");
     assert!(
         !recent.contains("f~") && !recent.contains("4913"),
         "{recent}"
@@ -210,15 +171,12 @@ fn diff_sees_through_the_save_of_an_editor() {
 #[test]
 fn files_named_like_those_of_editors_are_restored() {
     let daemon = start();
-    sh(
-        &daemon,
-        "mkdir d; for f in 4913 f~ .f.swp; do echo 1 >d/$f; done",
-    );
+    daemon.in_mount("mkdir d; for f in 4913 f~ .f.swp; do echo 1 >d/$f; done");
     let before = state(&daemon);
-    let list = sh(&daemon, "rm -r d; history d");
+    let list = daemon.in_mount("rm -r d; history d");
     assert_eq!(list.matches("removed").count(), 4, "{list}");
     let first = version(&list, "removed");
-    sh(&daemon, &format!("restore d --before {first}"));
+    daemon.in_mount(&format!("restore d --before {first}"));
     assert_eq!(state(&daemon), before);
 }
 
@@ -228,8 +186,8 @@ fn corosync_conf_gets_the_next_version() {
     let path = daemon.path("mnt/corosync.conf");
     fs::write(&path, conf(1, 3000)).unwrap();
     fs::write(&path, conf(2, 5000)).unwrap();
-    let first = version(&sh(&daemon, "history corosync.conf"), "root");
-    sh(&daemon, &format!("restore corosync.conf {first}"));
+    let first = version(&daemon.in_mount("history corosync.conf"), "root");
+    daemon.in_mount(&format!("restore corosync.conf {first}"));
     assert_eq!(fs::read_to_string(path).unwrap(), conf(3, 3000));
 }
 
@@ -238,33 +196,22 @@ fn forgotten_secret_leaves_the_history() {
     let daemon = start();
     let database = daemon.database();
     let without = good(&database, &["backup"]);
-    sh(
-        &daemon,
-        "echo hunter2 >draft; history >&2; mv draft priv/leak; echo hunter22 >priv/leak",
-    );
+    let leak = "echo hunter2 >draft; history >&2; mv draft priv/leak; echo hunter22 >priv/leak";
+    daemon.in_mount(leak);
     let with = good(&database, &["backup"]);
-    sh(
-        &daemon,
-        "rm priv/leak; history >&2; grep -rq hunter2 ../db/history",
-    );
+    daemon.in_mount("rm priv/leak; history >&2; grep -rq hunter2 ../db/history");
     let forget = "history forget priv/leak --mountpoint $PWD";
-    fails(&daemon, forget, "--yes");
-    let said = sh(&daemon, &format!("{forget} --yes"));
+    daemon.fails_in_mount(forget, "--yes");
+    let said = daemon.in_mount(&format!("{forget} --yes"));
     assert!(
         said.contains(": forgotten\n") && said.contains(&with),
         "{said}"
     );
     assert!(!said.contains(&without), "{said}");
-    sh(
-        &daemon,
-        "test -z \"$(grep -rl hunter2 ../db/history)\"; test ! -e priv/forget",
-    );
-    fails(&daemon, "history priv/leak", "no version of it is kept");
+    daemon.in_mount("test -z \"$(grep -rl hunter2 ../db/history)\"; test ! -e priv/forget");
+    daemon.fails_in_mount("history priv/leak", "no version of it is kept");
     // The rest of the history goes on.
-    let list = sh(
-        &daemon,
-        "echo 2 >qemu-server/100.conf; history qemu-server/100.conf",
-    );
+    let list = daemon.in_mount("echo 2 >qemu-server/100.conf; history qemu-server/100.conf");
     assert_eq!(list.lines().count(), 3, "{list}");
 }
 
@@ -273,21 +220,15 @@ fn directory_is_replaced_from_an_archive() {
     let daemon = start();
     let before = state(&daemon);
     let replace = "$pmxcfs replace ../a.tar.zst --yes --mountpoint $PWD";
-    sh(
-        &daemon,
+    daemon.in_mount(
         "tar -c . | zstd >../a.tar.zst; rm -r nodes/n2/*; echo x | tee outside >nodes/n2/new",
     );
-    sh(
-        &daemon,
-        &format!("{replace} nodes/n2 --keep-newer; test -e nodes/n2/new"),
-    );
-    sh(&daemon, &format!("{replace} nodes/n2; rm outside"));
+    daemon.in_mount(&format!(
+        "{replace} nodes/n2 --keep-newer; test -e nodes/n2/new"
+    ));
+    daemon.in_mount(&format!("{replace} nodes/n2; rm outside"));
     assert_eq!(state(&daemon), before);
-    fails(
-        &daemon,
-        &format!("{replace} nodes/n3"),
-        "it has no 'nodes/n3'",
-    );
+    daemon.fails_in_mount(&format!("{replace} nodes/n3"), "it has no 'nodes/n3'");
 }
 
 #[test]
@@ -338,12 +279,9 @@ fn removal_of_100_000_guests_is_listed_and_planned() {
         [record(&path, id, Some("memory: 512\n")), removal].concat()
     });
     fs::write(daemon.path("db/history/1.log"), records.collect::<Vec<_>>()).unwrap();
-    let recent = sh(&daemon, "history");
+    let recent = daemon.in_mount("history");
     assert_eq!(recent.matches("(99994 more)").count(), 2, "{recent}");
     let first = version(&recent, "removed");
-    let plan = sh(
-        &daemon,
-        &format!("restore nodes --before {first} --dry-run"),
-    );
+    let plan = daemon.in_mount(&format!("restore nodes --before {first} --dry-run"));
     assert!(plan.ends_with("changes: 100003; none was made\n"));
 }
