@@ -96,14 +96,8 @@ fn check(host: &Host, args: &Create) -> CommandResult<String> {
     pve::need_quorum(&host.paths)?;
     let mut links = args.links.given();
     if links.is_empty() {
-        let address = host.address()?.to_string();
-        links.insert(
-            0,
-            Link {
-                address,
-                priority: None,
-            },
-        );
+        let (address, priority) = (host.address()?.to_string(), None);
+        links.insert(0, Link { address, priority });
     }
     let links = own_links(links, &local_addresses()?)?;
     if !args.allow_storage_network {
@@ -205,10 +199,8 @@ impl<'a> Change<'a> for Creation<'a> {
             Step::new(
                 "prepare root's SSH key and sshd on this node",
                 |it: &mut Self, transaction| {
-                    it.node
-                        .machine
-                        .services()
-                        .prepare(it.node.host, transaction)
+                    let Node { host, machine } = it.node;
+                    machine.services().prepare(host, transaction)
                 },
             ),
             Step::new(key, Self::make_key),

@@ -252,10 +252,8 @@ fn settle(
     before: &[NodeEntry],
     conf: &ClusterConf,
 ) -> CommandResult {
-    let (old, new) = (
-        NodeEntry::votes_of(before),
-        NodeEntry::votes_of(&conf.nodes()),
-    );
+    let old = NodeEntry::votes_of(before);
+    let new = NodeEntry::votes_of(&conf.nodes());
     if new < old && !conf.has_device() {
         await_version(machine, conf.version(), TIMEOUT)?;
         machine.ring().lower_expected(old, new)?;

@@ -14,6 +14,7 @@ use super::step::{Change, Node, Step, print_plan, run_on_node};
 use crate::change::qdevice::DepartingNode;
 use crate::change::{self, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
+use crate::cluster::value::listed;
 use crate::error::CommandResult;
 use crate::host::command::program_line;
 use crate::host::corosync::{conf_file, ring};
@@ -158,7 +159,6 @@ impl LeavePlan {
     /// What the user must know before confirming.
     fn consequences(&self, own: &str) -> Vec<String> {
         let mut lines = Vec::new();
-        let names: Vec<&str> = self.others.iter().map(|node| node.name.as_str()).collect();
         let is_removed = self.conf.node(own).is_none();
         if is_removed {
             lines.push("the cluster has removed this node already".to_owned());
@@ -167,13 +167,11 @@ impl LeavePlan {
                 "this node is the last one of its cluster, so leaving dissolves the cluster"
                     .to_owned(),
             );
-        } else if names.is_empty() {
+        } else if self.others.is_empty() {
             lines.push("no other node is in reach".to_owned());
         } else {
-            lines.push(format!(
-                "nodes that stay in the cluster: {}",
-                names.join(", ")
-            ));
+            let names = listed(self.others.iter().map(|node| &node.name));
+            lines.push(format!("nodes that stay in the cluster: {names}"));
         }
         if !self.quorate && !is_removed {
             lines.push(
@@ -190,19 +188,17 @@ impl LeavePlan {
             ));
         }
         for (node, guests) in &self.stranded {
-            let ids: Vec<String> = guests.iter().map(u32::to_string).collect();
             lines.push(format!(
                 "guests of the offline node '{node}': {}; this node forgets them, and keeps a copy \
                  of their files in '{BACKUP}'",
-                ids.join(", ")
+                listed(guests)
             ));
         }
         if !self.guests.is_empty() {
-            let ids: Vec<String> = self.guests.iter().map(u32::to_string).collect();
             lines.push(format!(
                 "guests of this node stay on it: {}; the cluster must not use their VMIDs and \
                  disks again: separate shared storage first",
-                ids.join(", ")
+                listed(&self.guests)
             ));
         }
         lines

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::cluster::value::NodeName;
+use crate::cluster::value::{NodeName, listed};
 use crate::error::CommandResult;
 use crate::host::files::{self, SECRET, failed};
 use crate::host::keys::ssh;
@@ -66,11 +66,10 @@ impl Leftovers {
         let name = &self.name;
         let mut lines = Vec::new();
         if !self.guests.is_empty() {
-            let ids: Vec<String> = self.guests.iter().map(u32::to_string).collect();
             lines.push(format!(
                 "guests of '{name}' remain: {}; move their files from nodes/{name} to the node that \
                  will run them",
-                ids.join(", ")
+                listed(&self.guests)
             ));
         }
         if let Some(directory) = &self.directory {

@@ -110,15 +110,11 @@ impl<'a> Renumbered<'a> {
         let Node { host, machine } = self.node;
         let text = self.new.text();
         files::replace(&host.paths.local_conf(), &text, PUBLIC)?;
-        machine
-            .services()
-            .in_local_mode(
-                host,
-                &mut || match files::read(&host.paths.cluster_conf())? {
-                    Some(found) if found == text => Ok(()),
-                    _ => clusterconf::write(host, &text),
-                },
-            )
+        let mut write = || match files::read(&host.paths.cluster_conf())? {
+            Some(found) if found == text => Ok(()),
+            _ => clusterconf::write(host, &text),
+        };
+        machine.services().in_local_mode(host, &mut write)
     }
 
     fn finish(&mut self) -> CommandResult {
@@ -192,10 +188,8 @@ fn newest_conf(host: &Host) -> CommandResult<ClusterConf> {
 /// Checks the addresses that the nodes will have.
 fn check_addresses(node: Node<'_>, moves: &Renumbering, new: &ClusterConf) -> CommandResult {
     let Node { host, machine } = node;
-    let (local, mut taken) = (
-        machine.network().addresses()?,
-        BTreeSet::<(u8, IpAddr)>::new(),
-    );
+    let local = machine.network().addresses()?;
+    let mut taken = BTreeSet::<(u8, IpAddr)>::new();
     for entry in new.nodes() {
         for (link, text) in &entry.addresses {
             let found = text

@@ -296,14 +296,8 @@ pub fn run_with<'a, C: Change<'a>>(
         undo: Vec::new(),
         is_final: false,
     };
-    let steps = change.steps().into_iter();
-    let mut worked = Ok(());
-    for step in steps {
-        worked = work.make(change, step);
-        if worked.is_err() {
-            break;
-        }
-    }
+    let mut steps = change.steps().into_iter();
+    let worked = steps.try_for_each(|step| work.make(change, step));
     match worked.and_then(|()| work.pass()) {
         Ok(()) => work.commit().map_err(FailedChange::from),
         Err(failure) => Err(work.roll_back(change, failure, on_rollback)),

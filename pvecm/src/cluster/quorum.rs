@@ -33,8 +33,7 @@ pub fn diagnosis(
                 .to_owned(),
         );
     }
-    let others: Vec<_> = conf.nodes().into_iter().collect();
-    let others = others.iter().filter(|node| node.name != own);
+    let others = conf.nodes().into_iter().filter(|node| node.name != own);
     let mut heard = 0_usize;
     for node in others {
         let answers = |link: &u8| connected.contains(&(node.name.clone(), *link));

@@ -4,6 +4,7 @@
 //! With it, two of three nodes could each be quorate alone.
 
 use crate::cluster::conf::{ClusterConf, NodeEntry};
+use crate::cluster::value::listed;
 use crate::error::{CommandError, CommandResult};
 
 /// Advice for a cluster of two nodes that does not survive the failure of one.
@@ -33,16 +34,12 @@ pub fn leave_out(
         return Ok(None);
     }
     if NodeEntry::votes_of(present) <= NodeEntry::votes_of(before) / 2 {
-        let missing: Vec<&str> = before
-            .iter()
-            .filter(|node| !present.contains(node))
-            .map(|node| node.name.as_str())
-            .collect();
+        let missing = before.iter().filter(|node| !present.contains(node));
         return Err(CommandError::refused(format!(
             "'two_node: 1' must be removed with a third node, but then this partition loses quorum \
              while other nodes are offline ({}): start them first, or remove them with 'pvecm \
              delnode'",
-            missing.join(", ")
+            listed(missing.map(|node| &node.name))
         )));
     }
     conf.set_two_node(false);

@@ -193,16 +193,11 @@ fn faults(
     address_of: impl Fn(&str) -> Option<IpAddr>,
 ) -> Vec<(Level, String)> {
     let mut faults = Vec::new();
+    let days = content.ends_in / DAY;
     if content.ends_in <= 0 {
-        faults.push((
-            Level::Fail,
-            format!("expired {} days ago", -content.ends_in / DAY),
-        ));
+        faults.push((Level::Fail, format!("expired {} days ago", -days)));
     } else if content.ends_in < RENEW_DAYS * DAY {
-        faults.push((
-            Level::Warn,
-            format!("expires in {} days", content.ends_in / DAY),
-        ));
+        faults.push((Level::Warn, format!("expires in {days} days")));
     }
     if content.starts_in > 0 {
         let what =
@@ -214,11 +209,7 @@ fn faults(
         faults.push((Level::Fail, what));
     }
     // Certificates of other issuers have the names that their owners chose.
-    let Some(node) = certificate
-        .node
-        .as_deref()
-        .filter(|_| certificate.is_signed.is_some())
-    else {
+    let (Some(node), Some(_)) = (certificate.node.as_deref(), certificate.is_signed) else {
         return faults;
     };
     if !content.names.iter().any(|name| name == node) {

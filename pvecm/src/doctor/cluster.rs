@@ -8,6 +8,7 @@ use corosync_os::text::ShellCommand;
 
 use super::facts::{Facts, Interface, Messaging, Storage};
 use super::{Check, Finding, Level};
+use crate::cluster::value::listed;
 use crate::host::corosync::state::display_name;
 use crate::host::corosync::state::summary::{self, DOWNS_MANY, LATENCY_BAD_MS, LATENCY_WARN_MS};
 
@@ -33,9 +34,7 @@ pub(super) fn quorum(facts: &Facts) -> Vec<Finding> {
                           fetches theirs";
             return vec![check.fail(why.clone(), remedy)];
         }
-        Err(_) => {
-            return vec![check.ok("not in a cluster: none is required")];
-        }
+        Err(_) => return vec![check.ok("not in a cluster: none is required")],
     };
     let Some(state) = &messaging.state else {
         let remedy = "set 'provider: corosync_votequorum' in the section quorum of corosync.conf, then \
@@ -62,12 +61,8 @@ fn messaging(facts: &Facts) -> Option<&Messaging> {
 }
 
 fn others(messaging: &Messaging) -> impl Iterator<Item = &Node> {
-    let own = messaging.status.node;
-    messaging
-        .status
-        .nodes
-        .iter()
-        .filter(move |node| node.id != own)
+    let status = &messaging.status;
+    status.nodes.iter().filter(|node| node.id != status.node)
 }
 
 /// Checks which nodes are offline, and whether all use the same configuration and protocol.
@@ -144,11 +139,8 @@ fn wires(messaging: &Messaging) -> Option<Finding> {
         .filter_map(|peer| Some(peer.onwire?[1]));
     let highest: BTreeSet<u8> = highest.collect();
     (highest.len() > 1).then(|| {
-        let shown: Vec<_> = highest.iter().map(u8::to_string).collect();
-        let what = format!(
-            "nodes support different protocol versions: {}",
-            shown.join(", ")
-        );
+        let shown = listed(&highest);
+        let what = format!("nodes support different protocol versions: {shown}");
         let remedy = "bring all nodes to the same version of corosync and libknet";
         Check::new("members", "cluster").warn(what, remedy)
     })

@@ -12,7 +12,7 @@ use corosync_os::text::ShellCommand;
 use super::facts::{Facts, Interface, Text};
 use super::{Check, Finding};
 use crate::cluster::conf::{ClusterConf, NodeEntry, verify};
-use crate::cluster::value::NodeName;
+use crate::cluster::value::{NodeName, listed};
 
 /// Age at which the cluster file system releases locks.
 const LOCK_LIFETIME: Duration = Duration::from_secs(120);
@@ -215,11 +215,8 @@ fn content(facts: &Facts, conf: &ClusterConf) -> Vec<Finding> {
         findings.push(check.warn(warning, edit));
     }
     findings.extend(majority(conf, check));
-    let in_force = facts
-        .messaging
-        .as_ref()
-        .ok()
-        .and_then(|it| it.status.config_version);
+    let messaging = facts.messaging.as_ref().ok();
+    let in_force = messaging.and_then(|it| it.status.config_version);
     let local = facts
         .local_conf
         .found()
@@ -238,9 +235,7 @@ fn content(facts: &Facts, conf: &ClusterConf) -> Vec<Finding> {
         findings.push(Check::new(CONFIGURATION, LOCAL).fail(what, remedy));
     }
     match conf.node(&facts.node) {
-        None => {
-            findings.push(unknown(facts, conf, check));
-        }
+        None => findings.push(unknown(facts, conf, check)),
         Some(own) => {
             for (link, text) in &own.addresses {
                 let found = conf.ip_version().choose(&facts.resolve(text));
@@ -332,13 +327,10 @@ pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
     let Some(conf) = facts.conf() else {
         return Vec::new();
     };
+    let is_set = |key| conf.setting("totem", key).is_some_and(|it| it != "none");
     let is_needed = conf.setting("totem", "secauth") == Some("on")
-        || conf
-            .setting("totem", "crypto_cipher")
-            .is_some_and(|cipher| cipher != "none")
-        || conf
-            .setting("totem", "crypto_hash")
-            .is_some_and(|hash| hash != "none");
+        || is_set("crypto_cipher")
+        || is_set("crypto_hash");
     let copy = "copy it from another node, then 'chmod 0400 /etc/corosync/authkey' and 'systemctl restart \
                 corosync'";
     match facts.authkey {
@@ -393,8 +385,7 @@ pub(super) fn directories(facts: &Facts) -> Vec<Finding> {
         } else if guests.is_empty() {
             Check::new(CHECK, &subject).warn(what, removal(name, &subject))
         } else {
-            let ids: Vec<_> = guests.iter().map(u32::to_string).collect();
-            let what = format!("{what}, but guests are in it: {}", ids.join(", "));
+            let what = format!("{what}, but guests are in it: {}", listed(guests));
             let remedy = format!(
                 "move their files from {} to the same place below the node that has their disks",
                 ShellCommand::new("find")
@@ -435,11 +426,10 @@ fn former_directory(facts: &Facts, directories: &BTreeMap<String, Vec<u32>>) -> 
         .filter(|(name, guests)| **name != facts.node && !guests.is_empty())
         .filter(|(name, _)| name.parse::<NodeName>().is_ok());
     let (name, guests) = others.next()?;
-    let ids: Vec<_> = guests.iter().map(u32::to_string).collect();
     let what = format!(
         "guests are in it that this machine, '{}', does not have: {}",
         facts.node,
-        ids.join(", ")
+        listed(guests)
     );
     let remedy = rename(name, &facts.node);
     let subject = format!("/etc/pve/nodes/{name}");

@@ -233,16 +233,10 @@ impl fmt::Display for Report {
         );
         writeln!(f, "Node {}{cluster}\n", self.node)?;
         for finding in &self.findings {
-            let Finding {
-                level,
-                check,
-                subject,
-                what,
-                remedy,
-            } = finding;
-            let (subject, what) = (one_line(subject), one_line(what));
-            writeln!(f, "{:<8} {check:<13} {subject}: {what}", level.word())?;
-            if let Some(remedy) = remedy.as_deref().map(one_line) {
+            let (level, check) = (finding.level.word(), finding.check);
+            let (subject, what) = (one_line(&finding.subject), one_line(&finding.what));
+            writeln!(f, "{level:<8} {check:<13} {subject}: {what}")?;
+            if let Some(remedy) = finding.remedy.as_deref().map(one_line) {
                 writeln!(f, "{:<8} {:<13} -> {remedy}", "", "")?;
             }
         }

@@ -9,10 +9,10 @@ use std::path::Path;
 use corosync_os::text::ShellCommand;
 
 use super::faults::Faults;
-use super::guests::{self, Guest, listed};
+use super::guests::{self, Guest};
 use super::{Plan, swapped};
 use crate::cluster::quorum::port;
-use crate::cluster::value::{LINK_MAX, Link};
+use crate::cluster::value::{LINK_MAX, Link, listed};
 use crate::cluster::version::{self, API_VERSION, Fit};
 use crate::host::network::reach::Reach;
 use crate::host::network::{resolve, resolve_all};
@@ -186,11 +186,8 @@ fn space(host: &Host, found: &mut Faults) {
 fn free_space(path: &Path) -> Option<u64> {
     let existing = path.ancestors().find(|above| above.exists())?;
     let found = nix::sys::statvfs::statvfs(existing).ok()?;
-    Some(
-        found
-            .blocks_available()
-            .saturating_mul(found.fragment_size()),
-    )
+    let blocks = found.blocks_available();
+    Some(blocks.saturating_mul(found.fragment_size()))
 }
 
 /// Checks the cluster.
@@ -225,13 +222,8 @@ pub fn cluster(peer: &str, facts: &Facts, plan: &Plan, machine: &dyn Machine) ->
     links(facts, plan, &mut found);
     let addresses = facts.nodes.iter().flat_map(|node| node.addresses.values());
     let known = resolve_all(addresses.map(String::as_str));
-    swapped::check(
-        facts,
-        plan,
-        &machine.network().networks(),
-        &known,
-        &mut found,
-    );
+    let networks = machine.network().networks();
+    swapped::check(facts, plan, &networks, &known, &mut found);
     clock(peer, facts, &mut found);
     if facts.has_device && !machine.services().has_program("corosync-qdevice") {
         found.overridable(
@@ -281,13 +273,9 @@ fn names(facts: &Facts, plan: &Plan, is_here: bool, found: &mut Faults) {
             found.overridable(text);
         }
     }
-    let is_other = |node: &&ClusterNode| node.name != own;
+    let others = || facts.nodes.iter().filter(|node| node.name != own);
     if let Some(id) = plan.request.id
-        && let Some(other) = facts
-            .nodes
-            .iter()
-            .filter(is_other)
-            .find(|n| n.id == Some(id))
+        && let Some(other) = others().find(|n| n.id == Some(id))
     {
         let free = (1..).find(|id| facts.nodes.iter().all(|node| node.id != Some(*id)));
         found.fatal(format!(
@@ -297,12 +285,9 @@ fn names(facts: &Facts, plan: &Plan, is_here: bool, found: &mut Faults) {
         ));
     }
     for at in plan.own_addresses() {
-        for node in facts.nodes.iter().filter(is_other) {
-            let used = node
-                .addresses
-                .iter()
-                .find(|(_, used)| **used == at.to_string());
-            if let Some((link, _)) = used {
+        for node in others() {
+            let mut used = node.addresses.iter();
+            if let Some((link, _)) = used.find(|(_, used)| **used == at.to_string()) {
                 found.fatal(format!(
                     "corosync: address '{at}' already used on link ring{link}_addr by node '{}': two hosts \
                      have the same address, or the entry is an old one",

@@ -18,6 +18,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use super::faults::Faults;
+use crate::cluster::value::listed;
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, failed};
 use crate::host::remote::peer::{ClusterGuest, Peer, VmidOwner};
@@ -164,12 +165,6 @@ pub(crate) fn again(host: &Host, seen: &[Guest]) -> CommandResult<Vec<Guest>> {
         "guests were made on this node after the checks: {}; join again",
         listed(new)
     )))
-}
-
-/// Formats VMIDs for messages.
-pub(crate) fn listed(ids: impl IntoIterator<Item = u32>) -> String {
-    let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
-    ids.join(", ")
 }
 
 /// Writes the guests to this node's directory in the cluster. Each file is added to `made` before

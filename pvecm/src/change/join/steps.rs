@@ -4,7 +4,6 @@
 //! at any time, everything can be rolled back; after a kill, the next command does it.
 
 use std::fs;
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use super::{Plan, member, unfinished};
 use crate::change::qdevice;
 use crate::change::step::{Change, FailedChange, Node, Step, run_with};
 use crate::cluster::conf::ClusterConf;
+use crate::cluster::value::listed;
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::database::{self, FILES};
 use crate::host::files::{KEY, PUBLIC, failed};
@@ -108,7 +108,7 @@ impl<'a> Change<'a> for Join<'a> {
     fn steps(&self) -> Vec<Step<'a, Self>> {
         let (paths, plan, peer) = (&self.node.host.paths, self.plan, self.peer.name());
         let name = &plan.request.name;
-        let at: Vec<String> = plan.own_addresses().iter().map(IpAddr::to_string).collect();
+        let at = listed(plan.own_addresses());
         let key = paths.corosync("authkey");
         let backup = paths.database("backup");
         let mut steps = vec![Step::new(
@@ -121,10 +121,7 @@ impl<'a> Change<'a> for Join<'a> {
         }
         steps.extend([
             Step::repeatable(
-                format!(
-                    "have '{peer}' add node '{name}' at {} to its cluster",
-                    at.join(", ")
-                ),
+                format!("have '{peer}' add node '{name}' at {at} to its cluster"),
                 Self::ask,
             )
             .undone_by(Self::withdraw),
@@ -162,7 +159,7 @@ impl<'a> Change<'a> for Join<'a> {
             steps.push(Step::new(description, Self::take_device).reports(description));
         }
         if let Some(guests) = plan.import.as_ref().filter(|all| !all.is_empty()) {
-            let ids = guests::listed(guests.iter().map(|guest| guest.id));
+            let ids = listed(guests.iter().map(|guest| guest.id));
             let import = Step::new(format!("import guest {ids}"), |it: &mut Self, _| {
                 it.import()
             });
@@ -368,33 +365,33 @@ impl Join<'_> {
 
     /// Waits for quorum. With `may_end`, an exit of Corosync is not an error yet.
     fn wait(&self, conf: &ClusterConf, may_end: bool) -> CommandResult<Waited> {
+        let Node { host, machine } = self.node;
         let timeout = self.plan.timeout;
         let mut looks = 0_u32;
         let seen = until(timeout, || {
-            if self.node.machine.is_interrupted() {
+            if machine.is_interrupted() {
                 return Some(Err(interrupted()));
             }
             // The cluster's files arrive after quorum.
-            let is_there = self.node.machine.ring().is_quorate(self.node.host)
-                && clusterconf::read(self.node.host)
-                    .is_ok_and(|conf| conf.node(self.node.host.name.as_str()).is_some());
+            let is_there = machine.ring().is_quorate(host)
+                && clusterconf::read(host)
+                    .is_ok_and(|conf| conf.node(host.name.as_str()).is_some());
             if is_there {
                 return Some(Ok(Waited::Quorate));
             }
             // This check starts a process, so it runs less often.
             looks = looks.wrapping_add(1);
             let asks = may_end && looks.is_multiple_of(LOOKS_PER_QUESTION);
-            (asks && self.node.machine.services().corosync_has_exited())
-                .then_some(Ok(Waited::Overtaken))
+            (asks && machine.services().corosync_has_exited()).then_some(Ok(Waited::Overtaken))
         });
         if let Some(waited) = seen {
             if matches!(waited, Ok(Waited::Quorate)) {
-                self.node.machine.report("OK");
+                machine.report("OK");
             }
             return waited;
         }
         let mut text = format!("no quorum within {} seconds", timeout.as_secs());
-        for line in self.node.machine.ring().diagnosis(self.node.host, conf) {
+        for line in machine.ring().diagnosis(host, conf) {
             text += &format!("\n* {line}");
         }
         Err(CommandError::failed(text))

@@ -13,7 +13,7 @@ use crate::change::link::{NewAddress, moved, refuse_taken};
 use crate::change::rollout::Rollout;
 use crate::change::step::{self, Change, Node, Step};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
-use crate::cluster::value::NodeName;
+use crate::cluster::value::{NodeName, listed};
 use crate::error::{CommandError, CommandResult};
 use crate::host::lock::ClusterLock;
 use crate::host::services::FILE_SYSTEM;
@@ -135,10 +135,9 @@ impl<'a> Change<'a> for Move<'a> {
     fn steps(&self) -> Vec<Step<'a, Self>> {
         let mut steps = Vec::new();
         if let Some(last) = self.confs.last() {
-            let links: Vec<String> = self.links.iter().map(u8::to_string).collect();
             let description = format!(
                 "move link {} to '{}' in {} steps: versions {} to {} of '{}'",
-                links.join(", "),
+                listed(&self.links),
                 self.new,
                 self.confs.len(),
                 self.conf.version() + 1,
@@ -279,7 +278,7 @@ fn words(places: &[Place]) -> String {
         }
         _ => format!("link {} is at '{}'", place.link, place.text),
     };
-    places.iter().map(word).collect::<Vec<_>>().join(", ")
+    listed(places.iter().map(word))
 }
 
 /// Whether a line contains the address as a separate word.

@@ -118,13 +118,11 @@ impl<'a> Rename<'a> {
             )));
         }
         named(host, new.as_str(), address(new, machine)?, machine)?;
-        if before.is_some() {
-            refuse_own_name(own, old)?;
-            refuse_managed(host, [old, new])?;
-        }
         if before.is_none() {
             return Ok(found(Entry::New));
         }
+        refuse_own_name(own, old)?;
+        refuse_managed(host, [old, new])?;
         let mut renamed = conf.clone();
         let changed = renamed.rename_node(old.as_str(), new);
         changed.map_err(CommandError::refused)?;
@@ -374,15 +372,13 @@ fn refuse_managed(host: &Host, names: [&NodeName; 2]) -> CommandResult {
 /// The address that the new name resolves to.
 fn address(new: &NodeName, machine: &dyn Machine) -> CommandResult<IpAddr> {
     let found = machine.network().resolve(new.as_str());
-    found
-        .into_iter()
-        .find(|ip| !ip.is_loopback())
-        .ok_or_else(|| {
-            CommandError::refused(format!(
-                "the name '{new}' does not resolve to an address that other nodes can reach: add a \
+    let found = found.into_iter().find(|ip| !ip.is_loopback());
+    found.ok_or_else(|| {
+        CommandError::refused(format!(
+            "the name '{new}' does not resolve to an address that other nodes can reach: add a \
              line 'ADDRESS {new}' to /etc/hosts"
-            ))
-        })
+        ))
+    })
 }
 
 /// Moves files from one directory to another, except those that exist there or are created again.
