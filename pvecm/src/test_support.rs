@@ -1,6 +1,7 @@
 //! What the unit tests of all layers share.
 
-use std::fmt::Display;
+use std::fmt::{Debug, Display};
+use std::net::IpAddr;
 
 use crate::cli::{self, Command};
 use crate::cluster::conf::ClusterConf;
@@ -20,6 +21,11 @@ pub fn conf(ids: impl IntoIterator<Item = u32>, quorum: &str) -> ClusterConf {
 /// The text of a configuration.
 pub fn text(conf: &ClusterConf) -> String {
     String::from_utf8(conf.text()).unwrap()
+}
+
+/// Parses an address.
+pub fn ip(text: &str) -> IpAddr {
+    text.parse().unwrap()
 }
 
 /// Parses a command line whose words are separated by blanks.
@@ -43,6 +49,14 @@ pub trait AssertText: Display {
         assert!(self.to_string().contains(part), "no {part:?} in: {self}");
     }
 
+    /// Checks that the text contains each of the `parts`.
+    #[track_caller]
+    fn assert_contains_all(&self, parts: &[&str]) {
+        for part in parts {
+            self.assert_contains(part);
+        }
+    }
+
     /// Checks that the text does not contain `part`.
     #[track_caller]
     fn assert_lacks(&self, part: &str) {
@@ -63,6 +77,19 @@ pub trait AssertText: Display {
 }
 
 impl<T: Display + ?Sized> AssertText for T {}
+
+/// Assertions on a result.
+pub trait AssertResult {
+    /// Checks that it is an error whose text contains `part`.
+    #[track_caller]
+    fn assert_fails(self, part: &str);
+}
+
+impl<T: Debug, E: Display> AssertResult for Result<T, E> {
+    fn assert_fails(self, part: &str) {
+        self.unwrap_err().assert_contains(part);
+    }
+}
 
 /// Checks the exit code of an error, and a part of its text.
 #[track_caller]

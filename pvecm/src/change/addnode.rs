@@ -381,10 +381,8 @@ mod tests {
                         quorum_votes: 0\n    ring0_addr: 10.0.0.3\n  }\n}\n";
 
     fn host() -> TestNode {
-        let host = TestNode::new(
-            "n1",
-            &["etc/pve/priv/lock", "var/lock", "var/lib/pve-cluster"],
-        );
+        let directories = ["etc/pve/priv/lock", "var/lock", "var/lib/pve-cluster"];
+        let host = TestNode::new("n1", &directories);
         host.write("etc/pve/corosync.conf", CONF);
         let members = r#"{"nodename":"n1","version":1,"nodelist":{"n3":{"id":3,"online":1}}}"#;
         host.write("etc/pve/.members", members);

@@ -164,7 +164,7 @@ impl Newer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::{AssertText as _, conf, text};
+    use crate::test_support::{AssertResult as _, conf, text};
 
     #[test]
     fn removed_or_replaced_node_takes_nothing() {
@@ -176,10 +176,7 @@ mod tests {
         };
         checked("config_version: 4", "config_version: 5").unwrap();
         for (old, new) in [("name: n3", "name: n4"), ("nodeid: 3", "nodeid: 4")] {
-            checked(old, new)
-                .unwrap_err()
-                .text()
-                .assert_contains("it was removed");
+            checked(old, new).assert_fails("it was removed");
         }
     }
 }

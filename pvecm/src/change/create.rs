@@ -284,12 +284,11 @@ fn protect(key: &std::path::Path) -> CommandResult {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
     use super::*;
     use crate::cli::Command;
     use crate::host::test_node::TestNode;
-    use crate::test_support::{AssertText as _, command};
+    use crate::test_support::{self, AssertResult as _, command};
 
     /// An existing cluster is reported before any fault of the command line.
     #[test]
@@ -298,30 +297,19 @@ mod tests {
         let Command::Create(args) = command("create lab --link0 192.0.2.1") else {
             panic!()
         };
-        let complaint = || check(&host, &args).unwrap_err().to_string();
-        fs::write(host.paths.cluster_conf(), "").unwrap();
-        assert!(complaint().contains("not mounted"), "{}", complaint());
+        host.write("etc/pve/corosync.conf", "");
+        check(&host, &args).assert_fails("not mounted");
         host.mount();
-        assert!(complaint().contains("already exists"), "{}", complaint());
+        check(&host, &args).assert_fails("already exists");
     }
 
     #[test]
     fn own_links_reject_loopback_and_foreign_addresses() {
-        let local: Vec<IpAddr> = ["127.0.0.1", "::1", "10.0.0.1"]
-            .map(|text| text.parse().unwrap())
-            .into();
-        let own = |address: &str| {
-            let link: Link = address.parse().unwrap();
-            own_links([(0, link)].into(), &local)
-        };
+        let local = ["127.0.0.1", "::1", "10.0.0.1"].map(test_support::ip);
+        let own = |address: &str| own_links([(0, address.parse().unwrap())].into(), &local);
         assert_eq!(own("10.0.0.1").unwrap()[&0].address, "10.0.0.1");
-        for (address, why) in [
-            ("127.0.0.1", "is a loopback address"),
-            ("::1", "is a loopback address"),
-            ("10.0.0.2", "not found on local node!"),
-        ] {
-            let failure = own(address).unwrap_err();
-            failure.assert_contains(why);
-        }
+        own("127.0.0.1").assert_fails("is a loopback address");
+        own("::1").assert_fails("is a loopback address");
+        own("10.0.0.2").assert_fails("not found on local node!");
     }
 }

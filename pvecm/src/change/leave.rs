@@ -536,12 +536,9 @@ mod tests {
             let machine = ThisMachine::unwatched();
             leave_plan().request_removal("n1", &machine, &run_on)
         };
-        let broken = || Err(CommandError::failed("ssh: connection lost"));
-        let unknown = || {
-            Err(CommandError::failed(
-                "ssh: 2: Node/IP: n1 is not a known host of the cluster.",
-            ))
-        };
+        let fails = |text| Err(CommandError::failed(text));
+        let broken = || fails("ssh: connection lost");
+        let unknown = || fails("ssh: 2: Node/IP: n1 is not a known host of the cluster.");
         assert!(ask(&[broken(), unknown()]).unwrap());
         assert_eq!(*asked.borrow(), ["n2", "n2"]);
         assert!(ask(&[broken(), broken(), unknown()]).unwrap());
@@ -559,21 +556,15 @@ mod tests {
             false => Err(CommandError::failed("ssh: 255: Unknown option: purge")),
         };
         let machine = ThisMachine::unwatched();
-        assert!(
-            leave_plan()
-                .request_removal("n1", &machine, &run_on)
-                .unwrap()
-        );
+        let is_removed = leave_plan().request_removal("n1", &machine, &run_on);
+        assert_eq!(is_removed, Ok(true));
     }
 
     #[test]
     fn last_node_leaves_without_request() {
         let mut leave_plan = leave_plan();
         leave_plan.others.clear();
-        assert_eq!(
-            leave_plan.consequences("n1")[0],
-            "no other node is in reach"
-        );
+        leave_plan.consequences("n1")[0].assert_is("no other node is in reach");
         for name in ["n2", "n3"] {
             leave_plan.conf.remove_node(name).unwrap();
         }

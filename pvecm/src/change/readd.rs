@@ -85,46 +85,37 @@ fn refuse_member(host: &Host) -> CommandResult {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
     use super::*;
+    use crate::change::join::faults::Faults;
+    use crate::error::code;
     use crate::host::test_node::TestNode;
-    use crate::test_support::AssertText as _;
+    use crate::test_support::{AssertText as _, assert_error};
 
     #[test]
     fn refusal_after_leaving_is_failure() {
-        use crate::change::join::faults::{Fault, Faults};
-        use crate::error::code;
-        let fault = Fault {
-            text: "no way".to_owned(),
-            can_force: false,
-        };
-        let found = Faults {
-            faults: vec![fault],
-            ..Faults::default()
-        };
+        let mut found = Faults::default();
+        found.fatal("no way");
         let refused = found.into_result(false, &|_| {}).unwrap_err();
         refused.text().assert_contains("Nothing was changed");
         let failure = left_already(&refused);
-        assert_eq!(failure.code(), code::FAILED);
-        let text = failure.to_string();
-        text.assert_contains("no way");
-        text.assert_contains("has left");
-        text.assert_lacks("Nothing was changed");
+        assert_error(&failure, code::FAILED, "no way");
+        failure.assert_contains("has left");
+        failure.assert_lacks("Nothing was changed");
     }
 
     #[test]
     fn readd_refuses_active_member() {
         let host = TestNode::new("n2", &["etc/pve"]);
         assert!(!host.paths.has_cluster());
-        fs::write(host.paths.cluster_conf(), "").unwrap();
+        host.write("etc/pve/corosync.conf", "");
         assert!(host.paths.has_cluster());
         let is_refused = |quorate: u8, own: &str, other: u8| {
             let text = format!(
                 r#"{{"nodename":"n2","version":1,"cluster":{{"name":"c","version":1,"nodes":2,"quorate":{quorate}}},
                 "nodelist":{{"{own}":{{"id":2,"online":1}},"n1":{{"id":1,"online":{other}}}}}}}"#
             );
-            fs::write(host.paths.pve(".members"), text).unwrap();
+            host.write("etc/pve/.members", text);
             refuse_member(&host).is_err()
         };
         assert!(is_refused(1, "n2", 1));

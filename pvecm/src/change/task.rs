@@ -106,13 +106,19 @@ mod tests {
         ONE.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Name and log of a node's only task; removes the log.
-    fn only(host: &Host) -> (String, String) {
+    /// The log file of a node's only task.
+    fn log_file(host: &Host) -> fs::DirEntry {
         let root = host.paths.at("var/log/pve/tasks");
         let folders = fs::read_dir(root).unwrap().flatten();
         let mut logs = folders.flat_map(|folder| fs::read_dir(folder.path()).unwrap().flatten());
         let log = logs.next().unwrap();
         assert!(logs.next().is_none());
+        log
+    }
+
+    /// Name and log of a node's only task; removes the log.
+    fn only(host: &Host) -> (String, String) {
+        let log = log_file(host);
         let text = fs::read_to_string(log.path()).unwrap();
         fs::remove_file(log.path()).unwrap();
         (log.file_name().into_string().unwrap(), text)
@@ -137,16 +143,12 @@ mod tests {
         assert!(at("begun") < at("half-way") && at("begun").is_some());
         assert_eq!(lines.last(), Some(&"TASK OK"));
 
-        let bad = logged(&host, "clusterjoin", "", || {
-            Err(CommandError::refused(
-                "detected the following error(s):\n* a",
-            ))
-        });
+        let refusal = CommandError::refused("detected the following error(s):\n* a");
+        let bad = logged(&host, "clusterjoin", "", || Err(refusal.clone()));
         assert_eq!(bad.unwrap_err().code(), 2);
         let (name, text) = only(&host);
         name.assert_contains(":clusterjoin::root@pam:");
-        let wanted = "detected the following error(s):\nTASK ERROR: * a\n";
-        assert!(text.ends_with(wanted), "{text}");
+        text.assert_ends_with("detected the following error(s):\nTASK ERROR: * a\n");
     }
 
     #[test]
@@ -154,10 +156,7 @@ mod tests {
         let _alone = alone();
         let host = TestNode::new("n1", &[]);
         let outcome = logged(&host, "clusterjoin", "", || {
-            let folder = host.paths.at("var/log/pve/tasks");
-            let folder = fs::read_dir(folder).unwrap().flatten().next().unwrap();
-            let log = fs::read_dir(folder.path()).unwrap().flatten().next();
-            let name = log.unwrap().file_name().into_string().unwrap();
+            let name = log_file(&host).file_name().into_string().unwrap();
             let found = status(&host.paths, &name.parse().unwrap())?;
             assert_eq!(found["status"], "running");
             Err(CommandError::quiet(1))

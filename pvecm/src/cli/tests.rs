@@ -66,29 +66,26 @@ fn booleans_can_have_value() {
     ] {
         assert_eq!(added(&format!("add {words} h")).force, on, "{words}");
     }
-    let text = refused("add h --force=perhaps");
-    text.assert_contains("400 unable to parse option");
+    refused("add h --force=perhaps").assert_contains("400 unable to parse option");
 }
 
 #[test]
 fn invalid_numbers_are_explained() {
-    for (line, reason) in [
-        ("expected x", "expected: 'x' is not a valid integer"),
-        ("expected 0", "expected: '0' is not a number from 1 to "),
-        ("nextid --vmid 1e3", "vmid: '1e3' is not a valid integer"),
-        (
-            "create c --nodeid 70000",
-            "nodeid: '70000' is not a number from 1 to 65535",
-        ),
-        ("link remove 8", "number: '8' is not a number from 0 to 7"),
-        (
-            "wait-quorum --timeout soon",
-            "timeout: 'soon' is not a valid integer",
-        ),
-    ] {
+    let reason = |line| {
         let text = refused(line);
-        text.assert_contains(&format!("400 Parameter verification failed.\n{reason}"));
-    }
+        let (_, reason) = text
+            .split_once("400 Parameter verification failed.\n")
+            .unwrap();
+        reason.to_owned()
+    };
+    reason("expected x").assert_starts_with("expected: 'x' is not a valid integer");
+    reason("expected 0").assert_starts_with("expected: '0' is not a number from 1 to ");
+    reason("nextid --vmid 1e3").assert_starts_with("vmid: '1e3' is not a valid integer");
+    reason("create c --nodeid 70000")
+        .assert_starts_with("nodeid: '70000' is not a number from 1 to 65535");
+    reason("link remove 8").assert_starts_with("number: '8' is not a number from 0 to 7");
+    reason("wait-quorum --timeout soon")
+        .assert_starts_with("timeout: 'soon' is not a valid integer");
 }
 
 #[test]
@@ -144,14 +141,9 @@ fn usage_errors_look_as_in_proxmox() {
     text.assert_starts_with(&format!("{all}node: "));
     text.assert_ends_with("\npvecm addnode <node> [OPTIONS]\n");
     let text = refused("create c --votes 0 --nodeid x --link0 10.0.0.1,priority=300");
-    for part in [all, "\nvotes: ", "\nnodeid: ", "\nlink0: priority '300'"] {
-        text.assert_contains(part);
-    }
+    text.assert_contains_all(&[all, "\nvotes: ", "\nnodeid: ", "\nlink0: priority '300'"]);
     assert_eq!(text.lines().count(), 5, "{text}");
-    assert_eq!(
-        refused("addnode"),
-        "400 not enough arguments\npvecm addnode <node> [OPTIONS]\n"
-    );
+    refused("addnode").assert_is("400 not enough arguments\npvecm addnode <node> [OPTIONS]\n");
     assert!(refused("addnode a b").starts_with("400 too many arguments\n"));
     assert!(refused("apiver x").starts_with("400 too many arguments\npvecm apiver  [OPTIONS]\n"));
     let unknown = refused("addnode a --colour red");
@@ -164,8 +156,7 @@ fn usage_errors_look_as_in_proxmox() {
     assert!(refused("link").starts_with("ERROR: incomplete command 'pvecm link'\n"));
     let needed = refused("quorum");
     needed.assert_starts_with("Option force-local is needed\n400 not enough arguments\n");
-    let choices = refused("certs rollover now");
-    choices.assert_contains("use one of announce, switch, finish");
+    refused("certs rollover now").assert_contains("use one of announce, switch, finish");
     let large = refused("create c --nodeid 65536");
     large.assert_contains("nodeid: '65536' is not a number from 1 to 65535");
     assert!(refused("add h --import-guests keep").starts_with("400 too many arguments\n"));
@@ -186,16 +177,13 @@ fn help_needs_no_cluster() {
         assert!(stop.text.contains("create"), "{line}: {}", stop.text);
     }
     let list = parsed("help").unwrap_err().text;
-    for line in [
-        "USAGE: pvecm <COMMAND> [ARGS] [OPTIONS]\n",
+    list.assert_contains_all(&[ "USAGE: pvecm <COMMAND> [ARGS] [OPTIONS]\n",
         "\n       pvecm addnode <node> [OPTIONS]\n       pvecm apiver  [OPTIONS]\n",
         "\n       pvecm create <clustername> [OPTIONS]\n",
         "\n       pvecm keygen <filename> [OPTIONS]\n       pvecm mtunnel [<extra-args>] [OPTIONS]\n",
         "\n       pvecm updatecerts  [OPTIONS]\n",
         "\n       pvecm help [<extra-args>] [OPTIONS]\n",
-    ] {
-        list.assert_contains(line);
-    }
+    ]);
     for command in Cli::command().get_subcommands() {
         let line = format!("\n       pvecm {} ", command.get_name());
         assert!(list.contains(&line) || command.is_hide_set(), "{line}");

@@ -142,10 +142,8 @@ mod tests {
     fn version_is_raised_once() {
         let it = renumbering("10.0.0.0/24=10.1.0.0/24").unwrap();
         let new = it.conf(&conf(1..=2, "")).unwrap();
-        assert_eq!(
-            (new.version(), &*new.nodes()[1].addresses[&0]),
-            (5, "10.1.0.2")
-        );
+        assert_eq!(new.version(), 5);
+        assert_eq!(new.nodes()[1].addresses[&0], "10.1.0.2");
         assert_eq!(it.conf(&new).unwrap(), new);
     }
 

@@ -386,10 +386,8 @@ mod tests {
         }
         assert!("a".repeat(64).parse::<NodeName>().is_err());
         assert!("a".repeat(15).parse::<ClusterName>().is_ok());
-        assert_eq!(
-            "a".repeat(16).parse::<ClusterName>(),
-            Err(ValueError::ClusterName("a".repeat(16)))
-        );
+        let long = "a".repeat(16).parse::<ClusterName>();
+        assert_eq!(long, Err(ValueError::ClusterName("a".repeat(16))));
         let refused = "a b".parse::<ClusterName>().unwrap_err().to_string();
         refused.assert_contains("use 1 to 15 letters");
     }
@@ -400,13 +398,8 @@ mod tests {
         let read: Fingerprint = text.to_lowercase().parse().unwrap();
         assert_eq!(read.to_string(), text);
         assert_eq!(read, Fingerprint::new([0xab; 32]));
-        for refused in [
-            "",
-            "AB",
-            &["AB"; 31].join(":"),
-            &["AB"; 33].join(":"),
-            &["+1"; 32].join(":"),
-        ] {
+        let [short, long] = [31, 33].map(|pairs| vec!["AB"; pairs].join(":"));
+        for refused in ["", "AB", &short, &long, &["+1"; 32].join(":")] {
             assert!(refused.parse::<Fingerprint>().is_err(), "{refused:?}");
         }
     }

@@ -101,6 +101,7 @@ fn shown(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::AssertText as _;
 
     #[test]
     fn compare_names_side_to_upgrade() {
@@ -130,10 +131,8 @@ mod tests {
             let Fit::Works(text) = compare("n1", &Version::Original(theirs.to_owned()), OWN) else {
                 panic!("{theirs}");
             };
-            assert!(
-                text.contains("Proxmox VE") && !text.contains('\u{1b}'),
-                "{text}"
-            );
+            text.assert_contains("Proxmox VE");
+            text.assert_lacks("\u{1b}");
         }
     }
 

@@ -87,7 +87,7 @@ fn date_of(answer: &[u8]) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::AssertText as _;
+    use crate::test_support::AssertResult as _;
 
     #[test]
     fn date_is_read_from_header() {
@@ -101,10 +101,7 @@ mod tests {
     fn look_skips_nodes_without_service() {
         // Nothing listens on this loopback address.
         let nodes = BTreeMap::from([("n2".to_owned(), "127.7.7.7".parse().unwrap())]);
-        let seen = query(nodes);
-        seen["n2"]
-            .as_ref()
-            .unwrap_err()
-            .assert_contains("no service at 127.7.7.7:8006");
+        let seen = query(nodes).remove("n2").unwrap();
+        seen.assert_fails("no service at 127.7.7.7:8006");
     }
 }

@@ -183,12 +183,11 @@ fn sync_directory(path: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::AssertText as _;
+    use crate::test_support::AssertResult as _;
 
     #[test]
     fn endless_sources_are_rejected() {
-        let failure = read(Path::new("/dev/zero")).unwrap_err();
-        failure.assert_contains("'/dev/zero': more than 16777216");
+        read(Path::new("/dev/zero")).assert_fails("'/dev/zero': more than 16777216");
         let endless = || io::BufReader::new(io::repeat(b'x'));
         assert!(line(endless(), 4096).is_err());
         assert_eq!(read_limited(&b"abc"[..], 3).unwrap(), b"abc");

@@ -248,7 +248,7 @@ impl Drop for ClusterLock {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::AssertText as _;
+    use crate::test_support::AssertResult as _;
 
     /// Makes the lock at `path` look old.
     fn age(path: &Path) {
@@ -302,12 +302,10 @@ mod tests {
         let path = directory.path().join("x");
         // The lock has expired, and another process has taken it.
         fs::rename(&path, directory.path().join("freed")).unwrap();
-        let failure = lock.renew().unwrap_err();
-        failure.assert_contains("was lost");
+        lock.renew().assert_fails("was lost");
         let other = ClusterLock::take(directory.path(), "x").unwrap();
         age(&path);
-        let failure = lock.renew().unwrap_err();
-        failure.assert_contains("has expired");
+        lock.renew().assert_fails("has expired");
         assert!(is_old(&path));
         drop(lock);
         assert!(path.exists());

@@ -285,27 +285,23 @@ pub fn datacenter(paths: &Paths) -> CommandResult<Datacenter> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Error;
+
     use super::*;
     use crate::host::undo::transaction::Transaction;
-    use crate::test_support::AssertText as _;
+    use crate::test_support::{AssertResult as _, AssertText as _};
 
     #[test]
     fn only_refused_change_is_repeated() {
         let run = |errors: &[i32], timeout| {
-            let mut errors = errors
-                .iter()
-                .map(|it| std::io::Error::from_raw_os_error(*it));
+            let mut errors = errors.iter().copied().map(Error::from_raw_os_error);
             let fail = |error| Err(files::failed("remove", "f".as_ref(), &error));
             when_writable(timeout, || errors.next().map_or(Ok(()), fail))
                 .map_err(|it| it.to_string())
         };
         let long = Duration::from_secs(600);
-        assert_eq!(
-            run(&[libc::EBUSY, libc::EACCES, libc::EACCES], long),
-            Ok(())
-        );
-        let full = run(&[libc::EACCES, libc::ENOSPC], long).unwrap_err();
-        full.assert_contains("No space");
+        run(&[libc::EBUSY, libc::EACCES, libc::EACCES], long).unwrap();
+        run(&[libc::EACCES, libc::ENOSPC], long).assert_fails("No space");
         assert!(run(&[libc::EACCES; 9], Duration::ZERO).is_err());
     }
 

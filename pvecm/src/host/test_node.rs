@@ -57,6 +57,10 @@ impl TestNode {
         fs::read_to_string(self.paths.at(path)).unwrap()
     }
 
+    pub(crate) fn remove(&self, path: &str) {
+        fs::remove_file(self.paths.at(path)).unwrap();
+    }
+
     /// The permissions of a file.
     pub(crate) fn mode(&self, path: &str) -> u32 {
         self.paths.at(path).metadata().unwrap().mode() & 0o777
@@ -79,12 +83,7 @@ impl DerefMut for TestNode {
 
 /// Reads a directory tree.
 pub(crate) fn tree(directory: &Path) -> Tree {
-    let mut tree = Tree::new();
-    walk(directory, &mut tree);
-    tree
-}
-
-fn walk(directory: &Path, tree: &mut Tree) {
+    let mut all = Tree::new();
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         let found = path.symlink_metadata().unwrap();
@@ -92,11 +91,12 @@ fn walk(directory: &Path, tree: &mut Tree) {
             let target = fs::read_link(&path).unwrap();
             target.into_os_string().into_encoded_bytes()
         } else if found.is_dir() {
-            walk(&path, tree);
+            all.extend(tree(&path));
             Vec::new()
         } else {
             fs::read(&path).unwrap()
         };
-        tree.insert(path.display().to_string(), (found.mode(), content));
+        all.insert(path.display().to_string(), (found.mode(), content));
     }
+    all
 }

@@ -322,33 +322,15 @@ mod tests {
 
     #[test]
     fn login_requires_second_factor() {
-        for (name, text, is_required) in [
-            ("priv/tfa.cfg", "", false),
-            (
-                "priv/tfa.cfg",
-                r#"{"users":{"root@pam":{"totp":[]}}}"#,
-                false,
-            ),
-            (
-                "priv/tfa.cfg",
-                r#"{"users":{"a@pve":{"totp":[{}]}}}"#,
-                false,
-            ),
-            (
-                "priv/tfa.cfg",
-                r#"{"users":{"root@pam":{"totp":[{}]}}}"#,
-                true,
-            ),
-            ("priv/tfa.cfg", "root@pam:oath:e30=:\n", true),
-            (
-                "domains.cfg",
-                "pam: pam\n\tcomment x\n\nldap: x\n\ttfa a\n",
-                false,
-            ),
-            ("domains.cfg", "pam: pam\n\ttfa type=oath\n", true),
-        ] {
-            let found = has_second_factor(&with_file(name, text).paths);
-            assert_eq!(found.ok(), Some(is_required), "{text}");
-        }
+        let is_required = |name, text| has_second_factor(&with_file(name, text).paths).ok();
+        let with_factors = |text| is_required("priv/tfa.cfg", text).unwrap();
+        assert!(!with_factors(""));
+        assert!(!with_factors(r#"{"users":{"root@pam":{"totp":[]}}}"#));
+        assert!(!with_factors(r#"{"users":{"a@pve":{"totp":[{}]}}}"#));
+        assert!(with_factors(r#"{"users":{"root@pam":{"totp":[{}]}}}"#));
+        assert!(with_factors("root@pam:oath:e30=:\n"));
+        let with_realms = |text| is_required("domains.cfg", text).unwrap();
+        assert!(!with_realms("pam: pam\n\tcomment x\n\nldap: x\n\ttfa a\n"));
+        assert!(with_realms("pam: pam\n\ttfa type=oath\n"));
     }
 }

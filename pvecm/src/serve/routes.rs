@@ -225,10 +225,8 @@ mod tests {
             "/pvecm/files",
             "/pvecm/token",
         ];
-        for (method, path) in methods
-            .iter()
-            .flat_map(|method| paths.map(|path| (method, path)))
-        {
+        let calls = methods.iter().flat_map(|it| paths.map(|path| (it, path)));
+        for (method, path) in calls {
             let Some(route) = find(method, path) else {
                 continue;
             };

@@ -233,10 +233,9 @@ fn subnet(from: IpAddr, bits4: u8, bits6: u8) -> IpAddr {
 mod tests {
     use super::*;
     use crate::host::wait::now;
+    use crate::test_support::ip;
 
-    fn ip(text: &str) -> IpAddr {
-        text.parse().unwrap()
-    }
+    const FROM: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
 
     /// A login that ends immediately; returns whether it was admitted.
     fn login(throttle: &mut Throttle, from: IpAddr, now: Instant, how: Ended) -> Turn {
@@ -257,21 +256,20 @@ mod tests {
     fn open_logins_are_no_failures() {
         let start = now();
         let mut throttle = Throttle::new(start);
-        let from = ip("192.0.2.1");
-        let begin = |throttle: &mut Throttle| throttle.begin(from, start);
+        let begin = |throttle: &mut Throttle| throttle.begin(FROM, start);
         let turns: Vec<Turn> = (0..8).map(|_| begin(&mut throttle)).collect();
         assert_eq!(turns[..5], [Turn::Now; 5]);
         assert_eq!(turns[5..], [Turn::Undecided; 3]);
         // As each login ends, the next is admitted; none is rejected.
         for _ in 0..3 {
-            throttle.end(from, start, Ended::Succeeded);
+            throttle.end(FROM, start, Ended::Succeeded);
             assert_eq!(begin(&mut throttle), Turn::Now);
             assert_eq!(begin(&mut throttle), Turn::Undecided);
         }
         // Concurrent failures count the same as sequential ones.
         for _ in 0..5 {
             assert!(matches!(begin(&mut throttle), Turn::Undecided));
-            throttle.end(from, start, Ended::Failed);
+            throttle.end(FROM, start, Ended::Failed);
         }
         assert_eq!(begin(&mut throttle), Turn::Later(ADDRESS.forgotten_after));
     }
@@ -280,9 +278,8 @@ mod tests {
     fn unchecked_logins_are_no_failures() {
         let start = now();
         let mut throttle = Throttle::new(start);
-        let from = ip("192.0.2.1");
         for _ in 0..1000 {
-            let turn = login(&mut throttle, from, start, Ended::Unchecked);
+            let turn = login(&mut throttle, FROM, start, Ended::Unchecked);
             assert_eq!(turn, Turn::Now);
         }
     }
@@ -291,13 +288,12 @@ mod tests {
     fn failures_of_address_slow_it_down() {
         let start = now();
         let mut throttle = Throttle::new(start);
-        let from = ip("192.0.2.1");
-        assert_eq!(tries(&mut throttle, from, start), 5);
+        assert_eq!(tries(&mut throttle, FROM, start), 5);
         let wait = ADDRESS.forgotten_after;
-        assert_eq!(throttle.begin(from, start), Turn::Later(wait));
-        assert_eq!(tries(&mut throttle, from, start + wait), 1);
+        assert_eq!(throttle.begin(FROM, start), Turn::Later(wait));
+        assert_eq!(tries(&mut throttle, FROM, start + wait), 1);
         let later = start + Duration::from_secs(3600);
-        assert_eq!(tries(&mut throttle, from, later), 5);
+        assert_eq!(tries(&mut throttle, FROM, later), 5);
         // The same address in another notation.
         assert_eq!(tries(&mut throttle, ip("::ffff:192.0.2.1"), later), 0);
     }
@@ -336,13 +332,12 @@ mod tests {
     fn login_resets_earlier_failures() {
         let start = now();
         let mut throttle = Throttle::new(start);
-        let from = ip("192.0.2.1");
         for _ in 0..100 {
             for _ in 0..4 {
-                let turn = login(&mut throttle, from, start, Ended::Failed);
+                let turn = login(&mut throttle, FROM, start, Ended::Failed);
                 assert_eq!(turn, Turn::Now);
             }
-            login(&mut throttle, from, start, Ended::Succeeded);
+            login(&mut throttle, FROM, start, Ended::Succeeded);
             // Failures of the network are not reset.
             throttle.buckets.clear();
             throttle.everybody.empty_at = start;

@@ -273,27 +273,31 @@ mod tests {
     use super::*;
     use crate::test_support::AssertText as _;
 
+    use std::sync::LazyLock;
+
     use openssl::rsa::Rsa;
     use proptest::prelude::*;
 
     const NOW: Duration = Duration::from_secs(0x6900_0000);
 
-    fn key() -> (PKey<Private>, PublicKey) {
-        let key = PKey::from_rsa(Rsa::generate(2048).unwrap()).unwrap();
-        let public = PKey::public_key_from_pem(&key.public_key_to_pem().unwrap()).unwrap();
-        let public = PublicKey {
-            key: public,
-            replaced: None,
-        };
-        (key, public)
+    /// Shared by the tests, as generating a key is slow.
+    static KEY: LazyLock<PKey<Private>> = LazyLock::new(new_key);
+
+    fn new_key() -> PKey<Private> {
+        PKey::from_rsa(Rsa::generate(2048).unwrap()).unwrap()
+    }
+
+    fn public(key: &PKey<Private>) -> PublicKey {
+        let key = PKey::public_key_from_pem(&key.public_key_to_pem().unwrap()).unwrap();
+        let replaced = None;
+        PublicKey { key, replaced }
     }
 
     #[test]
     fn ticket_has_format_of_proxmox() {
-        let (private, public) = key();
-        let ticket = sign(&private, "root@pam", NOW).unwrap();
+        let ticket = sign(&KEY, "root@pam", NOW).unwrap();
         ticket.assert_starts_with("PVE:root@pam:69000000::");
-        let found = verify(&[public], &ticket, NOW).unwrap();
+        let found = verify(&[public(&KEY)], &ticket, NOW).unwrap();
         assert_eq!((found.user.as_str(), found.made), ("root@pam", NOW));
     }
 
@@ -326,11 +330,10 @@ mod tests {
 
     #[test]
     fn ticket_accepts_two_hashes() {
-        let (private, public) = key();
-        let keys = [public];
+        let keys = [public(&KEY)];
         let plain = "PVE:root@pam:69000000";
         let with = |digest| {
-            let mut signer = Signer::new(digest, &private).unwrap();
+            let mut signer = Signer::new(digest, &KEY).unwrap();
             let signature = signer.sign_oneshot_to_vec(plain.as_bytes()).unwrap();
             format!("{plain}::{}", BASE64.encode(signature))
         };
@@ -341,39 +344,32 @@ mod tests {
 
     #[test]
     fn tickets_last_two_hours() {
-        let (private, public) = key();
-        let keys = [public];
+        let keys = [public(&KEY)];
         let at = |seconds: i64| {
             let made = NOW.as_secs().checked_add_signed(seconds).unwrap();
-            let ticket = sign(&private, "root@pam", Duration::from_secs(made)).unwrap();
+            let ticket = sign(&KEY, "root@pam", Duration::from_secs(made)).unwrap();
             verify(&keys, &ticket, NOW).map(drop)
         };
         for good in [0, -7199, 299] {
             assert_eq!(at(good), Ok(()));
         }
-        let user = || "root@pam".to_owned();
         for seconds in [7200, 100_000] {
-            let late = NotValid::Late {
-                user: user(),
-                seconds,
-            };
+            let user = "root@pam".to_owned();
+            let late = NotValid::Late { user, seconds };
             assert_eq!(at(-seconds.cast_signed()), Err(late));
         }
         for seconds in [300, 100_000] {
-            let early = NotValid::Early {
-                user: user(),
-                seconds,
-            };
+            let user = "root@pam".to_owned();
+            let early = NotValid::Early { user, seconds };
             assert_eq!(at(seconds.cast_signed()), Err(early));
         }
     }
 
     #[test]
     fn old_key_still_verifies_tickets() {
-        let (private, mut old) = key();
-        let (_, new) = key();
-        let early = sign(&private, "root@pam", NOW - Duration::from_secs(3600)).unwrap();
-        let late = sign(&private, "root@pam", NOW).unwrap();
+        let (mut old, new) = (public(&KEY), public(&new_key()));
+        let early = sign(&KEY, "root@pam", NOW - Duration::from_secs(3600)).unwrap();
+        let late = sign(&KEY, "root@pam", NOW).unwrap();
         old.replaced = Some(NOW - Duration::from_secs(1800));
         let keys = [new, old];
         assert!(verify(&keys, &early, NOW).is_ok());
@@ -382,15 +378,11 @@ mod tests {
 
     #[test]
     fn ticket_without_second_factor_is_invalid() {
-        let (private, public) = key();
-        let keys = [public];
+        let keys = [public(&KEY)];
         for user in ["!tfa!%7B%7D", "tfa!root@pam", "u2f!root@pam!x", "a b", ""] {
-            let ticket = sign(&private, user, NOW).unwrap();
-            assert_eq!(
-                verify(&keys, &ticket, NOW),
-                Err(NotValid::Unknown),
-                "{user}"
-            );
+            let ticket = sign(&KEY, user, NOW).unwrap();
+            let found = verify(&keys, &ticket, NOW);
+            assert_eq!(found, Err(NotValid::Unknown), "{user}");
         }
     }
 
@@ -411,20 +403,18 @@ mod tests {
 
         #[test]
         fn modified_ticket_is_invalid(place in 0usize..200, byte in 0x20u8..0x7f) {
-            let (private, public) = key_once();
-            let ticket = sign(private, "root@pam", NOW).unwrap();
+            let ticket = sign(&KEY, "root@pam", NOW).unwrap();
             let mut bytes = ticket.clone().into_bytes();
             let place = place % bytes.len();
             bytes[place] = byte;
             let changed = String::from_utf8(bytes).unwrap();
-            let found = verify(std::slice::from_ref(public), &changed, NOW);
+            let found = verify(&[public(&KEY)], &changed, NOW);
             prop_assert_eq!(found.is_ok(), changed == ticket);
         }
 
         #[test]
         fn ticket_parse_never_panics(text in ".*") {
-            let (_, public) = key_once();
-            let keys = std::slice::from_ref(public);
+            let keys = &[public(&KEY)];
             let unknown = || Err(NotValid::Unknown);
             prop_assert_eq!(verify(keys, &text, NOW), unknown());
             prop_assert_eq!(verify(keys, &format!("PVE:{text}:69000000::AAAA"), NOW), unknown());
@@ -434,15 +424,9 @@ mod tests {
         #[test]
         fn user_name_round_trip(user in "[^!\\s\\x00%]{1,40}") {
             prop_assume!(!user.chars().any(char::is_whitespace));
-            let (private, public) = key_once();
-            let ticket = sign(private, &user, NOW).unwrap();
-            let found = verify(std::slice::from_ref(public), &ticket, NOW).unwrap();
+            let ticket = sign(&KEY, &user, NOW).unwrap();
+            let found = verify(&[public(&KEY)], &ticket, NOW).unwrap();
             prop_assert_eq!(found.user, user);
         }
-    }
-
-    fn key_once() -> &'static (PKey<Private>, PublicKey) {
-        static KEY: std::sync::OnceLock<(PKey<Private>, PublicKey)> = std::sync::OnceLock::new();
-        KEY.get_or_init(key)
     }
 }

@@ -1,13 +1,14 @@
 //! Tests of the API's calls.
 
 use std::fs;
-use std::io::Write as _;
 use std::time::Duration;
 
 use pvecm::host::wait::{now, until};
 use serde_json::json;
 
-use crate::support::{Api, PASSWORD, Reply, encode, limits, login_form, write_certificate};
+use crate::support::{
+    Api, PASSWORD, Reply, TIMEOUT, encode, limits, login_form, write_certificate,
+};
 
 #[test]
 fn calls_require_login() {
@@ -27,11 +28,8 @@ fn calls_require_login() {
     ];
     for path in paths {
         let reply = api.get(path, "");
-        assert_eq!(
-            (reply.status, &reply.reason[..]),
-            (401, "No ticket"),
-            "{path}"
-        );
+        assert_eq!(reply.status, 401, "{path}");
+        assert_eq!(reply.reason, "No ticket", "{path}");
         assert_eq!(reply.body, json!({"data": null, "message": "No ticket\n"}));
     }
     for (shown, reason) in [
@@ -56,8 +54,7 @@ fn calls_require_login() {
 #[test]
 fn released_calls_still_exist() {
     let calls = include_str!("../../../tests/vectors/released/calls.txt");
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     let mut refused = Vec::new();
     for line in calls.lines().filter(|line| !line.starts_with('#')) {
         let mut words = line.split(' ');
@@ -91,8 +88,7 @@ fn concurrent_logins_all_succeed() {
 #[test]
 fn large_task_log_comes_in_pieces() {
     const LINES: usize = 100_000;
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     let upid = "UPID:n1:000004D2:0000ABCD:69000000:clusterjoin::root@pam:";
     let directory = api.host.paths.at("var/log/pve/tasks/0");
     fs::create_dir_all(&directory).unwrap();
@@ -126,20 +122,14 @@ fn root_can_read_everything() {
         "{reply:?}"
     );
     let login = api.login();
-    let get = |path: &str| {
-        let reply = api.get(path, &login);
-        assert_eq!(reply.status, 200, "{path}: {reply:?}");
-        reply.body["data"].clone()
-    };
+    let get = |path: &str| api.get(path, &login).data();
     let version = get("/version");
     assert_eq!(version["version"], env!("CARGO_PKG_VERSION"));
     assert_eq!(version["program"], "pvecm");
     assert_eq!(get("/cluster/config/apiversion"), 1);
     let names = ["nodes", "totem", "join", "qdevice", "apiversion"];
-    assert_eq!(
-        get("/cluster/config"),
-        json!(names.map(|name| json!({"name": name})))
-    );
+    let names = names.map(|name| json!({"name": name}));
+    assert_eq!(get("/cluster/config"), json!(names));
     let node = json!({
         "node": "n1", "name": "n1", "nodeid": "1", "quorum_votes": "1", "ring0_addr": "10.77.0.1"
     });
@@ -166,10 +156,8 @@ fn root_can_read_everything() {
     assert_eq!(get("/cluster/nextid?vmid=250&_dc=77"), "250");
     let taken = api.get("/cluster/nextid?vmid=100", &login);
     assert_eq!(taken.status, 400);
-    assert_eq!(
-        taken.body["errors"],
-        json!({"vmid": "VM 100 already exists (qemu on node 'n1')"})
-    );
+    let errors = json!({"vmid": "VM 100 already exists (qemu on node 'n1')"});
+    assert_eq!(taken.body["errors"], errors);
     let unknown = api.get("/cluster/config/join?node=n9", &login);
     assert_eq!(unknown.body["message"], "unknown node 'n9'\n");
     let absent = api.get("/access", &login);
@@ -181,8 +169,7 @@ fn root_can_read_everything() {
 
 #[test]
 fn logins_without_mount_say_what_to_do() {
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     fs::remove_dir_all(api.host.paths.pve("")).unwrap();
     for reply in [api.get("/cluster/status", &login), api.ticket(PASSWORD)] {
         assert_eq!(reply.status, 500);
@@ -194,10 +181,9 @@ fn logins_without_mount_say_what_to_do() {
 #[test]
 fn ticket_replaces_password() {
     let api = Api::start();
-    let reply = api.ticket(PASSWORD);
-    let ticket = reply.body["data"]["ticket"].as_str().unwrap().to_owned();
-    let renewed = api.ticket(&ticket);
-    assert_eq!(renewed.status, 200);
+    let data = api.ticket(PASSWORD).data();
+    let ticket = data["ticket"].as_str().unwrap();
+    assert_eq!(api.ticket(ticket).status, 200);
     let body = json!({"username": "root", "realm": "pam", "password": PASSWORD}).to_string();
     let kind = "Content-Type: application/json\r\n";
     assert_eq!(api.send("POST", "/access/ticket", kind, &body).status, 200);
@@ -207,8 +193,7 @@ fn ticket_replaces_password() {
 
 #[test]
 fn changes_require_csrf_token() {
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     let (cookie, _) = login.split_once("\r\n").unwrap();
     let cookie = format!("{cookie}\r\n");
     for (method, path) in [
@@ -226,14 +211,11 @@ fn changes_require_csrf_token() {
 
 #[test]
 fn nodes_are_added_and_removed() {
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     let path = "/cluster/config/nodes/n2";
     let form =
         "link0=10.77.0.2,priority=5&nodeid=7&votes=0&force=1&apiversion=1&new_node_ip=10.77.0.2";
-    let reply = api.send("POST", path, &login, form);
-    assert_eq!(reply.status, 200, "{reply:?}");
-    let data = &reply.body["data"];
+    let data = api.send("POST", path, &login, form).data();
     let key = data["corosync_authkey"].as_str().unwrap();
     assert!(key.chars().map(u32::from).eq(0..=255), "{key:?}");
     assert_eq!(data["warnings"], json!(["odd"]));
@@ -260,11 +242,8 @@ fn nodes_are_added_and_removed() {
     unknown.assert_is(500, "Node/IP: n9 is not a known host of the cluster.");
     assert_eq!(api.send("DELETE", path, &login, "node=n2").status, 501);
 
-    fs::write(
-        api.host.paths.cluster_conf(),
-        "totem {\n  config_version: 1\n}\n",
-    )
-    .unwrap();
+    let without_nodes = "totem {\n  config_version: 1\n}\n";
+    fs::write(api.host.paths.cluster_conf(), without_nodes).unwrap();
     let broken = api.send("POST", path, &login, "");
     assert_eq!(broken.reason, "invalid corosync.conf");
     assert_eq!(broken.body["errors"]["error0"], "no nodes found");
@@ -280,8 +259,7 @@ fn nodes_are_added_and_removed() {
 
 #[test]
 fn options_are_written_to_file() {
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     let path = "/cluster/options";
     let file = api.host.paths.pve("datacenter.cfg");
     fs::write(&file, "#about%3A us\n\nkeyboard: de\nother: kept\n").unwrap();
@@ -308,18 +286,15 @@ fn options_are_written_to_file() {
 
 #[test]
 fn join_runs_as_task() {
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     let fingerprint = ["AB"; 32].join(":");
-    let form = format!(
-        "hostname=10.77.0.9&fingerprint={}&password=top+secret&link0=10.77.0.1&force=1",
-        encode(&fingerprint)
-    );
+    let pin = format!("fingerprint={}", encode(&fingerprint));
+    let form = format!("hostname=10.77.0.9&{pin}&password=top+secret&link0=10.77.0.1&force=1");
     let reply = api.send("POST", "/cluster/config/join", &login, &form);
     let upid = reply.body["data"].as_str().unwrap().to_owned();
     assert!(upid.starts_with("UPID:n1:") && upid.ends_with(":clusterjoin::root@pam:"));
     let path = format!("/nodes/n1/tasks/{}", encode(&upid));
-    let status = until(Duration::from_secs(20), || {
+    let status = until(TIMEOUT, || {
         let reply = api.get(&format!("{path}/status"), &login);
         (reply.body["data"]["status"] == "stopped").then_some(reply.body)
     });
@@ -336,10 +311,7 @@ fn join_runs_as_task() {
     assert_eq!(api.get(&format!("{elsewhere}/log"), &login).status, 501);
     let none = api.get("/nodes/n1/tasks/..%2f..%2fx/log", &login);
     assert_eq!(none.status, 501);
-    let option = format!(
-        "hostname=--force&password=x&fingerprint={}",
-        encode(&fingerprint)
-    );
+    let option = format!("hostname=--force&password=x&{pin}");
     let refused = api.send("POST", "/cluster/config/join", &login, &option);
     assert_eq!(refused.status, 400);
     let exists = api.send("POST", "/cluster/config", &login, "clustername=lab");
@@ -393,11 +365,7 @@ fn disabled_root_cannot_log_in() {
 #[test]
 fn new_certificate_is_used_without_restart() {
     let api = Api::start();
-    let shows = |wanted| {
-        until(Duration::from_secs(20), || {
-            (api.fingerprint() == wanted).then_some(())
-        })
-    };
+    let shows = |wanted| until(TIMEOUT, || (api.fingerprint() == wanted).then_some(()));
     let second = write_certificate(&api.host, "pve-ssl");
     assert!(shows(second).is_some());
     let own = write_certificate(&api.host, "pveproxy-ssl");
@@ -412,13 +380,11 @@ fn new_certificate_is_used_without_restart() {
 
 #[test]
 fn shutdown_completes_open_requests() {
-    let mut api = Api::start();
-    let login = api.login();
+    let (mut api, login) = Api::logged_in();
     let mut idle = api.connect();
-    let mut slow = api.connect();
     let head =
         format!("POST /api2/json/cluster/config/nodes/slow HTTP/1.1\r\nHost: n1\r\n{login}\r\n");
-    slow.write_all(head.as_bytes()).unwrap();
+    let mut slow = api.begin(&head);
     api.await_slow();
     api.ask_to_end();
     assert_eq!(Reply::read(&mut idle).status, 0);

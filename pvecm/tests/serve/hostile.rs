@@ -8,7 +8,7 @@ use openssl::ssl::{SslConnector, SslMethod, SslOptions, SslVerifyMode, SslVersio
 use pvecm::host::wait::{now, until};
 use pvecm::serve::Limits;
 
-use crate::support::{Api, Reply, hasty, limits};
+use crate::support::{Api, Reply, TIMEOUT, hasty, limits};
 
 /// Checks that the server still works.
 fn assert_alive(api: &Api) {
@@ -40,13 +40,8 @@ fn large_bodies_are_rejected_unread() {
     let body = format!("username={}&password=x", "a".repeat(20_000));
     assert_eq!(api.send("POST", "/access/ticket", "", &body).status, 413);
     let login = api.login();
-    let body = "a".repeat(600_000);
-    let mut stream = api.connect();
-    let head = format!(
-        "PUT /api2/json/cluster/options HTTP/1.1\r\nHost: x\r\n{login}Content-Length: {}\r\n\r\n",
-        body.len()
-    );
-    stream.write_all(head.as_bytes()).unwrap();
+    let head = "PUT /api2/json/cluster/options HTTP/1.1\r\nHost: x\r\n";
+    let mut stream = api.begin(&format!("{head}{login}Content-Length: 600000\r\n\r\n"));
     assert_eq!(Reply::read(&mut stream).status, 413);
     // Without a login, the body is not read at all.
     let head =
@@ -63,14 +58,10 @@ fn slow_clients_are_disconnected() {
     // Silent before the TLS handshake, before the header, in the header, and in the body.
     let mut silent = api.tcp_from("127.0.0.1");
     let mut greeted = api.connect();
-    let mut in_header = api.connect();
-    in_header
-        .write_all(b"GET /api2/json/x HTTP/1.1\r\nHo")
-        .unwrap();
-    let mut in_body = api.connect();
+    let mut in_header = api.begin("GET /api2/json/x HTTP/1.1\r\nHo");
     let head =
         "POST /api2/json/access/ticket HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\nuser";
-    in_body.write_all(head.as_bytes()).unwrap();
+    let mut in_body = api.begin(head);
     assert_eq!(Reply::read(&mut in_body).status, 408);
     assert!([0, 408].contains(&Reply::read(&mut in_header).status));
     assert_eq!(Reply::read(&mut greeted).status, 0);
@@ -95,10 +86,8 @@ fn plain_http_and_outdated_tls_get_no_data() {
     let mut got = Vec::new();
     plain.read_to_end(&mut got).unwrap();
     let got = String::from_utf8(got).unwrap();
-    assert!(
-        got.starts_with("HTTP/1.1 302") && got.contains("location: https://x/\r\n"),
-        "{got}"
-    );
+    assert!(got.starts_with("HTTP/1.1 302"), "{got}");
+    assert!(got.contains("location: https://x/\r\n"), "{got}");
     assert!(got.ends_with("\r\n\r\nThis port needs https://\n"), "{got}");
 
     let old = |version| {
@@ -108,10 +97,8 @@ fn plain_http_and_outdated_tls_get_no_data() {
         builder.clear_options(SslOptions::NO_TLSV1 | SslOptions::NO_TLSV1_1);
         builder.set_min_proto_version(Some(version)).unwrap();
         builder.set_max_proto_version(Some(version)).unwrap();
-        builder
-            .build()
-            .connect("n1", api.tcp_from("127.0.0.1"))
-            .is_ok()
+        let stream = api.tcp_from("127.0.0.1");
+        builder.build().connect("n1", stream).is_ok()
     };
     assert!(!old(SslVersion::TLS1));
     assert!(!old(SslVersion::TLS1_1));
@@ -130,9 +117,7 @@ fn connections_per_client_are_limited() {
     let reply = api.send_from("127.0.0.9", "GET", "/cluster/status", "", "");
     assert_eq!(reply.status, 401);
     drop(held);
-    let back = until(Duration::from_secs(20), || {
-        api.connect_from("127.0.0.1").ok()
-    });
+    let back = until(TIMEOUT, || api.connect_from("127.0.0.1").ok());
     assert!(back.is_some());
     assert_alive(&api);
 }
@@ -146,32 +131,26 @@ fn abandoned_call_keeps_its_slot() {
         turn: Duration::from_millis(300),
         ..limits()
     });
-    let timeout = Duration::from_secs(20);
     let login = api.login();
-    let mut gone = until(timeout, || api.connect_from("127.0.0.1").ok()).unwrap();
-    let head = "POST /api2/json/cluster/config/nodes/slow HTTP/1.1\r\nHost: x\r\n";
-    gone.write_all(format!("{head}{login}\r\n").as_bytes())
-        .unwrap();
+    let begin = |line: &str, headers: &str| {
+        let mut stream = until(TIMEOUT, || api.connect_from("127.0.0.1").ok()).unwrap();
+        let request = format!("{line} HTTP/1.1\r\nHost: x\r\n{headers}{login}\r\n");
+        stream.write_all(request.as_bytes()).unwrap();
+        stream
+    };
+    let gone = begin("POST /api2/json/cluster/config/nodes/slow", "");
     api.await_slow();
     drop(gone);
-    let ask = || {
-        let mut stream = until(timeout, || api.connect_from("127.0.0.1").ok()).unwrap();
-        let head =
-            "GET /api2/json/cluster/config/apiversion HTTP/1.1\r\nHost: x\r\nConnection: close\r\n";
-        stream
-            .write_all(format!("{head}{login}\r\n").as_bytes())
-            .unwrap();
-        Reply::read(&mut stream).status
-    };
+    let line = "GET /api2/json/cluster/config/apiversion";
+    let ask = || Reply::read(&mut begin(line, "Connection: close\r\n")).status;
     assert_eq!(ask(), 503, "the work goes on, and a place with it");
     api.release_slow();
-    assert_eq!(until(timeout, || (ask() == 200).then_some(())), Some(()));
+    assert_eq!(until(TIMEOUT, || (ask() == 200).then_some(())), Some(()));
 }
 
 #[test]
 fn malformed_requests_get_errors() {
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     let status = |method: &str, path: &str, headers: &str, body: &str| {
         let reply = api.send(method, path, &format!("{login}{headers}"), body);
         assert!(!reply.body.to_string().contains("root:"), "{reply:?}");
@@ -219,13 +198,9 @@ fn malformed_requests_get_errors() {
     }
     let chunked = "Transfer-Encoding: chunked\r\n";
     assert_eq!(status("POST", "/access/ticket", chunked, ""), 501);
-    for request in [
-        &b"GET /none HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"[..],
-        b"GET /etc/passwd HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
-        b"GET /api2/jsonx HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
-        b"GET /api2/extjs/version HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n",
-    ] {
-        assert_eq!(api.raw(request).status, 404);
+    for path in ["/none", "/etc/passwd", "/api2/jsonx", "/api2/extjs/version"] {
+        let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+        assert_eq!(api.raw(request.as_bytes()).status, 404);
     }
     for request in [
         &b"\0\0\0\0\r\n\r\n"[..],
@@ -239,8 +214,7 @@ fn malformed_requests_get_errors() {
 
 #[test]
 fn panicking_call_affects_no_others() {
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     let reply = api.send("POST", "/cluster/config/nodes/panics", &login, "");
     assert_eq!(reply.status, 500);
     assert_alive(&api);
@@ -248,8 +222,7 @@ fn panicking_call_affects_no_others() {
 
 #[test]
 fn clients_are_served_within_limits() {
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     std::thread::scope(|scope| {
         for third in 1..=4 {
             let (api, login) = (&api, &login);

@@ -2,15 +2,11 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::time::Duration;
 
 use pvecm::host::wait::until;
 use serde_json::json;
 
-use crate::support::{Api, Reply, encode, new_key, write_certificate};
-
-/// Far longer than anything should take.
-const TIMEOUT: Duration = Duration::from_secs(20);
+use crate::support::{Api, Reply, TIMEOUT, encode, new_key, write_certificate};
 
 #[test]
 fn page_needs_no_login() {
@@ -42,8 +38,7 @@ fn page_is_not_loaded_with_replaced_certificate() {
 
 #[test]
 fn commands_run_with_validated_parameters() {
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     let get = |path: &str| api.get(path, &login).body["data"].clone();
     assert_eq!(get("/pvecm/status"), "status");
     assert_eq!(get("/pvecm/doctor"), "doctor");
@@ -57,10 +52,8 @@ fn commands_run_with_validated_parameters() {
     assert_eq!(post("/pvecm/delnode", "node=../x").status, 400);
     let removal = post("/pvecm/delnode", "node=n2&purge=1");
     let log = log_of(&api, &login, removal.body["data"].as_str().unwrap());
-    assert_eq!(
-        log,
-        json!([{"n": 1, "t": "delnode n2 --purge"}, {"n": 2, "t": "TASK OK"}])
-    );
+    let lines = json!([{"n": 1, "t": "delnode n2 --purge"}, {"n": 2, "t": "TASK OK"}]);
+    assert_eq!(log, lines);
 }
 
 #[test]
@@ -80,8 +73,7 @@ fn task_is_followed_after_key_change() {
 
 #[test]
 fn file_change_detects_concurrent_change() {
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     let path = api.host.paths.pve("storage.cfg");
     fs::write(&path, "dir: local\n").unwrap();
     let read = || api.get("/pvecm/files?path=storage.cfg", &login).body["data"].clone();
@@ -102,8 +94,7 @@ fn file_change_detects_concurrent_change() {
 
 #[test]
 fn secrets_and_outside_files_are_hidden() {
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     std::os::unix::fs::symlink("/etc", api.host.paths.pve("out")).unwrap();
     fs::write(api.host.paths.pve("image"), b"\xff\x00").unwrap();
     let get = |path: &str| api.get(&format!("/pvecm/files?path={path}"), &login);
@@ -113,10 +104,8 @@ fn secrets_and_outside_files_are_hidden() {
         let mut found = entries.filter(|entry| entry["name"] == name);
         found.next().unwrap()["secret"].clone()
     };
-    assert_eq!(
-        (secret("priv"), secret("corosync.conf")),
-        (json!(true), json!(false))
-    );
+    assert_eq!(secret("priv"), true);
+    assert_eq!(secret("corosync.conf"), false);
     for (path, status) in [
         ("priv/authkey.key", 403),
         ("local/pve-ssl.key", 403),
@@ -133,11 +122,8 @@ fn secrets_and_outside_files_are_hidden() {
 
 /// The log of a task, once it has ended.
 fn log_of(api: &Api, login: &str, upid: &str) -> serde_json::Value {
-    let get = |what: &str| {
-        let reply = api.get(&format!("/nodes/n1/tasks/{upid}/{what}"), login);
-        assert_eq!(reply.status, 200, "{reply:?}");
-        reply.body["data"].clone()
-    };
+    let task = format!("/nodes/n1/tasks/{upid}");
+    let get = |what: &str| api.get(&format!("{task}/{what}"), login).data();
     let ended = until(TIMEOUT, || {
         (get("status")["status"] == "stopped").then_some(())
     });
@@ -147,8 +133,7 @@ fn log_of(api: &Api, login: &str, upid: &str) -> serde_json::Value {
 
 #[test]
 fn files_are_created_renamed_and_deleted() {
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     let exists = |path: &str| api.host.paths.pve(path).exists();
     for (method, call, status) in [
         ("POST", "files?path=dir&type=directory", 200),
@@ -175,33 +160,23 @@ fn files_are_created_renamed_and_deleted() {
 
 #[test]
 fn largest_file_that_opens_can_be_saved() {
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     let content = "\u{1}".repeat(256 << 10);
     fs::write(api.host.paths.pve("large"), &content).unwrap();
     let opened = api.get("/pvecm/files?path=large", &login);
     let body =
         json!({"path": "large", "content": content, "digest": opened.body["data"]["digest"]});
-    let body = body.to_string();
-    let head =
-        format!("PUT /api2/json/pvecm/files HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n{login}");
-    let kind = format!(
-        "Content-Type: application/json\r\nContent-Length: {}",
-        body.len()
-    );
-    let reply = api.raw(format!("{head}{kind}\r\n\r\n{body}").as_bytes());
+    let headers = format!("{login}Content-Type: application/json\r\n");
+    let reply = api.send("PUT", "/pvecm/files", &headers, &body.to_string());
     assert_eq!(reply.status, 200, "{reply:?}");
 }
 
 #[test]
 fn history_is_listed_and_compared_without_secrets() {
-    let api = Api::start();
-    let login = api.login();
+    let (api, login) = Api::logged_in();
     let vectors = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/vectors/backups");
-    let (database, history) = (
-        api.host.paths.database("config.db"),
-        api.host.paths.database("history"),
-    );
+    let database = api.host.paths.database("config.db");
+    let history = api.host.paths.database("history");
     fs::create_dir_all(&history).unwrap();
     fs::copy(format!("{vectors}/backup.db"), database).unwrap();
     for log in fs::read_dir(format!("{vectors}/history")).unwrap() {
@@ -210,15 +185,11 @@ fn history_is_listed_and_compared_without_secrets() {
     }
     let get = |call: &str| api.get(&format!("/pvecm/{call}"), &login);
     let recent = get("history").body["data"].to_string();
-    assert!(
-        recent.contains("\"removed\"") && !recent.contains("priv"),
-        "{recent}"
-    );
+    assert!(recent.contains("\"removed\""), "{recent}");
+    assert!(!recent.contains("priv"), "{recent}");
     let versions = get("history?path=motd").body["data"].clone();
-    assert_eq!(
-        (&versions[0]["current"], &versions[1]["version"]),
-        (&json!(true), &json!("11"))
-    );
+    assert_eq!(versions[0]["current"], true);
+    assert_eq!(versions[1]["version"], "11");
     let diff = get("diff?path=motd&version=11").body["data"]["diff"].clone();
     assert!(diff.as_str().unwrap().ends_with("-one\n+two\n"), "{diff}");
     for (call, status) in [

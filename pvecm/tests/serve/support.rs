@@ -38,7 +38,7 @@ const MEMBERS: &str = r#"{"nodename":"n1","version":3,"cluster":{"name":"lab","v
 const GUESTS: &str = r#"{"version":1,"ids":{"100":{"node":"n1","type":"qemu","version":1}}}"#;
 
 /// Far longer than anything should take.
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub fn limits() -> Limits {
     Limits {
@@ -134,6 +134,13 @@ impl Api {
         Self::start_with(limits())
     }
 
+    /// A server, and the headers with the credentials of root.
+    pub fn logged_in() -> (Self, String) {
+        let api = Self::start();
+        let login = api.login();
+        (api, login)
+    }
+
     /// Adds a node to the cluster configuration.
     pub fn enter(&self, name: &str) {
         let entry = format!(
@@ -227,6 +234,13 @@ impl Api {
         stream
     }
 
+    /// Connects and sends the start of a request, or one whose response is read later.
+    pub fn begin(&self, request: &str) -> SslStream<TcpStream> {
+        let mut stream = self.connect();
+        stream.write_all(request.as_bytes()).unwrap();
+        stream
+    }
+
     /// Sends bytes, and reads until the server closes the connection.
     pub fn raw(&self, request: &[u8]) -> Reply {
         let mut stream = self.connect();
@@ -271,9 +285,7 @@ impl Api {
 
     /// Logs in; returns the headers with the credentials.
     pub fn login(&self) -> String {
-        let reply = self.ticket(PASSWORD);
-        assert_eq!(reply.status, 200, "{reply:?}");
-        let data = &reply.body["data"];
+        let data = self.ticket(PASSWORD).data();
         format!(
             "Cookie: PVEAuthCookie={}\r\nCSRFPreventionToken: {}\r\n",
             encode(data["ticket"].as_str().unwrap()),
@@ -316,6 +328,13 @@ impl Reply {
     #[track_caller]
     pub fn assert_is(&self, status: u16, reason: &str) {
         assert_eq!((self.status, self.reason.as_str()), (status, reason));
+    }
+
+    /// The data of a successful call.
+    #[track_caller]
+    pub fn data(self) -> Value {
+        assert_eq!(self.status, 200, "{self:?}");
+        self.body["data"].clone()
     }
 
     /// Reads to the end; status 0 if there was no response.

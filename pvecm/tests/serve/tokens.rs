@@ -113,10 +113,7 @@ fn revoked_and_forged_tokens_are_rejected() {
         "Authorization: PVEJoinToken=\r\n",
         "Authorization: PVEJoinToken=:\r\n",
     ] {
-        assert_eq!(
-            api.get("/cluster/config/join", shown).status,
-            401,
-            "{shown}"
-        );
+        let reply = api.get("/cluster/config/join", shown);
+        assert_eq!(reply.status, 401, "{shown}");
     }
 }

@@ -310,17 +310,11 @@ mod tests {
             conf: text.as_bytes().to_vec(),
             firewall: None,
         };
-        let guests = [
-            guest(
-                100,
-                "scsi0: fast:vm-100-disk-0,size=4G\nide2: none,media=cdrom\nname: a:b\n",
-            ),
-            guest(
-                101,
-                "rootfs: local:101/x.raw\nmp0: /mnt/x,mp=/x\nmp1: volume=slow:y\nscsihw: x:y\n",
-            ),
-            guest(102, "[snap]\nvmstate: slow:vm-102-state\nscsi1: lvm:z\n"),
-        ];
+        let first = "scsi0: fast:vm-100-disk-0,size=4G\nide2: none,media=cdrom\nname: a:b\n";
+        let second =
+            "rootfs: local:101/x.raw\nmp0: /mnt/x,mp=/x\nmp1: volume=slow:y\nscsihw: x:y\n";
+        let third = "[snap]\nvmstate: slow:vm-102-state\nscsi1: lvm:z\n";
+        let guests = [guest(100, first), guest(101, second), guest(102, third)];
         let found = unknown_storages("dir: other\n\tpath /x\n\nlvmthin: lvm\n", &guests);
         let expected = [("fast", vec![100]), ("slow", vec![101, 102])];
         let expected = expected.map(|(name, ids)| (name.to_owned(), ids.into_iter().collect()));
@@ -329,13 +323,9 @@ mod tests {
 
     #[test]
     fn vmid_is_parsed_from_file_name() {
-        for (name, number) in [
-            ("100.conf", Some(100)),
-            ("0100.conf", None),
-            ("a.conf", None),
-        ] {
-            assert_eq!(number_of(Path::new(name)), number, "{name}");
+        assert_eq!(number_of(Path::new("100.conf")), Some(100));
+        for name in ["0100.conf", "a.conf", "100.conf.tmp.7"] {
+            assert_eq!(number_of(Path::new(name)), None, "{name}");
         }
-        assert_eq!(number_of(Path::new("100.conf.tmp.7")), None);
     }
 }

@@ -301,9 +301,7 @@ mod tests {
         for line in ["server 10.0.0.11", "110.0.0.1", ""] {
             assert!(!names_address(line, old), "{line}");
         }
-        assert!(names_address(
-            "portal fd00::1 x",
-            "fd00::1".parse().unwrap()
-        ));
+        let old: IpAddr = "fd00::1".parse().unwrap();
+        assert!(names_address("portal fd00::1 x", old));
     }
 }

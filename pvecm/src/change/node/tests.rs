@@ -1,20 +1,23 @@
 //! Tests of node changes in a temporary directory, with errors at each step.
 
 use std::fs;
-use std::net::IpAddr;
 
 use super::{perform, plan};
 use crate::change::node::NodeAction;
 use crate::change::tests::fake::{Break, Fake, Point};
+use crate::cli::Command;
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandResult, code};
 use crate::host::clusterconf;
 use crate::host::test_node::{Tree, tree};
-use crate::test_support::{AssertText as _, assert_error};
+use crate::test_support::{AssertResult as _, AssertText as _, assert_error, command, ip};
 
 const CONF: &str = "totem {\n  cluster_name: lab\n  config_version: 4\n  secauth: on\n}\nnodelist {\n  \
                     node {\n    name: n1\n    nodeid: 1\n    ring0_addr: 10.0.0.1\n  }\n  node {\n    \
                     name: n2\n    nodeid: 2\n    ring0_addr: 10.0.0.2\n  }\n}\n";
+
+const MOVE: &str = "set-address n1 10.0.0.9";
+const RENAME: &str = "rename n1 m1";
 
 /// Machine `name`, known to the cluster as n1 at 10.0.0.1. Only the points that change it count.
 fn machine(name: &str, resolved: &str) -> Fake {
@@ -60,68 +63,56 @@ fn files(fake: &Fake) -> Tree {
     files
 }
 
-fn run(fake: &Fake, action: &NodeAction) -> CommandResult {
-    perform(&fake.host, action, fake)
+/// Parses the words after `pvecm node`.
+fn parse(action: &str) -> NodeAction {
+    match command(&format!("node {action}")) {
+        Command::Node(change) => change.action,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn run(fake: &Fake, action: &str) -> CommandResult {
+    perform(&fake.host, &parse(action), fake)
+}
+
+fn dry_run(fake: &Fake, action: &str) -> String {
+    plan(&fake.host, &parse(action), fake).unwrap().join("\n")
 }
 
 /// Checks that an action is refused with these words before it has changed anything.
 #[track_caller]
-fn assert_refused(fake: &Fake, action: &NodeAction, words: &str) {
+fn assert_refused(fake: &Fake, action: &str, words: &str) {
     let failure = run(fake, action).unwrap_err();
     assert_error(&failure, code::REFUSED, words);
     assert_eq!(done(fake), [""; 0]);
 }
 
-fn address(node: &str, address: &str) -> NodeAction {
-    NodeAction::SetAddress {
-        node: node.parse().unwrap(),
-        address: address.parse().unwrap(),
-        from: None,
-    }
-}
-
-fn address_from(node: &str, new: &str, old: &str) -> NodeAction {
-    NodeAction::SetAddress {
-        node: node.parse().unwrap(),
-        address: new.parse().unwrap(),
-        from: Some(old.parse().unwrap()),
-    }
-}
-
-fn rename(old: &str, new: &str) -> NodeAction {
-    NodeAction::Rename {
-        old: old.parse().unwrap(),
-        new: new.parse().unwrap(),
-    }
+/// Checks that the guests of n1 are now those of m1.
+fn assert_guests_moved(fake: &Fake) {
+    let read = |file| fake.host.read(&format!("etc/pve/nodes/m1/{file}"));
+    assert_eq!(read("qemu-server/100.conf"), "name: a\n");
+    assert_eq!(read("lxc/101.conf"), "hostname: b\n");
+    assert!(!fake.host.paths.node("n1", "").exists());
 }
 
 #[test]
 fn set_address_moves_only_link() {
     let fake = machine("n1", "10.0.0.9");
-    let action = address("n1", "10.0.0.9");
     let before = files(&fake);
-    let lines = plan(&fake.host, &action, &fake).unwrap().join("\n");
-    lines.assert_contains("move link 0 to '10.0.0.9' in 4 steps: versions 5 to 8");
+    dry_run(&fake, MOVE).assert_contains("move link 0 to '10.0.0.9' in 4 steps: versions 5 to 8");
     assert!(done(&fake).is_empty() && files(&fake) == before);
 
-    run(&fake, &action).unwrap();
+    run(&fake, MOVE).unwrap();
 
-    let expected = [
-        "version 5",
-        "version 6",
-        "version 7",
-        "version 8",
-        "restart",
-        "files",
-        "reload",
-    ];
-    assert_eq!(done(&fake), expected);
+    let steps = done(&fake);
+    let versions = ["version 5", "version 6", "version 7", "version 8"];
+    assert_eq!(steps[..4], versions);
+    assert_eq!(steps[4..], ["restart", "files", "reload"]);
     assert_eq!(conf(&fake).node("n1").unwrap().addresses[&0], "10.0.0.9");
-    fake.said()
-        .assert_contains("still named in storage.cfg:2: server 10.0.0.1");
+    fake.assert_said("still named in storage.cfg:2: server 10.0.0.1");
 
     // Run again: completed steps are kept, the others are checked.
-    run(&fake, &action).unwrap();
+    run(&fake, MOVE).unwrap();
     assert_eq!(done(&fake), ["files", "reload"]);
 }
 
@@ -130,14 +121,14 @@ fn failed_set_address_continues_or_rolls_back() {
     for fails_at in 0..6 {
         let fake = machine("n1", "10.0.0.9");
         fake.break_at(Break::Fails(fails_at));
-        let failure = run(&fake, &address("n1", "10.0.0.9")).unwrap_err();
+        let failure = run(&fake, MOVE).unwrap_err();
         assert_eq!(failure.code(), code::FAILED);
         let at = conf(&fake).node("n1").unwrap().addresses[&0].clone();
         let expected = if fails_at < 4 { "10.0.0.1" } else { "10.0.0.9" };
         assert_eq!(at, expected, "{fails_at}");
         assert_eq!(conf(&fake).links(), [0]);
         fake.break_at(Break::Never);
-        run(&fake, &address("n1", "10.0.0.9")).unwrap();
+        run(&fake, MOVE).unwrap();
         assert_eq!(conf(&fake).node("n1").unwrap().addresses[&0], "10.0.0.9");
         assert!(done(&fake).ends_with(&["files", "reload"].map(str::to_owned)));
     }
@@ -150,9 +141,9 @@ fn set_address_detects_unmoved_ring() {
     let fake = machine("n1", "10.0.0.9");
     fake.write_members();
     let words = "link 0 is at '10.0.0.1'; name the old address";
-    assert_refused(&fake, &address("n1", "10.0.0.9"), words);
+    assert_refused(&fake, MOVE, words);
     assert_eq!(fake.said(), "");
-    let action = address_from("n1", "10.0.0.9", "10.0.0.1");
+    let action = format!("{MOVE} --from 10.0.0.1");
     run(&fake, &action).unwrap();
     assert_eq!(conf(&fake).node("n1").unwrap().addresses[&0], "10.0.0.9");
     assert_eq!(done(&fake).last().unwrap(), "reload");
@@ -162,9 +153,8 @@ fn set_address_detects_unmoved_ring() {
     let fake = machine("n1", "10.0.0.9");
     let text = CONF.replace("10.0.0.1\n", "n1\n");
     fs::write(fake.host.paths.cluster_conf(), text).unwrap();
-    let old: IpAddr = "10.0.0.1".parse().unwrap();
-    fake.ring.addresses.borrow_mut().insert(0, old);
-    run(&fake, &address("n1", "10.0.0.9")).unwrap();
+    fake.ring.addresses.borrow_mut().insert(0, ip("10.0.0.1"));
+    run(&fake, MOVE).unwrap();
     assert_eq!(conf(&fake).node("n1").unwrap().addresses[&0], "10.0.0.9");
     assert_eq!(fake.ring.addresses.borrow()[&0], fake.network.name.1);
 }
@@ -183,7 +173,7 @@ fn set_address_checks_like_link_set_address() {
         (ipv6, "does not resolve"),
     ] {
         fake.host.write("etc/pve/corosync.conf", text);
-        assert_refused(&fake, &address("n1", "10.0.0.9"), words);
+        assert_refused(&fake, MOVE, words);
     }
 }
 
@@ -198,7 +188,7 @@ fn set_address_checks_before_changing() {
         ("n1", "10.0.0.7", "is not an address of this node"),
         ("n1", "10.0.0.9", hosts),
     ] {
-        assert_refused(&fake, &address(node, new), words);
+        assert_refused(&fake, &format!("set-address {node} {new}"), words);
     }
 }
 
@@ -206,32 +196,19 @@ fn set_address_checks_before_changing() {
 fn rename_changes_configuration_and_moves_files() {
     let fake = machine("m1", "10.0.0.1");
     let before = files(&fake);
-    let lines = plan(&fake.host, &rename("n1", "m1"), &fake)
-        .unwrap()
-        .join("\n");
-    lines.assert_contains("write version 5");
+    dry_run(&fake, RENAME).assert_contains("write version 5");
     assert_eq!(files(&fake), before);
-    run(&fake, &rename("n1", "m1")).unwrap();
-    assert_eq!(
-        done(&fake),
-        ["restart", "files", "version 5", "restart", "reload"]
-    );
+    run(&fake, RENAME).unwrap();
+    let steps = ["restart", "files", "version 5", "restart", "reload"];
+    assert_eq!(done(&fake), steps);
     let node = conf(&fake).node("m1").unwrap();
     assert_eq!(node.id, Some(1));
     assert_eq!(node.addresses[&0], "10.0.0.1");
-    let paths = &fake.host.paths;
-    for (file, text) in [
-        ("qemu-server/100.conf", "name: a\n"),
-        ("lxc/101.conf", "hostname: b\n"),
-        ("host.fw", "[OPTIONS]\n"),
-        ("pve-ssl.pem", "new\n"),
-    ] {
-        assert_eq!(fs::read_to_string(paths.node("m1", file)).unwrap(), text);
-    }
-    assert!(!paths.node("n1", "").exists());
-    fake.said()
-        .assert_contains("named in storage.cfg:3: nodes n1,n2");
-    run(&fake, &rename("n1", "m1")).unwrap();
+    assert_guests_moved(&fake);
+    assert_eq!(fake.host.read("etc/pve/nodes/m1/host.fw"), "[OPTIONS]\n");
+    assert_eq!(fake.host.read("etc/pve/nodes/m1/pve-ssl.pem"), "new\n");
+    fake.assert_said("named in storage.cfg:3: nodes n1,n2");
+    run(&fake, RENAME).unwrap();
     assert_eq!(done(&fake), ["files", "restart", "reload"]);
 }
 
@@ -241,7 +218,7 @@ fn failed_rename_moves_files_back() {
         let fake = machine("m1", "10.0.0.1");
         let before = files(&fake);
         fake.break_at(Break::Fails(fails_at));
-        run(&fake, &rename("n1", "m1")).unwrap_err();
+        run(&fake, RENAME).unwrap_err();
         if fails_at < 2 {
             assert_eq!(files(&fake), before, "{fails_at}");
             assert!(conf(&fake).node("n1").is_some());
@@ -249,9 +226,8 @@ fn failed_rename_moves_files_back() {
             assert!(conf(&fake).node("m1").is_some());
         }
         fake.break_at(Break::Never);
-        run(&fake, &rename("n1", "m1")).unwrap();
-        assert!(fake.host.paths.node("m1", "qemu-server/100.conf").exists());
-        assert!(!fake.host.paths.node("n1", "").exists());
+        run(&fake, RENAME).unwrap();
+        assert_guests_moved(&fake);
     }
 }
 
@@ -265,14 +241,13 @@ fn failed_rename_undoes_earlier_run() {
     let guest = "qemu-server/100.conf";
     fs::rename(paths.node("n1", guest), paths.node("m1", guest)).unwrap();
     fake.break_at(Break::Fails(1));
-    let failure = run(&fake, &rename("n1", "m1")).unwrap_err();
-    failure.assert_contains("were restored");
+    run(&fake, RENAME).assert_fails("were restored");
     assert_eq!(files(&fake), before);
 
     // A file that cannot be moved back is reported.
     fake.host.write("etc/pve/nodes/m1/lxc/101.conf", "another");
     fake.break_at(Break::Fails(0));
-    let failure = run(&fake, &rename("n1", "m1")).unwrap_err();
+    let failure = run(&fake, RENAME).unwrap_err();
     failure.assert_contains("m1/lxc/101.conf' is still there");
     failure.assert_lacks("were restored");
 }
@@ -285,25 +260,17 @@ fn rename_without_cluster_moves_guests() {
     fs::remove_file(paths.cluster_conf()).unwrap();
     fs::write(paths.pve(".members"), r#"{"nodename":"m1","version":0}"#).unwrap();
     let before = files(&fake);
-    let action = rename("n1", "m1");
-    let plan = plan(&fake.host, &action, &fake).unwrap().join("\n");
-    plan.assert_lacks("restart");
-    plan.assert_lacks("version");
+    dry_run(&fake, RENAME).assert_lacks("restart");
+    dry_run(&fake, RENAME).assert_lacks("version");
     fake.break_at(Break::Fails(0));
-    run(&fake, &action).unwrap_err();
+    run(&fake, RENAME).unwrap_err();
     assert_eq!(files(&fake), before);
     fake.break_at(Break::Never);
     done(&fake);
-    run(&fake, &action).unwrap();
+    run(&fake, RENAME).unwrap();
     assert_eq!(done(&fake), ["files", "reload"]);
-    for (file, text) in [
-        ("qemu-server/100.conf", "name: a\n"),
-        ("lxc/101.conf", "hostname: b\n"),
-    ] {
-        assert_eq!(fs::read_to_string(paths.node("m1", file)).unwrap(), text);
-    }
-    assert!(!paths.node("n1", "").exists());
-    assert_refused(&fake, &action, "no files of a node 'n1'");
+    assert_guests_moved(&fake);
+    assert_refused(&fake, RENAME, "no files of a node 'n1'");
 }
 
 #[test]
@@ -312,17 +279,13 @@ fn rename_overwrites_no_new_files() {
     let before = files(&fake);
     let other = CONF.replace("config_version: 4", "config_version: 5");
     fake.concurrent_conf.replace(Some(other));
-    let failure = run(&fake, &rename("n1", "m1")).unwrap_err();
-    failure.assert_contains("modified concurrently");
+    run(&fake, RENAME).assert_fails("modified concurrently");
     assert_eq!((conf(&fake).version(), files(&fake)), (5, before));
 }
 
 #[test]
 fn signal_stops_set_address_and_rename() {
-    for (action, name, at, steps) in [
-        (rename("n1", "m1"), "m1", "10.0.0.1", 5),
-        (address("n1", "10.0.0.9"), "n1", "10.0.0.9", 6),
-    ] {
+    for (action, name, at, steps) in [(RENAME, "m1", "10.0.0.1", 5), (MOVE, "n1", "10.0.0.9", 6)] {
         for end in 0..steps {
             let fake = machine(name, at);
             let before = files(&fake);
@@ -330,17 +293,16 @@ fn signal_stops_set_address_and_rename() {
                 0 => fake.interrupted.set(true),
                 _ => fake.break_at(Break::Signal(end - 1)),
             }
-            let Err(failure) = run(&fake, &action) else {
+            let Err(failure) = run(&fake, action) else {
                 panic!("{action:?} {end}")
             };
             assert_eq!(failure.code(), code::FAILED, "{action:?} {end}");
-            let text = failure.to_string();
-            assert!(text.contains("interrupted"), "{end}: {text}");
+            failure.assert_contains("interrupted");
             if conf(&fake).node("n1").is_some() {
                 assert_eq!(files(&fake), before, "{action:?} {end}");
             }
             fake.break_at(Break::Never);
-            run(&fake, &action).unwrap();
+            run(&fake, action).unwrap();
         }
     }
 }
@@ -348,13 +310,13 @@ fn signal_stops_set_address_and_rename() {
 #[test]
 fn failure_after_change_is_no_refusal() {
     for (action, name, at, steps) in [
-        (rename("n1", "m1"), "m1", "10.0.0.1", 0..4),
-        (address("n1", "10.0.0.9"), "n1", "10.0.0.9", 4..6),
+        (RENAME, "m1", "10.0.0.1", 0..4),
+        (MOVE, "n1", "10.0.0.9", 4..6),
     ] {
         for number in steps {
             let fake = machine(name, at);
             fake.break_at(Break::Refuses(number));
-            let failure = run(&fake, &action).unwrap_err();
+            let failure = run(&fake, action).unwrap_err();
             assert_eq!(failure.code(), code::FAILED, "{action:?} {number}");
             failure.assert_contains("run the command again");
         }
@@ -364,35 +326,32 @@ fn failure_after_change_is_no_refusal() {
 #[test]
 fn rename_refuses_used_names_and_ha_guests() {
     let fake = machine("m1", "10.0.0.1");
-    let refused = |words| assert_refused(&fake, &rename("n1", "m1"), words);
-    let paths = &fake.host.paths;
-    for own in ["n1", "N1.lan"] {
-        let text = CONF.replace("10.0.0.1\n", &format!("{own}\n"));
-        fs::write(paths.cluster_conf(), text).unwrap();
+    let refused = |words| assert_refused(&fake, RENAME, words);
+    let write = |path: &str, text: &str| fake.host.write(&format!("etc/pve/{path}"), text);
+    for own in ["n1\n", "N1.lan\n"] {
+        write("corosync.conf", &CONF.replace("10.0.0.1\n", own));
         refused("pvecm link set-address 0 n1 ADDRESS");
     }
-    fs::write(paths.cluster_conf(), CONF).unwrap();
+    write("corosync.conf", CONF);
     let guests =
         r#"{"version":1,"ids":{"100":{"node":"n1","type":"qemu"},"7":{"node":"n2","type":"lxc"}}}"#;
-    fs::write(paths.pve(".vmlist"), guests).unwrap();
-    fs::create_dir_all(paths.pve("ha")).unwrap();
-    let resources = paths.pve("ha/resources.cfg");
-    fs::write(&resources, "ct: 7\n\tstate started\n\nvm: 100\n").unwrap();
+    write(".vmlist", guests);
+    write("ha/resources.cfg", "ct: 7\n\tstate started\n\nvm: 100\n");
     refused("on another one: vm:100; take");
-    fs::write(&resources, "ct: 7\n\tstate started\n").unwrap();
-    run(&fake, &rename("n1", "m1")).unwrap();
+    write("ha/resources.cfg", "ct: 7\n\tstate started\n");
+    run(&fake, RENAME).unwrap();
 }
 
 #[test]
 fn rename_checks_before_changing() {
     let fake = machine("n1", "10.0.0.1");
-    assert_refused(&fake, &rename("n1", "m1"), "hostnamectl set-hostname m1");
-    let same = run(&fake, &rename("n1", "n1")).unwrap_err();
+    assert_refused(&fake, RENAME, "hostnamectl set-hostname m1");
+    let same = run(&fake, "rename n1 n1").unwrap_err();
     assert!(same.to_string().contains("are the same") && done(&fake).is_empty());
     let mut fake = machine("n2", "10.0.0.1");
-    assert_refused(&fake, &rename("n1", "n2"), "has a node 'n2' already");
+    assert_refused(&fake, "rename n1 n2", "has a node 'n2' already");
     fake.host.name = "m1".parse().unwrap();
     fake.ring.id = 2;
-    assert_refused(&fake, &rename("n1", "m1"), "is another one");
-    assert_refused(&fake, &rename("n7", "m1"), "n7 is not a known host");
+    assert_refused(&fake, RENAME, "is another one");
+    assert_refused(&fake, "rename n7 m1", "n7 is not a known host");
 }

@@ -19,7 +19,7 @@ use crate::host::undo::journal;
 use crate::host::undo::rollback::recover;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{clusterconf, wait};
-use crate::test_support::{AssertText as _, assert_error, command, text};
+use crate::test_support::{AssertResult as _, AssertText as _, assert_error, command, text};
 
 const CONF: &str = "totem {\n  version: 2\n  cluster_name: lab\n  config_version: 4\n  ip_version: \
                     ipv4-6\n  interface {\n    linknumber: 0\n  }\n}\nnodelist {\n  node {\n    name: \
@@ -87,13 +87,17 @@ fn roll_out(
     rollout.run(lock)
 }
 
+/// The next version of a configuration, with another priority of its link.
+fn with_priority(old: &ClusterConf, priority: u8) -> ClusterConf {
+    let mut new = old.clone();
+    new.set_priority(0, priority).unwrap();
+    new
+}
+
 /// Writes two versions in a row.
 fn change(node: &Fake) -> CommandResult {
     let old = clusterconf::read(&node.host)?;
-    let mut first = old.clone();
-    first.set_priority(0, 7).unwrap();
-    let mut second = old.clone();
-    second.set_priority(0, 9).unwrap();
+    let (first, mut second) = (with_priority(&old, 7), with_priority(&old, 9));
     second.raise_above(&first);
     let lock = clusterconf::lock(&node.host)?;
     roll_out(node, lock, &old, &[first, second])
@@ -124,23 +128,22 @@ fn interrupted_cluster_change_is_rolled_back() {
     ];
     for (case, command) in cases {
         for way in WAYS {
-            let check =
-                |node: &Fake, at, (before, first): (Tree, u64), ended: Option<CommandResult>| {
-                    let (after, version) = state(node);
-                    let told = format!("{case} {at:?} {ended:?}");
-                    if ended == Some(Ok(())) {
-                        // The interruption came too late, or had no effect.
-                        assert_ne!(after, before, "{told}");
-                    } else if ended.is_none() && after != before {
-                        // Killed when only the follow-up steps were left.
-                        assert_eq!(case, "delete", "{told}");
-                        assert!(!journal::directory(&node.host.paths).exists(), "{told}");
-                    } else {
-                        assert_eq!(after, before, "{told}");
-                        assert!(version == first || version > first + 1, "{told} {version}");
-                    }
-                };
-            let points = at_each_point(way, member, state, command, check);
+            let points = at_each_point(way, member, state, command, |node, at, old, ended| {
+                let (before, first) = old;
+                let (after, version) = state(node);
+                let told = format!("{case} {at:?} {ended:?}");
+                if ended == Some(Ok(())) {
+                    // The interruption came too late, or had no effect.
+                    assert_ne!(after, before, "{told}");
+                } else if ended.is_none() && after != before {
+                    // Killed when only the follow-up steps were left.
+                    assert_eq!(case, "delete", "{told}");
+                    assert!(!journal::directory(&node.host.paths).exists(), "{told}");
+                } else {
+                    assert_eq!(after, before, "{told}");
+                    assert!(version == first || version > first + 1, "{told} {version}");
+                }
+            });
             assert!(points >= 5, "{case}: {points}");
         }
     }
@@ -152,8 +155,7 @@ fn addnode_rolls_back_if_ring_lags() {
         let node = member();
         node.ring.lags.set(true);
         let (before, first) = state(&node);
-        let failure = command(&node).unwrap_err().to_string();
-        failure.assert_contains("the node was not added");
+        command(&node).assert_fails("the node was not added");
         let (after, version) = state(&node);
         assert_eq!(after, before);
         assert!(version > first + 1);
@@ -163,12 +165,10 @@ fn addnode_rolls_back_if_ring_lags() {
 
 #[test]
 fn link_remove_needs_other_link_up() {
-    let two = CONF.replace(
-        "linknumber: 0\n",
-        "linknumber: 0\n  }\n  interface {\n    linknumber: 1\n",
-    );
-    let two = two.replace("10.0.0.1\n", "10.0.0.1\n    ring1_addr: 10.0.1.1\n");
-    let two = two.replace("10.0.0.2\n", "10.0.0.2\n    ring1_addr: 10.0.1.2\n");
+    let mut two = ClusterConf::parse(CONF.as_bytes()).unwrap();
+    let at = [1, 2].map(|id| (format!("n{id}"), format!("10.0.1.{id}")));
+    two.add_link(1, &at.into(), 0).unwrap();
+    two.set_version(4);
     let change = |node: &Fake, removes: bool| {
         let old = clusterconf::read(&node.host).unwrap();
         let steps = if removes {
@@ -183,7 +183,7 @@ fn link_remove_needs_other_link_up() {
     };
     for removes in [true, false] {
         let node = member();
-        node.host.write("etc/pve/corosync.conf", &two);
+        node.host.write("etc/pve/corosync.conf", two.text());
         node.ring.down.borrow_mut().insert(1);
         let failure = change(&node, removes).unwrap_err();
         let words = "node 'n2' is unreachable on link 1";
@@ -219,20 +219,16 @@ fn delnode_fails_with_leftovers() {
 fn lost_lock_prevents_write() {
     let node = member();
     let old = clusterconf::read(&node.host).unwrap();
-    let mut new = old.clone();
-    new.set_priority(0, 7).unwrap();
     let locks = node.host.paths.pve("priv/lock");
     let lock = clusterconf::lock(&node.host).unwrap();
     fs::rename(locks.join("file-corosync_conf"), locks.join("freed")).unwrap();
-    let follow = |lock| roll_out(&node, lock, &old, &[new.clone()]);
+    let follow = |lock| roll_out(&node, lock, &old, &[with_priority(&old, 7)]);
     follow(lock).unwrap_err();
     assert_eq!(node.host.read("etc/pve/corosync.conf"), text(&old));
     // Edited by hand in the meantime.
-    let mut other = old.clone();
-    other.set_priority(0, 9).unwrap();
+    let other = with_priority(&old, 9);
     clusterconf::write(&node.host, &other.text()).unwrap();
-    let failure = follow(clusterconf::lock(&node.host).unwrap()).unwrap_err();
-    failure.assert_contains("modified concurrently");
+    follow(clusterconf::lock(&node.host).unwrap()).assert_fails("modified concurrently");
     assert_eq!(node.host.read("etc/pve/corosync.conf"), text(&other));
 }
 
@@ -286,8 +282,7 @@ fn rollback_inherits_lock_of_killed_command() {
 fn rollback_keeps_configuration_of_others() {
     let node = member();
     killed(&node);
-    let mut conf = clusterconf::read(&node.host).unwrap();
-    conf.set_priority(0, 5).unwrap();
+    let conf = with_priority(&clusterconf::read(&node.host).unwrap(), 5);
     clusterconf::write(&node.host, &conf.text()).unwrap();
     let draft = node.host.paths.pve("corosync.conf.new");
     fs::write(&draft, "a draft").unwrap();
@@ -391,10 +386,9 @@ fn addnode_checks_mount_before_configuration() {
     node.host.write("etc/pve/corosync.conf", &broken);
     node.unmount();
     let line = "addnode n2 --link0 10.0.0.1 --link1 10.1.0.1";
-    let complaint = || admit(&node, line).unwrap_err();
-    complaint().assert_contains("not mounted");
+    admit(&node, line).assert_fails("not mounted");
     node.mount();
-    complaint().assert_contains("node 'n2' is missing address for link 0");
+    admit(&node, line).assert_fails("node 'n2' is missing address for link 0");
     node.host.write("etc/pve/corosync.conf", CONF);
-    complaint().assert_contains("address '10.0.0.1' already used");
+    admit(&node, line).assert_fails("address '10.0.0.1' already used");
 }

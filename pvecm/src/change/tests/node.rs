@@ -1,20 +1,11 @@
 //! Tests of creating and leaving a cluster.
 
-use std::os::unix::fs::PermissionsExt as _;
-
 use super::{Break, Fake, WAYS, at_each_point};
 use crate::change::create::Creation;
 use crate::change::leave::{LeavePlan, Separation};
 use crate::change::step::{plan, run_on_node};
 use crate::error::CommandResult;
-
-const CONF: &str = "totem {\n  version: 2\n  cluster_name: lab\n  config_version: 4\n}\nnodelist {\n  \
-                    node {\n    name: n1\n    nodeid: 1\n    quorum_votes: 1\n    ring0_addr: \
-                    10.0.0.1\n  }\n  node {\n    name: n2\n    nodeid: 2\n    quorum_votes: 1\n    \
-                    ring0_addr: 10.0.0.2\n  }\n}\n";
-const FIRST: &str = "totem {\n  version: 2\n  cluster_name: lab\n  config_version: 1\n}\nnodelist {\n  \
-                     node {\n    name: n1\n    nodeid: 1\n    quorum_votes: 1\n    ring0_addr: \
-                     10.0.0.1\n  }\n}\nquorum {\n  provider: corosync_votequorum\n}\n";
+use crate::test_support::{conf, text};
 
 /// A node that is not in a cluster.
 fn single() -> Fake {
@@ -31,12 +22,14 @@ fn single() -> Fake {
 fn member() -> Fake {
     let node = Fake::new();
     node.mount();
-    node.host.write("etc/pve/corosync.conf", CONF);
-    node.host
-        .write("etc/pve/nodes/n1/qemu-server/100.conf", "cores: 1\n");
-    node.host
-        .write("etc/pve/nodes/n2/qemu-server/200.conf", "cores: 1\n");
-    node.host.write("etc/corosync/corosync.conf", CONF);
+    for directory in ["etc/pve", "etc/corosync"] {
+        let path = format!("{directory}/corosync.conf");
+        node.host.write(&path, conf(1..=2, "").text());
+    }
+    for id in [1, 2] {
+        let guest = format!("etc/pve/nodes/n{id}/qemu-server/{id}00.conf");
+        node.host.write(&guest, "cores: 1\n");
+    }
     node.host.write("etc/corosync/authkey", "key");
     node.host.write("var/lib/corosync/ringid_1", "ring");
     node.ring.runs.set(true);
@@ -44,10 +37,13 @@ fn member() -> Fake {
     node
 }
 
+fn creation(node: &Fake) -> Creation<'_> {
+    let (node, text) = (node.node(), text(&conf([1], "")));
+    Creation { node, text }
+}
+
 fn create(node: &Fake) -> CommandResult {
-    let text = FIRST.to_owned();
-    let node = node.node();
-    run_on_node(node, "pvecm create lab", &mut Creation { node, text })
+    run_on_node(node.node(), "pvecm create lab", &mut creation(node))
 }
 
 fn leave(node: &Fake) -> CommandResult {
@@ -61,17 +57,14 @@ fn leave(node: &Fake) -> CommandResult {
 fn plan_lists_steps_and_changes_nothing() {
     let node = single();
     let before = node.state();
-    let text = FIRST.to_owned();
-    let steps = plan(&Creation {
-        node: node.node(),
-        text,
-    });
+    let creation = creation(&node);
+    let steps = plan(&creation);
     let key = node.host.paths.corosync("authkey");
     let conf = node.host.paths.cluster_conf();
     for wanted in [
         "stop pve-cluster.service, and save its database".to_owned(),
         format!("create the key '{}'", key.display()),
-        format!("write '{}':\n{FIRST}", conf.display()),
+        format!("write '{}':\n{}", conf.display(), creation.text),
         "restart corosync.service and pve-cluster.service".to_owned(),
     ] {
         assert!(steps.contains(&wanted), "{wanted}: {steps:?}");
@@ -88,8 +81,7 @@ fn create_and_leave_restore_node() {
     assert!(paths.cluster_conf().exists() && paths.corosync("authkey").exists());
     assert!(node.ring.runs.get());
     leave(&node).unwrap();
-    let backup = paths.database("backup").metadata().unwrap();
-    assert_eq!(backup.permissions().mode() & 0o777, 0o700);
+    assert_eq!(node.host.mode("var/lib/pve-cluster/backup"), 0o700);
     assert!(!paths.cluster_conf().exists() && !paths.corosync("authkey").exists());
     assert!(!node.ring.runs.get());
 }
@@ -110,31 +102,22 @@ fn interrupted_create_and_leave_are_rolled_back() {
     let cases: [Case; 2] = [(single, create), (member, leave)];
     for (make, command) in cases {
         for way in WAYS {
-            let points = at_each_point(
-                way,
-                make,
-                Fake::state,
-                command,
-                |node, at, before, ended| {
-                    match (at, ended) {
-                        (Break::Killed(_), None) => {}
-                        // Before the first step, there is nothing to restore.
-                        (Break::Fails(0) | Break::Signal(0), Some(Err(_))) => {}
-                        (Break::Fails(_) | Break::Signal(_), Some(Err(failure))) => {
-                            let text = failure.to_string();
-                            assert!(
-                                text.contains("restored to its previous state"),
-                                "{at:?}: {text}"
-                            );
-                        }
-                        (_, other) => panic!("{at:?}: {other:?}"),
+            let points = at_each_point(way, make, Fake::state, command, |node, at, old, ended| {
+                match (at, ended) {
+                    (Break::Killed(_), None) => {}
+                    // Before the first step, there is nothing to restore.
+                    (Break::Fails(0) | Break::Signal(0), Some(Err(_))) => {}
+                    (Break::Fails(_) | Break::Signal(_), Some(Err(failure))) => {
+                        let is_restored = failure.text().contains("restored to its previous state");
+                        assert!(is_restored, "{at:?}: {failure}");
                     }
-                    assert_eq!(node.state(), before, "{at:?}");
-                    // Nothing blocks the next attempt.
-                    node.break_at(Break::Never);
-                    command(node).unwrap();
-                },
-            );
+                    (_, other) => panic!("{at:?}: {other:?}"),
+                }
+                assert_eq!(node.state(), old, "{at:?}");
+                // Nothing blocks the next attempt.
+                node.break_at(Break::Never);
+                command(node).unwrap();
+            });
             assert!(points > 10, "{points}");
         }
     }

@@ -63,12 +63,10 @@ pub(super) fn with_device_vote(host: &Host) -> Vec<u32> {
 
 fn nodes() -> Fake {
     let node = member();
-    let directory = node.host.paths.at("programs");
-    fs::create_dir_all(&directory).unwrap();
     for (name, script) in PROGRAMS {
-        let path = directory.join(name);
-        fs::write(&path, format!("#!/bin/bash\n{script}\n")).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        let path = format!("programs/{name}");
+        node.host.write(&path, format!("#!/bin/bash\n{script}\n"));
+        fs::set_permissions(node.host.paths.at(path), fs::Permissions::from_mode(0o755)).unwrap();
     }
     node.host.write("other/n2/etc/corosync/uidgid.d/x", "");
     let conf = conf(&node) + "quorum {\n  provider: corosync_votequorum\n}\n";
@@ -120,11 +118,8 @@ fn interrupted_qdevice_change_is_rolled_back() {
             if state(node).0 != old {
                 // Only what is deleted at the end was left to do.
                 let has_device = conf(node).contains("device {");
-                assert_eq!(
-                    has_device,
-                    line != "qdevice remove",
-                    "{line} {at:?} {ended:?}"
-                );
+                let is_setup = line != "qdevice remove";
+                assert_eq!(has_device, is_setup, "{line} {at:?} {ended:?}");
                 assert!(!journal::directory(&node.host.paths).exists());
             }
         });
@@ -137,8 +132,7 @@ fn qdevice_remove_leaves_nothing() {
     let node = nodes();
     let (before, _) = state(&node);
     set_up(&node, SETUP).unwrap();
-    let text = conf(&node);
-    text.assert_contains("host: 10.0.0.9\n");
+    conf(&node).assert_contains("host: 10.0.0.9\n");
     let key = root(&node.host, "n2").join("etc/corosync/qdevice/net/nssdb/qdevice-net-node.p12");
     assert_eq!(fs::metadata(key).unwrap().permissions().mode() & 0o77, 0);
     set_up(&node, "qdevice remove").unwrap();
@@ -158,28 +152,16 @@ fn qdevice_setup_names_missing_parts_first() {
         assert_eq!(state(&node), before);
         failure.to_string()
     };
-    let text = refusal(
-        &|node| {
-            let program = node.host.paths.at("programs/corosync-qdevice-net-certutil");
-            fs::remove_file(program).unwrap();
-            let program = node.host.paths.at("programs/timeout");
-            fs::write(program, "#!/bin/sh\nexit 1\n").unwrap();
-        },
-        &format!("{SETUP} --network 10.9.0.0/24"),
-    );
-    for words in [
-        "node 'n2' cannot reach the server at 10.0.0.9, TCP port 5403",
-        "from 10.0.0.1, which is not in --network",
-    ] {
-        text.assert_contains(words);
-    }
-    let offline = refusal(
-        &|node| node.ring.joined.borrow_mut().retain(|id| *id == 1),
-        SETUP,
-    );
+    let break_programs = |node: &Fake| {
+        node.host.remove("programs/corosync-qdevice-net-certutil");
+        node.host.write("programs/timeout", "#!/bin/sh\nexit 1\n");
+    };
+    let text = refusal(&break_programs, &format!("{SETUP} --network 10.9.0.0/24"));
+    text.assert_contains("node 'n2' cannot reach the server at 10.0.0.9, TCP port 5403");
+    text.assert_contains("from 10.0.0.1, which is not in --network");
+    let offline = refusal(&|node| drop(node.ring.joined.replace([1].into())), SETUP);
     offline.assert_is("All nodes must be online! Node n2 is offline, aborting.");
-    let own = refusal(&|_| {}, "qdevice setup 10.0.0.2");
-    own.assert_contains("10.0.0.2 is node 'n2'");
+    refusal(&|_| {}, "qdevice setup 10.0.0.2").assert_contains("10.0.0.2 is node 'n2'");
     let again = refusal(&|node| set_up(node, SETUP).unwrap(), SETUP);
     again.assert_starts_with("QDevice already configured!");
 }

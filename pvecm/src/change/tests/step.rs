@@ -74,26 +74,18 @@ fn example(node: &Fake, fails_at: usize) -> (Result<(), FailedChange>, Vec<&'sta
 }
 
 fn files(node: &Fake) -> usize {
-    fs::read_dir(node.host.paths.at("root"))
-        .unwrap()
-        .filter(|entry| entry.as_ref().unwrap().path().is_file())
-        .count()
+    let entries = fs::read_dir(node.host.paths.at("root")).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.is_file()).count()
 }
 
 #[test]
 fn run_undoes_steps_in_reverse() {
+    let (first, second) = ("write the first file", "write the second file");
     for (fails_at, wanted) in [
-        (0, &["write the first file"][..]),
-        (1, &["write the first file", "tell", "take it back"]),
-        (
-            2,
-            &[
-                "write the first file",
-                "tell",
-                "write the second file",
-                "take it back",
-            ],
-        ),
+        (0, &[first][..]),
+        (1, &[first, "tell", "take it back"]),
+        (2, &[first, "tell", second, "take it back"]),
     ] {
         let node = Fake::new();
         let (ended, log) = example(&node, fails_at);
@@ -117,10 +109,8 @@ fn failed_commit_undoes_no_step() {
     let node = Fake::new();
     let (ended, log) = example(&node, BLOCKED_JOURNAL);
     assert_eq!(ended.unwrap_err().left, None);
-    assert_eq!(
-        (log.last(), files(&node)),
-        (Some(&"write the second file"), 2)
-    );
+    assert_eq!(log.last(), Some(&"write the second file"));
+    assert_eq!(files(&node), 2);
 }
 
 #[test]

@@ -57,7 +57,13 @@ fn change_journal(node: &Fake, key: &str, value: Value) {
 }
 
 fn database(node: &Fake) -> String {
-    fs::read_to_string(node.host.paths.at(DATABASE)).unwrap()
+    node.host.read(DATABASE)
+}
+
+/// Stops or starts the file system as a part of a change.
+fn service(transaction: &mut Transaction, control: Control<'_>, verb: Verb, undo: Verb) {
+    let done = transaction.services_with(control, verb, &["pve-cluster.service"], undo);
+    done.unwrap();
 }
 
 fn said(node: &Fake, forget: bool) -> CommandResult {
@@ -107,14 +113,8 @@ fn old_interrupted_change_waits_for_user() {
         change_journal(&node, key, value);
         let failure = begin(&node.host).unwrap_err();
         assert_eq!(failure.code(), code::REFUSED);
-        for words in [
-            words,
-            "'pvecm create lab'",
-            "'pvecm undo'",
-            "'pvecm undo --forget'",
-        ] {
-            failure.assert_contains(words);
-        }
+        failure.assert_contains_all(&[words, "'pvecm create lab'"]);
+        failure.assert_contains_all(&["'pvecm undo'", "'pvecm undo --forget'"]);
         assert_eq!(database(&node), "new");
         assert!(journal(&node).exists());
 
@@ -197,19 +197,13 @@ fn rollback_retries_only_failed_changes() {
     let directory = journal::directory(paths);
     node.host.write(DATABASE, "old");
     let mut transaction = transaction(&node);
-    let units = ["pve-cluster.service"];
-    transaction
-        .services_with(&control, Verb::Stop, &units, Verb::Start)
-        .unwrap();
+    service(&mut transaction, &control, Verb::Stop, Verb::Start);
     let key = paths.corosync("authkey");
     transaction.make_directory(&paths.corosync("")).unwrap();
     transaction.replace(&key, b"new", 0o400).unwrap();
-    transaction
-        .replace(&paths.at(DATABASE), b"new", 0o600)
-        .unwrap();
-    transaction
-        .services_with(&control, Verb::Start, &units, Verb::Stop)
-        .unwrap();
+    let path = paths.at(DATABASE);
+    transaction.replace(&path, b"new", 0o600).unwrap();
+    service(&mut transaction, &control, Verb::Start, Verb::Stop);
     // A directory at the path of the file prevents its restoration.
     fs::remove_file(&key).unwrap();
     fs::create_dir_all(key.join("x")).unwrap();
@@ -235,11 +229,8 @@ fn rollback_repeats_only_failed_service_commands() {
     let calls = RefCell::new(Vec::new());
     let done = |_: &str, _: &[&str]| Ok(());
     let mut transaction = transaction(&node);
-    for (verb, back) in [(Verb::Stop, Verb::Start), (Verb::Start, Verb::Stop)] {
-        transaction
-            .services_with(&done, verb, &["a"], back)
-            .unwrap();
-    }
+    service(&mut transaction, &done, Verb::Stop, Verb::Start);
+    service(&mut transaction, &done, Verb::Start, Verb::Stop);
     let no_start = |verb: &str, _: &[&str]| {
         calls.borrow_mut().push(verb.to_owned());
         match verb {
@@ -266,9 +257,7 @@ fn retried_rollback_stops_services_before_it_restores_files() {
         Ok(())
     };
     let mut transaction = transaction(&node);
-    transaction
-        .services_with(&control, Verb::Stop, &["pve-cluster.service"], Verb::Start)
-        .unwrap();
+    service(&mut transaction, &control, Verb::Stop, Verb::Start);
     transaction.replace(&path, b"new", 0o600).unwrap();
     // A directory at the path of the file prevents its restoration.
     fs::remove_file(&path).unwrap();

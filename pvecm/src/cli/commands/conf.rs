@@ -132,8 +132,7 @@ mod tests {
         let said = |name: &str, id| advice_if_unlisted(&conf, &name.parse().unwrap(), id);
         assert_eq!(said("n1", Some(1)), None);
         for id in [None, Some(2)] {
-            let text = said("n2", id).unwrap();
-            text.assert_contains("'pvecm leave'");
+            said("n2", id).unwrap().assert_contains("'pvecm leave'");
         }
         let text = said("m1", Some(1)).unwrap();
         text.assert_contains("'pvecm node rename n1 m1'");

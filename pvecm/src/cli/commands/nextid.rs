@@ -144,7 +144,7 @@ mod tests {
     use super::*;
     use crate::error::code;
     use crate::host::test_node::TestNode;
-    use crate::test_support::AssertText as _;
+    use crate::test_support::{AssertResult as _, AssertText as _};
 
     fn node(guests: &[u32], datacenter: &str) -> TestNode {
         let node = TestNode::mounted(&[]);
@@ -166,10 +166,8 @@ mod tests {
         assert_eq!(find(&[100, 101, 103], ""), Ok(102));
         assert_eq!(find(&[200], "next-id: lower=200,upper=300"), Ok(201));
         let full = find(&[5, 6], "next-id: lower=5,upper=7").unwrap_err();
-        assert_eq!(
-            (full.code(), full.to_string().as_str()),
-            (code::REFUSED, "unable to get any free VMID in range [5, 7]")
-        );
+        assert_eq!(full.code(), code::REFUSED);
+        full.assert_is("unable to get any free VMID in range [5, 7]");
         assert!(find(&[], "next-id: lower=5,upper=5").is_err());
     }
 
@@ -180,12 +178,10 @@ mod tests {
         node.write(conf, "cores: 1\nname: web\n[old]\nname: other\n");
         assert_eq!(find(&node, Some(101)), Ok(101));
         let taken = find(&node, Some(100)).unwrap_err();
-        let wanted = "vmid: VM 100 already exists (qemu 'web' on node 'n1')";
-        assert_eq!(taken.to_string(), wanted);
+        taken.assert_is("vmid: VM 100 already exists (qemu 'web' on node 'n1')");
         node.write(conf, "cores: 1\n[old]\nname: other\n");
         let taken = reserve(&node, Some(100)).unwrap_err();
-        let wanted = "vmid: VM 100 already exists (qemu on node 'n1')";
-        assert_eq!(taken.to_string(), wanted);
+        taken.assert_is("vmid: VM 100 already exists (qemu on node 'n1')");
     }
 
     #[test]
@@ -194,8 +190,7 @@ mod tests {
         assert_eq!(reserve(&node, None), Ok(100));
         assert_eq!(reserve(&node, None), Ok(102));
         assert_eq!(find(&node, None), Ok(103));
-        let taken = reserve(&node, Some(102)).unwrap_err();
-        taken.assert_contains("VM 102 is reserved");
+        reserve(&node, Some(102)).assert_fails("VM 102 is reserved");
         assert_eq!(reserve(&node, Some(500)), Ok(500));
     }
 

@@ -163,14 +163,10 @@ mod tests {
     #[test]
     fn qdevice_status_names_silent_server() {
         let silent = WELL.replace("Connected", "Connect failed");
-        let silent = view(
-            &conf(2),
-            Some(&silent.replace("(cast vote)", "(do not cast vote)")),
-        );
-        assert!(
-            !silent.votes && silent.text().contains("does not respond"),
-            "{silent:?}"
-        );
+        let silent = silent.replace("(cast vote)", "(do not cast vote)");
+        let silent = view(&conf(2), Some(&silent));
+        assert!(!silent.votes, "{silent:?}");
+        silent.text().assert_contains("does not respond");
         let stopped = view(&conf(2), None);
         assert!(!stopped.running && !stopped.votes, "{stopped:?}");
         stopped.text().assert_contains("'pvecm qdevice repair'");

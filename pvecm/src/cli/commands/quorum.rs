@@ -107,7 +107,7 @@ mod tests {
     use super::*;
     use crate::error::code;
     use crate::host::corosync::state::tests::state;
-    use crate::test_support::{AssertText as _, assert_error};
+    use crate::test_support::assert_error;
 
     fn node(id: u32, reachable: Option<bool>) -> Node {
         Node {
@@ -124,9 +124,8 @@ mod tests {
         let alone = state(3, &[1], false);
         let decision = decide(&alone, &nodes(Some(false))).unwrap();
         assert_eq!(decision.expected, 1);
-        decision
-            .question
-            .assert_is("Are these nodes powered off: n2 (node 2), n3 (node 3)");
+        let question = "Are these nodes powered off: n2 (node 2), n3 (node 3)";
+        assert_eq!(decision.question, question);
         let refused = |state: &State, reachable, text| {
             let failure = decide(state, &nodes(reachable)).unwrap_err();
             assert_error(&failure, code::REFUSED, text);

@@ -131,38 +131,26 @@ mod tests {
             node: "n2".to_owned(),
             note: Note::new(is_failure, "title", "what", "remedy"),
         };
-        let (offline, blind) = (
-            [problem(Kind::Node, false)],
-            [problem(Kind::Messaging, true)],
-        );
+        let offline: &[Problem] = &[problem(Kind::Node, false)];
+        let blind: &[Problem] = &[problem(Kind::Messaging, true)];
+        let begins = "problem node n2: what; remedy\n";
         let mut follower = Follower::default();
-        let looks: [&[Problem]; 11] = [
-            &offline,
-            &[],
-            &offline,
-            &[],
-            &[],
-            &offline,
-            &offline,
-            &blind,
-            &blind,
-            &[],
-            &[],
-        ];
-        let told = looks.map(|look| {
+        for (look, told) in [
+            (offline, begins),
+            (&[], ""),
+            (offline, ""),
+            (&[], ""),
+            (&[], "resolved node n2: what\n"),
+            (offline, ""),
+            (offline, begins),
+            (blind, ""),
+            (blind, "problem messaging n2: what; remedy\n"),
+            (&[], ""),
+            (&[], "resolved messaging n2: what\nresolved node n2: what\n"),
+        ] {
             let changes = follower.follow(look);
             let lines = changes.iter().map(|it| line(Format::Text, it));
-            lines.collect::<String>()
-        });
-        let begins = "problem node n2: what; remedy\n";
-        let ends = "resolved node n2: what\n";
-        let (lost, back) = (
-            "problem messaging n2: what; remedy\n",
-            "resolved messaging n2: what\nresolved node n2: what\n",
-        );
-        assert_eq!(
-            told,
-            [begins, "", "", "", ends, "", begins, "", lost, "", back]
-        );
+            assert_eq!(lines.collect::<String>(), told);
+        }
     }
 }

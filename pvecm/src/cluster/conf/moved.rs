@@ -128,11 +128,8 @@ mod tests {
 
     fn conf(links: &[u8], with_sections: bool) -> ClusterConf {
         let section = |link: &u8| format!("  interface {{\n    linknumber: {link}\n  }}\n");
-        let sections: String = links
-            .iter()
-            .filter(|_| with_sections)
-            .map(section)
-            .collect();
+        let described = links.iter().filter(|_| with_sections);
+        let sections: String = described.map(section).collect();
         let mut text = format!(
             "totem {{\n  cluster_name: c\n  config_version: 7\n{sections}}}\nnodelist {{\n"
         );
@@ -203,21 +200,13 @@ mod tests {
     #[test]
     fn impossible_move_is_explained() {
         let all: Vec<u8> = (0..=LINK_MAX).collect();
-        for (conf, node, links, error) in [
-            (
-                conf(&[0], true),
-                "n9",
-                &[0][..],
-                EditError::UnknownNode("n9".to_owned()),
-            ),
-            (conf(&[0], true), "n1", &[1], EditError::UnknownLink(1)),
-            (conf(&all, true), "n1", &all, EditError::NoSpareLink),
-        ] {
-            assert_eq!(
-                conf.address_change_steps(node, links, "10.99.0.2")
-                    .unwrap_err(),
-                error
-            );
-        }
+        let refusal = |present: &[u8], node, links: &[u8]| {
+            let steps = conf(present, true).address_change_steps(node, links, "10.99.0.2");
+            steps.unwrap_err()
+        };
+        let unknown = EditError::UnknownNode("n9".to_owned());
+        assert_eq!(refusal(&[0], "n9", &[0]), unknown);
+        assert_eq!(refusal(&[0], "n1", &[1]), EditError::UnknownLink(1));
+        assert_eq!(refusal(&all, "n1", &all), EditError::NoSpareLink);
     }
 }

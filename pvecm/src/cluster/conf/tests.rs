@@ -55,15 +55,11 @@ totem {
 ";
 
 fn links(list: &[&str]) -> BTreeMap<u8, Link> {
-    (0..)
-        .zip(list.iter().map(|text| text.parse().unwrap()))
-        .collect()
+    BTreeMap::from_iter((0..).zip(list.iter().map(|text| text.parse().unwrap())))
 }
 
 fn addresses(list: &[&str]) -> BTreeMap<u8, String> {
-    (0..)
-        .zip(list.iter().map(|text| (*text).to_owned()))
-        .collect()
+    BTreeMap::from_iter((0..).zip(list.iter().map(|text| (*text).to_owned())))
 }
 
 fn conf(text: &str) -> ClusterConf {
@@ -142,10 +138,7 @@ quorum";
         .replace("config_version: 1", "config_version: 2");
     assert_eq!(text(&conf), expected);
     conf.remove_node("n2").unwrap();
-    assert_eq!(
-        text(&conf),
-        before.replace("config_version: 1", "config_version: 3")
-    );
+    text(&conf).assert_is(&before.replace("config_version: 1", "config_version: 3"));
     let unknown = conf.remove_node("n2").unwrap_err();
     unknown.assert_is("Node/IP: n2 is not a known host of the cluster.");
     assert_eq!(conf.version(), 3);
@@ -164,16 +157,10 @@ fn put_node_replaces_whole_entry() {
 #[test]
 fn links_come_and_go_on_all_nodes() {
     let mut conf = with_node(2);
-    let at = |list: &[(&str, &str)]| -> BTreeMap<String, String> {
-        list.iter()
-            .map(|(node, at)| ((*node).to_owned(), (*at).to_owned()))
-            .collect()
-    };
-    let missing = conf
-        .add_link(2, &at(&[("n1", "10.77.2.1")]), 0)
-        .unwrap_err();
+    let at = |id| (format!("n{id}"), format!("10.77.2.{id}"));
+    let missing = conf.add_link(2, &[at(1)].into(), 0).unwrap_err();
     missing.assert_is("link 2 needs an address of node 'n2'");
-    let both = at(&[("n1", "10.77.2.1"), ("n2", "10.77.2.2")]);
+    let both = BTreeMap::from([at(1), at(2)]);
     assert_eq!(conf.add_link(1, &both, 0), Err(EditError::LinkExists(1)));
     let before = conf.version();
     conf.add_link(2, &both, 7).unwrap();
@@ -196,10 +183,8 @@ fn links_come_and_go_on_all_nodes() {
 
 #[test]
 fn admit_assigns_lowest_free_id() {
-    let conf = with_node(3);
-    let given = conf
-        .admit(&joiner("n2", &["10.77.0.2", "10.77.1.2"]))
-        .unwrap();
+    let joiner = joiner("n2", &["10.77.0.2", "10.77.1.2"]);
+    let given = with_node(3).admit(&joiner).unwrap();
     assert_eq!((given.id, given.votes, given.replaces), (2, 1, false));
 }
 
@@ -302,35 +287,25 @@ fn admit_uses_fallback_for_one_link() {
 
 #[test]
 fn verify_names_communication_faults() {
-    let conf = conf(&CREATED.replace("    ring1_addr: 10.77.1.1\n", ""));
-    assert_eq!(
-        verify(&conf, resolve).errors,
-        ["node 'n1' is missing address for link 1"]
-    );
-    let open = conf_with_names();
-    let fault = verify(&open, resolve);
+    let lacking = conf(&CREATED.replace("    ring1_addr: 10.77.1.1\n", ""));
+    let errors = verify(&lacking, resolve).errors;
+    assert_eq!(errors, ["node 'n1' is missing address for link 1"]);
+    let open = CREATED
+        .replace("secauth: on", "secauth: off")
+        .replace("ring0_addr: 10.77.0.1", "ring0_addr: n2.example.com")
+        .replace("ring1_addr: 10.77.1.1", "ring1_addr: nowhere");
+    let fault = verify(&conf(&open), resolve);
     assert_eq!(fault.errors, [""; 0]);
     assert_eq!(fault.warnings.len(), 3);
     assert!(fault.warnings[1].starts_with("ring0_addr: 'n2.example.com' resolves to '10.77.0.2'"));
     assert!(fault.warnings[2].starts_with("ring1_addr: unable to resolve 'nowhere'"));
 }
 
-fn conf_with_names() -> ClusterConf {
-    conf(
-        &CREATED
-            .replace("secauth: on", "secauth: off")
-            .replace("ring0_addr: 10.77.0.1", "ring0_addr: n2.example.com")
-            .replace("ring1_addr: 10.77.1.1", "ring1_addr: nowhere"),
-    )
-}
-
 #[test]
 fn parse_rejects_missing_version() {
     let text = CREATED.replace("  config_version: 1\n", "");
-    assert_eq!(
-        ClusterConf::parse(text.as_bytes()),
-        Err(ConfError::NoVersion)
-    );
+    let refused = ClusterConf::parse(text.as_bytes());
+    assert_eq!(refused, Err(ConfError::NoVersion));
 }
 
 proptest! {

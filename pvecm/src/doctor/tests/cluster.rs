@@ -67,15 +67,10 @@ fn link_problems_are_found() {
     found.assert_one("FAIL links ... link 1 has a latency of 10.4 ms, the limit is 10 ms");
     let found = after(|facts| link(facts).loss_percent = Some(60));
     found.assert_one("warn links ... loses 60 % of its pings");
-    let found = after(|facts| link(facts).downs = Some(5));
-    found.assert_one("warn links ... went down 5 times");
+    after(|facts| link(facts).downs = Some(5)).assert_one("warn links ... went down 5 times");
     let found = after(|facts| {
-        let messaging = messaging(facts);
-        let links = messaging
-            .status
-            .nodes
-            .iter_mut()
-            .flat_map(|node| node.links.values_mut());
+        let nodes = messaging(facts).status.nodes.iter_mut();
+        let links = nodes.flat_map(|node| node.links.values_mut());
         links.for_each(|link| link.latency_ms = None);
     });
     found.assert_one("unknown links ... not measure");
@@ -91,11 +86,8 @@ fn link_problems_are_found() {
 fn mtu_problems_are_found() {
     let found = after(|facts| {
         facts.interfaces[1].mtu = Some(9000);
-        messaging(facts).status.nodes[2]
-            .links
-            .get_mut(&1)
-            .unwrap()
-            .mtu = 8885;
+        let third = &mut messaging(facts).status.nodes[2];
+        third.links.get_mut(&1).unwrap().mtu = 8885;
     });
     found.assert_one(
         "warn mtu n2 (node 2) ... \
@@ -117,12 +109,7 @@ fn storage_on_only_network_is_found() {
     after(|facts| files(facts).storages.push(storage())).assert_none();
     let found = after(|facts| {
         files(facts).storages.push(storage());
-        let single: String = CONF
-            .lines()
-            .filter(|it| !it.contains("ring1"))
-            .map(|it| format!("{it}\n"))
-            .collect();
-        set_conf(facts, Text::Found(single.into()));
+        set_conf(facts, edited("ring1_addr", "# ring1_addr"));
     });
     found.assert_one("warn networks n1 ... storage 'nas' is on the only network");
 }
@@ -134,12 +121,9 @@ fn clock_differences_are_found() {
     found.assert_one("warn time n3 ... its clock is 7.0 s ahead of this one's ... chrony");
     let found = after(ahead(Some(-3600.0)));
     found.assert_one("FAIL time n3 ... its clock is 3600.0 s behind this one's");
-    let found = after(ahead(None));
-    found.assert_one("unknown time n3 ... does not report the time");
+    after(ahead(None)).assert_one("unknown time n3 ... does not report the time");
     let found = after(|facts| {
-        facts
-            .services
-            .insert("n3".to_owned(), Err("no service".to_owned()));
+        *facts.services.get_mut("n3").unwrap() = Err("no service".to_owned());
     });
     found.assert_one("unknown time n3 ... unknown: no service");
     let found = after(|facts| {

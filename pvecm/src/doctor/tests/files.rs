@@ -7,6 +7,11 @@ fn both(from: &'static str, to: &'static str) -> impl FnOnce(&mut Facts) {
     move |facts| set_conf(facts, edited(from, to))
 }
 
+/// Replaces both copies of the configuration.
+fn cluster_of(ids: RangeInclusive<u32>, quorum: &str) -> impl FnOnce(&mut Facts) {
+    move |facts| set_conf(facts, Text::Found(conf_of(ids, quorum).into()))
+}
+
 #[test]
 fn configuration_drift_is_found() {
     let found = after(|facts| {
@@ -42,11 +47,7 @@ fn configuration_drift_is_found() {
 fn configuration_faults_are_found() {
     let found = after(both("secauth: on", "secauth: off"));
     found.assert_one("warn configuration ... authentication/encryption is not");
-    let removed = after(|facts| {
-        let node = CONF.find("  node {\n    name: n1\n").unwrap();
-        let end = node + CONF[node..].find("  }\n").unwrap() + 4;
-        set_conf(facts, edited(&CONF[node..end], ""));
-    });
+    let removed = after(cluster_of(2..=3, ""));
     removed.assert_contains("'pvecm leave' here separates it");
     removed.assert_lacks("rm -r");
     removed.assert_lacks("--force-local");
@@ -55,13 +56,9 @@ fn configuration_faults_are_found() {
     // Every interface has a link-local address, too.
     let found = after(|facts| {
         both("ring1_addr: 10.78.0.1", "ring1_addr: 10.78.0.9")(facts);
-        let address = "fe80::1".parse().unwrap();
-        let network = Some("fe80::1/64".parse().unwrap());
-        let link_local = Interface {
-            address,
-            network,
-            ..interface(1)
-        };
+        let mut link_local = interface(1);
+        link_local.address = "fe80::1".parse().unwrap();
+        link_local.network = Some("fe80::1/64".parse().unwrap());
         facts.interfaces.push(link_local);
     });
     found.assert_contains("'pvecm link set-address 1 n1 10.78.0.1' on a member");
@@ -78,18 +75,11 @@ fn configuration_faults_are_found() {
 
 #[test]
 fn key_problems_are_found() {
-    let key = |mode, size| Some(Mode { mode, uid: 0, size });
-    for (key, words) in [
-        (None, "FAIL key ... not found"),
-        (
-            key(0o644, 256),
-            "FAIL key ... mode 0644: who reads it ... chmod 0400",
-        ),
-        (key(0o400, 5), "FAIL key ... 5 bytes are not a valid key"),
-        (key(0o600, 256), "warn key ... mode 0600"),
-    ] {
-        after(|facts| facts.authkey = key).assert_one(words);
-    }
+    let with = |key| after(|facts| facts.authkey = key);
+    with(None).assert_one("FAIL key ... not found");
+    with(file(0o644, 256)).assert_one("FAIL key ... mode 0644: who reads it ... chmod 0400");
+    with(file(0o400, 5)).assert_one("FAIL key ... 5 bytes are not a valid key");
+    with(file(0o600, 256)).assert_one("warn key ... mode 0600");
 }
 
 #[test]
@@ -101,8 +91,7 @@ fn certificate_problems_are_found() {
     );
     let found = after(|facts| content(facts).ends_in = 9 * DAY + 5);
     found.assert_one("warn certificates /etc/pve/nodes/n2/pve-ssl.pem ... expires in 9 days");
-    let found = after(|facts| content(facts).starts_in = 60);
-    found.assert_one("FAIL certificates ... not valid yet");
+    after(|facts| content(facts).starts_in = 60).assert_one("FAIL certificates ... not valid yet");
     let found = after(|facts| files(facts).certificates[1].is_signed = Some(false));
     found.assert_one("FAIL certificates ... not issued by the CA");
     let found = after(|facts| content(facts).names.clear());
@@ -122,27 +111,13 @@ fn certificate_problems_are_found() {
 
 #[test]
 fn unsuitable_settings_are_found() {
-    let quorum = |line: &'static str, nodes: usize| {
-        move |facts: &mut Facts| {
-            let provider = "  provider: corosync_votequorum\n";
-            let mut text = CONF.replace(provider, &format!("{provider}  {line}\n"));
-            for gone in nodes + 1..=3 {
-                let begin = text
-                    .find(&format!("  node {{\n    name: n{gone}\n"))
-                    .unwrap();
-                let end = begin + text[begin..].find("  }\n").unwrap() + 4;
-                text.replace_range(begin..end, "");
-            }
-            set_conf(facts, Text::Found(text.into_bytes()));
-        }
-    };
+    let quorum = |line, nodes| cluster_of(1..=nodes, line);
     let found = after(quorum("two_node: 1", 3));
     found.assert_one(
         "FAIL configuration ... 'two_node: 1' with 3 nodes ... \
          take 'two_node' out of the section quorum",
     );
-    let found = after(quorum("two_node: 1", 1));
-    found.assert_contains("'two_node: 1' with one node");
+    after(quorum("two_node: 1", 1)).assert_contains("'two_node: 1' with one node");
     let found = after(quorum("expected_votes: 2", 3));
     found.assert_one("FAIL configuration ... 'expected_votes: 2' ... have 3 votes");
     let found = after(quorum("expected_votes: 5", 3));
@@ -163,16 +138,12 @@ fn unsuitable_settings_are_found() {
 
 #[test]
 fn leftovers_of_others_are_found() {
-    let ghost = |guests: &[u32]| {
-        let guests = guests.to_vec();
-        move |facts: &mut Facts| drop(files(facts).directories.insert("old".to_owned(), guests))
-    };
-    let found = after(ghost(&[]));
+    let ghost = |guests| after(|it| drop(files(it).directories.insert("old".to_owned(), guests)));
+    let found = ghost(vec![]);
     found.assert_one(
         "warn directories /etc/pve/nodes/old ... no node 'old' ... 'pvecm delnode old --purge'",
     );
-    let found = after(ghost(&[101, 102]));
-    found.assert_one("FAIL directories ... guests are in it: 101, 102");
+    ghost(vec![101, 102]).assert_one("FAIL directories ... guests are in it: 101, 102");
     let found = after(|facts| files(facts).locks[0].age = Duration::from_secs(300));
     found.assert_one("warn locks /etc/pve/priv/lock/file-user_cfg ... taken 300 s ago");
 }
@@ -196,7 +167,7 @@ fn guests_under_old_name_are_found() {
     // On a member without its configuration, the guests belong to other nodes.
     let member = after(|facts| {
         alone("n2")(facts);
-        facts.local_conf = Text::Found(CONF.into());
+        facts.local_conf = Text::Found(conf().into());
     });
     member.assert_lacks("rename");
 }
@@ -211,6 +182,5 @@ fn renamed_node_differs_from_removed_node() {
         facts.messaging = Err("no daemon".to_owned());
     });
     found.assert_contains("'pvecm node rename other n1'");
-    let found = after(both("    name: n1\n", ""));
-    found.assert_contains("add 'name: n1' to the entry of this node");
+    after(both("    name: n1\n", "")).assert_contains("add 'name: n1' to the entry of this node");
 }

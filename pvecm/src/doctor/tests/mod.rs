@@ -8,10 +8,11 @@ mod remedies;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use corosync_client::status::{Link, Node, Ring, Status};
+use corosync_client::status::{Link, Ring, Status};
 
 use super::facts::*;
 use super::gather::{storages_of, version_of};
@@ -21,62 +22,24 @@ use crate::host::pve::{Member as Known, Members};
 use crate::host::replication::Replication;
 use crate::test_support::AssertText as _;
 
-const CONF: &str = "\
-nodelist {
-  node {
-    name: n1
-    nodeid: 1
-    ring0_addr: 10.77.0.1
-    ring1_addr: 10.78.0.1
-  }
-  node {
-    name: n2
-    nodeid: 2
-    ring0_addr: 10.77.0.2
-    ring1_addr: 10.78.0.2
-  }
-  node {
-    name: n3
-    nodeid: 3
-    ring0_addr: 10.77.0.3
-    ring1_addr: 10.78.0.3
-  }
-}
-
-quorum {
-  provider: corosync_votequorum
-}
-
-totem {
-  cluster_name: lab
-  config_version: 4
-  secauth: on
-  version: 2
-}
-";
 const DAY: i64 = 86_400;
 
-fn node(id: u32) -> Node {
-    let link = |number: u8| Link {
-        up: true,
-        from: format!("10.{}.0.1", 77 + number),
-        to: format!("10.{}.0.{id}", 77 + number),
-        mtu: 1397,
-        latency_ms: Some(0.3),
-        ups: Some(1),
-        downs: Some(0),
-        loss_percent: None,
+/// The configuration of these nodes, with two links and more lines in the section `quorum`.
+fn conf_of(ids: RangeInclusive<u32>, quorum: &str) -> String {
+    let node = |id| {
+        let links = format!("    ring0_addr: 10.77.0.{id}\n    ring1_addr: 10.78.0.{id}\n");
+        format!("  node {{\n    name: n{id}\n    nodeid: {id}\n{links}  }}\n")
     };
-    let links = if id == 1 { 0..0 } else { 0..2 };
-    Node {
-        id,
-        name: Some(format!("n{id}")),
-        votes: Some(1),
-        member: true,
-        reachable: (id != 1).then_some(true),
-        links: links.map(|number| (number, link(number))).collect(),
-        ..Node::default()
-    }
+    let nodes: String = ids.map(node).collect();
+    let quorum = format!("quorum {{\n  provider: corosync_votequorum\n{quorum}\n}}\n");
+    let totem =
+        "totem {\n  cluster_name: lab\n  config_version: 4\n  secauth: on\n  version: 2\n}\n";
+    format!("nodelist {{\n{nodes}}}\n{quorum}{totem}")
+}
+
+/// The configuration of the healthy cluster.
+fn conf() -> String {
+    conf_of(1..=3, "")
 }
 
 fn certificate(node: u32) -> Certificate {
@@ -105,6 +68,10 @@ fn healthy_ring() -> Messaging {
         onwire: Some([1, 1, 1]),
         config_version: Some(4),
     };
+    let mut nodes = state::tests::nodes(3, &[]);
+    for other in &mut nodes[1..] {
+        other.reachable = Some(true);
+    }
     Messaging {
         status: Status {
             node: 1,
@@ -114,7 +81,7 @@ fn healthy_ring() -> Messaging {
                 members: vec![1, 2, 3],
                 ..Ring::default()
             },
-            nodes: [1, 2, 3].map(node).to_vec(),
+            nodes,
             ..Status::default()
         },
         state: Some(state::tests::state(3, &[1, 2, 3], true)),
@@ -133,18 +100,10 @@ fn interface(link: u8) -> Interface {
     }
 }
 
-fn no_conflicts() -> Replication {
-    Replication {
-        conflicts: Some(0),
-        ..Replication::default()
-    }
+/// A file of root.
+fn file(mode: u32, size: u64) -> Option<Mode> {
+    Some(Mode { mode, uid: 0, size })
 }
-
-const DATABASE_MODE: Mode = Mode {
-    mode: 0o600,
-    uid: 0,
-    size: 4096,
-};
 
 /// A healthy node in a cluster of three.
 fn healthy() -> Facts {
@@ -173,7 +132,7 @@ fn healthy() -> Facts {
                 nodelist: [1, 2, 3].map(known).into(),
                 ..Members::default()
             }),
-            conf: Text::Found(CONF.into()),
+            conf: Text::Found(conf().into()),
             certificates: [1, 2, 3].map(certificate).to_vec(),
             authority_key: AuthorityKey::Good,
             locks: vec![Lock {
@@ -186,14 +145,13 @@ fn healthy() -> Facts {
             storages: Vec::new(),
             newest: Some((PathBuf::from("/etc/pve/user.cfg"), now)),
         }),
-        replication: no_conflicts(),
-        local_conf: Text::Found(CONF.into()),
+        replication: Replication {
+            conflicts: Some(0),
+            ..Replication::default()
+        },
+        local_conf: Text::Found(conf().into()),
         access: None,
-        authkey: Some(Mode {
-            mode: 0o400,
-            uid: 0,
-            size: 256,
-        }),
+        authkey: file(0o400, 256),
         resolved: BTreeMap::new(),
         messaging: Ok(healthy_ring()),
         lost_packets: BTreeMap::new(),
@@ -201,7 +159,7 @@ fn healthy() -> Facts {
         database: Database::Good {
             version: 77,
             notes: Vec::new(),
-            mode: Some(DATABASE_MODE),
+            mode: file(0o600, 4096),
         },
         backup: None,
         disk: Ok(Disk {
@@ -288,7 +246,7 @@ fn link(facts: &mut Facts) -> &mut Link {
 }
 
 fn edited(from: &str, to: &str) -> Text {
-    Text::Found(CONF.replace(from, to).into())
+    Text::Found(conf().replace(from, to).into())
 }
 
 #[test]
@@ -321,10 +279,8 @@ fn storage_and_version_formats_are_parsed() {
     let show = |it: &Storage| format!("{} {}", it.name, it.address);
     let shown = Vec::from_iter(storages_of(text).iter().map(show)).join(", ");
     shown.assert_is("nas 10.1.0.5, ceph 10.2.0.1, ceph 10.2.0.2, ceph 10.2.0.3");
-    assert_eq!(
-        version_of("Corosync Cluster Engine, version '3.1.7'\n"),
-        Some("3.1.7".to_owned())
-    );
+    let corosync = "Corosync Cluster Engine, version '3.1.7'\n";
+    assert_eq!(version_of(corosync), Some("3.1.7".to_owned()));
     assert_eq!(version_of("pmxcfs 0.1.0\n"), Some("0.1.0".to_owned()));
     assert_eq!(version_of("hello\n"), None);
 }

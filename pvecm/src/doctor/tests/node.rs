@@ -7,13 +7,7 @@ use crate::test_support::assert_error;
 
 #[test]
 fn mount_problems_are_found() {
-    let unmounted = |mount: Mount| {
-        move |facts: &mut Facts| {
-            facts.mount = mount;
-            facts.files = None;
-        }
-    };
-    let all = |mount| after(unmounted(mount));
+    let all = |mount| after(|facts| (facts.mount, facts.files) = (mount, None));
     all(Mount::Absent(0))
         .assert_contains("FAIL mount /etc/pve: the cluster file system is not mounted ->");
     all(Mount::Absent(3)).assert_contains("its mountpoint has 3 entries");
@@ -73,31 +67,17 @@ fn database_and_disk_problems_are_found() {
     let odd = |mode| Database::Good {
         version: 1,
         notes: vec!["odd".to_owned()],
-        mode: Some(Mode {
-            mode,
-            uid: 0,
-            size: 1,
-        }),
+        mode: file(mode, 1),
     };
-    let found = after(|facts| facts.database = odd(0o600));
-    found.assert_one("warn database ... odd");
+    after(|facts| facts.database = odd(0o600)).assert_one("warn database ... odd");
     let found = after(|facts| facts.database = odd(0o644));
     found.0[1].assert_contains("mode 0644: others may read");
-    let disk = |free, files| {
-        Ok(Disk {
-            free,
-            size: 1 << 40,
-            files,
-        })
-    };
-    let found = after(|facts| facts.disk = disk(5 << 20, None));
-    found.assert_one("FAIL disk ... 5 MiB of");
-    let found = after(|facts| facts.disk = disk(500 << 20, None));
-    found.assert_one("warn disk ... 500 MiB of");
-    let found = after(|facts| facts.disk = disk(1 << 39, Some(3)));
-    found.assert_one("FAIL disk ... room for 3 files");
-    let found = after(|facts| facts.disk = Err("?".to_owned()));
-    found.assert_one("unknown disk");
+    let size = 1 << 40;
+    let disk = |free, files| Ok(Disk { free, size, files });
+    after(|facts| facts.disk = disk(5 << 20, None)).assert_one("FAIL disk ... 5 MiB of");
+    after(|facts| facts.disk = disk(500 << 20, None)).assert_one("warn disk ... 500 MiB of");
+    after(|facts| facts.disk = disk(1 << 39, Some(3))).assert_one("FAIL disk ... room for 3 files");
+    after(|facts| facts.disk = Err("?".to_owned())).assert_one("unknown disk");
 }
 
 #[test]
@@ -142,8 +122,7 @@ fn replication_names_conflicts_and_limiting_nodes() {
     let found =
         after(|facts| facts.replication.limited_by = vec!["n2".to_owned(), "n3".to_owned()]);
     found.assert_one("warn replication ... limited by n2, n3");
-    let found = after(|facts| facts.replication.conflicts = None);
-    found.assert_one("unknown replication");
+    after(|facts| facts.replication.conflicts = None).assert_one("unknown replication");
 }
 
 #[test]
@@ -171,8 +150,7 @@ fn web_server_and_stale_keys_are_reported() {
     found.assert_one("warn access ... TLS keys ... nginx ... group = root");
     after(with("www-data", &[], false)).assert_none();
     after(with("backup", &["restic"], false)).assert_none();
-    let found = after(with("root", &[], true));
-    found.assert_one("pvecm-ssh-keys");
+    after(with("root", &[], true)).assert_one("pvecm-ssh-keys");
 }
 
 #[test]
@@ -191,8 +169,7 @@ fn old_backup_is_found() {
         facts.backup = newest(&dir.path().join("config.db"));
     };
     after(|facts| found(facts, 2)).assert_none();
-    let found = after(|facts| found(facts, 3));
-    found.assert_one("warn backup ... 3 days old");
+    after(|facts| found(facts, 3)).assert_one("warn backup ... 3 days old");
     let found = after(|facts| facts.backup = Some(Backup::NoneSince(facts.now - day * 3)));
     found.assert_one("warn backup ... none yet");
 }

@@ -9,7 +9,7 @@ const CONNECTED: &str = "State:\tConnected\n";
 
 /// A node whose cluster has the vote of a server.
 fn with_device(facts: &mut Facts) -> &mut QDevice {
-    let mut conf = ClusterConf::parse(CONF.as_bytes()).unwrap();
+    let mut conf = ClusterConf::parse(conf().as_bytes()).unwrap();
     conf.put_device("10.77.0.9".parse().unwrap());
     // The votes are not checked here.
     conf.set_version(4);

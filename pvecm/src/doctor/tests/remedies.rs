@@ -2,7 +2,8 @@
 //! commands of the finding, and checks that the finding is gone.
 
 use std::ffi::OsString;
-use std::fs::{self, File, FileTimes, Permissions};
+use std::fs::{self, File, Permissions};
+use std::ops::Deref;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command as Process;
 
@@ -11,6 +12,7 @@ use crate::change::delnode;
 use crate::cli::Command;
 use crate::doctor::gather::{outdated, read_files};
 use crate::host::changes::{Changes, Mode as Way};
+use crate::host::command::program;
 use crate::host::keys::cert;
 use crate::host::keys::cert::tests::install;
 use crate::host::system::ThisMachine;
@@ -49,6 +51,14 @@ struct Node {
     host: TestNode,
 }
 
+impl Deref for Node {
+    type Target = TestNode;
+
+    fn deref(&self) -> &TestNode {
+        &self.host
+    }
+}
+
 impl Node {
     /// A healthy member of a cluster of three.
     fn new() -> Self {
@@ -57,8 +67,8 @@ impl Node {
         install(&node.host, unix_time());
         let members = r#"{"nodename":"n1","nodelist":{"n1":{"id":1,"online":1,"ip":"10.77.0.1"}}}"#;
         let guests = r#"{"version":1,"ids":{"100":{"node":"n1","type":"qemu"}}}"#;
-        node.configure(CONF);
-        node.write(KEY, &"k".repeat(256));
+        node.configure(&conf());
+        node.write(KEY, "k".repeat(256));
         node.write("etc/hosts", "127.0.0.1 localhost\n10.77.0.1 n1\n");
         node.write("etc/pve/.members", members);
         node.write("etc/pve/.vmlist", guests);
@@ -78,7 +88,7 @@ impl Node {
     /// Writes the cluster's configuration, which the cluster file system copies for Corosync.
     fn configure(&self, text: &str) {
         for path in ["etc/pve/corosync.conf", "etc/corosync/corosync.conf"] {
-            self.host.write(path, text);
+            self.write(path, text);
         }
     }
 
@@ -88,14 +98,6 @@ impl Node {
         let mut bad = self.bad();
         assert_eq!(bad.len(), 1, "{bad:#?}");
         bad.remove(0)
-    }
-
-    fn write(&self, path: &str, text: &str) {
-        self.host.write(path, text);
-    }
-
-    fn remove(&self, path: &str) {
-        fs::remove_file(self.host.paths.at(path)).unwrap();
     }
 
     fn set_mode(&self, path: &str, mode: u32) {
@@ -114,13 +116,10 @@ impl Node {
             key.uid = 0;
         }
         let hosts = self.host.read("etc/hosts");
-        let line = hosts
-            .lines()
-            .find(|line| line.split(' ').skip(1).any(|name| name == "n1"));
-        let address = line.and_then(|line| line.split(' ').next()?.parse().ok());
-        facts.addresses = address
-            .map(|address| vec![address])
-            .ok_or_else(|| "no entry".to_owned());
+        let is_own = |line: &&str| line.split(' ').skip(1).any(|name| name == "n1");
+        let line = hosts.lines().find(is_own);
+        let address = line.and_then(|line| Some(vec![line.split(' ').next()?.parse().ok()?]));
+        facts.addresses = address.ok_or_else(|| "no entry".to_owned());
         facts
     }
 
@@ -135,13 +134,13 @@ impl Node {
         if let Some((_, change)) = remedy.split_once("of /etc/hosts from '") {
             let (from, to) = change.split_once("' to '").unwrap();
             let to = to.trim_end_matches('\'');
-            self.write("etc/hosts", &hosts.replace(from, to));
+            self.write("etc/hosts", hosts.replace(from, to));
         } else if let Some((_, line)) = remedy.split_once("add the line '") {
             let (line, _) = line.split_once('\'').unwrap();
-            self.write("etc/hosts", &format!("{line}\n{hosts}"));
+            self.write("etc/hosts", format!("{line}\n{hosts}"));
         } else if remedy.starts_with("copy it from another node") {
             fs::remove_file(self.host.paths.at(KEY)).ok();
-            self.write(KEY, &"k".repeat(256));
+            self.write(KEY, "k".repeat(256));
         } else if remedy.contains("or move it away on n1") {
             fs::remove_file(self.host.paths.node("n1", "pveproxy-ssl.pem")).unwrap();
         }
@@ -174,11 +173,7 @@ impl Node {
             "sysctl() {{ shift; for set; do name=${{set%%=*}}; \
              echo \"${{set#*=}}\" > {root}/proc/sys/${{name//.//}}; done; }}\n{command}"
         );
-        let output = Process::new("bash")
-            .args(["-ec", &script])
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "{command}: {output:?}");
+        program("bash", ["-ec", &script]).output().unwrap();
     }
 
     fn repair(&self) {
@@ -303,9 +298,7 @@ fn remedy_of_copied_directory_spares_node() {
 fn directory_with_guests_is_never_removed() {
     for path in ["gone/lxc", "a b/qemu-server", "$(x)/copy/of/lxc"] {
         let node = Node::new();
-        let directory = node.host.paths.pve("nodes").join(path);
-        fs::create_dir_all(&directory).unwrap();
-        fs::write(directory.join("777.conf"), "x").unwrap();
+        node.write(&format!("etc/pve/nodes/{path}/777.conf"), "x");
         let finding = node.only();
         finding.what.assert_contains("guests are in it: 777");
         assert_eq!(commands(finding.remedy.as_ref().unwrap()), [""; 0]);
@@ -320,10 +313,7 @@ fn remedy_of_removed_node_keeps_copy() {
         );
     });
     let backups = fs::read_dir(node.host.paths.database("backup")).unwrap();
-    let copies = backups.filter(|it| {
-        let path = it.as_ref().unwrap().path();
-        path.join("host.fw").exists()
-    });
+    let copies = backups.filter(|it| it.as_ref().unwrap().path().join("host.fw").exists());
     assert_eq!(copies.count(), 1);
 }
 
@@ -334,8 +324,7 @@ fn remedy_of_lock_works_with_odd_names() {
             let path = node.host.paths.pve("priv/lock").join(name);
             fs::create_dir(&path).unwrap();
             let hour_ago = std::time::UNIX_EPOCH + unix_time() - Duration::from_secs(3600);
-            let times = FileTimes::new().set_modified(hour_ago);
-            File::open(path).unwrap().set_times(times).unwrap();
+            File::open(path).unwrap().set_modified(hour_ago).unwrap();
         });
     }
 }
@@ -393,12 +382,11 @@ fn remedies_of_certificates_work() {
 fn remedies_of_settings_work() {
     for line in ["two_node: 1", "expected_votes: 2", "expected_votes: 5"] {
         let node = Node::new();
-        let provider = "  provider: corosync_votequorum\n";
-        node.configure(&CONF.replace(provider, &format!("{provider}  {line}\n")));
+        node.configure(&conf_of(1..=3, line));
         let (key, _) = line.split_once(':').unwrap();
         let remedy = node.only().remedy.unwrap();
         remedy.assert_starts_with(&format!("take '{key}' out of the section quorum"));
-        node.configure(CONF);
+        node.configure(&conf());
         assert_eq!(node.bad(), []);
     }
 }
@@ -416,11 +404,11 @@ fn remedies_of_invalid_configuration_work() {
         ("quorum {", "quorum", "correct it in a copy"),
     ] {
         let node = Node::new();
-        node.configure(&CONF.replace(valid, invalid));
+        node.configure(&conf().replace(valid, invalid));
         let bad = node.bad();
         let remedies = Vec::from_iter(bad.into_iter().filter_map(|it| it.remedy));
         remedies.join("\n").assert_contains(words);
-        node.configure(CONF);
+        node.configure(&conf());
         assert_eq!(node.bad(), []);
     }
 }
@@ -473,9 +461,11 @@ fn remedy_of_request_limits_works() {
 fn remedy_of_file_from_future_works() {
     mends("time ... in the future", |node| {
         let path = node.host.paths.pve("user.cfg");
-        let times = FileTimes::new()
-            .set_modified(std::time::UNIX_EPOCH + unix_time() + Duration::from_secs(3600));
-        File::create(path).unwrap().set_times(times).unwrap();
+        let in_an_hour = std::time::UNIX_EPOCH + unix_time() + Duration::from_secs(3600);
+        File::create(path)
+            .unwrap()
+            .set_modified(in_an_hour)
+            .unwrap();
     });
 }
 
@@ -515,17 +505,14 @@ fn remedies_of_interrupted_command_work() {
 fn remedy_of_outdated_program_works() {
     const NAME: &str = "pvecm-test-old";
     let directory = tempfile::tempdir().unwrap();
-    let program = directory.path().join(NAME);
+    let path = directory.path().join(NAME);
     let install = || {
         // In a process of its own: a file that this one has open for writing cannot be run.
         let script = "cp \"$(command -v sleep)\" \"$0.new\" && mv \"$0.new\" \"$0\"";
-        let status = Process::new("bash")
-            .args(["-c", script])
-            .arg(&program)
-            .status();
-        assert!(status.unwrap().success());
+        let args = ["-c", script, path.to_str().unwrap()];
+        program("bash", args).output().unwrap();
     };
-    let start = || Process::new(&program).arg("60").spawn().unwrap();
+    let start = || Process::new(&path).arg("60").spawn().unwrap();
     let found = || {
         after(|facts| {
             facts.programs.push(Program {

@@ -54,10 +54,8 @@ fn missing_nodes_are_one_problem_each() {
         (&[1, 2], Level::Warn, "lab continues without n3", 1),
         (&[1], Level::Fail, "n1 is isolated and read-only", 3),
     ] {
-        assert_eq!(
-            cluster(members).verdict(),
-            (level, sentence.to_owned(), count)
-        );
+        let expected = (level, sentence.to_owned(), count);
+        assert_eq!(cluster(members).verdict(), expected);
     }
 }
 
@@ -71,14 +69,8 @@ fn most_urgent_problem_is_the_headline() {
     it.replication.nodes[2].left_behind = true;
     assert_eq!(it.verdict().1, "n3 does not keep up with the changes");
     it.replication.nodes[1].mounted = false;
-    assert_eq!(
-        it.verdict(),
-        (
-            Level::Warn,
-            "pve-cluster is not running on n2".to_owned(),
-            4
-        )
-    );
+    let sentence = "pve-cluster is not running on n2".to_owned();
+    assert_eq!(it.verdict(), (Level::Warn, sentence, 4));
     it.replication.read_only = Some("disk full".to_owned());
     it.replication.nodes[0].read_only = it.replication.read_only.clone();
     assert_eq!(it.verdict(), (Level::Fail, "n1: read-only".to_owned(), 5));

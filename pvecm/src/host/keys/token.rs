@@ -458,25 +458,23 @@ impl Claim {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::test_node::TestNode;
     use std::sync::Barrier;
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    fn tokens() -> (tempfile::TempDir, Tokens) {
-        let directory = tempfile::tempdir().unwrap();
-        let tokens = Tokens::new(&Paths::below(directory.path()));
-        (directory, tokens)
-    }
-
-    fn n1() -> NodeName {
-        "n1".parse().unwrap()
+    /// A node and its tokens, one of which it has just issued.
+    fn issued(lifetime: Duration) -> (TestNode, Tokens, TokenId, TokenSecret) {
+        let node = TestNode::new("n1", &[]);
+        let tokens = Tokens::new(&node.paths);
+        assert_eq!(tokens.list().unwrap(), []);
+        let (id, secret) = tokens.create(&node.name, lifetime).unwrap();
+        (node, tokens, id, secret)
     }
 
     #[test]
     fn token_admits_one_node() {
-        let (_directory, tokens) = tokens();
-        assert_eq!(tokens.list().unwrap(), []);
-        let (id, secret) = tokens.create(&n1(), HOUR).unwrap();
+        let (_node, tokens, id, secret) = issued(HOUR);
         assert_eq!(tokens.list().unwrap()[0].id, id.to_string());
         tokens.check(&id, &secret).unwrap();
         let claim = tokens.claim(&id, &secret).unwrap();
@@ -494,16 +492,14 @@ mod tests {
 
     #[test]
     fn unused_token_is_released() {
-        let (_directory, tokens) = tokens();
-        let (id, secret) = tokens.create(&n1(), HOUR).unwrap();
+        let (_node, tokens, id, secret) = issued(HOUR);
         tokens.claim(&id, &secret).unwrap().release().unwrap();
         tokens.check(&id, &secret).unwrap();
     }
 
     #[test]
     fn concurrent_claims_of_token_have_one_winner() {
-        let (_directory, tokens) = tokens();
-        let (id, secret) = tokens.create(&n1(), HOUR).unwrap();
+        let (_node, tokens, id, secret) = issued(HOUR);
         let start = Barrier::new(8);
         let winners = std::thread::scope(|scope| {
             let claim = || {
@@ -519,11 +515,10 @@ mod tests {
 
     #[test]
     fn expired_revoked_and_unknown_tokens_are_rejected() {
-        let (_directory, tokens) = tokens();
-        let (id, secret) = tokens.create(&n1(), Duration::ZERO).unwrap();
+        let (node, tokens, id, secret) = issued(Duration::ZERO);
         assert_eq!(tokens.check(&id, &secret), Err(TokenRefused::Expired));
         assert_eq!(tokens.list().unwrap(), []);
-        let (other_id, other) = tokens.create(&n1(), HOUR).unwrap();
+        let (other_id, other) = tokens.create(&node.name, HOUR).unwrap();
         // Issuing a token removes expired ones.
         assert_eq!(tokens.check(&id, &secret), Err(TokenRefused::Unknown));
         assert_eq!(tokens.check(&other_id, &secret), Err(TokenRefused::Unknown));
@@ -534,25 +529,16 @@ mod tests {
 
     #[test]
     fn token_file_is_private_without_secret() {
-        use std::os::unix::fs::PermissionsExt as _;
-        let (directory, tokens) = tokens();
-        let (id, secret) = tokens.create(&n1(), HOUR).unwrap();
-        let path = directory
-            .path()
-            .join(format!("etc/pve/priv/join-tokens/{id}.json"));
-        let text = fs::read_to_string(&path).unwrap();
-        assert!(!text.contains(secret.0.as_str()));
-        assert_eq!(
-            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
-            0o600
-        );
+        let (node, _, id, secret) = issued(HOUR);
+        let path = format!("etc/pve/priv/join-tokens/{id}.json");
+        assert!(!node.read(&path).contains(secret.0.as_str()));
+        assert_eq!(node.mode(&path), 0o600);
         assert_eq!(format!("{secret:?}"), "TokenSecret");
     }
 
     #[test]
     fn token_is_parsed_from_text() {
-        let (_directory, tokens) = tokens();
-        let (id, secret) = tokens.create(&n1(), HOUR).unwrap();
+        let (_, _, id, secret) = issued(HOUR);
         let token = JoinToken {
             id,
             secret,

@@ -134,11 +134,8 @@ mod tests {
     fn reservation_lasts_five_seconds() {
         let (node, _) = node(2);
         let note = node.paths.at("var/tmp/pve-reserved-ports");
-        std::fs::write(
-            &note,
-            "60000 100\n60001 95\n60002 96\nx y\n60003\n70000 100\n",
-        )
-        .unwrap();
+        let text = "60000 100\n60001 95\n60002 96\nx y\n60003\n70000 100\n";
+        std::fs::write(&note, text).unwrap();
         let kept: Vec<u16> = read(&note, 100).into_keys().collect();
         assert_eq!(kept, [60000, 60002]);
     }
@@ -151,10 +148,7 @@ mod tests {
         std::fs::write(&secret, "60000 99999999999\n").unwrap();
         std::os::unix::fs::symlink(&secret, &note).unwrap();
         assert_eq!(port(&listen(&node.paths, ip).unwrap()), FIRST);
-        assert_eq!(
-            std::fs::read_to_string(&secret).unwrap(),
-            "60000 99999999999\n"
-        );
+        assert_eq!(node.read("var/secret"), "60000 99999999999\n");
         assert!(note.symlink_metadata().unwrap().is_file());
     }
 

@@ -241,7 +241,7 @@ mod tests {
     use super::*;
     use crate::host::keys::cert::tests::self_signed;
     use crate::host::test_node::TestNode;
-    use crate::test_support::AssertText as _;
+    use crate::test_support::{AssertResult as _, AssertText as _};
 
     const CONF: &str = "totem {\n  cluster_name: lab\n  config_version: 3\n  interface {\n    \
                         linknumber: 0\n  }\n  interface {\n    linknumber: 1\n    \
@@ -261,10 +261,8 @@ mod tests {
     fn join_information_has_two_formats() {
         let host = host();
         let (certificate, _) = self_signed(crate::host::unix_time());
-        host.write(
-            "etc/pve/nodes/n1/pve-ssl.pem",
-            certificate.to_pem().unwrap(),
-        );
+        let pem = certificate.to_pem().unwrap();
+        host.write("etc/pve/nodes/n1/pve-ssl.pem", pem);
         let shown = fingerprint(&host, "n1").unwrap();
         let conf = ConfView::read(&host.paths).unwrap().unwrap();
         let info = join_info(&host, &conf, "n1").unwrap();
@@ -300,10 +298,7 @@ mod tests {
 
     #[test]
     fn names_are_resolved_only_without_address() {
-        let node = |ring: &str| {
-            let node = json!({"ring0_addr": ring});
-            node.as_object().cloned().unwrap()
-        };
+        let node = |ring: &str| json!({"ring0_addr": ring}).as_object().cloned().unwrap();
         let nodes = [
             ("n1", "10.0.0.1"),
             ("n2", "10.0.0.2"),
@@ -322,8 +317,7 @@ mod tests {
     fn join_information_needs_certificate() {
         let host = host();
         let conf = ConfView::read(&host.paths).unwrap().unwrap();
-        let text = join_info(&host, &conf, "n1").unwrap_err().to_string();
-        text.assert_contains("updatecerts");
+        join_info(&host, &conf, "n1").assert_fails("updatecerts");
     }
 
     #[test]

@@ -292,15 +292,19 @@ mod tests {
     use crate::test_support::AssertText as _;
     use proptest::prelude::*;
 
-    fn run(host: &Host, script: &str, input: &str) -> (Upid, Value) {
-        let work = Work {
+    /// The work of a shell.
+    fn work(script: &str, input: &str) -> Work {
+        Work {
             kind: "clusterjoin",
             id: String::new(),
             user: "root@pam".to_owned(),
             args: vec!["-c".to_owned(), script.to_owned()],
             input: Zeroizing::new(input.to_owned()),
-        };
-        let upid = start(host, Path::new("/bin/sh"), work).unwrap();
+        }
+    }
+
+    fn run(host: &Host, script: &str, input: &str) -> (Upid, Value) {
+        let upid = start(host, Path::new("/bin/sh"), work(script, input)).unwrap();
         let ended = until(Duration::from_secs(30), || {
             let status = status(&host.paths, &upid).unwrap();
             (status["status"] == "stopped").then_some(status)
@@ -341,16 +345,7 @@ mod tests {
         let log = host.paths.at("log");
         // Like `systemd-run`, it replaces itself with the program.
         let apart = ["/bin/sh", "-c", r#"echo "$$"; exec "$@""#, "apart"];
-        let work = Work {
-            kind: "clusterjoin",
-            id: String::new(),
-            user: "root@pam".to_owned(),
-            args: vec![
-                "-c".to_owned(),
-                "read word; echo $PPID $word $PVECM_TASK".to_owned(),
-            ],
-            input: Zeroizing::new("secret\n".to_owned()),
-        };
+        let work = work("read word; echo $PPID $word $PVECM_TASK", "secret\n");
         let apart = apart.map(str::to_owned);
         let file = new_log(&log).unwrap();
         let mut child = spawn(&apart, Path::new("/bin/sh"), &work, file).unwrap();

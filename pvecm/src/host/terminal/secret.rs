@@ -197,10 +197,8 @@ mod tests {
         assert_eq!(from_file(&path).unwrap_err().code(), 2);
         std::fs::write(&path, "x".repeat(SECRET_MAX + 1)).unwrap();
         assert_eq!(from_file(&path).unwrap_err().code(), 2);
-        assert_eq!(
-            from_file(&directory.path().join("no")).unwrap_err().code(),
-            2
-        );
+        let absent = directory.path().join("no");
+        assert_eq!(from_file(&absent).unwrap_err().code(), 2);
     }
 
     #[test]

@@ -1,9 +1,8 @@
 //! Tests of a node that joins again while it is still in a cluster.
 
-use std::fs;
-
+use super::checks::only;
 use super::steps::FakePeer;
-use super::{facts, in_cluster, own_entry, plan};
+use super::{again, facts, in_cluster, own_entry};
 use crate::change::join::checks::{cluster, leaving, local};
 use crate::change::join::{Plan, leave_and_join};
 use crate::change::tests::fake::Fake;
@@ -11,14 +10,13 @@ use crate::error::CommandResult;
 use crate::host::lock::NodeLock;
 use crate::host::remote::peer::ClusterNode;
 use crate::host::system::Machine as _;
-use crate::test_support::AssertText as _;
+use crate::test_support::{AssertText as _, assert_error};
 
 /// The plan of a node that leaves its cluster first.
 fn leaves() -> Plan {
     Plan {
-        again: true,
         leaves: true,
-        ..plan()
+        ..again()
     }
 }
 
@@ -30,11 +28,7 @@ fn rejoin(machine: &Fake, peer: &mut FakePeer, dry_run: bool) -> CommandResult {
             return Ok(None);
         }
         let lock = NodeLock::take(&machine.host.paths.at("var/lock/pvecm.lock"))?;
-        let again = Plan {
-            again: true,
-            ..plan()
-        };
-        Ok(Some((lock, again)))
+        Ok(Some((lock, again())))
     };
     leave_and_join(&machine.host, &mut leaves(), &leave, peer, machine)
 }
@@ -53,10 +47,8 @@ fn readd_checks_then_leaves_then_joins() {
     ];
     let mut rest = said.as_str();
     for line in order {
-        let (_, after) = rest
-            .split_once(line)
-            .unwrap_or_else(|| panic!("{line}: {said}"));
-        rest = after;
+        rest.assert_contains(line);
+        rest = rest.split_once(line).unwrap().1;
     }
     assert_eq!(peer.requests.len(), 1);
 }
@@ -78,14 +70,10 @@ fn readd_gives_back_votes_of_old_entry() {
 #[test]
 fn readd_fails_check_before_leaving() {
     type Spoil = fn(&mut FakePeer);
-    let cases: [(Spoil, &str, i32); 4] = [
+    let cases: [(Spoil, &str, u8); 4] = [
         (|peer| peer.facts.quorate = Some(false), "has no quorum", 3),
         (|peer| peer.facts.cluster = None, "is not in a cluster", 2),
-        (
-            |peer| peer.facts.links = vec![0, 1],
-            "give --link0 --link1",
-            2,
-        ),
+        (|it| it.facts.links = vec![0, 1], "give --link0 --link1", 2),
         (|peer| peer.broken = Some("no answer"), "no answer", 1),
     ];
     for (spoil, why, exit) in cases {
@@ -94,8 +82,7 @@ fn readd_fails_check_before_leaving() {
         let mut peer = FakePeer::new();
         spoil(&mut peer);
         let failure = rejoin(&machine, &mut peer, false).unwrap_err();
-        failure.assert_contains(why);
-        assert_eq!(i32::from(failure.code()), exit, "{failure}");
+        assert_error(&failure, exit, why);
         machine.said().assert_lacks("LEAVE");
         assert_eq!(machine.tree(), before);
     }
@@ -116,15 +103,12 @@ fn readd_dry_run_shows_leave_and_join() {
 #[test]
 fn leaving_check_ignores_what_leave_removes() {
     let machine = in_cluster();
-    let paths = &machine.host.paths;
     let guests = |node: &str| {
         let list = format!(r#"{{"version":1,"ids":{{"100":{{"node":"{node}","type":"qemu"}}}}}}"#);
-        fs::write(paths.pve(".vmlist"), list).unwrap();
+        machine.host.write("etc/pve/.vmlist", list);
         let found = leaving(&machine.host, &machine, &mut Default::default(), None);
         let texts = found.faults.into_iter().map(|fault| fault.text);
-        texts
-            .filter(|text| !text.contains("MiB"))
-            .collect::<Vec<_>>()
+        Vec::from_iter(texts.filter(|text| !text.contains("MiB")))
     };
     // Other nodes' guests stay in the cluster that it leaves.
     assert_eq!(guests("n1"), [""; 0]);
@@ -141,8 +125,7 @@ fn readd_accepts_own_online_entry() {
     let machine = Fake::joining();
     // The online entry is not this node.
     let found = cluster("n1", &facts, &leaves(), &machine);
-    let text = &found.faults[0].text;
-    text.assert_contains("give this host another name");
+    only(&found, "give this host another name");
     machine.ring.runs.set(true);
     let found = cluster("n1", &facts, &leaves(), &machine);
     assert!(found.faults.is_empty(), "{found:?}");

@@ -1,9 +1,8 @@
 //! Tests of the API client over TLS.
 
 use std::cell::RefCell;
-use std::net::TcpListener;
 
-use super::member::{Answer, Member, PASSWORD, Seen, TOKEN, no, ok};
+use super::member::{Answer, Member, PASSWORD, TOKEN, listen, no, ok};
 use super::{facts, plan};
 use crate::cluster::value::Fingerprint;
 use crate::cluster::version::Version;
@@ -12,7 +11,7 @@ use crate::host::remote::api::{Ask, Credentials, Session, authenticate};
 use crate::host::remote::client::{Client, Target, Trust};
 use crate::host::remote::peer::{NotAdmitted, Peer as _, VmidOwner};
 use crate::host::terminal::secret::Secret;
-use crate::test_support::{AssertText as _, assert_error};
+use crate::test_support::{AssertResult as _, AssertText as _, assert_error};
 
 /// Gives fixed answers and records the questions.
 #[derive(Default)]
@@ -80,7 +79,7 @@ fn untrusted(port: u16, trust: Trust) -> CommandError {
 /// Why the node is not added by a member that answers its request like this.
 fn not_admitted(status: &str, body: &str) -> NotAdmitted {
     let answer = (status.to_owned(), body.to_owned());
-    let member = Member::start(at("POST /api2/json/cluster/config/nodes/n2", answer));
+    let member = answering("POST /api2/json/cluster/config/nodes/n2", answer);
     session(&member).admit(&plan().request).unwrap_err()
 }
 
@@ -88,8 +87,9 @@ fn usual() -> Member {
     Member::start(|_| None)
 }
 
-fn at(line: &'static str, answer: Answer) -> impl Fn(&Seen) -> Option<Answer> + Send + Sync {
-    move |seen| (seen.line == line).then(|| answer.clone())
+/// A member that has this answer to one request.
+fn answering(line: &'static str, answer: Answer) -> Member {
+    Member::start(move |seen| (seen.line == line).then(|| answer.clone()))
 }
 
 #[test]
@@ -109,10 +109,8 @@ fn password_session_reads_cluster_and_adds_node() {
     session.withdraw(&"n2".parse().unwrap()).unwrap();
     let seen = member.seen();
     let asked = seen.iter().find(|seen| seen.line.contains("nodes/n2"));
-    assert_eq!(
-        asked.unwrap().body,
-        "new_node_ip=10.77.0.2&apiversion=1&probation=1"
-    );
+    let body = "new_node_ip=10.77.0.2&apiversion=1&probation=1";
+    assert_eq!(asked.unwrap().body, body);
 }
 
 #[test]
@@ -123,11 +121,9 @@ fn session_reads_program_and_version() {
         (no("501 Method 'GET /version' not implemented"), None),
         (no("403 Permission check failed"), None),
     ] {
-        let member = Member::start(at("GET /api2/json/version", answer));
-        assert_eq!(
-            token_session(&member, TOKEN).facts().unwrap().version,
-            version
-        );
+        let member = answering("GET /api2/json/version", answer);
+        let found = token_session(&member, TOKEN).facts().unwrap();
+        assert_eq!(found.version, version);
     }
 }
 
@@ -157,16 +153,13 @@ fn login_rejects_invalid_credentials() {
     let wrong = Credentials::Password(Secret::new("guess"));
     let failure = login(&member, &wrong, &FakePrompt::default()).unwrap_err();
     assert_error(&failure, 2, "401 authentication failure");
-    assert!(!failure.to_string().contains("guess"));
+    failure.assert_lacks("guess");
 
-    let failure = token_session(&member, "PVEJoinToken=0011:bad")
-        .facts()
-        .unwrap_err();
+    let refusal = |member, token| token_session(member, token).facts().unwrap_err();
+    let failure = refusal(&member, "PVEJoinToken=0011:bad");
     assert_error(&failure, 2, "'pvecm token'");
-
     let old = Member::start(|_| Some(no("401 the token has expired")));
-    let failure = token_session(&old, TOKEN).facts().unwrap_err();
-    assert_error(&failure, 2, "expired");
+    assert_error(&refusal(&old, TOKEN), 2, "expired");
 }
 
 #[test]
@@ -175,15 +168,10 @@ fn session_sends_nothing_to_wrong_certificate() {
     let trust = Trust::Pinned(Fingerprint::new([1; 32]));
     let failure = untrusted(member.port, trust);
     assert_eq!(failure.code(), 2);
-    let text = failure.to_string();
     let wanted = format!("fingerprint '{}' not verified, abort!", member.fingerprint);
-    assert!(text.starts_with(&wanted), "{text}");
-    let login = Session::login(
-        client(member.port),
-        trust,
-        &password(),
-        &FakePrompt::default(),
-    );
+    failure.assert_starts_with(&wanted);
+    let person = FakePrompt::default();
+    let login = Session::login(client(member.port), trust, &password(), &person);
     assert!(login.is_err());
     assert!(member.seen().is_empty());
 }
@@ -196,17 +184,11 @@ fn unknown_certificate_needs_confirmation() {
     let person = FakePrompt::saying(&["yes"]);
     let trust = authenticate(&client(member.port), Trust::System, &person, &report).unwrap();
     assert_eq!(trust, Trust::Pinned(member.fingerprint));
-    assert_eq!(
-        *said.borrow(),
-        [
-            "The authenticity of host '127.0.0.1' can't be established.".to_owned(),
-            format!("X509 SHA256 key fingerprint is {}.", member.fingerprint),
-        ]
-    );
-    assert_eq!(
-        *person.asked.borrow(),
-        ["Are you sure you want to continue connecting (yes/no)? "]
-    );
+    let unknown = "The authenticity of host '127.0.0.1' can't be established.";
+    let fingerprint = format!("X509 SHA256 key fingerprint is {}.", member.fingerprint);
+    assert_eq!(*said.borrow(), [unknown, &fingerprint]);
+    let question = "Are you sure you want to continue connecting (yes/no)? ";
+    assert_eq!(*person.asked.borrow(), [question]);
     for answer in ["no", "", "yep"] {
         let person = FakePrompt::saying(&[answer]);
         let failure = authenticate(&client(member.port), Trust::System, &person, &report);
@@ -235,10 +217,8 @@ fn login_prompts_for_second_factor() {
         })
     });
     let person = FakePrompt::saying(&["123456"]);
-    login(&member, &password(), &person)
-        .unwrap()
-        .facts()
-        .unwrap();
+    let mut session = login(&member, &password(), &person).unwrap();
+    session.facts().unwrap();
     person.asked.borrow()[0].assert_contains("totp");
     let person = FakePrompt::saying(&["000000"]);
     assert_eq!(login(&member, &password(), &person).unwrap_err().code(), 2);
@@ -246,15 +226,12 @@ fn login_prompts_for_second_factor() {
 
 #[test]
 fn unreachable_member_is_named_with_fix() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port();
+    let (listener, port) = listen();
     drop(listener);
-    let text = untrusted(port, Trust::System).to_string();
-    text.assert_contains("cannot reach the API of '127.0.0.1'");
+    untrusted(port, Trust::System).assert_contains("cannot reach the API of '127.0.0.1'");
 
     // A server that does not speak TLS.
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port();
+    let (listener, port) = listen();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             use std::io::Write as _;
@@ -266,8 +243,7 @@ fn unreachable_member_is_named_with_fix() {
 
 #[test]
 fn silent_member_can_be_interrupted() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = listener.local_addr().unwrap().port();
+    let (_listener, port) = listen();
     let client = Client::new(Target::new("127.0.0.1", port), &|| true).unwrap();
     let failure = authenticate(&client, Trust::System, &FakePrompt::default(), &|_| ());
     failure.unwrap_err().assert_is("interrupted");
@@ -276,19 +252,14 @@ fn silent_member_can_be_interrupted() {
 #[test]
 fn proxmox_member_is_asked_without_probation() {
     let member = Member::start(|seen| {
-        seen.body.contains("probation").then(|| {
-            (
-                "400 Parameter verification failed.".to_owned(),
-                r#"{"errors":{"probation":"property is not defined in schema and the schema does not allow additional properties"},"data":null}"#.to_owned(),
-            )
-        })
+        let body = r#"{"errors":{"probation":"property is not defined in schema and the schema does not allow additional properties"},"data":null}"#;
+        let status = "400 Parameter verification failed.";
+        let is_unknown = seen.body.contains("probation");
+        is_unknown.then(|| (status.to_owned(), body.to_owned()))
     });
     session(&member).admit(&plan().request).unwrap();
-    let seen = member.seen();
-    assert_eq!(
-        seen.last().unwrap().body,
-        "new_node_ip=10.77.0.2&apiversion=1"
-    );
+    let last = member.seen().pop().unwrap();
+    assert_eq!(last.body, "new_node_ip=10.77.0.2&apiversion=1");
 }
 
 #[test]
@@ -312,46 +283,35 @@ fn lost_response_means_unknown_result() {
     let wide_key = r#"{"data":{"corosync_authkey":"\u0100","corosync_conf":""}}"#;
     for body in ["{", wide_key, r#"{"data":{}}"#, &huge] {
         let lost = not_admitted("200 OK", body);
-        assert!(
-            matches!(lost, NotAdmitted::Unknown(_)),
-            "{body:.99}: {lost:?}"
-        );
+        let is_unknown = matches!(lost, NotAdmitted::Unknown(_));
+        assert!(is_unknown, "{body:.99}: {lost:?}");
     }
 }
 
 #[test]
 fn withdraw_succeeds_if_already_removed() {
-    let path = "DELETE /api2/json/cluster/config/nodes/n2";
-    let gone = no("500 Node/IP: n2 is not a known host of the cluster.");
-    let member = Member::start(at(path, gone));
-    session(&member).withdraw(&"n2".parse().unwrap()).unwrap();
-    let member = Member::start(at(path, no("500 cluster not ready - no quorum?")));
-    let failure = session(&member)
-        .withdraw(&"n2".parse().unwrap())
-        .unwrap_err();
-    failure.assert_contains("no quorum");
+    let withdraw = |status| {
+        let member = answering("DELETE /api2/json/cluster/config/nodes/n2", no(status));
+        session(&member).withdraw(&"n2".parse().unwrap())
+    };
+    withdraw("500 Node/IP: n2 is not a known host of the cluster.").unwrap();
+    withdraw("500 cluster not ready - no quorum?").assert_fails("no quorum");
 }
 
 #[test]
 fn session_detects_member_without_cluster() {
     let alone = no("424 node is not in a cluster, no join info available!");
-    let member = Member::start(at("GET /api2/json/cluster/config/join", alone));
+    let member = answering("GET /api2/json/cluster/config/join", alone);
     assert_eq!(session(&member).facts().unwrap().cluster, None);
 }
 
 #[test]
 fn taken_vmid_names_its_owner() {
-    for (said, whose) in [
-        ("VM 100 already exists", ""),
-        (
-            "VM 100 already exists (lxc 'a (old)' on node 'n3')",
-            "lxc 'a (old)' on node 'n3'",
-        ),
-    ] {
-        let body = format!(r#"{{"errors":{{"vmid":"{said}"}},"data":null}}"#);
+    let named = "lxc 'a (old)' on node 'n3'";
+    for (end, whose) in [(String::new(), ""), (format!(" ({named})"), named)] {
+        let body = format!(r#"{{"errors":{{"vmid":"VM 100 already exists{end}"}},"data":null}}"#);
         let answer = ("400 Parameter verification failed.".to_owned(), body);
-        let path = "GET /api2/json/cluster/nextid?vmid=100";
-        let member = Member::start(at(path, answer));
+        let member = answering("GET /api2/json/cluster/nextid?vmid=100", answer);
         let taken = session(&member).taken(&[100]).unwrap();
         assert_eq!(taken[&100], VmidOwner::Unknown(whose.to_owned()));
     }

@@ -1,7 +1,6 @@
 //! Tests of the checks before a join.
 
 use std::collections::BTreeMap;
-use std::fs;
 
 use super::{ADDRESS, facts, in_cluster, own_entry, plan};
 use crate::change::join::checks::{cluster, local};
@@ -12,17 +11,14 @@ use crate::cluster::value::Link;
 use crate::cluster::version::Version;
 use crate::host::network::reach::Reach;
 use crate::host::remote::peer::Facts;
+use crate::host::system::Machine as _;
 use crate::test_support::AssertText as _;
 
 pub fn texts(found: &Faults) -> Vec<&str> {
-    found
-        .faults
-        .iter()
-        .map(|fault| fault.text.as_str())
-        .collect()
+    Vec::from_iter(found.faults.iter().map(|fault| fault.text.as_str()))
 }
 
-fn only(found: &Faults, part: &str) {
+pub fn only(found: &Faults, part: &str) {
     let texts = texts(found);
     assert_eq!(texts.len(), 1, "{part}: {texts:?}");
     texts[0].assert_contains(part);
@@ -37,6 +33,13 @@ fn ask(facts: &Facts, plan: &Plan) -> Faults {
     cluster("n1", facts, plan, &Fake::joining())
 }
 
+/// The findings for a node with these links.
+fn ask_with(facts: &Facts, given: &[(u8, &str)]) -> Faults {
+    let mut plan = plan();
+    plan.request.links = links(given);
+    ask(facts, &plan)
+}
+
 /// The findings for a cluster that differs from the usual one.
 fn ask_if(change: impl FnOnce(&mut Facts)) -> Faults {
     let mut facts = facts();
@@ -44,21 +47,13 @@ fn ask_if(change: impl FnOnce(&mut Facts)) -> Faults {
     ask(&facts, &plan())
 }
 
-fn space_is_short(found: &Faults) -> bool {
-    texts(found)
-        .iter()
-        .any(|text| text.contains("MiB are free"))
-}
-
 #[test]
 fn checks_pass_on_clean_node() {
     let machine = Fake::joining();
     let mut given = links(&[(0, "localhost")]);
     let found = local(&machine.host, &machine, &mut given, None);
-    assert!(
-        found.faults.is_empty() || space_is_short(&found),
-        "{found:?}"
-    );
+    let space_is_short = texts(&found).join("\n").contains("MiB are free");
+    assert!(found.faults.is_empty() || space_is_short, "{found:?}");
     assert_eq!(given[&0].address, "127.0.0.1");
     assert_eq!(ask(&facts(), &plan()), Faults::default());
 }
@@ -74,38 +69,31 @@ fn checks_compare_version_of_member() {
 #[test]
 fn checks_report_all_faults_together() {
     let machine = in_cluster();
-    let paths = &machine.host.paths;
     let guests = r#"{"version":1,"ids":{"100":{"node":"n2","type":"qemu","version":1}}}"#;
-    fs::write(paths.pve(".vmlist"), guests).unwrap();
+    machine.host.write("etc/pve/.vmlist", guests);
     let mut given = links(&[(1, "192.0.2.1")]);
     let found = local(&machine.host, &machine, &mut given, None);
-    let all = texts(&found).join("\n");
-    for part in [
+    texts(&found).join("\n").assert_contains_all(&[
         "authkey' already exists",
         "corosync.conf' already exists",
         "this host already contains virtual guests (100)",
         "corosync is already running",
         "link1: cannot use IP '192.0.2.1', not found on local node!",
-    ] {
-        all.assert_contains(part);
-    }
+    ]);
     let failure = found.clone().into_result(false, &|_| ()).unwrap_err();
     assert_eq!(failure.code(), 2);
     failure.assert_starts_with("detected the following error(s):\n* ");
     // All of these can be overridden.
-    let said = std::cell::RefCell::new(String::new());
-    found
-        .into_result(true, &|line| said.borrow_mut().push_str(line))
-        .unwrap();
-    said.borrow()
-        .assert_contains("WARNING : detected error but forced to continue!");
+    let report = |line: &str| machine.report(line);
+    found.into_result(true, &report).unwrap();
+    machine.assert_said("WARNING : detected error but forced to continue!");
 }
 
 #[test]
 fn checks_find_used_port_and_missing_mount() {
     let mut machine = Fake::joining();
     machine.network.is_port_busy = true;
-    fs::remove_file(machine.host.paths.pve(".vmlist")).unwrap();
+    machine.host.remove("etc/pve/.vmlist");
     let found = local(&machine.host, &machine, &mut links(&[(0, ADDRESS)]), None);
     let all = texts(&found).join("\n");
     all.assert_contains("uses UDP 10.77.0.2:5405");
@@ -138,10 +126,8 @@ fn checks_reject_taken_name_id_and_address() {
     let words = "node id 1 is that of node 'n1': choose another one, 2 is free";
     only(&ask(&facts(), &wanted), words);
 
-    let mut same = facts();
-    same.nodes[0].addresses = BTreeMap::from([(0, ADDRESS.to_owned())]);
-    let words = "already used on link ring0_addr by node 'n1'";
-    only(&ask(&same, &plan()), words);
+    let same = ask_if(|facts| facts.nodes[0].addresses = [(0, ADDRESS.to_owned())].into());
+    only(&same, "already used on link ring0_addr by node 'n1'");
 }
 
 #[test]
@@ -150,15 +136,10 @@ fn checks_compare_links_with_cluster() {
     two.links = vec![0, 1];
     two.nodes[0].addresses.insert(1, "10.77.1.1".to_owned());
     only(&ask(&two, &plan()), "give --link0 --link1");
-    let mut one = plan();
-    one.request.links = links(&[(0, ADDRESS)]);
-    only(&ask(&two, &one), "give --link1");
-    let mut more = plan();
-    more.request.links = links(&[(0, ADDRESS), (3, "10.77.3.2")]);
-    only(&ask(&facts(), &more), "leave out --link3");
-    let mut other = plan();
-    other.request.links = links(&[(0, "fd00::2")]);
-    only(&ask(&facts(), &other), "both must be IPv4");
+    only(&ask_with(&two, &[(0, ADDRESS)]), "give --link1");
+    let more = ask_with(&facts(), &[(0, ADDRESS), (3, "10.77.3.2")]);
+    only(&more, "leave out --link3");
+    only(&ask_with(&facts(), &[(0, "fd00::2")]), "both must be IPv4");
 }
 
 #[test]
@@ -169,9 +150,7 @@ fn checks_warn_about_swapped_links() {
         .zip(["10.77.0.1", "10.78.0.1", "10.79.0.1"].map(str::to_owned))
         .collect();
     let given = |list: [&str; 3]| {
-        let mut given = plan();
-        given.request.links = links(&Vec::from_iter((0..).zip(list)));
-        let found = ask(&two, &given);
+        let found = ask_with(&two, &Vec::from_iter((0..).zip(list)));
         assert!(found.faults.is_empty(), "{found:?}");
         found.warnings
     };

@@ -1,7 +1,6 @@
 //! Tests of importing guests, also when the join fails.
 
 use std::collections::BTreeMap;
-use std::fs;
 
 use super::checks::texts;
 use super::steps::{FakePeer, rolled_back};
@@ -20,23 +19,16 @@ const SECOND: &str = "hostname: b\nrootfs: local:101/x.raw\n";
 
 /// A machine with two guests; the cluster has guests with the VMIDs `taken` on n1.
 fn machine(taken: &[u32]) -> Fake {
-    let ids = taken
-        .iter()
-        .map(|id| format!(r#""{id}":{{"node":"n1","type":"qemu","version":1}}"#));
-    let taken = ids.collect::<Vec<_>>().join(",");
+    let entry = |id| format!(r#""{id}":{{"node":"n1","type":"qemu","version":1}}"#);
+    let taken = Vec::from_iter(taken.iter().map(entry)).join(",");
     let mut machine = Fake::joining();
     machine.cluster.files = vec![(".vmlist", format!(r#"{{"ids":{{{taken}}}}}"#))];
-    for (path, text) in [
-        ("nodes/n2/qemu-server/100.conf", FIRST),
-        ("nodes/n2/lxc/101.conf", SECOND),
-        ("firewall/100.fw", "[OPTIONS]\n"),
-        (
-            ".vmlist",
-            r#"{"version":1,"ids":{"100":{"node":"n2","type":"qemu"},"101":{"node":"n2","type":"lxc"}}}"#,
-        ),
-    ] {
-        machine.host.write(&format!("etc/pve/{path}"), text);
-    }
+    let host = &machine.host;
+    host.write("etc/pve/nodes/n2/qemu-server/100.conf", FIRST);
+    host.write("etc/pve/nodes/n2/lxc/101.conf", SECOND);
+    host.write("etc/pve/firewall/100.fw", "[OPTIONS]\n");
+    let list = r#"{"version":1,"ids":{"100":{"node":"n2","type":"qemu"},"101":{"node":"n2","type":"lxc"}}}"#;
+    host.write("etc/pve/.vmlist", list);
     machine
 }
 
@@ -73,11 +65,10 @@ fn guests_prevent_join_without_import() {
         let links = &mut BTreeMap::new();
         texts(&local(&machine.host, &machine, links, guests.as_deref())).join("\n")
     };
-    let text = said(false);
-    text.assert_contains("(100, 101); '--import-guests' brings");
+    said(false).assert_contains("(100, 101); '--import-guests' brings");
     assert_eq!(said(true), "");
     let list = r#"{"ids":{"100":{"node":"n2","type":"qemu"},"103":{"node":"old","type":"qemu"}}}"#;
-    fs::write(machine.host.paths.pve(".vmlist"), list).unwrap();
+    machine.host.write("etc/pve/.vmlist", list);
     said(true).assert_contains("would be lost: 103;");
 }
 
@@ -87,17 +78,14 @@ fn guests_keep_free_vmids() {
     run(&machine, &mut FakePeer::new()).unwrap();
     assert_eq!(read(&machine, "lxc/101.conf"), SECOND);
     assert!(read(&machine, "qemu-server/100.conf").starts_with("name: a\n"));
-    let rules = machine.host.paths.pve("firewall/100.fw");
-    assert_eq!(fs::read_to_string(rules).unwrap(), "[OPTIONS]\n");
-    let said = machine.said();
-    said.assert_contains("guest 101 imported");
-    said.assert_contains("storage 'fast' of guest 100 is not in");
+    assert_eq!(machine.host.read("etc/pve/firewall/100.fw"), "[OPTIONS]\n");
+    machine.assert_said("guest 101 imported");
+    machine.assert_said("storage 'fast' of guest 100 is not in");
 }
 
 #[test]
 fn taken_vmids_stop_join() {
     let machine = machine(&[100, 102]);
-    let before = machine.tree();
     let mut peer = FakePeer::new();
     let told = |whose: &str| VmidOwner::Unknown(whose.to_owned());
     let cases = [
@@ -121,41 +109,35 @@ fn taken_vmids_stop_join() {
         ),
     ];
     // Whether or not the cluster has an entry of this node.
-    for (again, (holder, words)) in [false, true]
-        .into_iter()
-        .flat_map(|again| cases.clone().into_iter().map(move |case| (again, case)))
-    {
+    for (holder, words) in cases {
         peer.taken = Some(BTreeMap::from([(100, holder), (102, told(""))]));
-        let mut plan = with_guests(&machine);
-        plan.again = again;
-        let failure = rolled_back(&machine, &mut peer, &mut plan);
-        assert_error(&failure, code::REFUSED, words);
-        assert!(peer.requests.is_empty());
+        for again in [false, true] {
+            let mut plan = with_guests(&machine);
+            plan.again = again;
+            let failure = rolled_back(&machine, &mut peer, &mut plan);
+            assert_error(&failure, code::REFUSED, words);
+            assert!(peer.requests.is_empty());
+        }
     }
 
     // If the member does not say, the user decides; everything is rolled back.
     peer.taken = None;
-    assert_eq!(run(&machine, &mut peer).unwrap_err().code(), code::REFUSED);
     let mut plan = with_guests(&machine);
+    let failure = rolled_back(&machine, &mut peer, &mut plan);
+    assert_eq!(failure.code(), code::REFUSED);
     plan.force = true;
-    let failure = join(&machine.host, &mut plan, &mut peer, &machine, false).unwrap_err();
-    assert_error(
-        &failure,
-        code::FAILED,
-        "'nodes/n1/qemu-server/100.conf': one number",
-    );
-    assert_eq!(machine.tree(), before);
+    let failure = rolled_back(&machine, &mut peer, &mut plan);
+    let words = "'nodes/n1/qemu-server/100.conf': one number";
+    assert_error(&failure, code::FAILED, words);
 }
 
 #[test]
 fn import_keeps_guests_of_earlier_run() {
     let mut machine = machine(&[]);
-    let list = r#"{"ids":{"100":{"node":"n2","type":"qemu"}}}"#.to_owned();
     let files = |conf: &str| {
-        vec![
-            (".vmlist", list.clone()),
-            ("nodes/n2/qemu-server/100.conf", conf.to_owned()),
-        ]
+        let list = r#"{"ids":{"100":{"node":"n2","type":"qemu"}}}"#;
+        let guest = ("nodes/n2/qemu-server/100.conf", conf.to_owned());
+        vec![(".vmlist", list.to_owned()), guest]
     };
     let mut peer = FakePeer::new();
     peer.taken = Some(BTreeMap::from([(100, holder("n2", "qemu-server", FIRST))]));
@@ -168,26 +150,23 @@ fn import_keeps_guests_of_earlier_run() {
     run(&machine, &mut peer).unwrap();
     assert_eq!(read(&machine, "qemu-server/100.conf"), FIRST);
     assert_eq!(read(&machine, "lxc/101.conf"), SECOND);
-    machine
-        .said()
-        .assert_contains("guest 100 was imported before");
+    machine.assert_said("guest 100 was imported before");
 }
 
 #[test]
 fn import_uses_latest_state_of_guests() {
     let machine = machine(&[]);
     let mut plan = with_guests(&machine);
-    let change =
-        |path: &str| fs::write(machine.host.paths.node("n2", path), "name: new\n").unwrap();
-    change("qemu-server/100.conf");
+    let path = "etc/pve/nodes/n2/qemu-server/100.conf";
+    machine.host.write(path, "name: new\n");
     let mut peer = FakePeer::new();
     join(&machine.host, &mut plan, &mut peer, &machine, false).unwrap();
     assert_eq!(read(&machine, "qemu-server/100.conf"), "name: new\n");
 
     let machine = self::machine(&[]);
     let mut plan = with_guests(&machine);
-    let path = machine.host.paths.node("n2", "lxc/104.conf");
-    fs::write(path, "hostname: late\n").unwrap();
+    let path = "etc/pve/nodes/n2/lxc/104.conf";
+    machine.host.write(path, "hostname: late\n");
     let failure = join(&machine.host, &mut plan, &mut peer, &machine, false).unwrap_err();
     failure.assert_contains("after the checks: 104;");
 }
@@ -197,7 +176,7 @@ fn rollback_removes_imported_guests() {
     let machine = machine(&[]);
     machine.break_at(Break::Fails(Step::Imported as usize));
     rolled_back(&machine, &mut FakePeer::new(), &mut with_guests(&machine));
-    machine.said().assert_contains("guest 100 imported");
+    machine.assert_said("guest 100 imported");
 }
 
 #[test]
@@ -207,8 +186,6 @@ fn dry_run_lists_imported_guests() {
     let mut plan = with_guests(&machine);
     let mut peer = FakePeer::new();
     join(&machine.host, &mut plan, &mut peer, &machine, true).unwrap();
-    machine
-        .said()
-        .assert_contains("would import guest 100, 101");
+    machine.assert_said("would import guest 100, 101");
     assert_eq!(machine.tree(), before);
 }

@@ -1,11 +1,11 @@
 //! A fake member that responds over TLS as Proxmox VE does.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::UNIX_EPOCH;
 
-use openssl::ssl::{SslAcceptor, SslMethod};
+use openssl::ssl::{SslAcceptor, SslMethod, SslStream};
 
 use crate::cluster::value::Fingerprint;
 use crate::cluster::version::OWN;
@@ -27,9 +27,8 @@ pub struct Seen {
 
 impl Seen {
     pub fn has_header(&self, wanted: &str) -> bool {
-        self.headers
-            .iter()
-            .any(|header| header.eq_ignore_ascii_case(wanted))
+        let mut headers = self.headers.iter();
+        headers.any(|header| header.eq_ignore_ascii_case(wanted))
     }
 }
 
@@ -52,16 +51,14 @@ impl Member {
         acceptor.set_certificate(&certificate).unwrap();
         acceptor.set_private_key(&key).unwrap();
         let acceptor = acceptor.build();
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = listener.local_addr().unwrap().port();
+        let (listener, port) = listen();
         let seen = Arc::new(Mutex::new(Vec::new()));
         let log = Arc::clone(&seen);
-        let script: Arc<Script> = Arc::new(script);
         // The thread ends with the test's process.
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 if let Ok(stream) = acceptor.accept(stream) {
-                    serve(stream, &log, &*script);
+                    serve(stream, &log, &script);
                 }
             }
         });
@@ -77,31 +74,26 @@ impl Member {
     }
 }
 
-fn serve(
-    stream: openssl::ssl::SslStream<std::net::TcpStream>,
-    log: &Mutex<Vec<Seen>>,
-    script: &Script,
-) {
+/// Listens on a free port.
+pub fn listen() -> (TcpListener, u16) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    (listener, port)
+}
+
+fn serve(stream: SslStream<TcpStream>, log: &Mutex<Vec<Seen>>, script: &Script) {
     let mut reader = BufReader::new(stream);
     let mut line = String::new();
     if reader.read_line(&mut line).unwrap_or(0) == 0 {
         return;
     }
-    let mut headers = Vec::new();
-    let mut length = 0;
-    loop {
-        let mut header = String::new();
-        reader.read_line(&mut header).unwrap();
-        let header = header.trim_end().to_owned();
-        if header.is_empty() {
-            break;
-        }
-        if let Some(text) = header.to_ascii_lowercase().strip_prefix("content-length: ") {
-            length = text.parse().unwrap();
-        }
-        headers.push(header);
-    }
-    let mut body = vec![0; length];
+    let lines = reader.by_ref().lines().map(Result::unwrap);
+    let headers: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+    let length = headers.iter().find_map(|header| {
+        let header = header.to_ascii_lowercase();
+        Some(header.strip_prefix("content-length: ")?.parse().unwrap())
+    });
+    let mut body = vec![0; length.unwrap_or(0)];
     reader.read_exact(&mut body).unwrap();
     let seen = Seen {
         line: line.trim_end().replace(" HTTP/1.1", ""),
@@ -111,10 +103,7 @@ fn serve(
     let (status, body) = script(&seen).unwrap_or_else(|| usual(&seen));
     log.lock().unwrap().push(seen);
     let date = httpdate::fmt_http_date(UNIX_EPOCH + unix_time());
-    let mut answer = format!("HTTP/1.1 {status}\r\n");
-    if !body.contains("no date") {
-        answer += &format!("Date: {date}\r\n");
-    }
+    let mut answer = format!("HTTP/1.1 {status}\r\nDate: {date}\r\n");
     answer += &format!("Content-Length: {}\r\n\r\n{body}", body.len());
     let stream = reader.get_mut();
     // The client may have disconnected.

@@ -103,6 +103,14 @@ pub fn plan() -> Plan {
     }
 }
 
+/// The plan of a node that may replace its old entry.
+pub fn again() -> Plan {
+    Plan {
+        again: true,
+        ..plan()
+    }
+}
+
 pub fn facts() -> Facts {
     Facts {
         api_version: 1,

@@ -12,7 +12,7 @@ use crate::cluster::version::{OWN, Version};
 use crate::error::{CommandError, CommandResult};
 use crate::host::remote::over_ssh::SshPeer;
 use crate::host::remote::peer::{ClusterGuest, NotAdmitted, Peer as _, VmidOwner};
-use crate::test_support::AssertText as _;
+use crate::test_support::{AssertResult as _, AssertText as _};
 
 const MEMBERS: &str = r#"{"nodename":"n1","version":3,"cluster":{"name":"lab","version":1,"nodes":1,"quorate":1},"nodelist":{"n1":{"id":1,"online":1,"ip":"10.77.0.1"}}}"#;
 
@@ -35,22 +35,16 @@ impl Programs {
         let line = format!("{name} {}", args.join(" "));
         self.ran.borrow_mut().push(line.clone());
         let is_asking = usize::from(!line.contains("BatchMode=yes"));
-        if line.contains("ControlMaster=yes")
-            && let Some(text) = self.login[is_asking]
-        {
-            return Err(CommandError::failed(text));
-        }
-        if self.is_original && line.contains("--probation") {
-            return Err(CommandError::failed(
-                "400 unable to parse option\nUnknown option: probation",
-            ));
-        }
-        if self.is_original && line.ends_with("pvecm --version") {
-            return Err(CommandError::failed(
-                "ERROR: unknown command 'pvecm --version'",
-            ));
-        }
-        if let Some(text) = self.fails.filter(|_| line.contains("addnode")) {
+        let error = if line.contains("ControlMaster=yes") {
+            self.login[is_asking]
+        } else if self.is_original && line.contains("--probation") {
+            Some("400 unable to parse option\nUnknown option: probation")
+        } else if self.is_original && line.ends_with("pvecm --version") {
+            Some("ERROR: unknown command 'pvecm --version'")
+        } else {
+            self.fails.filter(|_| line.contains("addnode"))
+        };
+        if let Some(text) = error {
             return Err(CommandError::failed(text));
         }
         let now = crate::host::unix_time().as_secs();
@@ -160,8 +154,7 @@ fn ssh_asks_for_password_once() {
     copy.assert_ends_with("/root/.ssh/id_rsa root@n1");
     // A wrong password.
     let (opened, asking) = open([denied, denied]);
-    let failure = opened.unwrap_err();
-    failure.assert_contains("root cannot log in to 'n1'");
+    opened.assert_fails("root cannot log in to 'n1'");
     assert_eq!(asking.len(), 1, "{asking:#?}");
     // Connections cannot be shared.
     let shared = Some("exit status: 255: unix_listener: cannot bind to path");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
-use super::{ADDRESS, CONF, Step, facts, own_entry, plan};
+use super::{ADDRESS, CONF, Step, again, facts, own_entry, plan};
 use crate::change::join::{Plan, is_member, join, refuse_self, unfinished};
 use crate::change::tests::fake::{Break, Fake, KEYS, Point};
 use crate::cluster::conf::ClusterConf;
@@ -14,7 +14,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::clusterconf;
 use crate::host::remote::info::Admitted;
 use crate::host::remote::peer::{Facts, NotAdmitted, Peer, Request, VmidOwner};
-use crate::test_support::{AssertText as _, assert_error};
+use crate::test_support::{AssertResult as _, AssertText as _, assert_error};
 
 /// The steps of a join without guests.
 const STEPS: [Step; 10] = [
@@ -137,23 +137,13 @@ fn join_backs_up_old_database_as_text() {
     assert!(!crate::host::undo::journal::directory(&host.paths).exists());
     assert!(!unfinished::applies(host, &facts()));
     assert!(!host.paths.database("pvecm-joining.json").exists());
-    assert_eq!(
-        *machine.calls.borrow(),
-        [
-            "stop pve-cluster.service",
-            "start corosync.service pve-cluster.service",
-            "files"
-        ]
-    );
-    let said = machine.said();
-    for line in [
-        "cluster: a warning",
-        "waiting for quorum...",
-        "OK",
-        "stopping pve-cluster service",
-    ] {
-        said.assert_contains(line);
-    }
+    let stop = "stop pve-cluster.service";
+    let start = "start corosync.service pve-cluster.service";
+    assert_eq!(machine.calls.take(), [stop, start, "files"]);
+    machine.assert_said("cluster: a warning");
+    machine.assert_said("waiting for quorum...");
+    machine.assert_said("OK");
+    machine.assert_said("stopping pve-cluster service");
 }
 
 #[test]
@@ -225,7 +215,7 @@ fn signal_interrupts_waiting_for_votes() {
 }
 
 #[test]
-fn join_rolls_back_after_each_failure() {
+fn join_rolls_back_after_each_failure_and_signal() {
     for step in STEPS {
         let machine = step.then(Break::Fails);
         let mut peer = FakePeer::new();
@@ -233,15 +223,9 @@ fn join_rolls_back_after_each_failure() {
         assert_error(&failure, 1, "restored to its previous state");
         let was_asked = step > Step::Prepared;
         assert_eq!(peer.withdrawn, usize::from(was_asked), "{step:?}");
-    }
-}
 
-#[test]
-fn join_rolls_back_after_each_signal() {
-    for step in STEPS {
         let machine = step.then(Break::Signal);
-        let failure = rolled_back(&machine, &mut FakePeer::new(), &mut plan());
-        failure.assert_starts_with("interrupted");
+        rolled_back(&machine, &mut FakePeer::new(), &mut plan()).assert_starts_with("interrupted");
     }
 }
 
@@ -305,8 +289,7 @@ fn lost_member_is_named_and_remembered() {
     peer.admit = Box::new(|_| Err(NotAdmitted::Unknown("no answer".to_owned())));
     peer.withdraw = Box::new(|| Err(CommandError::failed("no answer")));
     let failure = run(&machine, &mut peer, &mut plan()).unwrap_err();
-    failure.assert_contains("pvecm delnode n2");
-    assert_eq!(failure.code(), 1);
+    assert_error(&failure, 1, "pvecm delnode n2");
     let mut after = machine.tree();
     let note = machine.host.paths.database("pvecm-joining.json");
     assert!(after.remove(&note.display().to_string()).is_some());
@@ -321,10 +304,8 @@ fn rollback_keeps_previous_entry() {
     peer.facts.nodes.push(own_entry(false));
     let refused = run(&machine, &mut peer, &mut plan()).unwrap_err();
     assert_eq!(refused.code(), 2, "{refused}");
-    let mut plan = Plan {
-        force: true,
-        ..plan()
-    };
+    let mut plan = plan();
+    plan.force = true;
     let failure = run(&machine, &mut peer, &mut plan).unwrap_err();
     assert!(peer.requests[0].force);
     assert_eq!(peer.withdrawn, 0);
@@ -336,15 +317,9 @@ fn join_replaces_old_entry_of_node() {
     let machine = Fake::joining();
     let mut peer = FakePeer::new();
     peer.facts.nodes.push(own_entry(true));
-    let again = || Plan {
-        again: true,
-        ..plan()
-    };
-    let refused = run(&machine, &mut peer, &mut again()).unwrap_err();
-    refused.assert_contains("it is running");
+    run(&machine, &mut peer, &mut again()).assert_fails("it is running");
     peer.facts.nodes[1].online = Some(false);
-    let refused = run(&machine, &mut peer, &mut plan()).unwrap_err();
-    refused.assert_contains("pvecm readd");
+    run(&machine, &mut peer, &mut plan()).assert_fails("pvecm readd");
     assert!(peer.requests.is_empty());
     run(&machine, &mut peer, &mut again()).unwrap();
     assert!(peer.requests[0].force);
@@ -356,16 +331,12 @@ fn join_replaces_old_entry_of_node() {
 
 #[test]
 fn overtaken_join_requests_configuration_again() {
-    let overtaken = |times: usize| {
-        let machine = Fake::joining();
-        machine.cluster.overtakes.set(times);
-        machine
-    };
     let patient = || Plan {
         timeout: Duration::from_secs(3),
         ..plan()
     };
-    let machine = overtaken(2);
+    let machine = Fake::joining();
+    machine.cluster.overtakes.set(2);
     let mut peer = FakePeer::new();
     let version = Cell::new(5);
     peer.admit = Box::new(move |_| {
@@ -379,16 +350,14 @@ fn overtaken_join_requests_configuration_again() {
     run(&machine, &mut peer, &mut patient()).unwrap();
     let asked: Vec<_> = peer.requests.iter().map(|it| (it.force, it.id)).collect();
     assert_eq!(asked, [(false, None), (true, Some(2)), (true, Some(2))]);
-    let started = fs::read(machine.host.paths.local_conf()).unwrap();
-    assert_eq!(ClusterConf::parse(&started).unwrap().version(), 8);
+    assert_eq!(clusterconf::read_local(&machine.host).unwrap().version(), 8);
     let calls = machine.calls.borrow();
-    let starts = calls
-        .iter()
-        .filter(|call| *call == "start corosync.service");
+    let starts = calls.iter().filter(|it| *it == "start corosync.service");
     assert_eq!(starts.count(), 2);
 
     // If Corosync exits for another reason, the retries stop.
-    let machine = overtaken(9);
+    let machine = Fake::joining();
+    machine.cluster.overtakes.set(9);
     let mut peer = FakePeer::new();
     let failure = rolled_back(&machine, &mut peer, &mut patient());
     failure.assert_contains("no quorum within 3 seconds");
@@ -411,12 +380,9 @@ fn quorum_timeout_shows_diagnosis() {
 fn join_rolls_back_if_services_fail() {
     let mut machine = Fake::joining();
     machine.cluster.fails_to_start = true;
-    let failure = rolled_back(&machine, &mut FakePeer::new(), &mut plan());
-    failure.assert_contains("journalctl");
-    assert_eq!(
-        machine.calls.take().pop().unwrap(),
-        "start pve-cluster.service"
-    );
+    rolled_back(&machine, &mut FakePeer::new(), &mut plan()).assert_contains("journalctl");
+    let last = machine.calls.take().pop().unwrap();
+    assert_eq!(last, "start pve-cluster.service");
 }
 
 #[test]
@@ -438,8 +404,7 @@ fn join_validates_response_of_member() {
             spoil(&mut sent);
             Ok(sent)
         });
-        let failure = rolled_back(&machine, &mut peer, &mut plan());
-        failure.assert_contains("the member sent");
+        rolled_back(&machine, &mut peer, &mut plan()).assert_contains("the member sent");
         assert_eq!(peer.withdrawn, 1);
     }
 }
@@ -477,14 +442,13 @@ fn join_of_member_changes_nothing() {
 fn join_rejects_own_address() {
     let machine = Fake::joining();
     for own in [ADDRESS, "[10.77.0.2]", "127.0.0.1", "localhost"] {
-        let failure = refuse_self(&machine.host, own, false, &machine).unwrap_err();
-        failure.text().assert_contains("is this node itself");
+        refuse_self(&machine.host, own, false, &machine).assert_fails("is this node itself");
     }
     refuse_self(&machine.host, "10.77.0.1", false, &machine).unwrap();
     // No password prompt for a name that does not resolve; SSH may resolve it.
-    let failure = refuse_self(&machine.host, "no-such-host.invalid", false, &machine).unwrap_err();
-    failure.text().assert_contains("does not resolve");
-    refuse_self(&machine.host, "no-such-host.invalid", true, &machine).unwrap();
+    let unknown = |by_ssh| refuse_self(&machine.host, "no-such-host.invalid", by_ssh, &machine);
+    unknown(false).assert_fails("does not resolve");
+    unknown(true).unwrap();
 }
 
 #[test]
@@ -507,9 +471,8 @@ fn dry_run_lists_steps_and_changes_nothing() {
     join(&machine.host, &mut plan(), &mut peer, &machine, true).unwrap();
     assert_eq!(machine.tree(), before);
     assert!(peer.requests.is_empty());
-    let said = machine.said();
-    said.assert_contains("would stop pve-cluster");
-    said.assert_contains("at 10.77.0.2");
+    machine.assert_said("would stop pve-cluster");
+    machine.assert_said("at 10.77.0.2");
 }
 
 /// Needs permission to mount a file system; reports if that is missing.
@@ -544,11 +507,7 @@ fn join_rolls_back_on_full_disk() {
             let Err(failure) = run(&machine, &mut FakePeer::new(), &mut plan()) else {
                 break;
             };
-            assert_eq!(failure.code(), 1, "{failed}: {failure}");
-            assert!(
-                failure.to_string().contains("No space left"),
-                "{failed}: {failure}"
-            );
+            assert_error(&failure, 1, "No space left");
             assert_eq!(machine.tree(), before, "{failed}: {failure}");
             failed += 1;
         }

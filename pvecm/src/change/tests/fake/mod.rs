@@ -19,6 +19,7 @@ use crate::host::stop::interrupted;
 use crate::host::system::{Machine, Network, Ring, Services};
 use crate::host::test_node::{TestNode, Tree, tree};
 use crate::host::undo::{journal, rollback::recover_with};
+use crate::test_support::AssertText as _;
 
 /// What happens at the point with this number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -155,6 +156,11 @@ impl Fake {
         self.said.borrow().join("\n")
     }
 
+    #[track_caller]
+    pub fn assert_said(&self, part: &str) {
+        self.said().assert_contains(part);
+    }
+
     /// All files and directories of the node, with mode and content.
     pub fn tree(&self) -> Tree {
         tree(&self.host.paths.at(""))
@@ -181,9 +187,8 @@ impl Fake {
         }
         let control = |verb: &str, units: &[&str]| self.control_uninterrupted(verb, units);
         let recovered = recover_with(&journal::directory(&self.host.paths), &control).unwrap();
-        recovered
-            .inspect(|it| assert_eq!(it.failures, [""; 0]))
-            .is_some()
+        let recovered = recovered.inspect(|it| assert_eq!(it.failures, [""; 0]));
+        recovered.is_some()
     }
 }
 

@@ -4,9 +4,10 @@ use std::net::Ipv4Addr;
 use std::thread;
 
 use super::*;
+use crate::cli::Command;
 use crate::error::code;
 use crate::host::test_node::TestNode;
-use crate::test_support::AssertText as _;
+use crate::test_support::{AssertText as _, command};
 
 /// A node with quorum.
 fn node(datacenter: &str) -> TestNode {
@@ -21,12 +22,10 @@ fn said(node: &Host, args: &Mtunnel, input: &str) -> CommandResult<String> {
     Ok(String::from_utf8(output).unwrap())
 }
 
-fn args() -> Mtunnel {
-    Mtunnel {
-        extra_args: Vec::new(),
-        get_migration_ip: false,
-        migration_network: None,
-        run_command: false,
+fn args(options: &str) -> Mtunnel {
+    match command(&format!("mtunnel {options}")) {
+        Command::Mtunnel(args) => args,
+        other => panic!("{other:?}"),
     }
 }
 
@@ -34,25 +33,22 @@ fn args() -> Mtunnel {
 fn mtunnel_reports_missing_quorum_and_succeeds() {
     let node = node("");
     fs::remove_file(node.paths.pve("local")).unwrap();
-    assert_eq!(said(&node, &args(), ""), Ok("no quorum\n".to_owned()));
+    assert_eq!(said(&node, &args(""), ""), Ok("no quorum\n".to_owned()));
 }
 
 #[test]
 fn migration_address_is_in_network() {
-    let ask = |network: Option<&str>, datacenter: &str| {
-        let args = Mtunnel {
-            get_migration_ip: true,
-            migration_network: network.map(|network| network.parse().unwrap()),
-            ..args()
-        };
+    let ask = |option: &str, datacenter: &str| {
+        let args = args(&format!("--get_migration_ip {option}"));
         said(&node(datacenter), &args, "")
     };
     let loopback = "ip: '127.0.0.1'\n".to_owned();
-    assert_eq!(ask(Some("127.0.0.0/8"), ""), Ok(loopback.clone()));
-    assert_eq!(ask(None, "migration: network=127.0.0.0/8"), Ok(loopback));
-    assert_eq!(ask(None, "migration: insecure"), Ok("no ip\n".to_owned()));
-    assert_eq!(ask(None, ""), Ok("no ip\n".to_owned()));
-    let none = ask(Some("203.0.113.0/24"), "").unwrap_err();
+    let given = ask("--migration_network 127.0.0.0/8", "");
+    assert_eq!(given, Ok(loopback.clone()));
+    assert_eq!(ask("", "migration: network=127.0.0.0/8"), Ok(loopback));
+    assert_eq!(ask("", "migration: insecure"), Ok("no ip\n".to_owned()));
+    assert_eq!(ask("", ""), Ok("no ip\n".to_owned()));
+    let none = ask("--migration_network 203.0.113.0/24", "").unwrap_err();
     none.assert_is(
         "could not get migration ip: no IP address configured on local node for network \
          '203.0.113.0/24'",
@@ -70,29 +66,21 @@ fn migration_address_must_be_unique() {
 
 #[test]
 fn mtunnel_modes_exclude_each_other() {
-    let refused = |args: &Mtunnel| said(&node(""), args, "").unwrap_err();
-    let both = refused(&Mtunnel {
-        get_migration_ip: true,
-        run_command: true,
-        ..args()
-    });
+    let refused = |options| said(&node(""), &args(options), "").unwrap_err();
+    let both = refused("--get_migration_ip --run-command");
     assert_eq!(both.code(), code::REFUSED);
     both.assert_is("cannot use --run-command with --get_migration_ip");
-    let none = refused(&Mtunnel {
-        run_command: true,
-        ..args()
-    });
-    none.assert_is("missing command");
+    refused("--run-command").assert_is("missing command");
 }
 
 #[test]
 fn tunnel_ends_with_quit_or_input() {
     let node = node("");
     let online = Ok("tunnel online\n".to_owned());
-    assert_eq!(said(&node, &args(), "ping\nquit\n"), online);
-    assert_eq!(said(&node, &args(), ""), online);
+    assert_eq!(said(&node, &args(""), "ping\nquit\n"), online);
+    assert_eq!(said(&node, &args(""), ""), online);
     let mut rest: &[u8] = b"\xff\nquit\nmore";
-    tunnel(&node, &args(), &mut rest, &mut Vec::new()).unwrap();
+    tunnel(&node, &args(""), &mut rest, &mut Vec::new()).unwrap();
     assert_eq!(rest, b"more");
 }
 
@@ -101,9 +89,8 @@ struct Lines(std::sync::mpsc::Sender<String>);
 
 impl Write for Lines {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        self.0
-            .send(String::from_utf8(text.to_vec()).unwrap())
-            .unwrap();
+        let lines = String::from_utf8(text.to_vec()).unwrap();
+        self.0.send(lines).unwrap();
         Ok(text.len())
     }
 
@@ -117,12 +104,10 @@ fn command_receives_data_from_port() {
     let node = node("");
     let copy = node.paths.at("copy");
     let script = |end: &str| Mtunnel {
-        run_command: true,
-        migration_network: Some("127.0.0.0/8".parse().unwrap()),
         extra_args: ["sh", "-c", &format!("cat >'{}'; {end}", copy.display())]
             .map(str::to_owned)
             .into(),
-        ..args()
+        ..args("--run-command --migration_network 127.0.0.0/8")
     };
     for (end, expected) in [
         ("exit 0", Ok(())),
@@ -142,10 +127,8 @@ fn command_receives_data_from_port() {
             assert_eq!(stream.read(&mut [0]).unwrap(), 0);
         });
         let ended = tunnel(&node, &script(end), &mut io::empty(), &mut Lines(sender));
-        assert_eq!(
-            ended.map_err(|failure| failure.to_string()),
-            expected.map_err(str::to_owned)
-        );
+        let ended = ended.map_err(|failure| failure.to_string());
+        assert_eq!(ended, expected.map_err(str::to_owned));
         sending.join().unwrap();
         assert_eq!(fs::read(&copy).unwrap(), b"a disk");
     }

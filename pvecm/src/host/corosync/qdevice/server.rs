@@ -146,10 +146,7 @@ mod tests {
         });
         let error = ask(at, "lab").unwrap_err();
         error.assert_is("it does not use TLS");
-        let request = server.join().unwrap();
-        assert_eq!(
-            request,
-            *b"\0\0\0\0\0\x0f\0\0\0\x04\0\0\0\x01\0\x01\0\x03lab"
-        );
+        let request = *b"\0\0\0\0\0\x0f\0\0\0\x04\0\0\0\x01\0\x01\0\x03lab";
+        assert_eq!(server.join().unwrap(), request);
     }
 }

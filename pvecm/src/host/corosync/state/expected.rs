@@ -125,10 +125,8 @@ mod tests {
         assert_eq!(refused(5), None);
         assert!(refused(6).unwrap().ends_with("5 is the maximum"));
         // A partition without quorum has none to lose.
-        assert_eq!(
-            preview(&state(3, &[1], false), &nodes(3, &[2, 3]), 9).refusal,
-            None
-        );
+        let alone = preview(&state(3, &[1], false), &nodes(3, &[2, 3]), 9);
+        assert_eq!(alone.refusal, None);
     }
 
     #[test]

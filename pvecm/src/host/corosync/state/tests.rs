@@ -51,7 +51,9 @@ pub(crate) fn nodes(count: u32, down: &[u32]) -> Vec<Node> {
     let node = |id| {
         let link = |number| Link {
             up: !down.contains(&id),
+            from: format!("10.{}.0.1", 77 + number),
             to: format!("10.{}.0.{id}", 77 + number),
+            mtu: 1397,
             latency_ms: Some(0.2),
             ..Link::default()
         };
@@ -61,7 +63,6 @@ pub(crate) fn nodes(count: u32, down: &[u32]) -> Vec<Node> {
             name: Some(format!("n{id}")),
             votes: Some(1),
             member: !down.contains(&id),
-            reachable: None,
             links: links.map(|number| (number, link(number))).collect(),
             ..Node::default()
         }
@@ -163,10 +164,8 @@ fn node_without_address_has_no_name() {
     state.members[1].address = Err(12);
     let text = membership(&state, Form::Status);
     assert!(text.ends_with("\n0x00000002          1 \n"), "{text:?}");
-    assert_eq!(
-        complaints(&state),
-        ["Unable to get node address for nodeid 2: CS_ERR_NOT_EXIST"]
-    );
+    let complaint = "Unable to get node address for nodeid 2: CS_ERR_NOT_EXIST";
+    assert_eq!(complaints(&state), [complaint]);
 }
 
 #[test]
@@ -216,13 +215,12 @@ fn summary_lists_missing_nodes_and_next_steps() {
 fn running_nodes_prevent_advice_to_force_quorum() {
     let mut nodes = nodes(3, &[2, 3]);
     nodes[1].reachable = Some(true);
-    let words = summarize(&state(3, &[1], false), &nodes)
-        .possible
-        .join("\n");
+    let alone = state(3, &[1], false);
+    let words = summarize(&alone, &nodes).possible.join("\n");
     words.assert_contains("so not off: n2 (node 2);");
     words.assert_contains("'pvecm readd'");
     words.assert_lacks("--force-local");
-    let risk = expected::preview(&state(3, &[1], false), &nodes, 1).risk;
+    let risk = expected::preview(&alone, &nodes, 1).risk;
     assert_eq!(risk[0], "still running: n2 (node 2)");
 }
 

@@ -9,7 +9,7 @@ use super::rollover::{Phase, Step, phase};
 use super::*;
 use crate::host::changes::Mode;
 use crate::host::test_node::TestNode;
-use crate::test_support::AssertText as _;
+use crate::test_support::{AssertResult as _, AssertText as _};
 
 /// The time at which the tests create certificates.
 const NOW: Duration = Duration::from_secs(1_900_000_000);
@@ -64,6 +64,13 @@ fn member() -> Node {
     node
 }
 
+/// A member that has its certificate.
+fn certified() -> Node {
+    let node = member();
+    node.updated();
+    node
+}
+
 impl Node {
     fn update(&self, force: bool) -> (Vec<String>, CommandResult<bool>) {
         let mut changes = Changes::new(&self.host, Mode::Apply, true);
@@ -110,14 +117,17 @@ impl Node {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Verifies the certificate with the strict checks of `openssl`, `days` later.
-    fn verify(&self, days: u32) {
-        let at = (NOW + DAY * days).as_secs();
-        let args = format!(
-            "verify -x509_strict -purpose sslserver -verify_hostname n1.lab.test -attime {at} \
-             -CAfile pve-root-ca.pem nodes/n1/pve-ssl.pem"
-        );
+    /// Verifies the certificate with `openssl` against the CAs in the file `trust`.
+    fn verify_at(&self, at: Duration, trust: &str, options: &str) {
+        let at = at.as_secs();
+        let args = format!("verify {options} -attime {at} -CAfile {trust} nodes/n1/pve-ssl.pem");
         assert_eq!(self.openssl(&args), "nodes/n1/pve-ssl.pem: OK\n");
+    }
+
+    /// Verifies the certificate with all checks, `days` later.
+    fn verify(&self, days: u32) {
+        let options = "-x509_strict -purpose sslserver -verify_hostname n1.lab.test";
+        self.verify_at(NOW + DAY * days, "pve-root-ca.pem", options);
     }
 
     fn shown(&self, certificate: &str) -> String {
@@ -135,7 +145,7 @@ fn certificates_match_those_of_proxmox() {
     node.verify(728);
     let authority = node.shown("pve-root-ca.pem");
     let made = node.shown("nodes/n1/pve-ssl.pem");
-    for part in [
+    authority.assert_contains_all(&[
         "Issuer: CN=Proxmox Virtual Environment,OU=",
         ",O=PVE Cluster Manager CA",
         "Signature Algorithm: sha256WithRSAEncryption",
@@ -143,10 +153,8 @@ fn certificates_match_those_of_proxmox() {
         "X509v3 Key Usage: critical\n                Certificate Sign, CRL Sign",
         "Not Before: Mar 16 17:46:40 2030 GMT",
         "Not After : Mar 13 17:46:40 2040 GMT",
-    ] {
-        authority.assert_contains(part);
-    }
-    for part in [
+    ]);
+    made.assert_contains_all(&[
         "Serial Number: 1 (0x1)",
         "Subject: OU=PVE Cluster Node,O=Proxmox Virtual Environment,CN=n1.lab.test",
         "Public-Key: (2048 bit)",
@@ -158,9 +166,7 @@ fn certificates_match_those_of_proxmox() {
         "X509v3 Authority Key Identifier",
         "Not Before: Mar 16 17:46:40 2030 GMT",
         "Not After : Mar 15 17:46:40 2032 GMT",
-    ] {
-        made.assert_contains(part);
-    }
+    ]);
     assert_eq!(node.text("priv/pve-root-ca.srl"), "01\n");
     for key in KEYS {
         node.text(key)
@@ -173,8 +179,7 @@ fn certificates_match_those_of_proxmox() {
 
 #[test]
 fn certificate_is_reissued_if_necessary() {
-    let mut node = member();
-    node.updated();
+    let mut node = certified();
     let ca = node.text("pve-root-ca.pem");
     let key = node.text("nodes/n1/pve-ssl.key");
     let made = |found: &[String], why: &str| {
@@ -197,11 +202,8 @@ fn certificate_is_reissued_if_necessary() {
     assert_eq!(node.text("priv/pve-root-ca.srl"), "06\n");
     fs::remove_file(node.pve("priv/pve-root-ca.srl")).unwrap();
     made(&node.update(true).0, "as asked");
-    assert_eq!(
-        node.text("priv/pve-root-ca.srl"),
-        "07\n",
-        "no number is given twice"
-    );
+    let serial = node.text("priv/pve-root-ca.srl");
+    assert_eq!(serial, "07\n", "no number is given twice");
     assert_eq!(node.text("pve-root-ca.pem"), ca);
 }
 
@@ -227,8 +229,7 @@ fn ca_renewal_keeps_key_and_name() {
 
 #[test]
 fn update_repairs_state_after_kill() {
-    let node = member();
-    node.updated();
+    let node = certified();
     for half in [
         "pve-root-ca.pem",
         "nodes/n1/pve-ssl.key",
@@ -255,9 +256,7 @@ fn update_keeps_custom_ca() {
     );
     let theirs = node.text("pve-root-ca.pem");
     let (_, result) = node.update(false);
-    result
-        .unwrap_err()
-        .assert_contains("not the cluster's own CA");
+    result.assert_fails("not the cluster's own CA");
     node.openssl(
         "req -x509 -newkey rsa:2048 -nodes -keyout nodes/n1/pve-ssl.key \
          -out nodes/n1/pve-ssl.pem -subj /CN=n1",
@@ -277,18 +276,14 @@ fn ca_without_key_identifier_signs() {
              -days 3650 -addext subjectKeyIdentifier=none -addext authorityKeyIdentifier=none"
         ));
         node.updated();
-        let at = NOW.as_secs();
-        node.openssl(&format!(
-            "verify -purpose sslserver -attime {at} -CAfile pve-root-ca.pem nodes/n1/pve-ssl.pem"
-        ));
+        node.verify_at(NOW, "pve-root-ca.pem", "-purpose sslserver");
         assert_eq!(node.updated(), [""; 0], "a second time changes nothing");
     }
 }
 
 #[test]
 fn certificates_from_future_are_renewed() {
-    let mut node = member();
-    node.updated();
+    let mut node = certified();
     let key = node.text("priv/pve-root-ca.key");
     // The clock was three years ahead when they were created.
     node.facts.now = NOW - DAY * 1000;
@@ -297,10 +292,7 @@ fn certificates_from_future_are_renewed() {
     assert_eq!(found[0], authority);
     found[1].assert_contains("not valid before Mar 16");
     assert_eq!(node.text("priv/pve-root-ca.key"), key);
-    let at = node.facts.now.as_secs();
-    node.openssl(&format!(
-        "verify -x509_strict -attime {at} -CAfile pve-root-ca.pem nodes/n1/pve-ssl.pem"
-    ));
+    node.verify_at(node.facts.now, "pve-root-ca.pem", "-x509_strict");
     assert_eq!(node.updated(), [""; 0]);
     // A reset clock proves nothing about certificates.
     node.facts.now = DAY;
@@ -309,15 +301,12 @@ fn certificates_from_future_are_renewed() {
 
 #[test]
 fn node_without_address_keeps_certificate() {
-    let mut node = member();
-    node.updated();
+    let mut node = certified();
     node.facts.address = Err(CommandError::refused("does not resolve"));
     assert_eq!(node.updated(), [""; 0]);
     fs::remove_file(node.pve("nodes/n1/pve-ssl.pem")).unwrap();
-    node.update(false)
-        .1
-        .unwrap_err()
-        .assert_is("does not resolve");
+    let (_, result) = node.update(false);
+    result.unwrap_err().assert_is("does not resolve");
 }
 
 #[test]
@@ -334,8 +323,7 @@ fn fingerprint_belongs_to_served_certificate() {
 
 #[test]
 fn ticket_key_changes_daily() {
-    let node = member();
-    node.updated();
+    let node = certified();
     let old = node.text("authkey.pub");
     let now = crate::host::unix_time();
     assert!(!authkey::rotate(&node.host, now).unwrap());
@@ -348,24 +336,17 @@ fn ticket_key_changes_daily() {
 
 #[test]
 fn rollover_keeps_all_certificates_valid() {
-    let node = member();
-    node.updated();
+    let node = certified();
     let done = |step| node.roll_over(Mode::Apply, step);
     let trusted = |file: &str| node.copy("pve-root-ca.pem", file);
-    let verifies = |trust: &str| {
-        let at = NOW.as_secs();
-        let args = format!("verify -x509_strict -attime {at} -CAfile {trust} nodes/n1/pve-ssl.pem");
-        node.openssl(&args);
-    };
+    let verifies = |trust| node.verify_at(NOW, trust, "-x509_strict");
 
     // Another node that has not updated its certificate yet.
     node.copy("nodes/n1/pve-ssl.pem", "nodes/n2/pve-ssl.pem");
     trusted("old.pem");
     assert_eq!(phase(&node.host), Phase::None);
-    assert_eq!(
-        node.roll_over(Mode::DryRun, Step::Announce),
-        Ok(Phase::Announced)
-    );
+    let planned = node.roll_over(Mode::DryRun, Step::Announce);
+    assert_eq!(planned, Ok(Phase::Announced));
     assert_eq!(phase(&node.host), Phase::None, "a dry run does nothing");
 
     // Repeated: a step does not continue to the next one.
@@ -386,14 +367,11 @@ fn rollover_keeps_all_certificates_valid() {
     assert_ne!(node.text("priv/pve-root-ca.key"), key);
     assert!(!node.pve("priv/pve-root-ca-next.key").exists());
     verifies("both.pem");
-    assert_eq!(
-        node.updated(),
-        ["issue a certificate for node 'n1': issued by another CA"]
-    );
+    let issued = "issue a certificate for node 'n1': issued by another CA";
+    assert_eq!(node.updated(), [issued]);
     verifies("both.pem");
     verifies("pve-root-ca.pem");
-    let early = done(Step::Finish).unwrap_err();
-    early.assert_contains("certificate of the old CA: n2;");
+    done(Step::Finish).assert_fails("certificate of the old CA: n2;");
 
     // Killed during the switch.
     node.write("priv/pve-root-ca-next.key", &next_key);
@@ -418,13 +396,11 @@ fn rollover_keeps_all_certificates_valid() {
 
 #[test]
 fn rollover_refuses_steps_out_of_order() {
-    let node = member();
-    node.updated();
+    let node = certified();
     let done = |step| node.roll_over(Mode::Apply, step);
     let refused = |wanted| {
         let before = node.text("pve-root-ca.pem");
-        let failure = done(wanted).unwrap_err();
-        failure.assert_contains("certs rollover");
+        done(wanted).assert_fails("certs rollover");
         assert_eq!(node.text("pve-root-ca.pem"), before);
     };
     refused(Step::Switch);
@@ -459,8 +435,7 @@ fn ca_renewal_keeps_other_trusted_certificates() {
 
 #[test]
 fn list_has_all_certificates() {
-    let node = member();
-    node.updated();
+    let node = certified();
     node.copy("nodes/n1/pve-ssl.pem", "nodes/n2/pveproxy-ssl.pem");
     // An invalid file does not hide the others.
     node.write("nodes/n3/pve-ssl.pem", "rubbish");
@@ -470,19 +445,12 @@ fn list_has_all_certificates() {
     listed.unusable[0].error.assert_contains("cannot use");
     let all = listed.certificates;
     let files: Vec<&str> = all.iter().map(|it| it.file.as_str()).collect();
-    assert_eq!(
-        files,
-        [
-            "pve-root-ca.pem",
-            "nodes/n1/pve-ssl.pem",
-            "nodes/n2/pveproxy-ssl.pem"
-        ]
-    );
+    assert_eq!(files[..2], ["pve-root-ca.pem", "nodes/n1/pve-ssl.pem"]);
+    assert_eq!(files[2..], ["nodes/n2/pveproxy-ssl.pem"]);
     let names = all[1].names.join(" ");
     assert_eq!(names, "127.0.0.1 ::1 localhost 10.0.0.1 n1 n1.lab.test");
-    all[1]
-        .subject
-        .assert_is("OU=PVE Cluster Node, O=Proxmox Virtual Environment, CN=n1.lab.test");
+    let subject = "OU=PVE Cluster Node, O=Proxmox Virtual Environment, CN=n1.lab.test";
+    assert_eq!(all[1].subject, subject);
     assert_eq!(all[1].issuer, all[0].subject);
     assert_eq!(all[1].days, 729);
     let own = fingerprint(&node.host, "n1").unwrap().to_string();
@@ -491,8 +459,7 @@ fn list_has_all_certificates() {
 
 #[test]
 fn keys_are_generated_before_the_changes() {
-    let node = member();
-    node.updated();
+    let node = certified();
     let keys_in_advance = || {
         let mut looked = Changes::new(&node.host, Mode::Check, true);
         update(&mut looked, &node.facts, false).unwrap();

@@ -156,36 +156,22 @@ mod tests {
 
     fn merge(present: &str, add: &[&str], needed: &str) -> String {
         let add: Vec<_> = add.iter().map(|text| text.as_bytes().to_vec()).collect();
-        let merged = merged(
-            present.as_bytes(),
-            &add,
-            needed.as_bytes(),
-            &BTreeSet::new(),
-        );
-        String::from_utf8(merged).unwrap()
+        let (present, needed) = (present.as_bytes(), needed.as_bytes());
+        String::from_utf8(merged(present, &add, needed, &BTreeSet::new())).unwrap()
     }
 
     #[test]
     fn merge_loses_and_duplicates_nothing() {
         let (a, b) = (line("ssh-rsa", 1, "root@n1"), line("ssh-ed25519", 2, ""));
-        let c = format!(
-            "from=\"10.0.0.0/8\" {}",
-            line("ecdsa-sha2-nistp256", 3, "x")
-        );
+        let c = "from=\"10.0.0.0/8\" ".to_owned() + &line("ecdsa-sha2-nistp256", 3, "x");
         let present = format!("# by hand\n\n{a}\n{c}\nno key at all\n{a}\n");
         let twice = line("ssh-rsa", 1, "another comment");
-        let merged = merge(
-            &present,
-            &[&format!("{b}\n\n# by hand\n# more\n{c}\n{twice}")],
-            &a,
-        );
+        let added = format!("{b}\n\n# by hand\n# more\n{c}\n{twice}");
+        let merged = merge(&present, &[&added], &a);
         let expected = format!("# by hand\n\n{a}\n{c}\nno key at all\n{b}\n# more\n");
         assert_eq!(merged, expected);
-        assert_eq!(
-            merge(&merged, &[], &a),
-            merged,
-            "a second time changes nothing"
-        );
+        let again = merge(&merged, &[], &a);
+        assert_eq!(again, merged, "a second time changes nothing");
     }
 
     #[test]

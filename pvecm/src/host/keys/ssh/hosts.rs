@@ -226,30 +226,15 @@ mod tests {
     use super::*;
     use crate::host::command::program;
 
-    fn key(number: u8) -> String {
-        line("ssh-rsa", number, "")
-    }
-
     #[test]
     fn refresh_replaces_wrong_keys_of_name() {
-        let text = format!(
-            "# by hand\nn1 {}\nn1,n2,10.0.0.1 {} c\nn3 {}\n@revoked n1 {}\nnonsense\n",
-            key(1),
-            key(2),
-            key(2),
-            key(2)
-        );
+        let [new, old] = [1, 2].map(|number| line("ssh-rsa", number, ""));
+        let rest = format!("n3 {old}\n@revoked n1 {old}\nnonsense\n");
+        let text = format!("# by hand\nn1 {new}\nn1,n2,10.0.0.1 {old} c\n{rest}");
         let names = names_of("N1", Some("10.0.0.1".parse().unwrap()));
-        let wrong = |it: &Key| it.text() == key(2);
+        let wrong = |it: &Key| it.text() == old;
         let left = String::from_utf8(without(text.as_bytes(), &names, wrong)).unwrap();
-        let expected = format!(
-            "# by hand\nn1 {}\nn2 {} c\nn3 {}\n@revoked n1 {}\nnonsense\n",
-            key(1),
-            key(2),
-            key(2),
-            key(2)
-        );
-        assert_eq!(left, expected);
+        assert_eq!(left, format!("# by hand\nn1 {new}\nn2 {old} c\n{rest}"));
     }
 
     #[test]

@@ -153,10 +153,8 @@ pub mod tests {
                 let text = format!(" \t{options}  {full}\r");
                 let entry = Entry::parse(text.as_bytes()).unwrap();
                 assert_eq!(entry.options, options.as_bytes());
-                assert_eq!(
-                    (entry.key, entry.comment),
-                    (key.clone(), &b"root@n1 of the lab"[..])
-                );
+                assert_eq!(entry.key, key);
+                assert_eq!(entry.comment, b"root@n1 of the lab");
             }
         }
     }

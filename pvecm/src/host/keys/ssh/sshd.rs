@@ -201,10 +201,7 @@ fn setting(line: &[u8]) -> (String, String) {
 mod tests {
     use super::*;
     use crate::host::test_node::TestNode;
-
-    fn after(text: &str) -> Option<String> {
-        permitted(text.as_bytes()).map(|text| String::from_utf8(text).unwrap())
-    }
+    use crate::test_support::AssertText as _;
 
     fn host(files: &[(&str, &str)]) -> TestNode {
         let host = TestNode::new("n1", &["etc/ssh/sshd_config.d"]);
@@ -302,26 +299,19 @@ mod tests {
 
     #[test]
     fn first_matching_line_is_changed() {
-        for (before, expected) in [
-            ("", Some("PermitRootLogin yes\n")),
-            ("Port 22\n", Some("Port 22\nPermitRootLogin yes\n")),
-            (
-                "Port 22\n#PermitRootLogin prohibit-password\nPermitRootLogin no\n",
-                Some("Port 22\nPermitRootLogin yes\nPermitRootLogin no\n"),
-            ),
-            ("permitrootlogin=no\n", Some("PermitRootLogin yes\n")),
-            ("PermitRootLogin yes\n", None),
-            ("  permitrootlogin  YES\nPermitRootLogin no", None),
-            (
-                "PermitRootLogin no\nPermitRootLogin yes\n",
-                Some("PermitRootLogin yes\nPermitRootLogin yes\n"),
-            ),
-            (
-                "Port 22\nMatch User x\nPermitRootLogin yes\n",
-                Some("Port 22\nPermitRootLogin yes\nMatch User x\nPermitRootLogin yes\n"),
-            ),
-        ] {
-            assert_eq!(after(before).as_deref(), expected, "{before:?}");
-        }
+        let after =
+            |text: &str| permitted(text.as_bytes()).map(|it| String::from_utf8(it).unwrap());
+        let changed = |text| after(text).unwrap();
+        changed("").assert_is("PermitRootLogin yes\n");
+        changed("Port 22\n").assert_is("Port 22\nPermitRootLogin yes\n");
+        changed("Port 22\n#PermitRootLogin prohibit-password\nPermitRootLogin no\n")
+            .assert_is("Port 22\nPermitRootLogin yes\nPermitRootLogin no\n");
+        changed("permitrootlogin=no\n").assert_is("PermitRootLogin yes\n");
+        changed("PermitRootLogin no\nPermitRootLogin yes\n")
+            .assert_is("PermitRootLogin yes\nPermitRootLogin yes\n");
+        changed("Port 22\nMatch User x\nPermitRootLogin yes\n")
+            .assert_is("Port 22\nPermitRootLogin yes\nMatch User x\nPermitRootLogin yes\n");
+        assert_eq!(after("PermitRootLogin yes\n"), None);
+        assert_eq!(after("  permitrootlogin  YES\nPermitRootLogin no"), None);
     }
 }

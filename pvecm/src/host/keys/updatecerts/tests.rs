@@ -28,6 +28,13 @@ fn nodes() -> Nodes {
     nodes
 }
 
+/// The cluster, and its node n1.
+fn first_node() -> (Nodes, Host) {
+    let nodes = nodes();
+    let host = nodes.host("n1");
+    (nodes, host)
+}
+
 impl Nodes {
     fn host(&self, name: &str) -> Host {
         let paths = Paths::below(self.dir.path().join(name));
@@ -115,14 +122,11 @@ fn host_key(host: &Host, kind: &str) -> String {
 
 #[test]
 fn repeated_update_writes_nothing() {
-    let nodes = nodes();
-    let host = nodes.host("n1");
+    let (nodes, host) = first_node();
     prepare_local(&host).unwrap();
     let updated = do_update(&host);
-    assert!(
-        updated.new_certificate && updated.changes > 5,
-        "{updated:?}"
-    );
+    assert!(updated.new_certificate, "{updated:?}");
+    assert!(updated.changes > 5, "{updated:?}");
     let before = nodes.state();
     prepare_local(&host).unwrap();
     assert_eq!(do_update(&host), Updated::default());
@@ -130,10 +134,8 @@ fn repeated_update_writes_nothing() {
     let mode = |path: &str| host.paths.at(path).metadata().unwrap().mode() & 0o777;
     assert_eq!(mode("root/.ssh/config"), 0o640);
     assert_eq!(mode("root/.ssh/id_rsa"), 0o600);
-    assert_eq!(
-        fs::read_link(host.paths.at("etc/cron.d/vzdump")).unwrap(),
-        host.paths.pve("vzdump.cron")
-    );
+    let target = fs::read_link(host.paths.at("etc/cron.d/vzdump")).unwrap();
+    assert_eq!(target, host.paths.pve("vzdump.cron"));
     for folder in ["qemu-server", "lxc", "openvz", "priv"] {
         assert!(host.paths.node("n1", folder).is_dir(), "{folder}");
     }
@@ -160,8 +162,7 @@ fn only_node_without_proxmox_ve_declines_ha_guests() {
 
 #[test]
 fn dry_run_changes_nothing() {
-    let nodes = nodes();
-    let host = nodes.host("n1");
+    let (nodes, host) = first_node();
     let before = nodes.state();
     let options = UpdateOptions {
         dry_run: true,
@@ -178,8 +179,7 @@ fn dry_run_changes_nothing() {
 
 #[test]
 fn update_without_mount_changes_nothing() {
-    let nodes = nodes();
-    let host = nodes.host("n1");
+    let (nodes, host) = first_node();
     fs::remove_file(nodes.dir.path().join("pve/local")).unwrap();
     let before = nodes.state();
     let Err(Stop::Failed(failure)) = update_node(&host, quiet()) else {
@@ -203,25 +203,17 @@ fn authorized_keys_of_all_nodes_are_merged() {
         fs::write(host.paths.ssh("authorized_keys"), text).unwrap();
         do_update(host);
     }
-    let expected = format!(
-        "{}{}from=\"10.0.0.0/8\" {key}\n{}",
-        texts[0],
-        own(&hosts[0]),
-        own(&hosts[1])
-    );
+    let [first, second] = hosts.each_ref().map(own);
+    let expected = format!("{}{first}from=\"10.0.0.0/8\" {key}\n{second}", texts[0]);
     assert_eq!(nodes.text("priv/authorized_keys"), expected);
     for host in &hosts {
-        let link = host.paths.ssh("authorized_keys");
-        assert_eq!(
-            fs::read_link(link).unwrap(),
-            host.paths.pve("priv/authorized_keys")
-        );
+        let target = fs::read_link(host.paths.ssh("authorized_keys")).unwrap();
+        assert_eq!(target, host.paths.pve("priv/authorized_keys"));
     }
     // A key that was lost in a concurrent write is restored by the next update of any node.
     fs::write(hosts[0].paths.pve("priv/authorized_keys"), own(&hosts[0])).unwrap();
     do_update(&hosts[0]);
-    let text = nodes.text("priv/authorized_keys");
-    assert_eq!(text, own(&hosts[0]) + &own(&hosts[1]));
+    assert_eq!(nodes.text("priv/authorized_keys"), first + &second);
 }
 
 /// Two nodes whose root has a copy of the cluster's keys, and two more keys.
@@ -318,8 +310,7 @@ fn copy_keeps_its_keys_without_tree_and_during_join() {
 
 #[test]
 fn new_key_replaces_old_one() {
-    let nodes = nodes();
-    let host = nodes.host("n1");
+    let (nodes, host) = first_node();
     do_update(&host);
     let old = own(&host);
     for file in ["id_rsa", "id_rsa.pub"] {
@@ -334,8 +325,7 @@ fn new_key_replaces_old_one() {
 
 #[test]
 fn missing_public_key_is_derived() {
-    let nodes = nodes();
-    let host = nodes.host("n1");
+    let (_nodes, host) = first_node();
     let before = own(&host);
     fs::remove_file(host.paths.ssh("id_rsa.pub")).unwrap();
     prepare_local(&host).unwrap();
@@ -344,8 +334,7 @@ fn missing_public_key_is_derived() {
 
 #[test]
 fn secrets_lose_open_permissions() {
-    let nodes = nodes();
-    let host = nodes.host("n1");
+    let (_nodes, host) = first_node();
     let key = host.paths.corosync("authkey");
     fs::write(&key, [0; 256]).unwrap();
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
@@ -355,8 +344,7 @@ fn secrets_lose_open_permissions() {
 
 #[test]
 fn join_keeps_authorized_keys_of_node() {
-    let nodes = nodes();
-    let host = nodes.host("n1");
+    let (nodes, host) = first_node();
     do_update(&host);
     let shared = host.paths.pve("priv/authorized_keys");
     let old = nodes.text("priv/authorized_keys");
@@ -370,8 +358,7 @@ fn join_keeps_authorized_keys_of_node() {
 
 #[test]
 fn host_keys_of_all_types_are_pinned() {
-    let nodes = nodes();
-    let host = nodes.host("n1");
+    let (nodes, host) = first_node();
     do_update(&host);
     let public = |kind| format!("n1 {}\n", host_key(&host, kind));
     assert_eq!(nodes.text("nodes/n1/ssh_known_hosts"), public("ed25519"));
@@ -381,20 +368,16 @@ fn host_keys_of_all_types_are_pinned() {
     assert_eq!(nodes.text("nodes/n1/ssh_known_hosts"), both);
     let line = ssh::command_line(&host, "n1", "10.0.0.1".parse().unwrap());
     let pins = host.paths.node("n1", "ssh_known_hosts");
-    assert_eq!(
-        line.join(" "),
-        format!(
-            "/usr/bin/ssh -o ConnectTimeout=10 -e none -o BatchMode=yes -o HostKeyAlias=n1 -o \
+    line.join(" ").assert_is(&format!(
+        "/usr/bin/ssh -o ConnectTimeout=10 -e none -o BatchMode=yes -o HostKeyAlias=n1 -o \
              UserKnownHostsFile={} -o GlobalKnownHostsFile=none root@10.0.0.1 --",
-            pins.display()
-        )
-    );
+        pins.display()
+    ));
 }
 
 #[test]
 fn shared_known_hosts_is_corrected_and_unmerged() {
-    let nodes = nodes();
-    let host = nodes.host("n1");
+    let (nodes, host) = first_node();
     let other = nodes.host("n2");
     let key = |host| host_key(host, "ed25519");
     // The node had the other's key before, as after a reinstallation.
@@ -420,9 +403,8 @@ fn shared_known_hosts_is_corrected_and_unmerged() {
 fn purge_removes_all_keys_of_node() {
     let nodes = nodes();
     let (host, gone) = (nodes.host("n1"), nodes.host("n2"));
-    for host in [&host, &gone] {
-        do_update(host);
-    }
+    do_update(&host);
+    do_update(&gone);
     let name: NodeName = "n2".parse().unwrap();
     // A key from before the last installation, known by its comment, and one that only looks
     // similar.
@@ -430,11 +412,8 @@ fn purge_removes_all_keys_of_node() {
     let key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAABAgMEBQYHCAkKCwwNDg8QERITFBUWFxgZGhscHR4f";
     let blob = key.replace("HR4f", "HR4A");
     let text = nodes.text("priv/authorized_keys");
-    fs::write(
-        &path,
-        format!("# mine\n{text}{key} root@n2.lab\n{blob} root@n20\n"),
-    )
-    .unwrap();
+    let text = format!("# mine\n{text}{key} root@n2.lab\n{blob} root@n20\n");
+    fs::write(path, text).unwrap();
     let pins = nodes.text("nodes/n2/ssh_known_hosts");
     let pin = pins.trim().strip_prefix("n2 ").unwrap();
     let known = format!("n2 {pin}\n10.9.9.9 {pin}\nn1 {key}\n");
@@ -460,9 +439,8 @@ fn purge_keeps_keys_shared_with_others() {
     let (host, gone) = (nodes.host("n1"), nodes.host("n2"));
     // A cloned node.
     fs::copy(host.paths.ssh("id_rsa.pub"), gone.paths.ssh("id_rsa.pub")).unwrap();
-    for host in [&host, &gone] {
-        do_update(host);
-    }
+    do_update(&host);
+    do_update(&gone);
     ssh::purge(&host, &"n2".parse().unwrap()).unwrap();
     assert_eq!(nodes.text("priv/authorized_keys"), own(&host));
 }
