@@ -34,7 +34,7 @@ lane cost <<END
 PMXCFS_BIN=\$BIN/release/pmxcfs tests/program.sh tests stack --ignored $cost
 END
 while read -r package name program; do
-    if (cd "$package" && "$program" --list --ignored --skip $cost) | grep -q ': test$'; then
+    if (cd "$package" && "$program" --list --ignored --skip $cost) | grep ': test$' >/dev/null; then
         echo "tests/program.sh $package $name --ignored --skip $cost --test-threads=3"
     fi
 done <"$TEST_PROGRAMS" >"$logs/ignored"
