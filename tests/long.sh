@@ -25,8 +25,8 @@ END
 lane stack <<'END'
 tests/program.sh tests stack
 END
-# This one compares CPU time, so it needs a release build.
-cost=idle_node_costs_no_more_than_peer
+# This one compares the costs of two daemons, so it needs a release build.
+cost=idle_node_needs_no_more_memory_than_peer
 if [ -n "${PMXCFS_PVE_PERL:-}" ]; then
     cargo build --locked --release --package pmxcfs
 fi
