@@ -42,7 +42,7 @@ const FAULTS: [(&str, &str); 10] = [
     ),
     (
         "systemctl stop pve-cluster; mkdir -p /etc/pve/old/x",
-        "mount /etc/pve: the cluster file system is not mounted, and 1 entries",
+        "mount /etc/pve: the cluster file system is not mounted, and its mountpoint has 1 entries",
     ),
     ("systemctl stop corosync", "no daemon offers the service"),
     (
