@@ -18,7 +18,7 @@ use crate::cluster::renumbering::Move;
 use crate::cluster::value::{ClusterName, Fingerprint, Link, NodeName};
 use crate::cluster::version::Version;
 use crate::host::keys::ssh::{hosts, keys, sshd};
-use crate::host::keys::token::JoinToken;
+use crate::host::keys::token::{JoinToken, PREFIX};
 use crate::host::remote::info::JoinInfo;
 use crate::host::task::Upid;
 use crate::serve::auth::SentCredentials;
@@ -39,7 +39,7 @@ pub fn values(input: &[u8]) -> impl Debug + use<> {
     let text = String::from_utf8_lossy(input);
     let tokens = [
         text.to_string(),
-        format!("PVEJOIN1-{}", URL_SAFE_NO_PAD.encode(input)),
+        format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(input)),
     ];
     let tokens = tokens.map(|text| {
         let token = text.parse::<JoinToken>();

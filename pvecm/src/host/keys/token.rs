@@ -26,7 +26,7 @@ use crate::host::files::{self, SECRET, failed};
 use crate::host::{Paths, unix_time};
 
 /// Prefix of each token; the number changes with the format.
-const PREFIX: &str = "PVEJOIN1-";
+pub(crate) const PREFIX: &str = "PVEJOIN1-";
 /// Authentication scheme of join tokens.
 pub const SCHEME: &str = "PVEJoinToken";
 /// Length of a secret in bytes.

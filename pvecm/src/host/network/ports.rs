@@ -91,7 +91,7 @@ fn read(path: &Path, now: u64) -> BTreeMap<u16, u64> {
 
 fn write(path: &Path, noted: &BTreeMap<u16, u64>) -> io::Result<()> {
     let lines = noted.iter().map(|(port, time)| format!("{port} {time}\n"));
-    let beside = path.with_extension(format!("tmp.{}", std::process::id()));
+    let beside = files::temporary(path);
     file::replace_exclusively(path, &beside, files::PUBLIC, Durability::Cached, |file| {
         file.write_all(lines.collect::<String>().as_bytes())
     })
