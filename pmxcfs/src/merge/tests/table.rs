@@ -35,13 +35,15 @@ pub(super) fn world() -> World {
     World::new(base)
 }
 
-/// The merged worlds with and without a known base. The daemon restarts after the first step.
-fn merged(scope: Scope, change: impl Fn(&mut World)) -> [World; 2] {
-    [true, false].map(|has_base| {
+/// The merged worlds with and without a known base, and with and without a restart of the daemon.
+fn merged(scope: Scope, change: impl Fn(&mut World)) -> [World; 4] {
+    [(true, false), (false, false), (true, true), (false, true)].map(|(has_base, restarts)| {
         let mut world = world();
         change(&mut world);
         world.add(scope, has_base);
-        world.restart_after(1);
+        if restarts {
+            world.restart_after(1);
+        }
         world.finish();
         assert!(world.rebase.is_empty());
         world
