@@ -24,14 +24,21 @@ pub(crate) fn free_bytes(disk: Statvfs) -> u64 {
 }
 
 /// Replaces a file as a whole; durable on return. After a crash, it has the old or the new content.
+/// An error names the step that failed.
 pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let random = getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?;
     let new = sidecar(path, &format!(".{random:08x}"));
-    file::replace_exclusively(path, &new, mode, Durability::Synced, |file| {
+    let mut step = "creating a temporary file next to it";
+    let replaced = file::replace_exclusively(path, &new, mode, Durability::Synced, |file| {
+        step = "writing";
         file.write_all(content)?;
+        step = "setting its owner and mode";
         if geteuid().is_root() {
             fchown(&*file, Some(0), Some(0))?;
         }
-        file.set_permissions(Permissions::from_mode(mode))
-    })
+        file.set_permissions(Permissions::from_mode(mode))?;
+        step = "syncing or renaming";
+        Ok(())
+    });
+    replaced.map_err(|error| io::Error::new(error.kind(), format!("{step}: {error}")))
 }

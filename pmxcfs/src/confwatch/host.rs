@@ -203,6 +203,7 @@ mod tests {
             .unwrap_err()
             .to_string();
         assert!(error.contains("missing/corosync.conf"), "{error}");
+        assert!(error.contains("creating a temporary file"), "{error}");
         // With a directory in place of the file, creating the temporary file works, but renaming it
         // fails.
         fs::create_dir(folder.file()).unwrap();
