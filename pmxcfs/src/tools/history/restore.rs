@@ -109,9 +109,7 @@ fn moment(past: &Past, to: &RestoreTo) -> Result<Moment> {
     };
     let moment = past.timeline.before(version);
     moment.with_context(|| {
-        format!(
-            "there is not a change with version {version} or later; 'pmxcfs history' lists them"
-        )
+        format!("there is no change with version {version} or later; 'pmxcfs history' lists them")
     })
 }
 
