@@ -579,6 +579,11 @@ impl World {
         let now = self.instant();
         let member = &mut self.members[Self::at(id)];
         let Some(spec) = member.sockets.iter().find(|it| it.id == transmit.socket) else {
+            let wanted = member.node.as_ref().map(Node::sockets).unwrap_or_default();
+            if member.observed.is_some() && wanted.iter().all(|it| it.id != transmit.socket) {
+                let text = format!("n{id} sends on {:?}", transmit.socket);
+                self.check.fail("sockets are asked for", text);
+            }
             return;
         };
         let (from, dont_fragment) = (spec.bind, spec.dont_fragment);
