@@ -243,10 +243,8 @@ mod tests {
         assert!(text.starts_with("Sep 0"), "{text}");
         let time = Duration::from_secs(86_400 * 45 + 5);
         let text = timestamp(time, Timestamp::Seconds);
-        assert!(
-            text.starts_with("Feb 1") && text.ends_with(":05 "),
-            "{text}"
-        );
+        assert!(matches!(&text[..7], "Feb 14 " | "Feb 15 "), "{text}");
+        assert!(text.ends_with(":05 "), "{text}");
         assert!(timestamp(time, Timestamp::Milliseconds).ends_with(":05.000 "));
     }
 
