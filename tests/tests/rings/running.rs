@@ -107,63 +107,65 @@ fn missed_reload_is_made_up_when_a_member_uses_the_key() {
 
 #[test]
 fn requests_after_reload_wait_for_it() {
-    let mut cluster = Cluster::knet(3);
-    let mut net = Scenario::formed(&cluster);
-    let processes = [1, 2, 3].map(|id| net.join(id));
-    let ring = net.node(1).ring();
-    cluster.version = 2;
-    cluster.crypto = None;
-    ask_to_reload(&mut net);
-    let tokens = |net: &Scenario| [1, 2, 3].map(|id| net.node(id).ring_stats().tokens_accepted);
-    let before = tokens(&net);
-    net.mcast(processes[0], &payload(5000, 1));
-    net.run(100 * MS);
-    assert_eq!(tokens(&net), before, "the token waits");
-    net.reload(&cluster, 2);
-    net.run(100 * MS);
-    assert!(
-        (0..3).any(|at| tokens(&net)[at] == before[at]),
-        "for those that read longest"
-    );
-    assert!(net.received(processes[0]).is_empty());
-    for id in [1, 3] {
-        net.reload(&cluster, id);
+    for crypto in [Some(("aes256", "sha256")), None] {
+        let mut cluster = Cluster::knet(3);
+        let mut net = Scenario::formed(&cluster);
+        let processes = [1, 2, 3].map(|id| net.join(id));
+        let ring = net.node(1).ring();
+        (cluster.version, cluster.key, cluster.crypto) = (2, 2, crypto);
+        ask_to_reload(&mut net);
+        let tokens = |net: &Scenario| [1, 2, 3].map(|id| net.node(id).ring_stats().tokens_accepted);
+        let before = tokens(&net);
+        net.mcast(processes[0], &payload(5000, 1));
+        net.run(100 * MS);
+        assert_eq!(tokens(&net), before, "the token waits");
+        net.reload(&cluster, 2);
+        net.run(100 * MS);
+        assert!(
+            (0..3).any(|at| tokens(&net)[at] == before[at]),
+            "for those that read longest"
+        );
+        assert!(net.received(processes[0]).is_empty());
+        for id in [1, 3] {
+            net.reload(&cluster, id);
+        }
+        net.run(10 * MS);
+        assert_eq!(net.received(processes[2]).len(), 1);
+        // The node does not wait for a file that takes too long to read.
+        cluster.version = 3;
+        ask_to_reload(&mut net);
+        net.mcast(processes[0], &payload(5000, 1));
+        net.run(600 * MS);
+        assert_eq!(net.received(processes[2]).len(), 2);
+        assert_eq!(net.node(1).ring(), ring);
     }
-    net.run(10 * MS);
-    assert_eq!(net.received(processes[2]).len(), 1);
-    // The node does not wait for a file that takes too long to read.
-    cluster.version = 3;
-    ask_to_reload(&mut net);
-    net.mcast(processes[0], &payload(5000, 1));
-    net.run(600 * MS);
-    assert_eq!(net.received(processes[2]).len(), 2);
-    assert_eq!(net.node(1).ring(), ring);
 }
 
 #[test]
 fn links_stay_up_during_slow_reload() {
-    let mut cluster = Cluster::plain(Transport::Knet, 3);
-    cluster.token_ms = 1000;
-    let mut net = Scenario::formed(&cluster);
-    let ring = net.node(1).ring();
-    for version in 2..10 {
-        cluster.version = version;
-        ask_to_reload(&mut net);
-        net.run(490 * MS);
-        for id in 1..=3 {
-            net.reload(&cluster, id);
+    for mut cluster in [Cluster::knet(3), Cluster::plain(Transport::Knet, 3)] {
+        cluster.token_ms = 1000;
+        let mut net = Scenario::formed(&cluster);
+        let ring = net.node(1).ring();
+        for version in 2..10 {
+            cluster.version = version;
+            ask_to_reload(&mut net);
+            net.run(490 * MS);
+            for id in 1..=3 {
+                net.reload(&cluster, id);
+            }
+            net.run(u32::try_from(version).unwrap() * 30 * MS);
         }
-        net.run(u32::try_from(version).unwrap() * 30 * MS);
+        for id in 1..=3 {
+            assert!(
+                !net.observed(id)
+                    .logs
+                    .iter()
+                    .any(|log| matches!(log, Log::LinkDown { .. }))
+            );
+        }
+        assert_eq!(net.node(1).ring(), ring);
     }
-    for id in 1..=3 {
-        assert!(
-            !net.observed(id)
-                .logs
-                .iter()
-                .any(|log| matches!(log, Log::LinkDown { .. }))
-        );
-    }
-    assert_eq!(net.node(1).ring(), ring);
 }
 
 #[test]
