@@ -24,7 +24,7 @@ struct History {
 
 impl History {
     fn new(seed: u64) -> Self {
-        let mut net = Net::new(NODES, LINKS, keyed());
+        let mut net = Net::new(NODES, LINKS, keyed);
         net.reseed(seed);
         net.run(SECOND);
         Self {

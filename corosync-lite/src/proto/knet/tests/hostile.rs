@@ -22,7 +22,7 @@ fn talk(net: &mut Net, rounds: u8) {
 
 #[test]
 fn replayed_datagrams_change_nothing() {
-    for suite in [keyed(), Suite::Clear] {
+    for suite in [keyed as fn() -> Suite, || Suite::Clear] {
         let mut net = Net::new(3, 2, suite);
         net.run(5 * SECOND);
         talk(&mut net, 50);

@@ -178,10 +178,7 @@ fn change_can_be_rolled_back() {
 fn cipher_alone_can_change() {
     let key = [7; 256];
     let suite = |cipher| Suite::new(cipher, Hash::Sha256, &key).unwrap();
-    let mut net = Net::new(3, 1, keyed());
-    for node in 1..=3 {
-        net.restart(node, suite(Cipher::None));
-    }
+    let mut net = Net::new(3, 1, || suite(Cipher::None));
     net.run(5 * SECOND);
     for cipher in [Cipher::Aes128, Cipher::Aes256, Cipher::None] {
         for node in 1..=3 {
@@ -234,7 +231,7 @@ fn keys_agree_after_any_history() {
     for seed in 0..60 {
         // On failure, the captured output ends with the seed.
         println!("seed {seed}");
-        let mut net = Net::new(NODES, 1, keyed());
+        let mut net = Net::new(NODES, 1, keyed);
         net.reseed(seed);
         net.run(3 * SECOND);
         let (mut latest, mut files) = (0, [0_u8; NODES as usize + 1]);

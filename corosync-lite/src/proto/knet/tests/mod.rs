@@ -75,7 +75,7 @@ fn link_comes_up_within_one_second() {
 
 #[test]
 fn unicast_reaches_only_its_target() {
-    let mut net = Net::new(3, 1, Suite::Clear);
+    let mut net = Net::new(3, 1, || Suite::Clear);
     net.run(5 * SECOND);
     let payload = message(2, 100);
     net.send(1, Target::Node(NodeId(2)), &payload).unwrap();
@@ -98,7 +98,7 @@ fn unicast_reaches_only_its_target() {
 
 #[test]
 fn sequence_numbers_wait_for_reachable_node() {
-    let mut net = Net::new(2, 1, keyed());
+    let mut net = Net::new(2, 1, keyed);
     for _ in 0..10 {
         net.broadcast(1, 100);
     }
@@ -143,7 +143,7 @@ fn loss_and_reordering_never_duplicate_or_corrupt() {
 #[test]
 fn dead_link_is_abandoned_within_ping_timeout() {
     for mode in MODES {
-        let mut net = Net::new(2, 2, keyed());
+        let mut net = Net::new(2, 2, keyed);
         for node in 1..=2 {
             net.knet(node).set_link_mode(mode);
         }
@@ -263,7 +263,7 @@ fn mode_and_priority_select_links() {
 
 #[test]
 fn path_mtu_is_discovered_and_followed() {
-    let mut net = Net::new(2, 1, keyed());
+    let mut net = Net::new(2, 1, keyed);
     net.path_mtu = 1400;
     net.run(20 * SECOND);
     let mtu = net.knet(1).links().next().unwrap().mtu;
@@ -303,7 +303,7 @@ fn restarted_node_is_accepted_immediately() {
 
 #[test]
 fn links_come_up_on_both_sides_together() {
-    let mut net = Net::new(2, 1, keyed());
+    let mut net = Net::new(2, 1, keyed);
     net.kill(2);
     net.run(300 * MS);
     net.restart(2, keyed());
@@ -323,7 +323,7 @@ fn links_come_up_on_both_sides_together() {
 
 #[test]
 fn repeatedly_restarted_node_gets_links_quickly() {
-    let mut net = Net::new(2, 1, keyed());
+    let mut net = Net::new(2, 1, keyed);
     let mut times = Vec::new();
     for _ in 0..4 {
         let start = net.now;
@@ -375,7 +375,7 @@ fn idle_node_rarely_wakes_up() {
 
 #[test]
 fn sequence_numbers_wrap_around() {
-    let mut net = Net::new(2, 1, Suite::Clear);
+    let mut net = Net::new(2, 1, || Suite::Clear);
     net.run(5 * SECOND);
     let mut zero = 0;
     for number in 0..66_000_u32 {

@@ -101,7 +101,7 @@ pub(super) struct Net {
 }
 
 impl Net {
-    pub(super) fn new(nodes: u32, links: u8, suite: Suite) -> Self {
+    pub(super) fn new(nodes: u32, links: u8, suite: impl Fn() -> Suite) -> Self {
         let now = base();
         let mut net = Self {
             now,
@@ -127,16 +127,15 @@ impl Net {
             events: BTreeMap::new(),
             key_steps: Vec::new(),
         };
-        let clear = matches!(suite, Suite::Clear);
         for node in 1..=nodes {
-            net.restart(node, if clear { Suite::Clear } else { keyed() });
+            net.restart(node, suite());
         }
         net
     }
 
     /// Nodes with a key that have run for `time`.
     pub(super) fn after(time: Duration, nodes: u32, links: u8) -> Self {
-        let mut net = Self::new(nodes, links, keyed());
+        let mut net = Self::new(nodes, links, keyed);
         net.run(time);
         net
     }
