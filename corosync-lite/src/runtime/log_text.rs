@@ -1,10 +1,8 @@
 //! The text of log lines. Where Corosync logs the same event, its text is used, as people and
 //! scripts search for it.
 
-use std::fmt::Write as _;
-
+use crate::proto::node::log_text::list;
 use crate::proto::node::{Level, Log, Node, SocketId};
-use crate::wire::NodeId;
 
 /// Logs an event.
 pub(super) fn log(log: &Log) {
@@ -38,7 +36,7 @@ pub(super) fn log(log: &Log) {
             left,
         } => {
             let mut change = String::new();
-            for (word, nodes) in [(" joined:", joined), (" left:", left)] {
+            for (word, nodes) in [(" joined: ", joined), (" left: ", left)] {
                 if !nodes.is_empty() {
                     change += word;
                     change += &list(nodes);
@@ -48,7 +46,7 @@ pub(super) fn log(log: &Log) {
                 target: "TOTEM",
                 "A new membership ({ring}) was formed. Members{change}"
             );
-            tracing::info!(target: "QUORUM", "Members[{}]:{}", members.len(), list(members));
+            tracing::info!(target: "QUORUM", "Members[{}]: {}", members.len(), list(members));
         }
         Log::Synchronized(_) => tracing::info!(
             target: "MAIN",
@@ -108,7 +106,7 @@ pub(super) fn state(node: &Node, clients: usize) {
     let members = node.members();
     tracing::info!(
         target: "MAIN",
-        "node {}, ring {}, members:{}",
+        "node {}, ring {}, members: {}",
         node.id(),
         node.ring(),
         list(&members)
@@ -124,13 +122,4 @@ pub(super) fn state(node: &Node, clients: usize) {
         "services are synchronizing"
     };
     tracing::info!(target: "MAIN", "{quorum}, {services}, {clients} local clients");
-}
-
-fn list(nodes: &[NodeId]) -> String {
-    let mut text = String::new();
-    for node in nodes {
-        // Writing to a `String` cannot fail.
-        write!(text, " {node}").ok();
-    }
-    text
 }

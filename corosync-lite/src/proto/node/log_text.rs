@@ -212,7 +212,8 @@ pub(super) fn of_state(node: &Node) -> String {
     )
 }
 
-fn list(nodes: &[NodeId]) -> String {
+/// The IDs with spaces between them.
+pub(crate) fn list(nodes: &[NodeId]) -> String {
     let texts: Vec<_> = nodes.iter().map(NodeId::to_string).collect();
     texts.join(" ")
 }

@@ -30,7 +30,7 @@ mod egress;
 mod facts;
 mod liveness;
 mod log;
-mod log_text;
+pub(crate) mod log_text;
 mod missed_reload;
 mod rekey;
 mod reload;
