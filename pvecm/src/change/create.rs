@@ -17,7 +17,6 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::ring;
 use crate::host::database::FILES;
 use crate::host::files::{KEY, PUBLIC, failed};
-use crate::host::keys::updatecerts;
 use crate::host::network::{local_addresses, resolve};
 use crate::host::services::{FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::system::{ThisMachine, poll_for, wait_for_writable};
@@ -213,7 +212,7 @@ impl<'a> Change<'a> for Creation<'a> {
             ),
             Step::new(
                 "create this node's certificate, directories and keys in the cluster",
-                Self::certify,
+                |it: &mut Self, transaction| it.node.update_files_in(transaction),
             ),
             Step::new(
                 format!("restart {MESSAGING} and {FILE_SYSTEM}"),
@@ -249,13 +248,6 @@ impl Creation<'_> {
     fn write_own(&mut self, transaction: &mut Transaction) -> CommandResult {
         let path = self.node.host.paths.local_conf();
         transaction.replace(&path, self.text.as_bytes(), PUBLIC)
-    }
-
-    fn certify(&mut self, transaction: &mut Transaction) -> CommandResult {
-        for file in updatecerts::own_files(&self.node.host.paths) {
-            transaction.save(&file)?;
-        }
-        self.node.update_files()
     }
 
     fn restart(&mut self, transaction: &mut Transaction) -> CommandResult {

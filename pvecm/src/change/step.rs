@@ -18,7 +18,7 @@ use std::fmt;
 
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
-use crate::host::keys::updatecerts::UpdateOptions;
+use crate::host::keys::updatecerts::{UpdateOptions, own_files};
 use crate::host::lock::ClusterLock;
 use crate::host::services::{FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::system::{Machine, wait_for_writable};
@@ -67,6 +67,14 @@ impl<'a> Node<'a> {
         self.machine
             .services()
             .cluster_files(self.host, UpdateOptions::default())
+    }
+
+    /// Like [`update_files`](Self::update_files); a rollback restores the node's backup schedule.
+    pub(super) fn update_files_in(self, transaction: &mut Transaction) -> CommandResult {
+        for file in own_files(&self.host.paths) {
+            transaction.save(&file)?;
+        }
+        self.update_files()
     }
 
     /// Stops the cluster file system, and Corosync if it runs: one that has exited, as it does when

@@ -22,6 +22,7 @@ use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, failed};
+use crate::host::keys::updatecerts::own_files;
 use crate::host::lock::ClusterLock;
 use crate::host::network::hosts;
 use crate::host::services::FILE_SYSTEM;
@@ -138,9 +139,13 @@ impl<'a> Rename<'a> {
         let Err(undone) = step::run(self.node, "pvecm node rename", &mut self, None) else {
             return Ok(());
         };
+        let failure = match undone.is_incomplete() {
+            true => undone.context(self.node.host, "the rename failed"),
+            false => undone.failure,
+        };
         Err(match self.back {
-            Some(back) => CommandError::failed(format!("{}\n{back}", undone.failure)),
-            None => undone.failure.after_changes(),
+            Some(back) => CommandError::failed(format!("{failure}\n{back}")),
+            None => failure.after_changes(),
         })
     }
 
@@ -160,12 +165,17 @@ impl<'a> Change<'a> for Rename<'a> {
                 restart(it.node, &serves)
             }));
         }
+        let description = format!("make directories, certificate and keys of node '{new}'");
+        let [schedule, _] = own_files(&self.node.host.paths);
+        // Without a journal, a killed command can be repeated however late.
+        let make_files = match schedule.is_symlink() {
+            true => Step::repeatable(description, |it: &mut Self| it.node.update_files()),
+            false => Step::new(description, |it: &mut Self, transaction| {
+                it.node.update_files_in(transaction)
+            }),
+        };
         steps.extend([
-            Step::repeatable(
-                format!("make directories, certificate and keys of node '{new}'"),
-                |it: &mut Self| it.node.update_files(),
-            )
-            .undone_by(Self::move_back),
+            make_files.undone_by(Self::move_back),
             Step::repeatable(
                 format!("move guests and other files from nodes/{old} to nodes/{new}"),
                 Self::move_files,

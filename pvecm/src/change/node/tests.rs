@@ -232,6 +232,20 @@ fn failed_rename_moves_files_back() {
 }
 
 #[test]
+fn failed_rename_restores_backup_schedule() {
+    let fake = machine("m1", "10.0.0.1");
+    let schedule = fake.host.paths.at("etc/cron.d/vzdump");
+    fake.break_at(Break::Signal(1));
+    run(&fake, RENAME).assert_fails("were restored");
+    assert_eq!(done(&fake), ["restart", "files"]);
+    assert!(!schedule.is_symlink());
+
+    fake.break_at(Break::Never);
+    run(&fake, RENAME).unwrap();
+    assert!(schedule.is_symlink() && !fake.recover());
+}
+
+#[test]
 fn failed_rename_undoes_earlier_run() {
     let fake = machine("m1", "10.0.0.1");
     let before = files(&fake);
