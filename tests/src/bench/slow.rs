@@ -192,15 +192,18 @@ impl SlowRing {
     ///
     /// # Errors
     /// If a write is not delivered, or the node does not rejoin.
-    pub fn write_and_lose_a_node(&mut self) -> Result<Written> {
+    pub fn write_and_lose_a_node(mut self) -> Result<Written> {
         let nodes = self.ring.nodes();
         let writers: Vec<_> = nodes.iter().copied().filter(|id| *id != VICTIM).collect();
+        let mark = self.ring.clients.mark();
         self.begin(&writers, &SMALL)?;
         self.ring.kill_daemon(VICTIM);
         let left = self.ring.await_members(&writers);
         self.ring.spawn_daemon(VICTIM)?;
         left?;
         self.ring.await_members(&nodes)?;
+        // The writers may have reported before the node was back.
+        self.ring.clients.rewind(mark);
         self.finish(&writers)
     }
 

@@ -132,6 +132,11 @@ impl Clients {
         Some(next)
     }
 
+    /// Makes [`Clients::next`] return the events from a mark on again.
+    pub(crate) fn rewind(&self, mark: usize) {
+        self.shared.log().taken = mark;
+    }
+
     fn checked_log(&self, id: usize) -> Result<MutexGuard<'_, Log>> {
         let log = self.shared.log();
         if let Some(text) = log.failures.get(&id) {

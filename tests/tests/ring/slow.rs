@@ -46,6 +46,15 @@ fn slow_switch_port_delivers_everything() {
 }
 
 #[test]
+fn writes_may_end_before_lost_node_returns() {
+    if available(&needs::HOSTS) {
+        let situation = Situation::slow(Limited::Host, 100_000);
+        let ring = SlowRing::start(&side(), client(), situation, TIME / 20).unwrap();
+        println!("{:?}", ring.write_and_lose_a_node().unwrap());
+    }
+}
+
+#[test]
 fn lossy_tunnel_delivers_everything() {
     if available(&needs::HOSTS) {
         let mut ring = TunnelRing::start(&side(), client(), 10).unwrap();
