@@ -18,9 +18,12 @@ pub use crate::host::system::{await_version, online_nodes, poll_for, wait_for_wr
 use crate::host::terminal::output::progress;
 use crate::host::undo::transaction::Transaction;
 
-/// Takes the methods that have moved, by part, and forwards each of them in all directions.
+/// Takes the methods that have moved, by part, and forwards each of them in all directions. Methods
+/// after a `+` are added to the part's implementation as they are.
 macro_rules! moved {
-    ($($get:ident: $part:ident { $(fn $name:ident($($arg:ident: $type:ty),*) -> $result:ty;)* })*) => {
+    ($($get:ident: $part:ident {
+        $(fn $name:ident($($arg:ident: $type:ty),*) -> $result:ty;)*
+    } $(+ { $($more:tt)* })?)*) => {
         pub trait Machine: system::Machine {
             fn progress(&self, line: &str) {
                 progress(line);
@@ -36,6 +39,10 @@ macro_rules! moved {
                 usual
             }
 
+            fn lower_expected(&self, _old: u64, _new: u64) -> CommandResult {
+                Ok(())
+            }
+
             $($(fn $name(&self, $($arg: $type),*) -> $result {
                 $part::$name(&system::ThisMachine::unwatched(), $($arg),*)
             })*)*
@@ -44,6 +51,10 @@ macro_rules! moved {
         impl Machine for ThisMachine {
             fn interrupted(&self) -> bool {
                 system::Machine::is_interrupted(&self.0)
+            }
+
+            fn lower_expected(&self, old: u64, new: u64) -> CommandResult {
+                Ring::lower_expected(&self.0, old, new)
             }
 
             $($(fn $name(&self, $($arg: $type),*) -> $result {
@@ -55,6 +66,8 @@ macro_rules! moved {
             $(fn $name(&self, $($arg: $type),*) -> $result {
                 Machine::$name(self, $($arg),*)
             })*
+
+            $($($more)*)?
         })*
 
         /// For the field `machine` of a `Node`.
@@ -109,6 +122,10 @@ moved! {
         fn give_votes(id: u32, votes: u32) -> CommandResult;
         fn is_quorate(host: &Host) -> bool;
         fn diagnosis(host: &Host, conf: &ClusterConf) -> Vec<String>;
+    } + {
+        fn lower_expected(&self, old: u64, new: u64) -> CommandResult {
+            Machine::lower_expected(self, old, new)
+        }
     }
     network: Network {
         fn own_address(host: &Host) -> CommandResult<IpAddr>;

@@ -375,6 +375,10 @@ fn implementation_of_former_machine_is_used() {
         fn own_id(&self) -> pvecm::error::CommandResult<u32> {
             Ok(7)
         }
+
+        fn lower_expected(&self, _: u64, _: u64) -> pvecm::error::CommandResult {
+            Err(pvecm::error::CommandError::failed("own"))
+        }
     }
     let machines: [&dyn Machine; 2] = [&Own, &ThisMachine::unwatched()];
     assert_eq!(machines.map(|it| it.interrupted()), [true, false]);
@@ -386,4 +390,5 @@ fn implementation_of_former_machine_is_used() {
     let node = pvecm::change::step::Node { host, machine };
     assert_eq!(node.machine.own_id(), Ok(7));
     assert!(node.machine.check_interrupt().is_err());
+    assert!(node.machine.ring().lower_expected(2, 1).is_err());
 }
