@@ -23,6 +23,13 @@ const RENAME: &str = "rename n1 m1";
 fn machine(name: &str, resolved: &str) -> Fake {
     let mut fake = Fake::new();
     fake.counted = &[Point::BeforeService, Point::Files, Point::Version];
+    fake.forbidden = &[
+        "prepare",
+        "in_local_mode",
+        "kill",
+        "give_votes",
+        "grant_votes_later",
+    ];
     for (path, text) in [
         ("corosync.conf", CONF),
         ("storage.cfg", "nfs: x\n\tserver 10.0.0.1\n\tnodes n1,n2\n"),

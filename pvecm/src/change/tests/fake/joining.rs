@@ -57,6 +57,7 @@ impl Fake {
         database.execute_batch(fill).unwrap();
         Self {
             counted: &[Point::Checkpoint],
+            forbidden: &["in_local_mode", "kill", "grant_votes_later"],
             effect: Self::control_joining,
             ..Self::on(host, &[ADDRESS, "127.0.0.1"])
         }

@@ -56,6 +56,8 @@ pub struct Fake {
     /// The points that count for `break_at`; all if none is named.
     pub counted: &'static [Point],
     pub points: Cell<usize>,
+    /// The methods that the command must not call.
+    pub forbidden: &'static [&'static str],
     break_at: Cell<Break>,
     pub interrupted: Cell<bool>,
     /// What a verb of the service manager does to files and daemons.
@@ -108,6 +110,7 @@ impl Fake {
             calls: RefCell::default(),
             counted: &[],
             points: Cell::new(0),
+            forbidden: &[],
             break_at: Cell::default(),
             interrupted: Cell::new(false),
             effect: Self::control_file_system,

@@ -22,6 +22,10 @@ impl Fake {
         self.calls.borrow_mut().push(call);
         self.pass(point)
     }
+
+    fn assert_allowed(&self, method: &str) {
+        assert!(!self.forbidden.contains(&method), "{method} was called");
+    }
 }
 
 impl Services for Fake {
@@ -51,6 +55,7 @@ impl Services for Fake {
     }
 
     fn prepare(&self, host: &Host, transaction: &mut Transaction) -> CommandResult {
+        self.assert_allowed("prepare");
         self.pass(Point::Other)?;
         for path in ssh::local_files(host) {
             transaction.save(&path)?;
@@ -78,6 +83,7 @@ impl Services for Fake {
     }
 
     fn in_local_mode(&self, _: &Host, work: &mut dyn FnMut() -> CommandResult) -> CommandResult {
+        self.assert_allowed("in_local_mode");
         let pass = || self.pass(Point::Other);
         pass()?;
         self.is_in_local_mode.set(true);
@@ -89,6 +95,7 @@ impl Services for Fake {
     }
 
     fn grant_votes_later(&self, _: &Host, name: &str, _: u32) -> CommandResult {
+        self.assert_allowed("grant_votes_later");
         self.pass(Point::Other)?;
         self.ring.awaited.borrow_mut().push(name.to_owned());
         Ok(())
@@ -154,12 +161,14 @@ impl Ring for Fake {
     }
 
     fn kill(&self, id: u32) -> CommandResult {
+        self.assert_allowed("kill");
         self.pass(Point::Other)?;
         self.ring.joined.borrow_mut().remove(&id);
         Ok(())
     }
 
     fn give_votes(&self, id: u32, votes: u32) -> CommandResult {
+        self.assert_allowed("give_votes");
         self.ring.votes.borrow_mut().push((id, votes));
         if self.cluster.ignores_votes {
             let members = self.host.read("etc/pve/.members");
