@@ -2,7 +2,7 @@
 
 use super::checks::only;
 use super::steps::FakePeer;
-use super::{again, facts, in_cluster, own_entry};
+use super::{again, facts, in_cluster, named_entry};
 use crate::change::join::checks::{cluster, leaving, local};
 use crate::change::join::{Plan, leave_and_join};
 use crate::change::tests::fake::Fake;
@@ -59,7 +59,7 @@ fn readd_gives_back_votes_of_old_entry() {
     let mut peer = FakePeer::new();
     peer.facts.nodes.push(ClusterNode {
         votes: Some(3),
-        ..own_entry(false)
+        ..named_entry(false)
     });
     rejoin(&machine, &mut peer, false).unwrap();
     let request = &peer.requests[0];
@@ -121,7 +121,7 @@ fn leaving_check_ignores_what_leave_removes() {
 #[test]
 fn readd_accepts_own_online_entry() {
     let mut facts = facts();
-    facts.nodes.push(own_entry(true));
+    facts.nodes.push(named_entry(true));
     let machine = Fake::joining();
     // The online entry is not this node.
     let found = cluster("n1", &facts, &leaves(), &machine);

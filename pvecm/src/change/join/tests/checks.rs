@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{ADDRESS, facts, in_cluster, own_entry, plan};
+use super::{ADDRESS, facts, in_cluster, named_entry, plan};
 use crate::change::join::checks::{cluster, local};
 use crate::change::join::faults::Faults;
 use crate::change::join::{Plan, check_working_directory};
@@ -114,7 +114,7 @@ fn checks_reject_cluster_without_quorum() {
 #[test]
 fn checks_reject_taken_name_id_and_address() {
     let mut taken = facts();
-    taken.nodes.push(own_entry(false));
+    taken.nodes.push(named_entry(false));
     let found = ask(&taken, &plan());
     only(&found, "can't add existing node 'n2'");
     assert!(found.faults[0].can_force);

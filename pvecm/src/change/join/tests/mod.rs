@@ -73,14 +73,22 @@ pub fn in_cluster() -> Fake {
     machine
 }
 
-/// An entry that the cluster has for the joining node.
-pub fn own_entry(is_online: bool) -> ClusterNode {
+/// An entry that has the name of the joining node, but not its address.
+pub fn named_entry(is_online: bool) -> ClusterNode {
     ClusterNode {
         name: "n2".to_owned(),
         id: Some(2),
+        online: Some(is_online),
+        ..ClusterNode::default()
+    }
+}
+
+/// An entry that the cluster has for the joining node.
+pub fn own_entry(is_online: bool) -> ClusterNode {
+    ClusterNode {
         votes: Some(1),
         addresses: BTreeMap::from([(0, ADDRESS.to_owned())]),
-        online: Some(is_online),
+        ..named_entry(is_online)
     }
 }
 

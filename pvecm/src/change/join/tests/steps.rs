@@ -302,6 +302,7 @@ fn rollback_keeps_previous_entry() {
     let machine = Step::Started.then(Break::Fails);
     let mut peer = FakePeer::new();
     peer.facts.nodes.push(own_entry(false));
+    peer.facts.nodes[1].addresses.clear();
     let refused = run(&machine, &mut peer, &mut plan()).unwrap_err();
     assert_eq!(refused.code(), 2, "{refused}");
     let mut plan = plan();
