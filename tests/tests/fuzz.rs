@@ -54,8 +54,8 @@ PRINT
 {"id":"0123456789abcdef","secret":"SECRET","address":"10.0.0.1","fingerprint":"PRINT"}
 {"ipAddress":"10.0.0.1","fingerprint":"PRINT","totem":{}}"#;
 
-const REQUESTS: &str = r#"/api2/json/cluster/config/nodes/n%32
-/api2/json/nodes/n1/tasks/UPID:n1:000004D2:0000ABCD:69000000:clusterjoin::root@pam:/log
+const REQUESTS: &str = r#"/cluster/config/nodes/n2
+/nodes/n1/tasks/UPID:n1:000004D2:0000ABCD:69000000:clusterjoin::root@pam:/log
 x=1; PVEAuthCookie=PVE%3Aroot%40pam%3A69000000%3A%3Aa+b%2Fc%3D; y=2
 votes=1&force=yes&link0=address%3D10.0.0.1
 {"votes":1,"force":true,"link0":["10.0.0.1"]}"#;
