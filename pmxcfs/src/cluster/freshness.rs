@@ -12,7 +12,7 @@ use std::{
 /// the time for which the other members wait.
 const PAUSED: Duration = Duration::from_secs(2);
 
-/// For how long after a pause readers wait at most.
+/// The longest time that readers wait after a pause.
 const LIMIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]

@@ -312,7 +312,7 @@ impl Participant {
         };
         if let Kind::Majority(term) = session.kind {
             if lineage.cluster != elected.cluster {
-                // Until a majority has stored it, the identity is no reason to refuse a member.
+                // Until a majority has stored it, no member is refused for its identity.
                 lineage.term = 0;
             }
             (lineage.promised, span.term) = (term, term);

@@ -58,7 +58,7 @@ const SEARCHES_MAX: usize = 3;
 pub(super) struct Copies {
     /// Device number in the mount table, `major:minor`.
     device: String,
-    /// Threads that need no search, and since when.
+    /// Threads that need no search, each with the time of its last one.
     trusted: Mutex<BTreeMap<u32, Instant>>,
 }
 

@@ -17,7 +17,7 @@ pub fn pause() {
 /// How long Corosync may be busy before a sender gives up.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// Since when Corosync has refused all messages because it is busy, if it does.
+/// When Corosync began to refuse all messages because it is busy; `None` if it accepts them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Busy(Option<Instant>);
 

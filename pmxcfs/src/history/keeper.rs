@@ -33,7 +33,7 @@ const PAUSE_MIN: u64 = 2;
 #[derive(Debug)]
 struct Credit {
     left: u32,
-    /// Since when the time for further credit counts.
+    /// Start of the period that earns further credit.
     since: u64,
 }
 

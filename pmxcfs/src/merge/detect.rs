@@ -127,7 +127,7 @@ impl Divergence<'_> {
         self.common(path).is_some_and(|old| is_alike(old, entry))
     }
 
-    /// Whether the path, or the guest, of an own entry that the cluster lacks existed at the fork.
+    /// Whether the path, or the guest, of a local entry that the cluster lacks existed at the fork.
     fn existed(&self, path: &[u8], own: &TreeEntry) -> bool {
         let moved_from = self.base.and_then(|base| guest_elsewhere(base, path));
         if self.common(moved_from.as_deref().unwrap_or(path)).is_some() {
@@ -140,7 +140,7 @@ impl Divergence<'_> {
         own.inode.0 <= self.fork && !trees.any(was_elsewhere)
     }
 
-    /// Whether the own tree had, and then lost, an entry of the cluster whose path it lacks.
+    /// Whether the local tree had, and then lost, an entry of the cluster whose path it lacks.
     fn has_deleted(&self, path: &[u8], theirs: &TreeEntry) -> bool {
         let is_in_base = self
             .base
@@ -188,7 +188,7 @@ impl Search<'_> {
         self.found.push(Change { phase, ..change });
     }
 
-    /// An own entry was created, written or renamed.
+    /// A local entry was created, written or renamed.
     fn written(&mut self, path: &Bytes, own: &TreeEntry) {
         let trees = self.trees;
         if !own.is_dir() && is_status(path) {
@@ -231,7 +231,7 @@ impl Search<'_> {
         }
     }
 
-    /// The own tree may lack an entry of the cluster.
+    /// The local tree may lack an entry of the cluster.
     fn deleted(&mut self, path: &Bytes, theirs: &TreeEntry) {
         let trees = self.trees;
         let is_there = trees.own.find(path).is_some() || guest_elsewhere(trees.own, path).is_some();

@@ -36,7 +36,7 @@ pub(crate) struct Divergence<'a> {
     pub scope: Scope,
 }
 
-/// How far the own tree can be trusted.
+/// How far the local tree can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     /// It is intact: what it lacks was deleted.

@@ -444,7 +444,7 @@ impl Rebase {
     }
 }
 
-/// Whether `new` is only the effect that an attempt at `old` had on the own tree.
+/// Whether `new` is only the effect that an attempt at `old` had on the local tree.
 fn is_echo(old: &Change, new: &Change, own: &Tree) -> bool {
     let is_fresh = |path| {
         let entry = own.find(path);

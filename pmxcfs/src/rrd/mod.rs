@@ -34,7 +34,7 @@ pub use self::{layout::Generation, queue::Samples};
 /// within a moment.
 const GATHER: Duration = Duration::from_secs(1);
 
-/// How long the end of the daemon waits for the file that is being written.
+/// How long shutdown waits for a write in progress.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where statistics are written.

@@ -79,8 +79,8 @@ pub fn need_quorum(paths: &Paths) -> CommandResult {
     }
 }
 
-/// Repeats a change while the mount refuses it for lack of quorum. The modes of its files are no
-/// guide here: they follow a moment after the first refusal.
+/// Repeats a change while the mount refuses it for lack of quorum. The modes of its files do
+/// not help here: they change a moment after the first refusal.
 ///
 /// # Errors
 /// Any other error of `change` at once; a refusal after `timeout`.

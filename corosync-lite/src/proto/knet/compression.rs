@@ -1,7 +1,7 @@
 //! Decompression of the messages of Corosync nodes with `knet_compression_model`.
 //!
-//! Each datagram names its model, so this does not depend on the own configuration: Corosync goes on
-//! compressing after the key was removed, until it is restarted. This node never compresses.
+//! Each datagram names its model, so this does not depend on the local configuration: Corosync goes
+//! on compressing after the key was removed, until it is restarted. This node never compresses.
 //!
 //! Invariant: the result has at most [`MAX_MESSAGE_LEN`] bytes, and no model works through much more
 //! than that, whatever the headers in the data claim.

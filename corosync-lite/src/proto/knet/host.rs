@@ -47,7 +47,7 @@ pub(super) struct Host {
     pub(super) keys: HostKeys,
     /// Reachability last reported to the caller.
     pub(super) reachable: bool,
-    /// Since when it is not, if it ever was.
+    /// When it became unreachable; `None` while it is reachable, or if it never was.
     pub(super) absent_since: Option<Instant>,
     /// When its last authentic datagram arrived.
     pub(super) heard_at: Option<Instant>,

@@ -3,7 +3,7 @@
 //! A ping is lost if a later one is answered. So a peer that pauses loses none, and an outage counts as
 //! one gap, however long it lasts.
 
-/// A link is lossy from this many separate gaps among the last 32 pings on, until there is none.
+/// This many separate gaps among the last 32 pings make a link lossy, until no gap remains.
 const GAPS: u32 = 3;
 /// At most so many pings of a gap count.
 const GAP_LEN_MAX: usize = 4;

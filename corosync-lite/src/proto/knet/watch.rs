@@ -14,7 +14,7 @@ use crate::wire::NodeId;
 /// What the links to a host show together.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Contact {
-    /// Since when pings have had no answer on any link.
+    /// Start of the period in which pings have had no answer on any link.
     pub(crate) unanswered_since: Option<Instant>,
     /// The same, but only if the host is watched and has missed several on each link.
     pub(crate) silent_since: Option<Instant>,

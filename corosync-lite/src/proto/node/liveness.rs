@@ -39,7 +39,7 @@ const HEARD_BY_NEXT: Duration = Duration::from_millis(550);
 /// The other members hear it within this time after their first refusal, as its neighbours are overdue
 /// by then.
 const HEARD_BY_ALL: Duration = Duration::from_millis(650);
-/// For how long the news counts that this host's firewall rejects packets.
+/// How long a report that this host's firewall rejects packets stays valid.
 const REJECTING: Duration = Duration::from_millis(300);
 
 /// Why members are given up.
@@ -308,7 +308,7 @@ impl Node {
     }
 }
 
-/// From when on the daemon on a host that reports a closed port is known to be dead.
+/// When the daemon on a host that reports a closed port is known to be dead, at the earliest.
 fn dead_at(contact: &Contact, is_predecessor: bool) -> Option<Instant> {
     let refused_at = contact.refused_at.filter(|_| contact.is_down)?;
     let heard_at = contact.heard_at.unwrap_or(refused_at);

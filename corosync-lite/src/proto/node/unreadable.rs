@@ -20,9 +20,9 @@ use crate::wire::NodeId;
 /// So many datagrams show that a fault persists, if the gaps between them are shorter than this.
 const STREAK: u32 = 3;
 const GAP_MAX: Duration = Duration::from_secs(60);
-/// For how long messages must have been unreadable before their sender is ignored.
+/// How long messages must have been unreadable before their sender is ignored.
 const IGNORE_AFTER: Duration = Duration::from_secs(1);
-/// For how long it is ignored the first time. Each further time is twice as long.
+/// How long it is ignored the first time. Each further time is twice as long.
 const IGNORE_FIRST: Duration = Duration::from_secs(60);
 const IGNORE_MAX: Duration = Duration::from_secs(3600);
 /// Drops from a listed address are reported after this time: some are normal during a reload.
@@ -65,7 +65,7 @@ fn persists<K: Ord>(
 pub(super) struct Unreadable {
     /// Authentic messages that could not be read.
     messages: BTreeMap<NodeId, Streak>,
-    /// For how long each node was ignored the last time.
+    /// How long each node was ignored the last time.
     ignored: BTreeMap<NodeId, Duration>,
     /// Datagrams that the transport has dropped.
     datagrams: BTreeMap<NodeId, Streak>,

@@ -119,7 +119,7 @@ pub(super) struct Congestion {
     /// Number of visits for which that duration is valid. Differs between nodes, as nodes that
     /// pause at the same time learn nothing.
     base_visits: u32,
-    /// By how much the messages of the last measured visit delayed the token.
+    /// How long the messages of the last measured visit delayed the token.
     waited: Duration,
     /// Nanoseconds per KiB at the last visits. The lowest counts, as other nodes may have sent at
     /// the same time.

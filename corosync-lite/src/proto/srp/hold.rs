@@ -203,7 +203,7 @@ impl Hold {
         };
     }
 
-    /// The token for the waiting messages, and since when they wait. It goes round afterwards.
+    /// The token for the waiting messages, and when they began to wait. It goes round afterwards.
     pub(super) fn take_wanted(&mut self) -> Option<(OrfToken, Instant)> {
         match std::mem::take(&mut self.custody) {
             Custody::Wanted { token, since, .. } => {

@@ -77,7 +77,7 @@ pub(super) struct Callers {
     /// By ascending version.
     delivered: VecDeque<Awaiting>,
     syncing: Vec<Awaiting>,
-    /// The version for which the first caller waits, and since when that is committed.
+    /// The version for which the first caller waits, and when it was committed.
     pub(super) held: Option<(u64, Instant)>,
     /// When a change of this node was last answered.
     answered_at: Option<Instant>,

@@ -116,7 +116,7 @@ pub(super) struct Disk {
     /// Whether the last job or sync has failed.
     has_failed: bool,
     retry_at: Option<Instant>,
-    /// Since when there are changes that cannot be committed.
+    /// Start of the period in which changes cannot be committed.
     blocked_since: Option<Instant>,
 }
 

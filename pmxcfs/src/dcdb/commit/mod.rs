@@ -80,11 +80,11 @@ const BACKUP_REQUEST: &[u8] = b"priv/lock/pmxcfs-backup";
 struct Part {
     /// The state of the disk with its promise.
     promise: u64,
-    /// The state of the disk from which on what is stored counts.
+    /// The first state of the disk in which stored changes count.
     ready: Option<u64>,
     /// The version of the tree with which it began.
     start: u64,
-    /// Since when the session lacks members that its ring has.
+    /// Start of the wait for members that the ring has and the session lacks.
     since: Instant,
 }
 

@@ -22,11 +22,11 @@ pub(super) struct Notes {
     pub(super) awaited: u64,
     /// The version of this member's last change.
     pub(super) written: u64,
-    /// Since when `stored` is held back, to be sent with `seen`.
+    /// When `stored` was first held back, to be sent with `seen`.
     deferred: Option<Instant>,
     /// When members were last skipped.
     skipped_at: Option<Instant>,
-    /// Since when the others do not wait for this member.
+    /// When the others stopped waiting for this member.
     behind_since: Option<Instant>,
     pub(super) is_left_behind: bool,
     /// After a pause of the process: the number of the note that has to come back, once it is sent.

@@ -366,7 +366,7 @@ impl Link {
         let read = self.map.read();
         let nodes = read.unwrap_or_else(|_| self.nodes.clone()).nodes;
         if self.votes.restores(self.local, &nodes, last) {
-            // A loss that ends at once is none: changes that are under way continue.
+            // A loss that ends at once does not count: changes that are under way continue.
             let since = clock::monotonic();
             while result.is_ok() && forced::await_news(self.quorum.as_fd(), since) {
                 let more;
