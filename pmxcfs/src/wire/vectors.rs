@@ -76,9 +76,5 @@ pub(crate) fn trace_received(name: &str) -> Vec<Bytes> {
 /// Decodes hexadecimal digits; `-` stands for none.
 pub(crate) fn unhex(text: &str) -> Bytes {
     let text = if text == "-" { "" } else { text };
-    assert!(text.len().is_multiple_of(2));
-    (0..text.len())
-        .step_by(2)
-        .map(|i| u8::from_str_radix(&text[i..i + 2], 16).unwrap())
-        .collect()
+    corosync_client::testing::vectors::unhex(text).into()
 }

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use rand_core::{RngCore as _, SeedableRng as _};
+use rand_pcg::Pcg64Mcg;
+
 use super::super::paths::guest_elsewhere;
 use super::super::record::Version;
 use super::*;
@@ -19,20 +22,13 @@ const PATHS: [&str; 10] = [
     "nodes/n4/qemu-server/101.conf",
 ];
 
-/// xorshift64*; each text that it makes is unique.
+/// Random choices and edits; each new text is unique.
 #[derive(Clone)]
-struct Dice(u64);
+struct Dice(Pcg64Mcg);
 
 impl Dice {
-    fn new(seed: u64) -> Self {
-        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
-    }
-
     fn below(&mut self, end: usize) -> usize {
-        self.0 ^= self.0 >> 12;
-        self.0 ^= self.0 << 25;
-        self.0 ^= self.0 >> 27;
-        (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33) as usize % end
+        self.0.next_u32() as usize % end
     }
 
     /// Tries one change. Some put back the text of `base`, which invites a second attempt.
@@ -53,7 +49,7 @@ impl Dice {
             3 | 4 => base.file(&path),
             _ => None,
         };
-        let data = data.unwrap_or_else(|| format!("{:x}", self.0).into());
+        let data = data.unwrap_or_else(|| format!("{:x}", self.0.next_u64()).into());
         editor.parents(&path);
         editor.attempt(&Op::Create { path: path.clone() });
         editor.attempt(&write(path, data));
@@ -88,7 +84,7 @@ struct History {
 
 impl History {
     fn new(seed: u64, online: usize, concurrent: usize) -> Self {
-        let mut dice = Dice::new(seed);
+        let mut dice = Dice(Pcg64Mcg::seed_from_u64(seed));
         let mut base = Tree::new();
         for _ in 0..12 {
             dice.edit(&mut Editor(&mut base, 1), &Tree::new());
