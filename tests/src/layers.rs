@@ -50,8 +50,8 @@ fn paths(tree: &str) -> Vec<String> {
         return vec![tree.trim().to_owned()];
     };
     let (mut depth, mut start, mut found) = (0, 0, Vec::new());
-    for (at, letter) in rest.char_indices() {
-        match letter {
+    for (at, ch) in rest.char_indices() {
+        match ch {
             '{' => depth += 1,
             ',' | '}' if depth == 0 => {
                 let inner = paths(&rest[start..at]);
@@ -85,7 +85,7 @@ fn used(module: &Module, code: &str, all: &BTreeMap<Module, String>) -> BTreeSet
     let starts = ["crate::", "super::", "self::"];
     let of_start = |start| code.match_indices(start).map(|(at, _)| &code[at..]);
     let trees = starts.into_iter().flat_map(of_start).map(|rest| {
-        let end = |letter: char| !(letter.is_alphanumeric() || "_:".contains(letter));
+        let end = |ch: char| !(ch.is_alphanumeric() || "_:".contains(ch));
         let path = rest.split(end).next().unwrap();
         match rest[path.len()..].starts_with('{') {
             true => rest.split(';').next().unwrap(),

@@ -254,7 +254,7 @@ fn damaged_database_is_rejected_unchanged() {
         ("half a file", cut),
         (
             "no database",
-            b"this is no database, but long enough to be looked at".as_slice(),
+            b"this is not a database, but long enough to be looked at".as_slice(),
         ),
     ] {
         fs::write(host.database(), bad).unwrap();

@@ -338,7 +338,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let database = dir.path().join("config.db");
         let copy = dir.path().join("copy.gz");
-        let text = "this is no database, but long enough to be looked at";
+        let text = "this is not a database, but long enough to be looked at";
         fs::write(&database, text.repeat(99)).unwrap();
         let error = write_dump(&database, &copy, dir.path()).unwrap_err();
         assert!(matches!(error, DumpError::Read(_)) && !error.is_full());

@@ -127,7 +127,7 @@ pub struct Outcome {
     pub lost_quorum: bool,
     /// Whether the last node gave its firewall as the reason.
     pub saw_firewall: bool,
-    /// For how long it was watched.
+    /// How long it was watched.
     watched: Duration,
 }
 

@@ -96,7 +96,7 @@ fn show(arguments: &Arguments) -> Result<()> {
     step("Shutdown");
     let start = now();
     cluster.stop()?;
-    say(&format!(
+    report(&format!(
         "all daemons exited cleanly, hosts removed ({})",
         since(start)
     ));
@@ -109,7 +109,7 @@ fn start(messaging: &str) -> Result<Cluster> {
     let start = now();
     let lab = Lab::new(NODES)?;
     for host in lab.hosts() {
-        say(&format!(
+        report(&format!(
             "{}: {} and {}",
             host.name(),
             host.address(0),
@@ -118,13 +118,13 @@ fn start(messaging: &str) -> Result<Cluster> {
     }
     let settings = Settings::new(NODES).with_messaging(messaging);
     let corosync = Corosync::start_cluster(&lab, &settings)?;
-    say(&format!(
+    report(&format!(
         "{messaging} formed an encrypted ring over two links ({})",
         since(start)
     ));
     let start = now();
     let cluster = Cluster::over(lab, corosync, &vec![binary; NODES])?;
-    say(&format!(
+    report(&format!(
         "pmxcfs is mounted on {MOUNT_POINT} on each node ({})",
         since(start)
     ));
@@ -135,12 +135,12 @@ fn fill(cluster: &Cluster) -> Result<()> {
     step("Copying a configuration to n1");
     let start = now();
     let count = write_sample_tree(&cluster.path(1, ""))?;
-    say(&format!(
+    report(&format!(
         "{count} files: guests, storage, users, firewall, HA, SDN ({})",
         since(start)
     ));
     cluster.await_equal()?;
-    say("n1, n2 and n3 have equal trees and databases");
+    report("n1, n2 and n3 have equal trees and databases");
     let listing = cluster
         .lab
         .host(2)
@@ -165,14 +165,14 @@ fn travel(cluster: &Cluster) -> Result<()> {
         })?;
         arrivals.push(start.elapsed());
     }
-    say(&format!(
+    report(&format!(
         "{WRITES} consecutive writes of a guest configuration on n1:"
     ));
-    say(&format!(
+    report(&format!(
         "  write completed on n1      {}",
         spread(&mut writes)
     ));
-    say(&format!(
+    report(&format!(
         "  visible on n2 and n3       {}",
         spread(&mut arrivals)
     ));
@@ -184,7 +184,7 @@ fn cut_off(cluster: &mut Cluster) -> Result<()> {
     let start = now();
     cluster.lab.isolate(LONELY)?;
     cluster.await_writable(LONELY, false)?;
-    say(&format!("n3 lost quorum ({})", since(start)));
+    report(&format!("n3 lost quorum ({})", since(start)));
     let listing = cluster
         .lab
         .host(LONELY)
@@ -192,10 +192,10 @@ fn cut_off(cluster: &mut Cluster) -> Result<()> {
     show_lines("n3# ls -ld local storage.cfg", &listing);
     fs::read_to_string(cluster.path(LONELY, "storage.cfg"))
         .context("a node without quorum must still serve reads")?;
-    say("n3 can still read");
+    report("n3 can still read");
     match fs::write(cluster.path(LONELY, "refused.cfg"), "lost?\n") {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            say(&format!("writes on n3 are denied: {error}"));
+            report(&format!("writes on n3 are denied: {error}"));
         }
         other => bail!("n3 is not quorate, but a write there returned {other:?}"),
     }
@@ -207,7 +207,7 @@ fn cut_off(cluster: &mut Cluster) -> Result<()> {
             format!("{i}\n"),
         )?;
     }
-    say(&format!(
+    report(&format!(
         "n1 and n2 are quorate and continue: {WRITES} files written ({})",
         since(start)
     ));
@@ -219,12 +219,12 @@ fn heal(cluster: &mut Cluster) -> Result<()> {
     let start = now();
     cluster.lab.heal()?;
     cluster.await_writable(LONELY, true)?;
-    say(&format!("n3 is quorate again ({})", since(start)));
+    report(&format!("n3 is quorate again ({})", since(start)));
     let last = format!("during-{}.cfg", WRITES - 1);
     eventually_ok(ARRIVAL_DEADLINE, "the missed changes on n3", || {
         Ok(fs::metadata(cluster.path(LONELY, &last))?)
     })?;
-    say(&format!(
+    report(&format!(
         "n3 has received the missed changes ({})",
         since(start)
     ));
@@ -233,7 +233,7 @@ fn heal(cluster: &mut Cluster) -> Result<()> {
     cluster.await_equal()?;
     let root = cluster.path(1, "");
     let rows = read_database(&cluster.lab.host(1).database())?;
-    say(&format!(
+    report(&format!(
         "all three trees ({} entries) and databases ({} rows) are equal",
         read_tree(&root)?.len(),
         rows.len()
@@ -243,16 +243,16 @@ fn heal(cluster: &mut Cluster) -> Result<()> {
 
 fn shell(cluster: &Cluster) -> Result<()> {
     step("A shell on n1");
-    say("the tree is in /etc/pve; corosync-quorumtool and corosync-cfgtool -s show the ring");
-    say("to open a shell on a node, run in another terminal on this machine:");
+    report("the tree is in /etc/pve; corosync-quorumtool and corosync-cfgtool -s show the ring");
+    report("to open a shell on a node, run in another terminal on this machine:");
     for host in cluster.lab.hosts() {
-        say(&format!(
+        report(&format!(
             "  {}: nsenter --target {} --all bash",
             host.name(),
             host.pid()?
         ));
     }
-    say("type 'exit' or press Ctrl-D to remove the cluster\n");
+    report("type 'exit' or press Ctrl-D to remove the cluster\n");
     let prompt = [("PS1", "n1:\\w# "), ("HISTFILE", "")];
     cluster
         .lab
@@ -264,7 +264,7 @@ fn step(text: &str) {
     println!("\n== {text}");
 }
 
-fn say(text: &str) {
+fn report(text: &str) {
     println!("   {text}");
 }
 

@@ -192,7 +192,7 @@ fn bad_ones(settings: &Settings, id: usize) -> Vec<(&'static str, String)> {
             text.replace("link_mode: passive", "link_mode: passiv"),
         ),
         (
-            "an address that is none",
+            "an invalid address",
             text.replacen("10.77.0.", "10.77.300.", 1),
         ),
         (

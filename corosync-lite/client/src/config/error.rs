@@ -67,8 +67,8 @@ impl ConfigError {
             text += &format!("  {advice}\n");
         }
         // The file's contents must not send control sequences to the terminal.
-        let is_order = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
-        text.replace(is_order, "?")
+        let is_control = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
+        text.replace(is_control, "?")
     }
 
     /// How to fix the problem. Names characters that look like others or are invisible, as they

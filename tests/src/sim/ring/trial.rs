@@ -46,7 +46,7 @@ const TUNNEL_DATAGRAM: usize = 1280 - 28;
 /// The consequences of an incident.
 #[derive(Clone, Copy, Debug)]
 pub struct Outcome {
-    /// For how long a running node was quorate although a quorate ring had gone on without it.
+    /// How long a running node was quorate although a quorate ring had gone on without it.
     pub overlap: Duration,
     /// The time until the first quorate ring went on without a node, if one did.
     pub failover: Option<Duration>,

@@ -1,6 +1,6 @@
 package Report;
 
-# Prints one line per result, so that the output of two runs can be compared. The name of the own
+# Prints one line per result, so that the output of two runs can be compared. The name of the local
 # node is printed as SELF, that of others as OTHER.
 
 use strict;

@@ -90,7 +90,7 @@ impl Watch {
         assert!(!left.is_empty() || !joined.is_empty());
         match &self.view {
             None => {
-                assert!(joined.contains(&own), "the first event is the own join");
+                assert!(joined.contains(&own), "the first event is its own join");
                 assert!(members.contains(&own));
             }
             Some(view) => {
