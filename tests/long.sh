@@ -46,7 +46,7 @@ tests/units.sh --ignored
 tests/campaign.sh cargo check --locked --package corosync-lite --no-default-features
 tests/campaign.sh cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir "$BIN"
 tests/campaign.sh "$BIN/debug/fuzz" --seed $SEED --seconds 3
-tests/campaign.sh "$BIN/debug/sim" --from $SEED --histories 4000 --threads 1
+tests/campaign.sh "$BIN/debug/sim" --from $SEED --histories 10000 --threads 1
 tests/campaign.sh "$BIN/debug/sim" --rings --from $SEED --histories 2000
 COROSYNC_BIN=corosync-lite:corosync tests/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 3,5 --faults 20
 COROSYNC_BIN=corosync-lite tests/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 3 --faults 12 --offline
