@@ -82,6 +82,24 @@ fn ended_daemon_on_running_host_is_missed_quickly() {
 }
 
 #[test]
+fn neighbours_that_fail_in_different_ways_are_missed_in_time() {
+    let cluster = Cluster::knet(7);
+    for lost in [[5, 6, 7], [7, 1, 2]] {
+        for closed_ports in 0..8 {
+            let mut net = Scenario::formed(&cluster);
+            net.run(SECOND);
+            for (at, id) in lost.into_iter().enumerate() {
+                net.refuses = closed_ports & (1 << at) != 0;
+                net.kill(id);
+            }
+            let left: Vec<u32> = (1..=7).filter(|id| !lost.contains(id)).collect();
+            let took = net.wait_for_ring(&left);
+            assert!(took < 4 * SECOND, "{lost:?}, {closed_ports:03b}: {took:?}");
+        }
+    }
+}
+
+#[test]
 fn leave_message_avoids_token_timeout() {
     let mut net = Scenario::formed(&Cluster::knet(3));
     net.with(2, |node, now| node.leave(now));

@@ -153,7 +153,7 @@ impl Node {
         if limits.step_down.is_none() {
             return;
         }
-        let verdicts = self.verdicts(now, limits, before);
+        let verdicts = self.verdicts(now, limits, before, after);
         let is_gathering = self.srp.phase() == Phase::Gather;
         // The loss of any other member is for its own neighbours to report, as they know more.
         let breaks_ring = verdicts.iter().any(|(node, reason)| match reason {
@@ -256,6 +256,7 @@ impl Node {
         now: Instant,
         limits: Limits,
         before: Option<NodeId>,
+        successor: Option<NodeId>,
     ) -> BTreeMap<NodeId, Reason> {
         let candidates = self.srp.candidates();
         let mut verdicts = BTreeMap::new();
@@ -269,9 +270,11 @@ impl Node {
             let after = |time: Option<Duration>| Some(contact.silent_since? + time?);
             let dead_at = dead_at(&contact, Some(*node) == before);
             let dead_at = dead_at.filter(|_| limits.trusts_refusals());
-            if has_come(dead_at) {
+            let (is_dead, is_silent) = (has_come(dead_at), has_come(after(limits.give_up)));
+            // A dead successor is for the node after it to report, but that one may be lost too.
+            if is_dead && !(is_silent && Some(*node) == successor) {
                 verdicts.insert(*node, Reason::Dead);
-            } else if has_come(after(limits.give_up)) {
+            } else if is_silent {
                 verdicts.insert(*node, Reason::Silent);
             }
             if self.members.contains(node) {
