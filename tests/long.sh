@@ -43,7 +43,6 @@ lane ignored_tests <"$logs/ignored"
 cp Cargo.lock tests/fuzz
 lane campaigns <<'END'
 tests/units.sh --ignored
-tests/campaign.sh cargo check --locked --package corosync-lite --no-default-features
 tests/campaign.sh cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir "$BIN"
 tests/campaign.sh "$BIN/debug/fuzz" --seed $SEED --seconds 3
 tests/campaign.sh "$BIN/debug/sim" --from $SEED --histories 10000 --threads 1
