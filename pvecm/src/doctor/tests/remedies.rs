@@ -161,7 +161,8 @@ impl Node {
         let root = self.host.paths.at("");
         let root = root.display().to_string();
         let root = root.trim_end_matches('/');
-        let mut command = command.to_owned();
+        // As in the facts, the user who runs the test stands for root.
+        let mut command = command.replace("root:root", "$(id -u):$(id -g)");
         // The paths of files that were found are complete.
         if !command.contains(root) {
             for place in PLACES {
