@@ -173,6 +173,7 @@ await 60 "quorum" n2 "$quorate"
 log "it returns after a change that it has missed"
 poweroff n1 60
 await 60 "the loss of quorum" n2 "! $quorate"
+await 30 "the link to go down" n2 'pvecm quorum --force-local --dry-run'
 check "the other node changes corosync.conf" n2 'pvecm quorum --force-local --yes && \
     sed "s/config_version: .*/config_version: 99/" /etc/pve/corosync.conf >/tmp/conf && \
     cp /tmp/conf /etc/pve/corosync.conf'
