@@ -22,11 +22,11 @@ lane peers <<'END'
 COROSYNC_BIN=corosync tests/program.sh tests nodes
 COROSYNC_BIN=corosync-lite tests/program.sh tests nodes
 END
-lane stack <<'END'
-tests/program.sh tests stack
-END
-# This one compares the costs of two daemons, so it needs a release build.
+# This test compares the costs of two daemons, so it needs a release build and has its own lane.
 cost=idle_node_needs_no_more_memory_than_peer
+lane stack <<END
+tests/program.sh tests stack --skip $cost
+END
 if [ -n "${PMXCFS_PVE_PERL:-}" ]; then
     cargo build --locked --release --package pmxcfs
 fi
