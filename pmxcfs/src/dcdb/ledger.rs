@@ -19,7 +19,7 @@ use crate::{
     wire::{
         DecodeError, Reader,
         index::UpdateEntry,
-        lineage::{Lineage, Span, Trust},
+        lineage::{Lineage, Offline, Span, Trust},
     },
 };
 
@@ -70,16 +70,21 @@ struct Seal {
     version: u64,
     sum: u128,
     confirmed: u64,
-    has_base: bool,
+    /// Writer and time of the last change of the base, if there is one.
+    base: Option<(u32, u32)>,
 }
 
 impl Seal {
     fn encode(self) -> Bytes {
-        let mut out = BytesMut::with_capacity(33);
+        let mut out = BytesMut::with_capacity(41);
         out.put_u64_le(self.version);
         out.put_u128_le(self.sum);
         out.put_u64_le(self.confirmed);
-        out.put_u8(self.has_base.into());
+        out.put_u8(self.base.is_some().into());
+        if let Some((writer, mtime)) = self.base {
+            out.put_u32_le(writer);
+            out.put_u32_le(mtime);
+        }
         out.freeze()
     }
 
@@ -89,7 +94,9 @@ impl Seal {
             version: reader.u64()?,
             sum: u128::from_le_bytes(reader.array()?),
             confirmed: reader.u64()?,
-            has_base: reader.u8()? != 0,
+            // Earlier versions end after the flag. Their base loses every tie.
+            base: (reader.u8()? != 0)
+                .then(|| (reader.u32().unwrap_or(0), reader.u32().unwrap_or(0))),
         })
     }
 }
@@ -154,8 +161,13 @@ impl Ledger {
         let version = ledger.tree.root().version;
         match (seal, lineage) {
             (Some(seal), Some(lineage)) if (seal.version, seal.sum) == (version, ledger.sum) => {
-                let offline = lineage.offline.filter(|_| seal.has_base);
-                standing.base = offline.and_then(|it| base_of(&ledger.tree, it.base, rows));
+                let root = |(offline, (writer, mtime)): (Offline, _)| Root {
+                    version: offline.base,
+                    writer,
+                    mtime,
+                };
+                let root = lineage.offline.zip(seal.base).map(root);
+                standing.base = root.and_then(|root| base_of(&ledger.tree, root, rows));
                 standing.confirmed = seal.confirmed;
                 standing.lineage = lineage.clone();
                 ledger.base = standing.base.as_ref().map(Tree::root);
@@ -235,17 +247,21 @@ impl Ledger {
             version: tree.root().version,
             sum: next.sum,
             confirmed: standing.confirmed,
-            has_base: base.is_some(),
+            base: next.base.map(|root| (root.writer, root.mtime)),
         };
         edits.push(put(SEAL, 0, seal.encode()));
         (next, edits)
     }
 }
 
-/// The tree as it was at `version`: the entries that have not changed since, and those in the rows.
-fn base_of(tree: &Tree, version: u64, rows: &[LedgerRow]) -> Option<Tree> {
+/// The tree as it was with this root: the entries that have not changed since, and those in the rows.
+fn base_of(tree: &Tree, root: Root, rows: &[LedgerRow]) -> Option<Tree> {
     let mut entries = tree.entries().clone();
-    for entry in tree.entries().values().filter(|it| it.version > version) {
+    for entry in tree
+        .entries()
+        .values()
+        .filter(|it| it.version > root.version)
+    {
         entries.remove(&entry.inode);
     }
     for row in rows.iter().filter(|row| row.kind == BASE) {
@@ -253,12 +269,6 @@ fn base_of(tree: &Tree, version: u64, rows: &[LedgerRow]) -> Option<Tree> {
         let entry = entry_from(update, None);
         entries.insert(entry.inode, Arc::new(entry));
     }
-    // Writer and time of the last change only break ties, and the base must lose them.
-    let root = Root {
-        version,
-        writer: 0,
-        mtime: 0,
-    };
     let loaded = Tree::load(root, entries.values().cloned().collect());
     loaded.ok().map(|(tree, _)| tree)
 }
@@ -289,7 +299,7 @@ mod tests {
     /// Writes a file, which may exist.
     fn write(tree: &mut Tree, path: &str, text: &str) {
         for op in new_file(path, text) {
-            tree.apply(&op, stamp(0, 0));
+            tree.apply(&op, stamp(2, 1000));
         }
     }
 
@@ -323,7 +333,17 @@ mod tests {
         let (base, tree, rows) = changed_offline("new");
         let standing = Ledger::load(tree, &rows).1;
         assert_eq!(standing.lineage.trust, Trust::Verified);
-        assert_eq!(standing.base.unwrap().entries(), base.entries());
+        assert_eq!(standing.base.unwrap(), base);
+    }
+
+    #[test]
+    fn seal_of_earlier_versions_keeps_the_base() {
+        let (base, tree, mut rows) = changed_offline("new");
+        let seal = rows.iter_mut().find(|row| row.kind == SEAL).unwrap();
+        seal.value.truncate(33);
+        let rebuilt = Ledger::load(tree, &rows).1.base.unwrap();
+        assert_eq!(rebuilt.entries(), base.entries());
+        assert_eq!(rebuilt.root().version, base.root().version);
     }
 
     #[test]
