@@ -70,6 +70,10 @@ pub(super) struct Use {
     pub(super) refused: Option<FsError>,
     /// Whether one of its descriptors was closed.
     pub(super) was_flushed: bool,
+    /// Whether its last descriptor was closed. The kernel may release it much later.
+    pub(super) is_closed: bool,
+    /// The thread that opened it; 0 if unknown.
+    opener: u32,
 }
 
 /// State of an open file.
@@ -243,12 +247,12 @@ impl State {
         }
     }
 
-    /// Number of other handles with the same open flags.
-    pub(super) fn others_like(&self, handle: u64, flags: i32) -> usize {
+    /// The openers of the other handles that have descriptors with the same open flags.
+    pub(super) fn others_like(&self, handle: u64, flags: i32) -> impl Iterator<Item = u32> {
         let others = self.handles.iter();
         others
-            .filter(|(id, other)| **id != handle && other.flags == flags)
-            .count()
+            .filter(move |(id, other)| **id != handle && other.flags == flags && !other.is_closed)
+            .map(|(_, other)| other.opener)
     }
 }
 
@@ -443,6 +447,7 @@ impl OpenFiles {
         let used = Use {
             flags,
             direct: is_direct.then_some(ino),
+            opener: pid,
             ..Use::default()
         };
         let mut state = file.state();

@@ -69,7 +69,7 @@ impl Fs {
             flags: file.flags,
             opener: file.pid,
             writer: edits.writer_pid,
-            others: state.others_like(handle, file.flags),
+            others: state.others_like(handle, file.flags).count(),
             emptied: edits.pending.is_emptied(),
         }))
     }
@@ -81,6 +81,24 @@ impl Fs {
             let it = state.handles.get_mut(&handle);
             it.is_some_and(|it| !std::mem::replace(&mut it.was_flushed, true))
         })
+    }
+
+    /// Records that the last descriptor of a handle is closed.
+    pub(crate) fn note_closed(&self, handle: u64) {
+        if let Ok(file) = self.open.file(handle)
+            && let Some(it) = file.file.state().handles.get_mut(&handle)
+        {
+            it.is_closed = true;
+        }
+    }
+
+    /// The threads that opened the handles which [`FlushProbe::others`] counts.
+    pub(crate) fn other_openers(&self, handle: u64) -> Vec<u32> {
+        let Ok(file) = self.open.file(handle) else {
+            return Vec::new();
+        };
+        let state = file.file.state();
+        state.others_like(handle, file.flags).collect()
     }
 
     /// The number by which the kernel knows the file of a handle, and the handle that was opened last

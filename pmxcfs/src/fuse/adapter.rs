@@ -145,7 +145,7 @@ impl Adapter {
 
     fn close(&self, handle: u64, pid: u32, reply: ReplyEmpty) {
         match self.copies.is_last(&self.fs, handle, pid) {
-            Ok(true) => {}
+            Ok(true) => self.fs.note_closed(handle),
             result => return reply::empty(reply, result.map(drop)),
         }
         let answer = self.changed(reply);

@@ -81,7 +81,7 @@ impl Copies {
         let is_first = fs.note_flush(handle);
         for _ in 0..SEARCHES_MAX {
             let before = fs.inode_and_newest(handle);
-            let (Some(probe), Some((known_as, _))) = (&fs.flush_probe(handle)?, before) else {
+            let (Some(mut probe), Some((known_as, _))) = (fs.flush_probe(handle)?, before) else {
                 return Ok(false);
             };
             let is_plain = is_first && !probe.emptied && [probe.opener, probe.writer] == [pid; 2];
@@ -89,7 +89,10 @@ impl Copies {
             if is_plain && self.trusted().get(&pid).is_some_and(is_recent) {
                 return Ok(true);
             }
-            let device = &self.device;
+            if probe.others > 0 {
+                probe.others = count_related(&fs.other_openers(handle), &probe, pid);
+            }
+            let (probe, device) = (&probe, &self.device);
             if !remains(
                 &Wanted {
                     probe,
@@ -149,6 +152,17 @@ fn remains(wanted: &Wanted<'_>, pid: u32) -> bool {
         found > probe.others
     };
     is_enough(&pids) || probe.emptied && is_enough(&relatives(pids))
+}
+
+/// How many of these threads belong to the processes involved in a close, or to their relatives. The
+/// descriptors of other processes are not searched, so their handles explain none that is found.
+fn count_related(threads: &[u32], probe: &FlushProbe, pid: u32) -> usize {
+    let related = relatives(vec![pid, probe.opener, probe.writer]);
+    let related: BTreeSet<u32> = related.into_iter().filter_map(process).collect();
+    // A thread that has ended may have left its descriptor to the rest of its process.
+    let is_related = |thread: u32| process(thread).is_none_or(|it| related.contains(&it));
+    let known = threads.iter().filter(|thread| **thread != 0);
+    known.filter(|thread| is_related(**thread)).count()
 }
 
 /// Whether two threads share their descriptors. The kernel reports thread IDs.

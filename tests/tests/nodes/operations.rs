@@ -200,7 +200,7 @@ fn at_once<T: Send>(
 }
 
 /// A file that is rewritten in a loop, in one write or in several, always looks complete on other
-/// nodes.
+/// nodes, also while another process has it open for writing.
 ///
 /// The writers run on the test host: the daemon, in its own PID namespace, cannot see which process
 /// of the outer machine closes a file, and new processes start there all the time.
@@ -211,9 +211,15 @@ pub(crate) fn readers_see_whole_files(cluster: &Cluster, writer: usize) {
     for round in 0..ROUNDS {
         fs::write(host.path(format!("/root/rounds/{round}")), whole(round)).unwrap();
     }
-    for (name, piece) in [("at-once", "1M"), ("in-pieces", "700")] {
+    for (name, piece) in [("at-once", "1M"), ("in-pieces", "700"), ("held", "1M")] {
         files::replace(&cluster.path(writer, name), whole(0).as_bytes()).unwrap();
         holds_on_all(cluster, name, whole(0).as_bytes());
+        let hold = || {
+            fs::File::options()
+                .write(true)
+                .open(cluster.path(writer, name))
+        };
+        let _held = (name == "held").then(|| hold().unwrap());
         let others = NODES.into_iter().filter(|id| *id != writer);
         let script = format!(
             "for round in $(seq {}); do dd status=none bs={piece} if=/root/rounds/$round \
