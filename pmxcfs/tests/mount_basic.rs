@@ -371,3 +371,76 @@ fn close_by_other_process_publishes_no_half() {
     assert_eq!(closed, ["half, whole"]);
     drop(many);
 }
+
+/// Opens `f` for writing, and leaves it as it is.
+fn idle_writer(mounted: &Mounted) -> File {
+    mounted.backend.remote_write("f", b"old\n");
+    mounted.open_with("f", OpenOptions::new().write(true))
+}
+
+#[test]
+fn other_writer_hides_no_copy() {
+    let mounted = Mounted::new();
+    let _held = idle_writer(&mounted);
+    for script in [
+        "{ /bin/echo one; /bin/echo two; } > f",
+        "{ echo one; echo note >&2; echo two; } > f",
+        "printf 'one\\ntwo\\n' | dd of=f",
+    ] {
+        mounted.backend.remote_write("f", b"old\n");
+        mounted.sh(script);
+        assert_eq!(mounted.writes_of("f"), ["one\ntwo\n"], "{script}");
+    }
+}
+
+#[test]
+fn descriptors_of_other_writer_are_no_copies() {
+    let mounted = Mounted::new();
+    mounted.sh("echo new > g");
+    // The writer inherits them from its parent, and from a distant ancestor.
+    let distant = format!("{}cp g f{}", "( ".repeat(6), " || exit 1 )".repeat(6));
+    for script in ["cp g f || exit 1", "exec 3<&0 4<&0; cp g f", &distant] {
+        let held = idle_writer(&mounted);
+        mounted.backend.fail_next(ProposeError::Busy);
+        let mut shell = Command::new("bash");
+        let shell = shell.args(["-c", script]).current_dir(mounted.root());
+        let said = shell.stdin(held).output().unwrap().stderr;
+        // Only a close that waits for the change can report its failure.
+        let said = String::from_utf8_lossy(&said);
+        assert!(said.contains("failed to close"), "{script}: {said}");
+    }
+}
+
+/// The kernel releases a file some time after its last close. Here, a message in a socket delays that.
+#[test]
+fn closed_file_hides_no_copy_before_its_release() {
+    let mounted = Mounted::new();
+    let script = "import os, socket, sys
+sender, receiver = socket.socketpair()
+def close_unreleased(text):
+    file = os.open('f', os.O_WRONLY)
+    os.write(file, text)
+    socket.send_fds(sender, [b'x'], [file])
+    os.close(file)
+if sys.argv[1] == 'same':
+    close_unreleased(b'one\\n')
+elif os.fork() == 0:
+    close_unreleased(b'')
+    os._exit(0)
+else:
+    os.wait()
+file = os.open('f', os.O_WRONLY | os.O_TRUNC)
+os.close(os.dup(file))
+os.write(file, b'two\\n')
+os.close(file)";
+    for (process, writes) in [("same", &["one\n", "two\n"][..]), ("ended", &["two\n"])] {
+        mounted.backend.remote_write("f", b"old\n");
+        let mut python = Command::new("python3");
+        common::run(
+            python
+                .args(["-c", script, process])
+                .current_dir(mounted.root()),
+        );
+        assert_eq!(mounted.writes_of("f"), writes, "{process} process");
+    }
+}

@@ -335,6 +335,9 @@ impl Fs {
             view.resize(end, 0);
         }
         view[offset..end].copy_from_slice(data);
+        if let Some(used) = state.handles.get_mut(&file.id) {
+            used.position = asked.saturating_add(data.len()) as u64;
+        }
         drop(state);
         if offset != asked {
             // The kernel has cached the bytes at the offset where it expected the end.

@@ -45,6 +45,7 @@ pub use invalidations::{InodeBatch, Invalidation, InvalidationQueue, NameBatch};
 pub(crate) use known::Kernel;
 pub use listing::Listed;
 pub use observe::{differences, differing_names};
+pub(crate) use open::Lookalike;
 pub use pending_writes::PendingWrites;
 pub use perm::{dir_mode, file_mode, is_private, is_script, link_mode};
 pub use publish::{FlushDone, FlushProbe};

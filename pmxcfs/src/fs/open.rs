@@ -74,6 +74,16 @@ pub(super) struct Use {
     pub(super) is_closed: bool,
     /// The thread that opened it; 0 if unknown.
     opener: u32,
+    /// Where its last write ended. Its descriptors show that position, unless they seek.
+    pub(super) position: u64,
+}
+
+/// Another handle of a file, with the same open flags. The fields are those of [`Use`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Lookalike {
+    pub(crate) opener: u32,
+    pub(crate) position: u64,
+    pub(crate) was_flushed: bool,
 }
 
 /// State of an open file.
@@ -247,12 +257,16 @@ impl State {
         }
     }
 
-    /// The openers of the other handles that have descriptors with the same open flags.
-    pub(super) fn others_like(&self, handle: u64, flags: i32) -> impl Iterator<Item = u32> {
+    /// The other handles that have descriptors with the same open flags.
+    pub(super) fn others_like(&self, handle: u64, flags: i32) -> impl Iterator<Item = Lookalike> {
         let others = self.handles.iter();
         others
             .filter(move |(id, other)| **id != handle && other.flags == flags && !other.is_closed)
-            .map(|(_, other)| other.opener)
+            .map(|(_, other)| Lookalike {
+                opener: other.opener,
+                position: other.position,
+                was_flushed: other.was_flushed,
+            })
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{
     Fs, FsError, ino_of,
-    open::{FileHandle, Handle, Publication, RemovedBy, State},
+    open::{FileHandle, Handle, Lookalike, Publication, RemovedBy, State},
     pending_writes::PendingWrites,
 };
 use crate::{
@@ -92,13 +92,14 @@ impl Fs {
         }
     }
 
-    /// The threads that opened the handles which [`FlushProbe::others`] counts.
-    pub(crate) fn other_openers(&self, handle: u64) -> Vec<u32> {
+    /// Where the last write of a handle ended, and the handles that [`FlushProbe::others`] counts.
+    pub(crate) fn position_and_others(&self, handle: u64) -> (u64, Vec<Lookalike>) {
         let Ok(file) = self.open.file(handle) else {
-            return Vec::new();
+            return (0, Vec::new());
         };
         let state = file.file.state();
-        state.others_like(handle, file.flags).collect()
+        let position = state.handles.get(&handle).map_or(0, |it| it.position);
+        (position, state.others_like(handle, file.flags).collect())
     }
 
     /// The number by which the kernel knows the file of a handle, and the handle that was opened last

@@ -10,6 +10,9 @@
 //! file. So if the closing process did not write, as is the case when a new process closes its
 //! inherited copies, any descriptor of the writer that may be a copy counts as one.
 //!
+//! `/proc` does not show to which handle a descriptor belongs. If the file has other handles with the
+//! same flags, the position of a descriptor and the handles that its process has opened decide.
+//!
 //! Limitation: processes outside the daemon's PID namespace have no ID here and are treated as one
 //! process. If the daemon runs in a container and a file is written from outside, a new process
 //! there that closes a copy while another one is still writing publishes the file too early.
@@ -25,7 +28,7 @@ use std::{
 
 use crate::{
     clock,
-    fs::{FlushProbe, Fs, FsError},
+    fs::{FlushProbe, Fs, FsError, Lookalike},
 };
 
 /// How many descriptors of a process are checked, lowest first: shells redirect low ones, and each
@@ -68,6 +71,9 @@ struct Wanted<'a> {
     /// The number by which the kernel knows it; it may show that instead of the inode number.
     known_as: u64,
     device: &'a str,
+    /// Where its last write ended.
+    position: u64,
+    others: &'a [Lookalike],
 }
 
 impl Copies {
@@ -81,7 +87,7 @@ impl Copies {
         let is_first = fs.note_flush(handle);
         for _ in 0..SEARCHES_MAX {
             let before = fs.inode_and_newest(handle);
-            let (Some(mut probe), Some((known_as, _))) = (fs.flush_probe(handle)?, before) else {
+            let (Some(probe), Some((known_as, _))) = (fs.flush_probe(handle)?, before) else {
                 return Ok(false);
             };
             let is_plain = is_first && !probe.emptied && [probe.opener, probe.writer] == [pid; 2];
@@ -89,18 +95,15 @@ impl Copies {
             if is_plain && self.trusted().get(&pid).is_some_and(is_recent) {
                 return Ok(true);
             }
-            if probe.others > 0 {
-                probe.others = count_related(&fs.other_openers(handle), &probe, pid);
-            }
-            let (probe, device) = (&probe, &self.device);
-            if !remains(
-                &Wanted {
-                    probe,
-                    known_as,
-                    device,
-                },
-                pid,
-            ) {
+            let (position, others) = fs.position_and_others(handle);
+            let wanted = Wanted {
+                probe: &probe,
+                known_as,
+                device: &self.device,
+                position,
+                others: &others,
+            };
+            if !remains(&wanted, pid) {
                 if is_plain {
                     let mut trusted = self.trusted();
                     trusted.retain(|_, since| is_recent(since));
@@ -143,26 +146,27 @@ fn remains(wanted: &Wanted<'_>, pid: u32) -> bool {
     };
     let pids = vec![pid, probe.opener, probe.writer];
     let mut checked = BTreeSet::from([0]);
-    let mut found = 0;
-    let mut is_enough = |pids: &[u32]| {
-        let new = pids.iter().filter(|pid| checked.insert(**pid));
-        found += new
-            .map(|pid| matching(wanted, *pid, max).count())
-            .sum::<usize>();
-        found > probe.others
+    let mut is_in = |pids: &[u32]| {
+        let mut new = pids.iter().filter(|pid| checked.insert(**pid));
+        new.any(|pid| has_copy(wanted, *pid, max))
     };
-    is_enough(&pids) || probe.emptied && is_enough(&relatives(pids))
+    is_in(&pids) || probe.emptied && is_in(&relatives(pids))
 }
 
-/// How many of these threads belong to the processes involved in a close, or to their relatives. The
-/// descriptors of other processes are not searched, so their handles explain none that is found.
-fn count_related(threads: &[u32], probe: &FlushProbe, pid: u32) -> usize {
-    let related = relatives(vec![pid, probe.opener, probe.writer]);
-    let related: BTreeSet<u32> = related.into_iter().filter_map(process).collect();
-    // A thread that has ended may have left its descriptor to the rest of its process.
-    let is_related = |thread: u32| process(thread).is_none_or(|it| related.contains(&it));
-    let known = threads.iter().filter(|thread| **thread != 0);
-    known.filter(|thread| is_related(**thread)).count()
+/// Whether a process has a descriptor, among its first `max`, that the other handles do not explain.
+fn has_copy(wanted: &Wanted<'_>, pid: u32, max: usize) -> bool {
+    let positions: Vec<u64> = matching(wanted, pid, max).collect();
+    let others = || wanted.others.iter();
+    let is_opened_here = |other: &&Lookalike| match process(other.opener) {
+        Some(opener) => process(pid) == Some(opener),
+        // A thread that has ended leaves its descriptors open; a process closes them.
+        None => other.opener != 0 && !other.was_flushed,
+    };
+    let is_at_other = |position: &&u64| others().any(|other| other.position == **position);
+    let unexplained = positions.len() - positions.iter().filter(is_at_other).count();
+    unexplained > others().count()
+        || positions.contains(&wanted.position)
+            && positions.len() > others().filter(is_opened_here).count()
 }
 
 /// Whether two threads share their descriptors. The kernel reports thread IDs.
@@ -194,20 +198,22 @@ fn relatives(pids: Vec<u32>) -> Vec<u32> {
     all
 }
 
-/// Descriptors of a process, among the first `max`, that look like one of the probed open file.
+/// The positions of the descriptors of a process, among its first `max`, that look like one of the
+/// probed open file.
 ///
 /// Only `fdinfo` is read. The links in `fd` would show the path, but following them blocks while
 /// the process is in `execve`, and that process may be waiting for this reply: it closes its
 /// close-on-exec descriptors then.
-fn matching(wanted: &Wanted<'_>, pid: u32, max: usize) -> impl Iterator<Item = fs::DirEntry> {
+fn matching(wanted: &Wanted<'_>, pid: u32, max: usize) -> impl Iterator<Item = u64> {
     let infos = Path::new("/proc").join(pid.to_string()).join("fdinfo");
     let infos = fs::read_dir(infos).into_iter().flatten().flatten();
-    infos.take(max).filter(move |info| {
+    infos.take(max).filter_map(move |info| {
         let mut start = [0; INFO_BYTES];
         let read = File::open(info.path()).and_then(|mut info| info.read(&mut start));
         let info = String::from_utf8_lossy(&start[..read.unwrap_or(0)]);
-        is_same(&info, wanted)
-            && field(&info, "mnt_id:").is_some_and(|mount| is_mount_of(mount, pid, wanted.device))
+        let is_like = is_same(&info, wanted)
+            && field(&info, "mnt_id:").is_some_and(|mount| is_mount_of(mount, pid, wanted.device));
+        field(&info, "pos:").filter(|_| is_like)?.parse().ok()
     })
 }
 
@@ -284,36 +290,51 @@ mod tests {
     fn copies_of_descriptor_are_counted() {
         let dir = tempfile::tempdir().unwrap();
         let file = File::create(dir.path().join("copied")).unwrap();
-        let mut probe = FlushProbe {
-            ino: file.metadata().unwrap().ino(),
+        let (metadata, me) = (file.metadata().unwrap(), std::process::id());
+        let probe = FlushProbe {
+            ino: metadata.ino(),
             flags: libc::O_WRONLY,
             opener: 0,
             writer: 0,
             others: 0,
             emptied: true,
         };
-        let me = std::process::id();
-        let number = file.metadata().unwrap().dev();
+        let number = metadata.dev();
         let device = format!("{}:{}", libc::major(number), libc::minor(number));
-        let remains_on = |probe: &FlushProbe, device: &str, pid| {
-            let wanted = Wanted {
-                probe,
-                known_as: probe.ino,
-                device,
-            };
-            remains(&wanted, pid)
+        let alone = Wanted {
+            probe: &probe,
+            known_as: probe.ino,
+            device: &device,
+            position: 0,
+            others: &[],
         };
-        assert!(!remains_on(&probe, "0:0", me));
-        let remains = |probe: &FlushProbe, pid| remains_on(probe, &device, pid);
-        assert!(remains(&probe, me));
-        assert!(!remains(&probe, 0));
-        probe.others = 1;
-        assert!(!remains(&probe, me));
+        let device = "0:0";
+        assert!(!remains(&Wanted { device, ..alone }, me));
+        assert!(remains(&alone, me) && !remains(&alone, 0));
+        // The descriptors are at position 0. The other handle has an opener and a position.
+        let beside = |position, (opener, at)| {
+            let others = &[Lookalike {
+                opener,
+                position: at,
+                was_flushed: false,
+            }];
+            remains(
+                &Wanted {
+                    position,
+                    others,
+                    ..alone
+                },
+                me,
+            )
+        };
+        let ended = u32::MAX;
+        assert!(!beside(0, (me, 0)) && !beside(0, (ended, 0)));
+        assert!(beside(0, (1, 0)) && beside(0, (0, 0)));
+        assert!(!beside(5, (1, 0)) && !beside(5, (1, 9)));
         let copy = file.try_clone().unwrap();
-        assert!(remains(&probe, me));
+        assert!(beside(0, (me, 0)) && beside(5, (1, 9)) && !beside(5, (1, 0)));
         drop((copy, file));
-        probe.others = 0;
-        assert!(!remains(&probe, me));
+        assert!(!remains(&alone, me));
     }
 
     #[test]
@@ -330,6 +351,8 @@ mod tests {
             probe: &probe,
             known_as: 7,
             device: "",
+            position: 0,
+            others: &[],
         };
         for (info, same) in [
             ("flags:\t02001\nino:\t7\n", true),
