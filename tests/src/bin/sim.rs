@@ -37,7 +37,7 @@ struct Arguments {
     /// Number of nodes of each history (with --rings); the seed determines it if not given
     #[arg(long, requires = "rings", value_parser = clap::value_parser!(u32).range(1..=128))]
     nodes: Option<u32>,
-    /// Print all events of the history (with --rings)
+    /// Print all events of the history
     #[arg(long, conflicts_with_all = ["histories", "minutes"])]
     log: bool,
 }
@@ -87,7 +87,8 @@ fn run(seed: u64, arguments: &Arguments) -> Outcome {
         counts.rings = report.counts;
         (report.steps, report.hash, report.failure_text())
     } else {
-        let report = replication::run(seed);
+        let world = replication::World::new(replication::Options::draw(seed));
+        let report = if arguments.log { world.loud() } else { world }.run();
         counts.replicas = report.counts;
         (report.steps, report.hash, report.failure_text())
     };

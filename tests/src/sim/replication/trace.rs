@@ -56,6 +56,8 @@ fn mode_name(mode: u64) -> &'static str {
 pub struct Trace {
     hasher: DefaultHasher,
     last: VecDeque<Happened>,
+    /// Whether each event is printed at once.
+    pub(super) is_loud: bool,
 }
 
 impl Trace {
@@ -84,6 +86,9 @@ impl Trace {
     }
 
     fn keep(&mut self, happened: Happened) {
+        if self.is_loud {
+            println!("{happened}");
+        }
         if self.last.len() == KEPT {
             self.last.pop_front();
         }

@@ -101,6 +101,13 @@ impl World {
         self.clients.extend(std::iter::repeat_n(client, count));
     }
 
+    /// Prints each event immediately.
+    #[must_use]
+    pub fn loud(mut self) -> Self {
+        self.env.trace.is_loud = true;
+        self
+    }
+
     /// Runs both phases.
     #[must_use]
     pub fn run(mut self) -> Report {
