@@ -192,6 +192,7 @@ pub fn merge_seeds() -> Vec<Bytes> {
         own: &own,
         cluster: &base,
         fork: base.root().version,
+        doubted: u64::MAX,
         base: Some(&base),
         scope: Scope::All,
     };

@@ -211,6 +211,7 @@ impl Participant {
                 own: self.replica.tree(),
                 cluster: &base,
                 fork: offline.base,
+                doubted: offline.base,
                 base: Some(&base),
                 scope: Scope::All,
             };
@@ -354,6 +355,7 @@ impl Participant {
                 own: old,
                 cluster: &new,
                 fork,
+                doubted: verdict.doubted,
                 base: self.standing.base.as_ref(),
                 scope,
             };

@@ -25,6 +25,8 @@ pub(super) struct Leader {
 pub(super) struct Verdict {
     /// The fork, and which of the changes after it are merged.
     pub(super) merge: Option<(u64, Scope)>,
+    /// Entries above this version and up to the fork are kept as conflicts.
+    pub(super) doubted: u64,
     /// The new tree is known to have all changes of the old one up to this version.
     pub(super) kept: u64,
     /// Whether the lineages show that every change which a caller may know of is kept.
@@ -77,10 +79,9 @@ pub(super) fn verdict(
             let fork = kept.max(estimate());
             let fork = match known.is_none() && is_behind {
                 true => before_local_changes(own, fork, until),
-                false => Some(fork),
+                false => fork,
             };
-            fork.filter(|fork| *fork > 0)
-                .map(|fork| (fork, Scope::Repaired { until }))
+            (fork > 0).then_some((fork, Scope::Repaired { until }))
         }
         (Trust::Unverified { until }, ..) => {
             // Without a common entry, these are two trees that never had a common base.
@@ -90,6 +91,9 @@ pub(super) fn verdict(
         }
     };
     let is_verified = lineage.trust == Trust::Verified;
+    // A repair forgets which changes were offline, so only what both trees have is certain.
+    let is_repaired = matches!(lineage.trust, Trust::Repaired { .. });
+    let certain = is_repaired.then(|| kept.max(estimate()));
     Verdict {
         is_proven: is_verified
             && known.is_some()
@@ -97,17 +101,17 @@ pub(super) fn verdict(
             && answered.min(version) <= kept,
         is_ahead: is_verified && (merge.is_some() || known.is_some()),
         merge,
+        doubted: certain.filter(|it| *it > 0).unwrap_or(u64::MAX),
         kept,
     }
 }
 
-/// The version after which local mode has changed a tree, if it has between `fork` and `until`. No
-/// other tree has those changes, however far it has come.
-fn before_local_changes(own: &Tree, fork: u64, until: u64) -> Option<u64> {
-    let entries = || own.entries().values().filter(|it| it.version <= until);
-    let ordered = entries().filter(|it| it.writer != 0).map(|it| it.version);
-    let fork = ordered.fold(fork, u64::max);
-    entries().any(|it| it.version > fork).then_some(fork)
+/// The version between `fork` and `until` after which only local mode has changed a tree. No other
+/// tree has those changes, however far it has come.
+fn before_local_changes(own: &Tree, fork: u64, until: u64) -> u64 {
+    let entries = own.entries().values();
+    let ordered = entries.filter(|it| it.version <= until && it.writer != 0);
+    ordered.map(|it| it.version).fold(fork, u64::max)
 }
 
 impl Verdict {

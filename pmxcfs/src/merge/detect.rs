@@ -14,6 +14,7 @@ use crate::memdb::{GuestPath, Tree, TreeEntry, components, printable, split};
 pub(super) const CHANGED: &str = "the cluster changed it too";
 pub(super) const DELETED: &str = "the cluster deleted it";
 const DAMAGED: &str = "it was missing after a repair: deleted, or lost to the damage";
+const DOUBTFUL: &str = "it is from a repaired database, and may be outdated";
 const OVERRULED: &str = "a node that was away overwrote the cluster's version with it";
 const RESTORED: &str = "a node that was away deleted it, and the cluster restored it";
 
@@ -38,6 +39,9 @@ pub(super) fn changes(trees: &Divergence<'_>, now: u32) -> Vec<Change> {
     };
     for (path, entry) in listed(trees.own, |entry| trees.is_own_change(entry)) {
         search.written(&path, entry);
+    }
+    for (path, entry) in listed(trees.own, |entry| trees.is_doubtful(entry)) {
+        search.doubt(&path, entry);
     }
     for (path, entry) in listed(trees.cluster, |entry| !trees.is_shared(entry)) {
         search.deleted(&path, entry);
@@ -104,6 +108,10 @@ impl Divergence<'_> {
                 Scope::Repaired { until } => entry.version <= until,
                 Scope::Unverified { until } => entry.version <= until || entry.writer == 0,
             }
+    }
+
+    fn is_doubtful(&self, entry: &TreeEntry) -> bool {
+        self.doubted < entry.version && entry.version <= self.fork
     }
 
     /// Whether neither side has touched an entry of the cluster.
@@ -228,6 +236,15 @@ impl Search<'_> {
         } else {
             self.apply(place, Some(theirs), None);
             self.apply(path, None, Some(own));
+        }
+    }
+
+    /// A local entry may be a change, or one that the cluster has since replaced or deleted.
+    fn doubt(&mut self, path: &Bytes, own: &TreeEntry) {
+        let is_implied = self.trees.own.has_children(own.inode);
+        let is_there = find(self.trees.cluster, path).is_some_and(|it| is_alike(own, it));
+        if !(is_implied || is_there || is_status(path)) {
+            self.conflict(path, Some(own), DOUBTFUL);
         }
     }
 

@@ -30,6 +30,8 @@ pub(crate) struct Divergence<'a> {
     pub cluster: &'a Tree,
     /// The last version that both have in common.
     pub fork: u64,
+    /// Entries of `own` above this version and up to `fork` may be outdated, or be changes after all.
+    pub doubted: u64,
     /// `own` when it went offline, if known. Its entries above `fork` are not common history.
     pub base: Option<&'a Tree>,
     /// Which differences are changes.

@@ -78,6 +78,7 @@ struct World {
     rebase: Rebase,
     rows: BTreeMap<u64, Bytes>,
     log: Vec<String>,
+    doubted: u64,
 }
 
 impl World {
@@ -89,6 +90,7 @@ impl World {
             rebase: Rebase::default(),
             rows: BTreeMap::new(),
             log: Vec::new(),
+            doubted: u64::MAX,
         }
     }
 
@@ -105,6 +107,7 @@ impl World {
             own: &self.own,
             cluster: &self.cluster,
             fork: self.base.root().version,
+            doubted: self.doubted,
             base: has_base.then_some(&self.base),
             scope,
         };

@@ -279,6 +279,28 @@ fn damage_is_no_change() {
 }
 
 #[test]
+fn doubtful_versions_are_kept_but_not_applied() {
+    let mut w = world();
+    w.offline().put("b", "certainly outdated");
+    w.doubted = w.own.root().version;
+    let mut own = w.offline();
+    own.put("nodes/n3/lrm_status", "status")
+        .put("alike", "same");
+    own.put("new/file", "doubtful").put("a", "doubtful");
+    w.base = w.own.clone();
+    w.offline().put("later", "own");
+    w.online().put("alike", "same");
+    let until = w.own.root().version;
+    w.merge(Scope::Repaired { until }, false);
+    assert_eq!(
+        w.conflicts(),
+        ["write a doubtful", "write new/file doubtful"]
+    );
+    let texts = ["a", "b", "later"].map(|path| w.text(path).unwrap());
+    assert_eq!(texts, ["old", "old", "own"]);
+}
+
+#[test]
 fn unverified_tree_gives_local_changes_only() {
     let mut w = world();
     let until = w.own.root().version;

@@ -1,6 +1,7 @@
 //! Sessions without a majority, and the merge of their changes.
 
 use super::*;
+use crate::{merge::record::Record, test_support::mkdir, wire::lineage::Trust};
 
 #[test]
 fn too_few_daemons_accept_changes_after_grace_and_merge_them() {
@@ -154,4 +155,28 @@ fn merge_does_not_send_what_it_planned_for_replaced_tree() {
     c.change(2, delete("priv")).mkdir(2, "priv");
     c.mkdir(2, "priv/conflicts").wait(2);
     assert_eq!(c.node(1).core.summary().unmerged, 0);
+}
+
+/// Without its lineage, a node cannot tell its offline changes from those that the cluster has undone.
+#[test]
+fn repaired_node_without_lineage_keeps_doubtful_changes_as_conflicts() {
+    let mut c = Cluster::new(3);
+    c.mkdir(1, "base").wait(1);
+    c.form(&[1], &[1, 2]).form(&[2, 3], &[2, 3]).wait(0);
+    c.create(1, "a").mkdir(2, "b").mkdir(2, "c").wait(6);
+    c.restart(1, |tree, standing| {
+        let (writer, mtime) = (0, 1);
+        tree.apply(&mkdir("local"), Stamp { writer, mtime });
+        let until = tree.root().version;
+        *standing = Standing::default();
+        standing.lineage.trust = Trust::Repaired { until };
+    });
+    c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
+    assert!(c.node(3).shows("local") && !c.node(3).shows("a"));
+    let files = c.node(3).core.tree().entries().values();
+    let records = files.filter_map(|it| {
+        let id = String::from_utf8_lossy(&it.name);
+        Record::parse(&id, &it.data(), Some(Bytes::new())).ok()
+    });
+    assert_eq!(records.map(|it| it.path).collect::<Vec<_>>(), ["a"]);
 }
