@@ -12,7 +12,7 @@ use crate::{
     dcdb::Author,
     history::{Entry, Event, Kind, Moment, Record, Records, Timeline},
     memdb::{Op, Stamp, Tree},
-    merge::{self, Context, Divergence, Outcome, Rebase, Scope, Step, record::Version},
+    merge::{self, Context, Divergence, Doubt, Outcome, Rebase, Scope, Step, record::Version},
     service::{Answers, Caller},
     watch,
     wire::{
@@ -192,7 +192,7 @@ pub fn merge_seeds() -> Vec<Bytes> {
         own: &own,
         cluster: &base,
         fork: base.root().version,
-        doubted: u64::MAX,
+        doubt: Doubt::NONE,
         base: Some(&base),
         scope: Scope::All,
     };

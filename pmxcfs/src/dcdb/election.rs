@@ -53,6 +53,15 @@ fn has_term(claim: &Claim) -> bool {
     is_known && lineage.term > 0 && !claim.is_blank
 }
 
+/// Whether a tree has never been a majority's, and has not changed since before another one did. It
+/// cannot have the changes of that one, however high its version.
+fn predates(claim: &Claim, other: &Claim) -> bool {
+    let lineage = &claim.lineage;
+    let offline = lineage.offline.map(|it| it.kind);
+    let is_unknown = lineage.term == 0 && lineage.trust != Trust::Verified;
+    is_unknown && offline != Some(OfflineKind::Witnessed) && claim.mtime < other.mtime
+}
+
 /// The members of a synchronization, in member order, and what they have said.
 #[derive(Clone, Debug)]
 pub(super) struct Election {
@@ -142,6 +151,16 @@ impl Election {
         self.claim(at).is_some_and(is_unknown) && self.claims().any(knows)
     }
 
+    /// Whether a member merges the changes of its tree, should that lose. Of the members that have the
+    /// same tree and trust it alike, only the one that knows most about its changes does.
+    pub(super) fn is_merger(&self, at: usize) -> bool {
+        let print = |it: &Claim| (it.version, it.sum, it.lineage.trust, it.lineage.offline);
+        let own = self.claim(at).map(print);
+        let same = self.claims().filter(|it| Some(print(it.1)) == own);
+        let best = same.max_by_key(|(at, it)| (it.committed, it.answered, Reverse(*at)));
+        best.is_some_and(|it| it.0 == at)
+    }
+
     /// The member whose tree is presented; `None` if that of a legacy member is better.
     pub(super) fn winner(&self) -> Option<usize> {
         let by_term = |&(at, claim): &(usize, &Claim)| {
@@ -156,7 +175,10 @@ impl Election {
             .claims()
             .filter(|it| has_term(it.1))
             .max_by_key(by_term);
-        let rest = self.claims().filter(|it| !has_term(it.1));
+        let is_outdated = |claim| latest.is_some_and(|(_, latest)| predates(claim, latest));
+        let rest = self
+            .claims()
+            .filter(|it| !has_term(it.1) && !is_outdated(it.1));
         let strength = |&(at, claim): &(usize, &Claim)| {
             (self.strength(at, claim), has_term(claim), Reverse(at))
         };
@@ -306,6 +328,20 @@ mod tests {
             assert_eq!(winner([doubtful.clone(), claim(5, 20)]), Some(1));
             assert_eq!(winner([blank.clone(), doubtful]), Some(1));
         }
+    }
+
+    #[test]
+    fn version_without_term_counts_only_if_tree_is_as_recent() {
+        let majority = || with(claim(5, 20), |it| it.mtime = 7);
+        let upgraded = |mtime| {
+            with(claim(0, 500), |it| {
+                (it.mtime, it.lineage.trust) = (mtime, Trust::Unverified { until: 0 });
+            })
+        };
+        assert_eq!(winner([upgraded(6), majority()]), Some(1));
+        assert_eq!(winner([upgraded(7), majority()]), Some(0));
+        let downgraded = with(upgraded(6), |it| it.lineage.term = 5);
+        assert_eq!(winner([downgraded, majority()]), Some(0));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::{
     election::{Candidate, Election, Votes, is_blank},
     ledger::{self, Standing},
     replica::{Effect, Replica},
-    returning::{Leader, Verdict, verdict},
+    returning::{Leader, Own, Verdict, verdict},
     session::{Kind, Session},
     storage::LedgerEdit,
 };
@@ -17,7 +17,7 @@ use crate::{
     confwatch::TREE_NAME,
     dfsm::{App, Delivery, Evaluation, Opening, Violation},
     memdb::{Change, Digest, Inode, Tree},
-    merge::{Divergence, Rebase, Scope},
+    merge::{Divergence, Doubt, Rebase, Scope},
     wire::{
         MemberId,
         index::{IndexEntry, MemdbIndex},
@@ -211,7 +211,7 @@ impl Participant {
                 own: self.replica.tree(),
                 cluster: &base,
                 fork: offline.base,
-                doubted: offline.base,
+                doubt: Doubt::NONE,
                 base: Some(&base),
                 scope: Scope::All,
             };
@@ -262,14 +262,13 @@ impl Participant {
         nodes.dedup();
 
         let mine = election.claim(own);
-        let same = |it: &Claim| Some((it.version, it.sum)) == mine.map(|it| (it.version, it.sum));
         let is_takeover =
             |mine: &Claim| election.is_live(mine) && !mine.steady.contains(&election.node(leader));
         let leader = Leader {
             claim: claim.cloned(),
             is_live: claim.is_some_and(|it| election.is_live(it)),
             is_takeover: election.claim(leader).is_none() && mine.is_some_and(is_takeover),
-            is_first: election.claims().find(|it| same(it.1)).map(|it| it.0) == Some(own),
+            is_merger: election.is_merger(own),
         };
         self.elected = Some(Elected {
             leader,
@@ -298,6 +297,7 @@ impl Participant {
                 trust: Trust::Verified,
                 offline: None,
                 spans: Vec::new(),
+                repair: 0,
                 ..own.clone()
             },
         };
@@ -348,14 +348,23 @@ impl Participant {
     fn replaced(&mut self, old: &Tree, new: Box<Tree>, is_doubtful: bool) -> Event {
         let leader = self.elected.as_ref().map(|it| it.leader.clone());
         let leader = leader.unwrap_or_default();
-        let verdict = verdict(old, &self.standing, self.answered, &new, &leader);
+        let own = Own {
+            tree: old,
+            lineage: &self.standing.lineage,
+            committed: self
+                .standing
+                .confirmed
+                .max(self.vouched.min(old.root().version)),
+            answered: self.answered,
+        };
+        let verdict = verdict(own, &new, &leader);
         let waiting = self.rebase.len();
-        if let Some((fork, scope)) = verdict.merge.filter(|_| leader.is_first) {
+        if let Some((fork, scope)) = verdict.merge.filter(|_| leader.is_merger) {
             let divergence = Divergence {
                 own: old,
                 cluster: &new,
                 fork,
-                doubted: verdict.doubted,
+                doubt: verdict.doubt,
                 base: self.standing.base.as_ref(),
                 scope,
             };

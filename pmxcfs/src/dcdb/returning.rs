@@ -1,9 +1,8 @@
 //! Decides what becomes of a member's own tree when it takes over the leader's.
 
-use super::ledger::Standing;
 use crate::{
     memdb::Tree,
-    merge::{Scope, estimate_fork},
+    merge::{Doubt, Scope, estimate_fork},
     wire::lineage::{Claim, Lineage, OfflineKind, Trust},
 };
 
@@ -16,8 +15,19 @@ pub(super) struct Leader {
     pub(super) is_live: bool,
     /// Whether a legacy member overrules the running majority to which this member belongs.
     pub(super) is_takeover: bool,
-    /// Whether this member is the first of those that give up the same tree. Only that one merges.
-    pub(super) is_first: bool,
+    /// Whether this member merges for all that give up the same tree.
+    pub(super) is_merger: bool,
+}
+
+/// The tree that a member gives up.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Own<'a> {
+    pub(super) tree: &'a Tree,
+    pub(super) lineage: &'a Lineage,
+    /// The changes up to this version are known to be committed.
+    pub(super) committed: u64,
+    /// No caller was told of a later change.
+    pub(super) answered: u64,
 }
 
 /// See [`verdict`].
@@ -25,8 +35,8 @@ pub(super) struct Leader {
 pub(super) struct Verdict {
     /// The fork, and which of the changes after it are merged.
     pub(super) merge: Option<(u64, Scope)>,
-    /// Entries above this version and up to the fork are kept as conflicts.
-    pub(super) doubted: u64,
+    /// Which other entries are kept as conflicts.
+    pub(super) doubt: Doubt,
     /// The new tree is known to have all changes of the old one up to this version.
     pub(super) kept: u64,
     /// Whether the lineages show that every change which a caller may know of is kept.
@@ -35,15 +45,15 @@ pub(super) struct Verdict {
     is_ahead: bool,
 }
 
-/// Compares a member's tree with the leader's. `answered`: no caller was told of a later change.
-pub(super) fn verdict(
-    own: &Tree,
-    standing: &Standing,
-    answered: u64,
-    new: &Tree,
-    leader: &Leader,
-) -> Verdict {
-    let (lineage, version) = (&standing.lineage, own.root().version);
+/// Compares a member's tree with the leader's.
+pub(super) fn verdict(own: Own<'_>, new: &Tree, leader: &Leader) -> Verdict {
+    let Own {
+        tree: own,
+        lineage,
+        committed,
+        answered,
+    } = own;
+    let version = own.root().version;
     let theirs = leader.claim.as_ref().map(|claim| &claim.lineage);
     let known = theirs.and_then(|theirs| lineage.fork(version, theirs, new.root().version));
     let kept = known.map_or(0, |fork| fork.version);
@@ -60,7 +70,7 @@ pub(super) fn verdict(
             // A majority that uses a term again has lost its databases. Else it would have
             // committed what was answered.
             let has_forgotten = fork.next_term.is_some_and(|term| term <= lineage.term);
-            let is_missing = standing.confirmed > kept || (has_forgotten && answered > kept);
+            let is_missing = committed > kept || (has_forgotten && answered > kept);
             is_missing.then_some((kept, Scope::All))
         }
         (Trust::Verified, Some(_), Some(_)) => Some((kept, Scope::All)),
@@ -91,9 +101,26 @@ pub(super) fn verdict(
         }
     };
     let is_verified = lineage.trust == Trust::Verified;
-    // A repair forgets which changes were offline, so only what both trees have is certain.
-    let is_repaired = matches!(lineage.trust, Trust::Repaired { .. });
-    let certain = is_repaired.then(|| kept.max(estimate()));
+    let is_uncertain = match lineage.trust {
+        // A repair forgets which changes were offline.
+        Trust::Repaired { .. } => true,
+        // A tree from before the upgrade has overruled that of a majority.
+        Trust::Verified => {
+            known.is_none() && lineage.term > 0 && theirs.is_some_and(|it| it.term == 0)
+        }
+        Trust::Unverified { .. } => false,
+    };
+    let is_damaged = theirs.is_some_and(|it| it.repair != 0 && it.repair != lineage.repair);
+    let common = (is_uncertain || is_damaged).then(|| kept.max(estimate()));
+    let doubt = match common {
+        None | Some(0) => Doubt::NONE,
+        Some(common) => Doubt {
+            above: if is_uncertain { common } else { u64::MAX },
+            is_cluster_damaged: is_damaged,
+        },
+    };
+    let nothing = (version, Scope::Unverified { until: version });
+    let merge = merge.or((doubt != Doubt::NONE).then_some(nothing));
     Verdict {
         is_proven: is_verified
             && known.is_some()
@@ -101,7 +128,7 @@ pub(super) fn verdict(
             && answered.min(version) <= kept,
         is_ahead: is_verified && (merge.is_some() || known.is_some()),
         merge,
-        doubted: certain.filter(|it| *it > 0).unwrap_or(u64::MAX),
+        doubt,
         kept,
     }
 }

@@ -14,7 +14,8 @@ use crate::memdb::{GuestPath, Tree, TreeEntry, components, printable, split};
 pub(super) const CHANGED: &str = "the cluster changed it too";
 pub(super) const DELETED: &str = "the cluster deleted it";
 const DAMAGED: &str = "it was missing after a repair: deleted, or lost to the damage";
-const DOUBTFUL: &str = "it is from a repaired database, and may be outdated";
+const DOUBTFUL: &str = "it may be an offline change, or an outdated version";
+const LOST: &str = "the cluster lacks it after a repair: deleted, or lost to the damage";
 const OVERRULED: &str = "a node that was away overwrote the cluster's version with it";
 const RESTORED: &str = "a node that was away deleted it, and the cluster restored it";
 
@@ -40,8 +41,8 @@ pub(super) fn changes(trees: &Divergence<'_>, now: u32) -> Vec<Change> {
     for (path, entry) in listed(trees.own, |entry| trees.is_own_change(entry)) {
         search.written(&path, entry);
     }
-    for (path, entry) in listed(trees.own, |entry| trees.is_doubtful(entry)) {
-        search.doubt(&path, entry);
+    for (path, entry) in listed(trees.own, |entry| trees.doubt_about(entry).is_some()) {
+        search.doubted(&path, entry);
     }
     for (path, entry) in listed(trees.cluster, |entry| !trees.is_shared(entry)) {
         search.deleted(&path, entry);
@@ -110,8 +111,13 @@ impl Divergence<'_> {
             }
     }
 
-    fn is_doubtful(&self, entry: &TreeEntry) -> bool {
-        self.doubted < entry.version && entry.version <= self.fork
+    /// Why an entry that is not known to be a change is kept all the same.
+    fn doubt_about(&self, entry: &TreeEntry) -> Option<&'static str> {
+        if self.doubt.above < entry.version && entry.version <= self.fork {
+            return Some(DOUBTFUL);
+        }
+        let is_missing = || !self.is_own_change(entry) && self.cluster.get(entry.inode).is_none();
+        (self.doubt.is_cluster_damaged && is_missing()).then_some(LOST)
     }
 
     /// Whether neither side has touched an entry of the cluster.
@@ -239,12 +245,24 @@ impl Search<'_> {
         }
     }
 
-    /// A local entry may be a change, or one that the cluster has since replaced or deleted.
-    fn doubt(&mut self, path: &Bytes, own: &TreeEntry) {
-        let is_implied = self.trees.own.has_children(own.inode);
-        let is_there = find(self.trees.cluster, path).is_some_and(|it| is_alike(own, it));
-        if !(is_implied || is_there || is_status(path)) {
-            self.conflict(path, Some(own), DOUBTFUL);
+    /// A local entry may be the only copy, or one that the cluster has since replaced or deleted.
+    fn doubted(&mut self, path: &Bytes, own: &TreeEntry) {
+        let trees = self.trees;
+        let Some(reason) = trees.doubt_about(own) else {
+            return;
+        };
+        let theirs = find(trees.cluster, path);
+        let is_replaced = || theirs.is_some() || guest_elsewhere(trees.cluster, path).is_some();
+        let is_there =
+            theirs.is_some_and(|it| is_alike(own, it)) || reason == LOST && is_replaced();
+        if is_there || trees.own.has_children(own.inode) || is_status(path) {
+            return;
+        }
+        // To bring back a conflict that was resolved does no harm.
+        if record::is_part(path) {
+            self.apply(path, theirs, Some(own));
+        } else {
+            self.conflict(path, Some(own), reason);
         }
     }
 

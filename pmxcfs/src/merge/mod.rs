@@ -30,12 +30,28 @@ pub(crate) struct Divergence<'a> {
     pub cluster: &'a Tree,
     /// The last version that both have in common.
     pub fork: u64,
-    /// Entries of `own` above this version and up to `fork` may be outdated, or be changes after all.
-    pub doubted: u64,
+    /// Which entries of `own` may be lost although they are not known to be changes.
+    pub doubt: Doubt,
     /// `own` when it went offline, if known. Its entries above `fork` are not common history.
     pub base: Option<&'a Tree>,
     /// Which differences are changes.
     pub scope: Scope,
+}
+
+/// Selects local entries that may be outdated, or the only copy. They become conflicts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Doubt {
+    /// Those above this version, up to the fork.
+    pub above: u64,
+    /// Those that the cluster lacks, since its tree was repaired.
+    pub is_cluster_damaged: bool,
+}
+
+impl Doubt {
+    pub(crate) const NONE: Self = Self {
+        above: u64::MAX,
+        is_cluster_damaged: false,
+    };
 }
 
 /// How far the local tree can be trusted.

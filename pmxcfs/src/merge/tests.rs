@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::decide::write;
 use super::paths::ancestors;
 use super::record::{self, DATA_SUFFIX, DIR, Record};
-use super::{Context, Divergence, Outcome, Rebase, Rows, Scope, Step};
+use super::{Context, Divergence, Doubt, Outcome, Rebase, Rows, Scope, Step};
 use crate::memdb::{Op, Stamp, Tree};
 
 /// Node ID of the node that returns, n3.
@@ -78,7 +78,7 @@ struct World {
     rebase: Rebase,
     rows: BTreeMap<u64, Bytes>,
     log: Vec<String>,
-    doubted: u64,
+    doubt: Doubt,
 }
 
 impl World {
@@ -90,7 +90,7 @@ impl World {
             rebase: Rebase::default(),
             rows: BTreeMap::new(),
             log: Vec::new(),
-            doubted: u64::MAX,
+            doubt: Doubt::NONE,
         }
     }
 
@@ -107,7 +107,7 @@ impl World {
             own: &self.own,
             cluster: &self.cluster,
             fork: self.base.root().version,
-            doubted: self.doubted,
+            doubt: self.doubt,
             base: has_base.then_some(&self.base),
             scope,
         };

@@ -282,7 +282,7 @@ fn damage_is_no_change() {
 fn doubtful_versions_are_kept_but_not_applied() {
     let mut w = world();
     w.offline().put("b", "certainly outdated");
-    w.doubted = w.own.root().version;
+    w.doubt.above = w.own.root().version;
     let mut own = w.offline();
     own.put("nodes/n3/lrm_status", "status")
         .put("alike", "same");
@@ -298,6 +298,25 @@ fn doubtful_versions_are_kept_but_not_applied() {
     );
     let texts = ["a", "b", "later"].map(|path| w.text(path).unwrap());
     assert_eq!(texts, ["old", "old", "own"]);
+}
+
+#[test]
+fn what_repaired_cluster_lacks_is_kept() {
+    let conflict = format!("{DIR}/0123456789abcdef.data");
+    let mut w = world();
+    w.offline().put(&conflict, "kept earlier");
+    w.base = w.own.clone();
+    w.doubt.is_cluster_damaged = true;
+    w.offline().put("new", "own");
+    let mut cluster = w.online();
+    cluster.rm("dir").put("a", "later").mv("b", "renamed");
+    cluster
+        .rm(GUEST_3)
+        .put(GUEST_3.replace("n3", "n1"), "restored");
+    w.merge(Scope::Unverified { until: 0 }, false);
+    assert_eq!(w.conflicts(), ["write dir/file old"]);
+    let texts = ["new", &conflict].map(|path| w.text(path).unwrap());
+    assert_eq!(texts, ["own", "kept earlier"]);
 }
 
 #[test]

@@ -106,6 +106,15 @@ struct Cluster {
     messages: usize,
 }
 
+/// The rows that edits leave in an empty ledger.
+fn written(edits: Vec<LedgerEdit>) -> Vec<LedgerRow> {
+    let rows = edits.into_iter().filter_map(|edit| match edit {
+        LedgerEdit::Put(row) => Some(row),
+        _ => None,
+    });
+    rows.collect()
+}
+
 fn member(node: u32) -> MemberId {
     MemberId { node, pid: 1 }
 }
@@ -172,11 +181,7 @@ impl Cluster {
         let (mut tree, mut standing) = (app.tree().clone(), app.standing.clone());
         edit(&mut tree, &mut standing);
         let (_, edits) = Ledger::load(tree.clone(), &[]).0.next(&tree, &standing);
-        let rows = edits.into_iter().filter_map(|edit| match edit {
-            LedgerEdit::Put(row) => Some(row),
-            _ => None,
-        });
-        *node = Node::new(now, id, count, tree, &Vec::from_iter(rows));
+        *node = Node::new(now, id, count, tree, &written(edits));
         &mut node.core
     }
 

@@ -1,7 +1,12 @@
 //! Sessions without a majority, and the merge of their changes.
 
 use super::*;
-use crate::{merge::record::Record, test_support::mkdir, wire::lineage::Trust};
+use crate::{
+    dcdb::after_repair,
+    memdb::TreeEntry,
+    merge::record::Record,
+    test_support::{apply_all, delete, mkdir, stamp},
+};
 
 #[test]
 fn too_few_daemons_accept_changes_after_grace_and_merge_them() {
@@ -157,26 +162,103 @@ fn merge_does_not_send_what_it_planned_for_replaced_tree() {
     assert_eq!(c.node(1).core.summary().unmerged, 0);
 }
 
+/// The paths of the conflicts in a tree.
+fn conflicts(tree: &Tree) -> Vec<Bytes> {
+    let records = tree.entries().values().filter_map(|it| {
+        let id = String::from_utf8_lossy(&it.name);
+        Record::parse(&id, &it.data(), Some(Bytes::new())).ok()
+    });
+    records.map(|it| it.path).collect()
+}
+
+/// Restarts a node whose database has lost its ledger and the entries with these names.
+fn repair(c: &mut Cluster, id: u32, lost: &[&str]) {
+    c.restart(id, |tree, standing| {
+        let is_read = |entry: &&Arc<TreeEntry>| lost.iter().all(|it| *entry.name != *it.as_bytes());
+        let rows = tree.entries().values().filter(is_read).cloned().collect();
+        *tree = Tree::load(tree.root(), rows).unwrap().0;
+        let rows = written(after_repair(tree, tree.root().version, &[]));
+        *standing = Ledger::load(tree.clone(), &rows).1;
+    });
+}
+
 /// Without its lineage, a node cannot tell its offline changes from those that the cluster has undone.
 #[test]
-fn repaired_node_without_lineage_keeps_doubtful_changes_as_conflicts() {
+fn repaired_node_keeps_doubtful_changes_as_conflicts() {
     let mut c = Cluster::new(3);
     c.mkdir(1, "base").wait(1);
     c.form(&[1], &[1, 2]).form(&[2, 3], &[2, 3]).wait(0);
     c.create(1, "a").mkdir(2, "b").mkdir(2, "c").wait(6);
-    c.restart(1, |tree, standing| {
-        let (writer, mtime) = (0, 1);
-        tree.apply(&mkdir("local"), Stamp { writer, mtime });
-        let until = tree.root().version;
-        *standing = Standing::default();
-        standing.lineage.trust = Trust::Repaired { until };
+    c.restart(1, |tree, _| {
+        apply_all(tree, stamp(0, 1), &[mkdir("local")]).clear()
     });
+    repair(&mut c, 1, &[]);
     c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
     assert!(c.node(3).shows("local") && !c.node(3).shows("a"));
-    let files = c.node(3).core.tree().entries().values();
-    let records = files.filter_map(|it| {
-        let id = String::from_utf8_lossy(&it.name);
-        Record::parse(&id, &it.data(), Some(Bytes::new())).ok()
-    });
-    assert_eq!(records.map(|it| it.path).collect::<Vec<_>>(), ["a"]);
+    assert_eq!(conflicts(c.node(3).core.tree()), ["a"]);
+}
+
+#[test]
+fn intact_node_keeps_what_repaired_cluster_lacks() {
+    let mut c = Cluster::new(3);
+    c.create(1, "a").create(1, "b").create(1, "base").wait(1);
+    repair(&mut c, 1, &["a"]);
+    repair(&mut c, 2, &["a"]);
+    c.form(&[3], &[3]).form(&[1, 2], &[1, 2]).wait(1);
+    assert!(c.form(&[1, 2, 3], &[1, 2, 3]).wait(1).contains("n3 copy"));
+    assert_eq!(conflicts(c.node(1).core.tree()), ["a"]);
+    // It has seen the outcome of this repair, so what is missing later was deleted.
+    c.form(&[3], &[3]).form(&[1, 2], &[1, 2]).wait(1);
+    c.change(1, delete("b")).wait(1);
+    assert!(!c.form(&[1, 2, 3], &[1, 2, 3]).wait(1).contains("n3 copy"));
+    assert_eq!(conflicts(c.node(1).core.tree()), ["a"]);
+}
+
+/// Node 3 has stored `a` when the daemons of the others stop, and its caller waits.
+fn left_open() -> Cluster {
+    let mut c = Cluster::new(5);
+    c.mkdir(3, "base").wait(1);
+    c.form(&[1], &[1])
+        .form(&[2, 3, 4, 5], &[2, 3, 4, 5])
+        .wait(1);
+    let stored = c.node(2).core.tree().clone();
+    for id in [2, 4, 5] {
+        c.node(id).disk = None;
+    }
+    c.mkdir(3, "a").wait(0);
+    for id in [2, 4, 5] {
+        c.restart(id, |tree, _| *tree = stored.clone());
+    }
+    c
+}
+
+#[test]
+fn member_that_knows_most_merges_for_those_with_same_tree() {
+    let mut c = left_open();
+    assert!(c.form(&[3], &[2, 3, 4]).wait(6).contains("n3 done"));
+    c.form(&[2, 4, 5], &[2, 4, 5]).mkdir(2, "b").wait(1);
+    c.form(&[1, 3], &[1, 3]).wait(1);
+    c.restart(1, |_, _| {});
+    c.form(&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5]).wait(1);
+    assert!(c.node(5).shows("a") && c.node(5).shows("b"));
+}
+
+/// A database from before the upgrade, with more changes than the majority has made since.
+#[test]
+fn higher_version_without_term_erases_nothing() {
+    for (mtime, stands) in [(0, true), (9, false)] {
+        let mut c = Cluster::new(3);
+        c.mkdir(1, "base").wait(1);
+        c.form(&[1], &[1]).form(&[2, 3], &[2, 3]).wait(1);
+        c.create(2, "a").wait(1);
+        c.restart(1, |tree, standing| {
+            apply_all(tree, stamp(1, mtime), &["x", "y", "z"].map(mkdir));
+            *standing = Ledger::load(tree.clone(), &[]).1;
+        });
+        c.restart(3, |_, standing| standing.lineage.nodes = vec![2, 3]);
+        c.form(&[2], &[2]).form(&[1, 3], &[1, 3]).wait(1);
+        assert_eq!(c.node(1).shows("a"), stands);
+        let kept = conflicts(c.node(1).core.tree());
+        assert_eq!(kept, Vec::from_iter((!stands).then_some("a")));
+    }
 }
