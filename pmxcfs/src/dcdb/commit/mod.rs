@@ -518,10 +518,13 @@ impl Committer {
         } else {
             return;
         }
-        let ready = Some(self.disk.begin_session(&self.dfsm.app().standing.lineage));
+        let ready = self.disk.begin_session(&self.dfsm.app().standing.lineage);
+        if kind == Kind::Minority {
+            self.disk.want_synced(ready);
+        }
         let start = part.start.min(self.dfsm.app().version());
         self.part = Some(Part {
-            ready,
+            ready: Some(ready),
             start,
             ..part
         });

@@ -69,13 +69,16 @@ impl Committer {
         let Some(part) = self.part else {
             return Progress::default();
         };
+        let is_minority = self.session().is_some_and(|it| it.kind == Kind::Minority);
+        // A minority answers what the last session left open. If a power cut undid the note of that,
+        // those changes would be dropped although the disk has them.
+        let is_safe = |ready| !is_minority || self.disk.synced().state >= ready;
         let counts = |level: Level| match part.ready {
-            Some(ready) if level.state >= ready => level.version,
+            Some(ready) if level.state >= ready && is_safe(ready) => level.version,
             _ => 0,
         };
         let seen = self.publisher.seen(self.tree().generation());
         // A majority commits without this member's disk; a minority relies on all of its members.
-        let is_minority = self.session().is_some_and(|it| it.kind == Kind::Minority);
         let is_shown = part.ready.is_some() || !is_minority;
         Progress {
             has_promised: self.disk.synced().state >= part.promise,

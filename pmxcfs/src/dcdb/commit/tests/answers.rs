@@ -116,7 +116,9 @@ fn change_that_loss_of_quorum_overtakes_fails_as_unknown() {
     for id in [1, 2] {
         c.node(id).core.handle_message(now, member(1), &sent);
     }
-    assert!(c.wait(6).contains("n1 EBUSY") && c.node(2).shows("a"));
+    assert!(c.wait(0).contains("n1 EBUSY"));
+    // Node 1 joins again after 5 s, and the two wait as long for the third.
+    assert!(c.wait(11).contains("n2 Warning") && c.node(2).shows("a"));
 }
 
 #[test]

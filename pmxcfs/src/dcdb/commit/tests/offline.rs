@@ -232,6 +232,16 @@ fn left_open() -> Cluster {
     c
 }
 
+/// A power cut could undo the note that the change was answered, and the node would then drop it.
+#[test]
+fn change_left_open_is_answered_offline_only_after_sync() {
+    let mut c = left_open();
+    c.node(3).syncs_left = 0;
+    assert!(!c.form(&[3], &[2, 3, 4]).wait(6).contains("n3 done"));
+    c.node(3).syncs_left = u32::MAX;
+    assert!(c.wait(1).contains("n3 done"));
+}
+
 #[test]
 fn member_that_knows_most_merges_for_those_with_same_tree() {
     let mut c = left_open();
