@@ -75,6 +75,8 @@ pub struct Dfsm<A> {
     epoch: Epoch,
     epoch_counter: u32,
     count: u64,
+    /// The last sequence number when messages were last sent again.
+    resent_at: u64,
     queue: MessageQueue,
     sync_queue: VecDeque<Waiting>,
     updates: Vec<Bytes>,
@@ -104,6 +106,7 @@ impl<A: App> Dfsm<A> {
             epoch: Epoch::default(),
             epoch_counter: 0,
             count: 0,
+            resent_at: 0,
             queue: MessageQueue::default(),
             sync_queue: VecDeque::new(),
             updates: Vec::new(),
@@ -181,6 +184,12 @@ impl<A: App> Dfsm<A> {
             payload,
         };
         (self.count, message.encode(A::PROTOCOL))
+    }
+
+    /// Whether the message with this sequence number arrives after all earlier ones of this process. One
+    /// that was sent again follows those that were under way then.
+    pub(crate) fn is_in_order(&self, count: u64) -> bool {
+        count > self.resent_at
     }
 
     /// A message that must be sent could not be sent.
@@ -586,6 +595,7 @@ impl<A: App> Dfsm<A> {
     fn resend_queue(&mut self) -> bool {
         for message in self.queue.take() {
             if message.from == self.own {
+                self.resent_at = self.count;
                 self.actions.push_back(Action::Send {
                     message: message.raw,
                     or_leave: true,

@@ -226,7 +226,7 @@ impl Committer {
         version: u64,
     ) {
         let lost = self.callers.sent.range(..count).count();
-        if lost > 0 {
+        if lost > 0 && self.dfsm.is_in_order(count) {
             let text =
                 format!("corosync was overloaded and dropped {lost} messages; retransmitting them");
             self.log(Severity::Detail, text);
