@@ -86,6 +86,8 @@ pub struct Observed {
     pub seen: Tree,
     /// Whether the other members have gone on without it since all nodes were last idle.
     pub is_skipped: bool,
+    /// How many traced changes had been acknowledged when its disk was last copied.
+    copied: usize,
 }
 
 /// Observes all nodes, and keeps the first violated invariant.
@@ -124,6 +126,7 @@ impl Checker {
             disk: disk.clone(),
             seen: Tree::new(),
             is_skipped: false,
+            copied: 0,
         };
         Self {
             nodes: disks.iter().map(observed).collect(),
@@ -163,14 +166,31 @@ impl Checker {
 
     /// Runs a fault that may take changes from the disk of a node.
     pub fn erode(&mut self, node: Node, fault: impl FnOnce(&Disk)) {
+        self.erode_to(node, usize::MAX, fault);
+    }
+
+    /// Copies the disk of a node, as an administrator does.
+    pub fn make_copy(&mut self, node: Node) {
+        self.nodes[node].disk.make_copy();
+        self.nodes[node].copied = self.traced.len();
+    }
+
+    /// Puts that copy back. It may hold a change that was acknowledged later, but cannot know of that.
+    pub fn restore_copy(&mut self, node: Node) {
+        self.erode_to(node, self.nodes[node].copied, Disk::restore_copy);
+    }
+
+    /// `known`: how many of the traced changes the disk can still vouch for afterwards.
+    fn erode_to(&mut self, node: Node, known: usize, fault: impl FnOnce(&Disk)) {
         self.relax();
         let disk = &self.nodes[node].disk;
         let had: Vec<bool> = self.traced.iter().map(|it| disk.has(&it.token)).collect();
         fault(disk);
-        for (traced, had) in self.traced.iter_mut().zip(had) {
-            if had && !disk.has(&traced.token) {
+        for (at, (traced, had)) in self.traced.iter_mut().zip(had).enumerate() {
+            if had && !(at < known && disk.has(&traced.token)) {
+                let mut others = self.nodes.iter().enumerate().filter(|it| it.0 != node);
                 traced.is_eroded = true;
-                traced.is_destroyed |= !self.nodes.iter().any(|it| it.disk.has(&traced.token));
+                traced.is_destroyed |= !others.any(|it| it.1.disk.has(&traced.token));
             }
         }
     }

@@ -148,7 +148,7 @@ impl World {
                 self.later(3000, Repair::StartMessaging(node));
             }
             Fault::LostDatabase => check.erode(node, |disk| disk.install(&Tree::new(), &[])),
-            Fault::OldDatabase => check.erode(node, Disk::restore_copy),
+            Fault::OldDatabase => check.restore_copy(node),
             Fault::Repair => check.erode(node, |disk| damage_and_repair(disk, rng)),
             Fault::LocalMode => self.change_locally(node),
             _ => {}
@@ -305,8 +305,6 @@ fn damage_and_repair(disk: &Disk, rng: &mut Rng) {
     let is_read = |entry: &&Arc<TreeEntry>| entry.is_dir() || entry.inode.0 < 4 || rng.chance(800);
     let rows = tree.entries().values().filter(is_read).cloned().collect();
     let ledger = disk.ledger().ok().filter(|_| rng.chance(700));
-    // The command keeps the files as they were.
-    disk.clone().backup().ok();
     if let Ok((repaired, _)) = Tree::load(tree.root(), rows) {
         let edits = after_repair(&repaired, tree.root().version, &ledger.unwrap_or_default());
         disk.install(&repaired, &edits);

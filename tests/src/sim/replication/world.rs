@@ -226,7 +226,7 @@ impl World {
         };
         daemon.store(&mut self.env);
         match self.env.rng.below(40) {
-            0 => daemon.disk.make_copy(),
+            0 => self.env.check.make_copy(daemon.node),
             1 => daemon.disk.sync(),
             _ => {}
         }

@@ -139,7 +139,11 @@ impl Daemon {
                     env.check.acknowledged_token(self.node, token, &members);
                 }
             }
-            (Answer::Refused, _, Some(token)) => env.check.refused_token(token),
+            (Answer::Refused, _, Some(token)) => {
+                let text = format!("refuses {}: {result:?}", token.escape_ascii());
+                env.trace.log(env.now_ms, self.node, text);
+                env.check.refused_token(token);
+            }
             _ => {}
         }
     }
