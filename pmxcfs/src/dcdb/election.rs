@@ -59,7 +59,9 @@ fn predates(claim: &Claim, other: &Claim) -> bool {
     let lineage = &claim.lineage;
     let offline = lineage.offline.map(|it| it.kind);
     let is_unknown = lineage.term == 0 && lineage.trust != Trust::Verified;
-    is_unknown && offline != Some(OfflineKind::Witnessed) && claim.mtime < other.mtime
+    // An offline change says nothing about when the majority last wrote.
+    let is_earlier = other.lineage.offline.is_none() && claim.mtime < other.mtime;
+    is_unknown && offline != Some(OfflineKind::Witnessed) && is_earlier
 }
 
 /// The members of a synchronization, in member order, and what they have said.
@@ -340,6 +342,8 @@ mod tests {
         };
         assert_eq!(winner([upgraded(6), majority()]), Some(1));
         assert_eq!(winner([upgraded(7), majority()]), Some(0));
+        let forced = with(offline(OfflineKind::Forced, 5, 20), |it| it.mtime = 7);
+        assert_eq!(winner([upgraded(6), forced]), Some(0));
         let downgraded = with(upgraded(6), |it| it.lineage.term = 5);
         assert_eq!(winner([downgraded, majority()]), Some(0));
     }

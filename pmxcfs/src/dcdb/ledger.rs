@@ -191,17 +191,13 @@ impl Ledger {
             lineage.spans.clear();
         } else {
             lineage.enter(Span {
-                session: self.fingerprint(),
+                // Nodes with the same number have the same entries.
+                session: u64::try_from(self.sum >> 64).unwrap_or(0) ^ self.tree.root().version,
                 start: seal.version,
                 term: 0,
             });
         }
         lineage
-    }
-
-    /// Nodes with the same number have the same entries.
-    fn fingerprint(&self) -> u64 {
-        u64::try_from(self.sum >> 64).unwrap_or(0) ^ self.tree.root().version
     }
 
     /// Whether the database has a lineage.
@@ -282,7 +278,7 @@ fn base_of(tree: &Tree, root: Root, rows: &[LedgerRow]) -> Option<Tree> {
 pub fn after_repair(tree: &Tree, version: u64, rows: &[LedgerRow]) -> Vec<LedgerEdit> {
     let (mut ledger, mut standing) = Ledger::load(tree.clone(), rows);
     standing.lineage.trust = Trust::Repaired { until: version };
-    standing.lineage.repair = ledger.fingerprint();
+    standing.lineage.repaired = tree.root().version;
     standing.lineage.offline = None;
     standing.base = None;
     ledger.lineage = None;

@@ -297,7 +297,7 @@ impl Participant {
                 trust: Trust::Verified,
                 offline: None,
                 spans: Vec::new(),
-                repair: 0,
+                repaired: 0,
                 ..own.clone()
             },
         };

@@ -35,7 +35,7 @@ pub(super) struct Own<'a> {
 pub(super) struct Verdict {
     /// The fork, and which of the changes after it are merged.
     pub(super) merge: Option<(u64, Scope)>,
-    /// Which other entries are kept as conflicts.
+    /// Which other differences become conflicts.
     pub(super) doubt: Doubt,
     /// The new tree is known to have all changes of the old one up to this version.
     pub(super) kept: u64,
@@ -46,13 +46,13 @@ pub(super) struct Verdict {
 }
 
 /// Compares a member's tree with the leader's.
-pub(super) fn verdict(own: Own<'_>, new: &Tree, leader: &Leader) -> Verdict {
+pub(super) fn verdict(old: Own<'_>, new: &Tree, leader: &Leader) -> Verdict {
     let Own {
         tree: own,
         lineage,
         committed,
         answered,
-    } = own;
+    } = old;
     let version = own.root().version;
     let theirs = leader.claim.as_ref().map(|claim| &claim.lineage);
     let known = theirs.and_then(|theirs| lineage.fork(version, theirs, new.root().version));
@@ -101,35 +101,48 @@ pub(super) fn verdict(own: Own<'_>, new: &Tree, leader: &Leader) -> Verdict {
         }
     };
     let is_verified = lineage.trust == Trust::Verified;
-    let is_uncertain = match lineage.trust {
-        // A repair forgets which changes were offline.
-        Trust::Repaired { .. } => true,
-        // A tree from before the upgrade has overruled that of a majority.
-        Trust::Verified => {
-            known.is_none() && lineage.term > 0 && theirs.is_some_and(|it| it.term == 0)
-        }
-        Trust::Unverified { .. } => false,
-    };
-    let is_damaged = theirs.is_some_and(|it| it.repair != 0 && it.repair != lineage.repair);
-    let common = (is_uncertain || is_damaged).then(|| kept.max(estimate()));
-    let doubt = match common {
-        None | Some(0) => Doubt::NONE,
-        Some(common) => Doubt {
-            above: if is_uncertain { common } else { u64::MAX },
-            is_cluster_damaged: is_damaged,
-        },
-    };
+    let doubt = doubt(old, new, theirs, known.map(|fork| fork.version));
     let nothing = (version, Scope::Unverified { until: version });
-    let merge = merge.or((doubt != Doubt::NONE).then_some(nothing));
     Verdict {
         is_proven: is_verified
             && known.is_some()
             && merge.is_none()
             && answered.min(version) <= kept,
         is_ahead: is_verified && (merge.is_some() || known.is_some()),
-        merge,
+        merge: merge.or((doubt != Doubt::NONE).then_some(nothing)),
         doubt,
         kept,
+    }
+}
+
+/// Which differences between the trees the lineages do not explain. `fork`: if they show it.
+fn doubt(own: Own<'_>, new: &Tree, theirs: Option<&Lineage>, fork: Option<u64>) -> Doubt {
+    let is_uncertain = match own.lineage.trust {
+        // A repair forgets which changes were offline.
+        Trust::Repaired { .. } => true,
+        // A tree from before the upgrade has overruled that of a majority.
+        Trust::Verified => {
+            fork.is_none() && own.lineage.term > 0 && theirs.is_some_and(|it| it.term == 0)
+        }
+        // It has more changes than the leader's.
+        Trust::Unverified { .. } => own.tree.root().version > new.root().version,
+    };
+    let (fork, repaired) = (fork.unwrap_or(0), theirs.map_or(0, |it| it.repaired));
+    // If both trees come from the same repair, neither lacks anything that the other has kept.
+    let own_repaired = Some(own.lineage.repaired)
+        .filter(|it| *it != repaired)
+        .unwrap_or(0);
+    if !is_uncertain && repaired.max(own_repaired) < fork.max(1) {
+        return Doubt::NONE;
+    }
+    match fork.max(estimate_fork(own.tree, new)) {
+        // These trees never had a common base.
+        0 => Doubt::NONE,
+        common => Doubt {
+            above: if is_uncertain { common } else { u64::MAX },
+            is_cluster_damaged: common <= repaired,
+            is_own_damaged: common <= own_repaired,
+        },
     }
 }
 

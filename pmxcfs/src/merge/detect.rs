@@ -113,11 +113,16 @@ impl Divergence<'_> {
 
     /// Why an entry that is not known to be a change is kept all the same.
     fn doubt_about(&self, entry: &TreeEntry) -> Option<&'static str> {
-        if self.doubt.above < entry.version && entry.version <= self.fork {
-            return Some(DOUBTFUL);
+        let is_made_up = matches!(self.scope, Scope::Repaired { until } if entry.version > until);
+        if is_made_up || self.is_own_change(entry) {
+            None
+        } else if entry.version > self.doubt.above {
+            Some(DOUBTFUL)
+        } else {
+            let is_missing =
+                self.doubt.is_cluster_damaged && self.cluster.get(entry.inode).is_none();
+            is_missing.then_some(LOST)
         }
-        let is_missing = || !self.is_own_change(entry) && self.cluster.get(entry.inode).is_none();
-        (self.doubt.is_cluster_damaged && is_missing()).then_some(LOST)
     }
 
     /// Whether neither side has touched an entry of the cluster.
@@ -258,11 +263,11 @@ impl Search<'_> {
         if is_there || trees.own.has_children(own.inode) || is_status(path) {
             return;
         }
-        // To bring back a conflict that was resolved does no harm.
-        if record::is_part(path) {
-            self.apply(path, theirs, Some(own));
-        } else {
+        if !record::is_part(path) {
             self.conflict(path, Some(own), reason);
+        } else if theirs.is_none() {
+            // A conflict that was resolved may open again; one that was lost would be gone for good.
+            self.apply(path, None, Some(own));
         }
     }
 
@@ -273,7 +278,8 @@ impl Search<'_> {
         if is_there || !trees.has_deleted(path, theirs) {
             return;
         }
-        let is_repaired = matches!(trees.scope, Scope::Repaired { .. });
+        let is_repaired =
+            trees.doubt.is_own_damaged || matches!(trees.scope, Scope::Repaired { .. });
         if !theirs.is_dir() && is_status(path) {
             // It only goes with its directory, which could not be removed otherwise.
             if !is_repaired && trees.own.lookup(split(path).0).is_none() {

@@ -30,7 +30,7 @@ pub(crate) struct Divergence<'a> {
     pub cluster: &'a Tree,
     /// The last version that both have in common.
     pub fork: u64,
-    /// Which entries of `own` may be lost although they are not known to be changes.
+    /// Which differences may or may not be changes.
     pub doubt: Doubt,
     /// `own` when it went offline, if known. Its entries above `fork` are not common history.
     pub base: Option<&'a Tree>,
@@ -38,19 +38,22 @@ pub(crate) struct Divergence<'a> {
     pub scope: Scope,
 }
 
-/// Selects local entries that may be outdated, or the only copy. They become conflicts.
+/// Differences that are not known to be changes of either side. They become conflicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Doubt {
-    /// Those above this version, up to the fork.
+    /// Local entries above this version may be outdated, or the only copy.
     pub above: u64,
-    /// Those that the cluster lacks, since its tree was repaired.
+    /// What the cluster lacks may have been lost in a repair.
     pub is_cluster_damaged: bool,
+    /// So may what the local tree lacks.
+    pub is_own_damaged: bool,
 }
 
 impl Doubt {
     pub(crate) const NONE: Self = Self {
         above: u64::MAX,
         is_cluster_damaged: false,
+        is_own_damaged: false,
     };
 }
 

@@ -25,8 +25,8 @@ pub(crate) struct Lineage {
     pub(crate) spans: Vec<Span>,
     /// Nodes that have stored this lineage.
     pub(crate) nodes: Vec<u32>,
-    /// Identifies the last repair, in which the tree may have lost entries; 0 if there was none.
-    pub(crate) repair: u64,
+    /// The version at the last repair, in which the tree may have lost entries; 0 if there was none.
+    pub(crate) repaired: u64,
 }
 
 /// The versions that one session made: from its start to that of the next span.
@@ -119,8 +119,8 @@ impl Lineage {
             out.put_u64_le(span.term);
         });
         put_list(&mut out, &self.nodes, |out, node| out.put_u32_le(*node));
-        if self.repair != 0 {
-            out.put_u64_le(self.repair);
+        if self.repaired != 0 {
+            out.put_u64_le(self.repaired);
         }
         out.freeze()
     }
@@ -161,7 +161,7 @@ impl Lineage {
             offline: kind.map(|kind| Offline { kind, base }),
             spans: list(reader, span)?,
             nodes: list(reader, Reader::u32)?,
-            repair: reader.u64().unwrap_or(0),
+            repaired: reader.u64().unwrap_or(0),
         })
     }
 }
@@ -261,7 +261,7 @@ mod tests {
                     term: 14,
                 }],
                 nodes: vec![15],
-                repair: 0,
+                repaired: 0,
             },
             committed: Some(17),
         }
@@ -276,7 +276,7 @@ mod tests {
                       0e00000000000000 01000000 0f000000";
         assert_eq!(text, fields.replace(' ', ""));
         let mut repaired = sample().lineage;
-        repaired.repair = 18;
+        repaired.repaired = 18;
         let bytes = repaired.encode();
         assert_eq!(crate::test_support::hex(&bytes), text + "1200000000000000");
         assert_eq!(Lineage::decode(bytes), Ok(repaired));

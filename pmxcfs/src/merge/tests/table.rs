@@ -286,18 +286,22 @@ fn doubtful_versions_are_kept_but_not_applied() {
     let mut own = w.offline();
     own.put("nodes/n3/lrm_status", "status")
         .put("alike", "same");
-    own.put("new/file", "doubtful").put("a", "doubtful");
+    let conflict = format!("{DIR}/0123456789abcdef.data");
+    own.put("new/file", "doubtful")
+        .put("a", "doubtful")
+        .put(&conflict, "");
     w.base = w.own.clone();
     w.offline().put("later", "own");
-    w.online().put("alike", "same");
+    w.online().put("alike", "same").put(&conflict, "whole");
     let until = w.own.root().version;
+    w.offline().put("made up", "by the repair");
     w.merge(Scope::Repaired { until }, false);
     assert_eq!(
         w.conflicts(),
         ["write a doubtful", "write new/file doubtful"]
     );
-    let texts = ["a", "b", "later"].map(|path| w.text(path).unwrap());
-    assert_eq!(texts, ["old", "old", "own"]);
+    let texts = ["a", "b", "later", &conflict].map(|path| w.text(path).unwrap());
+    assert_eq!(texts, ["old", "old", "own", "whole"]);
 }
 
 #[test]

@@ -211,7 +211,31 @@ fn intact_node_keeps_what_repaired_cluster_lacks() {
     c.form(&[3], &[3]).form(&[1, 2], &[1, 2]).wait(1);
     c.change(1, delete("b")).wait(1);
     assert!(!c.form(&[1, 2, 3], &[1, 2, 3]).wait(1).contains("n3 copy"));
+    // So it is after a repair of its own.
+    c.create(1, "c").create(1, "d").wait(1);
+    repair(&mut c, 3, &[]);
+    c.form(&[1, 2], &[1, 2]).change(1, delete("c")).wait(1);
+    c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
     assert_eq!(conflicts(c.node(1).core.tree()), ["a"]);
+}
+
+/// Nodes 1 and 2 go on with what a repair has left, and then meet a later term that has everything.
+#[test]
+fn damage_is_no_deletion_after_majority_took_repaired_tree() {
+    let mut c = Cluster::new(3);
+    c.create(1, "a").create(1, "base").wait(1);
+    repair(&mut c, 1, &["a"]);
+    repair(&mut c, 2, &["a"]);
+    c.form(&[3], &[3]).form(&[1, 2], &[1, 2]).wait(1);
+    c.form(&[1], &[1, 2]).create(1, "b").wait(6);
+    let spans = c.node(1).core.dfsm.app().standing.lineage.spans.clone();
+    c.restart(3, |_, standing| {
+        (standing.lineage.term, standing.lineage.promised) = (9, 9);
+        standing.lineage.spans = spans[..1].to_vec();
+    });
+    c.form(&[1, 3], &[1, 3]).wait(1);
+    assert!(c.node(3).shows("a") && c.node(3).shows("b"));
+    assert_eq!(conflicts(c.node(3).core.tree()), ["a"]);
 }
 
 /// Node 3 has stored `a` when the daemons of the others stop, and its caller waits.
@@ -256,7 +280,7 @@ fn member_that_knows_most_merges_for_those_with_same_tree() {
 /// A database from before the upgrade, with more changes than the majority has made since.
 #[test]
 fn higher_version_without_term_erases_nothing() {
-    for (mtime, stands) in [(0, true), (9, false)] {
+    for (mtime, stands, kept) in [(0, "a", &["x", "y", "z"][..]), (9, "x", &["a"])] {
         let mut c = Cluster::new(3);
         c.mkdir(1, "base").wait(1);
         c.form(&[1], &[1]).form(&[2, 3], &[2, 3]).wait(1);
@@ -267,8 +291,8 @@ fn higher_version_without_term_erases_nothing() {
         });
         c.restart(3, |_, standing| standing.lineage.nodes = vec![2, 3]);
         c.form(&[2], &[2]).form(&[1, 3], &[1, 3]).wait(1);
-        assert_eq!(c.node(1).shows("a"), stands);
-        let kept = conflicts(c.node(1).core.tree());
-        assert_eq!(kept, Vec::from_iter((!stands).then_some("a")));
+        let mut found = conflicts(c.node(1).core.tree());
+        found.sort();
+        assert!(c.node(1).shows(stands) && found == kept, "{found:?}");
     }
 }
