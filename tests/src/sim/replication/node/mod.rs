@@ -108,6 +108,8 @@ pub struct Daemon {
     connected: bool,
     connect_ms: u64,
     quorate: bool,
+    /// Whether it has lacked quorum at some point of this run, and so when an answer was decided.
+    was_cut_off: bool,
     tick_ms: u64,
     has_input: bool,
     /// How many traced changes were acknowledged when it last got quorum, until it shows that.
@@ -170,6 +172,7 @@ impl Daemon {
             connected: false,
             connect_ms: env.now_ms,
             quorate: false,
+            was_cut_off: true,
             tick_ms: env.now_ms,
             has_input: false,
             returning: None,
@@ -272,7 +275,7 @@ impl Daemon {
 
     /// Runs one iteration of the main loop.
     pub fn run(&mut self, env: &mut Env) {
-        self.has_input = false;
+        (self.has_input, self.was_cut_off) = (false, !self.quorate);
         self.connect(env);
         self.join(env);
         for _ in 0..=env.rng.below(3) {
@@ -340,6 +343,7 @@ impl Daemon {
                 self.returning = Some(env.check.traced());
             }
             self.quorate = quorum.is_quorate;
+            self.was_cut_off |= !self.quorate;
             quorum.is_quorate |= self.defect == Some(Defect::IgnoreQuorum);
             let now = self.now(env);
             match &mut self.config {
@@ -364,7 +368,7 @@ impl Daemon {
         env.trace.add(env.now_ms, self.node, "disconnected", [0, 0]);
         self.connected = false;
         self.connect_ms = env.now_ms;
-        self.quorate = false;
+        (self.quorate, self.was_cut_off) = (false, true);
         self.with_committer(env, Committer::handle_disconnected);
         if let Engine::Legacy(legacy) = &mut self.config {
             legacy.dfsm.app_mut().set_quorate(false);

@@ -123,7 +123,9 @@ impl Daemon {
             return;
         };
         match (answer, call.synced, call.token) {
-            (Answer::Done, Some(tree), _) if self.quorate => env.check.synced(self.node, &tree),
+            (Answer::Done, Some(tree), _) if !self.was_cut_off => {
+                env.check.synced(self.node, &tree)
+            }
             (Answer::Done, None, token) => {
                 if !self.quorate {
                     env.check.fail(
