@@ -20,7 +20,7 @@ use crate::host::command::program_line;
 use crate::host::corosync::{conf_file, ring};
 use crate::host::database::{self, FILES};
 use crate::host::files::{self, SECRET, failed};
-use crate::host::keys::updatecerts::{self, UpdateOptions};
+use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::keys::{cert, ssh};
 use crate::host::name::BESIDE;
 use crate::host::pve::{self, State};
@@ -394,8 +394,8 @@ impl Separation<'_> {
 
     fn certify(&mut self, transaction: &mut Transaction) -> CommandResult {
         let Node { host, machine } = self.node;
-        let own = updatecerts::own_files(&host.paths);
-        for file in own.into_iter().chain(ssh::local_files(host)) {
+        self.node.save_own_files(transaction)?;
+        for file in ssh::local_files(host) {
             transaction.save(&file)?;
         }
         let options = UpdateOptions {

@@ -71,10 +71,16 @@ impl<'a> Node<'a> {
 
     /// Like [`update_files`](Self::update_files); a rollback restores the node's backup schedule.
     pub(super) fn update_files_in(self, transaction: &mut Transaction) -> CommandResult {
-        for file in own_files(&self.host.paths) {
-            transaction.save(&file)?;
-        }
+        self.save_own_files(transaction)?;
         self.update_files()
+    }
+
+    /// Lets a rollback restore what an update of its files changes on this node's own disk.
+    pub(super) fn save_own_files(self, transaction: &mut Transaction) -> CommandResult {
+        let files = own_files(&self.host.paths);
+        files
+            .into_iter()
+            .try_for_each(|file| transaction.save(&file))
     }
 
     /// Stops the cluster file system, and Corosync if it runs: one that has exited, as it does when

@@ -19,7 +19,7 @@ use crate::error::{CommandError, CommandResult, code};
 use crate::host::database::{self, FILES};
 use crate::host::files::{KEY, PUBLIC, failed};
 use crate::host::keys::ssh;
-use crate::host::keys::updatecerts::{self, UpdateOptions};
+use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::remote::info::Admitted;
 use crate::host::remote::peer::{Facts, NotAdmitted, Peer};
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
@@ -471,9 +471,7 @@ impl Join<'_> {
 
     fn certify(&mut self, transaction: &mut Transaction) -> CommandResult {
         let Node { host, machine } = self.node;
-        for file in updatecerts::own_files(&host.paths) {
-            transaction.save(&file)?;
-        }
+        self.node.save_own_files(transaction)?;
         let options = UpdateOptions {
             force: true,
             unmerge_known_hosts: true,
