@@ -5,7 +5,7 @@
 //! hold in full, it is *strict*:
 //!
 //! - there is one committed history: readers anywhere see the same tree at the same version;
-//! - a node that answers a call, or becomes writable, shows every change acknowledged before;
+//! - a node that answers a call, or reports quorum, shows every change acknowledged before;
 //! - when a change is acknowledged, a majority has stored it and every member that keeps up shows it;
 //! - an append arrives once if it was acknowledged, and never if it was refused.
 //!
@@ -248,14 +248,18 @@ impl Checker {
         self.is_current(node, before);
     }
 
-    /// Checks a node that says that it is writable. `before`: [`Self::traced`] when it got quorum.
+    /// Checks a node that says that it has quorum. `before`: [`Self::traced`] when it got quorum.
     pub fn is_current(&mut self, node: Node, before: usize) {
         let seen = &self.nodes[node].seen;
         let mut earlier = self.traced[..before].iter().rev().take(20);
         if self.is_strict
             && let Some(lost) = earlier.find(|it| !shows(seen, &it.token))
         {
-            let text = format!("node {} is writable without {}", node + 1, lost.describe());
+            let text = format!(
+                "node {} reports quorum without {}",
+                node + 1,
+                lost.describe()
+            );
             self.fail("acknowledged changes survive", text);
         }
     }

@@ -38,7 +38,7 @@ impl Daemon {
         let summary = committer.summary();
         let outputs: Vec<Output> = std::iter::from_fn(|| committer.poll()).collect();
         self.is_refused = summary.refused.is_some();
-        let returned = self.returning.take_if(|_| committer.writable().is_ok());
+        let returned = self.returning.take_if(|_| committer.is_quorate());
         if let Some(before) = returned.filter(|_| !summary.is_offline) {
             env.check.is_current(self.node, before);
         }
