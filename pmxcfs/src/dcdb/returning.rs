@@ -117,32 +117,34 @@ pub(super) fn verdict(old: Own<'_>, new: &Tree, leader: &Leader) -> Verdict {
 
 /// Which differences between the trees the lineages do not explain. `fork`: if they show it.
 fn doubt(own: Own<'_>, new: &Tree, theirs: Option<&Lineage>, fork: Option<u64>) -> Doubt {
+    let repaired = theirs.map_or(0, |it| it.repaired);
+    let is_settled = |fork| fork > repaired.max(own.lineage.repaired);
+    if own.lineage.trust == Trust::Verified && fork.is_some_and(is_settled) {
+        return Doubt::NONE;
+    }
+    let common = fork.unwrap_or(0).max(estimate_fork(own.tree, new));
+    if common == 0 {
+        // These trees never had a common base.
+        return Doubt::NONE;
+    }
+    let is_cluster_damaged = common <= repaired;
+    // If both trees come from the same repair, the leader has nothing that this one has lost.
+    let is_own_damaged = common <= own.lineage.repaired && own.lineage.repaired != repaired;
     let is_uncertain = match own.lineage.trust {
         // A repair forgets which changes were offline.
         Trust::Repaired { .. } => true,
-        // A tree from before the upgrade has overruled that of a majority.
+        // The lineages have nothing in common after a repair, or an upgrade.
         Trust::Verified => {
-            fork.is_none() && own.lineage.term > 0 && theirs.is_some_and(|it| it.term == 0)
+            let is_overruled = own.lineage.term > 0 && theirs.is_some_and(|it| it.term == 0);
+            fork.is_none() && (is_overruled || is_cluster_damaged || is_own_damaged)
         }
         // It has more changes than the leader's.
         Trust::Unverified { .. } => own.tree.root().version > new.root().version,
     };
-    let (fork, repaired) = (fork.unwrap_or(0), theirs.map_or(0, |it| it.repaired));
-    // If both trees come from the same repair, neither lacks anything that the other has kept.
-    let own_repaired = Some(own.lineage.repaired)
-        .filter(|it| *it != repaired)
-        .unwrap_or(0);
-    if !is_uncertain && repaired.max(own_repaired) < fork.max(1) {
-        return Doubt::NONE;
-    }
-    match fork.max(estimate_fork(own.tree, new)) {
-        // These trees never had a common base.
-        0 => Doubt::NONE,
-        common => Doubt {
-            above: if is_uncertain { common } else { u64::MAX },
-            is_cluster_damaged: common <= repaired,
-            is_own_damaged: common <= own_repaired,
-        },
+    Doubt {
+        above: if is_uncertain { common } else { u64::MAX },
+        is_cluster_damaged,
+        is_own_damaged,
     }
 }
 

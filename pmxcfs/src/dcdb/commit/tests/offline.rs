@@ -238,6 +238,24 @@ fn damage_is_no_deletion_after_majority_took_repaired_tree() {
     assert_eq!(conflicts(c.node(3).core.tree()), ["a"]);
 }
 
+#[test]
+fn what_repaired_majority_has_committed_is_kept_if_it_loses() {
+    let mut c = Cluster::new(3);
+    c.create(1, "a").create(1, "base").wait(1);
+    repair(&mut c, 1, &["a"]);
+    repair(&mut c, 2, &["a"]);
+    c.form(&[3], &[3]).form(&[1, 2], &[1, 2]);
+    c.create(1, "b").wait(1);
+    // Under another identity, the change would be merged.
+    let cluster = c.node(1).core.dfsm.app().standing.lineage.cluster;
+    c.restart(3, |_, Standing { lineage, .. }| {
+        (lineage.cluster, lineage.term, lineage.promised) = (cluster, 9, 9);
+    });
+    c.form(&[2], &[2]).form(&[1, 3], &[1, 3]).wait(1);
+    assert!(c.node(3).shows("a"));
+    assert_eq!(conflicts(c.node(3).core.tree()), ["b"]);
+}
+
 /// Node 3 has stored `a` when the daemons of the others stop, and its caller waits.
 fn left_open() -> Cluster {
     let mut c = Cluster::new(5);
