@@ -53,14 +53,14 @@ fn has_term(claim: &Claim) -> bool {
     is_known && lineage.term > 0 && !claim.is_blank
 }
 
-/// Whether a tree has never been a majority's, and has not changed since before another one did. It
-/// cannot have the changes of that one, however high its version.
+/// Whether a tree that has never been a majority's is older than another one, by the writers' clocks.
 fn predates(claim: &Claim, other: &Claim) -> bool {
     let lineage = &claim.lineage;
     let offline = lineage.offline.map(|it| it.kind);
     let is_unknown = lineage.term == 0 && lineage.trust != Trust::Verified;
     // An offline change says nothing about when the majority last wrote.
-    let is_earlier = other.lineage.offline.is_none() && claim.mtime < other.mtime;
+    let is_earlier =
+        other.lineage.offline.is_none() && claim.newest.is_some_and(|it| it < other.mtime);
     is_unknown && offline != Some(OfflineKind::Witnessed) && is_earlier
 }
 
@@ -337,7 +337,7 @@ mod tests {
         let majority = || with(claim(5, 20), |it| it.mtime = 7);
         let upgraded = |mtime| {
             with(claim(0, 500), |it| {
-                (it.mtime, it.lineage.trust) = (mtime, Trust::Unverified { until: 0 });
+                (it.newest, it.lineage.trust) = (Some(mtime), Trust::Unverified { until: 0 });
             })
         };
         assert_eq!(winner([upgraded(6), majority()]), Some(1));

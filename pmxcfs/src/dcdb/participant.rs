@@ -179,6 +179,7 @@ impl Participant {
         // The steps of SplitMix64: the nonces of two processes never fall into line.
         self.nonce = self.nonce.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let (tree, root) = (self.tree(), self.tree().root());
+        let times = tree.entries().values().map(|entry| entry.mtime);
         Claim {
             nonce: self.nonce,
             version: root.version,
@@ -192,6 +193,7 @@ impl Participant {
             steady: self.steady.clone(),
             lineage: self.standing.lineage.clone(),
             committed: Some(self.known_committed()),
+            newest: Some(times.fold(root.mtime, u32::max)),
         }
     }
 

@@ -95,6 +95,8 @@ pub(crate) struct Claim {
     pub(crate) lineage: Lineage,
     /// The changes up to this version are known to be committed. A claim may end before this field.
     pub(crate) committed: Option<u64>,
+    /// The latest time of the root or an entry; `utime` sets that of the root too. It follows `committed`.
+    pub(crate) newest: Option<u32>,
 }
 
 impl Lineage {
@@ -185,7 +187,10 @@ impl Claim {
         let lineage = self.lineage.encode();
         out.put_u32_le(length_field(lineage.len()));
         out.put_slice(&lineage);
-        self.committed.inspect(|version| out.put_u64_le(*version));
+        if let Some(version) = self.committed {
+            out.put_u64_le(version);
+            self.newest.inspect(|time| out.put_u32_le(*time));
+        }
         out.freeze()
     }
 
@@ -207,6 +212,7 @@ impl Claim {
                 Lineage::decode(reader.take(len)?)?
             },
             committed: (reader.remaining() > 0).then(|| reader.u64()).transpose()?,
+            newest: (reader.remaining() > 0).then(|| reader.u32()).transpose()?,
         })
     }
 }
@@ -264,6 +270,7 @@ mod tests {
                 repaired: 0,
             },
             committed: Some(17),
+            newest: Some(19),
         }
     }
 
@@ -288,10 +295,13 @@ mod tests {
         let longer = [&bytes[..], b"later field"].concat();
         assert_eq!(Claim::decode(longer.into()), Ok(sample()));
         for len in 0..bytes.len() {
-            let committed = Claim::decode(bytes.slice(..len))
-                .ok()
-                .map(|it| it.committed);
-            assert_eq!(committed, (len == bytes.len() - 8).then_some(None), "{len}");
+            let claim = Claim::decode(bytes.slice(..len)).ok();
+            let expected = match bytes.len() - len {
+                4 => Some((Some(17), None)),
+                12 => Some((None, None)),
+                _ => None,
+            };
+            assert_eq!(claim.map(|it| (it.committed, it.newest)), expected, "{len}");
         }
     }
 
