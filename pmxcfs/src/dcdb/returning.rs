@@ -107,6 +107,7 @@ pub(super) fn verdict(old: Own<'_>, new: &Tree, leader: &Leader) -> Verdict {
         is_proven: is_verified
             && known.is_some()
             && merge.is_none()
+            && !doubt.is_cluster_damaged
             && answered.min(version) <= kept,
         is_ahead: is_verified && (merge.is_some() || known.is_some()),
         merge: merge.or((doubt != Doubt::NONE).then_some(nothing)),
@@ -128,8 +129,7 @@ fn doubt(own: Own<'_>, new: &Tree, theirs: Option<&Lineage>, fork: Option<u64>) 
         return Doubt::NONE;
     }
     let is_cluster_damaged = common <= repaired;
-    // If both trees come from the same repair, the leader has nothing that this one has lost.
-    let is_own_damaged = common <= own.lineage.repaired && own.lineage.repaired != repaired;
+    let is_own_damaged = common <= own.lineage.repaired;
     let is_uncertain = match own.lineage.trust {
         // A repair forgets which changes were offline.
         Trust::Repaired { .. } => true,
@@ -138,7 +138,7 @@ fn doubt(own: Own<'_>, new: &Tree, theirs: Option<&Lineage>, fork: Option<u64>) 
             let is_overruled = own.lineage.term > 0 && theirs.is_some_and(|it| it.term == 0);
             fork.is_none() && (is_overruled || is_cluster_damaged || is_own_damaged)
         }
-        // It has more changes than the leader's.
+        // A higher version suggests changes that the leader lacks.
         Trust::Unverified { .. } => own.tree.root().version > new.root().version,
     };
     Doubt {

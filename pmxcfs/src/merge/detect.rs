@@ -159,16 +159,18 @@ impl Divergence<'_> {
         own.inode.0 <= self.fork && !trees.any(was_elsewhere)
     }
 
+    fn is_in_base(&self, path: &[u8]) -> bool {
+        self.base
+            .is_some_and(|base| base.find(path).is_some() || guest_elsewhere(base, path).is_some())
+    }
+
     /// Whether the local tree had, and then lost, an entry of the cluster whose path it lacks.
     fn has_deleted(&self, path: &[u8], theirs: &TreeEntry) -> bool {
-        let is_in_base = self
-            .base
-            .is_some_and(|base| base.find(path).is_some() || guest_elsewhere(base, path).is_some());
         let is_old = theirs.version <= self.fork
             || (self.base.is_none()
                 && theirs.inode.0 <= self.fork
                 && self.own.get(theirs.inode).is_none());
-        is_in_base || (is_old && matches!(self.scope, Scope::All | Scope::Takeover))
+        self.is_in_base(path) || (is_old && matches!(self.scope, Scope::All | Scope::Takeover))
     }
 }
 
@@ -278,8 +280,9 @@ impl Search<'_> {
         if is_there || !trees.has_deleted(path, theirs) {
             return;
         }
-        let is_repaired =
-            trees.doubt.is_own_damaged || matches!(trees.scope, Scope::Repaired { .. });
+        // The base is from after any repair, so what it has was really deleted.
+        let is_repaired = (trees.doubt.is_own_damaged && !trees.is_in_base(path))
+            || matches!(trees.scope, Scope::Repaired { .. });
         if !theirs.is_dir() && is_status(path) {
             // It only goes with its directory, which could not be removed otherwise.
             if !is_repaired && trees.own.lookup(split(path).0).is_none() {

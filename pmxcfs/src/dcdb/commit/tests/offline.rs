@@ -5,7 +5,7 @@ use crate::{
     dcdb::after_repair,
     memdb::TreeEntry,
     merge::record::Record,
-    test_support::{apply_all, delete, mkdir, stamp},
+    test_support::{apply_all, delete, mkdir, stamp, touch},
 };
 
 #[test]
@@ -219,22 +219,42 @@ fn intact_node_keeps_what_repaired_cluster_lacks() {
     assert_eq!(conflicts(c.node(1).core.tree()), ["a"]);
 }
 
+#[test]
+fn intact_node_keeps_copy_of_file_that_was_made_again_after_repair() {
+    let mut c = Cluster::new(3);
+    c.create(1, "a").create(1, "base").wait(1);
+    let spans = c.node(3).core.dfsm.app().standing.lineage.spans.clone();
+    for id in [1, 2] {
+        repair(&mut c, id, &["a"]);
+        c.restart(id, |_, it| it.lineage.spans.clone_from(&spans));
+    }
+    c.form(&[3], &[3]).form(&[1, 2], &[1, 2]);
+    c.mkdir(1, "a").wait(1);
+    assert!(c.form(&[1, 2, 3], &[1, 2, 3]).wait(1).contains("n3 copy"));
+}
+
 /// Nodes 1 and 2 go on with what a repair has left, and then meet a later term that has everything.
 #[test]
 fn damage_is_no_deletion_after_majority_took_repaired_tree() {
     let mut c = Cluster::new(3);
-    c.create(1, "a").create(1, "base").wait(1);
+    c.create(1, "a").create(1, "old").create(1, "base").wait(1);
     repair(&mut c, 1, &["a"]);
     repair(&mut c, 2, &["a"]);
     c.form(&[3], &[3]).form(&[1, 2], &[1, 2]).wait(1);
-    c.form(&[1], &[1, 2]).create(1, "b").wait(6);
+    c.form(&[1], &[1, 2])
+        .create(1, "b")
+        .change(1, delete("old"))
+        .wait(6);
     let spans = c.node(1).core.dfsm.app().standing.lineage.spans.clone();
     c.restart(3, |_, standing| {
         (standing.lineage.term, standing.lineage.promised) = (9, 9);
         standing.lineage.spans = spans[..1].to_vec();
     });
     c.form(&[1, 3], &[1, 3]).wait(1);
-    assert!(c.node(3).shows("a") && c.node(3).shows("b"));
+    assert_eq!(
+        ["a", "b", "old"].map(|it| c.node(3).shows(it)),
+        [true, true, false]
+    );
     assert_eq!(conflicts(c.node(3).core.tree()), ["a"]);
 }
 
@@ -302,9 +322,11 @@ fn higher_version_without_term_erases_nothing() {
         let mut c = Cluster::new(3);
         c.mkdir(1, "base").wait(1);
         c.form(&[1], &[1]).form(&[2, 3], &[2, 3]).wait(1);
+        c.now.unix = 5;
         c.create(2, "a").wait(1);
         c.restart(1, |tree, standing| {
             apply_all(tree, stamp(1, mtime), &["x", "y", "z"].map(mkdir));
+            apply_all(tree, stamp(1, mtime), &[touch("z", 0)]);
             *standing = Ledger::load(tree.clone(), &[]).1;
         });
         c.restart(3, |_, standing| standing.lineage.nodes = vec![2, 3]);
