@@ -241,7 +241,9 @@ impl Net {
     fn admit(&mut self, group: Group, member: MemberId, is_silent: bool) -> bool {
         let host = &mut self.hosts[node_of(member)];
         let known = |local: &Local| local.group == group && local.member == member;
-        if !host.is_up || host.locals.iter().any(known) {
+        // A connection to an earlier daemon does not reach this one.
+        let is_reached = host.is_up && (is_silent || !host.is_disconnected);
+        if !is_reached || host.locals.iter().any(known) {
             return false;
         }
         if !is_silent {
