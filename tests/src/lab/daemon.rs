@@ -1,10 +1,12 @@
 //! The `pmxcfs` daemon on a test host.
 
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
 
 use crate::lab::{Host, Program, Requirement, require};
@@ -16,12 +18,16 @@ pub const MOUNT_DEADLINE: Duration = Duration::from_secs(30);
 pub const STOP_DEADLINE: Duration = Duration::from_secs(15);
 /// Mountpoint on a host.
 pub const MOUNT_POINT: &str = "/etc/pve";
+/// Names the other implementation.
+const PEER_VARIABLE: &str = "PMXCFS_PEER_BIN";
 
 /// A running daemon.
 #[derive(Debug)]
 pub struct Pmxcfs {
     program: Program,
     root: PathBuf,
+    /// Whether it is the other implementation, and so not under test.
+    is_peer: bool,
 }
 
 impl Pmxcfs {
@@ -55,6 +61,7 @@ impl Pmxcfs {
         Ok(Self {
             program,
             root: host.path(MOUNT_POINT),
+            is_peer: std::env::var_os(PEER_VARIABLE).is_some_and(|it| binary == it),
         })
     }
 
@@ -101,12 +108,20 @@ impl Pmxcfs {
         &self.program
     }
 
-    /// Stops the daemon cleanly.
+    /// Stops the daemon cleanly. The C daemon sometimes hangs in its teardown; a peer that does is
+    /// killed, as its unit has systemd do.
     ///
     /// # Errors
-    /// If it does not exit in time.
+    /// If the daemon under test does not exit in time.
     pub fn stop(self) -> Result<ExitStatus> {
-        self.program.stop(STOP_DEADLINE)
+        self.program.signal(Signal::SIGTERM)?;
+        match self.program.wait(STOP_DEADLINE) {
+            Err(error) if self.is_peer => {
+                eprintln!("{error}");
+                Ok(ExitStatus::from_raw(Signal::SIGKILL as i32))
+            }
+            result => result,
+        }
     }
 
     /// Kills the daemon. As on a real node, the stale mount stays until the next start removes it.
@@ -153,7 +168,7 @@ pub fn built(name: &str, variable: &str) -> Result<PathBuf> {
 /// reports on stderr that the test is skipped.
 #[must_use]
 pub fn peer_binary() -> Option<PathBuf> {
-    let found = std::env::var_os("PMXCFS_PEER_BIN").map(PathBuf::from);
+    let found = std::env::var_os(PEER_VARIABLE).map(PathBuf::from);
     if found.is_none() {
         eprintln!("skipped: mixed clusters need another daemon, set by PMXCFS_PEER_BIN");
     }
