@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Shared, shown::ShownFile, workers::Errand};
+use super::{Shared, unconfirmed::ShownFile, workers::Errand};
 use crate::{
     clock,
     dcdb::{

@@ -18,7 +18,7 @@ mod freshness;
 mod report;
 mod run;
 mod service;
-mod shown;
+mod unconfirmed;
 mod unsent;
 mod workers;
 
@@ -37,7 +37,7 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 
 pub(crate) use self::report::{REPORT_FILE, write_report};
 pub use self::service::StatusService;
-pub(crate) use self::shown::SHOWN_FILE;
+pub(crate) use self::unconfirmed::SHOWN_FILE;
 use self::{drive::Core, freshness::Freshness};
 pub use crate::dcdb::commit::PROPOSE_LIMIT;
 use crate::{
@@ -147,7 +147,7 @@ impl ClusterDb {
         options: ClusterOptions,
         shown_file: Option<&Path>,
     ) -> io::Result<Self> {
-        let opened = shown_file.map(|path| shown::ShownFile::open(path, &tree));
+        let opened = shown_file.map(|path| unconfirmed::ShownFile::open(path, &tree));
         let (shown_file, shown) = opened.transpose()?.unzip();
         let shown = shown.flatten().inspect(|it| tree.continue_counters(it));
         let group = CorosyncGroup::new();

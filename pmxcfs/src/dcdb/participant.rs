@@ -6,10 +6,12 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::{
-    election::{Candidate, Election, Votes, is_blank},
-    ledger::{self, Standing},
+    lineage::{
+        election::{Candidate, Election, Votes, is_blank},
+        ledger::{self, Standing},
+        returning::{Leader, Own, Verdict, verdict},
+    },
     replica::{Effect, Replica},
-    returning::{Leader, Own, Verdict, verdict},
     session::{Kind, Session},
     storage::LedgerEdit,
 };

@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use super::election::Votes;
+use super::lineage::election::Votes;
 use crate::wire::{
     MemberId,
     note::{Note, Progress},

@@ -1,4 +1,5 @@
-//! The table of the ledger. Other implementations ignore it; what its rows mean is in `dcdb::ledger`.
+//! The table of the ledger. Other implementations ignore it; what its rows mean is in
+//! `dcdb::lineage::ledger`.
 
 use std::path::Path;
 

@@ -10,7 +10,7 @@ use super::{Committer, LEASE, Now, Output, Severity, TICK};
 use crate::{
     dcdb::{
         LedgerEdit, Storage, StorageError,
-        ledger::{Ledger, differences},
+        lineage::ledger::{Ledger, differences},
     },
     memdb::{Change, Tree},
     wire::lineage::Lineage,

@@ -5,7 +5,7 @@ use super::{
     callers::{Proposal, Who},
 };
 use crate::{
-    dcdb::{ProposeError, ledger},
+    dcdb::{ProposeError, lineage::ledger},
     merge::{Context, Outcome, Rebase, Step},
     wire::note::Mark,
 };

@@ -23,6 +23,7 @@ mod notes;
 mod publisher;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unconfirmed;
 
 use std::{
     collections::VecDeque,
@@ -41,8 +42,10 @@ pub use self::{
 };
 use super::{
     ProposeError,
-    election::Votes,
-    ledger::{self, Ledger},
+    lineage::{
+        election::Votes,
+        ledger::{self, Ledger},
+    },
     participant::{Event, Participant},
     replica::Replica,
     session::{Kind, Session},

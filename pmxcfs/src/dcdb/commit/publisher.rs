@@ -4,10 +4,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::{Committer, Kind, Output, Publication, Ticket};
+use super::{Committer, Kind, Output, Publication, Ticket, unconfirmed::place};
 use crate::{
     confwatch::TREE_NAME,
-    dcdb::shown::place,
     memdb::{Change, Tree},
 };
 

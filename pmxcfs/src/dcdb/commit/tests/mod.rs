@@ -8,7 +8,7 @@ mod offline;
 
 use super::*;
 use crate::{
-    dcdb::{LedgerEdit, StorageError, ledger::Standing},
+    dcdb::{LedgerEdit, StorageError, lineage::ledger::Standing},
     group::NodeInfo,
     memdb::{Op, Stamp},
 };

@@ -3,12 +3,10 @@
 
 use std::sync::Arc;
 
-use super::{
-    ledger::{Ledger, Standing},
-    storage::{BusyTimeout, Storage, StorageError, Syncer},
-};
+use super::ledger::{Ledger, Standing};
 use crate::{
     confwatch::TREE_NAME,
+    dcdb::storage::{BusyTimeout, Storage, StorageError, Syncer},
     memdb::{Change, Tree},
     wire::lineage::{OfflineKind, Span},
 };

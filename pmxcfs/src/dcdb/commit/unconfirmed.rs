@@ -7,11 +7,11 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::{BufMut as _, Bytes};
 
-use super::{
-    ledger::differences,
-    update::{entry_from, update_of},
-};
 use crate::{
+    dcdb::{
+        lineage::ledger::differences,
+        update::{entry_from, update_of},
+    },
     memdb::{Inode, Root, Tree},
     wire::{DecodeError, Reader, index::UpdateEntry, length_field, size_of_field},
 };

@@ -15,7 +15,7 @@ use crate::wire::{
 
 /// What a member has said.
 #[derive(Clone, Debug)]
-pub(super) enum Candidate {
+pub(in crate::dcdb) enum Candidate {
     Claim(Box<Claim>),
     /// The state of a C daemon or an older version.
     Legacy(MemdbIndex),
@@ -23,10 +23,10 @@ pub(super) enum Candidate {
 
 /// The votes of all nodes, by node ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Votes(pub(super) BTreeMap<u32, u32>);
+pub(in crate::dcdb) struct Votes(pub(in crate::dcdb) BTreeMap<u32, u32>);
 
 impl Votes {
-    pub(super) fn of(&self, nodes: impl IntoIterator<Item = u32>) -> u64 {
+    pub(in crate::dcdb) fn of(&self, nodes: impl IntoIterator<Item = u32>) -> u64 {
         let mut nodes: Vec<u32> = nodes.into_iter().collect();
         nodes.sort_unstable();
         nodes.dedup();
@@ -36,13 +36,13 @@ impl Votes {
 
     /// Whether these nodes have more than half of the votes. A quorum device has no copy of the tree,
     /// so it does not count.
-    pub(super) fn is_majority(&self, nodes: impl IntoIterator<Item = u32>) -> bool {
+    pub(in crate::dcdb) fn is_majority(&self, nodes: impl IntoIterator<Item = u32>) -> bool {
         2 * self.of(nodes) > self.0.values().map(|votes| u64::from(*votes)).sum()
     }
 }
 
 /// Whether a tree has nothing but the configuration that a first start imports.
-pub(super) fn is_blank(version: u64, entries: usize) -> bool {
+pub(in crate::dcdb) fn is_blank(version: u64, entries: usize) -> bool {
     version <= 3 && entries <= 1
 }
 
@@ -66,16 +66,16 @@ fn predates(claim: &Claim, other: &Claim) -> bool {
 
 /// The members of a synchronization, in member order, and what they have said.
 #[derive(Clone, Debug)]
-pub(super) struct Election {
-    pub(super) members: Vec<(MemberId, Candidate)>,
-    pub(super) votes: Votes,
+pub(in crate::dcdb) struct Election {
+    pub(in crate::dcdb) members: Vec<(MemberId, Candidate)>,
+    pub(in crate::dcdb) votes: Votes,
 }
 
 /// Orders trees whose terms cannot be compared; greater is better.
 type Strength = (u8, u64, u8, u64, u32);
 
 impl Election {
-    pub(super) fn new(members: Vec<(MemberId, Candidate)>) -> Self {
+    pub(in crate::dcdb) fn new(members: Vec<(MemberId, Candidate)>) -> Self {
         let mut election = Self {
             members,
             votes: Votes::default(),
@@ -87,23 +87,23 @@ impl Election {
         election
     }
 
-    pub(super) fn claims(&self) -> impl Iterator<Item = (usize, &Claim)> {
+    pub(in crate::dcdb) fn claims(&self) -> impl Iterator<Item = (usize, &Claim)> {
         (0..self.members.len()).filter_map(|at| Some((at, self.claim(at)?)))
     }
 
-    pub(super) fn claim(&self, at: usize) -> Option<&Claim> {
+    pub(in crate::dcdb) fn claim(&self, at: usize) -> Option<&Claim> {
         match self.members.get(at)? {
             (_, Candidate::Claim(claim)) => Some(claim),
             (_, Candidate::Legacy(_)) => None,
         }
     }
 
-    pub(super) fn node(&self, at: usize) -> u32 {
+    pub(in crate::dcdb) fn node(&self, at: usize) -> u32 {
         self.members.get(at).map_or(0, |(member, _)| member.node)
     }
 
     /// The state that leads among those of legacy members.
-    pub(super) fn best_legacy(&self) -> Option<&MemdbIndex> {
+    pub(in crate::dcdb) fn best_legacy(&self) -> Option<&MemdbIndex> {
         let states = self.members.iter().filter_map(|(_, said)| match said {
             Candidate::Legacy(index) => Some(index),
             Candidate::Claim(_) => None,
@@ -113,7 +113,7 @@ impl Election {
 
     /// Whether a member must leave, because the members of another cluster have more votes here, or
     /// as many. `Some(true)` in the second case.
-    pub(super) fn is_foreign(&self, at: usize) -> Option<bool> {
+    pub(in crate::dcdb) fn is_foreign(&self, at: usize) -> Option<bool> {
         let cluster_of = |claim: &Claim| {
             let is_known = claim.lineage.term > 0 && !claim.is_blank;
             is_known.then_some(claim.lineage.cluster)
@@ -134,7 +134,7 @@ impl Election {
 
     /// Whether a majority has been with this member ever since it had the tree of a majority. No
     /// other majority can have changed anything then.
-    pub(super) fn is_live(&self, claim: &Claim) -> bool {
+    pub(in crate::dcdb) fn is_live(&self, claim: &Claim) -> bool {
         // Corosync may fail to tell a member that it was away. The others have a later promise then.
         let agrees = |at: usize| {
             let theirs = self.claim(at);
@@ -147,7 +147,7 @@ impl Election {
     }
 
     /// Whether a member of this cluster comes with a database that has never been in it.
-    pub(super) fn is_stranger(&self, at: usize) -> bool {
+    pub(in crate::dcdb) fn is_stranger(&self, at: usize) -> bool {
         let knows = |(_, other): (usize, &Claim)| other.lineage.nodes.contains(&self.node(at));
         let is_unknown = |claim: &Claim| claim.lineage.cluster == 0 && !claim.is_blank;
         self.claim(at).is_some_and(is_unknown) && self.claims().any(knows)
@@ -155,7 +155,7 @@ impl Election {
 
     /// Whether a member merges the changes of its tree, should that lose. Of the members that have the
     /// same tree and trust it alike, only the one that knows most about its changes does.
-    pub(super) fn is_merger(&self, at: usize) -> bool {
+    pub(in crate::dcdb) fn is_merger(&self, at: usize) -> bool {
         let print = |it: &Claim| (it.version, it.sum, it.lineage.trust, it.lineage.offline);
         let own = self.claim(at).map(print);
         let same = self.claims().filter(|it| Some(print(it.1)) == own);
@@ -164,7 +164,7 @@ impl Election {
     }
 
     /// The member whose tree is presented; `None` if that of a legacy member is better.
-    pub(super) fn winner(&self) -> Option<usize> {
+    pub(in crate::dcdb) fn winner(&self) -> Option<usize> {
         let by_term = |&(at, claim): &(usize, &Claim)| {
             let rank = (claim.lineage.term, self.tier(claim));
             (rank, claim.version, claim.mtime, Reverse(at))

@@ -9,7 +9,7 @@ use std::{
     path::Path,
 };
 
-use crate::{dcdb::shown, memdb::Tree};
+use crate::{dcdb::commit::unconfirmed, memdb::Tree};
 
 /// Name of the file in the runtime directory.
 pub(crate) const SHOWN_FILE: &str = "unconfirmed";
@@ -36,7 +36,7 @@ impl ShownFile {
             len: record.len(),
             has_failed: false,
         };
-        Ok((opened, shown::tree(stored, &record.into())))
+        Ok((opened, unconfirmed::tree(stored, &record.into())))
     }
 
     /// To be called before a transaction starts.
@@ -47,7 +47,7 @@ impl ShownFile {
 
     /// To be called before anybody learns that a tree is published.
     pub(super) fn showing(&mut self, tree: &Tree) {
-        let record = shown::record(tree, &self.stored).unwrap_or_default();
+        let record = unconfirmed::record(tree, &self.stored).unwrap_or_default();
         let mut written = self.file.write_all_at(&record, 0);
         if record.len() < self.len {
             written = written.and_then(|()| self.file.set_len(record.len() as u64));

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use imbl::ordmap::DiffItem;
 
-use super::{
-    storage::{LedgerEdit, LedgerRow},
-    update::{entry_from, update_of},
-};
 use crate::{
     confwatch::TREE_NAME,
+    dcdb::{
+        storage::{LedgerEdit, LedgerRow},
+        update::{entry_from, update_of},
+    },
     memdb::{Digest, Root, Tree, TreeEntry},
     wire::{
         DecodeError, Reader,
@@ -31,18 +31,18 @@ const UNMERGED: u8 = 4;
 
 /// Where a tree stands.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Standing {
-    pub(super) lineage: Lineage,
+pub(in crate::dcdb) struct Standing {
+    pub(in crate::dcdb) lineage: Lineage,
     /// The tree before the offline changes, if this node had it.
-    pub(super) base: Option<Tree>,
+    pub(in crate::dcdb) base: Option<Tree>,
     /// The changes up to this version have been shown to readers.
-    pub(super) confirmed: u64,
+    pub(in crate::dcdb) confirmed: u64,
 }
 
 impl Standing {
     /// For a tree that starts as a member. If it has served a standalone node, it returns to its cluster
     /// only with the configuration that it left; with another one it begins a new cluster.
-    pub(super) fn attach(&mut self, tree: &Tree) {
+    pub(in crate::dcdb) fn attach(&mut self, tree: &Tree) {
         let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
         let is_same = self
             .base
@@ -57,8 +57,8 @@ impl Standing {
 
 /// What a database holds.
 #[derive(Clone, Debug)]
-pub(super) struct Ledger {
-    pub(super) tree: Tree,
+pub(in crate::dcdb) struct Ledger {
+    pub(in crate::dcdb) tree: Tree,
     sum: u128,
     /// `None` if the rows are missing or outdated.
     lineage: Option<Lineage>,
@@ -107,13 +107,13 @@ fn share(digest: &Digest) -> u128 {
 }
 
 /// Combines the digests of all entries but the root, so that a change costs no more than its entries.
-pub(super) fn sum_of(tree: &Tree) -> u128 {
+pub(in crate::dcdb) fn sum_of(tree: &Tree) -> u128 {
     let entries = tree.entries().values();
     entries.fold(0, |sum, entry| sum ^ share(&entry.digest()))
 }
 
 /// The entries that differ between two trees, before and after.
-pub(super) fn differences<'a>(
+pub(in crate::dcdb) fn differences<'a>(
     old: &'a Tree,
     new: &'a Tree,
 ) -> impl Iterator<Item = (Option<&'a Arc<TreeEntry>>, Option<&'a Arc<TreeEntry>>)> {
@@ -125,13 +125,13 @@ pub(super) fn differences<'a>(
 }
 
 /// The rows of the changes that wait to be merged.
-pub(super) fn unmerged(rows: &[LedgerRow]) -> impl Iterator<Item = (u64, Bytes)> + '_ {
+pub(in crate::dcdb) fn unmerged(rows: &[LedgerRow]) -> impl Iterator<Item = (u64, Bytes)> + '_ {
     let rows = rows.iter().filter(|row| row.kind == UNMERGED);
     rows.map(|row| (row.number, row.value.clone()))
 }
 
 /// Adds or removes a change that waits to be merged.
-pub(super) fn unmerged_edit((number, value): (u64, Option<Bytes>)) -> LedgerEdit {
+pub(in crate::dcdb) fn unmerged_edit((number, value): (u64, Option<Bytes>)) -> LedgerEdit {
     value.map_or(LedgerEdit::Delete(UNMERGED, number), |value| {
         put(UNMERGED, number, value)
     })
@@ -147,7 +147,7 @@ fn put(kind: u8, number: u64, value: Bytes) -> LedgerEdit {
 
 impl Ledger {
     /// Reads the rows next to a tree. Rows that are damaged count as missing.
-    pub(super) fn load(tree: Tree, rows: &[LedgerRow]) -> (Self, Standing) {
+    pub(in crate::dcdb) fn load(tree: Tree, rows: &[LedgerRow]) -> (Self, Standing) {
         let value = |kind| Some(rows.iter().find(|row| row.kind == kind)?.value.clone());
         let seal = value(SEAL).and_then(|value| Seal::decode(value).ok());
         let lineage = value(LINEAGE).and_then(|value| Lineage::decode(value).ok());
@@ -201,17 +201,21 @@ impl Ledger {
     }
 
     /// Whether the database has a lineage.
-    pub(super) fn is_kept(rows: &[LedgerRow]) -> bool {
+    pub(in crate::dcdb) fn is_kept(rows: &[LedgerRow]) -> bool {
         rows.iter().any(|row| row.kind == LINEAGE)
     }
 
     /// The lineage in the rows, if it is that of the tree.
-    pub(super) fn lineage(&self) -> Option<&Lineage> {
+    pub(in crate::dcdb) fn lineage(&self) -> Option<&Lineage> {
         self.lineage.as_ref()
     }
 
     /// The ledger after a transaction that stores `tree`, and the edits for that transaction.
-    pub(super) fn next(&self, tree: &Tree, standing: &Standing) -> (Self, Vec<LedgerEdit>) {
+    pub(in crate::dcdb) fn next(
+        &self,
+        tree: &Tree,
+        standing: &Standing,
+    ) -> (Self, Vec<LedgerEdit>) {
         let base = standing.base.as_ref();
         let mut next = Self {
             tree: tree.clone(),

@@ -8,37 +8,37 @@ use crate::{
 
 /// What a member knows about the tree that it takes over.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Leader {
+pub(in crate::dcdb) struct Leader {
     /// `None` if only legacy members have it.
-    pub(super) claim: Option<Claim>,
+    pub(in crate::dcdb) claim: Option<Claim>,
     /// Whether it is that of a running majority.
-    pub(super) is_live: bool,
+    pub(in crate::dcdb) is_live: bool,
     /// Whether a legacy member overrules the running majority to which this member belongs.
-    pub(super) is_takeover: bool,
+    pub(in crate::dcdb) is_takeover: bool,
     /// Whether this member merges for all that give up the same tree.
-    pub(super) is_merger: bool,
+    pub(in crate::dcdb) is_merger: bool,
 }
 
 /// The tree that a member gives up.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Own<'a> {
-    pub(super) tree: &'a Tree,
-    pub(super) lineage: &'a Lineage,
+pub(in crate::dcdb) struct Own<'a> {
+    pub(in crate::dcdb) tree: &'a Tree,
+    pub(in crate::dcdb) lineage: &'a Lineage,
     /// The changes up to this version are known to be committed.
-    pub(super) committed: u64,
+    pub(in crate::dcdb) committed: u64,
     /// No caller was told of a later change.
-    pub(super) answered: u64,
+    pub(in crate::dcdb) answered: u64,
 }
 
 /// See [`verdict`].
 #[derive(Debug)]
-pub(super) struct Verdict {
+pub(in crate::dcdb) struct Verdict {
     /// The fork, and which of the changes after it are merged.
-    pub(super) merge: Option<(u64, Scope)>,
+    pub(in crate::dcdb) merge: Option<(u64, Scope)>,
     /// Which other differences become conflicts.
-    pub(super) doubt: Doubt,
+    pub(in crate::dcdb) doubt: Doubt,
     /// The new tree is known to have all changes of the old one up to this version.
-    pub(super) kept: u64,
+    pub(in crate::dcdb) kept: u64,
     /// Whether the lineages show that every change which a caller may know of is kept.
     is_proven: bool,
     /// Whether the old tree is known to have such changes, or may have, that the new one lacks.
@@ -46,7 +46,7 @@ pub(super) struct Verdict {
 }
 
 /// Compares a member's tree with the leader's.
-pub(super) fn verdict(old: Own<'_>, new: &Tree, leader: &Leader) -> Verdict {
+pub(in crate::dcdb) fn verdict(old: Own<'_>, new: &Tree, leader: &Leader) -> Verdict {
     let Own {
         tree: own,
         lineage,
@@ -157,7 +157,7 @@ fn before_local_changes(own: &Tree, fork: u64, until: u64) -> u64 {
 }
 
 impl Verdict {
-    pub(super) fn merging(count: usize) -> String {
+    pub(in crate::dcdb) fn merging(count: usize) -> String {
         format!(
             "this node has {count} changes that the cluster does not have; they are merged as soon \
              as it has quorum, and a copy of its database is kept in the backup directory"
@@ -166,7 +166,7 @@ impl Verdict {
 
     /// The warning with which a copy of the old tree is kept, if it is. `is_doubtful`: whether the
     /// trees themselves suggest a loss. `merged`: how many changes were set aside.
-    pub(super) fn warning(&self, is_doubtful: bool, merged: usize) -> Option<String> {
+    pub(in crate::dcdb) fn warning(&self, is_doubtful: bool, merged: usize) -> Option<String> {
         if merged > 0 {
             return Some(Self::merging(merged));
         }
