@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    election::is_blank,
+    lineage::election::is_blank,
     update::{drops_unexplained, entry_from, holds_the_same, update_of},
 };
 use crate::{
