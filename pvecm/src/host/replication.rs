@@ -160,7 +160,7 @@ impl Replication {
                  lose the last changes",
                 self.limited_by.join(", ")
             );
-            let remedy = "install this version of pmxcfs there";
+            let remedy = concat!("install pmxcfs ", env!("CARGO_PKG_VERSION"), " there");
             add(false, "Mixed versions", &what, remedy);
         }
         notes

@@ -10,6 +10,7 @@ mod options;
 mod own;
 mod tasks;
 
+use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 
 use super::Server;
@@ -17,7 +18,7 @@ use super::answer::{Answer, ApiError, data};
 use super::auth::Caller;
 use super::params::Params;
 use super::routes::Call;
-use crate::cluster::version::{OWN, PROGRAM};
+use crate::cluster::version::{OWN, PROGRAM, for_client};
 
 /// Most bytes of a request that writes a file: JSON takes six for a control character.
 pub(super) const FILE_BODY_MAX: usize = 6 * (files::SIZE_MAX + files::PATH_MAX) + 1024;
@@ -59,7 +60,7 @@ pub fn run(
     let answer = match call {
         // Handled by `login`, as it may be slow.
         Call::Login | Call::LoginPage => nothing(params)?,
-        Call::Version => version(params)?,
+        Call::Version => return version(params, None),
         Call::ConfigIndex => config::index(params)?,
         Call::Create => config::create(server, caller, params)?,
         Call::ApiVersion => config::api_version(params)?,
@@ -96,10 +97,13 @@ pub fn run(
 }
 
 /// The version in the format of Proxmox VE; an additional field tells the two apart.
-fn version(params: Params) -> Result<Value, ApiError> {
+pub(super) fn version(params: Params, client: Option<&HeaderValue>) -> Result<Answer, ApiError> {
     params.finish()?;
     let release = OWN.rsplit_once('.').map_or(OWN, |(release, _)| release);
-    Ok(json!({"version": OWN, "release": release, "repoid": "", "program": PROGRAM}))
+    let version = for_client(client.map_or(&[], HeaderValue::as_bytes));
+    Ok(data(
+        json!({"version": version, "release": release, "repoid": "", "program": PROGRAM}),
+    ))
 }
 
 fn nothing(params: Params) -> Result<Value, ApiError> {
