@@ -1,5 +1,5 @@
-//! This node in the configuration group: the replica, with the lineage of its tree. It makes the
-//! claims, follows the election, starts the sessions, and sets aside what the leader's tree lacks.
+//! This node in the configuration group: connects the state machine with the replica, the session
+//! and the lineage, and reports what happens as events.
 
 use std::collections::VecDeque;
 
@@ -7,29 +7,25 @@ use bytes::Bytes;
 
 use super::{
     lineage::{
-        election::{Candidate, Election, Votes, is_blank},
-        ledger::{self, Standing},
-        returning::{Leader, Own, Verdict, verdict},
+        SetAside, Standing,
+        candidacy::{Candidacy, Elected},
+        election::{Candidate, Election, Votes},
+        ledger,
     },
     replica::{Effect, Replica},
     session::{Kind, Session},
     storage::LedgerEdit,
 };
 use crate::{
-    confwatch::TREE_NAME,
     dfsm::{App, Delivery, Evaluation, Opening, Violation},
-    memdb::{Change, Digest, Inode, Tree},
-    merge::{Divergence, Doubt, Rebase, Scope},
+    memdb::{Change, Digest, Tree},
+    merge::{Context, Rebase, Step},
     wire::{
         MemberId,
-        index::{IndexEntry, MemdbIndex},
-        lineage::{Claim, Lineage, OfflineKind, Span, Trust},
+        lineage::OfflineKind,
         note::{Mark, Note},
     },
 };
-
-/// Trees with fewer entries may have nothing in common although they are of one cluster.
-const UNRELATED_MIN: usize = 4;
 
 /// What has happened, in order.
 #[derive(Clone, Debug)]
@@ -71,36 +67,18 @@ pub(super) enum Event {
     Stranger(MemberId),
 }
 
-/// The outcome of an election, until this member has the leader's tree.
-#[derive(Clone, Debug)]
-struct Elected {
-    leader: Leader,
-    cluster: u64,
-    nodes: Vec<u32>,
-}
-
 #[derive(Clone, Debug)]
 pub(super) struct Participant {
-    pub(super) replica: Replica,
-    pub(super) standing: Standing,
-    pub(super) rebase: Rebase,
-    pub(super) session: Option<Session>,
-    pub(super) events: VecDeque<Event>,
-    pub(super) own: MemberId,
-    pub(super) is_quorate: bool,
-    /// What the changes of a minority are.
-    pub(super) offline_kind: OfflineKind,
-    /// No caller anywhere was told of the success of a change after this version.
-    pub(super) answered: u64,
-    /// The changes up to this version are committed, according to the last leader.
-    vouched: u64,
-    pub(super) config_version: u64,
-    pub(super) votes: Votes,
-    /// See [`Claim::steady`].
-    pub(super) steady: Vec<u32>,
+    replica: Replica,
+    standing: Standing,
+    candidacy: Candidacy,
+    merge_queue: Rebase,
+    session: Option<Session>,
+    events: VecDeque<Event>,
+    own: MemberId,
+    is_quorate: bool,
     /// Seconds since 1970.
-    pub(super) unix: u32,
-    nonce: u64,
+    unix: u32,
     is_alone: bool,
     election: Option<Election>,
     elected: Option<Elected>,
@@ -108,34 +86,35 @@ pub(super) struct Participant {
 
 impl Participant {
     /// `seed`: differs from that of every other process.
-    pub(super) fn new(replica: Replica, standing: Standing, rebase: Rebase, seed: u64) -> Self {
-        let tree = replica.tree();
-        let mut answered = tree.root().version;
-        if standing.lineage.trust != Trust::Verified && tree.root().writer == 0 {
-            // Another daemon has changed it in local mode.
-            let ordered = tree.entries().values().filter(|entry| entry.writer != 0);
-            answered = ordered.map(|entry| entry.version).max().unwrap_or(0);
-        }
+    pub(super) fn new(
+        replica: Replica,
+        mut standing: Standing,
+        merge_queue: Rebase,
+        seed: u64,
+    ) -> Self {
+        standing.attach(replica.tree());
         Self {
             replica,
             standing,
-            rebase,
+            candidacy: Candidacy::new(seed),
+            merge_queue,
             session: None,
             events: VecDeque::new(),
             own: MemberId { node: 0, pid: 0 },
             is_quorate: false,
-            offline_kind: OfflineKind::Tentative,
-            answered,
-            vouched: 0,
-            config_version: 0,
-            votes: Votes::default(),
-            steady: Vec::new(),
             unix: 0,
-            nonce: seed,
             is_alone: false,
             election: None,
             elected: None,
         }
+    }
+
+    pub(super) fn own(&self) -> MemberId {
+        self.own
+    }
+
+    pub(super) fn replica(&self) -> &Replica {
+        &self.replica
     }
 
     pub(super) fn tree(&self) -> &Tree {
@@ -146,191 +125,156 @@ impl Participant {
         self.tree().root().version
     }
 
-    /// The version up to which the changes are known to be committed. The tree of another program has no
-    /// uncommitted changes.
+    pub(super) fn standing(&self) -> &Standing {
+        &self.standing
+    }
+
+    /// See [`Standing::known_committed`].
     pub(super) fn known_committed(&self) -> u64 {
-        match self.standing.lineage.trust {
-            Trust::Verified => self
-                .version()
-                .min(self.standing.confirmed.max(self.vouched)),
-            Trust::Unverified { .. } | Trust::Repaired { .. } => self.version(),
+        self.standing.known_committed(self.tree())
+    }
+
+    pub(super) fn votes(&self) -> &Votes {
+        self.candidacy.votes()
+    }
+
+    pub(super) fn session(&self) -> Option<&Session> {
+        self.session.as_ref()
+    }
+
+    pub(super) fn session_mut(&mut self) -> Option<&mut Session> {
+        self.session.as_mut()
+    }
+
+    pub(super) fn merge_queue(&self) -> &Rebase {
+        &self.merge_queue
+    }
+
+    pub(super) fn merge_queue_mut(&mut self) -> &mut Rebase {
+        &mut self.merge_queue
+    }
+
+    pub(super) fn next_merge_step(&mut self, context: &Context) -> Step {
+        self.merge_queue.next(self.replica.tree(), context)
+    }
+
+    pub(super) fn poll_event(&mut self) -> Option<Event> {
+        self.events.pop_front()
+    }
+
+    pub(super) fn set_own(&mut self, own: MemberId) {
+        self.own = own;
+    }
+
+    pub(super) fn set_time(&mut self, unix: u32) {
+        self.unix = unix;
+    }
+
+    pub(super) fn set_quorum(&mut self, is_quorate: bool) {
+        self.is_quorate = is_quorate;
+    }
+
+    pub(super) fn set_votes(&mut self, config_version: u64, votes: Votes) {
+        self.candidacy.set_votes(config_version, votes);
+    }
+
+    /// The members change; `stays` tells whether a node has been in the group without a break.
+    pub(super) fn retain_continuous(&mut self, stays: impl FnMut(&u32) -> bool) {
+        self.candidacy.retain_continuous(stays);
+    }
+
+    #[cfg(test)]
+    pub(super) fn continuous_members(&self) -> Vec<u32> {
+        self.candidacy
+            .clone()
+            .claim(self.tree(), &self.standing)
+            .steady
+    }
+
+    /// This process is out of the group.
+    pub(super) fn start_over(&mut self) {
+        self.end_session();
+        self.candidacy.set_continuous(Vec::new());
+    }
+
+    /// See [`Standing::establish`].
+    pub(super) fn establish(&mut self, kind: Kind) {
+        self.standing.establish(term_of(kind));
+    }
+
+    /// This session accepts changes without a majority of the copies.
+    pub(super) fn open_offline(&mut self, kind: OfflineKind, now: u64) {
+        if self.standing.has_local_changes() {
+            self.return_to_base(now);
         }
+        if self.standing.open_offline(kind, self.version()) {
+            self.events.push_back(Event::Ledger(Vec::new()));
+        }
+    }
+
+    pub(super) fn close_offline(&mut self) {
+        self.standing.close_offline();
+    }
+
+    /// See [`Standing::mark_shown`].
+    pub(super) fn mark_shown(&mut self, version: u64) {
+        self.standing.mark_shown(version);
+    }
+
+    pub(super) fn mark_committed(&mut self, version: u64) {
+        self.standing.mark_committed(version);
+    }
+
+    /// Returns to the stored tree, after changes that no other member has and the disk has refused.
+    pub(super) fn roll_back(&mut self, tree: Tree, now: u64) {
+        self.replica.reset(tree, now);
     }
 
     /// No more notes count, and none are sent.
-    pub(super) fn end_session(&mut self) {
+    fn end_session(&mut self) {
         self.session = None;
         self.election = None;
         self.elected = None;
-        self.offline_kind = OfflineKind::Tentative;
+        self.standing.close_offline();
     }
 
-    /// The tree becomes that of a majority: it has no offline changes, and needs no doubt.
-    pub(super) fn establish(&mut self, kind: Kind) {
-        let lineage = &mut self.standing.lineage;
-        if let Kind::Majority(term) = kind {
-            lineage.term = term;
-        }
-        lineage.is_mixed = kind == Kind::Mixed;
-        lineage.trust = Trust::Verified;
-        lineage.offline = None;
-        self.standing.base = None;
-    }
-
-    fn make_claim(&mut self) -> Claim {
-        // The steps of SplitMix64: the nonces of two processes never fall into line.
-        self.nonce = self.nonce.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let (tree, root) = (self.tree(), self.tree().root());
-        let times = tree.entries().values().map(|entry| entry.mtime);
-        Claim {
-            nonce: self.nonce,
-            version: root.version,
-            mtime: root.mtime,
-            sum: ledger::sum_of(tree),
-            conf: crc32fast::hash(&tree.file(TREE_NAME.as_bytes()).unwrap_or_default()),
-            is_blank: is_blank(root.version, tree.entries().len()),
-            answered: self.answered.min(root.version),
-            config_version: self.config_version,
-            votes: self.votes.0.iter().map(|(id, it)| (*id, *it)).collect(),
-            steady: self.steady.clone(),
-            lineage: self.standing.lineage.clone(),
-            committed: Some(self.known_committed()),
-            newest: Some(times.fold(root.mtime, u32::max)),
+    fn return_to_base(&mut self, now: u64) {
+        let (tree, queue) = (self.replica.tree(), &mut self.merge_queue);
+        if let Some((base, aside)) = self.standing.return_to_base(tree, queue, self.unix) {
+            self.replica.reset(base.clone(), now);
+            self.report_replaced(base.into(), aside);
+            self.events.push_back(Event::Conf { reload: true });
         }
     }
 
-    /// Returns to the tree before the changes that no quorum has ordered. Those of local mode wait to
-    /// be merged, even if this node has the newest tree.
-    pub(super) fn return_to_base(&mut self, now: u64) {
-        let offline = self.standing.lineage.offline;
-        let Some(offline) = offline.filter(|it| it.kind <= OfflineKind::Local) else {
-            return;
-        };
-        let Some(mut base) = self.standing.base.take() else {
-            return;
-        };
-        let mut warning = None;
-        if offline.kind == OfflineKind::Local {
-            let divergence = Divergence {
-                own: self.replica.tree(),
-                cluster: &base,
-                fork: offline.base,
-                doubt: Doubt::NONE,
-                base: Some(&base),
-                scope: Scope::All,
-            };
-            let rows = self.rebase.add(&divergence, self.unix);
-            self.set_aside(rows);
-            warning = Some(Verdict::merging(self.rebase.len()));
+    fn report_replaced(&mut self, tree: Box<Tree>, aside: SetAside) {
+        if !aside.rows.is_empty() {
+            let edits = aside.rows.into_iter().map(ledger::unmerged_edit);
+            self.events.push_back(Event::Ledger(edits.collect()));
         }
-        let lineage = &mut self.standing.lineage;
-        lineage.offline = None;
-        lineage.spans.retain(|span| span.start <= offline.base);
-        self.standing.confirmed = self.standing.confirmed.min(offline.base);
-        base.continue_counters(self.tree());
-        self.replica.reset(base.clone(), now);
-        self.events.push_back(Event::Replaced(base.into(), warning));
-        self.events.push_back(Event::Conf { reload: true });
-    }
-
-    fn set_aside(&mut self, rows: Vec<(u64, Option<Bytes>)>) {
-        let edits = rows.into_iter().map(ledger::unmerged_edit).collect();
-        self.events.push_back(Event::Ledger(edits));
+        self.events.push_back(Event::Replaced(tree, aside.warning));
     }
 
     /// Prepares the session that follows an election. `synced`: who has the leader's tree.
     fn conclude(&mut self, election: &Election, leader: usize, synced: &[bool], own: usize) {
-        let claims = || election.claims().map(|(_, claim)| claim);
-        let id = claims().fold(0u64, |id, it| id.rotate_left(7).wrapping_add(it.nonce));
-        let promised = claims().map(|it| it.lineage.promised).max().unwrap_or(0);
-        let members = election.members.iter().enumerate();
-        let members = members.map(|(at, it)| (it.0, election.claim(at).is_some()));
-        let members: Vec<_> = members.collect();
-        let (term, votes) = (promised.saturating_add(1), election.votes.clone());
-        let session = Session::new(id, term, self.own, &members, votes);
-
-        // A legacy leader has the lineage of a member with the same tree.
-        let has_tree = |at: &usize| synced.get(*at) == Some(&true);
-        let holders = election.claims().map(|(at, _)| at).filter(has_tree);
-        let holder = election.winner().into_iter().chain(holders).find(has_tree);
-        let claim = holder.and_then(|at| election.claim(at));
-        let named = claims().filter(|it| it.lineage.cluster != 0);
-        let newest = named.max_by_key(|it| (!it.is_blank, it.lineage.term, it.lineage.promised));
-        let named = claim.filter(|it| it.lineage.cluster != 0).or(newest);
-        let cluster = named.map(|it| it.lineage.cluster);
-        let known = named.iter().flat_map(|it| it.lineage.nodes.clone());
-        let mut nodes: Vec<u32> = known.collect();
-        nodes.extend(election.claims().map(|(at, _)| election.node(at)));
-        nodes.retain(|node| election.votes.0.contains_key(node));
-        nodes.sort_unstable();
-        nodes.dedup();
-
-        let mine = election.claim(own);
-        let is_takeover =
-            |mine: &Claim| election.is_live(mine) && !mine.steady.contains(&election.node(leader));
-        let leader = Leader {
-            claim: claim.cloned(),
-            is_live: claim.is_some_and(|it| election.is_live(it)),
-            is_takeover: election.claim(leader).is_none() && mine.is_some_and(is_takeover),
-            is_merger: election.is_merger(own),
-        };
-        self.elected = Some(Elected {
-            leader,
-            cluster: cluster.unwrap_or(id | 1),
-            nodes,
-        });
-        self.session = Some(session);
+        let elected = election.conclude(leader, synced, own);
+        let (members, votes) = (election.roll(), election.votes.clone());
+        let session = Session::new(elected.session, elected.term, self.own, &members, votes);
+        (self.session, self.elected) = (Some(session), Some(elected));
     }
 
-    /// This member has the leader's tree, and takes its lineage.
+    /// This member has the leader's tree.
     fn begin(&mut self) {
         let (Some(elected), Some(session)) = (self.elected.take(), &self.session) else {
             return;
         };
-        let version = self.replica.tree().root().version;
-        let own = std::mem::take(&mut self.standing.lineage);
-        let claimed = elected.leader.claim.as_ref().and_then(|it| it.committed);
-        self.vouched = claimed.unwrap_or(version);
-        let mut lineage = match elected.leader.claim {
-            Some(claim) => {
-                self.answered = claim.answered.max(self.standing.confirmed);
-                claim.lineage
-            }
-            None => Lineage {
-                is_mixed: true,
-                trust: Trust::Verified,
-                offline: None,
-                spans: Vec::new(),
-                repaired: 0,
-                ..own.clone()
-            },
-        };
-        if lineage.offline != own.offline {
-            self.standing.base = None;
-        }
-        lineage.promised = lineage.promised.max(own.promised);
-        lineage.is_mixed |= !session.legacy().is_empty() && session.kind == Kind::Minority;
-        let mut span = Span {
-            session: session.id,
-            start: version,
-            term: 0,
-        };
-        if let Kind::Majority(term) = session.kind {
-            if lineage.cluster != elected.cluster {
-                // Until a majority has stored it, no member is refused for its identity.
-                lineage.term = 0;
-            }
-            (lineage.promised, span.term) = (term, term);
-            (lineage.cluster, lineage.nodes) = (elected.cluster, elected.nodes);
-        }
-        if span.term > 0 || lineage.spans.is_empty() {
-            lineage.enter(span);
-        }
-        self.steady.clear();
-        if session.kind != Kind::Minority {
-            self.steady.extend(session.members().map(|it| it.node));
-        }
-        self.standing.lineage = lineage;
+        let (version, is_minority) = (self.version(), session.kind == Kind::Minority);
+        let is_mixed = is_minority && !session.legacy().is_empty();
+        self.standing
+            .begin(elected, version, term_of(session.kind), is_mixed);
+        let nodes = session.members().filter(|_| !is_minority);
+        self.candidacy
+            .set_continuous(nodes.map(|member| member.node).collect());
         self.events.push_back(Event::Began(version));
     }
 
@@ -341,7 +285,10 @@ impl Participant {
                 Effect::Applied { change, own } => {
                     Event::Applied(change, own, self.tree().clone().into())
                 }
-                Effect::Replaced { old, new, diverged } => self.replaced(&old, new, diverged),
+                Effect::Replaced { old, new, diverged } => {
+                    self.replaced(&old, new, diverged);
+                    continue;
+                }
                 Effect::Conf { reload } => Event::Conf { reload },
                 Effect::GrantUnlock { path, checksum } => Event::GrantUnlock { path, checksum },
             };
@@ -349,53 +296,26 @@ impl Participant {
         }
     }
 
-    fn replaced(&mut self, old: &Tree, new: Box<Tree>, is_doubtful: bool) -> Event {
-        let leader = self.elected.as_ref().map(|it| it.leader.clone());
-        let leader = leader.unwrap_or_default();
-        let own = Own {
-            tree: old,
-            lineage: &self.standing.lineage,
-            committed: self
-                .standing
-                .confirmed
-                .max(self.vouched.min(old.root().version)),
-            answered: self.answered,
-        };
-        let verdict = verdict(own, &new, &leader);
-        let waiting = self.rebase.len();
-        if let Some((fork, scope)) = verdict.merge.filter(|_| leader.is_merger) {
-            let divergence = Divergence {
-                own: old,
-                cluster: &new,
-                fork,
-                doubt: verdict.doubt,
-                base: self.standing.base.as_ref(),
-                scope,
-            };
-            let rows = self.rebase.add(&divergence, self.unix);
-            self.set_aside(rows);
-        }
-        let warning = verdict.warning(is_doubtful, self.rebase.len().saturating_sub(waiting));
-        self.standing.base = None;
-        self.standing.confirmed = self.standing.confirmed.min(verdict.kept);
-        (self.answered, self.vouched) = (new.root().version, 0);
-        self.steady.clear();
-        Event::Replaced(new, warning)
-    }
-
-    /// Whether another tree shares no entry with this member's.
-    fn is_unrelated(&self, index: &MemdbIndex) -> bool {
-        let entries = self.tree().entries();
-        let has = |theirs: &IndexEntry| {
-            let own = entries.get(&Inode(theirs.inode));
-            own.is_some_and(|entry| entry.digest() == theirs.digest)
-        };
-        !index.entries.iter().any(has)
+    fn replaced(&mut self, old: &Tree, new: Box<Tree>, is_doubtful: bool) {
+        let leader = self.elected.as_ref().map(|elected| elected.leader.clone());
+        let (leader, queue) = (leader.unwrap_or_default(), &mut self.merge_queue);
+        let aside = self
+            .standing
+            .replace((old, &new), &leader, is_doubtful, queue, self.unix);
+        self.candidacy.set_continuous(Vec::new());
+        self.report_replaced(new, aside);
     }
 
     fn refuse(&mut self, is_tie: bool) -> Violation {
         self.events.push_back(Event::Refused { is_tie });
         Violation("the database of this node is not from this cluster".into())
+    }
+}
+
+fn term_of(kind: Kind) -> Option<u64> {
+    match kind {
+        Kind::Majority(term) => Some(term),
+        Kind::Mixed | Kind::Minority => None,
     }
 }
 
@@ -422,7 +342,11 @@ impl App for Participant {
         }
         self.end_session();
         self.return_to_base(now);
-        Some(self.make_claim().encode())
+        Some(
+            self.candidacy
+                .claim(self.replica.tree(), &self.standing)
+                .encode(),
+        )
     }
 
     fn state_among(
@@ -431,44 +355,14 @@ impl App for Participant {
         openings: &[(MemberId, Opening)],
         own: usize,
     ) -> Result<Bytes, Violation> {
-        let decode = |(member, opening): &(MemberId, Opening)| {
-            let said = match opening.clone() {
-                Opening::Claim(it) => Claim::decode(it).map(|it| Candidate::Claim(it.into())),
-                Opening::State(it) => MemdbIndex::decode(it).map(Candidate::Legacy),
-            };
-            let said = said.map_err(|error| Violation(format!("state of {member}: {error}")))?;
-            Ok((*member, said))
-        };
-        let election = Election::new(openings.iter().map(decode).collect::<Result<_, _>>()?);
+        let election = Election::decode(openings)?;
         if let Some(is_tie) = election.is_foreign(own) {
             return Err(self.refuse(is_tie));
         }
-        let winner = election.winner().and_then(|at| election.claim(at));
-        let print = |claim: &Claim| (claim.version, claim.mtime, claim.sum);
-        let leads = winner.map(print) == election.claim(own).map(print);
-        if let (Some(winner), Some(rival), true) = (winner, election.best_legacy(), leads)
-            && election.is_live(winner)
-            && rival.version >= winner.version
-            && rival.entries.len().min(self.tree().entries().len()) >= UNRELATED_MIN
-            && self.is_unrelated(rival)
-        {
-            // The tree of another cluster, which a legacy member cannot be kept from presenting.
-            self.replica.raise_version(rival.version.saturating_add(1));
-        }
-        let blob = self.state(now);
-        let is_same =
-            |(_, it): &(MemberId, Opening)| matches!(it, Opening::State(it) if *it == blob);
-        let is_legacy_best = |index: &MemdbIndex| {
-            (index.version, index.mtime) == (self.version(), self.tree().root().mtime)
-        };
-        let follows = winner.is_none() && election.best_legacy().is_some_and(is_legacy_best);
+        let state = election.present(own, &mut self.replica, openings, now);
+        self.take_effects();
         self.election = Some(election);
-        if leads || (follows && openings.iter().any(is_same)) {
-            return Ok(blob);
-        }
-        let mut index = MemdbIndex::decode(blob).map_err(|error| Violation(error.to_string()))?;
-        (index.version, index.mtime) = (0, 0);
-        Ok(index.encode())
+        state
     }
 
     fn evaluate(
@@ -484,8 +378,7 @@ impl App for Participant {
         let Some((leader, index)) = self.replica.leader() else {
             return Err(Violation("a synchronization without a leader".into()));
         };
-        let has_entries = !is_blank(index.version, index.entries.len().saturating_sub(1));
-        if election.is_stranger(own) && has_entries && self.is_unrelated(index) {
+        if election.is_stray(own, self.replica.tree(), index) {
             return Err(self.refuse(false));
         }
         let leader = states.iter().position(|it| it.0 == leader).unwrap_or(own);
@@ -510,7 +403,8 @@ impl App for Participant {
 
     fn synced(&mut self, _now: u64) -> Vec<(u16, Bytes)> {
         if self.is_alone {
-            let claim = Candidate::Claim(self.make_claim().into());
+            let claim = self.candidacy.claim(self.replica.tree(), &self.standing);
+            let claim = Candidate::Claim(claim.into());
             self.conclude(&Election::new(vec![(self.own, claim)]), 0, &[true], 0);
         }
         self.begin();
@@ -552,14 +446,9 @@ impl App for Participant {
         let delivery = self.replica.deliver(now, from, own, message);
         let version = self.version();
         if version != start {
-            let Standing { lineage, base, .. } = &mut self.standing;
-            lineage.enter(Span {
-                session: id,
-                start,
-                term: 0,
-            });
-            if let Some(before) = before {
-                lineage.go_offline(self.offline_kind, &before, base);
+            match before {
+                Some(before) => self.standing.change_offline(id, &before),
+                None => self.standing.change(id, start),
             }
         }
         self.take_effects();

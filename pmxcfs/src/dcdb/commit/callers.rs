@@ -422,7 +422,7 @@ impl Committer {
         let op = self
             .dfsm
             .app()
-            .replica
+            .replica()
             .marked(proposal.op.clone(), proposal.mark);
         let op = guard::checked(tree, op.ok_or(OpError::Exists)?)?;
         // The merge has its own rules for a configuration that was repaired in local mode.

@@ -89,7 +89,7 @@ struct Running {
     /// How many of the edits it has.
     edits: usize,
     keeps_copy: bool,
-    confirmed: u64,
+    committed: u64,
     since: Instant,
     limit: Duration,
 }
@@ -107,7 +107,7 @@ pub(super) struct Disk {
     keeps_copy: bool,
     running: Option<Running>,
     stored: Level,
-    confirmed: u64,
+    committed: u64,
     /// The state that has to be on the disk.
     wanted_synced: u64,
     syncing: Option<(Level, Instant)>,
@@ -136,7 +136,7 @@ impl Disk {
             keeps_copy: false,
             running: None,
             stored,
-            confirmed: 0,
+            committed: 0,
             wanted_synced: 0,
             syncing: None,
             synced: Level::default(),
@@ -215,9 +215,9 @@ impl Disk {
         self.wanted_synced = self.wanted_synced.max(state);
     }
 
-    /// The daemon stops: the seal gets the last confirmation.
-    pub(super) fn finish(&mut self, confirmed: u64) {
-        if confirmed > self.confirmed && self.stored.state > 1 {
+    /// The daemon stops: the seal gets the last commit.
+    pub(super) fn finish(&mut self, committed: u64) {
+        if committed > self.committed && self.stored.state > 1 {
             self.wanted += 1;
         }
         self.retry_at = None;
@@ -252,7 +252,7 @@ impl Committer {
         let disk = &mut self.disk;
         disk.edits.drain(..running.edits);
         (disk.ledger, disk.stored) = (running.ledger, running.level);
-        disk.confirmed = running.confirmed;
+        disk.committed = running.committed;
         disk.has_failed &= disk.retry_at.is_some();
     }
 
@@ -283,7 +283,7 @@ impl Committer {
         }
         self.publisher.roll_back(&tree);
         self.fail_after(tree.root().version, &error.clone().into());
-        self.dfsm.app_mut().replica.reset(tree, now.steady);
+        self.dfsm.app_mut().roll_back(tree, now.steady);
         let text = format!("the database could not be written: {error}");
         self.log(Severity::Detail, text);
     }
@@ -340,7 +340,7 @@ impl Committer {
     /// Starts the next job and the next sync.
     pub(super) fn store(&mut self, now: Now) {
         let app = self.dfsm.app();
-        let asked = app.session.as_ref().map_or(0, super::Session::wanted);
+        let asked = app.session().map_or(0, super::Session::wanted);
         let asked = asked.max(self.callers.wanted());
         let disk = &mut self.disk;
         if disk.retry_at.is_some_and(|at| now.at < at) {
@@ -360,7 +360,7 @@ impl Committer {
         if disk.running.is_some() || disk.stored.state == disk.wanted {
             return;
         }
-        let (ledger, mut edits) = disk.ledger.next(app.tree(), &app.standing);
+        let (ledger, mut edits) = disk.ledger.next(app.tree(), app.standing());
         edits.extend_from_slice(&disk.edits);
         let job = Job {
             old: disk.ledger.tree.clone(),
@@ -379,7 +379,7 @@ impl Committer {
             ledger,
             edits: disk.edits.len(),
             keeps_copy: job.keeps_copy,
-            confirmed: app.standing.confirmed,
+            committed: app.standing().committed(),
             since: now.at,
             limit: if is_whole { WHOLE_LEASE } else { LEASE },
         });

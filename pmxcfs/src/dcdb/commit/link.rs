@@ -84,7 +84,7 @@ impl Committer {
     /// The messaging daemon is connected, and knows this process by that ID.
     pub fn handle_connected(&mut self, now: Now, own: MemberId) {
         self.dfsm.set_own(own);
-        self.dfsm.app_mut().own = own;
+        self.dfsm.app_mut().set_own(own);
         self.link.join_at = now.at;
     }
 
@@ -109,9 +109,7 @@ impl Committer {
 
     fn start_over(&mut self, join_at: Instant) {
         self.dfsm.restart();
-        let app = self.dfsm.app_mut();
-        app.end_session();
-        app.steady.clear();
+        self.dfsm.app_mut().start_over();
         (self.part, self.has_arrived) = (None, false);
         self.link = Link {
             retry_at: self.link.retry_at,

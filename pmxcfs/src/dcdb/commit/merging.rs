@@ -90,14 +90,14 @@ impl Merging {
 
 impl Committer {
     pub(super) fn merge(&mut self, now: Now) {
-        if self.dfsm.app().rebase.is_empty() && !self.merging.is_active {
+        if self.dfsm.app().merge_queue().is_empty() && !self.merging.is_active {
             return;
         }
         let is_ready = self.part.is_some_and(|part| part.ready.is_some())
             && self.accepts().is_ok()
             && self.publisher.generation() == self.tree().generation();
         loop {
-            let rebase = &mut self.dfsm.app_mut().rebase;
+            let rebase = self.dfsm.app_mut().merge_queue_mut();
             match &mut self.merging.state {
                 State::Saving(state) if self.disk.synced().state >= *state => {}
                 State::Submitting(outcomes) if outcomes.iter().all(Option::is_some) => {
@@ -127,7 +127,7 @@ impl Committer {
         };
         let app = self.dfsm.app_mut();
         let version = app.version();
-        match app.rebase.next(app.replica.tree(), &context) {
+        match app.next_merge_step(&context) {
             Step::Save(rows) => {
                 let state = self
                     .disk

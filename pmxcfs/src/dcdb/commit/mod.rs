@@ -118,12 +118,11 @@ impl Committer {
     /// For the tree and the ledger that the database holds. `seed`: a random number.
     #[must_use]
     pub fn new(now: Now, node_name: &str, tree: Tree, rows: &[LedgerRow], seed: u64) -> Self {
-        let (stored, mut standing) = Ledger::load(tree.clone(), rows);
-        standing.attach(&tree);
+        let (stored, standing) = Ledger::load(tree.clone(), rows);
         let rebase = Rebase::load(ledger::unmerged(rows));
         let replica = Replica::new(tree.clone(), now.steady);
         let participant = Participant::new(replica, standing, rebase, seed);
-        let own = participant.own;
+        let own = participant.own();
         Self {
             dfsm: Dfsm::new(participant, own),
             link: Link::new(now.at),
@@ -171,7 +170,7 @@ impl Committer {
     pub fn handle_quorum(&mut self, now: Now, quorum: QuorumState) {
         self.settle(now);
         let was_quorate = self.quorum.is_quorate;
-        self.dfsm.app_mut().is_quorate = quorum.is_quorate;
+        self.dfsm.app_mut().set_quorum(quorum.is_quorate);
         self.quorum = quorum;
         if !self.quorum.is_quorate {
             self.has_arrived = false;
@@ -189,15 +188,14 @@ impl Committer {
             && !(was_quorate && self.quorum.is_quorate && part.ready.is_some())
         {
             (part.ready, part.since) = (None, now.at);
-            self.dfsm.app_mut().offline_kind = OfflineKind::Tentative;
+            self.dfsm.app_mut().close_offline();
         }
     }
 
     /// The configured nodes have changed.
     pub fn handle_nodes(&mut self, now: Now, nodes: NodeList) {
         let votes = Votes(nodes.nodes.iter().map(|it| (it.id, it.votes)).collect());
-        let app = self.dfsm.app_mut();
-        (app.config_version, app.votes) = (nodes.config_version, votes);
+        self.dfsm.app_mut().set_votes(nodes.config_version, votes);
         self.nodes = nodes;
         self.notes.has_recounted = false;
         self.recount(now);
@@ -209,7 +207,7 @@ impl Committer {
             return;
         };
         let is_alone = session.is_alone();
-        if session.votes == self.dfsm.app().votes
+        if session.votes == *self.dfsm.app().votes()
             || !session.legacy().is_empty()
             || !self.dfsm.is_lowest()
             || std::mem::replace(&mut self.notes.has_recounted, true)
@@ -234,7 +232,7 @@ impl Committer {
             let on_node = |member: &MemberId| member.node == *node;
             members.iter().any(on_node) && !joined.iter().any(on_node)
         };
-        self.dfsm.app_mut().steady.retain(stays);
+        self.dfsm.app_mut().retain_continuous(stays);
         let has_joined = !joined.is_empty();
         self.drive(now, |it| {
             it.handle_membership(now.steady, members, has_joined)
@@ -252,7 +250,7 @@ impl Committer {
     pub fn stop(&mut self) {
         self.is_stopping = true;
         self.abort_sent();
-        self.disk.finish(self.dfsm.app().standing.confirmed);
+        self.disk.finish(self.dfsm.app().standing().committed());
     }
 
     /// Takes every step that is possible. `send` sends a message to the group.
@@ -373,7 +371,7 @@ impl Committer {
         Summary {
             limited_by: legacy.iter().map(|it| self.name_of(it.node)).collect(),
             is_offline: is_minority && self.part.is_some_and(|part| part.ready.is_some()),
-            unmerged: self.dfsm.app().rebase.len(),
+            unmerged: self.dfsm.app().merge_queue().len(),
             read_only: read_only.filter(|_| self.refused.is_none()),
             refused: self.refused.clone(),
             is_writable: self.writable().is_ok(),
@@ -389,11 +387,11 @@ impl Committer {
     /// Whether a `corosync.conf` waits to be merged, which the host's file must not give way to.
     #[must_use]
     pub fn has_unmerged_conf(&self) -> bool {
-        self.dfsm.app().rebase.has_conf()
+        self.dfsm.app().merge_queue().has_conf()
     }
 
     fn session(&self) -> Option<&Session> {
-        self.dfsm.app().session.as_ref()
+        self.dfsm.app().session()
     }
 
     fn name_of(&self, id: u32) -> String {
@@ -407,12 +405,12 @@ impl Committer {
 
     /// Gives the state machine an input, and follows what that leads to.
     fn drive(&mut self, now: Now, input: impl FnOnce(&mut Dfsm<Participant>)) {
-        self.dfsm.app_mut().unix = now.unix;
+        self.dfsm.app_mut().set_time(now.unix);
         input(&mut self.dfsm);
         if self.mode() != Mode::Synced {
             self.part = None;
         }
-        while let Some(event) = self.dfsm.app_mut().events.pop_front() {
+        while let Some(event) = self.dfsm.app_mut().poll_event() {
             self.follow(now, event);
         }
         self.take_actions(now);
@@ -447,7 +445,8 @@ impl Committer {
             }
             Event::Replaced(tree, warning) => {
                 self.abort_sent();
-                self.merging.interrupt(&mut self.dfsm.app_mut().rebase);
+                self.merging
+                    .interrupt(self.dfsm.app_mut().merge_queue_mut());
                 self.disk.replaced();
                 self.publisher.replaced(*tree);
                 if let Some(text) = warning {
@@ -486,7 +485,9 @@ impl Committer {
         if kind == Kind::Mixed {
             self.dfsm.app_mut().establish(kind);
         }
-        let state = self.disk.begin_session(&self.dfsm.app().standing.lineage);
+        let state = self
+            .disk
+            .begin_session(self.dfsm.app().standing().lineage());
         if let Kind::Majority(_) = kind {
             self.disk.want_synced(state);
         }
@@ -521,7 +522,9 @@ impl Committer {
         } else {
             return;
         }
-        let ready = self.disk.begin_session(&self.dfsm.app().standing.lineage);
+        let ready = self
+            .disk
+            .begin_session(self.dfsm.app().standing().lineage());
         if kind == Kind::Minority {
             self.disk.want_synced(ready);
         }
@@ -535,10 +538,6 @@ impl Committer {
 
     /// Accepts changes without a majority of the copies.
     fn open_offline(&mut self, now: Now, is_whole: bool) {
-        let offline = self.dfsm.app().standing.lineage.offline;
-        if offline.is_some_and(|it| it.kind == OfflineKind::Local) {
-            self.drive(now, |dfsm| dfsm.app_mut().return_to_base(now.steady));
-        }
         if is_whole {
             // No host is left that could disagree.
             self.refused = None;
@@ -548,18 +547,7 @@ impl Committer {
         } else {
             OfflineKind::Forced
         };
-        let app = self.dfsm.app_mut();
-        app.offline_kind = kind;
-        if let Some(offline) = &mut app.standing.lineage.offline
-            && offline.kind == OfflineKind::Tentative
-        {
-            offline.kind = kind;
-        }
-        // What the last session left open is answered in this one, so it must be merged as well.
-        if app.standing.confirmed < app.version() {
-            app.standing.confirmed = app.version();
-            self.disk.edit(Vec::new());
-        }
+        self.drive(now, |dfsm| dfsm.app_mut().open_offline(kind, now.steady));
         if !is_whole {
             let text = "pmxcfs runs on too few nodes: changes are accepted here, and merged when the \
                         other nodes are back";

@@ -91,7 +91,7 @@ impl Committer {
 
     pub(super) fn note_progress(&mut self) {
         let progress = self.progress();
-        if let Some(session) = &mut self.dfsm.app_mut().session {
+        if let Some(session) = self.dfsm.app_mut().session_mut() {
             session.set_own(progress);
         }
     }
@@ -99,7 +99,7 @@ impl Committer {
     /// Sends the notes that are due.
     pub(super) fn tell(&mut self, now: Now) {
         self.note_progress();
-        let (Some(session), Some(_)) = (&self.dfsm.app().session, self.part) else {
+        let (Some(session), Some(_)) = (self.dfsm.app().session(), self.part) else {
             self.notes.deferred = None;
             return;
         };

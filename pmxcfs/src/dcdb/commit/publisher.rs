@@ -151,7 +151,7 @@ impl Committer {
 
     pub(super) fn publish(&mut self) {
         let app = self.dfsm.app_mut();
-        let session = app.session.as_ref().filter(|_| self.part.is_some());
+        let session = app.session().filter(|_| self.part.is_some());
         let publisher = &mut self.publisher;
         let committed = session.map_or(0, super::Session::committed);
         let mut version = committed.max(publisher.unconfirmed_until);
@@ -159,7 +159,7 @@ impl Committer {
         // changes that wait to be merged.
         if session.is_some_and(|it| it.kind == Kind::Minority)
             && !self.quorum.is_quorate
-            && app.rebase.is_empty()
+            && app.merge_queue().is_empty()
             && let Some(first @ Pending { change: None, .. }) = publisher.pending.front_mut()
         {
             if first.tree.root().version <= app.known_committed() {
@@ -172,12 +172,12 @@ impl Committer {
         publisher.has_moved = false;
         while let Some(publication) = publisher.take(version) {
             publisher.has_moved = true;
-            app.answered = app.answered.max(publisher.version());
+            app.mark_shown(publisher.version());
             self.outputs.push_back(Output::Publish(publication.into()));
         }
         if publisher.generation() == app.tree().generation() {
             let shown = publisher.version().min(committed);
-            app.standing.confirmed = app.standing.confirmed.max(shown);
+            app.mark_committed(shown);
         }
         if publisher.is_conf_withheld
             && let Some(conf) = app.tree().find(TREE_NAME.as_bytes())
@@ -186,7 +186,7 @@ impl Committer {
             publisher.is_conf_withheld = false;
             publisher.held_conf = app.tree().file(TREE_NAME.as_bytes()).map(|it| (it, true));
         }
-        if !app.rebase.has_conf()
+        if !app.merge_queue().has_conf()
             && let Some((content, reload)) = publisher.held_conf.take()
         {
             self.outputs.push_back(Output::Conf(content, reload));

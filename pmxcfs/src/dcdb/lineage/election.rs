@@ -147,7 +147,7 @@ impl Election {
     }
 
     /// Whether a member of this cluster comes with a database that has never been in it.
-    pub(in crate::dcdb) fn is_stranger(&self, at: usize) -> bool {
+    pub(in crate::dcdb) fn has_lost_identity(&self, at: usize) -> bool {
         let knows = |(_, other): (usize, &Claim)| other.lineage.nodes.contains(&self.node(at));
         let is_unknown = |claim: &Claim| claim.lineage.cluster == 0 && !claim.is_blank;
         self.claim(at).is_some_and(is_unknown) && self.claims().any(knows)
@@ -156,9 +156,9 @@ impl Election {
     /// Whether a member merges the changes of its tree, should that lose. Of the members that have the
     /// same tree and trust it alike, only the one that knows most about its changes does.
     pub(in crate::dcdb) fn is_merger(&self, at: usize) -> bool {
-        let print = |it: &Claim| (it.version, it.sum, it.lineage.trust, it.lineage.offline);
-        let own = self.claim(at).map(print);
-        let same = self.claims().filter(|it| Some(print(it.1)) == own);
+        let fingerprint = |it: &Claim| (it.version, it.sum, it.lineage.trust, it.lineage.offline);
+        let own = self.claim(at).map(fingerprint);
+        let same = self.claims().filter(|it| Some(fingerprint(it.1)) == own);
         let best = same.max_by_key(|(at, it)| (it.committed, it.answered, Reverse(*at)));
         best.is_some_and(|it| it.0 == at)
     }
@@ -214,7 +214,7 @@ impl Election {
         let is_repaired = matches!(claim.lineage.trust, Trust::Repaired { .. });
         let class = match claim.is_blank {
             true => 0,
-            false if is_repaired || self.is_stranger(at) => 1,
+            false if is_repaired || self.has_lost_identity(at) => 1,
             false => 2,
         };
         // The version up to which the changes count, and what follows it: 0 for changes that must

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use imbl::ordmap::DiffItem;
 
+use super::Standing;
 use crate::{
-    confwatch::TREE_NAME,
     dcdb::{
         storage::{LedgerEdit, LedgerRow},
         update::{entry_from, update_of},
@@ -19,7 +19,7 @@ use crate::{
     wire::{
         DecodeError, Reader,
         index::UpdateEntry,
-        lineage::{Lineage, Offline, Span, Trust},
+        lineage::{Lineage, Offline, Trust},
     },
 };
 
@@ -28,32 +28,6 @@ const LINEAGE: u8 = 2;
 /// By inode.
 const BASE: u8 = 3;
 const UNMERGED: u8 = 4;
-
-/// Where a tree stands.
-#[derive(Clone, Debug, Default)]
-pub(in crate::dcdb) struct Standing {
-    pub(in crate::dcdb) lineage: Lineage,
-    /// The tree before the offline changes, if this node had it.
-    pub(in crate::dcdb) base: Option<Tree>,
-    /// The changes up to this version have been shown to readers.
-    pub(in crate::dcdb) confirmed: u64,
-}
-
-impl Standing {
-    /// For a tree that starts as a member. If it has served a standalone node, it returns to its cluster
-    /// only with the configuration that it left; with another one it begins a new cluster.
-    pub(in crate::dcdb) fn attach(&mut self, tree: &Tree) {
-        let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
-        let is_same = self
-            .base
-            .as_ref()
-            .is_some_and(|base| conf(base) == conf(tree));
-        if std::mem::take(&mut self.lineage.is_detached) && !is_same {
-            *self = Self::default();
-            self.lineage.trust = Trust::Unverified { until: 0 };
-        }
-    }
-}
 
 /// What a database holds.
 #[derive(Clone, Debug)]
@@ -69,7 +43,7 @@ pub(in crate::dcdb) struct Ledger {
 struct Seal {
     version: u64,
     sum: u128,
-    confirmed: u64,
+    committed: u64,
     /// Writer and time of the last change of the base, if there is one.
     base: Option<(u32, u32)>,
 }
@@ -79,7 +53,7 @@ impl Seal {
         let mut out = BytesMut::with_capacity(41);
         out.put_u64_le(self.version);
         out.put_u128_le(self.sum);
-        out.put_u64_le(self.confirmed);
+        out.put_u64_le(self.committed);
         out.put_u8(self.base.is_some().into());
         if let Some((writer, mtime)) = self.base {
             out.put_u32_le(writer);
@@ -93,7 +67,7 @@ impl Seal {
         Ok(Self {
             version: reader.u64()?,
             sum: u128::from_le_bytes(reader.array()?),
-            confirmed: reader.u64()?,
+            committed: reader.u64()?,
             // Earlier versions end after the flag. Their base loses every tie.
             base: (reader.u8()? != 0)
                 .then(|| (reader.u32().unwrap_or(0), reader.u32().unwrap_or(0))),
@@ -168,36 +142,20 @@ impl Ledger {
                 };
                 let root = lineage.offline.zip(seal.base).map(root);
                 standing.base = root.and_then(|root| base_of(&ledger.tree, root, rows));
-                standing.confirmed = seal.confirmed;
+                standing.watermarks.committed = seal.committed;
                 standing.lineage = lineage.clone();
                 ledger.base = standing.base.as_ref().map(Tree::root);
                 ledger.lineage = Some(lineage);
             }
-            (Some(seal), Some(lineage)) => standing.lineage = ledger.outdated(lineage, seal),
+            (Some(seal), Some(lineage)) => {
+                (standing.lineage, standing.watermarks.committed) = (lineage, seal.committed);
+                // Nodes with the same number have the same entries.
+                let session = u64::try_from(ledger.sum >> 64).unwrap_or(0) ^ version;
+                standing.outdate(seal.version, version, session);
+            }
             _ => standing.lineage.trust = Trust::Unverified { until: 0 },
         }
         (ledger, standing)
-    }
-
-    /// What remains of a lineage after another program has changed the tree.
-    fn outdated(&self, mut lineage: Lineage, seal: Seal) -> Lineage {
-        let until = match (lineage.trust, lineage.offline.take()) {
-            (_, Some(_)) => seal.version,
-            (Trust::Verified, None) => seal.confirmed,
-            (Trust::Unverified { until } | Trust::Repaired { until }, None) => until,
-        };
-        lineage.trust = Trust::Unverified { until };
-        if self.tree.root().version < seal.version {
-            lineage.spans.clear();
-        } else {
-            lineage.enter(Span {
-                // Nodes with the same number have the same entries.
-                session: u64::try_from(self.sum >> 64).unwrap_or(0) ^ self.tree.root().version,
-                start: seal.version,
-                term: 0,
-            });
-        }
-        lineage
     }
 
     /// Whether the database has a lineage.
@@ -250,7 +208,7 @@ impl Ledger {
         let seal = Seal {
             version: tree.root().version,
             sum: next.sum,
-            confirmed: standing.confirmed,
+            committed: standing.watermarks.committed,
             base: next.base.map(|root| (root.writer, root.mtime)),
         };
         edits.push(put(SEAL, 0, seal.encode()));
@@ -281,10 +239,7 @@ fn base_of(tree: &Tree, root: Root, rows: &[LedgerRow]) -> Option<Tree> {
 #[must_use]
 pub fn after_repair(tree: &Tree, version: u64, rows: &[LedgerRow]) -> Vec<LedgerEdit> {
     let (mut ledger, mut standing) = Ledger::load(tree.clone(), rows);
-    standing.lineage.trust = Trust::Repaired { until: version };
-    standing.lineage.repaired = tree.root().version;
-    standing.lineage.offline = None;
-    standing.base = None;
+    standing.repair(tree, version);
     ledger.lineage = None;
     let mut edits = ledger.next(tree, &standing).1;
     edits.extend(unmerged(rows).map(|(number, value)| put(UNMERGED, number, value)));
@@ -297,6 +252,7 @@ mod tests {
 
     use super::*;
     use crate::{
+        confwatch::TREE_NAME,
         test_support::{new_file, stamp},
         wire::lineage::OfflineKind,
     };

@@ -1,7 +1,315 @@
 //! Whose tree survives: where a tree comes from, which one leads, and what a returning node brings.
+//!
+//! Invariant: only the transitions of [`Standing`] change a lineage.
 
+pub(super) mod candidacy;
 pub(super) mod election;
 pub(super) mod ledger;
 pub(super) mod offline;
-pub(super) mod returning;
+mod returning;
 mod spans;
+mod watermarks;
+
+use self::{
+    candidacy::Elected,
+    returning::{Leader, LocalTree, MergePlan},
+    watermarks::Watermarks,
+};
+use crate::{
+    confwatch::TREE_NAME,
+    memdb::Tree,
+    merge::{Divergence, Doubt, Rebase, Rows, Scope},
+    wire::lineage::{Lineage, OfflineKind, Span, Trust},
+};
+
+/// Where the tree of this node stands.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Standing {
+    lineage: Lineage,
+    /// The tree before the offline changes, if this node had it.
+    base: Option<Tree>,
+    watermarks: Watermarks,
+    /// What the changes of a minority are, while it accepts them.
+    accepted: Option<OfflineKind>,
+}
+
+/// What remains of a tree that a member gives up.
+#[derive(Debug, Default)]
+pub(super) struct SetAside {
+    /// The changes that wait to be merged.
+    pub(super) rows: Rows,
+    /// The warning with which a copy of the database is kept, if one is.
+    pub(super) warning: Option<String>,
+}
+
+impl Standing {
+    pub(super) fn lineage(&self) -> &Lineage {
+        &self.lineage
+    }
+
+    /// The changes up to this version have been shown to readers.
+    pub(super) fn committed(&self) -> u64 {
+        self.watermarks.committed
+    }
+
+    /// The version up to which the changes are known to be committed. The tree of another program has
+    /// no uncommitted changes.
+    pub(super) fn known_committed(&self, tree: &Tree) -> u64 {
+        let version = tree.root().version;
+        match self.lineage.trust {
+            Trust::Verified => self.watermarks.known_committed(version),
+            Trust::Unverified { .. } | Trust::Repaired { .. } => version,
+        }
+    }
+
+    /// What the changes of a minority are.
+    pub(super) fn offline_kind(&self) -> OfflineKind {
+        self.accepted.unwrap_or(OfflineKind::Tentative)
+    }
+
+    pub(super) fn has_local_changes(&self) -> bool {
+        let offline = self.lineage.offline;
+        offline.is_some_and(|offline| offline.kind == OfflineKind::Local)
+    }
+
+    /// For a tree that starts as a member. If it has served a standalone node, it returns to its cluster
+    /// only with the configuration that it left; with another one it begins a new cluster.
+    pub(super) fn attach(&mut self, tree: &Tree) {
+        let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
+        let is_same = self
+            .base
+            .as_ref()
+            .is_some_and(|base| conf(base) == conf(tree));
+        if std::mem::take(&mut self.lineage.is_detached) && !is_same {
+            *self = Self::default();
+            self.lineage.trust = Trust::Unverified { until: 0 };
+        }
+        self.watermarks.confirmed = tree.root().version;
+        if self.lineage.trust != Trust::Verified && tree.root().writer == 0 {
+            // Another daemon has changed it in local mode.
+            let ordered = tree.entries().values().filter(|entry| entry.writer != 0);
+            self.watermarks.confirmed = ordered.map(|entry| entry.version).max().unwrap_or(0);
+        }
+    }
+
+    /// The tree serves a standalone node.
+    fn detach(&mut self) {
+        self.lineage.is_detached = true;
+    }
+
+    /// A repair has made `tree` from what was left at this version.
+    fn repair(&mut self, tree: &Tree, version: u64) {
+        self.lineage.trust = Trust::Repaired { until: version };
+        self.lineage.repaired = tree.root().version;
+        self.lineage.offline = None;
+        self.base = None;
+    }
+
+    /// Another program has changed the tree, which had the version `sealed`. `session` names its changes.
+    fn outdate(&mut self, sealed: u64, version: u64, session: u64) {
+        let lineage = &mut self.lineage;
+        let committed = std::mem::take(&mut self.watermarks.committed);
+        let until = match (lineage.trust, lineage.offline.take()) {
+            (_, Some(_)) => sealed,
+            (Trust::Verified, None) => committed,
+            (Trust::Unverified { until } | Trust::Repaired { until }, None) => until,
+        };
+        lineage.trust = Trust::Unverified { until };
+        if version < sealed {
+            lineage.spans.clear();
+        } else {
+            self.change(session, sealed);
+        }
+    }
+
+    /// This member has the leader's tree, at this version, and takes its lineage. `term`: that of a
+    /// majority.
+    pub(super) fn begin(
+        &mut self,
+        elected: Elected,
+        version: u64,
+        term: Option<u64>,
+        is_mixed: bool,
+    ) {
+        let own = std::mem::take(&mut self.lineage);
+        let claimed = elected.leader.claim.as_ref().and_then(|it| it.committed);
+        self.watermarks.leader_committed = claimed.unwrap_or(version);
+        let mut lineage = match elected.leader.claim {
+            Some(claim) => {
+                self.watermarks.confirmed = claim.answered.max(self.watermarks.committed);
+                claim.lineage
+            }
+            None => Lineage {
+                is_mixed: true,
+                trust: Trust::Verified,
+                offline: None,
+                spans: Vec::new(),
+                repaired: 0,
+                ..own.clone()
+            },
+        };
+        if lineage.offline != own.offline {
+            self.base = None;
+        }
+        lineage.promised = lineage.promised.max(own.promised);
+        lineage.is_mixed |= is_mixed;
+        if let Some(term) = term {
+            if lineage.cluster != elected.cluster {
+                // Until a majority has stored it, no member is refused for its identity.
+                lineage.term = 0;
+            }
+            lineage.promised = term;
+            (lineage.cluster, lineage.nodes) = (elected.cluster, elected.nodes);
+        }
+        if term.is_some() || lineage.spans.is_empty() {
+            lineage.enter(Span {
+                session: elected.session,
+                start: version,
+                term: term.unwrap_or(0),
+            });
+        }
+        self.lineage = lineage;
+        self.watermarks.assert_order(version);
+    }
+
+    /// The tree becomes that of a majority: it has no offline changes, and needs no doubt. A majority
+    /// that needs legacy members has no term.
+    pub(super) fn establish(&mut self, term: Option<u64>) {
+        let lineage = &mut self.lineage;
+        lineage.term = term.unwrap_or(lineage.term);
+        lineage.is_mixed = term.is_none();
+        lineage.trust = Trust::Verified;
+        lineage.offline = None;
+        self.base = None;
+    }
+
+    /// A minority accepts changes, after the tree of this version. Returns whether that commits some.
+    pub(super) fn open_offline(&mut self, kind: OfflineKind, version: u64) -> bool {
+        self.accepted = Some(kind);
+        if let Some(offline) = &mut self.lineage.offline
+            && offline.kind == OfflineKind::Tentative
+        {
+            offline.kind = kind;
+        }
+        // What the last session left open is answered in this one, so it must be merged as well.
+        let commits = self.watermarks.committed < version;
+        self.mark_committed(version);
+        commits
+    }
+
+    /// A minority accepts no more changes.
+    pub(super) fn close_offline(&mut self) {
+        self.accepted = None;
+    }
+
+    /// The tree was changed in this session, after the version `start`.
+    pub(super) fn change(&mut self, session: u64, start: u64) {
+        self.lineage.enter(Span {
+            session,
+            start,
+            term: 0,
+        });
+    }
+
+    /// The tree `before` was changed in a session without a majority.
+    pub(super) fn change_offline(&mut self, session: u64, before: &Tree) {
+        self.change(session, before.root().version);
+        let kind = self.offline_kind();
+        self.lineage.go_offline(kind, before, &mut self.base);
+    }
+
+    /// The tree `before` was changed in local mode, up to this version.
+    pub(super) fn change_locally(&mut self, session: u64, before: &Tree, version: u64) {
+        let base = &mut self.base;
+        self.lineage.go_offline(OfflineKind::Local, before, base);
+        self.change(session, before.root().version);
+        self.watermarks.committed = version;
+    }
+
+    /// Readers are shown this version, so its callers may be answered.
+    pub(super) fn mark_shown(&mut self, version: u64) {
+        self.watermarks.confirmed = self.watermarks.confirmed.max(version);
+    }
+
+    pub(super) fn mark_committed(&mut self, version: u64) {
+        self.watermarks.committed = self.watermarks.committed.max(version);
+    }
+
+    /// The tree before the changes that no quorum has ordered, if there are any. Those of local mode
+    /// wait to be merged, even if this node has the newest tree.
+    pub(super) fn return_to_base(
+        &mut self,
+        tree: &Tree,
+        queue: &mut Rebase,
+        now: u32,
+    ) -> Option<(Tree, SetAside)> {
+        let offline = self.lineage.offline;
+        let offline = offline.filter(|offline| offline.kind <= OfflineKind::Local)?;
+        let mut base = self.base.take()?;
+        let mut aside = SetAside::default();
+        if offline.kind == OfflineKind::Local {
+            let divergence = Divergence {
+                own: tree,
+                cluster: &base,
+                fork: offline.base,
+                doubt: Doubt::NONE,
+                base: Some(&base),
+                scope: Scope::All,
+            };
+            aside.rows = queue.add(&divergence, now);
+            aside.warning = Some(MergePlan::merging(queue.len()));
+        }
+        self.lineage.offline = None;
+        self.lineage.spans.retain(|span| span.start <= offline.base);
+        self.watermarks.committed = self.watermarks.committed.min(offline.base);
+        base.continue_counters(tree);
+        Some((base, aside))
+    }
+
+    /// The leader's tree replaces this member's. `is_doubtful`: whether the trees suggest a loss.
+    pub(super) fn replace(
+        &mut self,
+        (old, new): (&Tree, &Tree),
+        leader: &Leader,
+        is_doubtful: bool,
+        queue: &mut Rebase,
+        now: u32,
+    ) -> SetAside {
+        let own = LocalTree {
+            tree: old,
+            lineage: &self.lineage,
+            committed: self.watermarks.known_committed(old.root().version),
+            answered: self.watermarks.confirmed,
+        };
+        let plan = returning::plan(own, new, leader);
+        let (waiting, mut rows) = (queue.len(), Rows::new());
+        if let Some((fork, scope)) = plan.merge.filter(|_| leader.is_merger) {
+            let divergence = Divergence {
+                own: old,
+                cluster: new,
+                fork,
+                doubt: plan.doubt,
+                base: self.base.as_ref(),
+                scope,
+            };
+            rows = queue.add(&divergence, now);
+        }
+        self.base = None;
+        self.watermarks = Watermarks {
+            committed: self.watermarks.committed.min(plan.kept),
+            leader_committed: 0,
+            confirmed: new.root().version,
+        };
+        self.watermarks.assert_order(new.root().version);
+        let warning = plan.warning(is_doubtful, queue.len().saturating_sub(waiting));
+        SetAside { rows, warning }
+    }
+}
+
+/// For tests that restart a member with another past.
+#[cfg(test)]
+impl Standing {
+    pub(super) fn lineage_mut(&mut self) -> &mut Lineage {
+        &mut self.lineage
+    }
+}

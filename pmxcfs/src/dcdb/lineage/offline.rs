@@ -3,12 +3,11 @@
 
 use std::sync::Arc;
 
-use super::ledger::{Ledger, Standing};
+use super::{Standing, ledger::Ledger};
 use crate::{
     confwatch::TREE_NAME,
     dcdb::storage::{BusyTimeout, Storage, StorageError, Syncer},
     memdb::{Change, Tree},
-    wire::lineage::{OfflineKind, Span},
 };
 
 struct OfflineStorage {
@@ -35,28 +34,15 @@ pub fn offline_storage(
         return Ok(storage);
     }
     let (ledger, mut standing) = Ledger::load(tree.clone(), &rows);
-    standing.lineage.is_detached |= is_standalone;
+    if is_standalone {
+        standing.detach();
+    }
     Ok(Box::new(OfflineStorage {
         storage,
         ledger,
         standing,
         session,
     }))
-}
-
-impl OfflineStorage {
-    fn standing_with(&self, tree: &Tree) -> Standing {
-        let (old, mut standing) = (&self.ledger.tree, self.standing.clone());
-        let lineage = &mut standing.lineage;
-        lineage.go_offline(OfflineKind::Local, old, &mut standing.base);
-        lineage.enter(Span {
-            session: self.session,
-            start: old.root().version,
-            term: 0,
-        });
-        standing.confirmed = tree.root().version;
-        standing
-    }
 }
 
 impl Storage for OfflineStorage {
@@ -70,7 +56,8 @@ impl Storage for OfflineStorage {
         }
         let mut tree = self.ledger.tree.clone();
         changes.iter().for_each(|change| tree.redo(change));
-        let standing = self.standing_with(&tree);
+        let mut standing = self.standing.clone();
+        standing.change_locally(self.session, &self.ledger.tree, tree.root().version);
         let (ledger, edits) = self.ledger.next(&tree, &standing);
         self.storage.commit_with(changes, &edits)?;
         (self.ledger, self.standing) = (ledger, standing);

@@ -21,7 +21,7 @@ pub(in crate::dcdb) struct Leader {
 
 /// The tree that a member gives up.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::dcdb) struct Own<'a> {
+pub(in crate::dcdb) struct LocalTree<'a> {
     pub(in crate::dcdb) tree: &'a Tree,
     pub(in crate::dcdb) lineage: &'a Lineage,
     /// The changes up to this version are known to be committed.
@@ -30,9 +30,9 @@ pub(in crate::dcdb) struct Own<'a> {
     pub(in crate::dcdb) answered: u64,
 }
 
-/// See [`verdict`].
+/// See [`plan`].
 #[derive(Debug)]
-pub(in crate::dcdb) struct Verdict {
+pub(in crate::dcdb) struct MergePlan {
     /// The fork, and which of the changes after it are merged.
     pub(in crate::dcdb) merge: Option<(u64, Scope)>,
     /// Which other differences become conflicts.
@@ -46,8 +46,8 @@ pub(in crate::dcdb) struct Verdict {
 }
 
 /// Compares a member's tree with the leader's.
-pub(in crate::dcdb) fn verdict(old: Own<'_>, new: &Tree, leader: &Leader) -> Verdict {
-    let Own {
+pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> MergePlan {
+    let LocalTree {
         tree: own,
         lineage,
         committed,
@@ -63,7 +63,7 @@ pub(in crate::dcdb) fn verdict(old: Own<'_>, new: &Tree, leader: &Leader) -> Ver
         .filter(|it| it.kind > OfflineKind::Tentative);
     // The other nodes have lost their databases, and started over.
     let is_other = |theirs: &Lineage| theirs.cluster != 0 && theirs.cluster != lineage.cluster;
-    let is_reborn = lineage.term > 0 && theirs.is_some_and(is_other);
+    let is_recreated = lineage.term > 0 && theirs.is_some_and(is_other);
     let merge = match (lineage.trust, offline, known) {
         _ if leader.is_takeover => Some((estimate(), Scope::Takeover)),
         (Trust::Verified, _, Some(fork)) if offline.is_none() => {
@@ -74,7 +74,7 @@ pub(in crate::dcdb) fn verdict(old: Own<'_>, new: &Tree, leader: &Leader) -> Ver
             is_missing.then_some((kept, Scope::All))
         }
         (Trust::Verified, Some(_), Some(_)) => Some((kept, Scope::All)),
-        (Trust::Verified, _, None) if is_reborn => {
+        (Trust::Verified, _, None) if is_recreated => {
             Some((estimate(), Scope::Unverified { until: version }))
         }
         (_, Some(offline), _) => {
@@ -103,7 +103,7 @@ pub(in crate::dcdb) fn verdict(old: Own<'_>, new: &Tree, leader: &Leader) -> Ver
     let is_verified = lineage.trust == Trust::Verified;
     let doubt = doubt(old, new, theirs, known.map(|fork| fork.version));
     let nothing = (version, Scope::Unverified { until: version });
-    Verdict {
+    MergePlan {
         is_proven: is_verified
             && known.is_some()
             && merge.is_none()
@@ -117,7 +117,7 @@ pub(in crate::dcdb) fn verdict(old: Own<'_>, new: &Tree, leader: &Leader) -> Ver
 }
 
 /// Which differences between the trees the lineages do not explain. `fork`: if they show it.
-fn doubt(own: Own<'_>, new: &Tree, theirs: Option<&Lineage>, fork: Option<u64>) -> Doubt {
+fn doubt(own: LocalTree<'_>, new: &Tree, theirs: Option<&Lineage>, fork: Option<u64>) -> Doubt {
     let repaired = theirs.map_or(0, |it| it.repaired);
     let is_settled = |fork| fork > repaired.max(own.lineage.repaired);
     if own.lineage.trust == Trust::Verified && fork.is_some_and(is_settled) {
@@ -156,7 +156,7 @@ fn before_local_changes(own: &Tree, fork: u64, until: u64) -> u64 {
     ordered.map(|it| it.version).fold(fork, u64::max)
 }
 
-impl Verdict {
+impl MergePlan {
     pub(in crate::dcdb) fn merging(count: usize) -> String {
         format!(
             "this node has {count} changes that the cluster does not have; they are merged as soon \

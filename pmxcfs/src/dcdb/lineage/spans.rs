@@ -12,16 +12,16 @@ const SPANS_MAX: usize = 64;
 
 /// The last state that two trees have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::dcdb) struct Fork {
-    pub(in crate::dcdb) version: u64,
+pub(super) struct Fork {
+    pub(super) version: u64,
     /// The first term in which the other tree went on from there.
-    pub(in crate::dcdb) next_term: Option<u64>,
+    pub(super) next_term: Option<u64>,
 }
 
 impl Lineage {
     /// Notes that the changes after `span.start` are made in that session. Does nothing if the last
     /// ones were made in it as well.
-    pub(in crate::dcdb) fn enter(&mut self, span: Span) {
+    pub(super) fn enter(&mut self, span: Span) {
         if let [.., last] = self.spans[..]
             && last.session == span.session
         {
@@ -40,12 +40,7 @@ impl Lineage {
     }
 
     /// Notes that offline changes of this kind follow `tree`, which becomes the base of the first.
-    pub(in crate::dcdb) fn go_offline(
-        &mut self,
-        kind: OfflineKind,
-        tree: &Tree,
-        base: &mut Option<Tree>,
-    ) {
+    pub(super) fn go_offline(&mut self, kind: OfflineKind, tree: &Tree, base: &mut Option<Tree>) {
         let offline = self.offline.get_or_insert_with(|| {
             *base = Some(tree.clone());
             Offline {
@@ -61,12 +56,7 @@ impl Lineage {
     }
 
     /// Where the tree with this lineage and version forked from another one, if the lineages show it.
-    pub(in crate::dcdb) fn fork(
-        &self,
-        version: u64,
-        other: &Self,
-        other_version: u64,
-    ) -> Option<Fork> {
+    pub(super) fn fork(&self, version: u64, other: &Self, other_version: u64) -> Option<Fork> {
         let end = |spans: &[Span], at: usize, version: u64| {
             spans.get(at + 1).map_or(version, |next| next.start)
         };

@@ -55,7 +55,7 @@ fn paused_member_is_catching_up_until_its_note_returns() {
 fn term_needs_promises_of_majority() {
     let mut c = Cluster::new(3);
     c.node(2).syncs_left = 0;
-    let term = |c: &mut Cluster| c.node(1).core.dfsm.app().standing.lineage.term;
+    let term = |c: &mut Cluster| c.node(1).core.dfsm.app().standing().lineage().term;
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]);
     c.mkdir(1, "a").wait(1);
     assert!(c.node(1).core.tree().find(b"a").is_none());
@@ -135,7 +135,7 @@ fn member_that_joins_is_not_steady_and_gets_waiting_messages() {
         core.handle_membership(now, &members, &[]);
         core.handle_message(now, member(2), &change);
         core.handle_membership(now, &members, joined);
-        assert_eq!(core.dfsm.app().steady, steady);
+        assert_eq!(core.dfsm.app().continuous_members(), steady);
         assert_eq!(core.unsent(), resent);
     }
 }

@@ -8,7 +8,7 @@ mod offline;
 
 use super::*;
 use crate::{
-    dcdb::{LedgerEdit, StorageError, lineage::ledger::Standing},
+    dcdb::{LedgerEdit, StorageError, lineage::Standing},
     group::NodeInfo,
     memdb::{Op, Stamp},
 };
@@ -178,7 +178,7 @@ impl Cluster {
         let (now, count) = (self.now, self.nodes.len().try_into().unwrap());
         let node = self.node(id);
         let app = node.core.dfsm.app();
-        let (mut tree, mut standing) = (app.tree().clone(), app.standing.clone());
+        let (mut tree, mut standing) = (app.tree().clone(), app.standing().clone());
         edit(&mut tree, &mut standing);
         let (_, edits) = Ledger::load(tree.clone(), &[]).0.next(&tree, &standing);
         *node = Node::new(now, id, count, tree, &written(edits));

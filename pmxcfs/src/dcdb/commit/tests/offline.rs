@@ -43,7 +43,10 @@ fn minority_shows_committed_tree_and_writes_at_once_if_forced() {
         node.core.handle_quorum(c.now, quorum);
     }
     assert!(c.mkdir(1, "b").wait(0).ends_with("n1 done"));
-    assert_eq!(c.node(1).core.dfsm.app().offline_kind, OfflineKind::Forced);
+    assert_eq!(
+        c.node(1).core.dfsm.app().standing().offline_kind(),
+        OfflineKind::Forced
+    );
 }
 
 #[test]
@@ -92,8 +95,8 @@ fn minority_takes_committed_conf_from_uncommitted_tree() {
 fn conf_from_local_mode_stays_on_host_until_it_is_merged() {
     let mut c = Cluster::new(3);
     c.create(1, "corosync.conf").wait(1);
-    c.restart(1, |tree, Standing { lineage, base, .. }| {
-        lineage.go_offline(OfflineKind::Local, tree, base);
+    c.restart(1, |tree, standing| {
+        standing.change_locally(1, tree, tree.root().version);
         // The merge takes fewer changes, so the tree ends with a lower version.
         for text in ["totem {", CONF] {
             tree.apply(
@@ -223,10 +226,10 @@ fn intact_node_keeps_what_repaired_cluster_lacks() {
 fn intact_node_keeps_copy_of_file_that_was_made_again_after_repair() {
     let mut c = Cluster::new(3);
     c.create(1, "a").create(1, "base").wait(1);
-    let spans = c.node(3).core.dfsm.app().standing.lineage.spans.clone();
+    let spans = c.node(3).core.dfsm.app().standing().lineage().spans.clone();
     for id in [1, 2] {
         repair(&mut c, id, &["a"]);
-        c.restart(id, |_, it| it.lineage.spans.clone_from(&spans));
+        c.restart(id, |_, it| it.lineage_mut().spans.clone_from(&spans));
     }
     c.form(&[3], &[3]).form(&[1, 2], &[1, 2]);
     c.mkdir(1, "a").wait(1);
@@ -245,10 +248,11 @@ fn damage_is_no_deletion_after_majority_took_repaired_tree() {
         .create(1, "b")
         .change(1, delete("old"))
         .wait(6);
-    let spans = c.node(1).core.dfsm.app().standing.lineage.spans.clone();
+    let spans = c.node(1).core.dfsm.app().standing().lineage().spans.clone();
     c.restart(3, |_, standing| {
-        (standing.lineage.term, standing.lineage.promised) = (9, 9);
-        standing.lineage.spans = spans[..1].to_vec();
+        let lineage = standing.lineage_mut();
+        (lineage.term, lineage.promised) = (9, 9);
+        lineage.spans = spans[..1].to_vec();
     });
     c.form(&[1, 3], &[1, 3]).wait(1);
     assert_eq!(
@@ -267,8 +271,9 @@ fn what_repaired_majority_has_committed_is_kept_if_it_loses() {
     c.form(&[3], &[3]).form(&[1, 2], &[1, 2]);
     c.create(1, "b").wait(1);
     // Under another identity, the change would be merged.
-    let cluster = c.node(1).core.dfsm.app().standing.lineage.cluster;
-    c.restart(3, |_, Standing { lineage, .. }| {
+    let cluster = c.node(1).core.dfsm.app().standing().lineage().cluster;
+    c.restart(3, |_, standing| {
+        let lineage = standing.lineage_mut();
         (lineage.cluster, lineage.term, lineage.promised) = (cluster, 9, 9);
     });
     c.form(&[2], &[2]).form(&[1, 3], &[1, 3]).wait(1);
@@ -329,7 +334,7 @@ fn higher_version_without_term_erases_nothing() {
             apply_all(tree, stamp(1, mtime), &[touch("z", 0)]);
             *standing = Ledger::load(tree.clone(), &[]).1;
         });
-        c.restart(3, |_, standing| standing.lineage.nodes = vec![2, 3]);
+        c.restart(3, |_, standing| standing.lineage_mut().nodes = vec![2, 3]);
         c.form(&[2], &[2]).form(&[1, 3], &[1, 3]).wait(1);
         let mut found = conflicts(c.node(1).core.tree());
         found.sort();

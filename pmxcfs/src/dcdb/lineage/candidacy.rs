@@ -1,0 +1,207 @@
+//! This member's part in an election: its claim, the state that it presents, and the outcome.
+
+use bytes::Bytes;
+
+use super::{
+    Standing,
+    election::{Candidate, Election, Votes, is_blank},
+    ledger,
+    returning::Leader,
+};
+use crate::{
+    confwatch::TREE_NAME,
+    dcdb::replica::Replica,
+    dfsm::{App as _, Opening, Violation},
+    memdb::{Inode, Tree},
+    wire::{
+        MemberId,
+        index::{IndexEntry, MemdbIndex},
+        lineage::Claim,
+    },
+};
+
+/// Trees with fewer entries may have nothing in common although they are of one cluster.
+const UNRELATED_MIN: usize = 4;
+
+/// What a member says about itself in every claim.
+#[derive(Clone, Debug, Default)]
+pub(in crate::dcdb) struct Candidacy {
+    nonce: u64,
+    config_version: u64,
+    votes: Votes,
+    /// See [`Claim::steady`].
+    continuous_members: Vec<u32>,
+}
+
+/// The outcome of an election, until this member has the leader's tree.
+#[derive(Clone, Debug)]
+pub(in crate::dcdb) struct Elected {
+    /// Identifies the session that follows.
+    pub(in crate::dcdb) session: u64,
+    /// Above the promises of all members.
+    pub(in crate::dcdb) term: u64,
+    pub(in crate::dcdb) leader: Leader,
+    pub(super) cluster: u64,
+    pub(super) nodes: Vec<u32>,
+}
+
+impl Candidacy {
+    /// `seed`: differs from that of every other process.
+    pub(in crate::dcdb) fn new(seed: u64) -> Self {
+        Self {
+            nonce: seed,
+            ..Self::default()
+        }
+    }
+
+    pub(in crate::dcdb) fn votes(&self) -> &Votes {
+        &self.votes
+    }
+
+    pub(in crate::dcdb) fn set_votes(&mut self, config_version: u64, votes: Votes) {
+        (self.config_version, self.votes) = (config_version, votes);
+    }
+
+    /// These nodes have the tree of a majority together with this one; none if it has no such tree.
+    pub(in crate::dcdb) fn set_continuous(&mut self, nodes: Vec<u32>) {
+        self.continuous_members = nodes;
+    }
+
+    pub(in crate::dcdb) fn retain_continuous(&mut self, stays: impl FnMut(&u32) -> bool) {
+        self.continuous_members.retain(stays);
+    }
+
+    pub(in crate::dcdb) fn claim(&mut self, tree: &Tree, standing: &Standing) -> Claim {
+        // The steps of SplitMix64: the nonces of two processes never fall into line.
+        self.nonce = self.nonce.wrapping_add(0x9E37_79B9_7F4A_7C15);
+        let root = tree.root();
+        let times = tree.entries().values().map(|entry| entry.mtime);
+        Claim {
+            nonce: self.nonce,
+            version: root.version,
+            mtime: root.mtime,
+            sum: ledger::sum_of(tree),
+            conf: crc32fast::hash(&tree.file(TREE_NAME.as_bytes()).unwrap_or_default()),
+            is_blank: is_blank(root.version, tree.entries().len()),
+            answered: standing.watermarks.confirmed.min(root.version),
+            config_version: self.config_version,
+            votes: self.votes.0.iter().map(|(id, it)| (*id, *it)).collect(),
+            steady: self.continuous_members.clone(),
+            lineage: standing.lineage.clone(),
+            committed: Some(standing.known_committed(tree)),
+            newest: Some(times.fold(root.mtime, u32::max)),
+        }
+    }
+}
+
+/// Whether two trees share no entry.
+fn is_unrelated(tree: &Tree, index: &MemdbIndex) -> bool {
+    let has = |theirs: &IndexEntry| {
+        let own = tree.get(Inode(theirs.inode));
+        own.is_some_and(|entry| entry.digest() == theirs.digest)
+    };
+    !index.entries.iter().any(has)
+}
+
+impl Election {
+    /// Reads what the members have said.
+    pub(in crate::dcdb) fn decode(openings: &[(MemberId, Opening)]) -> Result<Self, Violation> {
+        let decode = |(member, opening): &(MemberId, Opening)| {
+            let said = match opening.clone() {
+                Opening::Claim(it) => Claim::decode(it).map(|it| Candidate::Claim(it.into())),
+                Opening::State(it) => MemdbIndex::decode(it).map(Candidate::Legacy),
+            };
+            let said = said.map_err(|error| Violation(format!("state of {member}: {error}")))?;
+            Ok((*member, said))
+        };
+        let members = openings.iter().map(decode).collect::<Result<_, _>>()?;
+        Ok(Self::new(members))
+    }
+
+    /// The state that the member `own` sends: that of its tree if it has won, else one that loses.
+    pub(in crate::dcdb) fn present(
+        &self,
+        own: usize,
+        replica: &mut Replica,
+        openings: &[(MemberId, Opening)],
+        now: u64,
+    ) -> Result<Bytes, Violation> {
+        let winner = self.winner().and_then(|at| self.claim(at));
+        let fingerprint = |claim: &Claim| (claim.version, claim.mtime, claim.sum);
+        let leads = winner.map(fingerprint) == self.claim(own).map(fingerprint);
+        if let (Some(winner), Some(rival), true) = (winner, self.best_legacy(), leads)
+            && self.is_live(winner)
+            && rival.version >= winner.version
+            && rival.entries.len().min(replica.tree().entries().len()) >= UNRELATED_MIN
+            && is_unrelated(replica.tree(), rival)
+        {
+            // The tree of another cluster, which a legacy member cannot be kept from presenting.
+            replica.raise_version(rival.version.saturating_add(1));
+        }
+        let blob = replica.state(now);
+        let root = replica.tree().root();
+        let is_same =
+            |(_, it): &(MemberId, Opening)| matches!(it, Opening::State(it) if *it == blob);
+        let is_legacy_best =
+            |index: &MemdbIndex| (index.version, index.mtime) == (root.version, root.mtime);
+        let follows = winner.is_none() && self.best_legacy().is_some_and(is_legacy_best);
+        if leads || (follows && openings.iter().any(is_same)) {
+            return Ok(blob);
+        }
+        let mut index = MemdbIndex::decode(blob).map_err(|error| Violation(error.to_string()))?;
+        (index.version, index.mtime) = (0, 0);
+        Ok(index.encode())
+    }
+
+    /// Whether the member `own` has lost its node's identity, and shares no entry with the leader.
+    pub(in crate::dcdb) fn is_stray(&self, own: usize, tree: &Tree, leader: &MemdbIndex) -> bool {
+        let has_entries = !is_blank(leader.version, leader.entries.len().saturating_sub(1));
+        self.has_lost_identity(own) && has_entries && is_unrelated(tree, leader)
+    }
+
+    /// The members, each with whether it confirms changes.
+    pub(in crate::dcdb) fn roll(&self) -> Vec<(MemberId, bool)> {
+        let members = self.members.iter().enumerate();
+        members
+            .map(|(at, (member, _))| (*member, self.claim(at).is_some()))
+            .collect()
+    }
+
+    /// The outcome for the member `own`. `synced`: who has the leader's tree.
+    pub(in crate::dcdb) fn conclude(&self, leader: usize, synced: &[bool], own: usize) -> Elected {
+        let claims = || self.claims().map(|(_, claim)| claim);
+        let session = claims().fold(0u64, |id, it| id.rotate_left(7).wrapping_add(it.nonce));
+        let promised = claims().map(|it| it.lineage.promised).max().unwrap_or(0);
+
+        // A legacy leader has the lineage of a member with the same tree.
+        let has_tree = |at: &usize| synced.get(*at) == Some(&true);
+        let holders = self.claims().map(|(at, _)| at).filter(has_tree);
+        let holder = self.winner().into_iter().chain(holders).find(has_tree);
+        let claim = holder.and_then(|at| self.claim(at));
+        let named = claims().filter(|it| it.lineage.cluster != 0);
+        let newest = named.max_by_key(|it| (!it.is_blank, it.lineage.term, it.lineage.promised));
+        let named = claim.filter(|it| it.lineage.cluster != 0).or(newest);
+        let known = named.iter().flat_map(|it| it.lineage.nodes.clone());
+        let mut nodes: Vec<u32> = known.collect();
+        nodes.extend(self.claims().map(|(at, _)| self.node(at)));
+        nodes.retain(|node| self.votes.0.contains_key(node));
+        nodes.sort_unstable();
+        nodes.dedup();
+
+        let is_takeover =
+            |mine: &Claim| self.is_live(mine) && !mine.steady.contains(&self.node(leader));
+        Elected {
+            session,
+            term: promised.saturating_add(1),
+            leader: Leader {
+                claim: claim.cloned(),
+                is_live: claim.is_some_and(|it| self.is_live(it)),
+                is_takeover: self.claim(leader).is_none()
+                    && self.claim(own).is_some_and(is_takeover),
+                is_merger: self.is_merger(own),
+            },
+            cluster: named.map_or(session | 1, |it| it.lineage.cluster),
+            nodes,
+        }
+    }
+}

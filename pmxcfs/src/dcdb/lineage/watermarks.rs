@@ -1,0 +1,25 @@
+//! How far the changes of a tree have come, in versions.
+
+/// The versions up to which a member knows something about the changes of its tree.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Watermarks {
+    /// Committed, and shown to the readers of this node. The ledger keeps it.
+    pub(super) committed: u64,
+    /// Committed, according to the last leader.
+    pub(super) leader_committed: u64,
+    /// No caller anywhere was told of the success of a later change.
+    pub(super) confirmed: u64,
+}
+
+impl Watermarks {
+    /// The version up to which a tree of this version is known to be committed.
+    pub(super) fn known_committed(self, version: u64) -> u64 {
+        self.assert_order(version);
+        version.min(self.committed.max(self.leader_committed))
+    }
+
+    /// Nothing counts as committed that the tree lacks.
+    pub(super) fn assert_order(self, version: u64) {
+        debug_assert!(self.committed <= version, "{self:?} at version {version}");
+    }
+}
