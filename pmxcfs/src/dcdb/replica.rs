@@ -14,10 +14,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    lineage::election::is_blank,
-    update::{drops_unexplained, entry_from, holds_the_same, update_of},
-};
+use super::update::{drops_unexplained, entry_from, holds_the_same, is_blank, update_of};
 use crate::{
     dfsm::{App, Delivery, Evaluation, Violation},
     memdb::{

@@ -10,6 +10,11 @@ use crate::{
     wire::index::{EntryKind, UpdateEntry},
 };
 
+/// Whether a tree has nothing but the configuration that a first start imports.
+pub(super) fn is_blank(version: u64, entries: usize) -> bool {
+    version <= 3 && entries <= 1
+}
+
 /// Whether the new tree lacks a text of the old one, and has no later change of the cluster in its
 /// place. A tree does not show who removed a file, so that counts as well. Locks do not.
 pub(super) fn drops_unexplained(old: &Tree, new: &Tree) -> bool {

@@ -4,13 +4,13 @@ use bytes::Bytes;
 
 use super::{
     Standing,
-    election::{Candidate, Election, Votes, is_blank},
+    election::{Candidate, Election, Votes},
     ledger,
     returning::Leader,
 };
 use crate::{
     confwatch::TREE_NAME,
-    dcdb::replica::Replica,
+    dcdb::{replica::Replica, update::is_blank},
     dfsm::{App as _, Opening, Violation},
     memdb::{Inode, Tree},
     wire::{

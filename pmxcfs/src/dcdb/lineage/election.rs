@@ -7,10 +7,13 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use crate::wire::{
-    MemberId,
-    index::MemdbIndex,
-    lineage::{Claim, OfflineKind, Trust},
+use crate::{
+    dcdb::update::is_blank,
+    wire::{
+        MemberId,
+        index::MemdbIndex,
+        lineage::{Claim, OfflineKind, Trust},
+    },
 };
 
 /// What a member has said.
@@ -39,11 +42,6 @@ impl Votes {
     pub(in crate::dcdb) fn is_majority(&self, nodes: impl IntoIterator<Item = u32>) -> bool {
         2 * self.of(nodes) > self.0.values().map(|votes| u64::from(*votes)).sum()
     }
-}
-
-/// Whether a tree has nothing but the configuration that a first start imports.
-pub(in crate::dcdb) fn is_blank(version: u64, entries: usize) -> bool {
-    version <= 3 && entries <= 1
 }
 
 /// Whether a tree is known to come from a majority without legacy members.
