@@ -81,7 +81,6 @@ install_missing() {
         # For pvecm.
         need_package pkg-config pkg-config
         need_pkgconfig openssl libssl-dev
-        need_package /usr/include/security/pam_appl.h libpam0g-dev
     fi
     if [ "${1:-}" = packages ]; then
         need_package dpkg-shlibdeps dpkg-dev

@@ -73,7 +73,8 @@ struct Answer {
     is_asked: Cell<bool>,
 }
 
-#[link(name = "pam")]
+// By the name that it has at run time, so that building needs no package with headers.
+#[link(name = "libpam.so.0", kind = "dylib", modifiers = "+verbatim")]
 unsafe extern "C" {
     fn pam_start(
         service: *const c_char,
