@@ -32,11 +32,15 @@ if ! dpkg --validate-version "$version"; then
     exit 64
 fi
 target=${CARGO_TARGET_DIR:-target}
-# The same packer everywhere; it stays in the target folder.
+if [ -n "$build" ] && [ ! -e "$target/$folder/pvecm" ]; then
+    echo "The first build takes about ten minutes on two cores; later ones only compile what has changed."
+fi
+# The same packer everywhere; it stays in the target folder. It only copies files, so it needs no
+# optimization.
 cargo_deb="cargo-deb 3.8.0"
 if [ "$("$target/tools/bin/cargo-deb" --version 2>/dev/null)" != "$cargo_deb" ]; then
-    cargo install "${cargo_deb% *}" --locked --version "${cargo_deb#* }" --root "$target/tools" \
-        --target-dir "$target/tools/build"
+    CARGO_PROFILE_DEV_DEBUG=0 cargo install "${cargo_deb% *}" --locked --version "${cargo_deb#* }" \
+        --debug --no-default-features --root "$target/tools" --target-dir "$target/tools/build"
     rm -r "$target/tools/build"
 fi
 if [ -n "$build" ]; then
