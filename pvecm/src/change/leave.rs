@@ -182,7 +182,8 @@ impl LeavePlan {
         let all = self.conf.nodes();
         let expected = NodeEntry::votes_of(all.iter().filter(|node| node.name != own));
         let present = NodeEntry::votes_of(&self.others);
-        if expected > 0 && present <= expected / 2 && !is_removed {
+        // Without quorum here, the nodes that this one does not see may well have it.
+        if self.quorate && expected > 0 && present <= expected / 2 && !is_removed {
             lines.push(format!(
                 "the nodes that stay will have no quorum: {present} of {expected} votes present"
             ));
