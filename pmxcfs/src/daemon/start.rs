@@ -417,10 +417,11 @@ fn open_database(cli: &Cli, name: &str) -> Result<(SqliteStorage, Tree)> {
             );
         }
         Ok(_) if !cli.local && conf_of(&tree).is_none() => tracing::warn!(
-            "'{}' exists, but the database has no corosync.conf: this node is standalone; to join \
-             the cluster, copy the file to '{}' and run 'systemctl restart pve-cluster'",
+            "'{}' exists, but the database has no corosync.conf: this node is standalone; if it \
+             is a member, 'systemctl stop pve-cluster', 'mv {}/config.db* /root/', then 'systemctl \
+             start pve-cluster' fetches the cluster's files",
             cli.corosync_conf.display(),
-            cli.mountpoint.join(confwatch::TREE_NAME).display()
+            cli.database_dir.display()
         ),
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}

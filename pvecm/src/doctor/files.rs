@@ -21,11 +21,6 @@ const LOCK_SLACK: Duration = Duration::from_secs(60);
 /// Valid key sizes in bytes.
 const KEY_SIZES: std::ops::RangeInclusive<u64> = 128..=4096;
 
-/// Advice if Corosync has a configuration but the cluster file system does not.
-const LEFT_OR_LOST: &str = "if this node has left the cluster: 'systemctl stop corosync', then 'rm \
-    /etc/corosync/corosync.conf /etc/corosync/authkey'; if not: 'cp /etc/corosync/corosync.conf \
-    /etc/pve/corosync.conf', then 'systemctl restart pve-cluster'";
-
 const CONFIGURATION: &str = "configuration";
 const LOCAL: &str = "/etc/corosync/corosync.conf";
 const SHARED: &str = "/etc/pve/corosync.conf";
@@ -95,6 +90,25 @@ fn parsed(check: Check<'_>, text: &Text) -> Result<Option<(ClusterConf, Vec<u8>)
     }
 }
 
+/// Advice if Corosync has a configuration but the cluster file system does not.
+fn left_or_lost(facts: &Facts, local: &ClusterConf) -> String {
+    let is_standalone = facts.members().is_some_and(|it| it.cluster.is_none());
+    // The other nodes would refuse the database of a standalone node.
+    let back = match is_standalone && local.nodes().len() > 1 {
+        true => {
+            "'systemctl stop pve-cluster', 'mv /var/lib/pve-cluster/config.db* /root/', then \
+             'systemctl start pve-cluster' has the other nodes send their files"
+        }
+        false => {
+            "'cp /etc/corosync/corosync.conf /etc/pve/corosync.conf', then 'systemctl restart pve-cluster'"
+        }
+    };
+    format!(
+        "if this node has left the cluster: 'systemctl stop corosync', then 'rm \
+         /etc/corosync/corosync.conf /etc/corosync/authkey'; if not: {back}"
+    )
+}
+
 /// Checks that the configurations of the cluster file system and of Corosync are the same.
 fn copies(facts: &Facts) -> Vec<Finding> {
     const STANDALONE: &str = "not found: this node is not in a cluster";
@@ -120,9 +134,9 @@ fn copies(facts: &Facts) -> Vec<Finding> {
             "not found, though the cluster has one",
             "'systemctl restart pve-cluster' makes it, then 'systemctl start corosync'",
         ),
-        (None, Some(_)) => cluster.fail(
+        (None, Some((local, _))) => cluster.fail(
             format!("not found, though this node has '{LOCAL}'"),
-            LEFT_OR_LOST,
+            left_or_lost(facts, &local),
         ),
         (Some((shared, of_shared)), Some((local, of_local))) => {
             let (ours, theirs) = (local.version(), shared.version());

@@ -36,6 +36,12 @@ fn configuration_drift_is_found() {
     found.assert_one("FAIL configuration /etc/corosync/corosync.conf: not found");
     let found = after(|facts| files(facts).conf = Text::Absent);
     found.0[0].assert_contains("if this node has left the cluster");
+    found.0[0].assert_contains("if not: 'cp ");
+    let found = after(|facts| {
+        files(facts).conf = Text::Absent;
+        files(facts).members.as_mut().unwrap().cluster = None;
+    });
+    found.0[0].assert_contains("if not: 'systemctl stop pve-cluster', 'mv ");
     let found = after(|facts| {
         files(facts).conf = edited("config_version", "version_of_config");
         facts.services.clear();
