@@ -8,6 +8,7 @@ use corosync_lite::client::cfg::Cfg;
 use corosync_lite::daemon::cli::{self, Command, code};
 use corosync_lite::daemon::run;
 use corosync_lite::{status, text};
+use corosync_os::cli::{Waiting, colour};
 
 fn main() -> ExitCode {
     let cli = match cli::parse(std::env::args_os()) {
@@ -32,7 +33,9 @@ fn main() -> ExitCode {
 fn reload() -> u8 {
     /// Names in the configuration may have to be resolved.
     const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
+    let waiting = Waiting::begin("the daemon to reload", |line| complain(&line));
     let reloaded = Cfg::connect(RELOAD_TIMEOUT).and_then(|mut service| service.reload());
+    drop(waiting);
     let Err(error) = reloaded else { return 0 };
     if error.status().is_some() && !error.is_busy() {
         complain(&"cannot reload the configuration: the daemon rejected it; see its log");
@@ -48,7 +51,10 @@ fn complain(error: &dyn std::fmt::Display) {
 }
 
 fn show_status(json: bool) -> u8 {
-    let status = match status::ask() {
+    let waiting = Waiting::begin("the daemon", |line| complain(&line));
+    let asked = status::ask();
+    drop(waiting);
+    let status = match asked {
         Ok(status) => status,
         Err(error) => {
             complain(&error);
@@ -62,12 +68,22 @@ fn show_status(json: bool) -> u8 {
             .map_err(std::io::Error::from)
             .and_then(|()| writeln!(output))
     } else {
-        text::write(&mut output, &status.to_string())
+        output.write_all(colour::for_stdout(&status.to_string(), stressed).as_bytes())
     };
     match written {
         Ok(()) if status.quorum.quorate => 0,
         Ok(()) => code::NO_QUORUM,
         // The reader has gone.
         Err(_) => code::USAGE,
+    }
+}
+
+/// The colour of a line of the status.
+fn stressed(line: &str) -> colour::Part {
+    match line.starts_with("Quorum:") {
+        true if line.starts_with("Quorum:  yes") => colour::word(line, "yes", colour::GOOD),
+        true => colour::word(line, "NO", colour::BAD),
+        false => colour::word(line, "down (", colour::BAD)
+            .map(|(at, style)| (at.start..at.end - 2, style)),
     }
 }

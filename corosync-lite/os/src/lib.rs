@@ -1,6 +1,8 @@
 //! What the programs of this workspace need from the operating system. Knows nothing of clusters.
 
 pub mod background;
+#[cfg(feature = "output")]
+pub mod cli;
 pub mod clock;
 pub mod file;
 pub mod limits;

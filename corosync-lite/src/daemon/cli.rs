@@ -77,7 +77,8 @@ Files:
     after_long_help = AFTER_HELP,
     disable_version_flag = true,
     disable_help_subcommand = true,
-    args_conflicts_with_subcommands = true
+    args_conflicts_with_subcommands = true,
+    mut_subcommands = corosync_os::cli::with_both_spellings
 )]
 pub struct Cli {
     /// Configuration file; the directory uidgid.d is expected next to it
@@ -200,6 +201,20 @@ mod tests {
             status.command,
             Some(Command::Status { json: true })
         ));
+    }
+
+    #[test]
+    fn json_has_two_spellings() {
+        for (options, wanted) in [
+            (&["--json"][..], true),
+            (&["--output-format", "json"], true),
+            (&["--output-format=text"], false),
+            (&[], false),
+        ] {
+            let words = ["corosync-lite", "status"].iter().chain(options);
+            let command = parse(words.map(OsString::from)).unwrap().command;
+            assert!(matches!(command, Some(Command::Status { json }) if json == wanted));
+        }
     }
 
     #[test]

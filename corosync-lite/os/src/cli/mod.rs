@@ -1,0 +1,14 @@
+//! What the command lines of all programs have in common.
+//!
+//! | module | owns |
+//! |---|---|
+//! | [`colour`] | colours on a terminal |
+//! | `options` | the two spellings of the option for JSON; suggestions after a typo |
+//! | `waiting` | a message when something takes long |
+
+pub mod colour;
+mod options;
+mod waiting;
+
+pub use options::{JSON, json_option, nearest, with_both_spellings};
+pub use waiting::{PATIENCE, Waiting};
