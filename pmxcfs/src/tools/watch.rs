@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use corosync_os::text;
+use corosync_os::text::{self, ShellCommand};
 use nix::{
     sys::memfd::{MFdFlags, memfd_create},
     unistd::geteuid,
@@ -119,14 +119,22 @@ fn run_command(
     let mut input = Vec::new();
     write(options, events, &mut input)?;
     let shown = printable(program.as_bytes());
-    let status = run_with_input(Command::new(program).args(args), &input);
+    let mut command = Command::new(program);
+    let status = run_with_input(command.args(args).env_remove("NOTIFY_SOCKET"), &input);
     let status = status.with_context(|| format!("cannot run '{shown}'"))?;
+    let mut failure = String::new();
     if !status.success() {
+        let line = args
+            .iter()
+            .fold(ShellCommand::program(&shown), ShellCommand::arg);
+        failure = format!("{line} failed after the last change ({status})");
         let warning =
             format!("pmxcfs: '{shown}' failed ({status}); it runs again after the next change\n");
         // The watch matters more than its warning.
         text::write(&mut io::stderr(), &warning).ok();
     }
+    // For `systemctl status` and `pvecm doctor`.
+    sd_notify::notify(&[sd_notify::NotifyState::Status(&failure)]).ok();
     Ok(())
 }
 
