@@ -27,8 +27,8 @@ fn main() -> ExitCode {
             };
         }
     };
-    if let Some(command) = &cli.command {
-        return tools::run(command).into();
+    if let Some(code) = tools::run_line(&cli) {
+        return code.into();
     }
     let parent = if cli.foreground {
         Parent::none()

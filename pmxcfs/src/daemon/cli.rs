@@ -2,7 +2,8 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
-use clap::{Parser, error::ErrorKind};
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, error::ErrorKind};
+use corosync_os::cli::{JSON, json_option, nearest, with_both_spellings};
 
 use super::commands::Command;
 
@@ -60,7 +61,8 @@ check' and 'pmxcfs repair'.";
     long_about = LONG_ABOUT,
     after_long_help = AFTER_HELP,
     disable_help_subcommand = true,
-    args_conflicts_with_subcommands = true
+    args_conflicts_with_subcommands = true,
+    mut_subcommands = |command| with_both_spellings(with_json(command))
 )]
 pub struct Cli {
     /// Log debug messages; the file .debug in the mounted tree switches them at run time
@@ -138,9 +140,30 @@ pub struct Cli {
     #[arg(hide = true)]
     extra: Vec<String>,
 
+    #[arg(skip)]
+    is_json: bool,
+
     /// A database command to run instead of the daemon.
     #[command(subcommand)]
     pub command: Option<Command>,
+}
+
+/// Adds `--json` to the commands that show something and have no field for it.
+fn with_json(command: clap::Command) -> clap::Command {
+    let command = command.mut_subcommands(with_json);
+    let has_it = command.get_arguments().any(|arg| arg.get_id() == JSON);
+    match command.get_name() {
+        "check" | "ls" | "cat" | "show" | "diff" if !has_it => command.arg(json_option()),
+        _ => command,
+    }
+}
+
+/// Whether the last command of a line has `--json`.
+fn is_json(matches: &ArgMatches) -> bool {
+    match matches.subcommand() {
+        Some((_, below)) => is_json(below),
+        None => matches!(matches.try_get_one(JSON), Ok(Some(true))),
+    }
 }
 
 /// Anyone who reaches the port can read the metrics, so it is not offered to other hosts.
@@ -168,7 +191,13 @@ pub struct Stop {
 /// # Errors
 /// [`Stop`] for `--help`, `--version` and invalid arguments.
 pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, Stop> {
-    let cli = Cli::try_parse_from(args).map_err(|error| match error.kind() {
+    let parsed = Cli::command()
+        .try_get_matches_from(args)
+        .and_then(|matches| {
+            let is_json = is_json(&matches);
+            Cli::from_arg_matches(&matches).map(|cli| Cli { is_json, ..cli })
+        });
+    let cli = parsed.map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Stop {
             code: 0,
             text: error.to_string(),
@@ -187,8 +216,11 @@ pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, 
             text: format!("option parsing failed: {error}"),
         },
     })?;
-    if !cli.extra.is_empty() {
-        let text = "too many arguments\n".to_owned();
+    if let Some(word) = cli.extra.first() {
+        let all = Cli::command();
+        let near = nearest(word, all.get_subcommands().map(clap::Command::get_name));
+        let near = near.map(|name| format!("Did you mean 'pmxcfs {name}'?\n"));
+        let text = format!("too many arguments\n{}", near.unwrap_or_default());
         return Err(Stop {
             code: EXIT_FAILURE,
             text,
@@ -198,6 +230,11 @@ pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, 
 }
 
 impl Cli {
+    /// Whether the command is to print JSON.
+    pub(crate) fn is_json(&self) -> bool {
+        self.is_json
+    }
+
     /// Path of the PID file.
     #[must_use]
     pub fn pid_path(&self) -> PathBuf {
@@ -243,6 +280,37 @@ mod tests {
         for odd in [&["-l", "check"][..], &["chekc"], &["x", "check"]] {
             assert_eq!(args(odd).unwrap_err().code, 255, "{odd:?}");
         }
+    }
+
+    #[test]
+    fn json_has_two_spellings() {
+        for line in [
+            "check",
+            "ls",
+            "cat a",
+            "conflicts",
+            "conflicts show",
+            "history diff a",
+            "history show a 1",
+            "watch a",
+        ] {
+            let with = |options: &str| {
+                let line = format!("{line} {options}");
+                args(&line.split_whitespace().collect::<Vec<_>>()).unwrap()
+            };
+            let (one, other) = (with("--json"), with("--output-format json"));
+            assert!(
+                one.is_json && !with("--output-format text").is_json,
+                "{line}"
+            );
+            assert_eq!(format!("{one:?}"), format!("{other:?}"));
+        }
+    }
+
+    #[test]
+    fn typo_leads_to_nearest_command() {
+        let text = args(&["histroy", "a"]).unwrap_err().text;
+        assert!(text.ends_with("Did you mean 'pmxcfs history'?\n"), "{text}");
     }
 
     #[test]

@@ -196,6 +196,7 @@ fn put(path: &Path, data: &[u8], mode: u32, out: &mut dyn Write) -> Result<()> {
 
 fn systemctl(action: &str, units: &[&str]) -> Result<()> {
     let command = format!("systemctl {action} {}", units.join(" "));
+    let _waiting = super::waiting(&format!("'{command}'"));
     let status = Command::new("systemctl").arg(action).args(units).status();
     if !status
         .with_context(|| format!("cannot run '{command}'"))?

@@ -1,87 +1,140 @@
 //! `pmxcfs check`, `ls` and `cat`: read a database without changing it.
 
-use std::{collections::BTreeMap, ffi::OsStr, io::Write, path::Path};
+use std::{collections::BTreeMap, ffi::OsStr, fmt, io::Write, path::Path};
 
 use anyhow::{Context as _, Result, bail};
+use serde_json::{Value, json};
 
 use super::{Database, EXIT_ODD, EXIT_REFUSED, paths::tree_path, time::utc};
 use crate::{
     fs::{dir_mode, file_mode},
     memdb::{Inode, RowRef, Tree, TreeEntry, join, printable},
-    store::{self, Refusal, Source, StoreError},
+    store::{self, Refusal, Report, Source, StoreError},
 };
 
+/// The result of `check`.
+#[derive(Debug, Default)]
+pub(super) struct Verdict {
+    pub(super) code: u8,
+    /// What was checked, if that is only a part of a backup.
+    part: Option<String>,
+    errors: Vec<String>,
+    warnings: Vec<String>,
+    /// The last lines of the text.
+    summary: String,
+    /// Version, entries and guests of a tree that the daemon accepts.
+    counts: Option<(u64, u64, usize)>,
+}
+
+impl Verdict {
+    pub(super) fn document(&self) -> Value {
+        json!({
+            "usable": self.code != EXIT_REFUSED,
+            "part": self.part,
+            "errors": self.errors,
+            "warnings": self.warnings,
+            "summary": self.summary,
+            "version": self.counts.map(|it| it.0),
+            "entries": self.counts.map(|it| it.1),
+            "guests": self.counts.map(|it| it.2),
+        })
+    }
+}
+
 pub(super) fn check(database: &Database, out: &mut dyn Write) -> Result<u8> {
+    let verdict = verdict(database)?;
+    if let Some(part) = &verdict.part {
+        writeln!(out, "{part}")?;
+    }
+    for error in &verdict.errors {
+        writeln!(out, "error: {error}")?;
+    }
+    for warning in &verdict.warnings {
+        writeln!(out, "warning: {warning}")?;
+    }
+    writeln!(out, "{}", verdict.summary)?;
+    Ok(verdict.code)
+}
+
+pub(super) fn verdict(database: &Database) -> Result<Verdict> {
     let path = database.path.display();
     if database.path != Path::new("-") && !database.path.exists() {
         bail!("cannot check '{path}': there is no such file");
     }
     let source = database.source()?;
     if let Some(damage) = &source.damage {
-        writeln!(out, "error: {damage}")?;
-        writeln!(out, "'{path}': not whole; {}", database.salvage_advice())?;
-        return Ok(EXIT_REFUSED);
+        return Ok(Verdict {
+            code: EXIT_REFUSED,
+            errors: vec![damage.to_string()],
+            summary: format!("'{path}': not whole; {}", database.salvage_advice()),
+            ..Verdict::default()
+        });
     }
-    if let Some(part) = &source.part {
-        writeln!(out, "{part}")?;
-    }
-    let report = match database.check_source(&source) {
+    let verdict = match database.check_source(&source) {
         Ok(report) if report.tree.entries().is_empty() && source.is_unpacked() => {
             bail!("cannot check '{path}': it holds no entries")
         }
-        Ok(report) => report,
-        Err(StoreError::Refused(refusal)) => return refused(database, &source, &refusal, out),
+        Ok(report) => accepted(database, &report),
+        Err(StoreError::Refused(refusal)) => refused(database, &source, &refusal),
         Err(error) => bail!("cannot check '{path}': {}", error.chain()),
     };
-    for issue in &report.issues {
-        let place = report.tree.path_of(issue.row.parent);
-        let place = place.filter(|place| !place.is_empty());
-        let place = place.map_or_else(String::new, |place| {
-            format!(" (in '{}')", printable(&place))
-        });
-        writeln!(out, "warning: {issue}{place}")?;
-    }
-    for note in &report.notes {
-        writeln!(out, "warning: {note}")?;
-    }
-    let tree = &report.tree;
-    let (entries, guests) = (tree.entry_count() - 1, tree.guests().iter().count());
-    let version = tree.root().version;
-    let is_good = report.issues.is_empty() && report.notes.is_empty();
-    let verdict = if is_good {
-        "good"
-    } else {
-        "the daemon starts with it; 'pmxcfs repair' removes the warnings"
-    };
-    writeln!(
-        out,
-        "'{path}': {verdict}; version {version}, {entries} entries, {guests} guests"
-    )?;
-    Ok(if is_good { 0 } else { EXIT_ODD })
+    let part = source.part.as_ref().map(ToString::to_string);
+    Ok(Verdict { part, ..verdict })
 }
 
-fn refused(
-    database: &Database,
-    source: &Source,
-    refusal: &Refusal,
-    out: &mut dyn Write,
-) -> Result<u8> {
+fn accepted(database: &Database, report: &Report) -> Verdict {
+    let tree = &report.tree;
+    let issues = report.issues.iter().map(|issue| {
+        match tree.path_of(issue.row.parent).filter(|it| !it.is_empty()) {
+            Some(place) => format!("{issue} (in '{}')", printable(&place)),
+            None => issue.to_string(),
+        }
+    });
+    let warnings: Vec<_> = issues
+        .chain(report.notes.iter().map(ToString::to_string))
+        .collect();
+    let (entries, guests) = (tree.entry_count() - 1, tree.guests().iter().count());
+    let (path, version) = (database.path.display(), tree.root().version);
+    let (code, verdict) = match warnings.is_empty() {
+        true => (0, "good"),
+        false => (
+            EXIT_ODD,
+            "the daemon starts with it; 'pmxcfs repair' removes the warnings",
+        ),
+    };
+    Verdict {
+        code,
+        warnings,
+        summary: format!(
+            "'{path}': {verdict}; version {version}, {entries} entries, {guests} guests"
+        ),
+        counts: Some((version, entries, guests)),
+        ..Verdict::default()
+    }
+}
+
+fn refused(database: &Database, source: &Source, refusal: &Refusal) -> Verdict {
     // Searching a damaged file for rows takes long.
     let has_rows = refusal.problems.iter().any(|it| it.row().is_some());
     let places = match has_rows {
         true => Places::new(&source.database),
         false => Places::default(),
     };
-    for problem in &refusal.problems {
-        let place = places.of_row(problem.row());
-        writeln!(out, "error: {problem}{place}")?;
+    let problems = refusal.problems.iter();
+    let errors = problems.map(|it| format!("{it}{}", places.of_row(it.row())));
+    let advice: &dyn fmt::Display = match source.is_unpacked() {
+        true => &database.salvage_advice(),
+        false => &refusal.recovery(),
+    };
+    Verdict {
+        code: EXIT_REFUSED,
+        errors: errors.collect(),
+        summary: format!(
+            "'{}': the daemon rejects it\n{advice}",
+            database.path.display()
+        ),
+        ..Verdict::default()
     }
-    writeln!(out, "'{}': the daemon rejects it", database.path.display())?;
-    match source.is_unpacked() {
-        true => writeln!(out, "{}", database.salvage_advice())?,
-        false => writeln!(out, "{}", refusal.recovery())?,
-    }
-    Ok(EXIT_REFUSED)
 }
 
 /// Paths of rows that do not form a tree, as far as they can be determined.
@@ -131,7 +184,7 @@ pub(super) fn list(
     database: &Database,
     path: &OsStr,
     is_recursive: bool,
-    out: &mut dyn Write,
+    out: &mut dyn FnMut(Listed<'_>) -> Result<()>,
 ) -> Result<()> {
     let content = database.content()?;
     content.warn(database);
@@ -144,12 +197,17 @@ pub(super) fn list(
     content.check_whole(database)
 }
 
-fn list_tree(tree: &Tree, path: &[u8], is_recursive: bool, out: &mut dyn Write) -> Result<()> {
+fn list_tree(
+    tree: &Tree,
+    path: &[u8],
+    is_recursive: bool,
+    out: &mut dyn FnMut(Listed<'_>) -> Result<()>,
+) -> Result<()> {
     let found = tree.lookup(path);
     let found =
         found.with_context(|| format!("cannot list '{}': no such file", printable(path)))?;
     match found {
-        Some(file) if !file.is_dir() => line(tree, file, false, out),
+        Some(file) if !file.is_dir() => out(Listed::new(tree, file, false)),
         found => {
             let dir = found.map_or(Inode::ROOT, |entry| entry.inode);
             let mut waiting = vec![dir];
@@ -160,7 +218,7 @@ fn list_tree(tree: &Tree, path: &[u8], is_recursive: bool, out: &mut dyn Write) 
                     .flat_map(|names| names.values());
                 let children: Vec<_> = children.filter_map(|inode| tree.get(*inode)).collect();
                 for entry in &children {
-                    line(tree, entry, is_recursive, out)?;
+                    out(Listed::new(tree, entry, is_recursive))?;
                 }
                 if is_recursive {
                     let dirs = children.iter().rev().filter(|entry| entry.is_dir());
@@ -172,25 +230,60 @@ fn list_tree(tree: &Tree, path: &[u8], is_recursive: bool, out: &mut dyn Write) 
     }
 }
 
-/// Prints one line in the style of `ls -l`.
-fn line(tree: &Tree, entry: &TreeEntry, with_path: bool, out: &mut dyn Write) -> Result<()> {
-    let path = tree.path_of(entry.inode).unwrap_or_default();
-    let (kind, mode) = if entry.is_dir() {
-        ('d', dir_mode(&path, true))
-    } else {
-        ('-', file_mode(&path, true))
-    };
-    let bit = |at: u16| {
-        if mode >> (8 - at) & 1 == 1 {
-            ['r', 'w', 'x'][usize::from(at % 3)]
-        } else {
-            '-'
+/// An entry of a listing; as text, a line in the style of `ls -l`.
+pub(super) struct Listed<'a> {
+    entry: &'a TreeEntry,
+    path: Vec<u8>,
+    with_path: bool,
+}
+
+impl<'a> Listed<'a> {
+    fn new(tree: &Tree, entry: &'a TreeEntry, with_path: bool) -> Self {
+        let path = tree.path_of(entry.inode).unwrap_or_default();
+        Self {
+            entry,
+            path,
+            with_path,
         }
-    };
-    let bits: String = (0..9).map(bit).collect();
-    let name = if with_path { &path } else { &*entry.name };
-    let (size, time, name) = (entry.size(), utc(entry.mtime), printable(name));
-    Ok(writeln!(out, "{kind}{bits} {size:>8} {time} {name}")?)
+    }
+
+    fn mode(&self) -> u16 {
+        match self.entry.is_dir() {
+            true => dir_mode(&self.path, true),
+            false => file_mode(&self.path, true),
+        }
+    }
+
+    pub(super) fn document(&self) -> Value {
+        let path = str::from_utf8(&self.path).map_or_else(|_| printable(&self.path), str::to_owned);
+        json!({
+            "path": path,
+            "type": if self.entry.is_dir() { "directory" } else { "file" },
+            "mode": format!("{:04o}", self.mode()),
+            "size": self.entry.size(),
+            "mtime": self.entry.mtime,
+            "version": self.entry.version,
+        })
+    }
+}
+
+impl fmt::Display for Listed<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (entry, mode) = (self.entry, self.mode());
+        let kind = if entry.is_dir() { 'd' } else { '-' };
+        let bit = |at: u16| match mode >> (8 - at) & 1 {
+            1 => ['r', 'w', 'x'][usize::from(at % 3)],
+            _ => '-',
+        };
+        let bits: String = (0..9).map(bit).collect();
+        let name = if self.with_path {
+            &self.path
+        } else {
+            &*entry.name
+        };
+        let (size, time, name) = (entry.size(), utc(entry.mtime), printable(name));
+        write!(f, "{kind}{bits} {size:>8} {time} {name}")
+    }
 }
 
 pub(super) fn print(database: &Database, path: &OsStr, out: &mut dyn Write) -> Result<()> {

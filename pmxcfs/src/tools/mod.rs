@@ -17,6 +17,7 @@ mod paths;
 mod repair;
 mod replace;
 mod rollback;
+mod shown;
 mod time;
 mod watch;
 
@@ -27,13 +28,16 @@ use std::{
 };
 
 use anyhow::{Result, anyhow};
-use corosync_os::text;
+use corosync_os::{cli::Waiting, text};
 
 use self::copies::Extent;
 pub use self::{conflicts::count as count_conflicts, history::PathHistory, watch::run_with_input};
 use crate::{
     address::node_name,
-    daemon::{Command, cli::EXIT_FAILURE},
+    daemon::{
+        Command,
+        cli::{Cli, EXIT_FAILURE},
+    },
     files,
     memdb::Tree,
     store::{self, DB_FILE, InstanceLock, LockError, Report, StoreError},
@@ -114,8 +118,18 @@ pub(crate) fn readable_tree(path: &Path) -> Result<Tree> {
 /// Runs a command; returns the exit code of the program.
 #[must_use]
 pub fn run(command: &Command) -> u8 {
+    run_as(command, false)
+}
+
+/// Like [`run`], for the command of a command line, if it has one, in the format that it asks for.
+#[must_use]
+pub fn run_line(cli: &Cli) -> Option<u8> {
+    Some(run_as(cli.command.as_ref()?, cli.is_json()))
+}
+
+fn run_as(command: &Command, is_json: bool) -> u8 {
     let mut out = io::stdout().lock();
-    let done = execute(command, &mut out);
+    let done = shown::execute(command, is_json, &mut out);
     match done.and_then(|code| Ok(out.flush().map(|()| code)?)) {
         Ok(code) => code,
         Err(error) if is_broken_pipe(&error) => 0,
@@ -160,7 +174,9 @@ fn execute(command: &Command, out: &mut dyn io::Write) -> Result<u8> {
             database,
         } => {
             let database = Database::new(database.path());
-            inspect::list(&database, path, *recursive, out)
+            inspect::list(&database, path, *recursive, &mut |entry| {
+                Ok(writeln!(out, "{entry}")?)
+            })
         }
         Command::Cat { path, database } => {
             inspect::print(&Database::new(database.path()), path, out)
@@ -194,6 +210,13 @@ fn execute(command: &Command, out: &mut dyn io::Write) -> Result<u8> {
         Command::Watch(options) => watch::run(options, out),
     };
     done.map(|()| 0)
+}
+
+/// Prints "waiting for `what`..." on standard error, unless the result is dropped within two seconds.
+fn waiting(what: &str) -> Waiting {
+    Waiting::begin(what, |line| {
+        text::write(&mut io::stderr(), &format!("pmxcfs: {line}\n")).ok();
+    })
 }
 
 /// Whether the reader of the output has closed the pipe.
