@@ -36,7 +36,8 @@ const BACKLOG: u32 = 128;
 pub fn run(host: &Host, args: &Serve) -> CommandResult {
     log_to_stderr();
     // The first certificate needs quorum. If there is none in time, the server says what is missing.
-    if cert::fingerprint(host, host.name.as_str()).is_err()
+    if !host.has_proxmox_ve()
+        && cert::fingerprint(host, host.name.as_str()).is_err()
         && pve::state(&host.paths) == State::ReadOnly
     {
         drop(updatecerts::update_node(host, UpdateOptions::default()));
@@ -97,6 +98,10 @@ async fn serve_at(server: Arc<Server>, host: Host, at: SocketAddr) -> CommandRes
 
 /// Takes the turns of the upkeep. A reload says that the node's name or address may have changed.
 async fn keep(host: Host, mut reload: Signal) {
+    // Its services renew keys and certificates, and `pvecm-rs-catch-up` does the rest.
+    if host.has_proxmox_ve() {
+        return;
+    }
     let mut started = spawn_blocking(move || Upkeep::new(host)).await;
     while let Ok(mut upkeep) = started {
         tokio::select! {
