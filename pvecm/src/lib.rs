@@ -4,11 +4,11 @@
 //!
 //! | layer | module | owns |
 //! |---|---|---|
-//! | entrances | [`cli`], [`serve`] | the command line; the API over HTTPS |
+//! | entry points | [`cli`], [`serve`] | the command line; the API over HTTPS |
 //! | changes | [`change`] | what changes a node or its cluster, and rolls it back |
 //! | diagnosis | [`doctor`] | checks of the node and its cluster, with a fix for each problem |
 //! | the node | [`host`] | files, services, keys, databases, Corosync, other nodes |
-//! | texts and values | [`cluster`] | what all members of a cluster agree on |
+//! | data | [`cluster`] | what all members of a cluster agree on |
 //!
 //! [`error`] has the errors and exit codes of all layers.
 

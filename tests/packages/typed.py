@@ -19,6 +19,8 @@ ANSWERS = {
     rb"\(yes/no\)\? $": b"yes",
     rb"\[Y/n\] $": b"Y",
 }
+# Printed only by a step that takes long.
+SLOW = re.compile(r"waiting for (?!quorum\.).*\.\.\.")
 # What differs between two runs.
 VARYING = [
     (r"([0-9A-F]{2}:){31}[0-9A-F]{2}", "FINGERPRINT"),
@@ -66,7 +68,8 @@ def type_in(init, command):
                 seen = len(output)
                 os.write(terminal, answer + b"\n")
     os.waitpid(child, 0)
-    return [line.rstrip() for line in output.decode().replace("\r", "").splitlines()]
+    lines = [line.rstrip() for line in output.decode().replace("\r", "").splitlines()]
+    return [line for line in lines if not SLOW.fullmatch(line)]
 
 
 def normalise(lines):

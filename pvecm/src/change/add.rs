@@ -19,6 +19,7 @@ use crate::host::remote::connection::ssh_program;
 use crate::host::remote::info::JoinInfo;
 use crate::host::remote::over_ssh::SshPeer;
 use crate::host::remote::peer::{Peer, Request};
+use crate::host::services::need_units;
 use crate::host::system::{Machine, ThisMachine};
 use crate::host::terminal::secret::{self, Prompt, Secret};
 use crate::host::{Host, clusterconf};
@@ -108,6 +109,7 @@ impl Joining<'_> {
     /// Writes a task log of `work`, except for dry runs.
     fn as_task(self, work: impl FnOnce(Self) -> CommandResult) -> CommandResult {
         need_root()?;
+        need_units()?;
         if self.args.dry_run {
             return work(self);
         }

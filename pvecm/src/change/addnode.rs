@@ -19,7 +19,7 @@ use crate::host::keys::updatecerts;
 use crate::host::lock::{ClusterLock, NodeLock};
 use crate::host::remote::info::Admitted;
 use crate::host::system::{Machine, ThisMachine, await_version, online_nodes, poll_for};
-use crate::host::terminal::output::notice;
+use crate::host::terminal::output::{notice, waiting};
 use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, files, pve, wait};
 
@@ -227,6 +227,7 @@ fn in_turn<L>(
     mut is_turn: impl FnMut() -> bool,
     mut lock: impl FnMut() -> CommandResult<L>,
 ) -> CommandResult<L> {
+    let _waiting = waiting("other nodes to finish joining");
     let end = wait::now() + timeout;
     loop {
         let left = end.saturating_duration_since(wait::now());

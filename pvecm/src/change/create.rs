@@ -18,8 +18,9 @@ use crate::host::corosync::ring;
 use crate::host::database::FILES;
 use crate::host::files::{KEY, PUBLIC, failed};
 use crate::host::network::{local_addresses, resolve};
-use crate::host::services::{FILE_SYSTEM, MESSAGING, Verb};
+use crate::host::services::{FILE_SYSTEM, MESSAGING, Verb, need_units};
 use crate::host::system::{ThisMachine, poll_for, wait_for_writable};
+use crate::host::terminal::output::waiting;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, pve};
 
@@ -61,6 +62,7 @@ pub struct Create {
 /// If a check or a step fails; this node is then restored to its previous state.
 pub fn run(host: &Host, args: &Create) -> CommandResult {
     need_root()?;
+    need_units()?;
     let name = args.clustername.to_string();
     if args.dry_run {
         let text = check(host, args)?;
@@ -260,6 +262,7 @@ impl Creation<'_> {
             let cluster = pve::members(&host.paths).ok()?.cluster?;
             (cluster.quorate == 1).then_some(())
         };
+        let _waiting = waiting("quorum in the new cluster");
         poll_for(machine, MEMBERS_TIMEOUT, is_quorate)?.ok_or_else(|| {
             CommandError::failed(
                 "the cluster file system runs, but not in the new cluster: see 'journalctl -u pve-cluster'",

@@ -20,7 +20,7 @@ use crate::cluster::two_node;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::system::{Machine, ThisMachine, await_version, online_nodes};
-use crate::host::terminal::output::{notice, progress};
+use crate::host::terminal::output::{notice, progress, waiting};
 use crate::host::{Host, clusterconf, pve, wait};
 
 /// `delnode`.
@@ -359,6 +359,7 @@ fn running_id(
 /// Stops the Corosync of a node.
 fn kill_node(machine: &dyn Machine, id: u32) -> CommandResult<Vec<String>> {
     machine.ring().kill(id)?;
+    let _waiting = waiting(&format!("node {id} to leave the ring"));
     let gone = || (!machine.ring().is_joined(id).unwrap_or(true)).then_some(());
     wait::until(machine.time_limit(TIMEOUT), gone).ok_or_else(|| {
         CommandError::failed(format!("node {id} is still in the ring of this node"))

@@ -15,7 +15,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::lock::ClusterLock;
 use crate::host::network::local_addresses;
 use crate::host::system::{ThisMachine, online_nodes};
-use crate::host::terminal::output::show;
+use crate::host::terminal::output::{progress, show};
 use crate::host::{Host, clusterconf, pve};
 
 /// `link`.
@@ -37,7 +37,7 @@ pub enum LinkAction {
         /// Link number
         #[arg(value_parser = clap::value_parser!(u8).range(0..=7))]
         number: u8,
-        /// NODE=ADDRESS of each node
+        /// Address of each node on the link, for example n1=10.1.0.11 n2=10.1.0.12
         #[arg(required = true, value_name = "NODE=ADDRESS")]
         addresses: Vec<String>,
         /// Priority; the link with the highest one carries the traffic
@@ -73,6 +73,27 @@ pub enum LinkAction {
     },
 }
 
+impl LinkAction {
+    /// The last line of a change that has succeeded.
+    fn done(&self) -> String {
+        let what = match self {
+            Self::Add { number, .. } => format!("link {number} is added"),
+            Self::Remove { number, .. } => format!("link {number} is removed"),
+            Self::SetAddress {
+                number,
+                node,
+                address,
+            } => {
+                format!("'{node}' has the address {address} on link {number}")
+            }
+            Self::SetPriority { number, priority } => {
+                format!("link {number} has the priority {priority}")
+            }
+        };
+        format!("{what}; all online nodes have applied that, and are reachable on all links")
+    }
+}
+
 /// The answer if there is nothing to change.
 const NOTHING: &str = "already configured: nothing to do\n";
 
@@ -101,6 +122,7 @@ pub fn run(host: &Host, args: &LinkChange) -> CommandResult {
             return print_plan(&rollout);
         }
         rollout.run(lock)?;
+        progress(&args.action.done());
         report_offline(&conf, &online);
         Ok(())
     };

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
+use crate::host::terminal::output::waiting;
 use crate::host::wait::until;
 use crate::host::{Host, clusterconf, pve};
 
@@ -50,6 +51,7 @@ pub fn on_probation(conf: &ClusterConf, name: &str) -> Vec<String> {
 /// reached. Changing the configuration while they are joining would keep them out: Corosync exits
 /// when it joins a ring whose configuration is newer than its own.
 pub fn await_others(host: &Host, name: &str, mut is_off: impl FnMut() -> bool) {
+    let _waiting = waiting("other nodes to finish joining");
     until(ON_THE_WAY, || {
         let conf = clusterconf::read(host).ok()?;
         let members = pve::members(&host.paths).ok()?;

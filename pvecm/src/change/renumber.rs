@@ -20,6 +20,7 @@ use crate::host::files::{self, PUBLIC};
 use crate::host::pve::{self, State};
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::system::{ThisMachine, online_nodes, poll_for, reload_api};
+use crate::host::terminal::output::waiting;
 use crate::host::{Host, clusterconf};
 
 /// How long to wait for the nodes that have moved already.
@@ -120,7 +121,10 @@ impl<'a> Renumbered<'a> {
     fn finish(&mut self) -> CommandResult {
         let Node { host, machine } = self.node;
         let is_quorate = || machine.ring().is_quorate(host).then_some(());
-        if poll_for(machine, QUORUM, is_quorate)?.is_some() {
+        let quorum = waiting("quorum");
+        let found = poll_for(machine, QUORUM, is_quorate)?;
+        drop(quorum);
+        if found.is_some() {
             self.node.update_files()?;
             machine.report(
                 "this node has quorum again; run the same command on the nodes that are offline",

@@ -7,13 +7,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use corosync_os::cli::PATIENCE;
+
 use super::diff::version_change;
 use super::step::{self, Change, FailedChange, Node, Step};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::{CommandError, CommandResult};
 use crate::host::lock::ClusterLock;
 use crate::host::system::{Machine, poll_for};
-use crate::host::terminal::output::notice;
+use crate::host::terminal::output::{notice, waiting};
 use crate::host::undo::transaction::Transaction;
 use crate::host::{clusterconf, wait};
 
@@ -50,6 +52,7 @@ impl Rollout<'_> {
             return Ok(());
         };
         let mut down = Vec::new();
+        let _waiting = waiting("the links that stay to come up");
         let all_up = poll_for(self.node.machine, SETTLING, || {
             let found = self.staying_down(first);
             let is_decided = found.as_ref().map_or(true, Vec::is_empty);
@@ -122,6 +125,7 @@ impl Rollout<'_> {
         notice("not all nodes have applied the change; rolling back");
         let mut missing = Vec::new();
         // An interrupted user must still learn how it ended.
+        let _waiting = waiting("all nodes to apply the old configuration");
         let applied = wait::until(machine.time_limit(TIMEOUT), || {
             missing = pending(machine, &back, self.online);
             missing.is_empty().then_some(())
@@ -198,9 +202,15 @@ pub(super) fn await_applied(
     machine: &dyn Machine,
     mut pending: impl FnMut() -> Vec<String>,
 ) -> CommandResult {
-    let mut missing = Vec::new();
+    let (start, mut missing, mut reported) = (wait::now(), Vec::new(), Vec::new());
     let applied = poll_for(machine, TIMEOUT, || {
         missing = pending();
+        let waited = wait::now() - start;
+        if waited >= PATIENCE && !missing.is_empty() && missing != reported {
+            let left = TIMEOUT.saturating_sub(waited).as_secs();
+            notice(&format!("waiting up to {left} s: {}", missing.join("; ")));
+            reported.clone_from(&missing);
+        }
         missing.is_empty().then_some(())
     })?;
     applied.ok_or_else(|| CommandError::failed(missing.join("\n")))
@@ -274,8 +284,7 @@ fn unreachable(
 pub(super) fn report_offline(conf: &ClusterConf, online: &[NodeEntry]) {
     for node in conf.nodes().iter().filter(|node| !online.contains(node)) {
         notice(&format!(
-            "node '{}' is offline: when it is back, copy /etc/pve/corosync.conf from another node to \
-             /etc/corosync/corosync.conf there, then 'systemctl restart corosync'",
+            "node '{}' is offline: if it does not rejoin when it is back, run 'pvecm catch-up' there",
             node.name
         ));
     }

@@ -16,13 +16,15 @@
 
 use std::fmt;
 
+use corosync_os::cli::colour;
+
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::keys::updatecerts::{UpdateOptions, own_files};
 use crate::host::lock::ClusterLock;
 use crate::host::services::{FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::system::{Machine, wait_for_writable};
-use crate::host::terminal::output::{notice, show};
+use crate::host::terminal::output::{notice, show_coloured};
 use crate::host::undo::transaction::Transaction;
 use crate::host::undo::{journal, rollback};
 
@@ -248,7 +250,7 @@ pub fn plan<'a, C: Change<'a>>(change: &C) -> Vec<String> {
 /// If the output is closed.
 pub fn show_plan(steps: &[String]) -> CommandResult {
     let lines: Vec<String> = steps.iter().map(|step| format!("would {step}\n")).collect();
-    show(&lines.concat())
+    show_coloured(&lines.concat(), colour::of_diff)
 }
 
 /// Makes the steps of the user's `command`. If one fails, or the command is interrupted, they are

@@ -14,7 +14,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::files::{self, SECRET};
 use crate::host::pve::{self, State};
 use crate::host::remote::peer::Facts;
-use crate::host::terminal::output::notice;
+use crate::host::terminal::output::{notice, waiting};
 use crate::host::wait::until;
 use crate::host::{Host, clusterconf};
 
@@ -57,6 +57,7 @@ pub(crate) fn give_back_votes(host: &Host) {
         let cluster = pve::members(&host.paths).ok()?.cluster?;
         (cluster.version >= version).then_some(())
     };
+    let _waiting = waiting("the cluster to withdraw the vote of this node");
     match probation::revoke(host, own) {
         Ok(version) => drop(until(TIMEOUT, || is_taken(version))),
         Err(failure) => notice(&format!(

@@ -41,7 +41,8 @@ Exit codes:
     infer_subcommands = true,
     infer_long_args = true,
     disable_help_subcommand = true,
-    max_term_width = 100
+    max_term_width = 100,
+    mut_subcommands = super::views::complete
 )]
 pub struct Cli {
     /// What to do.
@@ -63,7 +64,7 @@ pub enum Command {
     /// while it was powered off first leaves its old cluster, as with 'pvecm leave', once all checks have
     /// passed.
     Readd(Readd),
-    /// Add a node to the cluster's configuration (run on a member by the joining node).
+    /// Add a node to the configuration (run on a member by the joining node).
     Addnode(Addnode),
     /// Remove a node from the cluster.
     Delnode(Delnode),
@@ -114,7 +115,7 @@ pub enum Command {
     JoinInfo(JoinInfo),
     /// Serve the cluster's API over HTTPS.
     Serve(Serve),
-    /// Change the links of the running cluster.
+    /// List or change the links of the running cluster.
     Link(LinkChange),
     /// Change the address or name of this node in the running cluster.
     Node(NodeChange),
@@ -143,7 +144,7 @@ pub enum Command {
     /// that they work while /etc/pve is not mounted. Keys that are added to or removed from one of the
     /// files are added to or removed from the other. The service 'pvecm-ssh-keys' does this all the time.
     SshKeys(SshKeys),
-    /// Report when a problem begins or ends: quorum, nodes, their mounts, links, QDevice.
+    /// Report when a problem begins or ends: quorum, nodes, mounts, links, QDevice.
     ///
     /// Starts with the problems that there are, and continues until it is stopped. A problem counts when it
     /// has lasted for a second.
@@ -155,7 +156,7 @@ pub enum Command {
     /// Run the same command on each node, in any order; it needs no quorum. It changes corosync.conf and
     /// /etc/hosts, and restarts the services. Can be repeated, and undone with OLD and NEW exchanged.
     Renumber(Renumber),
-    /// Fetch the corosync.conf that this node has missed while it was away, and restart Corosync.
+    /// Fetch a corosync.conf that this node has missed, and restart Corosync.
     ///
     /// Asks the other nodes over SSH. A node that was removed takes nothing. The service 'pvecm-serve' does
     /// this by itself while the node has no quorum.

@@ -4,6 +4,7 @@
 //! booleans. Older scripts use names that it no longer has.
 
 use clap::{Arg, ArgAction, Command};
+use corosync_os::cli::JSON;
 
 use crate::cluster::value::boolean;
 
@@ -134,7 +135,10 @@ impl LegacyArgs {
             Some(value) => boolean(value)
                 .ok_or_else(|| format!("Option {name}: '{value}' is neither true nor false"))?,
         };
-        if on {
+        if on && long == JSON {
+            // So that the last of the two spellings counts, before or after an action.
+            self.put("output-format", "--output-format=json".to_owned());
+        } else if on {
             self.put(long, format!("--{long}"));
         } else {
             self.remove(long);

@@ -6,6 +6,7 @@
 //! | `commands` | the commands that change nothing of the node |
 //! | `legacy_args` | spellings accepted for compatibility with Proxmox VE and its older versions |
 //! | `usage` | help and error messages |
+//! | `views` | requests that [`Command`] cannot express |
 
 mod args;
 pub(crate) mod commands;
@@ -13,18 +14,21 @@ mod legacy_args;
 #[cfg(test)]
 mod tests;
 mod usage;
+mod views;
 
-use clap::Parser as _;
+use clap::CommandFactory as _;
 use clap::error::ErrorKind;
 
 pub use args::*;
 
 use self::legacy_args::LegacyArgs;
 use self::usage::Fault;
+use self::views::Request;
 use crate::change;
 use crate::error::{CommandResult, code};
 use crate::host::Host;
 use crate::host::keys::token::JoinToken;
+use crate::host::terminal::output::{notice, prompt, show};
 
 #[doc(hidden)]
 pub use crate::released::in_cli::*;
@@ -64,11 +68,49 @@ impl Stop {
     }
 }
 
+/// Runs a command line without the program name, and prints its messages. Returns the exit code.
+#[must_use]
+pub fn main(args: &[String]) -> u8 {
+    let (request, warnings) = match request(args) {
+        Ok(parsed) => parsed,
+        Err(stop) => {
+            // If this fails, there is no way to report it.
+            match stop.code {
+                code::OK => drop(show(&stop.text)),
+                _ => prompt(&stop.text),
+            }
+            return stop.code;
+        }
+    };
+    for warning in &warnings {
+        notice(warning);
+    }
+    let Err(failure) = request.run() else {
+        return code::OK;
+    };
+    let text = failure.to_string();
+    if !text.is_empty() {
+        notice(&text);
+    }
+    failure.code()
+}
+
 /// Parses a command line without the program name.
 ///
 /// # Errors
-/// If it requests help, or is invalid.
+/// If it requests help, is invalid, or can only be run by [`main`].
 pub fn parse(args: &[String]) -> Result<Parsed, Stop> {
+    match request(args)? {
+        (Request::Command(cli), warnings) => Ok(Parsed {
+            cli: *cli,
+            warnings,
+        }),
+        _ => Err(Stop::usage("only the program pvecm runs this command\n")),
+    }
+}
+
+/// What a command line asks for, with notes about outdated spellings.
+fn request(args: &[String]) -> Result<(Request, Vec<String>), Stop> {
     // Wherever it stands, it would be quoted in a message or sent to a name server.
     if args.iter().any(|word| JoinToken::is_in(word)) {
         let (code, text) = (code::REFUSED, TOKEN_AS_ARGUMENT.to_owned());
@@ -86,29 +128,26 @@ pub fn parse(args: &[String]) -> Result<Parsed, Stop> {
         _ => {}
     }
     let Some(command) = usage::command_of(&all, word) else {
-        let list = usage::list(&all);
-        return Err(Stop::usage(format!(
-            "ERROR: unknown command 'pvecm {word}'\n{list}"
-        )));
+        return Err(Stop::usage(usage::unknown(&all, word)));
     };
     let words = LegacyArgs::read(command, given).map_err(|reason| {
         let text = usage::complaint("400 unable to parse option", &[], command);
         Stop::usage(format!("{reason}\n{text}"))
     })?;
     let warnings = words.warnings.clone();
-    let cli = understand(command, words).map_err(|mut stop| {
+    let request = understand(command, words).map_err(|mut stop| {
         // The word is short for 'join-info'.
         if word == "join" && stop.code == code::USAGE {
             stop.text += "To join a cluster, run 'pvecm add ADDRESS' on the new node, with the address of a member.\n";
         }
         stop
     })?;
-    Ok(Parsed { cli, warnings })
+    Ok((request, warnings))
 }
 
 /// Runs the parser again without each option that it rejects, so that all errors are reported at
 /// once.
-fn understand(command: &clap::Command, mut words: LegacyArgs) -> Result<Cli, Stop> {
+fn understand(command: &clap::Command, mut words: LegacyArgs) -> Result<Request, Stop> {
     let mut faults = Vec::new();
     let name = command.get_name();
     loop {
@@ -116,8 +155,9 @@ fn understand(command: &clap::Command, mut words: LegacyArgs) -> Result<Cli, Sto
         let line = ["pvecm", name]
             .into_iter()
             .chain(spelt.iter().map(String::as_str));
-        let error = match Cli::try_parse_from(line) {
-            Ok(cli) if faults.is_empty() => return Ok(cli),
+        let matches = Cli::command().try_get_matches_from(line);
+        let error = match matches.and_then(|matches| Request::new(&matches)) {
+            Ok(request) if faults.is_empty() => return Ok(request),
             Ok(_) => break,
             Err(error) => error,
         };
@@ -144,7 +184,7 @@ fn understand(command: &clap::Command, mut words: LegacyArgs) -> Result<Cli, Sto
     Err(Stop::usage(usage::complaint(first, &faults, command)))
 }
 
-/// `help [COMMAND] [--verbose]`.
+/// `help [COMMAND [ACTION]] [--verbose]`.
 fn help(all: &clap::Command, given: &[String]) -> Stop {
     let is_option = |word: &&String| word.starts_with('-');
     let verbose = given.iter().filter(is_option).any(|word| {
@@ -161,18 +201,21 @@ fn help(all: &clap::Command, given: &[String]) -> Stop {
         }
         return Stop::answer(text);
     };
-    match usage::command_of(all, word) {
-        Some(command) if verbose => Stop::answer(command.clone().render_long_help().to_string()),
-        Some(command) => {
-            let lines = usage::lines(command).join("\n       ");
-            let help = command.clone().render_help();
-            Stop::answer(format!("USAGE: {lines}\n\n{help}"))
-        }
-        None => Stop::usage(format!(
-            "ERROR: unknown command 'pvecm {word}'\n{}",
-            usage::list(all)
-        )),
-    }
+    let Some(command) = usage::command_of(all, word) else {
+        return Stop::usage(usage::unknown(all, word));
+    };
+    let (lines, mut command) = match names.next().and_then(|it| command.find_subcommand(it)) {
+        Some(action) => (vec![usage::line_of_action(command, action)], action.clone()),
+        None => (usage::lines(command), command.clone()),
+    };
+    Stop::answer(match verbose {
+        true => command.render_long_help().to_string(),
+        false => format!(
+            "USAGE: {}\n\n{}",
+            lines.join("\n       "),
+            command.render_help()
+        ),
+    })
 }
 
 /// Runs the command.

@@ -1,5 +1,3 @@
-use clap::CommandFactory as _;
-
 use super::*;
 use crate::change::add::Add;
 use crate::cluster::value::Link;
@@ -177,15 +175,16 @@ fn help_needs_no_cluster() {
         assert!(stop.text.contains("create"), "{line}: {}", stop.text);
     }
     let list = parsed("help").unwrap_err().text;
-    list.assert_contains_all(&[ "USAGE: pvecm <COMMAND> [ARGS] [OPTIONS]\n",
-        "\n       pvecm addnode <node> [OPTIONS]\n       pvecm apiver  [OPTIONS]\n",
-        "\n       pvecm create <clustername> [OPTIONS]\n",
-        "\n       pvecm keygen <filename> [OPTIONS]\n       pvecm mtunnel [<extra-args>] [OPTIONS]\n",
-        "\n       pvecm updatecerts  [OPTIONS]\n",
-        "\n       pvecm help [<extra-args>] [OPTIONS]\n",
-    ]);
+    list.assert_starts_with(
+        "USAGE: pvecm <COMMAND> [ARGS] [OPTIONS]\n\nCheck the cluster:\n  status       Show the cluster",
+    );
+    assert!(list.lines().all(|line| line.len() <= 100), "{list}");
     for command in Cli::command().get_subcommands() {
-        let line = format!("\n       pvecm {} ", command.get_name());
+        let line = format!(
+            "\n  {:<13}{}\n",
+            command.get_name(),
+            command.get_about().unwrap()
+        );
         assert!(list.contains(&line) || command.is_hide_set(), "{line}");
     }
     assert!(refused("help foo").starts_with("ERROR: unknown command 'pvecm foo'\n"));
@@ -212,7 +211,7 @@ fn released_command_lines_are_still_accepted() {
 }
 
 /// Commands without a result, or with a protocol of their own.
-const SILENT: [&str; 4] = ["metrics", "mtunnel", "serve", "wait-quorum"];
+const SILENT: [&str; 3] = ["mtunnel", "serve", "wait-quorum"];
 
 #[test]
 fn read_commands_support_json() {
@@ -220,7 +219,7 @@ fn read_commands_support_json() {
         let name = command.get_name();
         let takes = |id: &str| command.get_arguments().any(|arg| arg.get_id() == id);
         let changes = takes("dry_run") && !["nextid", "token"].contains(&name);
-        let speaks = is_above || takes("output_format");
+        let speaks = is_above || takes("output_format") && takes("json");
         let is_group = command.is_subcommand_required_set();
         if !(speaks || changes || is_group || SILENT.contains(&name)) {
             missing.push(name.to_owned());
@@ -297,4 +296,46 @@ fn new_commands_take_no_abbreviation_away() {
         panic!("not watch");
     };
     assert_eq!(watch.command, ["mail", "-s", "alert"]);
+}
+
+#[test]
+fn json_has_two_spellings() {
+    let asked = |line: &str| {
+        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        format!("{:?}", request(&words).unwrap().0)
+    };
+    for line in [
+        "status",
+        "nodes",
+        "doctor",
+        "watch",
+        "metrics",
+        "nextid",
+        "join-info",
+        "certs",
+        "token",
+        "token list",
+        "link list",
+        "qdevice status",
+    ] {
+        let wanted = asked(&format!("{line} --output-format json"));
+        assert_ne!(asked(line), wanted, "{line}");
+        assert_eq!(asked(&format!("{line} --json")), wanted, "{line}");
+    }
+    assert_eq!(asked("token --json list"), asked("token list --json"));
+    refused("metrics --json --listen 127.0.0.1:9106");
+}
+
+#[test]
+fn help_of_action_shows_its_arguments() {
+    let help = parsed("help link add").unwrap_err().text;
+    help.assert_starts_with("USAGE: pvecm link add <number> NODE=ADDRESS... [OPTIONS]\n");
+    help.assert_contains("--priority");
+}
+
+#[test]
+fn typo_leads_to_nearest_command() {
+    refused("stauts").assert_contains("Did you mean 'pvecm status'?");
+    refused("help docter").assert_contains("Did you mean 'pvecm doctor'?");
+    refused("link lsit").assert_contains("Did you mean 'pvecm link list'?");
 }

@@ -2,16 +2,36 @@
 
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Command, CommandFactory as _, Error};
+use corosync_os::cli::nearest;
 
 use super::Cli;
 
-/// Commands in the order of the list: the external vote, managing the cluster, managing a node, and
-/// those that Proxmox VE does not have. Later ones do not take an abbreviation away from earlier groups.
-const GROUPS: [&[&str]; 5] = [
-    &["qdevice"],
-    &["addnode", "apiver", "create", "delnode"],
+/// The commands by task, the everyday ones first.
+const TASKS: [(&str, &str); 6] = [
+    ("Check the cluster", "status doctor nodes watch metrics"),
+    (
+        "Add and remove nodes",
+        "create add token join-info delnode leave readd",
+    ),
+    ("Change the cluster", "link node qdevice renumber"),
+    ("Recover", "quorum expected undo catch-up"),
+    ("Keys and certificates", "certs updatecerts ssh-keys keygen"),
+    (
+        "For scripts and services",
+        "nextid wait-quorum serve addnode apiver mtunnel",
+    ),
+];
+
+/// The commands of Proxmox VE, then those of each release. Later ones do not take an abbreviation away
+/// from earlier ones.
+const GROUPS: [&[&str]; 3] = [
     &[
         "add",
+        "addnode",
+        "apiver",
+        "create",
+        "delnode",
+        "qdevice",
         "expected",
         "keygen",
         "mtunnel",
@@ -37,7 +57,10 @@ const GROUPS: [&[&str]; 5] = [
     ],
     &["catch-up", "metrics", "renumber", "watch"],
 ];
-const HELP: &str = "       pvecm help [<extra-args>] [OPTIONS]\n";
+const HELP: &str = "\
+'pvecm help COMMAND' shows its arguments and options. Commands that show something have --json,
+those that change something --dry-run.
+";
 
 /// All commands, fully built: the parser adds some parts only when it runs.
 pub(super) fn built() -> Command {
@@ -52,7 +75,7 @@ pub(super) fn command_of<'a>(all: &'a Command, word: &str) -> Option<&'a Command
     if let Some(exact) = all.find_subcommand(word) {
         return Some(exact);
     }
-    for groups in 3..=GROUPS.len() {
+    for groups in 1..=GROUPS.len() {
         let names = GROUPS.iter().take(groups).copied().flatten().copied();
         // 'q' was 'quorum' before there was 'qdevice'.
         let is_meant = |name: &&str| name.starts_with(word) && (*name, word) != ("qdevice", "q");
@@ -67,27 +90,35 @@ pub(super) fn command_of<'a>(all: &'a Command, word: &str) -> Option<&'a Command
 /// The list of commands.
 pub(super) fn list(all: &Command) -> String {
     let mut text = "USAGE: pvecm <COMMAND> [ARGS] [OPTIONS]\n\n".to_owned();
-    for group in GROUPS {
-        for command in group.iter().filter_map(|name| all.find_subcommand(name)) {
-            for line in lines(command) {
-                text += &format!("       {line}\n");
-            }
+    for (task, names) in TASKS {
+        text += &format!("{task}:\n");
+        for command in names
+            .split(' ')
+            .filter_map(|name| all.find_subcommand(name))
+        {
+            let about = command.get_about().cloned().unwrap_or_default();
+            text += &format!("  {:<13}{about}\n", command.get_name());
         }
         text += "\n";
     }
     text + HELP
 }
 
+/// The error for a word that is not a command.
+pub(super) fn unknown(all: &Command, word: &str) -> String {
+    let names = TASKS.iter().flat_map(|(_, names)| names.split(' '));
+    let rest = match nearest(word, names.chain(["help"])) {
+        Some(name) => format!("Did you mean 'pvecm {name}'? 'pvecm help' lists all commands.\n"),
+        None => list(all),
+    };
+    format!("ERROR: unknown command 'pvecm {word}'\n{rest}")
+}
+
 /// The usage of a command, with one line for each of its forms.
 pub(super) fn lines(command: &Command) -> Vec<String> {
     let mut lines: Vec<String> = command
         .get_subcommands()
-        .map(|action| {
-            line(
-                &format!("{} {}", command.get_name(), action.get_name()),
-                action,
-            )
-        })
+        .map(|action| line_of_action(command, action))
         .collect();
     if !command.is_subcommand_required_set() {
         lines.insert(0, line(command.get_name(), command));
@@ -95,10 +126,21 @@ pub(super) fn lines(command: &Command) -> Vec<String> {
     lines
 }
 
+/// The usage of one action of a command.
+pub(super) fn line_of_action(command: &Command, action: &Command) -> String {
+    line(
+        &format!("{} {}", command.get_name(), action.get_name()),
+        action,
+    )
+}
+
 fn line(name: &str, command: &Command) -> String {
     let positional = command.get_positionals().map(|arg| {
         let name = arg.get_id().as_str().replace('_', "-");
-        if arg.is_required_set() {
+        let forms = arg.get_value_names().unwrap_or_default();
+        if let Some(form) = forms.iter().find(|form| form.contains('=')) {
+            format!("{form}...")
+        } else if arg.is_required_set() {
             format!("<{name}>")
         } else {
             format!("[<{name}>]")
@@ -155,9 +197,12 @@ pub(super) fn fault_of(error: &Error, command: &Command) -> Fault {
         }
         ErrorKind::InvalidSubcommand if command.is_subcommand_required_set() => {
             let word = context(ContextKind::InvalidSubcommand).unwrap_or_default();
+            let name = command.get_name();
+            let near = nearest(&word, command.get_subcommands().map(Command::get_name));
+            let near = near.map(|action| format!("\nDid you mean 'pvecm {name} {action}'?"));
+            let near = near.unwrap_or_default();
             Fault::Other(format!(
-                "ERROR: unknown command 'pvecm {} {word}'",
-                command.get_name()
+                "ERROR: unknown command 'pvecm {name} {word}'{near}"
             ))
         }
         ErrorKind::InvalidSubcommand => Fault::Other("400 too many arguments".to_owned()),

@@ -11,6 +11,7 @@ use super::{Check, Finding, Level};
 use crate::cluster::value::listed;
 use crate::host::corosync::state::display_name;
 use crate::host::corosync::state::summary::{self, DOWNS_MANY, LATENCY_BAD_MS, LATENCY_WARN_MS};
+use crate::host::services::START_MESSAGING;
 
 /// Maximum overhead of a packet in bytes: headers of IP, UDP and knet, and encryption.
 const OVERHEAD_MAX: u32 = 250;
@@ -29,9 +30,10 @@ pub(super) fn quorum(facts: &Facts) -> Vec<Finding> {
             return vec![check.unknown("not counted in local mode")];
         }
         Err(why) if facts.conf().is_some() => {
-            let remedy = "'systemctl start corosync', and see 'journalctl -u corosync -u corosync-lite' if that \
-                          fails; if its configuration version is not that of the others, 'pvecm catch-up' \
-                          fetches theirs";
+            let remedy = format!(
+                "{START_MESSAGING}, and see 'journalctl -u corosync -u corosync-lite' if that fails; if its \
+                 configuration version is not that of the others, 'pvecm catch-up' fetches theirs"
+            );
             return vec![check.fail(why.clone(), remedy)];
         }
         Err(_) => return vec![check.ok("not in a cluster: none is required")],

@@ -11,6 +11,7 @@ use ipnet::IpNet;
 
 use crate::host::corosync::qdevice::Report;
 use crate::host::corosync::state::{Peer, State};
+pub use crate::host::health::disk::Disk;
 use crate::host::pve::Members;
 use crate::host::replication::Replication;
 
@@ -270,17 +271,6 @@ pub enum Database {
     Bad(String),
     /// It could not be checked.
     Unknown(String),
-}
-
-/// Disk space.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Disk {
-    /// Free bytes.
-    pub free: u64,
-    /// Total bytes.
-    pub size: u64,
-    /// Number of files that can still be created; none without a limit.
-    pub files: Option<u64>,
 }
 
 /// An interrupted change, or one in progress.

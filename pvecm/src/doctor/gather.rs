@@ -13,11 +13,10 @@ use std::time::{Duration, UNIX_EPOCH};
 use ipnet::IpNet;
 use nix::errno::Errno;
 use nix::ifaddrs::getifaddrs;
-use nix::sys::statvfs::statvfs;
 use pmxcfs::address::is_connected;
 
 use super::facts::{
-    ClusterFiles, Database, Disk, Facts, Interface, Journal, Lock, Messaging, Mode, Mount, Program,
+    ClusterFiles, Database, Facts, Interface, Journal, Lock, Messaging, Mode, Mount, Program,
     QDevice, Storage, Text,
 };
 use super::{access, certificates, services};
@@ -25,6 +24,7 @@ use crate::cluster::conf::ClusterConf;
 use crate::host::command::{is_installed, program};
 use crate::host::corosync::state::{self, State};
 use crate::host::corosync::{qdevice, running};
+use crate::host::health::free_space;
 use crate::host::keys::cert::days_left;
 use crate::host::network::{interface_mtu, ip, packets, resolve};
 use crate::host::pve::{self, State as Mounted};
@@ -72,7 +72,7 @@ pub fn gather(host: &Host) -> Facts {
         lost_packets: BTreeMap::new(),
         hosts: Text::Absent,
         database: Database::Absent,
-        disk: disk(&paths.database("")),
+        disk: free_space(paths),
         backup: None,
         journal: None,
         device: None,
@@ -404,16 +404,6 @@ fn check(path: &Path) -> Database {
         };
     }
     last
-}
-
-fn disk(directory: &Path) -> Result<Disk, String> {
-    let found = statvfs(directory).map_err(|error| format!("not known: {error}"))?;
-    let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
-    Ok(Disk {
-        free: bytes(found.blocks_available()),
-        size: bytes(found.blocks()),
-        files: (found.files() != 0).then(|| found.files_available()),
-    })
 }
 
 /// An interrupted change, or one in progress.

@@ -7,6 +7,7 @@
 //! | `services` | queries to the API services of other nodes |
 //! | `certificates` | reading and checking certificates |
 //! | `access` | finding and checking who has access besides root |
+//! | `watches` | asking systemd for the services that reload others, and checking them |
 //! | `moved`, `node`, `cluster`, `files`, `qdevice`, `replication` | the other checks |
 //!
 //! Invariants: checks are pure functions of the facts; nothing is changed; every wait has a time
@@ -26,6 +27,7 @@ mod replication;
 mod services;
 #[cfg(test)]
 mod tests;
+pub(crate) mod watches;
 
 use std::fmt;
 use std::net::IpAddr;

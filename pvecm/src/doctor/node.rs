@@ -6,16 +6,14 @@ use corosync_os::text::ShellCommand;
 use pmxcfs::address::{Source, choose};
 use pmxcfs::cluster::PROPOSE_LIMIT;
 
-use super::facts::{Database, Disk, Facts, Mount, Program, Text};
-use super::{Check, Finding, Level};
+use super::facts::{Database, Facts, Mount, Program, Text};
+use super::{Check, Finding};
+use crate::host::health::disk::MAKE_ROOM;
 use crate::host::network::hosts;
+use crate::host::services::{RESTART_FILE_SYSTEM, START_FILE_SYSTEM};
 
-/// Free bytes below which the database is at risk.
-const FREE_BAD: u64 = 128 << 20;
-/// Free bytes below which it will be at risk soon; covers the tree, its log and a few copies.
+/// Free bytes below which the database will be at risk soon; covers the tree, its log and a few copies.
 const FREE_LOW: u64 = 1 << 30;
-/// Free inodes below which no files can be created soon.
-const FILES_LOW: u64 = 1000;
 
 /// Checks the cluster file system.
 pub(super) fn mount(facts: &Facts) -> Vec<Finding> {
@@ -34,18 +32,20 @@ pub(super) fn mount(facts: &Facts) -> Vec<Finding> {
         ),
         Mount::Absent(0) => check.fail(
             "the cluster file system is not mounted",
-            "'systemctl start pve-cluster', and see 'journalctl -u pve-cluster' if that fails",
+            format!("{START_FILE_SYSTEM}, and see 'journalctl -u pve-cluster' if that fails"),
         ),
         Mount::Absent(entries) => check.fail(
             format!(
                 "the cluster file system is not mounted, and its mountpoint has {entries} entries"
             ),
-            "check them; then 'mv /etc/pve /etc/pve.before', 'mkdir /etc/pve' and 'systemctl start \
-             pve-cluster', which does not mount over existing files",
+            format!(
+                "check them; then 'mv /etc/pve /etc/pve.before', 'mkdir /etc/pve', {START_FILE_SYSTEM}, \
+                 which does not mount over existing files"
+            ),
         ),
         Mount::Dead(error) => check.fail(
             format!("the mount is stale, its daemon is gone ({error})"),
-            "'umount -l /etc/pve', then 'systemctl restart pve-cluster'",
+            format!("'umount -l /etc/pve', {RESTART_FILE_SYSTEM}"),
         ),
         Mount::Hanging => check.fail(
             "the mount does not answer",
@@ -179,14 +179,14 @@ pub(super) fn database(facts: &Facts) -> Vec<Finding> {
         Database::Bad(why) => vec![check.fail(
             why.clone(),
             match has_others(facts) {
-                true => {
-                    "'systemctl stop pve-cluster', 'mv /var/lib/pve-cluster/config.db* /root/', then \
-                     'systemctl start pve-cluster' has the other nodes send it"
-                }
-                false => {
-                    "'systemctl stop pve-cluster', 'pmxcfs repair', then 'systemctl start pve-cluster'; or in \
+                true => format!(
+                    "'systemctl stop pve-cluster', 'mv /var/lib/pve-cluster/config.db* /root/', \
+                     {START_FILE_SYSTEM} has the other nodes send it"
+                ),
+                false => format!(
+                    "'systemctl stop pve-cluster', 'pmxcfs repair', {START_FILE_SYSTEM}; or in \
                      place of the repair 'pmxcfs restore FILE' with a file of /var/lib/pve-cluster/backup"
-                }
+                ),
             },
         )],
         Database::Good {
@@ -218,23 +218,12 @@ pub(super) fn database(facts: &Facts) -> Vec<Finding> {
 /// Checks the disk space for the database.
 pub(super) fn disk(facts: &Facts) -> Vec<Finding> {
     let check = Check::new("disk", "/var/lib/pve-cluster");
-    let remedy = "make room: when the disk is full, changes of the cluster fail on this node";
-    let Disk { free, size, files } = match &facts.disk {
-        Ok(disk) => *disk,
-        Err(why) => return vec![check.unknown(why.clone())],
-    };
-    let what = format!("{} MiB of {} MiB are free", free >> 20, size >> 20);
-    let too_few = files.filter(|files| *files < FILES_LOW);
-    let level = match (free, too_few) {
-        (..FREE_BAD, _) | (_, Some(_)) => Level::Fail,
-        (..FREE_LOW, _) => Level::Warn,
-        _ => return vec![check.ok(what)],
-    };
-    let what = match too_few {
-        Some(files) => format!("{what}, and room for {files} files"),
-        None => what,
-    };
-    vec![check.finding(level, what, Some(remedy.to_owned()))]
+    vec![match facts.disk {
+        Ok(disk) if disk.is_nearly_full() => check.fail(disk.described(), MAKE_ROOM),
+        Ok(disk) if disk.free < FREE_LOW => check.warn(disk.described(), MAKE_ROOM),
+        Ok(disk) => check.ok(disk.described()),
+        Err(ref why) => check.unknown(why.clone()),
+    }]
 }
 
 /// Checks for an interrupted change.

@@ -21,6 +21,7 @@ impl Facts {
             is_mounted: self.is_served(),
             ring,
             replication: &self.replication,
+            disk: self.disk.clone().ok(),
         })
     }
 }

@@ -17,6 +17,7 @@ use corosync_os::text::ShellCommand;
 use super::files;
 use super::wait::until;
 use crate::error::{CommandError, CommandResult};
+use crate::host::terminal::output::waiting;
 
 /// Name of the cluster lock for certificates, SSH keys and directories.
 pub const SHARED_FILES: &str = "updatecerts";
@@ -167,6 +168,7 @@ impl ClusterLock {
     pub fn take(locks: &Path, name: &str) -> CommandResult<Self> {
         files::make_directory(locks)?;
         let directory = locks.join(name);
+        let _waiting = waiting(&format!("the lock '{}'", directory.display()));
         let taken = until(TIMEOUT, || match fs::create_dir(&directory) {
             Ok(()) => Some(Ok(())),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {

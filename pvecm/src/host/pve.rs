@@ -8,7 +8,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde::Deserialize;
 
-use super::terminal::output::notice;
+use super::services::START_FILE_SYSTEM;
+use super::terminal::output::{notice, waiting};
 use super::{Paths, files, unix_time, wait};
 use crate::cluster::datacenter::Datacenter;
 use crate::error::{CommandError, CommandResult};
@@ -56,9 +57,9 @@ pub fn need_mount(paths: &Paths) -> CommandResult {
                     "'{}' is running, or was interrupted {}; 'pvecm undo' rolls back its changes",
                     broken.command, broken.when
                 ),
-                _ => "start it with 'systemctl start pve-cluster' and see 'journalctl -u pve-cluster' if \
-                      that fails"
-                    .to_owned(),
+                _ => format!(
+                    "run {START_FILE_SYSTEM}, and see 'journalctl -u pve-cluster' if that fails"
+                ),
             }
         ))),
         State::ReadOnly | State::Writable => Ok(()),
@@ -90,6 +91,7 @@ pub(crate) fn when_writable<T>(
 ) -> CommandResult<T> {
     let is_refusal =
         |done: &CommandResult<T>| done.as_ref().is_err_and(CommandError::is_unwritable);
+    let _waiting = waiting("/etc/pve to accept the change");
     wait::until(timeout, || Some(change()).filter(|done| !is_refusal(done))).unwrap_or_else(change)
 }
 

@@ -2,6 +2,7 @@
 
 use super::Paths;
 use super::command::{Program, program};
+use super::terminal::output::waiting;
 use crate::cluster::conf::ClusterConf;
 use crate::error::{CommandError, CommandResult};
 
@@ -12,6 +13,14 @@ pub use crate::released::in_services::*;
 pub const MESSAGING: &str = "corosync.service";
 /// The cluster file system's unit.
 pub const FILE_SYSTEM: &str = "pve-cluster.service";
+// Advice for a service that may have used up its restarts: systemd then refuses to start it.
+pub(crate) const START_FILE_SYSTEM: &str =
+    "'systemctl reset-failed pve-cluster', then 'systemctl start pve-cluster'";
+pub(crate) const RESTART_FILE_SYSTEM: &str =
+    "'systemctl reset-failed pve-cluster', then 'systemctl restart pve-cluster'";
+pub(crate) const START_MESSAGING: &str =
+    "'systemctl reset-failed corosync', then 'systemctl start corosync'";
+
 /// Services that use the node's certificate and name.
 const API: [&str; 3] = [
     "pvedaemon.service",
@@ -50,7 +59,7 @@ impl Verb {
 /// # Errors
 /// Any error of the service manager.
 pub fn control(word: &str, units: &[&str]) -> CommandResult {
-    systemctl(word, units).output().map(drop)
+    run(systemctl(word, units))
 }
 
 /// Like [`control`], but for a rollback: a second Ctrl-C does not interrupt it.
@@ -58,7 +67,37 @@ pub fn control(word: &str, units: &[&str]) -> CommandResult {
 /// # Errors
 /// Any error of the service manager.
 pub fn control_uninterrupted(word: &str, units: &[&str]) -> CommandResult {
-    systemctl(word, units).apart().output().map(drop)
+    run(systemctl(word, units).apart())
+}
+
+fn run(command: Program) -> CommandResult {
+    let _waiting = waiting(&command.to_string());
+    command.output().map(drop)
+}
+
+/// Checks that the services of a cluster can be started; a rollback needs them too.
+pub(crate) fn need_units() -> CommandResult {
+    [FILE_SYSTEM, MESSAGING].into_iter().try_for_each(|unit| {
+        let state = systemctl("show", &["--property=LoadState", unit]).output();
+        missing(unit, state).map_or(Ok(()), |why| Err(CommandError::refused(why)))
+    })
+}
+
+/// Why a unit cannot be started, by what systemd says about it.
+fn missing(unit: &str, state: CommandResult<String>) -> Option<String> {
+    match state.as_deref().map(str::trim) {
+        Ok("LoadState=not-found") => Some(format!(
+            "systemd has no unit '{unit}': install the packages, or run 'systemd/install.sh' in the \
+             sources; if corosync-lite is installed, 'systemctl enable corosync-lite'"
+        )),
+        Ok("LoadState=masked") => Some(format!(
+            "the unit '{unit}' is masked: run 'systemctl unmask {unit}'"
+        )),
+        Ok(_) => None,
+        Err(failure) => Some(format!(
+            "cannot look for the unit '{unit}' in systemd: {failure}"
+        )),
+    }
 }
 
 /// Whether a service that should run has exited. If the service manager does not say, the answer is
@@ -146,4 +185,17 @@ fn scope(what: &str) -> Vec<String> {
 fn systemctl(word: &str, units: &[&str]) -> Program {
     let args = std::iter::once(word).chain(units.iter().copied());
     program("systemctl", args)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_unit_is_named_with_its_source() {
+        let said = |state: &str| missing(MESSAGING, Ok(format!("LoadState={state}\n")));
+        assert_eq!(said("loaded"), None);
+        assert!(said("not-found").unwrap().contains("systemd/install.sh"));
+        assert!(said("masked").unwrap().contains("unmask corosync.service"));
+    }
 }

@@ -243,6 +243,7 @@ fn all_views_show_each_fault() {
             if text.contains("read-only") {
                 await_problem(&nodes, 3, ["replication", "read-only"], true);
                 let metrics = nodes.pvecm(3, "metrics");
+                assert_contains(&metrics, "\npvecm_problem{kind=\"disk\",node=\"n3\"} 1\n");
                 assert_contains(&metrics, "\npmxcfs_quorate 0\n");
             }
             nodes.host(3).run(end);

@@ -17,6 +17,7 @@ use crate::cluster::version::{self, API_VERSION, Fit};
 use crate::host::network::reach::Reach;
 use crate::host::network::{resolve, resolve_all};
 use crate::host::remote::peer::{ClusterNode, Facts};
+use crate::host::services::START_FILE_SYSTEM;
 use crate::host::system::Machine;
 use crate::host::{Host, pve};
 
@@ -41,7 +42,7 @@ pub fn local(
         Ok(_) if import.is_some() => left_behind(host, import.unwrap_or_default(), &mut found),
         Ok(guests) => present(guests.into_keys(), &mut found),
         Err(_) => found.fatal(format!(
-            "the cluster file system is not mounted on '{}': start it with 'systemctl start pve-cluster'",
+            "the cluster file system is not mounted on '{}': run {START_FILE_SYSTEM}",
             host.paths.pve("").display()
         )),
     }

@@ -25,6 +25,7 @@ use crate::host::remote::peer::{Facts, NotAdmitted, Peer};
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::stop::interrupted;
 use crate::host::system::{Machine, reload_api};
+use crate::host::terminal::output::waiting;
 use crate::host::undo::transaction::Transaction;
 use crate::host::undo::{journal, rollback};
 use crate::host::wait::until;
@@ -448,6 +449,7 @@ impl Join<'_> {
 
     /// Waits until the running cluster has applied a configuration version.
     fn await_taken(&self, version: u64) -> CommandResult {
+        let _waiting = waiting(&format!("the cluster to apply version {version}"));
         let taken = until(CONF_TIMEOUT, || {
             if self.node.machine.is_interrupted() {
                 return Some(Err(interrupted()));
@@ -537,6 +539,7 @@ impl Join<'_> {
             && conf.is_some_and(|conf| member::is_on_probation(conf, own))
             && let Ok(version) = member::revoke(self.node.host, own)
         {
+            let _waiting = waiting(&format!("the cluster to apply version {version}"));
             until(GONE_TIMEOUT, || self.has_taken(version).then_some(()));
         }
         self.withdrawn = Some(asked);

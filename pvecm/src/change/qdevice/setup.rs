@@ -22,6 +22,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::qdevice;
 use crate::host::remote::connection::{Run, ssh_program};
 use crate::host::system::{Machine, ThisMachine, poll_for};
+use crate::host::terminal::output::waiting;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, clusterconf, pve};
 
@@ -204,6 +205,7 @@ impl<'a> Work<'a> {
             let without = self.nodes.iter().filter(|node| !has(node));
             without.map(|node| node.name.as_str()).collect()
         };
+        let _waiting = waiting("the vote of the QDevice on all nodes");
         let voted = poll_for(machine, VOTE, || without().is_empty().then_some(()))?;
         voted.ok_or_else(|| {
             let state = qdevice::report(&host.paths).and_then(|report| report.get("State").cloned());

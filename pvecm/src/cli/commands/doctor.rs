@@ -1,13 +1,13 @@
 //! `doctor`: checks this node and the cluster.
 
-use std::io::IsTerminal as _;
+use corosync_os::cli::colour;
 
 use crate::change::need_root;
 use crate::cli::Doctor;
-use crate::doctor::{Report, examine, gather};
+use crate::doctor::{Report, examine, gather, watches};
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::Host;
-use crate::host::terminal::output::{Format, notice, show, show_as_is};
+use crate::host::terminal::output::{Format, show_as_is, show_coloured, waiting};
 
 /// Runs the checks and prints the findings.
 ///
@@ -17,13 +17,14 @@ use crate::host::terminal::output::{Format, notice, show, show_as_is};
 pub fn run(host: &Host, args: Doctor) -> CommandResult {
     // Unreadable files would look broken, and the suggested fixes are drastic.
     need_root()?;
-    if std::io::stderr().is_terminal() {
-        notice("looking at this node and asking the others, up to half a minute...");
-    }
+    let checking = waiting("the checks of this node and the others, up to half a minute");
     let facts = gather(host);
-    let report = Report::new(&facts, examine(&facts));
+    let mut findings = examine(&facts);
+    findings.extend(watches::check(host));
+    drop(checking);
+    let report = Report::new(&facts, findings);
     match args.output_format {
-        Format::Text => show(&report.to_string())?,
+        Format::Text => show_coloured(&report.to_string(), stressed)?,
         Format::Json => show_as_is(&format!("{:#}\n", report.document()))?,
     }
     if report.is_healthy() {
@@ -31,4 +32,16 @@ pub fn run(host: &Host, args: Doctor) -> CommandResult {
     } else {
         Err(CommandError::quiet(code::FAILED))
     }
+}
+
+/// The colour of the level with which a finding begins.
+fn stressed(line: &str) -> colour::Part {
+    let level = line.split(' ').next()?;
+    let style = match level {
+        "ok" => colour::GOOD,
+        "warn" | "unknown" => colour::WARN,
+        "FAIL" => colour::BAD,
+        _ => return None,
+    };
+    Some((0..level.len(), style))
 }

@@ -9,7 +9,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::running;
 use crate::host::corosync::state::{self, State, expected};
 use crate::host::pve::{self, State as Mount};
-use crate::host::terminal::output::show;
+use crate::host::terminal::output::{show, waiting};
 use crate::host::{Host, wait};
 
 /// How long the daemons may take to agree on a new value.
@@ -70,6 +70,7 @@ pub fn run(host: &Host, args: &Expected) -> CommandResult {
         return show(&format!("{}\n", state::summary::quorum(&after)));
     }
     let writable = || (pve::state(&host.paths) == Mount::Writable).then_some(());
+    let _waiting = waiting("/etc/pve to become writable");
     wait::until(LEARNING, writable).ok_or_else(|| {
         CommandError::failed(format!(
             "Corosync is quorate, but '{}' is still read-only after {} s: see 'journalctl -u \
@@ -88,6 +89,7 @@ fn device_votes(state: &State) -> u32 {
 /// Waits until the new value is active, and with it the quorum that it should give.
 fn agreed(wanted: u32, quorate: bool) -> CommandResult<State> {
     let mut last = None;
+    let _waiting = waiting("Corosync to apply the expected votes");
     let settled = wait::until(AGREEMENT, || {
         let (state, _) = state::query().ok()?;
         let is_settled = state.votes.expected == wanted && state.quorate == quorate;

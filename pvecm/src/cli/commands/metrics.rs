@@ -3,6 +3,8 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
+use serde_json::{Map, Value, json};
+
 use crate::change::need_root;
 use crate::cli::Metrics;
 use crate::error::{CommandError, CommandResult};
@@ -40,4 +42,45 @@ pub(crate) fn run(host: &Host, args: Metrics) -> CommandResult {
     Err(CommandError::failed(format!(
         "cannot serve metrics on {at}: {error}"
     )))
+}
+
+/// Prints the metrics as a list of samples.
+pub(crate) fn as_json(host: &Host) -> CommandResult {
+    need_root()?;
+    let text = text(&host.paths, &Monitor::new(host, true).look());
+    let samples: Value = text.lines().filter_map(sample).collect();
+    show_as_is(&format!("{samples:#}\n"))
+}
+
+/// A line `NAME{LABEL="TEXT",...} VALUE`; none for a comment.
+fn sample(line: &str) -> Option<Value> {
+    let (series, value) = line.rsplit_once(' ').filter(|_| !line.starts_with('#'))?;
+    let (name, mut rest) = series.split_once('{').unwrap_or((series, ""));
+    let mut labels = Map::new();
+    while let Some((label, after)) = rest.split_once('=') {
+        // The escapes of a label are among those of JSON.
+        let mut texts = serde_json::Deserializer::from_str(after).into_iter::<String>();
+        labels.insert(
+            label.trim_start_matches(',').to_owned(),
+            texts.next()?.ok()?.into(),
+        );
+        rest = after.get(texts.byte_offset()..)?;
+    }
+    let value: Value = value.parse().unwrap_or_default();
+    Some(json!({"name": name, "labels": labels, "value": value}))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_keep_labels_and_values() {
+        assert_eq!(
+            sample(r#"up{node="a, b=\"c\"",link="0"} 0.5"#).unwrap(),
+            json!({"name": "up", "labels": {"node": "a, b=\"c\"", "link": "0"}, "value": 0.5})
+        );
+        assert_eq!(sample("health 2").unwrap()["value"], 2);
+        assert_eq!(sample("# TYPE health gauge"), None);
+    }
 }

@@ -5,6 +5,7 @@ mod conf;
 pub mod doctor;
 pub mod expected;
 pub mod join_info;
+pub(super) mod links;
 pub(super) mod metrics;
 pub mod mtunnel;
 pub mod nextid;

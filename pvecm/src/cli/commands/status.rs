@@ -4,6 +4,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use corosync_client::status::Node;
+use corosync_os::cli::colour;
 use serde_json::{Value, json};
 
 use super::conf::{self, ActiveConf};
@@ -12,9 +13,10 @@ use crate::cli::Status;
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::corosync::running;
 use crate::host::corosync::state::{self, NoState, State, summary};
-use crate::host::health::{Health, Kind, Seen, judge};
+use crate::host::health::{Health, Kind, Level, Seen, free_space, judge};
 use crate::host::replication::{Daemon, LEAVE_LOCAL_MODE, LOCAL_MODE, Replication};
-use crate::host::terminal::output::{Format, notice, show, show_as_is};
+use crate::host::services::START_FILE_SYSTEM;
+use crate::host::terminal::output::{Format, notice, show_as_is, show_coloured, waiting};
 use crate::host::{Host, unix_time, wait};
 
 /// Polling interval of `--watch`.
@@ -31,18 +33,20 @@ pub fn run(host: &Host, args: Status) -> CommandResult {
     if args.watch {
         return watch(host, args.output_format, is_terminal);
     }
+    let asking = waiting("/etc/pve and Corosync");
     let view = View::new(host, args.output_format, is_terminal)?;
+    drop(asking);
     if view.is_unmounted {
         notice(&format!(
-            "{}, so this is the state known to Corosync: start it with 'systemctl start pve-cluster'",
+            "{}, so this is the state known to Corosync: run {START_FILE_SYSTEM}",
             conf::not_mounted(&host.paths)
         ));
     }
-    show_in(args.output_format, &view.text)?;
+    show_in(args.output_format, &view.text, view.level)?;
     for complaint in &view.complaints {
         notice(complaint);
     }
-    show(&view.words)?;
+    show_in(Format::Text, &view.words, view.level)?;
     view.outcome
 }
 
@@ -54,31 +58,46 @@ fn watch(host: &Host, format: Format, is_terminal: bool) -> CommandResult {
     }
     let mut last = None;
     loop {
-        let text = match View::new(host, format, true) {
+        let (text, level) = match View::new(host, format, true) {
             Ok(view) => {
                 let why = view.outcome.err().map(|failure| failure.to_string());
                 let why = why.filter(|why| !why.is_empty()).map(|why| why + "\n");
-                format!("{}{}{}", view.text, view.words, why.unwrap_or_default())
+                let why = why.unwrap_or_default();
+                (format!("{}{}{why}", view.text, view.words), view.level)
             }
-            Err(failure) => format!("{failure}\n"),
+            Err(failure) => (format!("{failure}\n"), Level::Fail),
         };
         let timeless = timeless(&text);
         if last.as_ref() != Some(&timeless) {
             if is_terminal && format == Format::Text {
                 show_as_is(CLEAR)?;
             }
-            show_in(format, &text)?;
+            show_in(format, &text, level)?;
             last = Some(timeless);
         }
         wait::until(INTERVAL, || None::<()>);
     }
 }
 
-fn show_in(format: Format, text: &str) -> CommandResult {
+fn show_in(format: Format, text: &str, level: Level) -> CommandResult {
     match format {
-        Format::Text => show(text),
+        Format::Text => show_coloured(text, |line| stressed(line, level)),
         Format::Json => show_as_is(text),
     }
+}
+
+/// The colour of the value in a line.
+fn stressed(line: &str, level: Level) -> colour::Part {
+    let (label, value) = line.split_once(':')?;
+    let value = value.trim_start();
+    let style = match (label, value, level) {
+        ("Quorate", "Yes", _) | ("Health", _, Level::Ok) => colour::GOOD,
+        ("Quorate", ..) | ("Health", _, Level::Fail) => colour::BAD,
+        ("Missing nodes", "none", _) => return None,
+        ("Missing nodes" | "Links" | "Files" | "Health", ..) => colour::WARN,
+        _ => return None,
+    };
+    Some((line.len() - value.len()..line.len(), style))
 }
 
 /// The state without the time of the query.
@@ -98,6 +117,7 @@ struct View {
     text: String,
     complaints: Vec<String>,
     words: String,
+    level: Level,
     is_unmounted: bool,
     /// Carries the exit code.
     outcome: CommandResult,
@@ -122,6 +142,7 @@ impl View {
             text: header,
             complaints: Vec::new(),
             words: String::new(),
+            level: health.level,
             is_unmounted: !found.mounted,
             outcome: Ok(()),
         };
@@ -138,6 +159,7 @@ impl View {
                 // The summary has the other kinds; the command itself reports a missing mount.
                 let notes = health.problems.iter().filter(|it| {
                     it.kind == Kind::Replication
+                        || it.kind == Kind::Disk && has_words
                         || it.kind == Kind::Mount && (has_words || it.node != host.name.as_str())
                 });
                 let notes = notes.map(|it| format!("{}; {}", it.note.what, it.note.remedy));
@@ -191,6 +213,7 @@ fn health(
             .map(|it| (&it.0, &*it.1))
             .map_err(String::as_str),
         replication,
+        disk: free_space(&host.paths).ok(),
     })
 }
 

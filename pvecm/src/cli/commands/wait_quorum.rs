@@ -7,6 +7,7 @@ use crate::cli::WaitQuorum;
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::pve::{self, State};
+use crate::host::services::START_FILE_SYSTEM;
 use crate::host::terminal::output::show;
 use crate::host::wait::until;
 
@@ -35,7 +36,7 @@ pub fn run(host: &Host, args: &WaitQuorum) -> CommandResult {
         }
         if let Some(limit) = limit {
             let why = match told {
-                State::Unmounted => "/etc/pve is not mounted: 'systemctl start pve-cluster'",
+                State::Unmounted => &format!("/etc/pve is not mounted: {START_FILE_SYSTEM}"),
                 _ => "'pvecm status' shows which nodes are offline",
             };
             let seconds = limit.as_secs();

@@ -3,9 +3,11 @@
 use corosync_client::status::{Link, Node};
 use serde::Serialize;
 
+use super::disk::{Disk, MAKE_ROOM};
 use crate::cluster::conf::ClusterConf;
 use crate::host::corosync::state::{State, summary};
 use crate::host::replication::{Daemon, Note, Replication};
+use crate::host::services::{RESTART_FILE_SYSTEM, START_MESSAGING};
 
 /// What the verdict rests on.
 #[derive(Clone, Copy, Debug)]
@@ -19,6 +21,8 @@ pub(crate) struct Seen<'a> {
     /// The quorum and all nodes, or why Corosync does not tell.
     pub ring: Result<(&'a State, &'a [Node]), &'a str>,
     pub replication: &'a Replication,
+    /// The space for the database, if it is known.
+    pub disk: Option<Disk>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -42,6 +46,7 @@ pub(crate) enum Kind {
     Node,
     Qdevice,
     Link,
+    Disk,
 }
 
 impl From<Kind> for &str {
@@ -54,6 +59,7 @@ impl From<Kind> for &str {
             Kind::Node => "node",
             Kind::Qdevice => "qdevice",
             Kind::Link => "link",
+            Kind::Disk => "disk",
         }
     }
 }
@@ -90,6 +96,7 @@ pub(crate) fn judge(seen: Seen<'_>) -> Health {
         })
         .collect();
     problems.extend(of_this_node(seen));
+    problems.extend(of_disk(seen));
     if let (Some(_), Ok((state, nodes))) = (seen.conf, seen.ring) {
         problems.extend(of_nodes(seen, state, nodes));
         problems.extend(of_device(seen, state));
@@ -131,21 +138,11 @@ fn of_this_node(seen: Seen<'_>) -> Vec<Problem> {
     };
     if !seen.is_mounted {
         let what = format!("/etc/pve is not mounted on {}", seen.node);
-        fail(
-            Kind::Mount,
-            "Not mounted",
-            &what,
-            "'systemctl restart pve-cluster'",
-        );
+        fail(Kind::Mount, "Not mounted", &what, RESTART_FILE_SYSTEM);
     }
     match seen.ring {
         _ if seen.conf.is_none() || seen.replication.is_local() => {}
-        Err(why) => fail(
-            Kind::Messaging,
-            "No messaging",
-            why,
-            "'systemctl start corosync'",
-        ),
+        Err(why) => fail(Kind::Messaging, "No messaging", why, START_MESSAGING),
         Ok((state, nodes)) if !state.quorate => {
             let is_isolated = nodes.len() > 1 && state.members.len() == 1;
             let title = if is_isolated { ISOLATED } else { "Read-only" };
@@ -160,6 +157,21 @@ fn of_this_node(seen: Seen<'_>) -> Vec<Problem> {
         Ok(_) => {}
     }
     problems
+}
+
+fn of_disk(seen: Seen<'_>) -> Option<Problem> {
+    let free = seen.disk.filter(|disk| disk.is_nearly_full())?.described();
+    let what = format!(
+        "the disk of the database on {} is nearly full: {free}",
+        seen.node
+    );
+    Some(warning(
+        Kind::Disk,
+        seen.node,
+        "Disk nearly full",
+        what,
+        MAKE_ROOM,
+    ))
 }
 
 const ISOLATED: &str = "Isolated";
@@ -211,7 +223,7 @@ fn of_daemon(daemon: &Daemon, is_own: bool) -> Option<Problem> {
         (
             "Node not mounted",
             what,
-            "on that node: 'systemctl restart pve-cluster'",
+            "on that node: 'systemctl reset-failed pve-cluster', then 'systemctl restart pve-cluster'",
         )
     } else if daemon.left_behind {
         (
@@ -298,6 +310,7 @@ fn headline(seen: Seen<'_>, problems: &[Problem]) -> (String, String) {
         Kind::Node => format!("{cluster} continues without {}", names.join(", ")),
         Kind::Qdevice => format!("The QDevice gives no vote to {}", names.join(", ")),
         Kind::Link => format!("{cluster} has a link problem"),
+        Kind::Disk => format!("The disk of {node} is nearly full"),
     };
     (title, sentence)
 }

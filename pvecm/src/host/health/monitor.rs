@@ -75,6 +75,7 @@ impl Monitor {
                 .map(|it| (&it.0, &*it.1))
                 .map_err(String::as_str),
             replication: &replication,
+            disk: super::free_space(paths).ok(),
         });
         Look {
             health,

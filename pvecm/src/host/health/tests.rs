@@ -1,6 +1,5 @@
 use corosync_client::status::Node;
 
-use super::judge::Level;
 use super::metrics::GAUGES;
 use super::*;
 use crate::host::corosync::state::tests::{nodes, state};
@@ -12,6 +11,7 @@ struct Cluster {
     state: State,
     nodes: Vec<Node>,
     replication: Replication,
+    disk: Option<disk::Disk>,
 }
 
 /// Node 1 of three, with these members.
@@ -27,6 +27,7 @@ fn cluster(members: &[u32]) -> Cluster {
     Cluster {
         state: state(3, members, members.len() > 1),
         nodes: nodes(3, &down),
+        disk: None,
         replication: Replication {
             nodes: [1, 2, 3].map(daemon).into(),
             ..Replication::default()
@@ -38,6 +39,7 @@ impl Cluster {
     fn verdict(&self) -> (Level, String, usize) {
         let health = judge(Seen {
             node: "n1",
+            disk: self.disk,
             conf: Some(&conf(1..=3, "")),
             is_mounted: true,
             ring: Ok((&self.state, &self.nodes)),
@@ -99,5 +101,15 @@ fn alerts_and_manual_use_existing_metrics() {
     }
     for (name, _) in GAUGES {
         manual.assert_contains(&format!("`pvecm_{name}`"));
+    }
+}
+
+#[test]
+fn disk_that_fails_doctor_is_not_healthy() {
+    let mut cluster = cluster(&[1, 2, 3]);
+    for (free, level) in [(1 << 30, Level::Ok), (100 << 20, Level::Warn)] {
+        let (size, files) = (1 << 31, None);
+        cluster.disk = Some(disk::Disk { free, size, files });
+        assert_eq!(cluster.verdict().0, level);
     }
 }

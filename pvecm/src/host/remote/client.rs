@@ -25,6 +25,7 @@ use tokio_openssl::SslStream;
 use crate::cluster::value::Fingerprint;
 use crate::error::CommandError;
 use crate::host::keys::cert::fingerprint_of;
+use crate::host::terminal::output::waiting;
 use crate::host::terminal::secret::Secret;
 
 /// Time limit for the connection, including the TLS handshake.
@@ -187,6 +188,7 @@ impl<'a> Client<'a> {
     /// # Errors
     /// If there is no response. An HTTP error is a response.
     pub fn call(&self, trust: Trust, call: &Call<'_>) -> Result<Reply, CallError> {
+        let _waiting = waiting(&format!("a response from '{}'", self.target.host));
         let stream = self.connect(trust)?;
         let request = request(&self.target, call)?;
         self.wait(ANSWER_TIMEOUT, Box::pin(exchange(stream, request)), || {
@@ -199,6 +201,7 @@ impl<'a> Client<'a> {
     /// # Errors
     /// As for [`Client::call`].
     pub fn verify_certificate(&self, trust: Trust) -> Result<(), CallError> {
+        let _waiting = waiting(&format!("a response from '{}'", self.target.host));
         self.connect(trust).map(drop)
     }
 

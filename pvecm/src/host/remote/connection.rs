@@ -17,6 +17,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::command::{Program, program};
 use crate::host::files::failed;
+use crate::host::terminal::output::waiting;
 
 /// Runs a program until it exits, and returns its output.
 pub type Run<'a> = &'a dyn Fn(&str, &[String]) -> CommandResult<String>;
@@ -112,6 +113,7 @@ impl<'a> Connection<'a> {
         let mut args = self.options();
         args.extend(["-l", "root", &self.member, "--"].map(str::to_owned));
         args.extend(command.iter().map(|&word| word.to_owned()));
+        let _waiting = waiting(&format!("a response from '{}' over SSH", self.member));
         (self.run)("ssh", &args)
     }
 

@@ -14,7 +14,7 @@ pub use services::Services;
 
 use super::pve::{self, State};
 use super::stop::{Signals, interrupted};
-use super::terminal::output::progress;
+use super::terminal::output::{progress, waiting};
 use super::{Host, wait};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::error::{CommandError, CommandResult};
@@ -132,6 +132,7 @@ pub fn poll_for<T>(
 /// If that takes too long, or the command is interrupted.
 pub fn wait_for_writable(host: &Host, machine: &dyn Machine) -> CommandResult {
     let writable = || (pve::state(&host.paths) == State::Writable).then_some(());
+    let _waiting = waiting("/etc/pve to become writable");
     poll_for(machine, WRITABLE, writable)?.ok_or_else(|| {
         CommandError::failed(format!(
             "the cluster file system is still read-only after {} seconds: see 'journalctl -u \
@@ -152,6 +153,7 @@ pub fn await_version(machine: &dyn Machine, version: u64, timeout: Duration) -> 
             .is_some_and(|running| running >= version)
             .then_some(())
     };
+    let _waiting = waiting(&format!("Corosync to apply version {version}"));
     poll_for(machine, timeout, taken)?.ok_or_else(|| {
         CommandError::failed(format!(
             "corosync has not applied version {version} of the configuration within {} seconds: \

@@ -13,6 +13,7 @@ use crate::host::command::{is_installed, program, program_line};
 use crate::host::keys::ssh;
 use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::services::{self, MESSAGING};
+use crate::host::terminal::output::waiting;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, pve, wait};
 
@@ -157,6 +158,7 @@ fn end(local: &mut Child) -> CommandResult {
     let pid = i32::try_from(local.id()).map_err(|error| unable(&error.to_string()))?;
     // If it has exited already, `wait` reports that.
     kill(Pid::from_raw(pid), Signal::SIGTERM).ok();
+    let _waiting = waiting("'pmxcfs -l' to exit");
     let ended = wait::until(TIMEOUT, || local.try_wait().ok().flatten());
     let Some(status) = ended else {
         // Nothing else may change its database while it runs.

@@ -8,6 +8,7 @@ use std::io::Write as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use clap::ValueEnum;
+use corosync_os::cli::{Waiting, colour};
 use corosync_os::text::{self, printable};
 
 use crate::error::{CommandError, CommandResult};
@@ -56,8 +57,24 @@ pub fn prompt(question: &str) {
 /// Prints the progress of a command that makes changes, on standard output.
 pub fn progress(line: &str) {
     let line = &in_commands(line);
-    drop(text::write(&mut std::io::stdout(), &format!("{line}\n")));
+    drop(write(&colour::for_stdout(
+        &format!("{line}\n"),
+        colour::of_diff,
+    )));
     write_copy(line);
+}
+
+/// Prints "waiting for `what`..." on standard error, unless the result is dropped within two seconds.
+pub(crate) fn waiting(what: &str) -> Waiting {
+    Waiting::begin(what, notice)
+}
+
+/// Like [`show`], with a part of each line in colour on a terminal.
+pub(crate) fn show_coloured(
+    text: &str,
+    part_of: impl FnMut(&str) -> colour::Part,
+) -> CommandResult {
+    write(&colour::for_stdout(&in_commands(text), part_of))
 }
 
 /// Prints a result for people; control characters in it are escaped.
@@ -73,9 +90,13 @@ pub fn show(text: &str) -> CommandResult {
 /// # Errors
 /// If the output is closed.
 pub fn show_as_is(text: &str) -> CommandResult {
+    write(&in_commands(text))
+}
+
+fn write(text: &str) -> CommandResult {
     let mut output = std::io::stdout().lock();
     let written = output
-        .write_all(in_commands(text).as_bytes())
+        .write_all(text.as_bytes())
         .and_then(|()| output.flush());
     written.map_err(|error| CommandError::failed(format!("cannot write the result: {error}")))
 }

@@ -20,6 +20,7 @@ use crate::host::command::program_line;
 use crate::host::corosync::{conf_file, ring};
 use crate::host::files::{self, failed};
 use crate::host::services::{self, Verb};
+use crate::host::terminal::output::waiting;
 use crate::host::{Host, wait};
 
 /// How long nodes may take to apply a configuration when several are restored one at a time.
@@ -218,6 +219,7 @@ fn restore_conf(
 /// Gives the nodes time to apply a configuration before the next one.
 fn await_taken(conf: &ClusterConf) {
     let ids: Vec<u32> = conf.nodes().iter().filter_map(|node| node.id).collect();
+    let _waiting = waiting(&format!("all nodes to apply version {}", conf.version()));
     // If the daemon does not respond, it does not apply anything either.
     wait::until(STEP_TIMEOUT, || {
         let versions = ring::versions(&ids).unwrap_or_default();

@@ -14,6 +14,7 @@ use corosync_client::status::{self, Node};
 use super::{Member, State, Votes};
 use crate::error::CommandError;
 use crate::host::network::name_of;
+use crate::host::services::START_MESSAGING;
 
 /// Time limit for a response.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -65,10 +66,10 @@ impl From<NoState> for CommandError {
         let is_off = matches!(&error, NoState::Connect { error, .. }
             if matches!(error.cause, Cause::Connection(ClientError::NotRunning(_))));
         let remedy = match is_off {
-            true => {
-                "\nStart it with 'systemctl start corosync', and see 'journalctl -u corosync -u corosync-lite' if that fails."
-            }
-            false => "",
+            true => format!(
+                "\nRun {START_MESSAGING}, and see 'journalctl -u corosync -u corosync-lite' if that fails."
+            ),
+            false => String::new(),
         };
         Self::failed(format!("{error}{remedy}"))
     }

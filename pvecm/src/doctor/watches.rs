@@ -1,0 +1,81 @@
+//! Checks the services `pmxcfs-watch@NAME`, which report a failed command in their status text.
+
+use std::time::Duration;
+
+use corosync_os::text::ShellCommand;
+
+use super::{Check, Finding};
+use crate::host::command::program;
+use crate::host::{Host, wait};
+
+const UNITS: &str = "pmxcfs-watch@*.service";
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Asks systemd; a host without it has no such services.
+pub(crate) fn check(host: &Host) -> Vec<Finding> {
+    if !host.paths.at("run/systemd/system").is_dir() {
+        return Vec::new();
+    }
+    let args = [
+        "show",
+        "--property=Id,ActiveState,SubState,StatusText",
+        UNITS,
+    ];
+    let shown = wait::with_timeout(TIMEOUT, move || program("systemctl", args).output());
+    let unknown = |why: String| vec![Check::new("watch", UNITS).unknown(why)];
+    match shown {
+        Some(Ok(text)) => text.split("\n\n").filter_map(finding).collect(),
+        Some(Err(failure)) => unknown(failure.to_string()),
+        None => unknown("systemd does not answer".to_owned()),
+    }
+}
+
+/// Judges the properties of one unit.
+fn finding(properties: &str) -> Option<Finding> {
+    let get = |name: &str| {
+        let mut all = properties.lines().filter_map(|line| line.split_once('='));
+        all.find(|(key, _)| *key == name).map(|(_, value)| value)
+    };
+    let unit = get("Id")?;
+    let check = Check::new("watch", unit);
+    let what = match (get("ActiveState")?, get("SubState")?, get("StatusText")?) {
+        ("failed", ..) | (_, "auto-restart", _) => "it has exited, and nothing is reloaded",
+        ("active", _, "") => return Some(check.ok("running")),
+        ("active", _, failure) => failure,
+        _ => return None,
+    };
+    let watched = unit.split_once('@')?.1;
+    let log = ShellCommand::new("journalctl -u")
+        .arg(unit)
+        .words("-u")
+        .arg(watched);
+    let again = ShellCommand::new("systemctl restart").arg(unit);
+    Some(check.warn(what, format!("{log} says why; correct that, then {again}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::doctor::Level;
+
+    #[test]
+    fn failed_command_is_named() {
+        let of = |state: &str, part: &str, text: &str| {
+            finding(&format!(
+                "StatusText={text}\nId=pmxcfs-watch@nginx.service\nActiveState={state}\nSubState={part}\n"
+            ))
+        };
+        let failed = of("active", "running", "'false' failed").unwrap();
+        assert_eq!(
+            (failed.level, &*failed.what),
+            (Level::Warn, "'false' failed")
+        );
+        assert!(failed.remedy.unwrap().contains("-u nginx.service"));
+        assert_eq!(
+            of("activating", "auto-restart", "").unwrap().level,
+            Level::Warn
+        );
+        assert_eq!(of("active", "running", "").unwrap().level, Level::Ok);
+        assert_eq!((of("inactive", "dead", ""), finding("")), (None, None));
+    }
+}
