@@ -1,4 +1,4 @@
-//! The HA manager on three nodes, while a node dies and a daemon restarts.
+//! The HA manager on three nodes, while a node dies, a daemon restarts, and Corosync is replaced.
 
 use std::fs;
 use std::time::Duration;
@@ -7,7 +7,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use tests::expect::await_ok;
 use tests::lab::cluster::Cluster;
-use tests::lab::daemon::built;
+use tests::lab::corosync::{Corosync, Messaging, Settings};
+use tests::lab::daemon::{binary, built, peer_binary};
 use tests::lab::{Program, needs};
 
 use crate::cluster::{NODES, on_clusters};
@@ -18,6 +19,10 @@ const ROUNDS: Duration = Duration::from_secs(120);
 /// Time limit until the guests of a dead node run elsewhere: its locks expire after two minutes,
 /// first that of the master, then that of the node.
 const RECOVERY: Duration = Duration::from_secs(420);
+/// A service that has not fed the watchdog for this long gets its node reset.
+const WATCHDOG: Duration = Duration::from_secs(60);
+/// The time that the watchdog device adds to that.
+const RESET: Duration = Duration::from_secs(10);
 
 /// Nodes with the services of the HA manager, and a guest for each.
 struct Managed<'a> {
@@ -88,6 +93,43 @@ impl<'a> Managed<'a> {
             ensure!(place == target, "it runs on n{place}");
             Ok(())
         });
+    }
+
+    /// How many seconds each feed of a node's watchdog came after the one before.
+    fn feeds(&self, id: usize) -> Vec<u64> {
+        let log = self.services[id - 1].log();
+        let pauses = log
+            .lines()
+            .filter_map(|line| line.strip_prefix("watchdog: "));
+        pauses.map(|pause| pause.parse().unwrap()).collect()
+    }
+
+    /// Replaces the messaging daemon of one node after the other. No watchdog may come near its end.
+    fn switch(&mut self, nodes: &[usize], to: Messaging) {
+        for &id in nodes {
+            self.cluster.corosync[id - 1]
+                .take()
+                .unwrap()
+                .stop()
+                .unwrap();
+            let started = Corosync::start_program(self.cluster.lab.host(id), &to.binary().unwrap());
+            self.cluster.corosync[id - 1] = Some(started.unwrap());
+            self.cluster.await_online(id, nodes.len()).unwrap();
+            self.cluster.await_writable(id, true).unwrap();
+            let status = run(self.cluster.lab.host(id), "pvecm", &["status"]);
+            assert!(status.contains("Quorate:          Yes"), "{status}");
+        }
+        for &id in nodes {
+            // More than the master alone feeds within the time of the watchdog.
+            let wanted = self.feeds(id).len() + 8;
+            await_ok(ROUNDS, "feeds of the watchdog", || {
+                ensure!(self.feeds(id).len() >= wanted);
+                Ok(())
+            });
+        }
+        let longest = nodes.iter().flat_map(|id| self.feeds(*id)).max().unwrap();
+        eprintln!("to {to:?}: a watchdog has waited {longest} s at most");
+        assert!(longest < WATCHDOG.as_secs() / 2);
     }
 
     /// Asserts that no service lost its lock or met an error.
@@ -164,4 +206,43 @@ fn no_guest_is_recovered_to_host_without_proxmox_ve() {
     let state = managed.state(master).unwrap();
     assert_eq!(state["node_status"]["n3"], "maintenance");
     managed.assert_calm(&[master]);
+}
+
+/// With the other daemon in `PMXCFS_PEER_BIN` on one node, if there is one.
+#[test]
+fn switch_to_corosync_lite_keeps_fencing_safe() {
+    if !is_runnable(&needs::CLUSTER) {
+        return;
+    }
+    let mut settings = Settings::new(NODES.len()).with_messaging("corosync");
+    settings.use_default_timers();
+    let own = binary().unwrap();
+    let binaries = [own.clone(), peer_binary().unwrap_or(own.clone()), own];
+    let mut cluster = Cluster::start_with(&settings, &binaries).unwrap();
+    cluster.lab.hosts().iter().for_each(install);
+    let mut managed = Managed::start(&mut cluster, &NODES);
+    assert_eq!(managed.await_running(&NODES, ROUNDS), NODES);
+    managed.switch(&NODES, Messaging::Lite);
+    assert_eq!(managed.await_running(&NODES, ROUNDS), NODES);
+
+    // Its services run on, so that they could feed the watchdog too long.
+    managed.cluster.lab.isolate(3).unwrap();
+    let place = managed.await_running(&[1, 2], RECOVERY)[2];
+    let changed = |id, path| {
+        let file = fs::metadata(managed.cluster.lab.host(id).path(path));
+        file.unwrap().modified().unwrap()
+    };
+    let margin = changed(place, "/run/guests/300").duration_since(changed(3, "/run/watchdog-fed"));
+    eprintln!("the guest starts elsewhere {margin:?} after the last feed of its node's watchdog");
+    assert!(margin.unwrap() > WATCHDOG + RESET);
+
+    managed.cluster.power_off(3);
+    run(managed.cluster.lab.host(1), "pvecm", &["delnode", "n3"]);
+    await_ok(ROUNDS, "the removal on the other node", || {
+        let status = run(managed.cluster.lab.host(2), "pvecm", &["status"]);
+        ensure!(status.contains("Expected votes:   2"), "{status}");
+        Ok(())
+    });
+    managed.switch(&[1, 2], Messaging::Corosync);
+    assert_eq!(managed.await_running(&[1, 2], ROUNDS), [1, 2, place]);
 }

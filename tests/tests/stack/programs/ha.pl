@@ -1,5 +1,5 @@
 # Runs both services of the HA manager on this node. Guests are files in /run/guests, and the
-# watchdog only listens.
+# watchdog resets nothing: it prints how long each service has made it wait, and touches /run/watchdog-fed.
 
 use strict;
 use warnings;
@@ -55,13 +55,19 @@ for my $service ('PVE::HA::CRM', 'PVE::HA::LRM') {
 }
 
 my $clients = IO::Select->new($watchdog);
+my %fed;
 while (1) {
     for my $client ($clients->can_read()) {
         if ($client == $watchdog) {
             $clients->add($watchdog->accept());
         } elsif (!sysread($client, my $bytes, 64)) {
             $clients->remove($client);
+            delete $fed{$client};
             close($client);
+        } else {
+            print "watchdog: ", time() - $fed{$client}, "\n" if $fed{$client};
+            $fed{$client} = time();
+            open(my $file, '>', '/run/watchdog-fed') or die "$!\n";
         }
     }
 }

@@ -1,0 +1,8 @@
+# Runs the pvecm of Proxmox VE.
+
+use strict;
+use warnings;
+
+use PVE::CLI::pvecm;
+
+PVE::CLI::pvecm->run_cli_handler();
