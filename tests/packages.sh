@@ -1,14 +1,16 @@
 #!/bin/sh
 # Tests the Debian packages on new hosts with a real systemd. Requires root and takes ten minutes.
 #
-# tests/packages.sh [--no-build] [--debug] [--release NAME] [--part PART] [--shell]
+# tests/packages.sh [--no-build] [--debug] [--release NAME] [--from COMMIT] [--part PART] [--shell]
 #   --no-build      use the existing packages in target/debian
 #   --debug         build them without optimization
 #   --release NAME  Debian release: bookworm (12, the default) or trixie (13)
+#   --from COMMIT   release from which hosts are upgraded; default: the last one
 #   --part PART     run only 'cluster' (two hosts, from installation to removal), 'beside' (Corosync and
 #                   corosync-lite on one host), 'page' (all commands of docs/first-cluster.md),
 #                   'proxmox' (all commands of docs/proxmox.md, with stand-ins for the packages of Proxmox
-#                   VE) or 'access' (SSH logins from the released version to the purge)
+#                   VE), 'access' (SSH logins from the released version to the purge) or 'plain'
+#                   (installation without packages)
 #   --shell         open a shell on the first host at the end
 #
 # PACKAGES_DIR     directory of the hosts and of the Debian base systems, which are kept for the next
@@ -23,17 +25,20 @@ cd "$(dirname "$0")/.."
 dir=${PACKAGES_DIR:-/var/tmp/pmxcfs-packages}
 target=${CARGO_TARGET_DIR:-target}
 
-# The commit from which hosts are upgraded.
-released=fcf0c29
+# The commit from which hosts are upgraded, and the version that they get.
+released=4d33f5ed
+# shellcheck disable=SC2034 # the parts use it
+own_version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 
-build=1 debug="" shell="" release=bookworm parts="cluster beside page proxmox access"
+build=1 debug="" shell="" release=bookworm parts="cluster beside page proxmox access plain"
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--no-build "*) build="" ;;
         "--debug "*) debug=--debug ;;
         "--shell "*) shell=1 ;;
         "--release bookworm" | "--release trixie") release=$2; shift ;;
-        "--part cluster" | "--part beside" | "--part page" | "--part proxmox" | "--part access")
+        "--from "?*) released=$2; shift ;;
+        "--part cluster" | "--part beside" | "--part page" | "--part proxmox" | "--part access" | "--part plain")
             parts=$2; shift ;;
         *) sed -n '2,/^set/s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;
     esac
@@ -68,7 +73,10 @@ prepare() {
     if [ ! -e "$dir/$released" ]; then
         rm -rf "$dir/source"
         git clone --quiet --no-checkout . "$dir/source"
-        git -C "$dir/source" checkout --quiet $released
+        git -C "$dir/source" checkout --quiet "$released"
+        # Its packer is the same.
+        mkdir "$dir/source/target"
+        [ ! -e "$target/tools" ] || cp -r "$target/tools" "$dir/source/target"
         CARGO_TARGET_DIR=$dir/source/target "$dir/source/systemd/packages/build.sh"
         mv "$dir/source/target/debian" "$dir/$released"
         rm -rf "$dir/source"
@@ -100,7 +108,7 @@ prepare() {
     chroot "$base" apt-get -q update >"$dir/apt.log"
     chroot "$base" apt-get -q -y --no-install-recommends --download-only install pvecm \
         >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
-    chroot "$base" apt-get -q -y --no-install-recommends --download-only install chrony corosync faketime \
+    chroot "$base" apt-get -q -y --no-install-recommends --download-only install chrony corosync curl faketime \
         python3 rrdcached >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
     umount "$base/packages"
 }
@@ -112,7 +120,7 @@ if [ -z "${PACKAGES_INSIDE:-}" ]; then
         *) set -- --part "$parts" ;;
     esac
     PACKAGES_INSIDE=1 exec unshare --net --mount --propagation private "$0" --no-build \
-        --release "$release" ${shell:+--shell} "$@"
+        --release "$release" --from "$released" ${shell:+--shell} "$@"
 fi
 
 # ---- hosts ----

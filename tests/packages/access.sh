@@ -23,20 +23,20 @@ for name in n1 n2 n3; do
 done
 for name in n1 n2; do
     cp "$dir/$released"/*.deb "$dir/$name/root/root"
-    check "$name has the released version" $name "apt-get -q -y --no-install-recommends install /root/*.deb && \
-        test -L $keys"
+    check "$name has the released version" $name 'apt-get -q -y --no-install-recommends install /root/*.deb'
 done
 on n3 'mkdir -p /etc/cron.d && echo "# of this host" >/etc/cron.d/vzdump'
 check "n3 has this version" n3 "$install && test ! -L $keys && test -L /etc/cron.d/vzdump"
 logs_in n1 n2 n3
 check "the cluster is created" n1 'pvecm create access'
-join n2 n1
+# Each version lets the other one join.
 join n3 n1
+join n2 n3
 logs_in n1 n2 n3
 
 log "upgrade"
 upgrade="$update && apt-get -q -y --no-install-recommends upgrade corosync-lite pmxcfs pvecm && \
-    test \$(dpkg-query --show corosync-lite pmxcfs pvecm | grep -c +) = 3 && test ! -L $keys"
+    test \$(dpkg-query --show corosync-lite pmxcfs pvecm | grep -cF $own_version+) = 3 && test ! -L $keys"
 check "n1 is upgraded" n1 "$upgrade"
 check "n2 is upgraded while /etc/pve is not mounted" n2 \
     "systemctl disable --now pvecm-serve pve-cluster && $upgrade"

@@ -90,14 +90,25 @@ await 30 "quorum" n1 "$mounted && $quorate"
 check "n1 writes" n1 'echo again >/etc/pve/y'
 await 10 "n2 has it" n2 'test "$(cat /etc/pve/y)" = again'
 
+log "a stray file uses up the restarts"
+check "it is in the mount point" n2 'systemctl stop pve-cluster && touch /etc/pve/stray && ! systemctl start pve-cluster'
+await 90 "systemd gives up" n2 'journalctl --unit pve-cluster | grep "repeated too quickly"'
+check "the advice of doctor works when pasted" n2 \
+    "pvecm doctor | grep -A 1 '^FAIL *mount' | grep -o \"'[^']*'\" | tr -d \"'\" | sh -ex"
+await 30 "quorum" n2 "$mounted && $quorate"
+
 log "watch and metrics"
 check "a service for the watch" n2 'printf "[Service]\nExecStart=sleep infinity\nExecReload=cp /etc/pve/shared/x /run/x\n" \
     >/etc/systemd/system/shared.service && mkdir /etc/pve/shared && touch /etc/pve/shared/x &&
-    systemctl start shared pmxcfs-watch@shared pvecm-metrics'
+    systemctl start shared && systemctl enable --now pmxcfs-watch@shared pvecm-metrics'
 check "a change on n1" n1 'echo new >/etc/pve/shared/x'
 await 30 "the service on n2 was reloaded" n2 'grep -x new /run/x'
 await 30 "n2 serves metrics" n2 \
     'bash -c "exec 3<>/dev/tcp/127.0.0.1/9106; printf \"GET / HTTP/1.0\r\n\r\n\" >&3; grep -x \"pvecm_quorate 1\" <&3"'
+check "the next reload fails" n1 'rm /etc/pve/shared/x'
+await 30 "doctor names the watch" n2 'pvecm doctor | grep "^warn *watch *pmxcfs-watch@shared.service: .*failed"'
+check "the one after it works" n1 'echo newer >/etc/pve/shared/x'
+await 30 "doctor finds it well" n2 'pvecm doctor | grep "^ok *watch"'
 
 log "boot without and with quorum"
 poweroff n1 60
@@ -139,9 +150,11 @@ check "nothing has failed" n1 'test -z "$(systemctl --failed --quiet --plain)"'
 
 log "removal, purge, reinstallation"
 on n1 'sha256sum /etc/corosync/* /etc/pve/y >/root/sums; ls -R /var/lib/pve-cluster >/root/files'
+check "optional units are enabled" n1 'systemctl enable pmxcfs-watch@shared pvecm-metrics'
 check "packages are removed" n1 'apt-get -q -y remove pvecm pmxcfs corosync-lite'
 check "nothing is mounted, nothing runs" n1 '! findmnt /etc/pve && ! pgrep -x "pmxcfs|corosync-lite|pvecm"'
 check "packages are purged" n1 'apt-get -q -y purge pvecm pmxcfs corosync-lite && ! ls /etc/pam.d/proxmox-ve-auth'
+check "no link to a unit is left" n1 '! find /etc/systemd -xtype l | grep -E "pve|pmxcfs|corosync"'
 check "data is kept" n1 'sha256sum --check --ignore-missing /root/sums && test -s /var/lib/pve-cluster/config.db \
     && test -s /etc/corosync/authkey'
 check "packages install again" n1 "$install"

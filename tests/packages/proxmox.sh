@@ -56,7 +56,7 @@ PIDFile=/run/pve-cluster.pid
 [Install]
 WantedBy=multi-user.target
 END
-    control "$version" pve-cluster "libssl3, systemd"
+    control "$version" pve-cluster "corosync, libssl3, systemd"
     cat >"$tree/DEBIAN/postinst" <<'END'
 #!/bin/sh
 set -e
@@ -96,10 +96,10 @@ fresh 1
 stand_in 9.0.6
 stand_in 9.1.6
 mkdir -p "$dir/n1/root/root/target/debian"
-cp -r "$target/debian/proxmox-ve" "$dir/n1/root/root/target/debian"
+cp -r "$target/debian/proxmox-ve" "$target"/debian/corosync-lite_*.deb "$dir/n1/root/root/target/debian"
 package="./target/debian/proxmox-ve/pmxcfs-pve_*.deb"
 check "Corosync and rrdcached install" n1 'echo "APT::Get::Assume-Yes true;" >/etc/apt/apt.conf.d/yes && \
-    apt-get -q --no-install-recommends install corosync python3 rrdcached && \
+    apt-get -q --no-install-recommends install corosync curl python3 rrdcached && \
     systemctl stop corosync && rm /etc/corosync/corosync.conf'
 original='test "$(readlink "/proc/$(cat /run/pve-cluster.pid)/exe")" = /usr/lib/stand-in/pmxcfs'
 ours='test "$(readlink "/proc/$(cat /run/pve-cluster.pid)/exe")" = /usr/bin/pmxcfs'
@@ -114,7 +114,7 @@ check "it has a guest" n1 'mkdir -p /etc/pve/nodes/n1/qemu-server && \
 log "pmxcfs-pve"
 cp "$dir/$released"/proxmox-ve/*.deb "$dir/n1/root/root"
 check "the released version installs" n1 'apt-get -q install /root/*.deb'
-typed n1 "apt install $package" 'dpkg-query --show pmxcfs-pve | grep +'
+typed n1 "apt install $package" 'dpkg-query --show pmxcfs-pve | grep -F '"$own_version+"
 await 20 "the mount" n1 "$mounted && $ours"
 check "it serves the same files, and no package is missing" n1 "$data && $settled"
 check "pve-cluster is upgraded" n1 'apt-get -q -y install /root/9.1.6/*.deb'
@@ -162,13 +162,44 @@ typed n1 "systemctl status rrdcached"
 typed n1 "ls -l /var/lib/rrdcached/db/*/VMID"
 typed n1 "date"
 
-log "a guest moves, and the Debian host changes its messaging daemon"
+log "a guest moves"
 typed n1 "mv /etc/pve/nodes/n1/qemu-server/100.conf /etc/pve/nodes/n2/qemu-server/"
 await 10 "it moves back" n2 'mv /etc/pve/nodes/n2/qemu-server/100.conf /etc/pve/nodes/n1/qemu-server/'
-typed n2 "systemctl disable --now corosync-lite && systemctl enable --now corosync" 'pgrep -x corosync'
-await 60 "quorum" n2 "$quorate"
-typed n2 "systemctl disable --now corosync && systemctl enable --now corosync-lite" 'pgrep -x corosync-lite'
-await 60 "quorum" n2 "$quorate"
+
+log "the web page"
+page="curl -sf --cacert /etc/pve/pve-root-ca.pem https://${network}1:8016"
+check "it is off by default" n1 '! systemctl is-enabled pvecm-rs-page && ! ss -ltn | grep :8016'
+typed n1 "systemctl enable --now pvecm-rs-page" "$page/ | grep -i '<html'"
+check "root logs in, and sees the cluster" n1 "$page/api2/json/pvecm/status -b PVEAuthCookie=\$( \
+    $page/api2/json/access/ticket -d username=root@pam -d password=$password \
+    | sed 's/.*\"ticket\":\"\([^\"]*\)\".*/\1/') | grep 'All 2 nodes of mixed online'"
+
+log "the node of Proxmox VE switches to corosync-lite"
+# The watchdog of HA resets a node after 60 s without quorum.
+switch() { # COMMAND PROGRAM
+    begin=$(date +%s%N)
+    typed n1 "$1" "pgrep -x $2 && test \$(pgrep -c '^corosync') = 1"
+    await 30 "a write" n1 'date >/etc/pve/switched && pvecm status | grep "^Nodes: *2"'
+    echo "   it writes again $((($(date +%s%N) - begin) / 1000000)) ms after the command was typed"
+}
+to_lite="corosync-lite --test && systemctl disable --now corosync && systemctl enable --now corosync-lite"
+typed n1 "apt install ./target/debian/corosync-lite_*.deb" 'pgrep -x corosync && ! pgrep -x corosync-lite'
+switch "$to_lite" corosync-lite
+typed n1 "corosync-lite status" 'grep "^Quorum: *yes" /tmp/out'
+check "Corosync's tools work, which Proxmox VE's pvecm runs" n1 'corosync-quorumtool -siH && corosync-cfgtool -R'
+mkdir "$dir/n1/tree"
+dpkg-deb --raw-extract "$(ls "$base"/var/cache/apt/archives/corosync_*.deb)" "$dir/n1/tree"
+sed -i 's/^Version: .*/&+pve1/' "$dir/n1/tree/DEBIAN/control"
+dpkg-deb --root-owner-group -Znone --build "$dir/n1/tree" "$dir/n1/root/root/corosync.deb" >/dev/null
+rm -r "$dir/n1/tree"
+check "an upgrade of the package corosync restarts nothing" n1 "pgrep -x corosync-lite >/tmp/pid && \
+    apt-get -q install /root/corosync.deb && dpkg-query --show corosync | grep pve1 && \
+    pgrep -x corosync-lite | grep -q -x -f /tmp/pid && ! pgrep -x corosync && $quorate && $settled"
+check "Proxmox VE's commands restart it by its usual name" n1 'systemctl restart corosync pve-cluster && \
+    ! pgrep -x corosync-lite | grep -q -x -f /tmp/pid && ! pgrep -x corosync'
+await 60 "quorum" n1 "$quorate"
+switch "systemctl disable --now corosync-lite && systemctl enable --now corosync" corosync
+switch "$to_lite" corosync-lite
 
 log "it returns after a change that it has missed"
 poweroff n1 60
@@ -179,6 +210,7 @@ check "the other node changes corosync.conf" n2 'pvecm quorum --force-local --ye
     cp /tmp/conf /etc/pve/corosync.conf'
 boot n1
 await 120 "quorum with the new file" n1 "$quorate && grep 'config_version: 99' /etc/corosync/corosync.conf"
+check "it runs corosync-lite after the reboot" n1 'pgrep -x corosync-lite && ! pgrep -x corosync'
 check "its service has fetched that" n1 'journalctl -u pvecm-rs-catch-up | grep "take from .n2."'
 
 log "a frozen daemon is restarted"
@@ -196,16 +228,20 @@ typed n1 "apt remove pmxcfs-pve" 'test ! -e /usr/bin/pvecm-rs && \
     test "$(systemctl show --property=Type --value pve-cluster)" = forking'
 await 20 "the mount" n1 "$mounted && $original"
 check "the original serves the same files" n1 "$data && $settled"
+await 30 "quorum of the original on corosync-lite" n1 "$quorate && pgrep -x corosync-lite"
+typed n1 "apt remove corosync-lite" 'pgrep -x corosync && systemctl is-enabled corosync'
+await 30 "quorum on Corosync" n1 "$quorate"
 check "nothing is left of the diversion" n1 'test -z "$(dpkg-divert --list "*pmxcfs*")" && \
     ! ls /usr/bin/pmxcfs.* /usr/share/man/man8/pmxcfs.8.gz.* && zcat /usr/share/man/man8/pmxcfs.8.gz | grep -q 9.1.6'
-check "purge after removal does nothing" n1 'apt-get -q -y purge pmxcfs-pve'
+check "a purge leaves no link to a unit" n1 'apt-get -q -y purge pmxcfs-pve corosync-lite && \
+    ! find /etc/systemd -xtype l | grep -E "pve|pmxcfs|corosync"'
 check "the original still runs" n1 "$mounted && $original && $data"
 check "nothing has failed" n1 'test -z "$(systemctl --failed --quiet --plain)"'
 
 # Commands are the lines of blocks, and the texts in backticks that start with a program.
 {
     sed -n 's/^    //p' docs/proxmox.md
-    grep -oE '`(date|(apt|grep|journalctl|ls|mv|pvecm|pvecm-rs|systemctl) [^`]*)`' docs/proxmox.md | tr -d '`'
+    grep -oE '`(date|(apt|corosync-lite|grep|journalctl|ls|mv|pvecm|pvecm-rs|systemctl) [^`]*)`' docs/proxmox.md | tr -d '`'
 } | grep -v '^pvecm verifyapi' | while read -r command; do
     grep -qF -- "$command" "$dir/typed.log" || fail "a command of docs/proxmox.md was not run: $command"
 done

@@ -1,0 +1,44 @@
+#!/bin/sh
+# Installs the programs without packages, with their units, and starts the services. Requires root.
+# systemd/install.sh DIRECTORY
+#   DIRECTORY  has pmxcfs, pvecm and corosync-lite: target/release, or ~/.cargo/bin
+set -eu
+if [ $# != 1 ] || [ ! -d "$1" ]; then
+    sed -n '2,4s/^# //p' "$0" >&2
+    exit 64
+fi
+here=$(dirname "$0")
+units=/etc/systemd/system
+fail() {
+    echo "$*" >&2
+    exit 1
+}
+
+[ "$(id -u)" = 0 ] || fail "run this script as root"
+for program in corosync-lite pmxcfs pvecm; do
+    [ -x "$1/$program" ] || fail "'$1/$program' not found: build all three programs first"
+    if owner=$(dpkg-query --search "/usr/bin/$program" 2>/dev/null); then
+        fail "a package has installed this program ($owner): use systemd/packages/build.sh instead"
+    fi
+done
+if [ -x /usr/sbin/corosync ] && [ ! -L $units/corosync.service ] && systemctl --quiet is-active corosync; then
+    fail "Corosync is running: run 'systemctl disable --now corosync' first"
+fi
+
+install -m 755 "$1/corosync-lite" "$1/pmxcfs" "$1/pvecm" /usr/bin
+for unit in "$here"/*.service "$here"/*.timer; do
+    case "$unit" in
+        */pvecm-rs-*) ;; # for Proxmox VE
+        *) install -m 644 "$unit" $units ;;
+    esac
+done
+# The name by which pvecm and other units know it.
+ln -sf corosync-lite.service $units/corosync.service
+[ -e /etc/pam.d/proxmox-ve-auth ] || install -m 644 "$here/packages/pvecm/pam" /etc/pam.d/proxmox-ve-auth
+install -D -m 644 "$here/packages/pvecm/tmpfiles.conf" /etc/tmpfiles.d/pvecm.conf
+systemd-tmpfiles --create pvecm.conf
+systemctl daemon-reload
+set -- pve-cluster corosync-lite pve-cluster-backup.timer pvecm-ssh-keys pvecm-serve
+systemctl --quiet enable pve-guests "$@"
+systemctl restart "$@"
+echo "/etc/pve is mounted. Next: 'pvecm create NAME', or 'pvecm add ADDRESS'."

@@ -1,0 +1,18 @@
+# The programs without packages, as 'cargo install' leaves them.
+# shellcheck shell=sh # sourced by tests/packages.sh
+
+log "without packages"
+echo old >"$dir/archive"
+remove n2
+remove n3
+fresh 1
+cp -r systemd "$dir/n1/root/root"
+check "only the programs are there" n1 'for deb in /packages/*.deb; do dpkg-deb --extract "$deb" /root/built; done'
+check "pvecm says how to get the units" n1 \
+    '/root/built/usr/bin/pvecm create plain 2>&1 | grep systemd/install.sh && test ! -e /etc/corosync'
+check "the script installs them" n1 '/root/systemd/install.sh /root/built/usr/bin'
+check "the cluster is created" n1 'pvecm create plain'
+await 30 "quorum of one" n1 "$quorate && pgrep -x corosync-lite"
+check "the script can run again" n1 '/root/systemd/install.sh /root/built/usr/bin'
+await 30 "quorum of one" n1 "$quorate && systemctl is-active pvecm-serve"
+check "nothing has failed" n1 'test -z "$(systemctl --failed --quiet --plain)"'
