@@ -115,7 +115,8 @@ export async function login(password) {
  */
 export async function resume() {
   const known = ticket();
-  if (!known || ticketAge() >= LIFETIME) return false;
+  // Proxmox VE's interface has the same cookie, and another user must stay logged in there.
+  if (known.split(':')[1] !== USER || ticketAge() >= LIFETIME) return false;
   try {
     await login(known);
     return true;

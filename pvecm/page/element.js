@@ -203,3 +203,46 @@ export function ask(title, verb, ...content) {
     });
   });
 }
+
+/**
+ * A path that breaks after its slashes.
+ * @param {string} path
+ */
+export function pathOf(path) {
+  return element(
+    'span',
+    { class: 'path' },
+    ...path.split(/(?<=\/)/).map((part) => [part, element('wbr')]),
+  );
+}
+
+/** @param {number} seconds Since 1970. */
+export function moment(seconds) {
+  return new Date(seconds * 1000).toLocaleString([], { dateStyle: 'medium', timeStyle: 'medium' });
+}
+
+/**
+ * A table whose rows become blocks on a phone.
+ * @param {string[]} columns
+ * @param {Child[][][]} rows The content of each cell.
+ * @param {string} none What to say if there are no rows.
+ */
+export function table(columns, rows, none) {
+  if (rows.length === 0) return element('p', { class: 'panel hint' }, none);
+  const head = columns.map((name) =>
+    name ? element('th', { scope: 'col' }, name) : element('td'),
+  );
+  const body = rows.map((cells) =>
+    element('tr', {}, ...cells.map((cell) => element('td', {}, cell))),
+  );
+  return element(
+    'section',
+    { class: 'panel' },
+    element(
+      'table',
+      { class: 'rows' },
+      element('thead', {}, element('tr', {}, ...head)),
+      element('tbody', {}, ...body),
+    ),
+  );
+}

@@ -1,6 +1,7 @@
 // Files in /etc/pve: to look at and to edit.
 
 import { ApiError, get, put } from './api.js';
+import { conflictNotice } from './conflicts.js';
 import { element, failurePlace, message, prose, showErrors } from './element.js';
 import { common, withLineEnds } from './lines.js';
 import { fileLink, nameActions } from './names.js';
@@ -26,7 +27,11 @@ export function filesView(path) {
       } else {
         const opened = fileEditor(path.join('/'), found);
         editor = opened;
-        place.replaceChildren(nameActions(path, false), opened.form);
+        place.replaceChildren(
+          nameActions(path, false),
+          conflictNotice(path.join('/')),
+          opened.form,
+        );
       }
     } catch (failure) {
       place.replaceChildren(element('p', { class: 'failure' }, message(failure)));
@@ -45,6 +50,7 @@ function crumbs(path) {
   const names = ['/etc/pve', ...path];
   return names.flatMap((name, depth) => [
     depth > 0 ? '/' : '',
+    element('wbr'),
     depth === names.length - 1
       ? name
       : element('a', { href: fileLink(path.slice(0, depth)) }, name),

@@ -1,7 +1,8 @@
 // Recent changes of the files, and the versions of one: to compare and to restore.
 
 import { get, post } from './api.js';
-import { ask, element, message } from './element.js';
+import { diffOf } from './diff.js';
+import { ask, element, message, moment, pathOf, prose, table } from './element.js';
 
 /**
  * @typedef {{path: string, version: string | null, time: number, node: string, user: string,
@@ -19,25 +20,30 @@ export function historyView(names) {
   /** @param {() => Promise<unknown>} action */
   const run = (action) =>
     action().catch((failure) => {
-      result.replaceChildren(element('p', { class: 'failure' }, message(failure)));
+      result.replaceChildren(element('p', { class: 'failure' }, ...prose(message(failure))));
+      result.scrollIntoView({ block: 'nearest' });
     });
   const read = async () => {
     /** @type {Change[]} */
     const changes = await get('/pvecm/history', { path }).finally(() => place.replaceChildren());
-    place.append(table(changes.map(row)));
+    const columns = ['File', 'Version', 'Changed', ''];
+    const rows = changes.map((change) => row(change, isUndoable(change, changes)));
+    place.append(table(columns, rows, 'No changes are known.'));
   };
   /** @param {Change} change */
   const compare = async (change) => {
     /** @type {Record<string, string>} */
     const since = change.current ? {} : { version: change.version ?? '' };
     const { diff } = await get('/pvecm/diff', { path: change.path, ...since });
-    const what = change.current ? 'Last change' : `Changes since version ${change.version}`;
+    const what = change.current
+      ? `Version ${change.version}, the last change`
+      : `Changes since version ${change.version}`;
     result.replaceChildren(
       element(
         'section',
         { class: 'panel stack' },
-        element('h2', { class: 'path' }, `${what} of ${change.path}`),
-        diffOf(diff),
+        element('h2', {}, `${what} of `, pathOf(change.path)),
+        diffOf(diff || 'The content is the same.'),
       ),
     );
     result.scrollIntoView({ block: 'nearest' });
@@ -49,30 +55,46 @@ export function historyView(names) {
     await post('/pvecm/restore', { path, version: version ?? '' });
     await read();
     result.replaceChildren(
-      element('p', { role: 'status' }, `Restored version ${version} of ${path}`),
+      element('p', { class: 'done', role: 'status' }, `Restored version ${version} of ${path}`),
     );
   };
   /** @param {Change} change */
-  const row = (change) => {
-    /** @type {(verb: string, action: (change: Change) => Promise<void>) => HTMLElement} */
-    const button = (verb, action) => {
-      const label = `${verb} version ${change.version} of ${change.path}`;
-      const made = element('button', { type: 'button', 'aria-label': label }, verb);
-      made.addEventListener('click', () => run(() => action(change)));
-      return made;
+  const undelete = async (change) => {
+    const path = change.path.slice(0, -1);
+    const { before, text } = await get('/pvecm/undelete', { path });
+    const about = ` comes back on all nodes as it was before version ${before}:`;
+    const preview = [element('p', {}, pathOf(path), about), planOf(text)];
+    if (!(await ask('Restore this directory?', 'Restore', ...preview))) return;
+    await post('/pvecm/undelete', { path, before: String(before) });
+    await read();
+    result.replaceChildren(element('p', { class: 'done', role: 'status' }, `Restored ${path}`));
+  };
+  /**
+   * @param {Change} change
+   * @param {boolean} canUndelete
+   */
+  const row = (change, canUndelete) => {
+    /** @type {(verb: string, action: (change: Change) => Promise<void>, what?: string) => HTMLElement} */
+    const button = (verb, action, what = `version ${change.version} of ${change.path}`) => {
+      const click = () => run(() => action(change));
+      const label = `${verb} ${what}`;
+      return element(
+        'button',
+        { type: 'button', class: 'small', 'aria-label': label, click },
+        verb,
+      );
     };
     const buttons = change.size === null ? [] : [button('Compare', compare)];
     if (change.size !== null && !change.current) buttons.push(button('Restore', restore));
-    return element(
-      'tr',
-      {},
-      ...cells(change),
-      element('td', {}, element('div', { class: 'actions' }, ...buttons)),
-    );
+    if (canUndelete) buttons.push(button('Restore directory', undelete, change.path));
+    return [...cells(change), [element('div', { class: 'actions' }, ...buttons)]];
   };
   run(read);
   const title = path ? `History of ${path}` : 'Recent changes';
-  return { title, content: [element('h1', { class: 'path' }, title), result, place] };
+  return {
+    title,
+    content: [element('h1', {}, path ? ['History of ', pathOf(path)] : title), result, place],
+  };
 }
 
 /** @param {string} path */
@@ -80,52 +102,37 @@ export function historyLink(path) {
   return `#/history/${path.split('/').map(encodeURIComponent).join('/')}`;
 }
 
+/**
+ * Whether a change is the removal of a directory that is still gone, and was not part of a larger one.
+ * @param {Change} change
+ * @param {Change[]} all The newest first.
+ */
+function isUndoable(change, all) {
+  const isGone = (/** @type {Change} */ it) =>
+    it.path.endsWith('/') &&
+    it.note.startsWith('removed') &&
+    all.find(({ path }) => path === it.path) === it;
+  const isAbove = (/** @type {Change} */ it) => it !== change && change.path.startsWith(it.path);
+  return isGone(change) && !all.some((it) => isAbove(it) && isGone(it));
+}
+
+/** @param {string} text The changes that a restore would make, one line each, and their number. */
+function planOf(text) {
+  const lines = text.split('\n').filter((line) => line && !line.startsWith('changes: '));
+  return element('ul', { class: 'log' }, ...lines.map((line) => element('li', {}, pathOf(line))));
+}
+
 /** @param {Change} change */
-function cells(change) {
-  const time = new Date(change.time * 1000);
-  const by = change.command === '-' ? change.node : `${change.command} on ${change.node}`;
+function cells({ path, note, version, time, command, node }) {
   return [
-    element(
-      'td',
-      { class: 'path' },
-      element('a', { href: historyLink(change.path) }, change.path),
-      element('p', { class: 'hint' }, change.note),
-    ),
-    element(
-      'td',
-      {},
-      time.toLocaleString([], { dateStyle: 'medium', timeStyle: 'medium' }),
-      element('p', { class: 'hint' }, by),
-    ),
+    [
+      element('a', { href: historyLink(path) }, pathOf(path)),
+      element('p', { class: 'hint' }, note),
+    ],
+    [element('span', { class: 'version' }, version ?? '–')],
+    [
+      moment(time),
+      element('p', { class: 'hint' }, command === '-' ? node : `${command} on ${node}`),
+    ],
   ];
-}
-
-/** @param {HTMLElement[]} rows */
-function table(rows) {
-  if (rows.length === 0) return element('p', { class: 'hint' }, 'No changes are known.');
-  const columns = ['File', 'Changed', 'Version'].map((name) =>
-    element('th', { scope: 'col' }, name),
-  );
-  return element(
-    'section',
-    { class: 'panel' },
-    element(
-      'table',
-      {},
-      element('thead', {}, element('tr', {}, ...columns)),
-      element('tbody', {}, ...rows),
-    ),
-  );
-}
-
-/** @param {string} diff A unified diff, or a sentence about a file that is not text. */
-function diffOf(diff) {
-  if (!diff.startsWith('--- ')) return element('p', {}, diff || 'The content is the same.');
-  const shown = element('div', { class: 'log' });
-  for (const line of diff.split('\n').slice(2, -1)) {
-    if (line.startsWith('-')) shown.append(element('del', {}, line.slice(1)));
-    else if (line.startsWith('+')) shown.append(element('ins', {}, line.slice(1)));
-    else shown.append(element('span', {}, line.startsWith(' ') ? ` ${line}` : line));
-  }
-  return shown;
 }

@@ -2,11 +2,13 @@
 
 import { addView } from './add.js';
 import { ApiError, logout, resume } from './api.js';
+import { conflictsView } from './conflicts.js';
 import { createView } from './create.js';
 import { badge, element, message, nodes } from './element.js';
 import { filesView } from './files.js';
 import { historyView } from './history.js';
 import { joinView } from './join.js';
+import { logView } from './log.js';
 import { loginView } from './login.js';
 import { optionsView } from './options.js';
 import { overview } from './overview.js';
@@ -30,7 +32,14 @@ import { condition, readState } from './state.js';
 
 /** Pause between two looks at the state, in milliseconds. */
 const INTERVAL = 3000;
-const SECTIONS = { '': 'Overview', options: 'Options', files: 'Files', history: 'History' };
+const SECTIONS = {
+  '': 'Overview',
+  files: 'Files',
+  history: 'History',
+  conflicts: 'Conflicts',
+  log: 'Log',
+  options: 'Options',
+};
 
 const title = element('strong');
 const subtitle = element('span');
@@ -164,6 +173,8 @@ function route() {
     options: () => optionsView(),
     files: () => filesView(rest),
     history: () => historyView(rest),
+    conflicts: () => conflictsView(rest[0]),
+    log: () => logView(),
   };
   address = location.hash;
   for (const link of links) {

@@ -53,16 +53,20 @@ function summaryOf(state) {
   const { sentence } = condition(state);
   const { votes, summary } = state;
   // The summary covers the other kinds.
-  const kinds = ['replication', 'messaging', 'mount', 'qdevice'];
+  const kinds = ['replication', 'messaging', 'mount', 'qdevice', 'disk'];
   const problems = state.health?.problems.filter(({ kind }) => kinds.includes(kind)) ?? [];
-  const notes = problems.map(({ what, remedy }) => `${what}; ${remedy}`);
-  const steps = [...notes, ...summary.links, ...summary.possible];
+  const notes = problems.map(({ what, remedy }) =>
+    remedy.includes("'pmxcfs conflicts'")
+      ? [`${what}. `, element('a', { href: '#/conflicts' }, 'Compare and resolve')]
+      : prose(`${what}; ${remedy}`),
+  );
+  const steps = [...notes, ...[...summary.links, ...summary.possible].map(prose)];
   return [
     element('h1', {}, sentence),
     element('p', {}, summary.quorum),
     votes.expected > 0 ? voteBar(state) : '',
     steps.length > 0
-      ? element('ul', { class: 'steps' }, ...steps.map((step) => element('li', {}, ...prose(step))))
+      ? element('ul', { class: 'steps' }, ...steps.map((step) => element('li', {}, step)))
       : '',
   ];
 }
@@ -155,7 +159,7 @@ function nodeRow(page, state, node) {
       ],
     ],
     ['Address', [node.address ?? '–']],
-    ['Links', node.local ? ['–'] : linkMarks(node)],
+    ['Links', node.local ? ['–'] : linkMarks(state, node)],
   ];
   return element(
     'tr',
@@ -209,14 +213,19 @@ function nodeName(node, name) {
   return element('a', { href: `${location.protocol}//${host}:${location.port || 443}/` }, name);
 }
 
-/** @param {ClusterNode} node */
-function linkMarks(node) {
-  return Object.entries(node.links).map(([number, link]) =>
-    badge({
-      level: link.up ? 'ok' : 'fail',
-      text: `${number}: ${link.up ? latency(link) : 'down'}`,
-    }),
-  );
+/**
+ * A link is marked if the summary names it, so that the two never disagree.
+ * @param {State} state
+ * @param {ClusterNode} node
+ */
+function linkMarks({ summary }, node) {
+  const name = node.name ? `${node.name} (node ${node.node_id})` : `node ${node.node_id}`;
+  return Object.entries(node.links).map(([number, link]) => {
+    if (!link.up) return badge({ level: 'fail', text: `${number}: down` });
+    const isPoor = summary.links.some((line) => line.startsWith(`link ${number} to ${name} `));
+    const text = `${number}: ${latency(link)}${isPoor ? ', poor' : ''}`;
+    return badge({ level: isPoor ? 'warn' : 'ok', text });
+  });
 }
 
 /** @param {import('./state.js').Link} link */

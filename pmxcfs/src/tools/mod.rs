@@ -22,6 +22,7 @@ mod time;
 mod watch;
 
 use std::{
+    ffi::OsStr,
     io::{self, Write as _},
     path::{Path, PathBuf},
     time::Duration,
@@ -36,7 +37,7 @@ use crate::{
     address::node_name,
     daemon::{
         Command,
-        cli::{Cli, EXIT_FAILURE},
+        cli::{self, Cli, EXIT_FAILURE},
     },
     files,
     memdb::Tree,
@@ -125,6 +126,21 @@ pub fn run(command: &Command) -> u8 {
 #[must_use]
 pub fn run_line(cli: &Cli) -> Option<u8> {
     Some(run_as(cli.command.as_ref()?, cli.is_json()))
+}
+
+/// Runs a command line, given without the program name, in this process. Returns what it prints.
+///
+/// # Errors
+/// If the line is not a command, or the command fails.
+pub fn output_of(words: &[&OsStr]) -> Result<String> {
+    let line = [OsStr::new("pmxcfs")]
+        .into_iter()
+        .chain(words.iter().copied());
+    let cli = cli::parse(line.map(OsStr::to_owned)).map_err(|stop| anyhow!(stop.text))?;
+    let command = cli.command.ok_or_else(|| anyhow!("no command"))?;
+    let mut out = Vec::new();
+    execute(&command, &mut out)?;
+    Ok(String::from_utf8_lossy(&out).into_owned())
 }
 
 fn run_as(command: &Command, is_json: bool) -> u8 {

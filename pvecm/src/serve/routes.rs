@@ -88,6 +88,18 @@ pub enum Call {
     Diff,
     /// POST /pvecm/restore
     Restore,
+    /// GET /pvecm/undelete
+    PreviewUndelete,
+    /// POST /pvecm/undelete
+    Undelete,
+    /// GET /pvecm/conflicts
+    Conflicts,
+    /// GET /pvecm/conflicts/{id}
+    Conflict,
+    /// POST /pvecm/conflicts/{id}
+    Resolve,
+    /// GET /cluster/log
+    Log,
 }
 
 /// A call with the parameters from its path.
@@ -132,25 +144,14 @@ pub fn find(method: &Method, path: &str) -> Option<Route> {
         ["nodes", _, "tasks", _] if get => (Call::TaskIndex, Who::Root),
         ["nodes", _, "tasks", _, "status"] if get => (Call::TaskStatus, Who::Root),
         ["nodes", _, "tasks", _, "log"] if get => (Call::TaskLog, Who::Root),
-        ["pvecm", "status"] if get => (Call::Report, Who::Root),
-        ["pvecm", "doctor"] if get => (Call::Doctor, Who::Root),
-        ["pvecm", "token"] if post => (Call::Token, Who::Root),
-        ["pvecm", "add"] if post => (Call::JoinWithToken, Who::Root),
-        ["pvecm", "delnode"] if post => (Call::RemoveNode, Who::Root),
-        ["pvecm", "addresses"] if get => (Call::Addresses, Who::Root),
-        ["pvecm", "files"] if get => (Call::ShowFile, Who::Root),
-        ["pvecm", "files"] if put => (Call::ChangeFile, Who::Root),
-        ["pvecm", "files"] if post => (Call::CreateFile, Who::Root),
-        ["pvecm", "files"] if delete => (Call::RemoveFile, Who::Root),
-        ["pvecm", "rename"] if post => (Call::RenameFile, Who::Root),
-        ["pvecm", "history"] if get => (Call::History, Who::Root),
-        ["pvecm", "diff"] if get => (Call::Diff, Who::Root),
-        ["pvecm", "restore"] if post => (Call::Restore, Who::Root),
+        ["cluster", "log"] if get => (Call::Log, Who::Root),
+        ["pvecm", rest @ ..] => (own(method, rest)?, Who::Root),
         _ => return None,
     };
     let part = |at: usize| segments.get(at).map(|part| (*part).to_owned());
     let from_path = match call {
         Call::Addnode | Call::Delnode => vec![("node", part(3)?)],
+        Call::Conflict | Call::Resolve => vec![("id", part(2)?)],
         Call::TaskIndex | Call::TaskStatus | Call::TaskLog => {
             vec![("node", part(1)?), ("upid", part(3)?)]
         }
@@ -172,6 +173,32 @@ pub fn find(method: &Method, path: &str) -> Option<Route> {
         who,
         for_joiners,
         from_path,
+    })
+}
+
+/// The call for a path below `/pvecm`.
+fn own(method: &Method, segments: &[&str]) -> Option<Call> {
+    Some(match (method.as_str(), segments) {
+        ("GET", ["status"]) => Call::Report,
+        ("GET", ["doctor"]) => Call::Doctor,
+        ("POST", ["token"]) => Call::Token,
+        ("POST", ["add"]) => Call::JoinWithToken,
+        ("POST", ["delnode"]) => Call::RemoveNode,
+        ("GET", ["addresses"]) => Call::Addresses,
+        ("GET", ["files"]) => Call::ShowFile,
+        ("PUT", ["files"]) => Call::ChangeFile,
+        ("POST", ["files"]) => Call::CreateFile,
+        ("DELETE", ["files"]) => Call::RemoveFile,
+        ("POST", ["rename"]) => Call::RenameFile,
+        ("GET", ["history"]) => Call::History,
+        ("GET", ["diff"]) => Call::Diff,
+        ("POST", ["restore"]) => Call::Restore,
+        ("GET", ["undelete"]) => Call::PreviewUndelete,
+        ("POST", ["undelete"]) => Call::Undelete,
+        ("GET", ["conflicts"]) => Call::Conflicts,
+        ("GET", ["conflicts", _]) => Call::Conflict,
+        ("POST", ["conflicts", _]) => Call::Resolve,
+        _ => return None,
     })
 }
 
@@ -220,7 +247,10 @@ mod tests {
             "/nodes/x/tasks/y",
             "/nodes/x/tasks/y/status",
             "/nodes/x/tasks/y/log",
+            "/cluster/log",
             "/pvecm/add",
+            "/pvecm/conflicts/x",
+            "/pvecm/undelete",
             "/pvecm/delnode",
             "/pvecm/files",
             "/pvecm/token",

@@ -44,9 +44,10 @@ impl Browser {
     fn run(&self, nodes: &PveLab, on: usize, part: &str, ids: &[usize]) {
         let addresses: Vec<_> = ids.iter().map(|id| nodes.host(*id).address(0)).collect();
         let pictures = std::env::var("PICTURES").unwrap_or_default();
+        let views = std::env::var("VIEWS").unwrap_or_default();
         let command = format!(
-            "PLAYWRIGHT={} PASSWORD='{PASSWORD}' PICTURES='{pictures}' node {SCRIPTS}/cluster.js \
-             {part} {}",
+            "PLAYWRIGHT={} PASSWORD='{PASSWORD}' PICTURES='{pictures}' VIEWS='{views}' node \
+             {SCRIPTS}/cluster.js {part} {}",
             self.library.display(),
             addresses.join(" ")
         );
@@ -69,6 +70,30 @@ fn install(directory: &Path) -> bool {
     status.is_ok_and(|status| status.success())
 }
 
+/// Changes three files on both sides of local mode, and removes a directory.
+fn cause_conflicts(nodes: &PveLab) {
+    let write = |id, text: &str| {
+        for name in ["motd", "issue", "priv/token"] {
+            fs::write(nodes.path(id, name), format!("{text}\n")).unwrap();
+        }
+    };
+    write(1, "base");
+    nodes.host(1).run(
+        "cd /etc/pve && mkdir -p site/sub && echo a >site/a && echo b >site/sub/b && echo secret >site/tls.key",
+    );
+    nodes
+        .host(3)
+        .run("systemctl stop pve-cluster corosync && pmxcfs -l");
+    write(3, "offline");
+    nodes.await_online(&[1, 2]).unwrap();
+    write(1, "cluster");
+    nodes
+        .host(3)
+        .run("kill $(cat /run/pve-cluster.pid) && systemctl start corosync pve-cluster");
+    nodes.await_online(&[1, 2, 3]).unwrap();
+    nodes.host(1).run("rm -r /etc/pve/site");
+}
+
 #[test]
 fn page_creates_cluster_and_removes_node() {
     // Before any host is created, so that all hosts see the installed files.
@@ -85,6 +110,13 @@ fn page_creates_cluster_and_removes_node() {
     let options = "next-id: lower=200\nkeyboard: de\nlanguage: de\n";
     let written = fs::read_to_string(nodes.path(1, "datacenter.cfg")).unwrap();
     assert_eq!(written.trim_start(), options);
+    step("conflicts", || {
+        cause_conflicts(&nodes);
+        browser.run(&nodes, 1, "recover", &[1]);
+        let files = "cd /etc/pve && cat motd issue site/a site/sub/b site/tls.key";
+        let wanted = "offline\nlater\na\nb\nsecret\n";
+        assert_eq!(nodes.host(2).run(files), wanted);
+    });
     nodes.lab.isolate(3).unwrap();
     step("isolation", || browser.run(&nodes, 3, "isolated", &[3]));
     step("removal", || browser.run(&nodes, 1, "remove", &[1]));

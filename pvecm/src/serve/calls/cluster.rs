@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::super::answer::ApiError;
 use super::super::auth::{Caller, ROOT};
 use super::super::params::Params;
-use crate::host::{Host, pve, vmid};
+use crate::host::{Host, files, pve, vmid};
 
 /// Range of VMIDs that other tools accept.
 const GUEST_IDS: std::ops::RangeInclusive<u32> = 100..=999_999_999;
@@ -80,4 +80,18 @@ pub fn nextid(host: &Host, caller: &Caller, mut params: Params) -> Result<Value,
             ),
         )
     })
+}
+
+/// The newest entries of the cluster log, newest first.
+pub(super) fn log(host: &Host, mut params: Params) -> Result<Value, ApiError> {
+    let most = params.integer("max", 1..=u32::MAX);
+    params.finish()?;
+    pve::need_mount(&host.paths)?;
+    let text = files::read(&host.paths.pve(".clusterlog"))?.unwrap_or_default();
+    let log: Value = serde_json::from_slice(&text)
+        .map_err(|error| ApiError::new(500, format!("cannot read the cluster log: {error}")))?;
+    let entries = log["data"].as_array().into_iter().flatten().cloned();
+    Ok(entries
+        .take(most.map_or(usize::MAX, |most| most as usize))
+        .collect())
 }

@@ -236,7 +236,7 @@ fn read(found: &Found) -> Result<Vec<u8>, ApiError> {
     content.ok_or_else(|| ApiError::new(404, format!("'{name}' was removed")))
 }
 
-fn digest(content: &[u8]) -> String {
+pub(super) fn digest(content: &[u8]) -> String {
     hex(&sha256(content))
 }
 

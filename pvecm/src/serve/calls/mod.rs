@@ -3,12 +3,15 @@
 
 mod cluster;
 mod config;
+mod conflicts;
 mod files;
 mod history;
 mod nodes;
 mod options;
 mod own;
 mod tasks;
+
+use std::ffi::OsStr;
 
 use hyper::header::HeaderValue;
 use serde_json::{Value, json};
@@ -19,6 +22,7 @@ use super::auth::Caller;
 use super::params::Params;
 use super::routes::Call;
 use crate::cluster::version::{OWN, PROGRAM, for_client};
+use crate::host::Host;
 
 /// Most bytes of a request that writes a file: JSON takes six for a control character.
 pub(super) const FILE_BODY_MAX: usize = 6 * (files::SIZE_MAX + files::PATH_MAX) + 1024;
@@ -92,6 +96,12 @@ pub fn run(
         Call::History => history::list(host, params)?,
         Call::Diff => history::diff(host, params)?,
         Call::Restore => history::restore(host, caller, params)?,
+        Call::PreviewUndelete => history::preview_undelete(host, params)?,
+        Call::Undelete => history::undelete(host, caller, params)?,
+        Call::Conflicts => conflicts::list(host, params)?,
+        Call::Conflict => conflicts::show(host, params)?,
+        Call::Resolve => conflicts::resolve(host, caller, params)?,
+        Call::Log => cluster::log(host, params)?,
     };
     Ok(data(answer))
 }
@@ -104,6 +114,15 @@ pub(super) fn version(params: Params, client: Option<&HeaderValue>) -> Result<An
     Ok(data(
         json!({"version": version, "release": release, "repoid": "", "program": PROGRAM}),
     ))
+}
+
+/// Runs a command of `pmxcfs` on the mount, and returns what it prints; `status` is that of a failure.
+/// No word may come from a client unchecked.
+fn pmxcfs(host: &Host, words: &[&str], status: u16) -> Result<String, ApiError> {
+    let mount = host.paths.pve("");
+    let mut words: Vec<&OsStr> = words.iter().map(OsStr::new).collect();
+    words.extend([OsStr::new("--mountpoint"), mount.as_os_str()]);
+    pmxcfs::tools::output_of(&words).map_err(|error| ApiError::new(status, format!("{error:#}")))
 }
 
 fn nothing(params: Params) -> Result<Value, ApiError> {

@@ -1,7 +1,8 @@
 // Does in a browser what an administrator does on the page. Arguments: the part to run, and the
-// addresses of the nodes. Environment: PLAYWRIGHT, PASSWORD, and PICTURES for those of the manual.
+// addresses of the nodes. Environment: PLAYWRIGHT, PASSWORD, PICTURES for those of the manual, and
+// VIEWS for a directory that gets one of each view, at both sizes.
 
-const { PLAYWRIGHT = '', PASSWORD = '', PICTURES } = process.env;
+const { PLAYWRIGHT = '', PASSWORD = '', PICTURES, VIEWS } = process.env;
 const { chromium } = await import(PLAYWRIGHT);
 const [part, ...addresses] = process.argv.slice(2);
 
@@ -82,20 +83,26 @@ async function pretend(page, path, json) {
 async function create([first, second, third]) {
   const member = await newPage();
   await open(member, first);
+  await heading(member, 'n1 is not in a cluster');
+  await fitsPhone(member, 'standalone');
   await member.getByRole('link', { name: 'Create a cluster' }).click();
   await member.getByLabel('Name').fill('lab');
   await member.getByLabel('Link 0').selectOption(first);
+  await fitsPhone(member, 'create');
   await button(member, 'Create cluster');
   await heading(member, 'lab was created');
+  await fitsPhone(member, 'task');
   await button(member, 'Continue');
   await member.getByRole('link', { name: 'Add a node' }).click();
   const information = await member.getByLabel('Join information').inputValue();
   await button(member, 'Create token');
   const token = await member.getByLabel('Token', { exact: true }).inputValue();
+  await fitsPhone(member, 'add');
 
   await join(second, 'n2', information, async (page) => {
     const password = page.getByLabel('Password of root');
     await password.fill('mistyped');
+    await fitsPhone(page, 'join');
     // Fails at once, as there is no such task.
     const restore = await pretend(page, '/config/join', { data: 'UPID:n2' });
     await button(page, 'Join lab');
@@ -113,17 +120,44 @@ async function create([first, second, third]) {
   });
   await member.getByRole('link', { name: 'Overview' }).click();
   await heading(member, 'All 3 nodes of lab online');
+  await member.getByText('checks passed').waitFor();
+  await fitsPhone(member, 'overview');
   await pictures(member);
   await notes(member);
   await edit(member);
 }
 
-/** Fails if the page is wider than a phone. */
-async function fitsPhone(page) {
+/** Fails if a view does not fit a phone: too wide, a third row in the header, or a broken word. */
+async function fitsPhone(page, name) {
   const usual = page.viewportSize();
+  if (VIEWS) await page.screenshot({ path: `${VIEWS}/${name}-wide.png`, fullPage: true });
   await page.setViewportSize({ width: 360, height: 640 });
-  const width = await page.evaluate(() => document.documentElement.scrollWidth);
-  if (width > 360) throw new Error(`${page.url()} is ${width} pixels wide`);
+  const faults = await page.evaluate(() => {
+    const found = [];
+    const width = document.documentElement.scrollWidth;
+    if (width > 360) found.push(`${width} pixels wide`);
+    const [leave, sections] = ['.top > button', '.top nav'].map((it) =>
+      document.querySelector(it)?.getBoundingClientRect(),
+    );
+    if (leave && leave.bottom > sections.top + 1) found.push('Log out is not in the first row');
+    const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
+    while (texts.nextNode()) {
+      const text = texts.currentNode;
+      for (const { 0: word, index } of text.data.matchAll(/(?<!\S)[a-z]{2,12}(?![^\s,.])/gi)) {
+        const range = new Range();
+        range.setStart(text, index);
+        range.setEnd(text, index + word.length);
+        const lines = new Set([...range.getClientRects()].map(({ top }) => top));
+        if (lines.size > 1) found.push(`'${word}' is broken`);
+      }
+    }
+    return found;
+  });
+  if (VIEWS) {
+    await page.setViewportSize({ width: 390, height: 700 });
+    await page.screenshot({ path: `${VIEWS}/${name}-phone.png`, fullPage: true });
+  }
+  if (faults.length > 0) throw new Error(`${name}: ${faults}`);
   await page.setViewportSize(usual);
 }
 
@@ -135,10 +169,13 @@ async function notes(page) {
   const json = await page.evaluate(async () => (await fetch('/api2/json/pvecm/status')).json());
   Object.assign(json.data.health, verdict, { problems });
   for (const node of json.data.nodes) node.name += 'x'.repeat(60);
+  const other = json.data.nodes.find(({ local }) => !local);
+  json.data.words.links = [`link 0 to ${other.name} (node ${other.node_id}) at ::1 is slow`];
   const restore = await pretend(page, '/pvecm/status', json);
   await heading(page, 'lab: 1 open conflict');
   await page.getByText('what; remedy').waitFor();
-  await fitsPhone(page);
+  await page.locator('.nodes .badge.warn').getByText('poor').waitFor();
+  await fitsPhone(page, 'warnings');
   await restore();
   await heading(page, 'All 3 nodes of lab online');
 }
@@ -157,6 +194,7 @@ async function edit(page) {
   await first.fill('200');
   await button(page, 'Save');
   await page.getByText('Saved').waitFor();
+  await fitsPhone(page, 'options');
   await page.getByRole('link', { name: 'Files' }).click();
   await page.getByRole('link', { name: 'datacenter.cfg' }).click();
   const text = page.getByRole('textbox', { name: 'datacenter.cfg' });
@@ -201,7 +239,7 @@ async function undo(page) {
   await heading(page, '50%');
   await page.getByRole('link', { name: 'Files' }).click();
   await page.getByRole('link', { name: 'xxxx' }).waitFor();
-  await fitsPhone(page);
+  await fitsPhone(page, 'files');
   await button(page, 'New file');
   await page.getByLabel('Name').fill('draft');
   await page.getByLabel('Name').press('Enter');
@@ -239,6 +277,73 @@ async function undo(page) {
     .first()
     .click();
   await page.getByRole('deletion').getByText('new').waitFor();
+  const [version] = /\d+/.exec(await page.getByRole('heading', { name: /^Version/ }).innerText());
+  await page.getByRole('cell', { name: version, exact: true }).waitFor();
+  await fitsPhone(page, 'versions');
+}
+
+/** Resolves conflicts, brings a removed directory back, and reads the log. */
+async function recover([address]) {
+  const page = await newPage();
+  const link = (name) => page.getByRole('link', { name, exact: true }).click();
+  const confirm = async (name) => {
+    await button(page, name);
+    await page.getByRole('dialog').getByRole('button', { name }).click();
+  };
+  const api = (method, path, params) =>
+    page.evaluate(
+      async ([method, path, params]) =>
+        (await import('./api.js'))[method](path, params).catch(({ status }) => status),
+      [method, path, params],
+    );
+  await open(page, address);
+  await heading(page, 'lab: 3 open conflicts');
+  await link('Compare and resolve');
+  await page.getByText('Secret: run').waitFor();
+  await fitsPhone(page, 'conflicts');
+  const { id } = (await api('get', '/pvecm/conflicts')).find(({ secret }) => secret);
+  for (const refused of [
+    await api('get', `/pvecm/conflicts/${id}`),
+    await api('post', `/pvecm/conflicts/${id}`, { side: 'offline', digest: '0' }),
+  ]) {
+    if (refused !== 403)
+      throw new Error(`the conflict of a secret gives ${JSON.stringify(refused)}`);
+  }
+
+  await link('Compare issue');
+  await page.getByRole('deletion').getByText('cluster', { exact: true }).waitFor();
+  const { digest } = await api('get', '/pvecm/files', { path: 'issue' });
+  await api('put', '/pvecm/files', { path: 'issue', content: 'later\n', digest });
+  await confirm('Take the offline version');
+  await page.getByText('has changed since you compared it').waitFor();
+  await page.getByRole('deletion').getByText('later', { exact: true }).waitFor();
+  await fitsPhone(page, 'conflict');
+  await confirm('Keep the cluster’s version');
+  await page.getByText('Resolved').waitFor();
+
+  await link('Files');
+  await link('motd');
+  await page.getByText('This file has a conflict').waitFor();
+  await fitsPhone(page, 'editor');
+  await link('Compare and resolve');
+  await page.getByRole('insertion').getByText('offline', { exact: true }).waitFor();
+  await confirm('Take the offline version');
+  await page.getByText('Resolved').waitFor();
+
+  await link('History');
+  await page.getByRole('button', { name: 'Restore directory' }).waitFor();
+  await fitsPhone(page, 'history');
+  await button(page, 'Restore directory site/');
+  await page.getByRole('dialog').getByText('site/sub/b').waitFor();
+  await fitsPhone(page, 'preview');
+  await page.getByRole('dialog').getByRole('button', { name: 'Restore' }).click();
+  await page.getByText('Restored site').waitFor();
+  const again = await api('get', '/pvecm/undelete', { path: 'site' });
+  if (again !== 409) throw new Error(`a directory that exists gives ${JSON.stringify(again)}`);
+
+  await link('Log');
+  await page.getByText('starting cluster log').first().waitFor();
+  await fitsPhone(page, 'log');
 }
 
 async function join(address, name, invitation, confirm) {
@@ -262,6 +367,7 @@ async function isolated([own]) {
   await open(page, own);
   await heading(page, 'n3 is isolated and read-only');
   await page.getByRole('status').getByText('Isolated').waitFor();
+  await fitsPhone(page, 'isolated');
 }
 
 async function remove([member]) {
@@ -280,15 +386,14 @@ async function remove([member]) {
 /** Takes the pictures of the manual. */
 async function pictures(page) {
   if (!PICTURES) return;
-  await page.getByText('checks passed').waitFor();
   for (const colorScheme of ['light', 'dark']) {
     await page.emulateMedia({ colorScheme });
-    await page.screenshot({ path: `${PICTURES}/page-${colorScheme}.png` });
+    await page.screenshot({ path: `${PICTURES}/page-${colorScheme}.png`, fullPage: true });
   }
 }
 
 try {
-  await { create, isolated, remove }[part](addresses);
+  await { create, recover, isolated, remove }[part](addresses);
 } catch (error) {
   for (const page of context.pages()) {
     console.error(`${page.url()}\n${await page.locator('body').innerText()}\n`);
