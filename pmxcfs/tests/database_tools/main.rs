@@ -10,6 +10,7 @@ mod backups;
 mod common;
 mod conflicts;
 mod history;
+mod shown;
 mod undo;
 
 use std::{

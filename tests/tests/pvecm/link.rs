@@ -74,7 +74,13 @@ fn links_are_added_moved_prioritized_and_removed() {
     wrong_changes_are_refused(&nodes);
     let plan = nodes.pvecm(1, &format!("link add 1 {all} --dry-run"));
     assert_contains(&plan, "+    ring1_addr: 10.78.0.3\n");
-    nodes.pvecm(2, &format!("link add 1 {all} --priority 5"));
+    let added = nodes.pvecm(2, &format!("link add 1 {all} --priority 5"));
+    assert_contains(&added, "\nlink 1 is added");
+    let list = nodes.pvecm(2, "link list");
+    assert_contains(
+        &list,
+        "\n1     5         n2    10.78.0.2         -  local\n",
+    );
     assert!(has_link(&nodes, 2, "10.78.0.1"));
 
     // n3 gets another address on this link.
@@ -163,6 +169,7 @@ fn link_that_fails_is_rolled_back() {
     let before = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
     nodes.lab.set_cable(2, 1, false).unwrap();
     let said = fails(&nodes, 1, "link add 1 n1=10.78.0.1 n2=10.78.0.2", 1);
+    assert_contains(&said, "waiting up to ");
     assert_contains(&said, "node 'n2' is unreachable on link 1");
     assert_contains(&said, "the change was rolled back");
     let after = fs::read_to_string(nodes.path(2, "corosync.conf")).unwrap();

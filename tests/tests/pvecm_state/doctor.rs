@@ -226,7 +226,10 @@ fn doctor_checks_standalone_node() {
         "{text}{errors}"
     );
     assert_contains(&text, "the cluster file system is not mounted");
-    assert_contains(&text, "-> 'systemctl start pve-cluster'");
+    assert_contains(
+        &text,
+        "-> 'systemctl reset-failed pve-cluster', then 'systemctl start pve-cluster'",
+    );
     assert_eq!(code, 1, "{text}");
     // Only a configuration file exists.
     Settings::new(1).install(host).unwrap();

@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn missing_quorum_is_found() {
     let found = after(|facts| facts.messaging = Err("no daemon offers".to_owned()));
-    found.0[0].assert_contains("FAIL quorum n1: no daemon offers -> 'systemctl start corosync'");
+    found.0[0].assert_contains("FAIL quorum n1: no daemon offers -> 'systemctl reset-failed corosync', then 'systemctl start corosync'");
     let found = after(|facts| {
         facts.mount = Mount::ReadOnly;
         let messaging = messaging(facts);
