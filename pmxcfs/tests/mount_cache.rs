@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod common;
+#[path = "mount_cache/held.rs"]
+mod held;
 #[path = "mount_cache/seen.rs"]
 mod seen;
 

@@ -113,7 +113,11 @@ impl Fs {
         match (known.reachable(ino)?, known.retired(ino)) {
             (Node::Virtual(entry), _) => Ok(self.virtual_attr(entry, &self.snapshot())),
             (Node::Entry(Inode::ROOT), _) => Ok(self.root_attr()),
-            (Node::Entry(_), Some(old)) => Ok(self.retired_attr(old)),
+            (Node::Entry(inode), Some(old)) => {
+                let mut attr = self.retired_attr(old);
+                attr.nlink *= u32::from(inode == old.entry.inode);
+                Ok(attr)
+            }
             (Node::Entry(inode), None) => {
                 let tree = self.snapshot();
                 let mut attr = self.entry_attr(&tree, tree.get(inode).ok_or(FsError::Stale)?);

@@ -74,14 +74,23 @@ impl Fs {
             return self.open_virtual(entry, request);
         }
         self.may_truncate(request)?;
-        let mut known = self.known();
+        self.open_known(&mut self.known(), ino, request)
+    }
+
+    pub(super) fn open_known(
+        &self,
+        known: &mut Known,
+        ino: u64,
+        request: OpenRequest,
+    ) -> Result<Opened, FsError> {
         if request.changes() && known.retired(ino).is_some_and(|old| old.is_removed) {
             return Err(FsError::Stale);
         }
-        self.open_in(&mut known, ino, request)
+        known.end_sharing(ino, request.pid);
+        self.open_in(known, ino, request)
     }
 
-    fn may_truncate(&self, request: OpenRequest) -> Result<(), FsError> {
+    pub(super) fn may_truncate(&self, request: OpenRequest) -> Result<(), FsError> {
         if request.has(libc::O_TRUNC) {
             self.backend.writable()?;
             self.backend.check_room(0)?;
@@ -135,20 +144,7 @@ impl Fs {
 
     /// Whether the pages that the kernel has of an inode are valid for a handle that was just opened.
     pub(crate) fn keeps_pages(&self, ino: u64) -> bool {
-        !self.known().get(ino).is_some_and(|known| known.is_shared)
-    }
-
-    /// A file is about to be changed through this inode. If that is retired, the caller found it just
-    /// before, and means the file as it is now.
-    pub(super) fn revive(&self, known: &mut Known, ino: u64) {
-        let Some(it) = known.get_mut(ino) else {
-            return;
-        };
-        let (inode, was_retired) = (it.inode, it.retired.take().is_some());
-        if was_retired || known.current(inode) != Some(ino) {
-            known.share(inode);
-            self.pages_are_stale(known, inode);
-        }
+        !self.known().get(ino).is_some_and(|it| it.has_stale_pages)
     }
 
     /// The content of a file differs from what the kernel has seen being written.
@@ -277,6 +273,13 @@ impl Fs {
         }
         if let Some(old) = known.retired(file.ino).filter(|old| old.written.is_none()) {
             return Ok(slice(&old.latest().data(), offset, size));
+        }
+        // The pages of an inode that has passed to another entry are those of that entry.
+        if let Some(it) = known.get(file.ino).filter(|it| it.inode != file.file.inode)
+            && file.reads_pages
+            && let Some(entry) = self.snapshot().get(it.inode)
+        {
+            return Ok(slice(&entry.data(), offset, size));
         }
         if let Some(view) = &state.view {
             let (start, end) = range(view.len(), offset, size);

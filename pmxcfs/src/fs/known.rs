@@ -1,18 +1,23 @@
 //! The inodes that the kernel knows, and what it may have cached of each.
 //!
-//! The kernel keeps one size and one set of pages per inode, for all of its readers. So when another
-//! node changes a file, its inode is *retired*: it keeps the old version for those who have it open
-//! or are about to, and the next lookup gets a new one. Nothing has to be taken out of the kernel's
-//! cache for that, except a name with a lifetime. `stat` shows the same number for both.
+//! Locks, mounts, watches and working directories hang on an inode, so a path keeps its inode when
+//! another node overwrites or replaces the file. But the kernel keeps one size and one set of pages
+//! per inode, for all of its readers. So an inode is in one of three states:
 //!
-//! An inode through which this node writes cannot be retired. It becomes *shared* instead: its
-//! attributes get no lifetime, and new readers bypass its pages.
+//! | state | when | shows |
+//! |---|---|---|
+//! | plain | | the latest version, from the kernel's cache |
+//! | *shared* | the kernel's size or pages may be wrong | the latest version; attributes get no lifetime, and new readers bypass the pages |
+//! | *retired* | it was changed while it is being read (`contest`), or removed | the version that it had |
+//!
+//! An inode through which this node writes is not retired by a change.
 //!
 //! Invariants:
 //! * an inode is recorded before the reply that introduces it, under the same lock under which
 //!   trees are shown: a reply is either of the new tree, or its inode is dealt with;
-//! * a retired file cannot be reached by a call that begins afterwards. So whoever asks for it has
-//!   found it before, and gets the old version instead of an error.
+//! * no lookup returns a retired file;
+//! * an inode of a file that lookups do not return is never plain: the kernel does not know what is
+//!   written through another one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,9 +38,11 @@ use crate::{
 /// Numbers for further inodes of an entry count down from here, below those of virtual entries.
 const SPARE_MAX: u64 = u64::MAX - 1024;
 
-/// After so many lookups of one version, the name of a file gets a lifetime. Taking one back costs the
-/// kernel all its names, which is not worth it for a file that changes about as often as it is read.
-const BUSY_LOOKUPS: u64 = 4;
+/// How many threads are remembered as informed about an inode.
+const INFORMED_MAX: usize = 64;
+
+/// How many are remembered as sent back.
+const SENT_BACK_MAX: usize = 4096;
 
 /// How long a name may be cached after the reply. Far beyond its lifetime, which only starts when the
 /// process that asked is scheduled again.
@@ -45,8 +52,6 @@ const NAME_CACHED_MAX: Duration = Duration::from_secs(60);
 pub(crate) trait Kernel: fmt::Debug + Send {
     /// Drops the attributes of an inode, and ignores those in replies that are under way.
     fn drop_attributes(&self, ino: u64);
-    /// Drops all names, those in replies that are under way too; false if the kernel cannot.
-    fn drop_names(&self) -> bool;
 }
 
 /// What a retired inode shows.
@@ -56,6 +61,8 @@ pub(super) struct Retired {
     pub(super) mode: u16,
     /// Whether the entry is gone from the tree.
     pub(super) is_removed: bool,
+    /// Whether the inode is left to its readers until they close it.
+    pub(super) is_decided: bool,
     /// The open file, if it was removed while it was written: that has the content.
     pub(super) written: Option<Weak<OpenFile>>,
     /// A longer version, which is read already. Its length is shown once the kernel has dropped the
@@ -69,9 +76,15 @@ impl Retired {
             entry: Arc::clone(entry),
             mode,
             is_removed: false,
+            is_decided: false,
             written: None,
             longer: None,
         }
+    }
+
+    /// Whether it is a file of which the tree has a later version.
+    pub(super) fn is_outdated(&self) -> bool {
+        !self.is_removed && !self.entry.is_dir()
     }
 
     /// The version to read.
@@ -93,8 +106,26 @@ pub(super) struct KnownInode {
     pub(super) page_readers: usize,
     pub(super) retired: Option<Retired>,
     pub(super) is_shared: bool,
-    /// When its name last got a lifetime, and how often all names had been dropped by then.
-    named: Option<(Instant, u64)>,
+    /// Whether an open must drop its pages. Set until a reader has surely done so.
+    pub(super) has_stale_pages: bool,
+    /// Whether it has been open ever since it became shared.
+    has_old_handles: bool,
+    /// Threads that have looked it up since it was last changed, and so have corrected its size.
+    informed: Vec<u32>,
+    /// Whether the kernel has used it, and so will not miss a notification about it.
+    is_confirmed: bool,
+    /// When it was last opened.
+    pub(super) opened_at: Instant,
+    /// When its name last got a lifetime.
+    named: Option<Instant>,
+}
+
+impl KnownInode {
+    /// Whether its readers need it for an old version, and nobody has asked for the new one.
+    pub(super) fn is_contested(&self) -> bool {
+        let old = self.retired.as_ref();
+        old.is_some_and(|old| old.is_outdated() && !old.is_decided)
+    }
 }
 
 /// The kernel's inodes, by number and by the entry that they stand for.
@@ -107,13 +138,12 @@ pub(super) struct Known {
     current: BTreeMap<Inode, u64>,
     spares: u64,
     kernel: Option<Box<dyn Kernel>>,
-    can_drop_names: bool,
-    names_dropped: u64,
+    /// Threads whose open was answered with `ESTALE`, and the inode that they had come to.
+    sent_back: BTreeMap<u32, u64>,
 }
 
 impl Known {
     pub(super) fn attach(&mut self, kernel: Option<Box<dyn Kernel>>) {
-        self.can_drop_names = kernel.as_ref().is_some_and(|kernel| kernel.drop_names());
         self.kernel = kernel;
     }
 
@@ -188,6 +218,8 @@ impl Known {
             ino = SPARE_MAX - self.spares;
             self.spares += 1;
         }
+        // The kernel does not know what is written through another inode.
+        let is_shared = self.is_written(inode);
         let known = KnownInode {
             inode,
             lookups: 0,
@@ -195,8 +227,12 @@ impl Known {
             writers: 0,
             page_readers: 0,
             retired: None,
-            // The kernel does not know what is written through another inode.
-            is_shared: self.is_written(inode),
+            is_shared,
+            has_stale_pages: is_shared,
+            has_old_handles: false,
+            informed: Vec::new(),
+            is_confirmed: false,
+            opened_at: clock::monotonic(),
             named: None,
         };
         self.inodes.insert(ino, known);
@@ -211,6 +247,7 @@ impl Known {
             return;
         };
         known.lookups = known.lookups.saturating_sub(times);
+        known.is_confirmed &= times == 0;
         if known.lookups == 0 && known.handles == 0 {
             self.unlist(ino);
             self.inodes.remove(&ino);
@@ -220,18 +257,69 @@ impl Known {
     pub(super) fn opened(&mut self, handle: &FileHandle) {
         if let Some(known) = self.get_mut(handle.ino) {
             known.handles += 1;
+            known.opened_at = clock::monotonic();
             known.writers += usize::from(can_write(handle.flags));
             known.page_readers += usize::from(handle.reads_pages);
         }
     }
 
-    pub(super) fn closed(&mut self, handle: &FileHandle) {
-        if let Some(known) = self.get_mut(handle.ino) {
-            known.handles = known.handles.saturating_sub(1);
-            known.writers = known.writers.saturating_sub(can_write(handle.flags).into());
-            known.page_readers = known.page_readers.saturating_sub(handle.reads_pages.into());
+    /// Returns whether that was the last reader of an old version.
+    pub(super) fn closed(&mut self, handle: &FileHandle) -> bool {
+        let Some(known) = self.get_mut(handle.ino) else {
+            return false;
+        };
+        known.handles = known.handles.saturating_sub(1);
+        known.writers = known.writers.saturating_sub(can_write(handle.flags).into());
+        known.page_readers = known.page_readers.saturating_sub(handle.reads_pages.into());
+        known.has_stale_pages &= known.is_shared;
+        let is_last = known.handles == 0;
+        known.has_old_handles &= !is_last;
+        let old = known.retired.take_if(|old| is_last && old.is_outdated());
+        if old.is_some() {
+            self.share_inode(handle.ino);
         }
         self.forget(handle.ino, 0);
+        old.is_some()
+    }
+
+    pub(super) fn is_contested(&self, ino: u64) -> bool {
+        self.get(ino).is_some_and(KnownInode::is_contested)
+    }
+
+    /// Another node has changed the file of an inode, which so far shows `old`.
+    pub(super) fn outdate(&mut self, ino: u64, old: Retired) {
+        match self.get_mut(ino) {
+            Some(known) if known.handles > 0 => {
+                known.retired.get_or_insert(old);
+                self.drop_attributes(ino);
+            }
+            _ => self.share_inode(ino),
+        }
+    }
+
+    /// Ends a contest: the inode keeps the old version while it is open, and lookups get another one.
+    pub(super) fn leave_to_readers(&mut self, ino: u64) {
+        if let Some(known) = self.inodes.get_mut(&ino)
+            && let Some(old) = &mut known.retired
+        {
+            old.is_decided = true;
+            old.is_removed |= old.entry.inode != known.inode;
+            if old.is_removed {
+                self.unlist(ino);
+            }
+        }
+        self.supersede(ino);
+    }
+
+    /// An inode that was [unlisted](Self::unlist) stands for the entry that has taken its path.
+    pub(super) fn pass_on(&mut self, ino: u64, heir: Inode) {
+        if let Some(known) = self.get_mut(ino) {
+            known.inode = heir;
+            self.of_entry.insert((heir, ino));
+            if let Some(other) = self.current.insert(heir, ino) {
+                self.share_inode(other);
+            }
+        }
     }
 
     /// From here on the inode shows `old`, and lookups get another one.
@@ -262,46 +350,82 @@ impl Known {
     /// The content of an entry differs from what the kernel has seen being written.
     pub(super) fn share(&mut self, inode: Inode) {
         for ino in self.all_of(inode) {
-            if let Some(known) = self.get_mut(ino)
-                && known.retired.is_none()
-                && !std::mem::replace(&mut known.is_shared, true)
-            {
+            self.share_inode(ino);
+        }
+    }
+
+    fn share_inode(&mut self, ino: u64) {
+        if let Some(known) = self.get_mut(ino).filter(|it| it.retired.is_none()) {
+            known.informed.clear();
+            known.has_stale_pages = true;
+            known.has_old_handles = known.handles > 0;
+            if !std::mem::replace(&mut known.is_shared, true) {
                 self.drop_attributes(ino);
             }
         }
     }
 
-    /// Whether the name of a file can and should get a lifetime.
-    pub(super) fn is_busy(&self, ino: u64) -> bool {
-        let is_busy = |known: &KnownInode| known.lookups >= BUSY_LOOKUPS && !known.is_shared;
-        self.can_drop_names && self.get(ino).is_some_and(is_busy)
+    /// A thread is told the latest attributes of an inode.
+    pub(super) fn looked_up(&mut self, ino: u64, thread: u32) {
+        if let Some(known) = self.get_mut(ino)
+            && known.is_shared
+            && thread != 0
+            && !known.informed.contains(&thread)
+        {
+            known.informed.insert(0, thread);
+            known.informed.truncate(INFORMED_MAX);
+        }
+    }
+
+    /// Lets the kernel cache a shared inode again, if the thread that opens it has corrected its size.
+    pub(super) fn end_sharing(&mut self, ino: u64, thread: u32) {
+        let can_end = self.get(ino).is_some_and(|it| {
+            it.informed.contains(&thread)
+                && it.retired.is_none()
+                && !it.has_old_handles
+                && self.current(it.inode) == Some(ino)
+                && !self.is_written(it.inode)
+        });
+        if let Some(known) = self.get_mut(ino).filter(|_| can_end) {
+            known.is_shared = false;
+            known.informed = Vec::new();
+        }
+    }
+
+    /// The kernel has sent a request for an inode.
+    pub(super) fn confirm(&mut self, ino: u64) {
+        if let Some(known) = self.get_mut(ino) {
+            known.is_confirmed = true;
+        }
+    }
+
+    pub(super) fn is_confirmed(&self, ino: u64) -> bool {
+        self.get(ino).is_some_and(|known| known.is_confirmed)
+    }
+
+    pub(super) fn send_back(&mut self, thread: u32, ino: u64) {
+        // A thread does not come back if the name is gone.
+        if self.sent_back.len() >= SENT_BACK_MAX {
+            self.sent_back.pop_first();
+        }
+        self.sent_back.insert(thread, ino);
+    }
+
+    pub(super) fn take_sent_back(&mut self, thread: u32) -> Option<u64> {
+        self.sent_back.remove(&thread)
     }
 
     /// The name of an inode is about to get a lifetime.
     pub(super) fn name(&mut self, ino: u64) {
-        let named = (clock::monotonic(), self.names_dropped);
         if let Some(known) = self.get_mut(ino) {
-            known.named = Some(named);
+            known.named = Some(clock::monotonic());
         }
     }
 
-    /// Whether the kernel may find an inode by name without asking.
-    pub(super) fn is_named(&self, ino: u64) -> bool {
-        let named = self.get(ino).and_then(|known| known.named);
-        named.is_some_and(|(_, dropped)| dropped == self.names_dropped) && self.was_named(ino)
-    }
-
-    /// Whether a call that is under way may have done so.
+    /// Whether a call that is under way may have found an inode by name without asking.
     pub(super) fn was_named(&self, ino: u64) -> bool {
         let named = self.get(ino).and_then(|known| known.named);
-        named.is_some_and(|(at, _)| clock::monotonic() - at < NAME_CACHED_MAX)
-    }
-
-    /// Makes sure that the kernel asks before it finds a file by name again.
-    pub(super) fn drop_name(&mut self, ino: u64) {
-        if self.is_named(ino) && self.kernel.as_ref().is_some_and(|it| it.drop_names()) {
-            self.names_dropped += 1;
-        }
+        named.is_some_and(|at| clock::monotonic() - at < NAME_CACHED_MAX)
     }
 
     pub(super) fn drop_attributes(&self, ino: u64) {

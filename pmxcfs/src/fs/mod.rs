@@ -14,6 +14,7 @@
 
 mod attr;
 mod change;
+mod contest;
 mod directory;
 mod draft;
 mod error;
@@ -34,11 +35,12 @@ mod virt;
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock},
 };
 
 pub use attr::{Attr, Kind, SetAttr, Stats, TimeChange};
 pub use change::ChangeDone;
+pub(crate) use contest::{Contested, Halt};
 pub use error::FsError;
 pub use files::{OpenRequest, Opened};
 pub use invalidations::{InodeBatch, Invalidation, InvalidationQueue, NameBatch};
@@ -91,6 +93,8 @@ pub struct Fs {
     invalidations: Arc<InvalidationQueue>,
     changing: change::Changing,
     known: Mutex<known::Known>,
+    /// Signalled when the last reader of an old version has closed it.
+    closed: Condvar,
     /// The last tree that the observer has dealt with.
     shown: RwLock<Arc<Tree>>,
     is_standalone: bool,
@@ -132,6 +136,7 @@ impl Fs {
             invalidations: Arc::new(InvalidationQueue::default()),
             changing: change::Changing::default(),
             known: Mutex::default(),
+            closed: Condvar::new(),
             is_standalone: false,
             reserved: draft::ReservedNames::default(),
             memory: Peak::default(),
@@ -234,7 +239,7 @@ impl Node {
 }
 
 /// The inode number that `stat` shows for an entry of the tree. The kernel knows the entry by the same
-/// number, unless that stands for an earlier version.
+/// number, unless that is in use, or the entry has replaced another.
 #[must_use]
 pub fn ino_of(inode: Inode) -> u64 {
     inode.0.wrapping_add(1)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    Attr, Fs, FsError, Kind, MAX_NAME, Node, ROOT_INO, Virtual,
+    Attr, Fs, FsError, Halt, Kind, MAX_NAME, Node, ROOT_INO, Virtual,
     known::{Known, Retired},
     perm::{dir_mode, file_mode},
 };
@@ -28,25 +28,30 @@ impl Fs {
         self.lookup_in(&mut self.known(), dir, name)
     }
 
-    /// Like [`Self::lookup`]; also returns whether the name may get a lifetime.
+    /// Like [`Self::lookup`], for the thread `pid`; also returns whether the name may get a lifetime.
     pub(crate) fn lookup_name(
         &self,
         dir: u64,
         name: &[u8],
-    ) -> Result<Option<(Attr, bool)>, FsError> {
+        pid: u32,
+    ) -> Result<Option<(Attr, bool)>, Halt> {
         let mut known = self.known();
+        let tree = self.snapshot();
+        let entry = tree.child(directory(&known, &tree, dir)?, name);
+        let current = entry.and_then(|entry| known.current(entry.inode));
+        if let Some(ino) = current.filter(|ino| known.is_contested(*ino)) {
+            return Err(Halt::Contested(ino));
+        }
         let Some(attr) = self.lookup_in(&mut known, dir, name)? else {
             return Ok(None);
         };
-        let tree = self.snapshot();
+        known.looked_up(attr.ino, pid);
         let lasts = match known.node(attr.ino) {
             Node::Virtual(_) => true,
             Node::Entry(_) if self.is_standalone => true,
-            Node::Entry(inode) => match tree.children(inode) {
-                // Only empty directories are removed or renamed, and locks are all the time.
-                Some(children) => !children.is_empty(),
-                None => known.is_busy(attr.ino),
-            },
+            // Only empty directories are removed or renamed, and locks are all the time. The name of a
+            // file could only be taken back under the lock of its directory.
+            Node::Entry(inode) => tree.children(inode).is_some_and(|it| !it.is_empty()),
         };
         if lasts {
             known.name(attr.ino);
@@ -69,12 +74,12 @@ impl Fs {
             _ => match find(&tree, parent, name) {
                 None => return Ok(None),
                 Some(Found::Virtual(entry)) => return Ok(Some(self.virtual_attr(entry, &tree))),
-                Some(Found::Entry(entry)) => {
-                    self.end_sharing(known, &tree, entry);
-                    entry.inode
-                }
+                Some(Found::Entry(entry)) => entry.inode,
             },
         };
+        if let Some(ino) = known.current(inode).filter(|ino| known.is_contested(*ino)) {
+            self.leave_to_readers(known, ino);
+        }
         let ino = match inode {
             Inode::ROOT => ROOT_INO,
             inode => known.introduce(inode),
@@ -83,9 +88,9 @@ impl Fs {
             .attr_in(known, ino)
             .inspect_err(|_| known.forget(ino, 1))?;
         // The kernel shows the number in this reply until it asks again. And it would keep the
-        // attributes of a directory although they were dropped before it knew the inode.
-        let lasting =
-            attr.lasting && attr.ino == ino && (self.is_standalone || !tree.is_dir(inode));
+        // attributes although they were dropped before it knew the inode.
+        let is_known = self.is_standalone || known.is_confirmed(ino) && !tree.is_dir(inode);
+        let lasting = attr.lasting && attr.ino == ino && is_known;
         Ok(Some(Attr {
             ino,
             lasting,
@@ -127,19 +132,6 @@ impl Fs {
             kind,
             nlink: 1,
             ..attr
-        }
-    }
-
-    /// Retires a shared inode that is not in use, so that the file can be cached again.
-    fn end_sharing(&self, known: &mut Known, tree: &Tree, entry: &Arc<TreeEntry>) {
-        if let Some(ino) = known.current(entry.inode)
-            && known
-                .get(ino)
-                .is_some_and(|it| it.is_shared && it.handles == 0)
-            && !known.is_written(entry.inode)
-            && !known.is_named(ino)
-        {
-            known.retire(ino, Retired::new(entry, self.mode_of(tree, entry)));
         }
     }
 }

@@ -3,10 +3,9 @@
 //!
 //! | what the kernel has cached | why it does no harm |
 //! |---|---|
-//! | a missing name | it had no lifetime |
-//! | the name of a file | it had no lifetime, or all names are dropped |
+//! | a missing name, the name of a file | it had no lifetime |
 //! | the name of a directory | its attributes are dropped; asking for them fails with `ESTALE`, and the kernel looks up the name again |
-//! | attributes and pages | the inode is retired or shared (`known`) |
+//! | attributes and pages | the attributes are dropped, and the inode is retired or shared (`known`) |
 //!
 //! All of it is done when [`Observer::published`] returns, so [`Observer::when_seen`] has nothing to
 //! wait for. What is queued only serves descriptors that are open already, and frees memory.
@@ -57,12 +56,21 @@ impl Observer for Fs {
 }
 
 impl Fs {
-    /// The kernel's inode for a directory, by the number that `stat` shows.
-    pub(crate) fn known_directory(&self, ino: u64) -> Option<u64> {
+    /// The kernel's inode for a directory, by the number that `stat` shows, if the kernel is to drop a
+    /// name in it. In a cluster, one that exists again is up to date and may be in use.
+    pub(crate) fn directory_to_notify(&self, ino: u64, name: &[u8]) -> Option<u64> {
+        let dir = Inode(ino.wrapping_sub(1));
         match ino {
+            _ if !self.is_standalone && self.snapshot().child(dir, name).is_some() => None,
             ROOT_INO => Some(ino),
-            _ => self.known().current(Inode(ino.wrapping_sub(1))),
+            _ => self.known().current(dir),
         }
+    }
+
+    /// Has the name of an entry dropped; `old` is a tree that has it.
+    pub(super) fn queue_name(&self, entry: &TreeEntry, old: &Arc<Tree>) {
+        let (dir, name) = (ino_of(entry.parent), Arc::clone(&entry.name));
+        self.invalidations.name(dir, name, old);
     }
 
     /// Has `invalidate` called for each of the kernel's inodes that is concerned by a queued
@@ -112,8 +120,10 @@ struct Follower<'a> {
 impl Follower<'_> {
     fn change(&mut self, before: &Before<'_>, applied: &Applied) {
         let Applied { change, own, .. } = applied;
+        let mut vacant = None;
         if let Some(old) = change.delete.and_then(|inode| before.get(inode)) {
-            self.removed(old, *own);
+            let is_replaced = !own && change.upsert.as_ref().is_some_and(|it| same_name(old, it));
+            vacant = self.removed(old, *own, is_replaced);
         }
         if let Some(new) = &change.upsert {
             let old = before.get(new.inode);
@@ -122,7 +132,9 @@ impl Follower<'_> {
                 Some(old) => self.changed_elsewhere(old, new),
                 None => {}
             }
-            if self.fs.is_standalone && !own && old.is_none_or(|old| !same_name(old, new)) {
+            if let Some(ino) = vacant {
+                self.known.pass_on(ino, new.inode);
+            } else if self.fs.is_standalone && !own && old.is_none_or(|old| !same_name(old, new)) {
                 self.queue_name(new);
             }
         }
@@ -132,6 +144,7 @@ impl Follower<'_> {
         let reused = reused(self.tree, tree);
         let mut inodes = self.known.entries();
         inodes.extend(self.fs.open.all().iter().map(|open| open.inode));
+        let mut heirs = Vec::new();
         for inode in inodes {
             let Some(old) = self.tree.get(inode) else {
                 continue;
@@ -140,15 +153,24 @@ impl Follower<'_> {
                 Some(new) if !reused.contains(&inode) && new.is_dir() == old.is_dir() => {
                     self.changed_elsewhere(old, new);
                 }
-                _ => self.removed(old, false),
+                _ => {
+                    let heir = self.tree.path_of(inode).and_then(|path| tree.find(&path));
+                    let heir = heir.filter(|heir| heir.is_dir() == old.is_dir());
+                    heirs.extend(self.removed(old, false, heir.is_some()).zip(heir));
+                }
             }
+        }
+        // Only now: an heir may have the number of another entry of the old tree.
+        for (ino, heir) in heirs {
+            self.known.pass_on(ino, heir.inode);
         }
         if self.fs.is_standalone {
             self.fs.invalidations.everything(self.tree);
         }
     }
 
-    fn removed(&mut self, old: &Arc<TreeEntry>, own: bool) {
+    /// If another entry has taken the path, returns the inode that is to stand for that.
+    fn removed(&mut self, old: &Arc<TreeEntry>, own: bool, is_replaced: bool) -> Option<u64> {
         let open = self.fs.open.find(old.inode);
         if let Some(open) = &open {
             let by = if own {
@@ -160,6 +182,17 @@ impl Follower<'_> {
             self.fs.open.detach(open);
         }
         let written = open.filter(|open| open.state().can_be_written());
+        let vacant = self.known.current(old.inode);
+        // Writers stay with the removed file, and need the inode for it.
+        let vacant = vacant.filter(|_| is_replaced && written.is_none());
+        if let Some(ino) = vacant {
+            self.known.unlist(ino);
+            if old.is_dir() {
+                self.known.drop_attributes(ino);
+            } else {
+                self.known.outdate(ino, self.retired(old));
+            }
+        }
         let all = self.known.all_of(old.inode);
         if !own && !all.is_empty() {
             self.queue_name(old);
@@ -168,7 +201,7 @@ impl Follower<'_> {
             let is_written = written.is_some() && self.known.retired(ino).is_none();
             let retired = Retired {
                 written: written.as_ref().map(Arc::downgrade),
-                ..Retired::new(old, self.fs.mode_of(self.tree, old))
+                ..self.retired(old)
             };
             self.known.retire(ino, retired);
             self.known.unlist(ino);
@@ -184,13 +217,9 @@ impl Follower<'_> {
             if own && self.fs.is_standalone {
                 continue;
             }
-            if old.is_dir() || it.handles > 0 {
-                self.known.drop_attributes(ino);
-            }
-            if !old.is_dir() {
-                self.known.drop_name(ino);
-            }
+            self.known.drop_attributes(ino);
         }
+        vacant
     }
 
     fn changed_here(&mut self, old: &Arc<TreeEntry>, new: &Arc<TreeEntry>) {
@@ -221,9 +250,6 @@ impl Follower<'_> {
             if (same || all.len() > 1) && self.known.retired(ino).is_none() {
                 self.known.drop_attributes(ino);
             }
-            if !same_name(old, new) && !new.is_dir() {
-                self.known.drop_name(ino);
-            }
         }
         if !same {
             if !is_awaited {
@@ -253,31 +279,20 @@ impl Follower<'_> {
         }
         let is_written = self.known.is_written(new.inode);
         for ino in all {
-            let Some(it) = self.known.get(ino).filter(|it| it.retired.is_none()) else {
-                continue;
-            };
-            let retires = if new.is_dir() {
-                is_moved && self.known.was_named(ino)
+            if new.is_dir() && is_moved && self.known.was_named(ino) {
+                self.known.retire(ino, self.retired(old));
+            }
+            if !new.is_dir() && !is_written && (is_rewritten || is_moved) {
+                self.known.outdate(ino, self.retired(old));
             } else {
-                // The attributes of an inode that is not open may be under way.
-                !is_written && (is_rewritten || is_moved || it.handles == 0)
-            };
-            if retires {
-                self.known
-                    .retire(ino, Retired::new(old, self.fs.mode_of(self.tree, old)));
+                self.known.drop_attributes(ino);
             }
             if is_moved && !self.fs.is_standalone {
                 // A kernel that finds one inode under both names takes the same rename for done.
                 self.known.supersede(ino);
             }
-            if new.is_dir() || !retires {
-                self.known.drop_attributes(ino);
-            }
-            if !new.is_dir() && (retires || is_moved) {
-                self.known.drop_name(ino);
-            }
         }
-        if is_moved || self.fs.is_standalone {
+        if is_moved {
             self.queue_name(old);
         }
         if is_written && (is_rewritten || is_moved) {
@@ -296,6 +311,7 @@ impl Follower<'_> {
         for ino in self.known.all_of(new.inode) {
             if let Some(it) = self.known.get_mut(ino).filter(|it| it.handles > 0)
                 && let Some(old) = &mut it.retired
+                && old.entry.inode == new.inode
                 && new.data().starts_with(&old.latest().data())
             {
                 old.longer = Some(Arc::clone(new));
@@ -307,9 +323,12 @@ impl Follower<'_> {
         }
     }
 
+    fn retired(&self, old: &Arc<TreeEntry>) -> Retired {
+        Retired::new(old, self.fs.mode_of(self.tree, old))
+    }
+
     fn queue_name(&self, entry: &TreeEntry) {
-        let (dir, name) = (ino_of(entry.parent), Arc::clone(&entry.name));
-        self.fs.invalidations.name(dir, name, self.tree);
+        self.fs.queue_name(entry, self.tree);
     }
 }
 

@@ -257,6 +257,17 @@ impl State {
         }
     }
 
+    /// Lets a handle go on reading this content, if it bypasses the kernel's pages.
+    pub(super) fn keep(&mut self, handle: u64, content: &Bytes) {
+        if let Some(it) = self
+            .handles
+            .get_mut(&handle)
+            .filter(|it| it.direct.is_some())
+        {
+            it.kept.get_or_insert_with(|| content.clone());
+        }
+    }
+
     /// The other handles that have descriptors with the same open flags.
     pub(super) fn others_like(&self, handle: u64, flags: i32) -> impl Iterator<Item = Lookalike> {
         let others = self.handles.iter();
@@ -501,6 +512,16 @@ impl OpenFiles {
     /// The inode of an open file now belongs to another file.
     pub(super) fn detach(&self, file: &Arc<OpenFile>) {
         self.by_inode().remove(&file.inode);
+    }
+
+    /// The handles that were opened through an inode of the kernel.
+    pub(super) fn through(&self, ino: u64) -> Vec<FileHandle> {
+        let handles = self.handles.read().unwrap_or_else(PoisonError::into_inner);
+        let files = handles.values().filter_map(|handle| match handle {
+            Handle::File(file) if file.ino == ino => Some(file.clone()),
+            _ => None,
+        });
+        files.collect()
     }
 
     /// All open files.

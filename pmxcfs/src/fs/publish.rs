@@ -160,8 +160,10 @@ impl Fs {
             ));
         }
         let mut known = self.known();
-        if let Ok(file) = self.open.file(handle) {
-            known.closed(&file);
+        if let Ok(file) = self.open.file(handle)
+            && known.closed(&file)
+        {
+            self.closed.notify_all();
         }
         if let Some((entry, pid)) = self.open.close(handle) {
             self.reserved.add(&entry, pid);

@@ -19,13 +19,14 @@ use fuser::{
 use super::{
     blocking::Blocking,
     descriptors::{self, Copies},
+    holders,
     reply::{self, Lifetimes},
     serve::Turns,
 };
 use crate::{
     clock,
     dcdb::Caller,
-    fs::{Attr, Fs, FsError, OpenRequest, Opened, SetAttr, TimeChange},
+    fs::{Attr, Fs, FsError, Halt, OpenRequest, Opened, SetAttr, TimeChange},
     memdb::MAX_FILE_SIZE,
     metrics::METRICS,
 };
@@ -50,11 +51,13 @@ pub(super) struct Adapter {
     blocking: Blocking,
     turns: Turns,
     copies: Copies,
+    /// Device number in the mount table, `major:minor`.
+    number: String,
     lifetimes: Lifetimes,
 }
 
 impl Adapter {
-    pub(super) fn new(fs: Arc<Fs>, blocking: Blocking, device: OwnedFd, copies: Copies) -> Self {
+    pub(super) fn new(fs: Arc<Fs>, blocking: Blocking, device: OwnedFd, number: String) -> Self {
         let lifetimes = if fs.is_standalone() {
             Lifetimes::STANDALONE
         } else {
@@ -64,7 +67,8 @@ impl Adapter {
             fs,
             blocking,
             turns: Turns::new(device),
-            copies,
+            copies: Copies::new(number.clone()),
+            number,
             lifetimes,
         }
     }
@@ -107,6 +111,31 @@ impl Adapter {
     ) {
         let fs = Arc::clone(&self.fs);
         self.blocking.run(move || reply::empty(reply, call(&fs)));
+    }
+
+    /// Answers a call; on a separate thread if it has to wait for the readers of an old version.
+    fn ask<T>(
+        &self,
+        call: impl Fn(&Fs) -> Result<T, Halt> + Send + 'static,
+        answer: impl FnOnce(&Fs, Result<T, FsError>) + Send + 'static,
+    ) {
+        let mut ino = match call(&self.fs) {
+            Ok(found) => return answer(&self.fs, Ok(found)),
+            Err(Halt::Failed(error)) => return answer(&self.fs, Err(error)),
+            Err(Halt::Contested(ino)) => ino,
+        };
+        let (fs, number) = (Arc::clone(&self.fs), self.number.clone());
+        self.blocking.run(move || {
+            loop {
+                fs.decide(ino, |file| holders::is_held(&number, file));
+                fs.catch_up();
+                match call(&fs) {
+                    Ok(found) => return answer(&fs, Ok(found)),
+                    Err(Halt::Failed(error)) => return answer(&fs, Err(error)),
+                    Err(Halt::Contested(next)) => ino = next,
+                }
+            }
+        });
     }
 
     /// Returns a callback that replies when an entry has been created.
@@ -198,17 +227,31 @@ impl Filesystem for Adapter {
         self.fs.commit_submitted();
     }
 
-    fn lookup(&self, _: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let name = name.as_bytes();
-        self.serve(|| reply::found(reply, self.fs.lookup_name(dir.0, name), self.lifetimes));
+    fn lookup(&self, from: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let (name, pid, lifetimes) = (name.as_bytes().to_vec(), from.pid(), self.lifetimes);
+        let lookup = move |fs: &Fs| fs.lookup_name(dir.0, &name, pid);
+        self.serve(|| {
+            self.ask(lookup, move |_, found| {
+                reply::found(reply, found, lifetimes)
+            })
+        });
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, times: u64) {
         self.schedule(|| self.fs.forget(ino.0, times), false);
     }
 
-    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        self.serve(|| reply::attr(reply, self.fs.getattr(ino.0), self.lifetimes));
+    fn getattr(&self, from: &Request, ino: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
+        let (pid, lifetimes) = (from.pid(), self.lifetimes);
+        let stat = move |fs: &Fs| match handle {
+            // A read asks for the end of its version.
+            Some(_) => Ok(fs.getattr(ino.0)?),
+            None => fs.stat(ino.0, |readers| {
+                let is_caller = |reader: &u32| descriptors::is_same_process(*reader, pid);
+                readers.contains(&pid) || readers.iter().any(is_caller)
+            }),
+        };
+        self.serve(|| self.ask(stat, move |_, attr| reply::attr(reply, attr, lifetimes)));
     }
 
     fn setattr(
@@ -333,13 +376,14 @@ impl Filesystem for Adapter {
             pid: from.pid(),
             mode: 0,
         };
-        self.serve(|| match self.fs.open(ino.0, request) {
+        let answer = move |fs: &Fs, opened: Result<Opened, FsError>| match opened {
             Ok(opened) => {
-                let flags = reply::open_flags(opened, self.fs.keeps_pages(ino.0));
+                let flags = reply::open_flags(opened, fs.keeps_pages(ino.0));
                 reply.opened(FileHandle(opened.handle), flags);
             }
             Err(error) => reply.error(reply::errno(&error)),
-        });
+        };
+        self.serve(|| self.ask(move |fs| fs.open_latest(ino.0, request), answer));
     }
 
     fn create(

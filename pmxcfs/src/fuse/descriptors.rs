@@ -170,7 +170,7 @@ fn has_copy(wanted: &Wanted<'_>, pid: u32, max: usize) -> bool {
 }
 
 /// Whether two threads share their descriptors. The kernel reports thread IDs.
-fn is_same_process(one: u32, other: u32) -> bool {
+pub(super) fn is_same_process(one: u32, other: u32) -> bool {
     one == other
         || process(one).is_some_and(|process_of_one| Some(process_of_one) == process(other))
 }

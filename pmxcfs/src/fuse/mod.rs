@@ -10,17 +10,20 @@
 //! Threads: one thread at a time reads and handles requests, and passes on whatever depends on the
 //! cluster without waiting for it; others are ready to take over if it is delayed. The few calls
 //! that do block (fsync, setting a time or length by path, a close during another close of the
-//! file) run on separate threads. Notifications are sent by threads that serve no requests: one for
+//! file, a call that waits for the readers of an old version) run on separate threads.
+//! Notifications are sent by threads that serve no requests: one for
 //! inodes, which never waits for a change, and others for names, which may wait for a directory in
 //! which a change of this node is in progress.
 
 mod adapter;
 mod blocking;
 mod descriptors;
+mod holders;
 mod mount;
 mod notify;
 mod reply;
 mod serve;
+mod table;
 
 pub(crate) use mount::abort_killed;
 pub use mount::{MountConfig, MountError, Session, clear_stale_mount, mount, mount_without_epoch};

@@ -22,12 +22,10 @@ use thiserror::Error;
 use super::{
     adapter::Adapter,
     blocking::Blocking,
-    descriptors::Copies,
     notify::{AtOnce, Invalidator},
+    table,
 };
 use crate::{fs::Fs, memory};
-
-const MOUNTS: &str = "/proc/self/mountinfo";
 
 /// The character device of FUSE.
 const DEVICE: &str = "/dev/fuse";
@@ -151,28 +149,6 @@ pub fn mount(
     fs: Arc<Fs>,
     on_unmount: impl FnOnce() + Send + 'static,
 ) -> Result<Session, MountError> {
-    mount_using(config, fs, true, on_unmount)
-}
-
-/// For tests: like [`mount`] on a kernel before Linux 6.16, which cannot drop all names at once.
-///
-/// # Errors
-/// See [`MountError`].
-#[doc(hidden)]
-pub fn mount_without_epoch(
-    config: &MountConfig,
-    fs: Arc<Fs>,
-    on_unmount: impl FnOnce() + Send + 'static,
-) -> Result<Session, MountError> {
-    mount_using(config, fs, false, on_unmount)
-}
-
-fn mount_using(
-    config: &MountConfig,
-    fs: Arc<Fs>,
-    uses_epoch: bool,
-    on_unmount: impl FnOnce() + Send + 'static,
-) -> Result<Session, MountError> {
     // Canonical, as in the mount table. Resolved before mounting: later, accessing the path would
     // send requests to this process.
     let path = config.mountpoint.canonicalize();
@@ -181,7 +157,7 @@ fn mount_using(
     let device = OpenOptions::new().read(true).write(true).open(DEVICE);
     let device = device.map_err(MountError::io("open", Path::new(DEVICE)))?;
     mount_device(path, &device)?;
-    let started = serve(config, path, fs, device.into(), uses_epoch, on_unmount);
+    let started = serve(config, path, fs, device.into(), on_unmount);
     if started.is_err()
         && let Err(error) = umount2(path, MntFlags::MNT_FORCE | MntFlags::MNT_DETACH)
     {
@@ -189,6 +165,9 @@ fn mount_using(
     }
     started.map_err(MountError::io("serve", path))
 }
+
+#[doc(hidden)]
+pub use mount as mount_without_epoch;
 
 /// Removes stale mounts of a daemon that has died. Active mounts are left alone.
 ///
@@ -322,25 +301,22 @@ fn serve(
     mountpoint: &Path,
     fs: Arc<Fs>,
     device: OwnedFd,
-    uses_epoch: bool,
     on_unmount: impl FnOnce() + Send + 'static,
 ) -> io::Result<Session> {
     memory::limit_free();
     let blocking = Blocking::default();
     let number = device_of(mountpoint)?;
-    let copies = Copies::new(number.clone());
     let adapter = Adapter::new(
         Arc::clone(&fs),
         blocking.clone(),
         device.try_clone()?,
-        copies,
+        number.clone(),
     );
     let mut options = fuser::Config::default();
     options.n_threads = Some(config.threads.max(THREADS_MIN));
     let connection = fuser::Session::from_fd(adapter, device, SessionACL::All, options)?;
     let notifier = connection.notifier();
-    let kernel = notifier.clone();
-    fs.attach(Some(Box::new(AtOnce { kernel, uses_epoch })));
+    fs.attach(Some(Box::new(AtOnce(notifier.clone()))));
     let life = Arc::new(Life::default());
     let on_unmount = OnUnmount::new(on_unmount);
     let workers = run_workers(|| connection.run(), &life, &on_unmount)?;
@@ -401,7 +377,7 @@ fn run_workers(
 
 /// Detects a lazy unmount, after which the connection stays open as long as the mount is in use.
 fn watch_mounts(session: &Session, on_unmount: OnUnmount) -> io::Result<JoinHandle<()>> {
-    let table = File::open(MOUNTS)?;
+    let table = File::open(table::OWN)?;
     let stop = Arc::clone(&session.stop_watching);
     let life = Arc::clone(&session.life);
     let (path, device) = (session.mountpoint.clone(), session.device.clone());
@@ -434,48 +410,15 @@ fn watch_mounts(session: &Session, on_unmount: OnUnmount) -> io::Result<JoinHand
 
 /// Device number of the topmost mount at a path, according to the mount table.
 fn device_of(path: &Path) -> io::Result<String> {
-    let mounts = mounts()?;
-    let found = mounts.into_iter().rev().find(|(at, _)| at == path);
-    let (_, device) = found.ok_or(io::ErrorKind::NotFound)?;
-    Ok(device)
+    let mounts = table::read(Path::new(table::OWN))?;
+    let found = mounts.into_iter().rev().find(|mount| mount.at == path);
+    Ok(found.ok_or(io::ErrorKind::NotFound)?.device)
 }
 
 /// Whether that device is mounted at a path.
 fn is_mounted(path: &Path, device: &str) -> bool {
-    let mounts = mounts().unwrap_or_default();
-    mounts
-        .iter()
-        .any(|(at, mounted)| at == path && mounted == device)
-}
-
-/// Mountpoint and device number of all mounts.
-fn mounts() -> io::Result<Vec<(PathBuf, String)>> {
-    let table = fs::read(MOUNTS)?;
-    let lines = table.split(|byte| *byte == b'\n');
-    let mounts = lines.filter_map(|line| {
-        let mut fields = line.split(|byte| *byte == b' ').skip(2);
-        let device = String::from_utf8(fields.next()?.to_vec()).ok()?;
-        let at = unescape(fields.nth(1)?);
-        Some((at, device))
-    });
-    Ok(mounts.collect())
-}
-
-/// Decodes spaces, tabs, newlines and backslashes, which are written as three octal digits.
-fn unescape(field: &[u8]) -> PathBuf {
-    use std::os::unix::ffi::OsStringExt;
-    let mut bytes = Vec::with_capacity(field.len());
-    let mut rest = field;
-    while let [first, tail @ ..] = rest {
-        let octal = tail.get(..3).filter(|_| *first == b'\\');
-        let byte = octal.and_then(|octal| {
-            let octal = std::str::from_utf8(octal).ok()?;
-            u8::from_str_radix(octal, 8).ok()
-        });
-        bytes.push(byte.unwrap_or(*first));
-        rest = if byte.is_some() { &tail[3..] } else { tail };
-    }
-    PathBuf::from(OsString::from_vec(bytes))
+    let mounts = table::read(Path::new(table::OWN)).unwrap_or_default();
+    mounts.iter().any(|it| it.at == path && it.device == device)
 }
 
 fn list(names: &[OsString]) -> String {
@@ -494,12 +437,6 @@ mod tests {
         fs::write(dir.path().join("hidden.cfg"), "x").unwrap();
         let error = refuse_nonempty(dir.path()).unwrap_err().to_string();
         assert!(error.contains("hidden.cfg"), "{error}");
-    }
-
-    #[test]
-    fn mount_table_paths_are_unescaped() {
-        assert_eq!(unescape(br"/a\040b\134c"), PathBuf::from(r"/a b\c"));
-        assert_eq!(unescape(br"/a\04"), PathBuf::from(r"/a\04"));
     }
 
     #[test]

@@ -9,6 +9,9 @@
 //! A thread that waits in the kernel for a request cannot be killed, and keeps the connection open on
 //! which that request waits. So in a cluster, where requests wait for long and no new call depends on
 //! these notifications, they are put off until most are unnecessary.
+//!
+//! Dropping a name detaches whatever is mounted on or below it, and leaves working directories there
+//! without a path. So only names that are gone are dropped, and never all at once (`inc_epoch`).
 
 use std::{
     ffi::OsStr,
@@ -37,22 +40,11 @@ const NAMES_AFTER: Duration = Duration::from_secs(5);
 
 /// Notifications for the thread that publishes a tree.
 #[derive(Debug)]
-pub(super) struct AtOnce {
-    pub(super) kernel: Notifier,
-    pub(super) uses_epoch: bool,
-}
+pub(super) struct AtOnce(pub(super) Notifier);
 
 impl Kernel for AtOnce {
     fn drop_attributes(&self, ino: u64) {
-        inval_inode(&self.kernel, ino, Invalidation::Attributes);
-    }
-
-    fn drop_names(&self) -> bool {
-        let is_done = self.uses_epoch && self.kernel.inc_epoch().is_ok();
-        if is_done {
-            METRICS.invalidations.count();
-        }
-        is_done
+        inval_inode(&self.0, ino, Invalidation::Attributes);
     }
 }
 
@@ -159,14 +151,10 @@ fn inval_inodes(fs: &Fs, kernel: &Notifier) {
 fn inval_names(fs: &Fs, kernel: &Notifier, batch: NameBatch, late: Option<&InvalidationQueue>) {
     let mut names: Vec<_> = batch.names.into_iter().collect();
     if let Some(since) = batch.since {
-        match kernel.inc_epoch() {
-            Ok(()) => return note(Ok(())),
-            Err(error) => tracing::debug!(%error, "names are invalidated one by one"),
-        }
         names.extend(differing_names(&since, &fs.snapshot()));
     }
     for (dir, name) in names {
-        let Some(known) = fs.known_directory(dir) else {
+        let Some(known) = fs.directory_to_notify(dir, &name) else {
             continue;
         };
         match late {

@@ -28,7 +28,7 @@ use pmxcfs::{
         Fs, FsConfig,
         testing::{FixedStatus, MemBackend},
     },
-    fuse::{MountConfig, Session, mount, mount_without_epoch},
+    fuse::{MountConfig, Session, mount},
     memdb::{self, Op},
 };
 
@@ -52,20 +52,15 @@ impl Mounted {
         Self::with_threads(4)
     }
 
-    /// As on a kernel before Linux 6.16.
-    pub fn without_epoch() -> Self {
-        Self::start(4, |fs| fs, false)
-    }
-
     pub fn standalone() -> Self {
-        Self::start(4, Fs::standalone, true)
+        Self::start(4, Fs::standalone)
     }
 
     pub fn with_threads(threads: usize) -> Self {
-        Self::start(threads, |fs| fs, true)
+        Self::start(threads, |fs| fs)
     }
 
-    fn start(threads: usize, adapt: fn(Fs) -> Fs, uses_epoch: bool) -> Self {
+    fn start(threads: usize, adapt: fn(Fs) -> Fs) -> Self {
         require_mounts();
         let backend = MemBackend::new();
         let status = Arc::new(FixedStatus::default());
@@ -84,11 +79,6 @@ impl Mounted {
         let lost = Arc::clone(&losses);
         let on_unmount = move || {
             lost.fetch_add(1, Ordering::SeqCst);
-        };
-        let mount = if uses_epoch {
-            mount
-        } else {
-            mount_without_epoch
         };
         let session = mount(&config, fs, on_unmount).unwrap();
         Self {

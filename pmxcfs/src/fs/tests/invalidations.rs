@@ -4,9 +4,9 @@ use std::sync::Mutex;
 
 use super::*;
 
-/// Records inodes whose attributes are dropped, and `None` for all names.
+/// Records inodes whose attributes are dropped.
 #[derive(Clone, Debug, Default)]
-struct Notified(Arc<Mutex<Vec<Option<u64>>>>);
+struct Notified(Arc<Mutex<Vec<u64>>>);
 
 impl Notified {
     fn attached_to(fs: &Fs) -> Self {
@@ -16,43 +16,81 @@ impl Notified {
         kernel
     }
 
-    fn take(&self) -> Vec<Option<u64>> {
+    fn take(&self) -> Vec<u64> {
         std::mem::take(&mut self.0.lock().unwrap())
     }
 }
 
 impl Kernel for Notified {
     fn drop_attributes(&self, ino: u64) {
-        self.0.lock().unwrap().push(Some(ino));
-    }
-
-    fn drop_names(&self) -> bool {
-        self.0.lock().unwrap().push(None);
-        true
+        self.0.lock().unwrap().push(ino);
     }
 }
 
+const THREAD: u32 = 7;
+
 fn name_lasts(fs: &Fs, name: &str) -> bool {
-    fs.lookup_name(ROOT_INO, name.as_bytes())
+    fs.lookup_name(ROOT_INO, name.as_bytes(), THREAD)
         .unwrap()
         .unwrap()
         .1
 }
 
+/// Opens a file for reading as the kernel does.
+fn open_by_name(fs: &Fs, name: &str) -> (u64, Opened) {
+    let found = fs.lookup_name(ROOT_INO, name.as_bytes(), THREAD);
+    let ino = found.unwrap().unwrap().0.ino;
+    (ino, open_inode(fs, ino).unwrap())
+}
+
+fn open_inode(fs: &Fs, ino: u64) -> Result<Opened, Halt> {
+    let request = request(libc::O_RDONLY);
+    fs.open_latest(
+        ino,
+        OpenRequest {
+            pid: THREAD,
+            ..request
+        },
+    )
+}
+
 #[test]
-fn names_are_dropped_only_for_busy_files() {
+fn changed_file_keeps_its_inode_and_is_cached_again() {
     let (backend, fs) = setup();
-    let kernel = Notified::attached_to(&fs);
     backend.remote_write("f", b"1");
-    assert!(!name_lasts(&fs, "f"));
-    backend.remote_write("f", b"2");
-    assert_eq!(kernel.take(), []);
-    assert!((0..100).any(|_| name_lasts(&fs, "f")));
-    backend.remote_write("other", b"1");
-    assert_eq!(kernel.take(), []);
-    backend.remote_write("f", b"3");
-    backend.remote_write("f", b"4");
-    assert_eq!(kernel.take(), [None]);
+    let (before, first) = open_by_name(&fs, "f");
+    backend.remote_write("f", b"22");
+    assert_eq!(open_inode(&fs, before), Err(Halt::Contested(before)));
+    release(&fs, first);
+    // Without a lookup, the kernel may still have the old size.
+    let early = open_inode(&fs, before).unwrap();
+    assert!(early.uncached);
+    let (after, second) = open_by_name(&fs, "f");
+    assert!(after == before && !second.uncached && !fs.keeps_pages(after));
+    release(&fs, second);
+    assert!(fs.keeps_pages(after) && !name_lasts(&fs, "f"));
+}
+
+#[test]
+fn inode_of_slow_reader_is_only_taken_by_who_comes_without_a_name() {
+    let (backend, fs) = setup();
+    backend.remote_write("f", b"old");
+    let (old, slow) = open_by_name(&fs, "f");
+    backend.remote_write("f", b"newer");
+    fs.decide(old, |_| false);
+    assert_eq!(open_inode(&fs, old), Err(FsError::Stale.into()));
+    let (new, by_name) = open_by_name(&fs, "f");
+    assert!(new != old && read(&fs, by_name) == "newer" && read(&fs, slow) == "old");
+    assert_eq!(open_inode(&fs, old), Err(FsError::Stale.into()));
+    assert_eq!(read(&fs, open_inode(&fs, old).unwrap()), "newer");
+}
+
+#[test]
+fn name_that_exists_again_is_not_dropped() {
+    let (backend, fs) = setup();
+    assert_eq!(fs.directory_to_notify(ROOT_INO, b"d"), Some(ROOT_INO));
+    backend.remote(op::mkdir("d"));
+    assert_eq!(fs.directory_to_notify(ROOT_INO, b"d"), None);
 }
 
 #[test]
@@ -65,7 +103,7 @@ fn removed_directory_is_stale_if_its_name_was_cached() {
     for path in ["full/f", "full", "empty"] {
         backend.remote(op::delete(path));
     }
-    assert_eq!(kernel.take(), [Some(full), Some(empty)]);
+    assert_eq!(kernel.take(), [full, empty]);
     assert_eq!(fs.getattr(full), Err(FsError::Stale));
     assert_eq!(fs.getattr(empty), Err(FsError::NotFound));
 }
@@ -127,18 +165,20 @@ fn writer_that_found_old_version_writes_to_new_one() {
     let (backend, fs) = setup();
     let kernel = Notified::attached_to(&fs);
     backend.remote_write("f", b"old");
-    let found = ino(&fs, "f");
+    let (found, slow) = open_by_name(&fs, "f");
     backend.remote_write("f", b"newer");
     let current = ino(&fs, "f");
+    kernel.take();
     let writer = fs.open(found, request(libc::O_RDWR)).unwrap();
-    assert_eq!(kernel.take(), [Some(found), Some(current)]);
+    assert_eq!(kernel.take(), [found, current]);
     write(&fs, writer, 0, b"N");
     let reader = open(&fs, "f", libc::O_RDONLY);
     assert!(reader.uncached && !fs.keeps_pages(found));
     assert_eq!(read(&fs, reader), "Newer");
     release(&fs, writer);
     release(&fs, reader);
-    assert!(!open(&fs, "f", libc::O_RDONLY).uncached);
+    release(&fs, slow);
+    assert!(!open_by_name(&fs, "f").1.uncached);
 }
 
 /// Invalidating pages waits for writes, and cannot be interrupted by a kill.
@@ -167,6 +207,7 @@ fn reader_that_found_old_version_keeps_it() {
     let writer = open(&fs, "f", libc::O_WRONLY);
     backend.remote_write("f", b"second");
     let found = ino(&fs, "f");
+    let _slow = open(&fs, "f", libc::O_RDONLY);
     release(&fs, writer);
     backend.remote_write("f", b"third, and longer");
     let reader = fs.open(found, request(libc::O_RDONLY)).unwrap();

@@ -1,0 +1,164 @@
+//! Decides who gets an inode when another node has changed its file while it is being read here.
+//!
+//! The kernel has one size and one set of pages per inode, so the readers need it for the old
+//! version. But locks, mounts and watches hang on the inode too, and are lost if its name leads to
+//! another one. So a call that wants the new version waits for the readers, who are usually done
+//! within microseconds. If one stays:
+//!
+//! | the file is | the inode | at the price that |
+//! |---|---|---|
+//! | locked, or part of a mount | shows the new version | the reader follows, as on a local disk |
+//! | neither | stays with the reader; the name gets a new one | inotify watches stay with it too |
+
+use std::{sync::PoisonError, time::Duration};
+
+use super::{
+    Attr, Fs, FsError, OpenRequest, Opened, Virtual, ino_of,
+    known::{Known, Retired},
+};
+use crate::clock;
+
+/// How long after it was opened a file is expected to be closed again.
+const READ_WITHIN: Duration = Duration::from_millis(100);
+
+/// Why a call has no answer.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Halt {
+    Failed(FsError),
+    /// Call [`Fs::decide`] for this inode, and ask again.
+    Contested(u64),
+}
+
+impl From<FsError> for Halt {
+    fn from(error: FsError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// A file as the kernel's tables of locks and mounts name it.
+#[derive(Debug)]
+pub(crate) struct Contested {
+    /// Inode numbers that it may show.
+    pub(crate) numbers: [u64; 3],
+    pub(crate) path: Vec<u8>,
+}
+
+impl Fs {
+    /// Like [`Self::getattr`], for the kernel. `is_reader` tells whether the caller is one of the
+    /// threads that have opened the file, and must not wait for itself.
+    pub(crate) fn stat(
+        &self,
+        ino: u64,
+        is_reader: impl FnOnce(&[u32]) -> bool,
+    ) -> Result<Attr, Halt> {
+        if Virtual::from_ino(ino).is_some() {
+            return Ok(self.getattr(ino)?);
+        }
+        let mut known = self.known();
+        known.confirm(ino);
+        let attr = self.attr_in(&known, ino);
+        let Some(it) = known.get(ino).filter(|it| it.is_contested()) else {
+            return Ok(attr?);
+        };
+        let is_recent = clock::monotonic() < it.opened_at + READ_WITHIN;
+        drop(known);
+        let readers = self.open.through(ino).into_iter().map(|handle| handle.pid);
+        if is_recent && is_reader(&readers.collect::<Vec<_>>()) {
+            return Ok(attr?);
+        }
+        Err(Halt::Contested(ino))
+    }
+
+    /// Like [`Self::open`], for the kernel, which may have come to the inode without a name: through a
+    /// bind mount or `/proc/PID/fd`.
+    pub(crate) fn open_latest(&self, ino: u64, request: OpenRequest) -> Result<Opened, Halt> {
+        if Virtual::from_ino(ino).is_some() {
+            return Ok(self.open(ino, request)?);
+        }
+        self.may_truncate(request)?;
+        let mut known = self.known();
+        known.confirm(ino);
+        if known.is_contested(ino) {
+            return Err(Halt::Contested(ino));
+        }
+        let sent_back = known.take_sent_back(request.pid);
+        if known.retired(ino).is_some_and(Retired::is_outdated) {
+            match sent_back {
+                // The kernel resolves the path once more, and a name then leads to another inode.
+                None => {
+                    known.send_back(request.pid, ino);
+                    return Err(FsError::Stale.into());
+                }
+                Some(before) if before == ino => self.revive(&mut known, ino),
+                // This version was the latest during the call.
+                Some(_) => {}
+            }
+        }
+        Ok(self.open_known(&mut known, ino, request)?)
+    }
+
+    /// Ends the contest for an inode. Blocks, for [`READ_WITHIN`] at most and for `is_held`, which
+    /// tells whether the file is locked or part of a mount.
+    pub(crate) fn decide(&self, ino: u64, is_held: impl FnOnce(&Contested) -> bool) {
+        let known = self.known();
+        let Some(until) = known.get(ino).map(|it| it.opened_at + READ_WITHIN) else {
+            return;
+        };
+        let left = until.saturating_duration_since(clock::monotonic());
+        let waited = self
+            .closed
+            .wait_timeout_while(known, left, |known| known.is_contested(ino));
+        let (known, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        // A later reader may have begun another contest.
+        let is_due = |known: &Known| {
+            let it = known.get(ino);
+            it.is_some_and(|it| it.is_contested() && it.opened_at + READ_WITHIN == until)
+        };
+        let (Some(it), Some(old), true) = (known.get(ino), known.retired(ino), is_due(&known))
+        else {
+            return;
+        };
+        let file = Contested {
+            numbers: [ino, ino_of(it.inode), ino_of(old.entry.inode)],
+            path: self.snapshot().path_of(it.inode).unwrap_or_default(),
+        };
+        drop(known);
+        let is_held = is_held(&file);
+        let mut known = self.known();
+        match is_due(&known) {
+            true if is_held => self.revive(&mut known, ino),
+            true => self.leave_to_readers(&mut known, ino),
+            false => {}
+        }
+    }
+
+    /// From here on, lookups get another inode.
+    pub(super) fn leave_to_readers(&self, known: &mut Known, ino: u64) {
+        if self.is_standalone
+            && let Some(old) = known.retired(ino)
+        {
+            self.queue_name(&old.entry, &self.snapshot());
+        }
+        known.leave_to_readers(ino);
+    }
+
+    /// An inode shows the latest version from here on, even if it has readers of an earlier one.
+    pub(super) fn revive(&self, known: &mut Known, ino: u64) {
+        let Some(it) = known.get_mut(ino) else {
+            return;
+        };
+        let (inode, old) = (it.inode, it.retired.take());
+        if let (Some(old), Some(new)) = (&old, self.snapshot().get(inode))
+            && let old = old.latest().data()
+            && !new.data().starts_with(&old)
+        {
+            for handle in self.open.through(ino) {
+                handle.file.state().keep(handle.id, &old);
+            }
+        }
+        if old.is_some() || known.current(inode) != Some(ino) {
+            known.share(inode);
+            self.pages_are_stale(known, inode);
+        }
+    }
+}
