@@ -372,6 +372,52 @@ fn close_by_other_process_publishes_no_half() {
     drop(many);
 }
 
+#[test]
+fn no_ordinary_process_publishes_a_half() {
+    let mounted = Mounted::new();
+    let start = "import ctypes, os, resource, subprocess, threading, time
+def many(count):
+    resource.setrlimit(resource.RLIMIT_NOFILE, (count + 100,) * 2)
+    for _ in range(count): os.open('/dev/null', os.O_RDONLY)
+def begin():
+    global file
+    file = os.open('f', os.O_WRONLY | os.O_TRUNC)
+    os.write(file, b'half, ')
+def end():
+    os.write(file, b'whole')
+    os.close(file)
+def child():
+    subprocess.run('true')
+def ended(run):
+    thread = threading.Thread(target=run)
+    thread.start()
+    while os.path.exists(f'/proc/self/task/{thread.native_id}'): time.sleep(0.001)
+def after_first_thread(run):
+    def later():
+        while os.listdir(f'/proc/{os.getpid()}/fdinfo'): time.sleep(0.001)
+        run()
+        os._exit(0)
+    threading.Thread(target=later).start()
+    ctypes.CDLL(None).pthread_exit(0)
+";
+    for script in [
+        "many(200); begin(); os.close(os.dup(file)); end()",
+        "many(10000); begin(); child(); end()",
+        "ended(begin); child(); end()",
+        "begin(); after_first_thread(lambda: (child(), end()))",
+        "open('g', 'w').write('plain'); begin(); os.close(os.dup(file)); end()",
+    ] {
+        mounted.backend.remote_write("f", b"old");
+        let mut python = Command::new("python3");
+        python.args(["-c", &format!("{start}{script}")]);
+        common::run(python.current_dir(mounted.root()));
+        assert_eq!(mounted.writes_of("f"), ["half, whole"], "{script}");
+    }
+    mounted.backend.remote_write("f", b"old");
+    mounted.sh("unshare --pid --fork sh -c '{ /bin/echo one; /bin/echo two; } > f'");
+    assert_eq!(mounted.writes_of("f"), ["one\ntwo\n"]);
+}
+
 /// Opens `f` for writing, and leaves it as it is.
 fn idle_writer(mounted: &Mounted) -> File {
     mounted.backend.remote_write("f", b"old\n");

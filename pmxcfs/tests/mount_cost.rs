@@ -28,7 +28,7 @@ fn cached_reads_cost_no_round_trip() {
     mounted.sh("echo x > f");
     let path = mounted.path("f");
     let open = fs::File::open(&path).unwrap();
-    measure("stat", || drop(fs::metadata(&path).unwrap()));
+    measure("stat", || assert!(path.is_file()));
     let stat = measure("fstat, cached", || {
         assert!(open.metadata().unwrap().is_file());
     });

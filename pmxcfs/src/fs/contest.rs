@@ -7,8 +7,8 @@
 //!
 //! | the file is | the inode | at the price that |
 //! |---|---|---|
-//! | locked, or part of a mount | shows the new version | the reader follows, as on a local disk |
-//! | neither | stays with the reader; the name gets a new one | inotify watches stay with it too |
+//! | part of a mount; or locked, and no reader is in the middle of it | shows the new version, and the old one to the reader | the kernel can mix them up if both are asked for at the same moment |
+//! | neither | stays with the reader; the name gets a new one | locks and inotify watches stay with it too |
 
 use std::{sync::PoisonError, time::Duration};
 
@@ -41,6 +41,10 @@ pub(crate) struct Contested {
     /// Inode numbers that it may show.
     pub(crate) numbers: [u64; 3],
     pub(crate) path: Vec<u8>,
+    /// Length of the old version.
+    pub(crate) len: u64,
+    /// The threads that have opened it to read from the kernel's pages.
+    pub(crate) readers: Vec<u32>,
 }
 
 impl Fs {
@@ -67,6 +71,19 @@ impl Fs {
             return Ok(attr?);
         }
         Err(Halt::Contested(ino))
+    }
+
+    /// Like [`Self::getattr`], for a read that asks for the end of its version.
+    pub(crate) fn attr_for_read(&self, ino: u64, handle: u64) -> Result<Attr, FsError> {
+        let mut attr = self.getattr(ino)?;
+        if let Ok(file) = self.open.file(handle)
+            && file.reads_pages
+            && let Some(it) = file.file.state().handles.get(&handle)
+            && let Some(kept) = &it.kept
+        {
+            (attr.size, attr.lasting) = (kept.len() as u64, false);
+        }
+        Ok(attr)
     }
 
     /// Like [`Self::open`], for the kernel, which may have come to the inode without a name: through a
@@ -98,7 +115,7 @@ impl Fs {
     }
 
     /// Ends the contest for an inode. Blocks, for [`READ_WITHIN`] at most and for `is_held`, which
-    /// tells whether the file is locked or part of a mount.
+    /// tells whether the name must keep the inode.
     pub(crate) fn decide(&self, ino: u64, is_held: impl FnOnce(&Contested) -> bool) {
         let known = self.known();
         let Some(until) = known.get(ino).map(|it| it.opened_at + READ_WITHIN) else {
@@ -118,7 +135,11 @@ impl Fs {
         else {
             return;
         };
+        let readers = self.open.through(ino).into_iter();
+        let readers = readers.filter(|handle| handle.reads_pages);
         let file = Contested {
+            len: old.latest().data().len() as u64,
+            readers: readers.map(|handle| handle.pid).collect(),
             numbers: [ino, ino_of(it.inode), ino_of(old.entry.inode)],
             path: self.snapshot().path_of(it.inode).unwrap_or_default(),
         };
@@ -142,7 +163,7 @@ impl Fs {
         known.leave_to_readers(ino);
     }
 
-    /// An inode shows the latest version from here on, even if it has readers of an earlier one.
+    /// An inode shows the latest version from here on. Readers of an earlier one keep theirs.
     pub(super) fn revive(&self, known: &mut Known, ino: u64) {
         let Some(it) = known.get_mut(ino) else {
             return;
@@ -153,12 +174,25 @@ impl Fs {
             && !new.data().starts_with(&old)
         {
             for handle in self.open.through(ino) {
-                handle.file.state().keep(handle.id, &old);
+                if let Some(it) = handle.file.state().handles.get_mut(&handle.id) {
+                    it.kept.get_or_insert_with(|| old.clone());
+                }
             }
         }
         if old.is_some() || known.current(inode) != Some(ino) {
             known.share(inode);
             self.pages_are_stale(known, inode);
+        }
+    }
+
+    /// A writer is about to use the pages of an inode, so no reader may fill them with an old version.
+    pub(super) fn claim_pages(&self, known: &Known, ino: u64) {
+        if known.get(ino).is_some_and(|it| it.page_readers > 0) {
+            for handle in self.open.through(ino).iter().filter(|it| it.reads_pages) {
+                if let Some(it) = handle.file.state().handles.get_mut(&handle.id) {
+                    it.kept = None;
+                }
+            }
         }
     }
 }

@@ -120,6 +120,7 @@ impl Fs {
         }
         if request.changes() && !is_removed {
             self.revive(known, ino);
+            self.claim_pages(known, ino);
         }
         // An inode that is being written becomes shared as soon as another node changes the file.
         let is_exposed =

@@ -64,7 +64,7 @@ pub(super) struct Use {
     flags: i32,
     /// If it only reads, and bypasses the kernel's pages: the inode through which it was opened.
     direct: Option<u64>,
-    /// What such a handle saw before another node overwrote the file.
+    /// What a handle that only reads saw before another node overwrote the file.
     pub(super) kept: Option<Bytes>,
     /// Why its edits were dropped. What it writes later would be a file without its start.
     pub(super) refused: Option<FsError>,
@@ -101,7 +101,7 @@ pub(super) struct State {
     /// Set while the file is new, and while a requested mode is not published.
     pub(super) draft: Option<Draft>,
     pub(super) handles: BTreeMap<u64, Use>,
-    /// The handle that was opened last.
+    /// The handle that was opened last for writing.
     pub(super) newest: u64,
     writes: u64,
     /// Space that the file takes beyond what the tree counts.
@@ -254,17 +254,6 @@ impl State {
             for reader in self.handles.values_mut().filter(|it| follows(it)) {
                 reader.kept.get_or_insert_with(|| before.clone());
             }
-        }
-    }
-
-    /// Lets a handle go on reading this content, if it bypasses the kernel's pages.
-    pub(super) fn keep(&mut self, handle: u64, content: &Bytes) {
-        if let Some(it) = self
-            .handles
-            .get_mut(&handle)
-            .filter(|it| it.direct.is_some())
-        {
-            it.kept.get_or_insert_with(|| content.clone());
         }
     }
 
@@ -477,7 +466,9 @@ impl OpenFiles {
         };
         let mut state = file.state();
         state.handles.insert(id, used);
-        state.newest = id;
+        if can_write(flags) {
+            state.newest = id;
+        }
         drop(state);
         drop(by_inode);
         let handle = FileHandle {

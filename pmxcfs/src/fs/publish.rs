@@ -74,13 +74,13 @@ impl Fs {
         }))
     }
 
-    /// Records that a descriptor of a handle is closed; returns whether it is the first one.
-    pub(crate) fn note_flush(&self, handle: u64) -> bool {
-        self.open.file(handle).is_ok_and(|file| {
-            let mut state = file.file.state();
-            let it = state.handles.get_mut(&handle);
-            it.is_some_and(|it| !std::mem::replace(&mut it.was_flushed, true))
-        })
+    /// Records that a descriptor of a handle is closed.
+    pub(crate) fn note_flush(&self, handle: u64) {
+        if let Ok(file) = self.open.file(handle)
+            && let Some(it) = file.file.state().handles.get_mut(&handle)
+        {
+            it.was_flushed = true;
+        }
     }
 
     /// Records that the last descriptor of a handle is closed.
@@ -103,7 +103,7 @@ impl Fs {
     }
 
     /// The number by which the kernel knows the file of a handle, and the handle that was opened last
-    /// for that file.
+    /// for writing it.
     pub(crate) fn inode_and_newest(&self, handle: u64) -> Option<(u64, u64)> {
         let file = self.open.file(handle).ok()?;
         let newest = file.file.state().newest;

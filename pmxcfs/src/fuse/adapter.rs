@@ -244,8 +244,7 @@ impl Filesystem for Adapter {
     fn getattr(&self, from: &Request, ino: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
         let (pid, lifetimes) = (from.pid(), self.lifetimes);
         let stat = move |fs: &Fs| match handle {
-            // A read asks for the end of its version.
-            Some(_) => Ok(fs.getattr(ino.0)?),
+            Some(handle) => Ok(fs.attr_for_read(ino.0, handle.0)?),
             None => fs.stat(ino.0, |readers| {
                 let is_caller = |reader: &u32| descriptors::is_same_process(*reader, pid);
                 readers.contains(&pid) || readers.iter().any(is_caller)

@@ -5,64 +5,41 @@
 //! anything is written: publishing at that point would show an empty file to the whole cluster. So
 //! the descriptors of the processes involved are checked in `/proc`.
 //!
-//! A wrong "remains" only delays the operation until the kernel releases the file, right
-//! afterwards. A wrong "none remains" publishes too early: another node may see a partly written
-//! file. So if the closing process did not write, as is the case when a new process closes its
-//! inherited copies, any descriptor of the writer that may be a copy counts as one.
+//! A wrong "remains" delays the operation until the kernel releases the file, right after the close
+//! has returned. A wrong "none remains" publishes too early: another node may see a partly written
+//! file. So every descriptor is checked, and a search that fails counts as "remains". And if the
+//! closing process did not write, as is the case when a new process closes its inherited copies, any
+//! descriptor of the writer that may be a copy counts as one.
 //!
 //! `/proc` does not show to which handle a descriptor belongs. If the file has other handles with the
 //! same flags, the position of a descriptor and the handles that its process has opened decide.
 //!
-//! Limitation: processes outside the daemon's PID namespace have no ID here and are treated as one
-//! process. If the daemon runs in a container and a file is written from outside, a new process
-//! there that closes a copy while another one is still writing publishes the file too early.
+//! A process outside the daemon's PID namespace cannot be searched. Its close publishes what was
+//! written, so that errors reach it, but not an empty file.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs::{self, File},
-    io::Read,
-    path::Path,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    io::{self, ErrorKind, Read},
+    path::{Path, PathBuf},
 };
 
-use crate::{
-    clock,
-    fs::{FlushProbe, Fs, FsError, Lookalike},
-};
-
-/// How many descriptors of a process are checked, lowest first: shells redirect low ones, and each
-/// check takes some microseconds.
-const DESCRIPTORS_MAX: usize = 128;
-
-/// The same limit for the writer if another process closes, and before an empty file is published:
-/// these cases are rare and worth the effort.
-const DESCRIPTORS_MAX_CAREFUL: usize = 4096;
+use super::table;
+use crate::fs::{FlushProbe, Fs, FsError, Lookalike};
 
 /// Enough bytes for the relevant lines of a descriptor.
 const INFO_BYTES: usize = 256;
 
-/// How many generations of ancestors of the closing process are checked.
-const ANCESTORS_MAX: usize = 4;
-
-/// How many processes are checked before an empty file is published.
-const RELATIVES_MAX: usize = 64;
-
-/// How long the descriptors of a thread are not searched after it has opened, written and closed a
-/// file without copying one. A search takes about as long as the rest of a write, and shells, which
-/// are the ones to copy, never get here: they do it for every file.
-const TRUSTED_FOR: Duration = Duration::from_secs(1);
-
-/// How often a search is made if the file is opened meanwhile, which looks like a copy.
-const SEARCHES_MAX: usize = 3;
+/// How often a search is made if the file is opened for writing meanwhile, which looks like a copy.
+const SEARCHES_MAX: usize = 16;
 
 /// Finds copies of descriptors of one mount.
 #[derive(Debug)]
 pub(super) struct Copies {
     /// Device number in the mount table, `major:minor`.
     device: String,
-    /// Threads that need no search, each with the time of its last one.
-    trusted: Mutex<BTreeMap<u32, Instant>>,
+    /// Whether `/proc` numbers the processes as the kernel's requests do.
+    has_own_proc: bool,
 }
 
 /// The open file that is searched for.
@@ -78,22 +55,24 @@ struct Wanted<'a> {
 
 impl Copies {
     pub(super) fn new(device: String) -> Self {
-        let trusted = Mutex::default();
-        Self { device, trusted }
+        let own = fs::read_link("/proc/self");
+        let has_own_proc = own.is_ok_and(|own| own == Path::new(&std::process::id().to_string()));
+        Self {
+            device,
+            has_own_proc,
+        }
     }
 
     /// Whether the thread `pid` has closed the last descriptor of a handle with edits.
     pub(super) fn is_last(&self, fs: &Fs, handle: u64, pid: u32) -> Result<bool, FsError> {
-        let is_first = fs.note_flush(handle);
+        fs.note_flush(handle);
         for _ in 0..SEARCHES_MAX {
             let before = fs.inode_and_newest(handle);
             let (Some(probe), Some((known_as, _))) = (fs.flush_probe(handle)?, before) else {
                 return Ok(false);
             };
-            let is_plain = is_first && !probe.emptied && [probe.opener, probe.writer] == [pid; 2];
-            let is_recent = |since: &Instant| clock::monotonic() - *since < TRUSTED_FOR;
-            if is_plain && self.trusted().get(&pid).is_some_and(is_recent) {
-                return Ok(true);
+            if pid == 0 || !self.has_own_proc {
+                return Ok(!probe.emptied);
             }
             let (position, others) = fs.position_and_others(handle);
             let wanted = Wanted {
@@ -103,59 +82,66 @@ impl Copies {
                 position,
                 others: &others,
             };
-            if !remains(&wanted, pid) {
-                if is_plain {
-                    let mut trusted = self.trusted();
-                    trusted.retain(|_, since| is_recent(since));
-                    trusted.insert(pid, clock::monotonic());
+            match remains(&wanted, pid) {
+                Ok(false) => return Ok(true),
+                Ok(true) if fs.inode_and_newest(handle) != before => {}
+                Ok(true) => break,
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                    return Ok(!probe.emptied);
                 }
-                return Ok(true);
-            }
-            self.trusted().remove(&pid);
-            if fs.inode_and_newest(handle) == before {
-                return Ok(false);
+                Err(error) => {
+                    tracing::warn!(
+                        "cannot search the descriptors of process {pid}, so a file is published \
+                         after its close has returned: {error}"
+                    );
+                    break;
+                }
             }
         }
-        Ok(true)
-    }
-
-    fn trusted(&self) -> MutexGuard<'_, BTreeMap<u32, Instant>> {
-        self.trusted.lock().unwrap_or_else(PoisonError::into_inner)
+        Ok(false)
     }
 }
 
-/// Whether another descriptor of the open file remains in the closing process `pid`, in the process
-/// that opened or wrote it, or, if the file would be left empty, in a relative of these.
-fn remains(wanted: &Wanted<'_>, pid: u32) -> bool {
+/// Whether another descriptor of the open file remains: in the closing thread `pid`, in the process
+/// that opened or wrote it, in one from which it was inherited, or, if the file would be left empty,
+/// in a descendant of these.
+fn remains(wanted: &Wanted<'_>, pid: u32) -> io::Result<bool> {
     let probe = wanted.probe;
+    if has_copy(wanted, pid)? {
+        return Ok(true);
+    }
+    // What the daemon may not see of other processes does not hide the rest.
+    let visible = |found: io::Result<bool>| match found {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(false),
+        found => found,
+    };
     let editor = if probe.writer == 0 {
         probe.opener
     } else {
         probe.writer
     };
-    if editor != 0 && !is_same_process(editor, pid) {
-        let held = matching(wanted, editor, DESCRIPTORS_MAX_CAREFUL).next();
-        if held.is_some() {
-            return true;
-        }
+    if !is_same_process(editor, pid) && visible(matching(wanted, editor).map(|it| !it.is_empty()))?
+    {
+        return Ok(true);
     }
-    let max = if probe.emptied {
-        DESCRIPTORS_MAX_CAREFUL
-    } else {
-        DESCRIPTORS_MAX
-    };
-    let pids = vec![pid, probe.opener, probe.writer];
-    let mut checked = BTreeSet::from([0]);
+    let mut checked = BTreeSet::from([0, pid]);
     let mut is_in = |pids: &[u32]| {
-        let mut new = pids.iter().filter(|pid| checked.insert(**pid));
-        new.any(|pid| has_copy(wanted, *pid, max))
+        for pid in pids.iter().filter(|pid| checked.insert(**pid)) {
+            if visible(has_copy(wanted, *pid))? {
+                return Ok(true);
+            }
+        }
+        io::Result::Ok(false)
     };
-    is_in(&pids) || probe.emptied && is_in(&relatives(pids))
+    let involved = [pid, probe.opener, probe.writer];
+    Ok(is_in(&involved)?
+        || is_in(&ancestors(pid, probe.opener)?)?
+        || probe.emptied && is_in(&descendants(&involved)?)?)
 }
 
-/// Whether a process has a descriptor, among its first `max`, that the other handles do not explain.
-fn has_copy(wanted: &Wanted<'_>, pid: u32, max: usize) -> bool {
-    let positions: Vec<u64> = matching(wanted, pid, max).collect();
+/// Whether a process has a descriptor that the other handles do not explain.
+fn has_copy(wanted: &Wanted<'_>, pid: u32) -> io::Result<bool> {
+    let positions = matching(wanted, pid)?;
     let others = || wanted.others.iter();
     let is_opened_here = |other: &&Lookalike| match process(other.opener) {
         Some(opener) => process(pid) == Some(opener),
@@ -164,9 +150,9 @@ fn has_copy(wanted: &Wanted<'_>, pid: u32, max: usize) -> bool {
     };
     let is_at_other = |position: &&u64| others().any(|other| other.position == **position);
     let unexplained = positions.len() - positions.iter().filter(is_at_other).count();
-    unexplained > others().count()
+    Ok(unexplained > others().count()
         || positions.contains(&wanted.position)
-            && positions.len() > others().filter(is_opened_here).count()
+            && positions.len() > others().filter(is_opened_here).count())
 }
 
 /// Whether two threads share their descriptors. The kernel reports thread IDs.
@@ -176,44 +162,92 @@ pub(super) fn is_same_process(one: u32, other: u32) -> bool {
 }
 
 fn process(thread: u32) -> Option<u32> {
-    status(thread, "Tgid:")
+    status(thread, "Tgid:").ok().flatten()
 }
 
-/// Ancestors and descendants of processes, as far as descriptors are usually inherited.
-fn relatives(pids: Vec<u32>) -> Vec<u32> {
-    let mut all = pids;
-    let mut next = all.first().copied();
-    for _ in 0..ANCESTORS_MAX {
-        next = next.and_then(parent).filter(|pid| *pid > 1);
+/// The ancestors of a thread, up to the process of `opener`; all of them if that thread has ended.
+fn ancestors(pid: u32, opener: u32) -> io::Result<Vec<u32>> {
+    let mut all = Vec::new();
+    if pid == opener {
+        return Ok(all);
+    }
+    let (last, mut next) = (process(opener), process(pid));
+    while let Some(pid) = next.filter(|pid| *pid != 0 && Some(*pid) != last) {
+        next = status(pid, "PPid:")?.filter(|parent| !all.contains(parent));
         all.extend(next);
     }
-    let mut at = 0;
-    while at < all.len().min(RELATIVES_MAX) {
-        let children = children(all[at]);
-        let new = children.into_iter().filter(|pid| !all.contains(pid));
-        all.extend(new.collect::<Vec<_>>());
-        at += 1;
-    }
-    all.truncate(RELATIVES_MAX);
-    all
+    Ok(all)
 }
 
-/// The positions of the descriptors of a process, among its first `max`, that look like one of the
-/// probed open file.
+fn descendants(pids: &[u32]) -> io::Result<Vec<u32>> {
+    let (mut found, mut open) = (BTreeSet::new(), pids.to_vec());
+    while let Some(pid) = open.pop() {
+        for task in list(&of(pid, "task"))? {
+            let children = unless_gone(fs::read_to_string(task.join("children")))?;
+            let children = children
+                .split_whitespace()
+                .filter_map(|pid| pid.parse().ok());
+            open.extend(children.filter(|child| found.insert(*child)));
+        }
+    }
+    Ok(found.into_iter().collect())
+}
+
+/// The positions of the descriptors of a process that look like one of the probed open file.
+fn matching(wanted: &Wanted<'_>, pid: u32) -> io::Result<Vec<u64>> {
+    positions(wanted.device, pid, |info| is_same(info, wanted))
+}
+
+/// The positions of the descriptors that a process has of a file with one of these inode numbers.
+pub(super) fn read_positions(device: &str, numbers: &[u64], pid: u32) -> io::Result<Vec<u64>> {
+    positions(device, pid, |info| {
+        field(info, "ino:").is_none_or(|ino| ino.parse().is_ok_and(|ino| numbers.contains(&ino)))
+    })
+}
+
+/// The positions of those descriptors of a process that are on a device and pass a test.
 ///
 /// Only `fdinfo` is read. The links in `fd` would show the path, but following them blocks while
 /// the process is in `execve`, and that process may be waiting for this reply: it closes its
 /// close-on-exec descriptors then.
-fn matching(wanted: &Wanted<'_>, pid: u32, max: usize) -> impl Iterator<Item = u64> {
-    let infos = Path::new("/proc").join(pid.to_string()).join("fdinfo");
-    let infos = fs::read_dir(infos).into_iter().flatten().flatten();
-    infos.take(max).filter_map(move |info| {
+fn positions(device: &str, pid: u32, is_wanted: impl Fn(&str) -> bool) -> io::Result<Vec<u64>> {
+    let mut infos = list(&of(pid, "fdinfo"))?;
+    if infos.is_empty() {
+        // The first thread of a process may end before the others.
+        let mut tasks = list(&of(pid, "task"))?.into_iter();
+        while let Some(task) = tasks.next().filter(|_| infos.is_empty()) {
+            infos = list(&task.join("fdinfo"))?;
+        }
+    }
+    let mut positions = Vec::new();
+    for info in infos {
         let mut start = [0; INFO_BYTES];
-        let read = File::open(info.path()).and_then(|mut info| info.read(&mut start));
-        let info = String::from_utf8_lossy(&start[..read.unwrap_or(0)]);
-        let is_like = is_same(&info, wanted)
-            && field(&info, "mnt_id:").is_some_and(|mount| is_mount_of(mount, pid, wanted.device));
-        field(&info, "pos:").filter(|_| is_like)?.parse().ok()
+        let read = unless_gone(File::open(info).and_then(|mut info| info.read(&mut start)))?;
+        let info = String::from_utf8_lossy(&start[..read]);
+        if is_wanted(&info)
+            && let Some(mount) = field(&info, "mnt_id:")
+            && is_mount_of(mount, pid, device)?
+        {
+            positions.extend(field(&info, "pos:").and_then(|at| at.parse::<u64>().ok()));
+        }
+    }
+    Ok(positions)
+}
+
+fn of(pid: u32, name: &str) -> PathBuf {
+    format!("/proc/{pid}/{name}").into()
+}
+
+fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    unless_gone(fs::read_dir(dir).and_then(|dir| dir.map(|entry| Ok(entry?.path())).collect()))
+}
+
+/// A process that has ended has nothing, and neither has a descriptor that was closed.
+fn unless_gone<T: Default>(read: io::Result<T>) -> io::Result<T> {
+    read.or_else(|error| match error.raw_os_error() {
+        // `EINVAL` is for the mounts of a process that is ending.
+        Some(libc::ENOENT | libc::ESRCH | libc::EINVAL) => Ok(T::default()),
+        _ => Err(error),
     })
 }
 
@@ -236,48 +270,29 @@ fn is_same(info: &str, wanted: &Wanted<'_>) -> bool {
 
 /// Whether a mount, in the namespace of a process or in this one, is of that device. Once the device
 /// is unmounted, no table has the mounts of its open files.
-fn is_mount_of(mount: &str, pid: u32, device: &str) -> bool {
-    let is_of_device = |rest: &str| rest.split(' ').nth(1) == Some(device);
-    let mut table = String::new();
-    for process in [&pid.to_string(), "self"] {
-        let read = fs::read(Path::new("/proc").join(process).join("mountinfo"));
-        table = String::from_utf8_lossy(&read.unwrap_or_default()).into_owned();
-        if let Some(rest) = field(&table, &format!("{mount} ")) {
-            return is_of_device(rest);
+fn is_mount_of(mount: &str, pid: u32, device: &str) -> io::Result<bool> {
+    let mut mounts = Vec::new();
+    for path in [of(pid, "mountinfo"), table::OWN.into()] {
+        mounts = unless_gone(table::read(&path))?;
+        if let Some(found) = mounts.iter().find(|it| mount.parse() == Ok(it.id)) {
+            return Ok(found.device == device);
         }
     }
-    let mut lines = table.lines().filter_map(|line| line.split_once(' '));
-    !lines.any(|(_, rest)| is_of_device(rest))
+    Ok(!mounts.iter().any(|it| it.device == device))
 }
 
 /// Whether a process is a common program that copies files. Such programs remove permissions of a
 /// directory before they change its owner, and set the final ones right afterwards.
 pub(super) fn is_copying(pid: u32) -> bool {
-    let name = fs::read(Path::new("/proc").join(pid.to_string()).join("comm"));
+    let name = fs::read(of(pid, "comm"));
     name.is_ok_and(|name| matches!(&name[..], b"cp\n" | b"mv\n"))
 }
 
-fn parent(pid: u32) -> Option<u32> {
-    status(pid, "PPid:")
-}
-
 /// Reads a number from the status of a process.
-fn status(pid: u32, key: &str) -> Option<u32> {
-    let status = Path::new("/proc").join(pid.to_string()).join("status");
-    let status = fs::read_to_string(status).ok()?;
-    field(&status, key)?.parse().ok()
-}
-
-fn children(pid: u32) -> Vec<u32> {
-    let tasks = Path::new("/proc").join(pid.to_string()).join("task");
-    let tasks = fs::read_dir(tasks).into_iter().flatten().flatten();
-    let lists = tasks.filter_map(|task| fs::read_to_string(task.path().join("children")).ok());
-    lists
-        .flat_map(|list| {
-            let pids = list.split_whitespace().filter_map(|pid| pid.parse().ok());
-            pids.collect::<Vec<u32>>()
-        })
-        .collect()
+fn status(pid: u32, key: &str) -> io::Result<Option<u32>> {
+    // The name of a process need not be UTF-8.
+    let status = unless_gone(fs::read(of(pid, "status")))?;
+    Ok(field(&String::from_utf8_lossy(&status), key).and_then(|number| number.parse().ok()))
 }
 
 #[cfg(test)]
@@ -285,6 +300,10 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     use super::*;
+
+    fn remains(wanted: &Wanted<'_>, pid: u32) -> bool {
+        super::remains(wanted, pid).unwrap()
+    }
 
     #[test]
     fn copies_of_descriptor_are_counted() {

@@ -3,14 +3,21 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use super::table::{self, Mount};
+use super::{
+    descriptors,
+    table::{self, Mount},
+};
 use crate::fs::Contested;
 
-/// Whether a file of the mount with that device number is locked, bind-mounted or mounted on, in any
-/// mount namespace. Takes milliseconds.
+/// Whether a file of the mount with that device number is bind-mounted or mounted on, in any mount
+/// namespace, or is locked while no reader is in the middle of it. Takes milliseconds.
 pub(super) fn is_held(device: &str, file: &Contested) -> bool {
     let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
-    if is_locked(&locks, device, &file.numbers) {
+    let is_reading = |pid: &u32| {
+        let positions = descriptors::read_positions(device, &file.numbers, *pid);
+        positions.map_or(true, |all| all.iter().any(|at| (1..file.len).contains(at)))
+    };
+    if is_locked(&locks, device, &file.numbers) && !file.readers.iter().any(is_reading) {
         return true;
     }
     let path = table::path_of([b"/", &file.path[..]].concat());

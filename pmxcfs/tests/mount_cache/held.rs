@@ -1,17 +1,23 @@
 //! What holds a file or directory without looking it up is not disturbed by changes of other nodes.
 
 use std::{
+    env,
     fs::{self, File, TryLockError},
     io::{BufRead, BufReader, Read},
     os::{
         fd::AsRawFd,
-        unix::fs::{MetadataExt, OpenOptionsExt},
+        unix::fs::{FileExt, OpenOptionsExt},
     },
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
 };
 
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use nix::{
+    sched::{CloneFlags, unshare},
+    sys::inotify::{AddWatchFlags, InitFlags, Inotify},
+};
 
 use super::common::{
     Mounted,
@@ -151,14 +157,21 @@ fn masks_stay() {
 fn working_directory_keeps_its_path() {
     let mounted = with_file();
     mounted.sh("mkdir -p a/b");
-    let service = Service::start(&mounted, "cd a/b");
-    let link = format!("/proc/{}/cwd", service.0.id());
-    let number = fs::metadata(&link).unwrap().ino();
-    change_elsewhere(&mounted, false, |_| {
-        // A lookup that failed half way would leave the directory without a name.
-        assert!(!mounted.path("a/none").exists());
-        assert_eq!(fs::read_link(&link).unwrap(), mounted.path("a/b"));
-        assert_eq!(fs::metadata(&link).unwrap().ino(), number);
+    let (dir, is_done) = (mounted.path("a/b"), AtomicBool::new(false));
+    thread::scope(|scope| {
+        let working = scope.spawn(|| {
+            unshare(CloneFlags::CLONE_FS).unwrap();
+            env::set_current_dir(&dir).unwrap();
+            while !is_done.load(Ordering::Relaxed) {
+                assert_eq!(env::current_dir().unwrap(), dir);
+                thread::yield_now();
+            }
+        });
+        for _ in 0..20 {
+            change_elsewhere(&mounted, false, |_| assert!(dir.exists()));
+        }
+        is_done.store(true, Ordering::Relaxed);
+        working.join().unwrap();
     });
 }
 
@@ -174,6 +187,68 @@ fn lock_excludes_across_changes() {
         other.read_to_string(&mut read).unwrap();
         assert_eq!(read, text);
     });
+}
+
+/// Texts of several pages; the first is as long as another, and between the other two.
+fn versions() -> [String; 4] {
+    [("a", 20_000), ("b", 20_000), ("c", 5_000), ("d", 50_000)].map(|(it, len)| it.repeat(len))
+}
+
+#[test]
+fn slow_reader_of_bind_mount_keeps_its_version() {
+    let [old, others @ ..] = versions();
+    for new in others {
+        let (mounted, target) = (with_file(), tempfile::NamedTempFile::new().unwrap());
+        mounted.backend.remote_write("f", old.as_bytes());
+        let bind = format!("mount --bind f {}", target.path().display());
+        let service = Service::start(&mounted, &bind);
+        let path = service.path(target.path());
+        let (reader, mut read) = (File::open(&path).unwrap(), String::new());
+        (&reader).take(10).read_to_string(&mut read).unwrap();
+        mounted.backend.remote_write("f", new.as_bytes());
+        loop {
+            assert!(
+                fs::read_to_string(&path).unwrap() == new && mounted.read("f") == new.as_bytes()
+            );
+            if (&reader).take(3000).read_to_string(&mut read).unwrap() == 0 {
+                break;
+            }
+        }
+        assert!(read == old, "{} bytes beside {}", read.len(), new.len());
+        // What the reader has left in the kernel's pages must not reach a writer.
+        let mut writer = mounted.open_with("f", File::options().read(true).write(true));
+        reader.read_at(&mut [0; 100], 0).unwrap();
+        read.clear();
+        writer.read_to_string(&mut read).unwrap();
+        assert!(read == new);
+    }
+}
+
+#[test]
+fn reader_with_lock_keeps_its_version() {
+    let [old, others @ ..] = versions();
+    for (new, first) in others
+        .iter()
+        .flat_map(|it| [0, 10, 20_000].map(|n| (it, n)))
+    {
+        let mounted = with_file();
+        mounted.backend.remote_write("f", old.as_bytes());
+        let (holder, mut read) = (File::open(mounted.path("f")).unwrap(), String::new());
+        holder.lock().unwrap();
+        (&holder).take(first).read_to_string(&mut read).unwrap();
+        mounted.backend.remote_write("f", new.as_bytes());
+        assert!(mounted.read("f") == new.as_bytes());
+        // In the middle of the file, the reader needs the inode for itself.
+        let is_free = File::open(mounted.path("f")).unwrap().try_lock().is_ok();
+        assert_eq!(is_free, first == 10);
+        (&holder).read_to_string(&mut read).unwrap();
+        assert!(
+            read == old,
+            "{first} of {} beside {}",
+            read.len(),
+            new.len()
+        );
+    }
 }
 
 #[test]
