@@ -96,6 +96,8 @@ install_missing() {
         need_package bash bash
     fi
     if [ "${1:-}" = tests ]; then
+        need_package mkfs.xfs xfsprogs
+        need_package mkfs.btrfs btrfs-progs
         need_package rsync rsync
         need_package corosync-qdevice corosync-qdevice
         need_package corosync-qnetd corosync-qnetd

@@ -6,7 +6,6 @@
 )]
 
 use std::fs;
-use std::path::Path;
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
@@ -19,7 +18,7 @@ use tests::expect::{await_ok, await_true};
 use tests::files;
 use tests::lab::compare::read_database;
 use tests::lab::daemon::{MOUNT_DEADLINE, Pmxcfs};
-use tests::lab::{Host, Lab, available, needs};
+use tests::lab::{Disk, Format, Host, Lab, available, needs};
 use tests::sim::rng::Rng;
 use tests::wait::now;
 use tests::writers::Writer;
@@ -90,22 +89,49 @@ fn work(writer: &mut Writer, left: &AtomicUsize, reached: &Sender<()>) {
 }
 
 #[test]
-fn full_disk_loses_nothing_and_recovers() {
-    let Some(lab) = lab(1) else { return };
+fn full_ext4_loses_nothing_and_recovers() {
+    full_disk_loses_nothing_and_recovers(Format::Ext4);
+}
+
+#[test]
+fn full_xfs_loses_nothing_and_recovers() {
+    full_disk_loses_nothing_and_recovers(Format::Xfs);
+}
+
+#[test]
+fn full_btrfs_loses_nothing_and_recovers() {
+    full_disk_loses_nothing_and_recovers(Format::Btrfs);
+}
+
+fn full_disk_loses_nothing_and_recovers(format: Format) {
+    let Some(lab) = lab(1).filter(|_| format.is_available()) else {
+        return;
+    };
     let host = lab.host(1);
-    host.run(&format!("mount -t tmpfs -o size=4m tmpfs {DATABASE_DIR}"));
+    let disk = Disk::with(host, &[DATABASE_DIR], format).unwrap();
     let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
-    let filler = host.path(DATABASE_DIR).join("filler");
+    let fill = || {
+        // Once the index of the log is written back, btrfs needs new space for it.
+        nix::unistd::syncfs(fs::File::open(host.path(DATABASE_DIR)).unwrap()).unwrap();
+        disk.fill(host).unwrap();
+    };
     files::replace(&daemon.path("kept"), b"before").unwrap();
     files::replace(&daemon.path("told"), b"0").unwrap();
     fs::create_dir(daemon.path("w")).unwrap();
     let mut writer = Writer::new(daemon.path("w"), 7);
+    // Before any change has failed, the daemon must find out by itself.
+    fill();
+    shell_is_told(host);
+    disk.free(host).unwrap();
+    await_ok(MOUNT_DEADLINE, "a disk with space", || {
+        Ok(files::replace(&daemon.path("again"), b"")?)
+    });
     for round in 0..3 {
         let error = files::unshared(|| {
             for _ in 0..40 {
                 writer.step().unwrap();
             }
-            fill(&filler);
+            fill();
             loop {
                 if let Err(error) = writer.step() {
                     break error;
@@ -120,17 +146,11 @@ fn full_disk_loses_nothing_and_recovers() {
         let dir = writer.dir().to_owned();
         writer.check(&dir).unwrap();
         assert_eq!(fs::read(daemon.path("kept")).unwrap(), b"before");
-        // A shell reports only errors of its writes, not of `close`.
-        host.run(
-            "cd /etc/pve; for i in $(seq 1000); do
-                 echo $i > told 2>/dev/null || exit 0
-                 [ \"$(cat told)\" = $i ] || { echo \"$i is lost\"; exit 1; }
-             done; exit 1",
-        );
+        shell_is_told(host);
         files::unshared(|| files::replace(&daemon.path("kept"), &[b'x'; 500_000])).unwrap_err();
         assert_eq!(fs::read(daemon.path("kept")).unwrap(), b"before");
 
-        fs::remove_file(&filler).unwrap();
+        disk.free(host).unwrap();
         await_ok(MOUNT_DEADLINE, "a disk with space", || {
             Ok(files::replace(&daemon.path("again"), b"works")?)
         });
@@ -140,20 +160,24 @@ fn full_disk_loses_nothing_and_recovers() {
     let lines = log.matches("the history of files lacks").count();
     assert_eq!(lines, 1, "{log}");
     // Acknowledged changes survive a crash.
-    fill(&filler);
+    fill();
     files::unshared(|| while writer.step().is_ok() {});
     daemon.kill();
-    fs::remove_file(&filler).unwrap();
+    disk.free(host).unwrap();
     let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
     writer.check(&daemon.path("w")).unwrap();
     assert_eq!(fs::read(daemon.path("again")).unwrap(), b"works");
 }
 
-/// Fills the file system on which `path` is.
-fn fill(path: &Path) {
-    let file = fs::File::create(path).unwrap();
-    let block = [0; 4096];
-    while std::io::Write::write_all(&mut &file, &block).is_ok() {}
+/// A shell reports only errors of its writes, not of `close`.
+fn shell_is_told(host: &Host) {
+    host.run(
+        "cd /etc/pve; for i in $(seq 1000); do
+             text=$(printf %0${i}000d $i)
+             echo $text > told 2>/dev/null || exit 0
+             [ \"$(cat told)\" = $text ] || { echo \"$i is lost\"; exit 1; }
+         done; exit 1",
+    );
 }
 
 #[test]

@@ -39,11 +39,9 @@ impl Logged {
     fn checkpoint(&mut self) {
         let sql = "PRAGMA wal_checkpoint(PASSIVE)";
         let is_all = |row: &rusqlite::Row<'_>| Ok(row.get::<_, i64>(1)? == row.get::<_, i64>(2)?);
-        let is_done = self
-            .store
-            .conn
-            .query_row(sql, [], is_all)
-            .unwrap_or_else(|error| {
+        let run = || self.store.conn.query_row(sql, [], is_all);
+        let is_done = self.store.prepare("write to").is_ok()
+            && run().unwrap_or_else(|error| {
                 tracing::debug!("the changes stay in the write-ahead log: {error}");
                 false
             });
@@ -108,6 +106,10 @@ impl Drop for Checkpoints {
             if thread.join().is_err() {
                 tracing::error!("the thread that moves the log into the database panicked");
             }
+        }
+        if self.lock().store.prepare("close").is_err() {
+            // As after a kill, the log stays.
+            std::mem::forget(Arc::clone(&self.logged));
         }
     }
 }

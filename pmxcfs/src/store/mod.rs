@@ -25,6 +25,7 @@ mod files;
 mod install;
 mod ledger;
 mod lock;
+mod mapping;
 mod offline;
 mod raw;
 mod record;
@@ -120,6 +121,7 @@ pub struct Store {
     /// Inodes with a row in the table of sparse files.
     sparse: BTreeSet<Inode>,
     syncer: Syncer,
+    copies_on_write: bool,
     /// Declared after the connection so that it is dropped later. `None` if it could not open the
     /// database.
     recorder: Option<Recorder>,
@@ -186,6 +188,7 @@ impl Store {
         let store = Self {
             conn,
             sparse: sparse_inodes(&report.tree),
+            copies_on_write: room::copies_on_write(&file),
             syncer: Syncer {
                 log: Arc::new(file),
                 index: Arc::new(room::LogIndex::open(&path)),
@@ -235,7 +238,16 @@ impl Store {
         Ok(())
     }
 
+    /// To be called before SQLite is used: even a read writes to the index of the log.
+    fn prepare(&self, action: &'static str) -> Result<(), StoreError> {
+        if self.copies_on_write {
+            mapping::prepare(&self.conn).map_err(StoreError::io(action, &self.path))?;
+        }
+        Ok(())
+    }
+
     fn ledger(&self) -> Result<Vec<LedgerRow>, StoreError> {
+        self.prepare("read")?;
         ledger::read(&self.conn).map_err(StoreError::sqlite("read", &self.path))
     }
 
@@ -252,6 +264,7 @@ impl Store {
     /// # Errors
     /// [`StoreError::Refused`] if they do not form a tree, [`StoreError::Sqlite`].
     pub fn reload(&self) -> Result<Tree, StoreError> {
+        self.prepare("read")?;
         let rows = rows::read(&self.conn).map_err(StoreError::sqlite("read", &self.path))?;
         match check::build(rows, Vec::new()) {
             Ok(report) => Ok(report.tree),
@@ -339,6 +352,11 @@ impl Store {
     /// # Errors
     /// [`StoreError::Sqlite`].
     pub fn close(self) -> Result<(), StoreError> {
+        if let Err(error) = self.prepare("close") {
+            // As after a kill, the log stays.
+            std::mem::forget(self);
+            return Err(error);
+        }
         // The recorder has the database open as well, and must not close it first.
         let Self {
             conn,
@@ -362,6 +380,7 @@ impl Store {
     ) -> Result<(), StoreError> {
         let synced = self.syncer.unsynced.check();
         synced.map_err(StoreError::io("sync", &self.path))?;
+        self.prepare(action)?;
         let run = |sql: &str| self.conn.prepare_cached(sql)?.execute([]).map(|_| ());
         run("BEGIN IMMEDIATE").map_err(StoreError::sqlite(action, &self.path))?;
         let mut writer = RowWriter {

@@ -2,18 +2,26 @@
 //!
 //! A shell that writes with `echo` reports errors of the write, not of the close, which is what
 //! stores a file. So a write must know in advance. A transaction needs space at the end of the log,
-//! but the log is reused from its start, so a full disk can take many more changes: what counts is
-//! the free space plus the unused part of the log. SQLite describes the log in an index whose
-//! layout is part of its file format ("WAL-Index File Format").
+//! but the log is reused from its start, so a full disk that overwrites in place can take many more
+//! changes: what counts there is the free space plus the unused part of the log. SQLite describes the
+//! log in an index whose layout is part of its file format ("WAL-Index File Format").
 
 use std::{fs::File, os::unix::fs::FileExt, path::Path};
 
-use nix::sys::statvfs::fstatvfs;
+use nix::sys::statfs::{EXT4_SUPER_MAGIC, Statfs, TMPFS_MAGIC, XFS_SUPER_MAGIC, fstatfs};
 
 use super::files::sidecar;
 
 /// With this much free space, in bytes, nothing else is checked.
 const PLENTY: u64 = 16 << 20;
+
+/// ext4 keeps up to so many blocks for itself, and reports them as free.
+const EXT4_KEPT_BLOCKS: u64 = 4096;
+
+/// Bytes that other file systems report as free when they already refuse writes: they need room for
+/// their own records, and those that copy on write can only estimate it.
+const XFS_KEPT: u64 = 1 << 20;
+const COPYING_KEPT: u64 = 4 << 20;
 
 /// Pages that a transaction writes in addition to the content of a file.
 const OTHER_PAGES: u64 = 4;
@@ -35,15 +43,17 @@ impl LogIndex {
 
     /// Whether content of that length fits; true if unknown.
     pub(super) fn has_room(&self, log: &File, len: u64) -> bool {
-        let Ok(disk) = fstatvfs(log) else {
+        let Ok(disk) = fstatfs(log) else {
             return true;
         };
-        // Root may use the reserved blocks as well.
-        let free = disk.blocks_free().saturating_mul(disk.fragment_size());
-        free >= PLENTY || self.fits(log, len, free).unwrap_or(true)
+        let free = usable(&disk);
+        free >= PLENTY
+            || self
+                .fits(log, len, free, is_in_place(&disk))
+                .unwrap_or(true)
     }
 
-    fn fits(&self, log: &File, len: u64, free: u64) -> Option<bool> {
+    fn fits(&self, log: &File, len: u64, free: u64, is_in_place: bool) -> Option<bool> {
         let page = match u16::from_ne_bytes(self.read(14)?) {
             1 => 65_536,
             size => u64::from(size),
@@ -54,6 +64,7 @@ impl LogIndex {
         let used = if used == moved { 0 } else { used };
         let end = LOG_HEADER + used * (page + FRAME_HEADER);
         let left = log.metadata().ok()?.len().saturating_sub(end);
+        let left = if is_in_place { left } else { 0 };
         let pages = len.div_ceil(page.checked_sub(4).filter(|size| *size > 0)?) + OTHER_PAGES;
         Some(pages * (page + FRAME_HEADER) <= free + left)
     }
@@ -62,5 +73,30 @@ impl LogIndex {
         let mut bytes = [0; N];
         self.0.as_ref()?.read_exact_at(&mut bytes, at).ok()?;
         Some(bytes)
+    }
+}
+
+/// Whether a file system is known to need no space for overwriting a file. btrfs and ZFS do.
+fn is_in_place(disk: &Statfs) -> bool {
+    [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, TMPFS_MAGIC].contains(&disk.filesystem_type())
+}
+
+/// Whether the file system of a file may need space for overwriting it.
+pub(super) fn copies_on_write(file: &File) -> bool {
+    !fstatfs(file).is_ok_and(|disk| is_in_place(&disk))
+}
+
+/// Bytes that root can still write.
+fn usable(disk: &Statfs) -> u64 {
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.block_size().unsigned_abs());
+    let available = bytes(disk.blocks_available());
+    match disk.filesystem_type() {
+        // Root may also use the blocks that are reserved for it.
+        EXT4_SUPER_MAGIC => {
+            available.max(bytes(disk.blocks_free().saturating_sub(EXT4_KEPT_BLOCKS)))
+        }
+        TMPFS_MAGIC => available,
+        XFS_SUPER_MAGIC => available.saturating_sub(XFS_KEPT),
+        _ => available.saturating_sub(COPYING_KEPT),
     }
 }

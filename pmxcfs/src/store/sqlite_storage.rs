@@ -122,11 +122,11 @@ impl Storage for SqliteStorage {
     }
 
     fn backup(&mut self) -> Result<(), StorageError> {
-        let copy = self.logged.lock().store.backup(
-            &self.backups,
-            clock::unix_seconds(),
-            Some(BACKUPS_KEPT),
-        )?;
+        let logged = self.logged.lock();
+        logged.store.prepare("copy")?;
+        let copy = logged
+            .store
+            .backup(&self.backups, clock::unix_seconds(), Some(BACKUPS_KEPT))?;
         tracing::info!("kept a copy of the database as '{}'", copy.display());
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! A disk that can be full, hang, and lose what was not synced: ext4 on a loop device.
+//! A disk that can be full, hang, and lose what was not synced: an image on a loop device.
 //!
 //! It is mounted only inside its host, so it is released when the host is powered off. Its files are
 //! at [`Host::path`], not at [`Host::disk`].
@@ -40,6 +40,45 @@ trap '' HUP INT PIPE TERM; echo frozen; read -r _; fsfreeze -u /proc/self/fd/3"#
 pub struct Disk {
     image: PathBuf,
     dirs: Vec<&'static str>,
+    format: Format,
+}
+
+/// The file system on a disk. Only ext4 can lose power.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// ext4.
+    Ext4,
+    /// XFS.
+    Xfs,
+    /// btrfs.
+    Btrfs,
+}
+
+impl Format {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Ext4 => "ext4",
+            Self::Xfs => "xfs",
+            Self::Btrfs => "btrfs",
+        }
+    }
+
+    /// Whether this machine can make and mount it; if not, prints that the test is skipped. No
+    /// package gives a kernel a file system, so this never fails a test.
+    #[must_use]
+    pub fn is_available(self) -> bool {
+        let name = self.name();
+        let mut probe = command("sh");
+        probe.arg("-c").arg(format!(
+            "test -e /dev/loop-control && command -v mkfs.{name} &&
+             {{ grep -qw {name} /proc/filesystems || modprobe {name}; }}"
+        ));
+        let is_available = run(probe, "").is_ok();
+        if !is_available {
+            eprintln!("skipped: this needs loop devices, mkfs.{name} and a kernel with {name}");
+        }
+        is_available
+    }
 }
 
 /// A disk on which all writes wait, until this is dropped.
@@ -52,13 +91,31 @@ impl Disk {
     /// # Errors
     /// If the machine has no loop devices or no `mkfs.ext4`.
     pub fn new(host: &Host, dirs: &[&'static str]) -> Result<Self> {
+        Self::with(host, dirs, Format::Ext4)
+    }
+
+    /// Like [`Self::new`], with another file system.
+    ///
+    /// # Errors
+    /// If the machine cannot create or mount it.
+    pub fn with(host: &Host, dirs: &[&'static str], format: Format) -> Result<Self> {
+        let (options, size) = match format {
+            Format::Ext4 => (&["-m0", "-b4096"][..], SIZE),
+            // The smallest that it accepts.
+            Format::Xfs => (&[][..], 300 << 20),
+            Format::Btrfs => (&[][..], 2 * SIZE),
+        };
         let image = host.disk("image");
-        File::create(&image)?.set_len(SIZE)?;
-        let mut mkfs = command("mkfs.ext4");
-        mkfs.args(["-q", "-m0", "-b4096"]).arg(&image);
+        File::create(&image)?.set_len(size)?;
+        let mut mkfs = command(&format!("mkfs.{}", format.name()));
+        mkfs.arg("-q").args(options).arg(&image);
         run(mkfs, "")?;
         let dirs = dirs.to_vec();
-        let disk = Self { image, dirs };
+        let disk = Self {
+            image,
+            dirs,
+            format,
+        };
         disk.mount(host)?;
         Ok(disk)
     }
@@ -72,8 +129,12 @@ impl Disk {
             !is_attached(&self.image)
         })?;
         let (image, dirs) = (self.image.display(), self.dirs.join(" "));
+        let options = match self.format {
+            Format::Ext4 => "loop,noinit_itable",
+            Format::Xfs | Format::Btrfs => "loop",
+        };
         host.sh_ok(&format!(
-            "set -e; mkdir {MOUNTED}; mount -o loop,noinit_itable '{image}' {MOUNTED}
+            "set -e; mkdir {MOUNTED}; mount -o {options} '{image}' {MOUNTED}
              for dir in {dirs}; do mkdir -p {MOUNTED}$dir; mount --bind {MOUNTED}$dir $dir; done
              sync -f {MOUNTED}"
         ))?;

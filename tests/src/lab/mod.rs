@@ -50,7 +50,7 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 
 use dir::LabDir;
-pub use disk::{Disk, Frozen};
+pub use disk::{Disk, Format, Frozen};
 pub use host::{Host, Output};
 use namespaces::Namespaces;
 pub use network::{LINKS, Limit, Limited, address};
