@@ -7,6 +7,7 @@ use std::{
     convert::Infallible,
     fs::{self, Permissions},
     io::{self, ErrorKind, Read as _, Write as _},
+    ops::Bound,
     os::{
         fd::AsFd as _,
         unix::{
@@ -38,13 +39,15 @@ use crate::{
     clock,
     dcdb::{Observer, Step},
     fs::is_private,
-    memdb::{Inode, Tree, inside, join},
+    memdb::{Inode, Name, Tree, inside, join},
 };
 
 /// Most watchers of root, and most of all other users.
 const WATCHERS_MAX: usize = 256;
 /// Most bytes that wait for all watchers but the one that is furthest behind.
 const BACKLOG_MAX: usize = 16 << 20;
+/// How many entries of a first batch are queued at a time.
+const LISTED_AT_ONCE: usize = 256;
 /// Pause after each comparison: a busy writer then seldom has to wake the thread.
 const PAUSE: Duration = Duration::from_millis(2);
 
@@ -188,6 +191,7 @@ impl Server {
                     is_root,
                     request: Vec::new(),
                     paths: None,
+                    unlisted: None,
                     backlog: VecDeque::new(),
                 });
             }
@@ -217,7 +221,7 @@ impl Server {
         loop {
             let backlogs = self.watchers.iter().map(|it| it.backlog.len());
             let total: usize = backlogs.clone().sum();
-            // The first batch of a whole tree may be that long; its changes must not add as much again.
+            // One batch may change the whole tree.
             match backlogs.enumerate().max_by_key(|(_, bytes)| *bytes) {
                 Some((at, bytes)) if total - bytes > BACKLOG_MAX || bytes > 8 * BACKLOG_MAX => {
                     self.watchers.swap_remove(at);
@@ -234,6 +238,9 @@ struct Watcher {
     request: Vec<u8>,
     /// Set once the request is complete.
     paths: Option<Vec<Vec<u8>>>,
+    /// While the first batch is open: the directories that it still lacks, each from after a name. It
+    /// is made as fast as the watcher reads, and takes in what changes meanwhile.
+    unlisted: Option<Vec<(Vec<u8>, Bound<Name>)>>,
     backlog: VecDeque<u8>,
 }
 
@@ -247,7 +254,7 @@ impl Watcher {
 
     /// Reads and writes what is possible without waiting.
     fn advance(&mut self, tree: &Tree) -> io::Result<()> {
-        match self.read_request(tree).and_then(|()| self.flush()) {
+        match self.read_request(tree).and_then(|()| self.flush(tree)) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
             done => done,
         }
@@ -268,17 +275,58 @@ impl Watcher {
         let paths = paths
             .ok_or(ErrorKind::InvalidData)?
             .split(|byte| *byte == 0);
-        let paths: Vec<Vec<u8>> = paths.map(<[u8]>::to_vec).collect();
-        let present = all_below(tree, paths.clone());
-        self.paths = Some(paths);
-        if !self.send(present.iter(), tree) {
-            self.backlog.push_back(0);
-        }
+        let paths: BTreeSet<Vec<u8>> = paths.map(<[u8]>::to_vec).collect();
+        let is_top = |path: &&Vec<u8>| {
+            let mut before = paths.range::<Vec<u8>, _>(..*path);
+            !before.any(|dir| inside(path, dir).is_some())
+        };
+        let tops: Vec<_> = paths.iter().filter(is_top).cloned().collect();
+        self.unlisted = Some(
+            tops.iter()
+                .map(|top| (top.clone(), Bound::Unbounded))
+                .collect(),
+        );
+        self.paths = Some(tops.clone());
+        let is_present = |top: &&Vec<u8>| !top.is_empty() && tree.find(top).is_some();
+        self.send(tops.iter().filter(is_present), tree);
         Ok(())
     }
 
-    /// Queues a batch with those of these paths that concern this watcher; false if there are none.
-    fn send<'a>(&mut self, paths: impl Iterator<Item = &'a Vec<u8>>, tree: &Tree) -> bool {
+    /// Queues the next part of the first batch, or its end.
+    fn list(&mut self, tree: &Tree) {
+        let Some(unlisted) = &mut self.unlisted else {
+            return;
+        };
+        let Some((dir, after)) = unlisted.pop() else {
+            self.unlisted = None;
+            return self.backlog.push_back(0);
+        };
+        let inode = tree
+            .lookup(&dir)
+            .map(|it| it.map_or(Inode::ROOT, |it| it.inode));
+        let Some(children) = inode.and_then(|inode| tree.children(inode)) else {
+            return;
+        };
+        let next = children.range::<_, Name>((after, Bound::Unbounded));
+        let next: Vec<_> = next.take(LISTED_AT_ONCE).collect();
+        let rest = next
+            .last()
+            .map(|(name, _)| Bound::Excluded(Name::clone(name)));
+        unlisted.extend(rest.map(|rest| (dir.clone(), rest)));
+        let mut paths = Vec::new();
+        for (name, inode) in next {
+            let path = join(&dir, name);
+            unlisted.extend(
+                tree.is_dir(*inode)
+                    .then(|| (path.clone(), Bound::Unbounded)),
+            );
+            paths.push(path);
+        }
+        self.send(paths.iter(), tree);
+    }
+
+    /// Queues those of these paths that concern this watcher, as a batch or as part of the first one.
+    fn send<'a>(&mut self, paths: impl Iterator<Item = &'a Vec<u8>>, tree: &Tree) {
         let watched = self.paths.as_deref().unwrap_or_default();
         let is_watched = |path: &&Vec<u8>| watched.iter().any(|dir| inside(path, dir).is_some());
         let before = self.backlog.len();
@@ -288,36 +336,21 @@ impl Watcher {
                 self.backlog.extend(record::encode(path, state));
             }
         }
-        let has_records = self.backlog.len() > before;
-        self.backlog.extend(has_records.then_some(0));
-        has_records
+        if self.backlog.len() > before && self.unlisted.is_none() {
+            self.backlog.push_back(0);
+        }
     }
 
-    fn flush(&mut self) -> io::Result<()> {
-        while !self.backlog.is_empty() {
-            let count = self.stream.write(self.backlog.as_slices().0)?;
-            self.backlog.drain(..count);
+    fn flush(&mut self, tree: &Tree) -> io::Result<()> {
+        while !self.backlog.is_empty() || self.unlisted.is_some() {
+            if self.backlog.is_empty() {
+                self.list(tree);
+            } else {
+                let count = self.stream.write(self.backlog.as_slices().0)?;
+                self.backlog.drain(..count);
+            }
         }
         self.backlog.shrink_to_fit();
         Ok(())
     }
-}
-
-/// The paths of all entries at or below these.
-fn all_below(tree: &Tree, tops: Vec<Vec<u8>>) -> BTreeSet<Vec<u8>> {
-    let with_inode = |path: Vec<u8>| {
-        let inode = tree.lookup(&path)?.map_or(Inode::ROOT, |entry| entry.inode);
-        Some((path, inode))
-    };
-    let mut open: Vec<_> = tops.into_iter().filter_map(with_inode).collect();
-    let (mut visited, mut found) = (BTreeSet::new(), BTreeSet::new());
-    while let Some((path, inode)) = open.pop() {
-        if !visited.insert(inode) {
-            continue;
-        }
-        let children = tree.children(inode).into_iter().flatten();
-        open.extend(children.map(|(name, inode)| (join(&path, name), *inode)));
-        found.extend((inode != Inode::ROOT).then_some(path));
-    }
-    found
 }

@@ -1,4 +1,11 @@
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    io::{BufRead as _, BufReader, Write as _},
+    net::Shutdown,
+    os::unix::net::UnixStream,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use nix::unistd::getegid;
 use proptest::prelude::*;
@@ -99,6 +106,42 @@ fn watcher_that_does_not_read_delays_no_other() {
         count += events.len();
     }
     assert_eq!(count, 2001);
+}
+
+#[test]
+fn watchers_that_start_together_all_get_a_large_tree() {
+    const FILES: usize = 2000;
+    let daemon = Daemon::start();
+    daemon.tree.remote(mkdir("d"));
+    let name = |number: usize| format!("d/{number:0>1000}");
+    (0..FILES).for_each(|number| daemon.tree.remote(create(&name(number))));
+    let begin = |_| {
+        let mut stream = UnixStream::connect(daemon.socket()).unwrap();
+        stream.write_all(b"\0").unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        let mut reader = BufReader::new(stream);
+        assert!(!reader.fill_buf().unwrap().is_empty());
+        reader
+    };
+    // Together, their first batches exceed the limit of what waits for watchers.
+    let readers: Vec<_> = (0..20).map(begin).collect();
+    let (mut other, _) = daemon.watch(&[&name(0)]);
+    daemon.tree.remote(delete(&name(0)));
+    expect(&mut other, &[(Removed, &name(0))]);
+    for reader in readers {
+        let mut present = std::collections::BTreeSet::new();
+        for record in reader
+            .split(0)
+            .map(Result::unwrap)
+            .take_while(|it| !it.is_empty())
+        {
+            match record::decode(&record).unwrap() {
+                (path, Some(_)) => present.insert(path.to_vec()),
+                (path, None) => present.remove(path),
+            };
+        }
+        assert!(present.len() == FILES && !present.contains(name(0).as_bytes()));
+    }
 }
 
 proptest! {
