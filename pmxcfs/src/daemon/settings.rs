@@ -37,7 +37,7 @@ pub fn add(cli: &mut Cli, args: impl IntoIterator<Item = OsString>, path: &Path)
         source.flatten() == Some(ValueSource::CommandLine)
     };
     let mut warnings = Vec::new();
-    for (number, line) in (1..).zip(String::from_utf8_lossy(&text).lines()) {
+    for (number, line) in (1..).zip(decode(&text).lines()) {
         let line = line.split('#').next().unwrap_or_default().trim();
         let done = match line
             .split_once('=')
@@ -57,6 +57,20 @@ pub fn add(cli: &mut Cli, args: impl IntoIterator<Item = OsString>, path: &Path)
         }
     }
     warnings
+}
+
+/// The text of a file as editors of other systems save it: with a byte order mark, or other line ends.
+fn decode(bytes: &[u8]) -> String {
+    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units: Vec<_> = rest.as_chunks().0.iter().copied().map(unit).collect();
+        String::from_utf16_lossy(&units)
+    };
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        _ => String::from_utf8_lossy(bytes).replace('\u{feff}', ""),
+    };
+    text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
 fn set(cli: &mut Cli, name: &str, value: &str) -> Result<(), String> {
@@ -85,7 +99,7 @@ fn set(cli: &mut Cli, name: &str, value: &str) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn with(text: &str, args: &[&str]) -> (Cli, Vec<String>) {
+    fn with(text: impl AsRef<[u8]>, args: &[&str]) -> (Cli, Vec<String>) {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, text).unwrap();
         let args = || ["pmxcfs"].iter().chain(args).map(OsString::from);
@@ -105,6 +119,19 @@ mod tests {
         assert_eq!((cli.threads, cli.history_days, cli.history_size), (5, 6, 7));
         let (cli, _) = with(text, &["--history-size", "64"]);
         assert_eq!((cli.history_days, cli.history_size), (6, 64));
+    }
+
+    #[test]
+    fn file_from_another_system_is_read() {
+        let wide = "\u{feff}group = root\r\n".encode_utf16();
+        for text in [
+            "\u{feff}group = root\r\n".into(),
+            "# private\rgroup = root\r".into(),
+            wide.flat_map(u16::to_le_bytes).collect::<Vec<u8>>(),
+        ] {
+            let (cli, warnings) = with(text, &[]);
+            assert_eq!((cli.group.as_str(), warnings), ("root", Vec::new()));
+        }
     }
 
     #[test]
