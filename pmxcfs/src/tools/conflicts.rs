@@ -303,7 +303,10 @@ impl Conflict {
         match &self.record {
             Ok(record) => format!(
                 r#"{{"id":"{id}","path":"{}","change":"{}","node":"{}","time":{},"reason":"{}"}}"#,
-                escape(&record.path),
+                match str::from_utf8(&record.path) {
+                    Ok(path) => escape(path.as_bytes()),
+                    Err(_) => escape(printable(&record.path).as_bytes()),
+                },
                 record.kept.verb(),
                 escape(record.node.as_bytes()),
                 record.time,

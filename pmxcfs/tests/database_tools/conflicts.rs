@@ -32,13 +32,18 @@ fn get(daemon: &Daemon, path: &str) -> Option<String> {
 }
 
 /// Writes a conflict in the documented format; returns its ID.
-fn conflict(daemon: &Daemon, change: &str, path: &str, data: &str) -> String {
-    let digest = Sha256::digest(format!("{path}\0{change}{data}"));
+fn conflict(daemon: &Daemon, change: &str, path: impl AsRef<[u8]>, data: &str) -> String {
+    let path = path.as_ref();
+    let digest = Sha256::digest([path, b"\0", change.as_bytes(), data.as_bytes()].concat());
     let id = hex(&digest[..8]);
     if change == "write" {
         put(daemon, &format!("priv/conflicts/{id}.data"), data);
     }
-    let path = path.replace('\n', "%0A");
+    let escaped = path.iter().map(|&byte| match byte {
+        b' '..=b'~' => char::from(byte).to_string(),
+        _ => format!("%{byte:02X}"),
+    });
+    let path: String = escaped.collect();
     let description = format!(
         "pmxcfs conflict 1\npath: {path}\nchange: {change}\nreason: why\nnode: n3\ntime: 9\n"
     );
@@ -230,4 +235,17 @@ fn replace_makes_trees_equal_and_can_be_undone() {
     );
     before.insert("corosync.conf".to_owned(), Some(conf(9, 3000)));
     assert_eq!(content(&daemon), before);
+}
+
+#[test]
+fn json_tells_names_apart_that_are_not_utf8() {
+    let daemon = start(&[]);
+    for path in [b"m\xe4r", b"m\xf6r"] {
+        conflict(&daemon, "delete", path, "");
+    }
+    let json = succeeds(&daemon, "conflicts --json");
+    assert!(
+        json.contains(r"m\\xe4r") && json.contains(r"m\\xf6r"),
+        "{json}"
+    );
 }
