@@ -49,6 +49,13 @@ impl Datacenter {
         let mut read = Self::default();
         for line in text.lines() {
             let line = line.trim();
+            if let Some((start, _)) = line.split_once('\r') {
+                // As for Proxmox VE, it does not end the line.
+                read.warn(format!(
+                    "'{start}' ends with CR, so what follows counts as part of it: save the file \
+                     with LF line ends"
+                ));
+            }
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }
@@ -189,6 +196,16 @@ mod tests {
                 "datacenter.cfg: next-id: no number is in the range from 100 up to, not including, 50",
             ]
         );
+    }
+
+    #[test]
+    fn lines_that_end_with_cr_alone_are_warned_of() {
+        let read = Datacenter::parse("keyboard: de\rnext-id: lower=200\r");
+        let expected = "datacenter.cfg: 'keyboard: de' ends with CR, so what follows counts as part \
+                        of it: save the file with LF line ends";
+        assert_eq!(read.warnings, [expected]);
+        let read = Datacenter::parse("keyboard: de\r\nnext-id: lower=200\r\n");
+        assert_eq!((read.next_id.lower, read.warnings.len()), (200, 0));
     }
 
     #[test]
