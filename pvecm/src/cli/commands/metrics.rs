@@ -1,6 +1,5 @@
 //! `metrics`: the health of the cluster for Prometheus.
 
-use std::net::TcpListener;
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
@@ -11,6 +10,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
 use crate::host::health::metrics::text;
 use crate::host::health::monitor::Monitor;
+use crate::host::network::listen;
 use crate::host::terminal::output::show_as_is;
 use crate::host::wait::now;
 
@@ -25,7 +25,7 @@ pub(crate) fn run(host: &Host, args: Metrics) -> CommandResult {
     let Some(at) = args.listen else {
         return show_as_is(&look());
     };
-    let listener = TcpListener::bind(at).map_err(|error| {
+    let listener = listen(at).map_err(|error| {
         CommandError::failed(format!(
             "cannot listen on {at}: {error}; 'ss -ltnp' shows who does"
         ))

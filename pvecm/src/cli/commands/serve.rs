@@ -1,11 +1,11 @@
 //! `serve`: the API over HTTPS.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde_json::Value;
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -25,9 +25,6 @@ use crate::host::remote::info::Admitted;
 use crate::host::system::ThisMachine;
 use crate::host::task::{self, Upid, Work};
 use crate::serve::{Actions, Limits, NodeUsers, Server, serve};
-
-/// Maximum number of connections that wait to be accepted.
-const BACKLOG: u32 = 128;
 
 /// Serves until SIGTERM or SIGINT.
 ///
@@ -119,29 +116,10 @@ async fn keep(host: Host, mut reload: Signal) {
     tracing::error!("keys and certificates are not renewed any longer: restart this service");
 }
 
-/// Opens a listening socket. Without IPv6, the wildcard address falls back to IPv4.
 fn listen(at: SocketAddr) -> std::io::Result<TcpListener> {
-    let try_at = |at: SocketAddr| {
-        let socket = match at {
-            SocketAddr::V4(_) => TcpSocket::new_v4(),
-            SocketAddr::V6(_) => TcpSocket::new_v6(),
-        }?;
-        socket.set_reuseaddr(true)?;
-        socket.bind(at)?;
-        socket.listen(BACKLOG)
-    };
-    match try_at(at) {
-        Err(error)
-            if at.ip().is_unspecified()
-                && matches!(
-                    error.raw_os_error(),
-                    Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL)
-                ) =>
-        {
-            try_at((Ipv4Addr::UNSPECIFIED, at.port()).into())
-        }
-        tried => tried,
-    }
+    let listener = crate::host::network::listen(at)?;
+    listener.set_nonblocking(true)?;
+    TcpListener::from_std(listener)
 }
 
 fn log_to_stderr() {

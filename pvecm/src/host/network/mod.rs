@@ -2,6 +2,7 @@
 //!
 //! | module | owns |
 //! |---|---|
+//! | `listen` | listening sockets |
 //! | `names` | name resolution, several at a time |
 //! | [`hosts`] | advice on `/etc/hosts` |
 //! | [`packets`] | packet sizes that do not get through |
@@ -10,6 +11,7 @@
 //! | `sys` | functions of the C library that have no safe wrapper |
 
 pub mod hosts;
+mod listen;
 mod names;
 pub mod packets;
 pub mod ports;
@@ -23,6 +25,7 @@ use ipnet::IpNet;
 use nix::ifaddrs::InterfaceAddress;
 use nix::net::if_::InterfaceFlags;
 
+pub(crate) use listen::listen;
 pub use names::{resolve, resolve_all};
 pub use sys::interface_mtu;
 pub(crate) use sys::name_of;
