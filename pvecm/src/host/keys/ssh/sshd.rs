@@ -3,7 +3,6 @@
 //! They are in the main file and the files that it includes; Debian's includes a directory at the
 //! top. The first occurrence of a setting counts, in whichever file it is.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::error::CommandResult;
@@ -93,10 +92,8 @@ fn collect(host: &Host, file: &Path, depth: u32, found: &mut Vec<Setting>) -> Co
             break;
         }
         if name.eq_ignore_ascii_case("include") {
-            let text = String::from_utf8_lossy(line);
-            let patterns = text.split_ascii_whitespace().skip(1);
-            for pattern in patterns.take_while(|_| depth < DEPTH_MAX) {
-                for file in matching(host, pattern.trim_matches('"')) {
+            for pattern in words(line).iter().skip(1).take_while(|_| depth < DEPTH_MAX) {
+                for file in matching(host, pattern) {
                     collect(host, &file, depth + 1, found)?;
                 }
             }
@@ -112,39 +109,26 @@ fn collect(host: &Host, file: &Path, depth: u32, found: &mut Vec<Setting>) -> Co
     Ok(())
 }
 
-/// Files that match a pattern, in order. Only the last component may have wildcards.
+/// Files that match a pattern, in order.
 fn matching(host: &Host, pattern: &str) -> Vec<PathBuf> {
-    let path = if pattern.starts_with('/') {
-        host.paths.at(pattern)
+    let start = if pattern.starts_with('/') {
+        ""
     } else {
-        host.paths.at("etc/ssh").join(pattern)
+        "etc/ssh"
     };
-    let (Some(directory), Some(last)) = (path.parent(), path.file_name()) else {
-        return Vec::new();
-    };
-    let last = last.to_string_lossy().into_owned();
-    let listed = fs::read_dir(directory).into_iter().flatten().flatten();
-    let fits = |path: &PathBuf| {
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        // As in a shell, wildcards do not match hidden files.
-        let is_hidden = name.starts_with('.') && !last.starts_with('.');
-        !is_hidden && path.is_file() && is_like(name.as_bytes(), last.as_bytes())
-    };
-    let mut paths: Vec<PathBuf> = listed.map(|entry| entry.path()).filter(fits).collect();
-    paths.sort();
-    paths
-}
-
-/// Whether a name matches a pattern with `*` and `?`.
-fn is_like(name: &[u8], pattern: &[u8]) -> bool {
-    match (pattern.split_first(), name.split_first()) {
-        (None, None) => true,
-        (Some((b'*', rest)), None) => is_like(name, rest),
-        (Some((b'*', rest)), Some((_, tail))) => is_like(name, rest) || is_like(tail, pattern),
-        (Some((b'?', rest)), Some((_, tail))) => is_like(tail, rest),
-        (Some((one, rest)), Some((other, tail))) => one == other && is_like(tail, rest),
-        _ => false,
+    let start = glob::Pattern::escape(&host.paths.at(start).to_string_lossy());
+    // To the C library, `**` is nothing special.
+    let mut pattern = format!("{start}/{pattern}");
+    while pattern.contains("**") {
+        pattern = pattern.replace("**", "*");
     }
+    let options = glob::MatchOptions {
+        require_literal_leading_dot: true,
+        ..glob::MatchOptions::new()
+    };
+    let found = glob::glob_with(&pattern.replace("[^", "[!"), options);
+    let paths = found.into_iter().flatten().flatten();
+    paths.filter(|path| path.is_file()).collect()
 }
 
 /// Replaces a line with the new setting.
@@ -184,21 +168,38 @@ pub(crate) fn permitted(text: &[u8]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// Name and first value of a line; they may be separated by `=`.
+/// Name and first value of a line.
 fn setting(line: &[u8]) -> (String, String) {
-    let text = String::from_utf8_lossy(line);
-    let mut words = text.split(|c: char| c.is_ascii_whitespace() || c == '=');
-    let mut next = || {
-        words
-            .find(|word| !word.is_empty())
-            .unwrap_or_default()
-            .to_owned()
-    };
+    let mut words = words(line).into_iter();
+    let mut next = || words.next().unwrap_or_default();
     (next(), next())
+}
+
+/// The name in a line, and after spaces or `=` its values, which may be quoted.
+fn words(line: &[u8]) -> Vec<String> {
+    let text = String::from_utf8_lossy(line);
+    let is_separator = |c: char| c.is_ascii_whitespace() || c == '=';
+    let text = text.trim_start();
+    let (name, rest) = text.split_once(is_separator).unwrap_or((text, ""));
+    let (mut words, mut word, mut quote) = (vec![name.to_owned()], String::new(), None);
+    for c in rest.trim_start_matches(is_separator).chars().chain([' ']) {
+        match (quote, c) {
+            (None, '#') if word.is_empty() => break,
+            (None, '"' | '\'') => quote = Some(c),
+            (Some(open), _) if c == open => quote = None,
+            (None, _) if c.is_ascii_whitespace() => {
+                words.extend(Some(std::mem::take(&mut word)).filter(|it| !it.is_empty()));
+            }
+            _ => word.push(c),
+        }
+    }
+    words
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::host::test_node::TestNode;
     use crate::test_support::AssertText as _;
@@ -244,6 +245,25 @@ mod tests {
         let loops = "Include sshd_conf?g\nPermitRootLogin no\n";
         assert_eq!(in_force(loops, &[]), "sshd_config: no");
         assert!(settings(&host(&[])).unwrap().is_empty());
+    }
+
+    #[test]
+    fn includes_are_followed_however_they_are_written() {
+        let files = [
+            ("sshd_config.d/.hidden.conf", "PermitRootLogin yes\n"),
+            ("sshd_config.d/50 a.conf", "PermitRootLogin \"no\"\n"),
+        ];
+        for include in [
+            "Include=/etc/ssh/sshd_config.d/*.conf",
+            "include = none sshd_config.d/[0-9]*.conf",
+            "Include sshd_*.d/[!a-z]?[^x]**",
+            "Include \"sshd_config.d/50 a.conf\"",
+        ] {
+            let main = format!("{include}\nPermitRootLogin yes\n");
+            assert_eq!(in_force(&main, &files), "50 a.conf: no", "{include}");
+        }
+        let commented = "Include none # sshd_config.d/*\nPermitRootLogin yes\n";
+        assert_eq!(in_force(commented, &files), "sshd_config: yes");
     }
 
     #[test]
