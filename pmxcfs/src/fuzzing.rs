@@ -195,6 +195,11 @@ pub fn merge_seeds() -> Vec<Bytes> {
         doubt: Doubt::NONE,
         base: Some(&base),
         scope: Scope::All,
+        sessions: &[merge::Stretch {
+            session: 1,
+            end: own.root().version,
+        }],
+        caution: None,
     };
     let rows = Rebase::default().add(&trees, STAMP.mtime).into_iter();
     rows.filter_map(|(_, row)| row).collect()
@@ -207,6 +212,7 @@ fn conflict_record() -> merge::record::Record {
         reason: "d".to_owned(),
         node: "n1".to_owned(),
         time: STAMP.mtime,
+        cluster: Some("e".to_owned()),
     }
 }
 

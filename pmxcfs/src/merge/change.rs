@@ -6,8 +6,9 @@ use sha2::{Digest as _, Sha256};
 use super::record::Version;
 use crate::memdb::{Digest, TreeEntry};
 
-/// First byte of a row.
+/// First byte of a row without an origin, and of one with it.
 const FORMAT: u8 = 1;
+const WITH_ORIGIN: u8 = 2;
 
 /// What is at a path, without the content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +43,16 @@ pub(super) enum Phase {
     Conflict(String),
 }
 
+/// Names a change on every node that has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Origin {
+    /// The row of its batch on this node.
+    pub batch: u64,
+    pub session: u64,
+    /// The version that it made; for a deletion, the last one that it may have made.
+    pub version: u64,
+}
+
 /// A change of one path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Change {
@@ -59,6 +70,7 @@ pub(super) struct Change {
     pub is_takeover: bool,
     /// It is part of the deletion of a node's whole directory.
     pub is_with_node: bool,
+    pub origin: Option<Origin>,
 }
 
 impl Change {
@@ -67,7 +79,7 @@ impl Change {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let mut row = vec![FORMAT];
+        let mut row = vec![self.origin.map_or(FORMAT, |_| WITH_ORIGIN)];
         row.put_u8(u8::from(self.is_takeover) | u8::from(self.is_with_node) << 1);
         row.put_u32_le(self.time);
         put_bytes(&mut row, &self.path);
@@ -104,6 +116,11 @@ impl Change {
                 put_bytes(&mut row, reason.as_bytes());
             }
         }
+        if let Some(origin) = self.origin {
+            row.put_u64_le(origin.batch);
+            row.put_u64_le(origin.session);
+            row.put_u64_le(origin.version);
+        }
         row.put_u32_le(crc32fast::hash(&row));
         row.into()
     }
@@ -111,9 +128,10 @@ impl Change {
     /// `None` for a damaged row, or one of another format.
     pub(super) fn decode(mut row: Bytes) -> Option<Self> {
         let checksum = row.split_off(row.len().checked_sub(4)?).get_u32_le();
-        if checksum != crc32fast::hash(&row) || row.try_get_u8().ok()? != FORMAT {
+        if checksum != crc32fast::hash(&row) {
             return None;
         }
+        let format = row.try_get_u8().ok()?;
         let flags = row.try_get_u8().ok()?;
         let time = row.try_get_u32_le().ok()?;
         let path = take_bytes(&mut row)?;
@@ -146,6 +164,15 @@ impl Change {
             3 => Phase::Conflict(String::from_utf8(take_bytes(&mut row)?.into()).ok()?),
             _ => return None,
         };
+        let origin = match format {
+            FORMAT => None,
+            WITH_ORIGIN => Some(Origin {
+                batch: row.try_get_u64_le().ok()?,
+                session: row.try_get_u64_le().ok()?,
+                version: row.try_get_u64_le().ok()?,
+            }),
+            _ => return None,
+        };
         (row.is_empty() && !path.is_empty()).then_some(Self {
             path,
             from,
@@ -155,6 +182,7 @@ impl Change {
             time,
             is_takeover: flags & 1 != 0,
             is_with_node: flags & 2 != 0,
+            origin,
         })
     }
 }

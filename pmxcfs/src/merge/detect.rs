@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::change::{Change, Phase, State};
+use super::change::{Change, Origin, Phase, State};
+use super::companions::is_companion;
 use super::paths::{CONF, guest_elsewhere, is_lock, is_status, node_dir};
 use super::record::{self, Version};
 use super::{Divergence, Scope};
@@ -13,6 +14,8 @@ use crate::memdb::{GuestPath, Tree, TreeEntry, components, printable, split};
 
 pub(super) const CHANGED: &str = "the cluster changed it too";
 pub(super) const DELETED: &str = "the cluster deleted it";
+pub(super) const REPEATED: &str = "the cluster may have had this change already, and undone it";
+const REVERTED: &str = "the node undid a change that the cluster has merged";
 const DAMAGED: &str = "it was missing after a repair: deleted, or lost to the damage";
 const DOUBTFUL: &str = "it may be an offline change, or an outdated version";
 const LOST: &str = "the cluster lacks it after a repair: deleted, or lost to the damage";
@@ -31,8 +34,9 @@ pub(crate) fn estimate_fork(own: &Tree, cluster: &Tree) -> u64 {
     common.map(|entry| entry.version).max().unwrap_or(0)
 }
 
-/// The changes, in the order in which they can be applied.
-pub(super) fn changes(trees: &Divergence<'_>, now: u32) -> Vec<Change> {
+/// The changes, in the order in which they can be applied. `merged`: checksums of the paths that the
+/// cluster may have got from an earlier state of the local tree.
+pub(super) fn changes(trees: &Divergence<'_>, merged: &BTreeSet<u32>, now: u32) -> Vec<Change> {
     let mut search = Search {
         trees: *trees,
         now,
@@ -56,7 +60,19 @@ pub(super) fn changes(trees: &Divergence<'_>, now: u32) -> Vec<Change> {
             search.restore(&path, entry);
         }
     }
+    if trees.is_intact() && !merged.is_empty() {
+        search.reverted(merged);
+    }
     let mut found = search.found;
+    if let Some(reason) = trees.caution {
+        for change in found.iter_mut().filter(|change| !change.is_conflict()) {
+            let theirs = find(trees.cluster, change.from.as_ref().unwrap_or(&change.path));
+            if theirs.is_none_or(|theirs| theirs.version > trees.fork) {
+                change.phase = Phase::Conflict(reason.to_owned());
+            }
+        }
+        found.retain(|change| !(change.is_conflict() && is_status(&change.path)));
+    }
     // The files of a conflict are named by their content: the cluster has this one, or resolved it.
     found.retain(|change| !(change.is_conflict() && record::is_part(&change.path)));
     drop_implied_directories(&mut found);
@@ -65,7 +81,7 @@ pub(super) fn changes(trees: &Divergence<'_>, now: u32) -> Vec<Change> {
             _ if change.path == CONF => (0, 0),
             _ if change.from.is_some() => (1, 0),
             Version::Absent => (2, components(&change.path).count()),
-            _ => (3, 0),
+            _ => (3 + u8::from(is_companion(&change.path)), 0),
         };
         (rank, Reverse(depth), change.path.clone())
     });
@@ -102,6 +118,24 @@ fn is_alike(one: &TreeEntry, other: &TreeEntry) -> bool {
 }
 
 impl Divergence<'_> {
+    /// Whether the local tree has all that was done to it.
+    pub(super) fn is_intact(&self) -> bool {
+        self.scope == Scope::All && !self.doubt.is_own_damaged
+    }
+
+    /// Where a change comes from.
+    pub(super) fn origin(&self, change: &Change, batch: u64) -> Option<Origin> {
+        let last = self.sessions.last()?;
+        let made = find(self.own, &change.path).map(|entry| entry.version);
+        let version = made.filter(|made| *made > self.fork).unwrap_or(last.end);
+        let stretch = self.sessions.iter().find(|stretch| version <= stretch.end);
+        Some(Origin {
+            batch,
+            session: stretch.unwrap_or(last).session,
+            version,
+        })
+    }
+
     fn is_own_change(&self, entry: &TreeEntry) -> bool {
         entry.version > self.fork
             && match self.scope {
@@ -196,6 +230,7 @@ impl Search<'_> {
             time: self.now,
             is_takeover: self.is_takeover(),
             is_with_node: new.is_none() && node_dir(path).is_some_and(is_gone),
+            origin: None,
         }
     }
 
@@ -297,6 +332,25 @@ impl Search<'_> {
             self.apply(path, Some(theirs), None);
         } else {
             self.conflict(path, None, CHANGED);
+        }
+    }
+
+    /// A file that is as it was at the fork may have been different when the cluster merged it.
+    fn reverted(&mut self, merged: &BTreeSet<u32>) {
+        let trees = self.trees;
+        let changed: BTreeSet<Bytes> = self.found.iter().map(|it| it.path.clone()).collect();
+        let is_later = |entry: &TreeEntry| !entry.is_dir() && !trees.is_shared(entry);
+        for (path, theirs) in listed(trees.cluster, is_later) {
+            let own = find(trees.own, &path);
+            let is_moved =
+                || guest_elsewhere(trees.own, &path).is_some_and(|to| changed.contains(&to));
+            if merged.contains(&crc32fast::hash(&path))
+                && own.is_none_or(|own| !is_alike(own, theirs))
+                && !(changed.contains(&path) || is_status(&path) || is_moved())
+            {
+                let place = guest_elsewhere(trees.own, &path).unwrap_or(path);
+                self.conflict(&place, find(trees.own, &place), REVERTED);
+            }
         }
     }
 

@@ -6,13 +6,15 @@
 //!
 //! Invariants: a row is removed only after a quorum has its change, or its conflict, on disk. A row
 //! is saved as attempted before it is submitted, and submitted again only if the first attempt
-//! cannot have been applied.
+//! cannot have been applied. Another copy of the node learns from [`receipts`] what was merged.
 
 mod change;
+pub(crate) mod companions;
 mod decide;
 mod detect;
 pub(crate) mod paths;
 mod rebase;
+mod receipts;
 pub(crate) mod record;
 mod shelf;
 
@@ -36,6 +38,18 @@ pub(crate) struct Divergence<'a> {
     pub base: Option<&'a Tree>,
     /// Which differences are changes.
     pub scope: Scope,
+    /// The sessions that made the changes, oldest first.
+    pub sessions: &'a [Stretch],
+    /// Why a change is applied only to an entry that the cluster has not touched since the fork.
+    pub caution: Option<&'static str>,
+}
+
+/// The changes of one session, which follow those of the one before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stretch {
+    pub session: u64,
+    /// Version of the last change.
+    pub end: u64,
 }
 
 /// Differences that are not known to be changes of either side. They become conflicts.

@@ -7,18 +7,21 @@ use crate::memdb::{GuestPath, Tree, components, is_lock_path, split};
 /// The cluster configuration.
 pub(crate) const CONF: &[u8] = b"corosync.conf";
 
+/// The receipts of merges.
+pub(super) const RECEIPTS: &[u8] = b"priv/.merged";
+
 /// Whether a path is a lock, or the directory of locks.
 pub(crate) fn is_lock(path: &[u8]) -> bool {
     path == b"priv/lock" || is_lock_path(path)
 }
 
-/// Whether services rewrite a file all the time, or it is the temporary file of such a write.
+/// Whether services keep their state in a file, or it is the temporary file of a write.
 pub(crate) fn is_status(path: &[u8]) -> bool {
     let (dir, name) = split(path);
     let digits = name.iter().rev().take_while(|b| b.is_ascii_digit()).count();
     let is_temporary = digits > 0 && name[..name.len() - digits].ends_with(b".tmp.");
     is_temporary
-        || matches!(path, b"ha/manager_status" | b"ha/crm_commands")
+        || matches!(path, b"ha/manager_status" | b"ha/crm_commands" | RECEIPTS)
         || (name == b"lrm_status" && split(dir).0 == b"nodes")
 }
 

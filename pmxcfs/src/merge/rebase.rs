@@ -1,6 +1,6 @@
 //! The offline changes that wait on this node, and the steps that merge them.
 //!
-//! Work is done in chunks: save the attempts, submit them, sync, remove the finished rows. A change
+//! Work is done in chunks: save the attempts, update the receipt, submit them, sync, remove the finished rows. A change
 //! that needs two operations stays in the queue, and is part of the next chunk again. Conflicts come
 //! after all changes, because a change can make one pointless.
 
@@ -9,8 +9,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::change::{Change, Phase};
+use super::companions::{self, is_companion};
 use super::decide::{Verdict, decide};
-use super::paths::{CONF, ancestors, guest_elsewhere};
+use super::paths::{CONF, RECEIPTS, ancestors, guest_elsewhere};
+use super::receipts::{Batch, Past, Receipts};
 use super::record::{DIR, Record, Version};
 use super::shelf::{self, Need, Shelf};
 use super::{Context, Divergence, Outcome, Rows, Step, detect};
@@ -22,6 +24,8 @@ const CHUNK: usize = 256;
 const CHUNK_BYTES: u64 = 4 << 20;
 /// A refusal can be due to a concurrent change. After this many, it is taken as final.
 const MAX_REFUSALS: u8 = 3;
+/// All nodes that return at once write their receipts to one file.
+const MAX_RECEIPT_REFUSALS: u8 = 32;
 /// Conflicts of one merge that get a line in the log; the rest are counted.
 const MAX_LOGGED: usize = 10;
 
@@ -34,6 +38,8 @@ pub(crate) struct Rebase {
     confs: BTreeSet<u64>,
     /// Changes to keep as conflicts.
     conflicts: VecDeque<(u64, Change)>,
+    /// The batches whose receipts are not closed, by row.
+    batches: BTreeMap<u64, Batch>,
     unreadable: usize,
     next_row: u64,
     /// How often the cluster refused a row, and why.
@@ -50,10 +56,19 @@ pub(crate) struct Rebase {
 enum Stage {
     #[default]
     Plan,
+    Record(Recording),
     Submit(Vec<Planned>),
     Submitted(Vec<Planned>),
     Sync,
     Remove,
+}
+
+/// The receipt of a batch is being written.
+#[derive(Clone, Debug)]
+struct Recording {
+    batch: u64,
+    /// What is submitted afterwards, and the receipts that it was planned with. `None` closes the batch.
+    then: Option<(Vec<Planned>, Receipts)>,
 }
 
 #[derive(Clone, Debug)]
@@ -99,7 +114,8 @@ impl Chunk {
         !self.paths.contains(path)
             && !self.parents.contains(path)
             && !ancestors(path).any(|dir| self.paths.contains(dir))
-            && GuestPath::parse(path).is_none_or(|guest| !self.guests.contains(&guest.id))
+            && guest_of(change).is_none_or(|guest| !self.guests.contains(&guest))
+            && (self.guests.is_empty() || !is_companion(path))
     }
 
     /// Notes a path, and creates the directories that lead to it.
@@ -133,9 +149,10 @@ impl Rebase {
         let mut rebase = Self::default();
         for (row, bytes) in rows.into_iter().collect::<BTreeMap<_, _>>() {
             rebase.next_row = row.saturating_add(1);
-            match Change::decode(bytes) {
-                Some(change) => rebase.insert(row, change),
-                None => rebase.unreadable += 1,
+            match (Batch::decode(&bytes), Change::decode(bytes)) {
+                (Some(batch), _) => drop(rebase.batches.insert(row, batch)),
+                (_, Some(change)) => rebase.insert(row, change),
+                _ => rebase.unreadable += 1,
             }
         }
         if rebase.unreadable > 0 {
@@ -156,27 +173,49 @@ impl Rebase {
         for change in self.changes.values() {
             waiting.entry(&change.path).or_default().push(change);
         }
-        let mut found = detect::changes(trees, now);
+        let batch = Batch::new(trees);
+        let merged = batch
+            .as_ref()
+            .map(|batch| batch.merged_paths(trees.cluster));
+        let mut found = detect::changes(trees, &merged.unwrap_or_default(), now);
         found.retain(|new| {
             let mut earlier = waiting.get(&new.path).into_iter().flatten();
             !earlier.any(|old| is_echo(old, new, trees.own))
         });
         let mut rows = Rows::new();
+        // Without changes too: an earlier copy of the tree may have some that were undone.
+        if let Some(mut batch) = batch.filter(|_| trees.is_intact() || !found.is_empty()) {
+            let row = self.new_row();
+            batch.set_paths(&found);
+            for change in &mut found {
+                change.origin = trees.origin(change, row);
+            }
+            rows.push((row, Some(batch.encode())));
+            self.batches.insert(row, batch);
+        }
+        // What was made on top of the new changes, in local mode, follows them.
+        let is_on_top = |change| self.batch_of(change).is_some_and(|it| it.fork > trees.fork);
+        let on_top = self.changes.iter().filter(|(_, change)| is_on_top(change));
+        for row in Vec::from_iter(on_top.map(|(row, _)| *row)) {
+            rows.push((row, None));
+            found.extend(self.take(row));
+        }
         for change in found {
-            rows.push((self.next_row, Some(change.encode())));
-            self.insert(self.next_row, change);
-            self.next_row = self.next_row.saturating_add(1);
+            let row = self.new_row();
+            rows.push((row, Some(change.encode())));
+            self.insert(row, change);
         }
         rows
     }
 
-    /// Number of rows: changes, and conflicts that the cluster does not have yet.
+    /// Number of changes, and conflicts that the cluster does not have yet.
     pub(crate) fn len(&self) -> usize {
         self.changes.len() + self.conflicts.len() + self.unreadable
     }
 
+    /// Whether nothing is left to do.
     pub(crate) fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.len() == 0 && self.batches.is_empty()
     }
 
     /// Whether a `corosync.conf` waits that may still be applied.
@@ -191,6 +230,13 @@ impl Rebase {
                 return line;
             }
             let step = match std::mem::take(&mut self.stage) {
+                Stage::Plan if self.finished_batch().is_some() => {
+                    let closing = self
+                        .finished_batch()
+                        .map(|batch| Recording { batch, then: None });
+                    closing.and_then(|closing| self.record(closing, tree, node))
+                }
+                Stage::Record(recording) => self.record(recording, tree, node),
                 Stage::Plan if !self.changes.is_empty() => self.plan_changes(tree, node),
                 Stage::Plan if self.can_shelve(tree, node) => {
                     self.plan_conflicts(tree, node);
@@ -217,6 +263,12 @@ impl Rebase {
 
     /// Takes the outcomes of the last [`Step::Submit`], in its order.
     pub(crate) fn submitted(&mut self, outcomes: Vec<Outcome>) {
+        if let Stage::Record(Recording { batch, .. }) = self.stage {
+            if let Some(Outcome::Refused(why)) = outcomes.into_iter().next_back() {
+                self.count_refusal(batch, why);
+            }
+            return;
+        }
         let Stage::Submitted(ops) = &mut self.stage else {
             return;
         };
@@ -231,8 +283,7 @@ impl Rebase {
                 Outcome::Done | Outcome::Unknown => {}
                 Outcome::Refused(why) => {
                     self.withdraw(&planned);
-                    let (count, reason) = self.refusals.entry(row).or_default();
-                    (*count, *reason) = (count.saturating_add(1), why);
+                    self.count_refusal(row, why);
                 }
             }
         }
@@ -240,12 +291,116 @@ impl Rebase {
 
     /// Forgets the current chunk: a sync failed, or the tree was replaced.
     pub(crate) fn interrupted(&mut self) {
-        if let Stage::Submit(unsent) = std::mem::take(&mut self.stage) {
+        if let Stage::Submit(unsent)
+        | Stage::Record(Recording {
+            then: Some((unsent, _)),
+            ..
+        }) = std::mem::take(&mut self.stage)
+        {
             unsent.iter().for_each(|planned| self.withdraw(planned));
         }
         self.finished.clear();
         self.refusals.clear();
         self.blocked = None;
+    }
+
+    fn new_row(&mut self) -> u64 {
+        let row = self.next_row;
+        self.next_row = row.saturating_add(1);
+        row
+    }
+
+    fn batch_of(&self, change: &Change) -> Option<&Batch> {
+        self.batches.get(&change.origin?.batch)
+    }
+
+    /// The row of a batch whose changes are all applied or listed.
+    fn finished_batch(&self) -> Option<u64> {
+        let has_rows = |batch: u64| {
+            let conflicts = self.conflicts.iter().map(|(_, change)| change);
+            let mut origins = self
+                .changes
+                .values()
+                .chain(conflicts)
+                .filter_map(|it| it.origin);
+            origins.any(|origin| origin.batch == batch)
+        };
+        self.batches.keys().copied().find(|batch| !has_rows(*batch))
+    }
+
+    /// The receipts of other merges that bear on a change.
+    fn rivals(&self, change: &Change, receipts: &Receipts, node: &Context) -> Receipts {
+        let batch = self.batch_of(change);
+        batch.map_or_else(Receipts::default, |batch| batch.rivals(receipts, node.id))
+    }
+
+    fn past(&self, change: &Change, rivals: &Receipts) -> Past {
+        let known = self.batch_of(change).zip(change.origin);
+        known.map_or(Past::New, |(batch, origin)| {
+            batch.past(rivals, origin, &change.path)
+        })
+    }
+
+    /// Like [`decide`], but repeats nothing that another copy of the tree may have brought.
+    fn decide_once(&self, change: &Change, rivals: &Receipts, verdict: Verdict) -> Verdict {
+        let fork = self.batch_of(change).map_or(0, |batch| batch.fork);
+        match (self.past(change, rivals), &verdict) {
+            // An entry that is untouched since the fork has not had the change. An empty file that
+            // was created for it must not stay empty.
+            (Past::Unknown, Verdict::Submit(_, attempt)) if (1..=fork).contains(&attempt.seen) => {
+                verdict
+            }
+            (_, Verdict::Submit(_, attempt))
+                if attempt.seen != 0 && matches!(change.phase, Phase::Creating { .. }) =>
+            {
+                verdict
+            }
+            (Past::Merged, _) => Verdict::Done,
+            (Past::Unknown, Verdict::Submit(..)) => Verdict::Conflict(detect::REPEATED.to_owned()),
+            (Past::New | Past::Unknown, _) => verdict,
+        }
+    }
+
+    /// Writes the receipt of a batch, and continues when the tree has it.
+    fn record(&mut self, recording: Recording, tree: &Tree, node: &Context) -> Option<Step> {
+        let (row, batch) = (recording.batch, self.batches.get(&recording.batch)?);
+        if let Some((unsent, rivals)) = &recording.then
+            && *rivals != batch.rivals(&Receipts::of(tree), node.id)
+        {
+            unsent.iter().for_each(|planned| self.withdraw(planned));
+            return None;
+        }
+        let ops = batch.record(tree, node.id, recording.then.is_none());
+        let refusal = self
+            .refusals
+            .get(&row)
+            .filter(|(count, _)| *count >= MAX_RECEIPT_REFUSALS);
+        if refusal.is_none() && !ops.is_empty() {
+            self.stage = Stage::Record(recording);
+            return Some(Step::Submit(ops));
+        }
+        if let Some((_, why)) = refusal.filter(|_| recording.then.is_none()) {
+            let text = format!(
+                "cannot record this merge in '{}': {why}; an older copy of {} would repeat it",
+                printable(RECEIPTS),
+                node.name
+            );
+            self.report.log(true, text);
+        }
+        self.refusals.remove(&row);
+        self.stage = match recording.then {
+            Some((ops, _)) => Stage::Submit(ops),
+            None => {
+                self.finished.insert(row, None);
+                Stage::Sync
+            }
+        };
+        None
+    }
+
+    fn count_refusal(&mut self, row: u64, why: String) {
+        let (count, reason) = self.refusals.entry(row).or_default();
+        (*count, *reason) = (count.saturating_add(1), why);
     }
 
     fn insert(&mut self, row: u64, change: Change) {
@@ -281,11 +436,24 @@ impl Rebase {
     fn plan_changes(&mut self, tree: &Tree, node: &Context) -> Option<Step> {
         let mut chunk = Chunk::default();
         let mut updated = Vec::new();
+        let first = self.changes.values().next()?;
+        let batch = first.origin.map(|origin| origin.batch);
+        let rivals = self.rivals(first, &Receipts::of(tree), node);
+        let conflicts = self.conflicts.iter().map(|(_, change)| change);
+        let open = conflicts.filter(|change| !change.is_takeover && !is_moot(change, tree));
+        let mut disputed: BTreeSet<u32> = open.filter_map(guest_of).collect();
         for (&row, change) in self.changes.iter().take(CHUNK) {
-            if chunk.bytes >= CHUNK_BYTES || !chunk.is_independent(change) {
+            let is_of_batch = change.origin.map(|origin| origin.batch) == batch;
+            if chunk.bytes >= CHUNK_BYTES || !is_of_batch || !chunk.is_independent(change) {
                 break;
             }
             let verdict = decide(change, tree, node, chunk.bytes);
+            let mut verdict = self.decide_once(change, &rivals, verdict);
+            if let (Verdict::Submit(..), Phase::Pending) = (&verdict, &change.phase) {
+                let old = tree.file(&change.path).unwrap_or_default();
+                let waits = companions::reason(&change.path, &old, change.wanted.data(), &disputed);
+                verdict = waits.map_or(verdict, Verdict::Conflict);
+            }
             let reason = match (verdict, self.final_refusal(row)) {
                 (Verdict::Done, _) => {
                     self.finished.insert(row, None);
@@ -308,12 +476,25 @@ impl Rebase {
                     continue;
                 }
             };
+            disputed.extend(guest_of(change));
             let mut change = change.clone();
             change.phase = Phase::Conflict(reason);
             updated.push((row, change));
         }
-        self.stage = Stage::Submit(chunk.ops);
         let mut rows = Rows::new();
+        let batch = batch.and_then(|row| Some((row, self.batches.get_mut(&row)?)));
+        self.stage = match batch.filter(|_| !chunk.ops.is_empty()) {
+            Some((row, batch)) => {
+                batch.advance(&rivals, node.id);
+                rows.push((row, Some(batch.encode())));
+                let rivals = batch.rivals(&Receipts::of(tree), node.id);
+                Stage::Record(Recording {
+                    batch: row,
+                    then: Some((chunk.ops, rivals)),
+                })
+            }
+            None => Stage::Submit(chunk.ops),
+        };
         for (row, change) in updated {
             rows.push((row, Some(change.encode())));
             if change.is_conflict() {
@@ -332,13 +513,14 @@ impl Rebase {
         self.blocked = None;
         let mut shelf = Shelf::new(tree);
         let mut chunk = Chunk::default();
-        let mut obstacle = None;
+        let (mut obstacle, receipts) = (None, Receipts::of(tree));
         for (row, change) in self.conflicts.iter().take(CHUNK) {
-            if is_moot(change, tree) {
+            let past = self.past(change, &self.rivals(change, &receipts, node));
+            if past == Past::Merged || is_moot(change, tree) {
                 self.finished.insert(*row, None);
                 continue;
             }
-            let record = record(change, node);
+            let record = record(change, tree, node);
             let id = record.id();
             let path = Bytes::from(format!("{DIR}/{id}"));
             if chunk.bytes >= CHUNK_BYTES || chunk.paths.contains(&path) {
@@ -417,6 +599,7 @@ impl Rebase {
         let mut rows = Rows::new();
         for (row, line) in finished {
             rows.push((row, None));
+            self.batches.remove(&row);
             self.report.merged += usize::from(self.take(row).is_some());
             if let Some(line) = line {
                 self.report.kept += 1;
@@ -460,7 +643,13 @@ fn is_moot(change: &Change, tree: &Tree) -> bool {
     Version::new(found) == change.wanted && guest_elsewhere(tree, &change.path).is_none()
 }
 
-fn record(change: &Change, node: &Context) -> Record {
+fn guest_of(change: &Change) -> Option<u32> {
+    GuestPath::parse(&change.path).map(|guest| guest.id)
+}
+
+fn record(change: &Change, tree: &Tree, node: &Context) -> Record {
+    let place = guest_elsewhere(tree, &change.path);
+    let theirs = tree.find(place.as_ref().unwrap_or(&change.path));
     let reason = match &change.phase {
         Phase::Conflict(reason) => reason.clone(),
         _ => String::new(),
@@ -471,6 +660,7 @@ fn record(change: &Change, node: &Context) -> Record {
         reason,
         node: node.name.clone(),
         time: change.time,
+        cluster: Some(Version::new(theirs.map(|entry| &**entry)).fingerprint()),
     }
 }
 

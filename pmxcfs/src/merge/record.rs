@@ -44,6 +44,15 @@ impl Version {
         }
     }
 
+    /// Distinguishes this version from others, in a few characters.
+    pub(crate) fn fingerprint(&self) -> String {
+        short(
+            Sha256::new()
+                .chain_update(self.verb())
+                .chain_update(self.data()),
+        )
+    }
+
     /// The change that leads to this version.
     pub(crate) fn verb(&self) -> &'static str {
         match self {
@@ -66,6 +75,8 @@ pub(crate) struct Record {
     pub node: String,
     /// When that node returned, seconds since 1970.
     pub time: u32,
+    /// The fingerprint of what the cluster had when the conflict was listed. Earlier versions have none.
+    pub cluster: Option<String>,
 }
 
 impl Record {
@@ -75,22 +86,24 @@ impl Record {
             .chain_update(&self.path)
             .chain_update([0])
             .chain_update(self.kept.verb())
-            .chain_update(self.kept.data())
-            .finalize();
-        let mut first = [0; ID_LEN / 2];
-        first.copy_from_slice(&digest[..ID_LEN / 2]);
-        format!("{:016x}", u64::from_be_bytes(first))
+            .chain_update(self.kept.data());
+        short(digest)
     }
 
     /// The text of the file `ID`.
     pub(crate) fn description(&self) -> String {
+        let cluster = self
+            .cluster
+            .as_ref()
+            .map(|it| format!("cluster: {}\n", escape(it.as_bytes())));
         format!(
-            "{FIRST_LINE}\npath: {}\nchange: {}\nreason: {}\nnode: {}\ntime: {}\n",
+            "{FIRST_LINE}\npath: {}\nchange: {}\nreason: {}\nnode: {}\ntime: {}\n{}",
             escape(&self.path),
             self.kept.verb(),
             escape(self.reason.as_bytes()),
             escape(self.node.as_bytes()),
-            self.time
+            self.time,
+            cluster.unwrap_or_default()
         )
     }
 
@@ -123,6 +136,7 @@ impl Record {
             reason: string("reason")?,
             node: string("node")?,
             time: string("time")?.parse().or(Err("it has no valid 'time'"))?,
+            cluster: string("cluster").ok(),
         };
         let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && !name.contains(&0);
         if !record.path.split(|byte| *byte == b'/').all(is_name) {
@@ -133,6 +147,12 @@ impl Record {
         }
         Ok(record)
     }
+}
+
+fn short(digest: Sha256) -> String {
+    let mut first = [0; ID_LEN / 2];
+    first.copy_from_slice(&digest.finalize()[..ID_LEN / 2]);
+    format!("{:016x}", u64::from_be_bytes(first))
 }
 
 /// Whether a name in [`DIR`] is that of a description.

@@ -122,6 +122,7 @@ mod tests {
             reason: "why".to_owned(),
             node: "n1".to_owned(),
             time: 1,
+            cluster: None,
         };
         let size = record.description().len() as u64;
         for (count, bytes, entries) in [(2, 9 * size, 9), (9, 2 * size, 9), (9, 9 * size, 2)] {

@@ -1,6 +1,7 @@
 //! A node and a cluster in memory, for the tests of the merge.
 
 mod limits;
+mod once;
 mod random;
 mod table;
 
@@ -11,7 +12,7 @@ use bytes::Bytes;
 use super::decide::write;
 use super::paths::ancestors;
 use super::record::{self, DATA_SUFFIX, DIR, Record};
-use super::{Context, Divergence, Doubt, Outcome, Rebase, Rows, Scope, Step};
+use super::{Context, Divergence, Doubt, Outcome, Rebase, Rows, Scope, Step, Stretch};
 use crate::memdb::{Op, Stamp, Tree};
 
 /// Node ID of the node that returns, n3.
@@ -79,6 +80,9 @@ struct World {
     rows: BTreeMap<u64, Bytes>,
     log: Vec<String>,
     doubt: Doubt,
+    /// The session of the offline changes, if they have one.
+    session: Option<u64>,
+    node: u32,
 }
 
 impl World {
@@ -91,6 +95,8 @@ impl World {
             rows: BTreeMap::new(),
             log: Vec::new(),
             doubt: Doubt::NONE,
+            session: None,
+            node: OWN,
         }
     }
 
@@ -103,6 +109,8 @@ impl World {
     }
 
     fn add(&mut self, scope: Scope, has_base: bool) {
+        let end = self.own.root().version;
+        let stretch = self.session.map(|session| Stretch { session, end });
         let trees = Divergence {
             own: &self.own,
             cluster: &self.cluster,
@@ -110,6 +118,8 @@ impl World {
             doubt: self.doubt,
             base: has_base.then_some(&self.base),
             scope,
+            sessions: stretch.as_slice(),
+            caution: None,
         };
         let rows = self.rebase.add(&trees, 1000);
         self.save(rows);
@@ -126,7 +136,7 @@ impl World {
 
     fn next(&mut self) -> Step {
         let node = Context {
-            id: OWN,
+            id: self.node,
             name: "n3".to_owned(),
             members: ["n1", "n2.example.org", "n3"].map(str::to_owned).into(),
             now: 1000,
@@ -136,7 +146,9 @@ impl World {
 
     fn apply(&mut self, op: &Op, condition: Option<u64>) -> Outcome {
         let version = self.cluster.find(op.path()).map_or(0, |e| e.version);
-        if condition.is_none_or(|c| c == version) && Editor(&mut self.cluster, OWN).attempt(op) {
+        if condition.is_none_or(|c| c == version)
+            && Editor(&mut self.cluster, self.node).attempt(op)
+        {
             return Outcome::Done;
         }
         Outcome::Refused("no".to_owned())

@@ -171,6 +171,7 @@ fn import_adds_only_its_file() {
 
 fn contents(cluster: &Cluster, id: usize) -> Vec<(String, Vec<u8>)> {
     let tree = read_tree(&cluster.path(id, "")).unwrap().into_iter();
+    let tree = tree.filter(|(path, _)| !["priv", "priv/.merged"].contains(&path.as_str()));
     tree.map(|(path, it)| (path, it.content)).collect()
 }
 

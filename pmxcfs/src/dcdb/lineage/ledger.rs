@@ -28,6 +28,8 @@ const LINEAGE: u8 = 2;
 /// By inode.
 const BASE: u8 = 3;
 const UNMERGED: u8 = 4;
+/// By inode, like `BASE`.
+const BEFORE_LOCAL: u8 = 5;
 
 /// What a database holds.
 #[derive(Clone, Debug)]
@@ -36,7 +38,8 @@ pub(in crate::dcdb) struct Ledger {
     sum: u128,
     /// `None` if the rows are missing or outdated.
     lineage: Option<Lineage>,
-    base: Option<Root>,
+    /// The roots of the trees that the rows of `BASE` and `BEFORE_LOCAL` lead back to.
+    bases: [Option<Root>; 2],
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +49,7 @@ struct Seal {
     committed: u64,
     /// Writer and time of the last change of the base, if there is one.
     base: Option<(u32, u32)>,
+    before_local: Option<Root>,
 }
 
 impl Seal {
@@ -59,6 +63,11 @@ impl Seal {
             out.put_u32_le(writer);
             out.put_u32_le(mtime);
         }
+        if let Some(root) = self.before_local {
+            out.put_u64_le(root.version);
+            out.put_u32_le(root.writer);
+            out.put_u32_le(root.mtime);
+        }
         out.freeze()
     }
 
@@ -71,6 +80,14 @@ impl Seal {
             // Earlier versions end after the flag. Their base loses every tie.
             base: (reader.u8()? != 0)
                 .then(|| (reader.u32().unwrap_or(0), reader.u32().unwrap_or(0))),
+            before_local: match reader.remaining() {
+                0 => None,
+                _ => Some(Root {
+                    version: reader.u64()?,
+                    writer: reader.u32()?,
+                    mtime: reader.u32()?,
+                }),
+            },
         })
     }
 }
@@ -84,6 +101,19 @@ fn share(digest: &Digest) -> u128 {
 pub(in crate::dcdb) fn sum_of(tree: &Tree) -> u128 {
     let entries = tree.entries().values();
     entries.fold(0, |sum, entry| sum ^ share(&entry.digest()))
+}
+
+/// A number for the tree with this sum and version. Nodes with the same number have the same entries.
+pub(super) fn name_of(sum: u128, version: u64) -> u64 {
+    u64::try_from(sum >> 64).unwrap_or(0) ^ version
+}
+
+/// The earlier trees that are kept, each with the kind of its rows.
+fn bases_of(standing: &Standing) -> [(u8, Option<&Tree>); 2] {
+    [
+        (BASE, standing.base.as_ref()),
+        (BEFORE_LOCAL, standing.before_local.as_ref()),
+    ]
 }
 
 /// The entries that differ between two trees, before and after.
@@ -129,7 +159,7 @@ impl Ledger {
             sum: sum_of(&tree),
             tree,
             lineage: None,
-            base: None,
+            bases: [None; 2],
         };
         let mut standing = Standing::default();
         let version = ledger.tree.root().version;
@@ -141,17 +171,18 @@ impl Ledger {
                     mtime,
                 };
                 let root = lineage.offline.zip(seal.base).map(root);
-                standing.base = root.and_then(|root| base_of(&ledger.tree, root, rows));
+                standing.base = root.and_then(|root| base_of(&ledger.tree, root, BASE, rows));
+                standing.before_local = seal
+                    .before_local
+                    .and_then(|root| base_of(&ledger.tree, root, BEFORE_LOCAL, rows));
                 standing.watermarks.committed = seal.committed;
                 standing.lineage = lineage.clone();
-                ledger.base = standing.base.as_ref().map(Tree::root);
+                ledger.bases = bases_of(&standing).map(|(_, base)| base.map(Tree::root));
                 ledger.lineage = Some(lineage);
             }
             (Some(seal), Some(lineage)) => {
                 (standing.lineage, standing.watermarks.committed) = (lineage, seal.committed);
-                // Nodes with the same number have the same entries.
-                let session = u64::try_from(ledger.sum >> 64).unwrap_or(0) ^ version;
-                standing.outdate(seal.version, version, session);
+                standing.outdate(seal.version, version, name_of(ledger.sum, version));
             }
             _ => standing.lineage.trust = Trust::Unverified { until: 0 },
         }
@@ -174,33 +205,28 @@ impl Ledger {
         tree: &Tree,
         standing: &Standing,
     ) -> (Self, Vec<LedgerEdit>) {
-        let base = standing.base.as_ref();
         let mut next = Self {
             tree: tree.clone(),
             sum: self.sum,
             lineage: Some(standing.lineage.clone()),
-            base: base.map(Tree::root),
+            bases: bases_of(standing).map(|(_, base)| base.map(Tree::root)),
         };
-        let mut edits = Vec::new();
-        let keep = |entry: &TreeEntry| {
-            let value = update_of(entry).encode();
-            put(BASE, entry.inode.0, value)
-        };
-        let has_same_base = self.lineage.is_some() && next.base == self.base;
-        if !has_same_base {
-            edits.push(LedgerEdit::Clear(BASE));
-            let changed = base.into_iter().flat_map(|base| differences(base, tree));
-            edits.extend(changed.filter_map(|(old, _)| Some(keep(old?))));
-        }
         for (old, new) in differences(&self.tree, tree) {
             for entry in old.iter().chain(&new) {
                 next.sum ^= share(&entry.digest());
             }
-            if let (Some(old), Some(base), true) = (old, base, has_same_base)
-                && base.get(old.inode) == Some(old)
-            {
-                edits.push(keep(old));
+        }
+        let mut edits = Vec::new();
+        for ((kind, base), stored) in bases_of(standing).into_iter().zip(self.bases) {
+            let is_stored = self.lineage.is_some() && base.map(Tree::root) == stored;
+            if !is_stored {
+                edits.push(LedgerEdit::Clear(kind));
             }
+            let Some(base) = base else { continue };
+            let since = if is_stored { &self.tree } else { base };
+            let replaced = differences(since, tree).filter_map(|(old, _)| old);
+            let kept = replaced.filter(|old| base.get(old.inode) == Some(old));
+            edits.extend(kept.map(|old| put(kind, old.inode.0, update_of(old).encode())));
         }
         if next.lineage != self.lineage {
             edits.push(put(LINEAGE, 0, standing.lineage.encode()));
@@ -209,7 +235,8 @@ impl Ledger {
             version: tree.root().version,
             sum: next.sum,
             committed: standing.watermarks.committed,
-            base: next.base.map(|root| (root.writer, root.mtime)),
+            base: next.bases[0].map(|root| (root.writer, root.mtime)),
+            before_local: next.bases[1],
         };
         edits.push(put(SEAL, 0, seal.encode()));
         (next, edits)
@@ -217,7 +244,7 @@ impl Ledger {
 }
 
 /// The tree as it was with this root: the entries that have not changed since, and those in the rows.
-fn base_of(tree: &Tree, root: Root, rows: &[LedgerRow]) -> Option<Tree> {
+fn base_of(tree: &Tree, root: Root, kind: u8, rows: &[LedgerRow]) -> Option<Tree> {
     let mut entries = tree.entries().clone();
     for entry in tree
         .entries()
@@ -226,7 +253,7 @@ fn base_of(tree: &Tree, root: Root, rows: &[LedgerRow]) -> Option<Tree> {
     {
         entries.remove(&entry.inode);
     }
-    for row in rows.iter().filter(|row| row.kind == BASE) {
+    for row in rows.iter().filter(|row| row.kind == kind) {
         let update = UpdateEntry::decode(row.value.clone()).ok()?;
         let entry = entry_from(update, None);
         entries.insert(entry.inode, Arc::new(entry));

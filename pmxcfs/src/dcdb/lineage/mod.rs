@@ -19,7 +19,7 @@ use crate::{
     confwatch::TREE_NAME,
     memdb::Tree,
     merge::{Divergence, Doubt, Rebase, Rows, Scope},
-    wire::lineage::{Lineage, OfflineKind, Span, Trust},
+    wire::lineage::{Lineage, Offline, OfflineKind, Span, Trust},
 };
 
 /// Where the tree of this node stands.
@@ -28,6 +28,8 @@ pub(super) struct Standing {
     lineage: Lineage,
     /// The tree before the offline changes, if this node had it.
     base: Option<Tree>,
+    /// The tree before the changes of local mode, if those follow other offline changes.
+    before_local: Option<Tree>,
     watermarks: Watermarks,
     /// What the changes of a minority are, while it accepts them.
     accepted: Option<OfflineKind>,
@@ -52,13 +54,15 @@ impl Standing {
         self.watermarks.committed
     }
 
-    /// The version up to which the changes are known to be committed. The tree of another program has
-    /// no uncommitted changes.
+    /// The version up to which the changes are known to be committed. Local mode and other programs
+    /// leave no change open.
     pub(super) fn known_committed(&self, tree: &Tree) -> u64 {
         let version = tree.root().version;
         match self.lineage.trust {
-            Trust::Verified => self.watermarks.known_committed(version),
-            Trust::Unverified { .. } | Trust::Repaired { .. } => version,
+            Trust::Verified if !self.has_local_changes() => {
+                self.watermarks.known_committed(version)
+            }
+            _ => version,
         }
     }
 
@@ -69,17 +73,16 @@ impl Standing {
 
     pub(super) fn has_local_changes(&self) -> bool {
         let offline = self.lineage.offline;
-        offline.is_some_and(|offline| offline.kind == OfflineKind::Local)
+        self.before_local.is_some()
+            || offline.is_some_and(|offline| offline.kind == OfflineKind::Local)
     }
 
     /// For a tree that starts as a member. If it has served a standalone node, it returns to its cluster
     /// only with the configuration that it left; with another one it begins a new cluster.
     pub(super) fn attach(&mut self, tree: &Tree) {
         let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
-        let is_same = self
-            .base
-            .as_ref()
-            .is_some_and(|base| conf(base) == conf(tree));
+        let left = self.before_local.as_ref().or(self.base.as_ref());
+        let is_same = left.is_some_and(|left| conf(left) == conf(tree));
         if std::mem::take(&mut self.lineage.is_detached) && !is_same {
             *self = Self::default();
             self.lineage.trust = Trust::Unverified { until: 0 };
@@ -90,6 +93,7 @@ impl Standing {
             let ordered = tree.entries().values().filter(|entry| entry.writer != 0);
             self.watermarks.confirmed = ordered.map(|entry| entry.version).max().unwrap_or(0);
         }
+        self.mark_shown(self.watermarks.committed);
     }
 
     /// The tree serves a standalone node.
@@ -102,7 +106,7 @@ impl Standing {
         self.lineage.trust = Trust::Repaired { until: version };
         self.lineage.repaired = tree.root().version;
         self.lineage.offline = None;
-        self.base = None;
+        (self.base, self.before_local) = (None, None);
     }
 
     /// Another program has changed the tree, which had the version `sealed`. `session` names its changes.
@@ -180,7 +184,7 @@ impl Standing {
         lineage.is_mixed = term.is_none();
         lineage.trust = Trust::Verified;
         lineage.offline = None;
-        self.base = None;
+        (self.base, self.before_local) = (None, None);
     }
 
     /// A minority accepts changes, after the tree of this version. Returns whether that commits some.
@@ -218,12 +222,16 @@ impl Standing {
         self.lineage.go_offline(kind, before, &mut self.base);
     }
 
-    /// The tree `before` was changed in local mode, up to this version.
-    pub(super) fn change_locally(&mut self, session: u64, before: &Tree, version: u64) {
-        let base = &mut self.base;
-        self.lineage.go_offline(OfflineKind::Local, before, base);
+    /// The tree `before` was changed in local mode. That leaves earlier offline changes as they are.
+    pub(super) fn change_locally(&mut self, session: u64, before: &Tree) {
+        match self.lineage.offline {
+            None => self
+                .lineage
+                .go_offline(OfflineKind::Local, before, &mut self.base),
+            Some(offline) if offline.kind == OfflineKind::Local => {}
+            Some(_) => drop(self.before_local.get_or_insert_with(|| before.clone())),
+        }
         self.change(session, before.root().version);
-        self.watermarks.committed = version;
     }
 
     /// Readers are shown this version, so its callers may be answered.
@@ -233,6 +241,7 @@ impl Standing {
 
     pub(super) fn mark_committed(&mut self, version: u64) {
         self.watermarks.committed = self.watermarks.committed.max(version);
+        self.mark_shown(version);
     }
 
     /// The tree before the changes that no quorum has ordered, if there are any. Those of local mode
@@ -243,25 +252,36 @@ impl Standing {
         queue: &mut Rebase,
         now: u32,
     ) -> Option<(Tree, SetAside)> {
-        let offline = self.lineage.offline;
-        let offline = offline.filter(|offline| offline.kind <= OfflineKind::Local)?;
-        let mut base = self.base.take()?;
+        let has_local_changes = self.has_local_changes();
+        let before_local = self.before_local.take();
+        let is_unordered = |offline: &Offline| offline.kind <= OfflineKind::Local;
+        let unordered = self.base.take_if(|_| {
+            self.lineage
+                .offline
+                .take_if(|it| is_unordered(it))
+                .is_some()
+        });
+        let mut base = unordered.or_else(|| before_local.clone())?;
         let mut aside = SetAside::default();
-        if offline.kind == OfflineKind::Local {
+        if has_local_changes {
+            let before = before_local.as_ref().unwrap_or(&base);
+            let fork = before.root().version;
             let divergence = Divergence {
                 own: tree,
-                cluster: &base,
-                fork: offline.base,
+                cluster: before,
+                fork,
                 doubt: Doubt::NONE,
-                base: Some(&base),
+                base: Some(before),
                 scope: Scope::All,
+                sessions: &self.lineage.stretches(fork, tree.root().version),
+                caution: None,
             };
             aside.rows = queue.add(&divergence, now);
             aside.warning = Some(MergePlan::merging(queue.len()));
         }
-        self.lineage.offline = None;
-        self.lineage.spans.retain(|span| span.start <= offline.base);
-        self.watermarks.committed = self.watermarks.committed.min(offline.base);
+        let version = base.root().version;
+        self.lineage.spans.retain(|span| span.start <= version);
+        self.watermarks.committed = self.watermarks.committed.min(version);
         base.continue_counters(tree);
         Some((base, aside))
     }
@@ -291,6 +311,8 @@ impl Standing {
                 doubt: plan.doubt,
                 base: self.base.as_ref(),
                 scope,
+                sessions: &plan.sessions,
+                caution: plan.caution,
             };
             rows = queue.add(&divergence, now);
         }

@@ -57,7 +57,7 @@ impl Storage for OfflineStorage {
         let mut tree = self.ledger.tree.clone();
         changes.iter().for_each(|change| tree.redo(change));
         let mut standing = self.standing.clone();
-        standing.change_locally(self.session, &self.ledger.tree, tree.root().version);
+        standing.change_locally(self.session, &self.ledger.tree);
         let (ledger, edits) = self.ledger.next(&tree, &standing);
         self.storage.commit_with(changes, &edits)?;
         (self.ledger, self.standing) = (ledger, standing);

@@ -1,8 +1,12 @@
 //! Decides what becomes of a member's own tree when it takes over the leader's.
 
+use super::{
+    ledger::{name_of, sum_of},
+    spans::Fork,
+};
 use crate::{
     memdb::Tree,
-    merge::{Doubt, Scope, estimate_fork},
+    merge::{Doubt, Scope, Stretch, estimate_fork},
     wire::lineage::{Claim, Lineage, OfflineKind, Trust},
 };
 
@@ -17,6 +21,12 @@ pub(in crate::dcdb) struct Leader {
     pub(in crate::dcdb) is_takeover: bool,
     /// Whether this member merges for all that give up the same tree.
     pub(in crate::dcdb) is_merger: bool,
+}
+
+impl Leader {
+    fn lineage(&self) -> Option<&Lineage> {
+        self.claim.as_ref().map(|claim| &claim.lineage)
+    }
 }
 
 /// The tree that a member gives up.
@@ -37,6 +47,10 @@ pub(in crate::dcdb) struct MergePlan {
     pub(in crate::dcdb) merge: Option<(u64, Scope)>,
     /// Which other differences become conflicts.
     pub(in crate::dcdb) doubt: Doubt,
+    /// The sessions that made those changes.
+    pub(in crate::dcdb) sessions: Vec<Stretch>,
+    /// Why only some of them can be applied.
+    pub(in crate::dcdb) caution: Option<&'static str>,
     /// The new tree is known to have all changes of the old one up to this version.
     pub(in crate::dcdb) kept: u64,
     /// Whether the lineages show that every change which a caller may know of is kept.
@@ -45,46 +59,84 @@ pub(in crate::dcdb) struct MergePlan {
     is_ahead: bool,
 }
 
-/// Compares a member's tree with the leader's.
-pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> MergePlan {
-    let LocalTree {
-        tree: own,
-        lineage,
-        committed,
-        answered,
-    } = old;
-    let version = own.root().version;
-    let theirs = leader.claim.as_ref().map(|claim| &claim.lineage);
-    let known = theirs.and_then(|theirs| lineage.fork(version, theirs, new.root().version));
-    let kept = known.map_or(0, |fork| fork.version);
-    let estimate = || estimate_fork(own, new);
+/// How a member's tree relates to the leader's.
+#[derive(Clone, Copy, Debug)]
+enum Case {
+    /// It is that of a running majority, which a legacy member overrules.
+    Overruled,
+    /// It has nothing after the fork that a caller was told of.
+    Behind,
+    /// It has offline changes after the fork, or committed ones that the others lost with their disks.
+    Ahead(Fork),
+    /// The leader was given quorum by force, and lacks changes that may or may not have been committed.
+    LeftOpen(Fork),
+    /// The other nodes have lost their databases, and started over.
+    Recreated,
+    /// It has offline changes after this version, and no known past in common with the leader's.
+    OfflineAfter(u64),
+    Repaired {
+        until: u64,
+    },
+    Unverified {
+        until: u64,
+    },
+}
+
+fn classify(own: LocalTree<'_>, leader: &Leader, fork: Option<Fork>) -> Case {
+    let (lineage, theirs) = (own.lineage, leader.lineage());
     let offline = lineage
         .offline
         .filter(|it| it.kind > OfflineKind::Tentative);
-    // The other nodes have lost their databases, and started over.
     let is_other = |theirs: &Lineage| theirs.cluster != 0 && theirs.cluster != lineage.cluster;
-    let is_recreated = lineage.term > 0 && theirs.is_some_and(is_other);
-    let merge = match (lineage.trust, offline, known) {
-        _ if leader.is_takeover => Some((estimate(), Scope::Takeover)),
-        (Trust::Verified, _, Some(fork)) if offline.is_none() => {
+    let is_forced = |theirs: &Lineage| {
+        let kind = theirs.offline.map(|offline| offline.kind);
+        theirs.term == lineage.term && kind == Some(OfflineKind::Forced)
+    };
+    match (lineage.trust, offline, fork) {
+        _ if leader.is_takeover => Case::Overruled,
+        (Trust::Verified, Some(_), Some(fork)) => Case::Ahead(fork),
+        (Trust::Verified, None, Some(fork)) => {
             // A majority that uses a term again has lost its databases. Else it would have
             // committed what was answered.
             let has_forgotten = fork.next_term.is_some_and(|term| term <= lineage.term);
-            let is_missing = committed > kept || (has_forgotten && answered > kept);
-            is_missing.then_some((kept, Scope::All))
+            let may_be_answered = own.answered > fork.version;
+            if own.committed > fork.version || (may_be_answered && has_forgotten) {
+                Case::Ahead(fork)
+            } else if may_be_answered && theirs.is_some_and(is_forced) {
+                Case::LeftOpen(fork)
+            } else {
+                Case::Behind
+            }
         }
-        (Trust::Verified, Some(_), Some(_)) => Some((kept, Scope::All)),
-        (Trust::Verified, _, None) if is_recreated => {
-            Some((estimate(), Scope::Unverified { until: version }))
+        (Trust::Verified, _, None) if lineage.term > 0 && theirs.is_some_and(is_other) => {
+            Case::Recreated
         }
-        (_, Some(offline), _) => {
+        (_, Some(offline), _) => Case::OfflineAfter(offline.base),
+        (Trust::Verified, None, None) => Case::Behind,
+        (Trust::Repaired { until }, ..) => Case::Repaired { until },
+        (Trust::Unverified { until }, ..) => Case::Unverified { until },
+    }
+}
+
+/// Compares a member's tree with the leader's.
+pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> MergePlan {
+    let (own, lineage, theirs) = (old.tree, old.lineage, leader.lineage());
+    let version = own.root().version;
+    let known = theirs.and_then(|theirs| lineage.fork(version, theirs, new.root().version));
+    let kept = known.map_or(0, |fork| fork.version);
+    let estimate = || estimate_fork(own, new);
+    let case = classify(old, leader, known);
+    let merge = match case {
+        Case::Overruled => Some((estimate(), Scope::Takeover)),
+        Case::Behind => None,
+        Case::Ahead(fork) | Case::LeftOpen(fork) => Some((fork.version, Scope::All)),
+        Case::Recreated => Some((estimate(), Scope::Unverified { until: version })),
+        Case::OfflineAfter(base) => {
             // Of the changes up to the base, the leader cannot have more than its version.
-            let fork = offline.base.min(new.root().version);
-            let until = version;
-            (estimate() > 0).then_some((fork, Scope::Unverified { until }))
+            let fork = base.min(new.root().version);
+            (estimate() > 0).then_some((fork, Scope::Unverified { until: version }))
         }
-        (Trust::Verified, ..) => None,
-        (Trust::Repaired { until }, ..) => {
+        Case::Repaired { until } => {
             let is_behind = leader.is_live || new.root().version >= until;
             let fork = kept.max(estimate());
             let fork = match known.is_none() && is_behind {
@@ -93,11 +145,36 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
             };
             (fork > 0).then_some((fork, Scope::Repaired { until }))
         }
-        (Trust::Unverified { until }, ..) => {
+        Case::Unverified { until } => {
             // Without a common entry, these are two trees that never had a common base.
             let fork = kept.max(estimate());
             let until = if known.is_some() { until } else { 0 };
             (fork > 0).then_some((fork, Scope::Unverified { until }))
+        }
+    };
+    let caution = match case {
+        Case::LeftOpen(_) => {
+            Some("the node went down before it knew whether this change was committed")
+        }
+        Case::Ahead(fork) if fork.is_forgotten => {
+            Some("the node was away for too long to know whether the cluster has had this change")
+        }
+        _ => None,
+    };
+    let sessions = match (case, merge) {
+        (Case::Overruled, _) => Vec::new(),
+        (Case::Ahead(fork) | Case::LeftOpen(fork), _) => lineage.stretches(fork.version, version),
+        // The tree as a whole stands for its sessions, so only an equal copy is recognized.
+        (_, merge) => {
+            let until = match merge {
+                Some((_, Scope::Repaired { until } | Scope::Unverified { until })) => until,
+                _ => 0,
+            };
+            let session = name_of(sum_of(own), version) ^ until.rotate_left(32);
+            vec![Stretch {
+                session,
+                end: version,
+            }]
         }
     };
     let is_verified = lineage.trust == Trust::Verified;
@@ -108,10 +185,12 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
             && known.is_some()
             && merge.is_none()
             && !doubt.is_cluster_damaged
-            && answered.min(version) <= kept,
+            && old.answered.min(version) <= kept,
         is_ahead: is_verified && (merge.is_some() || known.is_some()),
         merge: merge.or((doubt != Doubt::NONE).then_some(nothing)),
         doubt,
+        sessions,
+        caution,
         kept,
     }
 }

@@ -4,11 +4,14 @@
 
 use crate::{
     memdb::Tree,
+    merge::Stretch,
     wire::lineage::{Lineage, Offline, OfflineKind, Span},
 };
 
 /// How many spans a lineage keeps.
-const SPANS_MAX: usize = 64;
+const SPANS_MAX: usize = 512;
+/// How many the first releases keep. A lineage with fewer has forgotten none.
+const SPANS_MIN: usize = 64;
 
 /// The last state that two trees have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,6 +19,8 @@ pub(super) struct Fork {
     pub(super) version: u64,
     /// The first term in which the other tree went on from there.
     pub(super) next_term: Option<u64>,
+    /// Whether the other lineage has forgotten the sessions that would show a later fork.
+    pub(super) is_forgotten: bool,
 }
 
 impl Lineage {
@@ -48,11 +53,20 @@ impl Lineage {
                 base: tree.root().version,
             }
         });
-        // No quorum has agreed to what local mode adds, so all of it has to pass the rules of the merge.
-        offline.kind = match kind {
-            OfflineKind::Local => kind,
-            _ => offline.kind.max(kind),
+        offline.kind = offline.kind.max(kind);
+    }
+
+    /// The sessions that have changed the tree between two versions, as far as no repair has followed.
+    pub(super) fn stretches(&self, after: u64, version: u64) -> Vec<Stretch> {
+        let ends = self.spans.iter().skip(1).map(|next| next.start);
+        let spans = self.spans.iter().zip(ends.chain([version]));
+        let later =
+            spans.filter(|(span, end)| *end > span.start.max(after) && span.start >= self.repaired);
+        let stretch = |(span, end): (&Span, u64)| Stretch {
+            session: span.session,
+            end,
         };
+        later.map(stretch).collect()
     }
 
     /// Where the tree with this lineage and version forked from another one, if the lineages show it.
@@ -71,6 +85,7 @@ impl Lineage {
         Some(Fork {
             version: end(&self.spans, own, version).min(end(&other.spans, theirs, other_version)),
             next_term: later.find(|term| *term > 0),
+            is_forgotten: false,
         })
     }
 
@@ -78,13 +93,14 @@ impl Lineage {
     fn fork_before(&self, version: u64, other: &Self) -> Option<Fork> {
         let oldest = other.spans.first()?;
         let version = self.offline.map_or(version, |offline| offline.base);
-        let is_forgotten = other.spans.len() >= SPANS_MAX
+        let is_forgotten = other.spans.len() >= SPANS_MIN
             && (self.cluster, self.is_mixed) == (other.cluster, false)
             && self.term < other.term
             && version <= oldest.start;
         is_forgotten.then_some(Fork {
             version,
             next_term: Some(other.term),
+            is_forgotten,
         })
     }
 }
@@ -131,9 +147,9 @@ mod tests {
     #[test]
     fn node_that_was_away_for_long_is_behind() {
         let away = lineage([(1, 10)]);
-        let cluster = lineage((1..500).map(|session| (session, 10 * session)));
+        let cluster = lineage((1..900).map(|session| (session, 10 * session)));
         assert_eq!(cluster.spans.len(), SPANS_MAX);
-        assert_eq!(away.fork(15, &cluster, 5000).unwrap().version, 15);
-        assert_eq!(away.fork(4990, &cluster, 5000), None);
+        assert_eq!(away.fork(15, &cluster, 9000).unwrap().version, 15);
+        assert_eq!(away.fork(8990, &cluster, 9000), None);
     }
 }

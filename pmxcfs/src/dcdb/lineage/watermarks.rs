@@ -18,8 +18,11 @@ impl Watermarks {
         version.min(self.committed.max(self.leader_committed))
     }
 
-    /// Nothing counts as committed that the tree lacks.
+    /// Nothing counts as committed that the tree lacks, or that no caller may know of.
     pub(super) fn assert_order(self, version: u64) {
-        debug_assert!(self.committed <= version, "{self:?} at version {version}");
+        debug_assert!(
+            self.committed <= version.min(self.confirmed),
+            "{self:?} at version {version}"
+        );
     }
 }

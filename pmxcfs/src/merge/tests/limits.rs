@@ -288,6 +288,7 @@ fn record_with_invalid_path_is_rejected() {
             reason: "why".to_owned(),
             node: "n1".to_owned(),
             time: 1,
+            cluster: None,
         };
         let parsed = Record::parse(&record.id(), record.description().as_bytes(), None);
         assert_eq!(parsed.ok(), is_valid.then_some(record));

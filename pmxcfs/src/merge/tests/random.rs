@@ -92,6 +92,7 @@ impl History {
         let mut world = World::new(base.clone());
         (0..10).for_each(|_| dice.edit(&mut world.offline(), &base));
         (0..online).for_each(|_| dice.edit(&mut world.online(), &base));
+        world.session = Some(7);
         world.add(Scope::All, true);
         let synced = (world.cluster.clone(), Vec::new(), Seen::new());
         let mut history = Self {

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     dcdb::after_repair,
     memdb::TreeEntry,
-    merge::record::Record,
+    merge::record::{DATA_SUFFIX, DIR, Record},
     test_support::{apply_all, delete, mkdir, stamp, touch},
 };
 
@@ -96,7 +96,7 @@ fn conf_from_local_mode_stays_on_host_until_it_is_merged() {
     let mut c = Cluster::new(3);
     c.create(1, "corosync.conf").wait(1);
     c.restart(1, |tree, standing| {
-        standing.change_locally(1, tree, tree.root().version);
+        standing.change_locally(1, tree);
         // The merge takes fewer changes, so the tree ends with a lower version.
         for text in ["totem {", CONF] {
             tree.apply(
@@ -147,6 +147,11 @@ fn merge_outlasts_dropped_change_and_failed_sync() {
 #[test]
 fn merge_does_not_send_what_it_planned_for_replaced_tree() {
     let mut c = before_merge();
+    // A twin that is one step ahead shows when the receipt is written and the change is sent.
+    let mut twin = before_merge();
+    while twin.step(&mut Vec::new()) && twin.node(1).core.tree().find(b"a").is_none() {
+        c.step(&mut Vec::new());
+    }
     c.sending = Err(McastError::Backpressure);
     c.wait(0);
     c.sending = Ok(());
@@ -154,22 +159,23 @@ fn merge_does_not_send_what_it_planned_for_replaced_tree() {
     let delete = |path: &'static str| Op::Delete { path: path.into() };
     c.mkdir(2, "a")
         .change(2, delete("a"))
-        .create(2, "priv")
+        .create(2, "priv/conflicts")
         .wait(1);
     c.form(&[1, 2, 3], &[1, 2, 3]).wait(2);
     assert!(!c.node(1).shows("a"));
     // The conflict waits until no file is in the way of its directory.
     assert_eq!(c.node(1).core.summary().unmerged, 1);
-    c.change(2, delete("priv")).mkdir(2, "priv");
+    c.change(2, delete("priv/conflicts"));
     c.mkdir(2, "priv/conflicts").wait(2);
     assert_eq!(c.node(1).core.summary().unmerged, 0);
 }
 
 /// The paths of the conflicts in a tree.
-fn conflicts(tree: &Tree) -> Vec<Bytes> {
+pub(super) fn conflicts(tree: &Tree) -> Vec<Bytes> {
     let records = tree.entries().values().filter_map(|it| {
         let id = String::from_utf8_lossy(&it.name);
-        Record::parse(&id, &it.data(), Some(Bytes::new())).ok()
+        let data = tree.file(format!("{DIR}/{id}{DATA_SUFFIX}").as_bytes());
+        Record::parse(&id, &it.data(), data).ok()
     });
     records.map(|it| it.path).collect()
 }

@@ -1,0 +1,193 @@
+//! Copies of one node that return more than once, and guests with the files that name them.
+
+use super::*;
+use crate::merge::{companions::guests_of, paths::RECEIPTS};
+
+const GUEST: &str = "nodes/n3/qemu-server/101.conf";
+
+/// A node that has added a guest and a token, and changed a file, in one session.
+fn away() -> World {
+    let mut base = Tree::new();
+    Editor(&mut base, 1)
+        .put("a", "old")
+        .put("user.cfg", "user:root\n")
+        .mkdir("priv");
+    let mut w = World::new(base);
+    w.session = Some(7);
+    w.offline()
+        .put(GUEST, "own")
+        .put("priv/token.cfg", "own")
+        .put("a", "own");
+    w
+}
+
+/// The administrator undoes whatever the cluster has of those changes.
+fn undo(w: &mut World) {
+    for path in [GUEST, "priv/token.cfg"] {
+        w.online().attempt(&Op::Delete { path: bytes(path) });
+    }
+    w.online().put("a", "old");
+}
+
+fn shown(w: &World) -> [Option<String>; 3] {
+    [GUEST, "priv/token.cfg", "a"].map(|path| w.text(path))
+}
+
+/// A copy of the node meets the cluster as it is in `later`.
+fn bring_back(mut image: World, later: &World) -> World {
+    image.cluster = later.cluster.clone();
+    image.rebase = Rebase::load(image.rows.clone());
+    if image.rows.is_empty() {
+        image.add(Scope::All, true);
+    }
+    image.finish();
+    assert!(image.rows.is_empty());
+    image
+}
+
+#[test]
+fn image_from_before_merge_brings_nothing() {
+    for node in [OWN, 2] {
+        let mut w = away();
+        let image = World { node, ..w.clone() };
+        // The image has a file that the merge never sees.
+        w.offline().rm("priv/token.cfg");
+        w.merge(Scope::All, true);
+        undo(&mut w);
+        let w = bring_back(image, &w);
+        assert_eq!(shown(&w), [None, None, Some("old".into())]);
+        assert_eq!(w.conflicts(), [""; 0]);
+    }
+}
+
+#[test]
+fn image_from_any_step_repeats_nothing_after_any_later_step() {
+    let mut image = away();
+    image.add(Scope::All, true);
+    let mut pairs = 0;
+    while !image.rows.is_empty() {
+        let mut w = image.clone();
+        loop {
+            let mut undone = w.clone();
+            undo(&mut undone);
+            let back = shown(&bring_back(image.clone(), &undone));
+            for (had, back) in shown(&w).iter().zip(back) {
+                let own = Some("own");
+                assert!(
+                    had.as_deref() != own || back.as_deref() != own,
+                    "pair {pairs}"
+                );
+            }
+            pairs += 1;
+            let step = w.next();
+            if !w.run(step) {
+                break;
+            }
+        }
+        image.run_steps(1);
+    }
+    assert!(pairs > 100, "{pairs}");
+}
+
+#[test]
+fn member_that_went_on_brings_only_the_rest() {
+    let mut first = away();
+    let mut second = World {
+        node: 2,
+        ..first.clone()
+    };
+    second
+        .offline()
+        .put("new", "own")
+        .put("priv/token.cfg", "own, and more")
+        .rm(GUEST);
+    first.merge(Scope::All, true);
+    first.online().rm("priv/token.cfg").put("a", "old");
+    let w = bring_back(second, &first);
+    assert_eq!(w.text("new").as_deref(), Some("own"));
+    assert_eq!(shown(&w), [Some("own".into()), None, Some("old".into())]);
+    assert_eq!(
+        w.conflicts(),
+        [
+            &format!("delete {GUEST}"),
+            "write priv/token.cfg own, and more"
+        ]
+    );
+}
+
+#[test]
+fn receipts_follow_changes_that_are_merged_twice_over() {
+    let mut w = away();
+    let image = w.clone();
+    w.merge(Scope::All, true);
+    // That was a partition with forced quorum, which returns to the cluster in turn.
+    w.own = std::mem::replace(&mut w.cluster, w.base.clone());
+    w.session = Some(8);
+    w.merge(Scope::All, true);
+    undo(&mut w);
+    let w = bring_back(image, &w);
+    assert_eq!(
+        (shown(&w), w.conflicts()),
+        ([None, None, Some("old".into())], vec![])
+    );
+}
+
+#[test]
+fn beyond_the_receipts_changes_are_conflicts() {
+    let mut w = away();
+    let image = w.clone();
+    w.merge(Scope::All, true);
+    undo(&mut w);
+    for session in 100..110 {
+        (w.base, w.own, w.session) = (w.cluster.clone(), w.cluster.clone(), Some(session));
+        for file in 0..900 {
+            w.offline().put(format!("many/{file}"), session.to_string());
+        }
+        w.merge(Scope::All, true);
+    }
+    assert!(w.cluster.file(RECEIPTS).unwrap().len() < 65 << 10);
+    let w = bring_back(image, &w);
+    assert_eq!(shown(&w), [None, None, Some("old".into())]);
+    assert_eq!(w.conflicts().len(), 3);
+}
+
+#[test]
+fn merge_goes_on_if_receipt_cannot_be_written() {
+    let mut w = away();
+    w.online().mkdir("priv/.merged");
+    w.merge(Scope::All, true);
+    assert_eq!(w.text(GUEST).as_deref(), Some("own"));
+    assert!(
+        w.log[0].starts_with("cannot record this merge"),
+        "{:?}",
+        w.log
+    );
+}
+
+#[test]
+fn what_names_a_vmid_waits_with_its_guest() {
+    // The cluster takes the VMID before the node returns, or while its changes wait.
+    for is_late in [false, true] {
+        let mut w = away();
+        w.offline()
+            .put("firewall/101.fw", "own")
+            .put("firewall/102.fw", "own")
+            .put("jobs.cfg", "vmid 1010\nserver 10.0.0.101\n")
+            .put("user.cfg", "user:root\nacl:1:/vms/101:bob\n");
+        if is_late {
+            w.add(Scope::All, true);
+        }
+        w.online().put("nodes/n1/lxc/101.conf", "theirs");
+        if !is_late {
+            w.add(Scope::All, true);
+        }
+        w.finish();
+        let mut waiting = w.records();
+        waiting.retain(|record| guests_of(record) == [101].into());
+        waiting.sort_by_key(|record| record.path.clone());
+        let paths: Vec<_> = waiting.iter().map(|record| &record.path).collect();
+        assert_eq!(paths, ["firewall/101.fw", "user.cfg"]);
+        assert_eq!((w.records().len(), w.text("firewall/101.fw")), (3, None));
+        assert!(w.text("firewall/102.fw").is_some() && w.text("jobs.cfg").is_some());
+    }
+}
