@@ -9,7 +9,7 @@ use super::{
     lineage::{
         SetAside, Standing,
         candidacy::{Candidacy, Elected},
-        election::{Candidate, Election, Votes},
+        election::{Candidate, Election, Foreign, Votes},
         ledger,
     },
     replica::{Effect, Replica},
@@ -356,8 +356,8 @@ impl App for Participant {
         own: usize,
     ) -> Result<Bytes, Violation> {
         let election = Election::decode(openings)?;
-        if let Some(is_tie) = election.is_foreign(own) {
-            return Err(self.refuse(is_tie));
+        if let Some(foreign) = election.foreign(own) {
+            return Err(self.refuse(foreign == Foreign::Tied));
         }
         let state = election.present(own, &mut self.replica, openings, now);
         self.take_effects();

@@ -97,6 +97,9 @@ pub(crate) struct Claim {
     pub(crate) committed: Option<u64>,
     /// The latest time of the root or an entry; `utime` sets that of the root too. It follows `committed`.
     pub(crate) newest: Option<u32>,
+    /// Version and checksum of the newest entries, while some node has not been in a majority. It follows
+    /// `newest`. A member whose claim ends before it elects by the rules of the first releases.
+    pub(crate) recent: Option<Vec<(u64, u32)>>,
 }
 
 impl Lineage {
@@ -190,6 +193,12 @@ impl Claim {
         if let Some(version) = self.committed {
             out.put_u64_le(version);
             self.newest.inspect(|time| out.put_u32_le(*time));
+            if let (Some(_), Some(recent)) = (self.newest, &self.recent) {
+                put_list(&mut out, recent, |out, (version, sum)| {
+                    out.put_u64_le(*version);
+                    out.put_u32_le(*sum);
+                });
+            }
         }
         out.freeze()
     }
@@ -213,6 +222,9 @@ impl Claim {
             },
             committed: (reader.remaining() > 0).then(|| reader.u64()).transpose()?,
             newest: (reader.remaining() > 0).then(|| reader.u32()).transpose()?,
+            recent: (reader.remaining() > 0)
+                .then(|| list(reader, |reader| Ok((reader.u64()?, reader.u32()?))))
+                .transpose()?,
         })
     }
 }
@@ -271,6 +283,7 @@ mod tests {
             },
             committed: Some(17),
             newest: Some(19),
+            recent: Some(vec![(20, 21)]),
         }
     }
 
@@ -297,8 +310,9 @@ mod tests {
         for len in 0..bytes.len() {
             let claim = Claim::decode(bytes.slice(..len)).ok();
             let expected = match bytes.len() - len {
-                4 => Some((Some(17), None)),
-                12 => Some((None, None)),
+                16 => Some((Some(17), Some(19))),
+                20 => Some((Some(17), None)),
+                28 => Some((None, None)),
                 _ => None,
             };
             assert_eq!(claim.map(|it| (it.committed, it.newest)), expected, "{len}");

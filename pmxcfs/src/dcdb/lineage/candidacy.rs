@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{
     Standing,
-    election::{Candidate, Election, Votes},
+    election::{Candidate, Election, RECENT_MAX, Votes},
     ledger,
     returning::Leader,
 };
@@ -12,7 +12,7 @@ use crate::{
     confwatch::TREE_NAME,
     dcdb::{replica::Replica, update::is_blank},
     dfsm::{App as _, Opening, Violation},
-    memdb::{Inode, Tree},
+    memdb::{Inode, Tree, TreeEntry},
     wire::{
         MemberId,
         index::{IndexEntry, MemdbIndex},
@@ -76,6 +76,12 @@ impl Candidacy {
         self.nonce = self.nonce.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let root = tree.root();
         let times = tree.entries().values().map(|entry| entry.mtime);
+        let is_upgrading = standing.lineage.term == 0
+            || self
+                .votes
+                .0
+                .keys()
+                .any(|node| !standing.lineage.nodes.contains(node));
         Claim {
             nonce: self.nonce,
             version: root.version,
@@ -90,8 +96,26 @@ impl Candidacy {
             lineage: standing.lineage.clone(),
             committed: Some(standing.known_committed(tree)),
             newest: Some(times.fold(root.mtime, u32::max)),
+            recent: Some(if is_upgrading {
+                recent_entries(tree)
+            } else {
+                Vec::new()
+            }),
         }
     }
+}
+
+/// See [`Claim::recent`].
+fn recent_entries(tree: &Tree) -> Vec<(u64, u32)> {
+    let mut entries: Vec<&TreeEntry> = tree.entries().values().map(|entry| &**entry).collect();
+    entries.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.version));
+    // Not the content: a file that has a length but no data is filled without a new version.
+    let sum = |entry: &TreeEntry| {
+        let ids = [entry.inode.0, entry.parent.0, entry.writer.into()].map(u64::to_le_bytes);
+        crc32fast::hash(&[ids.as_flattened(), &entry.name[..]].concat())
+    };
+    let newest = entries.into_iter().take(RECENT_MAX);
+    newest.map(|entry| (entry.version, sum(entry))).collect()
 }
 
 /// Whether two trees share no entry.

@@ -5,7 +5,10 @@
 //!
 //! Invariant: the result depends only on what the members have said, so all of them reach it.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::{Ordering, Reverse},
+    collections::BTreeMap,
+};
 
 use crate::{
     dcdb::update::is_blank,
@@ -15,6 +18,9 @@ use crate::{
         lineage::{Claim, OfflineKind, Trust},
     },
 };
+
+/// Most entries in [`Claim::recent`].
+pub(super) const RECENT_MAX: usize = 1024;
 
 /// What a member has said.
 #[derive(Clone, Debug)]
@@ -51,15 +57,82 @@ fn has_term(claim: &Claim) -> bool {
     is_known && lineage.term > 0 && !claim.is_blank
 }
 
-/// Whether a tree that has never been a majority's is older than another one, by the writers' clocks.
-fn predates(claim: &Claim, other: &Claim) -> bool {
-    let lineage = &claim.lineage;
-    let offline = lineage.offline.map(|it| it.kind);
-    let is_unknown = lineage.term == 0 && lineage.trust != Trust::Verified;
-    // An offline change says nothing about when the majority last wrote.
-    let is_earlier =
-        other.lineage.offline.is_none() && claim.newest.is_some_and(|it| it < other.mtime);
-    is_unknown && offline != Some(OfflineKind::Witnessed) && is_earlier
+/// Whether a tree without a term has a change in place of one that a majority has committed. It then
+/// left their common history before the upgrade, however high its version is.
+fn has_branched_off(claim: &Claim, majority: &Claim) -> bool {
+    let (Some(own), Some(theirs)) = (&claim.recent, &majority.recent) else {
+        return false;
+    };
+    let committed = majority.committed.unwrap_or(0);
+    let is_whole = (1..RECENT_MAX).contains(&theirs.len());
+    let theirs = BTreeMap::from_iter(theirs.iter().copied());
+    let listed = theirs
+        .keys()
+        .next()
+        .map_or(u64::MAX, |oldest| if is_whole { 0 } else { *oldest });
+    let differs = |(version, sum): &(u64, u32)| match theirs.get(version) {
+        Some(their_sum) => their_sum != sum,
+        // An uncommitted change may have replaced the entry.
+        None => committed == majority.version && *version >= listed,
+    };
+    own.iter()
+        .filter(|(version, _)| *version <= committed)
+        .any(differs)
+}
+
+/// Which members decide an election. All must reach the same result, so the oldest one sets the rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rules {
+    Current,
+    /// The first releases compare the writers' clocks, and take a stored change for an answered one.
+    FirstReleases,
+}
+
+/// Why a member must leave.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::dcdb) enum Foreign {
+    /// The members of another cluster have more votes here.
+    Outvoted,
+    /// They have as many.
+    Tied,
+}
+
+/// Orders the trees of one term; greater is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Tier {
+    /// Its offline changes are merged into another tree.
+    Merged,
+    Plain,
+    Forced,
+    Witnessed,
+}
+
+/// Orders trees whose terms cannot be compared; greater is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Strength {
+    condition: Condition,
+    /// The version up to which the changes count.
+    counted: u64,
+    rest: Rest,
+    version: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Condition {
+    Blank,
+    /// Repaired, or without the identity that its node had.
+    Doubtful,
+    Sound,
+}
+
+/// What follows the changes that count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rest {
+    /// Changes that must not overrule others.
+    Unanswered,
+    Nothing,
+    /// Changes that lead unless the others went on too.
+    Offline,
 }
 
 /// The members of a synchronization, in member order, and what they have said.
@@ -67,17 +140,19 @@ fn predates(claim: &Claim, other: &Claim) -> bool {
 pub(in crate::dcdb) struct Election {
     pub(in crate::dcdb) members: Vec<(MemberId, Candidate)>,
     pub(in crate::dcdb) votes: Votes,
+    rules: Rules,
 }
-
-/// Orders trees whose terms cannot be compared; greater is better.
-type Strength = (u8, u64, u8, u64, u32);
 
 impl Election {
     pub(in crate::dcdb) fn new(members: Vec<(MemberId, Candidate)>) -> Self {
         let mut election = Self {
             members,
             votes: Votes::default(),
+            rules: Rules::Current,
         };
+        if election.claims().any(|(_, claim)| claim.recent.is_none()) {
+            election.rules = Rules::FirstReleases;
+        }
         let newest = election
             .claims()
             .max_by_key(|(at, it)| (it.config_version, Reverse(*at)));
@@ -109,9 +184,8 @@ impl Election {
         states.rev().max_by_key(|it| (it.version, it.mtime))
     }
 
-    /// Whether a member must leave, because the members of another cluster have more votes here, or
-    /// as many. `Some(true)` in the second case.
-    pub(in crate::dcdb) fn is_foreign(&self, at: usize) -> Option<bool> {
+    /// Whether a member must leave, because it meets another cluster.
+    pub(in crate::dcdb) fn foreign(&self, at: usize) -> Option<Foreign> {
         let cluster_of = |claim: &Claim| {
             let is_known = claim.lineage.term > 0 && !claim.is_blank;
             is_known.then_some(claim.lineage.cluster)
@@ -127,7 +201,11 @@ impl Election {
         let others = self.claims().filter(|(_, claim)| claim.conf != mine.conf);
         let others = others.filter_map(|(_, claim)| cluster_of(claim));
         let strongest = others.filter(|other| *other != own).map(weight).max()?;
-        (strongest >= weight(own)).then(|| strongest == weight(own))
+        match strongest.cmp(&weight(own)) {
+            Ordering::Greater => Some(Foreign::Outvoted),
+            Ordering::Equal => Some(Foreign::Tied),
+            Ordering::Less => None,
+        }
     }
 
     /// Whether a majority has been with this member ever since it had the tree of a majority. No
@@ -164,70 +242,111 @@ impl Election {
     /// The member whose tree is presented; `None` if that of a legacy member is better.
     pub(in crate::dcdb) fn winner(&self) -> Option<usize> {
         let by_term = |&(at, claim): &(usize, &Claim)| {
-            let rank = (claim.lineage.term, self.tier(claim));
-            (rank, claim.version, claim.mtime, Reverse(at))
+            let rank = (claim.lineage.term, self.tier(claim), claim.version);
+            (rank, self.clock(claim), Reverse(at))
         };
         let live = self.claims().filter(|(_, claim)| self.is_live(claim));
         if let Some((at, _)) = live.max_by_key(by_term) {
             return Some(at);
         }
-        let latest = self
-            .claims()
-            .filter(|it| has_term(it.1))
-            .max_by_key(by_term);
-        let is_outdated = |claim| latest.is_some_and(|(_, latest)| predates(claim, latest));
-        let rest = self
-            .claims()
-            .filter(|it| !has_term(it.1) && !is_outdated(it.1));
-        let strength = |&(at, claim): &(usize, &Claim)| {
-            (self.strength(at, claim), has_term(claim), Reverse(at))
+        let with_term = self.claims().filter(|(_, claim)| has_term(claim));
+        let latest = with_term.max_by_key(by_term);
+        let competes = |claim: &Claim| {
+            !has_term(claim) && latest.is_none_or(|(_, latest)| !self.predates(claim, latest))
         };
-        let (at, claim) = rest.chain(latest).max_by_key(strength)?;
-        let legacy = self.best_legacy().map(|index| {
-            let is_blank = is_blank(index.version, index.entries.len().saturating_sub(1));
-            let class = if is_blank { 0 } else { 2 };
-            (class, index.version, 1, index.version, index.mtime)
-        });
-        (legacy <= Some(self.strength(at, claim))).then_some(at)
+        let by_strength = |&(at, claim): &(usize, &Claim)| {
+            (
+                self.strength(at, claim),
+                self.clock(claim),
+                has_term(claim),
+                Reverse(at),
+            )
+        };
+        let others = self.claims().filter(|(_, claim)| competes(claim));
+        let (at, claim) = others.chain(latest).max_by_key(by_strength)?;
+        // At equal versions, a legacy member goes by the time whatever is decided here.
+        let legacy = self
+            .best_legacy()
+            .map(|index| (legacy_strength(index), index.mtime));
+        (legacy <= Some((self.strength(at, claim), claim.mtime))).then_some(at)
     }
 
-    /// Orders the trees of one term. Offline changes lead if nothing that the others have answered
-    /// is missing below them; else they are merged.
-    fn tier(&self, claim: &Claim) -> u8 {
+    /// The time that breaks a tie.
+    fn clock(&self, claim: &Claim) -> Option<u32> {
+        (self.rules == Rules::FirstReleases).then_some(claim.mtime)
+    }
+
+    /// Whether a tree from before the upgrade loses to that of a majority, whatever its version.
+    fn predates(&self, claim: &Claim, majority: &Claim) -> bool {
+        let lineage = &claim.lineage;
+        let is_witnessed = lineage
+            .offline
+            .is_some_and(|it| it.kind == OfflineKind::Witnessed);
+        let is_unknown = lineage.term == 0 && lineage.trust != Trust::Verified && !is_witnessed;
+        let is_earlier = || match self.rules {
+            Rules::Current => has_branched_off(claim, majority),
+            Rules::FirstReleases => claim.newest.is_some_and(|time| time < majority.mtime),
+        };
+        is_unknown && majority.lineage.offline.is_none() && is_earlier()
+    }
+
+    /// Forced changes lead unless another member knows of a committed change that they lack.
+    fn tier(&self, claim: &Claim) -> Tier {
         let Some(offline) = claim.lineage.offline else {
-            return 1;
+            return Tier::Plain;
         };
         let is_ahead = |(_, other): (usize, &Claim)| {
+            let committed = other.committed.filter(|_| self.rules == Rules::Current);
+            let reached = other.answered.min(committed.unwrap_or(u64::MAX));
             let is_rival = other.lineage.term == claim.lineage.term;
-            is_rival && other.lineage.offline.is_none() && other.answered > offline.base
+            is_rival && other.lineage.offline.is_none() && reached > offline.base
         };
         match offline.kind {
-            OfflineKind::Witnessed => 3,
-            OfflineKind::Forced if !self.claims().any(is_ahead) => 2,
-            _ => 0,
+            OfflineKind::Witnessed => Tier::Witnessed,
+            OfflineKind::Forced if !self.claims().any(is_ahead) => Tier::Forced,
+            _ => Tier::Merged,
         }
     }
 
     fn strength(&self, at: usize, claim: &Claim) -> Strength {
         let is_repaired = matches!(claim.lineage.trust, Trust::Repaired { .. });
-        let class = match claim.is_blank {
-            true => 0,
-            false if is_repaired || self.has_lost_identity(at) => 1,
-            false => 2,
+        let condition = match claim.is_blank {
+            true => Condition::Blank,
+            false if is_repaired || self.has_lost_identity(at) => Condition::Doubtful,
+            false => Condition::Sound,
         };
-        // The version up to which the changes count, and what follows it: 0 for changes that must
-        // not overrule others, 1 for none, 2 for changes that lead unless the others went on too.
-        let (weight, rest) = match claim.lineage.offline {
+        let (counted, rest) = match claim.lineage.offline {
             Some(offline) => match offline.kind {
-                OfflineKind::Witnessed => (claim.version, 2),
-                OfflineKind::Forced => (offline.base, 2),
-                OfflineKind::Tentative | OfflineKind::Local => (offline.base, 0),
+                OfflineKind::Witnessed => (claim.version, Rest::Offline),
+                OfflineKind::Forced => (offline.base, Rest::Offline),
+                OfflineKind::Tentative | OfflineKind::Local => (offline.base, Rest::Unanswered),
             },
             // A majority may have committed changes that nobody has answered yet.
-            None if has_term(claim) => (claim.answered, 1),
-            None => (claim.answered, u8::from(claim.answered >= claim.version)),
+            None if has_term(claim) || claim.answered >= claim.version => {
+                (claim.answered, Rest::Nothing)
+            }
+            None => (claim.answered, Rest::Unanswered),
         };
-        (class, weight, rest, claim.version, claim.mtime)
+        Strength {
+            condition,
+            counted,
+            rest,
+            version: claim.version,
+        }
+    }
+}
+
+fn legacy_strength(index: &MemdbIndex) -> Strength {
+    let is_blank = is_blank(index.version, index.entries.len().saturating_sub(1));
+    Strength {
+        condition: if is_blank {
+            Condition::Blank
+        } else {
+            Condition::Sound
+        },
+        counted: index.version,
+        rest: Rest::Nothing,
+        version: index.version,
     }
 }
 
@@ -243,6 +362,8 @@ mod tests {
         Claim {
             version,
             answered: version,
+            committed: Some(version),
+            recent: Some(Vec::new()),
             votes: vec![(1, 1), (2, 1), (3, 1)],
             lineage: Lineage {
                 cluster: 7,
@@ -331,8 +452,43 @@ mod tests {
     }
 
     #[test]
-    fn version_without_term_counts_only_if_tree_is_as_recent() {
-        let majority = || with(claim(5, 20), |it| it.mtime = 7);
+    fn stored_change_overrules_forced_ones_only_if_it_is_known_to_be_committed() {
+        let forced = || offline(OfflineKind::Forced, 5, 20);
+        let restarted = with(claim(5, 21), |it| it.committed = Some(20));
+        assert_eq!(winner([restarted.clone(), forced()]), Some(1));
+        let first_release = with(restarted, |it| it.recent = None);
+        assert_eq!(winner([first_release, forced()]), Some(0));
+    }
+
+    #[test]
+    fn version_without_term_counts_unless_tree_has_branched_off() {
+        let upgraded = |entry| {
+            with(claim(0, 500), |it| {
+                (it.newest, it.lineage.trust) = (Some(1), Trust::Unverified { until: 0 });
+                it.recent = Some(vec![(500, 1), entry]);
+            })
+        };
+        let majority = |committed| {
+            with(claim(5, 20), |it| {
+                (it.mtime, it.committed) = (3600, Some(committed));
+                it.recent = Some(vec![(20, 1), (18, 1), (3, 1)]);
+            })
+        };
+        for (entry, committed, leader) in [
+            ((18, 1), 20, 0),
+            ((18, 2), 19, 1),
+            ((17, 1), 20, 1),
+            ((17, 1), 19, 0),
+            ((20, 2), 19, 0),
+        ] {
+            let found = winner([upgraded(entry), majority(committed)]);
+            assert_eq!(found, Some(leader), "{entry:?} {committed}");
+        }
+    }
+
+    #[test]
+    fn next_to_first_releases_version_without_term_counts_only_if_tree_is_as_recent() {
+        let majority = || with(claim(5, 20), |it| (it.mtime, it.recent) = (7, None));
         let upgraded = |mtime| {
             with(claim(0, 500), |it| {
                 (it.newest, it.lineage.trust) = (Some(mtime), Trust::Unverified { until: 0 });
@@ -340,7 +496,9 @@ mod tests {
         };
         assert_eq!(winner([upgraded(6), majority()]), Some(1));
         assert_eq!(winner([upgraded(7), majority()]), Some(0));
-        let forced = with(offline(OfflineKind::Forced, 5, 20), |it| it.mtime = 7);
+        let forced = with(offline(OfflineKind::Forced, 5, 20), |it| {
+            (it.mtime, it.recent) = (7, None)
+        });
         assert_eq!(winner([upgraded(6), forced]), Some(0));
         let downgraded = with(upgraded(6), |it| it.lineage.term = 5);
         assert_eq!(winner([downgraded, majority()]), Some(0));
@@ -357,11 +515,14 @@ mod tests {
     #[test]
     fn other_cluster_is_refused() {
         let other = || with(claim(50, 500), |it| (it.lineage.cluster, it.conf) = (8, 1));
-        let foreign = |election: Election| [0, 1, 2].map(|at| election.is_foreign(at));
+        let foreign = |election: Election| [0, 1, 2].map(|at| election.foreign(at));
         let three = election([other(), claim(5, 20), claim(5, 20)], None);
-        assert_eq!(foreign(three), [Some(false), None, None]);
+        assert_eq!(foreign(three), [Some(Foreign::Outvoted), None, None]);
         let two = election([other(), claim(5, 20)], None);
-        assert_eq!(foreign(two), [Some(true), Some(true), None]);
+        assert_eq!(
+            foreign(two),
+            [Some(Foreign::Tied), Some(Foreign::Tied), None]
+        );
         let reborn = with(other(), |it| it.conf = 0);
         assert_eq!(foreign(election([reborn, claim(5, 20)], None)), [None; 3]);
     }

@@ -329,7 +329,8 @@ fn member_that_knows_most_merges_for_those_with_same_tree() {
 /// A database from before the upgrade, with more changes than the majority has made since.
 #[test]
 fn higher_version_without_term_erases_nothing() {
-    for (mtime, stands, kept) in [(0, "a", &["x", "y", "z"][..]), (9, "x", &["a"])] {
+    // Whatever the clocks say.
+    for mtime in [0, 9] {
         let mut c = Cluster::new(3);
         c.mkdir(1, "base").wait(1);
         c.form(&[1], &[1]).form(&[2, 3], &[2, 3]).wait(1);
@@ -344,6 +345,9 @@ fn higher_version_without_term_erases_nothing() {
         c.form(&[2], &[2]).form(&[1, 3], &[1, 3]).wait(1);
         let mut found = conflicts(c.node(1).core.tree());
         found.sort();
-        assert!(c.node(1).shows(stands) && found == kept, "{found:?}");
+        assert!(
+            c.node(1).shows("a") && found == ["x", "y", "z"],
+            "{found:?}"
+        );
     }
 }
