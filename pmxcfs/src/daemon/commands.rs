@@ -246,7 +246,7 @@ pub enum ConflictAction {
         /// Resolve all conflicts
         #[arg(long, conflicts_with = "conflicts")]
         all: bool,
-        /// Skip the confirmation prompt before guests are deleted
+        /// Skip the confirmation prompt before guests are deleted or later edits replaced
         #[arg(long)]
         yes: bool,
         /// The mounted tree.

@@ -24,7 +24,10 @@ use crate::{
     clock,
     daemon::{ConflictAction, Side},
     memdb::{GuestPath, printable, split},
-    merge::record::{DATA_SUFFIX, DIR, Record, Version, is_id, is_part},
+    merge::{
+        companions::guests_of,
+        record::{DATA_SUFFIX, DIR, Record, Version, is_id, is_part},
+    },
     status::json::escape,
 };
 
@@ -170,7 +173,8 @@ pub(super) fn run(action: &ConflictAction, out: &mut dyn Write) -> Result<()> {
     }
 }
 
-/// The conflicts with these IDs, or at or below these paths; all if there are none.
+/// The conflicts with these IDs, or at or below these paths; all if there are none. A guest brings
+/// the conflicts that wait for it.
 fn select(mut conflicts: Vec<Conflict>, names: &[OsString]) -> Result<Vec<Conflict>> {
     let node = crate::address::node_name()?;
     let exists = |name: &[u8]| conflicts.iter().any(|conflict| conflict.matches(name));
@@ -186,7 +190,18 @@ fn select(mut conflicts: Vec<Conflict>, names: &[OsString]) -> Result<Vec<Confli
             );
         }
     }
-    conflicts.retain(|it| names.is_empty() || names.iter().any(|name| it.matches(name)));
+    let is_named = |it: &Conflict| names.is_empty() || names.iter().any(|name| it.matches(name));
+    let named = conflicts.iter().filter(|it| is_named(it));
+    let guests: BTreeSet<(u32, String)> = named
+        .filter_map(|it| it.record.as_ref().ok())
+        .filter_map(|record| Some((GuestPath::parse(&record.path)?.id, record.node.clone())))
+        .collect();
+    let goes_along = |record: &Record| {
+        let awaited = guests_of(record);
+        let is_taken = |guest: &u32| guests.contains(&(*guest, record.node.clone()));
+        !awaited.is_empty() && awaited.iter().all(is_taken)
+    };
+    conflicts.retain(|it| is_named(it) || it.record.as_ref().is_ok_and(goes_along));
     Ok(conflicts)
 }
 
@@ -207,6 +222,18 @@ fn prepare_offline(
         }
         let is_deleted = record.kept == Version::Absent && mount.at(&record.path).exists();
         deleted += usize::from(guest.is_some() && is_deleted);
+    }
+    let mut edited = 0;
+    for conflict in conflicts.iter() {
+        if let Some(warning) = conflict.edit_warning(mount)? {
+            text::write(&mut io::stderr(), &warning)?;
+            edited += 1;
+        }
+    }
+    if edited > 0 && !is_confirmed {
+        confirm(&format!(
+            "This discards the later changes of files: {edited}. Continue?"
+        ))?;
     }
     if deleted > 0 && !is_confirmed {
         confirm(&format!(
@@ -273,6 +300,27 @@ impl Conflict {
         self.id.as_bytes() == name || rest.is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
     }
 
+    /// A line that says so, if the cluster's side has changed since the conflict was listed, and would
+    /// be lost by taking the offline side.
+    fn edit_warning(&self, mount: &Mount<'_>) -> Result<Option<String>> {
+        let Ok(record) = &self.record else {
+            return Ok(None);
+        };
+        let place = mount.guest_elsewhere(&record.path)?;
+        let place = place.unwrap_or_else(|| record.path.to_vec());
+        let current = mount.read(&place)?;
+        let mtime = |path: &[u8]| mount.at(path).metadata().map(|file| file.mtime()).ok();
+        let is_edited = match &record.cluster {
+            Some(listed) => *listed != current.fingerprint(),
+            // Earlier versions have recorded nothing better than the times.
+            None => mtime(&place) > mtime(format!("{DIR}/{}", self.id).as_bytes()),
+        };
+        let is_lost = matches!(current, Version::File(_)) && current != record.kept;
+        let place = printable(&place);
+        Ok((is_edited && is_lost)
+            .then(|| format!("'{place}' was changed after its conflict arose\n")))
+    }
+
     fn row(&self) -> [String; 6] {
         let id = self.id.clone();
         match &self.record {
@@ -325,6 +373,7 @@ impl Conflict {
             out,
             "conflict {id}, {time} on {node}: {change} '{path}': {reason}"
         )?;
+        write!(out, "{}", self.edit_warning(mount)?.unwrap_or_default())?;
         let moved = match record.kept {
             Version::File(_) => mount.guest_elsewhere(&record.path)?,
             Version::Absent | Version::Directory => None,

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     fs,
     process::{Command, Output, Stdio},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use sha2::{Digest as _, Sha256};
@@ -160,6 +161,21 @@ fn dangerous_and_damaged_conflicts_are_guarded() {
     conflict(&daemon, "write", "corosync.conf", &conf(3, 5000));
     succeeds(&daemon, "conflicts take offline corosync.conf");
     assert_eq!(get(&daemon, "corosync.conf").unwrap(), conf(8, 5000));
+}
+
+#[test]
+fn edit_after_conflict_of_earlier_version_is_noticed_by_its_time() {
+    let daemon = start(&[("motd", "edited\n")]);
+    let id = conflict(&daemon, "write", "motd", "offline\n");
+    let description = fs::File::open(daemon.path("mnt/priv/conflicts").join(id)).unwrap();
+    let long_ago = UNIX_EPOCH + Duration::from_secs(9);
+    description.set_modified(long_ago).unwrap();
+    let warning = "'motd' was changed after its conflict arose";
+    assert!(succeeds(&daemon, "conflicts show motd").contains(warning));
+    fails(&daemon, "conflicts take offline motd", warning);
+    assert_eq!(get(&daemon, "motd").unwrap(), "edited\n");
+    succeeds(&daemon, "conflicts take offline motd --yes");
+    assert_eq!(get(&daemon, "motd").unwrap(), "offline\n");
 }
 
 /// Paths and contents of a mount, by way of its database.
