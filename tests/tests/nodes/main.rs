@@ -13,6 +13,7 @@ mod ending;
 mod failed_disk;
 mod faults;
 mod mixed;
+mod once;
 mod operations;
 mod recipes;
 mod replacement;

@@ -5,6 +5,7 @@ mod answers;
 mod disks;
 mod members;
 mod offline;
+mod returns;
 
 use super::*;
 use crate::{

@@ -1,0 +1,263 @@
+//! Recoveries after which a node must bring back only what is new.
+
+use std::path::Path;
+
+use super::{offline::conflicts, *};
+use crate::{
+    dcdb::lineage::ledger,
+    store::{Store, readable_ledger},
+    test_support::{apply_all, create, delete, new_file, stamp},
+};
+
+impl Cluster {
+    /// The daemons of `ids` meet, and are given quorum by hand.
+    fn force(&mut self, ids: &[u32]) -> &mut Self {
+        self.form(ids, ids).wait(0);
+        for node in self.nodes.iter_mut().filter(|it| ids.contains(&it.id)) {
+            let quorum = QuorumState {
+                is_quorate: true,
+                is_forced: true,
+                ring: ids.to_vec(),
+            };
+            node.core.handle_quorum(self.now, quorum);
+        }
+        self.wait(1);
+        self
+    }
+
+    fn make(&mut self, id: u32, ops: impl IntoIterator<Item = Op>) -> &mut Self {
+        for op in ops {
+            assert!(self.change(id, op).wait(1).contains("done"));
+        }
+        self
+    }
+
+    fn change_locally(&mut self, id: u32, ops: &[Op]) {
+        let session = self.now.steady;
+        self.restart(id, |tree, standing| {
+            standing.change_locally(session, tree);
+            apply_all(tree, stamp(0, 1), ops);
+        });
+    }
+
+    /// What the database of a node holds.
+    fn image(&mut self, id: u32) -> (Tree, Standing) {
+        let app = self.node(id).core.dfsm.app();
+        (app.tree().clone(), app.standing().clone())
+    }
+
+    fn put_back(&mut self, id: u32, image: &(Tree, Standing)) {
+        self.restart(id, |tree, standing| (*tree, *standing) = image.clone());
+    }
+
+    /// All nodes meet. Returns which of these paths they have, and their conflicts.
+    fn meet<const N: usize>(&mut self, paths: [&str; N]) -> ([bool; N], Vec<Bytes>) {
+        let all: Vec<u32> = self.nodes.iter().map(|node| node.id).collect();
+        self.form(&all, &all).wait(2);
+        let tree = self.node(1).core.tree();
+        (
+            paths.map(|path| tree.find(path.as_bytes()).is_some()),
+            conflicts(tree),
+        )
+    }
+}
+
+#[test]
+fn local_mode_leaves_forced_changes_as_they_are() {
+    let mut c = Cluster::new(2);
+    let guest = "nodes/n2/lxc/100.conf";
+    c.mkdir(1, "nodes")
+        .mkdir(1, "nodes/n2")
+        .mkdir(1, "nodes/n2/lxc")
+        .mkdir(1, "ha");
+    c.create(1, guest).create(1, "ha/manager_status").wait(1);
+    c.form(&[2], &[2])
+        .force(&[1])
+        .make(1, [delete(guest), delete("ha/manager_status")]);
+    c.change_locally(1, &[create("local")]);
+    c.force(&[1]);
+    assert!(c.node(1).shows("local") && !c.node(1).shows(guest));
+    assert_eq!(
+        c.meet([guest, "ha/manager_status", "local"]),
+        ([false, false, true], vec![])
+    );
+}
+
+#[test]
+fn local_changes_follow_forced_ones_into_a_later_majority() {
+    let mut c = Cluster::new(3);
+    c.create(1, "base").wait(1);
+    c.form(&[2, 3], &[2, 3])
+        .force(&[1])
+        .make(1, [create("a"), create("b")]);
+    c.make(2, [create("c")]).change_locally(1, &[delete("a")]);
+    assert_eq!(c.meet(["a", "b", "c"]), ([false, true, true], vec![]));
+}
+
+/// Node 2 is removed from the node list in local mode.
+#[test]
+fn node_that_becomes_a_majority_alone_has_no_local_changes_left() {
+    let mut c = Cluster::new(2);
+    c.create(1, "base").wait(1);
+    c.form(&[2], &[2]).force(&[1]).make(1, [create("forced")]);
+    c.change_locally(1, &[create("local")]);
+    let now = c.now;
+    c.node(1).core.handle_nodes(now, node_list(1));
+    c.force(&[1]).make(1, [create("later")]);
+    assert!(c.node(1).shows("local") && !c.image(1).1.has_local_changes());
+}
+
+#[test]
+fn change_that_nobody_acknowledged_overrules_no_forced_one() {
+    let mut c = Cluster::new(2);
+    c.create(1, "100").create(1, "101").wait(1);
+    let before = c.image(2);
+    c.node(2).disk = None;
+    let [_, write] = new_file("100", "unacknowledged");
+    assert!(!c.change(1, write).wait(0).contains("done"));
+    c.restart(1, |_, _| {});
+    c.put_back(2, &before);
+    let (from, to) = ("100".into(), "moved".into());
+    c.form(&[1], &[1])
+        .force(&[2])
+        .make(2, [Op::Rename { from, to }, delete("101")]);
+    assert_eq!(
+        c.meet(["100", "101", "moved"]),
+        ([false, false, true], vec!["100".into()])
+    );
+    assert_eq!(c.node(1).core.tree().file(b"moved"), Some(Bytes::new()));
+}
+
+#[test]
+fn image_from_before_the_merge_brings_nothing_back() {
+    for is_local in [true, false] {
+        let mut c = Cluster::new(3);
+        c.create(1, "base").wait(1);
+        c.form(&[2, 3], &[2, 3])
+            .form(&[1], &[1])
+            .make(2, [create("other")]);
+        if is_local {
+            c.change_locally(1, &new_file("token", "secret"));
+        } else {
+            c.force(&[1]).make(1, new_file("token", "secret"));
+        }
+        let image = c.image(1);
+        assert_eq!(c.meet(["token"]), ([true], vec![]));
+        c.make(2, [delete("token")]);
+        for _ in 0..2 {
+            c.form(&[2, 3], &[2, 3]).put_back(1, &image);
+            c.wait(1);
+            assert_eq!(c.meet(["token"]), ([false], vec![]));
+        }
+    }
+}
+
+#[test]
+fn second_member_of_a_forced_partition_brings_nothing_back() {
+    let mut c = Cluster::new(5);
+    c.create(1, "base").wait(1);
+    c.form(&[1, 2, 3], &[1, 2, 3])
+        .force(&[4, 5])
+        .make(4, [create("new")])
+        .make(1, [create("other")]);
+    c.form(&[5], &[5])
+        .form(&[1, 2, 3, 4], &[1, 2, 3, 4])
+        .wait(2);
+    c.make(1, [delete("new")]);
+    assert_eq!(c.meet(["new"]), ([false], vec![]));
+}
+
+#[test]
+fn two_nodes_in_turns_merge_without_conflicts() {
+    let mut c = Cluster::new(2);
+    c.create(1, "base").wait(1);
+    c.form(&[1], &[1]).form(&[2], &[2]).wait(1);
+    for turn in 0..200 {
+        let (id, path) = (1 + turn % 2, format!("file{turn}").into());
+        c.force(&[id])
+            .make(id, [Op::Create { path }])
+            .restart(id, |_, _| {});
+    }
+    assert_eq!(
+        c.meet(["file0", "file1", "file198", "file199"]),
+        ([true; 4], vec![])
+    );
+}
+
+/// The forced changes became the cluster's without a merge, so only the spans remember them.
+#[test]
+fn image_from_beyond_the_spans_brings_conflicts() {
+    for (sessions, listed) in [(100, 0), (520, 1)] {
+        let mut c = Cluster::new(2);
+        c.create(1, "base").wait(1);
+        c.form(&[2], &[2]).force(&[1]).make(1, [create("new")]);
+        let image = c.image(1);
+        c.meet([]);
+        c.make(2, [delete("new")]);
+        for session in 0..sessions {
+            c.form(&[1], &[1]).form(&[2], &[2]).wait(0);
+            let op = if session % 2 == 0 {
+                create("x")
+            } else {
+                delete("x")
+            };
+            c.form(&[1, 2], &[1, 2]).change(2, op).wait(0);
+        }
+        c.form(&[2], &[2]).put_back(1, &image);
+        c.wait(1);
+        let (shown, conflicts) = c.meet(["new"]);
+        assert_eq!((shown, conflicts.len()), ([false], listed));
+    }
+}
+
+/// Node 1, whose clock is ahead, was switched off while C daemons went on with its tree.
+#[test]
+fn clock_of_a_stale_node_does_not_elect_it() {
+    let mut c = Cluster::new(3);
+    c.form(&[3], &[3]).form(&[1, 2], &[1, 2]).wait(1);
+    c.make(1, [create("base"), create("other")]);
+    c.now.unix = 3600;
+    c.make(1, [create("token")]);
+    let (stale, _) = c.image(1);
+    c.restart(1, |_, standing| standing.lineage_mut().nodes = vec![1, 2]);
+    c.restart(3, |tree, standing| {
+        *tree = stale.clone();
+        apply_all(tree, stamp(3, 9), &[delete("token"), create("guest")]);
+        *standing = Ledger::load(tree.clone(), &[]).1;
+    });
+    c.form(&[2], &[2]).form(&[1, 3], &[1, 3]).wait(2);
+    assert!(c.node(1).shows("guest") && !c.node(1).shows("token"));
+}
+
+/// See `tests/vectors/config-db/README.md`.
+#[test]
+fn released_databases_merge_whole() {
+    let vectors = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/vectors/config-db");
+    let mut c = Cluster::new(4);
+    for id in 1..=4 {
+        let name = if id == 4 {
+            "returning.db"
+        } else {
+            "cluster.db"
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("config.db");
+        std::fs::copy(vectors.join(name), &path).unwrap();
+        let rows = readable_ledger(&path);
+        assert_eq!(ledger::unmerged(&rows).count() > 0, id == 4);
+        let tree = Store::open(dir.path(), 1).unwrap().tree;
+        *c.node(id) = Node::new(c.now, id, 4, tree, &rows);
+    }
+    let (shown, mut listed) = c.meet(["gone"]);
+    listed.sort();
+    assert!(shown == [false] && listed == ["both", "motd"], "{listed:?}");
+    let tree = c.node(1).core.tree();
+    for (path, text) in [
+        ("motd", "cluster\n"),
+        ("both", "cluster\n"),
+        ("nodes/n4/lxc/100.conf", "waiting\n"),
+        ("imported", "imported\n"),
+    ] {
+        assert_eq!(tree.file(path.as_bytes()), Some(text.into()), "{path}");
+    }
+}
