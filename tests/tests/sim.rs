@@ -120,6 +120,12 @@ fn offline_changes_are_merged_or_listed() {
     }
 }
 
+#[test]
+fn returning_nodes_bring_back_only_what_is_new() {
+    let counts = run_all(|at| Options::draw(2_000_000 + at).returning(), 150);
+    assert!(counts.undone > 150 && counts.offline > 150, "{counts:?}");
+}
+
 /// Returns the checker that first detects a defect.
 fn noticed(defect: Defect) -> Option<&'static str> {
     let history = |seed| {

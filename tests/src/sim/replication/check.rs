@@ -13,6 +13,7 @@
 //!
 //! - an acknowledged change is in the final tree or among its conflicts. If faults took it from a
 //!   disk, a copy in a backup is enough; if they took it from all, it is gone;
+//! - what was deleted or overwritten [never comes back](super::undone);
 //! - what `fsync` has acknowledged is on the disks of a majority;
 //! - synchronized members that processed the same messages have equal trees.
 
@@ -24,6 +25,7 @@ use pmxcfs::memdb::{Tree, TreeEntry};
 use super::{
     disk::{Disk, mentions},
     net::Node,
+    undone::Undone,
     workload::{JOURNAL, TRACED},
 };
 use crate::sim::report::Failure;
@@ -49,6 +51,8 @@ pub struct Counts {
     pub offline: u64,
     /// Histories that were strict to their end.
     pub strict: u64,
+    /// Deletions and overwrites that had to stand in the end.
+    pub undone: u64,
 }
 
 impl Counts {
@@ -63,6 +67,7 @@ impl Counts {
         self.leaves += other.leaves;
         self.offline += other.offline;
         self.strict += other.strict;
+        self.undone += other.undone;
     }
 }
 
@@ -97,6 +102,8 @@ pub struct Checker {
     pub counts: Counts,
     /// By node.
     pub nodes: Vec<Observed>,
+    /// What must not come back.
+    pub undone: Undone,
     /// Whether some members keep to the old protocol.
     has_legacy: bool,
     is_strict: bool,
@@ -183,6 +190,7 @@ impl Checker {
     /// `known`: how many of the traced changes the disk can still vouch for afterwards.
     fn erode_to(&mut self, node: Node, known: usize, fault: impl FnOnce(&Disk)) {
         self.relax();
+        self.undone.forget(node, self.nodes.len());
         let disk = &self.nodes[node].disk;
         let had: Vec<bool> = self.traced.iter().map(|it| disk.has(&it.token)).collect();
         fault(disk);
@@ -351,6 +359,7 @@ impl Checker {
             }
             self.counts.superseded += 1;
         }
+        self.counts.undone = self.undone.conclude(tree)?;
         self.counts.strict = self.is_strict.into();
         Ok(())
     }

@@ -154,6 +154,12 @@ impl Disk {
         state.unsynced.clear();
     }
 
+    /// The version of the stored tree.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.state().rows.root.version
+    }
+
     /// Silently loses one row.
     pub fn drop_row(&self) {
         self.state().rows.entries.pop_last();

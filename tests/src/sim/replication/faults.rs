@@ -150,7 +150,12 @@ impl World {
             Fault::LostDatabase => check.erode(node, |disk| disk.install(&Tree::new(), &[])),
             Fault::OldDatabase => check.restore_copy(node),
             Fault::Repair => check.erode(node, |disk| damage_and_repair(disk, rng)),
-            Fault::LocalMode => self.change_locally(node),
+            Fault::LocalMode => {
+                self.change_locally(node);
+                if self.env.options.undoes && self.env.rng.chance(500) {
+                    self.env.check.make_copy(node);
+                }
+            }
             _ => {}
         }
         let pause = match fault {
@@ -192,7 +197,9 @@ impl World {
         env.check.relax();
         for _ in 0..env.rng.between(1, 30) {
             let token = env.rng.chance(300).then(|| env.check.token());
+            let undoes = env.options.undoes && token.is_none() && env.rng.chance(300);
             let op = match &token {
+                None if undoes => env.check.undone.draw(&mut env.rng, &tree),
                 Some(token) => workload::traced_file(token),
                 None => workload::change(&mut env.rng, node, env.options.nodes),
             };
@@ -200,12 +207,16 @@ impl World {
                 writer: 0,
                 mtime: 1_700_000_000,
             };
-            let outcome = guard::checked(&tree, op).map(|op| tree.apply(&op, stamp));
+            let outcome = guard::checked(&tree, op.clone()).map(|op| tree.apply(&op, stamp));
             let Some(change) = outcome.ok().and_then(|outcome| outcome.change) else {
                 continue;
             };
             if storage.commit(&[change]).is_err() {
                 return;
+            }
+            if undoes {
+                env.trace.log(env.now_ms, node, format!("locally {op}"));
+                env.check.acknowledged_undoing(node, op, &[node], 0);
             }
             if let Some(token) = token {
                 env.trace.log(

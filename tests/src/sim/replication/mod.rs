@@ -15,6 +15,7 @@ pub mod net;
 pub mod node;
 pub mod options;
 pub mod trace;
+pub mod undone;
 pub mod workload;
 mod world;
 

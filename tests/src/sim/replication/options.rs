@@ -111,6 +111,10 @@ impl Fault {
     ];
 }
 
+/// From this seed on, half of the histories are [`Options::returning`]. Lower seeds are regression
+/// tests, and keep their histories.
+const FIRST_RETURNING: u64 = 6_000_000_000;
+
 /// The parameters of one history.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -144,6 +148,8 @@ pub struct Options {
     pub uneven_start: bool,
     /// Whether some nodes are not told that a member went away and came back.
     pub omits_changes: bool,
+    /// Whether clients undo what they see, and disks are copied rarely and after local mode.
+    pub undoes: bool,
     /// The deliberate defect and the node that has it.
     pub defect: Option<(Defect, usize)>,
 }
@@ -157,7 +163,7 @@ impl Options {
         let appetite = *rng.pick(&[0, 150, 300, 300, 600]);
         let faults = Fault::ALL.into_iter().filter(|_| rng.chance(appetite));
         let faults: Vec<Fault> = faults.collect();
-        Self {
+        let options = Self {
             seed,
             nodes,
             steps: rng.between(1000, 10_000),
@@ -173,7 +179,41 @@ impl Options {
             disk_weight: *rng.pick(&[30, 100, 200, 300]),
             uneven_start: rng.chance(200),
             omits_changes: rng.chance(200),
+            undoes: false,
             defect: None,
+        };
+        if seed >= FIRST_RETURNING && rng.chance(500) {
+            return options.returning();
+        }
+        options
+    }
+
+    /// Turns a history into one of small clusters whose nodes are changed while they are away, and
+    /// come back from old copies. One in twenty has hundreds of sessions.
+    #[must_use]
+    pub fn returning(self) -> Self {
+        let mut rng = Rng::new(self.seed ^ 0x7265_7475_726e_7321);
+        let mut faults = vec![Fault::Partition, Fault::ForcedQuorum];
+        let others = [
+            Fault::ForcedQuorum,
+            Fault::LocalMode,
+            Fault::OldDatabase,
+            Fault::Stopped,
+            Fault::CrashAll,
+            Fault::PowerLoss,
+            Fault::DieInRound,
+        ];
+        faults.extend(others.into_iter().filter(|_| rng.chance(600)));
+        Self {
+            nodes: *rng.pick(&[2, 2, 2, 3, 3, 5]),
+            steps: self.steps * if rng.chance(50) { 8 } else { 1 },
+            faults,
+            fault_gap: *rng.pick(&[100, 200, 400]),
+            status: false,
+            legacy: 0,
+            skew_secs: *rng.pick(&[0, 7200]),
+            undoes: true,
+            ..self
         }
     }
 

@@ -178,6 +178,10 @@ impl World {
                 .iter_mut()
                 .for_each(|node| node.is_skipped = false);
         }
+        let nodes = self.env.options.nodes;
+        if self.env.check.undone.is_spreading(nodes) && self.is_settled() {
+            self.env.check.undone.spread(nodes);
+        }
         match self.env.check.take_failure() {
             None => Ok(()),
             Some(failure) => Err(failure),
@@ -226,6 +230,7 @@ impl World {
         };
         daemon.store(&mut self.env);
         match self.env.rng.below(40) {
+            0 if self.env.options.undoes && self.env.rng.chance(700) => {}
             0 => self.env.check.make_copy(daemon.node),
             1 => daemon.disk.sync(),
             _ => {}

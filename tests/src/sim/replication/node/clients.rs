@@ -21,6 +21,8 @@ pub(super) struct Call {
     /// How many traced changes had been acknowledged when it began.
     pub(super) before: usize,
     pub(super) token: Option<Bytes>,
+    /// A change for the rule that nothing comes back.
+    pub(super) undoing: Option<Op>,
     /// For `fsync`: the tree that was published when it began.
     pub(super) synced: Option<Tree>,
 }
@@ -32,6 +34,7 @@ impl Daemon {
             client,
             before: env.check.traced(),
             token: None,
+            undoing: None,
             synced: None,
         };
         let generation = self.published.generation();
@@ -42,6 +45,10 @@ impl Daemon {
                 // Not waited for: the client asks again.
                 self.with_committer(env, |it, now| drop(it.request_unlock(now, &path)));
                 Request::Change(Op::Mtime { path, mtime: 0 }, generation)
+            }
+            Operation::Trace if env.options.undoes && env.rng.chance(800) => {
+                let op = env.check.undone.draw(&mut env.rng, &self.published);
+                Request::Change(call.undoing.insert(op).clone(), generation)
             }
             Operation::Trace => {
                 let token = call.token.insert(env.check.token());

@@ -134,10 +134,17 @@ impl Daemon {
                     );
                 }
                 env.check.acknowledged(self.node, call.before);
+                let members: Vec<_> = committer.members().map(node_of).collect();
+                if let Some(op) = call.undoing {
+                    env.trace
+                        .log(env.now_ms, self.node, format!("acknowledges {op}"));
+                    let version = self.published.root().version;
+                    env.check
+                        .acknowledged_undoing(self.node, op, &members, version);
+                }
                 if let Some(token) = token {
                     let text = format!("acknowledges {}", token.escape_ascii());
                     env.trace.log(env.now_ms, self.node, text);
-                    let members: Vec<_> = committer.members().map(node_of).collect();
                     env.check.acknowledged_token(self.node, token, &members);
                 }
             }
