@@ -160,6 +160,28 @@ impl Ledger {
                 (Action::Write(self.number), result)
             }
         };
+        self.record((side, item), saw, action, result)
+    }
+
+    /// Deletes every item of the cluster's tree.
+    pub(super) fn delete_all(&mut self, root: &Path) -> io::Result<()> {
+        for item in self.items.clone() {
+            if let Some(found) = self.find(root, item)? {
+                let result = fs::remove_file(root.join(&found.path));
+                self.record((Side::Cluster, item), Some(found), Action::Delete, result)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes a change unless it is known to have failed, and passes its result on.
+    fn record(
+        &mut self,
+        (side, item): (Side, Item),
+        saw: Option<Found>,
+        action: Action,
+        result: io::Result<()>,
+    ) -> io::Result<()> {
         let errno = result.as_ref().err().and_then(io::Error::raw_os_error);
         if matches!(errno, None | Some(libc::EBUSY)) {
             self.changes.push(Change {

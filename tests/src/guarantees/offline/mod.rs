@@ -30,15 +30,18 @@ pub(super) enum Kind {
     Import,
     /// Its database is set back to an earlier one.
     Snapshot,
+    /// It is set back to an image with offline changes that the cluster has since merged and undone.
+    OldImage,
 }
 
-pub(super) const KINDS: [(Kind, &str); 6] = [
+pub(super) const KINDS: [(Kind, &str); 7] = [
     (Kind::LocalMode, "local-mode"),
     (Kind::ForcedQuorum, "forced-quorum"),
     (Kind::LastDaemon, "last-daemon"),
     (Kind::Repair, "repair"),
     (Kind::Import, "import"),
     (Kind::Snapshot, "snapshot"),
+    (Kind::OldImage, "old-image"),
 ];
 
 /// Most changes of a side in one turn.
@@ -117,6 +120,7 @@ impl Round<'_> {
             Kind::Repair => self.repair(),
             Kind::Import => self.import(),
             Kind::Snapshot => self.snapshot(),
+            Kind::OldImage => self.old_image(),
         }
     }
 
@@ -251,6 +255,21 @@ impl Round<'_> {
             true => self.local_mode(),
             false => Ok(()),
         }
+    }
+
+    fn old_image(&mut self) -> Result<()> {
+        self.stop(self.away)?;
+        self.local_mode()?;
+        self.sh("rm -rf /run/old; mkdir /run/old; cp config.db* /run/old")?;
+        self.come_back()?;
+        let id = self.others[0];
+        self.journal.push(format!("all is deleted on n{id}"));
+        let root = self.nodes.cluster.path(id, "");
+        eventually_ok(SYNC_DEADLINE, "the deletions", || {
+            Ok(self.ledger.delete_all(&root)?)
+        })?;
+        self.stop(self.away)?;
+        self.sh("rm config.db*; cp /run/old/* .")
     }
 
     /// Starts what is stopped. The node may be killed while it merges.
