@@ -1,0 +1,124 @@
+#!/bin/sh
+# Tests the mount on Debian's kernels in an emulated machine, and cuts its power. Requires root.
+#
+# tests/kernels.sh [--kernel VERSION] [--part PART] [-- ARGUMENTS]
+#   --kernel VERSION  only this one; default: 6.1 and 6.12, which Debian 12 has
+#   --part PART       only 'mount' (tests of the mount and of full disks), 'guarantees' or 'power'
+#   ARGUMENTS         for the test programs of 'mount', such as '--skip NAME'
+#
+# KERNELS_DIR  directory of the kernels, which are kept, and of the logs; default /var/tmp/pmxcfs-kernels
+#
+# The machine has no network card, and sees this one's files read-only.
+set -eu
+cd "$(dirname "$0")/.."
+. tests/setup.sh
+dir=${KERNELS_DIR:-/var/tmp/pmxcfs-kernels}
+
+kernels="6.1 6.12" parts="mount guarantees power" formats="ext4 xfs btrfs"
+while [ $# -gt 0 ]; do
+    case "$1 ${2:-}" in
+        "--kernel "?*) kernels=$2 ;;
+        "--part mount" | "--part guarantees" | "--part power") parts=$2 ;;
+        "-- "*) shift; break ;;
+        *) sed -n '2,/^set/s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;
+    esac
+    shift 2
+done
+arguments=$*
+
+install_missing tests
+missing=""
+need_package qemu-system-x86_64 qemu-system-x86
+need_package /usr/share/doc/busybox-static busybox-static
+need_package depmod kmod
+install_packages
+
+# Copies, so that a build meanwhile does not change them under the machine.
+mkdir -p "$dir/bin"
+cargo build --locked --workspace --bins --test 'mount_*' --test crash \
+    --message-format json-render-diagnostics >"$dir/build"
+jq --raw-output 'select(.executable) | "\(.target.name) \(.executable)"' "$dir/build" |
+    grep -E '^(mount_[a-z]*|crash|pmxcfs|corosync-lite|guarantees) ' |
+    while read -r name program; do strip -o "$dir/bin/$name" "$program"; done
+
+# Unpacks the newest package of kernel $1, and makes the file system that it starts with.
+prepare() {
+    release=$(apt-cache pkgnames "linux-image-$1." | grep -E '[0-9]-amd64$' | sort --version-sort | tail -n 1)
+    release=${release#linux-image-}
+    if [ -z "$release" ]; then
+        echo "apt has no Linux $1: run 'apt-get update', or choose another with --kernel" >&2
+        exit 1
+    fi
+    root=$dir/$release
+    if [ ! -d "$root" ]; then
+        (cd "$dir" && apt-get download "linux-image-$release")
+        dpkg-deb --extract "$dir/linux-image-${release}_"*.deb "$root.new"
+        [ -e "$root.new/lib" ] || ln -s usr/lib "$root.new/lib"
+        depmod --basedir "$root.new" "$release"
+        mv "$root.new" "$root"
+        rm "$dir/linux-image-${release}_"*.deb
+    fi
+    rm -rf "$root/start"
+    mkdir "$root/start"
+    cp /bin/busybox tests/kernels/init "$root/start"
+    modprobe --dirname "$root" --set-version "$release" --show-depends --all virtio_pci 9pnet_virtio 9p overlay |
+        awk '$1 == "insmod" && !seen[$2]++ { printf "%02d %s\n", ++count, $2 }' |
+        while read -r order module; do xzcat --force "$module" >"$root/start/$order.ko"; done
+    (cd "$root/start" && find . | cpio --quiet --create --format newc) >"$root/initrd"
+}
+
+# Boots, runs tests/kernels/guest.sh with these arguments, and cuts the power when that has its verdict.
+boot() {
+    log=$root/$(echo "$1 ${2:-}" | tr -cd a-z).log
+    echo "--- Linux $release: $* ($log)"
+    echo "cd '$PWD' && exec tests/kernels/guest.sh '$dir' $*" >"$root/job"
+    : >"$log"
+    # shellcheck disable=SC2086 # several options
+    qemu-system-x86_64 -nodefaults -nic none -display none -no-reboot -accel tcg -cpu max -smp 2 -m 4G \
+        -serial "file:$log" -kernel "$root/boot/vmlinuz-$release" -initrd "$root/initrd" \
+        -append "console=ttyS0 quiet panic=-1 mitigations=off kernel_root=$root" \
+        -virtfs local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap $drives &
+    machine=$!
+    tail -n +1 --pid "$machine" --follow "$log" | {
+        grep -aqE '^verdict: ' || :
+        kill -KILL "$machine" 2>/dev/null || :
+    }
+    wait "$machine" 2>/dev/null || :
+    machine=""
+    grep -aE '^(test result|checked|verdict)' "$log" || :
+    grep -aq '^verdict: passed' "$log" || failed="$failed $log"
+}
+
+# Each boot checks what the one before was told is durable.
+cut_power() {
+    for format in $formats; do
+        rm -f "$root/$format.img"
+        truncate --size 512M "$root/$format.img"
+        drives="$drives -drive file=$root/$format.img,format=raw,if=virtio"
+    done
+    : >"$root/promised"
+    for step in busy idle check; do
+        boot power "$step" "$formats"
+        tr -d '\r' <"$log" | grep -aE '^durable [a-z0-9]+ [0-9]+ \.$' >"$root/promised" || :
+    done
+}
+
+machine="" failed=""
+trap '[ -z "$machine" ] || kill -KILL "$machine"' EXIT
+trap 'exit 1' HUP INT TERM
+for kernel in $kernels; do
+    prepare "$kernel"
+    for part in $parts; do
+        drives=""
+        case $part in
+            mount) boot mount "" "$arguments" ;;
+            guarantees) boot guarantees ;;
+            power) cut_power ;;
+        esac
+    done
+done
+if [ -n "$failed" ]; then
+    echo "failed; see:$failed" >&2
+    exit 1
+fi
+echo "all passed"
