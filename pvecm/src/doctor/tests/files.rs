@@ -1,6 +1,7 @@
 //! Tests of the checks of files.
 
 use super::*;
+use crate::host::pve::Cluster;
 
 /// Edits both copies of the configuration.
 fn both(from: &'static str, to: &'static str) -> impl FnOnce(&mut Facts) {
@@ -34,7 +35,15 @@ fn configuration_drift_is_found() {
     found.assert_one("FAIL configuration ... its text is not that of");
     let found = after(|facts| facts.local_conf = Text::Absent);
     found.assert_one("FAIL configuration /etc/corosync/corosync.conf: not found");
-    let found = after(|facts| files(facts).conf = Text::Absent);
+    let found = after(|facts| {
+        files(facts).conf = Text::Absent;
+        files(facts).members.as_mut().unwrap().cluster = Some(Cluster {
+            name: "lab".to_owned(),
+            version: 4,
+            nodes: 3,
+            quorate: 1,
+        });
+    });
     found.0[0].assert_contains("if this node has left the cluster");
     found.0[0].assert_contains("if not: 'cp ");
     let found = after(|facts| {
