@@ -99,6 +99,7 @@ install_missing() {
         need_package mkfs.xfs xfsprogs
         need_package mkfs.btrfs btrfs-progs
         need_package rsync rsync
+        need_package faketime faketime
         need_package corosync-qdevice corosync-qdevice
         need_package corosync-qnetd corosync-qnetd
         need_package pacemakerd pacemaker
@@ -122,6 +123,7 @@ install_missing() {
         need_package npm npm
         # Programs that write files to the mount.
         need_package augtool augeas-tools
+        need_package bsdtar libarchive-tools
         need_package bzip2 bzip2
         need_package cpio cpio
         need_package crudini crudini

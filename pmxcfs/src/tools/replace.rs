@@ -41,6 +41,14 @@ pub(super) fn run(args: &Replace, out: &mut dyn Write) -> Result<()> {
             printable(path)
         );
     }
+    if content.source.is_root_guessed && path.is_empty() {
+        bail!(
+            "{}: cannot tell which of its directories is /etc/pve, since none has 'nodes' or \
+             'storage.cfg'; 'pmxcfs ls -r' shows how it is read; name the PATH to replace, or pack the \
+             files as 'etc/pve'",
+            failed()
+        );
+    }
     let is_checked = |file: &[u8]| !args.any_mode && inside(file, path).is_some();
     content.check_modes(is_checked).with_context(failed)?;
     let scope = Scope {

@@ -21,6 +21,16 @@ use crate::{
 
 pub(super) type Files = BTreeMap<Vec<u8>, Version>;
 
+/// Without these, nodes do not trust each other and nobody can log in.
+const KEYS: [&[u8]; 6] = [
+    b"authkey.pub",
+    b"priv/authkey.key",
+    b"priv/authorized_keys",
+    b"priv/pve-root-ca.key",
+    b"pve-root-ca.pem",
+    b"pve-www.key",
+];
+
 /// What may be changed.
 pub(super) struct Scope<'a> {
     /// A file or directory; empty for the whole tree.
@@ -42,6 +52,10 @@ pub(super) struct Plan {
     changes: Vec<Change>,
     /// What stays different, one line each.
     pub(super) notes: Vec<String>,
+    /// Whether something stays because it is unknown what it should be.
+    pub(super) is_partial: bool,
+    /// Deletions that the cluster may not survive, one line each.
+    warnings: Vec<String>,
 }
 
 /// Whether a path is left as it is, on either side.
@@ -129,6 +143,7 @@ impl Plan {
         };
         let extra: Vec<_> = current.keys().filter(is_extra).collect();
         if scope.deletes {
+            plan.warn(&extra, guests.len());
             for path in extra {
                 plan.add(
                     path,
@@ -157,6 +172,21 @@ impl Plan {
         plan.changes
             .sort_by_cached_key(|it| order(&it.path, &it.wanted));
         Ok(plan)
+    }
+
+    fn warn(&mut self, deleted: &[&Vec<u8>], all_guests: usize) {
+        let keys = deleted.iter().filter(|path| KEYS.contains(&&path[..]));
+        let keys: Vec<_> = keys.map(|path| printable(path)).collect();
+        if !keys.is_empty() {
+            let keys = keys.join(", ");
+            self.warnings
+                .push(format!("warning: this deletes the cluster's keys: {keys}"));
+        }
+        let guests = deleted.iter().filter_map(|it| GuestPath::parse(it)).count();
+        if 2 * guests > all_guests {
+            let text = format!("warning: this deletes {guests} of the {all_guests} guests");
+            self.warnings.push(text);
+        }
     }
 
     fn add(&mut self, path: &[u8], wanted: &Version, line: String) {
@@ -196,10 +226,13 @@ impl Plan {
     /// Prints the changes. Returns whether there are any to make.
     pub(super) fn show(&self, is_dry: bool, out: &mut dyn Write) -> Result<bool> {
         let lines = self.changes.iter().map(|it| &it.line).chain(&self.notes);
+        let lines = lines.chain(&self.warnings);
         let text: String = lines.flat_map(|line| [line, "\n"]).collect();
         // A closed pipe must not look like success if there is work to do.
         let printed = out.write_all(text.as_bytes()).and_then(|()| out.flush());
-        if self.changes.is_empty() {
+        if self.changes.is_empty() && self.is_partial {
+            writeln!(out, "nothing was changed")?;
+        } else if self.changes.is_empty() {
             writeln!(out, "nothing to change")?;
         } else if is_dry {
             writeln!(out, "changes: {}; none was made", self.len())?;

@@ -5,6 +5,7 @@
     reason = "helpers of tests fail the test as tests do"
 )]
 
+mod archives;
 mod backups;
 #[path = "../common/mod.rs"]
 mod common;

@@ -7,6 +7,7 @@
 
 mod acknowledged;
 mod age_of_locks;
+mod archives;
 mod conf;
 mod disk;
 mod ending;

@@ -6,7 +6,10 @@ use std::{
     sync::Arc,
 };
 
-use super::members::{Body, Member, Members, invalid};
+use super::{
+    members::{Body, Member, Members},
+    stream::invalid,
+};
 use crate::{
     memdb::{
         Content, Inode, MAX_FILE_SIZE, Name, Root, Tree, TreeEntry, VIRTUAL_NAMES, components,
@@ -26,6 +29,8 @@ const OF_TREE: [&[u8]; 6] = [
     b"storage.cfg",
     b"user.cfg",
 ];
+/// Those that the directory of a node has too.
+const OF_NODE: [&[u8]; 2] = [b"priv", b"qemu-server"];
 /// As in the mount.
 const NAME_MAX: usize = 1024;
 
@@ -37,6 +42,7 @@ pub(super) enum Layout {
 }
 
 pub(super) fn layout(members: &Members) -> io::Result<Layout> {
+    let members = &without_litter(members);
     let mounts = directories(members, |_, name| OF_MOUNT.contains(&name));
     let trees = directories(members, |_, name| OF_TREE.contains(&name));
     if mounts.contains(&b""[..]) || trees.contains(&b""[..]) {
@@ -45,10 +51,10 @@ pub(super) fn layout(members: &Members) -> io::Result<Layout> {
     let is_at_top = |path: &Vec<u8>| !path.is_empty() && !path.contains(&b'/') && path != b"pve";
     let is_export =
         members.values().all(|member| member.has_group_of_mount) && members.keys().any(is_at_top);
-    if is_export && mounts.is_empty() {
+    let copies = copies(members);
+    if is_export && mounts.is_empty() && copies.is_empty() {
         return Ok(Layout::Tree(Vec::new()));
     }
-    let is_usual = |dir: &[u8]| dir == b"etc/pve" || dir.ends_with(b"/etc/pve");
     let holds_all = |dir: &[u8]| {
         let is_on_way = |path: &Vec<u8>| inside(path, dir).or(inside(dir, path)).is_some();
         members.keys().all(is_on_way)
@@ -58,6 +64,9 @@ pub(super) fn layout(members: &Members) -> io::Result<Layout> {
     let top = trees.iter().min_by_key(|dir| dir.len()).copied();
     roots.extend(trees.iter().filter(|dir| split(dir).1 == b"pve"));
     roots.extend(top.filter(|dir| holds_all(dir)));
+    if roots.is_empty() {
+        roots = copies;
+    }
     let root = outermost(roots, "copies of /etc/pve")?;
     let databases = members.keys().map(|path| split(path));
     let databases = databases.filter(|(_, name)| *name == DB_FILE.as_bytes());
@@ -72,6 +81,41 @@ pub(super) fn layout(members: &Members) -> io::Result<Layout> {
             None => Layout::Tree(Vec::new()),
         },
     })
+}
+
+/// Whether the content of a directory shows that it is a copy of `/etc/pve`, and not of a part of it.
+pub(super) fn is_whole_tree(members: &Members, root: &[u8]) -> bool {
+    let members = &without_litter(members);
+    let is_telling = |name: &[u8]| {
+        OF_MOUNT.contains(&name) || OF_TREE.contains(&name) && !OF_NODE.contains(&name)
+    };
+    // An export has no member for the root, and no links.
+    let is_export = members.values().all(|member| member.has_group_of_mount)
+        && root.is_empty()
+        && !members.contains_key(root)
+        && directories(members, |_, name| name == b"qemu-server").is_empty();
+    is_usual(root) || is_export || directories(members, |_, name| is_telling(name)).contains(root)
+}
+
+fn is_usual(dir: &[u8]) -> bool {
+    dir == b"etc/pve" || dir.ends_with(b"/etc/pve")
+}
+
+/// The directories that have `nodes`, and another of the usual names.
+fn copies(members: &Members) -> BTreeSet<&[u8]> {
+    let others = directories(members, |_, name| {
+        name != b"nodes" && OF_TREE.contains(&name)
+    });
+    &directories(members, |_, name| name == b"nodes") & &others
+}
+
+/// What macOS adds to an archive does not show where its root is.
+fn without_litter(members: &Members) -> Members {
+    let is_litter =
+        |name: &[u8]| name.starts_with(b"._") || matches!(name, b"__MACOSX" | b".DS_Store");
+    let mut members = members.clone();
+    members.retain(|path, _| !components(path).any(is_litter));
+    members
 }
 
 /// The directories for which, with the name of one of their entries, `is_wanted` holds.

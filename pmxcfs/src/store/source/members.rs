@@ -1,7 +1,7 @@
 //! Reads the members of a tar archive, and notices if some are missing.
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     collections::BTreeMap,
     io::{self, Read},
     path::{Path, PathBuf},
@@ -10,7 +10,10 @@ use std::{
 use bytes::Bytes;
 use tar::{Archive, Entry, EntryType};
 
-use super::stream::{Stream, UNPACKED_MAX};
+use super::{
+    pax::{Extended, number},
+    stream::{Stream, UNPACKED_MAX, has_data, invalid},
+};
 use crate::{
     memdb::{MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, components, printable, split},
     store::{error::too_large, files::write_new},
@@ -24,6 +27,10 @@ const MEMBERS_MAX: u64 = 3 * MAX_ENTRIES;
 const HEADERS_MAX: u64 = 8 << 20;
 /// Type of a directory in an archive made with `tar -g`. Its content lists its entries.
 const LISTED_DIRECTORY: EntryType = EntryType::__Nonexhaustive(b'D');
+/// The rest of a file whose start is in another volume.
+const CONTINUED: EntryType = EntryType::__Nonexhaustive(b'M');
+/// An extended header of Solaris, which the library takes for a file.
+const OLD_EXTENDED: EntryType = EntryType::__Nonexhaustive(b'X');
 const VOLUME_LABEL: EntryType = EntryType::__Nonexhaustive(b'V');
 
 /// Files of a database that are needed to read it.
@@ -56,10 +63,11 @@ pub(super) struct Member {
 
 pub(super) type Members = BTreeMap<Vec<u8>, Member>;
 
-/// Counts what the library reads.
+/// Keeps the headers that the library reads.
 struct Watched<'a> {
     stream: Stream,
-    allowed: &'a Cell<u64>,
+    is_in_member: &'a Cell<bool>,
+    headers: &'a RefCell<Vec<u8>>,
     is_at_end: bool,
 }
 
@@ -67,16 +75,24 @@ impl Read for Watched<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.stream.read(buffer)?;
         self.is_at_end |= read == 0 && !buffer.is_empty();
-        let left = self.allowed.get().checked_sub(read as u64);
-        self.allowed
-            .set(left.ok_or_else(|| too_large("a header has", HEADERS_MAX))?);
+        let mut headers = self.headers.borrow_mut();
+        if !self.is_in_member.get() {
+            headers.extend(&buffer[..read]);
+        }
+        if headers.len() as u64 > HEADERS_MAX {
+            return Err(too_large("a header has", HEADERS_MAX));
+        }
         Ok(read)
     }
 }
 
-struct Reader<'a> {
-    members: Members,
+/// The members of any archive, within the limits.
+pub(super) struct Collector<'a> {
+    pub(super) members: Members,
+    pub(super) count: u64,
     memory: u64,
+    /// Bytes of sparse files.
+    holes: u64,
     /// Files that an incremental archive lists, but does not contain.
     unchanged: usize,
     scratch: &'a mut dyn FnMut() -> io::Result<PathBuf>,
@@ -88,34 +104,25 @@ pub(super) fn read(
     stream: Stream,
     scratch: &mut dyn FnMut() -> io::Result<PathBuf>,
 ) -> io::Result<(Members, Option<String>)> {
-    let allowed = Cell::new(HEADERS_MAX);
+    let (is_in_member, headers) = (Cell::new(false), RefCell::default());
     let mut archive = Archive::new(Watched {
         stream,
-        allowed: &allowed,
+        is_in_member: &is_in_member,
+        headers: &headers,
         is_at_end: false,
     });
-    let mut reader = Reader {
-        members: Members::new(),
-        memory: 0,
-        unchanged: 0,
-        scratch,
-    };
-    let read = (0..)
-        .zip(archive.entries()?)
-        .try_for_each(|(number, entry)| {
-            let mut entry = entry?;
-            if number >= MEMBERS_MAX || entry.size() > UNPACKED_MAX {
-                return Err(match number {
-                    MEMBERS_MAX => invalid(format!("it has more than {MEMBERS_MAX} members")),
-                    _ => too_large("it holds", UNPACKED_MAX),
-                });
-            }
-            allowed.set(u64::MAX);
-            reader.add(&mut entry, number)?;
-            io::copy(&mut entry, &mut io::sink())?;
-            allowed.set(HEADERS_MAX);
-            Ok(())
-        });
+    let mut reader = Collector::new(scratch);
+    let read = archive.entries()?.try_for_each(|entry| {
+        let mut entry = entry?;
+        if entry.size() > UNPACKED_MAX {
+            return Err(too_large("it holds", UNPACKED_MAX));
+        }
+        is_in_member.set(true);
+        reader.add(&mut entry, &Extended::in_front(&headers.take())?)?;
+        io::copy(&mut entry, &mut io::sink())?;
+        is_in_member.set(false);
+        Ok(())
+    });
     let mut rest = archive.into_inner();
     if rest.is_at_end {
         let damage = "the archive is cut short".to_owned();
@@ -133,38 +140,85 @@ pub(super) fn read(
     Ok((reader.members, damage))
 }
 
-/// Reads a stream to its end; whether there is more than zeros.
-fn has_data(stream: &mut Stream) -> io::Result<bool> {
-    let (mut buffer, zeros, mut found) = (vec![0; 1 << 16], vec![0; 1 << 16], false);
-    loop {
-        match stream.read(&mut buffer)? {
-            0 => return Ok(found),
-            read => found |= buffer[..read] != zeros[..read],
+/// Refuses a member that GNU tar would read differently. Returns whether it is a file or directory at all.
+fn check(entry: &mut Entry<'_, impl Read>, extended: &Extended) -> io::Result<bool> {
+    const VOLUME: &str = "it is a later volume of an archive; unpack all volumes with 'tar -M'";
+    let refuse = |what: &str| Err(invalid(what.to_owned()));
+    let size = extended
+        .get("size")
+        .map(|size| number(size).map(|it| it as u64));
+    match entry.header().entry_type() {
+        VOLUME_LABEL => Ok(false),
+        CONTINUED => refuse(VOLUME),
+        OLD_EXTENDED => refuse("it has extended headers of Solaris; pack it again with GNU tar"),
+        EntryType::XGlobalHeader => {
+            let mut text = Vec::new();
+            entry.take(HEADERS_MAX).read_to_end(&mut text)?;
+            let global = Extended::parse(&text)?;
+            if global.get("GNU.volume.filename").is_some() {
+                refuse(VOLUME)
+            } else if ["path", "linkpath", "size"].map(|it| global.get(it)) != [None; 3] {
+                refuse("a global header sets the name or size of all members")
+            } else {
+                Ok(false)
+            }
         }
+        EntryType::Directory | EntryType::Link if entry.size() > 0 => {
+            refuse("a directory or hard link has data, which programs read differently")
+        }
+        _ if size.is_some_and(|size| size != Some(entry.size())) => {
+            refuse("the headers of a member disagree on its size")
+        }
+        _ => Ok(true),
     }
 }
 
-impl Reader<'_> {
-    fn add(&mut self, entry: &mut Entry<'_, impl Read>, number: u64) -> io::Result<()> {
-        let kind = entry.header().entry_type();
-        if matches!(kind, EntryType::XGlobalHeader | VOLUME_LABEL) {
-            return Ok(());
+impl<'a> Collector<'a> {
+    pub(super) fn new(scratch: &'a mut dyn FnMut() -> io::Result<PathBuf>) -> Self {
+        Self {
+            members: Members::new(),
+            count: 0,
+            memory: 0,
+            holes: 0,
+            unchanged: 0,
+            scratch,
         }
-        let path = plain(&entry.path_bytes())?;
-        let target = entry.link_name_bytes().unwrap_or_default().into_owned();
+    }
+
+    /// Counts a member, with the target of its link.
+    pub(super) fn begin(&mut self, path: &[u8], target: &[u8]) -> io::Result<()> {
+        self.count += 1;
+        if self.count > MEMBERS_MAX {
+            return Err(invalid(format!("it has more than {MEMBERS_MAX} members")));
+        }
         // Each directory on the way may get an entry of its own.
-        self.reserve(((path.len() + target.len()) * components(&path).count().div_ceil(8)) as u64)?;
-        let body = match kind {
+        self.reserve(((path.len() + target.len()) * components(path).count().div_ceil(8)) as u64)
+    }
+
+    fn add(&mut self, entry: &mut Entry<'_, impl Read>, extended: &Extended) -> io::Result<()> {
+        if !check(entry, extended)? {
+            return self.begin(&[], &[]);
+        }
+        let name = extended
+            .path()
+            .map_or_else(|| entry.path_bytes().into_owned(), Vec::from);
+        let path = plain(&name)?;
+        let target = entry.link_name_bytes().unwrap_or_default();
+        let target = extended.get("linkpath").unwrap_or(&target).to_vec();
+        self.begin(&path, &target)?;
+        self.note_unchanged(extended.get("GNU.dumpdir").unwrap_or_default());
+        let body = match entry.header().entry_type() {
             EntryType::Directory => Body::Directory,
             LISTED_DIRECTORY => {
                 let mut list = Vec::new();
                 entry.take(HEADERS_MAX).read_to_end(&mut list)?;
-                let names = list.split(|byte| *byte == 0);
-                self.unchanged += names.filter(|name| name.starts_with(b"N")).count();
+                self.note_unchanged(&list);
                 Body::Directory
             }
+            // The oldest format has no type for them.
+            EntryType::Regular | EntryType::Continuous if name.ends_with(b"/") => Body::Directory,
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-                self.file(entry, &path, number)?
+                self.member_file(entry, extended, &path)?
             }
             EntryType::Link => {
                 let first = self.members.get(&plain(&target)?);
@@ -184,13 +238,37 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn file(
+    fn note_unchanged(&mut self, list: &[u8]) {
+        let names = list.split(|byte| *byte == 0);
+        self.unchanged += names.filter(|name| name.starts_with(b"N")).count();
+    }
+
+    fn member_file(
         &mut self,
         entry: &mut Entry<'_, impl Read>,
+        extended: &Extended,
         path: &[u8],
-        number: u64,
     ) -> io::Result<Body> {
-        let size = entry.size();
+        match (extended.sparse_size()?, entry.size()) {
+            (None, size) => self.file(entry, size, path),
+            (Some(size), _) if size as u64 > MEMORY_MAX => Ok(Body::Large(None)),
+            (Some(size), _) => {
+                // Holes cost no bytes of the archive, but time.
+                self.holes += size as u64;
+                if self.holes > UNPACKED_MAX {
+                    return Err(too_large("it holds", UNPACKED_MAX));
+                }
+                self.file(&mut &extended.fill(entry, size)?[..], size as u64, path)
+            }
+        }
+    }
+
+    pub(super) fn file(
+        &mut self,
+        mut entry: &mut dyn Read,
+        size: u64,
+        path: &[u8],
+    ) -> io::Result<Body> {
         let is_of_database = |name: &&str| name.as_bytes() == split(path).1;
         let (body, read) = if size <= MAX_FILE_SIZE.into() {
             self.reserve(size)?;
@@ -198,8 +276,8 @@ impl Reader<'_> {
             let read = entry.read_to_end(&mut data)?;
             (Body::File(data.into()), read as u64)
         } else if DATABASE_FILES.iter().any(is_of_database) {
-            let copy = Path::join(&(self.scratch)()?, number.to_string());
-            let read = write_new(&copy, entry)?;
+            let copy = Path::join(&(self.scratch)()?, self.count.to_string());
+            let read = write_new(&copy, &mut entry)?;
             (Body::Large(Some(copy)), read)
         } else {
             return Ok(Body::Large(None));
@@ -220,15 +298,11 @@ impl Reader<'_> {
 }
 
 /// A path of an archive without odd parts.
-fn plain(path: &[u8]) -> io::Result<Vec<u8>> {
+pub(super) fn plain(path: &[u8]) -> io::Result<Vec<u8>> {
     let parts: Vec<_> = components(path).filter(|part| *part != b".").collect();
     if parts.contains(&&b".."[..]) {
         let path = printable(path);
         return Err(invalid(format!("'{path}' leads out of the archive")));
     }
     Ok(parts.join(&b'/'))
-}
-
-pub(super) fn invalid(text: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, text)
 }

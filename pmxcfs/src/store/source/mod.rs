@@ -3,15 +3,18 @@
 //! | module | task |
 //! |---|---|
 //! | `stream` | formats by their content; decompression |
-//! | `members` | tar archives |
+//! | `members`, `pax` | tar archives |
+//! | `zip` | zip archives |
 //! | `layout` | where in an archive the tree or the database is |
 //!
-//! Invariant: a backup is read to its end. If a part is missing, [`Source::damage`] says so; if the
+//! Invariant: a backup is read to its end, and an archive as GNU tar would extract it. If a part is missing, [`Source::damage`] says so; if the
 //! content may be wrong, opening fails.
 
 mod layout;
 mod members;
+mod pax;
 mod stream;
+mod zip;
 
 use std::{
     collections::BTreeMap,
@@ -25,8 +28,8 @@ use bytes::Bytes;
 
 use self::{
     layout::Layout,
-    members::{Body, DATABASE_FILES, Members, invalid},
-    stream::{Format, Stream, UNPACKED_MAX, decompress, limited, recognize},
+    members::{Body, DATABASE_FILES, Members},
+    stream::{Format, Stream, UNPACKED_MAX, decompress, invalid, limited, recognize},
 };
 use super::{
     DB_FILE, StoreError, dump,
@@ -50,6 +53,8 @@ pub struct Source {
     pub(crate) damage: Option<String>,
     /// Which part of an archive was taken, if it has others.
     pub(crate) part: Option<String>,
+    /// Whether nothing in an archive shows that its files are those of `/etc/pve` itself.
+    pub(crate) is_root_guessed: bool,
     /// The modes that an archive gives to paths of the tree.
     pub(crate) modes: BTreeMap<Vec<u8>, u32>,
     /// The files of an archive below `etc`, with their modes.
@@ -128,6 +133,7 @@ impl Source {
             database: path.to_path_buf(),
             damage: None,
             part: None,
+            is_root_guessed: false,
             modes: BTreeMap::new(),
             host_files: BTreeMap::new(),
             scratch: Scratch {
@@ -160,13 +166,29 @@ impl Source {
         let stream = limited(Box::new(BufReader::new(stream)), UNPACKED_MAX);
         match unwrap(format, stream)? {
             (Format::Dump, stream) => self.damage = dump::load(stream, &self.database)?,
-            (Format::Tar, stream) => self.unpack_archive(stream, node)?,
+            (Format::Tar, stream) => {
+                let members;
+                (members, self.damage) = members::read(stream, &mut || self.scratch.dir())?;
+                self.unpack_archive(members, node)?;
+            }
+            (Format::Zip, mut stream) => {
+                // Its list of members is at its end.
+                let copy = self.database.with_file_name("zip");
+                write_new(&copy, &mut stream)?;
+                let members = zip::read(File::open(copy)?, &mut || self.scratch.dir())?;
+                self.unpack_archive(members, node)?;
+            }
+            (Format::Other(what), _) => {
+                return Err(invalid(format!(
+                    "it is {what}; unpack it first: tar, zip, gzip, zstd, xz and bzip2 are read"
+                )));
+            }
             (Format::Database, stream) => {
                 write_new(&self.database, &mut limited(stream, DATABASE_MAX))?;
                 self.unpack_log(path)?;
             }
             _ => {
-                let text = "it is neither a database, an SQL dump nor a tar archive";
+                let text = "it is neither a database, an SQL dump nor a tar or zip archive";
                 return Err(invalid(text.to_owned()));
             }
         }
@@ -189,15 +211,14 @@ impl Source {
         write_new(&sidecar(&self.database, "-wal"), &mut stream).map(drop)
     }
 
-    fn unpack_archive(&mut self, stream: Stream, node: Option<&str>) -> io::Result<()> {
-        let (members, damage) = members::read(stream, &mut || self.scratch.dir())?;
-        self.damage = damage;
+    fn unpack_archive(&mut self, members: Members, node: Option<&str>) -> io::Result<()> {
         let dir = match layout::layout(&members)? {
             Layout::Database(dir) => {
                 self.unpack_database(&members, &dir)?;
                 dir
             }
             Layout::Tree(root) => {
+                self.is_root_guessed = !layout::is_whole_tree(&members, &root);
                 let files = layout::files(&members, &root, node)?;
                 let tree = layout::tree(&files)?;
                 let written = write_tree(&self.database, &tree);

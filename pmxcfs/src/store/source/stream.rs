@@ -2,8 +2,8 @@
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
-use bzip2::read::MultiBzDecoder;
-use flate2::read::MultiGzDecoder;
+use bzip2::bufread::BzDecoder;
+use flate2::bufread::GzDecoder;
 use lzma_rust2::XzReader;
 use ruzstd::decoding::{
     BlockDecodingStrategy, FrameDecoder,
@@ -18,7 +18,26 @@ pub(super) const UNPACKED_MAX: u64 = 1 << 30;
 /// Twice what `xz -9` needs.
 const XZ_MEMORY_KIB: u32 = 130 << 10;
 /// Size of a header in a tar archive.
-const BLOCK: usize = 512;
+pub(super) const BLOCK: usize = 512;
+/// That of `zstd --long=31`. Memory is taken only for what a stream really holds.
+const ZSTD_WINDOW_MAX: u64 = 1 << 31;
+/// Most blocks of 128 KiB that are held for the window.
+const ZSTD_BLOCKS_MAX: u64 = 4096;
+/// Formats that are not read, by their first bytes.
+const OTHER_FORMATS: [(&[u8], &str); 12] = [
+    (b"\x04\x22\x4d\x18", "compressed with lz4"),
+    (b"\x02\x21\x4c\x18", "compressed with lz4"),
+    (b"LZIP", "compressed with lzip"),
+    (b"\x89LZO", "compressed with lzop"),
+    (b"\x5d\0\0", "compressed with lzma"),
+    (b"\x1f\x9d", "compressed with compress"),
+    (b"7z\xbc\xaf\x27\x1c", "a 7z archive"),
+    (b"Rar!\x1a\x07", "a RAR archive"),
+    (b"07070", "a cpio archive"),
+    (b"\xc7\x71", "a cpio archive"),
+    (b"age-encryption.org/", "encrypted with age"),
+    (b"-----BEGIN PGP", "encrypted with PGP"),
+];
 
 pub(super) type Stream = Box<dyn Read>;
 
@@ -27,6 +46,9 @@ pub(super) enum Format {
     Database,
     Dump,
     Tar,
+    Zip,
+    /// One that is not read; what it is.
+    Other(&'static str),
     Compressed(Compression),
     /// Possibly a database whose first page is damaged.
     Unknown,
@@ -61,8 +83,12 @@ fn format(start: &[u8]) -> Format {
         }
         [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Format::Compressed(Compression::Xz),
         [b'B', b'Z', b'h', b'1'..=b'9', ..] => Format::Compressed(Compression::Bzip2),
+        [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] | [b'P', b'K', 7, 8, ..] => Format::Zip,
         _ if words.iter().any(|word| text.starts_with(word)) => Format::Dump,
-        _ => Format::Unknown,
+        _ => {
+            let other = OTHER_FORMATS.iter().find(|it| start.starts_with(it.0));
+            other.map_or(Format::Unknown, |it| Format::Other(it.1))
+        }
     }
 }
 
@@ -82,8 +108,16 @@ fn is_tar(start: &[u8]) -> bool {
 pub(super) fn decompress(stream: Stream, compression: Compression) -> Stream {
     let stream = BufReader::new(stream);
     let decoder: Stream = match compression {
-        Compression::Gzip => Box::new(MultiGzDecoder::new(stream)),
-        Compression::Bzip2 => Box::new(MultiBzDecoder::new(stream)),
+        Compression::Gzip => Box::new(Parts {
+            part: Some(GzDecoder::new(stream)),
+            begin: GzDecoder::new,
+            end: GzDecoder::into_inner,
+        }),
+        Compression::Bzip2 => Box::new(Parts {
+            part: Some(BzDecoder::new(stream)),
+            begin: BzDecoder::new,
+            end: BzDecoder::into_inner,
+        }),
         Compression::Xz => Box::new(XzReader::new_mem_limit(stream, true, XZ_MEMORY_KIB)),
         Compression::Zstd => Box::new(Zstd {
             stream,
@@ -91,6 +125,54 @@ pub(super) fn decompress(stream: Stream, compression: Compression) -> Stream {
         }),
     };
     limited(Box::new(Explained(decoder)), UNPACKED_MAX)
+}
+
+/// Compressed parts that follow each other.
+struct Parts<D> {
+    part: Option<D>,
+    begin: fn(BufReader<Stream>) -> D,
+    end: fn(D) -> BufReader<Stream>,
+}
+
+impl<D: Read> Read for Parts<D> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while let Some(part) = self.part.as_mut().filter(|_| !buffer.is_empty()) {
+            let read = part.read(buffer)?;
+            if read > 0 {
+                return Ok(read);
+            }
+            if let Some(mut rest) = self.part.take().map(self.end)
+                && !is_at_end(&mut rest)?
+            {
+                self.part = Some((self.begin)(rest));
+            }
+        }
+        Ok(0)
+    }
+}
+
+/// Whether nothing is left but the zeros with which `tar` fills its last block.
+fn is_at_end(stream: &mut BufReader<Stream>) -> io::Result<bool> {
+    match stream.fill_buf()?.first().copied() {
+        None => Ok(true),
+        Some(0) if has_data(stream)? => Err(io::Error::other("data follows its end")),
+        Some(byte) => Ok(byte == 0),
+    }
+}
+
+/// Reads a stream to its end; whether there is more than zeros.
+pub(super) fn has_data(stream: &mut dyn Read) -> io::Result<bool> {
+    let (mut buffer, zeros, mut found) = (vec![0; 1 << 16], vec![0; 1 << 16], false);
+    loop {
+        match stream.read(&mut buffer)? {
+            0 => return Ok(found),
+            read => found |= buffer[..read] != zeros[..read],
+        }
+    }
+}
+
+pub(super) fn invalid(text: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
 /// Says what the error of a decoder means.
@@ -117,6 +199,9 @@ struct Zstd {
 
 impl Zstd {
     fn next_frame(&mut self) -> io::Result<()> {
+        // One that is used again would take the memory for its whole window at once.
+        self.frame = FrameDecoder::new();
+        self.frame.set_max_window_size(ZSTD_WINDOW_MAX);
         match self.frame.reset(&mut self.stream) {
             Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
                 length,
@@ -136,8 +221,13 @@ impl Zstd {
 
 impl Read for Zstd {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut blocks = 0;
         while self.frame.can_collect() == 0 {
             if !self.frame.is_finished() {
+                blocks += 1;
+                if blocks > ZSTD_BLOCKS_MAX {
+                    return Err(too_large("its zstd window needs", ZSTD_BLOCKS_MAX << 17));
+                }
                 let one = BlockDecodingStrategy::UptoBlocks(1);
                 let decoded = self.frame.decode_blocks(&mut self.stream, one);
                 decoded.map_err(io::Error::other)?;
@@ -147,7 +237,7 @@ impl Read for Zstd {
             if stored.is_some() && stored != self.frame.get_calculated_checksum() {
                 return Err(io::Error::other("wrong checksum"));
             }
-            if self.stream.fill_buf()?.is_empty() {
+            if is_at_end(&mut self.stream)? {
                 return Ok(0);
             }
             self.next_frame()?;

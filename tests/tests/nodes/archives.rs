@@ -1,0 +1,136 @@
+//! Archives are read as GNU tar or unzip would extract them, or refused with the cause.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use pmxcfs::store::{self, Source};
+use tests::expect::assert_contains;
+use tests::lab::compare::read_tree;
+use tests::lab::daemon::{Pmxcfs, binary, peer_binary};
+use tests::lab::{Host, Lab, available, needs};
+
+type Files = BTreeMap<String, Vec<u8>>;
+
+/// Names and contents that archives store in special ways.
+const FILL: &str = r#"mkdir -p priv nodes/n2/{qemu-server,lxc} $(readlink local)/{qemu-server,lxc,openvz}
+    for id in {100..104}; do echo "name: vm$id" >nodes/n2/qemu-server/$id.conf; done
+    echo 'dir: local' >storage.cfg; echo secret >priv/pve-root-ca.key; touch empty
+    long=$(printf 'long%.0s' {1..20}); mkdir $long; echo 1 >$long/$long; echo 2 >"$long/$long ä"$'\n\nx'
+    echo 3 >$'new\nline'; { echo a; head -c 70000 /dev/zero; echo b; head -c 9000 /dev/zero; } >holes"#;
+
+/// Commands that write an archive of the directory `$pve`.
+const READ: [&str; 27] = [
+    "tar -c --format=gnu $pve",
+    "tar -c --format=oldgnu $pve",
+    "tar -c --format=posix $pve",
+    "tar -c --format=ustar --exclude 'long*' $pve",
+    "tar -c --format=v7 --exclude 'long*' $pve",
+    "tar -c --xattrs --acls -V label $pve",
+    "tar -cS $pve",
+    "tar -cS --format=posix --sparse-version=0.0 $pve",
+    "tar -cS --format=posix --sparse-version=0.1 $pve",
+    "tar -cS --format=posix --sparse-version=1.0 $pve",
+    "tar -c --xattrs -g $(mktemp -up .) $pve",
+    "tar -c -b 1 $pve",
+    "tar -cf t $pve; tar -rf t --transform s,empty,storage.cfg, $pve/empty; cat t",
+    "tar -czf /dev/stdout $pve | cat",
+    "tar -cjf /dev/stdout $pve | cat",
+    "tar -cJf /dev/stdout $pve | cat",
+    "tar -c $pve | zstd --long=30",
+    "bsdtar -cf - $pve",
+    "bsdtar -cf - --format=pax $pve",
+    "bsdtar -cf - --format=gnutar $pve",
+    "bsdtar -cf - --format=v7tar --exclude 'long*' $pve",
+    "bsdtar -czf - $pve",
+    "bsdtar -cjf - $pve",
+    "bsdtar -cJf - $pve",
+    "zip -qr - $pve -x '*\n*' | cat",
+    "rm -f t.zip; zip -qry0 t.zip $pve -x '*\n*'; cat t.zip",
+    "bsdtar -cf - --format=zip --exclude '*\n*' $pve",
+];
+
+const REFUSED: [(&str, &str); 7] = [
+    (
+        "rm -f s; tar --xattrs -g s -cf t $pve; touch $pve/empty; tar --xattrs -g s -c $pve",
+        "incremental",
+    ),
+    (
+        "tar -cM -L 50 -f t -f u -f v -f w $pve </dev/null; cat t",
+        "cut short",
+    ),
+    (
+        "tar -cM -L 50 -f t -f u -f v -f w $pve </dev/null; cat u",
+        "later volume",
+    ),
+    (
+        "tar -c --format=posix --pax-option path=x $pve",
+        "global header",
+    ),
+    ("bsdtar -cf - --format=newc $pve", "a cpio archive"),
+    ("tar -c $pve | xz --format=lzma", "compressed with lzma"),
+    ("zip -qr -P secret - $pve", "is encrypted"),
+];
+
+fn extracted(root: &Path) -> Files {
+    let tree = read_tree(root).unwrap().into_iter();
+    let files = tree.filter(|(_, entry)| entry.kind == libc::S_IFREG);
+    files.map(|(path, entry)| (path, entry.content)).collect()
+}
+
+fn stored(database: &Path) -> Files {
+    let tree = store::check(database).unwrap().tree;
+    let files = tree.entries().values().filter(|entry| !entry.is_dir());
+    let path = |inode| String::from_utf8(tree.path_of(inode).unwrap()).unwrap();
+    files.map(|it| (path(it.inode), it.data().into())).collect()
+}
+
+/// Packs a directory in every way. `pve` is its path from `/root`, or from `/`.
+fn compare(host: &Host, pve: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let read = |script: &str| {
+        let make = format!("cd /root; pve={pve}; rm -rf out; mkdir out; ({script}) >archive");
+        host.run(&format!("set -e; {make}"));
+        Source::open(&host.path("/root/archive"), &dir.path().join("scratch"))
+    };
+    for script in READ {
+        let found = stored(&read(script).expect(script).database);
+        host.run(match script {
+            // It warns of absolute paths with exit code 1.
+            _ if script.contains("zip") => "unzip -q /root/archive -d /root/out || test $? = 1",
+            _ if script.contains("zstd") => "zstd -dc --long=30 /root/archive | tar -xC /root/out",
+            _ => "tar -xf /root/archive -C /root/out",
+        });
+        let wanted = extracted(&host.path(format!("/root/out/{pve}")));
+        assert!(wanted.len() >= 9, "{script}");
+        assert!(found == wanted, "{pve}: {script}: {:?}", found.keys());
+    }
+    for (script, reason) in REFUSED {
+        let error = anyhow::Error::from(read(script).expect_err(script));
+        assert_contains(&format!("{script}: {error:#}"), reason);
+    }
+}
+
+fn compare_served_by(binary: &Path) {
+    if !available(&needs::MOUNTS) {
+        return;
+    }
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    let daemon = Pmxcfs::start_binary(host, binary, &["-l"]).unwrap();
+    host.run(&format!("set -e; cd /etc/pve; {FILL}"));
+    compare(host, "/etc/pve");
+    // A copy on a disk can have holes and hard links.
+    host.run("cd /root && cp -a --sparse=always /etc/pve copy && ln copy/storage.cfg copy/twin");
+    compare(host, "copy");
+    daemon.stop().unwrap();
+}
+
+#[test]
+fn archives_are_read_as_gnu_tar_extracts_them() {
+    compare_served_by(&binary().unwrap());
+}
+
+#[test]
+fn so_are_those_of_a_tree_that_the_peer_serves() {
+    peer_binary().inspect(|peer| compare_served_by(peer));
+}
