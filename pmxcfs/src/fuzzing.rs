@@ -9,8 +9,7 @@ use bytes::Bytes;
 
 use crate::{
     cluster::StatusService,
-    dcdb::Author,
-    history::{Entry, Event, Kind, Moment, Record, Records, Timeline},
+    history,
     memdb::{Op, Stamp, Tree},
     merge::{self, Context, Divergence, Doubt, Outcome, Rebase, Scope, Step, record::Version},
     service::{Answers, Caller},
@@ -104,53 +103,22 @@ pub fn note_seeds() -> Vec<Bytes> {
 
 /// A segment of the history.
 pub fn history(segment: Bytes) -> impl Debug {
-    let entries: Vec<Entry> = Records::new(segment).collect();
-    let mut again = Vec::new();
-    entries.iter().for_each(|entry| entry.encode(&mut again));
-    assert!(Records::new(again.into()).eq(entries.clone()));
-    let timeline = Timeline::new(entries.clone(), &tree());
-    for Entry { record, .. } in &entries {
-        let moments = [
-            Some(Moment::At(record.time)),
-            timeline.before(record.version),
-        ];
-        for moment in moments.into_iter().flatten() {
-            for line in timeline.lines.values() {
-                line.at(moment);
-            }
-        }
-    }
-    entries.iter().map(|entry| entry.kind).collect::<Vec<_>>()
+    history::fuzzing::segment(segment)
 }
 
-/// Single records of the history.
+/// Single frames of the history.
 pub fn history_seeds() -> Vec<Vec<u8>> {
-    let (data, other) = (Bytes::from("a\n"), Some(Bytes::from("other")));
-    let events = [
-        (
-            Kind::Creation,
-            Event::Written {
-                data,
-                from: other.clone(),
-            },
-        ),
-        (Kind::Version, Event::Removed { to: other }),
-        (Kind::Gap, Event::Removed { to: None }),
-    ];
-    let encode = |(version, (kind, event))| {
-        let record = Record {
-            path: "user.cfg".into(),
-            version,
-            time: 1000,
-            node: 1,
-            author: Some(Author::new(0, b"sh")),
-            event,
-        };
-        let mut out = Vec::new();
-        Entry { record, kind }.encode(&mut out);
-        out
-    };
-    (2..).zip(events).map(encode).collect()
+    history::fuzzing::segment_seeds()
+}
+
+/// Messages from the history of another node.
+pub fn history_exchange(messages: Vec<Bytes>) -> impl Debug {
+    history::fuzzing::exchange(messages.into_iter())
+}
+
+/// One such message of each kind.
+pub fn history_exchange_seeds() -> Vec<Vec<u8>> {
+    history::fuzzing::exchange_seeds()
 }
 
 /// Rows with offline changes. Merging them must come to an end.

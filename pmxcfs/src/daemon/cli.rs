@@ -5,7 +5,7 @@ use std::{net::SocketAddr, path::PathBuf};
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, error::ErrorKind};
 use corosync_os::cli::{JSON, json_option, nearest, with_both_spellings};
 
-use super::commands::Command;
+use super::commands::{Command, Listing};
 
 /// Exit code for invalid options.
 pub const EXIT_USAGE: u8 = 1;
@@ -191,13 +191,7 @@ pub struct Stop {
 /// # Errors
 /// [`Stop`] for `--help`, `--version` and invalid arguments.
 pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, Stop> {
-    let parsed = Cli::command()
-        .try_get_matches_from(args)
-        .and_then(|matches| {
-            let is_json = is_json(&matches);
-            Cli::from_arg_matches(&matches).map(|cli| Cli { is_json, ..cli })
-        });
-    let cli = parsed.map_err(|error| match error.kind() {
+    let cli = read(args).map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Stop {
             code: 0,
             text: error.to_string(),
@@ -225,6 +219,18 @@ pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, 
             code: EXIT_FAILURE,
             text,
         });
+    }
+    Ok(cli)
+}
+
+fn read(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap::Error> {
+    let matches = Cli::command().try_get_matches_from(args)?;
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    cli.is_json = is_json(&matches);
+    if let Some(Command::History { database, .. }) = &mut cli.command
+        && let Some(matches) = matches.subcommand_matches("history")
+    {
+        database.listing = Listing::from_arg_matches(matches)?;
     }
     Ok(cli)
 }
@@ -290,6 +296,8 @@ mod tests {
             "cat a",
             "conflicts",
             "conflicts show",
+            "history",
+            "history a",
             "history diff a",
             "history show a 1",
             "watch a",

@@ -49,7 +49,7 @@ pub enum Command {
     /// Replace a database with a backup
     ///
     /// Takes a database file with the -wal file next to it, a directory that has them, an SQL dump, or a
-    /// tar archive of /etc/pve or of the database; also compressed with gzip, zstd, xz or bzip2. The
+    /// tar or zip archive of /etc/pve or of the database; also compressed with gzip, zstd, xz or bzip2. The
     /// backup must be whole, and the replaced files are kept. Stop the daemon first. A member of a
     /// running cluster gets the cluster's files again when it starts; 'pmxcfs replace' sets the whole
     /// cluster back.
@@ -95,11 +95,12 @@ pub enum Command {
     /// List changes and earlier versions of files, compare and restore them
     ///
     /// Lists the versions of a file, all changes in a directory, or without a path the recent changes.
-    /// Works for removed files and directories, too, and without the daemon. The versions are those that
-    /// this node has seen; user and command are known for changes made on this node. Of a file that
+    /// Works for removed files and directories, too, and without the daemon. In a cluster, all connected
+    /// nodes have the same list; the versions give its order, whatever the clocks say. Of a file that
     /// changes all the time, there are the first 20 versions, then one every ten minutes, and the last
     /// one of each series.
     #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
+    #[command(args = Listing::arguments())]
     History {
         /// File or directory
         path: Option<OsString>,
@@ -299,7 +300,8 @@ pub enum HistoryAction {
     ///
     /// These are changes like any others: they need quorum, reach all nodes, and can be undone the same
     /// way. Newer files stay, and guests stay on their nodes, unless you add --delete. corosync.conf is
-    /// checked, and gets the next config_version.
+    /// checked, and gets the next config_version. A file whose state at that point is unknown is neither
+    /// written nor deleted, and the command fails.
     Restore {
         /// File or directory
         path: OsString,
@@ -338,8 +340,8 @@ pub enum HistoryAction {
 /// Options of [`HistoryAction::Restore`].
 #[derive(Args, Clone, Debug)]
 pub struct RestoreTo {
-    /// Go back to a time: '10 minutes ago', '14:30', 'yesterday 9:00', '2026-12-23 14:30'; local time,
-    /// unless it ends in Z
+    /// Go back to a time: '10 minutes ago', '14:30', 'yesterday 9am', '2026-12-23 14:30'; local time,
+    /// unless it ends in Z, UTC or an offset such as +0100
     #[arg(long, value_name = "TIME", conflicts_with = "before")]
     pub at: Option<String>,
     /// Go back to just before the change with this number in the list
@@ -366,6 +368,27 @@ pub struct Named {
     /// /var/lib/pve-cluster/config.db]
     #[arg(long, value_name = "FILE")]
     database: Option<PathBuf>,
+    /// The variants of [`Command`] cannot get new fields.
+    #[arg(skip)]
+    pub(crate) listing: Listing,
+}
+
+/// Options for the lists of [`Command::History`].
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub(crate) struct Listing {
+    /// Also list this node's versions that are not the cluster's: from before it joined, or made offline
+    #[arg(long)]
+    pub(crate) all: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+impl Listing {
+    fn arguments() -> Vec<clap::Arg> {
+        let command = Self::augment_args(clap::Command::new("history"));
+        command.get_arguments().cloned().collect()
+    }
 }
 
 impl Named {

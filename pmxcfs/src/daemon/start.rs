@@ -119,7 +119,7 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
         clock: clock::unix_seconds_u32,
     });
     let file_system = database.adapt(file_system);
-    let history = start_history(cli, &name, &database.backend());
+    let history = start_history(cli, &name, &database);
     let notifier = Notifier::new().context("cannot prepare for watchers")?;
     database.observe(&file_system, history.as_ref(), &notifier);
     let (session, unmounted) = mount(cli, Arc::clone(&file_system))?;
@@ -203,7 +203,7 @@ fn save_keys(status: &StatusService, path: &Path) {
 }
 
 /// Starts to record the history of all files. Files are served without it, too.
-fn start_history(cli: &Cli, node: &str, backend: &Arc<dyn Backend>) -> Option<History> {
+fn start_history(cli: &Cli, node: &str, database: &Database) -> Option<History> {
     let limits = Limits {
         size: u64::from(cli.history_size) << 20,
         age: u64::from(cli.history_days) * 86_400,
@@ -212,7 +212,11 @@ fn start_history(cli: &Cli, node: &str, backend: &Arc<dyn Backend>) -> Option<Hi
         return None;
     }
     History::start(&cli.database_dir.join(store::DB_FILE), limits)
-        .inspect(|history| history.answer_as(node, &cli.mountpoint, backend))
+        .inspect(|history| history.answer_as(node, &cli.mountpoint, &database.backend()))
+        .and_then(|history| match database {
+            Database::Cluster(_) => history.share().map(|()| history),
+            Database::Local(_) => Ok(history),
+        })
         .inspect_err(|error| tracing::error!("cannot keep a history of files: {error}"))
         .ok()
 }

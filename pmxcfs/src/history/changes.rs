@@ -1,159 +1,130 @@
-//! Finds what happened to files between two published trees.
+//! Finds what happened to files, by one change or between two trees.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use imbl::ordmap::DiffItem;
 
-use super::forget;
+use super::edge::{Mark, path_in, weight};
 use crate::{
-    dcdb::{Applied, Author, Step},
-    memdb::{Inode, Root, Tree, TreeEntry, inside, is_lock_path},
+    dcdb::Author,
+    memdb::{Change, Tree, TreeEntry},
 };
 
-/// Most changes whose authors are kept when steps are joined.
-const MADE_MAX: usize = 1 << 18;
-
-/// A change that was published: its stamp, and its author if known.
-#[derive(Clone, Copy, Debug)]
-struct Made {
-    root: Root,
-    removed: Option<Inode>,
-    author: Option<Author>,
+/// A change that was published.
+#[derive(Clone, Debug)]
+pub(super) struct Made {
+    pub(super) change: Change,
+    pub(super) author: Option<Author>,
+    /// When, by the clock of this node.
+    pub(super) seen: u32,
 }
 
-impl From<&Applied> for Made {
-    fn from(applied: &Applied) -> Self {
-        Self {
-            root: applied.change.root,
-            removed: applied.change.delete,
-            author: applied.author,
-        }
-    }
-}
-
-/// Two trees that were published in succession. Shares their content.
+/// Two published trees. Shares their content.
 #[derive(Clone, Debug)]
 pub(super) struct Published {
-    old: Arc<Tree>,
+    pub(super) old: Arc<Tree>,
     pub(super) new: Arc<Tree>,
-    /// The changes between them, by ascending version; `None` if the new tree is that of another
-    /// node.
-    made: Option<Vec<Made>>,
+    pub(super) between: Between,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Between {
+    Changes(Vec<Made>),
+    /// More changes than the queue holds.
+    TooMany,
+    /// The new tree is that of another node.
+    Transfer,
 }
 
 /// What happened at one path; that of a directory ends in a slash.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct FileChange {
     pub(super) path: Bytes,
     pub(super) before: Option<Arc<TreeEntry>>,
     pub(super) after: Option<Arc<TreeEntry>>,
     /// Where the file was moved from or to.
     pub(super) moved: Option<Bytes>,
-    /// Stamp of the change.
-    pub(super) root: Root,
-    pub(super) author: Option<Author>,
 }
 
-impl Published {
-    pub(super) fn new(old: &Arc<Tree>, new: &Arc<Tree>, step: Step<'_>) -> Self {
-        let made = match step {
-            Step::Changes(changes) => Some(changes.iter().map(Made::from).collect()),
-            Step::Replaced => None,
+/// Makes a change in a tree. Returns the paths that differ, removed ones last.
+pub(super) fn redo(tree: &mut Tree, change: &Change) -> Vec<FileChange> {
+    let written = change.upsert.as_ref();
+    let old = change.delete.into_iter().chain(written.map(|it| it.inode));
+    let old: Vec<_> = old.filter_map(|it| placed(tree, tree.get(it)?)).collect();
+    tree.redo(change);
+    let new = written.and_then(|entry| placed(tree, entry));
+    let is_moved = |it: &&Placed| {
+        let mut new = new.iter().filter(|new| !new.1.is_dir());
+        new.any(|new| new.1.inode == it.1.inode && new.0 != it.0)
+    };
+    let from = old.iter().find(is_moved).map(|it| it.0.clone());
+    let to = from.as_ref().and(new.as_ref()).map(|it| it.0.clone());
+    let mut changes = by_path(old, new);
+    for change in &mut changes {
+        change.moved = match change.after {
+            Some(_) => from.clone(),
+            None => to.clone().filter(|_| from.as_ref() == Some(&change.path)),
         };
-        let (old, new) = (Arc::clone(old), Arc::clone(new));
-        Self { old, new, made }
     }
+    changes
+}
 
-    /// Adds the next step. Versions that exist only between the two are lost.
-    pub(super) fn join(&mut self, next: Self) {
-        self.new = next.new;
-        self.made = self.made.take().zip(next.made).map(|(mut made, more)| {
-            made.extend(more.into_iter().take(MADE_MAX.saturating_sub(made.len())));
-            made
-        });
-    }
-
-    /// Whether the whole tree was replaced by that of another node.
-    pub(super) fn is_transfer(&self) -> bool {
-        self.made.is_none()
-    }
-
-    /// All files and directories that differ, removed ones last. What only existed between the two trees was never visible.
-    pub(super) fn changes(&self) -> Vec<FileChange> {
-        let mut paths = BTreeSet::new();
-        let mut add = |tree: &Tree, entry: &TreeEntry| {
-            let is_recorded = |path: &Vec<u8>| {
-                !(entry.is_dir() && is_lock_path(path)) && inside(path, forget::DIR).is_none()
-            };
-            if let Some(mut path) = tree.path_of(entry.inode).filter(is_recorded) {
-                path.extend(entry.is_dir().then_some(b'/'));
-                paths.insert(path);
-            }
-        };
-        for item in self.old.entries().diff(self.new.entries()) {
-            match item {
-                DiffItem::Add(_, entry) => add(&self.new, entry),
-                DiffItem::Remove(_, entry) => add(&self.old, entry),
-                DiffItem::Update { old, new } => {
-                    add(&self.old, old.1);
-                    add(&self.new, new.1);
-                }
+/// The paths that differ between two trees, removed ones last.
+pub(super) fn difference(old: &Tree, new: &Tree) -> Vec<FileChange> {
+    let (mut before, mut after) = (Vec::new(), Vec::new());
+    for item in old.entries().diff(new.entries()) {
+        match item {
+            DiffItem::Add(_, entry) => after.extend(placed(new, entry)),
+            DiffItem::Remove(_, entry) => before.extend(placed(old, entry)),
+            DiffItem::Update { old: one, new: two } => {
+                before.extend(placed(old, one.1));
+                after.extend(placed(new, two.1));
             }
         }
-        let made = self.made.iter().flatten();
-        let removals = made
-            .filter_map(|made| Some((made.removed?, made.root)))
-            .collect();
-        let change = |path| self.change(path, &removals);
-        let mut changes: Vec<_> = paths.into_iter().filter_map(change).collect();
-        changes.sort_by_key(|change| change.after.is_none());
-        changes
     }
+    by_path(before, after)
+}
 
-    fn change(&self, path: Vec<u8>, removals: &BTreeMap<Inode, Root>) -> Option<FileChange> {
-        let is_dir = path.ends_with(b"/");
-        let file = |tree: &Tree| {
-            tree.find(&path)
-                .filter(|entry| entry.is_dir() == is_dir)
-                .cloned()
-        };
-        let (before, after) = (file(&self.old), file(&self.new));
-        let last = after.as_ref().or(before.as_ref())?.inode;
-        // Where the file is in the other tree. Another node's tree may use the inode for another file.
-        let other = if after.is_some() {
-            &self.old
-        } else {
-            &self.new
-        };
-        let elsewhere = other.get(last).filter(|_| !self.is_transfer() && !is_dir);
-        let moved = elsewhere
-            .and_then(|entry| other.path_of(entry.inode))
-            .filter(|other| *other != path);
-        let stamp = |entry: &Arc<TreeEntry>| Root {
-            version: entry.version,
-            writer: entry.writer,
-            mtime: entry.mtime,
-        };
-        let root = after
-            .as_ref()
-            .or(self.new.get(last).filter(|_| moved.is_some()));
-        let root = root.map(stamp).or(removals.get(&last).copied());
-        let root = root.unwrap_or(self.new.root());
-        let made = self.made.as_deref().unwrap_or_default();
-        let maker = made.binary_search_by_key(&root.version, |made| made.root.version);
-        let maker = maker.ok().and_then(|at| made.get(at));
-        Some(FileChange {
-            path: path.into(),
-            before,
-            after,
-            moved: moved.map(Bytes::from),
-            // Programs can set the time of a file, but not that of the change.
-            root: maker.map_or(root, |made| made.root),
-            author: maker.and_then(|made| made.author),
-        })
+/// The mark of a tree after these changes.
+pub(super) fn advance(mark: Mark, changes: &[FileChange]) -> Mark {
+    changes.iter().fold(mark, |mark, change| {
+        let weigh = |it: &Option<_>| it.as_deref().map_or(0, |it| weight(&change.path, it));
+        mark.wrapping_sub(weigh(&change.before))
+            .wrapping_add(weigh(&change.after))
+    })
+}
+
+/// Whether changes in a cluster can have made the new tree of the old one.
+pub(super) fn descends(old: &Tree, new: &Tree) -> bool {
+    let version = old.root().version;
+    let mut older = new.entries().values().filter(|it| it.version <= version);
+    let is_kept = |entry: &Arc<TreeEntry>| old.get(entry.inode) == Some(entry);
+    // A tree that was last changed outside the cluster is not the cluster's.
+    old.root().writer != 0
+        && version <= new.root().version
+        && older.next().is_some_and(is_kept)
+        && older.all(is_kept)
+}
+
+type Placed = (Bytes, Arc<TreeEntry>);
+
+fn placed(tree: &Tree, entry: &Arc<TreeEntry>) -> Option<Placed> {
+    Some((path_in(tree, entry)?, Arc::clone(entry)))
+}
+
+fn by_path(before: Vec<Placed>, after: impl IntoIterator<Item = Placed>) -> Vec<FileChange> {
+    let mut changes = BTreeMap::<Bytes, FileChange>::new();
+    for (path, entry) in before {
+        changes.entry(path).or_default().before = Some(entry);
     }
+    for (path, entry) in after {
+        changes.entry(path).or_default().after = Some(entry);
+    }
+    let changes = changes.into_iter();
+    let mut changes: Vec<_> = changes
+        .map(|(path, it)| FileChange { path, ..it })
+        .collect();
+    changes.sort_by_key(|change| change.after.is_none());
+    changes
 }

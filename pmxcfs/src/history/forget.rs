@@ -1,7 +1,8 @@
 //! Removes files from the history of all nodes.
 //!
 //! A request is a file in the tree, so it also reaches a node that returns later, and means nothing to
-//! other daemons. Each node answers with a file next to it.
+//! other daemons. Each node answers with a file next to it, and keeps an edge that stops other nodes from
+//! handing the path back.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +16,10 @@ use std::{
 
 use bytes::Bytes;
 
-use super::record::{Entry, Event, Record};
+use super::{
+    edge::{FORGET_DIR, Log},
+    record::{Entry, Event, Fingerprint, Kind},
+};
 use crate::{
     dcdb::Backend,
     memdb::{GuestPath, Tree, inside, join, printable, split},
@@ -23,7 +27,7 @@ use crate::{
 };
 
 /// Holds each request as `ID`, with the path and a zero byte in it, and the answers as `ID.NODE`.
-pub(crate) const DIR: &[u8] = b"priv/forget";
+pub(crate) const DIR: &[u8] = FORGET_DIR;
 /// First line of the answer of a node that has forgotten the path. The names of its backups follow.
 pub(crate) const DONE: &str = "done";
 
@@ -33,30 +37,61 @@ pub(crate) fn is_covered(path: &[u8], wanted: &[u8]) -> bool {
     inside(path, wanted).is_some() || guest(wanted).is_some_and(|it| guest(path) == Some(it))
 }
 
-/// Tells which records have the content of a path: its own, those of names that it had before or
-/// after a move, and those of an editor's copies.
-pub(super) fn selector(log: &[Entry], wanted: &[u8]) -> impl Fn(&Record) -> bool + use<> {
-    let (dir, name) = split(wanted);
-    let copies = [[name, b"~"].concat(), [b".", name, b".swp"].concat()];
-    let paths = [
-        wanted.to_vec(),
-        join(dir, &copies[0]),
-        join(dir, &copies[1]),
-    ];
-    let is_own = move |record: &Record| paths.iter().any(|it| is_covered(&record.path, it));
-    let (mut names, mut contents) = (BTreeSet::new(), BTreeSet::new());
-    for record in log.iter().map(|it| &it.record).filter(|it| is_own(it)) {
-        let (Event::Written { from: other, .. } | Event::Removed { to: other }) = &record.event;
-        names.extend(other.clone());
-        contents.extend(record.fingerprint());
-    }
-    move |record| {
-        let has_content = || {
-            record
-                .fingerprint()
-                .is_some_and(|it| contents.contains(&it))
+/// Removes the content of a path: its own records, those of names that it had before or after a move, and
+/// those of an editor's copies.
+#[derive(Debug)]
+pub(super) struct Eraser {
+    paths: [Vec<u8>; 3],
+    /// Only what was gone in this version of the tree.
+    version: u64,
+    names: BTreeSet<Bytes>,
+    contents: BTreeSet<Fingerprint>,
+}
+
+impl Eraser {
+    pub(super) fn new<'a>(log: impl Iterator<Item = &'a Entry>, path: &[u8], version: u64) -> Self {
+        let (dir, name) = split(path);
+        let copies = [[name, b"~"].concat(), [b".", name, b".swp"].concat()];
+        let mut eraser = Self {
+            paths: [path.to_vec(), join(dir, &copies[0]), join(dir, &copies[1])],
+            version,
+            names: BTreeSet::new(),
+            contents: BTreeSet::new(),
         };
-        is_own(record) || names.contains(&record.path) && has_content()
+        for entry in log {
+            let record = &entry.record;
+            let (Event::Written { from: other, .. } | Event::Removed { to: other }) = &record.event;
+            if eraser.is_own(entry) {
+                eraser.names.extend(other.clone());
+                eraser.contents.extend(record.fingerprint());
+            }
+        }
+        eraser
+    }
+
+    fn is_own(&self, entry: &Entry) -> bool {
+        let mut paths = self.paths.iter();
+        entry.until < self.version && paths.any(|it| is_covered(&entry.record.path, it))
+    }
+
+    /// Another file keeps a gap, or the version before would seem to have lasted.
+    pub(super) fn erase(&self, entries: &mut Vec<Entry>) {
+        entries.retain(|entry| !self.is_own(entry));
+        for entry in entries.iter_mut().filter(|it| it.until < self.version) {
+            let content = || entry.record.fingerprint();
+            if self.names.contains(&entry.record.path)
+                && content().is_some_and(|it| self.contents.contains(&it))
+            {
+                (entry.kind, entry.record.event) = (Kind::Gap, Event::Removed { to: None });
+            }
+        }
+    }
+
+    pub(super) fn erase_all(&self, log: &mut Log) {
+        self.erase(&mut log.loose);
+        for edge in &mut log.edges {
+            self.erase(&mut edge.entries);
+        }
     }
 }
 
@@ -77,15 +112,17 @@ impl std::fmt::Debug for Answerer {
 }
 
 impl Answerer {
-    /// The requests of a tree that are still open: the path to forget, and that of the answer.
-    pub(super) fn requests(&self, tree: &Tree) -> Vec<(Bytes, Vec<u8>)> {
+    /// The requests of a tree that are still open: the path to forget, the version of the request,
+    /// and the path of the answer.
+    pub(super) fn requests(&self, tree: &Tree) -> Vec<(Bytes, u64, Vec<u8>)> {
         let names = tree.find(DIR).and_then(|dir| tree.children(dir.inode));
         let request = |name: &[u8]| {
             let (request, newest) = (join(DIR, name), self.backend.upgrade()?.snapshot());
             let answer = [&request[..], b".", self.node.as_bytes()].concat();
             let path = Bytes::copy_from_slice(tree.file(&request)?.strip_suffix(b"\0")?);
             let is_answered = newest.file(&answer).is_some_and(|it| !it.is_empty());
-            (newest.find(&request).is_some() && !is_answered).then_some((path, answer))
+            let version = tree.find(&request)?.version;
+            (newest.find(&request).is_some() && !is_answered).then_some((path, version, answer))
         };
         let names = names.into_iter().flatten();
         names.filter_map(|(name, _)| request(name)).collect()
@@ -121,11 +158,12 @@ impl Answerer {
             let status = dd.wait()?;
             written.transpose().map(|_| status.success())
         };
-        let is_writable = self
-            .backend
-            .upgrade()
-            .is_some_and(|it| it.writable().is_ok());
-        is_writable && write().unwrap_or(false)
+        self.is_writable() && write().unwrap_or(false)
+    }
+
+    pub(super) fn is_writable(&self) -> bool {
+        let backend = self.backend.upgrade();
+        backend.is_some_and(|it| it.writable().is_ok())
     }
 
     /// A backup that cannot be read may hold anything.

@@ -8,18 +8,23 @@
 //! lasted much longer than those before. So the state before a mistake is kept.
 //!
 //! The same way, what the log lacks for any other reason is recorded before it is replaced: versions
-//! from before the history began, those that came with the whole tree of another node, and those in an
+//! from before the daemon started, those that came with the whole tree of another node, and those in an
 //! older segment of the log, which is deleted first.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::{
-    changes::FileChange,
+    changes::{FileChange, Made},
+    edge::Edge,
     record::{Entry, Event, Fingerprint, Kind, Record, fingerprint},
 };
-use crate::{dcdb::Author, memdb::TreeEntry};
+use crate::{
+    dcdb::Author,
+    memdb::TreeEntry,
+    merge::paths::{is_status, is_temporary},
+};
 
 /// How many versions of a file may follow each other closely.
 const CREDIT_MAX: u32 = 20;
@@ -28,6 +33,9 @@ const CREDIT_TIME: u64 = 600;
 
 /// A series has ended after a pause of this many seconds more than twice the one before.
 const PAUSE_MIN: u64 = 2;
+
+/// A new file that is written or renamed within this many seconds was not meant to stay as it was.
+pub(super) const FILL_TIME: u32 = 2;
 
 /// How many more versions may be recorded.
 #[derive(Debug)]
@@ -88,10 +96,10 @@ impl Known {
     }
 
     /// Notes a change. Returns whether it ends a series whose last version was left out.
-    fn ends_series(&mut self, change: &FileChange, now: u64) -> bool {
+    fn ends_series(&mut self, made: &Made, now: u64) -> bool {
         let (pause, by) = (
             now.saturating_sub(self.changed),
-            (change.root.writer, change.author),
+            (made.change.root.writer, made.author),
         );
         let is_other = pause >= 2 * self.pause + PAUSE_MIN || by != self.by;
         (self.changed, self.pause, self.by) = (now, pause, by);
@@ -99,199 +107,217 @@ impl Known {
     }
 }
 
-/// Turns changes of files into the records to write, and remembers what the log has of each file.
+/// Gives changes their records, and remembers what the log has of each file.
 #[derive(Debug, Default)]
 pub(super) struct Keeper {
-    /// By path. The keys are copies: paths in records that were read share the memory of a whole file
-    /// of the log.
-    known: BTreeMap<Box<[u8]>, Known>,
-    /// New files, which may have a temporary name.
-    new: BTreeMap<Bytes, Entry>,
-    /// Records to be written.
-    records: Vec<Entry>,
+    known: BTreeMap<Bytes, Known>,
+    /// New files, which may have a temporary name, with the index of their edge.
+    new: BTreeMap<Bytes, (usize, Entry)>,
+    /// The path that each node has changed last in this round.
+    last: BTreeMap<u32, Bytes>,
+    /// One for each change of this round.
+    edges: Vec<Edge>,
     /// Segment of the log that is being written.
     segment: u64,
 }
 
 impl Keeper {
-    /// Takes the records to write.
-    pub(super) fn take_records(&mut self) -> Vec<Entry> {
-        std::mem::take(&mut self.records)
-    }
-
-    /// Drops records whose content exceeds `most` bytes together. Returns their number.
-    pub(super) fn limit_content(&mut self, mut most: usize) -> u64 {
-        let fits = |entry: &Entry| {
-            let len = entry.record.event.content().map_or(0, Bytes::len);
-            let left = most.checked_sub(len);
-            most = left.unwrap_or(most);
-            left.is_some()
-        };
-        let (kept, dropped) = self.take_records().into_iter().partition(fits);
-        self.records = kept;
-        self.forget(&dropped);
-        dropped.len() as u64
-    }
-
-    /// Learns what the log has already.
-    pub(super) fn learn(&mut self, entry: &Entry, segment: u64, now: u64) {
-        self.segment = segment;
-        if entry.kind != Kind::Gap && !entry.record.path.ends_with(b"/") {
-            self.note(&entry.record, now);
+    /// Ends a round; new files keep the names that they have now.
+    pub(super) fn take_edges(&mut self, now: u64) -> Vec<Edge> {
+        for (at, entry) in std::mem::take(&mut self.new).into_values() {
+            self.offer(at, entry, now);
         }
+        self.last.clear();
+        std::mem::take(&mut self.edges)
     }
 
-    /// These records are not written: their files are unknown again.
-    pub(super) fn forget(&mut self, entries: &[Entry]) {
-        for entry in entries {
-            self.known.remove(&entry.record.path[..]);
-        }
+    /// The log may lack the present version of this file.
+    pub(super) fn forget(&mut self, path: &[u8]) {
+        self.known.remove(path);
+    }
+
+    /// The log may lack the present version of any file.
+    pub(super) fn forget_contents(&mut self) {
+        self.known.clear();
     }
 
     /// Records go to another segment from now on, and those before `oldest` are gone.
     pub(super) fn begin_segment(&mut self, segment: u64, oldest: u64) {
+        if self.segment == 0 {
+            // The first records were made before their segment was known.
+            self.known.values_mut().for_each(|it| it.segment = segment);
+        }
         self.segment = segment;
         self.known
             .retain(|_, known| known.content.is_some() && known.segment >= oldest);
     }
 
-    /// A file changed; `now` in seconds. `is_transfer`: the change came with the whole tree of
-    /// another node, so it may be one of very many.
-    pub(super) fn change(&mut self, change: &FileChange, is_transfer: bool, now: u64) {
-        let (before, after) = (change.before.as_ref(), change.after.as_ref());
-        if change.path.ends_with(b"/") {
-            return self.directory(change);
-        }
-        if let (Some(before), Some(after)) = (before, after)
-            && before.content == after.content
-        {
-            // Its time shows no more how old the content is.
-            if !self.known.contains_key(&change.path[..])
-                && !self.new.contains_key(&change.path)
-                && !is_blank(before)
+    /// Takes the edge of one change, and what that did to files; `now` in seconds.
+    pub(super) fn change(&mut self, edge: Edge, changes: &[FileChange], made: &Made, now: u64) {
+        self.edges.push(edge);
+        for change in changes {
+            if self.has_lasted(change, made)
+                && let Some((at, entry)) = self.new.remove(&change.path)
             {
-                self.add(saved(&change.path, before), now);
-            }
-            return;
-        }
-        if let Some(new) = self.new.remove(&change.path) {
-            // `f~` or `f.old` is a copy of `f`, which therefore was not a temporary name.
-            let is_final = |to: &Bytes| !to.starts_with(&change.path);
-            if after.is_none() && change.moved.as_ref().is_some_and(is_final) {
-                // It is recorded under its new name.
-                return;
-            }
-            self.offer(new, now);
-        }
-        let known = self.known.get_mut(&change.path[..]);
-        let is_created = after.is_some_and(|after| is_blank(after));
-        let ends_series = !is_created && known.is_some_and(|known| known.ends_series(change, now));
-        if let Some(before) = before {
-            if ends_series && !is_blank(before) || self.must_save(change, before) {
-                self.add(saved(&change.path, before), now);
-            } else if is_blank(before) && after.is_none() && change.moved.is_none() {
-                // An empty file is recorded only now.
-                self.offer(saved(&change.path, before), now);
+                self.offer(at, entry, now);
             }
         }
-        let Some(after) = after else {
-            return self.removed(change, now);
-        };
-        if is_transfer || is_created {
-            return;
+        if let Some(first) = changes.iter().find(|it| !is_status(&it.path)) {
+            self.last
+                .insert(made.change.root.writer, first.path.clone());
         }
-        // The temporary name of a new file is of no use.
-        let from = change.moved.clone();
-        let from = from.filter(|from| !self.new.contains_key(from));
-        let is_first = before.is_none_or(|before| is_blank(before));
-        let data = after.data();
-        let entry = Entry {
-            record: record_of(change, Event::Written { data, from }),
-            kind: if is_first {
-                Kind::Creation
-            } else {
-                Kind::Version
-            },
-        };
-        if ends_series {
-            self.add(entry, now);
-        } else if is_first && change.moved.is_none() {
-            self.new.insert(change.path.clone(), entry);
-        } else {
-            self.offer(entry, now);
+        for change in changes.iter().filter(|it| !is_temporary(&it.path)) {
+            match change.path.ends_with(b"/") {
+                true => self.directory(change, made),
+                false => self.file(change, made, now),
+            }
         }
     }
 
-    fn directory(&mut self, change: &FileChange) {
+    /// Whether a new file was more than a step towards this change: time has passed, or it is moved by
+    /// a node that has done something else since.
+    fn has_lasted(&self, change: &FileChange, made: &Made) -> bool {
+        let (Some((_, new)), root) = (self.new.get(&change.path), made.change.root) else {
+            return false;
+        };
+        let is_late =
+            new.record.node != root.writer || new.record.time.abs_diff(root.mtime) > FILL_TIME;
+        match (&change.before, &change.after) {
+            (Some(before), Some(after)) => is_late && before.content != after.content,
+            _ => is_late || self.last.get(&root.writer) != Some(&change.path),
+        }
+    }
+
+    fn file(&mut self, change: &FileChange, made: &Made, now: u64) {
+        let (path, at) = (&change.path, self.edges.len() - 1);
+        let (before, after) = (change.before.as_deref(), change.after.as_deref());
+        let since = self.edges[at].since;
+        if let (Some(before), Some(after)) = (before, after)
+            && before.content == after.content
+        {
+            // Its stamp shows no more how old the content is.
+            if !self.new.contains_key(path) && self.lacks(path, before) == Some(true) {
+                self.add(at, saved(path, before, since), now);
+            }
+            return;
+        }
+        let was_blank = before.is_some_and(is_blank);
+        if let Some((first, new)) = self.new.remove(path) {
+            let is_replaced = was_blank && after.is_some();
+            if !is_replaced && self.is_left_out(change) {
+                return;
+            } else if !is_replaced {
+                self.offer(first, new, now);
+            }
+        }
+        let known = self.known.get_mut(path);
+        let is_created = after.is_some_and(is_blank);
+        let ends_series = !is_created && known.is_some_and(|known| known.ends_series(made, now));
+        if let Some(before) = before
+            && (ends_series && !was_blank || self.must_save(change, before, made))
+        {
+            self.add(at, saved(path, before, since), now);
+        }
+        let Some(after) = after else {
+            let to = change.moved.clone();
+            let entry = entry_of(path, made, Event::Removed { to }, Kind::Version);
+            let is_recorded = self.known.get(path).is_some_and(|it| it.content.is_some());
+            return match is_recorded {
+                true => self.add(at, entry, now),
+                false => self.omit(at, entry, now),
+            };
+        };
+        // The temporary name of a new file is of no use.
+        let from = change.moved.clone();
+        let from = from.filter(|from| !self.new.contains_key(from) && !is_temporary(from));
+        let is_first = before.is_none() || was_blank;
+        let kind = match is_first {
+            true => Kind::Creation,
+            false => Kind::Version,
+        };
+        let data = after.data();
+        let entry = entry_of(path, made, Event::Written { data, from }, kind);
+        if ends_series {
+            self.add(at, entry, now);
+        } else if is_first && change.moved.is_none() {
+            self.new.insert(path.clone(), (at, entry));
+        } else {
+            self.offer(at, entry, now);
+        }
+    }
+
+    /// Whether a new file is moved away from a temporary name, of which the log has nothing.
+    fn is_left_out(&self, change: &FileChange) -> bool {
+        // `f~` or `f.old` is a copy of `f`, which therefore was not a temporary name.
+        let is_final = |to: &Bytes| !to.starts_with(&change.path);
+        let known = self.known.get(&change.path);
+        change.after.is_none()
+            && change.moved.as_ref().is_some_and(is_final)
+            && known.is_none_or(|known| known.content.is_none())
+    }
+
+    fn directory(&mut self, change: &FileChange, made: &Made) {
         let (data, from) = (Bytes::new(), None);
         let (event, kind) = match (&change.before, &change.after) {
             (None, _) => (Event::Written { data, from }, Kind::Creation),
             (_, None) => (Event::Removed { to: None }, Kind::Version),
             _ => return,
         };
-        let record = record_of(change, event);
-        self.records.push(Entry { record, kind });
-    }
-
-    /// Records new files that still have their first name.
-    pub(super) fn record_new_files(&mut self, now: u64) {
-        for entry in std::mem::take(&mut self.new).into_values() {
-            self.offer(entry, now);
-        }
+        let at = self.edges.len() - 1;
+        let entry = entry_of(&change.path, made, event, kind);
+        self.edges[at].entries.push(entry);
     }
 
     /// Records a version unless its file changes too often.
-    fn offer(&mut self, mut entry: Entry, now: u64) {
-        let known = self.known(&entry.record.path, now);
-        if known.credit.spend(now) {
-            self.add(entry, now);
-        } else if !std::mem::replace(&mut known.is_thinned, true) {
-            (entry.kind, entry.record.event) = (Kind::Gap, Event::Removed { to: None });
-            self.records.push(entry);
+    fn offer(&mut self, at: usize, entry: Entry, now: u64) {
+        match self.known(&entry.record.path, now).credit.spend(now) {
+            true => self.add(at, entry, now),
+            false => self.omit(at, entry, now),
         }
     }
 
-    fn known(&mut self, path: &[u8], now: u64) -> &mut Known {
-        let known = self.known.entry(path.into());
+    fn omit(&mut self, at: usize, entry: Entry, now: u64) {
+        let known = self.known(&entry.record.path, now);
+        // Any version of a status file will do, so the end of its gap does not matter.
+        if !std::mem::replace(&mut known.is_thinned, true) || !is_status(&entry.record.path) {
+            self.edges[at].entries.push(entry.omitted());
+        }
+    }
+
+    fn known(&mut self, path: &Bytes, now: u64) -> &mut Known {
+        let known = self.known.entry(path.clone());
         known.or_insert_with(|| Known::new(now))
     }
 
+    /// Whether this segment lacks the present content of a file; `None` if that was left out.
+    fn lacks(&self, path: &[u8], entry: &TreeEntry) -> Option<bool> {
+        let Some(known) = self.known.get(path) else {
+            return Some(true);
+        };
+        let is_same = known.content == Some(fingerprint(&entry.data()));
+        (!known.is_thinned).then_some(!is_same || known.segment != self.segment)
+    }
+
     /// Whether the log lacks the version that is being replaced, and should have it.
-    fn must_save(&self, change: &FileChange, before: &Arc<TreeEntry>) -> bool {
-        let lasted = u64::from(change.root.mtime.saturating_sub(before.mtime)) >= CREDIT_TIME;
-        let Some(known) = self.known.get(&change.path[..]) else {
-            return lasted || !is_blank(before);
-        };
-        if known.content == Some(fingerprint(&before.data())) {
-            return known.segment != self.segment;
+    fn must_save(&self, change: &FileChange, before: &TreeEntry, made: &Made) -> bool {
+        let age = made.change.root.mtime.saturating_sub(before.mtime);
+        let (lasted, is_removed) = (u64::from(age) >= CREDIT_TIME, change.after.is_none());
+        match self.lacks(&change.path, before) {
+            _ if is_blank(before) && !is_removed => lasted,
+            // Other nodes fetch no other version of it.
+            _ if is_removed && is_status(&change.path) => true,
+            Some(lacks) => lacks,
+            None => lasted || is_removed && self.known[&change.path].content.is_some(),
         }
-        let is_last = change.after.is_none() && known.content.is_some();
-        lasted || is_last || !known.is_thinned && !is_blank(before)
     }
 
-    fn removed(&mut self, change: &FileChange, now: u64) {
-        let Some(known) = self.known.get(&change.path[..]) else {
-            return;
-        };
-        if known.content.is_none() {
-            return;
-        }
-        let to = change.moved.clone();
-        let (record, kind) = (record_of(change, Event::Removed { to }), Kind::Version);
-        self.add(Entry { record, kind }, now);
-    }
-
-    fn add(&mut self, entry: Entry, now: u64) {
-        self.note(&entry.record, now);
-        self.records.push(entry);
-    }
-
-    fn note(&mut self, record: &Record, now: u64) {
+    fn add(&mut self, at: usize, entry: Entry, now: u64) {
         let segment = self.segment;
-        let known = self.known(&record.path, now);
+        let known = self.known(&entry.record.path, now);
         known.segment = segment;
         known.is_thinned = false;
-        known.content = record.fingerprint();
+        known.content = entry.record.fingerprint();
+        self.edges[at].entries.push(entry);
     }
 }
 
@@ -300,35 +326,42 @@ fn is_blank(entry: &TreeEntry) -> bool {
     entry.size() == 0 && entry.version == entry.inode.0
 }
 
-/// The record of a version that is being replaced.
-fn saved(path: &Bytes, entry: &TreeEntry) -> Entry {
+/// The record of an entry that the tree still has in version `until`.
+pub(super) fn saved(path: &Bytes, entry: &TreeEntry, until: u64) -> Entry {
     Entry {
         record: Record::new(path, entry),
-        kind: if is_blank(entry) {
-            Kind::Creation
-        } else {
-            Kind::Version
+        kind: match is_blank(entry) {
+            true => Kind::Creation,
+            false => Kind::Version,
         },
+        until,
     }
 }
 
-fn record_of(change: &FileChange, event: Event) -> Record {
-    Record {
-        path: change.path.clone(),
-        version: change.root.version,
-        time: change.root.mtime,
-        node: change.root.writer,
-        author: change.author,
+fn entry_of(path: &Bytes, made: &Made, event: Event, kind: Kind) -> Entry {
+    let root = made.change.root;
+    let record = Record {
+        path: path.clone(),
+        version: root.version,
+        time: root.mtime,
+        node: root.writer,
+        author: made.author,
         event,
-    }
+    };
+    Entry::new(record, kind)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::{
-        dcdb::{Applied, Step},
-        history::{changes::Published, record::Records},
+        history::{
+            changes::{Between, Published},
+            edge::Log,
+            recorder::Recorder,
+        },
         memdb::{Op, Tree},
         test_support::{create, delete, put, rename, stamp, touch},
     };
@@ -336,31 +369,31 @@ mod tests {
     /// A tree whose changes go to a keeper.
     #[derive(Default)]
     struct Node {
-        tree: Arc<Tree>,
-        keeper: Keeper,
+        tree: Tree,
+        made: Vec<Made>,
+        recorder: Option<Recorder>,
         now: u32,
     }
 
     impl Node {
-        fn published(&mut self, new: Tree, step: Step<'_>) {
-            let new = Arc::new(new);
-            let published = Published::new(&self.tree, &new, step);
-            for change in published.changes() {
-                self.keeper
-                    .change(&change, published.is_transfer(), self.now.into());
-            }
-            self.tree = new;
+        fn recorder(&mut self) -> &mut Recorder {
+            let new = || Recorder::new(&Log::default(), Arc::default(), 0);
+            self.recorder.get_or_insert_with(new)
+        }
+
+        fn published(&mut self, between: Between) {
+            let (new, now) = (Arc::new(self.tree.clone()), self.now);
+            let old = Arc::clone(&self.recorder().tree);
+            let step = Published { old, new, between };
+            self.recorder().follow(step, now.into(), now);
         }
 
         fn apply(&mut self, op: &Op) {
-            let mut new = (*self.tree).clone();
-            let change = new.apply(op, stamp(3, self.now)).change.unwrap();
-            let applied = [Applied {
-                change,
-                own: true,
+            self.made.push(Made {
+                change: self.tree.apply(op, stamp(3, self.now)).change.unwrap(),
                 author: Some(Author::new(0, b"test")),
-            }];
-            self.published(new, Step::Changes(&applied));
+                seen: self.now,
+            });
         }
 
         fn write(&mut self, path: &str, text: &str) {
@@ -372,9 +405,10 @@ mod tests {
 
         /// What is recorded now, one word for each record.
         fn records(&mut self) -> String {
-            self.keeper.record_new_files(self.now.into());
+            let made = std::mem::take(&mut self.made);
+            self.published(Between::Changes(made));
             let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
-            let word = |Entry { record, kind }| {
+            let word = |Entry { record, kind, .. }| {
                 let path = text(&record.path);
                 match record.event {
                     _ if kind == Kind::Gap => format!("{path}..."),
@@ -387,7 +421,9 @@ mod tests {
                     Event::Removed { to: Some(to) } => format!("{path}>{}", text(&to)),
                 }
             };
-            let records = self.keeper.take_records().into_iter();
+            let round = self.recorder().take_round();
+            let edges = round.edges.into_iter().chain(round.open);
+            let records = edges.flat_map(|edge| edge.entries);
             records.map(word).collect::<Vec<_>>().join(" ")
         }
     }
@@ -418,12 +454,25 @@ mod tests {
     }
 
     #[test]
+    fn name_that_has_lasted_is_not_temporary() {
+        let mut node = Node::default();
+        node.write("a", "1");
+        node.write("other", "2");
+        node.apply(&rename("a", "b"));
+        assert_eq!(node.records(), "a=1 other=2 a>b=1 a>b");
+        node.write("c", "3");
+        node.now += 10;
+        node.apply(&rename("c", "d"));
+        assert_eq!(node.records(), "c=3 c>d=3 c>d");
+    }
+
+    #[test]
     fn new_file_that_is_moved_aside_keeps_its_version() {
         let mut node = Node::default();
         node.write("f", "1");
         node.apply(&rename("f", "f~"));
         node.write("f", "2");
-        assert_eq!(node.records(), "f~=1 f=1 f>f~ f=2");
+        assert_eq!(node.records(), "f=1 f~=1 f>f~ f=2");
     }
 
     #[test]
@@ -441,13 +490,13 @@ mod tests {
         assert_eq!(count(&kept[20..]), 5);
         node.now += 600;
         node.write("status", "later");
-        assert_eq!(node.records(), "status=359 status=later");
+        assert_eq!(node.records(), "status... status=359 status=later");
         for round in 0..30 {
             node.write("status", &round.to_string());
         }
         node.records();
         node.apply(&delete("status"));
-        assert_eq!(node.records(), "status=29 -status");
+        assert_eq!(node.records(), "status... status=29 -status");
     }
 
     #[test]
@@ -459,7 +508,7 @@ mod tests {
         assert!(node.records().ends_with(" f=19 f=20 f..."));
         node.now += 15;
         node.write("f", "mistake");
-        assert_eq!(node.records(), "f=30 f=mistake");
+        assert_eq!(node.records(), "f... f=30 f=mistake");
     }
 
     #[test]
@@ -467,7 +516,8 @@ mod tests {
         let mut node = Node::default();
         node.write("f", "1");
         node.records();
-        node.keeper.begin_segment(5, 0);
+        node.recorder().keeper.begin_segment(4, 0);
+        node.recorder().keeper.begin_segment(5, 0);
         node.write("f", "2");
         node.write("f", "3");
         assert_eq!(node.records(), "f=1 f=2 f=3");
@@ -478,34 +528,20 @@ mod tests {
         let mut node = Node::default();
         node.write("old", "1");
         node.write("gone", "2");
-        node.keeper = Keeper::default();
+        node.records();
+        node.recorder().keeper = Keeper::default();
         node.write("old", "3");
         node.apply(&delete("gone"));
         assert_eq!(node.records(), "old=1 old=3 gone=2 -gone");
         // The segment with these records is deleted.
-        node.keeper.begin_segment(5, 5);
+        node.recorder().keeper.begin_segment(4, 4);
+        node.recorder().keeper.begin_segment(5, 5);
         node.write("old", "4");
         assert_eq!(node.records(), "old=3 old=4");
     }
 
     #[test]
-    fn known_paths_do_not_keep_log_in_memory() {
-        let mut node = Node::default();
-        node.write("f", "1");
-        node.keeper.record_new_files(0);
-        let mut log = Vec::new();
-        for record in node.keeper.take_records() {
-            record.encode(&mut log);
-        }
-        let log = Bytes::from(log);
-        for record in Records::new(log.clone()) {
-            node.keeper.learn(&record, 1, 0);
-        }
-        assert!(log.is_unique());
-    }
-
-    #[test]
-    fn transfer_records_only_what_it_replaces() {
+    fn foreign_tree_records_only_what_it_replaces() {
         let mut other = Node::default();
         other.write("same", "1");
         other.write("new", "2");
@@ -513,22 +549,10 @@ mod tests {
         node.write("same", "mine");
         node.write("lost", "3");
         node.records();
-        node.keeper = Keeper::default();
-        node.published((*other.tree).clone(), Step::Replaced);
-        assert_eq!(node.records(), "same=mine lost=3 -lost");
+        node.tree = other.tree;
+        node.published(Between::Transfer);
+        assert_eq!(node.records(), "same=mine lost=3");
         node.write("new", "4");
         assert_eq!(node.records(), "new=2 new=4");
-    }
-
-    #[test]
-    fn file_of_dropped_record_is_unknown() {
-        let mut node = Node::default();
-        node.write("small", "1");
-        node.write("large", "12345");
-        node.keeper.record_new_files(0);
-        assert_eq!(node.keeper.limit_content(4), 1);
-        assert_eq!(node.records(), "small=1");
-        let known: Vec<_> = node.keeper.known.into_keys().collect();
-        assert_eq!(known, [b"small"[..].into()]);
     }
 }

@@ -3,27 +3,42 @@
 //! | module | task |
 //! |---|---|
 //! | `queue` | published trees that are not recorded yet |
-//! | `changes` | what happened to files between two trees |
+//! | `writer` | the thread that records them |
+//! | `changes` | what happened to files, by one change or between two trees |
 //! | `keeper` | which versions are kept |
-//! | `record` | encoding of one version |
+//! | `recorder` | the edges that these make |
+//! | `record`, `edge` | encoding of one version, and of one step from a state of the tree to the next |
 //! | `segments` | the files of the log, in the directory `history` next to the database |
-//! | `timeline` | what each path had at each time |
+//! | `chain` | the edges that led to a tree |
+//! | `timeline`, `moments` | what each path had in each version, and which version there was at a time |
+//! | `exchange` | fetches the edges that other nodes have |
+//! | `peers`, `input` | the connection to them, and requests of readers |
 //! | `forget` | requests to remove a path from the history of all nodes |
 //!
 //! Invariant: only the thread of [`History`] waits for the disk. If that is full or too slow, the
 //! history has gaps, and no change of a file fails or waits. Nothing is synced: what a power failure
 //! takes from the log is in the database, unless it was replaced in the last seconds.
 
+mod chain;
 mod changes;
+mod edge;
+mod exchange;
 pub(crate) mod forget;
+pub(crate) mod fuzzing;
+mod input;
 mod keeper;
+mod moments;
+mod peers;
 mod queue;
 mod record;
+mod recorder;
 mod segments;
+#[cfg(test)]
+mod simulated_tests;
 mod timeline;
+mod writer;
 
 use std::{
-    collections::BTreeSet,
     fs::File,
     io,
     path::{Path, PathBuf},
@@ -35,25 +50,20 @@ use std::{
     time::Duration,
 };
 
-use self::{
-    forget::{Answerer, Unsent},
-    keeper::Keeper,
-    queue::Queue,
-    segments::Segments,
-};
 pub(crate) use self::{
-    record::{Entry, Kind, Records},
-    timeline::{Line, Moment, State, Timeline},
+    edge::Log,
+    moments::Unplaced,
+    record::Kind,
+    timeline::{Line, Listed, Origin, State, Timeline},
 };
+use self::{forget::Answerer, queue::Queue, writer::Writer};
 pub use self::{
     record::{Event, Record},
     segments::Limits,
 };
 use crate::{
-    clock,
-    dcdb::{Backend, Observer},
+    dcdb::{Backend, Observer, Step},
     memdb::Tree,
-    reports::Reports,
 };
 
 /// How long the end of the daemon waits until everything is recorded.
@@ -61,13 +71,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a reader waits for changes that the daemon is recording.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// After this time, an answer that could not be written is tried again.
-const ANSWER_RETRY: Duration = Duration::from_secs(1);
-
-/// Most bytes of content that are recorded when another node's tree replaces the whole tree. The old
-/// database is backed up then, if it had changes that other nodes lack.
-const TRANSFER_MAX: usize = 16 << 20;
 
 /// Directory of the history that belongs to a database.
 fn directory(database: &Path) -> PathBuf {
@@ -77,6 +80,7 @@ fn directory(database: &Path) -> PathBuf {
 /// Records changes. Ends when this is dropped.
 #[derive(Debug)]
 pub struct History {
+    dir: PathBuf,
     queue: Arc<Queue>,
     answerer: Arc<OnceLock<Answerer>>,
     end: Receiver<()>,
@@ -93,37 +97,36 @@ impl History {
         let queue = Arc::new(Queue::new(File::open(&dir)?));
         let (alive, end) = channel();
         let answerer = Arc::default();
-        let mut writer = Writer {
-            database: database.to_path_buf(),
-            answerer: Arc::clone(&answerer),
-            gap: None,
-            unsent: Unsent::new(),
-            queue: Arc::clone(&queue),
-            keeper: Keeper::default(),
-            segments: Segments::new(dir, limits),
-            lost: Reports::default(),
-        };
+        let writer = Writer::new(database, dir.clone(), limits, &queue, &answerer);
         thread::Builder::new()
             .name("pmxcfs-history".to_owned())
             .spawn(move || {
-                writer.learn();
                 writer.run();
                 drop(alive);
             })?;
         Ok(Self {
+            dir,
             queue,
             answerer,
             end,
         })
     }
 
-    /// Carries out `pmxcfs history forget` from now on, and answers it as `node`.
+    /// Begins with the tree of `backend`, carries out `pmxcfs history forget` from now on, and answers it
+    /// as `node`.
     pub(crate) fn answer_as(&self, node: &str, mountpoint: &Path, backend: &Arc<dyn Backend>) {
         self.answerer.get_or_init(|| Answerer {
             backend: Arc::downgrade(backend),
             node: node.to_owned(),
             mountpoint: mountpoint.to_path_buf(),
         });
+        let tree = backend.snapshot();
+        self.queue.published(&tree, &tree, Step::Changes(&[]));
+    }
+
+    /// Shares the history with the other nodes of the cluster from now on.
+    pub(crate) fn share(&self) -> io::Result<()> {
+        peers::start(&self.dir, Arc::clone(&self.queue))
     }
 
     /// What must be notified of published trees.
@@ -144,153 +147,36 @@ impl Drop for History {
     }
 }
 
-struct Writer {
-    database: PathBuf,
-    answerer: Arc<OnceLock<Answerer>>,
-    /// When changes were last lost, if the log does not say so yet.
-    gap: Option<u32>,
-    unsent: Unsent,
-    queue: Arc<Queue>,
-    keeper: Keeper,
-    segments: Segments,
-    lost: Reports,
-}
-
-impl Writer {
-    /// Learns what is recorded already. What cannot be read counts as missing.
-    fn learn(&mut self) {
-        let (dir, now) = (&directory(&self.database), clock::steady_seconds());
-        for number in segments::numbers(dir).unwrap_or_default() {
-            for record in segments::read(dir, number).into_iter().flatten() {
-                self.keeper.learn(&record, number, now);
-            }
-        }
-    }
-
-    fn run(&mut self) {
-        // The last tree, while answers to its requests are unsent.
-        let mut asking = None;
-        while let Some(steps) = self.queue.take(asking.as_ref().map(|_| ANSWER_RETRY)) {
-            let (now, mut lost) = (clock::steady_seconds(), 0);
-            for step in &steps {
-                for change in step.changes() {
-                    self.keeper.change(&change, step.is_transfer(), now);
-                }
-                if step.is_transfer() {
-                    lost += self.keeper.limit_content(TRANSFER_MAX);
-                }
-            }
-            self.keeper.record_new_files(now);
-            if lost > 0 {
-                self.gap = Some(clock::unix_seconds_u32());
-            }
-            let written = self.write();
-            self.queue.recorded();
-            let reason = match written {
-                Ok(()) => "too many changes at once".to_owned(),
-                Err((error, count)) => {
-                    lost += count;
-                    error.to_string()
-                }
-            };
-            if let Some(count) = self.lost.add(clock::monotonic(), lost) {
-                tracing::warn!("the history of files lacks {count} changes: {reason}");
-            }
-            asking = steps.last().map(|last| Arc::clone(&last.new)).or(asking);
-            if let Some(tree) = &asking {
-                self.forget(tree);
-            }
-            asking.take_if(|_| self.unsent.is_empty());
-        }
-    }
-
-    /// Carries out the open requests of a tree whose changes are recorded.
-    fn forget(&mut self, tree: &Tree) {
-        let answerer = Arc::clone(&self.answerer);
-        let Some(answerer) = answerer.get() else {
-            return;
-        };
-        let mut earlier = std::mem::take(&mut self.unsent);
-        for (path, answer) in answerer.requests(tree) {
-            let text = earlier.remove(&answer).unwrap_or_else(|| {
-                let log = read(&directory(&self.database));
-                let selector = log.map(|log| forget::selector(&log, &path));
-                let removed = selector.and_then(|selector| self.segments.remove(selector));
-                self.keeper = Keeper::default();
-                self.learn();
-                answerer.answer(&path, &self.database, removed)
-            });
-            if !answerer.send(&answer, &text) {
-                self.unsent.insert(answer, text);
-            }
-        }
-    }
-
-    /// Writes the records of a round. Returns the cause of a failure with the number of lost records.
-    fn write(&mut self) -> Result<(), (io::Error, u64)> {
-        let mut records = self.keeper.take_records();
-        let count = records.len() as u64;
-        records.extend(self.gap.take().map(Entry::gap_until));
-        self.append(&records).map_err(|error| {
-            self.gap = Some(clock::unix_seconds_u32());
-            self.keeper.forget(&records);
-            (error, count)
-        })
-    }
-
-    fn append(&mut self, records: &[Entry]) -> io::Result<()> {
-        let now = clock::unix_seconds();
-        for record in records {
-            if let Some((segment, oldest)) = self.segments.append(record, now)? {
-                self.keeper.begin_segment(segment, oldest);
-            }
-        }
-        self.segments.flush()
-    }
-}
-
 /// All recorded versions of the file at a path, oldest first. Waits a moment for changes that a daemon
 /// is recording.
 ///
 /// # Errors
 /// If the log cannot be read. A database without a history has no versions.
 pub fn versions(database: &Path, path: &[u8]) -> io::Result<Vec<Record>> {
-    let entries = entries(database)?.into_iter();
-    let versions = entries.filter(|it| it.kind != Kind::Gap && it.record.path == path);
-    Ok(versions.map(|entry| entry.record).collect())
+    let mut timeline = Timeline::new(&read(database)?, &Tree::new());
+    let listed = timeline.lines.remove(path).unwrap_or_default().listed;
+    let versions = listed.into_iter().filter(|it| it.entry.kind != Kind::Gap);
+    Ok(versions.map(|it| it.entry.record).collect())
+}
+
+/// Has the daemon fetch what other nodes have, if it runs in a cluster. Returns the IDs of the nodes that
+/// did not answer.
+pub(crate) fn fetch(database: &Path) -> io::Result<Vec<u32>> {
+    peers::request(&directory(database))
 }
 
 /// Like [`versions`], for the whole log.
-pub(crate) fn entries(database: &Path) -> io::Result<Vec<Entry>> {
+pub(crate) fn read(database: &Path) -> io::Result<Log> {
     let dir = directory(database);
     let lock = match File::open(&dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Log::default()),
         opened => opened?,
     };
     let (done, wait) = sync_channel(1);
     thread::spawn(move || drop(done.try_send(lock.lock_shared())));
     // After that time, the versions until then are shown.
     wait.recv_timeout(READ_TIMEOUT).unwrap_or(Ok(()))?;
-    let mut entries = read(&dir)?;
-    // A version can be recorded again, in a later segment or after a fault.
-    let mut seen = BTreeSet::new();
-    entries.retain(|Entry { record, kind }| {
-        *kind == Kind::Gap
-            || seen.insert((record.path.clone(), record.version, record.fingerprint()))
-    });
-    Ok(entries)
-}
-
-fn read(dir: &Path) -> io::Result<Vec<Entry>> {
-    let mut entries = Vec::new();
-    for number in segments::numbers(dir)? {
-        match segments::read(dir, number) {
-            // The daemon has just deleted it.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            records => entries.extend(records?),
-        }
-    }
-    Ok(entries)
+    segments::read(&dir)
 }
 
 #[cfg(test)]
@@ -301,7 +187,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        dcdb::{Applied, Step},
+        dcdb::Applied,
         test_support::{new_file, stamp},
     };
 
@@ -310,13 +196,17 @@ mod tests {
         age: 1 << 40,
     };
 
+    const SIZE: usize = 1 << 20;
+    /// So many files fit into the queue.
+    const QUEUED: usize = queue::BYTES_MAX / SIZE;
+
     /// Writes files, each of which a daemon publishes with its creation.
     fn write(observer: &dyn Observer, count: usize) {
         let mut old = Arc::new(Tree::new());
 
         for number in 0..count {
             let mut tree = (*old).clone();
-            let applied = new_file(&format!("f{number}"), "x").map(|op| Applied {
+            let applied = new_file(&format!("f{number}"), "x".repeat(SIZE)).map(|op| Applied {
                 change: tree.apply(&op, stamp(0, 1)).change.unwrap(),
                 own: true,
                 author: None,
@@ -336,7 +226,7 @@ mod tests {
         fs::create_dir(directory(&database)).unwrap();
         mkfifo(&hanging, Mode::S_IRWXU).unwrap();
         let history = History::start(&database, LIMITS).unwrap();
-        write(&*history.observer(), queue::STEPS_MAX + 1);
+        write(&*history.observer(), QUEUED + 1);
 
         let disk = File::options().write(true).open(&hanging).unwrap();
         fs::remove_file(&hanging).unwrap();
@@ -345,10 +235,10 @@ mod tests {
             let path = format!("f{number}");
             !versions(&database, path.as_bytes()).unwrap().is_empty()
         };
-        while !is_kept(queue::STEPS_MAX - 1) {
+        while !is_kept(QUEUED - 1) {
             thread::yield_now();
         }
         assert!(is_kept(0));
-        assert!(is_kept(queue::STEPS_MAX), "joined to the last step");
+        assert!(is_kept(QUEUED), "from the last tree");
     }
 }

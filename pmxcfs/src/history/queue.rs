@@ -1,4 +1,4 @@
-//! Published trees whose changes are not recorded yet.
+//! What the thread of the history has not handled yet: published trees, and input for the exchange.
 
 use std::{
     fs::File,
@@ -6,33 +6,61 @@ use std::{
     time::Duration,
 };
 
-use super::changes::Published;
+use super::{
+    changes::{Between, Made, Published},
+    input::Input,
+};
 use crate::{
+    clock,
     dcdb::{Observer, Step},
     memdb::Tree,
 };
 
-/// Limits of the queue: published trees, and bytes of file content that only they may hold. Beyond
-/// them, further steps are joined to the last.
-pub(super) const STEPS_MAX: usize = 4096;
-const BYTES_MAX: usize = 32 << 20;
+/// Limits of the queue: changes, and bytes of file content that only they may hold. Beyond them, only the
+/// last tree is kept.
+const CHANGES_MAX: usize = 1 << 17;
+pub(super) const BYTES_MAX: usize = 32 << 20;
+/// Most trees of other nodes that wait.
+const STEPS_MAX: usize = 16;
 /// Beyond this part of the limits, the thread starts at once.
 const EARLY: usize = 64;
+/// Most inputs that wait. The exchange copes with lost ones.
+const INPUTS_MAX: usize = 1024;
 /// How long changes are collected: waking the thread for each of them would slow their writers down.
 const GATHER: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 struct State {
     steps: Vec<Published>,
+    changes: usize,
     bytes: usize,
+    inputs: Vec<Input>,
     /// Whether there are changes that no reader of the log can see yet.
     is_behind: bool,
     closed: bool,
 }
 
 impl State {
+    fn add(&mut self, old: &Arc<Tree>, new: &Arc<Tree>, between: Between) {
+        let (old, new) = (Arc::clone(old), Arc::clone(new));
+        let is_full = self.steps.len() >= STEPS_MAX;
+        let Some(last) = self.steps.last_mut() else {
+            return self.steps.push(Published { old, new, between });
+        };
+        match (&mut last.between, between) {
+            (Between::Changes(made), Between::Changes(more)) => made.extend(more),
+            (Between::TooMany, Between::TooMany) => {}
+            (last, _) if is_full => *last = Between::Transfer,
+            (_, between) => return self.steps.push(Published { old, new, between }),
+        }
+        last.new = new;
+    }
+
     fn is_urgent(&self) -> bool {
-        self.closed || self.steps.len() > STEPS_MAX / EARLY || self.bytes > BYTES_MAX / EARLY
+        self.closed
+            || self.changes > CHANGES_MAX / EARLY
+            || self.bytes > BYTES_MAX / EARLY
+            || self.inputs.iter().any(Input::is_urgent)
     }
 }
 
@@ -60,8 +88,9 @@ impl Queue {
 
     /// Waits for changes, up to `timeout`, and then a moment for more. `None` once the queue is closed
     /// and empty.
-    pub(super) fn take(&self, timeout: Option<Duration>) -> Option<Vec<Published>> {
-        let is_idle = |state: &mut State| state.steps.is_empty() && !state.closed;
+    pub(super) fn take(&self, timeout: Option<Duration>) -> Option<(Vec<Published>, Vec<Input>)> {
+        let is_idle =
+            |state: &mut State| state.steps.is_empty() && state.inputs.is_empty() && !state.closed;
         let state = match timeout {
             Some(timeout) => {
                 let waited = self
@@ -81,8 +110,24 @@ impl Queue {
         if state.steps.is_empty() && state.closed {
             return None;
         }
-        state.bytes = 0;
-        Some(std::mem::take(&mut state.steps))
+        (state.changes, state.bytes) = (0, 0);
+        Some((
+            std::mem::take(&mut state.steps),
+            std::mem::take(&mut state.inputs),
+        ))
+    }
+
+    pub(super) fn push(&self, input: Input) {
+        let mut state = self.lock();
+        let bytes: usize = state.inputs.iter().map(Input::size).sum();
+        if state.inputs.len() < INPUTS_MAX && bytes < BYTES_MAX || input.is_membership() {
+            state.inputs.push(input);
+            self.changed.notify_one();
+        }
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.lock().closed
     }
 
     /// Everything that was taken is in the log.
@@ -102,30 +147,34 @@ impl Queue {
 
 impl Observer for Queue {
     fn published(&self, old: &Arc<Tree>, new: &Arc<Tree>, step: Step<'_>) {
-        let bytes = match step {
-            Step::Replaced => 0,
-            Step::Changes(changes) => {
-                let written = changes.iter().filter_map(|it| it.change.upsert.as_ref());
-                written.map(|entry| entry.size() as usize).sum::<usize>()
-            }
+        let changes = match step {
+            Step::Replaced => &[][..],
+            Step::Changes(changes) => changes,
         };
-        let published = Published::new(old, new, step);
+        let written = changes.iter().filter_map(|it| it.change.upsert.as_ref());
+        let bytes = written.map(|entry| entry.size() as usize).sum::<usize>();
+        let seen = clock::unix_seconds_u32();
+        let made = changes.iter().map(|applied| Made {
+            change: applied.change.clone(),
+            author: applied.author,
+            seen,
+        });
         let mut state = self.lock();
-        let is_full = state.steps.len() >= STEPS_MAX || state.bytes + bytes > BYTES_MAX;
-        if is_full && let Some(last) = state.steps.last_mut() {
-            // What a mass of changes replaces is what will be asked for.
-            last.join(published);
-            return;
-        }
-        let was_urgent = state.is_urgent();
-        state.steps.push(published);
+        let (was_idle, was_urgent) = (state.steps.is_empty(), state.is_urgent());
+        state.changes += changes.len();
         state.bytes += bytes;
+        let between = match step {
+            Step::Replaced => Between::Transfer,
+            _ if state.changes > CHANGES_MAX || state.bytes > BYTES_MAX => Between::TooMany,
+            _ => Between::Changes(made.collect()),
+        };
+        state.add(old, new, between);
         if !state.is_behind {
             state.is_behind = true;
             // If a reader has it, it began before this change.
             self.lock.try_lock().unwrap_or_default();
         }
-        if state.steps.len() == 1 || state.is_urgent() && !was_urgent {
+        if was_idle || state.is_urgent() && !was_urgent {
             self.changed.notify_one();
         }
     }

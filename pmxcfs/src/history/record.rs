@@ -11,12 +11,17 @@ use crate::{
     wire::{DecodeError, Reader, length_field, size_of_field, until_nul},
 };
 
-/// First bytes of each record; the last one is the version of the format.
-const MARK: [u8; 4] = *b"\xf1hv1";
+/// First bytes of each frame. The next one says what it holds.
+const MARK: [u8; 3] = *b"\xf1hv";
+const RECORD: u8 = b'1';
+/// Older readers skip these frames as damage.
+pub(super) const EDGE: u8 = b'2';
 const REMOVED: u8 = 1;
 const MOVED: u8 = 2;
 const AUTHOR: u8 = 4;
 const CREATED: u8 = 8;
+/// The record is part of the edge that follows it.
+const OF_EDGE: u8 = 16;
 /// The path of a gap starts with this byte. No file has it, so older readers ignore the record.
 const GAP: &[u8] = b"\0";
 /// Most bytes of a record besides the content of the file: two paths, each as long as a tree of
@@ -87,9 +92,35 @@ pub(crate) enum Kind {
 pub(crate) struct Entry {
     pub(crate) record: Record,
     pub(crate) kind: Kind,
+    /// The last version of the tree that is known to have it; of a gap, the last one that was left out.
+    pub(crate) until: u64,
 }
 
 impl Entry {
+    pub(crate) fn new(record: Record, kind: Kind) -> Self {
+        let until = record.version;
+        Self {
+            record,
+            kind,
+            until,
+        }
+    }
+
+    /// The same change, without what it did and who made it.
+    pub(super) fn omitted(mut self) -> Self {
+        self.record.author = None;
+        (self.kind, self.record.event) = (Kind::Gap, Event::Removed { to: None });
+        self
+    }
+
+    pub(crate) fn is_removal(&self) -> bool {
+        self.kind != Kind::Gap && self.record.event.content().is_none()
+    }
+
+    pub(crate) fn is_directory(&self) -> bool {
+        self.record.path.ends_with(b"/")
+    }
+
     /// Says that changes up to `time` may be missing.
     pub(super) fn gap_until(time: u32) -> Self {
         let record = Record {
@@ -100,13 +131,13 @@ impl Entry {
             author: None,
             event: Event::Removed { to: None },
         };
-        let kind = Kind::Gap;
-        Self { record, kind }
+        Self::new(record, Kind::Gap)
     }
 
     /// Appends the record to `out`.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        self.record.encode(self.kind, out);
+    pub(crate) fn encode(&self, is_of_edge: bool, out: &mut Vec<u8>) {
+        let flags = if is_of_edge { OF_EDGE } else { 0 };
+        put_frame(out, RECORD, |out| self.record.encode(self.kind, flags, out));
     }
 
     fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
@@ -120,7 +151,7 @@ impl Entry {
         } else {
             Kind::Version
         };
-        Ok(Self { record, kind })
+        Ok(Self::new(record, kind))
     }
 }
 
@@ -140,18 +171,15 @@ impl Record {
         }
     }
 
-    fn encode(&self, kind: Kind, out: &mut Vec<u8>) {
+    fn encode(&self, kind: Kind, flags: u8, out: &mut Vec<u8>) {
         let (moved, data, removed) = match &self.event {
             Event::Written { data, from } => (from, &data[..], 0),
             Event::Removed { to } => (to, &[][..], REMOVED),
         };
-        out.put_slice(&MARK);
-        let head = out.len();
-        out.put_u64_le(0);
-        let start = out.len();
         let flag = |is_set: bool, flag| if is_set { flag } else { 0 };
         out.put_u8(
-            removed
+            flags
+                | removed
                 | flag(moved.is_some(), MOVED)
                 | flag(self.author.is_some(), AUTHOR)
                 | flag(kind == Kind::Creation, CREATED),
@@ -171,9 +199,6 @@ impl Record {
             put_field(out, moved);
         }
         out.put_slice(data);
-        let (len, sum) = (out.len() - start, crc32fast::hash(&out[start..]));
-        out[head..head + 4].copy_from_slice(&length_field(len).to_le_bytes());
-        out[head + 4..start].copy_from_slice(&sum.to_le_bytes());
     }
 
     /// Length and CRC-32 of the content; `None` if the file was removed.
@@ -219,34 +244,60 @@ pub(super) fn fingerprint(data: &Bytes) -> Fingerprint {
     (data.len(), crc32fast::hash(data))
 }
 
-fn put_field(out: &mut Vec<u8>, bytes: &[u8]) {
+/// Appends what `fill` writes, with its mark, length and checksum.
+pub(super) fn put_frame(out: &mut Vec<u8>, format: u8, fill: impl FnOnce(&mut Vec<u8>)) {
+    out.put_slice(&MARK);
+    out.put_u8(format);
+    let head = out.len();
+    out.put_u64_le(0);
+    let start = out.len();
+    fill(out);
+    let (len, sum) = (out.len() - start, crc32fast::hash(&out[start..]));
+    out[head..head + 4].copy_from_slice(&length_field(len).to_le_bytes());
+    out[head + 4..start].copy_from_slice(&sum.to_le_bytes());
+}
+
+pub(super) fn put_field(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put_u32_le(length_field(bytes.len()));
     out.put_slice(bytes);
 }
 
-fn field(reader: &mut Reader) -> Result<Bytes, DecodeError> {
+pub(super) fn field(reader: &mut Reader) -> Result<Bytes, DecodeError> {
     let len = reader.u32()?;
     reader.take(size_of_field(len))
 }
 
-/// The records in the content of a log file, in order; damaged ones are left out.
+/// A part of the log.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Frame {
+    /// A record that stands alone, as in the log of an earlier release.
+    Loose(Entry),
+    /// A record of the next edge.
+    Part(Entry),
+    Edge(Bytes),
+    /// Bytes that cannot be read.
+    Damage,
+}
+
+/// The frames in the content of a log file, in order.
 #[derive(Debug)]
-pub(crate) struct Records {
+pub(super) struct Frames {
     rest: Bytes,
     damaged: usize,
 }
 
-impl Records {
-    pub(crate) fn new(content: Bytes) -> Self {
+impl Frames {
+    pub(super) fn new(content: Bytes) -> Self {
         Self {
             rest: content,
             damaged: 0,
         }
     }
 
-    /// The record at the current position, and its length.
-    fn first(&mut self) -> Option<(Entry, usize)> {
-        let mut reader = Reader::new(self.rest.slice(MARK.len()..));
+    /// The frame at the current position, and its length.
+    fn first(&mut self) -> Option<(Frame, usize)> {
+        let mut reader = Reader::new(self.rest.clone());
+        let format = reader.array::<4>().ok().filter(|it| it[..3] == MARK)?[3];
         let (len, sum) = (size_of_field(reader.u32().ok()?), reader.u32().ok()?);
         let is_possible = len <= HEAD_MAX + size_of_field(MAX_FILE_SIZE);
         let bytes = is_possible.then(|| reader.take(len).ok()).flatten()?;
@@ -254,26 +305,30 @@ impl Records {
             self.damaged += len;
             return None;
         }
-        let record = Entry::decode(bytes).ok()?;
-        Some((record, self.rest.len() - reader.remaining()))
+        let frame = match format {
+            RECORD if bytes.first()? & OF_EDGE == 0 => Frame::Loose(Entry::decode(bytes).ok()?),
+            RECORD => Frame::Part(Entry::decode(bytes).ok()?),
+            EDGE => Frame::Edge(bytes),
+            _ => return None,
+        };
+        Some((frame, self.rest.len() - reader.remaining()))
     }
 }
 
-impl Iterator for Records {
-    type Item = Entry;
+impl Iterator for Frames {
+    type Item = Frame;
 
-    fn next(&mut self) -> Option<Entry> {
-        while self.damaged < DAMAGED_MAX {
-            let mut starts = self.rest.windows(MARK.len());
-            let start = starts.position(|bytes| bytes == MARK)?;
-            self.rest.advance(start);
-            if let Some((record, len)) = self.first() {
-                self.rest.advance(len);
-                return Some(record);
-            }
-            self.rest.advance(1);
+    fn next(&mut self) -> Option<Frame> {
+        if self.rest.is_empty() || self.damaged >= DAMAGED_MAX {
+            return None;
         }
-        None
+        let (frame, len) = self.first().unwrap_or_else(|| {
+            let mut starts = self.rest[1..].windows(MARK.len());
+            let start = starts.position(|bytes| bytes == MARK);
+            (Frame::Damage, start.map_or(self.rest.len(), |at| at + 1))
+        });
+        self.rest.advance(len);
+        Some(frame)
     }
 }
 
@@ -299,18 +354,26 @@ mod tests {
         let kind = prop_oneof![Just(Kind::Version), Just(Kind::Creation), Just(Kind::Gap)];
         let path = vec(1u8.., 0..20).prop_map(Bytes::from);
         (path, any::<(u64, u32, u32)>(), author, event, kind).prop_map(
-            |(path, (version, time, node), author, event, kind)| Entry {
-                record: Record {
+            |(path, (version, time, node), author, event, kind)| {
+                let record = Record {
                     path,
                     version,
                     time,
                     node,
                     author,
                     event,
-                },
-                kind,
+                };
+                Entry::new(record, kind)
             },
         )
+    }
+
+    fn read(content: Vec<u8>) -> Vec<Entry> {
+        let loose = Frames::new(content.into()).filter_map(|frame| match frame {
+            Frame::Loose(entry) => Some(entry),
+            _ => None,
+        });
+        loose.collect()
     }
 
     proptest! {
@@ -323,10 +386,10 @@ mod tests {
         ) {
             let (mut content, mut ends) = (Vec::new(), Vec::new());
             for record in &records {
-                record.encode(&mut content);
+                record.encode(false, &mut content);
                 ends.push(content.len());
             }
-            let whole = Records::new(content.clone().into()).collect::<Vec<_>>();
+            let whole = read(content.clone());
             prop_assert_eq!(&whole, &records);
 
             let at = at.index(content.len());
@@ -336,12 +399,12 @@ mod tests {
             let is_left = |index: &usize| *index != hit && ends[*index] <= left;
             let wanted: Vec<_> = (0..records.len()).filter(is_left).map(|it| records[it].clone()).collect();
             content.truncate(left);
-            prop_assert_eq!(Records::new(content.into()).collect::<Vec<_>>(), wanted);
+            prop_assert_eq!(read(content), wanted);
         }
 
         #[test]
         fn reader_takes_any_bytes(content in vec(prop_oneof![Just(0xf1), Just(b'h'), any::<u8>()], 0..2000)) {
-            prop_assert!(Records::new(content.into()).count() < 2000);
+            prop_assert!(read(content).len() < 2000);
         }
     }
 
@@ -349,9 +412,9 @@ mod tests {
     fn content_like_records_costs_limited_time() {
         // Each mark announces a record of half a megabyte.
         let len = (1u32 << 19).to_le_bytes();
-        let head = [&MARK[..], &len, &[0; 4]].concat();
-        let mut records = Records::new(head.repeat(1 << 20).into());
-        assert_eq!(records.next(), None);
+        let head = [&MARK[..], &[RECORD], &len, &[0; 4]].concat();
+        let mut records = Frames::new(head.repeat(1 << 20).into());
+        assert!(records.all(|frame| frame == Frame::Damage));
         assert!(records.damaged < DAMAGED_MAX + (1 << 20));
     }
 }

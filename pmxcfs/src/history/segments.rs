@@ -3,14 +3,18 @@
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
-    io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _},
+    io,
+    os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
+use bytes::Bytes;
 use nix::sys::statvfs::fstatvfs;
 
-use super::record::{Entry, Record, Records};
+use super::{
+    edge::{Edge, Log},
+    record::Entry,
+};
 use crate::files;
 
 /// Number of files that share the limits.
@@ -34,6 +38,8 @@ struct Segment {
     number: u64,
     file: File,
     len: u64,
+    /// Where its last edge begins, if a later one will replace that.
+    open_at: Option<u64>,
 }
 
 /// Appends records, and deletes old files.
@@ -55,7 +61,7 @@ pub(super) fn create_directory(dir: &Path) -> io::Result<()> {
 
 /// Numbers of the existing segments, oldest first. Each is the time, in seconds since 1970, at which
 /// the segment was begun.
-pub(super) fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
+fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for item in fs::read_dir(dir)? {
         let name = item?.file_name();
@@ -66,9 +72,17 @@ pub(super) fn numbers(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// The records of a segment.
-pub(super) fn read(dir: &Path, number: u64) -> io::Result<Records> {
-    Ok(Records::new(fs::read(path(dir, number))?.into()))
+/// The whole log.
+pub(super) fn read(dir: &Path) -> io::Result<Log> {
+    let mut log = Log::default();
+    for number in numbers(dir)? {
+        match fs::read(path(dir, number)) {
+            // The daemon has just deleted it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            content => log.read(content?.into()),
+        }
+    }
+    Ok(log)
 }
 
 fn path(dir: &Path, number: u64) -> PathBuf {
@@ -85,18 +99,37 @@ impl Segments {
         }
     }
 
-    /// Appends a record; `now` is in seconds since 1970. Returns the numbers of the segment and of
+    /// Appends an edge; `now` is in seconds since 1970. Returns the numbers of the segment and of
     /// the oldest one if a new segment was begun.
-    pub(super) fn append(&mut self, record: &Entry, now: u64) -> io::Result<Option<(u64, u64)>> {
+    pub(super) fn append(&mut self, edge: &Edge, now: u64) -> io::Result<Option<(u64, u64)>> {
         let begun = match &self.current {
             Some(current) if !self.is_full(current, now) => None,
             _ => Some(self.begin(now)?),
         };
-        record.encode(&mut self.buffer);
+        if let Some(current) = &mut self.current {
+            current.open_at = None;
+        }
+        edge.encode(&mut self.buffer);
         if self.buffer.len() >= BUFFER_MAX {
             self.flush()?;
         }
         Ok(begun)
+    }
+
+    /// Writes what was appended. Its last `len` bytes are an edge that [`Segments::reopen`] takes back.
+    pub(super) fn flush_open(&mut self, len: u64) -> io::Result<()> {
+        self.flush()?;
+        if let Some(current) = &mut self.current {
+            current.open_at = current.len.checked_sub(len);
+        }
+        Ok(())
+    }
+
+    /// Has the next edge written over the open one, so that a busy file does not fill the log.
+    pub(super) fn reopen(&mut self) {
+        if let Some(current) = &mut self.current {
+            current.len = current.open_at.take().unwrap_or(current.len);
+        }
     }
 
     /// Writes what was appended. If that fails, it is lost.
@@ -108,7 +141,7 @@ impl Segments {
         if files::free_bytes(fstatvfs(&current.file)?) < ROOM_MIN {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if let Err(error) = current.file.write_all(&buffer) {
+        if let Err(error) = current.file.write_all_at(&buffer, current.len) {
             // A part that stays is skipped by readers.
             drop(current.file.set_len(current.len));
             return Err(error);
@@ -117,20 +150,27 @@ impl Segments {
         Ok(())
     }
 
-    /// Removes records, and whatever is damaged, from all segments; durable on return.
-    pub(super) fn remove(&mut self, is_unwanted: impl Fn(&Record) -> bool) -> io::Result<()> {
+    /// Changes all segments, and drops whatever is damaged; durable on return.
+    pub(super) fn rewrite(&mut self, change: impl Fn(&mut Log)) -> io::Result<()> {
         self.current = None;
         for number in numbers(&self.dir)? {
-            let mut kept = Vec::new();
-            for entry in read(&self.dir, number)?.filter(|it| !is_unwanted(&it.record)) {
-                entry.encode(&mut kept);
-            }
             let target = path(&self.dir, number);
-            if kept.len() as u64 != target.metadata()?.len() {
+            let (content, mut log) = (Bytes::from(fs::read(&target)?), Log::default());
+            log.read(content.clone());
+            change(&mut log);
+            let kept = log.encode();
+            if kept != content {
                 files::replace(&target, &kept, FILE_MODE)?;
             }
         }
         File::open(&self.dir)?.sync_all()
+    }
+
+    /// Bytes of all segments.
+    pub(super) fn size(&self) -> u64 {
+        let numbers = numbers(&self.dir).unwrap_or_default().into_iter();
+        let files = numbers.filter_map(|number| path(&self.dir, number).metadata().ok());
+        files.map(|file| file.len()).sum()
     }
 
     fn is_full(&self, current: &Segment, now: u64) -> bool {
@@ -161,10 +201,15 @@ impl Segments {
 
     fn open(&self, number: u64) -> io::Result<Segment> {
         let mut options = OpenOptions::new();
-        let options = options.create(true).append(true).mode(FILE_MODE);
+        let options = options.create(true).write(true).mode(FILE_MODE);
         let file = options.open(path(&self.dir, number))?;
         let len = file.metadata()?.len();
-        Ok(Segment { number, file, len })
+        Ok(Segment {
+            number,
+            file,
+            len,
+            open_at: None,
+        })
     }
 
     /// Deletes segments beyond the limits, and returns the number of the oldest that is left.
@@ -185,7 +230,7 @@ impl Segments {
             total -= sizes[at];
             // A segment has the number of a later second if several were begun in one.
             let end = u32::try_from(now.min(*next)).unwrap_or(u32::MAX);
-            Entry::gap_until(end).encode(&mut self.buffer);
+            Entry::gap_until(end).encode(false, &mut self.buffer);
         }
         Ok(numbers.last().copied().unwrap_or_default())
     }
@@ -197,17 +242,15 @@ const SUFFIX: &str = ".log";
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
-    use crate::history::record::{Event, Kind};
+    use crate::history::record::{Event, Kind, Record};
 
     const LIMITS: Limits = Limits {
         size: 80_000,
         age: 8000,
     };
 
-    fn record(version: u64) -> Entry {
+    fn record(version: u64) -> Edge {
         let record = Record {
             path: Bytes::from_static(b"f"),
             version,
@@ -219,14 +262,15 @@ mod tests {
                 from: None,
             },
         };
-        let kind = Kind::Version;
-        Entry { record, kind }
+        Edge {
+            entries: vec![Entry::new(record, Kind::Version)],
+            ..Edge::default()
+        }
     }
 
     fn versions(dir: &Path) -> Vec<u64> {
-        let numbers = numbers(dir).unwrap().into_iter();
-        let records = numbers.flat_map(|number| read(dir, number).unwrap());
-        let versions = records.filter(|entry| entry.kind != Kind::Gap);
+        let log = read(dir).unwrap();
+        let versions = log.entries().filter(|entry| entry.kind != Kind::Gap);
         versions.map(|entry| entry.record.version).collect()
     }
 
@@ -239,12 +283,27 @@ mod tests {
             log.flush().unwrap();
             let files = fs::read_dir(dir.path()).unwrap();
             let size: u64 = files.map(|it| it.unwrap().metadata().unwrap().len()).sum();
-            assert!(size <= LIMITS.size + 1100, "{size}");
+            assert!(size <= LIMITS.size + 1200, "{size}");
         }
         let left = versions(dir.path());
         assert!(left.len() > 55, "{}", left.len());
         let wanted = 501 - left.len() as u64..=500;
         assert_eq!(left, wanted.collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn open_edge_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = Segments::new(dir.path().into(), LIMITS);
+        log.append(&record(1), 7).unwrap();
+        for version in 2..500 {
+            let mut encoded = Vec::new();
+            record(version).encode(&mut encoded);
+            log.reopen();
+            log.append(&record(version), 7).unwrap();
+            log.flush_open(encoded.len() as u64).unwrap();
+        }
+        assert_eq!(versions(dir.path()), [1, 499]);
     }
 
     #[test]
@@ -291,7 +350,7 @@ mod tests {
             log.flush().unwrap();
         }
         assert_eq!(versions(dir.path()), (12..=20).collect::<Vec<_>>());
-        let gap = read(dir.path(), 20_000).unwrap().next();
+        let gap = read(dir.path()).unwrap().loose.pop();
         assert_eq!(gap, Some(Entry::gap_until(12_000)));
     }
 }

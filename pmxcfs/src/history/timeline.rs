@@ -1,156 +1,411 @@
-//! What each path had at each time, from the log and the present tree. Free of I/O.
+//! What each path had in each version of the tree, from the log and the present tree. Free of I/O.
+//!
+//! Invariant: a state is reported only if records prove it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::record::{Entry, Event, Kind, Record};
-use crate::memdb::Tree;
+use super::{
+    chain::{Chain, Hole, PAUSE_MIN},
+    edge::{Log, Reach, path_in},
+    keeper::{FILL_TIME, saved},
+    moments::{Moments, Unplaced},
+    record::{Entry, Event, Kind, Record},
+};
+use crate::{
+    memdb::Tree,
+    merge::paths::{CONF, is_status},
+};
 
-/// The clocks of the nodes differ by at most this many seconds.
-const CLOCK_ERROR: u32 = 10;
-
-/// A point in the past.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
-    /// The end of a second since 1970.
-    At(u32),
-    /// Just before a change. Its time is needed too: a restored database uses versions again.
-    Before { version: u64, time: u32 },
-}
-
-impl Moment {
-    fn follows(self, record: &Record) -> bool {
-        match self {
-            Self::At(time) => record.time <= time,
-            Self::Before { version, time } if record.time.abs_diff(time) <= CLOCK_ERROR => {
-                record.version < version
-            }
-            Self::Before { time, .. } => record.time < time,
-        }
-    }
-
-    pub(crate) fn time(self) -> u32 {
-        match self {
-            Self::At(time) | Self::Before { time, .. } => time,
-        }
-    }
-}
-
-/// What a path had at a moment.
+/// What a path had in a version of the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State<'a> {
     Present(&'a Record),
     Absent,
     /// A version that was left out.
     Lost,
-    /// The oldest known version is newer, and may not be the first.
     Unknown,
 }
 
-/// What is known about one file or directory, oldest first.
+/// How a record is related to the present tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Origin {
+    /// It is part of its past.
+    Own,
+    /// No known changes lead from it to this tree.
+    Other,
+    /// It is not the cluster's, and only this node has it.
+    Local,
+}
+
+/// A line in the list of versions.
+#[derive(Clone, Debug)]
+pub(crate) struct Listed {
+    pub(crate) entry: Entry,
+    pub(crate) origin: Origin,
+    pub(crate) is_current: bool,
+    /// How many trees this node had before the one of the record.
+    era: usize,
+}
+
+impl Listed {
+    /// Sort key: oldest first.
+    pub(crate) fn order(&self) -> (usize, u64, bool) {
+        let entry = &self.entry;
+        (self.era, entry.record.version, entry.kind != Kind::Gap)
+    }
+}
+
+/// What is known about one file or directory.
 #[derive(Debug, Default)]
 pub(crate) struct Line {
-    pub(crate) entries: Vec<Entry>,
-    /// Index of the version that the tree has.
-    pub(crate) current: Option<usize>,
+    /// Oldest first.
+    pub(crate) listed: Vec<Listed>,
+    /// Its records in the past of the tree, by version.
+    facts: Vec<Entry>,
+    /// What the tree has.
+    today: Option<Entry>,
 }
 
 impl Line {
-    fn push(&mut self, mut entry: Entry) {
-        if let Some(last) = self.entries.last() {
-            // Programs can set the time of a file.
-            entry.record.time = entry.record.time.max(last.record.time);
+    /// Sorts the records, and makes one of those that describe the same version.
+    fn settle(&mut self, path: &[u8], in_cluster: bool) {
+        let mut all = std::mem::take(&mut self.listed);
+        // The record of a change itself comes first: it has the time of the change.
+        all.sort_by_key(|it| {
+            let (entry, is_gap) = (&it.entry, it.entry.kind == Kind::Gap);
+            (entry.record.version, it.origin, is_gap, entry.until, it.era)
+        });
+        let mut merged: Vec<Listed> = Vec::new();
+        for it in all {
+            let version = it.entry.record.version;
+            let twins = merged.iter_mut().rev();
+            let mut twins = twins.take_while(|twin| twin.entry.record.version == version);
+            match twins.find(|twin| is_same(&twin.entry, &it.entry)) {
+                Some(twin) => absorb(twin, it, in_cluster),
+                None => merged.push(it),
+            }
         }
-        if self.entries.last().is_some_and(|last| {
-            last.kind == Kind::Gap && last.record.version == entry.record.version
-        }) {
+        // What is not of this tree must not come between two of its versions.
+        merged.sort_by_key(|it| it.origin);
+        let mut kept: Vec<Listed> = Vec::new();
+        for it in merged {
+            let is_filled = |blank: &Listed| {
+                let (first, next) = (&blank.entry, &it.entry);
+                (first.kind, next.kind) == (Kind::Creation, Kind::Creation)
+                    && blank.origin == it.origin
+                    && !first.is_directory()
+                    && first.record.event.content().is_some_and(Bytes::is_empty)
+                    && first.record.time.abs_diff(next.record.time) <= FILL_TIME
+            };
+            kept.pop_if(|last| is_filled(last));
+            kept.push(it);
+        }
+        let own = kept.iter().filter(|it| it.origin == Origin::Own);
+        self.facts = own.map(|it| it.entry.clone()).collect();
+        kept.sort_by_key(Listed::order);
+        for it in kept {
             // The only version in that gap was saved after all.
-            self.entries.pop();
+            let version = it.entry.record.version;
+            self.listed.pop_if(|last| {
+                last.entry.kind == Kind::Gap && last.entry.record.version == version
+            });
+            match self.listed.last_mut() {
+                Some(last) if repeats(last, &it) => last.is_current |= it.is_current,
+                _ => self.listed.push(it),
+            }
         }
-        let content = entry.record.event.content();
-        let is_repeated = self.entries.last().is_some_and(|last| {
-            let is_saved = matches!(entry.record.event, Event::Written { from: None, .. });
-            is_saved && entry.record.author.is_none() && last.record.event.content() == content
-        });
-        if !is_repeated {
-            self.entries.push(entry);
+        if path.ends_with(b"/") {
+            self.listed.iter_mut().for_each(|it| it.is_current = false);
         }
     }
 
-    /// Marks the version that the tree has, and adds it if the log lacks it.
-    fn set_current(&mut self, record: Record) {
-        let content = record.event.content();
-        // The newest version is not the current one after a backup was restored.
-        let same = self
-            .entries
-            .iter()
-            .rposition(|it| it.record.event.content() == content);
-        self.current = same.filter(|at| {
-            let mut later = self.entries[at + 1..].iter();
-            later.all(|it| it.record.version > record.version)
-        });
-        if self.current.is_none() {
-            let kind = Kind::Version;
-            self.push(Entry { record, kind });
-            self.current = Some(self.entries.len() - 1);
-        }
+    /// Whether versions were left out after `from`, up to `to`.
+    fn omits(&self, from: u64, to: u64) -> bool {
+        let mut gaps = self.facts.iter().filter(|it| it.kind == Kind::Gap);
+        gaps.any(|gap| gap.record.version <= to && gap.until > from)
     }
 
-    pub(crate) fn at(&self, moment: Moment) -> State<'_> {
-        let last = self.entries.iter().rfind(|it| moment.follows(&it.record));
-        match (last, self.entries.first()) {
-            (Some(last), _) if last.kind == Kind::Gap => State::Lost,
-            (Some(last), _) if last.record.event.content().is_some() => {
-                State::Present(&last.record)
-            }
-            (Some(_), _) => State::Absent,
-            (None, Some(first)) if first.kind == Kind::Creation => State::Absent,
-            // A directory is recorded only when it is created or removed.
-            (None, Some(first)) if first.record.path.ends_with(b"/") => {
-                State::Present(&first.record)
-            }
-            (None, _) => State::Unknown,
-        }
+    fn versions(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+        self.facts.iter().filter(|it| it.kind != Kind::Gap)
     }
+
+    /// Whether the path is in the tree, or was in its past.
+    pub(crate) fn is_own(&self) -> bool {
+        self.today.is_some() || !self.facts.is_empty()
+    }
+
+    /// The last content that it is known to have had.
+    pub(crate) fn last_content(&self) -> Option<&Bytes> {
+        self.versions()
+            .rev()
+            .find_map(|it| it.record.event.content())
+    }
+}
+
+fn is_same(one: &Entry, other: &Entry) -> bool {
+    (one.kind == Kind::Gap) == (other.kind == Kind::Gap)
+        && one.record.event.content() == other.record.event.content()
+}
+
+fn absorb(kept: &mut Listed, twin: Listed, in_cluster: bool) {
+    let (entry, other) = (&mut kept.entry, twin.entry);
+    // Other nodes get only the records in the past of the tree, and must have the same list.
+    if twin.origin == kept.origin || !in_cluster {
+        entry.record.author = entry.record.author.or(other.record.author);
+    }
+    kept.is_current |= twin.is_current;
+    if twin.origin != kept.origin {
+        return;
+    }
+    kept.era = kept.era.min(twin.era);
+    entry.until = entry.until.max(other.until);
+    if other.kind == Kind::Creation {
+        entry.kind = Kind::Creation;
+    }
+    if let (Event::Written { from, .. }, Event::Written { from: other, .. })
+    | (Event::Removed { to: from }, Event::Removed { to: other }) =
+        (&mut entry.record.event, other.record.event)
+    {
+        *from = from.take().or(other);
+    }
+}
+
+/// Whether a line of the list would add nothing to the one before it.
+fn repeats(last: &Listed, next: &Listed) -> bool {
+    let record = &next.entry.record;
+    let is_saved = matches!(record.event, Event::Written { from: None, .. });
+    last.origin == next.origin
+        && is_same(&last.entry, &next.entry)
+        && (record.event.content().is_none() || is_saved && record.author.is_none())
 }
 
 /// The history of the whole tree.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Timeline {
     /// By path; that of a directory ends in a slash.
     pub(crate) lines: BTreeMap<Bytes, Line>,
-    /// Times up to which changes of any file may be missing.
-    pub(crate) gaps: BTreeSet<u32>,
+    /// The first version that is known as a whole.
+    pub(crate) start: u64,
+    /// Whether the log has all changes up to the tree.
+    pub(crate) is_current: bool,
+    pub(crate) in_cluster: bool,
+    holes: Vec<Hole>,
+    moments: Moments,
 }
 
 impl Timeline {
-    pub(crate) fn new(log: Vec<Entry>, tree: &Tree) -> Self {
-        let mut timeline = Self::default();
-        for entry in log {
-            if entry.record.path.is_empty() {
-                timeline.gaps.insert(entry.record.time);
-            } else {
-                let line = timeline.lines.entry(entry.record.path.clone());
-                line.or_default().push(entry);
+    pub(crate) fn new(log: &Log, tree: &Tree) -> Self {
+        let chain = Chain::new(log, tree);
+        let in_cluster = tree.find(CONF).is_some() && tree.root().writer != 0;
+        let old = chain.edges().filter(|edge| edge.reach == Reach::Old);
+        let old: BTreeSet<u64> = old
+            .filter(|it| it.since < it.version)
+            .map(|it| it.version)
+            .collect();
+        let start = old.first().map_or(u64::MAX, |first| first - 1);
+        let mut timeline = Self {
+            lines: BTreeMap::new(),
+            start: match old.last() {
+                Some(last) if *last > tree.root().version => start,
+                _ => start.min(chain.floor.0),
+            },
+            is_current: chain.is_current,
+            in_cluster,
+            holes: chain.holes.clone(),
+            moments: Moments::new(log, &chain, in_cluster),
+        };
+        timeline.add_records(log, &chain, tree);
+        let notes = chain.edges().filter(|edge| edge.reach == Reach::Note);
+        let noted = notes.map(|it| (it.version, it.author));
+        // Nodes make different records of one change, and only one of them knows its author.
+        let recorded = chain
+            .entries()
+            .map(|it| (it.record.version, it.record.author));
+        let authors = noted.chain(recorded);
+        let authors: BTreeMap<_, _> = authors.filter_map(|it| Some((it.0, it.1?))).collect();
+        for (path, line) in &mut timeline.lines {
+            for it in line.listed.iter_mut().filter(|it| it.origin == Origin::Own) {
+                let record = &mut it.entry.record;
+                record.author = record.author.or(authors.get(&record.version).copied());
             }
+            line.settle(path, in_cluster);
         }
-        for entry in tree.entries().values().filter(|entry| !entry.is_dir()) {
-            let path = Bytes::from(tree.path_of(entry.inode).unwrap_or_default());
-            let record = Record::new(&path, entry);
-            timeline.lines.entry(path).or_default().set_current(record);
-        }
+        timeline.find_old_holes(&old, chain.floor.0);
         timeline
     }
 
-    /// The moment before the change with that version, or before the next one that is known.
-    pub(crate) fn before(&self, version: u64) -> Option<Moment> {
-        let entries = self.lines.values().flat_map(|line| &line.entries);
-        let later = entries
-            .map(|it| &it.record)
-            .filter(|it| it.version >= version);
-        let first = later.min_by_key(|it| (it.version, std::cmp::Reverse(it.time)))?;
-        let time = first.time;
-        Some(Moment::Before { version, time })
+    fn add_records(&mut self, log: &Log, chain: &Chain<'_>, tree: &Tree) {
+        let now = tree.root().version;
+        // Earlier releases continued the log with whatever database they found.
+        let (mut era, mut last) = (0, (0, 0));
+        let mut eras = BTreeMap::new();
+        for entry in log.loose.iter().filter(|it| !it.record.path.is_empty()) {
+            let record = &entry.record;
+            if record.author.is_some() {
+                // Within a moment, they wrote new files in the order of their names.
+                let is_later = record.time.saturating_sub(last.1) > PAUSE_MIN;
+                era += usize::from(record.version < last.0 && is_later);
+                last = (record.version, record.time);
+            }
+            eras.entry((&record.path, record.version, record.time))
+                .or_insert(era);
+            self.add(entry, self.origin_of_other(entry, now), era);
+        }
+        for entry in chain.old.iter().flat_map(|edge| &edge.entries) {
+            let record = &entry.record;
+            self.add(
+                entry,
+                Origin::Own,
+                eras[&(&record.path, record.version, record.time)],
+            );
+        }
+        for (at, edge) in log.edges.iter().enumerate() {
+            era += usize::from(edge.reach == Reach::Start && !edge.is_copy);
+            for entry in &edge.entries {
+                let origin = match chain.edges.contains(&at) {
+                    true => Origin::Own,
+                    false => self.origin_of_other(entry, now),
+                };
+                self.add(entry, origin, if edge.is_copy { 0 } else { era });
+            }
+        }
+        for entry in tree.entries().values() {
+            let Some(path) = path_in(tree, entry) else {
+                continue;
+            };
+            let today = saved(&path, entry, now);
+            if !entry.is_dir() {
+                self.add(&today, Origin::Own, era).is_current = true;
+            }
+            self.lines.entry(path).or_default().today = Some(today);
+        }
+    }
+
+    fn origin_of_other(&self, entry: &Entry, now: u64) -> Origin {
+        let version = entry.record.version;
+        let is_taken = version > self.start && version <= now && self.hole_at(version).is_none();
+        match self.in_cluster && (entry.record.node == 0 || is_taken) {
+            true => Origin::Local,
+            false => Origin::Other,
+        }
+    }
+
+    fn add(&mut self, entry: &Entry, origin: Origin, era: usize) -> &mut Listed {
+        let line = self.lines.entry(entry.record.path.clone()).or_default();
+        let at = line.listed.len();
+        line.listed.push(Listed {
+            entry: entry.clone(),
+            origin,
+            is_current: false,
+            // The order of the cluster's changes does not depend on what this node has seen.
+            era: match self.in_cluster && origin == Origin::Own {
+                true => usize::MAX,
+                false => era,
+            },
+        });
+        &mut line.listed[at]
+    }
+
+    /// Earlier releases did not note that they had missed changes. A version whose change has no record
+    /// shows it. `changes`: those that have one.
+    fn find_old_holes(&mut self, changes: &BTreeSet<u64>, floor: u64) {
+        let mut holes = BTreeSet::new();
+        for (_, line) in self.lines.iter().filter(|(path, _)| !is_status(path)) {
+            for (at, entry) in line.facts.iter().enumerate() {
+                let (version, content) = (entry.record.version, entry.record.event.content());
+                let last = at.checked_sub(1).map(|at| &line.facts[at]);
+                let is_explained = changes.contains(&version)
+                    || content.is_none_or(Bytes::is_empty)
+                    || last.is_some_and(|it| it.kind == Kind::Gap || is_same(it, entry));
+                let since = changes.range(..version).next_back();
+                if let Some(since) = since.filter(|_| version <= floor && !is_explained) {
+                    let next = changes.range(version..).next();
+                    holes.insert((*since, next.map_or(floor, |next| next - 1).max(version)));
+                }
+            }
+        }
+        self.holes
+            .extend(holes.into_iter().map(|(since, until)| Hole {
+                since,
+                until,
+                is_blind: false,
+            }));
+        // They did not note where a gap ends, either.
+        for line in self.lines.values_mut() {
+            let mut next = floor.saturating_add(1);
+            for entry in line.facts.iter_mut().rev() {
+                if entry.kind != Kind::Gap {
+                    next = next.min(entry.record.version);
+                } else if entry.record.version <= floor {
+                    entry.until = entry.until.max(next.saturating_sub(1));
+                }
+            }
+        }
+    }
+
+    fn hole_at(&self, version: u64) -> Option<&Hole> {
+        let mut holes = self.holes.iter();
+        holes.find(|hole| hole.since < version && version < hole.until)
+    }
+
+    /// The first stretch after version `from`, up to `to`, in which any file may have changed unnoticed.
+    fn blind_between(&self, from: u64, to: u64) -> Option<&Hole> {
+        let holes = self.holes.iter().filter(|hole| hole.is_blind);
+        let holes = holes.filter(|hole| hole.since < to && from < hole.until);
+        holes.min_by_key(|hole| hole.since)
+    }
+
+    /// If files of that version may be unknown altogether, the versions between which they got lost.
+    pub(crate) fn doubt(&self, version: u64) -> Option<(u64, u64)> {
+        let hole = self.hole_at(version);
+        let hole = hole.or(self.blind_between(version, u64::MAX));
+        let before_start = (version < self.start).then_some((0, self.start));
+        before_start.or(hole.map(|hole| (hole.since, hole.until)))
+    }
+
+    /// The last stretch whose changes are unknown.
+    pub(crate) fn last_hole(&self) -> Option<(u64, u64)> {
+        self.holes.iter().map(|it| (it.since, it.until)).max()
+    }
+
+    pub(crate) fn version_at(&self, time: u32) -> Result<u64, Unplaced> {
+        self.moments.at(time, &self.holes)
+    }
+
+    /// Whether no change after this version is known.
+    pub(crate) fn is_last(&self, version: u64) -> bool {
+        self.moments.last() == Some(version)
+    }
+
+    pub(crate) fn state<'a>(&self, line: &'a Line, version: u64) -> State<'a> {
+        let state_of = |entry: Option<&'a Entry>| match entry {
+            Some(entry) if !entry.is_removal() => State::Present(&entry.record),
+            _ => State::Absent,
+        };
+        let spans = |it: &&Entry| (it.record.version..=it.until).contains(&version);
+        if let Some(entry) = line.versions().chain(&line.today).find(spans) {
+            return state_of(Some(entry));
+        }
+        if version < self.start || self.hole_at(version).is_some() {
+            return State::Unknown;
+        }
+        let is_seen = |from, to| self.blind_between(from, to).is_none() && !line.omits(from, to);
+        let last = line.versions().rfind(|it| it.record.version <= version);
+        let next = line.versions().find(|it| it.record.version > version);
+        match (last, next) {
+            (_, None) if is_seen(version, u64::MAX) => state_of(line.today.as_ref()),
+            (Some(last), _) if is_seen(last.until, version) => state_of(Some(last)),
+            (_, Some(next)) if is_seen(version, next.record.version) => match next.kind {
+                Kind::Creation => State::Absent,
+                // A directory is recorded only when it is created or removed.
+                _ if next.is_directory() => State::Present(&next.record),
+                _ if line.omits(0, version) => State::Lost,
+                _ => State::Unknown,
+            },
+            _ if line.omits(0, version) => State::Lost,
+            _ => State::Unknown,
+        }
     }
 }

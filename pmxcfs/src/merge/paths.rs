@@ -18,11 +18,15 @@ pub(crate) fn is_lock(path: &[u8]) -> bool {
 /// Whether services keep their state in a file, or it is the temporary file of a write.
 pub(crate) fn is_status(path: &[u8]) -> bool {
     let (dir, name) = split(path);
-    let digits = name.iter().rev().take_while(|b| b.is_ascii_digit()).count();
-    let is_temporary = digits > 0 && name[..name.len() - digits].ends_with(b".tmp.");
-    is_temporary
+    is_temporary(path)
         || matches!(path, b"ha/manager_status" | b"ha/crm_commands" | RECEIPTS)
         || (name == b"lrm_status" && split(dir).0 == b"nodes")
+}
+
+/// Whether a file is named as those that Proxmox VE writes and then renames.
+pub(crate) fn is_temporary(path: &[u8]) -> bool {
+    let digits = path.iter().rev().take_while(|b| b.is_ascii_digit()).count();
+    digits > 0 && path[..path.len() - digits].ends_with(b".tmp.")
 }
 
 /// `nodes/NAME`, if the path is that directory or in it.

@@ -127,6 +127,78 @@ fn state_before_a_mistake_is_kept_and_gaps_are_shown() {
 }
 
 #[test]
+fn nothing_is_undone_to_before_the_history_of_this_tree() {
+    let mut daemon = start();
+    let other = start();
+    other.in_mount("for n in {1..9}; do echo $n >priv/key; done; echo other >qemu-server/100.conf");
+    let backup = good(&other.database(), &["backup"]);
+    // As a new host has its own keys before it gets a backup.
+    daemon.in_mount("echo own >priv/key");
+    let now = || other.in_mount("date +@%s");
+    let time = now();
+    eventually("the next second", || now() != time);
+    daemon.stop();
+    good(&daemon.database(), &["restore", backup.trim()]);
+    daemon.restart();
+    let before = state(&daemon);
+    for point in ["--at '1 hour ago'", &format!("--at {}", time.trim())] {
+        let restore = format!("restore . {point} --delete --yes");
+        daemon.fails_in_mount(&restore, "the history of this tree begins at");
+    }
+    daemon.fails_in_mount(
+        "restore . --before 3 --delete --yes",
+        "the history begins with",
+    );
+    daemon.fails_in_mount("restore priv/key --before 9", "is unknown");
+    assert_eq!(state(&daemon), before);
+}
+
+#[test]
+fn database_that_is_behind_the_mount_undoes_nothing() {
+    let daemon = start();
+    daemon.in_mount("history; cp -a ../db ../behind; echo later >qemu-server/100.conf");
+    let before = state(&daemon);
+    let restore = "$pmxcfs history restore . --at now --database ../behind --mountpoint $PWD";
+    daemon.fails_in_mount(restore, "the history does not have yet");
+    assert_eq!(state(&daemon), before);
+}
+
+#[test]
+fn status_file_of_a_removed_node_comes_back() {
+    let daemon = start();
+    daemon.in_mount("echo maintenance >nodes/n2/lrm_status");
+    let before = state(&daemon);
+    let list = daemon.in_mount("rm nodes/n2/lrm_status; rm -r nodes/n2; history");
+    daemon.in_mount(&format!(
+        "restore nodes/n2 --before {}",
+        version(&list, "removed")
+    ));
+    assert_eq!(state(&daemon), before);
+}
+
+#[test]
+fn lists_are_printed_as_json() {
+    let daemon = start();
+    let list = daemon.in_mount("rm nodes/n2/priv/key; history nodes/n2/priv/key");
+    for options in [
+        "--json",
+        "--output-format json",
+        "nodes --json",
+        "nodes/n2/priv/key --json",
+    ] {
+        let text = daemon.in_mount(&format!("history {options}"));
+        let changes: Vec<serde_json::Value> = serde_json::from_str(&text).unwrap();
+        let last = changes.last().unwrap();
+        assert_eq!(last["version"], version(&list, "removed"), "{text}");
+        assert_eq!(last["before"].to_string(), version(&list, "removed"));
+        assert_eq!(
+            (&last["command"], &last["size"]),
+            (&"rm".into(), &().into())
+        );
+    }
+}
+
+#[test]
 fn history_follows_a_guest() {
     let daemon = start();
     let (old, new) = ("qemu-server/100.conf", "nodes/n2/qemu-server/100.conf");
@@ -247,6 +319,11 @@ fn released_history_opens_whole() {
     let list = good(&database, &["history", "/"]);
     assert!(
         list.contains("2026-12-25 22:00:18Z") && list.contains("old, removed"),
+        "{list}"
+    );
+    let versions = list.lines().skip(1).map(|line| version(line, ""));
+    assert!(
+        versions.is_sorted_by_key(|it| it.parse::<u64>().unwrap()),
         "{list}"
     );
 }

@@ -47,7 +47,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 28] = [
+pub const TARGETS: [Target; 29] = [
     target(
         "transport",
         Form::Message,
@@ -144,6 +144,12 @@ pub const TARGETS: [Target; 28] = [
         Form::Steps,
         storage::history,
         storage::history_seeds,
+    ),
+    target(
+        "history-exchange",
+        Form::Steps,
+        storage::history_exchange,
+        storage::history_exchange_seeds,
     ),
     target("merge", Form::Steps, storage::merge, storage::merge_seeds),
 ];

@@ -145,6 +145,27 @@ pub(super) fn history_seeds() -> Vec<Vec<u8>> {
     vec![join_all(fuzzing::history_seeds())]
 }
 
+/// Messages from the history of another node. The checksums of the frames in them are corrected.
+pub(super) fn history_exchange(input: &[u8]) -> u64 {
+    let message = |Step { mut bytes, .. }| {
+        for at in 0..bytes.len() {
+            if let Some((head, rest)) = bytes[at..].split_first_chunk_mut::<RECORD_HEAD>()
+                && let [0xf1, b'h', b'v', _, a, b, c, d, ..] = *head
+                && let Some(body) = rest.get(..u32::from_le_bytes([a, b, c, d]) as usize)
+            {
+                head[8..].copy_from_slice(&crc32fast::hash(body).to_le_bytes());
+            }
+        }
+        Bytes::from(bytes)
+    };
+    let messages = steps(input).into_iter().map(message).collect();
+    shape(&fuzzing::history_exchange(messages))
+}
+
+pub(super) fn history_exchange_seeds() -> Vec<Vec<u8>> {
+    vec![join_all(fuzzing::history_exchange_seeds())]
+}
+
 /// Offline changes. Each step is a row, which ends in its checksum.
 pub(super) fn merge(input: &[u8]) -> u64 {
     let row = |Step { mut bytes, .. }| {

@@ -51,11 +51,11 @@ fn isolated_node_is_completely_read_only() {
     holds_on_all(&cluster, "f", b"after");
     assert_eq!(
         versions(&cluster, 1, "f"),
-        [["n3", "-", "6"], ["n1", "root", "5"]]
+        [["n3", "root", "6"], ["n1", "root", "5"]]
     );
     assert_eq!(
         versions(&cluster, 3, "f"),
-        [["n3", "root", "6"], ["n1", "-", "5"]]
+        [["n3", "root", "6"], ["n1", "root", "5"]]
     );
     assert_eq!(mode(&cluster, 3, "f"), 0o640);
     cluster.await_equal().unwrap();

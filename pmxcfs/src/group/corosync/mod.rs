@@ -31,6 +31,7 @@ pub use crate::released::in_corosync::*;
 mod fd;
 mod forced;
 mod nodes;
+pub(crate) mod side;
 mod slots;
 
 /// How long the daemon may take for one answer. It answers within microseconds unless the whole host

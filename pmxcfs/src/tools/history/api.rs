@@ -3,11 +3,11 @@
 use std::{ffi::OsStr, path::Path};
 
 use anyhow::Result;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{file::Versions, listing, past::Past};
 use crate::{
-    history::{Entry, Kind},
+    history::{Listed, Origin},
     tools::{Database, mount::USUAL},
 };
 
@@ -39,44 +39,27 @@ impl PathHistory {
     /// # Errors
     /// If nothing is known of the path.
     pub fn changes(&self, most: usize, is_shown: impl Fn(&str) -> bool) -> Result<Vec<Value>> {
-        let all: Vec<(String, &Entry)> = if self.past.is_directory(&self.path) {
+        let is_shown = |it: &&Listed| str::from_utf8(&it.entry.record.path).is_ok_and(&is_shown);
+        if self.past.is_directory(&self.path) {
             let changes = listing::changes(&self.past, &self.path).into_iter();
-            changes
-                .map(|it| (it.record.version.to_string(), it))
-                .collect()
-        } else {
-            Versions::new(&self.past, &self.path)?.numbered()
-        };
-        let change = |(number, entry): (String, &Entry)| {
-            let record = &entry.record;
-            let path = str::from_utf8(&record.path)
-                .ok()
-                .filter(|it| is_shown(it))?;
-            let line = self.past.timeline.lines.get(&record.path)?;
-            let is_current = line
-                .current
-                .is_some_and(|at| std::ptr::eq(&line.entries[at], entry));
-            let size = record.event.content().filter(|_| !path.ends_with('/'));
-            let [version, _, node, user, command, _, note] =
-                self.past.row(number, entry, None, is_current);
-            Some(json!({
-                "path": path,
-                "version": (entry.kind != Kind::Gap).then_some(version),
-                "time": record.time,
-                "node": node,
-                "user": user,
-                "command": command,
-                "size": size.map(|data| data.len()),
-                "current": is_current,
-                "note": note,
-            }))
-        };
-        Ok(all
-            .into_iter()
-            .rev()
-            .filter_map(change)
-            .take(most)
-            .collect())
+            let changes = changes.rev().filter(is_shown).take(most);
+            return Ok(changes.map(|it| listing::object(&self.past, it)).collect());
+        }
+        let versions = Versions::new(&self.past, &self.path)?
+            .numbered()
+            .into_iter();
+        let versions = versions.rev().filter(|it| is_shown(&it.1)).take(most);
+        Ok(versions.map(|it| self.past.object(it.0, it.1)).collect())
+    }
+
+    /// The number of the last version with content that any file had in the past of this tree; `path` is
+    /// relative to the mount.
+    #[must_use]
+    pub fn last_version(&self, path: &str) -> Option<String> {
+        let versions = Versions::new(&self.past, path.as_bytes()).ok()?.numbered();
+        let mut own = versions.into_iter().filter(|it| it.1.origin == Origin::Own);
+        let last = own.rfind(|it| it.1.entry.record.event.content().is_some());
+        last.map(|it| it.0)
     }
 
     /// What has changed since a version of the file, as a unified diff; without one, what the last

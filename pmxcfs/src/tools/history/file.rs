@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::past::{Past, Row};
 use crate::{
-    history::{Entry, Event, Kind, forget::is_covered},
+    history::{Event, Kind, Listed, Origin, forget::is_covered},
     memdb::{GuestPath, printable},
     merge::record::Version as Wanted,
     tools::{
@@ -20,13 +20,12 @@ use crate::{
 /// numbers a second time: they get a suffix.
 struct Version<'a> {
     number: String,
-    entry: &'a Entry,
-    is_current: bool,
+    listed: &'a Listed,
 }
 
 impl<'a> Version<'a> {
     fn content(&self) -> Option<&'a Bytes> {
-        self.entry.record.event.content()
+        self.listed.entry.record.event.content()
     }
 }
 
@@ -53,17 +52,11 @@ impl<'a> Versions<'a> {
             .lines
             .iter()
             .filter(|(other, _)| is_same(other));
-        let lines: Vec<_> = lines.map(|(_, line)| line).collect();
-        let mut found = Vec::new();
-        for line in &lines {
-            // The record at the new place describes the whole move.
-            let is_moved = |entry: &Entry| matches!(&entry.record.event, Event::Removed { to: Some(to) } if is_same(to));
-            let entries = line.entries.iter().enumerate().filter(|it| !is_moved(it.1));
-            found.extend(entries.map(|(at, entry)| (entry, line.current == Some(at))));
-        }
-        if lines.len() > 1 {
-            found.sort_by_key(|(entry, _)| (entry.record.time, entry.record.version));
-        }
+        // The record at the new place describes the whole move.
+        let is_moved = |it: &Listed| matches!(&it.entry.record.event, Event::Removed { to: Some(to) } if is_same(to));
+        let found = lines.flat_map(|(_, line)| &line.listed);
+        let mut found: Vec<_> = found.filter(|it| !is_moved(it)).collect();
+        found.sort_by_key(|it| it.order());
         if past.is_directory(path) && (found.is_empty() || past.tree.lookup(path).is_some()) {
             bail!(
                 "'/etc/pve/{name}' is a directory: it has no versions, but can be restored with --at or --before"
@@ -74,22 +67,24 @@ impl<'a> Versions<'a> {
                 "cannot show the history of '{name}': no such file, and no version of it is kept"
             );
         }
+        let unnumbered = |listed| Version {
+            number: String::new(),
+            listed,
+        };
+        let mut versions: Vec<_> = found.into_iter().map(unnumbered).collect();
+        // The cluster's versions have the same numbers on all nodes.
+        let mut in_turn: Vec<_> = versions.iter_mut().collect();
+        in_turn.sort_by_key(|it| past.timeline.in_cluster && it.listed.origin != Origin::Own);
         let mut uses: BTreeMap<u64, u32> = BTreeMap::new();
-        let numbered = |(entry, is_current): (&'a Entry, bool)| {
-            let version = entry.record.version;
+        for it in in_turn {
+            let version = it.listed.entry.record.version;
             let uses = uses.entry(version).or_default();
-            *uses += u32::from(entry.kind != Kind::Gap);
-            let number = match uses {
+            *uses += u32::from(it.listed.entry.kind != Kind::Gap);
+            it.number = match uses {
                 0 | 1 => version.to_string(),
                 uses => format!("{version}.{uses}"),
             };
-            Version {
-                number,
-                entry,
-                is_current,
-            }
-        };
-        let versions = found.into_iter().map(numbered).collect();
+        }
         Ok(Self {
             past,
             name,
@@ -98,29 +93,26 @@ impl<'a> Versions<'a> {
         })
     }
 
-    pub(super) fn numbered(self) -> Vec<(String, &'a Entry)> {
-        self.versions
-            .into_iter()
-            .map(|it| (it.number, it.entry))
-            .collect()
-    }
-
-    fn rows(&self) -> Vec<Row> {
-        let row = |it: &Version<'_>| {
-            let place = Some(&it.entry.record.path[..]).filter(|path| *path != self.path);
-            self.past
-                .row(it.number.clone(), it.entry, place, it.is_current)
-        };
-        self.versions.iter().map(row).collect()
+    /// The versions of the list. A file that the cluster never had has those of this node.
+    pub(super) fn numbered(&self) -> Vec<(String, &'a Listed)> {
+        let is_listed = |it: &&Version<'_>| self.past.is_listed(it.listed);
+        let has_any = self.versions.iter().any(|it| is_listed(&it));
+        let listed = self.versions.iter().filter(|it| !has_any || is_listed(it));
+        listed.map(|it| (it.number.clone(), it.listed)).collect()
     }
 
     pub(super) fn list(&self, out: &mut dyn Write) -> Result<()> {
-        self.past.print(&self.rows(), out)
+        let row = |(number, it): (String, &Listed)| {
+            let place = Some(&it.entry.record.path[..]).filter(|path| *path != self.path);
+            self.past.row(number, it, place, it.is_current)
+        };
+        let rows: Vec<Row> = self.numbered().into_iter().map(row).collect();
+        self.past.print(&rows, out)
     }
 
     fn find(&self, number: &str) -> Result<&Version<'a>> {
         let mut versions = self.versions.iter();
-        let found = versions.find(|it| it.number == number && it.entry.kind != Kind::Gap);
+        let found = versions.find(|it| it.number == number && it.listed.entry.kind != Kind::Gap);
         found.with_context(|| {
             let (name, number) = (&self.name, printable(number.as_bytes()));
             format!("there is no version '{number}' of '{name}'; 'pmxcfs history' lists them")
@@ -137,11 +129,14 @@ impl<'a> Versions<'a> {
     }
 
     pub(super) fn diff(&self, number: Option<&str>, out: &mut dyn Write) -> Result<()> {
-        let at = self.versions.iter().position(|version| version.is_current);
+        let at = self.versions.iter().position(|it| it.listed.is_current);
         let current = at.map(|at| &self.versions[at]);
         // Editors move a file away before they write the new one, and a move changes no text.
         let differs = |it: &&Version<'_>| {
-            it.content().is_some() && it.content() != current.and_then(Version::content)
+            let is_listed = self.past.is_listed(it.listed) || current.is_none();
+            is_listed
+                && it.content().is_some()
+                && it.content() != current.and_then(Version::content)
         };
         let from = match number {
             Some(number) => Some(self.find(number)?),

@@ -1,14 +1,19 @@
 //! The changes in a directory, or in the whole tree.
 
-use std::io::Write;
+use std::{io::Write, ptr};
 
 use anyhow::Result;
+use serde_json::Value;
 
-use super::past::{Past, Row};
+use super::{
+    file::Versions,
+    past::{Past, Row},
+};
 use crate::{
-    history::{Entry, Event, Kind, Line},
+    history::{Event, Kind, Line, Listed, Origin, Record},
     memdb::split,
     merge::paths::is_status,
+    tools::rollback::is_needed,
 };
 
 /// Changes of one program belong together unless it pauses for longer, in seconds.
@@ -23,35 +28,55 @@ const ENDS: usize = 3;
 pub(super) fn is_of_editor(path: &[u8], line: &Line) -> bool {
     let name = split(path).1;
     let is_swap = name.starts_with(b".") && (name.ends_with(b".swp") || name.ends_with(b".swx"));
-    let is_cleaned_up = |life: &[Entry]| {
+    let is_cleaned_up = |life: &[Listed]| {
         let Some(removal) = life.last().filter(|it| is_removal(it)) else {
             return false;
         };
-        let last = &removal.record;
-        life.iter().map(|it| &it.record).all(|record| {
+        let last = &removal.entry.record;
+        life.iter().map(|it| &it.entry.record).all(|record| {
             record.node == last.node
                 && match record.author.zip(last.author) {
                     Some((writer, remover)) => writer == remover,
                     // Programs are not known for empty files, and on other nodes.
-                    None => last.time - record.time <= PAUSE_MAX,
+                    None => last.time.abs_diff(record.time) <= PAUSE_MAX,
                 }
         })
     };
     (name == b"4913" || name.ends_with(b"~") || is_swap)
-        && line.entries.split_inclusive(is_removal).all(is_cleaned_up)
+        && line.listed.split_inclusive(is_removal).all(is_cleaned_up)
 }
 
-fn is_removal(entry: &Entry) -> bool {
-    entry.kind != Kind::Gap && entry.record.event.content().is_none()
+fn is_removal(it: &Listed) -> bool {
+    it.entry.is_removal()
+}
+
+/// Whether a version had a temporary name, which the node that wrote it has left out. Another one may
+/// record it, without a program.
+pub(super) fn is_temporary(line: &Line, record: &Record) -> bool {
+    let at = line
+        .listed
+        .partition_point(|it| it.origin != Origin::Own || it.entry.record.version < record.version);
+    let Some([first, next]) = line.listed[at..].first_chunk() else {
+        return false;
+    };
+    let (first, next) = (&first.entry, &next.entry.record);
+    record.author.is_none()
+        && (first.kind, first.record.version) == (Kind::Creation, record.version)
+        && matches!(&next.event, Event::Removed { to: Some(to) } if !to.starts_with(&record.path))
+        && next.author.is_some()
+        && next.node == record.node
+        && next.time.abs_diff(record.time) <= PAUSE_MAX
 }
 
 /// The changes in a directory, oldest first, without those that happen all the time or in passing.
-pub(super) fn changes<'a>(past: &'a Past, dir: &[u8]) -> Vec<&'a Entry> {
+pub(super) fn changes<'a>(past: &'a Past, dir: &[u8]) -> Vec<&'a Listed> {
     let lines = past
         .below(dir)
-        .filter(|(path, line)| !is_status(path) && !is_of_editor(path, line));
+        .filter(|(path, line)| !is_of_editor(path, line));
     // A move is listed at its new place.
-    let is_shown = |entry: &&Entry| match &entry.record.event {
+    let is_shown = |it: &&Listed| match &it.entry.record.event {
+        // An undo begins with the first change that is shown, and must not begin after this one.
+        _ if is_status(&it.entry.record.path) => is_needed(&it.entry.record.path) && is_removal(it),
         Event::Removed { to: Some(to) } => {
             let line = past.timeline.lines.get(to);
             !line.is_some_and(|line| is_of_editor(to, line))
@@ -60,16 +85,35 @@ pub(super) fn changes<'a>(past: &'a Past, dir: &[u8]) -> Vec<&'a Entry> {
         _ => true,
     };
     let mut changes: Vec<_> = lines
-        .flat_map(|(_, line)| &line.entries)
+        .flat_map(|(_, line)| {
+            let listed = line.listed.iter();
+            listed.filter(|it| !past.timeline.in_cluster || !is_temporary(line, &it.entry.record))
+        })
+        .filter(|it| past.is_listed(it))
         .filter(is_shown)
         .collect();
-    changes.sort_by_key(|entry| (entry.record.time, entry.record.version));
+    changes.sort_by_key(|it| it.order());
     changes
 }
 
-pub(super) fn row(past: &Past, entry: &Entry) -> Row {
-    let record = &entry.record;
-    past.row(record.version.to_string(), entry, Some(&record.path), false)
+fn row(past: &Past, it: &Listed) -> Row {
+    let record = &it.entry.record;
+    past.row(record.version.to_string(), it, Some(&record.path), false)
+}
+
+/// With the number that the list of its file has.
+pub(super) fn object(past: &Past, it: &Listed) -> Value {
+    let record = &it.entry.record;
+    let line = past.timeline.lines.get(&record.path);
+    let mut twins = line.into_iter().flat_map(|line| &line.listed);
+    let is_shared =
+        twins.any(|twin| twin.entry.record.version == record.version && !ptr::eq(twin, it));
+    let of_file = || {
+        let versions = Versions::new(past, &record.path).ok()?.numbered();
+        versions.into_iter().find(|version| ptr::eq(version.1, it))
+    };
+    let number = is_shared.then(of_file).flatten().map(|version| version.0);
+    past.object(number.unwrap_or(record.version.to_string()), it)
 }
 
 pub(super) fn below(past: &Past, dir: &[u8], out: &mut dyn Write) -> Result<()> {
@@ -80,19 +124,25 @@ pub(super) fn below(past: &Past, dir: &[u8], out: &mut dyn Write) -> Result<()> 
     past.print(&rows, out)
 }
 
-/// The last changes; a mass of them is folded, so that its start is in view.
-pub(super) fn recent(past: &Past, out: &mut dyn Write) -> Result<()> {
+/// The last runs of changes, oldest first.
+pub(super) fn runs(past: &Past) -> Vec<Vec<&Listed>> {
     let changes = changes(past, b"");
     let runs = changes.chunk_by(|one, next| {
         let is_alike = is_removal(one) == is_removal(next);
-        let (one, next) = (&one.record, &next.record);
+        let (one, next) = (&one.entry.record, &next.entry.record);
         is_alike
             && (one.node, one.author) == (next.node, next.author)
-            && next.time - one.time <= PAUSE_MAX
+            && next.time.abs_diff(one.time) <= PAUSE_MAX
     });
-    let runs: Vec<_> = runs.rev().take(RUNS).collect();
+    let mut runs: Vec<_> = runs.rev().take(RUNS).map(<[_]>::to_vec).collect();
+    runs.reverse();
+    runs
+}
+
+/// The last changes; a mass of them is folded, so that its start is in view.
+pub(super) fn recent(past: &Past, out: &mut dyn Write) -> Result<()> {
     let mut rows = Vec::new();
-    for run in runs.into_iter().rev() {
+    for run in runs(past) {
         let hidden = run.len().saturating_sub(2 * ENDS);
         if hidden <= 1 {
             rows.extend(run.iter().map(|it| row(past, it)));

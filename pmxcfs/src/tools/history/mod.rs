@@ -10,6 +10,7 @@ mod restore;
 use std::{ffi::OsStr, io::Write};
 
 use anyhow::{Result, bail};
+use serde_json::Value;
 
 pub use self::api::PathHistory;
 use self::{file::Versions, past::Past};
@@ -22,6 +23,7 @@ pub(super) fn run(
     action: Option<&HistoryAction>,
     out: &mut dyn Write,
 ) -> Result<()> {
+    let listing = database.listing;
     let (typed, database) = match action {
         None => (path.unwrap_or_default(), database),
         Some(
@@ -31,10 +33,18 @@ pub(super) fn run(
             | HistoryAction::Forget { path, database, .. },
         ) => (path.as_os_str(), database),
     };
-    let past = Past::read(&Database::new(database.path()))?;
+    if let Some(HistoryAction::Restore { to, mountpoint, .. }) = action {
+        restore::check_member(to, mountpoint)?;
+    }
+    let mut past = Past::read(&Database::new(database.path()))?;
+    past.lists_all = listing.all;
     let found = past.path(typed);
     let file = || Versions::new(&past, &found);
     match action {
+        None if listing.json => {
+            let objects = objects(&past, path.map(|_| &found[..]))?;
+            Ok(writeln!(out, "{objects:#}")?)
+        }
         None if path.is_none() => listing::recent(&past, out),
         None if past.is_directory(&found) => listing::below(&past, &found, out),
         None => file()?.list(out),
@@ -56,4 +66,17 @@ pub(super) fn run(
             forget::run(&past, &found, &Mount::open(&mount.mountpoint)?, *yes, out)
         }
     }
+}
+
+/// A list for scripts, oldest first. Nothing is folded.
+fn objects(past: &Past, path: Option<&[u8]>) -> Result<Value> {
+    let changes = match path {
+        None => listing::runs(past).concat(),
+        Some(dir) if past.is_directory(dir) => listing::changes(past, dir),
+        Some(file) => {
+            let versions = Versions::new(past, file)?.numbered().into_iter();
+            return Ok(versions.map(|it| past.object(it.0, it.1)).collect());
+        }
+    };
+    Ok(changes.iter().map(|it| listing::object(past, it)).collect())
 }

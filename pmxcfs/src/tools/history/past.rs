@@ -1,4 +1,4 @@
-//! The history of a node with its present tree, and how its entries are shown.
+//! The history with the present tree, and how its entries are shown.
 
 use std::{cell::RefCell, collections::BTreeMap, ffi::OsStr, io::Write, ops::Bound};
 
@@ -6,10 +6,11 @@ use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use corosync_client::config::Document;
 use nix::unistd::{Uid, User};
+use serde_json::{Value, json};
 
 use crate::{
     confwatch,
-    history::{self, Entry, Event, Kind, Line, Timeline},
+    history::{self, Event, Kind, Line, Listed, Origin, Timeline},
     memdb::{Tree, printable},
     tools::{Database, inspect, paths::tree_path, time::utc},
 };
@@ -17,6 +18,8 @@ use crate::{
 pub(super) struct Past {
     pub(super) timeline: Timeline,
     pub(super) tree: Tree,
+    /// Whether lists have the versions that are not the cluster's.
+    pub(super) lists_all: bool,
     node: String,
     /// Names of the nodes by ID.
     nodes: BTreeMap<u32, String>,
@@ -28,9 +31,12 @@ pub(super) type Row = [String; 7];
 
 impl Past {
     pub(super) fn read(database: &Database) -> Result<Self> {
-        let log = history::entries(&database.path).context("cannot read the history")?;
-        // After the history, which may not be ahead of it.
-        let tree = match inspect::tree(database) {
+        let fetched = history::fetch(&database.path);
+        // Before the log, which then has all its changes.
+        let tree = inspect::tree(database);
+        let read = || history::read(&database.path).context("cannot read the history");
+        let log = read()?;
+        let tree = match tree {
             Err(error) if log.is_empty() => return Err(error),
             Err(error) => {
                 eprintln!("without the current version: {error:#}");
@@ -38,12 +44,30 @@ impl Past {
             }
             Ok(tree) => tree,
         };
-        let timeline = Timeline::new(log, &tree);
+        let mut timeline = Timeline::new(&log, &tree);
+        if !timeline.is_current {
+            // A change is in the database a moment before the daemon begins to record it.
+            timeline = Timeline::new(&read()?, &tree);
+        }
         let mut nodes = node_names(&timeline);
-        nodes.insert(0, database.node.clone());
+        // Which member made a change outside the cluster is unknown.
+        let alone = if timeline.in_cluster {
+            "-"
+        } else {
+            &database.node
+        };
+        nodes.insert(0, alone.to_owned());
+        match fetched {
+            Err(error) => eprintln!("without the history of the other nodes: {error}"),
+            Ok(silent) => silent.iter().for_each(|id| {
+                let name = nodes.get(id).cloned().unwrap_or(id.to_string());
+                eprintln!("without the history of {name}: it does not answer");
+            }),
+        }
         Ok(Self {
             timeline,
             tree,
+            lists_all: false,
             node: database.node.clone(),
             nodes,
             users: RefCell::default(),
@@ -75,14 +99,38 @@ impl Past {
         lines.take_while(move |(path, _)| path.starts_with(&start))
     }
 
+    pub(super) fn is_listed(&self, it: &Listed) -> bool {
+        self.lists_all || it.origin != Origin::Local
+    }
+
+    /// A line of a list as a JSON object.
+    pub(super) fn object(&self, number: String, it: &Listed) -> Value {
+        let (entry, record) = (&it.entry, &it.entry.record);
+        let size = record.event.content().filter(|_| !entry.is_directory());
+        let [version, _, node, user, command, _, note] = self.row(number, it, None, it.is_current);
+        json!({
+            "path": String::from_utf8_lossy(&record.path),
+            "version": (entry.kind != Kind::Gap).then_some(version),
+            "before": (it.origin == Origin::Own).then_some(record.version),
+            "time": record.time,
+            "node": node,
+            "user": user,
+            "command": command,
+            "size": size.map(|data| data.len()),
+            "current": it.is_current,
+            "note": note,
+        })
+    }
+
     /// `path` starts the note.
     pub(super) fn row(
         &self,
         number: String,
-        entry: &Entry,
+        listed: &Listed,
         path: Option<&[u8]>,
         is_current: bool,
     ) -> Row {
+        let entry = &listed.entry;
         let record = &entry.record;
         let node = self.nodes.get(&record.node).cloned();
         let user = record.author.map(|author| self.user(author.uid));
@@ -102,11 +150,13 @@ impl Past {
             Event::Removed { to: Some(to) } => (None, Some(moved("to", to))),
         };
         let current = is_current.then(|| "current".to_owned());
+        let local = (listed.origin == Origin::Local).then(|| "not the cluster's".to_owned());
         let notes: Vec<_> = path
             .map(printable)
             .into_iter()
             .chain(what)
             .chain(current)
+            .chain(local)
             .collect();
         let known =
             |text: Option<String>| text.filter(|it| !it.is_empty()).unwrap_or("-".to_owned());
@@ -151,11 +201,8 @@ impl Past {
             writeln!(out, "{}", line.trim_end())?;
         }
         out.flush()?;
-        if let Some(time) = self.timeline.gaps.last() {
-            eprintln!(
-                "the history of this node lacks changes up to {}",
-                utc(*time)
-            );
+        if let Some((since, until)) = self.timeline.last_hole() {
+            eprintln!("the history lacks changes between versions {since} and {until}");
         }
         Ok(())
     }
@@ -164,8 +211,9 @@ impl Past {
 /// The names in the last known `corosync.conf`.
 fn node_names(timeline: &Timeline) -> BTreeMap<u32, String> {
     let line = timeline.lines.get(confwatch::TREE_NAME.as_bytes());
-    let mut versions = line.into_iter().flat_map(|line| &line.entries).rev();
-    let conf = versions.find_map(|entry| entry.record.event.content());
+    let listed = line.into_iter().flat_map(|line| &line.listed);
+    let any = || listed.rev().find_map(|it| it.entry.record.event.content());
+    let conf = line.and_then(Line::last_content).or_else(any);
     let Some(Ok(conf)) = conf.map(|conf| Document::parse(conf)) else {
         return BTreeMap::new();
     };

@@ -1,16 +1,25 @@
-//! Sets a directory back to an earlier moment.
+//! Sets a directory back to an earlier version of the tree.
+//!
+//! Invariant: a file whose state in that version is unknown is neither written nor deleted.
 
-use std::{collections::BTreeMap, io::Write, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Write,
+    path::Path,
+};
 
 use anyhow::{Context as _, Result, bail};
 use corosync_os::text::ShellCommand;
 use jiff::{Timestamp, tz::TimeZone};
 
-use super::{listing::is_of_editor, past::Past};
+use super::{
+    listing::{is_of_editor, is_temporary},
+    past::Past,
+};
 use crate::{
     clock,
     daemon::RestoreTo,
-    history::{Moment, Record, State},
+    history::{Kind, Origin, State, Unplaced},
     memdb::{GuestPath, inside, printable, split},
     merge::{paths::is_status, record::Version},
     tools::{
@@ -20,6 +29,15 @@ use crate::{
     },
 };
 
+/// To be called before the history is read: until it is writable, a node may have a tree of its own.
+pub(super) fn check_member(to: &RestoreTo, mountpoint: &Path) -> Result<()> {
+    let is_change = !to.dry_run && (to.at.is_some() || to.before.is_some());
+    match Mount::open(mountpoint) {
+        Ok(mount) if is_change => mount.check_writable().context("cannot restore"),
+        _ => Ok(()),
+    }
+}
+
 pub(super) fn run(
     past: &Past,
     path: &[u8],
@@ -28,7 +46,8 @@ pub(super) fn run(
     out: &mut dyn Write,
 ) -> Result<()> {
     let failed = || format!("cannot restore '{}'", printable(path));
-    let moment = moment(past, to)?;
+    let version =
+        version(past, to).with_context(|| format!("{}, so nothing was changed", failed()))?;
     let mount = Mount::open(mountpoint).with_context(failed)?;
     // As with a version of it, a guest is found wherever it is.
     let path = &mount.guest_elsewhere(path)?.unwrap_or(path.to_vec());
@@ -40,33 +59,27 @@ pub(super) fn run(
         deletes: to.delete,
         with_conf: to.with_corosync_conf,
     };
-    let Then {
-        files,
-        lost,
-        unknown,
-        temporary,
-    } = Then::new(past, moment, path);
-    let mut plan = Plan::new(&mount, &files, &scope).with_context(failed)?;
-    if to.delete {
-        plan.notes.extend(
-            unknown
-                .iter()
-                .map(|it| format!("{} stays: it may be older than its history", printable(it))),
+    let then = Then::new(past, version, path);
+    let mut plan = Plan::new(&mount, &then.files, &scope).with_context(failed)?;
+    if to.at.is_some() && past.timeline.is_last(version) && plan.len() > 0 {
+        bail!(
+            "{}: the files have changes that the history does not have yet, so nothing was changed; \
+             run the command again, or on another node",
+            failed()
         );
     }
-    plan.notes.extend(lost.iter().map(|it| {
-        format!(
-            "{} stays: its version of that time was not kept",
-            printable(it)
-        )
-    }));
-    plan.notes.extend(temporary.iter().map(|it| {
+    let stays = |(path, why): &(&[u8], &str)| format!("{} stays: {why}", printable(path));
+    plan.notes.extend(then.unknown.iter().map(stays));
+    plan.notes.extend(then.temporary.iter().map(|it| {
         format!(
             "{} is left out: an editor made and removed it; to get it, restore it by its name",
             printable(it)
         )
     }));
-    eprintln!("going back to {}", utc(moment.time()));
+    eprintln!("going back to version {version}");
+    let doubt = past.timeline.doubt(version);
+    let doubt = doubt.filter(|_| past.is_directory(path));
+    plan.is_partial = doubt.is_some() || !then.unknown.is_empty();
     if plan.show(to.dry_run, out)? {
         mount.check_writable().with_context(failed)?;
         if to.delete && !to.yes {
@@ -77,124 +90,160 @@ pub(super) fn run(
         let undo = undo.words("--delete --before").arg(next.to_string());
         plan.apply(&mount, &format!("go back with {undo}"), out)?;
     }
-    let advice = "try the history of another node, or a backup with 'pmxcfs replace'";
-    if let Some(gap) = past
-        .timeline
-        .gaps
-        .last()
-        .filter(|gap| **gap >= moment.time())
-    {
-        bail!(
-            "files may be missing: this node lacks changes up to {}; {advice}",
-            utc(*gap)
-        );
+    match doubt {
+        Some((0, start)) => {
+            bail!("files may be missing: the history begins with version {start}; {ELSEWHERE}")
+        }
+        Some((since, until)) => bail!(
+            "files may be missing: the history lacks changes between versions {since} and {until}; \
+             {ELSEWHERE}"
+        ),
+        None if !then.unknown.is_empty() => bail!(
+            "{} files were not restored: their state in version {version} is unknown or was not kept; \
+             take their nearest version from 'pmxcfs history FILE'",
+            then.unknown.len()
+        ),
+        None => Ok(()),
     }
-    if !lost.is_empty() {
-        bail!(
-            "{} files were not restored; take their nearest version from 'pmxcfs history FILE'",
-            lost.len()
-        );
-    }
-    Ok(())
 }
 
-fn moment(past: &Past, to: &RestoreTo) -> Result<Moment> {
-    let Some(version) = to.before else {
-        let now = Timestamp::from_second(clock::unix_seconds_u32().into())?;
-        let text = to.at.as_deref().unwrap_or_default();
-        return Ok(Moment::At(time::parse(
-            text,
-            &now.to_zoned_datetime(TimeZone::system()),
-        )?));
-    };
-    let moment = past.timeline.before(version);
-    moment.with_context(|| {
-        format!("there is no change with version {version} or later; 'pmxcfs history' lists them")
-    })
+const ELSEWHERE: &str = "start the nodes that are offline, or use a backup with 'pmxcfs replace'";
+const REPLACED: &str = "a tree that was replaced since; 'pmxcfs history restore FILE VERSION' takes \
+    single files from it, and 'pmxcfs replace' a backup";
+
+/// The version of the tree to go back to.
+fn version(past: &Past, to: &RestoreTo) -> Result<u64> {
+    if let Some(version) = to.before {
+        return before(past, version);
+    }
+    let now = Timestamp::from_second(clock::unix_seconds_u32().into())?;
+    let text = to.at.as_deref().unwrap_or_default();
+    let time = time::parse(text, &now.to_zoned_datetime(TimeZone::system()))?;
+    let shown = utc(time);
+    match past.timeline.version_at(time) {
+        Ok(version) => Ok(version),
+        Err(Unplaced::TooEarly(None)) => bail!("there is no history of this tree; {ELSEWHERE}"),
+        Err(Unplaced::TooEarly(Some(first))) => bail!(
+            "the history of this tree begins at {}, after {shown}; name a version with --before, \
+             {ELSEWHERE}",
+            utc(first)
+        ),
+        Err(Unplaced::InHole(since, until)) => bail!(
+            "the history lacks the changes around {shown}, between versions {since} and {until}; \
+             {ELSEWHERE}"
+        ),
+        Err(Unplaced::Disputed(first, last)) => bail!(
+            "the clocks disagree on which of the versions from {first} to {last} came before {shown}; \
+             choose one in 'pmxcfs history', and name it with --before"
+        ),
+        Err(Unplaced::Replaced) => bail!("at {shown} there was {REPLACED}"),
+    }
 }
 
-/// The tree at a moment. Where the history does not know better, it is as it is today.
+fn before(past: &Past, version: u64) -> Result<u64> {
+    let all = past.timeline.lines.values().flat_map(|line| &line.listed);
+    let all = || all.clone().filter(|it| it.entry.kind != Kind::Gap);
+    let named = all().filter(|it| it.entry.record.version == version);
+    if named.map(|it| it.origin).min() == Some(Origin::Other) && version > past.timeline.start {
+        bail!("version {version} is of {REPLACED}");
+    }
+    let own = all().filter(|it| it.origin == Origin::Own);
+    let last = own.map(|it| it.entry.record.version).max().unwrap_or(0);
+    if version > last.max(past.tree.root().version) {
+        bail!("there is no change with version {version} or later; 'pmxcfs history' lists them");
+    }
+    Ok(version.saturating_sub(1))
+}
+
+/// The tree in a version. Where the history does not know better, it is as it is today.
 #[derive(Default)]
 struct Then<'a> {
     files: Files,
-    /// Files in the chosen directory whose version was left out.
-    lost: Vec<&'a [u8]>,
-    /// Those that may not have existed.
-    unknown: Vec<&'a [u8]>,
+    /// Paths in the chosen directory that stay as they are, and why.
+    unknown: Vec<(&'a [u8], &'static str)>,
     /// Those that an editor had for a while.
     temporary: Vec<&'a [u8]>,
 }
 
 impl<'a> Then<'a> {
-    fn new(past: &'a Past, moment: Moment, dir: &[u8]) -> Self {
+    fn new(past: &'a Past, version: u64, dir: &[u8]) -> Self {
+        let timeline = &past.timeline;
+        let lines = timeline.lines.iter().filter(|(_, line)| line.is_own());
+        let states: Vec<_> = lines
+            .map(|it| (it, timeline.state(it.1, version)))
+            .collect();
+        // Where each guest was, and those of which that is unknown.
+        let (mut places, mut unplaced) = (BTreeMap::new(), BTreeSet::new());
+        for ((path, _), state) in &states {
+            match (GuestPath::parse(path), state) {
+                (None, _) | (_, State::Absent) => {}
+                // If the log lacks a removal, a guest is in two places: the later one counts.
+                (Some(guest), State::Present(it)) => {
+                    let place = places.entry(guest.id).or_insert((it.version, *path));
+                    *place = (it.version, *path).max(*place);
+                }
+                (Some(guest), _) => drop(unplaced.insert(guest.id)),
+            }
+        }
         let mut then = Self::default();
-        // If the log lacks a removal, a guest is in two places: the later one counts.
-        let mut guests = BTreeMap::new();
-        for (path, line) in &past.timeline.lines {
-            let state = line.at(moment);
-            let version = match (state, past.tree.file(path)) {
+        for ((path, line), state) in states {
+            let name = path.strip_suffix(b"/").unwrap_or(path);
+            let is_dir = name.len() < path.len();
+            let today = past.tree.find(name).filter(|it| it.is_dir() == is_dir);
+            let today = today.map(|entry| Version::new(Some(entry)));
+            let guest = GuestPath::parse(path).map(|guest| guest.id);
+            let is_inside = inside(name, dir).is_some();
+            let state = match (state, guest.and_then(|id| places.get(&id))) {
+                (_, Some((_, place))) if *place != path => State::Absent,
+                (State::Absent, _)
+                    if today.is_some() && guest.is_some_and(|id| unplaced.contains(&id)) =>
+                {
+                    State::Unknown
+                }
+                (state, _) => state,
+            };
+            let wanted = match (state, today) {
                 (State::Absent, _) => continue,
-                (state, None) if is_of_editor(path, line) && &path[..] != dir => {
-                    let was_there = state != State::Unknown && inside(path, dir).is_some();
-                    then.temporary.extend(was_there.then_some(&path[..]));
+                (State::Present(it), None)
+                    if timeline.in_cluster && guest.is_none() && is_temporary(line, it) =>
+                {
                     continue;
                 }
-                _ if path.ends_with(b"/") => Version::Directory,
+                (state, None) if is_of_editor(path, line) && name != dir => {
+                    let was_there = state != State::Unknown && is_inside;
+                    then.temporary.extend(was_there.then_some(name));
+                    continue;
+                }
+                (State::Present(_), _) if is_dir => Version::Directory,
                 (State::Present(record), _) => {
                     Version::File(record.event.content().cloned().unwrap_or_default())
                 }
                 // It changes all the time, and any version will do.
-                (State::Lost, None) if is_needed(path) => {
-                    let mut versions = line.entries.iter().rev();
-                    let last = versions.find_map(|entry| entry.record.event.content());
-                    Version::File(last.cloned().unwrap_or_default())
+                (_, None) if is_needed(path) && timeline.doubt(version).is_none() => {
+                    Version::File(line.last_content().cloned().unwrap_or_default())
                 }
-                (_, today) => {
-                    if inside(path, dir).is_some() && !is_status(path) {
-                        match state {
-                            State::Lost => then.lost.push(path),
-                            _ => then.unknown.extend(today.as_ref().map(|_| &path[..])),
-                        }
-                    }
+                (state, today) => {
+                    let why = match state {
+                        State::Lost => "its version of that time was not kept",
+                        _ => "its state at that time is unknown",
+                    };
+                    then.unknown
+                        .extend((is_inside && !is_status(path)).then_some((name, why)));
                     let Some(today) = today else { continue };
-                    Version::File(today)
-                }
-            };
-            if let Some(guest) = GuestPath::parse(path).filter(|_| version != Version::Directory) {
-                let rank = |record: &Record| (record.time, record.version);
-                let new = (
-                    if let State::Present(it) = state {
-                        Some(rank(it))
-                    } else {
-                        None
-                    },
-                    &path[..],
-                );
-                let known = guests.entry(guest.id).or_insert(new);
-                if new < *known {
+                    // What is known to have had its name comes first.
+                    then.files.entry(name.to_vec()).or_insert(today);
                     continue;
                 }
-                then.files.remove(std::mem::replace(known, new).1);
-            }
-            then.files
-                .insert(path.strip_suffix(b"/").unwrap_or(path).to_vec(), version);
+            };
+            then.files.insert(name.to_vec(), wanted);
         }
-        then.add_directories(past);
+        then.add_directories();
         then
     }
 
-    /// Adds the directories that are older than the history, and all that lead to a file.
-    fn add_directories(&mut self, past: &Past) {
-        let dirs = past.tree.entries().values().filter(|entry| entry.is_dir());
-        let dirs = dirs.filter_map(|entry| past.tree.path_of(entry.inode));
-        let is_unrecorded = |dir: &Vec<u8>| {
-            !past
-                .timeline
-                .lines
-                .contains_key(&[dir, &b"/"[..]].concat()[..])
-        };
-        let mut waiting: Vec<_> = dirs.filter(is_unrecorded).collect();
-        waiting.extend(self.files.keys().map(|path| split(path).0.to_vec()));
+    /// Adds the directories that lead to a file.
+    fn add_directories(&mut self) {
+        let mut waiting: Vec<_> = self.files.keys().map(|it| split(it).0.to_vec()).collect();
         while let Some(dir) = waiting.pop() {
             if !dir.is_empty() && !self.files.contains_key(&dir) {
                 waiting.push(split(&dir).0.to_vec());

@@ -102,7 +102,7 @@ fn start_of_removal(changes: &[Value]) -> Option<u64> {
         let time = change["time"].as_u64()?;
         let pause = std::mem::replace(&mut later, time).abs_diff(time);
         let is_removal = change["note"].as_str()?.starts_with("removed");
-        let version = change["version"].as_str()?.parse().ok();
+        let version = change["before"].as_u64();
         version.filter(|_| is_removal && pause <= PAUSE_MAX)
     });
     last.min()
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn earlier_removals_stay_removed() {
         let start = |changes: &[(u64, u64, &str)]| {
-            let change = |(version, time, note): &(u64, u64, &str)| json!({"version": version.to_string(), "time": time, "note": note});
+            let change = |(version, time, note): &(u64, u64, &str)| json!({"before": version, "time": time, "note": note});
             start_of_removal(&changes.iter().map(change).collect::<Vec<_>>())
         };
         let (last, first) = ((9, 500, "removed, current"), (8, 499, "removed"));

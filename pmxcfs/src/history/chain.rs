@@ -1,0 +1,241 @@
+//! Finds the edges that led to a tree, and the stretches of its past that none covers. Free of I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    edge::{Edge, Log, Mark, Reach, mark_of},
+    record::{Entry, Event, Kind},
+};
+use crate::{memdb::Tree, merge::paths::CONF};
+
+/// In a log of an earlier release, versions that fall after this many seconds are those of another tree.
+pub(super) const PAUSE_MIN: u32 = 2;
+
+/// The states after version `since` and before version `until` are unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Hole {
+    pub(super) since: u64,
+    pub(super) until: u64,
+    /// Whether it is also unknown which files differ between its ends.
+    pub(super) is_blind: bool,
+}
+
+/// The known past of a tree.
+#[derive(Debug)]
+pub(super) struct Chain<'a> {
+    log: &'a Log,
+    /// Indices of its edges in the log.
+    pub(super) edges: BTreeSet<usize>,
+    /// The loose records of the log that are part of it, as edges.
+    pub(super) old: Vec<Edge>,
+    pub(super) holes: Vec<Hole>,
+    /// The oldest state that edges lead from.
+    pub(super) floor: (u64, Mark),
+    /// Whether the log ends in the tree, or goes beyond it.
+    pub(super) is_current: bool,
+    /// Each state on the way, with its highest version.
+    reached: BTreeMap<Mark, u64>,
+}
+
+impl<'a> Chain<'a> {
+    pub(super) fn new(log: &'a Log, tree: &Tree) -> Self {
+        let (version, mark) = (tree.root().version, mark_of(tree));
+        let steps = || log.edges.iter().rev().filter(|edge| edge.is_own_step());
+        let is_known = steps().any(|it| it.after == mark && it.version <= version);
+        let fits = |edge: &&Edge| {
+            let chain = Self::to(log, edge);
+            let earlier = chain.entries().filter(|it| it.record.version <= version);
+            agreement(earlier, tree) != Some(false)
+        };
+        // The tree was read between two changes of one edge, or before the log had its last ones.
+        let around = steps().find(|it| it.since < version && version < it.version);
+        let near = around.or(log.tip().filter(|tip| tip.version < version));
+        let mut chain = match near.filter(|_| !is_known).filter(fits) {
+            None => Self::walk(log, version, mark),
+            Some(edge) => {
+                let mut chain = Self::to(log, edge);
+                chain.holes.extend((edge.version < version).then_some(Hole {
+                    since: edge.version,
+                    until: version,
+                    is_blind: true,
+                }));
+                chain
+            }
+        };
+        chain.is_current = is_known || around.is_some();
+        let has_changes = chain.edges().any(|edge| edge.before != edge.after);
+        let (floor, anchor) = chain.floor;
+        // Unless the numbers of its versions have been used again, the log can outlive its database.
+        let limit = if has_changes { floor } else { u64::MAX };
+        chain.old = old_edges(&log.loose, tree, anchor);
+        chain.old.retain(|edge| edge.version <= limit);
+        chain
+    }
+
+    /// The past of the state after an edge.
+    pub(super) fn to(log: &'a Log, edge: &Edge) -> Self {
+        Self::walk(log, edge.version, edge.after)
+    }
+
+    fn walk(log: &'a Log, version: u64, mark: Mark) -> Self {
+        let mut chain = Self {
+            log,
+            edges: BTreeSet::new(),
+            old: Vec::new(),
+            holes: Vec::new(),
+            floor: (version, mark),
+            is_current: true,
+            reached: BTreeMap::new(),
+        };
+        let (mut ending, mut bridges) = (BTreeMap::<_, Vec<usize>>::new(), Vec::new());
+        for (at, edge) in log.edges.iter().enumerate() {
+            match edge.reach {
+                Reach::Changes => ending
+                    .entry((edge.after, edge.version))
+                    .or_default()
+                    .push(at),
+                Reach::Jump | Reach::Gap => bridges.push((at, edge)),
+                _ => {}
+            }
+        }
+        // The shortest first.
+        bridges.sort_by_key(|(_, it)| (it.since, it.reach == Reach::Jump, !it.version, it.time));
+        chain.flood(&ending, version, mark);
+        for (at, bridge) in bridges.into_iter().rev() {
+            if bridge.since < chain.floor.0 && chain.has(bridge.after, bridge.version) {
+                chain.edges.insert(at);
+                chain.holes.push(Hole {
+                    since: bridge.since,
+                    until: bridge.version,
+                    is_blind: bridge.reach == Reach::Gap,
+                });
+                chain.flood(&ending, bridge.since, bridge.before);
+            }
+        }
+        for (at, edge) in log.edges.iter().enumerate() {
+            let is_attached = match edge.reach {
+                Reach::Start | Reach::Note | Reach::Forget => chain.has(edge.after, edge.version),
+                Reach::Old => chain.has(edge.after, 0) && edge.version <= chain.floor.0,
+                _ => false,
+            };
+            chain.edges.extend(is_attached.then_some(at));
+        }
+        let starts = chain.edges().filter(|it| it.reach == Reach::Start);
+        let first = starts.filter(|it| it.after == chain.floor.1);
+        chain.floor.0 = first.map(|it| it.version).fold(chain.floor.0, u64::min);
+        chain
+    }
+
+    /// Goes back from a state by all edges whose changes are known.
+    fn flood(&mut self, ending: &BTreeMap<(Mark, u64), Vec<usize>>, version: u64, mark: Mark) {
+        let mut waiting = vec![(version, mark)];
+        while let Some((version, mark)) = waiting.pop() {
+            self.floor = self.floor.min((version, mark));
+            let highest = self.reached.entry(mark).or_default();
+            *highest = version.max(*highest);
+            // A state returns when a new file is removed again.
+            let last = ending.range((mark, 0)..=(mark, version)).next_back();
+            for at in last.into_iter().flat_map(|(_, edges)| edges) {
+                if self.edges.insert(*at) {
+                    let edge = &self.log.edges[*at];
+                    waiting.push((edge.since, edge.before));
+                }
+            }
+        }
+    }
+
+    fn has(&self, mark: Mark, version: u64) -> bool {
+        self.reached.get(&mark).is_some_and(|it| version <= *it)
+    }
+
+    pub(super) fn edges(&self) -> impl Iterator<Item = &Edge> {
+        let of_log = self.edges.iter().map(|at| &self.log.edges[*at]);
+        self.old.iter().chain(of_log)
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.edges().flat_map(|edge| &edge.entries)
+    }
+}
+
+/// Whether a tree is of the line that has these records: `false` if it lacks one of their changes, else
+/// `true` if it has one.
+pub(super) fn agreement<'a>(entries: impl Iterator<Item = &'a Entry>, tree: &Tree) -> Option<bool> {
+    let mut agrees = None;
+    for Entry { record, .. } in entries.filter(|it| it.kind != Kind::Gap && !it.is_directory()) {
+        let found = tree.find(&record.path).filter(|it| !it.is_dir());
+        let Some(found) = found.filter(|it| it.version <= record.version) else {
+            continue;
+        };
+        if found.version < record.version || record.event.content() != Some(&found.data()) {
+            return Some(false);
+        }
+        agrees = agrees.or((found.size() > 0 && found.mtime == record.time).then_some(true));
+    }
+    agrees
+}
+
+/// The last loose records, as far back as they fit the tree. They do not say which tree they are of, or
+/// which of them repeat an older version: their order has to tell.
+fn old_edges(loose: &[Entry], tree: &Tree, anchor: Mark) -> Vec<Edge> {
+    let (gaps, records): (Vec<_>, Vec<_>) = loose.iter().partition(|it| it.record.path.is_empty());
+    let lost_until = gaps.iter().map(|it| it.record.time).max().unwrap_or(0);
+    let (mut runs, mut edges) = (Vec::new(), Vec::new());
+    let mut last: Option<&Entry> = None;
+    for (at, entry) in records.iter().enumerate() {
+        let record = &entry.record;
+        let next = records.get(at + 1).map(|it| &it.record);
+        let is_replaced = next.is_some_and(|it| it.path == record.path);
+        let is_plain = matches!(record.event, Event::Written { from: None, .. });
+        let is_older = last.is_some_and(|last| record.version <= last.record.version);
+        let changes_place = next.is_some_and(|it| (it.node == 0) != (record.node == 0));
+        let is_saved = is_plain
+            && record.author.is_none()
+            && !entry.is_directory()
+            && (is_older && entry.kind == Kind::Version
+                || is_replaced && (last.is_none() || changes_place));
+        if !is_saved {
+            let is_other = last.is_some_and(|Entry { record: last, .. }| {
+                (last.node == 0) != (record.node == 0)
+                    || is_older && record.time.saturating_sub(last.time) > PAUSE_MIN
+            });
+            if is_other {
+                // A version that is being replaced belongs to the change after it.
+                let is_saved = |it: &&Edge| it.since == it.version;
+                let saved = edges.iter().rev().take_while(is_saved).take(1).count();
+                let rest = edges.split_off(edges.len() - saved);
+                runs.push(std::mem::replace(&mut edges, rest));
+            }
+            last = last.filter(|_| is_older && !is_other).or(Some(entry));
+        }
+        edges.push(Edge {
+            since: record.version.saturating_sub((!is_saved).into()),
+            entries: vec![(*entry).clone()],
+            ..Edge::at(Reach::Old, record.version, anchor, record.time)
+        });
+        if !is_saved && record.time < lost_until {
+            (runs, edges) = (Vec::new(), Vec::new());
+        }
+    }
+    runs.push(edges);
+    let (in_cluster, mut limit) = (tree.find(CONF).is_some(), u64::MAX);
+    let fits = |run: &Vec<Edge>| {
+        let changes = || run.iter().filter(|it| it.since < it.version);
+        let is_alone = changes().any(|it| it.entries[0].record.node == 0);
+        let is_earlier = changes().all(|it| it.version <= limit);
+        limit = changes().map(|it| it.since).fold(limit, u64::min);
+        let agrees = agreement(changes().map(|it| &it.entries[0]), tree);
+        is_earlier && agrees.unwrap_or(!(is_alone && (in_cluster || skips(run, tree))))
+    };
+    let mut runs: Vec<_> = runs.into_iter().rev().take_while(fits).collect();
+    runs.reverse();
+    runs.concat()
+}
+
+/// Whether the tree has a version from the time of these records that they lack.
+fn skips(run: &[Edge], tree: &Tree) -> bool {
+    let versions: BTreeSet<_> = run.iter().map(|edge| edge.version).collect();
+    let files = tree.entries().values().filter(|it| it.size() > 0);
+    let mut versions_of_files = files.map(|it| it.version);
+    versions_of_files.any(|it| versions.first() < Some(&it) && Some(&it) <= versions.last())
+}

@@ -1,0 +1,263 @@
+//! Edges: the records of one step from one state of the tree to the next.
+//!
+//! A state is named by its [`Mark`], which is the same on every node. So edges from any number of logs
+//! join up by themselves, a missing one shows, and those of another tree lead nowhere.
+
+use bytes::{BufMut as _, Bytes};
+use sha2::{Digest as _, Sha256};
+
+use super::record::{EDGE, Entry, Frame, Frames, field, put_field, put_frame};
+use crate::{
+    dcdb::Author,
+    memdb::{Tree, TreeEntry, inside, is_lock_path},
+    merge::paths::is_status,
+    wire::{DecodeError, Reader, length_field, until_nul},
+};
+
+/// Holds the requests to forget a path.
+pub(crate) const FORGET_DIR: &[u8] = b"priv/forget";
+/// Most records of an edge: its frame has eight bytes for each.
+pub(super) const ENTRIES_MAX: usize = 1 << 17;
+/// Clocks that differ by no more than this many seconds agree.
+const CLOCK_ERROR: u32 = 2;
+
+/// The sum of the weights of all entries of a tree.
+pub(super) type Mark = u64;
+
+pub(super) fn mark_of(tree: &Tree) -> Mark {
+    let weights = tree.entries().values();
+    let weights = weights.filter_map(|entry| Some(weight(&path_in(tree, entry)?, entry)));
+    weights.fold(0, u64::wrapping_add)
+}
+
+/// The path of an entry in the history, where that of a directory ends in a slash; `None` if it has no
+/// history.
+pub(super) fn path_in(tree: &Tree, entry: &TreeEntry) -> Option<Bytes> {
+    let mut path = tree.path_of(entry.inode)?;
+    if entry.is_dir() && is_lock_path(&path) || inside(&path, FORGET_DIR).is_some() {
+        return None;
+    }
+    path.extend(entry.is_dir().then_some(b'/'));
+    Some(path.into())
+}
+
+/// Status files weigh nothing, so an idle cluster needs no edges.
+pub(super) fn weight(path: &[u8], entry: &TreeEntry) -> u64 {
+    if is_status(path) {
+        return 0;
+    }
+    // Marks outlive a forgotten secret, and must not confirm a guess of it.
+    let content = crc32fast::hash(&entry.data()) & 0xffff;
+    let stamp = [entry.writer, entry.mtime, content].map(u64::from);
+    hash(path, &[entry.version, stamp[0], stamp[1], stamp[2]])
+}
+
+pub(super) fn hash(bytes: &[u8], numbers: &[u64]) -> u64 {
+    let mut hasher = Sha256::new_with_prefix(bytes);
+    for number in numbers {
+        hasher.update(number.to_le_bytes());
+    }
+    let digest = hasher.finalize();
+    u64::from_le_bytes(std::array::from_fn(|at| digest[at]))
+}
+
+/// What an edge says. The numbers are stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// Every change between the two states has a record.
+    #[default]
+    Changes = 0,
+    /// The records are the difference of the two states; those between them are unknown.
+    Jump = 1,
+    /// One state led to the other, by unknown changes.
+    Gap = 2,
+    /// The tree had this state at this time; where it came from is unknown.
+    Start = 3,
+    /// Adds the author, or the time by another clock, to the change that led to this state.
+    Note = 4,
+    /// A record of an earlier release, from before this state. It is the record of a change if `since` is
+    /// lower than `version`, and otherwise that of a version which was being replaced.
+    Old = 5,
+    /// Versions of `path` that were gone in this state must not be kept.
+    Forget = 6,
+    /// Records that belong to no known state.
+    Aside = 7,
+}
+
+impl Reach {
+    const ALL: [Self; 8] = [
+        Self::Changes,
+        Self::Jump,
+        Self::Gap,
+        Self::Start,
+        Self::Note,
+        Self::Old,
+        Self::Forget,
+        Self::Aside,
+    ];
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Edge {
+    pub(super) reach: Reach,
+    /// Versions of the tree before and after it.
+    pub(super) since: u64,
+    pub(super) version: u64,
+    pub(super) before: Mark,
+    pub(super) after: Mark,
+    /// Time of the last change, by the clock of its writer and by that of the node that recorded it.
+    pub(super) time: u32,
+    pub(super) seen: u32,
+    /// Whether it came from another node.
+    pub(super) is_copy: bool,
+    pub(super) author: Option<Author>,
+    pub(super) path: Bytes,
+    pub(super) entries: Vec<Entry>,
+}
+
+impl Edge {
+    /// An edge that stays in one state.
+    pub(super) fn at(reach: Reach, version: u64, mark: Mark, time: u32) -> Self {
+        Self {
+            reach,
+            since: version,
+            version,
+            before: mark,
+            after: mark,
+            time,
+            seen: time,
+            ..Self::default()
+        }
+    }
+
+    /// Whether it tells which state the tree of this node was in.
+    pub(super) fn is_own_step(&self) -> bool {
+        use Reach::{Changes, Gap, Jump, Start};
+        !self.is_copy && matches!(self.reach, Changes | Jump | Gap | Start)
+    }
+
+    pub(super) fn clocks_differ(&self) -> bool {
+        self.time.abs_diff(self.seen) > CLOCK_ERROR
+    }
+
+    /// Appends its records and its own frame to `out`.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        for entry in &self.entries {
+            entry.encode(true, out);
+        }
+        put_frame(out, EDGE, |out| {
+            out.put_u8(self.reach as u8);
+            out.put_u8(u8::from(self.is_copy) | u8::from(self.author.is_some()) << 1);
+            for number in [self.since, self.version, self.before, self.after] {
+                out.put_u64_le(number);
+            }
+            out.put_u32_le(self.time);
+            out.put_u32_le(self.seen);
+            if let Some(author) = &self.author {
+                out.put_u32_le(author.uid);
+                put_field(out, author.command());
+            }
+            put_field(out, &self.path);
+            out.put_u32_le(length_field(self.entries.len()));
+            for entry in &self.entries {
+                out.put_u64_le(entry.until);
+            }
+        });
+    }
+
+    /// Takes its records from the end of `parts`.
+    fn decode(bytes: Bytes, parts: &mut Vec<Entry>) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(bytes);
+        let reach = Reach::ALL.get(usize::from(reader.u8()?));
+        let flags = reader.u8()?;
+        let mut edge = Self {
+            reach: *reach.ok_or(DecodeError::Malformed("kind of an edge"))?,
+            since: reader.u64()?,
+            version: reader.u64()?,
+            before: reader.u64()?,
+            after: reader.u64()?,
+            time: reader.u32()?,
+            seen: reader.u32()?,
+            is_copy: flags & 1 != 0,
+            author: match flags & 2 {
+                0 => None,
+                _ => Some(Author::new(reader.u32()?, &until_nul(&field(&mut reader)?))),
+            },
+            path: field(&mut reader)?,
+            entries: Vec::new(),
+        };
+        let first = parts.len().checked_sub(reader.u32()? as usize);
+        let first = first.ok_or(DecodeError::Malformed("records of an edge"))?;
+        for entry in &mut parts[first..] {
+            entry.until = reader.u64()?;
+        }
+        edge.entries = parts.split_off(first);
+        Ok(edge)
+    }
+}
+
+/// The content of a log, in its order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Log {
+    /// Records of earlier releases.
+    pub(super) loose: Vec<Entry>,
+    pub(super) edges: Vec<Edge>,
+}
+
+impl Log {
+    /// Adds a file of the log. What is left of a damaged edge is put aside.
+    pub(crate) fn read(&mut self, content: Bytes) {
+        let mut parts = Vec::new();
+        for frame in Frames::new(content).chain([Frame::Damage]) {
+            let edge = match frame {
+                Frame::Part(entry) => {
+                    parts.push(entry);
+                    continue;
+                }
+                Frame::Loose(entry) => {
+                    self.loose.push(entry);
+                    None
+                }
+                Frame::Edge(bytes) => Edge::decode(bytes, &mut parts).ok(),
+                Frame::Damage => None,
+            };
+            self.edges.extend(aside(std::mem::take(&mut parts)));
+            self.edges.extend(edge);
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        for entry in &self.loose {
+            entry.encode(false, &mut out);
+        }
+        for edge in &self.edges {
+            edge.encode(&mut out);
+        }
+        out
+    }
+
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
+        let of_edges = self.edges.iter().flat_map(|edge| &edge.entries);
+        self.loose.iter().chain(of_edges)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries().next().is_none()
+    }
+
+    /// The edge to the last state that this node has recorded.
+    pub(super) fn tip(&self) -> Option<&Edge> {
+        self.edges.iter().rfind(|edge| edge.is_own_step())
+    }
+}
+
+/// Edges for records that belong to no state.
+pub(super) fn aside(entries: Vec<Entry>) -> Vec<Edge> {
+    let edge = |entries: &[Entry]| Edge {
+        reach: Reach::Aside,
+        entries: entries.to_vec(),
+        ..Edge::default()
+    };
+    entries.chunks(ENTRIES_MAX).map(edge).collect()
+}

@@ -1,0 +1,188 @@
+//! What a node can give to others: the past of its tree, with a key for each thing that an edge tells.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::message::{Horizon, MESSAGE_MAX, Want};
+use crate::{
+    history::{
+        chain::Chain,
+        edge::{Edge, Log, Reach, hash},
+        forget::Eraser,
+        record::{Entry, Event, Kind},
+    },
+    memdb::Tree,
+    merge::paths::is_status,
+};
+
+/// A version of the tree, and a hash.
+pub(super) type Key = (u64, u64);
+
+/// A window has at least so many keys, and there are at most so many windows.
+const WINDOW: usize = 1024;
+/// An answer ends after so many bytes: changes wait while the ring carries it.
+const GIVE_MAX: usize = 64 << 10;
+/// A larger edge is not given. Only a jump can be that large.
+const EDGE_MAX: usize = MESSAGE_MAX - 2 * GIVE_MAX;
+
+#[derive(Debug, Default)]
+pub(in crate::history) struct Catalog {
+    edges: Vec<Edge>,
+    /// The keys of these, in order, each with the index of its edge.
+    keys: Vec<(Key, usize)>,
+    /// The keys of the whole log, whatever tree they are of.
+    pub(super) known: BTreeSet<Key>,
+    pub(super) forgotten: Vec<(Bytes, u64)>,
+    pub(super) start: u64,
+}
+
+impl Catalog {
+    pub(in crate::history) fn new(log: &Log, tree: &Tree) -> Self {
+        let chain = Chain::new(log, tree);
+        let mut edges: Vec<_> = chain.edges().cloned().collect();
+        edges.extend(chain.edges().filter_map(note));
+        let with_index = |(at, edge)| keys(edge).into_iter().map(move |key| (key, at));
+        let mut own: Vec<_> = edges.iter().enumerate().flat_map(with_index).collect();
+        own.sort_unstable();
+        let is_other = |(at, _): &(usize, &Edge)| !chain.edges.contains(at);
+        let others = log.edges.iter().enumerate().filter(is_other);
+        // Those that were fetched may lead to the tree once more of them are here.
+        let fetched = others.filter(|(_, edge)| edge.is_copy);
+        let fetched = fetched.flat_map(|(_, edge)| keys(edge));
+        let barred = edges.iter().filter(|edge| edge.reach == Reach::Forget);
+        Self {
+            known: own.iter().map(|it| it.0).chain(fetched).collect(),
+            forgotten: barred.map(|it| (it.path.clone(), it.since)).collect(),
+            keys: own,
+            start: chain.floor.0,
+            edges,
+        }
+    }
+
+    fn keys_in(&self, window: (u64, u64), horizon: Horizon) -> impl Iterator<Item = &(Key, usize)> {
+        let first = self.keys.partition_point(|it| it.0.0 < window.0);
+        let keys = self.keys[first..].iter();
+        let keys = keys.take_while(move |it| it.0.0 <= window.1);
+        keys.filter(move |it| {
+            let edge = &self.edges[it.1];
+            edge.version >= horizon.start || edge.time.max(edge.seen) >= horizon.oldest
+        })
+    }
+
+    pub(super) fn sum(&self, window: (u64, u64), horizon: Horizon) -> u64 {
+        let keys: BTreeSet<_> = self.keys_in(window, horizon).map(|it| it.0.1).collect();
+        keys.into_iter().fold(0, u64::wrapping_add)
+    }
+
+    /// Windows with about the same number of keys, which cover all versions.
+    pub(super) fn windows(&self) -> Vec<(u64, u64)> {
+        let step = WINDOW.max(self.keys.len() / WINDOW);
+        let firsts = self.keys.iter().step_by(step).skip(1).map(|it| it.0.0);
+        windows(firsts.chain([0]).collect())
+    }
+
+    /// The newest edges that have other keys, and the version below which there are more.
+    pub(super) fn give(&self, want: &Want) -> (Bytes, u64) {
+        let known: BTreeSet<_> = want.keys.iter().collect();
+        let keys = self.keys_in(want.window, want.horizon);
+        let mut keys: Vec<_> = keys.filter(|it| !known.contains(&it.0.1)).collect();
+        keys.dedup_by_key(|it| it.0);
+        let edges = keys.iter().map(|it| (self.edges[it.1].version, it.1));
+        let edges: BTreeSet<_> = edges.filter(|it| it.0 < want.below).collect();
+        let entries = || self.edges.iter().flat_map(|edge| &edge.entries);
+        let forgotten = want.forgotten.iter();
+        let unknown = forgotten.filter(|it| !edges.is_empty() && !self.forgotten.contains(it));
+        let erasers: Vec<_> = unknown
+            .map(|it| Eraser::new(entries(), &it.0, it.1))
+            .collect();
+        let (mut out, mut last) = (Vec::new(), want.below);
+        for (version, at) in edges.into_iter().rev() {
+            if out.len() >= GIVE_MAX && version < last {
+                return (out.into(), last);
+            }
+            let (mut edge, len) = (self.edges[at].clone(), out.len());
+            erasers.iter().for_each(|it| it.erase(&mut edge.entries));
+            edge.encode(&mut out);
+            if out.len() > EDGE_MAX {
+                out.truncate(len);
+            }
+            last = version;
+        }
+        (out.into(), 0)
+    }
+}
+
+/// The first and last version of each window.
+pub(super) fn windows(firsts: BTreeSet<u64>) -> Vec<(u64, u64)> {
+    let lasts = firsts.iter().skip(1).map(|next| next - 1).chain([u64::MAX]);
+    firsts.iter().copied().zip(lasts).collect()
+}
+
+/// What only the node that recorded an edge knows about its last change. It travels without the content.
+pub(super) fn note(edge: &Edge) -> Option<Edge> {
+    let last = edge.entries.iter().filter(|it| is_shared(it));
+    let mut last = last.filter(|it| it.record.version == edge.version);
+    let author = last.find_map(|it| it.record.author);
+    let is_change = matches!(edge.reach, Reach::Changes | Reach::Old);
+    let is_disputed = edge.clocks_differ() && edge.before != edge.after;
+    (is_change && (author.is_some() || is_disputed)).then(|| Edge {
+        author,
+        seen: edge.seen,
+        ..Edge::at(Reach::Note, edge.version, edge.after, edge.time)
+    })
+}
+
+/// Each node keeps its own samples of a status file.
+fn is_shared(entry: &Entry) -> bool {
+    !is_status(&entry.record.path) || entry.is_removal() || entry.kind == Kind::Creation
+}
+
+/// The key of the edge itself, and those of its records.
+pub(super) fn keys(edge: &Edge) -> Vec<Key> {
+    let key = |path: &[u8], version, numbers: [u64; 3]| {
+        (
+            version,
+            hash(path, &[version, numbers[0], numbers[1], numbers[2]]),
+        )
+    };
+    let (reach, version, time) = (edge.reach as u64, edge.version, u64::from(edge.time));
+    let records = edge.entries.iter().filter(|it| is_shared(it));
+    let records = records.flat_map(|Entry { record, kind, .. }| {
+        let (len, sum) = record.fingerprint().unwrap_or((usize::MAX, 0));
+        let numbers = [
+            u64::MAX - u64::from(*kind == Kind::Gap),
+            len as u64,
+            sum.into(),
+        ];
+        // A node that has recorded a file only under its final name does not know of its move.
+        let (Event::Written { from: other, .. } | Event::Removed { to: other }) = &record.event;
+        let moved = other.as_ref().map(|_| [u64::MAX - 2, 0, 0]);
+        let facts = [numbers].into_iter().chain(moved);
+        facts.map(move |numbers| key(&record.path, record.version, numbers))
+    });
+    let records: Vec<_> = records.collect();
+    let own = match edge.reach {
+        Reach::Aside => return Vec::new(),
+        Reach::Changes if edge.before == edge.after && records.is_empty() => return records,
+        Reach::Note => {
+            let facts = [edge.author.is_some(), edge.clocks_differ()]
+                .into_iter()
+                .zip(0..);
+            let facts = facts.filter(|(is_there, _)| *is_there);
+            return facts
+                .map(|(_, fact)| key(b"", version, [reach, time, fact]))
+                .collect();
+        }
+        Reach::Old => {
+            let Some(record) = records.first() else {
+                return records;
+            };
+            key(b"", version, [reach, edge.since, record.1])
+        }
+        Reach::Forget => key(&edge.path, edge.since, [reach, 0, 0]),
+        Reach::Start => key(b"", version, [reach, time, edge.after]),
+        _ => key(b"", version, [reach, edge.before, edge.after]),
+    };
+    [own].into_iter().chain(records).collect()
+}

@@ -1,0 +1,155 @@
+//! The messages of the exchange.
+
+use bytes::{BufMut as _, Bytes};
+
+use crate::{
+    history::record::{field, put_field},
+    wire::{DecodeError, Reader, length_field, size_of_field},
+};
+
+/// Most bytes of a message.
+pub(in crate::history) const MESSAGE_MAX: usize = 4 << 20;
+/// Most items of each list in a message.
+pub(super) const LIST_MAX: usize = 1 << 15;
+/// First byte of each message. Those of other formats are ignored.
+const FORMAT: u8 = 1;
+
+/// Which edges a node has a use for: those from version `start` on, and older ones from time `oldest` on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::history) struct Horizon {
+    pub(in crate::history) start: u64,
+    pub(in crate::history) oldest: u32,
+}
+
+/// A request for edges.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::history) struct Want {
+    pub(in crate::history) horizon: Horizon,
+    /// The first and the last version of a window, and the keys that the sender has in it.
+    pub(in crate::history) window: (u64, u64),
+    pub(in crate::history) keys: Vec<u64>,
+    /// Only edges below this version.
+    pub(in crate::history) below: u64,
+    /// Paths whose versions before these were forgotten.
+    pub(in crate::history) forgotten: Vec<(Bytes, u64)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::history) enum Body {
+    /// To all: the first version of each window, and the sum of the sender's keys in it.
+    Ask(Horizon, Vec<(u64, u64)>),
+    /// The first versions of the windows in which the sender has other keys.
+    Offer(Vec<u64>),
+    Want(Want),
+    /// Edges, and the version below which there are more; 0 if there are none.
+    Give(Bytes, u64),
+    /// To all: who made the sender's last changes.
+    Notes(Bytes),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::history) struct Message {
+    /// ID of a node; 0 for all.
+    pub(in crate::history) to: u32,
+    /// An answer repeats that of its request.
+    pub(in crate::history) number: u32,
+    pub(in crate::history) body: Body,
+}
+
+impl Message {
+    pub(in crate::history) fn encode(&self) -> Vec<u8> {
+        let mut out = vec![FORMAT];
+        out.put_u32_le(self.to);
+        out.put_u32_le(self.number);
+        let put_horizon = |out: &mut Vec<u8>, horizon: &Horizon| {
+            out.put_u64_le(horizon.start);
+            out.put_u32_le(horizon.oldest);
+        };
+        match &self.body {
+            Body::Ask(horizon, windows) => {
+                out.put_u8(0);
+                put_horizon(&mut out, horizon);
+                put_list(&mut out, windows, |out, (first, sum)| {
+                    out.put_u64_le(*first);
+                    out.put_u64_le(*sum);
+                });
+            }
+            Body::Offer(windows) => {
+                out.put_u8(1);
+                put_list(&mut out, windows, |out, first| out.put_u64_le(*first));
+            }
+            Body::Want(want) => {
+                out.put_u8(2);
+                put_horizon(&mut out, &want.horizon);
+                for version in [want.window.0, want.window.1, want.below] {
+                    out.put_u64_le(version);
+                }
+                put_list(&mut out, &want.keys, |out, key| out.put_u64_le(*key));
+                put_list(&mut out, &want.forgotten, |out, (path, version)| {
+                    put_field(out, path);
+                    out.put_u64_le(*version);
+                });
+            }
+            Body::Give(edges, below) => {
+                out.put_u8(3);
+                out.put_u64_le(*below);
+                out.put_slice(edges);
+            }
+            Body::Notes(edges) => {
+                out.put_u8(4);
+                out.put_slice(edges);
+            }
+        }
+        out
+    }
+
+    pub(in crate::history) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let is_too_long = bytes.len() > MESSAGE_MAX;
+        let mut reader = Reader::new(bytes);
+        if reader.u8()? != FORMAT || is_too_long {
+            return Err(DecodeError::Malformed("format of the exchange"));
+        }
+        let (to, number) = (reader.u32()?, reader.u32()?);
+        let horizon = |reader: &mut Reader| {
+            let (start, oldest) = (reader.u64()?, reader.u32()?);
+            Ok(Horizon { start, oldest })
+        };
+        let body = match reader.u8()? {
+            0 => Body::Ask(
+                horizon(&mut reader)?,
+                list(&mut reader, |it| Ok((it.u64()?, it.u64()?)))?,
+            ),
+            1 => Body::Offer(list(&mut reader, Reader::u64)?),
+            2 => Body::Want(Want {
+                horizon: horizon(&mut reader)?,
+                window: (reader.u64()?, reader.u64()?),
+                below: reader.u64()?,
+                keys: list(&mut reader, Reader::u64)?,
+                forgotten: list(&mut reader, |it| Ok((field(it)?, it.u64()?)))?,
+            }),
+            3 => {
+                let below = reader.u64()?;
+                Body::Give(reader.rest(), below)
+            }
+            4 => Body::Notes(reader.rest()),
+            other => return Err(DecodeError::UnknownSubtype(other.into())),
+        };
+        Ok(Self { to, number, body })
+    }
+}
+
+fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
+    let items = &items[..items.len().min(LIST_MAX)];
+    out.put_u32_le(length_field(items.len()));
+    items.iter().for_each(|item| put(out, item));
+}
+
+fn list<T>(
+    reader: &mut Reader,
+    item: impl Fn(&mut Reader) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    match size_of_field(reader.u32()?) {
+        count @ ..=LIST_MAX => (0..count).map(|_| item(reader)).collect(),
+        _ => Err(DecodeError::Malformed("length of a list")),
+    }
+}

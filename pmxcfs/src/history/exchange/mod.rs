@@ -1,0 +1,352 @@
+//! Fetches the edges that other nodes have. Free of I/O.
+//!
+//! A node fetches when it returns, and whenever its history is read: it sends the sums of its keys, window
+//! by window, and asks each node that has other sums for the edges with other keys, one small answer at a
+//! time. No change causes a message, except that its author is announced afterwards, in a batch.
+//!
+//! Invariants: only members with quorum take part, and they give only the past of their present tree. A lost
+//! message costs versions, but never makes a wrong one: the chain shows what is missing.
+
+mod catalog;
+mod message;
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    io,
+};
+
+use bytes::Bytes;
+
+use self::catalog::{keys, note, windows};
+pub(super) use self::{
+    catalog::Catalog,
+    message::{Body, Horizon, Message, Want},
+};
+use super::{
+    edge::{Edge, Log, Reach},
+    forget::Eraser,
+};
+
+/// Seconds that a node has to answer, and for which the catalog is kept after its last use.
+const TIMEOUT: u64 = 5;
+/// Most authors that are announced in one second, and that wait for it. The others can be fetched.
+const NOTES_MAX: usize = 128;
+const BACKLOG_MAX: usize = 1 << 14;
+
+/// The log of this node.
+pub(super) trait Shelf {
+    fn catalog(&mut self) -> Catalog;
+    fn room(&self) -> Room;
+    fn store(&mut self, edges: &[Edge]) -> io::Result<()>;
+}
+
+/// How much a log can take in at once.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Room {
+    bytes: u64,
+    /// Edges from before the start of the log are of no use if they are older than this.
+    oldest: u32,
+}
+
+impl Room {
+    /// A log that is nearly full does not go further back: it would fetch again what it has just deleted.
+    pub(super) fn new(limit: u64, size: u64, oldest: u64) -> Self {
+        let free = (limit / 4 * 3).saturating_sub(size);
+        let oldest = u32::try_from(oldest).ok().filter(|_| free > 0);
+        Self {
+            bytes: free.max(limit / 4),
+            oldest: oldest.unwrap_or(u32::MAX),
+        }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Output {
+    Send(Message),
+    /// A fetch begins. It has all that the other nodes have recorded so far.
+    Begun,
+    /// It has ended; these nodes did not answer.
+    Ended(Vec<u32>),
+}
+
+/// A fetch that is under way.
+#[derive(Debug)]
+struct Fetch {
+    horizon: Horizon,
+    windows: Vec<(u64, u64)>,
+    known: BTreeSet<catalog::Key>,
+    forgotten: Vec<(Bytes, u64)>,
+    bytes_left: u64,
+    /// Nodes whose offer is missing, and those that did not answer a request.
+    awaited: BTreeSet<u32>,
+    silent: BTreeSet<u32>,
+    /// Windows and nodes to ask, the newest last.
+    offers: BTreeSet<((u64, u64), u32)>,
+    /// The request that is not answered yet, with the version below which it asks.
+    asking: Option<((u64, u64), u32, u64)>,
+    /// Number of the first message.
+    first: u32,
+    deadline: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Exchange {
+    /// The other nodes in the group.
+    others: BTreeSet<u32>,
+    is_due: bool,
+    is_awaited: bool,
+    fetch: Option<Fetch>,
+    number: u32,
+    /// With the time of its last use.
+    catalog: Option<(Catalog, u64)>,
+    notes: VecDeque<Edge>,
+    announced: u64,
+    outputs: Vec<Output>,
+}
+
+impl Exchange {
+    /// Whether time must pass for it.
+    pub(super) fn is_busy(&self) -> bool {
+        let has_work = self.is_due && !self.others.is_empty() || !self.notes.is_empty();
+        has_work || self.has_log()
+    }
+
+    /// Whether it keeps what it has read of the log.
+    pub(super) fn has_log(&self) -> bool {
+        self.fetch.is_some() || self.catalog.is_some()
+    }
+
+    pub(super) fn take_outputs(&mut self) -> Vec<Output> {
+        std::mem::take(&mut self.outputs)
+    }
+
+    pub(super) fn set_others(&mut self, others: BTreeSet<u32>) {
+        self.is_due |= self.others.is_empty();
+        if let Some(fetch) = &mut self.fetch {
+            fetch.awaited.retain(|node| others.contains(node));
+            fetch.offers.retain(|(_, node)| others.contains(node));
+            fetch.asking.take_if(|it| !others.contains(&it.1));
+        }
+        self.others = others;
+    }
+
+    /// Fetches as soon as that is possible.
+    pub(super) fn fetch_later(&mut self) {
+        self.is_due = true;
+    }
+
+    /// Fetches for a reader, who is not kept waiting if that is impossible.
+    pub(super) fn fetch_now(&mut self) {
+        self.is_awaited = true;
+    }
+
+    /// The log has lost records, which must be neither given nor taken.
+    pub(super) fn interrupt(&mut self) {
+        self.catalog = None;
+        self.is_awaited |= self.fetch.take().is_some();
+    }
+
+    /// This node has recorded these edges.
+    pub(super) fn announce(&mut self, edges: &[Edge]) {
+        let notes = edges.iter().filter_map(note);
+        let notes = notes.filter(|note| note.author.is_some() && !self.others.is_empty());
+        let room = BACKLOG_MAX.saturating_sub(self.notes.len());
+        self.notes.extend(notes.take(room).collect::<Vec<_>>());
+    }
+
+    /// Sends the next authors.
+    pub(super) fn send_notes(&mut self) {
+        let mut out = Vec::new();
+        for note in self.notes.drain(..self.notes.len().min(NOTES_MAX)) {
+            note.encode(&mut out);
+        }
+        if !out.is_empty() {
+            self.send(0, 0, Body::Notes(out.into()));
+        }
+    }
+
+    /// Handles a message of another node; `now` in seconds. `shelf` is `None` without quorum.
+    pub(super) fn receive(
+        &mut self,
+        from: u32,
+        message: Message,
+        shelf: Option<&mut dyn Shelf>,
+        now: u64,
+    ) {
+        let number = message.number;
+        match (message.body, shelf) {
+            (Body::Ask(..), None) => self.send(from, number, Body::Offer(Vec::new())),
+            (Body::Ask(horizon, sums), Some(shelf)) => {
+                self.catalog = None;
+                let catalog = self.catalog(shelf, now);
+                let windows = windows(sums.iter().map(|it| it.0).collect()).into_iter();
+                let windows = windows.zip(sums).filter(|(window, (_, theirs))| {
+                    ![0, *theirs].contains(&catalog.sum(*window, horizon))
+                });
+                let firsts = windows.map(|(window, _)| window.0).collect();
+                self.send(from, number, Body::Offer(firsts));
+            }
+            (Body::Want(want), shelf) => {
+                let given = shelf.map(|shelf| self.catalog(shelf, now).give(&want));
+                let (edges, below) = given.unwrap_or_default();
+                self.send(from, number, Body::Give(edges, below));
+            }
+            (Body::Offer(firsts), _) => {
+                if let Some(fetch) = self.fetch.as_mut().filter(|it| it.first == number)
+                    && fetch.awaited.remove(&from)
+                {
+                    let firsts = BTreeSet::from_iter(firsts);
+                    let windows = fetch.windows.iter().filter(|it| firsts.contains(&it.0));
+                    fetch.offers.extend(windows.map(|window| (*window, from)));
+                }
+            }
+            (Body::Give(edges, below), Some(shelf)) if number == self.number => {
+                self.take(from, edges, below, shelf, now);
+            }
+            (Body::Notes(edges), Some(shelf)) => {
+                let mut notes = copies(edges);
+                notes.retain(|edge| edge.reach == Reach::Note && edge.entries.is_empty());
+                notes.truncate(NOTES_MAX);
+                // What the log cannot take is fetched when it is needed.
+                shelf.store(&notes).unwrap_or_default();
+            }
+            (Body::Give(..) | Body::Notes(_), _) => {}
+        }
+    }
+
+    fn take(&mut self, from: u32, edges: Bytes, below: u64, shelf: &mut dyn Shelf, now: u64) {
+        let Some(fetch) = &mut self.fetch else { return };
+        let Some((window, _, asked)) = fetch.asking.take_if(|it| it.1 == from) else {
+            return;
+        };
+        let (mut edges, mut fresh, mut size) = (copies(edges), Vec::new(), Vec::new());
+        let barred = edges.iter().filter(|edge| edge.reach == Reach::Forget);
+        fetch
+            .forgotten
+            .extend(barred.map(|it| (it.path.clone(), it.since)));
+        for (path, version) in &fetch.forgotten {
+            let eraser = Eraser::new(edges.iter().flat_map(|it| &it.entries), path, *version);
+            edges
+                .iter_mut()
+                .for_each(|it| eraser.erase(&mut it.entries));
+        }
+        // An edge makes its note needless.
+        edges.sort_by_key(|edge| edge.reach == Reach::Note);
+        for edge in edges {
+            if !keys(&edge).iter().all(|key| fetch.known.contains(key)) {
+                fetch.known.extend(keys(&edge));
+                fetch.known.extend(note(&edge).iter().flat_map(keys));
+                edge.encode(&mut size);
+                fresh.push(edge);
+            }
+        }
+        fetch.bytes_left = fetch.bytes_left.saturating_sub(size.len() as u64);
+        if fresh.iter().any(|edge| edge.reach == Reach::Forget) {
+            self.catalog = None;
+        }
+        if shelf.store(&fresh).is_err() || fetch.bytes_left == 0 {
+            fetch.offers.clear();
+        } else if (1..asked).contains(&below) {
+            self.want(window, from, below, now);
+        }
+    }
+
+    fn want(&mut self, window: (u64, u64), node: u32, below: u64, now: u64) {
+        let Some(fetch) = &mut self.fetch else { return };
+        let keys = fetch.known.range((window.0, 0)..=(window.1, u64::MAX));
+        let keys = keys.take_while(|key| key.0 < below).map(|key| key.1);
+        let want = Want {
+            horizon: fetch.horizon,
+            window,
+            keys: keys.collect(),
+            below,
+            forgotten: fetch.forgotten.clone(),
+        };
+        (fetch.asking, fetch.deadline) = (Some((window, node, below)), now + TIMEOUT);
+        self.number = self.number.wrapping_add(1);
+        self.send(node, self.number, Body::Want(want));
+    }
+
+    /// Does what is due.
+    pub(super) fn advance(&mut self, mut shelf: Option<&mut dyn Shelf>, now: u64) {
+        if now != self.announced && !self.notes.is_empty() {
+            self.announced = now;
+            self.send_notes();
+        }
+        self.continue_fetch(now);
+        let shelf = shelf.as_mut().filter(|_| !self.others.is_empty());
+        if self.fetch.is_none() && (self.is_awaited || self.is_due && shelf.is_some()) {
+            self.is_awaited = false;
+            self.outputs.push(Output::Begun);
+            match shelf {
+                Some(shelf) => self.begin(*shelf, now),
+                None => self.outputs.push(Output::Ended(Vec::new())),
+            }
+        }
+        self.catalog.take_if(|(_, used)| *used + TIMEOUT < now);
+    }
+
+    fn continue_fetch(&mut self, now: u64) {
+        let Some(fetch) = &mut self.fetch else { return };
+        if fetch.deadline < now {
+            match fetch.asking.take() {
+                Some((_, node, _)) => drop(fetch.silent.insert(node)),
+                None => fetch.silent.append(&mut fetch.awaited),
+            }
+            fetch.offers.retain(|it| !fetch.silent.contains(&it.1));
+        }
+        if fetch.asking.is_some() {
+            return;
+        }
+        if let Some((window, node)) = fetch.offers.pop_last() {
+            self.want(window, node, u64::MAX, now);
+        } else if fetch.awaited.is_empty() {
+            let silent = fetch.silent.iter().copied().collect();
+            self.outputs.push(Output::Ended(silent));
+            self.fetch = None;
+        }
+    }
+
+    fn begin(&mut self, shelf: &mut dyn Shelf, now: u64) {
+        let (catalog, room) = (shelf.catalog(), shelf.room());
+        let horizon = Horizon {
+            start: catalog.start,
+            oldest: room.oldest,
+        };
+        let windows = catalog.windows();
+        let sums = windows.iter().map(|it| (it.0, catalog.sum(*it, horizon)));
+        (self.is_due, self.number) = (false, self.number.wrapping_add(1));
+        self.send(0, self.number, Body::Ask(horizon, sums.collect()));
+        self.fetch = Some(Fetch {
+            horizon,
+            windows,
+            known: catalog.known,
+            forgotten: catalog.forgotten,
+            bytes_left: room.bytes,
+            awaited: self.others.clone(),
+            silent: BTreeSet::new(),
+            offers: BTreeSet::new(),
+            asking: None,
+            first: self.number,
+            deadline: now + TIMEOUT,
+        });
+    }
+
+    fn catalog(&mut self, shelf: &mut dyn Shelf, now: u64) -> &Catalog {
+        let (catalog, used) = self.catalog.get_or_insert_with(|| (shelf.catalog(), now));
+        *used = now;
+        catalog
+    }
+
+    fn send(&mut self, to: u32, number: u32, body: Body) {
+        let message = Message { to, number, body };
+        self.outputs.push(Output::Send(message));
+    }
+}
+
+fn copies(encoded: Bytes) -> Vec<Edge> {
+    let mut log = Log::default();
+    log.read(encoded);
+    log.edges.iter_mut().for_each(|edge| edge.is_copy = true);
+    log.edges
+}

@@ -1,0 +1,38 @@
+//! What reaches the exchange from outside.
+
+use std::{collections::BTreeSet, os::unix::net::UnixStream};
+
+use super::exchange::{Body, Message};
+use crate::group::corosync::side::SideSender;
+
+#[derive(Debug)]
+pub(super) enum Input {
+    Joined(SideSender),
+    /// The other nodes in the group.
+    Others(BTreeSet<u32>),
+    /// With the ID of its sender, and its length.
+    Message(u32, Message, usize),
+    /// A reader waits for a fetch.
+    Reader(UnixStream),
+}
+
+impl Input {
+    /// Whether another node or a reader waits for it.
+    pub(super) fn is_urgent(&self) -> bool {
+        match self {
+            Self::Message(_, message, _) => !matches!(message.body, Body::Notes(_)),
+            _ => true,
+        }
+    }
+
+    pub(super) fn is_membership(&self) -> bool {
+        matches!(self, Self::Joined(_) | Self::Others(_))
+    }
+
+    pub(super) fn size(&self) -> usize {
+        match self {
+            Self::Message(_, _, size) => *size,
+            _ => 0,
+        }
+    }
+}

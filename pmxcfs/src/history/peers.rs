@@ -1,0 +1,206 @@
+//! The I/O of the exchange: a process group that only daemons with a history join, and the socket on which
+//! readers wait for a fetch.
+
+use std::{
+    fs::{self, Permissions},
+    io::{self, Read as _, Write as _},
+    os::{
+        fd::AsFd as _,
+        unix::{
+            fs::PermissionsExt as _,
+            net::{UnixListener, UnixStream},
+        },
+    },
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+use super::{
+    exchange::{Exchange, Message, Output, Shelf},
+    input::Input,
+    queue::Queue,
+};
+use crate::{
+    clock,
+    group::corosync::{
+        Ready,
+        side::{self, SideEvent, SideReceiver, SideSender},
+        wait_ready,
+    },
+};
+
+const GROUP: &str = "pmxcfs_history_v1";
+/// In the directory of the log, which only root can enter.
+const SOCKET: &str = "fetch.sock";
+/// After this time, joining the group is tried again.
+const RETRY: Duration = Duration::from_millis(500);
+/// How long a reader waits for a fetch.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// Most readers that wait for the next fetch; others go on without one.
+const READERS_MAX: usize = 64;
+
+/// The side of the history's thread: it sends, and answers readers.
+#[derive(Debug, Default)]
+pub(super) struct Peers {
+    sender: Option<SideSender>,
+    /// Readers that wait for the next fetch, and for the one that is under way.
+    waiting: Vec<UnixStream>,
+    served: Vec<UnixStream>,
+}
+
+impl Peers {
+    /// `is_member`: whether this node has the tree of a majority.
+    pub(super) fn serve(
+        &mut self,
+        inputs: Vec<Input>,
+        exchange: &mut Exchange,
+        shelf: &mut dyn Shelf,
+        is_member: bool,
+    ) {
+        for input in inputs {
+            match input {
+                Input::Joined(sender) => self.sender = Some(sender),
+                Input::Others(others) => exchange.set_others(others),
+                Input::Message(from, message, _) => {
+                    let shelf = is_member.then_some(&mut *shelf as _);
+                    exchange.receive(from, message, shelf, clock::steady_seconds());
+                }
+                Input::Reader(reader) if self.waiting.len() < READERS_MAX => {
+                    self.waiting.push(reader);
+                    exchange.fetch_now();
+                }
+                Input::Reader(_) => {}
+            }
+        }
+        exchange.advance(is_member.then_some(shelf), clock::steady_seconds());
+        self.carry_out(exchange);
+    }
+
+    /// Announces the last authors before the daemon exits.
+    pub(super) fn leave(&mut self, exchange: &mut Exchange) {
+        exchange.send_notes();
+        self.carry_out(exchange);
+    }
+
+    fn carry_out(&mut self, exchange: &mut Exchange) {
+        for output in exchange.take_outputs() {
+            match output {
+                Output::Send(message) => {
+                    let sender = self.sender.as_mut();
+                    if let Some(Err(error)) = sender.map(|it| it.mcast(&message.encode())) {
+                        tracing::debug!("cannot send to the history of other nodes: {error}");
+                    }
+                }
+                Output::Begun => self.served.append(&mut self.waiting),
+                Output::Ended(silent) => {
+                    let silent: Vec<_> = silent.into_iter().flat_map(u32::to_le_bytes).collect();
+                    for mut reader in self.served.drain(..) {
+                        // It may have gone.
+                        reader.write_all(&silent).unwrap_or_default();
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Has the daemon fetch, and returns the nodes that did not answer.
+pub(super) fn request(dir: &Path) -> io::Result<Vec<u32>> {
+    // There is no daemon, or it is standalone.
+    let Ok(mut daemon) = UnixStream::connect(dir.join(SOCKET)) else {
+        return Ok(Vec::new());
+    };
+    daemon.set_read_timeout(Some(FETCH_TIMEOUT))?;
+    let mut silent = Vec::new();
+    daemon.read_to_end(&mut silent)?;
+    let (nodes, _) = silent.as_chunks();
+    Ok(nodes.iter().copied().map(u32::from_le_bytes).collect())
+}
+
+/// Starts the thread that receives. It does not wait for the log to be written, so the
+/// messaging daemon queues nothing for it.
+pub(super) fn start(dir: &Path, queue: Arc<Queue>) -> io::Result<()> {
+    let socket = dir.join(SOCKET);
+    let listener = listen(&socket)
+        .inspect_err(|error| tracing::warn!("cannot listen on '{}': {error}", socket.display()));
+    let mut receiver = Receiver {
+        listener: listener.ok(),
+        socket,
+        queue,
+        group: None,
+    };
+    let thread = thread::Builder::new().name("pmxcfs-peers".to_owned());
+    thread.spawn(move || receiver.run()).map(drop)
+}
+
+fn listen(socket: &Path) -> io::Result<UnixListener> {
+    // It is left from the last daemon, or not there.
+    fs::remove_file(socket).unwrap_or_default();
+    let listener = UnixListener::bind(socket)?;
+    fs::set_permissions(socket, Permissions::from_mode(0o600))?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+struct Receiver {
+    socket: PathBuf,
+    listener: Option<UnixListener>,
+    queue: Arc<Queue>,
+    /// With the ID of this node.
+    group: Option<(u32, SideReceiver)>,
+}
+
+impl Receiver {
+    fn run(&mut self) {
+        while !self.queue.is_closed() {
+            if self.group.is_none()
+                && let Ok((node, sender, receiver)) = side::join(GROUP)
+            {
+                self.group = Some((node, receiver));
+                self.queue.push(Input::Joined(sender));
+            }
+            let group = self.group.iter().map(|it| it.1.as_fd());
+            let fds: Vec<_> = group
+                .chain(self.listener.iter().map(|it| it.as_fd()))
+                .collect();
+            let ready = wait_ready(&fds, self.group.is_none().then_some(RETRY));
+            if self.group.is_some() && (!self.receive() || ready[0] == Ready::HungUp) {
+                self.group = None;
+                self.queue.push(Input::Others([].into()));
+            }
+            while let Some(Ok((reader, _))) = self.listener.as_ref().map(UnixListener::accept) {
+                self.queue.push(Input::Reader(reader));
+            }
+            // Users may delete the history at any time.
+            if !self.socket.exists() {
+                self.listener = listen(&self.socket).ok();
+            }
+        }
+    }
+
+    /// Returns whether the connection is still there.
+    fn receive(&mut self) -> bool {
+        let Some((own, group)) = &mut self.group else {
+            return false;
+        };
+        loop {
+            match group.take() {
+                Ok(Some(SideEvent::Members(nodes))) => {
+                    let others = nodes.into_iter().filter(|node| node != own);
+                    self.queue.push(Input::Others(others.collect()));
+                }
+                Ok(Some(SideEvent::Message(from, bytes))) => {
+                    let size = bytes.len();
+                    let is_for_us = |it: &Message| from != *own && [0, *own].contains(&it.to);
+                    if let Some(message) = Message::decode(bytes).ok().filter(is_for_us) {
+                        self.queue.push(Input::Message(from, message, size));
+                    }
+                }
+                Ok(None) => return true,
+                Err(_) => return false,
+            }
+        }
+    }
+}
