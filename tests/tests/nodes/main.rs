@@ -20,3 +20,4 @@ mod recipes;
 mod replacement;
 mod returning;
 mod support;
+mod undo;
