@@ -7,13 +7,13 @@
 //!
 //! | the file is | the inode | at the price that |
 //! |---|---|---|
-//! | part of a mount; or locked, and no reader is in the middle of it | shows the new version, and the old one to the reader | the kernel can mix them up if both are asked for at the same moment |
-//! | neither | stays with the reader; the name gets a new one | locks and inotify watches stay with it too |
+//! | part of a mount | shows the new version, and the old one to the reader | the kernel can mix them up if both are asked for at the same moment |
+//! | any other | stays with the reader; the name gets a new one | locks and inotify watches stay with it too |
 
 use std::{sync::PoisonError, time::Duration};
 
 use super::{
-    Attr, Fs, FsError, OpenRequest, Opened, Virtual, ino_of,
+    Attr, Fs, FsError, OpenRequest, Opened, Virtual,
     known::{Known, Retired},
 };
 use crate::clock;
@@ -33,18 +33,6 @@ impl From<FsError> for Halt {
     fn from(error: FsError) -> Self {
         Self::Failed(error)
     }
-}
-
-/// A file as the kernel's tables of locks and mounts name it.
-#[derive(Debug)]
-pub(crate) struct Contested {
-    /// Inode numbers that it may show.
-    pub(crate) numbers: [u64; 3],
-    pub(crate) path: Vec<u8>,
-    /// Length of the old version.
-    pub(crate) len: u64,
-    /// The threads that have opened it to read from the kernel's pages.
-    pub(crate) readers: Vec<u32>,
 }
 
 impl Fs {
@@ -115,8 +103,8 @@ impl Fs {
     }
 
     /// Ends the contest for an inode. Blocks, for [`READ_WITHIN`] at most and for `is_held`, which
-    /// tells whether the name must keep the inode.
-    pub(crate) fn decide(&self, ino: u64, is_held: impl FnOnce(&Contested) -> bool) {
+    /// tells whether the file with this path must keep the inode.
+    pub(crate) fn decide(&self, ino: u64, is_held: impl FnOnce(&[u8]) -> bool) {
         let known = self.known();
         let Some(until) = known.get(ino).map(|it| it.opened_at + READ_WITHIN) else {
             return;
@@ -131,20 +119,12 @@ impl Fs {
             let it = known.get(ino);
             it.is_some_and(|it| it.is_contested() && it.opened_at + READ_WITHIN == until)
         };
-        let (Some(it), Some(old), true) = (known.get(ino), known.retired(ino), is_due(&known))
-        else {
+        let (Some(it), Some(_), true) = (known.get(ino), known.retired(ino), is_due(&known)) else {
             return;
         };
-        let readers = self.open.through(ino).into_iter();
-        let readers = readers.filter(|handle| handle.reads_pages);
-        let file = Contested {
-            len: old.latest().data().len() as u64,
-            readers: readers.map(|handle| handle.pid).collect(),
-            numbers: [ino, ino_of(it.inode), ino_of(old.entry.inode)],
-            path: self.snapshot().path_of(it.inode).unwrap_or_default(),
-        };
+        let path = self.snapshot().path_of(it.inode).unwrap_or_default();
         drop(known);
-        let is_held = is_held(&file);
+        let is_held = is_held(&path);
         let mut known = self.known();
         match is_due(&known) {
             true if is_held => self.revive(&mut known, ino),

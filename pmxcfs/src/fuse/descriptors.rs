@@ -198,13 +198,6 @@ fn matching(wanted: &Wanted<'_>, pid: u32) -> io::Result<Vec<u64>> {
     positions(wanted.device, pid, |info| is_same(info, wanted))
 }
 
-/// The positions of the descriptors that a process has of a file with one of these inode numbers.
-pub(super) fn read_positions(device: &str, numbers: &[u64], pid: u32) -> io::Result<Vec<u64>> {
-    positions(device, pid, |info| {
-        field(info, "ino:").is_none_or(|ino| ino.parse().is_ok_and(|ino| numbers.contains(&ino)))
-    })
-}
-
 /// The positions of those descriptors of a process that are on a device and pass a test.
 ///
 /// Only `fdinfo` is read. The links in `fd` would show the path, but following them blocks while

@@ -176,17 +176,16 @@ fn working_directory_keeps_its_path() {
 }
 
 #[test]
-fn lock_excludes_across_changes() {
+fn lock_of_writer_excludes_across_changes() {
     let mounted = with_file();
-    let holder = File::open(mounted.path("f")).unwrap();
+    let holder = mounted.open_with("f", File::options().read(true).write(true));
     holder.lock().unwrap();
-    change_elsewhere(&mounted, false, |text| {
-        let mut other = File::open(mounted.path("f")).unwrap();
+    for text in ["one", "much longer", "s"] {
+        mounted.backend.remote_write("f", text.as_bytes());
+        let other = File::open(mounted.path("f")).unwrap();
         assert!(matches!(other.try_lock(), Err(TryLockError::WouldBlock)));
-        let mut read = String::new();
-        other.read_to_string(&mut read).unwrap();
-        assert_eq!(read, text);
-    });
+        expect(&mounted.path("f"), text);
+    }
 }
 
 /// Texts of several pages; the first is as long as another, and between the other two.
@@ -238,9 +237,6 @@ fn reader_with_lock_keeps_its_version() {
         (&holder).take(first).read_to_string(&mut read).unwrap();
         mounted.backend.remote_write("f", new.as_bytes());
         assert!(mounted.read("f") == new.as_bytes());
-        // In the middle of the file, the reader needs the inode for itself.
-        let is_free = File::open(mounted.path("f")).unwrap().try_lock().is_ok();
-        assert_eq!(is_free, first == 10);
         (&holder).read_to_string(&mut read).unwrap();
         assert!(
             read == old,
