@@ -16,6 +16,7 @@ use crate::{
     watch,
     wire::{
         MemberId,
+        control::{Control, LeaseState},
         lineage::{Claim, Lineage, Span},
         note::{Note, Progress},
     },
@@ -98,7 +99,20 @@ pub fn note_seeds() -> Vec<Bytes> {
         member,
         version,
     };
-    vec![claim.encode(), ack.encode(), skip.encode()]
+    let controls = [
+        Control::Hello(LeaseState::Lost),
+        Control::Probe {
+            count,
+            resumes: true,
+        },
+        Control::Revoke { member, id: count },
+        Control::Exclude { member, among: 1 },
+    ];
+    let notes = [ack, skip].into_iter().chain(controls.map(Note::Control));
+    notes
+        .map(|note| note.encode())
+        .chain([claim.encode()])
+        .collect()
 }
 
 /// A segment of the history.

@@ -2,7 +2,8 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{MutexGuard, PoisonError, atomic::Ordering, mpsc},
+    sync::{MutexGuard, PoisonError, mpsc},
+    time::Instant,
 };
 
 use bytes::Bytes;
@@ -29,6 +30,8 @@ pub(super) struct Core {
     /// The cluster thread must leave the group, after this last message if any.
     pub(super) leave: Option<Option<Bytes>>,
     pub(super) is_stopping: bool,
+    /// Until when the cluster thread sleeps; an earlier timer must wake it.
+    pub(super) sleeps_until: Option<Instant>,
 }
 
 impl Core {
@@ -46,6 +49,7 @@ impl Core {
             workers: Some((jobs, errands)),
             leave: None,
             is_stopping: false,
+            sleeps_until: None,
         }
     }
 
@@ -108,10 +112,11 @@ impl Shared {
         if core.is_stopping {
             self.changed.notify_all();
         }
-        self.freshness.follow(core.committer.is_catching_up());
-        let needs_thread = core.leave.is_some() || core.committer.is_waiting();
+        let has_readers = self.freshness.follow(&core.committer);
+        let deadline = core.committer.deadline(now);
+        let is_overdue = core.sleeps_until.take_if(|at| deadline < *at).is_some();
         drop(core);
-        if needs_thread && self.is_dozing.swap(false, Ordering::SeqCst) {
+        if has_readers || is_overdue {
             self.wake();
         }
         for (done, answer) in afterwards.answers {

@@ -1,54 +1,73 @@
-//! Holds up readers while a process that was paused catches up.
+//! Holds up readers while this node cannot rely on its read lease.
 //!
-//! The other members stop waiting for a member after some seconds. When it runs again, its readers
-//! could be served before it has read what it missed, so they look at the time of its last turn.
+//! The commit rules know when the lease is revoked. But a process that was paused has not read that
+//! yet, so readers also look at when the cluster thread last found no message waiting.
 
 use std::{
     sync::{Condvar, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
-/// The cluster thread takes a turn every second; after this long it has been paused. Shorter than
-/// the time for which the other members wait.
+use crate::dcdb::commit::{Committer, Reads};
+
+/// The cluster thread reads its messages every second; after this long it has been paused. With the
+/// time for which the kernel caches, this is the length of a lease.
 const PAUSED: Duration = Duration::from_secs(2);
 
-/// The longest time that readers wait after a pause.
-const LIMIT: Duration = Duration::from_secs(2);
+/// Readers wait for a barrier in steps, so that a pause of the process counts as only one of them.
+const STEP: Duration = Duration::from_millis(100);
+const STEPS: u32 = 20;
 
 #[derive(Debug)]
 struct State {
-    last_turn: Instant,
-    /// Readers wait until this time after a pause was noticed.
-    until: Option<Instant>,
-    /// Whether the commit rules know of the pause.
-    is_reported: bool,
+    /// This node has handled all messages that had arrived by then.
+    drained_at: Instant,
+    /// Whether there was a pause that the commit rules do not know of.
+    was_paused: bool,
+    reads: Reads,
+    may_cache: bool,
+    /// Readers are numbered: the last one that has asked for a barrier, and the last one that may go on.
+    asked: u64,
+    served: u64,
+    /// The barrier that is under way, and the last reader that it is for.
+    barrier: Option<(u64, u64)>,
+    /// Whether readers have given up on a barrier. They get what this node has, and it is read-only.
+    is_behind: bool,
 }
 
 impl State {
     fn notice_pause(&mut self, now: Instant) {
-        if now.saturating_duration_since(self.last_turn) > PAUSED {
-            (self.last_turn, self.until) = (now, Some(now + LIMIT));
-            self.is_reported = false;
+        if now.saturating_duration_since(self.drained_at) > PAUSED {
+            (self.drained_at, self.was_paused) = (now, true);
         }
+    }
+
+    fn is_leased(&self) -> bool {
+        self.reads == Reads::Direct && !self.was_paused
     }
 }
 
 #[derive(Debug)]
 pub(super) struct Freshness {
     state: Mutex<State>,
-    caught_up: Condvar,
+    served: Condvar,
 }
 
 impl Freshness {
     pub(super) fn new(now: Instant) -> Self {
         let state = State {
-            last_turn: now,
-            until: None,
-            is_reported: true,
+            drained_at: now,
+            was_paused: false,
+            reads: Reads::Direct,
+            may_cache: true,
+            asked: 0,
+            served: 0,
+            barrier: None,
+            is_behind: false,
         };
         Self {
             state: Mutex::new(state),
-            caught_up: Condvar::new(),
+            served: Condvar::new(),
         }
     }
 
@@ -56,52 +75,111 @@ impl Freshness {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A turn of the cluster thread, with the core locked. Returns whether it follows a pause.
-    pub(super) fn turn(&self, now: Instant) -> bool {
+    /// The commit rules have handled all messages that had arrived by this time.
+    pub(super) fn drained(&self, at: Instant) {
         let mut state = self.lock();
-        state.notice_pause(now);
-        state.last_turn = now;
-        !std::mem::replace(&mut state.is_reported, true)
+        state.drained_at = state.drained_at.max(at);
     }
 
-    /// Lets readers continue once the node has caught up.
-    pub(super) fn follow(&self, is_catching_up: bool) {
+    /// Tells the commit rules of a pause, and of readers that wait.
+    pub(super) fn report(&self, now: Instant, committer: &mut Committer) {
         let mut state = self.lock();
-        if state.is_reported && !is_catching_up && state.until.take().is_some() {
-            self.caught_up.notify_all();
+        state.notice_pause(now);
+        if std::mem::take(&mut state.was_paused) {
+            committer.handle_pause();
+            (state.reads, state.may_cache) = (committer.reads(), committer.may_cache());
+        }
+        if state.barrier.is_none() && state.asked > state.served {
+            state.barrier = Some((committer.barrier(), state.asked));
         }
     }
 
-    /// Returns at once, except after a pause.
-    pub(super) fn wait(&self, now: Instant) {
+    /// Lets the readers go on that the commit rules allow. Returns whether others need a new barrier.
+    pub(super) fn follow(&self, committer: &Committer) -> bool {
+        let mut state = self.lock();
+        (state.reads, state.may_cache) = (committer.reads(), committer.may_cache());
+        let passed = state
+            .barrier
+            .take_if(|(barrier, _)| committer.has_passed(*barrier));
+        let served = if state.is_leased() {
+            state.barrier = None;
+            Some(state.asked)
+        } else {
+            passed.map(|(_, reader)| reader)
+        };
+        if let Some(served) = served.filter(|served| *served > state.served) {
+            (state.served, state.is_behind) = (served, false);
+            self.served.notify_all();
+        }
+        state.barrier.is_none() && state.asked > state.served
+    }
+
+    /// Whether the kernel may cache an answer that is given now.
+    pub(super) fn may_cache(&self, now: Instant) -> bool {
         let mut state = self.lock();
         state.notice_pause(now);
-        if let Some(until) = state.until {
-            let left = until.saturating_duration_since(now);
-            let is_behind = |state: &mut State| state.until.is_some();
-            drop(self.caught_up.wait_timeout_while(state, left, is_behind));
+        state.may_cache && !state.was_paused
+    }
+
+    pub(super) fn is_behind(&self) -> bool {
+        self.lock().is_behind
+    }
+
+    /// Returns at once with a lease; otherwise calls `wake`, and waits for a barrier. Returns false if
+    /// this reader is the first to give up.
+    pub(super) fn wait(&self, now: Instant, wake: impl FnOnce()) -> bool {
+        let mut state = self.lock();
+        state.notice_pause(now);
+        if state.is_leased() || state.is_behind {
+            return true;
         }
+        state.asked += 1;
+        let reader = state.asked;
+        wake();
+        for _ in 0..STEPS {
+            let is_held = |state: &mut State| state.served < reader && !state.is_behind;
+            let waited = self.served.wait_timeout_while(state, STEP, is_held);
+            let (woken, waited) = waited.unwrap_or_else(PoisonError::into_inner);
+            state = woken;
+            if !waited.timed_out() {
+                return true;
+            }
+        }
+        state.is_behind = true;
+        self.served.notify_all();
+        false
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{sync::mpsc, thread};
+
     use super::*;
+    use crate::{cluster::drive, memdb::Tree};
 
     #[test]
-    fn readers_wait_from_pause_until_node_has_caught_up() {
-        let start = crate::clock::monotonic();
-        let freshness = Freshness::new(start);
-        let is_held = || freshness.lock().until.is_some();
-        assert!(!freshness.turn(start + PAUSED) && !is_held());
-        // A reader notices it first.
-        freshness.lock().notice_pause(start + 3 * PAUSED);
-        freshness.follow(false);
-        assert!(is_held(), "the commit rules do not know yet");
-        assert!(freshness.turn(start + 3 * PAUSED));
-        freshness.follow(true);
-        assert!(is_held());
-        freshness.follow(false);
-        assert!(!is_held());
+    fn reader_waits_after_pause_until_commit_rules_let_it_go() {
+        let now = drive::now();
+        let mut committer = Committer::new(now, "n1", Tree::new(), &[], 1);
+        let freshness = Freshness::new(now.at);
+        freshness.drained(now.at + PAUSED);
+        assert!(freshness.wait(now.at + 2 * PAUSED, || panic!("it has a lease")));
+        assert!(freshness.may_cache(now.at + 2 * PAUSED));
+
+        let (later, (wake, woken)) = (now.at + 4 * PAUSED, mpsc::channel());
+        thread::scope(|scope| {
+            let reader = scope.spawn(|| freshness.wait(later, || wake.send(()).unwrap()));
+            woken.recv().unwrap();
+            assert!(
+                freshness.follow(&committer),
+                "the commit rules do not know yet"
+            );
+            assert!(!freshness.may_cache(later));
+            freshness.report(later, &mut committer);
+            assert!(!freshness.follow(&committer));
+            assert!(reader.join().unwrap());
+        });
+        assert!(freshness.may_cache(later) && !freshness.is_behind());
     }
 }

@@ -25,10 +25,7 @@ mod workers;
 use std::{
     fmt, io,
     path::{Path, PathBuf},
-    sync::{
-        Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak, atomic::AtomicBool,
-        mpsc,
-    },
+    sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak, mpsc},
     thread::JoinHandle,
 };
 
@@ -63,6 +60,9 @@ pub struct ClusterOptions {
     pub alive: fn(),
 }
 
+/// Why a node whose readers have given up on a barrier is read-only.
+const BEHIND: &str = "this node does not keep up with the cluster";
+
 struct Shared {
     own: Weak<Self>,
     options: ClusterOptions,
@@ -78,8 +78,6 @@ struct Shared {
     reloader: Mutex<Reloader>,
     report: OnceLock<PathBuf>,
     wake: Arc<EventFd>,
-    /// Whether the cluster thread sleeps for long, and must be woken for a timer.
-    is_dozing: AtomicBool,
 }
 
 impl Shared {
@@ -177,7 +175,6 @@ impl ClusterDb {
             reloader,
             report: OnceLock::new(),
             wake,
-            is_dozing: AtomicBool::new(false),
         });
         // Before connecting to Corosync: a node that was offline has an outdated file.
         if let Some(content) = conf {
@@ -249,6 +246,9 @@ impl Backend for ClusterDb {
     }
 
     fn writable(&self) -> Result<(), ProposeError> {
+        if self.shared.freshness.is_behind() {
+            return Err(ProposeError::Storage(BEHIND.into()));
+        }
         self.shared
             .writable
             .read()
@@ -278,7 +278,14 @@ impl Backend for ClusterDb {
     }
 
     fn catch_up(&self) {
-        self.shared.freshness.wait(clock::monotonic());
+        let shared = &self.shared;
+        if !shared.freshness.wait(clock::monotonic(), || shared.wake()) {
+            tracing::error!("{BEHIND}, and is read-only until it does");
+        }
+    }
+
+    fn may_cache(&self) -> bool {
+        self.shared.freshness.may_cache(clock::monotonic())
     }
 
     fn sync(&self) -> Result<(), ProposeError> {

@@ -3,13 +3,13 @@
 use std::{
     collections::VecDeque,
     os::fd::AsFd as _,
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 
-use super::{Core, Shared, drive, report::Reporter};
+use super::{BEHIND, Core, Shared, drive, report::Reporter};
 use crate::{
     clock,
     dcdb::commit::{Now, QuorumState},
@@ -39,7 +39,7 @@ const STATUS_OUTBOX_MAX: usize = 64;
 const TICK: Duration = Duration::from_secs(1);
 
 /// How often the service manager is notified that this thread works.
-const ALIVE: Duration = Duration::from_secs(10);
+const ALIVE: Duration = Duration::from_secs(3);
 
 /// How often the file for `pvecm` is looked at while messages arrive.
 const REPORT: Duration = Duration::from_millis(100);
@@ -106,7 +106,8 @@ impl<G: Group> Runner<G> {
     pub(super) fn run(mut self) {
         let mut events = Vec::new();
         let shared = Arc::clone(&self.shared);
-        while let Some(timeout) = self.prepare() {
+        while let Some(until) = self.prepare() {
+            let timeout = until.saturating_duration_since(clock::monotonic());
             if self
                 .group
                 .wait(Some(timeout), shared.wake.as_fd(), &mut events)
@@ -114,16 +115,22 @@ impl<G: Group> Runner<G> {
             {
                 tracing::debug!("the wake-up was spurious: {error}");
             }
-            shared.is_dozing.store(false, Ordering::SeqCst);
+            // A pause may follow the wait, so the clock alone does not tell when that ended.
+            let drained = self
+                .group
+                .is_drained()
+                .then(|| clock::monotonic().min(until));
             events.retain(|event| self.handle_status(event));
             shared.drive(|core, now| {
-                if shared.freshness.turn(now.at) {
-                    core.committer.handle_pause();
-                }
+                core.sleeps_until = None;
+                shared.freshness.report(now.at, &mut core.committer);
                 for event in events.drain(..) {
                     self.handle_config(core, now, event);
                 }
             });
+            if let Some(at) = drained {
+                shared.freshness.drained(at);
+            }
             self.tick();
             self.drain_status();
         }
@@ -132,8 +139,8 @@ impl<G: Group> Runner<G> {
         self.group.disconnect();
     }
 
-    /// Connects, leaves and joins as needed. Returns how long to wait, or `None` to stop.
-    fn prepare(&mut self) -> Option<Duration> {
+    /// Connects, leaves and joins as needed. Returns until when to wait, or `None` to stop.
+    fn prepare(&mut self) -> Option<Instant> {
         self.connect();
         let now = drive::now();
         let (leave, wants_join) = {
@@ -162,7 +169,7 @@ impl<G: Group> Runner<G> {
             }
         }
         let report_at = self.report(now.at);
-        let core = self.shared.lock_core();
+        let mut core = self.shared.lock_core();
         let status = &self.status;
         let times = [
             Some(core.committer.deadline(now)),
@@ -172,11 +179,9 @@ impl<G: Group> Runner<G> {
             report_at,
         ];
         let next = times.into_iter().flatten().fold(self.tick_at, Instant::min);
-        let timeout = next.saturating_duration_since(now.at);
         // With the core locked: a thread that starts a timer afterwards sees it.
-        let is_dozing = !core.committer.is_waiting() && timeout > retry::PAUSE;
-        self.shared.is_dozing.store(is_dozing, Ordering::SeqCst);
-        (!core.is_stopping).then_some(timeout)
+        core.sleeps_until = Some(next);
+        (!core.is_stopping).then_some(next.max(now.at))
     }
 
     fn join(&mut self, group: GroupName) -> bool {
@@ -192,7 +197,10 @@ impl<G: Group> Runner<G> {
         if now < self.report_at {
             return Some(self.report_at);
         }
-        let summary = self.shared.lock_core().committer.summary();
+        let mut summary = self.shared.lock_core().committer.summary();
+        if self.shared.freshness.is_behind() {
+            (summary.is_writable, summary.read_only) = (false, Some(BEHIND.into()));
+        }
         self.reporter.update(path, summary, &self.shared.status);
         self.report_at = now + REPORT;
         None
@@ -345,6 +353,10 @@ impl<G: Group> Runner<G> {
         if now >= self.alive_at {
             self.alive_at = now + ALIVE;
             (self.shared.options.alive)();
+        }
+        if self.group.is_stalled() {
+            // The others may go on without this node, which then hears nothing of it.
+            self.shared.drive(|core, _| core.committer.handle_pause());
         }
         let seconds = clock::steady_seconds();
         self.shared.status.lock().handle_tick(seconds);

@@ -177,9 +177,14 @@ pub trait Backend: Send + Sync + 'static {
         self.submit_for(seen, op, done);
     }
 
-    /// Returns at once, except right after the process was paused: then it waits, 2 s at most, until
-    /// this node has caught up. To be called before a read is answered.
+    /// Returns at once while this node holds a read lease. Otherwise waits until it has caught up, or
+    /// for 2 s, after which it is read-only. To be called before a read is answered.
     fn catch_up(&self) {}
+
+    /// Whether the kernel may cache an answer that is given now.
+    fn may_cache(&self) -> bool {
+        true
+    }
 
     /// Stores all submitted changes in one transaction, waits for it, and answers them. If another
     /// thread is running a transaction, returns at once and leaves them to that thread.

@@ -22,6 +22,7 @@ use crate::{
     merge::{Context, Rebase, Step},
     wire::{
         MemberId,
+        control::Control,
         lineage::OfflineKind,
         note::{Mark, Note},
     },
@@ -65,6 +66,7 @@ pub(super) enum Event {
     },
     /// Another member has left for that reason.
     Stranger(MemberId),
+    Control(MemberId, Control),
 }
 
 #[derive(Clone, Debug)]
@@ -168,6 +170,10 @@ impl Participant {
 
     pub(super) fn set_time(&mut self, unix: u32) {
         self.unix = unix;
+    }
+
+    pub(super) fn is_quorate(&self) -> bool {
+        self.is_quorate
     }
 
     pub(super) fn set_quorum(&mut self, is_quorate: bool) {
@@ -415,6 +421,7 @@ impl App for Participant {
         // What a later version adds is of no concern to this one.
         match (Note::decode(note), &mut self.session) {
             (Ok(Note::Refused), _) => self.events.push_back(Event::Stranger(from)),
+            (Ok(Note::Control(it)), _) => self.events.push_back(Event::Control(from, it)),
             (Ok(note), Some(session)) => session.handle(from, note),
             _ => {}
         }

@@ -6,7 +6,7 @@
 //! | a version is | when |
 //! |---|---|
 //! | committed, and shown to readers | a majority has it in its database, under the term of the session |
-//! | confirmed, and its caller answered | it is committed, and every member shows it or was skipped |
+//! | confirmed, and its caller answered | it is committed, and every member that holds a read lease shows it |
 //! | durable, and `fsync` answered | a majority has it on disk |
 //!
 //! Invariant: nothing counts as stored under a term before a majority has promised that term, so no
@@ -32,6 +32,11 @@ pub(super) enum Kind {
     Minority,
 }
 
+/// Tells whether a member holds a read lease.
+pub(super) trait HasLease: Fn(MemberId) -> bool + Copy {}
+
+impl<F: Fn(MemberId) -> bool + Copy> HasLease for F {}
+
 #[derive(Clone, Copy, Debug, Default)]
 struct Peer {
     progress: Progress,
@@ -53,8 +58,6 @@ pub(super) struct Session {
     presumed: u64,
     /// The last progress of this member that has come back.
     pub(super) returned: Progress,
-    /// The number of that note.
-    pub(super) echoed: u64,
 }
 
 impl Session {
@@ -88,7 +91,6 @@ impl Session {
             legacy: ids(false).collect(),
             presumed: 0,
             returned: Progress::default(),
-            echoed: 0,
         }
     }
 
@@ -114,9 +116,7 @@ impl Session {
     pub(super) fn handle(&mut self, from: MemberId, note: Note) {
         match note {
             Note::Ack {
-                session,
-                count,
-                progress,
+                session, progress, ..
             } if session == self.id => {
                 let Some(peer) = self.peers.get_mut(&from) else {
                     return;
@@ -125,7 +125,6 @@ impl Session {
                 self.presumed = self.presumed.max(progress.stored);
                 if from == self.own {
                     self.returned = progress;
-                    self.echoed = count;
                 } else {
                     peer.progress = progress;
                 }
@@ -144,7 +143,7 @@ impl Session {
                     }
                 }
             }
-            Note::Ack { .. } | Note::Skip { .. } | Note::Refused => {}
+            Note::Ack { .. } | Note::Skip { .. } | Note::Refused | Note::Control(_) => {}
         }
     }
 
@@ -184,23 +183,27 @@ impl Session {
         }
     }
 
-    fn awaited(&self) -> impl Iterator<Item = (MemberId, &Progress)> {
-        let peers = self.peers.iter();
-        let awaited = peers.filter(|(id, peer)| **id == self.own || peer.skipped.is_none());
+    fn awaited(&self, has_lease: impl HasLease) -> impl Iterator<Item = (MemberId, &Progress)> {
+        let awaited = self.peers.iter().filter(move |(id, peer)| {
+            **id == self.own || (peer.skipped.is_none() && has_lease(**id))
+        });
         awaited.map(|(id, peer)| (*id, &peer.progress))
     }
 
     /// The highest version whose callers may be answered.
-    pub(super) fn confirmed(&self) -> u64 {
-        let seen = self.awaited().map(|(_, progress)| progress.seen);
+    pub(super) fn confirmed(&self, has_lease: impl HasLease) -> u64 {
+        let seen = self.awaited(has_lease).map(|(_, progress)| progress.seen);
         let presumed = (!self.legacy.is_empty()).then_some(self.presumed);
         seen.chain(presumed).fold(self.committed(), u64::min)
     }
 
     /// The highest version that survives a power cut of all nodes.
-    pub(super) fn durable(&self) -> u64 {
+    pub(super) fn durable(&self, has_lease: impl HasLease) -> u64 {
         match self.kind {
-            Kind::Minority => self.awaited().map(|it| it.1.synced).min().unwrap_or(0),
+            Kind::Minority => {
+                let synced = self.awaited(has_lease).map(|(_, progress)| progress.synced);
+                synced.min().unwrap_or(0)
+            }
             Kind::Majority(_) | Kind::Mixed => self.of_majority(|it| it.synced),
         }
     }
@@ -212,9 +215,42 @@ impl Session {
     }
 
     /// The other members for which a caller of this version waits.
-    pub(super) fn late(&self, version: u64) -> Vec<MemberId> {
-        let late = self.awaited().filter(|(_, it)| it.seen < version);
+    pub(super) fn late(&self, version: u64, has_lease: impl HasLease) -> Vec<MemberId> {
+        let late = self.awaited(has_lease).filter(|(_, it)| it.seen < version);
         late.map(|it| it.0).filter(|id| *id != self.own).collect()
+    }
+
+    /// The members whose disks are waited for: to establish the term, to commit `version`, or to make
+    /// `wanted` durable. Each with a number that grows as its disk or the majority gets on.
+    pub(super) fn storing(
+        &self,
+        version: u64,
+        wanted: u64,
+        has_lease: impl HasLease,
+    ) -> impl Iterator<Item = (MemberId, u64)> {
+        let is_minority = self.kind == Kind::Minority;
+        let is_unpromised = matches!(self.kind, Kind::Majority(_)) && !self.is_promised();
+        let is_uncommitted = !is_minority && self.committed() < version;
+        let durable = self.durable(has_lease);
+        let (is_unsynced, done) = (durable < wanted, durable.wrapping_add(self.committed()));
+        let storing = self
+            .peers
+            .iter()
+            .filter(move |(id, Peer { progress, .. })| {
+                (is_unpromised && !progress.has_promised)
+                    || (!is_unpromised && is_uncommitted && progress.stored < version)
+                    || (!is_unpromised
+                        && is_unsynced
+                        && progress.synced < wanted
+                        && (!is_minority || has_lease(**id)))
+            });
+        storing.map(move |(id, Peer { progress, .. })| {
+            (
+                *id,
+                done.wrapping_add(progress.stored)
+                    .wrapping_add(progress.synced),
+            )
+        })
     }
 
     /// The version that this member has to see before callers wait for it again.
@@ -281,7 +317,7 @@ mod tests {
         assert_eq!(session.committed(), 0);
         ack(&mut session, 3, [9, 9, 4]);
         assert!(session.is_promised());
-        let all = |it: &Session| [it.committed(), it.confirmed(), it.durable()];
+        let all = |it: &Session| [it.committed(), it.confirmed(|_| true), it.durable(|_| true)];
         assert_eq!(all(&session), [9, 0, 4]);
         ack(&mut session, 4, [10, 8, 8]);
         assert_eq!(all(&session), [10, 8, 8]);
@@ -293,22 +329,22 @@ mod tests {
         for node in 1..=3 {
             ack(&mut session, node, [20, 20, 0]);
         }
-        assert_eq!(session.late(10), [member(4)]);
+        assert_eq!(session.late(10, |_| true), [member(4)]);
         let skip = |session| Note::Skip {
             session,
             member: member(4),
             version: 10,
         };
         session.handle(member(2), skip(6));
-        assert_eq!(session.confirmed(), 0);
+        assert_eq!(session.confirmed(|_| true), 0);
         session.handle(member(2), skip(7));
-        assert_eq!(session.confirmed(), 20);
+        assert_eq!(session.confirmed(|_| true), 20);
         ack(&mut session, 4, [9, 9, 0]);
-        assert_eq!(session.confirmed(), 20);
+        assert_eq!(session.confirmed(|_| true), 20);
         ack(&mut session, 4, [10, 10, 0]);
         // Too late: it has that version.
         session.handle(member(2), skip(7));
-        assert_eq!(session.confirmed(), 10);
+        assert_eq!(session.confirmed(|_| true), 10);
     }
 
     #[test]
@@ -322,7 +358,7 @@ mod tests {
         });
         assert_eq!(session.committed(), 0);
         ack(&mut session, 1, [10, 10, 0]);
-        assert_eq!(session.confirmed(), 10);
+        assert_eq!(session.confirmed(|_| true), 10);
     }
 
     #[test]
@@ -332,6 +368,6 @@ mod tests {
         for node in 1..=3 {
             ack(&mut session, node, [10, 10, 10]);
         }
-        assert_eq!((session.committed(), session.durable()), (0, 0));
+        assert_eq!((session.committed(), session.durable(|_| true)), (0, 0));
     }
 }

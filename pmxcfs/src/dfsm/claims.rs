@@ -23,6 +23,30 @@ impl<A: App> Dfsm<A> {
         self.send(&Message::SyncStart { time, epoch }, false);
     }
 
+    /// The step of the synchronization that this process waits for, and the members that have yet to
+    /// take it.
+    pub(crate) fn awaited(&self) -> (u8, Vec<MemberId>) {
+        let members = |is_due: &dyn Fn(&Member) -> bool| {
+            let due = self.members.iter().filter(|member| is_due(member));
+            due.map(|member| member.id).collect()
+        };
+        match self.mode {
+            Mode::StartSync if !self.state_timer.is_started() => {
+                (0, self.members().take(1).collect())
+            }
+            Mode::StartSync if self.owes_state => {
+                (1, members(&|it| it.claim.is_none() && it.state.is_none()))
+            }
+            Mode::StartSync => (2, members(&|it| it.state.is_none())),
+            // The first member with the leader's state sends the updates.
+            Mode::Update => {
+                let leader = self.members.iter().find(|member| member.synced);
+                (3, leader.iter().map(|member| member.id).collect())
+            }
+            _ => (4, Vec::new()),
+        }
+    }
+
     pub(super) fn handle_aside(&mut self, now: u64, from: MemberId, aside: Aside) {
         match aside {
             Aside::Note(note) => self.app.note(from, note),

@@ -339,10 +339,7 @@ impl<A: App> Dfsm<A> {
         if verdict == Verdict::Wait {
             return;
         }
-        let silent = self.members.iter().filter(|member| {
-            member.state.is_none() && !(self.owes_state && member.claim.is_some())
-        });
-        let silent: Vec<String> = silent.map(|member| member.id.to_string()).collect();
+        let silent: Vec<String> = self.awaited().1.iter().map(MemberId::to_string).collect();
         let text = format!("still waiting for the state of {}", silent.join(", "));
         if verdict == Verdict::Leave {
             self.leave(text);

@@ -44,6 +44,10 @@ impl StateTimer {
         self.is_started = true;
     }
 
+    pub(super) fn is_started(&self) -> bool {
+        self.is_started
+    }
+
     /// This process is in sync.
     pub(super) fn synced(&mut self) {
         self.rejoins = 0;

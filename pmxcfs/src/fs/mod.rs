@@ -171,6 +171,11 @@ impl Fs {
         self.backend.catch_up();
     }
 
+    /// See [`Backend::may_cache`].
+    pub(crate) fn may_cache(&self) -> bool {
+        self.backend.may_cache()
+    }
+
     /// Invalidations for the kernel.
     #[must_use]
     pub fn invalidations(&self) -> &Arc<InvalidationQueue> {

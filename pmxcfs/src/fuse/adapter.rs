@@ -53,23 +53,16 @@ pub(super) struct Adapter {
     copies: Copies,
     /// Device number in the mount table, `major:minor`.
     number: String,
-    lifetimes: Lifetimes,
 }
 
 impl Adapter {
     pub(super) fn new(fs: Arc<Fs>, blocking: Blocking, device: OwnedFd, number: String) -> Self {
-        let lifetimes = if fs.is_standalone() {
-            Lifetimes::STANDALONE
-        } else {
-            Lifetimes::CLUSTER
-        };
         Self {
             fs,
             blocking,
             turns: Turns::new(device),
             copies: Copies::new(number.clone()),
             number,
-            lifetimes,
         }
     }
 
@@ -140,11 +133,14 @@ impl Adapter {
 
     /// Returns a callback that replies when an entry has been created.
     fn made(&self, reply: ReplyEntry) -> Box<dyn FnOnce(Result<Attr, FsError>) + Send> {
-        let (ttl, under_way) = (self.lifetimes.new_name, self.blocking.call());
+        let (fs, under_way) = (Arc::clone(&self.fs), self.blocking.call());
         let start = clock::monotonic();
         Box::new(move |result| {
             match result {
-                Ok(attr) => reply::entry(reply, &attr, ttl),
+                Ok(attr) => {
+                    let lifetimes = Lifetimes::of(&fs);
+                    reply::entry(reply, &attr, lifetimes.new_name, lifetimes);
+                }
                 Err(error) => reply.error(reply::errno(&error)),
             }
             METRICS.changes.record(clock::monotonic() - start);
@@ -163,13 +159,16 @@ impl Adapter {
     }
 
     fn set_attr(&self, ino: u64, handle: Option<u64>, set: SetAttr, reply: ReplyAttr) {
-        let lifetimes = self.lifetimes;
         if set.mtime.is_none() && (set.size.is_none() || handle.is_some()) {
-            return reply::attr(reply, self.fs.setattr(ino, handle, &set), lifetimes);
+            return reply::attr(
+                reply,
+                self.fs.setattr(ino, handle, &set),
+                Lifetimes::of(&self.fs),
+            );
         }
         let fs = Arc::clone(&self.fs);
         self.blocking
-            .run(move || reply::attr(reply, fs.setattr(ino, handle, &set), lifetimes));
+            .run(move || reply::attr(reply, fs.setattr(ino, handle, &set), Lifetimes::of(&fs)));
     }
 
     fn close(&self, handle: u64, pid: u32, reply: ReplyEmpty) {
@@ -228,11 +227,11 @@ impl Filesystem for Adapter {
     }
 
     fn lookup(&self, from: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let (name, pid, lifetimes) = (name.as_bytes().to_vec(), from.pid(), self.lifetimes);
+        let (name, pid) = (name.as_bytes().to_vec(), from.pid());
         let lookup = move |fs: &Fs| fs.lookup_name(dir.0, &name, pid);
         self.serve(|| {
-            self.ask(lookup, move |_, found| {
-                reply::found(reply, found, lifetimes)
+            self.ask(lookup, move |fs, found| {
+                reply::found(reply, found, Lifetimes::of(fs))
             })
         });
     }
@@ -242,7 +241,7 @@ impl Filesystem for Adapter {
     }
 
     fn getattr(&self, from: &Request, ino: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
-        let (pid, lifetimes) = (from.pid(), self.lifetimes);
+        let pid = from.pid();
         let stat = move |fs: &Fs| match handle {
             Some(handle) => Ok(fs.attr_for_read(ino.0, handle.0)?),
             None => fs.stat(ino.0, |readers| {
@@ -250,7 +249,11 @@ impl Filesystem for Adapter {
                 readers.contains(&pid) || readers.iter().any(is_caller)
             }),
         };
-        self.serve(|| self.ask(stat, move |_, attr| reply::attr(reply, attr, lifetimes)));
+        self.serve(|| {
+            self.ask(stat, move |fs, attr| {
+                reply::attr(reply, attr, Lifetimes::of(fs))
+            })
+        });
     }
 
     fn setattr(
@@ -400,7 +403,7 @@ impl Filesystem for Adapter {
         let pid = from.pid();
         let request = OpenRequest { flags, pid, mode };
         let under_way = self.blocking.call();
-        let (fs, lifetime) = (Arc::clone(&self.fs), self.lifetimes.new_name);
+        let (fs, lifetime) = (Arc::clone(&self.fs), Lifetimes::of(&self.fs).new_name);
         let answer = move |result: Result<(Attr, Opened), FsError>| {
             match result {
                 Ok((attr, opened)) => {

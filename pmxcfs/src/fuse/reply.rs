@@ -7,7 +7,7 @@ use fuser::{
     ReplyEntry,
 };
 
-use crate::fs::{Attr, FsError, Kind, Opened};
+use crate::fs::{Attr, Fs, FsError, Kind, Opened};
 
 /// How long the kernel caches what may be cached.
 #[derive(Clone, Copy, Debug)]
@@ -20,9 +20,27 @@ pub(super) struct Lifetimes {
 }
 
 impl Lifetimes {
-    /// In a cluster. Writers stop waiting for a silent node after 3 s; by then, its kernel must not
-    /// answer without the daemon.
-    pub(super) const CLUSTER: Self = Self {
+    /// For an answer that is given now.
+    pub(super) fn of(fs: &Fs) -> Self {
+        if fs.is_standalone() {
+            Self::STANDALONE
+        } else if fs.may_cache() {
+            Self::CLUSTER
+        } else {
+            Self::NONE
+        }
+    }
+
+    /// On a node without a read lease.
+    const NONE: Self = Self {
+        attributes: Duration::ZERO,
+        name: Duration::ZERO,
+        missing_name: Duration::ZERO,
+        new_name: Duration::ZERO,
+    };
+
+    /// In a cluster. When a read lease has run out, the kernel must not answer without the daemon.
+    const CLUSTER: Self = Self {
         attributes: SHORT,
         name: SHORT,
         missing_name: Duration::ZERO,
@@ -30,7 +48,7 @@ impl Lifetimes {
     };
 
     /// Without other nodes, where nearly all changes pass through the kernel.
-    pub(super) const STANDALONE: Self = Self {
+    const STANDALONE: Self = Self {
         attributes: LONG,
         name: LONG,
         missing_name: LONG,
@@ -75,8 +93,12 @@ pub(super) fn attr(reply: ReplyAttr, result: Result<Attr, FsError>, lifetimes: L
 
 /// Attributes returned with a name expire soon: the kernel would keep them even if an invalidation
 /// arrived before it knew the inode.
-pub(super) fn entry(reply: ReplyEntry, attr: &Attr, name: Duration) {
-    let ttl = if attr.lasting { SHORT } else { Duration::ZERO };
+pub(super) fn entry(reply: ReplyEntry, attr: &Attr, name: Duration, lifetimes: Lifetimes) {
+    let ttl = if attr.lasting {
+        lifetimes.attributes.min(SHORT)
+    } else {
+        Duration::ZERO
+    };
     reply.entry_with_ttls(&ttl, &name, &attr_of(attr), Generation(attr.generation));
 }
 
@@ -87,8 +109,8 @@ pub(super) fn found(
     lifetimes: Lifetimes,
 ) {
     match result {
-        Ok(Some((attr, true))) => entry(reply, &attr, lifetimes.name),
-        Ok(Some((attr, false))) => entry(reply, &attr, Duration::ZERO),
+        Ok(Some((attr, true))) => entry(reply, &attr, lifetimes.name, lifetimes),
+        Ok(Some((attr, false))) => entry(reply, &attr, Duration::ZERO, lifetimes),
         Ok(None) => absent(reply, lifetimes.missing_name),
         Err(error) => reply.error(errno(&error)),
     }

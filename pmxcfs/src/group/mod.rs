@@ -207,6 +207,17 @@ pub trait Group {
         true
     }
 
+    /// Whether the last [`Group::wait`] has left no event of the configuration group waiting.
+    fn is_drained(&self) -> bool {
+        true
+    }
+
+    /// Asks the messaging daemon for a sign of life, without waiting. Returns whether it has failed to
+    /// give one since the last call.
+    fn is_stalled(&mut self) -> bool {
+        false
+    }
+
     /// A handle for sending. It remains valid without a connection: it then returns
     /// [`McastError::Disconnected`].
     fn sender(&self) -> Sender;

@@ -20,6 +20,7 @@
 #![warn(clippy::indexing_slicing)]
 
 pub mod clusterlog;
+pub(crate) mod control;
 pub mod dfsm;
 pub mod fuse_msg;
 pub mod index;
@@ -147,6 +148,11 @@ impl Reader {
     }
 
     /// Bytes not yet read.
+    pub(crate) fn member(&mut self) -> Result<MemberId, DecodeError> {
+        let (node, pid) = (self.u32()?, self.u32()?);
+        Ok(MemberId { node, pid })
+    }
+
     pub(crate) fn remaining(&self) -> usize {
         self.rest.len()
     }

@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
     DecodeError, MemberId, Reader,
+    control::Control,
     dfsm::{Epoch, Message},
 };
 
@@ -106,7 +107,8 @@ pub(crate) enum Note {
         count: u64,
         progress: Progress,
     },
-    /// No caller waits for that member any more, until it has seen this version.
+    /// No caller waits for that member any more, until it has seen this version. Takes the place of a
+    /// revocation if the sender or that member runs version 0.1.
     Skip {
         session: u64,
         member: MemberId,
@@ -114,6 +116,7 @@ pub(crate) enum Note {
     },
     /// The sender leaves, because its tree is not from this cluster.
     Refused,
+    Control(Control),
 }
 
 impl Note {
@@ -146,6 +149,7 @@ impl Note {
                 out.put_u64_le(*version);
             }
             Self::Refused => out.put_u8(3),
+            Self::Control(control) => control.encode(&mut out),
         }
         out.freeze()
     }
@@ -167,14 +171,11 @@ impl Note {
             },
             2 => Self::Skip {
                 session: reader.u64()?,
-                member: MemberId {
-                    node: reader.u32()?,
-                    pid: reader.u32()?,
-                },
+                member: reader.member()?,
                 version: reader.u64()?,
             },
             3 => Self::Refused,
-            kind => return Err(DecodeError::UnknownSubtype(kind.into())),
+            kind => Self::Control(Control::decode(kind, &mut reader)?),
         })
     }
 }
@@ -227,6 +228,7 @@ impl Mark {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::control::LeaseState;
 
     #[test]
     fn notes_survive_their_envelope() {
@@ -251,6 +253,14 @@ mod tests {
                 version,
             },
             Note::Refused,
+            Note::Control(Control::Hello(LeaseState::Lost)),
+            Note::Control(Control::Probe {
+                count: 3,
+                resumes: true,
+            }),
+            Note::Control(Control::Revoke { member, id: 4 }),
+            Note::Control(Control::Expire { member, id: 4 }),
+            Note::Control(Control::Exclude { member, among: 5 }),
         ] {
             let encoded = note.encode();
             let aside = Aside::Note(encoded.clone());

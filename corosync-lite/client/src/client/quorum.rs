@@ -9,7 +9,11 @@ use crate::service::quorum::{Event, NAME, Request, Response};
 
 /// A connection to the service.
 #[derive(Debug)]
-pub struct Quorum(Connection);
+pub struct Quorum {
+    connection: Connection,
+    /// Whether a ping waits for its response.
+    has_pinged: bool,
+}
 
 /// The state of this node's partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +32,10 @@ impl Quorum {
     /// # Errors
     /// If the daemon is not running or not ready.
     pub fn connect(timeout: Duration) -> Result<Self, Error> {
-        Connection::open(NAME, timeout).map(Self)
+        Ok(Self {
+            connection: Connection::open(NAME, timeout)?,
+            has_pinged: false,
+        })
     }
 
     /// Whether the daemon has a quorum provider. Without one, every partition is quorate.
@@ -38,7 +45,7 @@ impl Quorum {
     pub fn has_provider(&mut self) -> Result<bool, Error> {
         match self.ask(Request::GetType)? {
             Response::Type(is_set) => Ok(is_set),
-            _ => Err(self.0.unexpected()),
+            _ => Err(self.connection.unexpected()),
         }
     }
 
@@ -49,7 +56,7 @@ impl Quorum {
     pub fn is_quorate(&mut self) -> Result<bool, Error> {
         match self.ask(Request::GetQuorate)? {
             Response::Quorate(is_quorate) => Ok(is_quorate),
-            _ => Err(self.0.unexpected()),
+            _ => Err(self.connection.unexpected()),
         }
     }
 
@@ -59,8 +66,8 @@ impl Quorum {
     /// See [`Error`].
     pub fn track(&mut self, flags: u32) -> Result<(), Error> {
         match self.ask(Request::TrackStart(flags))? {
-            Response::TrackStarted(status) => self.0.done(status),
-            _ => Err(self.0.unexpected()),
+            Response::TrackStarted(status) => self.connection.done(status),
+            _ => Err(self.connection.unexpected()),
         }
     }
 
@@ -75,7 +82,7 @@ impl Quorum {
             Err(error) => return Err(error),
         }
         loop {
-            if let Some(partition) = decode(&self.0.await_event()?)? {
+            if let Some(partition) = decode(&self.connection.await_event()?)? {
                 return Ok(Some(partition));
             }
         }
@@ -86,7 +93,7 @@ impl Quorum {
     /// # Errors
     /// See [`Error`].
     pub fn take(&mut self) -> Result<Option<Partition>, Error> {
-        while let Some(event) = self.0.event()? {
+        while let Some(event) = self.connection.event()? {
             if let Some(partition) = decode(&event)? {
                 return Ok(Some(partition));
             }
@@ -94,8 +101,23 @@ impl Quorum {
         Ok(None)
     }
 
+    /// Asks the daemon for a sign of life, without waiting. Returns whether the last ping was answered.
+    /// Afterwards the connection serves only for pings and changes.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub fn ping(&mut self) -> Result<bool, Error> {
+        let caller = &mut self.connection.caller;
+        if self.has_pinged && !caller.drop_response().map_err(because(NAME))? {
+            return Ok(false);
+        }
+        let sent = caller.send(&[&Request::GetQuorate.encode()]);
+        self.has_pinged = sent.is_ok();
+        sent.map(|()| true).map_err(because(NAME))
+    }
+
     fn ask(&mut self, request: Request) -> Result<Response, Error> {
-        self.0.call(&request.encode(), Response::decode)
+        self.connection.call(&request.encode(), Response::decode)
     }
 }
 
@@ -118,6 +140,6 @@ fn decode(event: &[u8]) -> Result<Option<Partition>, Error> {
 impl AsFd for Quorum {
     /// Readable when a change may be pending.
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.0.listener.as_fd()
+        self.connection.listener.as_fd()
     }
 }

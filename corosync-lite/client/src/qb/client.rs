@@ -279,6 +279,11 @@ impl Caller {
         self.put(request, SOFT_STOP)
     }
 
+    /// Whether the response to a request of [`Self::send`] has come; it is dropped.
+    pub(crate) fn drop_response(&mut self) -> Result<bool, ClientError> {
+        self.channels.take(&mut Vec::new())
+    }
+
     /// Whether the daemon holds back what may be refused.
     ///
     /// # Errors

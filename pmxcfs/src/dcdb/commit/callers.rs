@@ -10,7 +10,9 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Committer, LEASE, Now, Output, PROPOSE_LIMIT, Request, Session, Severity, Ticket};
+use super::{
+    Committer, LAG_TIMEOUT, Now, Output, PROPOSE_LIMIT, Request, Session, Severity, Ticket,
+};
 use crate::{
     confwatch,
     dcdb::{ProposeError, Replica, guard},
@@ -109,6 +111,14 @@ impl Callers {
         }
     }
 
+    /// Parks a change again, ahead of those that were asked for later.
+    fn park_before_unsent(&mut self, proposal: Proposal) {
+        let is_later = |other: &Proposal| other.deadline > proposal.deadline;
+        let at = self.parked.iter().position(is_later);
+        self.parked
+            .insert(at.unwrap_or(self.parked.len()), proposal);
+    }
+
     /// No member will apply the changes that were sent with a lower number than this.
     pub(super) fn send_again(&mut self, below: u64) {
         let later = self.sent.split_off(&below);
@@ -126,6 +136,21 @@ impl Callers {
         for (proposal, _) in self.sent.values_mut() {
             proposal.rounds = proposal.rounds.saturating_add(1);
         }
+    }
+
+    /// The version for which the first caller waits.
+    pub(super) fn first_version(&self) -> Option<u64> {
+        self.delivered.front().map(|it| it.version)
+    }
+
+    /// Since when a caller waits for other members.
+    pub(super) fn waiting_since(&self) -> Option<Instant> {
+        let first = self
+            .delivered
+            .front()
+            .into_iter()
+            .chain(self.syncing.first());
+        first.map(|it| it.since).min()
     }
 
     /// The highest version that a caller wants to be durable.
@@ -245,6 +270,10 @@ impl Committer {
             };
             return self.reply(proposal.who, Err(error));
         }
+        if !self.dfsm.app().is_quorate() {
+            // See `is_alone_and_unready`.
+            return self.callers.park_before_unsent(proposal);
+        }
         self.callers.delivered.push_back(Awaiting {
             who: proposal.who,
             version,
@@ -296,7 +325,8 @@ impl Committer {
         let Some(session) = self.session().filter(|_| self.part.is_some()) else {
             return;
         };
-        let (committed, mut confirmed) = (session.committed(), session.confirmed());
+        let has_lease = |member| self.roster.is_awaited(member);
+        let (committed, mut confirmed) = (session.committed(), session.confirmed(has_lease));
         if self.disk.trouble().is_none() {
             confirmed = confirmed.min(self.progress().stored);
         }
@@ -307,7 +337,7 @@ impl Committer {
             self.callers.answered_at = Some(now.at);
             self.reply(done.who, done.result);
         }
-        let first = self.callers.delivered.front().map(|it| it.version);
+        let first = self.callers.first_version();
         let held = self.callers.held.filter(|it| Some(it.0) == first);
         let first = first.filter(|version| *version <= committed);
         self.callers.held = held.or(first.map(|version| (version, now.at)));
@@ -317,13 +347,13 @@ impl Committer {
         let own = self.disk.synced();
         let own = (own.generation == self.tree().generation()).then_some(own.version);
         let durable = self.session().filter(|_| self.part.is_some());
-        let durable = durable.map_or(0, Session::durable);
+        let durable = durable.map_or(0, |it| it.durable(|member| self.roster.is_awaited(member)));
         // Without quorum no change is under way, and only this node's disk can be asked.
         let is_cut_off = !self.quorum.is_quorate || self.refused.is_some();
         let trouble = self.disk.trouble().cloned().map(ProposeError::from);
         for waiting in std::mem::take(&mut self.callers.syncing) {
             let is_here = own >= Some(waiting.version);
-            let is_slow = trouble.is_some() || now.at >= waiting.since + LEASE;
+            let is_slow = trouble.is_some() || now.at >= waiting.since + LAG_TIMEOUT;
             let result = match &trouble {
                 _ if durable >= waiting.version && (is_here || is_slow) => Ok(0),
                 _ if is_cut_off && is_here => {

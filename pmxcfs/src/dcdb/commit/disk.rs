@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Committer, LEASE, Now, Output, Severity, TICK};
+use super::{Committer, LAG_TIMEOUT, Now, Output, Severity, TICK};
 use crate::{
     dcdb::{
         LedgerEdit, Storage, StorageError,
@@ -20,7 +20,7 @@ use crate::{
 const RETRY: Duration = Duration::from_secs(2);
 
 /// How long a sync may take, and a job that copies or replaces the whole database.
-const WHOLE_LEASE: Duration = Duration::from_secs(10);
+const WHOLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One transaction.
 #[derive(Clone, Debug)]
@@ -116,8 +116,6 @@ pub(super) struct Disk {
     /// Whether the last job or sync has failed.
     has_failed: bool,
     retry_at: Option<Instant>,
-    /// Start of the period in which changes cannot be committed.
-    blocked_since: Option<Instant>,
 }
 
 impl Disk {
@@ -143,7 +141,6 @@ impl Disk {
             trouble: None,
             has_failed: false,
             retry_at: None,
-            blocked_since: None,
         }
     }
 
@@ -172,7 +169,7 @@ impl Disk {
 
     fn hangs(&self, now: Instant) -> bool {
         let job = self.running.as_ref().map(|it| it.since + it.limit);
-        let sync = self.syncing.map(|(_, since)| since + WHOLE_LEASE);
+        let sync = self.syncing.map(|(_, since)| since + WHOLE_TIMEOUT);
         job.into_iter().chain(sync).any(|limit| now >= limit)
     }
 
@@ -316,23 +313,12 @@ impl Committer {
             }
             _ => {}
         }
-        if self.disk.trouble.is_none() {
-            self.disk.blocked_since = None;
-            return;
-        }
         let session = self.session().filter(|it| !it.is_alone());
+        let session = session.filter(|_| self.disk.trouble.is_some());
         let version = self.dfsm.app().version();
         let is_blocked = session.is_some_and(|it| it.committed() < version);
-        let since = self
-            .disk
-            .blocked_since
-            .filter(|_| !self.publisher.has_moved());
-        self.disk.blocked_since = is_blocked.then(|| since.unwrap_or(now.at));
-        if self
-            .disk
-            .blocked_since
-            .is_some_and(|it| now.at >= it + LEASE)
-        {
+        let is_overdue = |(since, _)| now.at >= since + LAG_TIMEOUT;
+        if is_blocked && self.stalled.is_some_and(is_overdue) {
             self.leave(now, "the other nodes wait for the disk of this node");
         }
     }
@@ -381,7 +367,7 @@ impl Committer {
             keeps_copy: job.keeps_copy,
             committed: app.standing().committed(),
             since: now.at,
-            limit: if is_whole { WHOLE_LEASE } else { LEASE },
+            limit: if is_whole { WHOLE_TIMEOUT } else { LAG_TIMEOUT },
         });
         self.outputs.push_back(Output::Store(job.into()));
     }

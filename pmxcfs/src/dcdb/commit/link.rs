@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Committer, Now, Output, Participant, QuorumState, Severity};
+use super::{Committer, Now, Output, Participant, QuorumState, Severity, backoff::Backoff};
 use crate::{
     dcdb::ProposeError,
     dfsm::{Action, Dfsm, Mode},
@@ -16,7 +16,7 @@ use crate::{
         retry::{self, Busy},
     },
     memdb::is_lock_path,
-    wire::{MemberId, fuse_msg::FuseMessage, note::Note},
+    wire::{MemberId, control::Control, fuse_msg::FuseMessage, note::Note},
 };
 
 /// Pause between leaving the group because of a fault and rejoining it: a node that fails repeatedly
@@ -25,6 +25,9 @@ const REJOIN_PAUSE: Duration = Duration::from_secs(5);
 
 /// The same for a node whose database is not from this cluster.
 const REFUSED_PAUSE: Duration = Duration::from_secs(60);
+
+/// The same for a member that was excluded: at first, and after many times.
+const EXCLUDED_PAUSE: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(32)];
 
 #[derive(Debug)]
 pub(super) struct Link {
@@ -37,6 +40,7 @@ pub(super) struct Link {
     retry_at: Instant,
     /// The pause and the last message of a member that is about to leave for being refused.
     refusal: Option<(Duration, Bytes)>,
+    exclusions: Backoff,
 }
 
 impl Link {
@@ -48,6 +52,7 @@ impl Link {
             busy: Busy::default(),
             retry_at: now,
             refusal: None,
+            exclusions: Backoff::default(),
         }
     }
 
@@ -66,6 +71,13 @@ impl Link {
     pub(super) fn was_refused(&mut self, now: Instant) {
         self.busy.refused(now);
         self.retry_at = now + retry::PAUSE;
+    }
+
+    pub(super) fn send_control(&mut self, control: Control) {
+        let message = Dfsm::<Participant>::make_note(Note::Control(control).encode());
+        // Everything else is repeated.
+        let or_leave = matches!(control, Control::Hello(_));
+        self.outbox.push_back((message, or_leave));
     }
 
     pub(super) fn send_note(&mut self, note: &Note) {
@@ -111,8 +123,11 @@ impl Committer {
         self.dfsm.restart();
         self.dfsm.app_mut().start_over();
         (self.part, self.has_arrived) = (None, false);
+        self.roster.start_over();
+        self.lease.start_over();
         self.link = Link {
             retry_at: self.link.retry_at,
+            exclusions: self.link.exclusions,
             ..Link::new(join_at)
         };
         self.abort_sent();
@@ -124,6 +139,19 @@ impl Committer {
         let (pause, last) = self.link.refusal.take().unzip();
         self.outputs.push_back(Output::Leave(last));
         self.start_over(now.at + pause.unwrap_or(REJOIN_PAUSE));
+    }
+
+    /// Another member has gone on without this one.
+    pub(super) fn leave_excluded(&mut self, now: Now, by: MemberId) {
+        let text = format!(
+            "this node did not answer in time, and {} has gone on without it; it is read-only until \
+             it has joined again",
+            self.name_of(by.node)
+        );
+        self.log(Severity::Error, text);
+        self.outputs.push_back(Output::Leave(None));
+        let pause = self.link.exclusions.next(now.at, EXCLUDED_PAUSE);
+        self.start_over(now.at + pause);
     }
 
     /// This member is about to leave, because its database is not of this cluster.

@@ -8,25 +8,32 @@
 //! |---|---|
 //! | `callers` | when a change is sent, and when its caller is answered |
 //! | `disk` | what is stored next, and whether the disk keeps up |
-//! | `notes` | what this member tells the others, and whom it stops waiting for |
+//! | `notes` | what this member tells the others about its progress |
+//! | `roster` | which members take part, and for which of them callers wait |
+//! | `watch` | when a slow member loses its lease, and a silent one is excluded |
+//! | `lease` | what readers on this node wait for |
 //! | `publisher` | which tree readers see |
 //! | `merging` | the steps by which offline changes reach the cluster |
 //!
 //! What counts as committed, confirmed and durable is in `dcdb::session`.
 
+mod backoff;
 mod callers;
 mod disk;
 mod interface;
+mod lease;
 mod link;
 mod merging;
 mod notes;
 mod publisher;
+mod roster;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unconfirmed;
+mod watch;
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -34,11 +41,13 @@ use std::{
 use bytes::Bytes;
 
 use self::{
-    callers::Callers, disk::Disk, link::Link, merging::Merging, notes::Notes, publisher::Publisher,
+    callers::Callers, disk::Disk, lease::OwnLease, link::Link, merging::Merging, notes::Notes,
+    publisher::Publisher, roster::Roster, watch::Watch,
 };
 pub use self::{
     disk::Job,
     interface::{Now, Output, Publication, QuorumState, Request, Severity, Summary, Ticket},
+    lease::Reads,
 };
 use super::{
     ProposeError,
@@ -64,12 +73,12 @@ use crate::{
 /// Longer than it takes to detect failed nodes, so that writes of the majority succeed.
 pub const PROPOSE_LIMIT: Duration = Duration::from_secs(60);
 
-/// How long callers wait for a member that does not keep up, and a member for its disk.
-const LEASE: Duration = Duration::from_secs(3);
+/// How long a member waits for its disk, and callers for a member that knows no leases.
+const LAG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a node with quorum waits for the daemons of the other nodes before it accepts changes
-/// without a majority of the copies.
-const GRACE: Duration = Duration::from_secs(5);
+/// without a majority of the copies. The time for which it has waited for a silent one is part of it.
+const GRACE: Duration = Duration::from_secs(4);
 
 /// How often timers are checked while something is under way, and otherwise.
 const BRISK: Duration = Duration::from_millis(20);
@@ -100,6 +109,9 @@ pub struct Committer {
     disk: Disk,
     publisher: Publisher,
     notes: Notes,
+    roster: Roster,
+    watch: Watch,
+    lease: OwnLease,
     merging: Merging,
     part: Option<Part>,
     quorum: QuorumState,
@@ -109,6 +121,8 @@ pub struct Committer {
     refused: Option<String>,
     /// Whether readers have seen the cluster's tree since this node was last away.
     has_arrived: bool,
+    /// Since when nothing could be committed in this ring, and the version published then.
+    stalled: Option<(Instant, u64)>,
     is_stopping: bool,
     tick_at: Instant,
     outputs: VecDeque<Output>,
@@ -130,6 +144,9 @@ impl Committer {
             disk: Disk::new(stored),
             publisher: Publisher::new(&tree),
             notes: Notes::default(),
+            roster: Roster::default(),
+            watch: Watch::default(),
+            lease: OwnLease::default(),
             merging: Merging::default(),
             part: None,
             quorum: QuorumState::default(),
@@ -137,6 +154,7 @@ impl Committer {
             node_name: node_name.to_owned(),
             refused: None,
             has_arrived: false,
+            stalled: None,
             is_stopping: false,
             tick_at: now.at,
             outputs: VecDeque::new(),
@@ -171,9 +189,10 @@ impl Committer {
         self.settle(now);
         let was_quorate = self.quorum.is_quorate;
         self.dfsm.app_mut().set_quorum(quorum.is_quorate);
-        self.quorum = quorum;
+        (self.quorum, self.stalled) = (quorum, None);
         if !self.quorum.is_quorate {
             self.has_arrived = false;
+            self.lease.give_up();
             self.abort_delivered();
             if was_quorate {
                 self.callers.lose_quorum(now.at);
@@ -182,7 +201,7 @@ impl Committer {
             // The news may have overtaken the end of this session.
             self.handle_pause();
         }
-        let is_minority = self.session().is_some_and(|it| it.kind == Kind::Minority);
+        let is_minority = self.is_minority();
         if let Some(part) = &mut self.part
             && is_minority
             && !(was_quorate && self.quorum.is_quorate && part.ready.is_some())
@@ -222,28 +241,23 @@ impl Committer {
         }
     }
 
-    /// The members of the group have changed.
-    pub fn handle_membership(&mut self, now: Now, members: &[MemberId], joined: &[MemberId]) {
-        if !self.link.is_joined {
-            return;
-        }
-        self.settle(now);
-        let stays = |node: &u32| {
-            let on_node = |member: &MemberId| member.node == *node;
-            members.iter().any(on_node) && !joined.iter().any(on_node)
-        };
-        self.dfsm.app_mut().retain_continuous(stays);
-        let has_joined = !joined.is_empty();
-        self.drive(now, |it| {
-            it.handle_membership(now.steady, members, has_joined)
-        });
-    }
-
     /// A message of the group.
     pub fn handle_message(&mut self, now: Now, from: MemberId, message: &Bytes) {
-        if self.link.is_joined {
+        if self.link.is_joined && !self.roster.is_excluded(from) {
+            self.roster.heard(from);
+            self.watch.heard(from, message.len());
+            let applies = self.quorum.is_quorate && !self.is_alone_and_unready();
+            self.dfsm.app_mut().set_quorum(applies);
             self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, message));
+            self.dfsm.app_mut().set_quorum(self.quorum.is_quorate);
         }
+    }
+
+    /// Whether this member still waits for the others to come back. If it applied a change that was under
+    /// way when they left, their tree would replace it; so it sends the change again later.
+    fn is_alone_and_unready(&self) -> bool {
+        let is_unready = self.part.is_some_and(|part| part.ready.is_none());
+        is_unready && self.is_minority() && self.session().is_some_and(Session::is_alone)
     }
 
     /// Rejects changes from now on, answers all callers, and has the last state stored.
@@ -267,17 +281,32 @@ impl Committer {
         self.settle(now);
         self.merge(now);
         self.tell(now);
+        self.note_stall(now);
+        self.plan_watch(now);
+        self.keep_lease(now);
         self.arrive();
         self.flush(now, send);
         self.send_parked(now, send);
         self.store(now);
     }
 
+    fn note_stall(&mut self, now: Now) {
+        let is_ready = self.part.is_some_and(|part| part.ready.is_some());
+        let is_busy = !is_ready || !self.publisher.is_empty() || self.callers.wanted() > 0;
+        let version = self.publisher.version();
+        let earlier = self
+            .stalled
+            .filter(|(_, then)| *then == version || !is_ready);
+        let since = earlier.map_or(now.at, |(since, _)| since);
+        let is_member = self.quorum.is_quorate && self.mode() != Mode::Start;
+        self.stalled = (is_member && is_busy).then_some((since, version));
+    }
+
     fn arrive(&mut self) {
         let is_shown = self
             .part
             .is_some_and(|part| self.progress().seen >= part.start);
-        let is_busy = self.is_catching_up() || self.merging.is_active();
+        let is_busy = !self.has_current_reads() || self.merging.is_active();
         self.has_arrived |= is_shown && self.quorum.is_quorate && !is_busy;
     }
 
@@ -304,8 +333,15 @@ impl Committer {
         } else {
             self.tick_at
         };
-        let join = self.link.join_at().filter(|at| *at > now.at);
-        join.map_or(next, |at| at.min(next)).min(self.tick_at)
+        let grace = self.part.filter(|part| part.ready.is_none());
+        let timers = [
+            self.link.join_at(),
+            grace.map(|part| part.since + GRACE),
+            self.watch.next_probe(),
+            self.lease.deadline(now.at),
+        ];
+        let timers = timers.into_iter().flatten().filter(|at| *at > now.at);
+        timers.fold(next.min(self.tick_at), Instant::min)
     }
 
     /// Whether something waits that only time will move.
@@ -352,10 +388,6 @@ impl Committer {
         if !self.quorum.is_quorate {
             return Err(ProposeError::NoQuorum);
         }
-        if self.notes.is_left_behind {
-            let text = "this node does not keep up with the cluster";
-            return Err(ProposeError::Storage(text.into()));
-        }
         Ok(())
     }
 
@@ -363,24 +395,23 @@ impl Committer {
     #[must_use]
     pub fn summary(&self) -> Summary {
         let legacy = self.session().map_or(&[][..], Session::legacy);
-        let is_minority = self.session().is_some_and(|it| it.kind == Kind::Minority);
+        let skipped = self.session().into_iter().flat_map(Session::skipped_nodes);
+        let own = self.lease.is_on_probation().then(|| self.dfsm.own().node);
+        let slow = skipped.chain(own).chain(self.roster.slow_nodes());
+        let slow: BTreeSet<u32> = slow.chain(self.watch.overdue_nodes()).collect();
         let read_only = match self.writable() {
             Err(ProposeError::Storage(text) | ProposeError::NoSpace(text)) => Some(text),
             _ => None,
         };
         Summary {
             limited_by: legacy.iter().map(|it| self.name_of(it.node)).collect(),
-            is_offline: is_minority && self.part.is_some_and(|part| part.ready.is_some()),
+            is_offline: self.is_minority() && self.part.is_some_and(|part| part.ready.is_some()),
             unmerged: self.dfsm.app().merge_queue().len(),
             read_only: read_only.filter(|_| self.refused.is_none()),
             refused: self.refused.clone(),
             is_writable: self.writable().is_ok(),
             is_synced: self.mode() == Mode::Synced,
-            left_behind: self
-                .session()
-                .into_iter()
-                .flat_map(Session::skipped_nodes)
-                .collect(),
+            left_behind: slow.into_iter().collect(),
         }
     }
 
@@ -392,6 +423,10 @@ impl Committer {
 
     fn session(&self) -> Option<&Session> {
         self.dfsm.app().session()
+    }
+
+    fn is_minority(&self) -> bool {
+        self.session().is_some_and(|it| it.kind == Kind::Minority)
     }
 
     fn name_of(&self, id: u32) -> String {
@@ -461,7 +496,11 @@ impl Committer {
             Event::Ledger(edits) => drop(self.disk.edit(edits)),
             Event::Dropped { keeps_tree: true } => self.callers.send_again(u64::MAX),
             Event::Dropped { keeps_tree: false } => self.abort_sent(),
-            Event::Ended => self.callers.end_session(),
+            Event::Ended => {
+                self.callers.end_session();
+                self.lease.end_session();
+            }
+            Event::Control(from, control) => self.handle_control(now, from, control),
             Event::Began(version) => self.begin(now, version),
             Event::Refused { is_tie } => self.refuse(is_tie),
             Event::Stranger(member) => {
@@ -495,7 +534,7 @@ impl Committer {
             promise: state,
             start: version,
             ready: (kind == Kind::Mixed).then_some(state),
-            since: now.at,
+            since: self.stalled.map_or(now.at, |(since, _)| since),
         });
         self.notes.begin(version);
         self.merging.wake();

@@ -1,15 +1,15 @@
-//! What this member tells the others about its progress, and whom it stops waiting for.
+//! What this member tells the others about its progress, through the ring.
 //!
 //! Notes are cumulative, and sent only if a member needs them. With three nodes a change takes
 //! three: the writer's `stored`, and `stored` and `seen` in one from each of the others.
 
 use std::time::{Duration, Instant};
 
-use super::{BRISK, Committer, Kind, LEASE, Now, Severity, disk::Level};
+use super::{BRISK, Committer, LAG_TIMEOUT, Now, Severity, disk::Level};
 use crate::wire::note::{Note, Progress};
 
 /// A note that has not come back after this time is retransmitted.
-const REPEAT: Duration = Duration::from_secs(2);
+pub(super) const REPEAT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Notes {
@@ -26,11 +26,6 @@ pub(super) struct Notes {
     deferred: Option<Instant>,
     /// When members were last skipped.
     skipped_at: Option<Instant>,
-    /// When the others stopped waiting for this member.
-    behind_since: Option<Instant>,
-    pub(super) is_left_behind: bool,
-    /// After a pause of the process: the number of the note that has to come back, once it is sent.
-    probe: Option<Option<u64>>,
     /// Whether a session was started for the last list of nodes.
     pub(super) has_recounted: bool,
 }
@@ -41,7 +36,6 @@ impl Notes {
             awaited: version,
             written: version,
             has_recounted: self.has_recounted,
-            probe: self.probe.map(|_| None),
             ..Self::default()
         };
     }
@@ -52,24 +46,12 @@ impl Notes {
 }
 
 impl Committer {
-    /// The process has not run for a while, and the others may have stopped waiting for it.
-    pub fn handle_pause(&mut self) {
-        self.notes.probe = Some(None);
-    }
-
-    /// Whether readers may be shown an older tree than callers on other nodes were promised.
-    #[must_use]
-    pub fn is_catching_up(&self) -> bool {
-        let is_member = self.quorum.is_quorate && self.link.is_joined;
-        is_member && (self.notes.probe.is_some() || self.notes.behind_since.is_some())
-    }
-
     /// How far this member has come in the session.
     pub(super) fn progress(&self) -> Progress {
         let Some(part) = self.part else {
             return Progress::default();
         };
-        let is_minority = self.session().is_some_and(|it| it.kind == Kind::Minority);
+        let is_minority = self.is_minority();
         // A minority answers what the last session left open. If a power cut undid the note of that,
         // those changes would be dropped although the disk has them.
         let is_safe = |ready| !is_minority || self.disk.synced().state >= ready;
@@ -104,7 +86,6 @@ impl Committer {
             return;
         };
         if session.is_alone() {
-            self.notes.probe = None;
             return;
         }
         let progress = self.progress();
@@ -115,47 +96,41 @@ impl Committer {
         let may_defer = session.commits_in_pairs()
             && sent.stored >= notes.written
             && notes.deferred.is_none_or(|since| now.at < since + BRISK);
-        let is_lost = notes.sent_at.is_some_and(|at| now.at >= at + REPEAT)
-            && (session.returned != sent || notes.probe.is_some());
+        let is_lost =
+            notes.sent_at.is_some_and(|at| now.at >= at + REPEAT) && session.returned != sent;
         // One note after the other: while Corosync is busy, the next one replaces many.
         let is_due = (is_stored && !may_defer)
             || (progress.seen > sent.seen && sent.seen < awaited)
             || (progress.synced > sent.synced && sent.synced < session.wanted())
             || progress.wanted > sent.wanted
             || (progress.has_promised && !sent.has_promised)
-            || notes.probe == Some(None)
             || is_lost;
         notes.deferred = is_stored.then(|| notes.deferred.unwrap_or(now.at));
         if is_due && !self.link.has_unsent() {
             notes.count += 1;
             (notes.sent, notes.sent_at, notes.deferred) = (progress, Some(now.at), None);
             let (session, count) = (session.id, notes.count);
-            notes.probe = notes.probe.map(|probe| probe.or(Some(count)));
             self.link.send_note(&Note::Ack {
                 session,
                 count,
                 progress,
             });
         }
-        let has_returned = |count| session.echoed >= count && progress.seen >= session.committed();
-        if notes.probe.flatten().is_some_and(has_returned) {
-            notes.probe = None;
-        }
         self.skip_late(now);
-        self.watch_own_pace(now);
     }
 
-    /// Stops waiting for members that have not shown a committed change in time. The note takes
-    /// effect when it is delivered, which proves that the ring is not what holds them up.
+    /// Stops waiting for members of version 0.1 that have not shown a committed change in time. The note
+    /// takes effect when it is delivered, which proves that the ring is not what holds them up.
     fn skip_late(&mut self, now: Now) {
         let (Some(session), Some((version, since))) = (self.session(), self.callers.held) else {
             return;
         };
         let is_repeated = self.notes.skipped_at.is_some_and(|at| now.at < at + REPEAT);
-        if now.at < since + LEASE || is_repeated {
+        if now.at < since + LAG_TIMEOUT || is_repeated {
             return;
         }
-        let (late, session) = (session.late(version), session.id);
+        let is_old = |member| !self.roster.has_greeted(member);
+        let (late, session) = (session.late(version, is_old), session.id);
         for member in late {
             self.notes.skipped_at = Some(now.at);
             self.link.send_note(&Note::Skip {
@@ -167,23 +142,9 @@ impl Committer {
                 "pmxcfs on {} has not confirmed a change for {} s; going on without it until it has \
                  caught up",
                 self.name_of(member.node),
-                LEASE.as_secs()
+                LAG_TIMEOUT.as_secs()
             );
             self.log(Severity::Warning, text);
         }
-    }
-
-    fn watch_own_pace(&mut self, now: Now) {
-        let is_skipped = self.session().is_some_and(|it| it.skipped().is_some());
-        let since = is_skipped.then(|| self.notes.behind_since.unwrap_or(now.at));
-        self.notes.behind_since = since;
-        // A member that was merely paused catches up at once.
-        let is_left = since.is_some_and(|since| now.at >= since + super::TICK);
-        if is_left && !self.notes.is_left_behind {
-            let text =
-                "this node does not keep up with the cluster, and is read-only until it does";
-            self.log(Severity::Error, text);
-        }
-        self.notes.is_left_behind = is_left;
     }
 }

@@ -32,7 +32,6 @@ pub(super) struct Publisher {
     held_conf: Option<(Bytes, bool)>,
     /// Whether the host gets the `corosync.conf` of the working tree as soon as that is known to be committed.
     is_conf_withheld: bool,
-    has_moved: bool,
 }
 
 impl Publisher {
@@ -44,7 +43,6 @@ impl Publisher {
             unconfirmed_until: 0,
             held_conf: None,
             is_conf_withheld: false,
-            has_moved: false,
         }
     }
 
@@ -58,11 +56,6 @@ impl Publisher {
 
     pub(super) fn version(&self) -> u64 {
         self.published.1
-    }
-
-    /// Whether the last attempt published something.
-    pub(super) fn has_moved(&self) -> bool {
-        self.has_moved
     }
 
     /// How far readers see the tree of this generation.
@@ -169,9 +162,7 @@ impl Committer {
                 publisher.is_conf_withheld |= first.conf.take().is_some();
             }
         }
-        publisher.has_moved = false;
         while let Some(publication) = publisher.take(version) {
-            publisher.has_moved = true;
             app.mark_shown(publisher.version());
             self.outputs.push_back(Output::Publish(publication.into()));
         }

@@ -66,6 +66,8 @@ struct Link {
     nodes_stale: bool,
     /// The last known state of quorum.
     is_quorate: bool,
+    /// Whether the last batch of the configuration group was full.
+    has_backlog: bool,
     /// The return of quorum, and the number of events before it was noticed.
     regained: Option<(usize, GroupEvent)>,
     /// The receiving halves of joined groups; the slots have the others.
@@ -133,6 +135,17 @@ impl Group for CorosyncGroup {
 
     fn is_quorum_forced(&self) -> bool {
         self.link.as_ref().is_none_or(|link| link.votes.is_forced)
+    }
+
+    fn is_drained(&self) -> bool {
+        self.link.as_ref().is_none_or(|link| !link.has_backlog)
+    }
+
+    fn is_stalled(&mut self) -> bool {
+        // A lost connection is reported by the next wait.
+        let is_stalled =
+            |link: &mut Link| link.quorum.ping().is_ok_and(|has_answered| !has_answered);
+        self.link.as_mut().is_some_and(is_stalled)
     }
 
     fn sender(&self) -> Sender {
@@ -262,6 +275,7 @@ impl Link {
             nodes,
             nodes_stale: false,
             is_quorate: false,
+            has_backlog: false,
             regained: None,
             config: None,
             status: None,
@@ -332,9 +346,8 @@ impl Link {
         if ready.status != Ready::No {
             self.dispatch_group(GroupName::Status, events)?;
         }
-        if ready.config != Ready::No || self.regained.is_some() {
-            self.dispatch_group(GroupName::Config, events)?;
-        }
+        let is_ready = ready.config != Ready::No || self.regained.is_some();
+        self.has_backlog = is_ready && self.dispatch_group(GroupName::Config, events)?;
         let all = [ready.quorum, ready.map, ready.config, ready.status];
         if all.contains(&Ready::HungUp) {
             // Taking events normally finds that out; never poll a dead descriptor in a loop.
@@ -428,7 +441,7 @@ impl Link {
         Ok(())
     }
 
-    /// Dispatches a batch of events of a group.
+    /// Dispatches a batch of events of a group. Returns whether it was full.
     ///
     /// Checks quorum again after each event, and returns a loss before the event: the event may have
     /// been sent after the loss, but never the other way round.
@@ -436,11 +449,11 @@ impl Link {
         &mut self,
         group: GroupName,
         events: &mut Vec<GroupEvent>,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let mut bytes = 0;
         for _ in 0..BATCH_EVENTS {
             let Some(receiver) = self.member(group) else {
-                break;
+                return Ok(false);
             };
             let taken = receiver.take();
             if taken.is_err() {
@@ -448,7 +461,7 @@ impl Link {
                 *self.member(group) = None;
             }
             let Some(event) = taken? else {
-                break;
+                return Ok(false);
             };
             let quorum = self.dispatch_quorum(events);
             if let cpg::Event::Deliver { data, .. } = &event {
@@ -460,7 +473,7 @@ impl Link {
                 break;
             }
         }
-        Ok(())
+        Ok(true)
     }
 }
 

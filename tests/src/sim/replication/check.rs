@@ -6,7 +6,8 @@
 //!
 //! - there is one committed history: readers anywhere see the same tree at the same version;
 //! - a node that answers a call, or reports quorum, shows every change acknowledged before;
-//! - when a change is acknowledged, a majority has stored it and every member that keeps up shows it;
+//! - when a change is acknowledged, a majority has stored it and every member with a read lease shows it;
+//! - a member without a lease shows it after any barrier that begins later;
 //! - an append arrives once if it was acknowledged, and never if it was refused.
 //!
 //! In every history:
@@ -89,8 +90,10 @@ pub struct Observed {
     pub disk: Disk,
     /// The tree that all of its readers see.
     pub seen: Tree,
-    /// Whether the other members have gone on without it since all nodes were last idle.
-    pub is_skipped: bool,
+    /// Whether it reports quorum, and answers readers without a barrier.
+    pub has_lease: bool,
+    /// Whether it has not read its messages for longer than it trusts that lease, or is out of the ring.
+    pub is_unaware: bool,
     /// How many traced changes had been acknowledged when its disk was last copied.
     copied: usize,
 }
@@ -132,7 +135,8 @@ impl Checker {
         let observed = |disk: &Disk| Observed {
             disk: disk.clone(),
             seen: Tree::new(),
-            is_skipped: false,
+            has_lease: false,
+            is_unaware: false,
             copied: 0,
         };
         Self {
@@ -284,7 +288,7 @@ impl Checker {
         let holders = holders.count();
         let is_stale = |at: &&Node| {
             let other = &self.nodes[**at];
-            !other.is_skipped && !shows(&other.seen, &traced.token)
+            other.has_lease && !other.is_unaware && !shows(&other.seen, &traced.token)
         };
         if !self.is_strict {
             // A disk may have lost it between its note and this answer.

@@ -26,6 +26,8 @@ enum Repair {
     Toggle(Node, u32),
     Restart(Node),
     Unpause(Node),
+    /// Pauses a daemon or lets it run, so many more times.
+    Stutter(Node, u32),
     StartMessaging(Node),
     DiskWorks(Node),
     NotBusy(Node),
@@ -74,9 +76,11 @@ impl World {
                 self.daemons[node].disk_hangs = true;
                 self.later(12_000, Repair::DiskWorks(node));
             }
-            Fault::Pause => {
+            Fault::Stutter => self.do_repair(Repair::Stutter(node, 20)),
+            Fault::Pause | Fault::Hang => {
                 self.daemons[node].paused = self.daemons[node].is_up;
-                self.later(8000, Repair::Unpause(node));
+                let within = if fault == Fault::Hang { 40_000 } else { 8000 };
+                self.later(within, Repair::Unpause(node));
             }
             Fault::Freeze => {
                 self.daemons[node].paused = self.daemons[node].is_up;
@@ -268,6 +272,16 @@ impl World {
             }
             Repair::Restart(node) => self.restart(node),
             Repair::Unpause(node) => self.daemons[node].paused = false,
+            Repair::Stutter(node, left) => {
+                let pauses = left % 2 == 0 && left > 0;
+                self.daemons[node].paused = pauses && self.daemons[node].is_up;
+                if left > 0 {
+                    self.later(
+                        if pauses { 4000 } else { 100 },
+                        Repair::Stutter(node, left - 1),
+                    );
+                }
+            }
             Repair::StartMessaging(node) => self.env.net.start_daemon(node),
             Repair::DiskWorks(node) => {
                 self.daemons[node].disk.set_full(false);
@@ -282,7 +296,7 @@ impl World {
         }
     }
 
-    fn restart(&mut self, node: Node) {
+    pub(super) fn restart(&mut self, node: Node) {
         let daemon = &self.daemons[node];
         if daemon.is_up {
             return;
@@ -297,8 +311,10 @@ impl World {
     /// Ends all faults.
     pub(super) fn repair_all(&mut self) {
         for (_, repair) in std::mem::take(&mut self.repairs.0) {
-            if !matches!(repair, Repair::Toggle(..)) {
-                self.do_repair(repair);
+            match repair {
+                Repair::Toggle(..) => {}
+                Repair::Stutter(node, _) => self.do_repair(Repair::Unpause(node)),
+                repair => self.do_repair(repair),
             }
         }
         self.do_repair(Repair::Connect);

@@ -434,6 +434,13 @@ impl Net {
         up.iter().copied().filter(|node| !settled(node)).collect()
     }
 
+    /// Returns whether the ring of a host has stopped, or its process has yet to learn of a new one.
+    #[must_use]
+    pub fn is_breaking(&self, node: Node) -> bool {
+        let host = &self.hosts[node];
+        host.ring.is_none_or(|ring| self.rings[ring].is_stalled) || !host.quorum.is_empty()
+    }
+
     /// Stops the ring of a host some time before it merges.
     pub fn stall(&mut self, node: Node) {
         if let Some(ring) = self.hosts[node].ring {

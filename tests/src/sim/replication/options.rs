@@ -82,11 +82,15 @@ pub enum Fault {
     ForcedQuorum,
     /// A database loses rows, and is repaired.
     Repair,
+    /// A daemon is paused for longer than the others wait.
+    Hang,
+    /// A daemon runs only for moments, as on a host that swaps.
+    Stutter,
 }
 
 impl Fault {
     /// All faults.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 23] = [
         Self::Partition,
         Self::OneWay,
         Self::Crash,
@@ -108,6 +112,8 @@ impl Fault {
         Self::LocalMode,
         Self::ForcedQuorum,
         Self::Repair,
+        Self::Hang,
+        Self::Stutter,
     ];
 }
 

@@ -22,12 +22,12 @@ const HEAL_LIMIT_MS: u64 = 90_000;
 const STEP_LIMIT: u64 = 400_000;
 
 #[derive(Clone, Copy, Debug)]
-struct Client {
+pub(super) struct Client {
     node: Node,
     /// Time of the next action; `None` while the client waits for an answer.
     next_ms: Option<u64>,
     /// The last answer.
-    answer: Option<Answer>,
+    pub(super) answer: Option<Answer>,
 }
 
 /// The outcome of a history.
@@ -39,10 +39,10 @@ pub struct World {
     pub(super) env: Env,
     pub(super) daemons: Vec<Daemon>,
     pub(super) repairs: Repairs,
-    clients: Vec<Client>,
+    pub(super) clients: Vec<Client>,
     steps: u64,
     /// Whether the clients are active.
-    busy: bool,
+    pub(super) busy: bool,
 }
 
 impl World {
@@ -155,6 +155,10 @@ impl World {
         };
         self.repair();
         self.replace_refused();
+        for daemon in &self.daemons {
+            let is_unaware = daemon.was_paused(&self.env) || self.env.net.is_breaking(daemon.node);
+            self.env.check.nodes[daemon.node].is_unaware = is_unaware;
+        }
         let roll = self.env.rng.below(1000);
         let disk_weight = self.env.options.disk_weight;
         let done = if roll < disk_weight {
@@ -171,13 +175,6 @@ impl World {
             self.jump();
         }
         self.take_answers();
-        if self.env.check.nodes.iter().any(|node| node.is_skipped) && self.is_settled() {
-            self.env
-                .check
-                .nodes
-                .iter_mut()
-                .for_each(|node| node.is_skipped = false);
-        }
         let nodes = self.env.options.nodes;
         if self.env.check.undone.is_spreading(nodes) && self.is_settled() {
             self.env.check.undone.spread(nodes);
@@ -289,7 +286,7 @@ impl World {
     }
 
     /// Ends all faults.
-    fn heal(&mut self) {
+    pub(super) fn heal(&mut self) {
         self.env
             .trace
             .log(self.env.now_ms, 0, "all faults end".into());
@@ -304,7 +301,7 @@ impl World {
         daemons.all(|daemon| daemon.is_settled(&self.env)) && self.env.net.is_quiet()
     }
 
-    fn settle(&mut self, what: &'static str) -> Result<(), Failure> {
+    pub(super) fn settle(&mut self, what: &'static str) -> Result<(), Failure> {
         let deadline = self.env.now_ms + HEAL_LIMIT_MS;
         for _ in 0..STEP_LIMIT {
             if self.is_settled() {
@@ -363,7 +360,7 @@ impl World {
         self.settle("the cluster recovers from a short partition")
     }
 
-    fn compare(&mut self) -> Result<(), Failure> {
+    pub(super) fn compare(&mut self) -> Result<(), Failure> {
         compare(&self.daemons, &mut self.env.check)?;
         if self.env.options.status {
             self.compare_status()?;

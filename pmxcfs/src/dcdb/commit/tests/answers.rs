@@ -117,7 +117,7 @@ fn change_that_loss_of_quorum_overtakes_fails_as_unknown() {
         c.node(id).core.handle_message(now, member(1), &sent);
     }
     assert!(c.wait(0).contains("n1 EBUSY"));
-    // Node 1 joins again after 5 s, and the two wait as long for the third.
+    // Node 1 joins again after 5 s, and the two wait 4 s for the third.
     assert!(c.wait(11).contains("n2 Warning") && c.node(2).shows("a"));
 }
 
@@ -146,7 +146,7 @@ fn fsync_waits_for_majority_to_sync_what_is_published() {
     // What was synced with the promise of a session does not count for its term.
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
     c.node(2).syncs_left = 0;
-    c.ask(1, Request::Sync).expect(1, "");
+    c.ask(1, Request::Sync).expect(1, SLOW_N2);
     assert!(!c.node(1).core.is_idle());
     c.node(2).syncs_left = 1;
     c.expect(1, "0: n1 done");

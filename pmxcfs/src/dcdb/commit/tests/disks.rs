@@ -70,19 +70,16 @@ fn member_leaves_if_others_wait_for_its_disk() {
     let mut c = Cluster::new(2);
     c.node(2).disk = FULL;
     c.mkdir(1, "a")
-        .expect(4, "0: n2 ro, n2 Error; 3000: n2 leaves, n1 session");
+        .expect(4, "0: n2 ro, n2 Error; 800: n1 Warning, n2 Warning; 3000: n2 leaves, n1 session; 4000: n1 Warning, n1 done");
     assert!(c.node(2).core.is_stored());
     c.node(2).disk = Some(Ok(()));
-    c.expect(
-        5,
-        "2000: n2 Notice; 4000: n1 Warning, n1 session, n2 session, n2 rw, n1 done",
-    );
+    c.expect(5, "2000: n2 Notice; 4000: n1 session, n2 session, n2 rw");
     // It stays away as long as its disk fails.
     c.node(2).disk = FULL;
     assert!(
         c.mkdir(1, "b")
             .wait(20)
-            .ends_with("n2 leaves, n1 session; 8000: n1 Warning, n1 done")
+            .ends_with("n2 leaves, n1 session; 4000: n1 Warning, n1 done")
     );
 }
 

@@ -1,35 +1,15 @@
-//! Members that are slow, come and go, or do not belong.
+//! Members that come and go, or do not belong.
 
 use super::*;
 
 #[test]
-fn slow_member_is_skipped_and_read_only_until_it_has_caught_up() {
-    let mut c = Cluster::new(3);
-    c.node(3).has_slow_readers = true;
-    c.mkdir(1, "a")
-        .expect(5, "3000: n1 Warning, n1 done; 4000: n3 ro, n3 Error");
-    assert_eq!(c.node(1).core.summary().left_behind, [3]);
-    assert!(c.node(3).core.is_catching_up() && c.node(3).core.summary().read_only.is_some());
-    c.mkdir(1, "b")
-        .mkdir(3, "c")
-        .expect(1, "0: n3 EIO, n1 done");
-    c.node(3).has_slow_readers = false;
-    c.expect(1, "0: n3 rw");
-    assert!(!c.node(3).core.is_catching_up() && c.node(3).core.summary().is_synced);
-}
-
-#[test]
-fn notes_do_not_wait_long_for_readers_and_lost_skip_is_repeated() {
+fn notes_do_not_wait_long_for_readers() {
     let mut c = Cluster::new(3);
     (c.node(2).has_slow_readers, c.node(3).has_slow_readers) = (true, true);
     c.mkdir(1, "a").wait(0);
     assert!(!c.node(1).shows("a"));
     c.wait(1);
     assert!(c.node(1).shows("a"));
-    c.node(2).has_slow_readers = false;
-    c.wait(2);
-    c.is_dropping = true;
-    c.expect(4, "1000: n1 Warning; 3000: n1 Warning");
 }
 
 #[test]
@@ -136,7 +116,8 @@ fn member_that_joins_is_not_steady_and_gets_waiting_messages() {
         core.handle_message(now, member(2), &change);
         core.handle_membership(now, &members, joined);
         assert_eq!(core.dfsm.app().continuous_members(), steady);
-        assert_eq!(core.unsent(), resent);
+        // After two hellos.
+        assert_eq!(core.unsent(), 2 + resent);
     }
 }
 
@@ -145,7 +126,7 @@ fn member_leaves_if_it_cannot_start_synchronization() {
     let mut c = Cluster::new(3);
     c.sending = Err(McastError::Backpressure);
     c.form(&[1, 2], &[1, 2]).mkdir(1, "a");
-    c.expect(11, "10020: n1 EBUSY; 10100: n1 ro, n1 leaves, n2 session");
+    c.expect(11, "10020: n1 ro, n1 leaves, n2 ro, n2 leaves, n3 session");
     // Any other error is final.
     c.sending = Err(McastError::NotMember);
     assert!(c.wait(5).contains("n1 leaves"));

@@ -6,6 +6,7 @@ mod disks;
 mod members;
 mod offline;
 mod returns;
+mod sick;
 
 use super::*;
 use crate::{
@@ -13,6 +14,12 @@ use crate::{
     group::NodeInfo,
     memdb::{Op, Stamp},
 };
+
+/// What the messaging daemon has for a process.
+enum Missed {
+    Members(Vec<MemberId>, Vec<MemberId>),
+    Message(MemberId, Bytes),
+}
 
 /// A committer with its shell.
 struct Node {
@@ -26,6 +33,10 @@ struct Node {
     /// After this many more syncs, they hang.
     syncs_left: u32,
     has_slow_readers: bool,
+    /// The messages and membership changes that wait while the process is paused.
+    paused: Option<Vec<Missed>>,
+    /// Whether its hellos are lost, so that it passes for version 0.1.
+    is_old: bool,
     /// Outputs that wait for the disk or the readers.
     held: Vec<Output>,
     was_writable: bool,
@@ -47,9 +58,19 @@ impl Node {
             disk: Some(Ok(())),
             syncs_left: u32::MAX,
             has_slow_readers: false,
+            paused: None,
+            is_old: false,
             held: Vec::new(),
             was_writable: false,
             shown: None,
+        }
+    }
+
+    fn tell(&mut self, now: Now, event: Missed) {
+        match (&mut self.paused, event) {
+            (Some(missed), event) => missed.push(event),
+            (None, Missed::Members(all, new)) => self.core.handle_membership(now, &all, &new),
+            (None, Missed::Message(from, message)) => self.core.handle_message(now, from, &message),
         }
     }
 
@@ -186,6 +207,20 @@ impl Cluster {
         &mut node.core
     }
 
+    fn pause(&mut self, id: u32) -> &mut Self {
+        self.node(id).paused.get_or_insert_default();
+        self
+    }
+
+    fn resume(&mut self, id: u32) -> &mut Self {
+        let (now, node) = (self.now, self.node(id));
+        node.core.handle_pause();
+        for event in node.paused.take().unwrap_or_default() {
+            node.tell(now, event);
+        }
+        self
+    }
+
     /// The ticket of a caller is the ID of its node.
     fn ask(&mut self, id: u32, request: Request) -> &mut Self {
         let now = self.now;
@@ -217,15 +252,17 @@ impl Cluster {
             if members != node.members {
                 let mut new = members.clone();
                 new.retain(|it| !node.members.contains(it));
-                node.core.handle_membership(now, &members, &new);
+                node.tell(now, Missed::Members(members.clone(), new));
                 node.members = members;
             }
+            if node.paused.is_some() {
+                continue;
+            }
             node.core.advance(now, &mut |message| {
-                sent.extend(
-                    self.sending
-                        .is_ok()
-                        .then(|| (member(node.id), message.clone())),
-                );
+                let is_hello = message.len() == 34 && message[32] == 4;
+                if self.sending.is_ok() && !(node.is_old && is_hello) {
+                    sent.push((member(node.id), message.clone()));
+                }
                 self.sending.clone()
             });
             has_moved |= node.serve(now, events);
@@ -237,7 +274,7 @@ impl Cluster {
         self.messages += sent.len();
         for (from, message) in sent.iter().filter(|_| !self.is_dropping) {
             for node in self.nodes.iter_mut().filter(|it| it.members.contains(from)) {
-                node.core.handle_message(now, *from, message);
+                node.tell(now, Missed::Message(*from, message.clone()));
             }
         }
         has_moved || !sent.is_empty()
@@ -245,8 +282,12 @@ impl Cluster {
 
     /// Runs for some seconds. Returns what has happened, and after how many milliseconds.
     fn wait(&mut self, seconds: u64) -> String {
+        self.run(Duration::from_secs(seconds))
+    }
+
+    fn run(&mut self, time: Duration) -> String {
         let (start, steady, mut lines) = (self.now.at, self.now.steady, Vec::new());
-        let end = start + Duration::from_secs(seconds);
+        let end = start + time;
         self.messages = 0;
         loop {
             let (elapsed, mut events) = (self.now.at - start, Vec::new());
@@ -258,7 +299,11 @@ impl Cluster {
             if self.now.at == end {
                 return lines.join("; ");
             }
-            let deadlines = self.nodes.iter().map(|it| it.core.deadline(self.now));
+            let deadlines = self
+                .nodes
+                .iter()
+                .filter(|it| it.paused.is_none())
+                .map(|it| it.core.deadline(self.now));
             self.now.at = deadlines.fold(end, Instant::min);
         }
     }
@@ -280,5 +325,8 @@ fn write_conf(text: &str) -> Op {
         truncate: true,
     }
 }
+
+/// Node 1 has revoked the lease of node 2.
+const SLOW_N2: &str = "800: n1 Warning, n2 Warning";
 
 const FULL: Option<Result<(), StorageError>> = Some(Err(StorageError::NoSpace(String::new())));

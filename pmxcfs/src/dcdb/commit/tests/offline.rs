@@ -15,7 +15,7 @@ fn too_few_daemons_accept_changes_after_grace_and_merge_them() {
     c.form(&[1], &[1, 2]).form(&[2, 3], &[2, 3]).wait(0);
     c.mkdir(1, "a")
         .mkdir(2, "b")
-        .expect(6, "0: n2 done; 5000: n1 Warning, n1 done");
+        .expect(6, "0: n2 done; 4000: n1 Warning, n1 done");
     assert!(c.node(1).core.summary().is_offline && !c.node(2).core.summary().is_offline);
     // The copy of the old tree is made at each attempt to replace it.
     c.node(1).disk = FULL;
@@ -55,14 +55,14 @@ fn grace_starts_again_with_each_ring_and_each_return_of_quorum() {
     c.form(&[1, 2], &[1, 2, 3]).wait(3);
     c.form(&[1, 2], &[1, 2, 4])
         .mkdir(1, "a")
-        .expect(6, "5000: n1 Warning, n2 Warning, n1 done");
+        .expect(6, "4000: n1 Warning, n2 Warning, n1 done");
     c.form(&[1, 2], &[1, 2, 3])
         .mkdir(1, "b")
         .expect(1, "0: n1 done");
     c.form(&[1, 2], &[1, 2]).wait(1);
     c.form(&[1, 2], &[1, 2, 3])
         .mkdir(1, "c")
-        .expect(6, "5000: n1 rw, n1 Warning, n2 rw, n2 Warning, n1 done");
+        .expect(6, "4000: n1 rw, n1 Warning, n2 rw, n2 Warning, n1 done");
 }
 
 #[test]
@@ -109,8 +109,10 @@ fn conf_from_local_mode_stays_on_host_until_it_is_merged() {
         }
     });
     c.node(1).syncs_left = 0;
-    c.form(&[1], &[1, 2])
-        .expect(6, "0: n1 session; 5000: n1 Warning, n1 Warning, n1 copy");
+    c.form(&[2, 3], &[2, 3]).form(&[1], &[1, 2]).expect(
+        6,
+        "0: n1 session, n2 session, n3 session; 4000: n1 Warning, n1 Warning, n1 copy",
+    );
     assert_eq!(c.node(1).core.conf_at_start(false), None);
     c.node(1).syncs_left = u32::MAX;
     c.expect(1, "0: n1 reload, n1 rw, n1 Notice");
@@ -136,7 +138,10 @@ fn merge_outlasts_dropped_change_and_failed_sync() {
     c.is_dropping = true;
     c.wait(0);
     c.is_dropping = false;
-    c.mkdir(2, "c").expect(3, "0: n2 done");
+    c.mkdir(2, "c").expect(
+        3,
+        "0: n2 done; 2800: n1 Warning, n1 Warning, n2 Warning, n3 Warning",
+    );
     assert!(c.node(3).shows("a"));
     (c.node(2).syncs_left, c.node(3).syncs_left) = (u32::MAX, u32::MAX);
     c.form(&[1], &[1])

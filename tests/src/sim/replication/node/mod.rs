@@ -36,6 +36,7 @@ use crate::sim::rng::Rng;
 
 const CONNECT_MS: u64 = 1_000;
 const TICK_MS: u64 = 1_000;
+const PAUSED_MS: u64 = 2_000;
 /// Maximum queue length; a longer queue is a failure.
 const QUEUE_MAX: usize = 4_000;
 /// Wall-clock time at the start of the simulation, in seconds since 1970.
@@ -114,6 +115,10 @@ pub struct Daemon {
     has_input: bool,
     /// How many traced changes were acknowledged when it last got quorum, until it shows that.
     returning: Option<usize>,
+    /// The barrier for which a reader waits, and how many traced changes were acknowledged before it.
+    reader: Option<(u64, usize)>,
+    /// When it last found no event waiting.
+    drained_ms: u64,
     tickets: Ticket,
     calls: BTreeMap<Ticket, Call>,
     jobs: VecDeque<Job>,
@@ -176,6 +181,8 @@ impl Daemon {
             tick_ms: env.now_ms,
             has_input: false,
             returning: None,
+            reader: None,
+            drained_ms: env.now_ms,
             tickets: 0,
             calls: BTreeMap::new(),
             jobs: VecDeque::new(),
@@ -193,7 +200,7 @@ impl Daemon {
         self.is_up = false;
         self.paused = false;
         env.net.kill_process(self.member);
-        env.check.nodes[self.node].is_skipped = true;
+        env.check.nodes[self.node].has_lease = false;
         let calls = std::mem::take(&mut self.calls).into_values();
         self.answers
             .extend(calls.map(|call| (call.client, Answer::Unknown)));
@@ -273,13 +280,26 @@ impl Daemon {
             && (has_status || !env.options.status)
     }
 
+    /// Whether its readers would notice that it has not read its messages for too long.
+    #[must_use]
+    pub fn was_paused(&self, env: &Env) -> bool {
+        env.now_ms > self.drained_ms + PAUSED_MS
+    }
+
     /// Runs one iteration of the main loop.
     pub fn run(&mut self, env: &mut Env) {
         (self.has_input, self.was_cut_off) = (false, !self.quorate);
+        if self.was_paused(env) {
+            self.drained_ms = env.now_ms;
+            self.with_committer(env, |committer, _| committer.handle_pause());
+        }
         self.connect(env);
         self.join(env);
         for _ in 0..=env.rng.below(3) {
             self.take_event(env);
+        }
+        if !env.net.has_events(self.node) {
+            self.drained_ms = env.now_ms;
         }
         let now = self.now(env);
         self.status.handle_tick(now.steady);

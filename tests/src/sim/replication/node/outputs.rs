@@ -5,7 +5,7 @@ use bytes::Bytes;
 use pmxcfs::{
     dcdb::{
         ProposeError,
-        commit::{Committer, Now, Output, Publication, Ticket},
+        commit::{Committer, Now, Output, Publication, Reads, Ticket},
     },
     group::McastError,
     memdb::Tree,
@@ -42,6 +42,18 @@ impl Daemon {
         if let Some(before) = returned.filter(|_| !summary.is_offline) {
             env.check.is_current(self.node, before);
         }
+        let reads = committer.is_quorate().then(|| committer.reads());
+        let passed = self
+            .reader
+            .take_if(|(barrier, _)| committer.has_passed(*barrier));
+        if let Some((_, before)) = passed.filter(|_| reads.is_some() && !summary.is_offline) {
+            env.check.is_current(self.node, before);
+        }
+        if reads == Some(Reads::AfterBarrier) && self.reader.is_none() && env.rng.chance(20) {
+            self.reader = Some((committer.barrier(), env.check.traced()));
+        }
+        env.check.nodes[self.node].has_lease =
+            committer.is_quorate() && committer.reads() == Reads::Direct;
         for output in outputs {
             self.carry_out(env, output, summary.is_offline);
         }
@@ -83,10 +95,6 @@ impl Daemon {
             }
             Output::Synchronized => env.check.counts.rounds += 1,
             Output::Log(_, text) => {
-                let is_skip = |node: &usize| text.starts_with(&format!("pmxcfs on n{} ", node + 1));
-                if let Some(node) = (0..env.options.nodes).find(is_skip) {
-                    env.check.nodes[node].is_skipped = true;
-                }
                 env.trace.log(env.now_ms, self.node, text);
             }
             Output::Conf(..) => {}

@@ -1,0 +1,167 @@
+//! Members that are slow or silent hold up nobody for long, and serve no old file as current.
+
+use super::*;
+
+fn left_behind(c: &mut Cluster, id: u32) -> Vec<u32> {
+    c.node(id).core.summary().left_behind
+}
+
+#[test]
+fn slow_member_delays_once_and_reads_after_barrier() {
+    let mut c = Cluster::new(3);
+    c.node(3).has_slow_readers = true;
+    c.mkdir(1, "a")
+        .expect(4, "800: n1 Warning, n3 Warning; 3850: n1 done");
+    c.mkdir(2, "b").expect(0, "0: n2 done");
+    assert_eq!([1, 2, 3].map(|id| left_behind(&mut c, id)), [[3]; 3]);
+    let core = &mut c.node(3).core;
+    assert!(core.reads() == Reads::AfterBarrier && !core.may_cache());
+    let barrier = core.barrier();
+    c.wait(1);
+    assert!(!c.node(3).core.has_passed(barrier));
+    c.node(3).has_slow_readers = false;
+    c.wait(0);
+    assert!(c.node(3).core.has_passed(barrier) && c.node(3).shows("b"));
+    assert_eq!(c.node(3).core.reads(), Reads::AfterBarrier);
+}
+
+#[test]
+fn lease_returns_after_probation_that_grows_with_each_relapse() {
+    let mut c = Cluster::new(3);
+    for (path, events) in [("a", "10000: n3 Notice"), ("b", "20000: n3 Notice")] {
+        c.pause(3)
+            .mkdir(1, path)
+            .expect(4, "800: n1 Warning; 3850: n1 done");
+        c.resume(3).expect(5, "0: n3 Warning");
+        // It starts over after each lapse.
+        c.pause(3).wait(1);
+        c.resume(3).expect(30, events);
+        assert!(c.node(3).core.may_cache() && left_behind(&mut c, 1).is_empty());
+    }
+}
+
+#[test]
+fn lateness_adds_up_over_changes() {
+    let mut c = Cluster::new(3);
+    let mut delayed = 0;
+    for _ in 0..20 {
+        c.pause(3)
+            .mkdir(1, "a")
+            .change(1, Op::Delete { path: "a".into() });
+        delayed += usize::from(!c.run(Duration::from_millis(500)).starts_with("0: n1 done"));
+        c.resume(3).wait(0);
+    }
+    assert_eq!((delayed, left_behind(&mut c, 1)), (8, vec![3]));
+}
+
+#[test]
+fn stalled_ring_and_own_pause_are_blamed_on_nobody() {
+    let mut c = Cluster::new(3);
+    c.node(3).has_slow_readers = true;
+    c.mkdir(1, "a").wait(0);
+    c.is_dropping = true;
+    c.expect(10, "");
+    (c.is_dropping, c.node(3).has_slow_readers) = (false, false);
+    c.pause(1).expect(10, "");
+    c.resume(1).expect(10, "0: n1 done");
+}
+
+#[test]
+fn silent_one_of_two_is_excluded_and_comes_back() {
+    let mut c = Cluster::new(2);
+    c.pause(2).mkdir(1, "a").expect(
+        5,
+        "800: n1 Warning; 3900: n1 Warning, n1 session; 4000: n1 Warning, n1 done",
+    );
+    c.mkdir(1, "b").expect(0, "0: n1 done");
+    assert_eq!(left_behind(&mut c, 1), [2]);
+    // What it sends before it reads of its exclusion has no effect.
+    c.mkdir(2, "stale");
+    let events = c.resume(2).wait(1);
+    assert!(
+        events.contains("n2 ro") && events.contains("n2 leaves"),
+        "{events}"
+    );
+    c.wait(11);
+    assert!(c.node(2).shows("b") && c.node(2).core.may_cache());
+    assert!(left_behind(&mut c, 1).is_empty());
+}
+
+#[test]
+fn needed_member_is_waited_for_while_it_answers() {
+    let mut c = Cluster::new(2);
+    for path in ["a", "b", "c", "d"] {
+        assert!(!c.pause(2).mkdir(1, path).wait(3).contains("n1 done"));
+        let events = c.resume(2).wait(0);
+        assert!(
+            events.contains("n1 done") && !events.contains("session"),
+            "{events}"
+        );
+    }
+}
+
+#[test]
+fn synchronization_goes_on_without_silent_member_and_next_one_does_not_wait() {
+    for hung in [1, 3] {
+        let (mut c, all) = (Cluster::new(5), [1, 2, 3, 4, 5]);
+        c.pause(hung).form(&[1, 2, 3, 4], &all).form(&[5], &[5]);
+        let events = c.mkdir(2, "a").wait(5);
+        let last = events.rsplit("; ").next().unwrap();
+        assert!(
+            last.starts_with('3') && last.contains("n2 done"),
+            "{events}"
+        );
+        c.restart(5, |_, _| {});
+        let events = c
+            .form(&all, &all)
+            .mkdir(2, "b")
+            .run(Duration::from_millis(200));
+        assert!(
+            events.contains("n2 done") && events.contains("n5 rw"),
+            "{events}"
+        );
+        c.resume(hung).wait(1);
+        assert!(c.node(hung).shows("b") && c.node(hung).core.writable().is_ok());
+    }
+}
+
+#[test]
+fn change_of_membership_does_not_restart_wait() {
+    let mut c = Cluster::new(5);
+    c.pause(3).mkdir(1, "a").wait(3);
+    let events = c
+        .form(&[1, 2, 3, 4], &[1, 2, 3, 4])
+        .form(&[5], &[5])
+        .wait(2);
+    assert!(events.contains("n1 done"), "{events}");
+}
+
+#[test]
+fn older_member_is_skipped_and_named_but_nobody_is_excluded_next_to_it() {
+    let mut c = Cluster::new(3);
+    c.node(3).is_old = true;
+    for node in &mut c.nodes {
+        node.core.roster = Roster::default();
+    }
+    c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
+    c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
+    c.pause(3)
+        .mkdir(1, "a")
+        .expect(4, "3000: n1 Warning, n1 done");
+    c.resume(3).wait(1);
+    c.pause(2);
+    let now = c.now;
+    c.node(1)
+        .core
+        .drive(now, |dfsm| dfsm.synchronize_again(now.steady));
+    assert!(!c.mkdir(1, "b").wait(10).contains("done"));
+    assert_eq!(left_behind(&mut c, 1), [2]);
+}
+
+#[test]
+fn member_that_missed_change_of_membership_learns_of_it_from_hello() {
+    let mut c = Cluster::new(3);
+    let (now, all) = (c.now, [1, 2, 3].map(member));
+    c.node(2).core.handle_membership(now, &all, &all[..1]);
+    assert!(c.mkdir(2, "a").wait(0).ends_with("n2 done"));
+}

@@ -1,0 +1,256 @@
+//! Finds the members that hold this one up, and decides when to go on without them.
+//!
+//! While this member waits, it sends one probe after another through the ring. Time counts against
+//! another member only between two probes that have come back. So a ring that is slow or fails over, or
+//! a pause of this process, is blamed on nobody.
+//!
+//! | a member that | is |
+//! |---|---|
+//! | is silent, or late by [`PATIENCE`] in all | asked to give up its lease |
+//! | was asked [`LEASE`] ago | not waited for by callers |
+//! | has no lease, and is silent for [`SILENCE`] while it is needed | excluded |
+//! | has no lease, and holds up a synchronization for as long, although a majority is there | excluded |
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use super::{
+    Committer, Now,
+    roster::{Lease, checksum},
+};
+use crate::{
+    dfsm::Mode,
+    wire::{MemberId, control::Control},
+};
+
+const PATIENCE: Duration = Duration::from_millis(750);
+
+/// How long a member may go on relying on a lease that it does not know to be revoked: it notices a pause
+/// after 2 s, and its kernel caches for 1 s.
+const LEASE: Duration = Duration::from_secs(3);
+
+const SILENCE: Duration = Duration::from_millis(3500);
+
+/// A probe that takes longer than this shows that the ring or this process has stalled. The rest of its time
+/// does not count.
+const SLOW_PROBE: Duration = Duration::from_millis(150);
+
+/// Lateness is forgiven at this fraction of the time that passes.
+const FORGIVEN: u32 = 10;
+
+/// A member that sends this much is not silent: its answer is queued behind that.
+const BUSY_BYTES: usize = 64 << 10;
+
+/// What a member has yet to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Due {
+    /// This step of a synchronization.
+    Step(u8),
+    /// Store or sync, for a majority; with a number that grows as it does so.
+    Store(u64),
+    /// Show this version, which is committed.
+    Show(u64),
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Suspect {
+    /// What it had to do when the last probe came back.
+    due: Option<Due>,
+    silent: Duration,
+    /// For how long it has held up synchronizations since this member was last in sync.
+    in_round: Duration,
+    bytes: usize,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Watch {
+    /// Since when this member has been in no session, or in one that is not established.
+    unready_since: Option<Instant>,
+    next_probe: Option<Instant>,
+    last_return: Option<Instant>,
+    suspects: BTreeMap<MemberId, Suspect>,
+    /// By how much each member has been late, as of when.
+    lateness: BTreeMap<MemberId, (Duration, Instant)>,
+}
+
+/// Time between two probes. All members may be probing, so it grows with their number.
+fn spacing(members: usize) -> Duration {
+    Duration::from_micros(12_500) * u32::try_from(members.clamp(4, 20)).unwrap_or(20)
+}
+
+impl Watch {
+    pub(super) fn next_probe(&self) -> Option<Instant> {
+        self.next_probe
+    }
+
+    pub(super) fn probed(&mut self, now: Instant, members: usize) {
+        self.next_probe = self.next_probe.map(|_| now + spacing(members));
+    }
+
+    pub(super) fn heard(&mut self, from: MemberId, len: usize) {
+        if let Some(suspect) = self.suspects.get_mut(&from) {
+            suspect.bytes += len;
+        }
+    }
+
+    pub(super) fn retain(&mut self, stays: impl Fn(&MemberId) -> bool) {
+        self.suspects.retain(|member, _| stays(member));
+        self.lateness.retain(|member, _| stays(member));
+    }
+
+    /// The nodes that have held this one up for longer than it would wait if it could exclude them.
+    pub(super) fn overdue_nodes(&self) -> impl Iterator<Item = u32> {
+        let suspects = self.suspects.iter();
+        let overdue = suspects.filter(|(_, it)| it.due.is_some() && it.silent >= SILENCE);
+        overdue.map(|(member, _)| member.node)
+    }
+
+    /// Counts `time` against a member if it has the same thing to do as before. Returns by how much it
+    /// is late.
+    fn charge(&mut self, now: Instant, member: MemberId, due: Due, time: Duration) -> Duration {
+        let suspect = self.suspects.entry(member).or_default();
+        let before = suspect.due.replace(due);
+        if let (Some(Due::Step(_)), Due::Step(_)) = (before, due) {
+            suspect.in_round += time;
+        }
+        if before != Some(due) || suspect.bytes >= BUSY_BYTES {
+            (suspect.silent, suspect.bytes) = (Duration::ZERO, 0);
+            return suspect.in_round;
+        }
+        suspect.silent += time;
+        let Due::Show(_) = due else {
+            return suspect.silent.max(suspect.in_round);
+        };
+        let (late, at) = self.lateness.entry(member).or_insert((Duration::ZERO, now));
+        *late = late.saturating_sub(now.saturating_duration_since(*at) / FORGIVEN) + time;
+        *at = now;
+        suspect.silent.max(*late)
+    }
+}
+
+impl Committer {
+    /// Plans the next probe, if this member waits for others.
+    pub(super) fn plan_watch(&mut self, now: Now) {
+        let is_member = self.quorum.is_quorate && self.mode() != Mode::Start;
+        let is_ready = self.part.is_some_and(|part| part.ready.is_some());
+        // A minority waits for time to pass, not for its members.
+        let is_unready = is_member && !is_ready && !(self.part.is_some() && self.is_minority());
+        let watch = &mut self.watch;
+        watch.unready_since = is_unready.then(|| watch.unready_since.unwrap_or(now.at));
+        let revoking = self.roster.is_revoking().then_some(now.at);
+        let waits = [watch.unready_since, self.callers.waiting_since(), revoking];
+        let members = self.dfsm.members().count();
+        match waits.into_iter().flatten().min() {
+            Some(since) if is_member && members > 1 => {
+                let first = since + spacing(members);
+                let is_running = watch.last_return.is_some() || revoking.is_some();
+                let planned = watch.next_probe.unwrap_or(first);
+                watch.next_probe = Some(if is_running {
+                    planned
+                } else {
+                    planned.max(first)
+                });
+            }
+            _ => {
+                (watch.next_probe, watch.last_return) = (None, None);
+                watch.suspects.clear();
+            }
+        }
+    }
+
+    /// The members for which this one waits.
+    fn awaited(&self) -> Vec<(MemberId, Due)> {
+        let (Some(session), Some(part)) = (self.session(), self.part) else {
+            let (step, members) = self.dfsm.awaited();
+            return members
+                .into_iter()
+                .map(|it| (it, Due::Step(step)))
+                .collect();
+        };
+        let is_awaited = |member| self.roster.is_awaited(member);
+        let version = self.callers.first_version().unwrap_or(0);
+        let is_unready = part.ready.is_none() && !self.is_minority();
+        let mut due = Vec::new();
+        if is_unready || version > 0 || self.callers.wanted() > 0 {
+            let storing = session.storing(version, self.callers.wanted(), is_awaited);
+            due.extend(storing.map(|(member, mark)| (member, Due::Store(mark))));
+            // Disks that are no slower than this one are not to blame.
+            if due.iter().any(|(member, _)| *member == self.dfsm.own()) {
+                due.clear();
+            }
+        }
+        if version <= session.committed() {
+            let late = session.late(version, is_awaited).into_iter();
+            let late = late.filter(|member| due.iter().all(|(other, _)| other != member));
+            let late: Vec<_> = late.map(|member| (member, Due::Show(version))).collect();
+            due.extend(late);
+        }
+        due
+    }
+
+    /// A probe has come back, so this member has read what the others sent before it.
+    pub(super) fn judge_members(&mut self, now: Now) {
+        if self.watch.next_probe.is_none() {
+            return;
+        }
+        let most = spacing(self.members().count()) + SLOW_PROBE;
+        let last = self.watch.last_return.replace(now.at);
+        let time = last.map_or(Duration::ZERO, |at| most.min(now.at - at));
+        for (member, revocation) in self.roster.revocations() {
+            // The first probe shows that the revocation has reached the member's host.
+            let is_first = revocation.age.is_zero();
+            revocation.age += if is_first {
+                Duration::from_nanos(1)
+            } else {
+                time
+            };
+            if revocation.age > LEASE {
+                let id = revocation.id;
+                self.link.send_control(Control::Expire { member, id });
+            }
+        }
+        let (own, awaited) = (self.dfsm.own(), self.awaited());
+        for (member, suspect) in &mut self.watch.suspects {
+            suspect.due = suspect
+                .due
+                .filter(|_| awaited.iter().any(|(it, _)| it == member));
+            if self.part.is_some() {
+                suspect.in_round = Duration::ZERO;
+            }
+        }
+        for (member, due) in awaited.into_iter().filter(|(member, _)| *member != own) {
+            let late = self.watch.charge(now.at, member, due, time);
+            match self.roster.lease(member) {
+                _ if !self.roster.has_greeted(member) => {}
+                None if late >= PATIENCE => {
+                    let id = u64::from(own.node) << 32 ^ self.lease.probes_sent();
+                    self.link.send_control(Control::Revoke { member, id });
+                }
+                None | Some(Lease::Revoked(_)) => {}
+                Some(lease) if self.may_exclude(member, lease) => {
+                    let among = checksum(self.members());
+                    self.link.send_control(Control::Exclude { member, among });
+                }
+                Some(_) => {}
+            }
+        }
+    }
+
+    fn may_exclude(&self, member: MemberId, lease: Lease) -> bool {
+        let Some(suspect) = self.watch.suspects.get(&member) else {
+            return false;
+        };
+        let others = || self.members().filter(|other| *other != member);
+        let is_spare = || {
+            let votes = self.dfsm.app().votes();
+            votes.is_majority(others().map(|other| other.node))
+        };
+        let is_due = lease == Lease::Expired { is_silent: true }
+            || suspect.silent >= SILENCE
+            || (suspect.in_round >= SILENCE && is_spare());
+        // Any other daemon would go on waiting for it.
+        is_due && others().all(|other| self.roster.has_greeted(other))
+    }
+}

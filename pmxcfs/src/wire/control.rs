@@ -1,0 +1,91 @@
+//! Notes about read leases and membership. They belong to no session, and version 0.1 ignores them.
+
+use bytes::{BufMut, BytesMut};
+
+use super::{DecodeError, MemberId, Reader};
+
+/// What a member says about its own read lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaseState {
+    /// Its readers rely on being waited for.
+    Held,
+    /// It is read-only until it has the cluster's tree.
+    Arriving,
+    /// It has lost its lease for being slow, and caches nothing.
+    Lost,
+}
+
+/// A note that concerns the members of the group, whatever their trees are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Control {
+    /// The sender has seen the membership change, and understands these notes.
+    Hello(LeaseState),
+    /// Shows its sender that it has read all earlier messages. If it `resumes`, the sender holds a lease
+    /// from here on.
+    Probe { count: u64, resumes: bool },
+    /// The member must give up its lease.
+    Revoke { member: MemberId, id: u64 },
+    /// The lease that was revoked under this ID has run out: no caller waits for the member.
+    Expire { member: MemberId, id: u64 },
+    /// The member counts as stopped, if the members have the checksum `among`.
+    Exclude { member: MemberId, among: u32 },
+}
+
+impl Control {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        let about = |out: &mut BytesMut, kind, member: &MemberId| {
+            out.put_u8(kind);
+            out.put_u32_le(member.node);
+            out.put_u32_le(member.pid);
+        };
+        match self {
+            Self::Hello(lease) => out.put_slice(&[4, *lease as u8]),
+            Self::Probe { count, resumes } => {
+                out.put_u8(5);
+                out.put_u64_le(*count);
+                out.put_u8((*resumes).into());
+            }
+            Self::Revoke { member, id } => {
+                about(out, 6, member);
+                out.put_u64_le(*id);
+            }
+            Self::Expire { member, id } => {
+                about(out, 7, member);
+                out.put_u64_le(*id);
+            }
+            Self::Exclude { member, among } => {
+                about(out, 8, member);
+                out.put_u32_le(*among);
+            }
+        }
+    }
+
+    /// Decodes what follows the first byte of a note.
+    pub(super) fn decode(kind: u8, reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(match kind {
+            4 => Self::Hello(match reader.u8()? {
+                1 => LeaseState::Arriving,
+                2 => LeaseState::Lost,
+                // Waiting for a member is always safe.
+                _ => LeaseState::Held,
+            }),
+            5 => Self::Probe {
+                count: reader.u64()?,
+                resumes: reader.u8()? != 0,
+            },
+            6 => Self::Revoke {
+                member: reader.member()?,
+                id: reader.u64()?,
+            },
+            7 => Self::Expire {
+                member: reader.member()?,
+                id: reader.u64()?,
+            },
+            8 => Self::Exclude {
+                member: reader.member()?,
+                among: reader.u32()?,
+            },
+            kind => return Err(DecodeError::UnknownSubtype(kind.into())),
+        })
+    }
+}
