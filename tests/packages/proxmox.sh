@@ -215,7 +215,7 @@ check "its service has fetched that" n1 'journalctl -u pvecm-rs-catch-up | grep 
 
 log "a frozen daemon is restarted"
 main_pid="systemctl show --property=MainPID --value pve-cluster"
-check "systemd watches it" n1 'systemctl show --property=WatchdogUSec pve-cluster | grep =1min'
+check "systemd watches it" n1 'systemctl show --property=WatchdogUSec pve-cluster | grep =20s'
 check "it is frozen" n1 "$main_pid >/tmp/pid && kill -STOP \"\$(cat /tmp/pid)\""
 await 120 "it runs again" n1 "systemctl is-active pve-cluster && ! $main_pid | grep -q -x -f /tmp/pid"
 await 60 "quorum" n1 "$mounted && $quorate"

@@ -57,9 +57,9 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a cluster member waits for its address, for example from DHCP.
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// systemd restarts a cluster member that handles no messages for this long, in microseconds: after a
-/// membership change, all others wait for it.
-const HANG_MAX_US: u32 = 60_000_000;
+/// systemd restarts a cluster member that handles no messages for this long, in microseconds. Next to a
+/// C daemon, a synchronization waits for it, and a node that cannot renew its lock for 60 s is fenced.
+const HANG_MAX_US: u32 = 20_000_000;
 
 /// Name of the [`RestartFlag`].
 const RESTART_FLAG: &str = "cfs-restart-flag";
