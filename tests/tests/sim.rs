@@ -2,6 +2,7 @@
 //! the checkers detect defects.
 
 use tests::sim::histories::{assert_reproducible, on_all_cores, replay};
+use tests::sim::replication::waits::{Sickness, waits};
 use tests::sim::replication::{self, Defect, Fault, Options, World, check::Counts};
 
 /// Number of histories in a test run, limited to keep it short.
@@ -124,6 +125,36 @@ fn offline_changes_are_merged_or_listed() {
 fn returning_nodes_bring_back_only_what_is_new() {
     let counts = run_all(|at| Options::draw(2_000_000 + at).returning(), 150);
     assert!(counts.undone > 150 && counts.offline > 150, "{counts:?}");
+}
+
+#[test]
+fn sick_node_delays_the_others_once_and_for_less_than_5_s() {
+    use Sickness::{DiskFull, DiskHangs, Hang, HangAndRestart, RestartLoop, Stutter};
+    for sickness in [
+        Hang,
+        Stutter,
+        HangAndRestart,
+        RestartLoop,
+        DiskHangs,
+        DiskFull,
+    ] {
+        let sizes: &[usize] = if sickness == HangAndRestart {
+            &[5]
+        } else {
+            &[2, 3, 5]
+        };
+        for (seed, nodes) in (0..6).zip(sizes.iter().cycle()) {
+            let waits = waits(seed, *nodes, sickness).unwrap_or_else(|it| {
+                panic!("{sickness:?}, seed {seed}: {}: {}", it.checker, it.text)
+            });
+            let what = format!("{sickness:?}, {nodes} nodes, seed {seed}: {waits:?}");
+            assert!(waits.longest < 5000, "{what}");
+            // One of two is needed for a majority, as long as it answers.
+            let is_needed = *nodes == 2 && matches!(sickness, Stutter | RestartLoop);
+            assert!(is_needed || waits.longest_later < 1000, "{what}");
+            assert_eq!(waits.failed, 0, "{what}");
+        }
+    }
 }
 
 /// Returns the checker that first detects a defect.

@@ -16,6 +16,7 @@ pub mod node;
 pub mod options;
 pub mod trace;
 pub mod undone;
+pub mod waits;
 pub mod workload;
 mod world;
 
