@@ -3,6 +3,8 @@
 //! | module | command | measures |
 //! |---|---|---|
 //! | [`files`] | `bench` | file operations on mounted directories |
+//! | [`sizes`] | `bench --sizes` | time and packets of an update, by number of nodes |
+//! | [`waits`] | `bench --faults` | the longest wait on a healthy node while another is sick |
 //! | [`wear`] | `wearbench` | bytes that pmxcfs writes to disk |
 //! | [`ring`] | `ringbench` | latency, throughput, CPU time and memory of messaging daemons |
 //! | [`clusters`] | `ringbench --clusters` | whole clusters of several sizes |
@@ -16,8 +18,11 @@ pub mod files;
 pub mod lossy;
 mod report;
 pub mod ring;
+pub mod sizes;
 pub mod slow;
 mod stream;
+mod update;
+pub mod waits;
 pub mod wear;
 
 use std::path::{Path, PathBuf};

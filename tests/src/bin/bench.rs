@@ -1,5 +1,7 @@
 //! Compares mounted directories, or daemons that it starts itself: `bench [OPTIONS] TARGET ...`.
 
+use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,6 +11,7 @@ use clap::Parser;
 use nix::sys::signal::{SigSet, Signal};
 
 use tests::bench::files::{Op, Plan, Target, TargetSpec, run};
+use tests::bench::{sizes, waits};
 use tests::print;
 
 /// Measure one or more file systems alternately and compare the results.
@@ -29,6 +32,17 @@ struct Arguments {
     /// Nodes of a cluster that is started
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=32))]
     nodes: u8,
+    /// Measure time and packets of an update as Proxmox VE makes it instead, in clusters of these sizes
+    #[arg(long, value_name = "N,...", value_delimiter = ',')]
+    #[arg(value_parser = clap::value_parser!(u8).range(2..=64))]
+    #[arg(conflicts_with_all = ["ops", "seconds", "only", "nodes"])]
+    sizes: Vec<u8>,
+    /// Also draw the results of --sizes, as SVG
+    #[arg(long, value_name = "FILE", requires = "sizes")]
+    chart: Option<PathBuf>,
+    /// Measure the longest wait on a healthy node instead, while another node is sick
+    #[arg(long, conflicts_with_all = ["ops", "seconds", "only", "nodes", "sizes"])]
+    faults: bool,
     /// NAME=PROGRAM starts this pmxcfs on a standalone node, NAME=PROGRAM:MESSAGING starts a cluster
     /// on 'corosync', 'corosync-lite' or the program at a path. NAME=DIR or NAME=DIR:PID is a
     /// mounted directory, with the PID of the daemon that serves it. A PROGRAM named 'etcd' is
@@ -38,7 +52,20 @@ struct Arguments {
 }
 
 fn main() -> Result<()> {
-    measure(Arguments::parse())
+    let arguments = Arguments::parse();
+    let log = |line: &str| eprintln!("{line}");
+    if arguments.faults {
+        return print(&waits::measure(&arguments.targets, log)?, arguments.json);
+    }
+    if arguments.sizes.is_empty() {
+        return measure(arguments);
+    }
+    let sizes: Vec<_> = arguments.sizes.into_iter().map(usize::from).collect();
+    let costs = sizes::measure(&arguments.targets, &sizes, log)?;
+    print(&costs, arguments.json)?;
+    arguments.chart.map_or(Ok(()), |path| {
+        fs::write(&path, costs.chart()).with_context(|| format!("cannot write {}", path.display()))
+    })
 }
 
 fn measure(arguments: Arguments) -> Result<()> {

@@ -18,7 +18,7 @@
 //! | everything else | the machine's |
 //!
 //! The public modules run daemons on hosts ([`corosync`], [`daemon`], [`tenants`]), combine them
-//! ([`cluster`], [`services`]) and observe them ([`compare`], [`conflicts`], [`process`], [`pve2`],
+//! ([`cluster`], [`shape`], [`services`]) and observe them ([`compare`], [`conflicts`], [`process`], [`pve2`],
 //! [`quorum`]).
 
 pub mod agent;
@@ -40,6 +40,7 @@ pub mod pve2;
 pub mod quorum;
 mod requirements;
 pub mod services;
+pub mod shape;
 pub mod tenants;
 pub(crate) mod tunnel;
 
@@ -56,7 +57,7 @@ use namespaces::Namespaces;
 pub use network::{LINKS, Limit, Limited, address};
 pub(crate) use priority::messaging_prefix;
 pub(crate) use program::in_time;
-pub use program::{Program, Programs};
+pub use program::{Program, Programs, Stutter};
 pub use requirements::{Requirement, available, require};
 
 use network::Network;

@@ -3,19 +3,21 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, ExitStatus};
-use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::wait::eventually;
+use crate::wait::{eventually, rest};
 
 /// Number of log lines shown after a failure.
 const TAIL: usize = 40;
+/// How long a stuttering program is suspended at a time.
+const STUTTER: Duration = Duration::from_millis(2500);
 
 /// A running program and the log of its output. Dropping it kills it; if the test is failing, the
 /// end of its log is printed.
@@ -75,6 +77,19 @@ pub(crate) fn in_time<T>(
     })
 }
 
+/// Keeps a program stuttering until it is dropped.
+#[derive(Debug)]
+pub struct Stutter(Option<(Sender<()>, JoinHandle<()>)>);
+
+impl Drop for Stutter {
+    fn drop(&mut self) {
+        if let Some((going_on, thread)) = self.0.take() {
+            drop(going_on);
+            drop(thread.join());
+        }
+    }
+}
+
 /// The child process, shared with the host, which waits for it at a power cut.
 #[derive(Debug)]
 pub(super) struct Process {
@@ -84,6 +99,14 @@ pub(super) struct Process {
 impl Process {
     fn child(&self) -> MutexGuard<'_, Child> {
         self.child.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends a signal, and returns whether the process was there to get it.
+    fn signal(&self, signal: Signal) -> bool {
+        // The lock keeps others from reaping the process, which would free its PID.
+        let mut child = self.child();
+        let pid = Pid::from_raw(child.id().cast_signed());
+        matches!(child.try_wait(), Ok(None)) && kill(pid, signal).is_ok()
     }
 
     /// Kills the process if it is still running, and waits until it has exited.
@@ -188,14 +211,32 @@ impl Program {
         self.signal(Signal::SIGCONT)
     }
 
+    /// Lets the program run only for this long every 2.5 s, as on a host that swaps.
+    #[must_use]
+    pub fn stutter(&self, runs: Duration) -> Stutter {
+        let (process, (going_on, ended)) = (Arc::clone(&self.process), channel());
+        let thread = thread::spawn(move || {
+            while process.signal(Signal::SIGSTOP) {
+                let goes_on = ended.recv_timeout(STUTTER) == Err(RecvTimeoutError::Timeout);
+                if !(process.signal(Signal::SIGCONT) && goes_on) {
+                    break;
+                }
+                rest(runs);
+            }
+        });
+        Stutter(Some((going_on, thread)))
+    }
+
     /// Sends a signal.
     ///
     /// # Errors
     /// If the program has exited.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        self.check_running()?;
-        let pid = i32::try_from(self.pid)?;
-        kill(Pid::from_raw(pid), signal).with_context(|| format!("{signal} to {}", self.name))
+        if !self.process.signal(signal) {
+            self.check_running()?;
+            bail!("cannot send {signal} to {}", self.name);
+        }
+        Ok(())
     }
 
     /// Content of the log file.

@@ -39,6 +39,16 @@ pub enum Source {
     Etcd(PathBuf),
 }
 
+impl TargetSpec {
+    /// The `pmxcfs` and the messaging daemons, for benchmarks that only measure clusters.
+    pub(in crate::bench) fn cluster(&self) -> Result<(&Path, &str)> {
+        match &self.source {
+            Source::Program(program, Some(messaging)) => Ok((program, messaging)),
+            _ => bail!("not a cluster of pmxcfs; use NAME=PROGRAM:MESSAGING"),
+        }
+    }
+}
+
 impl FromStr for TargetSpec {
     type Err = Error;
 

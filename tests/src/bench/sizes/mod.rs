@@ -1,0 +1,141 @@
+//! Time and packets of an update as Proxmox VE makes it, in clusters of several sizes with the timers of
+//! a new cluster. One cluster runs at a time.
+
+mod chart;
+
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use serde::Serialize;
+
+use super::files::TargetSpec;
+use super::update::Updater;
+use super::{millis, percentile};
+use crate::lab::cluster::{Cluster, SYNC_DEADLINE};
+use crate::lab::corosync::Settings;
+use crate::lab::process::traffic;
+use crate::wait::{eventually_ok, now};
+
+/// Updates that are not measured, while the daemons finish their start.
+const WARM_UP: Duration = Duration::from_secs(2);
+const MEASURED: Duration = Duration::from_secs(4);
+
+/// What an update costs.
+#[derive(Clone, Copy, Debug, Serialize)]
+struct Cost {
+    /// Median time in milliseconds.
+    ms: f64,
+    /// Mean number of packets that all hosts send.
+    packets: f64,
+}
+
+/// The results.
+#[derive(Clone, Debug, Serialize)]
+pub struct Costs {
+    targets: Vec<String>,
+    /// Each number of nodes, with the cost on each target.
+    sizes: Vec<(usize, Vec<Cost>)>,
+}
+
+/// Measures each target at each size, and tells `log` each result.
+///
+/// # Errors
+/// If a target is no cluster of `pmxcfs`, does not start, or fails an update.
+pub fn measure(targets: &[TargetSpec], sizes: &[usize], log: impl Fn(&str)) -> Result<Costs> {
+    let mut costs = Costs {
+        targets: targets.iter().map(|it| it.name.clone()).collect(),
+        sizes: Vec::new(),
+    };
+    for &nodes in sizes {
+        let one = |target: &TargetSpec| {
+            let name = format!("{}, {nodes} nodes", target.name);
+            let cost = cost(target, nodes).with_context(|| name.clone())?;
+            log(&format!("{name}: {cost}"));
+            Ok(cost)
+        };
+        let row: Result<_> = targets.iter().map(one).collect();
+        costs.sizes.push((nodes, row?));
+    }
+    Ok(costs)
+}
+
+fn cost(target: &TargetSpec, nodes: usize) -> Result<Cost> {
+    let (program, messaging) = target.cluster()?;
+    let mut settings = Settings::new(nodes).with_messaging(messaging);
+    settings.use_default_timers();
+    let cluster = Cluster::start_with(&settings, &vec![program.to_owned(); nodes])?;
+    let mut updater = Updater::new(&cluster.path(1, ""))?;
+    let mut update_for = |time| -> Result<Vec<Duration>> {
+        let (start, mut took) = (now(), Vec::new());
+        while start.elapsed() < time {
+            took.push(updater.update()?);
+        }
+        Ok(took)
+    };
+    update_for(WARM_UP)?;
+    let before = packets(&cluster)?;
+    let mut took = update_for(MEASURED)?;
+    let sent = packets(&cluster)? - before;
+    for root in cluster.roots() {
+        eventually_ok(SYNC_DEADLINE, "the last update", || updater.check(&root))?;
+    }
+    Ok(Cost {
+        ms: millis(percentile(&mut took, 50)),
+        packets: sent as f64 / took.len() as f64,
+    })
+}
+
+/// Packets that all hosts have sent so far.
+fn packets(cluster: &Cluster) -> Result<u64> {
+    let hosts = cluster.lab.hosts().iter();
+    hosts.map(|host| Ok(traffic(host.pid()?)?.0)).sum()
+}
+
+impl fmt::Display for Cost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.1} ms, {:.0} packets", self.ms, self.packets)
+    }
+}
+
+impl fmt::Display for Costs {
+    /// Writes a Markdown table, with the multiples of the first target's costs.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "| nodes | {} |", self.targets.join(" | "))?;
+        write!(f, "|---|{}", "---|".repeat(self.targets.len()))?;
+        for (nodes, costs) in &self.sizes {
+            let Some((first, others)) = costs.split_first() else {
+                continue;
+            };
+            write!(f, "\n| {nodes} | {first} |")?;
+            for cost in others {
+                let (time, packets) = (cost.ms / first.ms, cost.packets / first.packets);
+                write!(f, " {cost} ({time:.2}, {packets:.2}) |")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_and_chart_show_all_costs() {
+        let cost = |ms, packets| Cost { ms, packets };
+        let costs = Costs {
+            targets: vec!["c".to_owned(), "a&b".to_owned()],
+            sizes: vec![
+                (3, vec![cost(4.0, 50.0), cost(2.0, 100.0)]),
+                (8, vec![cost(16.0, 100.0), cost(4.0, 250.0)]),
+            ],
+        };
+        let last = "| 8 | 16.0 ms, 100 packets | 4.0 ms, 250 packets (0.25, 2.50) |";
+        assert_eq!(costs.to_string().lines().last(), Some(last));
+        let chart = costs.chart();
+        assert!(chart.contains(r#"points="38,205 380,70""#), "{chart}");
+        assert!(chart.contains(r#"points="488,178 830,70""#), "{chart}");
+        assert!(chart.contains("a&amp;b") && !chart.contains("a&b"));
+    }
+}
