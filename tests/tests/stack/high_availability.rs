@@ -1,6 +1,7 @@
-//! The HA manager on three nodes, while a node dies, a daemon restarts, and Corosync is replaced.
+//! The HA manager while a node dies, a daemon restarts or hangs, and Corosync is replaced.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -9,7 +10,9 @@ use tests::expect::await_ok;
 use tests::lab::cluster::Cluster;
 use tests::lab::corosync::{Corosync, Messaging, Settings};
 use tests::lab::daemon::{binary, built, peer_binary};
-use tests::lab::{Program, needs};
+use tests::lab::shape::Shape;
+use tests::lab::{Lab, Program, Requirement, available, needs};
+use tests::threads::in_parallel;
 
 use crate::cluster::{NODES, on_clusters};
 use crate::support::{install, is_runnable, run, start};
@@ -23,11 +26,24 @@ const RECOVERY: Duration = Duration::from_secs(420);
 const WATCHDOG: Duration = Duration::from_secs(60);
 /// The time that the watchdog device adds to that.
 const RESET: Duration = Duration::from_secs(10);
+/// Seconds for which a daemon hangs: a node that does not renew its lock for 60 is fenced.
+const HANGS: i64 = 70;
+/// Time limit for the next renewal of a lock: two rounds, and the longest wait for another node.
+const RENEWAL: Duration = Duration::from_secs(25);
 
 /// Nodes with the services of the HA manager, and a guest for each.
 struct Managed<'a> {
     cluster: &'a mut Cluster,
     services: Vec<Program>,
+}
+
+impl Drop for Managed<'_> {
+    /// A service that waits for a suspended daemon cannot be killed.
+    fn drop(&mut self) {
+        for daemon in self.cluster.pmxcfs.iter().flatten() {
+            drop(daemon.program().thaw());
+        }
+    }
 }
 
 impl<'a> Managed<'a> {
@@ -60,10 +76,8 @@ impl<'a> Managed<'a> {
     fn await_running(&self, nodes: &[usize], limit: Duration) -> Vec<usize> {
         await_ok(limit, "all guests running", || {
             let state = self.state(nodes[0])?;
-            NODES
-                .into_iter()
-                .map(|id| self.place(nodes, &state, id))
-                .collect()
+            let guests = 1..=self.services.len();
+            guests.map(|id| self.place(nodes, &state, id)).collect()
         })
     }
 
@@ -132,6 +146,21 @@ impl<'a> Managed<'a> {
         assert!(longest < WATCHDOG.as_secs() / 2);
     }
 
+    /// Asserts that a node renews a lock in time, for more than that many seconds.
+    fn assert_renews(&self, id: usize, lock: &str, seconds: i64) {
+        let path = self.cluster.path(id, format!("priv/lock/{lock}"));
+        let renewed = || fs::metadata(&path).unwrap().mtime();
+        let (first, limit) = (renewed(), RENEWAL.as_secs().cast_signed());
+        let mut last = first;
+        while last <= first + seconds {
+            let next = await_ok(RENEWAL, &format!("the renewal of {lock}"), || {
+                Some(renewed()).filter(|it| *it > last).context("none")
+            });
+            assert!(next - last <= limit, "{lock}: after {} s", next - last);
+            last = next;
+        }
+    }
+
     /// Asserts that no service lost its lock or met an error.
     fn assert_calm(&self, nodes: &[usize]) {
         for id in nodes {
@@ -176,6 +205,57 @@ fn guests_of_dead_master_start_elsewhere() {
         assert_ne!(managed.master(target), dead);
         managed.assert_calm(&alive);
     });
+}
+
+/// Suspends the daemon of the master, and in a second cluster that of another node.
+fn others_keep_their_locks(shape: Shape) {
+    in_parallel([true, false], |hits_master| {
+        let nodes: Vec<_> = (1..=shape.running()).collect();
+        let lab = Lab::new(nodes.len()).unwrap();
+        let mut settings = shape.settings();
+        settings.use_default_timers();
+        let binaries = vec![binary().unwrap(); nodes.len()];
+        let (mut cluster, _qdevice) = shape.start(lab, &settings, &binaries).unwrap();
+        cluster.lab.hosts().iter().for_each(install);
+        let managed = Managed::start(&mut cluster, &nodes);
+        assert_eq!(managed.await_running(&nodes, ROUNDS), nodes);
+
+        let master = managed.master(1);
+        let hung = *nodes
+            .iter()
+            .find(|id| (**id == master) == hits_master)
+            .unwrap();
+        let others: Vec<_> = nodes.iter().copied().filter(|id| *id != hung).collect();
+        let agents = others
+            .iter()
+            .map(|id| (*id, format!("ha_agent_n{id}_lock")));
+        let manager = (!hits_master).then(|| (master, "ha_manager_lock".to_owned()));
+        let daemon = managed.cluster.pmxcfs(hung).unwrap();
+        daemon.freeze().unwrap();
+        let locks = agents.chain(manager);
+        in_parallel(locks, |(id, lock)| managed.assert_renews(id, &lock, HANGS));
+        daemon.thaw().unwrap();
+
+        managed.cluster.await_in_sync().unwrap();
+        in_parallel(&others, |id| {
+            managed.assert_renews(*id, &format!("ha_agent_n{id}_lock"), 10);
+        });
+        managed.assert_calm(&others);
+    });
+}
+
+#[test]
+fn hung_daemon_costs_no_other_lock_among_three_nodes() {
+    if is_runnable(&needs::CLUSTER) {
+        others_keep_their_locks(Shape::Whole(3));
+    }
+}
+
+#[test]
+fn hung_daemon_costs_no_other_lock_with_qdevice() {
+    if is_runnable(&needs::CLUSTER) && available(&[Requirement::Qdevice]) {
+        others_keep_their_locks(Shape::QDevice);
+    }
 }
 
 #[test]
