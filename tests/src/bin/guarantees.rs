@@ -11,25 +11,26 @@ use clap::Parser;
 use tests::guarantees::{CLIENT_OPTION, Plan, Report, run, run_clients, run_offline};
 use tests::lab::agent::run_if_asked;
 use tests::lab::daemon::peer_binary;
+use tests::lab::shape::Shape;
 use tests::lab::{needs, require};
 
 /// Run clients on the mounts of real clusters while nodes, networks and disks fail, and check that
-/// what was acknowledged is kept and seen. Requires root. `PMXCFS_BIN` and `COROSYNC_BIN` select
+/// what was acknowledged is kept and seen, and that healthy nodes answer in time. Requires root. `PMXCFS_BIN` and `COROSYNC_BIN` select
 /// the daemons.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Number of faults in all clusters together
     #[arg(long, default_value_t = 100, value_name = "N")]
     faults: i64,
-    /// Number of nodes of each cluster; the clusters run at the same time
+    /// Nodes of each cluster: a number, '2+qdevice', or '3-1' for three with one off. The clusters run
+    /// at the same time
     #[arg(
         long,
         default_value = "3,5",
         value_name = "N,...",
         value_delimiter = ','
     )]
-    #[arg(value_parser = clap::value_parser!(u8).range(3..=9))]
-    nodes: Vec<u8>,
+    nodes: Vec<Shape>,
     /// Determines the faults of the first cluster; the others get the next numbers
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -102,8 +103,8 @@ fn plans(arguments: &Arguments) -> Result<Vec<Plan>> {
         )),
     };
     let clients = std::env::current_exe()?;
-    let plan = |(nodes, index): (&u8, u64)| Plan {
-        nodes: usize::from(*nodes),
+    let plan = |(shape, index): (&Shape, u64)| Plan {
+        shape: *shape,
         peer: peer.clone(),
         token: Duration::from_millis(arguments.token),
         beat: Duration::from_millis(arguments.beat),

@@ -1,10 +1,14 @@
 //! Calls of clients and their answers.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
+
+/// Times of the machine's clock.
+pub(super) type Span = RangeInclusive<Duration>;
 
 /// What clients work on. Each round has its own, and each is judged separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -104,9 +108,33 @@ pub(super) struct Call {
     /// Times of the machine's clock.
     pub(super) begun: Duration,
     pub(super) ended: Duration,
+    /// Its longest system call.
+    pub(super) longest: Span,
+    /// Whether the node showed write bits in the answer to this read, or just before it.
+    pub(super) is_writable: bool,
 }
 
 impl Call {
+    /// A call that consists of one system call.
+    pub(super) fn new(
+        node: usize,
+        object: Object,
+        request: Request,
+        answer: Answer,
+        time: Span,
+    ) -> Self {
+        Self {
+            node,
+            object,
+            request,
+            answer,
+            begun: *time.start(),
+            ended: *time.end(),
+            longest: time,
+            is_writable: false,
+        }
+    }
+
     /// Whether it is an acknowledged change.
     pub(super) fn is_done(&self) -> bool {
         matches!(self.answer, Answer::Done | Answer::Synced)
@@ -131,6 +159,9 @@ impl fmt::Display for Call {
             ended => write!(f, "+{:.4}", ended.as_secs_f64() - begun)?,
         }
         write!(f, " n{node} {:?} {:?}: ", self.object, self.request)?;
+        if self.is_writable {
+            write!(f, "writable, ")?;
+        }
         match &self.answer {
             Answer::Unknown(0) => write!(f, "unknown"),
             Answer::Unknown(errno) => write!(f, "unknown, {:?}", Errno::from_raw(*errno)),

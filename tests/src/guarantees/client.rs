@@ -11,12 +11,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
-use super::call::{Answer, Call, Object, Request, Source};
+use super::call::{Answer, Call, Object, Request, Source, Span};
 use super::mount::Mount;
+use super::stalls;
 use crate::lab::daemon::MOUNT_POINT;
 use crate::lab::{Host, Program};
 use crate::sim::rng::Rng;
-use crate::threads::in_parallel;
+use crate::threads::{in_background, in_parallel};
 use crate::wait::{machine_clock, rest};
 
 /// First argument that makes the program run the clients of a node.
@@ -91,6 +92,15 @@ impl Orders {
         Ok(calls)
     }
 
+    /// When the ring stalled for the clients of a node.
+    pub(super) fn stalls(&self, node: usize) -> Result<Vec<Span>> {
+        Ok(serde_json::from_slice(&fs::read(self.stalls_of(node))?)?)
+    }
+
+    fn stalls_of(&self, node: usize) -> PathBuf {
+        self.dir.join(format!("stalls-{node}"))
+    }
+
     fn record(&self, client: u32) -> PathBuf {
         self.dir.join(format!("calls-{client}"))
     }
@@ -114,7 +124,15 @@ impl Orders {
 /// If the orders cannot be read, or the calls cannot be recorded.
 pub fn run_clients(node: usize, orders: &Path) -> Result<()> {
     let orders: &Orders = &serde_json::from_slice(&fs::read(orders)?)?;
-    let results = in_parallel(0..CLIENTS, |index| run(orders, node, index));
+    let (results, stalls) = in_background(
+        [node],
+        |node, end| stalls::of_ring(node, || end.is_reached()),
+        || in_parallel(0..CLIENTS, |index| run(orders, node, index)),
+    );
+    fs::write(
+        orders.stalls_of(node),
+        serde_json::to_vec(&stalls.concat())?,
+    )?;
     results.into_iter().collect()
 }
 
@@ -140,18 +158,14 @@ fn run(orders: &Orders, node: usize, index: u32) -> Result<()> {
             } else {
                 chooser.read(object)
             };
-            let sync = orders.syncs && chooser.random.chance(200);
-            let mut call = Call {
-                node,
-                object,
-                request,
-                answer: Answer::Unknown(0),
-                begun: machine_clock(),
-                ended: Duration::MAX,
+            let is_careful = match request.is_change() {
+                true => orders.syncs && chooser.random.chance(200),
+                false => chooser.random.chance(500),
             };
+            let time = machine_clock()..=Duration::MAX;
+            let mut call = Call::new(node, object, request, Answer::Unknown(0), time);
             note(&call)?;
-            call.answer = mount.call(object, request, sync);
-            call.ended = machine_clock();
+            mount.make(&mut call, is_careful);
             note(&call)?;
             chooser.learn(&call);
             has_failed = matches!(call.answer, Answer::Failed(_) | Answer::Unknown(_));

@@ -6,6 +6,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::plan::Plan;
+use super::waits::BOUND;
+use crate::lab::shape::Shape;
 use crate::sim::rng::Rng;
 
 /// What happens to some nodes.
@@ -24,10 +26,16 @@ pub(super) enum Kind {
     /// A part of their packets is lost.
     Lossy,
     PausePmxcfs,
+    /// Their pmxcfs runs for that many milliseconds every 2.5 s.
+    Stutter(u64),
     PauseMessaging,
     PauseBoth,
     StopPmxcfs,
     KillPmxcfs,
+    /// Their pmxcfs is killed and started again and again.
+    RestartLoop,
+    /// The pmxcfs of the first of two nodes is suspended, and that of the second restarts.
+    HangAndRestart,
     KillMessaging,
     /// Both daemons of all nodes. A majority returns first.
     KillAll,
@@ -41,7 +49,7 @@ pub(super) enum Kind {
 }
 
 /// Each kind with its name. One that is listed twice occurs twice as often.
-const KINDS: [(Kind, &str); 20] = [
+const KINDS: [(Kind, &str); 24] = [
     (Kind::Cut, "cut"),
     (Kind::Cut, "cut"),
     (Kind::Cut, "cut"),
@@ -51,10 +59,14 @@ const KINDS: [(Kind, &str); 20] = [
     (Kind::OneWay, "one-way"),
     (Kind::Lossy, "lossy"),
     (Kind::PausePmxcfs, "pause-pmxcfs"),
+    (Kind::Stutter(50), "stutter"),
+    (Kind::Stutter(2), "stutter-badly"),
     (Kind::PauseMessaging, "pause-messaging"),
     (Kind::PauseBoth, "pause-both"),
     (Kind::StopPmxcfs, "stop-pmxcfs"),
     (Kind::KillPmxcfs, "kill-pmxcfs"),
+    (Kind::RestartLoop, "restart-loop"),
+    (Kind::HangAndRestart, "hang-and-restart"),
     (Kind::KillMessaging, "kill-messaging"),
     (Kind::KillAll, "kill-all"),
     (Kind::PowerCut, "power-cut"),
@@ -66,6 +78,8 @@ const KINDS: [(Kind, &str); 20] = [
 
 /// How often a second fault begins during the first, per mille.
 const PAIRS: u64 = 400;
+/// How long a fault lasts to show whether it delays the others more than once: two more stutters.
+const LONG: Duration = BOUND.saturating_add(Duration::from_secs(5));
 
 impl Kind {
     pub(super) fn name(self) -> &'static str {
@@ -76,6 +90,28 @@ impl Kind {
     /// Whether it stops the daemons of all nodes.
     pub(super) fn stops_all(self) -> bool {
         matches!(self, Self::KillAll | Self::PowerCutAll | Self::PowerCutIdle)
+    }
+
+    /// Whether pmxcfs is suspended, for all or part of the time.
+    fn suspends(self) -> bool {
+        matches!(
+            self,
+            Self::PausePmxcfs | Self::Stutter(_) | Self::HangAndRestart
+        )
+    }
+
+    /// Whether it only hits pmxcfs itself.
+    fn is_of_daemon(self) -> bool {
+        self.suspends()
+            || matches!(
+                self,
+                Self::StopPmxcfs | Self::KillPmxcfs | Self::RestartLoop
+            )
+    }
+
+    /// Whether the ring goes on as if nothing had happened.
+    pub(super) fn spares_ring(self) -> bool {
+        self.is_of_daemon() || matches!(self, Self::FullDisk | Self::FrozenDisk)
     }
 
     fn hits_all(self) -> bool {
@@ -93,6 +129,17 @@ pub(super) struct Fault {
     pub(super) lasts: Duration,
     /// Whether it also lasts until the other nodes have gone on.
     pub(super) outlasts_failover: bool,
+}
+
+impl Fault {
+    /// The nodes whose pmxcfs stays in the ring, but is slow or hangs.
+    pub(super) fn slow(&self) -> &[usize] {
+        match self.kind {
+            Kind::PausePmxcfs | Kind::Stutter(_) | Kind::FrozenDisk => &self.nodes,
+            Kind::HangAndRestart => &self.nodes[..1],
+            _ => &[],
+        }
+    }
 }
 
 impl fmt::Display for Fault {
@@ -148,50 +195,61 @@ pub(super) fn shuffled(nodes: usize, random: &mut Rng) -> Vec<usize> {
 pub(super) struct Sequence {
     random: Rng,
     deck: Deck<Kind>,
-    nodes: usize,
+    shape: Shape,
     token: Duration,
+    has_peers: bool,
 }
 
 impl Sequence {
     pub(super) fn new(plan: &Plan) -> Result<Self> {
+        let (mut deck, shape) = (Deck::new(&KINDS, &plan.only)?, plan.shape);
+        // If the ring of two nodes breaks, either both go on or neither does.
+        if shape.running() == 2 {
+            deck.all
+                .retain(|kind| kind.spares_ring() && *kind != Kind::HangAndRestart);
+            ensure!(!deck.all.is_empty(), "{shape} take none of these faults");
+        }
         Ok(Self {
             random: Rng::new(plan.seed),
-            deck: Deck::new(&KINDS, &plan.only)?,
-            nodes: plan.nodes,
+            deck,
+            shape,
             token: plan.token,
+            has_peers: plan.peer.is_some(),
         })
     }
 
     /// One fault, or two of different nodes.
     pub(super) fn round(&mut self) -> Vec<Fault> {
-        let mut free = shuffled(self.nodes, &mut self.random);
+        let mut free = shuffled(self.shape.running(), &mut self.random);
         let kind = self.deck.draw(&mut self.random);
-        let mut faults = vec![self.fault(kind, &mut free)];
+        let mut faults = vec![self.fault(kind, None, &mut free)];
         if self.random.chance(PAIRS) && free.len() > 1 {
             match self.deck.draw(&mut self.random) {
-                kind if kind.hits_all() => self.deck.left.push(kind),
-                kind => faults.push(self.fault(kind, &mut free)),
+                second if second.hits_all() => self.deck.left.push(second),
+                second => faults.push(self.fault(second, Some(kind), &mut free)),
             }
-        }
-        // A synchronization waits for a suspended pmxcfs until systemd ends it, and the lab has none.
-        if let [first, second] = &mut *faults
-            && [first.kind, second.kind].contains(&Kind::PausePmxcfs)
-        {
-            second.outlasts_failover = false;
         }
         faults
     }
 
-    /// A fault of some of the `free` nodes.
-    fn fault(&mut self, kind: Kind, free: &mut Vec<usize>) -> Fault {
+    /// A fault of some of the `free` nodes, maybe while an `earlier` one lasts.
+    fn fault(&mut self, kind: Kind, earlier: Option<Kind>, free: &mut Vec<usize>) -> Fault {
+        let (running, majority) = (self.shape.running(), self.shape.majority());
         let count = match kind {
-            _ if kind.hits_all() => self.nodes,
-            Kind::OneWay => 2,
-            _ => 1 + self.random.index((self.nodes - 1) / 2),
+            _ if kind.hits_all() => running,
+            Kind::OneWay | Kind::HangAndRestart => 2,
+            _ => 1 + self.random.index((running - majority).max(1)),
         };
         let nodes = free.split_off(free.len().saturating_sub(count));
-        // Otherwise the others may be unable to go on.
-        let is_clear = free.len() > self.nodes / 2 && !matches!(kind, Kind::OneWay | Kind::Lossy);
+        let kinds = || earlier.into_iter().chain([kind]);
+        // Whether the others have to go on. Next to another implementation, a synchronization waits for a
+        // suspended pmxcfs until systemd ends it, and the lab has none.
+        let is_majority = free.len() >= majority && !matches!(kind, Kind::OneWay | Kind::Lossy);
+        let is_clear = match self.has_peers {
+            true if earlier.is_none() => is_majority && kind != Kind::HangAndRestart,
+            true => is_majority && !kinds().any(Kind::suspends),
+            false => is_majority || kinds().all(Kind::is_of_daemon),
+        };
         let outlasts_failover = is_clear && self.random.chance(500);
         // The failover takes 2.2 token timeouts.
         let longest = if outlasts_failover || kind.stops_all() {
@@ -200,10 +258,15 @@ impl Sequence {
             300
         };
         let percent = u32::try_from(self.random.below(longest)).unwrap_or_default();
+        let is_long = match kind {
+            Kind::Stutter(_) | Kind::RestartLoop => true,
+            Kind::StopPmxcfs | Kind::KillPmxcfs => false,
+            _ => kind.spares_ring() && self.random.chance(500),
+        };
         Fault {
             kind,
             nodes,
-            lasts: self.token * percent / 100,
+            lasts: self.token * percent / 100 + LONG * u32::from(is_long),
             outlasts_failover,
         }
     }

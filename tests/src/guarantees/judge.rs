@@ -5,19 +5,18 @@
 //!
 //! | case | treated as |
 //! |---|---|
-//! | read on a node that is away: from a fault, its exclusion from the ring or a refusal for lack of quorum until its next acknowledged change | may have happened at any earlier time |
+//! | read on a node that is away: from a fault, its exclusion from the ring or a refusal for lack of quorum until its next acknowledged change | may have happened at any earlier time, unless the node is only slow and shows write bits |
 //! | error or missing name on a node whose daemon is down | says nothing |
 //! | change without `fsync` in the 5 s before all nodes lose power | may be undone by that; unless it is a lock or the object is changed again, it may come back with a late node |
 //! | read of a file that a process on the same node has open for writing | says nothing: it may see those writes |
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use libc::{EACCES, ECONNABORTED, ENOENT, ENOTCONN};
 
-use super::call::{Answer, Call, Object};
+use super::call::{Answer, Call, Object, Span};
 use super::model::{Event, Step, is_linearizable};
 use super::shrink::shrink;
 
@@ -28,9 +27,6 @@ const LIMIT: Duration = Duration::from_secs(300);
 /// Time for its first attempt.
 const FIRST_LIMIT: Duration = Duration::from_millis(200);
 
-/// Times of the machine's clock.
-pub(super) type Span = RangeInclusive<Duration>;
-
 /// What happened in a round.
 #[derive(Debug, Default)]
 pub(super) struct History {
@@ -38,6 +34,8 @@ pub(super) struct History {
     pub(super) calls: Vec<Call>,
     /// When faults may have kept a node from following the others.
     pub(super) away: Vec<(usize, Span)>,
+    /// The nodes whose only fault is that their pmxcfs or its disk is slow or hangs.
+    pub(super) slow: Vec<usize>,
     pub(super) down: Vec<Down>,
     /// When all nodes lost power.
     pub(super) power_cut: Option<Span>,
@@ -195,9 +193,11 @@ impl History {
         let mut events = Vec::new();
         for call in calls.iter().copied() {
             let (mut from, mut to) = (call.begun, call.ended);
-            let is_away = away.iter().any(|(node, span)| {
-                *node == call.node && call.overlaps(*span.start(), *span.end())
-            });
+            let claims_current = call.is_writable && self.slow.contains(&call.node);
+            let is_away = !claims_current
+                && away.iter().any(|(node, span)| {
+                    *node == call.node && call.overlaps(*span.start(), *span.end())
+                });
             if self.says_nothing(call, is_away) || is_beside_writer(call, &calls) {
                 continue;
             }
@@ -231,7 +231,7 @@ impl History {
     }
 
     fn says_nothing(&self, call: &Call, is_away: bool) -> bool {
-        let down = self.down.iter().find(|down| {
+        let down = self.down.iter().rfind(|down| {
             down.node == call.node && call.overlaps(*down.span.start(), *down.span.end())
         });
         match (&call.answer, call.request.is_change()) {

@@ -1,7 +1,8 @@
 //! Checks the guarantees of a cluster from outside, on real mounts, with any daemons.
 //!
 //! A run consists of rounds. In each, clients on all nodes work on the same few objects while
-//! faults begin and end. Their calls and answers are recorded, and must be linearizable.
+//! faults begin and end. Their calls and answers are recorded, and must be linearizable. Healthy
+//! nodes must answer in time.
 //!
 //! | module | owns |
 //! |---|---|
@@ -13,6 +14,7 @@
 //! | `client`, `mount` | which calls are made, and how |
 //! | `call` | their record |
 //! | `judge` | what is excused, and the verdict |
+//! | `waits`, `stalls` | the verdict on time, and the time that does not count |
 //! | `model`, `unseen`, `shrink` | what an object does; the orders that need no trial; the calls that prove a violation |
 
 mod call;
@@ -27,15 +29,18 @@ mod plan;
 mod report;
 mod round;
 mod shrink;
+mod stalls;
 mod unseen;
+mod waits;
 
 use std::fs;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use nix::errno::Errno;
 
+use crate::lab::shape::Shape;
 use crate::lab::{Host, in_time};
 use crate::sim::rng::Rng;
 use call::{Answer, Call};
@@ -44,6 +49,7 @@ use faults::{Deck, Sequence};
 use nodes::Nodes;
 pub use plan::Plan;
 pub use report::Report;
+pub use waits::Wait;
 
 /// Maximum time of a round. Usually, something else times out before.
 const ROUND: Duration = Duration::from_secs(240);
@@ -66,8 +72,9 @@ pub fn run(plan: &Plan, left: &AtomicI64, log: impl Fn(&str)) -> Result<Report> 
         let title = title.collect::<Vec<_>>().join(", then ");
         let round =
             |nodes: &mut _, journal: &mut _| round::run(plan, nodes, number, &faults, journal);
-        if let Some(history) = run.round(&names, &title, round)? {
-            run.judge(&history)?;
+        if let Some(outcome) = run.round(&names, &title, round)? {
+            run.judge(&outcome.history)?;
+            run.judge_waits(&names, &outcome)?;
         }
         run.round += 1;
     }
@@ -79,11 +86,19 @@ pub fn run(plan: &Plan, left: &AtomicI64, log: impl Fn(&str)) -> Result<Report> 
 /// # Errors
 /// If the plan is invalid, or the cluster does not start.
 pub fn run_offline(plan: &Plan, left: &AtomicI64, log: impl Fn(&str)) -> Result<Report> {
+    let has_majority_left = matches!(plan.shape, Shape::Whole(3..));
+    ensure!(
+        has_majority_left,
+        "offline changes need three or more nodes that all run"
+    );
     let kinds = offline::KINDS.map(|(kind, name)| ((kind, name), name));
     let (mut deck, mut random) = (Deck::new(&kinds, &plan.only)?, Rng::new(plan.seed));
     let mut run = Run::start(plan, &log)?;
     while run.takes(1, left)? {
-        let ((kind, name), away) = (deck.draw(&mut random), 1 + random.index(plan.nodes));
+        let ((kind, name), away) = (
+            deck.draw(&mut random),
+            1 + random.index(plan.shape.running()),
+        );
         let draws = (run.round, random.below(u64::MAX));
         let round =
             |nodes: &mut _, journal: &mut _| offline::run(nodes, (kind, away), draws, journal);
@@ -167,8 +182,8 @@ impl<'a> Run<'a> {
     }
 
     fn name(&self) -> String {
-        let Plan { seed, nodes, .. } = self.plan;
-        format!("seed {seed}, {nodes} nodes, round {}", self.round)
+        let Plan { seed, shape, .. } = self.plan;
+        format!("seed {seed}, {shape}, round {}", self.round)
     }
 
     fn judge(&mut self, history: &judge::History) -> Result<()> {
@@ -185,6 +200,28 @@ impl<'a> Run<'a> {
         for violation in history.judge() {
             let kind = format!("{}: {:?}", violation.kind, violation.object);
             self.fail(&kind, || violation.proof(history.nodes), &history.calls)?;
+        }
+        Ok(())
+    }
+
+    fn judge_waits(&mut self, faults: &[&'static str], outcome: &round::Outcome) -> Result<()> {
+        let (expected, calls) = (&outcome.expected, &outcome.history.calls);
+        let fault = match faults {
+            [one] => one,
+            _ => "two faults",
+        };
+        if let Some(wait) = expected.longest(calls) {
+            self.report.add_wait(fault, wait);
+        }
+        // Another implementation promises no time, and a synchronization has to wait for it.
+        if self.nodes.peers.is_empty() {
+            for (holdup, proof) in expected.judge(calls) {
+                self.fail(
+                    &format!("{holdup}: {}", faults.join(" and ")),
+                    || proof,
+                    calls,
+                )?;
+            }
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use super::mount::DIRECTORY;
 use super::plan::Plan;
 use crate::lab::cluster::{Cluster, SYNC_DEADLINE};
 use crate::lab::conflicts;
-use crate::lab::corosync::{Corosync, Settings, await_quorate, program_of};
+use crate::lab::corosync::{await_quorate, program_of};
 use crate::lab::daemon::{MOUNT_POINT, Pmxcfs, STOP_DEADLINE, binary};
 use crate::lab::pve2::Service;
 use crate::lab::{Disk, Lab, Program};
@@ -21,6 +21,8 @@ const RING_DIR: &str = "/var/lib/corosync";
 
 /// A running cluster.
 pub(super) struct Nodes {
+    /// The programs of a QDevice.
+    _qdevice: Vec<Program>,
     pub(super) cluster: Cluster,
     pub(super) disks: Vec<Disk>,
     /// The nodes with another implementation.
@@ -31,8 +33,8 @@ pub(super) struct Nodes {
 
 impl Nodes {
     pub(super) fn start(plan: &Plan) -> Result<Self> {
-        let lab = Lab::new(plan.nodes)?;
-        let mut settings = Settings::new(plan.nodes);
+        let lab = Lab::new(plan.shape.running())?;
+        let mut settings = plan.shape.settings();
         settings.token = plan.token;
         let (mut disks, mut binaries, mut peers) = (Vec::new(), Vec::new(), Vec::new());
         for host in lab.hosts() {
@@ -48,9 +50,9 @@ impl Nodes {
                 _ => binary()?,
             });
         }
-        let corosync = Corosync::start_cluster(&lab, &settings)?;
-        let cluster = Cluster::over(lab, corosync, &binaries)?;
+        let (cluster, qdevice) = plan.shape.start(lab, &settings, &binaries)?;
         Ok(Self {
+            _qdevice: qdevice,
             cluster,
             disks,
             peers,

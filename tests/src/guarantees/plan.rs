@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::lab::shape::Shape;
+
 /// Parameters of one cluster.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Number of nodes, at least three.
-    pub nodes: usize,
+    /// Its nodes and votes.
+    pub shape: Shape,
     /// Another implementation of pmxcfs, and the nodes that run it.
     pub peer: Option<(PathBuf, Vec<usize>)>,
     /// Token timeout of the ring.

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::waits::Wait;
+
 /// What clusters have gone through, and what was wrong.
 #[derive(Debug, Default)]
 pub struct Report {
@@ -10,6 +12,8 @@ pub struct Report {
     pub faults: BTreeMap<&'static str, u64>,
     /// Calls by outcome.
     pub calls: BTreeMap<String, u64>,
+    /// The longest system call on a healthy node, by the name of the fault.
+    pub waits: BTreeMap<&'static str, Wait>,
     /// For each kind of violation, the number of rounds with it.
     pub violations: BTreeMap<String, u64>,
     /// The first violation of each kind in each cluster, with its proof.
@@ -28,6 +32,14 @@ impl Report {
         add(&mut self.calls, other.calls);
         add(&mut self.violations, other.violations);
         self.failures.extend(other.failures);
+        for (fault, wait) in other.waits {
+            self.add_wait(fault, wait);
+        }
+    }
+
+    pub(super) fn add_wait(&mut self, fault: &'static str, wait: Wait) {
+        let longest = self.waits.entry(fault).or_default();
+        *longest = longest.longest(wait);
     }
 }
 
@@ -35,6 +47,16 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         section(f, "faults", &self.faults)?;
         section(f, "calls", &self.calls)?;
+        if !self.waits.is_empty() {
+            writeln!(
+                f,
+                "longest call on a healthy node, s; without stalls of ring and machine"
+            )?;
+        }
+        for (fault, wait) in &self.waits {
+            let [whole, net] = [wait.whole, wait.net].map(|it| it.as_secs_f64());
+            writeln!(f, "{whole:>12.2} {net:>6.2} {fault}")?;
+        }
         section(f, "violations", &self.violations)
     }
 }

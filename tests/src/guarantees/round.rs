@@ -5,25 +5,38 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::call::{Call, Object, Request, Source};
+use super::call::{Answer, Call, Object, Request, Source};
 use super::client::Orders;
 use super::faults::{Fault, Kind};
 use super::judge::{Down, History, SYNCED_AFTER};
 use super::mount::{DIRECTORY, Mount};
 use super::nodes::Nodes;
 use super::plan::Plan;
+use super::stalls;
+use super::waits::{BOUND, Expected};
 use crate::files;
 use crate::lab::cluster::SYNC_DEADLINE;
 use crate::lab::compare::equal_trees;
-use crate::lab::{Frozen, Program};
+use crate::lab::{Frozen, Program, Stutter};
+use crate::sim::rng::Rng;
+use crate::threads::in_background;
 use crate::wait::{eventually_ok, machine_clock, rest};
 
 /// Share of lost packets on a lossy link.
 const LOSS_PERCENT: u8 = 30;
+/// The longest life of a daemon that restarts in a loop, and the longest pause before the next.
+const LIFE_MS: u64 = 700;
+
+/// What a round leaves to be judged.
+pub(super) struct Outcome {
+    pub(super) history: History,
+    pub(super) expected: Expected,
+}
 
 /// A round in progress.
 pub(super) struct Round<'a> {
     frozen: Vec<Frozen>,
+    stutters: Vec<Stutter>,
     plan: &'a Plan,
     nodes: &'a mut Nodes,
     orders: Orders,
@@ -42,9 +55,9 @@ pub(super) fn run(
     number: u32,
     faults: &[Fault],
     journal: &mut Vec<String>,
-) -> Result<History> {
+) -> Result<Outcome> {
     let dir = tempfile::tempdir_in(nodes.cluster.lab.dir())?;
-    let count = plan.nodes.try_into()?;
+    let count = plan.shape.running().try_into()?;
     let orders = Orders {
         dir: dir.path().to_owned(),
         round: number,
@@ -56,6 +69,7 @@ pub(super) fn run(
     };
     let mut round = Round {
         frozen: Vec::new(),
+        stutters: Vec::new(),
         plan,
         clients: nodes.all().iter().map(|_| None).collect(),
         nodes,
@@ -67,17 +81,24 @@ pub(super) fn run(
         },
         journal,
     };
-    round.run(faults)
+    let (outcome, stalls) = in_background([dir.path()], stalls::of_machine, || round.run(faults));
+    let mut outcome = outcome?;
+    for stalls in stalls {
+        let of_all = stalls?.into_iter().map(|span| (None, span));
+        outcome.expected.stalls.extend(of_all);
+    }
+    Ok(outcome)
 }
 
 impl Round<'_> {
-    fn run(&mut self, faults: &[Fault]) -> Result<History> {
+    fn run(&mut self, faults: &[Fault]) -> Result<Outcome> {
         eventually_ok(SYNC_DEADLINE, "new objects", || self.prepare())?;
         self.await_equal()?;
         let all = self.nodes.all();
         self.start(&all)?;
         let logged = self.nodes.messaging_logs();
         rest(self.plan.beat);
+        let mut last_begun = Duration::ZERO;
         for fault in faults {
             if fault.kind == Kind::PowerCutIdle {
                 rest(3 * self.plan.beat);
@@ -87,6 +108,7 @@ impl Round<'_> {
             self.orders
                 .clone()
                 .in_rush(|| self.begin(fault, faults.len() == 1))?;
+            last_begun = machine_clock();
             self.last(fault)?;
         }
         let begun = self.history.away.first().map(|(_, span)| *span.start());
@@ -96,18 +118,51 @@ impl Round<'_> {
         self.note("all nodes are in sync");
         // While some links are up and others are not, the ring may go on without any of its nodes. That
         // also happens after a fault, since a link that has failed often returns later.
-        if let Some(begun) = begun {
-            for id in self.nodes.excluded_since(&logged) {
-                self.note(&format!("n{id} was excluded from the ring"));
-                self.history.away.push((id, begun..=self.history.healed));
-            }
+        let excluded = self.nodes.excluded_since(&logged);
+        for id in &excluded {
+            self.note(&format!("n{id} was excluded from the ring"));
+            let away = begun.map(|begun| (*id, begun..=self.history.healed));
+            self.history.away.extend(away);
+        }
+        if self.nodes.peers.is_empty() {
+            let slow = faults.iter().flat_map(Fault::slow).copied();
+            self.history.slow = slow.filter(|id| !excluded.contains(id)).collect();
         }
         rest(self.plan.beat);
         self.stop_clients()?;
         self.await_equal()?;
         self.history.quiet = machine_clock();
         self.collect()?;
-        Ok(std::mem::take(&mut self.history))
+        Ok(Outcome {
+            expected: self.expected(faults, &excluded, last_begun)?,
+            history: std::mem::take(&mut self.history),
+        })
+    }
+
+    /// What the healthy nodes owe their clients, given when the last fault had begun.
+    fn expected(&self, faults: &[Fault], excluded: &[usize], begun: Duration) -> Result<Expected> {
+        let of_ring = faults.iter().filter(|fault| !fault.kind.spares_ring());
+        let mut out: Vec<_> = of_ring.flat_map(|it| &it.nodes).collect();
+        out.extend(excluded);
+        let mut healthy = self.nodes.all();
+        healthy.retain(|id| !out.contains(&id));
+        let majority = self.plan.shape.majority();
+        let has_quorum = healthy.len() >= majority;
+        healthy.retain(|id| has_quorum && !self.hit.contains(id));
+        let mut stalls = Vec::new();
+        for id in &healthy {
+            let of_node = self.orders.stalls(*id)?.into_iter();
+            stalls.extend(of_node.map(|span| (Some(*id), span)));
+        }
+        // A node that stutters is waited for if it is needed for a majority. One that is silent is not.
+        let is_silent = |fault: &Fault| fault.kind == Kind::PausePmxcfs;
+        let needs_none = healthy.len() >= majority || faults.iter().all(is_silent);
+        Ok(Expected {
+            is_ring_whole: out.is_empty(),
+            settled: (out.is_empty() && needs_none).then(|| begun + BOUND..=self.history.healed),
+            healthy,
+            stalls,
+        })
     }
 
     fn note(&mut self, what: &str) {
@@ -163,10 +218,10 @@ impl Round<'_> {
     fn begin(&mut self, fault: &Fault, is_alone: bool) -> Result<()> {
         self.note(&format!("begins: {fault}"));
         let (ids, begun) = (&fault.nodes, machine_clock());
-        self.hit.extend(ids);
+        self.hit.extend(&fault.nodes);
         // A full disk excuses nothing, unless the others have failed as well.
         if fault.kind != Kind::FullDisk || !is_alone {
-            let away = ids.iter().map(|id| (*id, begun..=Duration::MAX));
+            let away = fault.nodes.iter().map(|id| (*id, begun..=Duration::MAX));
             self.history.away.extend(away);
         }
         let mut others = self.nodes.all();
@@ -186,8 +241,19 @@ impl Round<'_> {
                     self.history.power_cut = Some(begun..=machine_clock());
                 }
             }
+            Kind::HangAndRestart => {
+                self.begin_on(Kind::PausePmxcfs, ids[0])?;
+                self.begin_on(Kind::KillPmxcfs, ids[1])?;
+            }
             kind => ids.iter().try_for_each(|id| self.begin_on(kind, *id))?,
         }
+        self.note_down(ids, begun);
+        self.note("has begun");
+        Ok(())
+    }
+
+    /// Records which of these nodes have lost their pmxcfs since `begun`.
+    fn note_down(&mut self, ids: &[usize], begun: Duration) {
         for id in ids {
             if self.nodes.cluster.pmxcfs(*id).is_err() {
                 self.history.down.push(Down {
@@ -197,8 +263,6 @@ impl Round<'_> {
                 });
             }
         }
-        self.note("has begun");
-        Ok(())
     }
 
     fn begin_on(&mut self, kind: Kind, id: usize) -> Result<()> {
@@ -209,7 +273,11 @@ impl Round<'_> {
         match kind {
             Kind::Lossy => cluster.lab.lose_around(id, LOSS_PERCENT)?,
             Kind::StopPmxcfs => self.nodes.stop_pmxcfs(id)?,
-            Kind::KillPmxcfs => self.nodes.kill_pmxcfs(id)?,
+            Kind::Stutter(runs) => {
+                let runs = Duration::from_millis(runs);
+                self.stutters.push(cluster.pmxcfs(id)?.stutter(runs));
+            }
+            Kind::KillPmxcfs | Kind::RestartLoop => self.nodes.kill_pmxcfs(id)?,
             Kind::KillMessaging => drop(cluster.corosync[id - 1].take()),
             Kind::FullDisk => disk.fill(cluster.lab.host(id))?,
             Kind::FrozenDisk => self.frozen.push(disk.freeze(cluster.lab.host(id))?),
@@ -222,7 +290,7 @@ impl Round<'_> {
     fn paused(&self, kind: Kind, id: usize) -> Result<Vec<&Program>> {
         let cluster = &self.nodes.cluster;
         Ok(match kind {
-            Kind::PausePmxcfs => vec![cluster.pmxcfs(id)?],
+            Kind::PausePmxcfs | Kind::HangAndRestart => vec![cluster.pmxcfs(id)?],
             Kind::PauseMessaging => vec![cluster.corosync(id)?],
             Kind::PauseBoth => vec![cluster.pmxcfs(id)?, cluster.corosync(id)?],
             _ => Vec::new(),
@@ -231,9 +299,16 @@ impl Round<'_> {
 
     /// Lets a fault take its course.
     fn last(&mut self, fault: &Fault) -> Result<()> {
-        rest(fault.lasts);
+        match fault.kind {
+            Kind::RestartLoop => self.restart_in_loop(fault)?,
+            Kind::HangAndRestart => {
+                self.start(&fault.nodes[1..])?;
+                rest(fault.lasts);
+            }
+            _ => rest(fault.lasts),
+        }
         if fault.kind.stops_all() {
-            let majority = &fault.nodes[..=self.plan.nodes / 2];
+            let majority = &fault.nodes[..self.plan.shape.majority()];
             self.start(majority)?;
             self.note(&format!("{majority:?} are running"));
             self.await_progress(majority[0])?;
@@ -242,6 +317,29 @@ impl Round<'_> {
             if let Some(id) = self.nodes.all().into_iter().find(is_spared) {
                 self.await_progress(id)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Starts and kills pmxcfs until the fault has lasted; many die while they synchronize.
+    fn restart_in_loop(&mut self, fault: &Fault) -> Result<()> {
+        let (end, mut random) = (machine_clock() + fault.lasts, Rng::new(self.orders.seed));
+        let mut pause = || {
+            rest(Duration::from_millis(
+                random.below(LIFE_MS) >> random.below(5),
+            ))
+        };
+        while machine_clock() < end {
+            self.start(&fault.nodes)?;
+            pause();
+            let begun = machine_clock();
+            for id in &fault.nodes {
+                self.history.away.push((*id, begun..=Duration::MAX));
+                self.nodes.kill_pmxcfs(*id)?;
+            }
+            self.note_down(&fault.nodes, begun);
+            self.note("killed again");
+            pause();
         }
         Ok(())
     }
@@ -263,6 +361,7 @@ impl Round<'_> {
         self.history.healed = machine_clock();
         self.nodes.cluster.lab.heal()?;
         self.frozen.clear();
+        self.stutters.clear();
         for (kind, ids) in faults.iter().map(|fault| (fault.kind, &fault.nodes)) {
             for id in ids {
                 self.paused(kind, *id)?
@@ -295,16 +394,10 @@ impl Round<'_> {
                     Object::Lock | Object::Exclusive => Request::Stat(1),
                     _ => Request::Read(Source::Mount),
                 };
-                let begun = machine_clock();
-                let answer = mount.call(object, request, false);
-                history.calls.push(Call {
-                    node,
-                    object,
-                    request,
-                    answer,
-                    begun,
-                    ended: machine_clock(),
-                });
+                let time = machine_clock()..=Duration::MAX;
+                let mut call = Call::new(node, object, request, Answer::Unknown(0), time);
+                mount.make(&mut call, false);
+                history.calls.push(call);
             }
         }
         history.calls.sort_by_key(|call| call.begun);

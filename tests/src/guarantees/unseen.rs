@@ -108,14 +108,8 @@ mod tests {
 
     fn event(request: Request, answer: Answer, [from, length]: [u64; 2], volatile: bool) -> Event {
         let is_open = matches!(answer, Answer::Unknown(_));
-        let call = Call {
-            node: 1,
-            object: Object::Replaced,
-            request,
-            answer,
-            begun: Duration::from_millis(from),
-            ended: Duration::from_millis(from + length),
-        };
+        let time = Duration::from_millis(from)..=Duration::from_millis(from + length);
+        let call = Call::new(1, Object::Replaced, request, answer, time);
         Event {
             from: call.begun,
             to: if is_open { Duration::MAX } else { call.ended },

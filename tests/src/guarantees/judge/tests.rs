@@ -11,13 +11,9 @@ fn at(seconds: u64) -> Duration {
 
 /// Calls of half a second, each with its second and node. The cluster is whole at second 100.
 fn history(object: Object, calls: &[(u64, usize, Request, Answer)]) -> History {
-    let call = |(second, node, request, answer): &(u64, usize, Request, Answer)| Call {
-        node: *node,
-        object,
-        request: *request,
-        answer: answer.clone(),
-        begun: at(*second),
-        ended: at(*second) + Duration::from_millis(500),
+    let call = |(second, node, request, answer): &(u64, usize, Request, Answer)| {
+        let time = at(*second)..=at(*second) + Duration::from_millis(500);
+        Call::new(*node, object, *request, answer.clone(), time)
     };
     History {
         nodes: 3,
@@ -64,6 +60,25 @@ fn reads_may_be_old_only_while_away() {
     assert_eq!(verdict(15, 1), []);
     assert_eq!(verdict(21, 2), [Kind::Old]);
     assert_eq!(verdict(7, 3), [Kind::Invented]);
+}
+
+#[test]
+fn slow_node_shows_no_old_file_with_write_bits() {
+    let verdict = |slow: &[usize], is_writable| {
+        let calls = [
+            (1, 1, Write(1), Done),
+            (7, 1, Write(2), Done),
+            (9, 3, READ, Value(vec![1])),
+        ];
+        let mut history = history(Object::Replaced, &calls);
+        history.away.push((3, at(6)..=at(10)));
+        history.slow = slow.into();
+        history.calls[2].is_writable = is_writable;
+        kinds(&history)
+    };
+    assert_eq!(verdict(&[3], true), [Kind::Old]);
+    assert_eq!(verdict(&[3], false), []);
+    assert_eq!(verdict(&[], true), []);
 }
 
 #[test]

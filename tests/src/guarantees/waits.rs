@@ -1,0 +1,172 @@
+//! Judges how long system calls take on healthy nodes with quorum.
+//!
+//! The time in which the ring or the machine stalled does not count.
+
+use std::fmt;
+use std::time::Duration;
+
+use libc::{EACCES, EBUSY};
+
+use super::call::{Answer, Call, Span};
+
+/// No call waits longer for the daemons or disks of other nodes.
+pub(super) const BOUND: Duration = Duration::from_secs(5);
+/// A call that takes longer has waited for a sick node: it is hundreds of times the usual.
+const DELAYED: Duration = Duration::from_secs(1);
+
+/// What a round expects.
+#[derive(Debug, Default)]
+pub(super) struct Expected {
+    /// The nodes without a fault, in a ring that has kept its quorum.
+    pub(super) healthy: Vec<usize>,
+    /// Whether the ring was left alone, so that they have no reason to refuse a change.
+    pub(super) is_ring_whole: bool,
+    /// When they have had time to leave the sick nodes behind, and need none of them.
+    pub(super) settled: Option<Span>,
+    /// When the ring of a node stalled, or the whole machine.
+    pub(super) stalls: Vec<(Option<usize>, Span)>,
+}
+
+/// Ways to hold up a healthy node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Holdup {
+    TooLong,
+    Again,
+    Refused,
+}
+
+impl fmt::Display for Holdup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::TooLong => "healthy node waits more than 5 s",
+            Self::Again => "healthy node is delayed again",
+            Self::Refused => "healthy node refuses a change",
+        })
+    }
+}
+
+/// The time of a system call.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Wait {
+    /// Without the time in which the ring or the machine stalled.
+    pub net: Duration,
+    /// With it.
+    pub whole: Duration,
+}
+
+impl Wait {
+    /// The higher of both times.
+    pub(super) fn longest(self, other: Self) -> Self {
+        Self {
+            net: self.net.max(other.net),
+            whole: self.whole.max(other.whole),
+        }
+    }
+}
+
+impl Expected {
+    /// The longest wait on a healthy node, if there is one.
+    pub(super) fn longest(&self, calls: &[Call]) -> Option<Wait> {
+        let waits = self.judged(calls).map(|it| self.wait(it.node, &it.longest));
+        waits.reduce(Wait::longest)
+    }
+
+    /// The violations, each with the first calls that show it.
+    pub(super) fn judge(&self, calls: &[Call]) -> Vec<(Holdup, String)> {
+        let line = |call: &Call| {
+            let Wait { net, whole } = self.wait(call.node, &call.longest);
+            format!("  {call} (a system call took {whole:.2?}, {net:.2?} without stalls)\n")
+        };
+        let found = [Holdup::TooLong, Holdup::Again, Holdup::Refused].map(|holdup| {
+            let such = self.judged(calls).filter(|call| self.shows(call, holdup));
+            (holdup, such.take(5).map(line).collect::<String>())
+        });
+        found.into_iter().filter(|it| !it.1.is_empty()).collect()
+    }
+
+    fn judged<'a>(&self, calls: &'a [Call]) -> impl Iterator<Item = &'a Call> {
+        calls.iter().filter(|it| self.healthy.contains(&it.node))
+    }
+
+    fn shows(&self, call: &Call, holdup: Holdup) -> bool {
+        match holdup {
+            Holdup::TooLong => self.wait(call.node, &call.longest).net > BOUND,
+            Holdup::Again => self.settled.as_ref().is_some_and(|settled| {
+                self.wait(call.node, &common(&call.longest, settled)).net > DELAYED
+            }),
+            Holdup::Refused => {
+                let is_refused = matches!(
+                    call.answer,
+                    Answer::Failed(EACCES | EBUSY) | Answer::Unknown(EBUSY)
+                );
+                self.is_ring_whole && is_refused
+            }
+        }
+    }
+
+    fn wait(&self, node: usize, span: &Span) -> Wait {
+        let stalls = self.stalls.iter();
+        let own = stalls.filter(|(of, _)| of.is_none_or(|it| it == node));
+        let mut own: Vec<_> = own.map(|(_, stall)| common(stall, span)).collect();
+        own.retain(|stall| !stall.is_empty());
+        own.sort_by_key(|stall| *stall.start());
+        let (mut net, mut from) = (Duration::ZERO, *span.start());
+        for stall in own {
+            net += stall.start().saturating_sub(from);
+            from = from.max(*stall.end());
+        }
+        Wait {
+            net: net + span.end().saturating_sub(from),
+            whole: span.end().saturating_sub(*span.start()),
+        }
+    }
+}
+
+fn common(a: &Span, b: &Span) -> Span {
+    *a.start().max(b.start())..=*a.end().min(b.end())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::call::{Object, Request};
+    use super::*;
+
+    fn span(from: u64, to: u64) -> Span {
+        Duration::from_secs(from)..=Duration::from_secs(to)
+    }
+
+    fn verdict(node: usize, time: Span, answer: Answer) -> Vec<Holdup> {
+        let expected = Expected {
+            healthy: vec![1, 2],
+            is_ring_whole: true,
+            settled: Some(span(45, 60)),
+            stalls: vec![(None, span(24, 27)), (Some(1), span(21, 26))],
+        };
+        let call = Call::new(node, Object::Lock, Request::Create(1), answer, time);
+        expected.judge(&[call]).iter().map(|it| it.0).collect()
+    }
+
+    #[test]
+    fn only_healthy_nodes_are_bound() {
+        assert_eq!(verdict(1, span(1, 6), Answer::Done), []);
+        assert_eq!(verdict(1, span(1, 7), Answer::Done), [Holdup::TooLong]);
+        assert_eq!(verdict(3, span(1, 7), Answer::Done), []);
+        let refused = |node| verdict(node, span(1, 1), Answer::Failed(EACCES));
+        assert_eq!(refused(1), [Holdup::Refused]);
+        assert_eq!(refused(3), []);
+    }
+
+    #[test]
+    fn stalls_count_once_and_for_their_node() {
+        assert_eq!(verdict(1, span(20, 31), Answer::Done), []);
+        assert_eq!(verdict(1, span(20, 32), Answer::Done), [Holdup::TooLong]);
+        assert_eq!(verdict(2, span(20, 31), Answer::Done), [Holdup::TooLong]);
+    }
+
+    #[test]
+    fn sick_node_delays_only_at_first() {
+        assert_eq!(verdict(1, span(42, 46), Answer::Done), []);
+        assert_eq!(verdict(1, span(50, 52), Answer::Done), [Holdup::Again]);
+        assert_eq!(verdict(1, span(60, 62), Answer::Done), []);
+    }
+}
