@@ -19,5 +19,6 @@ mod operations;
 mod recipes;
 mod replacement;
 mod returning;
+mod sick;
 mod support;
 mod undo;
