@@ -81,6 +81,22 @@ impl Host {
         self.links.values().any(Link::is_usable)
     }
 
+    /// Tells each link whether another one could take over.
+    pub(super) fn mark_last_link(&mut self) {
+        let usable = self.links.values().filter(|link| link.is_usable()).count();
+        for link in self.links.values_mut() {
+            link.is_last = usable == usize::from(link.is_usable());
+        }
+    }
+
+    /// Takes down a link whose time is up, and returns its number. One at a time, as the last link may
+    /// have longer.
+    pub(super) fn expire_link(&mut self, now: Instant) -> Option<u8> {
+        self.mark_last_link();
+        let mut links = self.links.iter_mut();
+        links.find_map(|(number, link)| link.handle_timeout(now).then_some(*number))
+    }
+
     /// See [`Knet::is_gone`](super::Knet::is_gone).
     pub(super) fn is_gone(&self) -> bool {
         let mut links = self.links.values();

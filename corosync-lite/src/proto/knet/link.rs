@@ -35,6 +35,8 @@ const LATE: Duration = Duration::from_millis(50);
 /// at most four times as many: with fast pings, that takes no longer than peers need for their few.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 const MAX_FLAPS: u32 = 2;
+/// A link that is lossy or coming up has this many times the timeout, if no other can take over.
+const PATIENCE: u32 = 10;
 /// Ping interval for a suspect link, and how many such pings must go unanswered.
 const DOUBT_PING_INTERVAL: Duration = Duration::from_millis(50);
 const DOUBT_PINGS: u32 = 4;
@@ -82,6 +84,8 @@ pub(super) struct Link {
     answered: Option<Instant>,
     /// Whether the link was lossy when the caller last asked.
     pub(super) was_lossy: bool,
+    /// No other link to the host is usable.
+    pub(super) is_last: bool,
     up_since: Option<Instant>,
     /// Pongs since the link last went down.
     pongs: u32,
@@ -135,6 +139,7 @@ impl Link {
             loss: Loss::default(),
             answered: None,
             was_lossy: false,
+            is_last: false,
             up_since: None,
             pongs: 0,
             flaps: 0,
@@ -290,9 +295,11 @@ impl Link {
         at - Duration::from_nanos(u64::try_from(beyond).unwrap_or(0))
     }
 
-    /// When the link goes down for lack of pongs.
+    /// When the link goes down for lack of pongs, or forgets those that it has towards coming up.
     fn down_at(&self) -> Option<Instant> {
-        let silent = self.last_pong? + self.timeout();
+        // A few lost pings in a row would cut the host off, although the ring can cope with the loss.
+        let is_patient = self.is_last && (self.loss.percent().is_some() || !self.is_up());
+        let silent = self.last_pong? + self.timeout() * if is_patient { PATIENCE } else { 1 };
         Some(self.doubted_until.map_or(silent, |at| at.min(silent)))
     }
 

@@ -380,15 +380,15 @@ impl Knet {
         self.announce_keys(now);
         let time = self.ping_time(now);
         for (node, host) in &mut self.hosts {
+            while let Some(link) = host.expire_link(now) {
+                self.events.push_back(Event::LinkDown {
+                    host: *node,
+                    link,
+                    reason: LinkDownReason::NoPong,
+                });
+            }
             for (number, link) in &mut host.links {
                 let to = Destination::new(*node, *number, link);
-                if link.handle_timeout(now) {
-                    self.events.push_back(Event::LinkDown {
-                        host: *node,
-                        link: *number,
-                        reason: LinkDownReason::NoPong,
-                    });
-                }
                 if link.ping_due(now) {
                     self.outbox.ping(&mut self.stats, to, link, now, time, true);
                 }
@@ -411,6 +411,7 @@ impl Knet {
         let mut room: Option<usize> = None;
         let mut deadline = self.announcement();
         for (node, host) in &mut self.hosts {
+            host.mark_last_link();
             let reachable = host.is_reachable();
             if reachable != host.reachable {
                 host.reachable = reachable;

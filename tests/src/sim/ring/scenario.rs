@@ -169,6 +169,14 @@ impl Scenario {
         self.filter(move |_, link, _| link != lossy || !rng.chance(loss));
     }
 
+    /// Drops datagrams from and to a node at random, with a probability in thousandths.
+    pub fn lose_around(&mut self, id: u32, loss: u64, mut rng: Rng) {
+        self.world.network.filter = Some(Filter(Box::new(move |packet: &mut Packet| {
+            let ends = [packet.from, packet.to].map(|end| place(end.ip()).0);
+            !ends.contains(&id) || !rng.chance(loss)
+        })));
+    }
+
     /// Returns all datagrams that are sent from now on, while the receiver exists.
     pub fn record(&mut self) -> mpsc::Receiver<Bytes> {
         let (sender, receiver) = mpsc::channel();
