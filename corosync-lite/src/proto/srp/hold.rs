@@ -112,6 +112,8 @@ pub(super) struct Hold {
     is_asked: bool,
     /// Whether each member asks for the token, and the message that says so.
     askers: BTreeMap<NodeId, (SeqNo, bool)>,
+    /// Sender and number of the latest message.
+    latest: Option<(NodeId, SeqNo)>,
     visits: Visits,
 }
 
@@ -122,12 +124,21 @@ impl Hold {
         if last.is_none_or(|(last, _)| last.is_before(seq)) {
             self.askers.insert(from, (seq, announced == ASKS));
         }
+        if self.latest.is_none_or(|(_, latest)| latest.is_before(seq)) {
+            self.latest = Some((from, seq));
+        }
     }
 
     /// Whether all members ask for the token when they need it.
     pub(super) fn all_ask(&self, members: usize) -> bool {
         let asking = self.askers.values().filter(|(_, asks)| *asks).count();
         self.visits.count >= VISITS_ASKING && asking == members
+    }
+
+    /// The sender of the latest message, and whether it has sent that since the token was here.
+    pub(super) fn last_sender(&self) -> Option<(NodeId, bool)> {
+        let (node, seq) = self.latest?;
+        Some((node, self.visits.seq.is_before(seq)))
     }
 
     /// The token is about to leave this node.

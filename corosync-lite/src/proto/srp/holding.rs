@@ -1,5 +1,6 @@
 //! Holds, requests and releases the token, as [`Hold`](super::hold::Hold) decides.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::config::IDLE_ROTATIONS;
@@ -7,6 +8,9 @@ use super::hold::{ASKS, Arrived, Decision, Ending, FRESH};
 use super::timer::Timer;
 use super::{Delivery, Destination, Discard, Srp, State, Timeouts};
 use crate::wire::srp::{Header, HoldCancel, NodeId, OrfToken, SeqNo};
+
+/// A ring whose token has not come by for this long is at rest.
+const AT_REST: Duration = Duration::from_millis(50);
 
 impl Srp {
     /// What this node announces in its message with this number.
@@ -75,15 +79,33 @@ impl Srp {
             // After the caller has added everything that waits.
             self.rotation.hold.want(now);
         } else if self.rotation.hold.is_here() || self.rotation.hold.is_likely {
-            // If this node holds the token itself, this wakes the others before it reaches them.
-            let cancel = HoldCancel {
-                header: Header::new(self.node, NodeId::NONE),
-                ring: self.ring,
-            };
-            self.stats.hold_cancels.sent += 1;
-            self.transmit(Destination::Others, cancel.encode());
+            for to in self.whom_to_ask(now) {
+                let cancel = HoldCancel {
+                    header: Header::new(self.node, NodeId::NONE),
+                    ring: self.ring,
+                };
+                self.stats.hold_cancels.sent += 1;
+                self.transmit(to, cancel.encode());
+            }
             self.release_hold(now);
         }
+    }
+
+    /// Where a request for the token goes. In a busy ring only to the nodes that can hold the token before
+    /// it gets here: when all members answer a message, each would otherwise ask all others.
+    fn whom_to_ask(&self, now: Instant) -> Vec<Destination> {
+        let is_busy = self.all_ask() && !self.rotation.is_silent_for(now, AT_REST);
+        let Some((sender, is_new)) = self.rotation.hold.last_sender().filter(|_| is_busy) else {
+            // This also wakes the nodes on the way of the token before it reaches them.
+            return vec![Destination::Others];
+        };
+        // The token follows a message round the ring. Release fcf0c29 may keep it for further messages.
+        if is_new && self.timeouts_of(sender) != Some(Timeouts::Unannounced) {
+            return Vec::new();
+        }
+        let holders = BTreeSet::from([sender, self.ring.rep]).into_iter();
+        let others = holders.filter(|node| *node != self.node);
+        others.map(Destination::Node).collect()
     }
 
     /// Sends what waits with the token that this node holds.
