@@ -157,7 +157,9 @@ impl Round<'_> {
         // A node that stutters is waited for if it is needed for a majority. One that is silent is not.
         let is_silent = |fault: &Fault| fault.kind == Kind::PausePmxcfs;
         let needs_none = healthy.len() >= majority || faults.iter().all(is_silent);
+        let stutters = faults.iter().any(|it| matches!(it.kind, Kind::Stutter(_)));
         Ok(Expected {
+            needs_slow_node: stutters && !needs_none,
             is_ring_whole: out.is_empty(),
             settled: (out.is_empty() && needs_none).then(|| begun + BOUND..=self.history.healed),
             healthy,

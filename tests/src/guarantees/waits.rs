@@ -21,6 +21,8 @@ pub(super) struct Expected {
     pub(super) healthy: Vec<usize>,
     /// Whether the ring was left alone, so that they have no reason to refuse a change.
     pub(super) is_ring_whole: bool,
+    /// Whether the majority needs a node that answers, but slowly. Calls queue up behind each other then.
+    pub(super) needs_slow_node: bool,
     /// When they have had time to leave the sick nodes behind, and need none of them.
     pub(super) settled: Option<Span>,
     /// When the ring of a node stalled, or the whole machine.
@@ -90,6 +92,7 @@ impl Expected {
 
     fn shows(&self, call: &Call, holdup: Holdup) -> bool {
         match holdup {
+            Holdup::TooLong if self.needs_slow_node => false,
             Holdup::TooLong => self.wait(call.node, &call.longest).net > BOUND,
             Holdup::Again => self.settled.as_ref().is_some_and(|settled| {
                 self.wait(call.node, &common(&call.longest, settled)).net > DELAYED
@@ -139,6 +142,7 @@ mod tests {
         let expected = Expected {
             healthy: vec![1, 2],
             is_ring_whole: true,
+            needs_slow_node: false,
             settled: Some(span(45, 60)),
             stalls: vec![(None, span(24, 27)), (Some(1), span(21, 26))],
         };
