@@ -15,9 +15,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use common::{run, skip};
-use corosync_client::client::cpg;
 use nix::mount::{MsFlags, mount};
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::poll::{PollTimeout, poll};
 use nix::sys::eventfd::EventFd;
 use pmxcfs::group::corosync::{CorosyncGroup, missed_reload, reload_config};
 use pmxcfs::group::{Group, GroupEvent, GroupName, McastError, MemberId, retry};
@@ -304,17 +303,19 @@ impl Host {
 
     /// Sends messages, and waits until Corosync has delivered them, but takes none.
     fn has_messages_waiting(&mut self) {
-        let (mut other, mut events) = cpg::join(b"other", Duration::from_secs(10)).unwrap();
+        // A message on another connection would be no proof: Corosync may read it first.
+        let before = dispatched();
         let sender = self.group.sender();
         for number in 0..WAITING {
             insist(&sender, &number.to_le_bytes(), pause);
         }
-        // All groups share one order.
-        other.mcast(b"after them").unwrap();
-        while !matches!(events.take().unwrap(), Some(cpg::Event::Deliver { .. })) {
-            let mut readable = [PollFd::new(events.as_fd(), PollFlags::POLLIN)];
-            poll(&mut readable, PollTimeout::from(1000u16)).unwrap();
+        for _ in 0..300 {
+            if dispatched() >= before + WAITING {
+                return;
+            }
+            pause(Duration::from_millis(100));
         }
+        panic!("Corosync has not delivered all messages");
     }
 
     fn sees_a_changed_node_list(&mut self) {
@@ -390,6 +391,14 @@ impl Drop for Corosync {
         drop(self.0.kill());
         drop(self.0.wait());
     }
+}
+
+/// How many events Corosync has passed to the members of process groups.
+fn dispatched() -> u32 {
+    let stats = run(Command::new("corosync-cmapctl").args(["-m", "stats", "stats.ipcs.service2."]));
+    let counts = stats.lines().filter(|line| line.contains(".dispatched "));
+    let count = |line: &str| line.rsplit(' ').next().unwrap().parse::<u32>().unwrap();
+    counts.map(count).sum()
 }
 
 fn pause(time: Duration) {
