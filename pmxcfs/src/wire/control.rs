@@ -1,4 +1,4 @@
-//! Notes about read leases and membership. They belong to no session, and version 0.1 ignores them.
+//! Notes about read leases and membership. They belong to no session, and version 0.1.0 ignores them.
 
 use bytes::{BufMut, BytesMut};
 

@@ -108,7 +108,7 @@ pub(crate) enum Note {
         progress: Progress,
     },
     /// No caller waits for that member any more, until it has seen this version. Takes the place of a
-    /// revocation if the sender or that member runs version 0.1.
+    /// revocation if the sender or that member runs version 0.1.0.
     Skip {
         session: u64,
         member: MemberId,

@@ -83,18 +83,13 @@ pub fn compare(peer: &str, theirs: &Version, own: &str) -> Fit {
     }
 }
 
-/// The part of a version that changes with incompatible releases: its first number.
-fn breaking(version: &str) -> Option<u64> {
-    version.split_once('.')?.0.parse().ok()
-}
-
-/// This node's version as it is reported to a client of the API. `pvecm` 0.1.0 refuses to join a
-/// member whose version does not begin with 0.1, although they work together.
-pub(crate) fn for_client(user_agent: &[u8]) -> String {
-    match user_agent {
-        b"pvecm/0.1.0" => format!("0.1-compatible {OWN}"),
-        _ => OWN.to_owned(),
-    }
+/// The part of a version that changes with incompatible releases: the first number that is not 0,
+/// with those before it.
+fn breaking(version: &str) -> Option<(u64, u64)> {
+    let mut numbers = version.split(['.', '-', '+']).map(str::parse);
+    let major = numbers.next()?.ok()?;
+    let minor = numbers.next()?.ok()?;
+    Some((major, if major == 0 { minor } else { 0 }))
 }
 
 /// Shortens a received text for messages and removes control characters.
@@ -113,6 +108,7 @@ mod tests {
         for (theirs, own, side) in [
             ("1.4.0", "2.0.0", "the cluster of 'n1'"),
             ("3.0.0", "2.9.9", "upgrade this node"),
+            ("0.2.0", "0.1.7", "upgrade this node"),
             ("0.9.0", "1.0.0", "the cluster of 'n1'"),
             ("?", "1.0.0", "the cluster of 'n1'"),
         ] {
@@ -127,7 +123,7 @@ mod tests {
     fn compare_accepts_small_differences_and_proxmox() {
         let same = Version::Own("1.2.3".to_owned());
         assert_eq!(compare("n1", &same, "1.2.3"), Fit::Same);
-        for (theirs, own) in [("1.2.3", "1.9.0"), ("0.1.2", "0.1.9"), ("0.1.0", OWN)] {
+        for (theirs, own) in [("1.2.3", "1.9.0"), ("0.1.2", "0.1.9")] {
             let fit = compare("n1", &Version::Own(theirs.to_owned()), own);
             assert!(matches!(&fit, Fit::Works(text) if text.contains("they work together")));
         }
@@ -138,15 +134,6 @@ mod tests {
             text.assert_contains("Proxmox VE");
             text.assert_lacks("\u{1b}");
         }
-    }
-
-    #[test]
-    fn first_release_is_told_a_version_it_accepts() {
-        let told = for_client(b"pvecm/0.1.0");
-        let numbers: Vec<_> = told.split(['.', '-', '+']).take(2).collect();
-        assert_eq!(numbers, ["0", "1"]);
-        assert!(shown(&told).ends_with(OWN));
-        assert_eq!(for_client(b"curl/8.14.1"), OWN);
     }
 
     #[test]

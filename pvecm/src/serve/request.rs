@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Body as _, Incoming};
-use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING, USER_AGENT};
+use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING};
 use hyper::{Method, Request};
 use percent_encoding::percent_decode_str;
 use tokio::time::{sleep, timeout};
@@ -90,12 +90,9 @@ async fn handle(
         return Err(ApiError::new(501, text));
     };
     may_call(caller, &route)?;
-    let client = request.headers().get(USER_AGENT).cloned();
     let params = params(server, request, &route).await?;
-    match route.call {
-        Call::Login => return login::login(server, from, params).await,
-        Call::Version => return calls::version(params, client.as_ref()),
-        _ => {}
+    if let Call::Login = route.call {
+        return login::login(server, from, params).await;
     }
     let caller = caller.clone();
     on_thread(server, &server.call_turns, move |server| {

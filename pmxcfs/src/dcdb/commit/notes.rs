@@ -119,7 +119,7 @@ impl Committer {
         self.skip_late(now);
     }
 
-    /// Stops waiting for members of version 0.1 that have not shown a committed change in time. The note
+    /// Stops waiting for members of version 0.1.0 that have not shown a committed change in time. The note
     /// takes effect when it is delivered, which proves that the ring is not what holds them up.
     fn skip_late(&mut self, now: Now) {
         let (Some(session), Some((version, since))) = (self.session(), self.callers.held) else {

@@ -13,7 +13,6 @@ mod tasks;
 
 use std::ffi::OsStr;
 
-use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 
 use super::Server;
@@ -21,7 +20,7 @@ use super::answer::{Answer, ApiError, data};
 use super::auth::Caller;
 use super::params::Params;
 use super::routes::Call;
-use crate::cluster::version::{OWN, PROGRAM, for_client};
+use crate::cluster::version::{OWN, PROGRAM};
 use crate::host::Host;
 
 /// Most bytes of a request that writes a file: JSON takes six for a control character.
@@ -64,7 +63,7 @@ pub fn run(
     let answer = match call {
         // Handled by `login`, as it may be slow.
         Call::Login | Call::LoginPage => nothing(params)?,
-        Call::Version => return version(params, None),
+        Call::Version => version(params)?,
         Call::ConfigIndex => config::index(params)?,
         Call::Create => config::create(server, caller, params)?,
         Call::ApiVersion => config::api_version(params)?,
@@ -107,13 +106,10 @@ pub fn run(
 }
 
 /// The version in the format of Proxmox VE; an additional field tells the two apart.
-pub(super) fn version(params: Params, client: Option<&HeaderValue>) -> Result<Answer, ApiError> {
+fn version(params: Params) -> Result<Value, ApiError> {
     params.finish()?;
     let release = OWN.rsplit_once('.').map_or(OWN, |(release, _)| release);
-    let version = for_client(client.map_or(&[], HeaderValue::as_bytes));
-    Ok(data(
-        json!({"version": version, "release": release, "repoid": "", "program": PROGRAM}),
-    ))
+    Ok(json!({"version": OWN, "release": release, "repoid": "", "program": PROGRAM}))
 }
 
 /// Runs a command of `pmxcfs` on the mount, and returns what it prints; `status` is that of a failure.

@@ -35,7 +35,7 @@ struct Node {
     has_slow_readers: bool,
     /// The messages and membership changes that wait while the process is paused.
     paused: Option<Vec<Missed>>,
-    /// Whether its hellos are lost, so that it passes for version 0.1.
+    /// Whether its hellos are lost, so that it passes for version 0.1.0.
     is_old: bool,
     /// Outputs that wait for the disk or the readers.
     held: Vec<Output>,
