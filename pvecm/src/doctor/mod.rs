@@ -8,6 +8,7 @@
 //! | `certificates` | reading and checking certificates |
 //! | `access` | finding and checking who has access besides root |
 //! | `watches` | asking systemd for the services that reload others, and checking them |
+//! | `needed` | finding and reporting missing files of the cluster |
 //! | `moved`, `node`, `cluster`, `files`, `qdevice`, `replication` | the other checks |
 //!
 //! Invariants: checks are pure functions of the facts; nothing is changed; every wait has a time
@@ -21,6 +22,7 @@ pub mod facts;
 mod files;
 mod gather;
 mod moved;
+mod needed;
 mod node;
 mod qdevice;
 mod replication;
@@ -38,6 +40,7 @@ use serde_json::{Value, json};
 
 pub use facts::Facts;
 pub use gather::{gather, interfaces};
+pub(crate) use needed::add_missing_files;
 
 use crate::error::{CommandError, CommandResult};
 use crate::host::Host;

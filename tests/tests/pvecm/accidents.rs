@@ -57,6 +57,18 @@ fn forget(nodes: &PveLab) {
     assert_eq!(nodes.host(1).run(forget), "n1: forgotten\nn2: forgotten\n");
 }
 
+/// The doctor names each key that is gone, with the command that brings the same one back.
+fn lose_keys(nodes: &PveLab) {
+    let keys = "authkey.pub priv/authkey.key priv/pve-root-ca.key pve-www.key nodes/n1/pve-ssl.key";
+    nodes.host(1).run(&format!("cd /etc/pve && rm {keys}"));
+    let said = nodes.host(2).run("! pvecm doctor");
+    assert!(!said.contains("creates a new CA"), "{said}");
+    let commands = said.split('\'');
+    for command in commands.filter(|it| it.starts_with("pmxcfs history restore")) {
+        nodes.host(2).run(command);
+    }
+}
+
 #[test]
 fn three_accidents_end_with_the_same_files() {
     let Some(nodes) = cluster(&[Lite, Lite], 1) else {
@@ -87,6 +99,9 @@ fn three_accidents_end_with_the_same_files() {
     undo(&nodes, 2, "sed");
     assert_has(&nodes, 1, &before);
 
+    lose_keys(&nodes);
+    assert_has(&nodes, 1, &before);
+
     forget(&nodes);
 
     let name = nodes
@@ -106,6 +121,9 @@ fn three_accidents_end_with_the_same_files() {
         nodes.host(id).run("pmxcfs restore-host /root/pve.tar.gz");
     }
     nodes.await_online(&[1, 2]).unwrap();
+    // The keys that this host had made for itself were not the cluster's.
+    let undo = "! pmxcfs history restore /etc/pve --at '1 hour ago' --delete --yes 2>&1";
+    assert_contains(&nodes.host(2).run(undo), "so nothing was changed");
     for id in [1, 2] {
         assert_has(&nodes, id, &before);
     }

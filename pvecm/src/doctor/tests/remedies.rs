@@ -128,6 +128,13 @@ impl Node {
         found.filter(|it| it.level != Level::Ok).collect()
     }
 
+    fn missing(&self) -> Vec<Finding> {
+        let mut found = Vec::new();
+        add_missing_files(&self.host, &self.facts(), &mut found);
+        found.retain(|it| it.level != Level::Ok);
+        found
+    }
+
     /// Follows a fix, as far as it consists of commands or lines for `/etc/hosts`.
     fn follow(&self, remedy: &str) {
         let hosts = self.host.read("etc/hosts");
@@ -536,4 +543,32 @@ fn remedy_of_outdated_program_works() {
     process.kill().unwrap();
     process.wait().unwrap();
     new.assert_none();
+}
+
+#[test]
+fn each_missing_file_is_named_and_comes_back() {
+    let node = Node::new();
+    // This node's 'updatecerts' makes only keys and certificates.
+    for file in ["priv/authorized_keys", "nodes/n1/lrm_status"] {
+        let subject = format!("/etc/pve/{file}");
+        assert!(node.missing().iter().any(|it| it.subject == subject));
+        node.write(&subject[1..], "x");
+    }
+    assert_eq!(node.missing(), []);
+    for file in [
+        "authkey.pub",
+        "priv/authkey.key",
+        "pve-root-ca.pem",
+        "pve-www.key",
+        "nodes/n1/pve-ssl.key",
+        "nodes/n1/pve-ssl.pem",
+    ] {
+        fs::remove_file(node.host.paths.pve(file)).unwrap();
+        let found = node.missing();
+        let subjects: Vec<_> = found.iter().map(|it| it.subject.as_str()).collect();
+        assert_eq!(subjects, [format!("/etc/pve/{file}")]);
+        assert_eq!(found[0].level, Level::Fail);
+        node.follow(found[0].remedy.as_ref().unwrap());
+        assert_eq!(node.missing(), [], "{file}");
+    }
 }

@@ -1,0 +1,144 @@
+//! Files in `/etc/pve` that the cluster needs, and how a missing one comes back.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use corosync_os::text::ShellCommand;
+use pmxcfs::tools::PathHistory;
+
+use super::facts::{AuthorityKey, Facts};
+use super::{Check, Finding, Level};
+use crate::host::{Host, wait};
+
+const CHECK: &str = "files";
+/// Time limit for looking at the mount, and for reading the history.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const CA: &str = "pve-root-ca.pem";
+const CA_KEY: &str = "priv/pve-root-ca.key";
+
+/// Each file, and what fails without it.
+const OF_CLUSTER: [(&str, &str); 6] = [
+    (CA, "nodes cannot verify each other's certificates"),
+    (CA_KEY, "no node gets a new certificate"),
+    ("authkey.pub", "logins fail"),
+    ("priv/authkey.key", "logins fail"),
+    ("pve-www.key", "changes on the web page fail"),
+    ("priv/authorized_keys", "root cannot log in on other nodes"),
+];
+const OF_NODE: [(&str, &str); 3] = [
+    ("pve-ssl.key", "its API service cannot start"),
+    ("pve-ssl.pem", "its API service cannot start"),
+    ("lrm_status", "the HA manager may move guests to this node"),
+];
+
+struct Needed {
+    path: String,
+    effect: &'static str,
+    /// The node that creates it.
+    node: String,
+    /// Whether its absence is a fault even if it has never existed.
+    is_certain: bool,
+}
+
+/// Adds a finding for each missing file. It replaces others on that file, which would create a new one.
+pub(crate) fn add_missing_files(host: &Host, facts: &Facts, findings: &mut Vec<Finding>) {
+    for found in missing_files(host, facts) {
+        findings.retain(|it| found.level != Level::Fail || it.subject != found.subject);
+        findings.push(found);
+    }
+}
+
+/// Looks for the files, and for the last versions of those that are missing.
+fn missing_files(host: &Host, facts: &Facts) -> Vec<Finding> {
+    let Some(files) = &facts.files else {
+        return Vec::new();
+    };
+    let check = Check::new(CHECK, "/etc/pve");
+    let (needed, paths) = (needed(host, facts), host.paths.clone());
+    let all = needed.iter().filter(|it| it.is_certain).count();
+    let Some(missing) = wait::with_timeout(TIMEOUT, move || {
+        let missing = needed
+            .into_iter()
+            .filter(|it| !paths.pve(&it.path).exists());
+        missing.collect::<Vec<_>>()
+    }) else {
+        return vec![check.unknown("the mount does not answer")];
+    };
+    let versions = last_versions(host, &missing);
+    // The check of the certificates reports a node that was never set up.
+    let certain = missing.iter().filter(|it| it.is_certain).count();
+    if certain == all && versions.is_empty() {
+        return Vec::new();
+    }
+    // The key of an external CA may be kept elsewhere on purpose.
+    let needs_key = matches!(files.authority_key, AuthorityKey::Absent)
+        || missing.iter().any(|it| it.path == CA);
+    // The same goes for a node that has joined by hand.
+    let own = format!("nodes/{}/", facts.node);
+    let is_new = missing
+        .iter()
+        .filter(|it| it.path.starts_with(&own))
+        .count()
+        == OF_NODE.len();
+    let finding = |it: &Needed| {
+        let (subject, version) = (format!("/etc/pve/{}", it.path), versions.get(&it.path));
+        let remedy = match version {
+            _ if it.path == CA_KEY && !needs_key => return None,
+            Some(version) => {
+                let restore = ShellCommand::new("pmxcfs history restore").arg(&subject);
+                format!("{} brings it back", restore.arg(version))
+            }
+            None if is_new && it.path.starts_with(&own) => return None,
+            None if it.is_certain => {
+                format!("'pvecm updatecerts' on {} creates a new one", it.node)
+            }
+            None => return None,
+        };
+        Some(Check::new(CHECK, &subject).fail(format!("it is missing: {}", it.effect), remedy))
+    };
+    let mut findings: Vec<_> = missing.iter().filter_map(finding).collect();
+    if missing.iter().all(|it| it.path != CA_KEY) && findings.is_empty() {
+        findings.push(check.ok("it has the keys and certificates that the cluster needs"));
+    }
+    findings
+}
+
+fn needed(host: &Host, facts: &Facts) -> Vec<Needed> {
+    let of_cluster = OF_CLUSTER.map(|(path, effect)| Needed {
+        path: path.to_owned(),
+        effect,
+        node: facts.node.clone(),
+        is_certain: path != CA_KEY,
+    });
+    let members = facts.conf().map(|conf| conf.nodes()).unwrap_or_default();
+    // An LRM writes its status file itself.
+    let has_lrm = host.has_proxmox_ve() || host.paths.at("usr/sbin/pve-ha-lrm").exists();
+    let declines_guests = !has_lrm && !members.is_empty();
+    let others = members.into_iter().map(|node| node.name);
+    let others = others.filter(|name| *name != facts.node);
+    let of_nodes = [facts.node.clone()]
+        .into_iter()
+        .chain(others)
+        .flat_map(|node| {
+            OF_NODE.map(|(name, effect)| Needed {
+                path: format!("nodes/{node}/{name}"),
+                effect,
+                is_certain: node == facts.node && (name != "lrm_status" || declines_guests),
+                node: node.clone(),
+            })
+        });
+    of_cluster.into_iter().chain(of_nodes).collect()
+}
+
+/// The number of the last version of each file that the history has.
+fn last_versions(host: &Host, missing: &[Needed]) -> BTreeMap<String, String> {
+    let paths: Vec<_> = missing.iter().map(|it| it.path.clone()).collect();
+    let database = host.paths.database("config.db");
+    let read = move || {
+        let history = PathHistory::read(&database, "").ok()?;
+        let last = |path: String| history.last_version(&path).map(|version| (path, version));
+        Some(paths.into_iter().filter_map(last).collect())
+    };
+    let found = (!missing.is_empty()).then(|| wait::with_timeout(TIMEOUT, read));
+    found.flatten().flatten().unwrap_or_default()
+}
