@@ -116,6 +116,10 @@ fn page_creates_cluster_and_removes_node() {
         let files = "cd /etc/pve && cat motd issue site/a site/sub/b site/tls.key";
         let wanted = "offline\nlater\na\nb\nsecret\n";
         assert_eq!(nodes.host(2).run(files), wanted);
+        // The page leaves secrets to the command line.
+        nodes
+            .host(2)
+            .run("pmxcfs conflicts take cluster priv/token");
     });
     nodes.lab.isolate(3).unwrap();
     step("isolation", || browser.run(&nodes, 3, "isolated", &[3]));
