@@ -27,6 +27,7 @@ use tests::writers::Writer;
 const KILLS: u32 = 300;
 const WRITERS: u64 = 4;
 const DATABASE_DIR: &str = "/var/lib/pve-cluster";
+const LACKS: &str = "the history of files lacks";
 
 fn lab(hosts: usize) -> Option<Lab> {
     available(&needs::MOUNTS).then(|| Lab::new(hosts).unwrap())
@@ -119,6 +120,15 @@ fn full_disk_loses_nothing_and_recovers(format: Format) {
     files::replace(&daemon.path("told"), b"0").unwrap();
     fs::create_dir(daemon.path("w")).unwrap();
     let mut writer = Writer::new(daemon.path("w"), 7);
+    // The history leaves the last 64 MiB to the database. It is written some time after a change.
+    host.run(&format!(
+        "cd {DATABASE_DIR}; fallocate -l $(($(df --output=avail -BM . | tr -dc 0-9) - 32))M tight"
+    ));
+    files::replace(&daemon.path("unrecorded"), b"text").unwrap();
+    await_true(MOUNT_DEADLINE, "a message about the history", || {
+        daemon.program().log().contains(LACKS)
+    });
+    fs::remove_file(host.path(DATABASE_DIR).join("tight")).unwrap();
     // Before any change has failed, the daemon must find out by itself.
     fill();
     shell_is_told(host);
@@ -155,10 +165,8 @@ fn full_disk_loses_nothing_and_recovers(format: Format) {
             Ok(files::replace(&daemon.path("again"), b"works")?)
         });
     }
-    // The history leaves that little space to the database, and says so once.
     let log = daemon.program().log();
-    let lines = log.matches("the history of files lacks").count();
-    assert_eq!(lines, 1, "{log}");
+    assert_eq!(log.matches(LACKS).count(), 1, "{log}");
     // Acknowledged changes survive a crash.
     fill();
     files::unshared(|| while writer.step().is_ok() {});
