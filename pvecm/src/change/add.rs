@@ -109,7 +109,6 @@ impl Joining<'_> {
     /// Writes a task log of `work`, except for dry runs.
     fn as_task(self, work: impl FnOnce(Self) -> CommandResult) -> CommandResult {
         need_root()?;
-        need_units()?;
         if self.args.dry_run {
             return work(self);
         }
@@ -130,6 +129,7 @@ impl Joining<'_> {
             return Ok(());
         }
         join::refuse_self(host, &target.host, args.use_ssh, &machine)?;
+        need_units()?;
         let mut plan = self.plan(&machine, again, false)?;
         self.with_member(target, &machine, &mut |peer| {
             join::join(host, &mut plan, peer, &machine, args.dry_run)

@@ -62,10 +62,10 @@ pub struct Create {
 /// If a check or a step fails; this node is then restored to its previous state.
 pub fn run(host: &Host, args: &Create) -> CommandResult {
     need_root()?;
-    need_units()?;
     let name = args.clustername.to_string();
     if args.dry_run {
         let text = check(host, args)?;
+        need_units()?;
         change::warn_interrupted(host);
         let machine = &ThisMachine::unwatched();
         let node = Node { host, machine };
@@ -77,6 +77,7 @@ pub fn run(host: &Host, args: &Create) -> CommandResult {
     let node = Node { host, machine };
     task::logged(host, "clustercreate", &name, || {
         check(host, args)?;
+        need_units()?;
         let _lock = change::begin(host)?;
         // Another command may have created one since.
         let text = check(host, args)?;
