@@ -129,6 +129,9 @@ fn state_before_a_mistake_is_kept_and_gaps_are_shown() {
 #[test]
 fn nothing_is_undone_to_before_the_history_of_this_tree() {
     let mut daemon = start();
+    // The same changes in the same second would give both trees a common past.
+    let second = daemon.in_mount("date +%s");
+    eventually("the next second", || daemon.in_mount("date +%s") != second);
     let other = start();
     other.in_mount("for n in {1..9}; do echo $n >priv/key; done; echo other >qemu-server/100.conf");
     let backup = good(&other.database(), &["backup"]);
