@@ -118,11 +118,11 @@ pub(crate) fn segment_seeds() -> Vec<Vec<u8>> {
     frames
 }
 
-/// Messages to a node that is fetching. Returns how many outputs each had.
-pub(crate) fn exchange(messages: impl Iterator<Item = Bytes>) -> Vec<usize> {
+/// Messages to a node that is fetching. Returns whether each had an effect.
+pub(crate) fn exchange(messages: impl Iterator<Item = Bytes>) -> Vec<bool> {
     let (mut node, mut exchange) = (node(), Exchange::default());
     exchange.set_others([2].into());
-    let mut counts = Vec::new();
+    let mut effects = Vec::new();
     for (bytes, now) in messages.zip(0..) {
         exchange.advance(Some(&mut node), now);
         let Ok(message) = Message::decode(bytes) else {
@@ -139,10 +139,10 @@ pub(crate) fn exchange(messages: impl Iterator<Item = Bytes>) -> Vec<usize> {
                 assert!(Message::decode(answer.encode().into()).is_ok());
             }
         }
-        counts.push(outputs.len());
+        effects.push(!outputs.is_empty());
     }
     examine(&node.log, &node.tree);
-    counts
+    effects
 }
 
 /// One message of each kind, in an order in which each has an effect.
