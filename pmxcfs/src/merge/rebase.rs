@@ -15,7 +15,7 @@ use super::paths::{CONF, RECEIPTS, ancestors, guest_elsewhere};
 use super::receipts::{Batch, Past, Receipts};
 use super::record::{DIR, Record, Version};
 use super::shelf::{self, Need, Shelf};
-use super::{Context, Divergence, Outcome, Rows, Step, detect};
+use super::{Context, Divergence, Outcome, Rows, Step, Stretch, detect};
 use crate::memdb::{GuestPath, Op, Tree, components, printable};
 
 /// Most changes in a chunk.
@@ -204,6 +204,18 @@ impl Rebase {
             let row = self.new_row();
             rows.push((row, Some(change.encode())));
             self.insert(row, change);
+        }
+        rows
+    }
+
+    /// Drops the changes that a tree with this past has had all along: it comes from a node that made them too.
+    pub(crate) fn drop_contained(&mut self, past: &[Stretch]) -> Rows {
+        self.interrupted();
+        let is_contained = |change| self.batch_of(change).is_some_and(|it| it.is_part_of(past));
+        let rows = self.changes.iter().filter(|(_, it)| is_contained(it));
+        let rows: Rows = rows.map(|(row, _)| (*row, None)).collect();
+        for (row, _) in &rows {
+            self.take(*row);
         }
         rows
     }

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, fmt::Write as _};
 use bytes::Bytes;
 
 use super::{
-    Divergence,
+    Divergence, Stretch,
     change::{Change, Origin},
     decide::write,
     paths::{RECEIPTS, ancestors},
@@ -198,6 +198,15 @@ impl Batch {
             },
             inherited,
         })
+    }
+
+    /// Whether these sessions include all of its changes.
+    pub(super) fn is_part_of(&self, past: &[Stretch]) -> bool {
+        let has = |(session, end): &(u64, u64)| {
+            past.iter()
+                .any(|it| it.session == *session && it.end >= *end)
+        };
+        self.receipt.ends.iter().all(has)
     }
 
     /// Checksums of the paths that an earlier merge of these changes has had.

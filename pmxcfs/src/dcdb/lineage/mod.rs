@@ -302,7 +302,11 @@ impl Standing {
             answered: self.watermarks.confirmed,
         };
         let plan = returning::plan(own, new, leader);
-        let (waiting, mut rows) = (queue.len(), Rows::new());
+        let theirs = leader.claim.as_ref().map(|claim| &claim.lineage);
+        let theirs = theirs.filter(|it| it.trust == Trust::Verified);
+        let past = theirs.map(|it| it.stretches(0, new.root().version));
+        let mut rows = queue.drop_contained(&past.unwrap_or_default());
+        let waiting = queue.len();
         if let Some((fork, scope)) = plan.merge.filter(|_| leader.is_merger) {
             let divergence = Divergence {
                 own: old,
@@ -314,7 +318,7 @@ impl Standing {
                 sessions: &plan.sessions,
                 caution: plan.caution,
             };
-            rows = queue.add(&divergence, now);
+            rows.extend(queue.add(&divergence, now));
         }
         self.base = None;
         self.watermarks = Watermarks {

@@ -94,6 +94,19 @@ fn local_changes_follow_forced_ones_into_a_later_majority() {
     assert_eq!(c.meet(["a", "b", "c"]), ([false, true, true], vec![]));
 }
 
+#[test]
+fn waiting_change_is_dropped_when_its_own_tree_comes_to_lead() {
+    let mut c = Cluster::new(5);
+    c.create(1, "base").wait(1);
+    c.form(&[4], &[4]).form(&[5], &[5]);
+    c.force(&[1]).force(&[2, 3]).make(2, [create("a")]);
+    c.make(1, [create("b"), create("c")]);
+    c.form(&[1, 3], &[1, 3]).force(&[2]);
+    assert_eq!(c.node(3).core.summary().unmerged, 1);
+    c.make(2, [delete("a"), create("d"), create("e")]);
+    assert_eq!(c.meet(["a", "b", "d"]), ([false, true, true], vec![]));
+}
+
 /// Node 2 is removed from the node list in local mode.
 #[test]
 fn node_that_becomes_a_majority_alone_has_no_local_changes_left() {
