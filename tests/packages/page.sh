@@ -32,6 +32,9 @@ for name in $(python3 tests/packages/typed.py "$page"); do
     PASSWORD=$password python3 tests/packages/typed.py "$page" "$number" "$(cat "$dir/$name/init")" \
         || wrong=1
     # The host of a 'systemctl poweroff' is off before the next command is typed.
-    [ "$(on "$name" 'systemctl is-system-running' 2>/dev/null)" != stopping ] || ended "$name" 60
+    case "$(on "$name" 'systemctl is-system-running' 2>/dev/null)" in
+        starting | running | degraded) ;;
+        *) ended "$name" 60 ;;
+    esac
 done
 [ -z "$wrong" ] || fail "the page and the hosts differ"
