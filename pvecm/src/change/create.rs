@@ -62,6 +62,10 @@ pub struct Create {
 /// If a check or a step fails; this node is then restored to its previous state.
 pub fn run(host: &Host, args: &Create) -> CommandResult {
     need_root()?;
+    if pve::need_mount(&host.paths).is_err() {
+        // Advice to start a unit is of no use without one.
+        need_units()?;
+    }
     let name = args.clustername.to_string();
     if args.dry_run {
         let text = check(host, args)?;
