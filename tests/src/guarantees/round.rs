@@ -221,8 +221,9 @@ impl Round<'_> {
         self.note(&format!("begins: {fault}"));
         let (ids, begun) = (&fault.nodes, machine_clock());
         self.hit.extend(&fault.nodes);
-        // A full disk excuses nothing, unless the others have failed as well.
-        if fault.kind != Kind::FullDisk || !is_alone {
+        // A full disk excuses nothing, unless the others need it: its node then leaves the group.
+        let is_needed = self.plan.shape.running() == self.plan.shape.majority();
+        if fault.kind != Kind::FullDisk || !is_alone || is_needed {
             let away = fault.nodes.iter().map(|id| (*id, begun..=Duration::MAX));
             self.history.away.extend(away);
         }
