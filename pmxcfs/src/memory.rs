@@ -13,8 +13,8 @@ use std::{
     thread,
 };
 
-/// Less free memory than this, in bytes, is not worth returning.
-const WORTH_IT: u64 = 16 << 20;
+/// Free memory is worth returning if it is half of the peak, within these limits in bytes.
+const WORTH_IT: (u64, u64) = (4 << 20, 16 << 20);
 
 const STACK_BYTES: usize = 64 << 10;
 
@@ -31,7 +31,7 @@ impl Peak {
     /// memory to the system from a separate thread.
     pub fn observe(&self, used: u64) {
         let peak = self.0.fetch_max(used, Ordering::Relaxed);
-        let is_worth_it = used + WORTH_IT <= peak;
+        let is_worth_it = used + (peak / 2).clamp(WORTH_IT.0, WORTH_IT.1) <= peak;
         let change = (peak, used, Ordering::Relaxed, Ordering::Relaxed);
         if is_worth_it
             && self

@@ -31,6 +31,8 @@ pub(super) struct Writer {
     exchange: Exchange,
     peers: Peers,
     lost: Reports,
+    /// Of the trees that this thread holds, often for longer than the mount does.
+    trees: Peak,
 }
 
 /// The log, and what continues it.
@@ -67,6 +69,7 @@ impl Writer {
             exchange: Exchange::default(),
             peers: Peers::default(),
             lost: Reports::default(),
+            trees: Peak::default(),
         }
     }
 
@@ -93,7 +96,13 @@ impl Writer {
                 self.disk.begin(&log, &first.old, started);
             }
             let has_news = !steps.is_empty();
+            let held = steps.iter().flat_map(|step| [&step.old, &step.new]);
+            let held = held.map(|tree| tree.total_bytes()).max();
             self.record(steps);
+            if let Some((held, recorder)) = held.zip(self.disk.recorder.as_ref()) {
+                self.trees.observe(held);
+                self.trees.observe(recorder.tree.total_bytes());
+            }
             if has_news || !self.unsent.is_empty() {
                 self.forget();
             }
