@@ -88,6 +88,20 @@ pub(super) fn changes(trees: &Divergence<'_>, merged: &BTreeSet<u32>, now: u32) 
     found
 }
 
+/// Only the conflicts for those of the `merged` paths that the local tree has as they were at the fork.
+pub(super) fn reverted(trees: &Divergence<'_>, merged: &BTreeSet<u32>, now: u32) -> Vec<Change> {
+    let mut search = Search {
+        trees: *trees,
+        now,
+        found: Vec::new(),
+    };
+    if !merged.is_empty() {
+        search.reverted(merged);
+    }
+    search.found.retain(|change| !record::is_part(&change.path));
+    search.found
+}
+
 /// The selected entries of a tree with their paths, except locks.
 fn listed(
     tree: &Tree,

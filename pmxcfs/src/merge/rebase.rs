@@ -4,6 +4,8 @@
 //! that needs two operations stays in the queue, and is part of the next chunk again. Conflicts come
 //! after all changes, because a change can make one pointless.
 
+mod adoption;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
@@ -15,7 +17,7 @@ use super::paths::{CONF, RECEIPTS, ancestors, guest_elsewhere};
 use super::receipts::{Batch, Past, Receipts};
 use super::record::{DIR, Record, Version};
 use super::shelf::{self, Need, Shelf};
-use super::{Context, Divergence, Outcome, Rows, Step, Stretch, detect};
+use super::{Context, Divergence, Outcome, Rows, Step, detect};
 use crate::memdb::{GuestPath, Op, Tree, components, printable};
 
 /// Most changes in a chunk.
@@ -194,28 +196,20 @@ impl Rebase {
             self.batches.insert(row, batch);
         }
         // What was made on top of the new changes, in local mode, follows them.
-        let is_on_top = |change| self.batch_of(change).is_some_and(|it| it.fork > trees.fork);
-        let on_top = self.changes.iter().filter(|(_, change)| is_on_top(change));
-        for row in Vec::from_iter(on_top.map(|(row, _)| *row)) {
+        for row in self.on_top_of(trees.fork) {
             rows.push((row, None));
             found.extend(self.take(row));
         }
-        for change in found {
-            let row = self.new_row();
-            rows.push((row, Some(change.encode())));
-            self.insert(row, change);
-        }
+        rows.extend(self.enqueue(found));
         rows
     }
 
-    /// Drops the changes that a tree with this past has had all along: it comes from a node that made them too.
-    pub(crate) fn drop_contained(&mut self, past: &[Stretch]) -> Rows {
-        self.interrupted();
-        let is_contained = |change| self.batch_of(change).is_some_and(|it| it.is_part_of(past));
-        let rows = self.changes.iter().filter(|(_, it)| is_contained(it));
-        let rows: Rows = rows.map(|(row, _)| (*row, None)).collect();
-        for (row, _) in &rows {
-            self.take(*row);
+    fn enqueue(&mut self, changes: Vec<Change>) -> Rows {
+        let mut rows = Rows::new();
+        for change in changes {
+            let row = self.new_row();
+            rows.push((row, Some(change.encode())));
+            self.insert(row, change);
         }
         rows
     }

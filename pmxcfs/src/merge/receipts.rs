@@ -200,6 +200,11 @@ impl Batch {
         })
     }
 
+    pub(super) fn sessions(&self) -> Vec<Stretch> {
+        let stretch = |&(session, end): &(u64, u64)| Stretch { session, end };
+        self.receipt.ends.iter().map(stretch).collect()
+    }
+
     /// Whether these sessions include all of its changes.
     pub(super) fn is_part_of(&self, past: &[Stretch]) -> bool {
         let has = |(session, end): &(u64, u64)| {

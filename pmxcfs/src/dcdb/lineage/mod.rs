@@ -307,7 +307,11 @@ impl Standing {
         let past = theirs.map(|it| it.stretches(0, new.root().version));
         let mut rows = queue.drop_contained(&past.unwrap_or_default());
         let waiting = queue.len();
-        if let Some((fork, scope)) = plan.merge.filter(|_| leader.is_merger) {
+        rows.extend(queue.add_reverted(old, new, now));
+        // Changes on top of the old tree must not reach the cluster before those that they undo.
+        let merges =
+            |(fork, _): &(u64, Scope)| leader.is_merger || !queue.on_top_of(*fork).is_empty();
+        if let Some((fork, scope)) = plan.merge.filter(merges) {
             let divergence = Divergence {
                 own: old,
                 cluster: new,

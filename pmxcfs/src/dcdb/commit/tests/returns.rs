@@ -166,6 +166,33 @@ fn image_from_before_the_merge_brings_nothing_back() {
 }
 
 #[test]
+fn local_change_that_undoes_a_merged_one_is_a_conflict() {
+    let mut c = Cluster::new(3);
+    c.create(1, "base").wait(1);
+    c.form(&[2, 3], &[2, 3]).form(&[1], &[1]).wait(1);
+    c.change_locally(1, &new_file("token", "secret"));
+    let image = c.image(1);
+    assert_eq!(c.meet(["token"]), ([true], vec![]));
+    c.form(&[2, 3], &[2, 3]).put_back(1, &image);
+    c.change_locally(1, &[delete("token")]);
+    assert_eq!(c.meet(["token"]), ([true], vec!["token".into()]));
+}
+
+/// Node 4 merges for both, but node 5 has changes on top of theirs.
+#[test]
+fn local_deletion_of_a_shared_offline_change_is_not_overtaken_by_it() {
+    let mut c = Cluster::new(5);
+    c.create(1, "base").wait(1);
+    c.form(&[1, 2, 3], &[1, 2, 3])
+        .force(&[4, 5])
+        .make(4, [create("new")])
+        .make(1, [create("other")]);
+    c.change_locally(5, &[delete("new")]);
+    let (shown, conflicts) = c.meet(["new"]);
+    assert!(shown == [false] || conflicts == ["new"], "{conflicts:?}");
+}
+
+#[test]
 fn second_member_of_a_forced_partition_brings_nothing_back() {
     let mut c = Cluster::new(5);
     c.create(1, "base").wait(1);

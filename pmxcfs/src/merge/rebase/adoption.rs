@@ -1,0 +1,57 @@
+//! What becomes of the changes that already wait when this node adopts another tree.
+
+use super::Rebase;
+use crate::{
+    memdb::Tree,
+    merge::{Divergence, Doubt, Rows, Scope, Stretch, detect},
+};
+
+impl Rebase {
+    /// The rows of the waiting changes that were made on top of later versions than this one.
+    pub(crate) fn on_top_of(&self, version: u64) -> Vec<u64> {
+        let is_on_top = |change| self.batch_of(change).is_some_and(|it| it.fork > version);
+        let on_top = self.changes.iter().filter(|(_, change)| is_on_top(change));
+        on_top.map(|(row, _)| *row).collect()
+    }
+
+    /// Drops the changes that a tree with this past has had all along: it comes from a node that made them too.
+    pub(crate) fn drop_contained(&mut self, past: &[Stretch]) -> Rows {
+        self.interrupted();
+        let is_contained = |change| self.batch_of(change).is_some_and(|it| it.is_part_of(past));
+        let rows = self.changes.iter().filter(|(_, it)| is_contained(it));
+        let rows: Rows = rows.map(|(row, _)| (*row, None)).collect();
+        for (row, _) in &rows {
+            self.take(*row);
+        }
+        rows
+    }
+
+    /// Changes of local mode were set aside from `base` before the cluster's tree was known. Adds a conflict
+    /// for each file that they left as it was, but that the cluster has merged from an earlier copy.
+    pub(crate) fn add_reverted(&mut self, base: &Tree, cluster: &Tree, now: u32) -> Rows {
+        let (fork, mut found) = (base.root().version, Vec::new());
+        for (row, batch) in self.batches.iter().filter(|(_, batch)| batch.fork == fork) {
+            let mut merged = batch.merged_paths(cluster);
+            for change in self.changes.values() {
+                for path in change.from.iter().chain([&change.path]) {
+                    merged.remove(&crc32fast::hash(path));
+                }
+            }
+            let trees = Divergence {
+                own: base,
+                cluster,
+                fork,
+                doubt: Doubt::NONE,
+                base: Some(base),
+                scope: Scope::All,
+                sessions: &batch.sessions(),
+                caution: None,
+            };
+            for mut change in detect::reverted(&trees, &merged, now) {
+                change.origin = trees.origin(&change, *row);
+                found.push(change);
+            }
+        }
+        self.enqueue(found)
+    }
+}
