@@ -18,9 +18,11 @@
 //! written, so that errors reach it, but not an empty file.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    ffi::OsString,
     fs::{self, File},
     io::{self, ErrorKind, Read},
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
@@ -194,37 +196,56 @@ fn descendants(pids: &[u32]) -> io::Result<Vec<u32>> {
 }
 
 /// The positions of the descriptors of a process that look like one of the probed open file.
-fn matching(wanted: &Wanted<'_>, pid: u32) -> io::Result<Vec<u64>> {
-    positions(wanted.device, pid, |info| is_same(info, wanted))
-}
-
-/// The positions of those descriptors of a process that are on a device and pass a test.
 ///
-/// Only `fdinfo` is read. The links in `fd` would show the path, but following them blocks while
-/// the process is in `execve`, and that process may be waiting for this reply: it closes its
-/// close-on-exec descriptors then.
-fn positions(device: &str, pid: u32, is_wanted: impl Fn(&str) -> bool) -> io::Result<Vec<u64>> {
-    let mut infos = list(&of(pid, "fdinfo"))?;
-    if infos.is_empty() {
+/// The links in `fd` would show the path, but following them blocks while the process is in `execve`, and
+/// that process may be waiting for this reply: it closes its close-on-exec descriptors then.
+fn matching(wanted: &Wanted<'_>, pid: u32) -> io::Result<Vec<u64>> {
+    let mut task = of(pid, "");
+    let mut found = with_access(&task, wanted.probe.flags)?;
+    if found.is_none() {
         // The first thread of a process may end before the others.
         let mut tasks = list(&of(pid, "task"))?.into_iter();
-        while let Some(task) = tasks.next().filter(|_| infos.is_empty()) {
-            infos = list(&task.join("fdinfo"))?;
+        while let Some(next) = tasks.next().filter(|_| found.is_none()) {
+            (found, task) = (with_access(&next, wanted.probe.flags)?, next);
         }
     }
-    let mut positions = Vec::new();
-    for info in infos {
-        let mut start = [0; INFO_BYTES];
-        let read = unless_gone(File::open(info).and_then(|mut info| info.read(&mut start)))?;
+    let (mut positions, mut mounts) = (Vec::new(), BTreeMap::new());
+    for name in found.unwrap_or_default() {
+        let (path, mut start) = (task.join("fdinfo").join(name), [0; INFO_BYTES]);
+        let read = unless_gone(File::open(path).and_then(|mut info| info.read(&mut start)))?;
         let info = String::from_utf8_lossy(&start[..read]);
-        if is_wanted(&info)
-            && let Some(mount) = field(&info, "mnt_id:")
-            && is_mount_of(mount, pid, device)?
-        {
-            positions.extend(field(&info, "pos:").and_then(|at| at.parse::<u64>().ok()));
-        }
+        let Some(mount) = field(&info, "mnt_id:").filter(|_| is_same(&info, wanted)) else {
+            continue;
+        };
+        let is_ours = match mounts.entry(mount.to_owned()) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(new) => *new.insert(is_mount_of(mount, pid, wanted.device)?),
+        };
+        let position = field(&info, "pos:").filter(|_| is_ours);
+        positions.extend(position.and_then(|at| at.parse::<u64>().ok()));
     }
     Ok(positions)
+}
+
+/// The numbers of the descriptors of a thread that have the access mode of `flags`; `None` if it has no
+/// descriptors. The mode of a link shows that, and is several times cheaper to get than its `fdinfo`.
+fn with_access(task: &Path, flags: i32) -> io::Result<Option<Vec<OsString>>> {
+    let wanted = match flags & libc::O_ACCMODE {
+        libc::O_RDONLY => 0o400,
+        libc::O_WRONLY => 0o200,
+        _ => 0o600,
+    };
+    let mut found = None;
+    let entries = unless_gone(fs::read_dir(task.join("fd")).map(Some))?;
+    for entry in entries.into_iter().flatten() {
+        let Some(entry) = unless_gone(entry.map(Some))? else {
+            break;
+        };
+        let mode = unless_gone(entry.metadata().map(|link| link.mode()))?;
+        let name = (mode & 0o600 == wanted).then(|| entry.file_name());
+        found.get_or_insert_with(Vec::new).extend(name);
+    }
+    Ok(found)
 }
 
 fn of(pid: u32, name: &str) -> PathBuf {
