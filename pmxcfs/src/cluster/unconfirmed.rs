@@ -47,12 +47,12 @@ impl ShownFile {
 
     /// To be called before anybody learns that a tree is published.
     pub(super) fn showing(&mut self, tree: &Tree) {
-        let record = unconfirmed::record(tree, &self.stored).unwrap_or_default();
-        let mut written = self.file.write_all_at(&record, 0);
-        if record.len() < self.len {
-            written = written.and_then(|()| self.file.set_len(record.len() as u64));
-        }
-        self.len = record.len();
+        let written = match unconfirmed::record(tree, &self.stored) {
+            Some(record) => self.replace(&record),
+            // Emptying the file would free its page, and every change would need a new one.
+            None if self.len > 0 => self.file.write_all_at(&unconfirmed::CANCELLED, 0),
+            None => Ok(()),
+        };
         if let Err(error) = written {
             // An outdated record would hide changes that were confirmed since.
             drop(self.file.set_len(0));
@@ -60,5 +60,13 @@ impl ShownFile {
                 tracing::warn!("cannot write '{SHOWN_FILE}' in the runtime directory: {error}");
             }
         }
+    }
+
+    fn replace(&mut self, record: &[u8]) -> io::Result<()> {
+        self.file.write_all_at(record, 0)?;
+        if record.len() < std::mem::replace(&mut self.len, record.len()) {
+            self.file.set_len(record.len() as u64)?;
+        }
+        Ok(())
     }
 }

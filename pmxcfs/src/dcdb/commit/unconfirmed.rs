@@ -19,6 +19,9 @@ use crate::{
 /// A longer record is not made. Only a tree that replaces another one can need it.
 const LEN_MAX: usize = 32 << 20;
 
+/// Whatever follows this start of a record, it applies to no tree.
+pub(crate) const CANCELLED: [u8; 8] = [0; 8];
+
 /// Orders the trees of one process.
 pub(super) fn place(tree: &Tree) -> (u64, u64) {
     (tree.generation(), tree.root().version)
@@ -120,5 +123,7 @@ mod tests {
             assert!((0..made.len()).all(|len| tree(stored, &made.slice(..len)).is_none()));
         }
         assert!(tree(&trees[5], &made).is_none());
+        let cancelled = [&CANCELLED, &made[CANCELLED.len()..]].concat();
+        assert!(tree(&trees[3], &cancelled.into()).is_none());
     }
 }
