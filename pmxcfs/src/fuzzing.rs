@@ -17,6 +17,7 @@ use crate::{
     wire::{
         MemberId,
         control::{Control, LeaseState},
+        direct::{Contact, DirectNote, Endpoint, Envelope, Key, Report, Secret},
         lineage::{Claim, Lineage, Span},
         note::{Note, Progress},
     },
@@ -58,17 +59,23 @@ pub fn tree() -> Tree {
     with_files(Tree::new(), &files)
 }
 
-/// A claim, with its lineage, or a note of another member.
+/// A claim, with its lineage, or a note of another member, from the ring or in a datagram.
 pub fn notes(input: Bytes) -> impl Debug {
     let claim = Claim::decode(input.clone());
     if let Ok(claim) = &claim {
         assert_eq!(Claim::decode(claim.encode()).as_ref(), Ok(claim));
     }
-    let note = Note::decode(input);
-    if let Ok(note) = note {
-        assert_eq!(Note::decode(note.encode()), Ok(note));
+    let key = Key::new(&Secret([0; 32]));
+    assert_eq!(Envelope::open(&input, &key), None);
+    let direct = Envelope::decode(input.clone());
+    if let Ok(direct) = direct {
+        assert_eq!(Envelope::open(&direct.seal(&key), &key), Some(direct));
     }
-    (claim.map(|claim| claim.lineage.offline), note)
+    let note = Note::decode(input);
+    if let Ok(note) = &note {
+        assert_eq!(Note::decode(note.encode()).as_ref(), Ok(note));
+    }
+    (claim.map(|claim| claim.lineage.offline), note, direct)
 }
 
 pub fn note_seeds() -> Vec<Bytes> {
@@ -108,9 +115,32 @@ pub fn note_seeds() -> Vec<Bytes> {
         Control::Revoke { member, id: count },
         Control::Exclude { member, among: 1 },
     ];
-    let notes = [ack, skip].into_iter().chain(controls.map(Note::Control));
+    let endpoint = Endpoint::new(1, ([10, 0, 0, 1], 5404).into());
+    let contact = Contact {
+        secret: Secret([1; 32]),
+        endpoints: vec![endpoint],
+    };
+    let direct = [
+        DirectNote::Ping(endpoint.path()),
+        DirectNote::Report(Report::default()),
+        DirectNote::Commit(version),
+    ];
+    let direct = direct.map(|note| Envelope {
+        session,
+        from: member,
+        to: member,
+        note,
+    });
+    let (contact, poll) = (
+        Note::Contact { session, contact },
+        Note::Poll { session, version },
+    );
+    let notes = [ack, skip, contact, poll]
+        .into_iter()
+        .chain(controls.map(Note::Control));
     notes
         .map(|note| note.encode())
+        .chain(direct.map(|envelope| envelope.encode().freeze()))
         .chain([claim.encode()])
         .collect()
 }

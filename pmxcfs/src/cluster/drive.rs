@@ -30,6 +30,8 @@ pub(super) struct Core {
     /// The cluster thread must leave the group, after this last message if any.
     pub(super) leave: Option<Option<Bytes>>,
     pub(super) is_stopping: bool,
+    /// Whether the sockets for direct notes were opened after the last change of the configuration.
+    pub(super) has_sockets: bool,
     /// Until when the cluster thread sleeps; an earlier timer must wake it.
     pub(super) sleeps_until: Option<Instant>,
 }
@@ -49,11 +51,12 @@ impl Core {
             workers: Some((jobs, errands)),
             leave: None,
             is_stopping: false,
+            has_sockets: false,
             sleeps_until: None,
         }
     }
 
-    fn errand(&self, errand: Errand) {
+    pub(super) fn errand(&self, errand: Errand) {
         // The threads end only after their channels are closed.
         if let Some((_, errands)) = &self.workers {
             drop(errands.send(errand));
@@ -101,6 +104,9 @@ impl Shared {
         let mut afterwards = Afterwards::default();
         let send = &mut |message: &Bytes| self.sender.mcast(GroupName::Config, message);
         core.committer.advance(now, send);
+        while let Some(datagram) = core.committer.poll_datagram() {
+            self.sockets.send(&datagram);
+        }
         while let Some(output) = core.committer.poll() {
             self.carry_out(&mut core, output, &mut afterwards);
         }

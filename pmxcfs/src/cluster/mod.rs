@@ -5,9 +5,9 @@
 //!
 //! | thread | task |
 //! |---|---|
-//! | cluster | waits for group messages, and for time to pass |
+//! | cluster | waits for group messages and datagrams, and for time to pass |
 //! | disk | runs the transactions |
-//! | sync | syncs the database, and writes the host's `corosync.conf` |
+//! | sync | syncs the database, writes the host's `corosync.conf`, and opens the sockets for direct notes |
 //! | callers | check their changes, and pass them on |
 //!
 //! The lock `core` is held while the rules run, and never while a disk is waited for or a caller is
@@ -18,6 +18,7 @@ mod freshness;
 mod report;
 mod run;
 mod service;
+mod sockets;
 mod unconfirmed;
 mod unsent;
 mod workers;
@@ -35,7 +36,7 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 pub(crate) use self::report::{REPORT_FILE, write_report};
 pub use self::service::StatusService;
 pub(crate) use self::unconfirmed::SHOWN_FILE;
-use self::{drive::Core, freshness::Freshness};
+use self::{drive::Core, freshness::Freshness, sockets::Sockets};
 pub use crate::dcdb::commit::PROPOSE_LIMIT;
 use crate::{
     clock,
@@ -74,6 +75,9 @@ struct Shared {
     writable: RwLock<Result<(), ProposeError>>,
     freshness: Freshness,
     sender: Sender,
+    sockets: Sockets,
+    /// The keys for direct notes are derived from it.
+    secret: [u8; 32],
     status: Arc<StatusService>,
     reloader: Mutex<Reloader>,
     report: OnceLock<PathBuf>,
@@ -161,6 +165,8 @@ impl ClusterDb {
         let conf = committer.conf_at_start(confwatch::config_version(&on_host).is_some());
         let ((to_store, jobs), (to_sync, errands)) = (mpsc::channel(), mpsc::channel());
         let reloader = Mutex::new(Reloader::spawn()?);
+        let (sockets, mut secret) = (Sockets::new(&wake)?, [0; 32]);
+        getrandom::fill(&mut secret).map_err(io::Error::other)?;
         let shared = Arc::new_cyclic(|own| Shared {
             own: Weak::clone(own),
             options,
@@ -171,6 +177,8 @@ impl ClusterDb {
             writable: RwLock::new(Err(ProposeError::NoQuorum)),
             freshness: Freshness::new(now.at),
             sender,
+            sockets,
+            secret,
             status,
             reloader,
             report: OnceLock::new(),

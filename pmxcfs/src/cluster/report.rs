@@ -25,14 +25,21 @@ pub(crate) const REPORT_FILE: &str = "replication.json";
 /// Keeps the file and the status key of a cluster member up to date.
 #[derive(Debug, Default)]
 pub(super) struct Reporter {
-    written: Option<(Summary, Vec<Value>)>,
+    written: Option<(Summary, Option<String>, Vec<Value>)>,
     online: BTreeSet<u32>,
     /// When each node last left, in seconds since 1970.
     left_at: BTreeMap<u32, u64>,
 }
 
 impl Reporter {
-    pub(super) fn update(&mut self, path: &Path, summary: Summary, status: &StatusService) {
+    /// `detour`: why changes are confirmed in the ring.
+    pub(super) fn update(
+        &mut self,
+        path: &Path,
+        summary: Summary,
+        detour: Option<String>,
+        status: &StatusService,
+    ) {
         let state = own_state(&summary).to_string();
         if status
             .value(b"", STATE_KEY)
@@ -42,9 +49,17 @@ impl Reporter {
             tracing::warn!("cannot announce the state of this node: {error}");
         }
         let nodes = self.nodes(&summary, status.lock().app());
-        let report = (summary, nodes);
+        let known = self
+            .written
+            .as_ref()
+            .and_then(|(_, detour, _)| detour.as_ref());
+        if let Some(why) = detour.as_ref().filter(|why| known != Some(why)) {
+            tracing::warn!("changes are confirmed in the ring, which is slower: {why}");
+        }
+        let report = (summary, detour, nodes);
         if self.written.as_ref() != Some(&report) {
-            write_report(path, "cluster", &report.0, &report.1);
+            let (summary, detour, nodes) = &report;
+            write_report(path, "cluster", summary, detour.as_deref(), nodes);
             self.written = Some(report);
         }
     }
@@ -89,7 +104,13 @@ fn own_state(summary: &Summary) -> Value {
 }
 
 /// Replaces the file. `mode`: `cluster`, `local` or `standalone`.
-pub(crate) fn write_report(path: &Path, mode: &str, summary: &Summary, nodes: &[Value]) {
+pub(crate) fn write_report(
+    path: &Path,
+    mode: &str,
+    summary: &Summary,
+    detour: Option<&str>,
+    nodes: &[Value],
+) {
     let report = json!({
         "pid": std::process::id(),
         "mode": mode,
@@ -98,6 +119,7 @@ pub(crate) fn write_report(path: &Path, mode: &str, summary: &Summary, nodes: &[
         "unmerged": summary.unmerged,
         "refused": summary.refused,
         "read_only": summary.read_only,
+        "ring_only": detour,
         "nodes": nodes,
     });
     let (new, text) = (path.with_extension("new"), format!("{report}\n"));

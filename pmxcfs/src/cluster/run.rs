@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{BEHIND, Core, Shared, drive, report::Reporter};
+use super::{BEHIND, Core, Shared, drive, report::Reporter, workers::Errand};
 use crate::{
     clock,
     dcdb::commit::{Now, QuorumState},
@@ -104,16 +104,15 @@ impl<G: Group> Runner<G> {
     }
 
     pub(super) fn run(mut self) {
-        let mut events = Vec::new();
+        let (mut events, mut datagrams) = (Vec::new(), Vec::new());
         let shared = Arc::clone(&self.shared);
         while let Some(until) = self.prepare() {
             let timeout = until.saturating_duration_since(clock::monotonic());
             if self
                 .group
-                .wait(Some(timeout), shared.wake.as_fd(), &mut events)
-                && let Err(error) = shared.wake.read()
+                .wait(Some(timeout), shared.sockets.as_fd(), &mut events)
             {
-                tracing::debug!("the wake-up was spurious: {error}");
+                shared.sockets.receive(&mut datagrams);
             }
             // A pause may follow the wait, so the clock alone does not tell when that ended.
             let drained = self
@@ -126,6 +125,9 @@ impl<G: Group> Runner<G> {
                 shared.freshness.report(now.at, &mut core.committer);
                 for event in events.drain(..) {
                     self.handle_config(core, now, event);
+                }
+                for datagram in datagrams.drain(..) {
+                    core.committer.handle_datagram(&datagram);
                 }
             });
             if let Some(at) = drained {
@@ -197,11 +199,15 @@ impl<G: Group> Runner<G> {
         if now < self.report_at {
             return Some(self.report_at);
         }
-        let mut summary = self.shared.lock_core().committer.summary();
+        let core = self.shared.lock_core();
+        let (mut summary, detour) = (core.committer.summary(), core.committer.detour());
+        METRICS.fallbacks.set_total(core.committer.fallbacks());
+        drop(core);
         if self.shared.freshness.is_behind() {
             (summary.is_writable, summary.read_only) = (false, Some(BEHIND.into()));
         }
-        self.reporter.update(path, summary, &self.shared.status);
+        self.reporter
+            .update(path, summary, detour, &self.shared.status);
         self.report_at = now + REPORT;
         None
     }
@@ -308,8 +314,16 @@ impl<G: Group> Runner<G> {
                 };
                 committer.handle_quorum(now, quorum);
             }
-            GroupEvent::NodeList(nodes) => committer.handle_nodes(now, nodes),
-            GroupEvent::Disconnected { .. } => committer.handle_disconnected(now),
+            GroupEvent::NodeList(nodes) => {
+                committer.handle_nodes(now, nodes);
+                core.has_sockets = false;
+                core.errand(Errand::OpenSockets);
+            }
+            GroupEvent::Disconnected { .. } => {
+                committer.handle_disconnected(now);
+                // Corosync may start again with other ports.
+                self.shared.sockets.open(&[]);
+            }
         }
     }
 
@@ -353,6 +367,10 @@ impl<G: Group> Runner<G> {
         if now >= self.alive_at {
             self.alive_at = now + ALIVE;
             (self.shared.options.alive)();
+            let core = self.shared.lock_core();
+            if self.group.is_connected() && !core.has_sockets {
+                core.errand(Errand::OpenSockets);
+            }
         }
         if self.group.is_stalled() {
             // The others may go on without this node, which then hears nothing of it.

@@ -4,16 +4,19 @@ use std::sync::mpsc::Receiver;
 
 use bytes::Bytes;
 
-use super::Shared;
+use super::{Shared, sockets};
 use crate::{
     confwatch::{self, Outcome, Reload},
     dcdb::{Storage, commit::Job},
+    group::corosync::link_addresses,
 };
 
 /// Work for the thread that syncs.
 pub(super) enum Errand {
     Sync,
     Conf(Bytes, bool),
+    /// The links of Corosync may have changed.
+    OpenSockets,
 }
 
 /// Body of the thread that stores.
@@ -32,9 +35,29 @@ pub(super) fn sync(shared: &Shared, errands: &Receiver<Errand>) {
                 let result = shared.syncer.sync();
                 shared.drive(|core, now| core.committer.handle_synced(now, result));
             }
-            Errand::Conf(content, reload) => update_host_conf(shared, &content, reload),
+            Errand::Conf(content, reload) => {
+                shared.sockets.make_way(&content);
+                update_host_conf(shared, &content, reload);
+            }
+            Errand::OpenSockets => open_sockets(shared),
         }
     }
+}
+
+fn open_sockets(shared: &Shared) {
+    let addresses = match link_addresses() {
+        Ok(addresses) => addresses,
+        Err(error) => return tracing::debug!("the addresses of this node are unknown: {error}"),
+    };
+    let conf = std::fs::read(&shared.options.host_conf).unwrap_or_default();
+    let wanted = sockets::endpoints(&addresses, &conf);
+    shared.sockets.open(&wanted);
+    let endpoints = shared.sockets.endpoints();
+    shared.drive(|core, _| {
+        // A daemon that was killed may still hold the ports.
+        core.has_sockets = wanted.is_empty() || !endpoints.is_empty();
+        core.committer.handle_endpoints(shared.secret, endpoints);
+    });
 }
 
 pub(super) fn update_host_conf(shared: &Shared, content: &[u8], reload: bool) {

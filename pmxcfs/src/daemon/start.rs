@@ -479,7 +479,7 @@ impl Database {
             } else {
                 "standalone"
             };
-            write_report(&report, mode, &Summary::default(), &[]);
+            write_report(&report, mode, &Summary::default(), None, &[]);
             METRICS.quorate.set(1);
             METRICS.members.set(1);
             return Ok(Self::Local(Arc::new(LocalDb::new(tree, storage))));

@@ -2,6 +2,7 @@
 
 mod author;
 mod backend;
+mod chain;
 pub mod commit;
 pub mod guard;
 mod lineage;

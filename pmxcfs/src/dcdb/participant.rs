@@ -23,8 +23,11 @@ use crate::{
     wire::{
         MemberId,
         control::Control,
+        dfsm::Message,
+        direct::Contact,
+        fuse_msg::subtype,
         lineage::OfflineKind,
-        note::{Mark, Note},
+        note::{Mark, Note, Route},
     },
 };
 
@@ -39,6 +42,8 @@ pub(super) enum Event {
         own: Option<u64>,
         delivery: Delivery,
         version: u64,
+        /// `None` if no caller waits for it.
+        route: Option<Route>,
     },
     /// The tree is another one; with a warning if the old one must be kept.
     Replaced(Box<Tree>, Option<String>),
@@ -67,6 +72,10 @@ pub(super) enum Event {
     /// Another member has left for that reason.
     Stranger(MemberId),
     Control(MemberId, Control),
+    /// A member of the session takes direct notes.
+    Contact(MemberId, Contact),
+    /// A member asks for the progress up to this version in the ring.
+    Polled(u64),
 }
 
 #[derive(Clone, Debug)]
@@ -82,6 +91,8 @@ pub(super) struct Participant {
     /// Seconds since 1970.
     unix: u32,
     is_alone: bool,
+    /// Of the message that is delivered next.
+    announced: (Route, u64),
     election: Option<Election>,
     elected: Option<Elected>,
 }
@@ -106,6 +117,7 @@ impl Participant {
             is_quorate: false,
             unix: 0,
             is_alone: false,
+            announced: (Route::Ring, 0),
             election: None,
             elected: None,
         }
@@ -271,10 +283,12 @@ impl Participant {
 
     /// This member has the leader's tree.
     fn begin(&mut self) {
-        let (Some(elected), Some(session)) = (self.elected.take(), &self.session) else {
+        let version = self.version();
+        let (Some(elected), Some(session)) = (self.elected.take(), &mut self.session) else {
             return;
         };
-        let (version, is_minority) = (self.version(), session.kind == Kind::Minority);
+        session.begin(version);
+        let is_minority = session.kind == Kind::Minority;
         let is_mixed = is_minority && !session.legacy().is_empty();
         self.standing
             .begin(elected, version, term_of(session.kind), is_mixed);
@@ -422,7 +436,13 @@ impl App for Participant {
         match (Note::decode(note), &mut self.session) {
             (Ok(Note::Refused), _) => self.events.push_back(Event::Stranger(from)),
             (Ok(Note::Control(it)), _) => self.events.push_back(Event::Control(from, it)),
-            (Ok(note), Some(session)) => session.handle(from, note),
+            (Ok(Note::Contact { session, contact }), Some(own)) if session == own.id => {
+                self.events.push_back(Event::Contact(from, contact));
+            }
+            (Ok(Note::Poll { session, version }), Some(own)) if session == own.id => {
+                self.events.push_back(Event::Polled(version));
+            }
+            (Ok(note), Some(session)) => session.handle(from, &note),
             _ => {}
         }
     }
@@ -430,6 +450,9 @@ impl App for Participant {
     fn announce(&mut self, raw: &[u8]) {
         if self.drops_waiting() {
             self.replica.mark_next(Mark::of(raw));
+        }
+        if self.session.as_ref().is_some_and(Session::allows_direct) {
+            self.announced = (Route::of(raw), Message::count_of(raw));
         }
     }
 
@@ -450,12 +473,17 @@ impl App for Participant {
         self.replica.set_quorate(self.is_quorate || is_safe);
         let start = self.version();
         let before = (kind == Kind::Minority).then(|| self.tree().clone());
+        let (route, count) = std::mem::take(&mut self.announced);
+        let route = (message.0 != subtype::UNLOCK_REQUEST).then_some(route);
         let delivery = self.replica.deliver(now, from, own, message);
         let version = self.version();
         if version != start {
             match before {
                 Some(before) => self.standing.change_offline(id, &before),
                 None => self.standing.change(id, start),
+            }
+            if let Some(session) = &mut self.session {
+                session.applied(version, from, count);
             }
         }
         self.take_effects();
@@ -464,6 +492,7 @@ impl App for Participant {
             own,
             delivery,
             version,
+            route,
         });
         delivery
     }

@@ -9,14 +9,21 @@
 //! | confirmed, and its caller answered | it is committed, and every member that holds a read lease shows it |
 //! | durable, and `fsync` answered | a majority has it on disk |
 //!
-//! Invariant: nothing counts as stored under a term before a majority has promised that term, so no
-//! two sessions store under the same one.
+//! A note in the ring proves by its place that its sender has this member's changes. A direct report
+//! proves it by a digest.
+//!
+//! Invariants:
+//! - nothing counts as stored under a term before a majority has promised that term, so no two sessions
+//!   store under the same one;
+//! - direct reports commit a version only if *every* member has applied it. Otherwise one that has
+//!   dropped out of the ring could have other changes under the same term, and win the next election.
 
 use std::collections::BTreeMap;
 
-use super::lineage::election::Votes;
+use super::{chain::Chain, lineage::election::Votes};
 use crate::wire::{
     MemberId,
+    direct::{Position, Report},
     note::{Note, Progress},
 };
 
@@ -39,9 +46,42 @@ impl<F: Fn(MemberId) -> bool + Copy> HasLease for F {}
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Peer {
-    progress: Progress,
+    /// According to its notes in the ring.
+    noted: Progress,
+    /// The most that it has reported directly, about changes that this member has too.
+    reported: Report,
+    /// A report about a version that this member has yet to reach.
+    early: Option<Report>,
     /// The version that it must have seen before callers wait for it again.
     skipped: Option<u64>,
+}
+
+impl Peer {
+    /// By either route.
+    fn progress(&self) -> Progress {
+        let (noted, reported) = (self.noted, self.reported);
+        Progress {
+            stored: noted.stored.max(reported.stored),
+            seen: noted.seen.max(reported.seen),
+            synced: noted.synced.max(reported.synced),
+            ..noted
+        }
+    }
+
+    fn take_report(&mut self, report: Report, chain: &Chain) {
+        let (version, known) = (report.applied.version, self.reported);
+        if version > chain.last().version {
+            let is_news = |early: &Report| early.applied.version <= version;
+            self.early = self.early.filter(|early| !is_news(early)).or(Some(report));
+        } else if chain.near(version) == report.applied && version >= known.applied.version {
+            self.reported = Report {
+                applied: report.applied,
+                stored: known.stored.max(report.stored.min(version)),
+                seen: known.seen.max(report.seen.min(version)),
+                synced: known.synced.max(report.synced.min(version)),
+            };
+        }
+    }
 }
 
 /// The members since the last synchronization, and how far each has come.
@@ -58,6 +98,11 @@ pub(super) struct Session {
     presumed: u64,
     /// The last progress of this member that has come back.
     pub(super) returned: Progress,
+    chain: Chain,
+    /// The highest version that may be shown to readers.
+    committed: u64,
+    /// The highest version that a writer has called committed.
+    told: u64,
 }
 
 impl Session {
@@ -91,6 +136,9 @@ impl Session {
             legacy: ids(false).collect(),
             presumed: 0,
             returned: Progress::default(),
+            chain: Chain::default(),
+            committed: 0,
+            told: 0,
         }
     }
 
@@ -106,15 +154,76 @@ impl Session {
         self.peers.len() + self.legacy.len() == 1
     }
 
-    /// The progress of this member counts before its note comes back.
-    pub(super) fn set_own(&mut self, progress: Progress) {
-        if let Some(peer) = self.peers.get_mut(&self.own) {
-            peer.progress = progress;
+    /// Whether its members may report directly to a writer.
+    pub(super) fn allows_direct(&self) -> bool {
+        matches!(self.kind, Kind::Majority(_)) && self.legacy.is_empty() && !self.is_alone()
+    }
+
+    /// This member has the leader's tree, at this version.
+    pub(super) fn begin(&mut self, version: u64) {
+        self.chain = Chain::starting_at(version);
+    }
+
+    /// The message with this sender and sequence number has led to a new version.
+    pub(super) fn applied(&mut self, version: u64, from: MemberId, count: u64) {
+        if !self.allows_direct() {
+            return;
+        }
+        self.chain.extend(version, from, count);
+        let mut has_news = false;
+        for peer in self.peers.values_mut() {
+            if let Some(report) = peer.early.take_if(|it| it.applied.version <= version) {
+                peer.take_report(report, &self.chain);
+                has_news = true;
+            }
+        }
+        if has_news {
+            self.update_committed();
         }
     }
 
-    pub(super) fn handle(&mut self, from: MemberId, note: Note) {
-        match note {
+    /// See [`Chain::near`].
+    pub(super) fn position(&self, version: u64) -> Position {
+        self.chain.near(version)
+    }
+
+    /// The progress of this member counts before its note comes back.
+    pub(super) fn set_own(&mut self, progress: Progress) {
+        if let Some(peer) = self.peers.get_mut(&self.own)
+            && std::mem::replace(&mut peer.noted, progress).stored != progress.stored
+        {
+            self.update_committed();
+        }
+    }
+
+    pub(super) fn handle_report(&mut self, from: MemberId, report: Report) {
+        let Some(peer) = self.peers.get_mut(&from) else {
+            return;
+        };
+        let before = peer.reported;
+        peer.take_report(report, &self.chain);
+        if (before.applied, before.stored) != (peer.reported.applied, peer.reported.stored) {
+            self.update_committed();
+        }
+    }
+
+    /// A writer has found this version committed, with this member's digest.
+    pub(super) fn handle_commit(&mut self, version: u64) {
+        self.told = self.told.max(version.min(self.chain.last().version));
+        self.committed = self.committed.max(self.told);
+    }
+
+    /// The other members, each with the version that it may be told is committed, if it does not show that.
+    pub(super) fn unaware(&self) -> impl Iterator<Item = (MemberId, u64)> {
+        self.peers.iter().filter_map(|(member, peer)| {
+            let version = self.committed.min(peer.reported.applied.version);
+            (version > peer.progress().seen).then_some((*member, version))
+        })
+    }
+
+    /// A note in the ring.
+    pub(super) fn handle(&mut self, from: MemberId, note: &Note) {
+        match *note {
             Note::Ack {
                 session, progress, ..
             } if session == self.id => {
@@ -126,8 +235,9 @@ impl Session {
                 if from == self.own {
                     self.returned = progress;
                 } else {
-                    peer.progress = progress;
+                    peer.noted = progress;
                 }
+                self.update_committed();
             }
             Note::Skip {
                 session,
@@ -137,28 +247,28 @@ impl Session {
                 let (is_own, returned) = (member == self.own, self.returned);
                 if let Some(peer) = self.peers.get_mut(&member) {
                     // Decided by delivered notes alone, as on every other member.
-                    let seen = if is_own { returned } else { peer.progress }.seen;
+                    let seen = if is_own { returned } else { peer.noted }.seen;
                     if seen < version {
                         peer.skipped = peer.skipped.max(Some(version));
                     }
                 }
             }
-            Note::Ack { .. } | Note::Skip { .. } | Note::Refused | Note::Control(_) => {}
+            _ => {}
         }
     }
 
     /// Whether a majority has promised the term.
     pub(super) fn is_promised(&self) -> bool {
-        let promised = self.peers.iter().filter(|it| it.1.progress.has_promised);
+        let promised = self.peers.iter().filter(|it| it.1.noted.has_promised);
         self.votes.is_majority(promised.map(|it| it.0.node))
     }
 
     /// The highest version that a majority has reached.
-    fn of_majority(&self, reached: impl Fn(&Progress) -> u64) -> u64 {
+    fn of_majority(&self, reached: impl Fn(&Peer) -> u64) -> u64 {
         let presumed = self.legacy.iter().filter(|_| self.kind == Kind::Mixed);
         let peers = self.peers.iter();
         let mut all: Vec<(u64, u32)> = peers
-            .map(|(member, peer)| (reached(&peer.progress), member.node))
+            .map(|(member, peer)| (reached(peer), member.node))
             .chain(presumed.map(|member| (self.presumed, member.node)))
             .collect();
         all.sort_unstable_by(|a, b| b.cmp(a));
@@ -167,27 +277,30 @@ impl Session {
         all.get(counts.partition_point(lacks)).map_or(0, |it| it.0)
     }
 
-    fn own_progress(&self) -> Progress {
-        self.peers
-            .get(&self.own)
-            .copied()
-            .unwrap_or_default()
-            .progress
+    fn update_committed(&mut self) {
+        if self.kind == Kind::Minority {
+            self.committed = self.peers.get(&self.own).map_or(0, |own| own.noted.stored);
+            return;
+        }
+        self.committed = self.told.max(self.of_majority(|it| it.noted.stored));
+        let others = self.peers.iter().filter(|(id, _)| **id != self.own);
+        let unanimous = others.map(|(_, it)| it.reported.applied.version).min();
+        if let Some(unanimous) = unanimous.filter(|version| *version > self.committed) {
+            let stored = self.of_majority(|it| it.progress().stored);
+            self.committed = self.committed.max(stored.min(unanimous));
+        }
     }
 
     /// The highest version that may be shown to readers.
     pub(super) fn committed(&self) -> u64 {
-        match self.kind {
-            Kind::Minority => self.own_progress().stored,
-            Kind::Majority(_) | Kind::Mixed => self.of_majority(|it| it.stored),
-        }
+        self.committed
     }
 
-    fn awaited(&self, has_lease: impl HasLease) -> impl Iterator<Item = (MemberId, &Progress)> {
+    fn awaited(&self, has_lease: impl HasLease) -> impl Iterator<Item = (MemberId, Progress)> {
         let awaited = self.peers.iter().filter(move |(id, peer)| {
             **id == self.own || (peer.skipped.is_none() && has_lease(**id))
         });
-        awaited.map(|(id, peer)| (*id, &peer.progress))
+        awaited.map(|(id, peer)| (*id, peer.progress()))
     }
 
     /// The highest version whose callers may be answered.
@@ -204,14 +317,18 @@ impl Session {
                 let synced = self.awaited(has_lease).map(|(_, progress)| progress.synced);
                 synced.min().unwrap_or(0)
             }
-            Kind::Majority(_) | Kind::Mixed => self.of_majority(|it| it.synced),
+            Kind::Majority(_) | Kind::Mixed => {
+                let reported = self.of_majority(|it| it.progress().synced);
+                let noted = self.of_majority(|it| it.noted.synced);
+                noted.max(reported.min(self.committed))
+            }
         }
     }
 
     /// The highest version that a member wants to be durable.
     pub(super) fn wanted(&self) -> u64 {
         let peers = self.peers.values();
-        peers.map(|peer| peer.progress.wanted).max().unwrap_or(0)
+        peers.map(|peer| peer.noted.wanted).max().unwrap_or(0)
     }
 
     /// The other members for which a caller of this version waits.
@@ -236,17 +353,18 @@ impl Session {
         let storing = self
             .peers
             .iter()
-            .filter(move |(id, Peer { progress, .. })| {
+            .map(|(id, peer)| (*id, peer.progress()))
+            .filter(move |(id, progress)| {
                 (is_unpromised && !progress.has_promised)
                     || (!is_unpromised && is_uncommitted && progress.stored < version)
                     || (!is_unpromised
                         && is_unsynced
                         && progress.synced < wanted
-                        && (!is_minority || has_lease(**id)))
+                        && (!is_minority || has_lease(*id)))
             });
-        storing.map(move |(id, Peer { progress, .. })| {
+        storing.map(move |(id, progress)| {
             (
-                *id,
+                id,
                 done.wrapping_add(progress.stored)
                     .wrapping_add(progress.synced),
             )
@@ -305,7 +423,7 @@ mod tests {
             session: 7,
             progress,
         };
-        session.handle(member(node), note);
+        session.handle(member(node), &note);
     }
 
     #[test]
@@ -335,15 +453,15 @@ mod tests {
             member: member(4),
             version: 10,
         };
-        session.handle(member(2), skip(6));
+        session.handle(member(2), &skip(6));
         assert_eq!(session.confirmed(|_| true), 0);
-        session.handle(member(2), skip(7));
+        session.handle(member(2), &skip(7));
         assert_eq!(session.confirmed(|_| true), 20);
         ack(&mut session, 4, [9, 9, 0]);
         assert_eq!(session.confirmed(|_| true), 20);
         ack(&mut session, 4, [10, 10, 0]);
         // Too late: it has that version.
-        session.handle(member(2), skip(7));
+        session.handle(member(2), &skip(7));
         assert_eq!(session.confirmed(|_| true), 10);
     }
 
@@ -359,6 +477,65 @@ mod tests {
         assert_eq!(session.committed(), 0);
         ack(&mut session, 1, [10, 10, 0]);
         assert_eq!(session.confirmed(|_| true), 10);
+    }
+
+    /// A session of all five in which node 1 has applied and stored its own change, version 10.
+    fn writing() -> Session {
+        let mut session = session(&[1, 2, 3, 4, 5], &[]);
+        session.begin(9);
+        session.applied(10, member(1), 1);
+        ack(&mut session, 1, [10, 10, 10]);
+        session
+    }
+
+    fn report(session: &mut Session, node: u32, applied: Position, [stored, seen]: [u64; 2]) {
+        let report = Report {
+            applied,
+            stored,
+            seen,
+            synced: stored,
+        };
+        session.handle_report(member(node), report);
+    }
+
+    #[test]
+    fn direct_reports_commit_when_all_have_applied_and_majority_has_stored() {
+        let mut session = writing();
+        let position = session.position(10);
+        for (node, stored) in [(2, 10), (3, 10), (4, 9)] {
+            report(&mut session, node, position, [stored, 9]);
+        }
+        // Node 5 may have dropped out of the ring, with another change as version 10.
+        assert_eq!((session.committed(), session.durable(|_| true)), (0, 0));
+        assert_eq!(session.unaware().count(), 0);
+        report(&mut session, 5, position, [9, 9]);
+        assert_eq!((session.committed(), session.durable(|_| true)), (10, 10));
+        assert_eq!(session.unaware().count(), 4);
+        assert_eq!(session.confirmed(|_| true), 9);
+        (2..=5).for_each(|node| report(&mut session, node, position, [9, 10]));
+        assert_eq!(session.confirmed(|_| true), 10);
+    }
+
+    #[test]
+    fn reports_about_another_change_of_same_version_do_not_count() {
+        let (mut session, mut other) = (writing(), writing());
+        other.begin(9);
+        other.applied(10, member(2), 1);
+        (2..=5).for_each(|node| report(&mut session, node, other.position(10), [10, 10]));
+        assert_eq!(session.committed(), 0);
+        // Nor are those members told that their version 10 is committed.
+        (2..=3).for_each(|node| ack(&mut session, node, [10, 9, 0]));
+        assert_eq!((session.committed(), session.unaware().count()), (10, 0));
+    }
+
+    #[test]
+    fn report_that_overtakes_its_change_counts_when_that_arrives() {
+        let (mut session, mut ahead) = (writing(), writing());
+        ahead.applied(11, member(1), 2);
+        (2..=5).for_each(|node| report(&mut session, node, ahead.position(11), [11, 9]));
+        assert_eq!(session.committed(), 0);
+        session.applied(11, member(1), 2);
+        assert_eq!(session.committed(), 11);
     }
 
     #[test]

@@ -59,6 +59,8 @@ pub struct Metrics {
     pub invalidations: Number,
     /// Connected local clients.
     pub connections: Number,
+    /// Changes whose direct notes were overdue.
+    pub(crate) fallbacks: Number,
     /// The three latencies, by kind.
     durations: Family<Label, Histogram>,
 }
@@ -80,6 +82,7 @@ impl Metrics {
             message_queue: zero(),
             invalidations: zero(),
             connections: zero(),
+            fallbacks: zero(),
             durations,
         }
     }
@@ -113,6 +116,8 @@ impl Metrics {
         counter("synchronizations", help, self.synchronizations.get());
         let help = "Cache entries that the kernel was told to drop";
         counter("invalidations", help, self.invalidations.get());
+        let help = "Changes that were confirmed in the ring because direct notes were overdue";
+        counter("fallbacks", help, self.fallbacks.get());
         if let Some(written) = written {
             counter("written_bytes", "Bytes written to disk", written);
         }
@@ -136,6 +141,11 @@ impl Number {
     /// Sets the current value.
     pub fn set(&self, value: usize) {
         self.0.store(value as u64, Ordering::Relaxed);
+    }
+
+    /// Sets it to a total that is counted elsewhere.
+    pub(crate) fn set_total(&self, total: u64) {
+        self.0.store(total, Ordering::Relaxed);
     }
 
     fn get(&self) -> u64 {

@@ -135,6 +135,13 @@ pub enum Message {
 }
 
 impl Message {
+    /// The sequence number of an encoded normal message.
+    pub(crate) fn count_of(message: &[u8]) -> u64 {
+        let field = message.get(COMMON_HEADER_LEN..NORMAL_HEADER_LEN);
+        let field = field.and_then(|field| field.try_into().ok());
+        field.map_or(0, u64::from_le_bytes)
+    }
+
     /// Decodes a message of a group with protocol version `version`.
     ///
     /// # Errors

@@ -240,14 +240,14 @@ fn encode_change(path: &[u8], to: Option<&Bytes>, offset: u32, flags: u32, data:
 }
 
 /// Message numbers of the group.
-mod subtype {
+pub(crate) mod subtype {
     pub(super) const WRITE: u16 = 1;
     pub(super) const MKDIR: u16 = 2;
     pub(super) const DELETE: u16 = 3;
     pub(super) const RENAME: u16 = 4;
     pub(super) const CREATE: u16 = 5;
     pub(super) const MTIME: u16 = 6;
-    pub(super) const UNLOCK_REQUEST: u16 = 7;
+    pub(crate) const UNLOCK_REQUEST: u16 = 7;
     pub(super) const UNLOCK: u16 = 8;
 }
 

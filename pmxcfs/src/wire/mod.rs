@@ -10,6 +10,7 @@
 //! | [`index`] | state blob and update entries of the configuration tree |
 //! | `lineage` | where a tree comes from, and the claim that carries it |
 //! | `note` | confirmations and other messages that only this implementation reads |
+//! | `direct` | confirmations that go from one member to another, outside the ring |
 //! | [`kv`] | key and value of the status group |
 //! | [`clusterlog`] | one entry of the cluster log |
 //! | [`ring`] | the ring of log entries, which is also the state blob of the status group |
@@ -22,6 +23,7 @@
 pub mod clusterlog;
 pub(crate) mod control;
 pub mod dfsm;
+pub(crate) mod direct;
 pub mod fuse_msg;
 pub mod index;
 pub mod kv;

@@ -11,6 +11,7 @@ use super::{
     DecodeError, MemberId, Reader,
     control::Control,
     dfsm::{Epoch, Message},
+    direct::Contact,
 };
 
 /// Real epochs name a node, and no node has ID 0.
@@ -99,7 +100,7 @@ pub(crate) struct Progress {
 }
 
 /// A message about a session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Note {
     /// The sender's progress. `count` numbers its notes in the session, from 1.
     Ack {
@@ -117,6 +118,16 @@ pub(crate) enum Note {
     /// The sender leaves, because its tree is not from this cluster.
     Refused,
     Control(Control),
+    /// The sender takes direct notes in this session.
+    Contact {
+        session: u64,
+        contact: Contact,
+    },
+    /// Direct notes are overdue: all members report their progress up to this version in the ring.
+    Poll {
+        session: u64,
+        version: u64,
+    },
 }
 
 impl Note {
@@ -150,6 +161,16 @@ impl Note {
             }
             Self::Refused => out.put_u8(3),
             Self::Control(control) => control.encode(&mut out),
+            Self::Contact { session, contact } => {
+                out.put_u8(9);
+                out.put_u64_le(*session);
+                contact.encode(&mut out);
+            }
+            Self::Poll { session, version } => {
+                out.put_u8(10);
+                out.put_u64_le(*session);
+                out.put_u64_le(*version);
+            }
         }
         out.freeze()
     }
@@ -175,6 +196,14 @@ impl Note {
                 version: reader.u64()?,
             },
             3 => Self::Refused,
+            9 => Self::Contact {
+                session: reader.u64()?,
+                contact: Contact::decode(&mut reader)?,
+            },
+            10 => Self::Poll {
+                session: reader.u64()?,
+                version: reader.u64()?,
+            },
             kind => Self::Control(Control::decode(kind, &mut reader)?),
         })
     }
@@ -201,8 +230,7 @@ impl Mark {
 
     /// The mark of an encoded message.
     pub(crate) fn of(message: &[u8]) -> Self {
-        let field = message.get(MARK).and_then(|field| field.try_into().ok());
-        let field = field.map_or(0, u32::from_le_bytes);
+        let field = mark_field(message);
         match field >> 30 {
             1 => Self::Append,
             2 => Self::IfVersion(field & VERSION_BITS),
@@ -210,11 +238,18 @@ impl Mark {
         }
     }
 
-    /// Puts it into an encoded message.
-    pub(crate) fn put_on(self, message: Bytes) -> Bytes {
+    /// Whether the field has room for a route.
+    pub(crate) fn allows_direct(self) -> bool {
+        !matches!(self, Self::IfVersion(_))
+    }
+
+    /// Puts it into an encoded message, with the route of its notes if it [allows](Self::allows_direct) one.
+    pub(crate) fn put_on(self, route: Route, message: Bytes) -> Bytes {
+        let direct = u32::from(route == Route::Direct);
         let field: u32 = match self {
-            Self::None => return message,
-            Self::Append => 1 << 30,
+            Self::None if direct == 0 => return message,
+            Self::None => direct,
+            Self::Append => 1 << 30 | direct,
             Self::IfVersion(version) => 2 << 30 | version,
         };
         let mut message = BytesMut::from(message);
@@ -225,10 +260,39 @@ impl Mark {
     }
 }
 
+/// How the members report their progress with a change. Its writer chooses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// To all members, in the ring.
+    #[default]
+    Ring,
+    /// To the writer alone, in datagrams.
+    Direct,
+}
+
+impl Route {
+    /// The route of an encoded message.
+    pub(crate) fn of(message: &[u8]) -> Self {
+        if Mark::of(message).allows_direct() && mark_field(message) & 1 == 1 {
+            Self::Direct
+        } else {
+            Self::Ring
+        }
+    }
+}
+
+fn mark_field(message: &[u8]) -> u32 {
+    let field = message.get(MARK).and_then(|field| field.try_into().ok());
+    field.map_or(0, u32::from_le_bytes)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::control::LeaseState;
+    use crate::wire::{
+        control::LeaseState,
+        direct::{Endpoint, Secret},
+    };
 
     #[test]
     fn notes_survive_their_envelope() {
@@ -241,7 +305,14 @@ mod tests {
         };
         let (session, version) = (7, 9);
         let member = MemberId { node: 2, pid: 8 };
+        let endpoint = |address: &str| Endpoint::new(1, address.parse().unwrap());
+        let contact = Contact {
+            secret: Secret([3; 32]),
+            endpoints: ["10.0.0.1:5404", "[fd00::1]:5412"].map(endpoint).into(),
+        };
         for note in [
+            Note::Contact { session, contact },
+            Note::Poll { session, version },
             Note::Ack {
                 session,
                 count: 6,
@@ -280,9 +351,13 @@ mod tests {
             payload: Bytes::from_static(b"data"),
         };
         for mark in [Mark::None, Mark::Append, Mark::if_version(u64::MAX)] {
-            let marked = mark.put_on(message.encode(1));
-            assert_eq!(Mark::of(&marked), mark);
-            assert_eq!(Message::decode(1, marked), Ok(message.clone()));
+            for route in [Route::Ring, Route::Direct] {
+                let marked = mark.put_on(route, message.encode(1));
+                assert_eq!(Mark::of(&marked), mark);
+                let is_direct = route == Route::Direct && mark.allows_direct();
+                assert_eq!(Route::of(&marked) == Route::Direct, is_direct);
+                assert_eq!(Message::decode(1, marked), Ok(message.clone()));
+            }
         }
     }
 }

@@ -18,7 +18,10 @@ use crate::{
     dcdb::{ProposeError, Replica, guard},
     group::McastError,
     memdb::{Digest, Op, OpError},
-    wire::{fuse_msg::FuseMessage, note::Mark},
+    wire::{
+        fuse_msg::FuseMessage,
+        note::{Mark, Route},
+    },
 };
 
 /// A change that is not delivered after this time may be lost.
@@ -151,6 +154,18 @@ impl Callers {
             .into_iter()
             .chain(self.syncing.first());
         first.map(|it| it.since).min()
+    }
+
+    /// Since when a caller waits for a version above this one to be confirmed.
+    pub(super) fn delivered_since(&self, version: u64) -> Option<Instant> {
+        let at = self.delivered.partition_point(|it| it.version <= version);
+        self.delivered.get(at).map(|it| it.since)
+    }
+
+    /// Since when a caller waits for a version above this one to be durable.
+    pub(super) fn syncing_since(&self, version: u64) -> Option<Instant> {
+        let first = self.syncing.iter().find(|it| it.version > version);
+        first.map(|it| it.since)
     }
 
     /// The highest version that a caller wants to be durable.
@@ -402,8 +417,14 @@ impl Committer {
             let (count, bytes) =
                 self.dfsm
                     .make_normal(now.unix, message.subtype(), message.encode());
-            match send(&proposal.mark.put_on(bytes)) {
+            let route = if proposal.mark.allows_direct() {
+                self.route(now)
+            } else {
+                Route::Ring
+            };
+            match send(&proposal.mark.put_on(route, bytes)) {
                 Ok(()) => {
+                    self.direct.count(route);
                     self.link.busy.end();
                     self.callers.sent.insert(count, (proposal, now.at));
                 }
@@ -426,7 +447,7 @@ impl Committer {
     }
 
     fn may_send(&mut self, now: Now, who: Who) -> bool {
-        let is_ready = self.part.is_some_and(|part| part.ready.is_some());
+        let is_ready = self.is_ready();
         if !is_ready && !self.link.has_unsent() {
             // It is not Corosync that the change waits for.
             self.link.busy.end();

@@ -327,7 +327,7 @@ impl Committer {
     pub(super) fn store(&mut self, now: Now) {
         let app = self.dfsm.app();
         let asked = app.session().map_or(0, super::Session::wanted);
-        let asked = asked.max(self.callers.wanted());
+        let asked = asked.max(self.callers.wanted()).max(self.direct.asked());
         let disk = &mut self.disk;
         if disk.retry_at.is_some_and(|at| now.at < at) {
             return;

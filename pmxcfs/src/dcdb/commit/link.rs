@@ -125,6 +125,7 @@ impl Committer {
         (self.part, self.has_arrived) = (None, false);
         self.roster.start_over();
         self.lease.start_over();
+        self.direct.end_session();
         self.link = Link {
             retry_at: self.link.retry_at,
             exclusions: self.link.exclusions,

@@ -8,7 +8,9 @@
 //! |---|---|
 //! | `callers` | when a change is sent, and when its caller is answered |
 //! | `disk` | what is stored next, and whether the disk keeps up |
-//! | `notes` | what this member tells the others about its progress |
+//! | `direct` | what a writer and the other members tell each other outside the ring, and when they give that up |
+//! | `paths` | over which link and port they do so |
+//! | `notes` | what this member tells all others about its progress, in the ring |
 //! | `roster` | which members take part, and for which of them callers wait |
 //! | `watch` | when a slow member loses its lease, and a silent one is excluded |
 //! | `lease` | what readers on this node wait for |
@@ -19,12 +21,14 @@
 
 mod backoff;
 mod callers;
+mod direct;
 mod disk;
 mod interface;
 mod lease;
 mod link;
 mod merging;
 mod notes;
+mod paths;
 mod publisher;
 mod roster;
 #[cfg(test)]
@@ -41,13 +45,14 @@ use std::{
 use bytes::Bytes;
 
 use self::{
-    callers::Callers, disk::Disk, lease::OwnLease, link::Link, merging::Merging, notes::Notes,
-    publisher::Publisher, roster::Roster, watch::Watch,
+    callers::Callers, direct::Direct, disk::Disk, lease::OwnLease, link::Link, merging::Merging,
+    notes::Notes, publisher::Publisher, roster::Roster, watch::Watch,
 };
 pub use self::{
     disk::Job,
     interface::{Now, Output, Publication, QuorumState, Request, Severity, Summary, Ticket},
     lease::Reads,
+    paths::Datagram,
 };
 use super::{
     ProposeError,
@@ -60,12 +65,13 @@ use super::{
     session::{Kind, Session},
     storage::LedgerRow,
 };
+pub use crate::wire::direct::Endpoint;
 use crate::{
     dfsm::{Dfsm, Mode},
     group::{McastError, NodeList},
     memdb::Tree,
     merge::Rebase,
-    wire::{MemberId, fuse_msg::FuseMessage, lineage::OfflineKind},
+    wire::{MemberId, fuse_msg::FuseMessage, lineage::OfflineKind, note::Route},
 };
 
 /// How long it may take to order and confirm a change.
@@ -109,6 +115,7 @@ pub struct Committer {
     disk: Disk,
     publisher: Publisher,
     notes: Notes,
+    direct: Direct,
     roster: Roster,
     watch: Watch,
     lease: OwnLease,
@@ -144,6 +151,7 @@ impl Committer {
             disk: Disk::new(stored),
             publisher: Publisher::new(&tree),
             notes: Notes::default(),
+            direct: Direct::default(),
             roster: Roster::default(),
             watch: Watch::default(),
             lease: OwnLease::default(),
@@ -280,6 +288,7 @@ impl Committer {
         self.take_part(now);
         self.settle(now);
         self.merge(now);
+        self.exchange_directly(now);
         self.tell(now);
         self.note_stall(now);
         self.plan_watch(now);
@@ -291,15 +300,14 @@ impl Committer {
     }
 
     fn note_stall(&mut self, now: Now) {
-        let is_ready = self.part.is_some_and(|part| part.ready.is_some());
+        let is_ready = self.is_ready();
         let is_busy = !is_ready || !self.publisher.is_empty() || self.callers.wanted() > 0;
         let version = self.publisher.version();
         let earlier = self
             .stalled
             .filter(|(_, then)| *then == version || !is_ready);
         let since = earlier.map_or(now.at, |(since, _)| since);
-        let is_member = self.quorum.is_quorate && self.mode() != Mode::Start;
-        self.stalled = (is_member && is_busy).then_some((since, version));
+        self.stalled = (self.is_member() && is_busy).then_some((since, version));
     }
 
     fn arrive(&mut self) {
@@ -339,6 +347,7 @@ impl Committer {
             grace.map(|part| part.since + GRACE),
             self.watch.next_probe(),
             self.lease.deadline(now.at),
+            self.direct_deadline(now),
         ];
         let timers = timers.into_iter().flatten().filter(|at| *at > now.at);
         timers.fold(next.min(self.tick_at), Instant::min)
@@ -353,7 +362,7 @@ impl Committer {
     /// Whether this node is in sync, and has nothing left to send, store, publish or answer.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.part.is_some_and(|part| part.ready.is_some())
+        self.is_ready()
             && !self.is_waiting()
             && self.callers.is_empty()
             && self.disk.is_idle()
@@ -405,7 +414,7 @@ impl Committer {
         };
         Summary {
             limited_by: legacy.iter().map(|it| self.name_of(it.node)).collect(),
-            is_offline: self.is_minority() && self.part.is_some_and(|part| part.ready.is_some()),
+            is_offline: self.is_minority() && self.is_ready(),
             unmerged: self.dfsm.app().merge_queue().len(),
             read_only: read_only.filter(|_| self.refused.is_none()),
             refused: self.refused.clone(),
@@ -423,6 +432,16 @@ impl Committer {
 
     fn session(&self) -> Option<&Session> {
         self.dfsm.app().session()
+    }
+
+    /// Whether this node has quorum, and this process is in the group.
+    fn is_member(&self) -> bool {
+        self.quorum.is_quorate && self.mode() != Mode::Start
+    }
+
+    /// Whether what this member stores counts in its session.
+    fn is_ready(&self) -> bool {
+        self.part.is_some_and(|part| part.ready.is_some())
     }
 
     fn is_minority(&self) -> bool {
@@ -468,14 +487,20 @@ impl Committer {
                 own,
                 delivery,
                 version,
+                route,
             } => {
                 if self.session().is_some_and(|it| it.legacy().contains(&from)) {
                     // Its caller has been answered already.
                     self.publisher.unconfirmed_until = version;
                 }
-                match own {
-                    Some(count) => self.delivered(now, count, delivery.result, version),
-                    None => self.notes.awaited = version,
+                if route == Some(Route::Ring) {
+                    self.notes.require(version);
+                }
+                match (own, route) {
+                    (Some(count), _) => self.delivered(now, count, delivery.result, version),
+                    (None, Some(Route::Ring)) => self.notes.awaited = version,
+                    (None, Some(Route::Direct)) => self.owe_reports(now, from, version),
+                    (None, None) => {}
                 }
             }
             Event::Replaced(tree, warning) => {
@@ -499,7 +524,10 @@ impl Committer {
             Event::Ended => {
                 self.callers.end_session();
                 self.lease.end_session();
+                self.direct.end_session();
             }
+            Event::Contact(from, contact) => self.handle_contact(now, from, contact),
+            Event::Polled(version) => self.handle_poll(version),
             Event::Control(from, control) => self.handle_control(now, from, control),
             Event::Began(version) => self.begin(now, version),
             Event::Refused { is_tie } => self.refuse(is_tie),

@@ -1,7 +1,8 @@
 //! What this member tells the others about its progress, through the ring.
 //!
-//! Notes are cumulative, and sent only if a member needs them. With three nodes a change takes
-//! three: the writer's `stored`, and `stored` and `seen` in one from each of the others.
+//! Notes are cumulative, and sent only if a member needs them and does not get [direct](super::direct)
+//! ones. With three nodes a change takes three: the writer's `stored`, and `stored` and `seen` in one from
+//! each of the others.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,9 @@ pub(super) struct Notes {
     sent_at: Option<Instant>,
     /// How many notes about it were sent in this session.
     count: u64,
-    /// Callers on other nodes wait until this member has seen this version.
+    /// The members learn in the ring who has stored the changes up to this version.
+    pub(super) required: u64,
+    /// Callers on other nodes wait for the note that this member has seen this version.
     pub(super) awaited: u64,
     /// The version of this member's last change.
     pub(super) written: u64,
@@ -33,11 +36,16 @@ pub(super) struct Notes {
 impl Notes {
     pub(super) fn begin(&mut self, version: u64) {
         *self = Self {
+            required: version,
             awaited: version,
             written: version,
             has_recounted: self.has_recounted,
             ..Self::default()
         };
+    }
+
+    pub(super) fn require(&mut self, version: u64) {
+        self.required = self.required.max(version);
     }
 
     pub(super) fn is_deferring(&self) -> bool {
@@ -67,7 +75,7 @@ impl Committer {
             stored: counts(self.disk.stored()),
             seen: if is_shown { seen } else { 0 },
             synced: counts(self.disk.synced()),
-            wanted: self.callers.wanted(),
+            wanted: self.callers.wanted().min(self.direct.wanted_in_ring()),
         }
     }
 
@@ -92,7 +100,7 @@ impl Committer {
         let notes = &mut self.notes;
         let sent = notes.sent;
         let awaited = notes.awaited.max(session.skipped().unwrap_or(0));
-        let is_stored = progress.stored > sent.stored;
+        let is_stored = progress.stored > sent.stored && sent.stored < notes.required;
         let may_defer = session.commits_in_pairs()
             && sent.stored >= notes.written
             && notes.deferred.is_none_or(|since| now.at < since + BRISK);

@@ -72,6 +72,11 @@ impl Roster {
         matches!(self.lease(member), None | Some(Lease::Revoked(_)))
     }
 
+    /// Of the members that take part.
+    pub(super) fn all_hold_leases(&self) -> bool {
+        self.leases.keys().all(|member| self.is_excluded(*member))
+    }
+
     pub(super) fn revocations(&mut self) -> impl Iterator<Item = (MemberId, &mut Revocation)> {
         self.leases
             .iter_mut()

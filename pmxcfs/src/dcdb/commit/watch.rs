@@ -20,10 +20,7 @@ use super::{
     Committer, Now,
     roster::{Lease, checksum},
 };
-use crate::{
-    dfsm::Mode,
-    wire::{MemberId, control::Control},
-};
+use crate::wire::{MemberId, control::Control};
 
 const PATIENCE: Duration = Duration::from_millis(750);
 
@@ -76,7 +73,7 @@ pub(super) struct Watch {
 }
 
 /// Time between two probes. All members may be probing, so it grows with their number.
-fn spacing(members: usize) -> Duration {
+pub(super) fn spacing(members: usize) -> Duration {
     Duration::from_micros(12_500) * u32::try_from(members.clamp(4, 20)).unwrap_or(20)
 }
 
@@ -133,8 +130,7 @@ impl Watch {
 impl Committer {
     /// Plans the next probe, if this member waits for others.
     pub(super) fn plan_watch(&mut self, now: Now) {
-        let is_member = self.quorum.is_quorate && self.mode() != Mode::Start;
-        let is_ready = self.part.is_some_and(|part| part.ready.is_some());
+        let (is_member, is_ready) = (self.is_member(), self.is_ready());
         // A minority waits for time to pass, not for its members.
         let is_unready = is_member && !is_ready && !(self.part.is_some() && self.is_minority());
         let watch = &mut self.watch;

@@ -7,6 +7,7 @@
 //! Threads: [`CorosyncGroup`] belongs to the cluster thread. Senders run anywhere, see `slots.rs`.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Duration;
@@ -231,6 +232,11 @@ impl CorosyncGroup {
 /// If the local Corosync is unreachable or rejects the file.
 pub fn reload_config() -> Result<(), GroupError> {
     Ok(Cfg::connect(RESPONSE_TIMEOUT)?.reload()?)
+}
+
+/// The addresses of this node's links, in the order of their numbers.
+pub(crate) fn link_addresses() -> Result<Vec<IpAddr>, GroupError> {
+    Ok(Cfg::connect(RESPONSE_TIMEOUT)?.node_addresses(0)?)
 }
 
 /// Whether the local Corosync runs an older `corosync.conf` than this version, which other nodes run.

@@ -2,6 +2,7 @@
 //! gets, and what the shell and the administrator are told.
 
 mod answers;
+mod direct;
 mod disks;
 mod members;
 mod offline;
@@ -19,6 +20,7 @@ use crate::{
 enum Missed {
     Members(Vec<MemberId>, Vec<MemberId>),
     Message(MemberId, Bytes),
+    Datagram(Bytes),
 }
 
 /// A committer with its shell.
@@ -70,6 +72,7 @@ impl Node {
         match (&mut self.paused, event) {
             (Some(missed), event) => missed.push(event),
             (None, Missed::Members(all, new)) => self.core.handle_membership(now, &all, &new),
+            (None, Missed::Datagram(datagram)) => self.core.handle_datagram(&datagram),
             (None, Missed::Message(from, message)) => self.core.handle_message(now, from, &message),
         }
     }
@@ -126,6 +129,9 @@ struct Cluster {
     sending: Result<(), McastError>,
     is_dropping: bool,
     messages: usize,
+    /// The node to which no datagram gets through.
+    blocked: Option<u32>,
+    datagrams: usize,
 }
 
 /// The rows that edits leave in an empty ledger.
@@ -171,6 +177,8 @@ impl Cluster {
             sending: Ok(()),
             is_dropping: false,
             messages: 0,
+            blocked: None,
+            datagrams: 0,
         };
         let all: Vec<u32> = (1..=count).collect();
         cluster.form(&all, &all).wait(1);
@@ -277,7 +285,25 @@ impl Cluster {
                 node.tell(now, Missed::Message(*from, message.clone()));
             }
         }
-        has_moved || !sent.is_empty()
+        self.pass_datagrams() || has_moved || !sent.is_empty()
+    }
+
+    /// The address of a node is its ID.
+    fn pass_datagrams(&mut self) -> bool {
+        let cores = self.nodes.iter_mut().map(|node| &mut node.core);
+        let sent = cores.flat_map(|core| std::iter::from_fn(|| core.poll_datagram()));
+        let (sent, now): (Vec<Datagram>, _) = (sent.collect(), self.now);
+        self.datagrams += sent.len();
+        for datagram in &sent {
+            let std::net::IpAddr::V4(address) = datagram.to.ip() else {
+                continue;
+            };
+            if self.blocked != Some(address.into()) {
+                let event = Missed::Datagram(datagram.bytes.clone());
+                self.node(address.into()).tell(now, event);
+            }
+        }
+        !sent.is_empty()
     }
 
     /// Runs for some seconds. Returns what has happened, and after how many milliseconds.
@@ -288,7 +314,7 @@ impl Cluster {
     fn run(&mut self, time: Duration) -> String {
         let (start, steady, mut lines) = (self.now.at, self.now.steady, Vec::new());
         let end = start + time;
-        self.messages = 0;
+        (self.messages, self.datagrams) = (0, 0);
         loop {
             let (elapsed, mut events) = (self.now.at - start, Vec::new());
             self.now.steady = steady + elapsed.as_secs();

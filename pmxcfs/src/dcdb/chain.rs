@@ -1,0 +1,79 @@
+//! Digests of the changes that a session has applied.
+//!
+//! A member that drops out of the ring may deliver other changes than the rest before it learns of that,
+//! so a version alone does not identify a tree. Two members with the same digest for a version have
+//! applied the same changes up to it.
+
+use std::collections::VecDeque;
+
+use sha2::{Digest as _, Sha256};
+
+use crate::wire::{MemberId, direct::Position};
+
+/// How many versions are kept. Reports about older ones do not count, and are repeated in the ring.
+const KEPT: usize = 4096;
+
+/// By ascending version.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Chain(VecDeque<Position>);
+
+impl Chain {
+    /// For the tree that all members have when the session begins.
+    pub(super) fn starting_at(version: u64) -> Self {
+        Self([Position { version, digest: 0 }].into())
+    }
+
+    /// The message with this sender and sequence number has led to a new version.
+    pub(super) fn extend(&mut self, version: u64, from: MemberId, count: u64) {
+        let sender = u64::from(from.node) << 32 | u64::from(from.pid);
+        let mut hash = Sha256::new();
+        for number in [self.last().digest, sender, count] {
+            hash.update(number.to_le_bytes());
+        }
+        let bytes = hash.finalize().first_chunk().copied();
+        let digest = u64::from_le_bytes(bytes.unwrap_or_default());
+        if self.0.len() == KEPT {
+            self.0.pop_front();
+        }
+        self.0.push_back(Position { version, digest });
+    }
+
+    pub(super) fn last(&self) -> Position {
+        self.0.back().copied().unwrap_or_default()
+    }
+
+    /// The position of this version; if there is none, the next one, or else the last.
+    pub(super) fn near(&self, version: u64) -> Position {
+        let at = self.0.partition_point(|it| it.version < version);
+        self.0.get(at).copied().unwrap_or_else(|| self.last())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn digest_depends_on_every_earlier_change() {
+        let chain = |changes: [(u32, u64); 2]| {
+            let mut chain = Chain::starting_at(4);
+            for (version, (node, count)) in (5..).zip(changes) {
+                chain.extend(version, MemberId { node, pid: 1 }, count);
+            }
+            chain.near(6)
+        };
+        assert_eq!(chain([(1, 1), (2, 1)]), chain([(1, 1), (2, 1)]));
+        assert_ne!(chain([(1, 1), (2, 1)]), chain([(3, 1), (2, 1)]));
+        assert_ne!(chain([(1, 1), (2, 1)]), chain([(1, 2), (2, 1)]));
+    }
+
+    #[test]
+    fn old_versions_are_forgotten() {
+        let mut chain = Chain::starting_at(0);
+        for version in 1..=5000 {
+            chain.extend(version, MemberId { node: 1, pid: 1 }, version);
+        }
+        let versions = [1, 4000, 6000].map(|version| chain.near(version).version);
+        assert_eq!(versions, [5000 - KEPT as u64 + 1, 4000, 5000]);
+    }
+}

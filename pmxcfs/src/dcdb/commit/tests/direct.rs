@@ -1,0 +1,102 @@
+//! Direct notes cost one message in the ring, and the ring takes over when they fail.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use super::*;
+
+impl Cluster {
+    /// Nodes 1 to `count`, of which the first `direct` take direct notes.
+    fn with_direct(count: u32, direct: u32) -> Self {
+        let mut c = Self::new(count);
+        for id in 1..=direct {
+            let address = SocketAddr::from((Ipv4Addr::from(id), 5404));
+            let endpoints = vec![Endpoint::new(0, address)];
+            c.node(id)
+                .core
+                .handle_endpoints([id.to_le_bytes()[0]; 32], endpoints);
+        }
+        c.wait(1);
+        c
+    }
+
+    /// Messages in the ring, and datagrams, since the last wait.
+    fn sent(&self) -> (usize, usize) {
+        (self.messages, self.datagrams)
+    }
+}
+
+#[test]
+fn cost_grows_with_the_number_of_members() {
+    for count in [2, 3, 16] {
+        let (mut c, others) = (Cluster::with_direct(count, count), count as usize - 1);
+        c.mkdir(1, "a").expect(2, "0: n1 done");
+        assert_eq!(c.sent(), (1, 3 * others));
+        assert!(c.nodes.iter().all(|node| node.shows("a")));
+        c.ask(1, Request::Sync).expect(2, "0: n1 done");
+        assert_eq!(c.sent(), (0, 2 * others));
+        c.mkdir(2, "a").expect(2, "0: n2 EEXIST");
+        assert_eq!(c.sent(), (1, others));
+    }
+}
+
+#[test]
+fn hanging_disk_of_a_member_delays_one_change_by_milliseconds() {
+    let mut c = Cluster::with_direct(3, 3);
+    c.node(3).disk = None;
+    c.mkdir(1, "a").expect(1, "1: n1 done");
+    c.mkdir(1, "b").expect(1, "0: n1 done");
+    assert!(c.node(3).shows("b") && c.messages == 1);
+}
+
+#[test]
+fn ring_takes_over_until_datagrams_pass_again() {
+    for blocked in [1, 3] {
+        let mut c = Cluster::with_direct(3, 3);
+        c.blocked = Some(blocked);
+        c.mkdir(1, "a").expect(2, "50: n1 done");
+        c.mkdir(1, "b").expect(2, "0: n1 done");
+        assert!(c.node(3).shows("b") && c.node(1).core.fallbacks() == 1);
+        let reason = c.node(1).core.detour().unwrap();
+        assert!(
+            reason.starts_with("no answer") && reason.ends_with("n3"),
+            "{reason}"
+        );
+        c.blocked = None;
+        c.wait(10);
+        c.mkdir(1, "c").expect(1, "0: n1 done");
+        assert_eq!((c.sent(), c.node(1).core.detour()), ((1, 6), None));
+    }
+}
+
+#[test]
+fn sync_is_repeated_in_the_ring() {
+    let mut c = Cluster::with_direct(3, 3);
+    c.mkdir(1, "a").wait(1);
+    c.blocked = Some(1);
+    c.ask(1, Request::Sync).expect(1, "50: n1 done");
+}
+
+#[test]
+fn change_of_a_writer_that_hangs_is_committed_by_the_others() {
+    let mut c = Cluster::with_direct(3, 3);
+    c.mkdir(1, "a").step(&mut Vec::new());
+    c.pause(1).wait(0);
+    assert!(!c.node(2).shows("a"));
+    c.wait(1);
+    assert!(c.node(2).shows("a") && c.node(3).shows("a"));
+}
+
+#[test]
+fn hanging_member_is_left_behind() {
+    let mut c = Cluster::with_direct(3, 3);
+    c.pause(3).mkdir(1, "a");
+    c.expect(4, "850: n1 Warning; 3900: n1 done");
+    c.mkdir(2, "b").expect(0, "0: n2 done");
+}
+
+#[test]
+fn ring_is_used_next_to_a_member_without_direct_notes() {
+    let mut c = Cluster::with_direct(3, 2);
+    c.mkdir(1, "a").expect(1, "0: n1 done");
+    assert_eq!(c.sent(), (4, 0));
+}
