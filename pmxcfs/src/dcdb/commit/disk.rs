@@ -167,6 +167,15 @@ impl Disk {
             .is_some_and(|it| now < it.since + TICK)
     }
 
+    /// Whether a job or a sync has taken longer than the other members wait for one.
+    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+        let job = self.running.as_ref().map(|it| it.since);
+        let sync = self.syncing.map(|(_, since)| since);
+        job.into_iter()
+            .chain(sync)
+            .any(|since| now >= since + LAG_TIMEOUT)
+    }
+
     fn hangs(&self, now: Instant) -> bool {
         let job = self.running.as_ref().map(|it| it.since + it.limit);
         let sync = self.syncing.map(|(_, since)| since + WHOLE_TIMEOUT);
@@ -317,8 +326,8 @@ impl Committer {
         let session = session.filter(|_| self.disk.trouble.is_some());
         let version = self.dfsm.app().version();
         let is_blocked = session.is_some_and(|it| it.committed() < version);
-        let is_overdue = |(since, _)| now.at >= since + LAG_TIMEOUT;
-        if is_blocked && self.stalled.is_some_and(is_overdue) {
+        let is_overdue = |since| now.at >= since + LAG_TIMEOUT;
+        if is_blocked && self.stall.since().is_some_and(is_overdue) {
             self.leave(now, "the other nodes wait for the disk of this node");
         }
     }

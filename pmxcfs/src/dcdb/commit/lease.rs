@@ -215,7 +215,7 @@ impl Committer {
             lease.returns.pop_front();
         }
         if let Some(probation) = &mut lease.probation {
-            if now.at > probation.last_pulse + LAPSE {
+            if now.at > probation.last_pulse + LAPSE || self.disk.is_overdue(now.at) {
                 probation.until = now.at + probation.length;
             }
             probation.last_pulse = now.at;

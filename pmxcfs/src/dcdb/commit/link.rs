@@ -109,7 +109,9 @@ impl Committer {
     /// Whether the shell should join the group now.
     #[must_use]
     pub fn wants_join(&self, now: Now) -> bool {
-        let is_ready = self.mode() == Mode::Start && self.disk.trouble().is_none();
+        // The others would wait for its disk again.
+        let has_disk = self.disk.trouble().is_none() && !self.disk.is_overdue(now.at);
+        let is_ready = self.mode() == Mode::Start && has_disk;
         is_ready && !self.is_stopping && self.link.join_at().is_some_and(|at| at <= now.at)
     }
 

@@ -31,6 +31,7 @@ mod notes;
 mod paths;
 mod publisher;
 mod roster;
+mod stall;
 #[cfg(test)]
 mod tests;
 pub(crate) mod unconfirmed;
@@ -46,7 +47,7 @@ use bytes::Bytes;
 
 use self::{
     callers::Callers, direct::Direct, disk::Disk, lease::OwnLease, link::Link, merging::Merging,
-    notes::Notes, publisher::Publisher, roster::Roster, watch::Watch,
+    notes::Notes, publisher::Publisher, roster::Roster, stall::Stall, watch::Watch,
 };
 pub use self::{
     disk::Job,
@@ -83,7 +84,7 @@ pub const PROPOSE_LIMIT: Duration = Duration::from_secs(60);
 const LAG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a node with quorum waits for the daemons of the other nodes before it accepts changes
-/// without a majority of the copies. The time for which it has waited for a silent one is part of it.
+/// without a majority of the copies. The time for which it has [already waited](Stall::waited) is part of it.
 const GRACE: Duration = Duration::from_secs(4);
 
 /// How often timers are checked while something is under way, and otherwise.
@@ -102,8 +103,8 @@ struct Part {
     ready: Option<u64>,
     /// The version of the tree with which it began.
     start: u64,
-    /// Start of the wait for members that the ring has and the session lacks.
-    since: Instant,
+    /// End of the wait for members that the ring has and the session lacks.
+    grace_ends: Instant,
 }
 
 /// The commit rules of one node.
@@ -128,8 +129,8 @@ pub struct Committer {
     refused: Option<String>,
     /// Whether readers have seen the cluster's tree since this node was last away.
     has_arrived: bool,
-    /// Since when nothing could be committed in this ring, and the version published then.
-    stalled: Option<(Instant, u64)>,
+    /// In this ring.
+    stall: Stall,
     is_stopping: bool,
     tick_at: Instant,
     outputs: VecDeque<Output>,
@@ -162,7 +163,7 @@ impl Committer {
             node_name: node_name.to_owned(),
             refused: None,
             has_arrived: false,
-            stalled: None,
+            stall: Stall::default(),
             is_stopping: false,
             tick_at: now.at,
             outputs: VecDeque::new(),
@@ -197,7 +198,7 @@ impl Committer {
         self.settle(now);
         let was_quorate = self.quorum.is_quorate;
         self.dfsm.app_mut().set_quorum(quorum.is_quorate);
-        (self.quorum, self.stalled) = (quorum, None);
+        (self.quorum, self.stall) = (quorum, Stall::default());
         if !self.quorum.is_quorate {
             self.has_arrived = false;
             self.lease.give_up();
@@ -214,7 +215,7 @@ impl Committer {
             && is_minority
             && !(was_quorate && self.quorum.is_quorate && part.ready.is_some())
         {
-            (part.ready, part.since) = (None, now.at);
+            (part.ready, part.grace_ends) = (None, now.at + GRACE);
             self.dfsm.app_mut().close_offline();
         }
     }
@@ -302,12 +303,8 @@ impl Committer {
     fn note_stall(&mut self, now: Now) {
         let is_ready = self.is_ready();
         let is_busy = !is_ready || !self.publisher.is_empty() || self.callers.wanted() > 0;
-        let version = self.publisher.version();
-        let earlier = self
-            .stalled
-            .filter(|(_, then)| *then == version || !is_ready);
-        let since = earlier.map_or(now.at, |(since, _)| since);
-        self.stalled = (self.is_member() && is_busy).then_some((since, version));
+        let waits_at = (self.is_member() && is_busy).then(|| self.publisher.version());
+        self.stall.update(now.at, waits_at, is_ready);
     }
 
     fn arrive(&mut self) {
@@ -344,7 +341,7 @@ impl Committer {
         let grace = self.part.filter(|part| part.ready.is_none());
         let timers = [
             self.link.join_at(),
-            grace.map(|part| part.since + GRACE),
+            grace.map(|part| part.grace_ends),
             self.watch.next_probe(),
             self.lease.deadline(now.at),
             self.direct_deadline(now),
@@ -562,7 +559,7 @@ impl Committer {
             promise: state,
             start: version,
             ready: (kind == Kind::Mixed).then_some(state),
-            since: self.stalled.map_or(now.at, |(since, _)| since),
+            grace_ends: now.at + GRACE.saturating_sub(self.stall.waited(now.at)),
         });
         self.notes.begin(version);
         self.merging.wake();
@@ -580,7 +577,7 @@ impl Committer {
         if kind == Kind::Minority {
             let has_copy = |node: &u32| session.members().any(|member| member.node == *node);
             let is_whole = self.quorum.ring.iter().all(has_copy);
-            if !self.quorum.is_quorate || !(is_whole || now.at >= part.since + GRACE) {
+            if !self.quorum.is_quorate || !(is_whole || now.at >= part.grace_ends) {
                 return;
             }
             self.open_offline(now, is_whole);

@@ -76,10 +76,10 @@ fn member_leaves_if_others_wait_for_its_disk() {
     c.expect(5, "2000: n2 Notice; 4000: n1 session, n2 session, n2 rw");
     // It stays away as long as its disk fails.
     c.node(2).disk = FULL;
+    let events = c.mkdir(1, "b").wait(20);
     assert!(
-        c.mkdir(1, "b")
-            .wait(20)
-            .ends_with("n2 leaves, n1 session; 4000: n1 Warning, n1 done")
+        events.ends_with("3000: n2 leaves, n1 session, n1 Warning, n1 done"),
+        "{events}"
     );
 }
 

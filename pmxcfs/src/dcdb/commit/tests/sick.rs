@@ -101,6 +101,34 @@ fn needed_member_is_waited_for_while_it_answers() {
 }
 
 #[test]
+fn peer_that_restarts_in_a_loop_does_not_restart_the_wait() {
+    let mut c = Cluster::new(2);
+    assert!(!c.form(&[1], &[1, 2]).mkdir(1, "a").wait(3).contains("done"));
+    c.restart(2, |_, _| {});
+    c.node(2).reaches = vec![1, 2];
+    let quorum = c.node(1).core.quorum.clone();
+    let now = c.now;
+    c.node(2).core.handle_quorum(now, quorum);
+    c.node(1).reaches = vec![1, 2];
+    assert!(c.wait(0).contains("n1 done"));
+    (c.node(1).reaches, c.node(2).reaches) = (vec![1], Vec::new());
+    let events = c.mkdir(1, "b").wait(2);
+    assert!(events.ends_with("1000: n1 Warning, n1 done"), "{events}");
+}
+
+#[test]
+fn excluded_member_stays_away_while_its_sync_hangs() {
+    let mut c = Cluster::new(2);
+    c.mkdir(1, "a").wait(1);
+    c.node(2).syncs_left = 0;
+    assert!(c.ask(1, Request::Sync).wait(5).contains("n1 done"));
+    c.mkdir(1, "b").expect(1, "0: n1 done");
+    c.node(2).syncs_left = u32::MAX;
+    c.wait(2);
+    assert!(c.node(2).shows("b"));
+}
+
+#[test]
 fn synchronization_goes_on_without_silent_member_and_next_one_does_not_wait() {
     for hung in [1, 3] {
         let (mut c, all) = (Cluster::new(5), [1, 2, 3, 4, 5]);

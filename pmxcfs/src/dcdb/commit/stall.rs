@@ -1,0 +1,48 @@
+//! For how long this member has been unable to commit.
+//!
+//! A peer that restarts again and again lets a few changes through each time. A call that needs more, or
+//! is queued behind others, would wait anew each time, so recent stalls count as well.
+
+use std::time::{Duration, Instant};
+
+/// Shorter stalls are part of normal operation.
+const NOTABLE: Duration = Duration::from_millis(250);
+
+/// Earlier stalls are forgiven at this fraction of the time without one, and never count for more than this.
+const FORGIVEN: u32 = 10;
+const EARLIER_MAX: Duration = Duration::from_secs(4);
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Stall {
+    /// When it began, and the version that was published then.
+    current: Option<(Instant, u64)>,
+    /// The length of earlier stalls, and when the last one ended.
+    earlier: Option<(Duration, Instant)>,
+}
+
+impl Stall {
+    /// When the current stall began.
+    pub(super) fn since(&self) -> Option<Instant> {
+        self.current.map(|(since, _)| since)
+    }
+
+    /// For how long this member has waited, in the current stall and in recent ones.
+    pub(super) fn waited(&self, now: Instant) -> Duration {
+        let since = self.since().unwrap_or(now);
+        let left =
+            |(length, end): (Duration, Instant)| length.saturating_sub((since - end) / FORGIVEN);
+        self.earlier.map_or(Duration::ZERO, left) + (now - since)
+    }
+
+    /// `waits_at`: the published version, if something waits. A new one ends the stall of a member that
+    /// `is_ready`.
+    pub(super) fn update(&mut self, now: Instant, waits_at: Option<u64>, is_ready: bool) {
+        let goes_on =
+            |(_, then): &(Instant, u64)| waits_at.is_some_and(|it| it == *then || !is_ready);
+        let since = self.current.filter(goes_on).map(|(since, _)| since);
+        if since.is_none() && self.since().is_some_and(|since| now >= since + NOTABLE) {
+            self.earlier = Some((self.waited(now).min(EARLIER_MAX), now));
+        }
+        self.current = waits_at.map(|version| (since.unwrap_or(now), version));
+    }
+}
