@@ -38,6 +38,9 @@ pub struct Replication {
     pub(crate) refused: Option<String>,
     /// Why this node accepts no changes.
     pub(crate) read_only: Option<String>,
+    /// Why changes are confirmed in the ring instead of directly.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ring_only: Option<String>,
     /// The daemons of all nodes.
     #[serde(skip_serializing)]
     pub(crate) nodes: Vec<Daemon>,
@@ -162,6 +165,17 @@ impl Replication {
             );
             let remedy = concat!("install pmxcfs ", env!("CARGO_PKG_VERSION"), " there");
             add(false, "Mixed versions", &what, remedy);
+        }
+        if let Some(why) = &self.ring_only {
+            let what =
+                format!("changes are confirmed in the ring, which is safe but slower: {why}");
+            let remedy = if why.starts_with("version") {
+                concat!("install pmxcfs ", env!("CARGO_PKG_VERSION"), " there")
+            } else {
+                "allow UDP port 5404 or 5412 between the cluster addresses of all nodes, and check that \
+                 no other program uses it"
+            };
+            add(false, "Slow confirmations", &what, remedy);
         }
         notes
     }
