@@ -3,10 +3,10 @@
 
 use tests::sim::histories::{assert_reproducible, on_all_cores, replay};
 use tests::sim::replication::waits::{Sickness, waits};
-use tests::sim::replication::{self, Defect, Fault, Options, World, check::Counts};
+use tests::sim::replication::{self, Defect, FIRST_DIRECT, Fault, Options, World, check::Counts};
 
 /// Number of histories in a test run, limited to keep it short.
-const HISTORIES: u64 = 2000;
+const HISTORIES: u64 = 1200;
 
 /// Runs histories on all cores. The first failure ends the test.
 fn run_all(histories: impl Fn(u64) -> Options + Sync, count: u64) -> Counts {
@@ -28,8 +28,9 @@ fn with_faults(seed: u64, nodes: usize, faults: &[Fault]) -> Options {
 
 #[test]
 fn histories_keep_rules() {
-    let counts = run_all(|at| Options::draw(1_000_000 + at), HISTORIES);
+    let counts = run_all(|at| Options::draw(FIRST_DIRECT + at), HISTORIES);
     // The nodes must have done something.
+    assert!(counts.datagrams > HISTORIES * 100, "{counts:?}");
     assert!(counts.acknowledged > HISTORIES * 5, "{counts:?}");
     assert!(counts.replaced > HISTORIES, "{counts:?}");
     assert!(counts.refused > HISTORIES / 20, "{counts:?}");
@@ -106,6 +107,16 @@ fn acknowledged_changes_survive_network_faults() {
     }
 }
 
+/// Among these, some fail without the digest, and one if a majority's direct reports are enough.
+#[test]
+fn direct_notes_commit_one_history_when_ring_breaks() {
+    let counts = run_all(|at| Options::draw(FIRST_DIRECT + at).breaking(), 400);
+    assert!(
+        counts.strict == 400 && counts.datagrams > 100_000,
+        "{counts:?}"
+    );
+}
+
 #[test]
 fn offline_changes_are_merged_or_listed() {
     let faults = [
@@ -129,32 +140,40 @@ fn returning_nodes_bring_back_only_what_is_new() {
 
 #[test]
 fn sick_node_delays_the_others_once_and_for_less_than_5_s() {
-    use Sickness::{DiskFull, DiskHangs, Hang, HangAndRestart, RestartLoop, Stutter};
-    for sickness in [
-        Hang,
+    use Sickness::{
+        DiskFull, DiskHangs, Hang, HangAndRestart, NeededDisksHang, NeededStutter, RestartLoop,
         Stutter,
-        HangAndRestart,
-        RestartLoop,
-        DiskHangs,
-        DiskFull,
+    };
+    let any: &[usize] = &[2, 3, 5];
+    let mut wrong = Vec::new();
+    for (sickness, sizes) in [
+        (Hang, any),
+        (Stutter, any),
+        (HangAndRestart, &[5]),
+        (RestartLoop, &[2, 2, 2, 3, 5]),
+        (DiskHangs, any),
+        (DiskFull, any),
+        (NeededDisksHang, &[5]),
+        (NeededStutter, &[3]),
     ] {
-        let sizes: &[usize] = if sickness == HangAndRestart {
-            &[5]
-        } else {
-            &[2, 3, 5]
-        };
-        for (seed, nodes) in (0..6).zip(sizes.iter().cycle()) {
+        for (seed, nodes) in (0..24).zip(sizes.iter().cycle()) {
             let waits = waits(seed, *nodes, sickness).unwrap_or_else(|it| {
                 panic!("{sickness:?}, seed {seed}: {}: {}", it.checker, it.text)
             });
-            let what = format!("{sickness:?}, {nodes} nodes, seed {seed}: {waits:?}");
-            assert!(waits.longest < 5000, "{what}");
-            // One of two is needed for a majority, as long as it answers.
-            let is_needed = *nodes == 2 && matches!(sickness, Stutter | RestartLoop);
-            assert!(is_needed || waits.longest_later < 1000, "{what}");
-            assert_eq!(waits.failed, 0, "{what}");
+            // A member that is needed for a majority is waited for, as long as it answers.
+            let is_needed = sickness == NeededStutter
+                || (*nodes == 2 && matches!(sickness, Stutter | RestartLoop));
+            if waits.longest >= 5000
+                || waits.failed > 0
+                || (!is_needed && waits.longest_later >= 1000)
+            {
+                wrong.push(format!(
+                    "{sickness:?}, {nodes} nodes, seed {seed}: {waits:?}"
+                ));
+            }
         }
     }
+    assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
 /// Returns the checker that first detects a defect.

@@ -37,6 +37,9 @@ struct Arguments {
     /// Number of nodes of each history (with --rings); the seed determines it if not given
     #[arg(long, requires = "rings", value_parser = clap::value_parser!(u32).range(1..=128))]
     nodes: Option<u32>,
+    /// Go on after a failure, and print one line for each
+    #[arg(long)]
+    keep_going: bool,
     /// Print all events of the history
     #[arg(long, conflicts_with_all = ["histories", "minutes"])]
     log: bool,
@@ -145,14 +148,20 @@ fn campaign(first: u64, last: u64, limit: Duration, arguments: &Arguments) -> Ex
     std::thread::scope(|scope| {
         for _ in 0..arguments.threads {
             scope.spawn(|| {
-                while !failed.load(Ordering::Relaxed) && start.elapsed() < limit {
+                let goes_on = || arguments.keep_going || !failed.load(Ordering::Relaxed);
+                while goes_on() && start.elapsed() < limit {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     if seed >= last {
                         break;
                     }
                     let outcome = run(seed, arguments);
-                    if outcome.failure.is_some() && !failed.swap(true, Ordering::Relaxed) {
-                        finish(&outcome);
+                    if let Some(text) = &outcome.failure {
+                        let is_first = !failed.swap(true, Ordering::Relaxed);
+                        if arguments.keep_going {
+                            println!("seed {seed}: {}", text.lines().nth_back(1).unwrap_or(text));
+                        } else if is_first {
+                            finish(&outcome);
+                        }
                     }
                     let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
                     done.0 += 1;

@@ -54,6 +54,8 @@ pub struct Counts {
     pub strict: u64,
     /// Deletions and overwrites that had to stand in the end.
     pub undone: u64,
+    /// Direct notes that were sent.
+    pub datagrams: u64,
 }
 
 impl Counts {
@@ -69,6 +71,7 @@ impl Counts {
         self.offline += other.offline;
         self.strict += other.strict;
         self.undone += other.undone;
+        self.datagrams += other.datagrams;
     }
 }
 

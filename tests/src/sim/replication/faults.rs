@@ -32,6 +32,9 @@ enum Repair {
     DiskWorks(Node),
     NotBusy(Node),
     EndSilent(MemberId),
+    /// Ends a [`Fault::Gap`] by cutting the node off.
+    CutOff(Node),
+    CrashAll,
 }
 
 /// Active faults with the time at which they end.
@@ -103,6 +106,16 @@ impl World {
             Fault::SendFailure => self.env.net.fail_sends(node, 1),
             Fault::SilentMember => self.silent_member(node),
             Fault::Burst => self.add_clients(node, 10),
+            Fault::Gap
+                if self
+                    .daemons
+                    .iter()
+                    .all(|it| it.is_up && it.mode() == Mode::Synced) =>
+            {
+                self.env.net.set_only_receiver(Some(node));
+                self.later(6, Repair::CutOff(node));
+            }
+            Fault::Gap => {}
         }
     }
 
@@ -270,6 +283,15 @@ impl World {
                     self.later(1500, Repair::Toggle(node, left - 1));
                 }
             }
+            Repair::CutOff(node) => {
+                self.env.net.set_side(node, 1);
+                self.env.net.set_only_receiver(None);
+                self.later(500, Repair::Connect);
+                if self.env.rng.chance(600) {
+                    self.later(8, Repair::CrashAll);
+                }
+            }
+            Repair::CrashAll => self.cause(Fault::CrashAll, 0),
             Repair::Restart(node) => self.restart(node),
             Repair::Unpause(node) => self.daemons[node].paused = false,
             Repair::Stutter(node, left) => {
@@ -312,7 +334,8 @@ impl World {
     pub(super) fn repair_all(&mut self) {
         for (_, repair) in std::mem::take(&mut self.repairs.0) {
             match repair {
-                Repair::Toggle(..) => {}
+                Repair::Toggle(..) | Repair::CrashAll => {}
+                Repair::CutOff(_) => self.env.net.set_only_receiver(None),
                 Repair::Stutter(node, _) => self.do_repair(Repair::Unpause(node)),
                 repair => self.do_repair(repair),
             }

@@ -23,7 +23,7 @@ mod world;
 pub(crate) use self::world::{compare, grown};
 
 pub use self::{
-    options::{Defect, Fault, Options},
+    options::{Defect, FIRST_DIRECT, Fault, Options},
     world::{Report, World},
 };
 

@@ -4,12 +4,14 @@
 //! member has received a prefix of the log and delivers messages to its processes in that order.
 //! When the ring changes, the members that move on together first exchange what any of them has
 //! received, and then see the same membership change. Messages that only other members received are
-//! lost to them. A message that was not yet ordered is sent in the next ring.
+//! lost to them, but their own later ones are [not](recovery). A message that was not yet ordered is sent in the next ring.
 //!
 //! Quorum changes do not go through the groups. A process reads them first, so a quorum change may
 //! overtake messages of the previous ring.
 
+mod datagrams;
 mod outside;
+mod recovery;
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -19,7 +21,7 @@ use std::{
 use bytes::Bytes;
 use pmxcfs::{dcdb::commit::QuorumState, wire::MemberId};
 
-pub use self::outside::Asked;
+pub use self::{datagrams::endpoints_of, outside::Asked};
 use crate::sim::rng::Rng;
 
 /// Index of a node; its node ID is one higher.
@@ -126,6 +128,8 @@ struct Host {
     fails: u32,
     /// The last reported quorum state, if it comes from outside.
     reported: QuorumState,
+    reads_before_change: u64,
+    datagrams: Vec<Bytes>,
 }
 
 impl Ring {
@@ -150,6 +154,8 @@ pub struct Net {
     safe_delivery: bool,
     split_changes: bool,
     omits_changes: bool,
+    has_gaps: bool,
+    only_receiver: Option<Node>,
 }
 
 impl Net {
@@ -166,6 +172,8 @@ impl Net {
             safe_delivery,
             split_changes,
             omits_changes: false,
+            has_gaps: false,
+            only_receiver: None,
         }
     }
 
@@ -342,7 +350,9 @@ impl Net {
             && let Some(entry) = host.outgoing.pop_front()
         {
             self.rings[ring].log.push(entry);
-            host.received = self.rings[ring].log.len();
+            if !self.has_gaps {
+                host.received = self.rings[ring].log.len();
+            }
         }
     }
 
@@ -356,7 +366,8 @@ impl Net {
     fn limits(&self, node: Node) -> Option<(usize, usize)> {
         let host = &self.hosts[node];
         let ring = &self.rings[host.ring?];
-        let receivable = if ring.is_stalled {
+        let is_deaf = self.only_receiver.is_some_and(|it| it != node);
+        let receivable = if ring.is_stalled || is_deaf {
             host.received
         } else {
             ring.log.len()
@@ -457,7 +468,7 @@ impl Net {
         if partial {
             members.retain(|at| *at == node || rng.chance(500));
         }
-        self.recover(&members);
+        self.recover(&members, rng);
         let old_rings: Vec<Option<usize>> = self.hosts.iter().map(|host| host.ring).collect();
         let id = self.rings.len() as u64;
         let quorate = members.len() * 2 > self.hosts.len();
@@ -506,25 +517,6 @@ impl Net {
         (id, quorate)
     }
 
-    /// Delivers everything that any member of the same old ring has received.
-    fn recover(&mut self, members: &BTreeSet<Node>) {
-        for node in members {
-            let Some(ring) = self.hosts[*node].ring else {
-                continue;
-            };
-            let together = members
-                .iter()
-                .filter(|at| self.hosts[**at].ring == Some(ring));
-            let target = together
-                .map(|at| self.hosts[*at].received)
-                .max()
-                .unwrap_or(0);
-            while self.hosts[*node].delivered < target {
-                self.hand_out(*node);
-            }
-        }
-    }
-
     fn joined_in(&self, members: &BTreeSet<Node>, group: Group) -> BTreeSet<MemberId> {
         let own = |at: &Node| {
             let at = *at;
@@ -556,7 +548,13 @@ impl Net {
 
     /// Returns the next event of a group.
     pub fn next_event(&mut self, node: Node, group: Group) -> Option<Event> {
-        self.hosts[node].events[group as usize].pop_front()
+        let host = &mut self.hosts[node];
+        let events = &mut host.events[group as usize];
+        if host.reads_before_change > 0 && matches!(events.front(), Some(Event::Members { .. })) {
+            host.reads_before_change -= 1;
+            return None;
+        }
+        events.pop_front()
     }
 
     /// Returns the number of events queued for the process of a host.

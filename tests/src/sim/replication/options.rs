@@ -86,10 +86,13 @@ pub enum Fault {
     Hang,
     /// A daemon runs only for moments, as on a host that swaps.
     Stutter,
+    /// The others miss the last messages of a node, send their own, and go on without it. Then all daemons
+    /// may die. Only in [`Options::breaking`].
+    Gap,
 }
 
 impl Fault {
-    /// All faults.
+    /// All faults that any history may have.
     pub const ALL: [Self; 23] = [
         Self::Partition,
         Self::OneWay,
@@ -120,6 +123,9 @@ impl Fault {
 /// From this seed on, half of the histories are [`Options::returning`]. Lower seeds are regression
 /// tests, and keep their histories.
 const FIRST_RETURNING: u64 = 6_000_000_000;
+
+/// From this seed on, most histories have [direct notes](Options::direct) and [gaps](Options::gaps).
+pub const FIRST_DIRECT: u64 = 7_000_000_000;
 
 /// The parameters of one history.
 #[derive(Clone, Debug)]
@@ -156,6 +162,10 @@ pub struct Options {
     pub omits_changes: bool,
     /// Whether clients undo what they see, and disks are copied rarely and after local mode.
     pub undoes: bool,
+    /// If the nodes send direct notes: how many datagrams are lost, per mille.
+    pub direct: Option<u64>,
+    /// Whether a ring that breaks delivers the messages of those that stay together after a gap.
+    pub gaps: bool,
     /// The deliberate defect and the node that has it.
     pub defect: Option<(Defect, usize)>,
 }
@@ -169,7 +179,7 @@ impl Options {
         let appetite = *rng.pick(&[0, 150, 300, 300, 600]);
         let faults = Fault::ALL.into_iter().filter(|_| rng.chance(appetite));
         let faults: Vec<Fault> = faults.collect();
-        let options = Self {
+        let mut options = Self {
             seed,
             nodes,
             steps: rng.between(1000, 10_000),
@@ -186,8 +196,18 @@ impl Options {
             uneven_start: rng.chance(200),
             omits_changes: rng.chance(200),
             undoes: false,
+            direct: None,
+            gaps: false,
             defect: None,
         };
+        if seed >= FIRST_DIRECT {
+            let loss = *rng.pick(&[0, 0, 0, 10, 200, 1000]);
+            options.direct = rng.chance(900).then_some(loss);
+            options.gaps = rng.chance(700);
+            if rng.chance(200) {
+                return options.breaking();
+            }
+        }
         if seed >= FIRST_RETURNING && rng.chance(500) {
             return options.returning();
         }
@@ -219,6 +239,27 @@ impl Options {
             legacy: 0,
             skew_secs: *rng.pick(&[0, 7200]),
             undoes: true,
+            ..self
+        }
+    }
+
+    /// Turns a history into one of rings that break while several nodes write with direct notes.
+    #[must_use]
+    pub fn breaking(self) -> Self {
+        let mut rng = Rng::new(self.seed ^ 0x6272_6561_6b69_6e67);
+        let mut faults = vec![Fault::Gap];
+        faults.extend(rng.chance(300).then_some(Fault::Partition));
+        Self {
+            nodes: *rng.pick(&[3, 3, 3, 4, 5]),
+            faults,
+            fault_gap: *rng.pick(&[400, 800]),
+            safe_delivery: false,
+            status: false,
+            legacy: 0,
+            clients: 2,
+            disk_weight: 300,
+            direct: Some(0),
+            gaps: true,
             ..self
         }
     }

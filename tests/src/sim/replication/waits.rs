@@ -30,6 +30,10 @@ pub enum Sickness {
     DiskHangs,
     /// Its disk is full.
     DiskFull,
+    /// Its disk hangs, and so does that of the next node. The two nodes after them are off.
+    NeededDisksHang,
+    /// It stutters, and the next node is off.
+    NeededStutter,
 }
 
 /// The longest calls on healthy nodes, in milliseconds.
@@ -56,6 +60,7 @@ pub fn waits(seed: u64, nodes: usize, sickness: Sickness) -> Result<Waits, Failu
         disk_weight: 200,
         uneven_start: false,
         omits_changes: false,
+        direct: (seed % 4 > 0).then_some(0),
         ..Options::draw(seed)
     });
     with_seed(seed, || world.measure(sickness)).map_err(|mut failure| {
@@ -73,7 +78,14 @@ impl World {
         let nodes = self.env.options.nodes;
         let sick = self.env.rng.index(nodes);
         let is_double = sickness == Sickness::HangAndRestart;
-        let healthy = (1 + usize::from(is_double)..nodes).map(|at| (sick + at) % nodes);
+        let (affected, off) = match sickness {
+            Sickness::HangAndRestart => (2, 0),
+            Sickness::NeededDisksHang => (4, 2),
+            Sickness::NeededStutter => (2, 1),
+            _ => (1, 0),
+        };
+        let healthy = (affected..nodes).map(|at| (sick + at) % nodes);
+        self.switch_off((affected - off..affected).map(|at| (sick + at) % nodes))?;
         let (start, mut waits) = (self.env.now_ms, Waits::default());
         if is_double {
             self.daemons[sick].paused = true;
@@ -106,22 +118,43 @@ impl World {
                 step(self)?;
             }
         }
-        let daemon = &mut self.daemons[sick];
-        (daemon.paused, daemon.disk_hangs) = (false, false);
-        daemon.disk.set_full(false);
+        for daemon in &mut self.daemons {
+            (daemon.paused, daemon.disk_hangs) = (false, false);
+            daemon.disk.set_full(false);
+        }
         self.heal();
         self.settle("the sick node comes back")?;
         self.compare().map(|()| waits)
+    }
+
+    /// Returns when the other nodes have gone on without these.
+    fn switch_off(&mut self, nodes: impl Iterator<Item = Node>) -> Result<(), Failure> {
+        let mut until = self.env.now_ms;
+        for node in nodes {
+            self.daemons[node].crash(&mut self.env);
+            self.env.net.crash_daemon(node);
+            until = self.env.now_ms + ONSET_MS;
+        }
+        while self.env.now_ms < until {
+            self.step()?;
+        }
+        Ok(())
     }
 
     fn keep_sick(&mut self, node: Node, sickness: Sickness, start: u64, restarted: &mut u64) {
         let (now, daemon) = (self.env.now_ms, &mut self.daemons[node]);
         match sickness {
             Sickness::Hang | Sickness::HangAndRestart => daemon.paused = true,
-            Sickness::Stutter => daemon.paused = (now - start) % 2500 < 2450,
+            Sickness::Stutter | Sickness::NeededStutter => {
+                daemon.paused = (now - start) % 2500 < 2450
+            }
             Sickness::DiskHangs => daemon.disk_hangs = true,
+            Sickness::NeededDisksHang => {
+                let next = (node + 1) % self.env.options.nodes;
+                (self.daemons[node].disk_hangs, self.daemons[next].disk_hangs) = (true, true);
+            }
             Sickness::DiskFull => daemon.disk.set_full(true),
-            Sickness::RestartLoop if now >= *restarted + 700 => {
+            Sickness::RestartLoop if now >= *restarted + 200 + self.env.options.seed % 8 * 400 => {
                 *restarted = now;
                 daemon.crash(&mut self.env);
                 self.restart(node);

@@ -20,6 +20,8 @@ use crate::sim::rng::Rng;
 const HEAL_LIMIT_MS: u64 = 90_000;
 /// Maximum number of steps per phase; a loop that makes no progress is also a failure.
 const STEP_LIMIT: u64 = 400_000;
+/// With direct notes, the clock changes its pace after so many steps.
+const QUICK_STEPS: u64 = 400;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Client {
@@ -64,6 +66,7 @@ impl World {
         let check = Checker::new(&disks, options.legacy > 0);
         let mut net = Net::new(options.nodes, options.safe_delivery, options.split_changes);
         net.set_omits_changes(options.omits_changes);
+        net.set_gaps(options.gaps);
         let mut env = Env {
             net,
             check,
@@ -146,8 +149,9 @@ impl World {
     /// Performs one random step and advances the clock.
     pub(super) fn step(&mut self) -> Result<(), Failure> {
         self.steps += 1;
-        let env = &mut self.env;
+        let (is_quick, env) = (self.is_quick(), &mut self.env);
         env.now_ms += match (self.busy, env.rng.chance(15)) {
+            (_, is_rare) if is_quick => u64::from(is_rare) * env.rng.below(4),
             (true, true) => env.rng.below(600),
             (true, false) => env.rng.below(6),
             // The backlog must shrink faster than the clock advances.
@@ -185,6 +189,12 @@ impl World {
         }
     }
 
+    /// Direct notes are overdue after 50 ms, so with them the clock almost stands still for much of the
+    /// time, and clients do not pause.
+    fn is_quick(&self) -> bool {
+        self.env.options.direct.is_some() && !(self.steps / QUICK_STEPS).is_multiple_of(4)
+    }
+
     /// Advances the clock to the next scheduled work.
     fn jump(&mut self) {
         let running = self
@@ -192,6 +202,9 @@ impl World {
             .iter()
             .filter(|daemon| daemon.is_up && !daemon.paused);
         let next = running.map(|daemon| daemon.next_ms(&self.env)).min();
+        if self.is_quick() && self.busy {
+            return;
+        }
         let next = next.unwrap_or(0).max(self.env.now_ms + 1);
         self.env.now_ms = next.min(self.env.now_ms + 1000);
     }
@@ -251,8 +264,8 @@ impl World {
     }
 
     fn client(&mut self) -> bool {
-        let now = self.env.now_ms;
-        let due = |client: &Client| client.next_ms.is_some_and(|at| at <= now);
+        let (now, is_quick) = (self.env.now_ms, self.is_quick());
+        let due = |client: &Client| client.next_ms.is_some_and(|at| at <= now || is_quick);
         let ready = (0..self.clients.len()).filter(|at| due(&self.clients[*at]));
         let Some(at) = self.env.rng.choose(ready) else {
             return false;

@@ -28,7 +28,7 @@ use self::{clients::Call, legacy::Legacy, membership::Membership};
 use super::{
     check::Checker,
     disk::Disk,
-    net::{Event, Group, Net, Node},
+    net::{Event, Group, Net, Node, endpoints_of, node_of},
     options::{Defect, Options},
     trace::Trace,
 };
@@ -239,7 +239,8 @@ impl Daemon {
     #[must_use]
     pub fn is_runnable(&self, env: &Env) -> bool {
         let is_due = || self.has_input || self.next_ms(env) <= env.now_ms;
-        self.is_up && !self.paused && (env.net.has_events(self.node) || is_due())
+        let has_events = env.net.has_events(self.node) || env.net.has_datagrams(self.node);
+        self.is_up && !self.paused && (has_events || is_due())
     }
 
     /// Returns when the process next has something to do without an event.
@@ -298,6 +299,9 @@ impl Daemon {
         for _ in 0..=env.rng.below(3) {
             self.take_event(env);
         }
+        while let Some(datagram) = env.net.next_datagram(self.node, &mut env.rng) {
+            self.with_committer(env, |committer, _| committer.handle_datagram(&datagram));
+        }
         if !env.net.has_events(self.node) {
             self.drained_ms = env.now_ms;
         }
@@ -328,6 +332,10 @@ impl Daemon {
             self.with_committer(env, |committer, now| {
                 committer.handle_connected(now, member);
                 committer.handle_nodes(now, node_list(env.options.nodes));
+                if env.options.direct.is_some() {
+                    let secret = [member.pid.to_le_bytes()[0]; 32];
+                    committer.handle_endpoints(secret, endpoints_of(node_of(member)));
+                }
             });
         }
     }

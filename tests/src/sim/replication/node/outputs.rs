@@ -35,6 +35,12 @@ impl Daemon {
                 Refused::Other => McastError::Other("no".into()),
             })
         });
+        while let Some(datagram) = committer.poll_datagram() {
+            let loss = env.options.direct.unwrap_or(0);
+            env.check.counts.datagrams += 1;
+            env.net
+                .send_datagram(self.node, datagram, loss, &mut env.rng);
+        }
         let summary = committer.summary();
         let outputs: Vec<Output> = std::iter::from_fn(|| committer.poll()).collect();
         self.is_refused = summary.refused.is_some();
