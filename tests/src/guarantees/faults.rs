@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 
 use super::plan::Plan;
 use super::waits::BOUND;
+use crate::lab::direct;
 use crate::lab::shape::Shape;
 use crate::sim::rng::Rng;
 
@@ -46,10 +47,12 @@ pub(super) enum Kind {
     PowerCutIdle,
     FullDisk,
     FrozenDisk,
+    /// Only direct notes are hit, so the nodes stay healthy.
+    Direct(direct::Fault),
 }
 
 /// Each kind with its name. One that is listed twice occurs twice as often.
-const KINDS: [(Kind, &str); 24] = [
+const KINDS: [(Kind, &str); 27] = [
     (Kind::Cut, "cut"),
     (Kind::Cut, "cut"),
     (Kind::Cut, "cut"),
@@ -74,6 +77,9 @@ const KINDS: [(Kind, &str); 24] = [
     (Kind::PowerCutIdle, "power-cut-idle"),
     (Kind::FullDisk, "full-disk"),
     (Kind::FrozenDisk, "frozen-disk"),
+    (Kind::Direct(direct::Fault::Lossy), "direct-lossy"),
+    (Kind::Direct(direct::Fault::Blocked), "direct-blocked"),
+    (Kind::Direct(direct::Fault::Delayed), "direct-delayed"),
 ];
 
 /// How often a second fault begins during the first, per mille.
@@ -111,7 +117,7 @@ impl Kind {
 
     /// Whether the ring goes on as if nothing had happened.
     pub(super) fn spares_ring(self) -> bool {
-        self.is_of_daemon() || matches!(self, Self::FullDisk | Self::FrozenDisk)
+        self.is_of_daemon() || matches!(self, Self::FullDisk | Self::FrozenDisk | Self::Direct(_))
     }
 
     fn hits_all(self) -> bool {
@@ -260,7 +266,7 @@ impl Sequence {
         let percent = u32::try_from(self.random.below(longest)).unwrap_or_default();
         let is_long = match kind {
             Kind::Stutter(_) | Kind::RestartLoop => true,
-            Kind::StopPmxcfs | Kind::KillPmxcfs => false,
+            Kind::StopPmxcfs | Kind::KillPmxcfs | Kind::Direct(_) => false,
             _ => kind.spares_ring() && self.random.chance(500),
         };
         Fault {

@@ -220,6 +220,10 @@ impl Round<'_> {
     fn begin(&mut self, fault: &Fault, is_alone: bool) -> Result<()> {
         self.note(&format!("begins: {fault}"));
         let (ids, begun) = (&fault.nodes, machine_clock());
+        if let Kind::Direct(direct) = fault.kind {
+            let lab = &self.nodes.cluster.lab;
+            return ids.iter().try_for_each(|id| direct.begin(lab.host(*id)));
+        }
         self.hit.extend(&fault.nodes);
         // A full disk excuses nothing, unless the others need it: its node then leaves the group.
         let is_needed = self.plan.shape.running() == self.plan.shape.majority();
@@ -370,8 +374,14 @@ impl Round<'_> {
                 self.paused(kind, *id)?
                     .into_iter()
                     .try_for_each(Program::thaw)?;
-                if kind == Kind::FullDisk {
-                    self.nodes.disks[id - 1].free(self.nodes.cluster.lab.host(*id))?;
+                let host = self.nodes.cluster.lab.host(*id);
+                match kind {
+                    Kind::FullDisk => self.nodes.disks[id - 1].free(host)?,
+                    Kind::Direct(direct) => {
+                        let count = direct.end(host)?;
+                        self.note(&format!("{count} direct notes were hit on n{id}"));
+                    }
+                    _ => {}
                 }
             }
         }

@@ -18,7 +18,7 @@
 //! | everything else | the machine's |
 //!
 //! The public modules run daemons on hosts ([`corosync`], [`daemon`], [`tenants`]), combine them
-//! ([`cluster`], [`shape`], [`services`]) and observe them ([`compare`], [`conflicts`], [`process`], [`pve2`],
+//! ([`cluster`], [`shape`], [`services`]) and observe them ([`compare`], [`conflicts`], [`direct`], [`process`], [`pve2`],
 //! [`quorum`]).
 
 pub mod agent;
@@ -28,6 +28,7 @@ pub mod conflicts;
 pub mod corosync;
 pub mod daemon;
 mod dir;
+pub mod direct;
 mod disk;
 mod host;
 mod namespaces;

@@ -9,6 +9,7 @@ mod acknowledged;
 mod age_of_locks;
 mod archives;
 mod conf;
+mod direct;
 mod disk;
 mod ending;
 mod failed_disk;

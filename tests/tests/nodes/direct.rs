@@ -1,0 +1,69 @@
+//! Direct notes find a way through the firewalls of Proxmox VE and around a failed link. Without one, the
+//! ring takes over.
+
+use std::fs;
+
+use anyhow::ensure;
+use tests::expect::await_ok;
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::direct::{Fault, await_reports};
+
+use crate::support::{has_everywhere, log, three_nodes, write};
+
+/// Waits until a node gives this reason for confirming changes in the ring.
+fn await_reason(cluster: &Cluster, id: usize, reason: Option<&str>) {
+    let path = cluster
+        .lab
+        .host(id)
+        .path("/run/pve-cluster/replication.json");
+    await_ok(SYNC_DEADLINE, &format!("{reason:?} on n{id}"), || {
+        let report: serde_json::Value = serde_json::from_slice(&fs::read(&path)?)?;
+        ensure!(report["ring_only"].as_str() == reason, "{report}");
+        Ok(())
+    });
+}
+
+#[test]
+fn notes_pass_either_firewall_and_move_to_another_link() {
+    let Some(cluster) = three_nodes() else {
+        return;
+    };
+    let writer = cluster.lab.host(1);
+    for (closed, open) in [(5412, 5404), (5404, 5412)] {
+        for host in cluster.lab.hosts() {
+            host.run(&format!(
+                "nft 'table inet firewall; delete table inet firewall; table inet firewall {{ chain \
+                 input {{ type filter hook input priority 0; udp dport {closed} drop; }}; }}'"
+            ));
+        }
+        await_reports(writer, &format!("udp dport {open}")).unwrap();
+    }
+    cluster.lab.set_cable(1, 0, false).unwrap();
+    await_reports(writer, "iifname eth1").unwrap();
+    write(&cluster, 1, "f", "new");
+    has_everywhere(&cluster, "f", "new");
+}
+
+#[test]
+fn ring_takes_over_while_a_node_gets_no_notes() {
+    let Some(cluster) = three_nodes() else {
+        return;
+    };
+    let (writer, blocked) = (cluster.lab.host(1), cluster.lab.host(3));
+    await_reports(writer, "").unwrap();
+    Fault::Blocked.begin(blocked).unwrap();
+    let reason = "no answer on UDP port 5404 or 5412 from n3";
+    await_ok(SYNC_DEADLINE, "a message about n3", || {
+        write(&cluster, 1, "f", "blocked");
+        ensure!(log(&cluster, 1).contains(reason));
+        Ok(())
+    });
+    await_reason(&cluster, 1, Some(reason));
+    for id in [1, 3] {
+        write(&cluster, id, "f", &id.to_string());
+        has_everywhere(&cluster, "f", &id.to_string());
+    }
+    assert!(Fault::Blocked.end(blocked).unwrap() > 0);
+    await_reports(writer, "").unwrap();
+    await_reason(&cluster, 1, None);
+}
