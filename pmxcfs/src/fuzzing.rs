@@ -11,7 +11,9 @@ use crate::{
     cluster::StatusService,
     history,
     memdb::{Op, Stamp, Tree},
-    merge::{self, Context, Divergence, Doubt, Outcome, Rebase, Scope, Step, record::Version},
+    merge::{
+        self, Context, Divergence, MergeQueue, Outcome, Scope, Step, Uncertainty, record::Version,
+    },
     service::{Answers, Caller},
     watch,
     wire::{
@@ -91,7 +93,7 @@ pub fn note_seeds() -> Vec<Bytes> {
     };
     let claim = Claim {
         votes: vec![(1, 1)],
-        steady: vec![2],
+        continuous_members: vec![2],
         lineage,
         ..Claim::default()
     };
@@ -174,10 +176,10 @@ pub fn merge(rows: Vec<Bytes>) -> impl Debug {
         now: STAMP.mtime,
     };
     let most = 100 * (rows.len() + 1);
-    let (mut rebase, mut tree) = (Rebase::load((0..).zip(rows)), tree());
+    let (mut queue, mut tree) = (MergeQueue::load((0..).zip(rows)), tree());
     let mut submitted = Vec::new();
     for _ in 0..most {
-        match rebase.next(&tree, &node) {
+        match queue.next(&tree, &node) {
             Step::Idle => return submitted,
             Step::Submit(ops) => {
                 let apply = |(op, _): &(Op, _)| match tree.apply(op, STAMP).result {
@@ -186,7 +188,7 @@ pub fn merge(rows: Vec<Bytes>) -> impl Debug {
                 };
                 let outcomes: Vec<_> = ops.iter().map(apply).collect();
                 submitted.extend(outcomes.clone());
-                rebase.submitted(outcomes);
+                queue.submitted(outcomes);
             }
             _ => {}
         }
@@ -204,7 +206,7 @@ pub fn merge_seeds() -> Vec<Bytes> {
         own: &own,
         cluster: &base,
         fork: base.root().version,
-        doubt: Doubt::NONE,
+        doubt: Uncertainty::NONE,
         base: Some(&base),
         scope: Scope::All,
         sessions: &[merge::Stretch {
@@ -213,7 +215,7 @@ pub fn merge_seeds() -> Vec<Bytes> {
         }],
         caution: None,
     };
-    let rows = Rebase::default().add(&trees, STAMP.mtime).into_iter();
+    let rows = MergeQueue::default().add(&trees, STAMP.mtime).into_iter();
     rows.filter_map(|(_, row)| row).collect()
 }
 

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Shared, unconfirmed::ShownFile, workers::Errand};
+use super::{Shared, unconfirmed::ShownFile, workers::SyncJob};
 use crate::{
     clock,
     dcdb::{
@@ -26,7 +26,7 @@ pub(super) struct Core {
     last_ticket: Ticket,
     shown_file: Option<ShownFile>,
     /// `None` once the threads are to end.
-    pub(super) workers: Option<(mpsc::Sender<Box<Job>>, mpsc::Sender<Errand>)>,
+    pub(super) workers: Option<(mpsc::Sender<Box<Job>>, mpsc::Sender<SyncJob>)>,
     /// The cluster thread must leave the group, after this last message if any.
     pub(super) leave: Option<Option<Bytes>>,
     pub(super) is_stopping: bool,
@@ -41,14 +41,14 @@ impl Core {
         committer: Committer,
         shown_file: Option<ShownFile>,
         jobs: mpsc::Sender<Box<Job>>,
-        errands: mpsc::Sender<Errand>,
+        sync_jobs: mpsc::Sender<SyncJob>,
     ) -> Self {
         Self {
             committer,
             callers: BTreeMap::new(),
             last_ticket: 0,
             shown_file,
-            workers: Some((jobs, errands)),
+            workers: Some((jobs, sync_jobs)),
             leave: None,
             is_stopping: false,
             has_sockets: false,
@@ -56,17 +56,17 @@ impl Core {
         }
     }
 
-    pub(super) fn errand(&self, errand: Errand) {
+    pub(super) fn queue_sync_job(&self, job: SyncJob) {
         // The threads end only after their channels are closed.
-        if let Some((_, errands)) = &self.workers {
-            drop(errands.send(errand));
+        if let Some((_, sync_jobs)) = &self.workers {
+            drop(sync_jobs.send(job));
         }
     }
 }
 
 /// What is done once the core is unlocked, because it may lead to more input.
 #[derive(Default)]
-struct Afterwards {
+struct Deferred {
     answers: Vec<(Done, Result<u32, ProposeError>)>,
     /// Generation and version of the last tree that was published.
     published: Option<(u64, u64)>,
@@ -101,14 +101,14 @@ impl Shared {
     }
 
     fn advance(&self, mut core: MutexGuard<'_, Core>, now: Now) {
-        let mut afterwards = Afterwards::default();
+        let mut deferred = Deferred::default();
         let send = &mut |message: &Bytes| self.sender.mcast(GroupName::Config, message);
         core.committer.advance(now, send);
         while let Some(datagram) = core.committer.poll_datagram() {
             self.sockets.send(&datagram);
         }
         while let Some(output) = core.committer.poll() {
-            self.carry_out(&mut core, output, &mut afterwards);
+            self.carry_out(&mut core, output, &mut deferred);
         }
         METRICS
             .database_queue
@@ -125,11 +125,11 @@ impl Shared {
         if has_readers || is_overdue {
             self.wake();
         }
-        for (done, answer) in afterwards.answers {
+        for (done, answer) in deferred.answers {
             done(answer);
         }
         if let (Some((generation, version)), Some(shared)) =
-            (afterwards.published, self.own.upgrade())
+            (deferred.published, self.own.upgrade())
         {
             self.published.when_seen(Box::new(move || {
                 shared.drive(|core, _| core.committer.handle_seen(generation, version));
@@ -137,11 +137,11 @@ impl Shared {
         }
     }
 
-    fn carry_out(&self, core: &mut Core, output: Output, afterwards: &mut Afterwards) {
+    fn carry_out(&self, core: &mut Core, output: Output, deferred: &mut Deferred) {
         match output {
             Output::Publish(publication) => {
                 let tree = &publication.tree;
-                afterwards.published = Some((tree.generation(), tree.root().version));
+                deferred.published = Some((tree.generation(), tree.root().version));
                 if let Some(file) = &mut core.shown_file {
                     file.showing(tree);
                 }
@@ -149,7 +149,7 @@ impl Shared {
             }
             Output::Answer(ticket, answer) => {
                 let caller = core.callers.remove(&ticket);
-                afterwards
+                deferred
                     .answers
                     .extend(caller.map(|(done, _)| (done, answer)));
             }
@@ -161,8 +161,8 @@ impl Shared {
                     drop(jobs.send(job));
                 }
             }
-            Output::Sync => core.errand(Errand::Sync),
-            Output::Conf(content, reload) => core.errand(Errand::Conf(content, reload)),
+            Output::Sync => core.queue_sync_job(SyncJob::Sync),
+            Output::Conf(content, reload) => core.queue_sync_job(SyncJob::Conf(content, reload)),
             Output::Leave(last) => {
                 core.leave = Some(last);
                 self.wake();

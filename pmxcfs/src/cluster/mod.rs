@@ -163,7 +163,7 @@ impl ClusterDb {
         let shown = shown.inspect(|it| committer.begin_with(it));
         let on_host = std::fs::read(&options.host_conf).unwrap_or_default();
         let conf = committer.conf_at_start(confwatch::config_version(&on_host).is_some());
-        let ((to_store, jobs), (to_sync, errands)) = (mpsc::channel(), mpsc::channel());
+        let ((to_store, jobs), (to_sync, sync_jobs)) = (mpsc::channel(), mpsc::channel());
         let reloader = Mutex::new(Reloader::spawn()?);
         let (sockets, mut secret) = (Sockets::new(&wake)?, [0; 32]);
         getrandom::fill(&mut secret).map_err(io::Error::other)?;
@@ -198,7 +198,7 @@ impl ClusterDb {
                 "disk",
                 Box::new(move |it| workers::store(&it, storage, &jobs)),
             )?,
-            spawn("sync", Box::new(move |it| workers::sync(&it, &errands)))?,
+            spawn("sync", Box::new(move |it| workers::sync(&it, &sync_jobs)))?,
             spawn("cluster", Box::new(|it| run::Runner::new(it, group).run()))?,
         ];
         Ok(Self {

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{BEHIND, Core, Shared, drive, report::Reporter, workers::Errand};
+use super::{BEHIND, Core, Shared, drive, report::Reporter, workers::SyncJob};
 use crate::{
     clock,
     dcdb::commit::{Now, QuorumState},
@@ -317,7 +317,7 @@ impl<G: Group> Runner<G> {
             GroupEvent::NodeList(nodes) => {
                 committer.handle_nodes(now, nodes);
                 core.has_sockets = false;
-                core.errand(Errand::OpenSockets);
+                core.queue_sync_job(SyncJob::OpenSockets);
             }
             GroupEvent::Disconnected { .. } => {
                 committer.handle_disconnected(now);
@@ -369,7 +369,7 @@ impl<G: Group> Runner<G> {
             (self.shared.options.alive)();
             let core = self.shared.lock_core();
             if self.group.is_connected() && !core.has_sockets {
-                core.errand(Errand::OpenSockets);
+                core.queue_sync_job(SyncJob::OpenSockets);
             }
         }
         if self.group.is_stalled() {

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Work for the thread that syncs.
-pub(super) enum Errand {
+pub(super) enum SyncJob {
     Sync,
     Conf(Bytes, bool),
     /// The links of Corosync may have changed.
@@ -28,18 +28,18 @@ pub(super) fn store(shared: &Shared, mut storage: Box<dyn Storage>, jobs: &Recei
 }
 
 /// Body of the thread that syncs, and writes the host's `corosync.conf`.
-pub(super) fn sync(shared: &Shared, errands: &Receiver<Errand>) {
-    for errand in errands {
-        match errand {
-            Errand::Sync => {
+pub(super) fn sync(shared: &Shared, sync_jobs: &Receiver<SyncJob>) {
+    for job in sync_jobs {
+        match job {
+            SyncJob::Sync => {
                 let result = shared.syncer.sync();
                 shared.drive(|core, now| core.committer.handle_synced(now, result));
             }
-            Errand::Conf(content, reload) => {
+            SyncJob::Conf(content, reload) => {
                 shared.sockets.make_way(&content);
                 update_host_conf(shared, &content, reload);
             }
-            Errand::OpenSockets => open_sockets(shared),
+            SyncJob::OpenSockets => open_sockets(shared),
         }
     }
 }

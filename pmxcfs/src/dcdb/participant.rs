@@ -19,7 +19,7 @@ use super::{
 use crate::{
     dfsm::{App, Delivery, Evaluation, Opening, Violation},
     memdb::{Change, Digest, Tree},
-    merge::{Context, Rebase, Step},
+    merge::{Context, MergeQueue, Step},
     wire::{
         MemberId,
         control::Control,
@@ -70,7 +70,7 @@ pub(super) enum Event {
         is_tie: bool,
     },
     /// Another member has left for that reason.
-    Stranger(MemberId),
+    Foreign(MemberId),
     Control(MemberId, Control),
     /// A member of the session takes direct notes.
     Contact(MemberId, Contact),
@@ -83,7 +83,7 @@ pub(super) struct Participant {
     replica: Replica,
     standing: Standing,
     candidacy: Candidacy,
-    merge_queue: Rebase,
+    merge_queue: MergeQueue,
     session: Option<Session>,
     events: VecDeque<Event>,
     own: MemberId,
@@ -102,7 +102,7 @@ impl Participant {
     pub(super) fn new(
         replica: Replica,
         mut standing: Standing,
-        merge_queue: Rebase,
+        merge_queue: MergeQueue,
         seed: u64,
     ) -> Self {
         standing.attach(replica.tree());
@@ -160,11 +160,11 @@ impl Participant {
         self.session.as_mut()
     }
 
-    pub(super) fn merge_queue(&self) -> &Rebase {
+    pub(super) fn merge_queue(&self) -> &MergeQueue {
         &self.merge_queue
     }
 
-    pub(super) fn merge_queue_mut(&mut self) -> &mut Rebase {
+    pub(super) fn merge_queue_mut(&mut self) -> &mut MergeQueue {
         &mut self.merge_queue
     }
 
@@ -206,7 +206,7 @@ impl Participant {
         self.candidacy
             .clone()
             .claim(self.tree(), &self.standing)
-            .steady
+            .continuous_members
     }
 
     /// This process is out of the group.
@@ -434,7 +434,7 @@ impl App for Participant {
     fn note(&mut self, from: MemberId, note: Bytes) {
         // What a later version adds is of no concern to this one.
         match (Note::decode(note), &mut self.session) {
-            (Ok(Note::Refused), _) => self.events.push_back(Event::Stranger(from)),
+            (Ok(Note::Refused), _) => self.events.push_back(Event::Foreign(from)),
             (Ok(Note::Control(it)), _) => self.events.push_back(Event::Control(from, it)),
             (Ok(Note::Contact { session, contact }), Some(own)) if session == own.id => {
                 self.events.push_back(Event::Contact(from, contact));

@@ -19,6 +19,7 @@ mod directory;
 mod draft;
 mod error;
 mod files;
+mod flush;
 mod invalidations;
 mod known;
 mod link;
@@ -28,7 +29,6 @@ mod observe;
 mod open;
 mod pending_writes;
 mod perm;
-mod publish;
 #[doc(hidden)]
 pub mod testing;
 mod virt;
@@ -43,6 +43,7 @@ pub use change::ChangeDone;
 pub(crate) use contest::Halt;
 pub use error::FsError;
 pub use files::{OpenRequest, Opened};
+pub use flush::{FlushDone, FlushProbe};
 pub use invalidations::{InodeBatch, Invalidation, InvalidationQueue, NameBatch};
 pub(crate) use known::Kernel;
 pub use listing::Listed;
@@ -50,7 +51,6 @@ pub use observe::{differences, differing_names};
 pub(crate) use open::Lookalike;
 pub use pending_writes::PendingWrites;
 pub use perm::{dir_mode, file_mode, is_private, is_script, link_mode};
-pub use publish::{FlushDone, FlushProbe};
 pub use virt::{StatusSource, Virtual, vmlist};
 
 use crate::{

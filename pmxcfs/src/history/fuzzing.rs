@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{
     changes::{Between, Made, Published},
     edge::{Edge, Log},
-    exchange::{Body, Catalog, Exchange, Horizon, Message, Output, Room, Shelf, Want},
+    exchange::{Body, Catalog, EdgeStore, Exchange, Horizon, Message, Output, Room, Want},
     record::{Entry, Kind},
     recorder::Recorder,
     timeline::Timeline,
@@ -24,7 +24,7 @@ pub(super) struct Memory {
     pub(super) tree: Arc<Tree>,
 }
 
-impl Shelf for Memory {
+impl EdgeStore for Memory {
     fn catalog(&mut self) -> Catalog {
         Catalog::new(&self.log, &self.tree)
     }

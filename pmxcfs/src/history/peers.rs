@@ -18,7 +18,7 @@ use std::{
 };
 
 use super::{
-    exchange::{Exchange, Message, Output, Shelf},
+    exchange::{EdgeStore, Exchange, Message, Output},
     input::Input,
     queue::Queue,
 };
@@ -56,7 +56,7 @@ impl Peers {
         &mut self,
         inputs: Vec<Input>,
         exchange: &mut Exchange,
-        shelf: &mut dyn Shelf,
+        store: &mut dyn EdgeStore,
         is_member: bool,
     ) {
         for input in inputs {
@@ -64,8 +64,8 @@ impl Peers {
                 Input::Joined(sender) => self.sender = Some(sender),
                 Input::Others(others) => exchange.set_others(others),
                 Input::Message(from, message, _) => {
-                    let shelf = is_member.then_some(&mut *shelf as _);
-                    exchange.receive(from, message, shelf, clock::steady_seconds());
+                    let store = is_member.then_some(&mut *store as _);
+                    exchange.receive(from, message, store, clock::steady_seconds());
                 }
                 Input::Reader(reader) if self.waiting.len() < READERS_MAX => {
                     self.waiting.push(reader);
@@ -74,7 +74,7 @@ impl Peers {
                 Input::Reader(_) => {}
             }
         }
-        exchange.advance(is_member.then_some(shelf), clock::steady_seconds());
+        exchange.advance(is_member.then_some(store), clock::steady_seconds());
         self.carry_out(exchange);
     }
 

@@ -10,7 +10,7 @@ use std::{
 use super::{
     changes::{Between, Published},
     edge::{Edge, Log, Reach},
-    exchange::{Catalog, Exchange, Room, Shelf},
+    exchange::{Catalog, EdgeStore, Exchange, Room},
     forget::{Answerer, Eraser, Unsent},
     peers::Peers,
     queue::Queue,
@@ -235,7 +235,7 @@ impl Disk {
     }
 }
 
-impl Shelf for Disk {
+impl EdgeStore for Disk {
     fn catalog(&mut self) -> Catalog {
         let recorder = self.recorder.as_ref();
         recorder.map_or_else(Catalog::default, |it| Catalog::new(&self.log(), &it.tree))

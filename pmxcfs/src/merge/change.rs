@@ -55,7 +55,7 @@ pub(super) struct Origin {
 
 /// A change of one path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Change {
+pub(super) struct OfflineChange {
     pub path: Bytes,
     /// For a guest that was moved: where the cluster has it.
     pub from: Option<Bytes>,
@@ -73,7 +73,7 @@ pub(super) struct Change {
     pub origin: Option<Origin>,
 }
 
-impl Change {
+impl OfflineChange {
     pub(super) fn is_conflict(&self) -> bool {
         matches!(self.phase, Phase::Conflict(_))
     }

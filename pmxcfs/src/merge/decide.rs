@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::Context;
-use super::change::{Change, Phase, State};
+use super::change::{OfflineChange, Phase, State};
 use super::detect::{CHANGED, DELETED, vmid_taken};
 use super::paths::{CONF, ancestors, guest_elsewhere, is_status, node_dir};
 use super::record::{self, Version};
@@ -20,7 +20,7 @@ pub(super) enum Verdict {
     /// It is not applied, for this reason.
     Conflict(String),
     /// Save the change in this state, then submit the operation.
-    Submit(Box<Change>, Attempt),
+    Submit(Box<OfflineChange>, Attempt),
 }
 
 /// An operation for a change.
@@ -34,7 +34,12 @@ pub(super) struct Attempt {
 }
 
 /// `promised` is the number of bytes that other changes are about to add to the tree.
-pub(super) fn decide(change: &Change, tree: &Tree, node: &Context, promised: u64) -> Verdict {
+pub(super) fn decide(
+    change: &OfflineChange,
+    tree: &Tree,
+    node: &Context,
+    promised: u64,
+) -> Verdict {
     match examine(change, tree, node, promised) {
         Ok(None) => Verdict::Done,
         Ok(Some((change, attempt))) => Verdict::Submit(change.into(), attempt),
@@ -48,11 +53,11 @@ pub(super) fn decide(change: &Change, tree: &Tree, node: &Context, promised: u64
 }
 
 fn examine(
-    change: &Change,
+    change: &OfflineChange,
     tree: &Tree,
     node: &Context,
     promised: u64,
-) -> Result<Option<(Change, Attempt)>, String> {
+) -> Result<Option<(OfflineChange, Attempt)>, String> {
     let mut change = change.clone();
     let elsewhere = guest_elsewhere(tree, &change.path);
     if let Some(place) = elsewhere.as_ref().filter(|_| elsewhere != change.from) {
@@ -122,7 +127,7 @@ pub(super) fn write(path: Bytes, data: Bytes) -> Op {
 }
 
 /// Whether an entry is the empty file that was created for this change.
-fn is_placeholder(change: &Change, entry: &TreeEntry, node: &Context) -> bool {
+fn is_placeholder(change: &OfflineChange, entry: &TreeEntry, node: &Context) -> bool {
     let is_fresh = !entry.is_dir() && entry.size() == 0 && entry.inode.0 == entry.version;
     let is_ours = match change.phase {
         Phase::Creating { since } if entry.writer == node.id && entry.version > since => true,
@@ -137,7 +142,7 @@ fn is_placeholder(change: &Change, entry: &TreeEntry, node: &Context) -> bool {
 
 /// Finds reasons against a change of a path that the cluster has left alone.
 fn check(
-    change: &Change,
+    change: &OfflineChange,
     found: Option<&TreeEntry>,
     tree: &Tree,
     node: &Context,
@@ -163,7 +168,7 @@ fn check(
 }
 
 fn check_deletion(
-    change: &Change,
+    change: &OfflineChange,
     found: Option<&TreeEntry>,
     tree: &Tree,
     node: &Context,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::change::{Change, Origin, Phase, State};
+use super::change::{OfflineChange, Origin, Phase, State};
 use super::companions::is_companion;
 use super::paths::{CONF, guest_elsewhere, is_lock, is_status, node_dir};
 use super::record::{self, Version};
@@ -36,7 +36,11 @@ pub(crate) fn estimate_fork(own: &Tree, cluster: &Tree) -> u64 {
 
 /// The changes, in the order in which they can be applied. `merged`: checksums of the paths that the
 /// cluster may have got from an earlier state of the local tree.
-pub(super) fn changes(trees: &Divergence<'_>, merged: &BTreeSet<u32>, now: u32) -> Vec<Change> {
+pub(super) fn changes(
+    trees: &Divergence<'_>,
+    merged: &BTreeSet<u32>,
+    now: u32,
+) -> Vec<OfflineChange> {
     let mut search = Search {
         trees: *trees,
         now,
@@ -89,7 +93,11 @@ pub(super) fn changes(trees: &Divergence<'_>, merged: &BTreeSet<u32>, now: u32) 
 }
 
 /// Only the conflicts for those of the `merged` paths that the local tree has as they were at the fork.
-pub(super) fn reverted(trees: &Divergence<'_>, merged: &BTreeSet<u32>, now: u32) -> Vec<Change> {
+pub(super) fn reverted(
+    trees: &Divergence<'_>,
+    merged: &BTreeSet<u32>,
+    now: u32,
+) -> Vec<OfflineChange> {
     let mut search = Search {
         trees: *trees,
         now,
@@ -114,7 +122,7 @@ fn listed(
 }
 
 /// A new directory needs no change if something is created in it.
-fn drop_implied_directories(found: &mut Vec<Change>) {
+fn drop_implied_directories(found: &mut Vec<OfflineChange>) {
     let parents: BTreeSet<Bytes> = found
         .iter()
         .filter(|change| !change.is_conflict() && change.wanted != Version::Absent)
@@ -138,7 +146,7 @@ impl Divergence<'_> {
     }
 
     /// Where a change comes from.
-    pub(super) fn origin(&self, change: &Change, batch: u64) -> Option<Origin> {
+    pub(super) fn origin(&self, change: &OfflineChange, batch: u64) -> Option<Origin> {
         let last = self.sessions.last()?;
         let made = find(self.own, &change.path).map(|entry| entry.version);
         let version = made.filter(|made| *made > self.fork).unwrap_or(last.end);
@@ -225,7 +233,7 @@ impl Divergence<'_> {
 struct Search<'a> {
     trees: Divergence<'a>,
     now: u32,
-    found: Vec<Change>,
+    found: Vec<OfflineChange>,
 }
 
 impl Search<'_> {
@@ -233,9 +241,14 @@ impl Search<'_> {
         self.trees.scope == Scope::Takeover
     }
 
-    fn change(&self, path: &Bytes, old: Option<&TreeEntry>, new: Option<&TreeEntry>) -> Change {
+    fn change(
+        &self,
+        path: &Bytes,
+        old: Option<&TreeEntry>,
+        new: Option<&TreeEntry>,
+    ) -> OfflineChange {
         let is_gone = |dir| self.trees.own.find(dir).is_none();
-        Change {
+        OfflineChange {
             path: path.clone(),
             from: None,
             expected: State::new(old),
@@ -255,7 +268,7 @@ impl Search<'_> {
     fn conflict(&mut self, path: &Bytes, kept: Option<&TreeEntry>, reason: &str) {
         let phase = Phase::Conflict(reason.to_owned());
         let change = self.change(path, None, kept);
-        self.found.push(Change { phase, ..change });
+        self.found.push(OfflineChange { phase, ..change });
     }
 
     /// A local entry was created, written or renamed.
@@ -294,7 +307,7 @@ impl Search<'_> {
         }
         if own.is_dir() == theirs.is_dir() {
             let change = self.change(path, Some(theirs), Some(own));
-            self.found.push(Change { from, ..change });
+            self.found.push(OfflineChange { from, ..change });
         } else {
             self.apply(place, Some(theirs), None);
             self.apply(path, None, Some(own));

@@ -1,7 +1,7 @@
 //! Merges the changes that a node made away from the cluster into the cluster's tree. Does no I/O.
 //!
-//! [`Rebase::add`] compares the two trees and keeps each offline change as a row of the node's
-//! database. [`Rebase::next`] then submits the rows as ordinary changes. What cannot be applied
+//! [`MergeQueue::add`] compares the two trees and keeps each offline change as a row of the node's
+//! database. [`MergeQueue::next`] then submits the rows as ordinary changes. What cannot be applied
 //! becomes a conflict: files in `priv/conflicts`, in the format of [`record`].
 //!
 //! Invariants: a row is removed only after a quorum has its change, or its conflict, on disk. A row
@@ -10,17 +10,17 @@
 
 mod change;
 pub(crate) mod companions;
+mod conflicts;
 mod decide;
 mod detect;
 pub(crate) mod paths;
-mod rebase;
+mod queue;
 mod receipts;
 pub(crate) mod record;
-mod shelf;
 
 use bytes::Bytes;
 
-pub(crate) use self::{detect::estimate_fork, rebase::Rebase};
+pub(crate) use self::{detect::estimate_fork, queue::MergeQueue};
 use crate::memdb::{Op, Tree};
 
 /// Two trees with a common past.
@@ -33,7 +33,7 @@ pub(crate) struct Divergence<'a> {
     /// The last version that both have in common.
     pub fork: u64,
     /// Which differences may or may not be changes.
-    pub doubt: Doubt,
+    pub doubt: Uncertainty,
     /// `own` when it went offline, if known. Its entries above `fork` are not common history.
     pub base: Option<&'a Tree>,
     /// Which differences are changes.
@@ -54,7 +54,7 @@ pub(crate) struct Stretch {
 
 /// Differences that are not known to be changes of either side. They become conflicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Doubt {
+pub(crate) struct Uncertainty {
     /// Local entries above this version may be outdated, or the only copy.
     pub above: u64,
     /// What the cluster lacks may have been lost in a repair.
@@ -63,7 +63,7 @@ pub(crate) struct Doubt {
     pub is_own_damaged: bool,
 }
 
-impl Doubt {
+impl Uncertainty {
     pub(crate) const NONE: Self = Self {
         above: u64::MAX,
         is_cluster_damaged: false,
@@ -109,7 +109,7 @@ pub(crate) enum Step {
     /// Store these rows on this node, and sync them.
     Save(Rows),
     /// Submit these in order, each only if the entry at its path has that version (0: is absent).
-    /// Then call [`Rebase::submitted`].
+    /// Then call [`MergeQueue::submitted`].
     Submit(Vec<(Op, Option<u64>)>),
     /// Wait until a quorum has everything so far on disk.
     Sync,

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::{
     Divergence, Stretch,
-    change::{Change, Origin},
+    change::{OfflineChange, Origin},
     decide::write,
     paths::{RECEIPTS, ancestors},
 };
@@ -224,7 +224,7 @@ impl Batch {
         paths.flatten().copied().collect()
     }
 
-    pub(super) fn set_paths(&mut self, changes: &[Change]) {
+    pub(super) fn set_paths(&mut self, changes: &[OfflineChange]) {
         let paths = changes
             .iter()
             .flat_map(|it| it.from.iter().chain([&it.path]));

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::decide::write;
 use super::paths::ancestors;
 use super::record::{self, DATA_SUFFIX, DIR, Record};
-use super::{Context, Divergence, Doubt, Outcome, Rebase, Rows, Scope, Step, Stretch};
+use super::{Context, Divergence, MergeQueue, Outcome, Rows, Scope, Step, Stretch, Uncertainty};
 use crate::memdb::{Op, Stamp, Tree};
 
 /// Node ID of the node that returns, n3.
@@ -76,10 +76,10 @@ struct World {
     base: Tree,
     own: Tree,
     cluster: Tree,
-    rebase: Rebase,
+    queue: MergeQueue,
     rows: BTreeMap<u64, Bytes>,
     log: Vec<String>,
-    doubt: Doubt,
+    doubt: Uncertainty,
     /// The session of the offline changes, if they have one.
     session: Option<u64>,
     node: u32,
@@ -91,10 +91,10 @@ impl World {
             own: base.clone(),
             cluster: base.clone(),
             base,
-            rebase: Rebase::default(),
+            queue: MergeQueue::default(),
             rows: BTreeMap::new(),
             log: Vec::new(),
-            doubt: Doubt::NONE,
+            doubt: Uncertainty::NONE,
             session: None,
             node: OWN,
         }
@@ -121,7 +121,7 @@ impl World {
             sessions: stretch.as_slice(),
             caution: None,
         };
-        let rows = self.rebase.add(&trees, 1000);
+        let rows = self.queue.add(&trees, 1000);
         self.save(rows);
     }
 
@@ -141,7 +141,7 @@ impl World {
             members: ["n1", "n2.example.org", "n3"].map(str::to_owned).into(),
             now: 1000,
         };
-        self.rebase.next(&self.cluster, &node)
+        self.queue.next(&self.cluster, &node)
     }
 
     fn apply(&mut self, op: &Op, condition: Option<u64>) -> Outcome {
@@ -166,7 +166,7 @@ impl World {
                 // A chunk ends with the file that takes it to 4 MiB.
                 assert!(ops.iter().map(|(op, _)| size(op)).sum::<usize>() < 5 << 20);
                 let outcomes = ops.iter().map(|(op, c)| self.apply(op, *c)).collect();
-                self.rebase.submitted(outcomes);
+                self.queue.submitted(outcomes);
             }
             Step::Sync => {}
             Step::Log { text, .. } => self.log.push(text),
@@ -184,14 +184,14 @@ impl World {
 
     fn restart_after(&mut self, steps: usize) {
         self.run_steps(steps);
-        self.rebase = Rebase::load(self.rows.clone());
+        self.queue = MergeQueue::load(self.rows.clone());
     }
 
     fn finish(&mut self) {
         for _ in 0..100_000 {
             let step = self.next();
             if !self.run(step) {
-                assert_eq!(self.rebase.len(), self.rows.len());
+                assert_eq!(self.queue.len(), self.rows.len());
                 return;
             }
         }
@@ -201,7 +201,7 @@ impl World {
     fn merge(&mut self, scope: Scope, has_base: bool) {
         self.add(scope, has_base);
         self.finish();
-        assert!(self.rebase.is_empty());
+        assert!(self.queue.is_empty());
     }
 
     fn text(&self, path: &str) -> Option<String> {

@@ -85,13 +85,13 @@ pub(crate) struct Claim {
     /// Whether the tree has nothing but the configuration that a first start imports.
     pub(crate) is_blank: bool,
     /// No caller was told of the success of a later change.
-    pub(crate) answered: u64,
+    pub(crate) confirmed: u64,
     /// Version of the `corosync.conf` that lists the votes.
     pub(crate) config_version: u64,
     /// Node ID and votes of all nodes.
     pub(crate) votes: Vec<(u32, u32)>,
     /// Nodes that have been in the group, without a break, since this member's last majority.
-    pub(crate) steady: Vec<u32>,
+    pub(crate) continuous_members: Vec<u32>,
     pub(crate) lineage: Lineage,
     /// The changes up to this version are known to be committed. A claim may end before this field.
     pub(crate) committed: Option<u64>,
@@ -180,13 +180,15 @@ impl Claim {
         out.put_u128_le(self.sum);
         out.put_u32_le(self.conf);
         out.put_u8(self.is_blank.into());
-        out.put_u64_le(self.answered);
+        out.put_u64_le(self.confirmed);
         out.put_u64_le(self.config_version);
         put_list(&mut out, &self.votes, |out, (node, votes)| {
             out.put_u32_le(*node);
             out.put_u32_le(*votes);
         });
-        put_list(&mut out, &self.steady, |out, node| out.put_u32_le(*node));
+        put_list(&mut out, &self.continuous_members, |out, node| {
+            out.put_u32_le(*node)
+        });
         let lineage = self.lineage.encode();
         out.put_u32_le(length_field(lineage.len()));
         out.put_slice(&lineage);
@@ -212,10 +214,10 @@ impl Claim {
             sum: u128::from_le_bytes(reader.array()?),
             conf: reader.u32()?,
             is_blank: reader.u8()? != 0,
-            answered: reader.u64()?,
+            confirmed: reader.u64()?,
             config_version: reader.u64()?,
             votes: list(reader, |reader| Ok((reader.u32()?, reader.u32()?)))?,
-            steady: list(reader, Reader::u32)?,
+            continuous_members: list(reader, Reader::u32)?,
             lineage: {
                 let len = super::size_of_field(reader.u32()?);
                 Lineage::decode(reader.take(len)?)?
@@ -258,10 +260,10 @@ mod tests {
             sum: 4,
             conf: 16,
             is_blank: false,
-            answered: 5,
+            confirmed: 5,
             config_version: 6,
             votes: vec![(1, 1), (2, 3)],
-            steady: vec![2],
+            continuous_members: vec![2],
             lineage: Lineage {
                 cluster: 7,
                 promised: 9,

@@ -24,7 +24,7 @@ use crate::host::wait::until;
 use crate::host::{Host, clusterconf, pve};
 
 /// How long to wait for other nodes that are joining.
-const ON_THE_WAY: Duration = Duration::from_secs(60);
+const JOIN_WAIT: Duration = Duration::from_secs(60);
 
 /// Votes of an entry that is written with `votes`: Proxmox VE omits a 0, and Corosync counts one
 /// vote for an entry without the key.
@@ -52,7 +52,7 @@ pub fn on_probation(conf: &ClusterConf, name: &str) -> Vec<String> {
 /// when it joins a ring whose configuration is newer than its own.
 pub fn await_others(host: &Host, name: &str, mut is_off: impl FnMut() -> bool) {
     let _waiting = waiting("other nodes to finish joining");
-    until(ON_THE_WAY, || {
+    until(JOIN_WAIT, || {
         let conf = clusterconf::read(host).ok()?;
         let members = pve::members(&host.paths).ok()?;
         let others = on_probation(&conf, name);

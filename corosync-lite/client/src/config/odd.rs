@@ -5,14 +5,14 @@ use std::fmt;
 
 /// Such a character and its position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Odd {
+pub(super) struct Confusable {
     /// Byte offset in the line, counted from 1.
     column: usize,
     character: char,
     name: &'static str,
 }
 
-impl fmt::Display for Odd {
+impl fmt::Display for Confusable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (column, name, number) = (self.column, self.name, u32::from(self.character));
         write!(f, "column {column} holds a {name} (U+{number:04X})")
@@ -20,11 +20,11 @@ impl fmt::Display for Odd {
 }
 
 /// Finds the first one in a line.
-pub(super) fn find(line: &str) -> Option<Odd> {
+pub(super) fn find(line: &str) -> Option<Confusable> {
     line.char_indices().find_map(|(at, character)| {
         let name = name(character)?;
         let column = at + 1;
-        Some(Odd {
+        Some(Confusable {
             column,
             character,
             name,

@@ -286,7 +286,7 @@ impl Committer {
             return self.reply(proposal.who, Err(error));
         }
         if !self.dfsm.app().is_quorate() {
-            // See `is_alone_and_unready`.
+            // See `is_alone_and_inactive`.
             return self.callers.park_before_unsent(proposal);
         }
         self.callers.delivered.push_back(Awaiting {
@@ -316,7 +316,7 @@ impl Committer {
         }
         let oldest = self.callers.sent.values().next();
         let is_late = oldest.is_some_and(|(_, sent)| now.at >= *sent + LATE);
-        if is_late && self.part.is_some() && !self.link.has_unsent() {
+        if is_late && self.entry.is_some() && !self.group.has_unsent() {
             // No such lock exists, so the message has no effect.
             let message = FuseMessage::UnlockRequest {
                 checksum: Digest::default(),
@@ -337,7 +337,7 @@ impl Committer {
     }
 
     fn answer_changes(&mut self, now: Now) {
-        let Some(session) = self.session().filter(|_| self.part.is_some()) else {
+        let Some(session) = self.session().filter(|_| self.entry.is_some()) else {
             return;
         };
         let has_lease = |member| self.roster.is_awaited(member);
@@ -361,7 +361,7 @@ impl Committer {
     fn answer_syncs(&mut self, now: Now) {
         let own = self.disk.synced();
         let own = (own.generation == self.tree().generation()).then_some(own.version);
-        let durable = self.session().filter(|_| self.part.is_some());
+        let durable = self.session().filter(|_| self.entry.is_some());
         let durable = durable.map_or(0, |it| it.durable(|member| self.roster.is_awaited(member)));
         // Without quorum no change is under way, and only this node's disk can be asked.
         let is_cut_off = !self.quorum.is_quorate || self.refused.is_some();
@@ -380,7 +380,7 @@ impl Committer {
                         Ok(0)
                     }
                 }
-                Some(error) if is_cut_off || self.part.is_none() => Err(error.clone()),
+                Some(error) if is_cut_off || self.entry.is_none() => Err(error.clone()),
                 _ => {
                     self.callers.syncing.push(waiting);
                     continue;
@@ -401,7 +401,7 @@ impl Committer {
                 continue;
             }
             let refusal = match self.accepts() {
-                Ok(()) if self.link.busy.is_hopeless(now.at) => Err(ProposeError::Busy),
+                Ok(()) if self.group.busy.is_hopeless(now.at) => Err(ProposeError::Busy),
                 Ok(()) if !self.may_send(now, proposal.who) => {
                     return self.callers.parked.push_front(proposal);
                 }
@@ -425,11 +425,11 @@ impl Committer {
             match send(&proposal.mark.put_on(route, bytes)) {
                 Ok(()) => {
                     self.direct.count(route);
-                    self.link.busy.end();
+                    self.group.busy.end();
                     self.callers.sent.insert(count, (proposal, now.at));
                 }
                 Err(McastError::Backpressure) => {
-                    self.link.was_refused(now.at);
+                    self.group.was_refused(now.at);
                     return self.callers.parked.push_front(proposal);
                 }
                 Err(error) => {
@@ -441,23 +441,23 @@ impl Committer {
                 }
             }
         }
-        if !self.link.has_unsent() {
-            self.link.busy.end();
+        if !self.group.has_unsent() {
+            self.group.busy.end();
         }
     }
 
     fn may_send(&mut self, now: Now, who: Who) -> bool {
-        let is_ready = self.is_ready();
-        if !is_ready && !self.link.has_unsent() {
+        let is_active = self.is_active();
+        if !is_active && !self.group.has_unsent() {
             // It is not Corosync that the change waits for.
-            self.link.busy.end();
+            self.group.busy.end();
         }
         // Until a tree that was taken over is published, callers would not find the files that an
         // answer mentions.
-        is_ready
+        is_active
             && self.publisher.generation() == self.tree().generation()
-            && self.link.may_send(now.at)
-            && !self.link.has_unsent()
+            && self.group.may_send(now.at)
+            && !self.group.has_unsent()
             && (matches!(who, Who::Merge(..)) || !self.merging.is_active())
     }
 

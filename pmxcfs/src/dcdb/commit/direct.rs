@@ -143,7 +143,7 @@ impl Committer {
     /// A datagram has arrived, from anywhere.
     pub fn handle_datagram(&mut self, datagram: &[u8]) {
         let exchange = &mut self.direct.exchange;
-        let paths = exchange.paths.as_mut().filter(|_| self.part.is_some());
+        let paths = exchange.paths.as_mut().filter(|_| self.entry.is_some());
         let received = paths.and_then(|paths| paths.receive(datagram));
         let Some(((from, note), session)) = received.zip(self.dfsm.app_mut().session_mut()) else {
             return;
@@ -269,12 +269,12 @@ impl Committer {
 
     fn announce(&mut self, now: Now) {
         let session = self.dfsm.app().session();
-        let session = session.filter(|it| it.allows_direct() && self.part.is_some());
+        let session = session.filter(|it| it.allows_direct() && self.entry.is_some());
         let (Some(session), Some(own)) = (session.map(|it| it.id), &self.direct.own) else {
             return;
         };
         let exchange = &mut self.direct.exchange;
-        let is_lost = |at| now.at >= at + REPEAT && !self.link.has_unsent();
+        let is_lost = |at| now.at >= at + REPEAT && !self.group.has_unsent();
         if exchange.paths.is_some() && !exchange.announced_at.is_some_and(is_lost) {
             return;
         }
@@ -290,7 +290,7 @@ impl Committer {
             paths
         });
         exchange.announced_at = Some(now.at);
-        self.link.send_note(&Note::Contact { session, contact });
+        self.group.send_note(&Note::Contact { session, contact });
     }
 
     fn ask_for_syncs(&mut self, now: Now) {
@@ -337,7 +337,7 @@ impl Committer {
     }
 
     fn poll_if_overdue(&mut self, now: Now) {
-        let Some(session) = self.session().filter(|_| self.part.is_some()) else {
+        let Some(session) = self.session().filter(|_| self.entry.is_some()) else {
             return;
         };
         let (committed, version) = (session.committed(), self.dfsm.app().version());
@@ -345,12 +345,12 @@ impl Committer {
         let earlier = exchange.uncommitted.filter(|(_, then)| *then == committed);
         let is_open = version > committed.max(self.notes.required);
         exchange.uncommitted = is_open.then(|| earlier.unwrap_or((now.at, committed)));
-        if self.poll_due().is_some_and(|at| at <= now.at) && !self.link.has_unsent() {
+        if self.poll_due().is_some_and(|at| at <= now.at) && !self.group.has_unsent() {
             if self.change_due().is_some_and(|at| at <= now.at) {
                 self.direct.fall_back(now.at);
             }
             self.direct.exchange.polled_at = Some(now.at);
-            self.link.send_note(&Note::Poll { session, version });
+            self.group.send_note(&Note::Poll { session, version });
         }
     }
 

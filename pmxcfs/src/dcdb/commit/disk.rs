@@ -75,16 +75,16 @@ impl Job {
 
 /// A state of the database.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Level {
+pub(super) struct DiskPosition {
     /// Grows with everything that has to be stored.
-    pub(super) state: u64,
+    pub(super) sequence: u64,
     pub(super) generation: u64,
     pub(super) version: u64,
 }
 
 #[derive(Debug)]
 struct Running {
-    level: Level,
+    position: DiskPosition,
     ledger: Ledger,
     /// How many of the edits it has.
     edits: usize,
@@ -106,12 +106,12 @@ pub(super) struct Disk {
     edits: Vec<LedgerEdit>,
     keeps_copy: bool,
     running: Option<Running>,
-    stored: Level,
+    stored: DiskPosition,
     committed: u64,
     /// The state that has to be on the disk.
     wanted_synced: u64,
-    syncing: Option<(Level, Instant)>,
-    synced: Level,
+    syncing: Option<(DiskPosition, Instant)>,
+    synced: DiskPosition,
     trouble: Option<StorageError>,
     /// Whether the last job or sync has failed.
     has_failed: bool,
@@ -120,8 +120,8 @@ pub(super) struct Disk {
 
 impl Disk {
     pub(super) fn new(ledger: Ledger) -> Self {
-        let stored = Level {
-            state: 1,
+        let stored = DiskPosition {
+            sequence: 1,
             generation: ledger.tree.generation(),
             version: ledger.tree.root().version,
         };
@@ -137,18 +137,18 @@ impl Disk {
             committed: 0,
             wanted_synced: 0,
             syncing: None,
-            synced: Level::default(),
+            synced: DiskPosition::default(),
             trouble: None,
             has_failed: false,
             retry_at: None,
         }
     }
 
-    pub(super) fn stored(&self) -> Level {
+    pub(super) fn stored(&self) -> DiskPosition {
         self.stored
     }
 
-    pub(super) fn synced(&self) -> Level {
+    pub(super) fn synced(&self) -> DiskPosition {
         self.synced
     }
 
@@ -157,7 +157,7 @@ impl Disk {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.stored.state == self.wanted && self.syncing.is_none()
+        self.stored.sequence == self.wanted && self.syncing.is_none()
     }
 
     /// Whether a job is under way whose end is likely to be near.
@@ -223,7 +223,7 @@ impl Disk {
 
     /// The daemon stops: the seal gets the last commit.
     pub(super) fn finish(&mut self, committed: u64) {
-        if committed > self.committed && self.stored.state > 1 {
+        if committed > self.committed && self.stored.sequence > 1 {
             self.wanted += 1;
         }
         self.retry_at = None;
@@ -235,13 +235,13 @@ impl Committer {
     #[must_use]
     pub fn is_stored(&self) -> bool {
         let disk = &self.disk;
-        disk.running.is_none() && (disk.stored.state == disk.wanted || disk.retry_at.is_some())
+        disk.running.is_none() && (disk.stored.sequence == disk.wanted || disk.retry_at.is_some())
     }
 
     /// How many changes wait for the database.
     #[must_use]
     pub fn unstored(&self) -> u64 {
-        self.disk.wanted - self.disk.stored.state
+        self.disk.wanted - self.disk.stored.sequence
     }
 
     /// The job has finished.
@@ -251,22 +251,22 @@ impl Committer {
         };
         if let Err(error) = result {
             // A copy that was merely asked for must not keep the node from storing.
-            let replaces = running.level.generation != self.disk.stored.generation;
+            let replaces = running.position.generation != self.disk.stored.generation;
             self.disk.keeps_copy |= running.keeps_copy && replaces;
             return self.store_failed(now, error);
         }
         let disk = &mut self.disk;
         disk.edits.drain(..running.edits);
-        (disk.ledger, disk.stored) = (running.ledger, running.level);
+        (disk.ledger, disk.stored) = (running.ledger, running.position);
         disk.committed = running.committed;
         disk.has_failed &= disk.retry_at.is_some();
     }
 
     /// The sync has finished.
     pub fn handle_synced(&mut self, now: Now, result: Result<(), StorageError>) {
-        let level = self.disk.syncing.take().map(|(level, _)| level);
+        let position = self.disk.syncing.take().map(|(position, _)| position);
         match result {
-            Ok(()) => self.disk.synced = level.unwrap_or(self.disk.synced),
+            Ok(()) => self.disk.synced = position.unwrap_or(self.disk.synced),
             Err(error) => {
                 self.fail_syncing(&error.clone().into());
                 self.disk.wanted += 1;
@@ -278,14 +278,14 @@ impl Committer {
     fn store_failed(&mut self, now: Now, error: StorageError) {
         let disk = &mut self.disk;
         let has_changes = disk.ledger.tree.root() != self.dfsm.app().tree().root();
-        if disk.shared > disk.stored.state || !has_changes {
+        if disk.shared > disk.stored.sequence || !has_changes {
             return self.disk_failed(now, error);
         }
         // No other node has these changes, so they can be refused, as on a standalone node.
         let tree = disk.ledger.tree.clone();
         disk.keeps_copy = false;
         if disk.edits.is_empty() {
-            disk.wanted = disk.stored.state;
+            disk.wanted = disk.stored.sequence;
         }
         self.publisher.roll_back(&tree);
         self.fail_after(tree.root().version, &error.clone().into());
@@ -341,18 +341,20 @@ impl Committer {
         if disk.retry_at.is_some_and(|at| now.at < at) {
             return;
         }
-        let ready = self.part.and_then(|part| part.ready).unwrap_or(0);
-        let has = |level: Level| {
-            let is_current = level.generation == app.tree().generation() && level.state >= ready;
-            is_current && level.version >= asked
+        let active_from = self.entry.and_then(|entry| entry.active_from).unwrap_or(0);
+        let has = |position: DiskPosition| {
+            let is_current =
+                position.generation == app.tree().generation() && position.sequence >= active_from;
+            is_current && position.version >= asked
         };
         let is_due = (asked > 0 && !has(disk.synced) && has(disk.stored))
-            || (disk.synced.state < disk.wanted_synced && disk.wanted_synced <= disk.stored.state);
+            || (disk.synced.sequence < disk.wanted_synced
+                && disk.wanted_synced <= disk.stored.sequence);
         if is_due && disk.syncing.is_none() {
             disk.syncing = Some((disk.stored, now.at));
             self.outputs.push_back(Output::Sync);
         }
-        if disk.running.is_some() || disk.stored.state == disk.wanted {
+        if disk.running.is_some() || disk.stored.sequence == disk.wanted {
             return;
         }
         let (ledger, mut edits) = disk.ledger.next(app.tree(), app.standing());
@@ -366,8 +368,8 @@ impl Committer {
         };
         let is_whole = job.keeps_copy || job.old.generation() != job.new.generation();
         disk.running = Some(Running {
-            level: Level {
-                state: disk.wanted,
+            position: DiskPosition {
+                sequence: disk.wanted,
                 generation: job.new.generation(),
                 version: app.version(),
             },

@@ -64,10 +64,10 @@ pub(super) struct OwnLease {
 
 impl OwnLease {
     /// What the other members are told.
-    pub(super) fn state(&self, now: Instant, has_arrived: bool) -> LeaseState {
+    pub(super) fn state(&self, now: Instant, is_ready: bool) -> LeaseState {
         match self.probation {
             Some(probation) if now >= probation.since + CACHES_EMPTY => LeaseState::Lost,
-            None if !self.is_held && !has_arrived => LeaseState::Arriving,
+            None if !self.is_held && !is_ready => LeaseState::Arriving,
             _ => LeaseState::Held,
         }
     }
@@ -125,7 +125,7 @@ impl Committer {
     /// Whether readers may be shown an older tree than callers on other nodes were promised.
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
-        let is_member = self.quorum.is_quorate && self.link.is_joined;
+        let is_member = self.quorum.is_quorate && self.group.is_joined;
         let is_skipped = self.session().is_some_and(|it| it.skipped().is_some());
         is_member && (self.lease.passed < self.lease.required || is_skipped)
     }
@@ -133,7 +133,7 @@ impl Committer {
     /// What readers must do at present.
     #[must_use]
     pub fn reads(&self) -> Reads {
-        if self.has_arrived && (!self.lease.is_held || self.is_catching_up()) {
+        if self.is_ready && (!self.lease.is_held || self.is_catching_up()) {
             Reads::AfterBarrier
         } else {
             Reads::Direct
@@ -189,7 +189,7 @@ impl Committer {
     pub(super) fn probe_returned(&mut self, now: Now, count: u64, resumes: bool) {
         let lease = &mut self.lease;
         lease.returned = lease.returned.max(count);
-        if self.part.is_some() {
+        if self.entry.is_some() {
             lease.returns.push_back((count, self.dfsm.app().version()));
         }
         if resumes && lease.resuming.take_if(|it| *it == count).is_some() {
@@ -220,11 +220,11 @@ impl Committer {
             }
             probation.last_pulse = now.at;
         }
-        if lease.is_probing(now.at) || self.link.has_unsent() || !self.link.is_joined {
+        if lease.is_probing(now.at) || self.group.has_unsent() || !self.group.is_joined {
             return;
         }
         let is_served = lease.probation.is_none_or(|it| now.at >= it.until);
-        let is_member = self.part.is_some() && self.quorum.is_quorate;
+        let is_member = self.entry.is_some() && self.quorum.is_quorate;
         let resumes = is_member && !lease.is_held && is_served;
         let covered = lease
             .returns
@@ -235,7 +235,7 @@ impl Committer {
             lease.sent_at = Some(now.at);
             let count = lease.sent;
             lease.resuming = resumes.then_some(count);
-            self.link.send_control(Control::Probe { count, resumes });
+            self.group.send_control(Control::Probe { count, resumes });
             self.watch.probed(now.at, self.members().count());
         }
     }

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     dcdb::{ProposeError, lineage::ledger},
-    merge::{Context, Outcome, Rebase, Step},
+    merge::{Context, MergeQueue, Outcome, Step},
     wire::note::Mark,
 };
 
@@ -50,13 +50,13 @@ impl Merging {
         }
     }
 
-    pub(super) fn interrupt(&mut self, rebase: &mut Rebase) {
+    pub(super) fn interrupt(&mut self, queue: &mut MergeQueue) {
         self.step += 1;
         // What is being saved must be on disk before anything else is submitted.
         if !matches!(self.state, State::Saving(_)) {
             self.state = State::Ready;
         }
-        rebase.interrupted();
+        queue.interrupted();
     }
 
     pub(super) fn is_current(&self, who: Who) -> bool {
@@ -93,24 +93,24 @@ impl Committer {
         if self.dfsm.app().merge_queue().is_empty() && !self.merging.is_active {
             return;
         }
-        let is_ready = self.part.is_some_and(|part| part.ready.is_some())
+        let is_active = self.entry.is_some_and(|entry| entry.active_from.is_some())
             && self.accepts().is_ok()
             && self.publisher.generation() == self.tree().generation();
         loop {
-            let rebase = self.dfsm.app_mut().merge_queue_mut();
+            let queue = self.dfsm.app_mut().merge_queue_mut();
             match &mut self.merging.state {
-                State::Saving(state) if self.disk.synced().state >= *state => {}
+                State::Saving(state) if self.disk.synced().sequence >= *state => {}
                 State::Submitting(outcomes) if outcomes.iter().all(Option::is_some) => {
-                    rebase.submitted(outcomes.drain(..).flatten().collect());
+                    queue.submitted(outcomes.drain(..).flatten().collect());
                 }
                 State::Syncing(Some(true)) | State::Ready => {}
-                State::Syncing(Some(false)) => rebase.interrupted(),
+                State::Syncing(Some(false)) => queue.interrupted(),
                 State::Idle(_) => return self.merging.is_active = false,
                 _ => return,
             }
             self.merging.state = State::Ready;
             self.merging.is_active = true;
-            if !is_ready {
+            if !is_active {
                 return;
             }
             self.merging.step += 1;
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn answer_to_interrupted_attempt_is_ignored() {
         let mut merging = Merging::default();
-        merging.interrupt(&mut Rebase::default());
+        merging.interrupt(&mut MergeQueue::default());
         merging.state = State::Submitting(vec![None]);
         merging.answered(0, 0, Err(ProposeError::Busy));
         assert!(matches!(merging.state, State::Submitting(it) if it[0].is_none()));

@@ -25,7 +25,7 @@ mod direct;
 mod disk;
 mod interface;
 mod lease;
-mod link;
+mod membership;
 mod merging;
 mod notes;
 mod paths;
@@ -46,8 +46,9 @@ use std::{
 use bytes::Bytes;
 
 use self::{
-    callers::Callers, direct::Direct, disk::Disk, lease::OwnLease, link::Link, merging::Merging,
-    notes::Notes, publisher::Publisher, roster::Roster, stall::Stall, watch::Watch,
+    callers::Callers, direct::Direct, disk::Disk, lease::OwnLease, membership::GroupMembership,
+    merging::Merging, notes::ProgressSender, publisher::Publisher, roster::Roster, stall::Stall,
+    watch::Watch,
 };
 pub use self::{
     disk::Job,
@@ -71,7 +72,7 @@ use crate::{
     dfsm::{Dfsm, Mode},
     group::{McastError, NodeList},
     memdb::Tree,
-    merge::Rebase,
+    merge::MergeQueue,
     wire::{MemberId, fuse_msg::FuseMessage, lineage::OfflineKind, note::Route},
 };
 
@@ -88,7 +89,7 @@ const LAG_TIMEOUT: Duration = Duration::from_secs(3);
 const GRACE: Duration = Duration::from_secs(4);
 
 /// How often timers are checked while something is under way, and otherwise.
-const BRISK: Duration = Duration::from_millis(20);
+const BUSY_TICK: Duration = Duration::from_millis(20);
 const TICK: Duration = Duration::from_secs(1);
 
 /// Creating this directory makes every member keep a copy of its database.
@@ -96,11 +97,11 @@ const BACKUP_REQUEST: &[u8] = b"priv/lock/pmxcfs-backup";
 
 /// This member's own steps in a session.
 #[derive(Clone, Copy, Debug)]
-struct Part {
+struct SessionEntry {
     /// The state of the disk with its promise.
     promise: u64,
     /// The first state of the disk in which stored changes count.
-    ready: Option<u64>,
+    active_from: Option<u64>,
     /// The version of the tree with which it began.
     start: u64,
     /// End of the wait for members that the ring has and the session lacks.
@@ -111,24 +112,24 @@ struct Part {
 #[derive(Debug)]
 pub struct Committer {
     dfsm: Dfsm<Participant>,
-    link: Link,
+    group: GroupMembership,
     callers: Callers,
     disk: Disk,
     publisher: Publisher,
-    notes: Notes,
+    notes: ProgressSender,
     direct: Direct,
     roster: Roster,
     watch: Watch,
     lease: OwnLease,
     merging: Merging,
-    part: Option<Part>,
+    entry: Option<SessionEntry>,
     quorum: QuorumState,
     nodes: NodeList,
     node_name: String,
     /// Why this node is kept out of the cluster.
     refused: Option<String>,
     /// Whether readers have seen the cluster's tree since this node was last away.
-    has_arrived: bool,
+    is_ready: bool,
     /// In this ring.
     stall: Stall,
     is_stopping: bool,
@@ -141,28 +142,28 @@ impl Committer {
     #[must_use]
     pub fn new(now: Now, node_name: &str, tree: Tree, rows: &[LedgerRow], seed: u64) -> Self {
         let (stored, standing) = Ledger::load(tree.clone(), rows);
-        let rebase = Rebase::load(ledger::unmerged(rows));
+        let queue = MergeQueue::load(ledger::unmerged(rows));
         let replica = Replica::new(tree.clone(), now.steady);
-        let participant = Participant::new(replica, standing, rebase, seed);
+        let participant = Participant::new(replica, standing, queue, seed);
         let own = participant.own();
         Self {
             dfsm: Dfsm::new(participant, own),
-            link: Link::new(now.at),
+            group: GroupMembership::new(now.at),
             callers: Callers::default(),
             disk: Disk::new(stored),
             publisher: Publisher::new(&tree),
-            notes: Notes::default(),
+            notes: ProgressSender::default(),
             direct: Direct::default(),
             roster: Roster::default(),
             watch: Watch::default(),
             lease: OwnLease::default(),
             merging: Merging::default(),
-            part: None,
+            entry: None,
             quorum: QuorumState::default(),
             nodes: NodeList::default(),
             node_name: node_name.to_owned(),
             refused: None,
-            has_arrived: false,
+            is_ready: false,
             stall: Stall::default(),
             is_stopping: false,
             tick_at: now.at,
@@ -200,7 +201,7 @@ impl Committer {
         self.dfsm.app_mut().set_quorum(quorum.is_quorate);
         (self.quorum, self.stall) = (quorum, Stall::default());
         if !self.quorum.is_quorate {
-            self.has_arrived = false;
+            self.is_ready = false;
             self.lease.give_up();
             self.abort_delivered();
             if was_quorate {
@@ -211,11 +212,11 @@ impl Committer {
             self.handle_pause();
         }
         let is_minority = self.is_minority();
-        if let Some(part) = &mut self.part
+        if let Some(entry) = &mut self.entry
             && is_minority
-            && !(was_quorate && self.quorum.is_quorate && part.ready.is_some())
+            && !(was_quorate && self.quorum.is_quorate && entry.active_from.is_some())
         {
-            (part.ready, part.grace_ends) = (None, now.at + GRACE);
+            (entry.active_from, entry.grace_ends) = (None, now.at + GRACE);
             self.dfsm.app_mut().close_offline();
         }
     }
@@ -225,20 +226,20 @@ impl Committer {
         let votes = Votes(nodes.nodes.iter().map(|it| (it.id, it.votes)).collect());
         self.dfsm.app_mut().set_votes(nodes.config_version, votes);
         self.nodes = nodes;
-        self.notes.has_recounted = false;
-        self.recount(now);
+        self.notes.has_resynced = false;
+        self.resync_if_votes_changed(now);
     }
 
     /// Starts another session if the votes are not those of this one.
-    fn recount(&mut self, now: Now) {
-        let (Some(session), Some(_)) = (self.session(), self.part) else {
+    fn resync_if_votes_changed(&mut self, now: Now) {
+        let (Some(session), Some(_)) = (self.session(), self.entry) else {
             return;
         };
         let is_alone = session.is_alone();
         if session.votes == *self.dfsm.app().votes()
             || !session.legacy().is_empty()
             || !self.dfsm.is_lowest()
-            || std::mem::replace(&mut self.notes.has_recounted, true)
+            || std::mem::replace(&mut self.notes.has_resynced, true)
         {
             return;
         }
@@ -252,10 +253,10 @@ impl Committer {
 
     /// A message of the group.
     pub fn handle_message(&mut self, now: Now, from: MemberId, message: &Bytes) {
-        if self.link.is_joined && !self.roster.is_excluded(from) {
+        if self.group.is_joined && !self.roster.is_excluded(from) {
             self.roster.heard(from);
             self.watch.heard(from, message.len());
-            let applies = self.quorum.is_quorate && !self.is_alone_and_unready();
+            let applies = self.quorum.is_quorate && !self.is_alone_and_inactive();
             self.dfsm.app_mut().set_quorum(applies);
             self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, message));
             self.dfsm.app_mut().set_quorum(self.quorum.is_quorate);
@@ -264,9 +265,9 @@ impl Committer {
 
     /// Whether this member still waits for the others to come back. If it applied a change that was under
     /// way when they left, their tree would replace it; so it sends the change again later.
-    fn is_alone_and_unready(&self) -> bool {
-        let is_unready = self.part.is_some_and(|part| part.ready.is_none());
-        is_unready && self.is_minority() && self.session().is_some_and(Session::is_alone)
+    fn is_alone_and_inactive(&self) -> bool {
+        let is_inactive = self.entry.is_some_and(|entry| entry.active_from.is_none());
+        is_inactive && self.is_minority() && self.session().is_some_and(Session::is_alone)
     }
 
     /// Rejects changes from now on, answers all callers, and has the last state stored.
@@ -281,45 +282,45 @@ impl Committer {
         if now.at >= self.tick_at {
             self.tick_at = now.at + TICK;
             self.drive(now, |dfsm| dfsm.handle_tick(now.steady));
-            self.recount(now);
+            self.resync_if_votes_changed(now);
             self.look_for_lost(now);
             self.merging.look_again(self.dfsm.app().version());
         }
         self.watch_disk(now);
-        self.take_part(now);
+        self.activate(now);
         self.settle(now);
         self.merge(now);
         self.exchange_directly(now);
-        self.tell(now);
+        self.send_progress(now);
         self.note_stall(now);
         self.plan_watch(now);
         self.keep_lease(now);
-        self.arrive();
+        self.update_ready();
         self.flush(now, send);
         self.send_parked(now, send);
         self.store(now);
     }
 
     fn note_stall(&mut self, now: Now) {
-        let is_ready = self.is_ready();
-        let is_busy = !is_ready || !self.publisher.is_empty() || self.callers.wanted() > 0;
+        let is_active = self.is_active();
+        let is_busy = !is_active || !self.publisher.is_empty() || self.callers.wanted() > 0;
         let waits_at = (self.is_member() && is_busy).then(|| self.publisher.version());
-        self.stall.update(now.at, waits_at, is_ready);
+        self.stall.update(now.at, waits_at, is_active);
     }
 
-    fn arrive(&mut self) {
+    fn update_ready(&mut self) {
         let is_shown = self
-            .part
-            .is_some_and(|part| self.progress().seen >= part.start);
+            .entry
+            .is_some_and(|entry| self.progress().seen >= entry.start);
         let is_busy = !self.has_current_reads() || self.merging.is_active();
-        self.has_arrived |= is_shown && self.quorum.is_quorate && !is_busy;
+        self.is_ready |= is_shown && self.quorum.is_quorate && !is_busy;
     }
 
     /// Whether this node has quorum, and shows the tree of the nodes that give it. Programs take
     /// quorum as the sign that they may act on what they read.
     #[must_use]
     pub fn is_quorate(&self) -> bool {
-        self.has_arrived
+        self.is_ready
     }
 
     /// Publishes what is committed and answers what is confirmed, also before a session ends.
@@ -332,16 +333,16 @@ impl Committer {
     /// When [`Self::advance`] is due if nothing happens before.
     #[must_use]
     pub fn deadline(&self, now: Now) -> Instant {
-        let is_brisk = self.is_waiting() || self.disk.is_busy_briefly(now.at);
-        let next = if is_brisk {
-            now.at + BRISK
+        let is_busy = self.is_waiting() || self.disk.is_busy_briefly(now.at);
+        let next = if is_busy {
+            now.at + BUSY_TICK
         } else {
             self.tick_at
         };
-        let grace = self.part.filter(|part| part.ready.is_none());
+        let grace = self.entry.filter(|entry| entry.active_from.is_none());
         let timers = [
-            self.link.join_at(),
-            grace.map(|part| part.grace_ends),
+            self.group.join_at(),
+            grace.map(|entry| entry.grace_ends),
             self.watch.next_probe(),
             self.lease.deadline(now.at),
             self.direct_deadline(now),
@@ -353,13 +354,13 @@ impl Committer {
     /// Whether something waits that only time will move.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
-        self.callers.has_parked() || self.link.has_unsent() || self.notes.is_deferring()
+        self.callers.has_parked() || self.group.has_unsent() || self.notes.is_deferring()
     }
 
     /// Whether this node is in sync, and has nothing left to send, store, publish or answer.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.is_ready()
+        self.is_active()
             && !self.is_waiting()
             && self.callers.is_empty()
             && self.disk.is_idle()
@@ -373,7 +374,7 @@ impl Committer {
     /// Why not.
     pub fn writable(&self) -> Result<(), ProposeError> {
         self.accepts()?;
-        self.has_arrived.then_some(()).ok_or(ProposeError::NoQuorum)
+        self.is_ready.then_some(()).ok_or(ProposeError::NoQuorum)
     }
 
     /// Whether changes are accepted; they may have to wait.
@@ -411,7 +412,7 @@ impl Committer {
         };
         Summary {
             limited_by: legacy.iter().map(|it| self.name_of(it.node)).collect(),
-            is_offline: self.is_minority() && self.is_ready(),
+            is_offline: self.is_minority() && self.is_active(),
             unmerged: self.dfsm.app().merge_queue().len(),
             read_only: read_only.filter(|_| self.refused.is_none()),
             refused: self.refused.clone(),
@@ -437,8 +438,8 @@ impl Committer {
     }
 
     /// Whether what this member stores counts in its session.
-    fn is_ready(&self) -> bool {
-        self.part.is_some_and(|part| part.ready.is_some())
+    fn is_active(&self) -> bool {
+        self.entry.is_some_and(|entry| entry.active_from.is_some())
     }
 
     fn is_minority(&self) -> bool {
@@ -459,7 +460,7 @@ impl Committer {
         self.dfsm.app_mut().set_time(now.unix);
         input(&mut self.dfsm);
         if self.mode() != Mode::Synced {
-            self.part = None;
+            self.entry = None;
         }
         while let Some(event) = self.dfsm.app_mut().poll_event() {
             self.follow(now, event);
@@ -528,7 +529,7 @@ impl Committer {
             Event::Control(from, control) => self.handle_control(now, from, control),
             Event::Began(version) => self.begin(now, version),
             Event::Refused { is_tie } => self.refuse(is_tie),
-            Event::Stranger(member) => {
+            Event::Foreign(member) => {
                 let text = format!(
                     "the host at the address of {} has the database of another cluster, or of a \
                      standalone node; it is refused and changes nothing",
@@ -555,10 +556,10 @@ impl Committer {
         if let Kind::Majority(_) = kind {
             self.disk.want_synced(state);
         }
-        self.part = Some(Part {
+        self.entry = Some(SessionEntry {
             promise: state,
             start: version,
-            ready: (kind == Kind::Mixed).then_some(state),
+            active_from: (kind == Kind::Mixed).then_some(state),
             grace_ends: now.at + GRACE.saturating_sub(self.stall.waited(now.at)),
         });
         self.notes.begin(version);
@@ -567,9 +568,16 @@ impl Committer {
     }
 
     /// Lets what this member stores count, as soon as it may.
-    fn take_part(&mut self, now: Now) {
+    fn activate(&mut self, now: Now) {
         self.note_progress();
-        let (Some(session), Some(part @ Part { ready: None, .. })) = (self.session(), self.part)
+        let (
+            Some(session),
+            Some(
+                entry @ SessionEntry {
+                    active_from: None, ..
+                },
+            ),
+        ) = (self.session(), self.entry)
         else {
             return;
         };
@@ -577,26 +585,26 @@ impl Committer {
         if kind == Kind::Minority {
             let has_copy = |node: &u32| session.members().any(|member| member.node == *node);
             let is_whole = self.quorum.ring.iter().all(has_copy);
-            if !self.quorum.is_quorate || !(is_whole || now.at >= part.grace_ends) {
+            if !self.quorum.is_quorate || !(is_whole || now.at >= entry.grace_ends) {
                 return;
             }
             self.open_offline(now, is_whole);
-        } else if session.is_promised() && self.disk.synced().state >= part.promise {
+        } else if session.is_promised() && self.disk.synced().sequence >= entry.promise {
             self.dfsm.app_mut().establish(kind);
         } else {
             return;
         }
-        let ready = self
+        let active_from = self
             .disk
             .begin_session(self.dfsm.app().standing().lineage());
         if kind == Kind::Minority {
-            self.disk.want_synced(ready);
+            self.disk.want_synced(active_from);
         }
-        let start = part.start.min(self.dfsm.app().version());
-        self.part = Some(Part {
-            ready: Some(ready),
+        let start = entry.start.min(self.dfsm.app().version());
+        self.entry = Some(SessionEntry {
+            active_from: Some(active_from),
             start,
-            ..part
+            ..entry
         });
     }
 

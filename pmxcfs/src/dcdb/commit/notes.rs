@@ -6,14 +6,14 @@
 
 use std::time::{Duration, Instant};
 
-use super::{BRISK, Committer, LAG_TIMEOUT, Now, Severity, disk::Level};
+use super::{BUSY_TICK, Committer, LAG_TIMEOUT, Now, Severity, disk::DiskPosition};
 use crate::wire::note::{Note, Progress};
 
 /// A note that has not come back after this time is retransmitted.
 pub(super) const REPEAT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
-pub(super) struct Notes {
+pub(super) struct ProgressSender {
     /// The last progress that was sent, and when.
     sent: Progress,
     sent_at: Option<Instant>,
@@ -30,16 +30,16 @@ pub(super) struct Notes {
     /// When members were last skipped.
     skipped_at: Option<Instant>,
     /// Whether a session was started for the last list of nodes.
-    pub(super) has_recounted: bool,
+    pub(super) has_resynced: bool,
 }
 
-impl Notes {
+impl ProgressSender {
     pub(super) fn begin(&mut self, version: u64) {
         *self = Self {
             required: version,
             awaited: version,
             written: version,
-            has_recounted: self.has_recounted,
+            has_resynced: self.has_resynced,
             ..Self::default()
         };
     }
@@ -56,22 +56,24 @@ impl Notes {
 impl Committer {
     /// How far this member has come in the session.
     pub(super) fn progress(&self) -> Progress {
-        let Some(part) = self.part else {
+        let Some(entry) = self.entry else {
             return Progress::default();
         };
         let is_minority = self.is_minority();
         // A minority answers what the last session left open. If a power cut undid the note of that,
         // those changes would be dropped although the disk has them.
-        let is_safe = |ready| !is_minority || self.disk.synced().state >= ready;
-        let counts = |level: Level| match part.ready {
-            Some(ready) if level.state >= ready && is_safe(ready) => level.version,
+        let is_safe = |active_from| !is_minority || self.disk.synced().sequence >= active_from;
+        let counts = |position: DiskPosition| match entry.active_from {
+            Some(active_from) if position.sequence >= active_from && is_safe(active_from) => {
+                position.version
+            }
             _ => 0,
         };
         let seen = self.publisher.seen(self.tree().generation());
         // A majority commits without this member's disk; a minority relies on all of its members.
-        let is_shown = part.ready.is_some() || !is_minority;
+        let is_shown = entry.active_from.is_some() || !is_minority;
         Progress {
-            has_promised: self.disk.synced().state >= part.promise,
+            has_promised: self.disk.synced().sequence >= entry.promise,
             stored: counts(self.disk.stored()),
             seen: if is_shown { seen } else { 0 },
             synced: counts(self.disk.synced()),
@@ -87,9 +89,9 @@ impl Committer {
     }
 
     /// Sends the notes that are due.
-    pub(super) fn tell(&mut self, now: Now) {
+    pub(super) fn send_progress(&mut self, now: Now) {
         self.note_progress();
-        let (Some(session), Some(_)) = (self.dfsm.app().session(), self.part) else {
+        let (Some(session), Some(_)) = (self.dfsm.app().session(), self.entry) else {
             self.notes.deferred = None;
             return;
         };
@@ -103,7 +105,9 @@ impl Committer {
         let is_stored = progress.stored > sent.stored && sent.stored < notes.required;
         let may_defer = session.commits_in_pairs()
             && sent.stored >= notes.written
-            && notes.deferred.is_none_or(|since| now.at < since + BRISK);
+            && notes
+                .deferred
+                .is_none_or(|since| now.at < since + BUSY_TICK);
         let is_lost =
             notes.sent_at.is_some_and(|at| now.at >= at + REPEAT) && session.returned != sent;
         // One note after the other: while Corosync is busy, the next one replaces many.
@@ -114,11 +118,11 @@ impl Committer {
             || (progress.has_promised && !sent.has_promised)
             || is_lost;
         notes.deferred = is_stored.then(|| notes.deferred.unwrap_or(now.at));
-        if is_due && !self.link.has_unsent() {
+        if is_due && !self.group.has_unsent() {
             notes.count += 1;
             (notes.sent, notes.sent_at, notes.deferred) = (progress, Some(now.at), None);
             let (session, count) = (session.id, notes.count);
-            self.link.send_note(&Note::Ack {
+            self.group.send_note(&Note::Ack {
                 session,
                 count,
                 progress,
@@ -141,7 +145,7 @@ impl Committer {
         let (late, session) = (session.late(version, is_old), session.id);
         for member in late {
             self.notes.skipped_at = Some(now.at);
-            self.link.send_note(&Note::Skip {
+            self.group.send_note(&Note::Skip {
                 session,
                 member,
                 version,

@@ -144,7 +144,7 @@ impl Committer {
 
     pub(super) fn publish(&mut self) {
         let app = self.dfsm.app_mut();
-        let session = app.session().filter(|_| self.part.is_some());
+        let session = app.session().filter(|_| self.entry.is_some());
         let publisher = &mut self.publisher;
         let committed = session.map_or(0, super::Session::committed);
         let mut version = committed.max(publisher.unconfirmed_until);

@@ -128,7 +128,7 @@ pub(super) fn checksum(members: impl Iterator<Item = MemberId>) -> u32 {
 impl Committer {
     /// The members of the group have changed.
     pub fn handle_membership(&mut self, now: Now, members: &[MemberId], joined: &[MemberId]) {
-        if !self.link.is_joined {
+        if !self.group.is_joined {
             return;
         }
         self.settle(now);
@@ -139,8 +139,8 @@ impl Committer {
         self.roster.leases.retain(|member, _| stays(member));
         self.watch.retain(stays);
         if members.len() > 1 && members.contains(&self.dfsm.own()) {
-            let lease = self.lease.state(now.at, self.has_arrived);
-            self.link.send_control(Control::Hello(lease));
+            let lease = self.lease.state(now.at, self.is_ready);
+            self.group.send_control(Control::Hello(lease));
         }
         self.regroup(now, members, joined);
     }

@@ -35,10 +35,10 @@ impl Stall {
     }
 
     /// `waits_at`: the published version, if something waits. A new one ends the stall of a member that
-    /// `is_ready`.
-    pub(super) fn update(&mut self, now: Instant, waits_at: Option<u64>, is_ready: bool) {
+    /// `is_active`.
+    pub(super) fn update(&mut self, now: Instant, waits_at: Option<u64>, is_active: bool) {
         let goes_on =
-            |(_, then): &(Instant, u64)| waits_at.is_some_and(|it| it == *then || !is_ready);
+            |(_, then): &(Instant, u64)| waits_at.is_some_and(|it| it == *then || !is_active);
         let since = self.current.filter(goes_on).map(|(since, _)| since);
         if since.is_none() && self.since().is_some_and(|since| now >= since + NOTABLE) {
             self.earlier = Some((self.waited(now).min(EARLIER_MAX), now));

@@ -64,7 +64,7 @@ struct Suspect {
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     /// Since when this member has been in no session, or in one that is not established.
-    unready_since: Option<Instant>,
+    inactive_since: Option<Instant>,
     next_probe: Option<Instant>,
     last_return: Option<Instant>,
     suspects: BTreeMap<MemberId, Suspect>,
@@ -130,13 +130,13 @@ impl Watch {
 impl Committer {
     /// Plans the next probe, if this member waits for others.
     pub(super) fn plan_watch(&mut self, now: Now) {
-        let (is_member, is_ready) = (self.is_member(), self.is_ready());
+        let (is_member, is_active) = (self.is_member(), self.is_active());
         // A minority waits for time to pass, not for its members.
-        let is_unready = is_member && !is_ready && !(self.part.is_some() && self.is_minority());
+        let is_inactive = is_member && !is_active && !(self.entry.is_some() && self.is_minority());
         let watch = &mut self.watch;
-        watch.unready_since = is_unready.then(|| watch.unready_since.unwrap_or(now.at));
+        watch.inactive_since = is_inactive.then(|| watch.inactive_since.unwrap_or(now.at));
         let revoking = self.roster.is_revoking().then_some(now.at);
-        let waits = [watch.unready_since, self.callers.waiting_since(), revoking];
+        let waits = [watch.inactive_since, self.callers.waiting_since(), revoking];
         let members = self.dfsm.members().count();
         match waits.into_iter().flatten().min() {
             Some(since) if is_member && members > 1 => {
@@ -158,7 +158,7 @@ impl Committer {
 
     /// The members for which this one waits.
     fn awaited(&self) -> Vec<(MemberId, Due)> {
-        let (Some(session), Some(part)) = (self.session(), self.part) else {
+        let (Some(session), Some(entry)) = (self.session(), self.entry) else {
             let (step, members) = self.dfsm.awaited();
             return members
                 .into_iter()
@@ -167,9 +167,9 @@ impl Committer {
         };
         let is_awaited = |member| self.roster.is_awaited(member);
         let version = self.callers.first_version().unwrap_or(0);
-        let is_unready = part.ready.is_none() && !self.is_minority();
+        let is_inactive = entry.active_from.is_none() && !self.is_minority();
         let mut due = Vec::new();
-        if is_unready || version > 0 || self.callers.wanted() > 0 {
+        if is_inactive || version > 0 || self.callers.wanted() > 0 {
             let storing = session.storing(version, self.callers.wanted(), is_awaited);
             due.extend(storing.map(|(member, mark)| (member, Due::Store(mark))));
             // Disks that are no slower than this one are not to blame.
@@ -204,7 +204,7 @@ impl Committer {
             };
             if revocation.age > LEASE {
                 let id = revocation.id;
-                self.link.send_control(Control::Expire { member, id });
+                self.group.send_control(Control::Expire { member, id });
             }
         }
         let (own, awaited) = (self.dfsm.own(), self.awaited());
@@ -212,7 +212,7 @@ impl Committer {
             suspect.due = suspect
                 .due
                 .filter(|_| awaited.iter().any(|(it, _)| it == member));
-            if self.part.is_some() {
+            if self.entry.is_some() {
                 suspect.in_round = Duration::ZERO;
             }
         }
@@ -222,12 +222,12 @@ impl Committer {
                 _ if !self.roster.has_greeted(member) => {}
                 None if late >= PATIENCE => {
                     let id = u64::from(own.node) << 32 ^ self.lease.probes_sent();
-                    self.link.send_control(Control::Revoke { member, id });
+                    self.group.send_control(Control::Revoke { member, id });
                 }
                 None | Some(Lease::Revoked(_)) => {}
                 Some(lease) if self.may_exclude(member, lease) => {
                     let among = checksum(self.members());
-                    self.link.send_control(Control::Exclude { member, among });
+                    self.group.send_control(Control::Exclude { member, among });
                 }
                 Some(_) => {}
             }

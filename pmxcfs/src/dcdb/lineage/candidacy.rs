@@ -89,10 +89,10 @@ impl Candidacy {
             sum: ledger::sum_of(tree),
             conf: crc32fast::hash(&tree.file(TREE_NAME.as_bytes()).unwrap_or_default()),
             is_blank: is_blank(root.version, tree.entries().len()),
-            answered: standing.watermarks.confirmed.min(root.version),
+            confirmed: standing.watermarks.confirmed.min(root.version),
             config_version: self.config_version,
             votes: self.votes.0.iter().map(|(id, it)| (*id, *it)).collect(),
-            steady: self.continuous_members.clone(),
+            continuous_members: self.continuous_members.clone(),
             lineage: standing.lineage.clone(),
             committed: Some(standing.known_committed(tree)),
             newest: Some(times.fold(root.mtime, u32::max)),
@@ -212,8 +212,9 @@ impl Election {
         nodes.sort_unstable();
         nodes.dedup();
 
-        let is_takeover =
-            |mine: &Claim| self.is_live(mine) && !mine.steady.contains(&self.node(leader));
+        let is_takeover = |mine: &Claim| {
+            self.is_live(mine) && !mine.continuous_members.contains(&self.node(leader))
+        };
         Elected {
             session,
             term: promised.saturating_add(1),

@@ -216,10 +216,11 @@ impl Election {
             let theirs = self.claim(at);
             theirs.is_none_or(|theirs| theirs.lineage.promised <= claim.lineage.promised)
         };
-        let steady = (0..self.members.len()).filter(|at| agrees(*at));
-        let steady = steady.map(|at| self.node(at));
-        let steady = steady.filter(|node| claim.steady.contains(node));
-        !claim.is_blank && self.votes.is_majority(steady)
+        let continuous_members = (0..self.members.len()).filter(|at| agrees(*at));
+        let continuous_members = continuous_members.map(|at| self.node(at));
+        let continuous_members =
+            continuous_members.filter(|node| claim.continuous_members.contains(node));
+        !claim.is_blank && self.votes.is_majority(continuous_members)
     }
 
     /// Whether a member of this cluster comes with a database that has never been in it.
@@ -235,7 +236,7 @@ impl Election {
         let fingerprint = |it: &Claim| (it.version, it.sum, it.lineage.trust, it.lineage.offline);
         let own = self.claim(at).map(fingerprint);
         let same = self.claims().filter(|it| Some(fingerprint(it.1)) == own);
-        let best = same.max_by_key(|(at, it)| (it.committed, it.answered, Reverse(*at)));
+        let best = same.max_by_key(|(at, it)| (it.committed, it.confirmed, Reverse(*at)));
         best.is_some_and(|it| it.0 == at)
     }
 
@@ -297,7 +298,7 @@ impl Election {
         };
         let is_ahead = |(_, other): (usize, &Claim)| {
             let committed = other.committed.filter(|_| self.rules == Rules::Current);
-            let reached = other.answered.min(committed.unwrap_or(u64::MAX));
+            let reached = other.confirmed.min(committed.unwrap_or(u64::MAX));
             let is_rival = other.lineage.term == claim.lineage.term;
             is_rival && other.lineage.offline.is_none() && reached > offline.base
         };
@@ -322,10 +323,10 @@ impl Election {
                 OfflineKind::Tentative | OfflineKind::Local => (offline.base, Rest::Unanswered),
             },
             // A majority may have committed changes that nobody has answered yet.
-            None if has_term(claim) || claim.answered >= claim.version => {
-                (claim.answered, Rest::Nothing)
+            None if has_term(claim) || claim.confirmed >= claim.version => {
+                (claim.confirmed, Rest::Nothing)
             }
-            None => (claim.answered, Rest::Unanswered),
+            None => (claim.confirmed, Rest::Unanswered),
         };
         Strength {
             condition,
@@ -361,7 +362,7 @@ mod tests {
     fn claim(term: u64, version: u64) -> Claim {
         Claim {
             version,
-            answered: version,
+            confirmed: version,
             committed: Some(version),
             recent: Some(Vec::new()),
             votes: vec![(1, 1), (2, 1), (3, 1)],
@@ -431,10 +432,10 @@ mod tests {
 
     #[test]
     fn running_majority_leads() {
-        let live = || with(claim(5, 20), |it| it.steady = vec![1, 2]);
+        let live = || with(claim(5, 20), |it| it.continuous_members = vec![1, 2]);
         assert_eq!(winner([live(), live(), claim(9, 500)]), Some(0));
         // It was not told that the others went on without it.
-        let unaware = with(claim(5, 20), |it| it.steady = vec![1, 2, 3]);
+        let unaware = with(claim(5, 20), |it| it.continuous_members = vec![1, 2, 3]);
         assert_eq!(winner([unaware, claim(6, 25), claim(6, 25)]), Some(1));
     }
 
@@ -506,7 +507,7 @@ mod tests {
 
     #[test]
     fn unanswered_changes_do_not_overrule_legacy_member() {
-        let cut_off = || with(claim(5, 24), |it| it.answered = 20);
+        let cut_off = || with(claim(5, 24), |it| it.confirmed = 20);
         assert_eq!(election([cut_off()], Some(21)).winner(), None);
         assert_eq!(election([cut_off()], Some(19)).winner(), Some(0));
         assert_eq!(election([claim(5, 24)], Some(21)).winner(), Some(0));

@@ -18,7 +18,7 @@ use self::{
 use crate::{
     confwatch::TREE_NAME,
     memdb::Tree,
-    merge::{Divergence, Doubt, Rebase, Rows, Scope},
+    merge::{Divergence, MergeQueue, Rows, Scope, Uncertainty},
     wire::lineage::{Lineage, Offline, OfflineKind, Span, Trust},
 };
 
@@ -140,7 +140,7 @@ impl Standing {
         self.watermarks.leader_committed = claimed.unwrap_or(version);
         let mut lineage = match elected.leader.claim {
             Some(claim) => {
-                self.watermarks.confirmed = claim.answered.max(self.watermarks.committed);
+                self.watermarks.confirmed = claim.confirmed.max(self.watermarks.committed);
                 claim.lineage
             }
             None => Lineage {
@@ -249,7 +249,7 @@ impl Standing {
     pub(super) fn return_to_base(
         &mut self,
         tree: &Tree,
-        queue: &mut Rebase,
+        queue: &mut MergeQueue,
         now: u32,
     ) -> Option<(Tree, SetAside)> {
         let has_local_changes = self.has_local_changes();
@@ -270,7 +270,7 @@ impl Standing {
                 own: tree,
                 cluster: before,
                 fork,
-                doubt: Doubt::NONE,
+                doubt: Uncertainty::NONE,
                 base: Some(before),
                 scope: Scope::All,
                 sessions: &self.lineage.stretches(fork, tree.root().version),
@@ -292,14 +292,14 @@ impl Standing {
         (old, new): (&Tree, &Tree),
         leader: &Leader,
         is_doubtful: bool,
-        queue: &mut Rebase,
+        queue: &mut MergeQueue,
         now: u32,
     ) -> SetAside {
         let own = LocalTree {
             tree: old,
             lineage: &self.lineage,
             committed: self.watermarks.known_committed(old.root().version),
-            answered: self.watermarks.confirmed,
+            confirmed: self.watermarks.confirmed,
         };
         let plan = returning::plan(own, new, leader);
         let theirs = leader.claim.as_ref().map(|claim| &claim.lineage);

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     memdb::Tree,
-    merge::{Doubt, Scope, Stretch, estimate_fork},
+    merge::{Scope, Stretch, Uncertainty, estimate_fork},
     wire::lineage::{Claim, Lineage, OfflineKind, Trust},
 };
 
@@ -37,7 +37,7 @@ pub(in crate::dcdb) struct LocalTree<'a> {
     /// The changes up to this version are known to be committed.
     pub(in crate::dcdb) committed: u64,
     /// No caller was told of a later change.
-    pub(in crate::dcdb) answered: u64,
+    pub(in crate::dcdb) confirmed: u64,
 }
 
 /// See [`plan`].
@@ -46,7 +46,7 @@ pub(in crate::dcdb) struct MergePlan {
     /// The fork, and which of the changes after it are merged.
     pub(in crate::dcdb) merge: Option<(u64, Scope)>,
     /// Which other differences become conflicts.
-    pub(in crate::dcdb) doubt: Doubt,
+    pub(in crate::dcdb) doubt: Uncertainty,
     /// The sessions that made those changes.
     pub(in crate::dcdb) sessions: Vec<Stretch>,
     /// Why only some of them can be applied.
@@ -99,7 +99,7 @@ fn classify(own: LocalTree<'_>, leader: &Leader, fork: Option<Fork>) -> Case {
             // A majority that uses a term again has lost its databases. Else it would have
             // committed what was answered.
             let has_forgotten = fork.next_term.is_some_and(|term| term <= lineage.term);
-            let may_be_answered = own.answered > fork.version;
+            let may_be_answered = own.confirmed > fork.version;
             if own.committed > fork.version || (may_be_answered && has_forgotten) {
                 Case::Ahead(fork)
             } else if may_be_answered && theirs.is_some_and(is_forced) {
@@ -185,9 +185,9 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
             && known.is_some()
             && merge.is_none()
             && !doubt.is_cluster_damaged
-            && old.answered.min(version) <= kept,
+            && old.confirmed.min(version) <= kept,
         is_ahead: is_verified && (merge.is_some() || known.is_some()),
-        merge: merge.or((doubt != Doubt::NONE).then_some(nothing)),
+        merge: merge.or((doubt != Uncertainty::NONE).then_some(nothing)),
         doubt,
         sessions,
         caution,
@@ -196,16 +196,21 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
 }
 
 /// Which differences between the trees the lineages do not explain. `fork`: if they show it.
-fn doubt(own: LocalTree<'_>, new: &Tree, theirs: Option<&Lineage>, fork: Option<u64>) -> Doubt {
+fn doubt(
+    own: LocalTree<'_>,
+    new: &Tree,
+    theirs: Option<&Lineage>,
+    fork: Option<u64>,
+) -> Uncertainty {
     let repaired = theirs.map_or(0, |it| it.repaired);
     let is_settled = |fork| fork > repaired.max(own.lineage.repaired);
     if own.lineage.trust == Trust::Verified && fork.is_some_and(is_settled) {
-        return Doubt::NONE;
+        return Uncertainty::NONE;
     }
     let common = fork.unwrap_or(0).max(estimate_fork(own.tree, new));
     if common == 0 {
         // These trees never had a common base.
-        return Doubt::NONE;
+        return Uncertainty::NONE;
     }
     let is_cluster_damaged = common <= repaired;
     let is_own_damaged = common <= own.lineage.repaired;
@@ -220,7 +225,7 @@ fn doubt(own: LocalTree<'_>, new: &Tree, theirs: Option<&Lineage>, fork: Option<
         // A higher version suggests changes that the leader lacks.
         Trust::Unverified { .. } => own.tree.root().version > new.root().version,
     };
-    Doubt {
+    Uncertainty {
         above: if is_uncertain { common } else { u64::MAX },
         is_cluster_damaged,
         is_own_damaged,

@@ -34,7 +34,7 @@ const NOTES_MAX: usize = 128;
 const BACKLOG_MAX: usize = 1 << 14;
 
 /// The log of this node.
-pub(super) trait Shelf {
+pub(super) trait EdgeStore {
     fn catalog(&mut self) -> Catalog;
     fn room(&self) -> Room;
     fn store(&mut self, edges: &[Edge]) -> io::Result<()>;
@@ -165,20 +165,20 @@ impl Exchange {
         }
     }
 
-    /// Handles a message of another node; `now` in seconds. `shelf` is `None` without quorum.
+    /// Handles a message of another node; `now` in seconds. `store` is `None` without quorum.
     pub(super) fn receive(
         &mut self,
         from: u32,
         message: Message,
-        shelf: Option<&mut dyn Shelf>,
+        store: Option<&mut dyn EdgeStore>,
         now: u64,
     ) {
         let number = message.number;
-        match (message.body, shelf) {
+        match (message.body, store) {
             (Body::Ask(..), None) => self.send(from, number, Body::Offer(Vec::new())),
-            (Body::Ask(horizon, sums), Some(shelf)) => {
+            (Body::Ask(horizon, sums), Some(store)) => {
                 self.catalog = None;
-                let catalog = self.catalog(shelf, now);
+                let catalog = self.catalog(store, now);
                 let windows = windows(sums.iter().map(|it| it.0).collect()).into_iter();
                 let windows = windows.zip(sums).filter(|(window, (_, theirs))| {
                     ![0, *theirs].contains(&catalog.sum(*window, horizon))
@@ -186,8 +186,8 @@ impl Exchange {
                 let firsts = windows.map(|(window, _)| window.0).collect();
                 self.send(from, number, Body::Offer(firsts));
             }
-            (Body::Want(want), shelf) => {
-                let given = shelf.map(|shelf| self.catalog(shelf, now).give(&want));
+            (Body::Want(want), store) => {
+                let given = store.map(|store| self.catalog(store, now).give(&want));
                 let (edges, below) = given.unwrap_or_default();
                 self.send(from, number, Body::Give(edges, below));
             }
@@ -200,21 +200,21 @@ impl Exchange {
                     fetch.offers.extend(windows.map(|window| (*window, from)));
                 }
             }
-            (Body::Give(edges, below), Some(shelf)) if number == self.number => {
-                self.take(from, edges, below, shelf, now);
+            (Body::Give(edges, below), Some(store)) if number == self.number => {
+                self.take(from, edges, below, store, now);
             }
-            (Body::Notes(edges), Some(shelf)) => {
+            (Body::Notes(edges), Some(store)) => {
                 let mut notes = copies(edges);
                 notes.retain(|edge| edge.reach == Reach::Note && edge.entries.is_empty());
                 notes.truncate(NOTES_MAX);
                 // What the log cannot take is fetched when it is needed.
-                shelf.store(&notes).unwrap_or_default();
+                store.store(&notes).unwrap_or_default();
             }
             (Body::Give(..) | Body::Notes(_), _) => {}
         }
     }
 
-    fn take(&mut self, from: u32, edges: Bytes, below: u64, shelf: &mut dyn Shelf, now: u64) {
+    fn take(&mut self, from: u32, edges: Bytes, below: u64, store: &mut dyn EdgeStore, now: u64) {
         let Some(fetch) = &mut self.fetch else { return };
         let Some((window, _, asked)) = fetch.asking.take_if(|it| it.1 == from) else {
             return;
@@ -244,7 +244,7 @@ impl Exchange {
         if fresh.iter().any(|edge| edge.reach == Reach::Forget) {
             self.catalog = None;
         }
-        if shelf.store(&fresh).is_err() || fetch.bytes_left == 0 {
+        if store.store(&fresh).is_err() || fetch.bytes_left == 0 {
             fetch.offers.clear();
         } else if (1..asked).contains(&below) {
             self.want(window, from, below, now);
@@ -268,18 +268,18 @@ impl Exchange {
     }
 
     /// Does what is due.
-    pub(super) fn advance(&mut self, mut shelf: Option<&mut dyn Shelf>, now: u64) {
+    pub(super) fn advance(&mut self, mut store: Option<&mut dyn EdgeStore>, now: u64) {
         if now != self.announced && !self.notes.is_empty() {
             self.announced = now;
             self.send_notes();
         }
         self.continue_fetch(now);
-        let shelf = shelf.as_mut().filter(|_| !self.others.is_empty());
-        if self.fetch.is_none() && (self.is_awaited || self.is_due && shelf.is_some()) {
+        let store = store.as_mut().filter(|_| !self.others.is_empty());
+        if self.fetch.is_none() && (self.is_awaited || self.is_due && store.is_some()) {
             self.is_awaited = false;
             self.outputs.push(Output::Begun);
-            match shelf {
-                Some(shelf) => self.begin(*shelf, now),
+            match store {
+                Some(store) => self.begin(*store, now),
                 None => self.outputs.push(Output::Ended(Vec::new())),
             }
         }
@@ -307,8 +307,8 @@ impl Exchange {
         }
     }
 
-    fn begin(&mut self, shelf: &mut dyn Shelf, now: u64) {
-        let (catalog, room) = (shelf.catalog(), shelf.room());
+    fn begin(&mut self, store: &mut dyn EdgeStore, now: u64) {
+        let (catalog, room) = (store.catalog(), store.room());
         let horizon = Horizon {
             start: catalog.start,
             oldest: room.oldest,
@@ -332,8 +332,8 @@ impl Exchange {
         });
     }
 
-    fn catalog(&mut self, shelf: &mut dyn Shelf, now: u64) -> &Catalog {
-        let (catalog, used) = self.catalog.get_or_insert_with(|| (shelf.catalog(), now));
+    fn catalog(&mut self, store: &mut dyn EdgeStore, now: u64) -> &Catalog {
+        let (catalog, used) = self.catalog.get_or_insert_with(|| (store.catalog(), now));
         *used = now;
         catalog
     }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use nix::time::ClockId;
 
+use super::super::conflicts::{MAX_BYTES, MAX_COUNT};
 use super::super::record::Version;
-use super::super::shelf::{MAX_BYTES, MAX_COUNT};
 use super::table::world;
 use super::*;
 use crate::memdb::{MAX_FILE_SIZE, MAX_TOTAL_BYTES};
@@ -46,7 +46,7 @@ fn conflicts_beyond_limits_wait_on_node() {
         w.add(Scope::All, true);
         w.finish();
         let records = w.records();
-        assert_eq!((records.len(), w.rebase.len()), (fitting, 2));
+        assert_eq!((records.len(), w.queue.len()), (fitting, 2));
         let is_full = |line: &&String| line.contains("it is full");
         assert_eq!(w.log.iter().filter(is_full).count(), 1);
         assert!(w.log.len() < 15, "{}", w.log.len());
@@ -57,7 +57,7 @@ fn conflicts_beyond_limits_wait_on_node() {
             .iter()
             .for_each(|record| resolve(&mut w, record));
         w.finish();
-        assert_eq!((w.records().len(), w.rebase.len()), (fitting, 0));
+        assert_eq!((w.records().len(), w.queue.len()), (fitting, 0));
     }
 }
 
@@ -121,7 +121,7 @@ fn rejected_change_becomes_conflict() {
         match w.next() {
             Step::Submit(ops) if ops[0].0.path() == "a" => {
                 attempts += 1;
-                w.rebase
+                w.queue
                     .submitted(vec![Outcome::Refused("no space".to_owned())]);
             }
             step => drop(w.run(step)),
@@ -137,7 +137,7 @@ fn creation_that_was_never_submitted_is_tried_again() {
     w.offline().mkdir("new");
     w.add(Scope::All, true);
     w.run_steps(1);
-    w.rebase.interrupted();
+    w.queue.interrupted();
     w.online().put("b", "meanwhile");
     w.finish();
     assert!(w.cluster.find(b"new").is_some());
@@ -196,7 +196,7 @@ fn later_change_of_waiting_path_is_kept() {
     for (text, rows) in [("own", 1), ("own", 1), ("later", 2)] {
         w.offline().put("a", text);
         w.add(Scope::All, true);
-        assert_eq!((w.rows.len(), w.rebase.has_conf()), (rows, false));
+        assert_eq!((w.rows.len(), w.queue.has_conf()), (rows, false));
     }
     let mut moot = w.clone();
     w.finish();
@@ -266,7 +266,7 @@ fn change_that_does_not_fit_becomes_conflict_once_there_is_room() {
     }
     w.add(Scope::All, true);
     w.finish();
-    assert_eq!((w.text("x").unwrap().as_str(), w.rebase.len()), ("fits", 2));
+    assert_eq!((w.text("x").unwrap().as_str(), w.queue.len()), ("fits", 2));
     // Other nodes can take the tree beyond its limit. What does not grow still fits.
     let mut beyond = w.clone();
     beyond.online().put("b", "longer");
@@ -315,9 +315,9 @@ fn cost() {
         }
         let start = cpu_time();
         w.add(Scope::All, true);
-        let (compared, changed) = (cpu_time(), w.rebase.len());
+        let (compared, changed) = (cpu_time(), w.queue.len());
         let (mut saves, mut syncs) = (0, 0);
-        while !w.rebase.is_empty() {
+        while !w.queue.is_empty() {
             let step = w.next();
             saves += usize::from(matches!(step, Step::Save(_)));
             syncs += usize::from(step == Step::Sync);

@@ -36,7 +36,7 @@ fn shown(w: &World) -> [Option<String>; 3] {
 /// A copy of the node meets the cluster as it is in `later`.
 fn bring_back(mut image: World, later: &World) -> World {
     image.cluster = later.cluster.clone();
-    image.rebase = Rebase::load(image.rows.clone());
+    image.queue = MergeQueue::load(image.rows.clone());
     if image.rows.is_empty() {
         image.add(Scope::All, true);
     }

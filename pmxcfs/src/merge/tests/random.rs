@@ -158,17 +158,17 @@ impl History {
             (Step::Idle, _) => return false,
             (Step::Submit(ops), None) => {
                 let outcomes = ops.iter().map(|(op, c)| self.apply(op, *c)).collect();
-                self.world.rebase.submitted(outcomes);
+                self.world.queue.submitted(outcomes);
             }
             (Step::Submit(ops), Some(_)) => {
                 for (op, condition) in &ops[..self.dice.below(ops.len() + 1)] {
                     self.apply(op, *condition);
                 }
                 let outcomes = vec![Outcome::Unknown; ops.len()];
-                self.world.rebase.submitted(outcomes);
+                self.world.queue.submitted(outcomes);
             }
             (Step::Sync, None) => self.sync(),
-            (Step::Sync, Some(_)) => self.world.rebase.interrupted(),
+            (Step::Sync, Some(_)) => self.world.queue.interrupted(),
             (Step::Save(_), Some(Fault::Kill | Fault::PowerCut)) if self.dice.below(2) == 0 => {}
             (step, _) => drop(self.world.run(step)),
         }
@@ -176,7 +176,7 @@ impl History {
             (self.world.cluster, self.applied, self.seen) = self.synced.clone();
         }
         if let Some(Fault::Kill | Fault::PowerCut) = fault {
-            self.world.rebase = Rebase::load(self.world.rows.clone());
+            self.world.queue = MergeQueue::load(self.world.rows.clone());
         }
         true
     }

@@ -45,7 +45,7 @@ fn merged(scope: Scope, change: impl Fn(&mut World)) -> [World; 4] {
             world.restart_after(1);
         }
         world.finish();
-        assert!(world.rebase.is_empty());
+        assert!(world.queue.is_empty());
         world
     })
 }
@@ -214,9 +214,9 @@ fn repaired_conf_reaches_cluster_first() {
         w.offline().put("a", "own");
         w.offline().put("corosync.conf", conf(version, 33));
         w.add(Scope::All, true);
-        assert!(w.rebase.has_conf() && !w.rebase.is_empty());
+        assert!(w.queue.has_conf() && !w.queue.is_empty());
         w.finish();
-        assert!(!w.rebase.has_conf());
+        assert!(!w.queue.has_conf());
         assert_eq!(w.text("corosync.conf").unwrap(), conf(version, 33));
         let written = |path: &[u8]| w.cluster.find(path).unwrap().version;
         assert!(written(b"corosync.conf") < written(b"a"));

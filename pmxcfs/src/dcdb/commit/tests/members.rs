@@ -26,7 +26,7 @@ fn paused_member_is_catching_up_until_its_note_returns() {
     // A new session does not end the wait; the loss of quorum does.
     c.node(1).core.handle_pause();
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]);
-    while c.step(&mut Vec::new()) && c.node(1).core.part.is_none() {}
+    while c.step(&mut Vec::new()) && c.node(1).core.entry.is_none() {}
     assert!(c.node(1).core.is_catching_up());
     assert!(!c.form(&[1], &[1]).node(1).core.is_catching_up());
 }

@@ -251,12 +251,12 @@ impl Cluster {
 
     /// Gives each node a turn, and delivers what was sent. False if nothing has happened.
     fn step(&mut self, events: &mut Vec<String>) -> bool {
-        let joined = self.nodes.iter().filter(|it| it.core.link.is_joined);
+        let joined = self.nodes.iter().filter(|it| it.core.group.is_joined);
         let joined: Vec<MemberId> = joined.map(|it| member(it.id)).collect();
         let (now, mut sent, mut has_moved) = (self.now, Vec::new(), false);
         for node in &mut self.nodes {
             let mut members = joined.clone();
-            members.retain(|it| node.core.link.is_joined && node.reaches.contains(&it.node));
+            members.retain(|it| node.core.group.is_joined && node.reaches.contains(&it.node));
             if members != node.members {
                 let mut new = members.clone();
                 new.retain(|it| !node.members.contains(it));

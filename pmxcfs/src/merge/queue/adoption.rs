@@ -1,12 +1,12 @@
 //! What becomes of the changes that already wait when this node adopts another tree.
 
-use super::Rebase;
+use super::MergeQueue;
 use crate::{
     memdb::Tree,
-    merge::{Divergence, Doubt, Rows, Scope, Stretch, detect},
+    merge::{Divergence, Rows, Scope, Stretch, Uncertainty, detect},
 };
 
-impl Rebase {
+impl MergeQueue {
     /// The rows of the waiting changes that were made on top of later versions than this one.
     pub(crate) fn on_top_of(&self, version: u64) -> Vec<u64> {
         let is_on_top = |change| self.batch_of(change).is_some_and(|it| it.fork > version);
@@ -41,7 +41,7 @@ impl Rebase {
                 own: base,
                 cluster,
                 fork,
-                doubt: Doubt::NONE,
+                doubt: Uncertainty::NONE,
                 base: Some(base),
                 scope: Scope::All,
                 sessions: &batch.sessions(),

@@ -30,7 +30,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 const EXCLUDED_PAUSE: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(32)];
 
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct GroupMembership {
     pub(super) is_joined: bool,
     join_at: Instant,
     /// Each with whether the process must leave if it cannot be sent.
@@ -43,7 +43,7 @@ pub(super) struct Link {
     exclusions: Backoff,
 }
 
-impl Link {
+impl GroupMembership {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             is_joined: false,
@@ -90,14 +90,14 @@ impl Committer {
     /// How many messages wait for the messaging daemon.
     #[must_use]
     pub fn unsent(&self) -> usize {
-        self.link.outbox.len()
+        self.group.outbox.len()
     }
 
     /// The messaging daemon is connected, and knows this process by that ID.
     pub fn handle_connected(&mut self, now: Now, own: MemberId) {
         self.dfsm.set_own(own);
         self.dfsm.app_mut().set_own(own);
-        self.link.join_at = now.at;
+        self.group.join_at = now.at;
     }
 
     /// The connection to the messaging daemon is lost.
@@ -111,27 +111,27 @@ impl Committer {
     pub fn wants_join(&self, now: Now) -> bool {
         // The others would wait for its disk again.
         let has_disk = self.disk.trouble().is_none() && !self.disk.is_overdue(now.at);
-        let is_ready = self.mode() == Mode::Start && has_disk;
-        is_ready && !self.is_stopping && self.link.join_at().is_some_and(|at| at <= now.at)
+        let is_idle = self.mode() == Mode::Start && has_disk;
+        is_idle && !self.is_stopping && self.group.join_at().is_some_and(|at| at <= now.at)
     }
 
     /// The shell has joined the group, or must try again shortly.
     pub fn handle_join(&mut self, now: Now, has_joined: bool) {
-        self.link.is_joined = has_joined;
-        self.link.join_at = now.at + retry::PAUSE;
+        self.group.is_joined = has_joined;
+        self.group.join_at = now.at + retry::PAUSE;
     }
 
     fn start_over(&mut self, join_at: Instant) {
         self.dfsm.restart();
         self.dfsm.app_mut().start_over();
-        (self.part, self.has_arrived) = (None, false);
+        (self.entry, self.is_ready) = (None, false);
         self.roster.start_over();
         self.lease.start_over();
         self.direct.end_session();
-        self.link = Link {
-            retry_at: self.link.retry_at,
-            exclusions: self.link.exclusions,
-            ..Link::new(join_at)
+        self.group = GroupMembership {
+            retry_at: self.group.retry_at,
+            exclusions: self.group.exclusions,
+            ..GroupMembership::new(join_at)
         };
         self.abort_sent();
     }
@@ -139,7 +139,7 @@ impl Committer {
     pub(super) fn leave(&mut self, now: Now, reason: &str) {
         let text = format!("leaving the configuration group: {reason}");
         self.log(Severity::Detail, text);
-        let (pause, last) = self.link.refusal.take().unzip();
+        let (pause, last) = self.group.refusal.take().unzip();
         self.outputs.push_back(Output::Leave(last));
         self.start_over(now.at + pause.unwrap_or(REJOIN_PAUSE));
     }
@@ -153,7 +153,7 @@ impl Committer {
         );
         self.log(Severity::Error, text);
         self.outputs.push_back(Output::Leave(None));
-        let pause = self.link.exclusions.next(now.at, EXCLUDED_PAUSE);
+        let pause = self.group.exclusions.next(now.at, EXCLUDED_PAUSE);
         self.start_over(now.at + pause);
     }
 
@@ -176,7 +176,7 @@ impl Committer {
             REFUSED_PAUSE
         };
         let note = Dfsm::<Participant>::make_note(Note::Refused.encode());
-        self.link.refusal = Some((pause, note));
+        self.group.refusal = Some((pause, note));
         if self.refused.replace(text.to_owned()).as_deref() != Some(text) {
             self.log(Severity::Error, text);
         }
@@ -187,7 +187,7 @@ impl Committer {
         while let Some(action) = self.dfsm.poll_action() {
             match action {
                 Action::Send { message, or_leave } => {
-                    self.link.outbox.push_back((message, or_leave));
+                    self.group.outbox.push_back((message, or_leave));
                 }
                 // The participant reports results, with the version that must be confirmed.
                 Action::Answer { .. } => {}
@@ -204,7 +204,7 @@ impl Committer {
     pub(super) fn send_aside(&mut self, now: Now, message: &FuseMessage) {
         let (subtype, payload) = (message.subtype(), message.encode());
         let (_, message) = self.dfsm.make_normal(now.unix, subtype, payload);
-        self.link.outbox.push_back((message, false));
+        self.group.outbox.push_back((message, false));
     }
 
     /// Asks the lowest node to release an old lock; does not wait for it.
@@ -218,7 +218,7 @@ impl Committer {
             return Ok(());
         };
         self.accepts()?;
-        if self.part.is_some() {
+        if self.entry.is_some() {
             let path = path.clone();
             self.send_aside(now, &FuseMessage::UnlockRequest { checksum, path });
         }
@@ -231,18 +231,18 @@ impl Committer {
         now: Now,
         send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
     ) {
-        while self.link.may_send(now.at)
-            && let Some((message, or_leave)) = self.link.outbox.pop_front()
+        while self.group.may_send(now.at)
+            && let Some((message, or_leave)) = self.group.outbox.pop_front()
         {
             let Err(error) = send(&message) else {
-                self.link.busy.end();
+                self.group.busy.end();
                 continue;
             };
-            if error == McastError::Backpressure && !self.link.busy.is_hopeless(now.at) {
-                self.link.outbox.push_front((message, or_leave));
-                return self.link.was_refused(now.at);
+            if error == McastError::Backpressure && !self.group.busy.is_hopeless(now.at) {
+                self.group.outbox.push_front((message, or_leave));
+                return self.group.was_refused(now.at);
             }
-            self.link.busy.end();
+            self.group.busy.end();
             let text = format!("a message to the configuration group could not be sent: {error}");
             self.log(Severity::Detail, text);
             if or_leave {

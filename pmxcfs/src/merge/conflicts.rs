@@ -14,7 +14,7 @@ pub(super) const MAX_BYTES: u64 = 16 << 20;
 
 /// What is still free for conflicts.
 #[derive(Debug)]
-pub(super) struct Shelf {
+pub(super) struct ConflictPlanner {
     count: u64,
     bytes: u64,
     entries: u64,
@@ -46,7 +46,7 @@ pub(super) fn fingerprint(tree: &Tree, now: u32) -> [u64; 4] {
     ]
 }
 
-impl Shelf {
+impl ConflictPlanner {
     /// # Errors
     /// If a file is in the way of the directory.
     pub(super) fn new(tree: &Tree) -> Result<Self, String> {
@@ -126,12 +126,12 @@ mod tests {
         };
         let size = record.description().len() as u64;
         for (count, bytes, entries) in [(2, 9 * size, 9), (9, 2 * size, 9), (9, 9 * size, 2)] {
-            let mut shelf = Shelf {
+            let mut planner = ConflictPlanner {
                 count,
                 bytes,
                 entries,
             };
-            let needs = ["1", "2", "3"].map(|id| shelf.place(&Tree::new(), id, &record));
+            let needs = ["1", "2", "3"].map(|id| planner.place(&Tree::new(), id, &record));
             let two_fit = matches!(needs, [Need::Ops { .. }, Need::Ops { .. }, Need::Room]);
             assert!(two_fit, "{needs:?}");
         }

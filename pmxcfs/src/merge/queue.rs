@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use super::change::{Change, Phase};
+use super::change::{OfflineChange, Phase};
 use super::companions::{self, is_companion};
+use super::conflicts::{self, ConflictPlanner, Need};
 use super::decide::{Verdict, decide};
 use super::paths::{CONF, RECEIPTS, ancestors, guest_elsewhere};
 use super::receipts::{Batch, Past, Receipts};
 use super::record::{DIR, Record, Version};
-use super::shelf::{self, Need, Shelf};
 use super::{Context, Divergence, Outcome, Rows, Step, detect};
 use crate::memdb::{GuestPath, Op, Tree, components, printable};
 
@@ -33,13 +33,13 @@ const MAX_LOGGED: usize = 10;
 
 /// The offline changes of this node that are not merged yet, and how far each has come.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Rebase {
+pub(crate) struct MergeQueue {
     /// Changes to apply, by row, which is their order.
-    changes: BTreeMap<u64, Change>,
+    changes: BTreeMap<u64, OfflineChange>,
     /// Rows of `changes` that write `corosync.conf`.
     confs: BTreeSet<u64>,
     /// Changes to keep as conflicts.
-    conflicts: VecDeque<(u64, Change)>,
+    conflicts: VecDeque<(u64, OfflineChange)>,
     /// The batches whose receipts are not closed, by row.
     batches: BTreeMap<u64, Batch>,
     unreadable: usize,
@@ -49,7 +49,7 @@ pub(crate) struct Rebase {
     stage: Stage,
     /// Rows that can be removed after the next sync; with the line for the log, for a new conflict.
     finished: BTreeMap<u64, Option<String>>,
-    /// The conflicts wait until [`shelf::fingerprint`] differs from this.
+    /// The conflicts wait until [`conflicts::fingerprint`] differs from this.
     blocked: Option<[u64; 4]>,
     report: Report,
 }
@@ -111,7 +111,7 @@ struct Chunk {
 }
 
 impl Chunk {
-    fn is_independent(&self, change: &Change) -> bool {
+    fn is_independent(&self, change: &OfflineChange) -> bool {
         let path = &change.path;
         !self.paths.contains(path)
             && !self.parents.contains(path)
@@ -144,34 +144,34 @@ impl Chunk {
     }
 }
 
-impl Rebase {
+impl MergeQueue {
     /// Continues with rows that were saved earlier. One that cannot be decoded stays, is counted
     /// and is reported.
     pub(crate) fn load(rows: impl IntoIterator<Item = (u64, Bytes)>) -> Self {
-        let mut rebase = Self::default();
+        let mut queue = Self::default();
         for (row, bytes) in rows.into_iter().collect::<BTreeMap<_, _>>() {
-            rebase.next_row = row.saturating_add(1);
-            match (Batch::decode(&bytes), Change::decode(bytes)) {
-                (Some(batch), _) => drop(rebase.batches.insert(row, batch)),
-                (_, Some(change)) => rebase.insert(row, change),
-                _ => rebase.unreadable += 1,
+            queue.next_row = row.saturating_add(1);
+            match (Batch::decode(&bytes), OfflineChange::decode(bytes)) {
+                (Some(batch), _) => drop(queue.batches.insert(row, batch)),
+                (_, Some(change)) => queue.insert(row, change),
+                _ => queue.unreadable += 1,
             }
         }
-        if rebase.unreadable > 0 {
+        if queue.unreadable > 0 {
             let text = format!(
                 "cannot read {} saved offline changes: they are damaged or from a newer version, \
                  and stay in the database; compare with its copy in the backup directory",
-                rebase.unreadable
+                queue.unreadable
             );
-            rebase.report.log(true, text);
+            queue.report.log(true, text);
         }
-        rebase
+        queue
     }
 
     /// Finds the offline changes. Returns the rows to store together with the cluster's tree.
     pub(crate) fn add(&mut self, trees: &Divergence<'_>, now: u32) -> Rows {
         self.interrupted();
-        let mut waiting: BTreeMap<&Bytes, Vec<&Change>> = BTreeMap::new();
+        let mut waiting: BTreeMap<&Bytes, Vec<&OfflineChange>> = BTreeMap::new();
         for change in self.changes.values() {
             waiting.entry(&change.path).or_default().push(change);
         }
@@ -204,7 +204,7 @@ impl Rebase {
         rows
     }
 
-    fn enqueue(&mut self, changes: Vec<Change>) -> Rows {
+    fn enqueue(&mut self, changes: Vec<OfflineChange>) -> Rows {
         let mut rows = Rows::new();
         for change in changes {
             let row = self.new_row();
@@ -316,7 +316,7 @@ impl Rebase {
         row
     }
 
-    fn batch_of(&self, change: &Change) -> Option<&Batch> {
+    fn batch_of(&self, change: &OfflineChange) -> Option<&Batch> {
         self.batches.get(&change.origin?.batch)
     }
 
@@ -335,12 +335,12 @@ impl Rebase {
     }
 
     /// The receipts of other merges that bear on a change.
-    fn rivals(&self, change: &Change, receipts: &Receipts, node: &Context) -> Receipts {
+    fn rivals(&self, change: &OfflineChange, receipts: &Receipts, node: &Context) -> Receipts {
         let batch = self.batch_of(change);
         batch.map_or_else(Receipts::default, |batch| batch.rivals(receipts, node.id))
     }
 
-    fn past(&self, change: &Change, rivals: &Receipts) -> Past {
+    fn past(&self, change: &OfflineChange, rivals: &Receipts) -> Past {
         let known = self.batch_of(change).zip(change.origin);
         known.map_or(Past::New, |(batch, origin)| {
             batch.past(rivals, origin, &change.path)
@@ -348,7 +348,7 @@ impl Rebase {
     }
 
     /// Like [`decide`], but repeats nothing that another copy of the tree may have brought.
-    fn decide_once(&self, change: &Change, rivals: &Receipts, verdict: Verdict) -> Verdict {
+    fn decide_once(&self, change: &OfflineChange, rivals: &Receipts, verdict: Verdict) -> Verdict {
         let fork = self.batch_of(change).map_or(0, |batch| batch.fork);
         match (self.past(change, rivals), &verdict) {
             // An entry that is untouched since the fork has not had the change. An empty file that
@@ -409,7 +409,7 @@ impl Rebase {
         (*count, *reason) = (count.saturating_add(1), why);
     }
 
-    fn insert(&mut self, row: u64, change: Change) {
+    fn insert(&mut self, row: u64, change: OfflineChange) {
         if change.is_conflict() {
             self.conflicts.push_back((row, change));
             return;
@@ -420,7 +420,7 @@ impl Rebase {
         self.changes.insert(row, change);
     }
 
-    fn take(&mut self, row: u64) -> Option<Change> {
+    fn take(&mut self, row: u64) -> Option<OfflineChange> {
         self.confs.remove(&row);
         self.refusals.remove(&row);
         self.changes.remove(&row)
@@ -512,12 +512,12 @@ impl Rebase {
     }
 
     fn can_shelve(&self, tree: &Tree, node: &Context) -> bool {
-        !self.conflicts.is_empty() && self.blocked != Some(shelf::fingerprint(tree, node.now))
+        !self.conflicts.is_empty() && self.blocked != Some(conflicts::fingerprint(tree, node.now))
     }
 
     fn plan_conflicts(&mut self, tree: &Tree, node: &Context) {
         self.blocked = None;
-        let mut shelf = Shelf::new(tree);
+        let mut planner = ConflictPlanner::new(tree);
         let mut chunk = Chunk::default();
         let (mut obstacle, receipts) = (None, Receipts::of(tree));
         for (row, change) in self.conflicts.iter().take(CHUNK) {
@@ -533,7 +533,9 @@ impl Rebase {
                 break;
             }
             let line = Some(log_line(&id, &record));
-            let need = shelf.as_mut().map(|shelf| shelf.place(tree, &id, &record));
+            let need = planner
+                .as_mut()
+                .map(|planner| planner.place(tree, &id, &record));
             obstacle = match (need, self.final_refusal(*row)) {
                 (Ok(Need::Nothing), _) => {
                     self.finished.insert(*row, line);
@@ -565,7 +567,7 @@ impl Rebase {
     /// The first conflict cannot be written. It goes last, so that it does not hold up the others
     /// at the next attempt.
     fn block(&mut self, why: &str, tree: &Tree, node: &Context) {
-        self.blocked = Some(shelf::fingerprint(tree, node.now));
+        self.blocked = Some(conflicts::fingerprint(tree, node.now));
         self.refusals.clear();
         self.conflicts.rotate_left(1);
         if !std::mem::replace(&mut self.report.has_reported_block, true) {
@@ -634,7 +636,7 @@ impl Rebase {
 }
 
 /// Whether `new` is only the effect that an attempt at `old` had on the local tree.
-fn is_echo(old: &Change, new: &Change, own: &Tree) -> bool {
+fn is_echo(old: &OfflineChange, new: &OfflineChange, own: &Tree) -> bool {
     let is_fresh = |path| {
         let entry = own.find(path);
         entry.is_some_and(|e| !e.is_dir() && e.inode.0 == e.version && e.writer != 0)
@@ -644,16 +646,16 @@ fn is_echo(old: &Change, new: &Change, own: &Tree) -> bool {
 }
 
 /// Whether the tree has what a conflict would keep.
-fn is_moot(change: &Change, tree: &Tree) -> bool {
+fn is_moot(change: &OfflineChange, tree: &Tree) -> bool {
     let found = tree.find(&change.path).map(|entry| &**entry);
     Version::new(found) == change.wanted && guest_elsewhere(tree, &change.path).is_none()
 }
 
-fn guest_of(change: &Change) -> Option<u32> {
+fn guest_of(change: &OfflineChange) -> Option<u32> {
     GuestPath::parse(&change.path).map(|guest| guest.id)
 }
 
-fn record(change: &Change, tree: &Tree, node: &Context) -> Record {
+fn record(change: &OfflineChange, tree: &Tree, node: &Context) -> Record {
     let place = guest_elsewhere(tree, &change.path);
     let theirs = tree.find(place.as_ref().unwrap_or(&change.path));
     let reason = match &change.phase {
