@@ -19,6 +19,22 @@ use crate::{
     metrics::METRICS,
 };
 
+/// The cluster thread must leave the group.
+pub(super) struct Leaving {
+    /// The message to send before.
+    pub(super) last: Option<Bytes>,
+}
+
+/// The sockets for direct notes.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SocketState {
+    /// There is no connection to Corosync.
+    Closed,
+    /// They must be opened for its configuration.
+    Outdated,
+    Open,
+}
+
 /// The commit rules, and what the shell keeps for them.
 pub(super) struct Core {
     pub(super) committer: Committer,
@@ -27,11 +43,11 @@ pub(super) struct Core {
     shown_file: Option<ShownFile>,
     /// `None` once the threads are to end.
     pub(super) workers: Option<(mpsc::Sender<Box<Job>>, mpsc::Sender<SyncJob>)>,
-    /// The cluster thread must leave the group, after this last message if any.
-    pub(super) leave: Option<Option<Bytes>>,
+    pub(super) leave: Option<Leaving>,
     pub(super) is_stopping: bool,
-    /// Whether the sockets for direct notes were opened after the last change of the configuration.
-    pub(super) has_sockets: bool,
+    pub(super) sockets: SocketState,
+    /// The next timer when the rules last ran. It may have passed since.
+    pub(super) due: Option<Instant>,
     /// Until when the cluster thread sleeps; an earlier timer must wake it.
     pub(super) sleeps_until: Option<Instant>,
 }
@@ -51,7 +67,8 @@ impl Core {
             workers: Some((jobs, sync_jobs)),
             leave: None,
             is_stopping: false,
-            has_sockets: false,
+            sockets: SocketState::Closed,
+            due: None,
             sleeps_until: None,
         }
     }
@@ -120,6 +137,7 @@ impl Shared {
         }
         let has_readers = self.freshness.follow(&core.committer);
         let deadline = core.committer.deadline(now);
+        core.due = Some(deadline);
         let is_overdue = core.sleeps_until.take_if(|at| deadline < *at).is_some();
         drop(core);
         if has_readers || is_overdue {
@@ -162,9 +180,9 @@ impl Shared {
                 }
             }
             Output::Sync => core.queue_sync_job(SyncJob::Sync),
-            Output::Conf(content, reload) => core.queue_sync_job(SyncJob::Conf(content, reload)),
+            Output::Conf(content, reload) => core.queue_sync_job(SyncJob::Conf { content, reload }),
             Output::Leave(last) => {
-                core.leave = Some(last);
+                core.leave = Some(Leaving { last });
                 self.wake();
             }
             Output::Synchronized => METRICS.synchronizations.count(),

@@ -9,7 +9,12 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{BEHIND, Core, Shared, drive, report::Reporter, workers::SyncJob};
+use super::{
+    BEHIND, Core, Shared,
+    drive::{self, Leaving, SocketState},
+    report::Reporter,
+    workers::SyncJob,
+};
 use crate::{
     clock,
     dcdb::commit::{Now, QuorumState},
@@ -149,7 +154,7 @@ impl<G: Group> Runner<G> {
             let mut core = self.shared.lock_core();
             (core.leave.take(), core.committer.wants_join(now))
         };
-        if let Some(last) = leave {
+        if let Some(Leaving { last }) = leave {
             if let Some(Err(error)) =
                 last.map(|it| self.shared.sender.mcast(GroupName::Config, &it))
             {
@@ -170,10 +175,11 @@ impl<G: Group> Runner<G> {
                 self.status.join_at = now.at + JOIN_RETRY;
             }
         }
-        let report_at = self.report(now.at);
+        let report_at = self.report(now);
         let mut core = self.shared.lock_core();
         let status = &self.status;
         let times = [
+            core.due,
             Some(core.committer.deadline(now)),
             (!self.group.is_connected()).then_some(self.connect_at),
             (self.group.is_connected() && !status.joined).then_some(status.join_at),
@@ -194,13 +200,13 @@ impl<G: Group> Runner<G> {
     }
 
     /// Updates the file for `pvecm`. Returns when to do so, if it is too early.
-    fn report(&mut self, now: Instant) -> Option<Instant> {
+    fn report(&mut self, now: Now) -> Option<Instant> {
         let path = self.shared.report.get()?;
-        if now < self.report_at {
+        if now.at < self.report_at {
             return Some(self.report_at);
         }
         let core = self.shared.lock_core();
-        let (mut summary, detour) = (core.committer.summary(), core.committer.detour());
+        let (mut summary, detour) = (core.committer.summary(), core.committer.detour(now));
         METRICS.fallbacks.set_total(core.committer.fallbacks());
         drop(core);
         if self.shared.freshness.is_behind() {
@@ -208,7 +214,7 @@ impl<G: Group> Runner<G> {
         }
         self.reporter
             .update(path, summary, detour, &self.shared.status);
-        self.report_at = now + REPORT;
+        self.report_at = now.at + REPORT;
         None
     }
 
@@ -316,12 +322,13 @@ impl<G: Group> Runner<G> {
             }
             GroupEvent::NodeList(nodes) => {
                 committer.handle_nodes(now, nodes);
-                core.has_sockets = false;
+                core.sockets = SocketState::Outdated;
                 core.queue_sync_job(SyncJob::OpenSockets);
             }
             GroupEvent::Disconnected { .. } => {
                 committer.handle_disconnected(now);
                 // Corosync may start again with other ports.
+                core.sockets = SocketState::Closed;
                 self.shared.sockets.open(&[]);
             }
         }
@@ -367,11 +374,12 @@ impl<G: Group> Runner<G> {
         if now >= self.alive_at {
             self.alive_at = now + ALIVE;
             (self.shared.options.alive)();
-            let core = self.shared.lock_core();
-            if self.group.is_connected() && !core.has_sockets {
-                core.queue_sync_job(SyncJob::OpenSockets);
-            }
         }
+        let core = self.shared.lock_core();
+        if core.sockets == SocketState::Outdated {
+            core.queue_sync_job(SyncJob::OpenSockets);
+        }
+        drop(core);
         if self.group.is_stalled() {
             // The others may go on without this node, which then hears nothing of it.
             self.shared.drive(|core, _| core.committer.handle_pause());

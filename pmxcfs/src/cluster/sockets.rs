@@ -82,12 +82,16 @@ impl Sockets {
         Ok(socket)
     }
 
-    /// Closes the sockets on the ports that Corosync needs with this configuration.
-    pub(super) fn make_way(&self, conf: &[u8]) {
-        if let Some(config) = read(conf) {
-            let is_free = |port| !is_needed(&config, port);
-            self.lock().retain(|(it, _)| is_free(it.address.port()));
-        }
+    /// Closes the sockets on the ports that Corosync needs with this configuration. Returns whether there
+    /// were any.
+    pub(super) fn make_way(&self, conf: &[u8]) -> bool {
+        let Some(config) = read(conf) else {
+            return false;
+        };
+        let mut open = self.lock();
+        let count = open.len();
+        open.retain(|(it, _)| !is_needed(&config, it.address.port()));
+        open.len() < count
     }
 
     pub(super) fn send(&self, datagram: &Datagram) {

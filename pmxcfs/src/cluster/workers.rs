@@ -4,17 +4,20 @@ use std::sync::mpsc::Receiver;
 
 use bytes::Bytes;
 
-use super::{Shared, sockets};
+use super::{Shared, drive::SocketState, sockets};
 use crate::{
     confwatch::{self, Outcome, Reload},
     dcdb::{Storage, commit::Job},
-    group::corosync::link_addresses,
+    group::{GroupError, corosync::link_addresses},
 };
 
 /// Work for the thread that syncs.
 pub(super) enum SyncJob {
     Sync,
-    Conf(Bytes, bool),
+    Conf {
+        content: Bytes,
+        reload: bool,
+    },
     /// The links of Corosync may have changed.
     OpenSockets,
 }
@@ -35,8 +38,11 @@ pub(super) fn sync(shared: &Shared, sync_jobs: &Receiver<SyncJob>) {
                 let result = shared.syncer.sync();
                 shared.drive(|core, now| core.committer.handle_synced(now, result));
             }
-            SyncJob::Conf(content, reload) => {
-                shared.sockets.make_way(&content);
+            SyncJob::Conf { content, reload } => {
+                if shared.sockets.make_way(&content) {
+                    let state = &mut shared.lock_core().sockets;
+                    *state = SocketState::Outdated.min(*state);
+                }
                 update_host_conf(shared, &content, reload);
             }
             SyncJob::OpenSockets => open_sockets(shared),
@@ -45,17 +51,29 @@ pub(super) fn sync(shared: &Shared, sync_jobs: &Receiver<SyncJob>) {
 }
 
 fn open_sockets(shared: &Shared) {
+    if shared.lock_core().sockets != SocketState::Outdated {
+        return;
+    }
     let addresses = match link_addresses() {
         Ok(addresses) => addresses,
-        Err(error) => return tracing::debug!("the addresses of this node are unknown: {error}"),
+        Err(GroupError::Busy { .. } | GroupError::Unavailable { .. }) => return,
+        Err(error) => {
+            tracing::debug!("the addresses of this node are unknown: {error}");
+            Vec::new()
+        }
     };
     let conf = std::fs::read(&shared.options.host_conf).unwrap_or_default();
     let wanted = sockets::endpoints(&addresses, &conf);
-    shared.sockets.open(&wanted);
-    let endpoints = shared.sockets.endpoints();
     shared.drive(|core, _| {
+        if core.sockets == SocketState::Closed {
+            return;
+        }
+        shared.sockets.open(&wanted);
+        let endpoints = shared.sockets.endpoints();
         // A daemon that was killed may still hold the ports.
-        core.has_sockets = wanted.is_empty() || !endpoints.is_empty();
+        if wanted.is_empty() || !endpoints.is_empty() {
+            core.sockets = SocketState::Open;
+        }
         core.committer.handle_endpoints(shared.secret, endpoints);
     });
 }

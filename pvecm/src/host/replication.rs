@@ -167,14 +167,9 @@ impl Replication {
             add(false, "Mixed versions", &what, remedy);
         }
         if let Some(why) = &self.ring_only {
+            let (why, remedy) = why.split_once("; ").unwrap_or((why, SEE_LOG));
             let what =
                 format!("changes are confirmed in the ring, which is safe but slower: {why}");
-            let remedy = if why.starts_with("version") {
-                concat!("install pmxcfs ", env!("CARGO_PKG_VERSION"), " there")
-            } else {
-                "allow UDP port 5404 or 5412 between the cluster addresses of all nodes, and check that \
-                 no other program uses it"
-            };
             add(false, "Slow confirmations", &what, remedy);
         }
         notes
@@ -215,10 +210,11 @@ mod tests {
         }
         assert_eq!(titles(""), ["1 open conflict"]);
         let all = r#"{"pid":7,"mode":"cluster","limited_by":["n2"],"offline":true,"unmerged":2,
-                      "refused":"a","read_only":"b"}"#;
+                      "refused":"a","read_only":"b","ring_only":"c; d"}"#;
         assert_eq!(
             titles(all).join(", "),
-            "Other cluster, Read-only, 1 open conflict, No majority, 2 unmerged changes, Mixed versions"
+            "Other cluster, Read-only, 1 open conflict, No majority, 2 unmerged changes, Mixed versions, \
+             Slow confirmations"
         );
     }
 }

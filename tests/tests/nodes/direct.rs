@@ -18,7 +18,10 @@ fn await_reason(cluster: &Cluster, id: usize, reason: Option<&str>) {
         .path("/run/pve-cluster/replication.json");
     await_ok(SYNC_DEADLINE, &format!("{reason:?} on n{id}"), || {
         let report: serde_json::Value = serde_json::from_slice(&fs::read(&path)?)?;
-        ensure!(report["ring_only"].as_str() == reason, "{report}");
+        let found = report["ring_only"]
+            .as_str()
+            .and_then(|it| it.split(';').next());
+        ensure!(found == reason, "{report}");
         Ok(())
     });
 }

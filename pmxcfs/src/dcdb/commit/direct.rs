@@ -100,6 +100,12 @@ impl Direct {
         writers.map(|writer| writer.wanted).max().unwrap_or(0)
     }
 
+    /// The highest version for which another member has asked for direct reports.
+    pub(super) fn owed(&self) -> u64 {
+        let writers = self.exchange.writers.values();
+        writers.map(|writer| writer.version).max().unwrap_or(0)
+    }
+
     /// How much of what this member wants to be durable is asked for in the ring.
     pub(super) fn wanted_in_ring(&self) -> u64 {
         self.exchange.wanted_in_ring
@@ -370,11 +376,15 @@ impl Committer {
         timers.filter(|at| *at > now.at).min()
     }
 
-    /// Why changes are confirmed in the ring, if that is going to last and is not reported otherwise.
-    pub(crate) fn detour(&self) -> Option<String> {
+    /// Why changes are confirmed in the ring, and after a semicolon what to do about it. `None` if that is
+    /// not going to last, or is reported otherwise.
+    pub(crate) fn detour(&self, now: Now) -> Option<String> {
+        const FREE: &str = "'ss -ulpn' shows which program has them";
         let paths = self.direct.exchange.paths.as_ref()?;
         if paths.contact().endpoints.is_empty() {
-            return Some("this node can open neither UDP port 5404 nor 5412".to_owned());
+            return Some(format!(
+                "this node cannot open UDP port 5404 or 5412; {FREE}"
+            ));
         }
         let names = |obstacle| {
             let others = self.members().filter(|it| *it != self.dfsm.own());
@@ -388,16 +398,28 @@ impl Committer {
             (!names.is_empty()).then(|| names.join(", "))
         };
         let texts = [
-            (Obstacle::NoContact, "version 0.1.0 runs on"),
-            (Obstacle::NoPath, "UDP ports 5404 and 5412 are taken on"),
+            (
+                Obstacle::NoContact,
+                "version 0.1.0 runs on",
+                "upgrade pmxcfs there",
+            ),
+            (
+                Obstacle::NoPath,
+                "UDP ports 5404 and 5412 are taken on",
+                FREE,
+            ),
             (
                 Obstacle::NoAnswer,
                 "no answer on UDP port 5404 or 5412 from",
+                "allow one of them between the cluster addresses",
             ),
         ];
         let mut texts = texts.into_iter();
-        let blocked = texts.find_map(|(it, text)| Some(format!("{text} {}", names(it)?)));
-        let is_lossy = self.direct.pause == PAUSE.1;
-        blocked.or_else(|| is_lossy.then(|| "too many datagrams are lost or late".to_owned()))
+        let blocked =
+            texts.find_map(|(it, what, remedy)| Some(format!("{what} {}; {remedy}", names(it)?)));
+        let is_paused = self.direct.paused_until.is_some_and(|at| now.at < at);
+        let late =
+            "too many confirmations are lost or late; check the network and the load of the nodes";
+        blocked.or_else(|| (is_paused && self.direct.pause == PAUSE.1).then(|| late.to_owned()))
     }
 }

@@ -493,6 +493,8 @@ impl Committer {
                 }
                 if route == Some(Route::Ring) {
                     self.notes.require(version);
+                    // No writer polls for an earlier change any more.
+                    self.notes.awaited = self.notes.awaited.max(self.direct.owed());
                 }
                 match (own, route) {
                     (Some(count), _) => self.delivered(now, count, delivery.result, version),

@@ -1,11 +1,11 @@
 //! For how long this member has been unable to commit.
 //!
 //! A peer that restarts again and again lets a few changes through each time. A call that needs more, or
-//! is queued behind others, would wait anew each time, so recent stalls count as well.
+//! is queued behind others, would wait anew each time, so recent stalls between sessions count as well.
 
 use std::time::{Duration, Instant};
 
-/// Shorter stalls are part of normal operation.
+/// Shorter stalls are part of every synchronization.
 const NOTABLE: Duration = Duration::from_millis(250);
 
 /// Earlier stalls are forgiven at this fraction of the time without one, and never count for more than this.
@@ -16,7 +16,9 @@ const EARLIER_MAX: Duration = Duration::from_secs(4);
 pub(super) struct Stall {
     /// When it began, and the version that was published then.
     current: Option<(Instant, u64)>,
-    /// The length of earlier stalls, and when the last one ended.
+    /// Whether this member has been without an active session since then, as opposed to one with slow disks.
+    was_inactive: bool,
+    /// The length of earlier such stalls, and when the last one ended.
     earlier: Option<(Duration, Instant)>,
 }
 
@@ -34,15 +36,19 @@ impl Stall {
         self.earlier.map_or(Duration::ZERO, left) + (now - since)
     }
 
-    /// `waits_at`: the published version, if something waits. A new one ends the stall of a member that
-    /// `is_active`.
+    /// `waits_at`: the published version, if something waits. A new one ends the stall of a member whose
+    /// session `is_active`.
     pub(super) fn update(&mut self, now: Instant, waits_at: Option<u64>, is_active: bool) {
         let goes_on =
             |(_, then): &(Instant, u64)| waits_at.is_some_and(|it| it == *then || !is_active);
         let since = self.current.filter(goes_on).map(|(since, _)| since);
-        if since.is_none() && self.since().is_some_and(|since| now >= since + NOTABLE) {
+        if since.is_none()
+            && std::mem::take(&mut self.was_inactive)
+            && self.since().is_some_and(|since| now >= since + NOTABLE)
+        {
             self.earlier = Some((self.waited(now).min(EARLIER_MAX), now));
         }
         self.current = waits_at.map(|version| (since.unwrap_or(now), version));
+        self.was_inactive |= !is_active;
     }
 }

@@ -19,6 +19,10 @@ impl Cluster {
         c
     }
 
+    fn detour(&self) -> Option<String> {
+        self.nodes[0].core.detour(self.now)
+    }
+
     /// Messages in the ring, and datagrams, since the last wait.
     fn sent(&self) -> (usize, usize) {
         (self.messages, self.datagrams)
@@ -56,16 +60,26 @@ fn ring_takes_over_until_datagrams_pass_again() {
         c.mkdir(1, "a").expect(2, "50: n1 done");
         c.mkdir(1, "b").expect(2, "0: n1 done");
         assert!(c.node(3).shows("b") && c.node(1).core.fallbacks() == 1);
-        let reason = c.node(1).core.detour().unwrap();
+        let reason = c.detour().unwrap();
         assert!(
-            reason.starts_with("no answer") && reason.ends_with("n3"),
+            reason.starts_with("no answer") && reason.contains("n3;"),
             "{reason}"
         );
         c.blocked = None;
         c.wait(10);
         c.mkdir(1, "c").expect(1, "0: n1 done");
-        assert_eq!((c.sent(), c.node(1).core.detour()), ((1, 6), None));
+        assert_eq!((c.sent(), c.detour()), ((1, 6), None));
     }
+}
+
+#[test]
+fn later_change_in_the_ring_confirms_one_whose_datagrams_are_lost() {
+    let mut c = Cluster::with_direct(3, 3);
+    c.blocked = Some(1);
+    c.mkdir(1, "a").step(&mut Vec::new());
+    // As after a fallback of its own.
+    c.node(2).core.handle_endpoints([2; 32], Vec::new());
+    c.mkdir(2, "b").expect(1, "0: n1 done, n2 done");
 }
 
 #[test]

@@ -117,6 +117,21 @@ fn peer_that_restarts_in_a_loop_does_not_restart_the_wait() {
 }
 
 #[test]
+fn slow_changes_do_not_shorten_the_wait_for_a_peer() {
+    let mut c = Cluster::new(2);
+    for _ in 0..20 {
+        c.node(1).disk = None;
+        c.mkdir(1, "a").change(1, Op::Delete { path: "a".into() });
+        c.run(Duration::from_millis(300));
+        c.node(1).disk = Some(Ok(()));
+        c.wait(0);
+    }
+    (c.node(1).reaches, c.node(2).reaches) = (vec![1], Vec::new());
+    let events = c.mkdir(1, "b").wait(5);
+    assert!(events.ends_with("4000: n1 Warning, n1 done"), "{events}");
+}
+
+#[test]
 fn excluded_member_stays_away_while_its_sync_hangs() {
     let mut c = Cluster::new(2);
     c.mkdir(1, "a").wait(1);
