@@ -18,6 +18,7 @@ pub mod fuse;
 pub mod fuzzing;
 pub mod group;
 pub mod history;
+mod locks;
 pub mod memdb;
 pub mod memory;
 mod merge;

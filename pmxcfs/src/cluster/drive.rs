@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{MutexGuard, PoisonError, mpsc},
+    sync::{MutexGuard, mpsc},
     time::Instant,
 };
 
@@ -16,6 +16,7 @@ use crate::{
         commit::{Committer, Job, Now, Output, Publication, Request, Severity, Ticket},
     },
     group::GroupName,
+    locks::Unpoisoned as _,
     metrics::METRICS,
 };
 
@@ -227,17 +228,14 @@ impl Shared {
 
     /// To be called with the core locked, so that the latest state is the one that stays.
     fn set_writable(&self, now: Result<(), ProposeError>) {
-        let read = self.writable.read().unwrap_or_else(PoisonError::into_inner);
+        let read = self.writable.read().unpoisoned();
         if *read == now {
             return;
         }
         let has_changed = read.is_ok() != now.is_ok();
         drop(read);
         METRICS.quorate.set(now.is_ok().into());
-        *self
-            .writable
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = now;
+        *self.writable.write().unpoisoned() = now;
         if has_changed {
             self.published.writability_changed();
         }

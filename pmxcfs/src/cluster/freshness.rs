@@ -4,11 +4,14 @@
 //! yet, so readers also look at when the cluster thread last found no message waiting.
 
 use std::{
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Condvar, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
-use crate::dcdb::commit::{Committer, Reads};
+use crate::{
+    dcdb::commit::{Committer, Reads},
+    locks::Unpoisoned as _,
+};
 
 /// The cluster thread reads its messages every second; after this long it has been paused. With the
 /// time for which the kernel caches, this is the length of a lease.
@@ -72,7 +75,7 @@ impl Freshness {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     /// The commit rules have handled all messages that had arrived by this time.
@@ -139,7 +142,7 @@ impl Freshness {
         for _ in 0..STEPS {
             let is_held = |state: &mut State| state.served < reader && !state.is_behind;
             let waited = self.served.wait_timeout_while(state, STEP, is_held);
-            let (woken, waited) = waited.unwrap_or_else(PoisonError::into_inner);
+            let (woken, waited) = waited.unpoisoned();
             state = woken;
             if !waited.timed_out() {
                 return true;

@@ -26,7 +26,7 @@ mod workers;
 use std::{
     fmt, io,
     path::{Path, PathBuf},
-    sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak, mpsc},
+    sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, RwLock, Weak, mpsc},
     thread::JoinHandle,
 };
 
@@ -47,6 +47,7 @@ use crate::{
         guard, wait_for,
     },
     group::{Group, Sender, corosync::CorosyncGroup},
+    locks::Unpoisoned as _,
     memdb::{Op, Tree},
 };
 
@@ -86,15 +87,12 @@ struct Shared {
 
 impl Shared {
     fn lock_core(&self) -> MutexGuard<'_, Core> {
-        self.core.lock().unwrap_or_else(PoisonError::into_inner)
+        self.core.lock().unpoisoned()
     }
 
     /// Makes Corosync reload its configuration later.
     fn reload_corosync(&self, wanted: Reload) {
-        self.reloader
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .reload(wanted);
+        self.reloader.lock().unpoisoned().reload(wanted);
     }
 
     /// Wakes the cluster thread.
@@ -230,8 +228,7 @@ impl ClusterDb {
     /// Leaves the groups and stores what is queued; waits until both are done.
     pub fn stop(&self) {
         self.refuse();
-        let mut threads =
-            std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut threads = std::mem::take(&mut *self.threads.lock().unpoisoned());
         let join = |thread: JoinHandle<()>| {
             if thread.join().is_err() {
                 tracing::error!("a thread of the cluster shell ended in a panic");
@@ -243,7 +240,7 @@ impl ClusterDb {
             .shared
             .changed
             .wait_while(self.shared.lock_core(), is_storing);
-        stored.unwrap_or_else(PoisonError::into_inner).workers = None;
+        stored.unpoisoned().workers = None;
         threads.into_iter().for_each(join);
     }
 }
@@ -257,11 +254,7 @@ impl Backend for ClusterDb {
         if self.shared.freshness.is_behind() {
             return Err(ProposeError::Storage(BEHIND.into()));
         }
-        self.shared
-            .writable
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.shared.writable.read().unpoisoned().clone()
     }
 
     fn check_room(&self, len: u64) -> Result<(), ProposeError> {

@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -15,6 +15,7 @@ use super::unsent::Unsent;
 use crate::{
     clock,
     dfsm::{Dfsm, Mode},
+    locks::Unpoisoned as _,
     memdb::Tree,
     rrd::Samples,
     status::{LogRequest, Outgoing, SetError, Status, VersionCounters},
@@ -46,12 +47,12 @@ impl StatusService {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Dfsm<Status>> {
-        self.dfsm.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dfsm.lock().unpoisoned()
     }
 
     /// Takes the messages that are to be sent.
     pub(super) fn take_unsent(&self) -> VecDeque<Outgoing> {
-        let mut unsent = self.unsent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unsent = self.unsent.lock().unpoisoned();
         unsent.take()
     }
 
@@ -121,10 +122,7 @@ impl StatusService {
         let Some(wake) = self.wake.get().filter(|_| dfsm.mode() == Mode::Synced) else {
             return;
         };
-        self.unsent
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(message);
+        self.unsent.lock().unpoisoned().push(message);
         if let Err(error) = wake.write(1) {
             tracing::error!("cannot wake the cluster thread: {error}");
         }

@@ -8,7 +8,7 @@ use std::{
     io,
     net::{IpAddr, SocketAddr, UdpSocket},
     os::fd::{AsFd, BorrowedFd},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use corosync_client::config::{AnyNode, Config, Transport};
@@ -19,6 +19,7 @@ use nix::sys::{
 
 use crate::{
     dcdb::commit::{Datagram, Endpoint},
+    locks::Unpoisoned as _,
     wire::direct::DATAGRAM_MAX,
 };
 
@@ -50,7 +51,7 @@ impl Sockets {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<(Endpoint, UdpSocket)>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock().unpoisoned()
     }
 
     pub(super) fn endpoints(&self) -> Vec<Endpoint> {

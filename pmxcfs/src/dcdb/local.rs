@@ -17,7 +17,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError},
+    sync::{Arc, Mutex, MutexGuard, TryLockError},
 };
 
 use bytes::Bytes;
@@ -30,6 +30,7 @@ use super::{
 };
 use crate::{
     clock,
+    locks::Unpoisoned as _,
     memdb::{Change, Digest, LockTable, Op, OpError, Stamp, Tree, is_lock_path},
 };
 
@@ -92,7 +93,7 @@ impl LocalDb {
     }
 
     fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-        mutex.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex.lock().unpoisoned()
     }
 
     fn change(&self, op: Op, own: bool, done: Done) {

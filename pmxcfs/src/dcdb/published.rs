@@ -2,11 +2,11 @@
 
 use std::{
     fmt,
-    sync::{Arc, OnceLock, PoisonError, RwLock},
+    sync::{Arc, OnceLock, RwLock},
 };
 
 use super::{Observer, Step};
-use crate::memdb::Tree;
+use crate::{locks::Unpoisoned as _, memdb::Tree};
 
 /// The last published tree and its observer.
 ///
@@ -35,14 +35,14 @@ impl Published {
     /// The last published tree.
     #[must_use]
     pub fn snapshot(&self) -> Arc<Tree> {
-        Arc::clone(&self.tree.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.tree.read().unpoisoned())
     }
 
     /// Publishes a tree. Called by one thread at a time, in order.
     pub fn publish(&self, tree: Tree, step: Step<'_>) {
         let new = Arc::new(tree);
         let old = {
-            let mut current = self.tree.write().unwrap_or_else(PoisonError::into_inner);
+            let mut current = self.tree.write().unpoisoned();
             std::mem::replace(&mut *current, Arc::clone(&new))
         };
         if let Some(observer) = self.observer.get() {

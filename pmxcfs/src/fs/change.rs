@@ -4,7 +4,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     dcdb::ProposeError,
+    locks::Unpoisoned as _,
     memdb::{Inode, Op, Tree},
 };
 
@@ -225,7 +226,7 @@ impl Changing {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unpoisoned()
     }
 }
 

@@ -10,13 +10,13 @@
 //! | part of a mount | shows the new version, and the old one to the reader | the kernel can mix them up if both are asked for at the same moment |
 //! | any other | stays with the reader; the name gets a new one | locks and inotify watches stay with it too |
 
-use std::{sync::PoisonError, time::Duration};
+use std::time::Duration;
 
 use super::{
     Attr, Fs, FsError, OpenRequest, Opened, Virtual,
     known::{Known, Retired},
 };
-use crate::clock;
+use crate::{clock, locks::Unpoisoned as _};
 
 /// How long after it was opened a file is expected to be closed again.
 const READ_WITHIN: Duration = Duration::from_millis(100);
@@ -113,7 +113,7 @@ impl Fs {
         let waited = self
             .closed
             .wait_timeout_while(known, left, |known| known.is_contested(ino));
-        let (known, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let (known, _) = waited.unpoisoned();
         // A later reader may have begun another contest.
         let is_due = |known: &Known| {
             let it = known.get(ino);

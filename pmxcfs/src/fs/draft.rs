@@ -10,13 +10,13 @@
 //!   be private here, and its mode shows that.
 //! * Any other mode is rejected: the caller would believe that a secret is protected when it is not.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::VecDeque, sync::Mutex};
 
 use super::perm::{dir_mode, is_private};
-use crate::memdb::{Inode, Name, TreeEntry};
+use crate::{
+    locks::Unpoisoned as _,
+    memdb::{Inode, Name, TreeEntry},
+};
 
 /// How many recently reserved names are remembered.
 const RESERVED_MAX: usize = 64;
@@ -75,7 +75,7 @@ pub(super) struct ReservedNames(Mutex<VecDeque<Reserved>>);
 
 impl ReservedNames {
     pub(super) fn add(&self, entry: &TreeEntry, pid: u32) {
-        let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.0.lock().unpoisoned();
         names.truncate(RESERVED_MAX - 1);
         names.push_front(Reserved {
             inode: entry.inode,
@@ -87,7 +87,7 @@ impl ReservedNames {
 
     /// Whether the process reserved the name that the entry still has.
     pub(super) fn has(&self, entry: &TreeEntry, pid: u32) -> bool {
-        let names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let names = self.0.lock().unpoisoned();
         names.iter().any(|reserved| {
             (reserved.inode, reserved.parent, reserved.pid) == (entry.inode, entry.parent, pid)
                 && reserved.name == entry.name

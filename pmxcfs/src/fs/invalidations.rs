@@ -8,11 +8,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Condvar, Mutex, MutexGuard},
     time::Duration,
 };
 
-use crate::memdb::{Name, Tree};
+use crate::{
+    locks::Unpoisoned as _,
+    memdb::{Name, Tree},
+};
 
 /// Maximum number of separate invalidations of one kind.
 pub const LIMIT: usize = 16_384;
@@ -143,15 +146,12 @@ impl InvalidationQueue {
             if let Some(batch) = take(&mut state) {
                 return Some(batch);
             }
-            state = self
-                .changed
-                .wait(state)
-                .unwrap_or_else(PoisonError::into_inner);
+            state = self.changed.wait(state).unpoisoned();
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Lists directories.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use super::{
     Fs, FsError, Kind, Virtual,
@@ -8,7 +8,10 @@ use super::{
     ino_of,
     open::Handle,
 };
-use crate::memdb::{Inode, Name};
+use crate::{
+    locks::Unpoisoned as _,
+    memdb::{Inode, Name},
+};
 
 /// An entry of a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +56,7 @@ impl Fs {
             return Err(FsError::BadHandle);
         };
         let tree = self.snapshot();
-        let mut pass = dir.pass.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pass = dir.pass.lock().unpoisoned();
         if position == 0 {
             let names = tree.children(dir.inode).cloned().unwrap_or_default();
             *pass = Pass { names, read: None };

@@ -35,7 +35,7 @@ mod virt;
 
 use std::{
     fmt,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock},
+    sync::{Arc, Condvar, Mutex, MutexGuard, RwLock},
 };
 
 pub use attr::{Attr, Kind, SetAttr, Stats, TimeChange};
@@ -55,6 +55,7 @@ pub use virt::{StatusSource, Virtual, vmlist};
 
 use crate::{
     dcdb::Backend,
+    locks::Unpoisoned as _,
     memdb::{Inode, Tree},
     memory::Peak,
 };
@@ -185,7 +186,7 @@ impl Fs {
     /// The last published tree that every access to the mount sees.
     #[must_use]
     pub fn snapshot(&self) -> Arc<Tree> {
-        Arc::clone(&self.shown.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.shown.read().unpoisoned())
     }
 
     /// Stores, publishes and answers submitted changes that are waiting for it.
@@ -206,13 +207,13 @@ impl Fs {
     }
 
     fn show(&self, tree: Arc<Tree>) {
-        let mut shown = self.shown.write().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.shown.write().unpoisoned();
         let _freed_without_lock = std::mem::replace(&mut *shown, tree);
         drop(shown);
     }
 
     fn known(&self) -> MutexGuard<'_, known::Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock().unpoisoned()
     }
 
     /// The directory that the kernel knows by this number.

@@ -14,7 +14,7 @@ use std::{
     collections::{BTreeMap, HashMap, btree_map::Entry},
     ops::{Deref, DerefMut},
     sync::{
-        Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock,
+        Arc, Condvar, Mutex, MutexGuard, RwLock,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -22,7 +22,10 @@ use std::{
 use bytes::Bytes;
 
 use super::{FsError, Virtual, directory::Directory, draft::Draft, pending_writes::PendingWrites};
-use crate::memdb::{Inode, TreeEntry};
+use crate::{
+    locks::Unpoisoned as _,
+    memdb::{Inode, TreeEntry},
+};
 
 /// Which node removed an open file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -310,30 +313,24 @@ impl OpenFile {
     }
 
     pub(super) fn state(&self) -> StateGuard<'_> {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock().unpoisoned();
         let claimed = &self.claimed;
         StateGuard { state, claimed }
     }
 
     /// Starts a publication, after waiting for one in progress.
     pub(super) fn begin_publication(self: &Arc<Self>) -> Publication {
-        let publishing = self
-            .publishing
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let publishing = self.publishing.lock().unpoisoned();
         let waited = self
             .published
             .wait_while(publishing, |publishing| *publishing);
-        *waited.unwrap_or_else(PoisonError::into_inner) = true;
+        *waited.unpoisoned() = true;
         Publication(Arc::clone(self))
     }
 
     /// Starts a publication, unless one is in progress.
     pub(super) fn try_publication(self: &Arc<Self>) -> Option<Publication> {
-        let mut publishing = self
-            .publishing
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut publishing = self.publishing.lock().unpoisoned();
         if *publishing {
             return None;
         }
@@ -344,7 +341,7 @@ impl OpenFile {
 
 impl Drop for OpenFile {
     fn drop(&mut self) {
-        let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.get_mut().unpoisoned();
         self.claimed.fetch_sub(state.claimed, Ordering::Relaxed);
     }
 }
@@ -393,11 +390,7 @@ pub(super) struct Publication(Arc<OpenFile>);
 
 impl Drop for Publication {
     fn drop(&mut self) {
-        *self
-            .0
-            .publishing
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = false;
+        *self.0.publishing.lock().unpoisoned() = false;
         self.0.published.notify_one();
     }
 }
@@ -507,7 +500,7 @@ impl OpenFiles {
 
     /// The handles that were opened through an inode of the kernel.
     pub(super) fn through(&self, ino: u64) -> Vec<FileHandle> {
-        let handles = self.handles.read().unwrap_or_else(PoisonError::into_inner);
+        let handles = self.handles.read().unpoisoned();
         let files = handles.values().filter_map(|handle| match handle {
             Handle::File(file) if file.ino == ino => Some(file.clone()),
             _ => None,
@@ -521,7 +514,7 @@ impl OpenFiles {
     }
 
     pub(super) fn get(&self, handle: u64) -> Result<Handle, FsError> {
-        let handles = self.handles.read().unwrap_or_else(PoisonError::into_inner);
+        let handles = self.handles.read().unpoisoned();
         handles.get(&handle).cloned().ok_or(FsError::BadHandle)
     }
 
@@ -546,7 +539,7 @@ impl OpenFiles {
     /// Closes a handle, and its file with the last one. Returns the entry and the process ID if the
     /// handle was only used to reserve a name.
     pub(super) fn close(&self, handle: u64) -> Option<(Arc<TreeEntry>, u32)> {
-        let mut handles = self.handles.write().unwrap_or_else(PoisonError::into_inner);
+        let mut handles = self.handles.write().unpoisoned();
         let closed = handles.remove(&handle);
         drop(handles);
         let Some(Handle::File(closed)) = closed else {
@@ -575,11 +568,11 @@ impl OpenFiles {
     }
 
     fn insert(&self, id: u64, handle: Handle) {
-        let mut handles = self.handles.write().unwrap_or_else(PoisonError::into_inner);
+        let mut handles = self.handles.write().unpoisoned();
         handles.insert(id, handle);
     }
 
     fn by_inode(&self) -> MutexGuard<'_, BTreeMap<Inode, Arc<OpenFile>>> {
-        self.by_inode.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_inode.lock().unpoisoned()
     }
 }

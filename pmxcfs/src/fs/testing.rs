@@ -4,7 +4,7 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock, Weak,
+        Arc, Condvar, Mutex, MutexGuard, RwLock, Weak,
         atomic::{AtomicU32, Ordering},
         mpsc::sync_channel,
     },
@@ -16,6 +16,7 @@ use bytes::Bytes;
 use super::{ChangeDone, FsError, StatusSource};
 use crate::{
     dcdb::{Applied, Backend, Done, Observer, ProposeError, Step, guard},
+    locks::Unpoisoned as _,
     memdb::{Op, OpError, Stamp, Tree},
 };
 
@@ -138,10 +139,7 @@ impl MemBackend {
     pub fn wait_blocked(&self, count: usize) {
         let mut orders = lock(&self.orders);
         while orders.waiting < count {
-            orders = self
-                .changed
-                .wait(orders)
-                .unwrap_or_else(PoisonError::into_inner);
+            orders = self.changed.wait(orders).unpoisoned();
         }
     }
 
@@ -302,10 +300,7 @@ impl MemBackend {
 
     fn swap(&self, working: &Tree) -> (Arc<Tree>, Arc<Tree>) {
         let new = Arc::new(working.clone());
-        let mut published = self
-            .published
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut published = self.published.write().unpoisoned();
         (std::mem::replace(&mut *published, Arc::clone(&new)), new)
     }
 
@@ -320,10 +315,7 @@ impl MemBackend {
             orders.waiting += 1;
             self.changed.notify_all();
             while orders.blocked {
-                orders = self
-                    .changed
-                    .wait(orders)
-                    .unwrap_or_else(PoisonError::into_inner);
+                orders = self.changed.wait(orders).unpoisoned();
             }
             orders.waiting -= 1;
         }
@@ -344,7 +336,7 @@ impl MemBackend {
 impl Backend for MemBackend {
     fn snapshot(&self) -> Arc<Tree> {
         let published = self.published.read();
-        Arc::clone(&published.unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&published.unpoisoned())
     }
 
     fn writable(&self) -> Result<(), ProposeError> {
@@ -388,10 +380,7 @@ impl Backend for MemBackend {
         orders.waiting += 1;
         self.changed.notify_all();
         while orders.disk_held {
-            orders = self
-                .changed
-                .wait(orders)
-                .unwrap_or_else(PoisonError::into_inner);
+            orders = self.changed.wait(orders).unpoisoned();
         }
         orders.waiting -= 1;
     }
@@ -464,7 +453,7 @@ impl StatusSource for FixedStatus {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().unpoisoned()
 }
 
 /// Starts a change and waits for its result.

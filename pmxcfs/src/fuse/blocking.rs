@@ -3,12 +3,12 @@
 use std::{
     collections::VecDeque,
     fmt,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Condvar, Mutex, MutexGuard},
     thread,
     time::Duration,
 };
 
-use crate::dcdb::Caller;
+use crate::{dcdb::Caller, locks::Unpoisoned as _};
 
 /// Maximum number of threads. Further calls are queued: they wait for the same total order anyway.
 const THREADS_MAX: usize = 64;
@@ -82,7 +82,7 @@ impl Blocking {
             .0
             .ended
             .wait_timeout_while(state, timeout, |state| state.calls > 0);
-        waited.unwrap_or_else(PoisonError::into_inner).0.calls == 0
+        waited.unpoisoned().0.calls == 0
     }
 
     fn spawn(&self) {
@@ -143,7 +143,7 @@ impl Shared {
             let waited = self
                 .work
                 .wait_timeout_while(state, IDLE, |state| state.queue.is_empty());
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            state = waited.unpoisoned().0;
             state.idle -= 1;
             if state.queue.is_empty() {
                 state.threads -= 1;
@@ -160,7 +160,7 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 }
 

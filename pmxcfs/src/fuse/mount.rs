@@ -6,7 +6,7 @@ use std::{
     io,
     os::fd::{AsFd, AsRawFd, OwnedFd},
     path::{Path, PathBuf},
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Condvar, Mutex, MutexGuard},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -25,7 +25,7 @@ use super::{
     notify::{AtOnce, Invalidator},
     table,
 };
-use crate::{fs::Fs, memory};
+use crate::{fs::Fs, locks::Unpoisoned as _, memory};
 
 /// The character device of FUSE.
 const DEVICE: &str = "/dev/fuse";
@@ -119,7 +119,7 @@ struct Life {
 
 impl Life {
     fn lock(&self) -> MutexGuard<'_, Phase> {
-        self.phase.lock().unwrap_or_else(PoisonError::into_inner)
+        self.phase.lock().unpoisoned()
     }
 }
 
@@ -244,7 +244,7 @@ impl Session {
             .life
             .changed
             .wait_timeout_while(phase, WORKER_GRACE, |phase| *phase != Phase::Ended);
-        let ended = *waited.unwrap_or_else(PoisonError::into_inner).0 == Phase::Ended;
+        let ended = *waited.unpoisoned().0 == Phase::Ended;
         if !ended {
             // The mount exists in another mount namespace, or a call does not return. The workers
             // end with the process.
@@ -348,7 +348,7 @@ impl OnUnmount {
     }
 
     fn lost(&self) {
-        let call = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let call = self.0.lock().unpoisoned().take();
         if let Some(call) = call {
             call();
         }

@@ -16,14 +16,14 @@
 use std::{
     cell::{Cell, OnceCell},
     os::fd::{AsFd, OwnedFd},
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Condvar, Mutex, MutexGuard},
     thread,
     time::Duration,
 };
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::clock;
+use crate::{clock, locks::Unpoisoned as _};
 
 /// How long one step may take before another thread becomes the leader.
 const STEP_TIMEOUT: Duration = Duration::from_millis(2);
@@ -73,7 +73,7 @@ struct RequestLeader {
 
 impl RequestLeader {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     /// Becomes the first leader; returns the term, or 0 if there is a leader.
@@ -84,7 +84,7 @@ impl RequestLeader {
 
     /// Waits to replace the leader; returns the term, or `None` at the end.
     fn take(&self) -> Option<u64> {
-        let _next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let _next = self.next.lock().unpoisoned();
         let mut state = self.lock();
         let (mut seen, mut quiet) = (state.work, 0);
         while !state.ended {
@@ -93,12 +93,12 @@ impl RequestLeader {
                 let waited = self
                     .changed
                     .wait_while(state, |state| state.watch_sleeps && !state.ended);
-                state = waited.unwrap_or_else(PoisonError::into_inner);
+                state = waited.unpoisoned();
                 (seen, quiet) = (state.work, 0);
                 continue;
             }
             let waited = self.changed.wait_timeout(state, STEP_TIMEOUT);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            state = waited.unpoisoned().0;
             let is_held_up = state.work == seen && state.work % 2 == 1;
             if is_held_up {
                 return Some(state.promote());

@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Condvar, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -13,6 +13,7 @@ use super::{
 use crate::{
     clock,
     dcdb::{Observer, Step},
+    locks::Unpoisoned as _,
     memdb::Tree,
 };
 
@@ -83,7 +84,7 @@ impl Queue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     /// Waits for changes, up to `timeout`, and then a moment for more. `None` once the queue is closed
@@ -96,17 +97,17 @@ impl Queue {
                 let waited = self
                     .changed
                     .wait_timeout_while(self.lock(), timeout, is_idle);
-                waited.unwrap_or_else(PoisonError::into_inner).0
+                waited.unpoisoned().0
             }
             None => {
                 let waited = self.changed.wait_while(self.lock(), is_idle);
-                waited.unwrap_or_else(PoisonError::into_inner)
+                waited.unpoisoned()
             }
         };
         let waited = self
             .changed
             .wait_timeout_while(state, GATHER, |state| !state.is_urgent());
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        let mut state = waited.unpoisoned().0;
         if state.steps.is_empty() && state.closed {
             return None;
         }

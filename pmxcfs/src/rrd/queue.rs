@@ -2,11 +2,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Condvar, Mutex, MutexGuard},
     time::Duration,
 };
 
 use bytes::Bytes;
+
+use crate::locks::Unpoisoned as _;
 
 /// Maximum size of all keys and lines together, in bytes. Samples of 17,000 guests, which is as many
 /// as Proxmox VE's services can list, take 4 MB.
@@ -61,7 +63,7 @@ impl State {
 
 impl Samples {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock().unpoisoned()
     }
 
     /// Adds a line of a key. `key` is without `rrd/`.
@@ -93,11 +95,11 @@ impl Samples {
         let changed = &self.0.changed;
         let mut state = changed
             .wait_while(self.lock(), |state| state.lines.is_empty() && !state.closed)
-            .unwrap_or_else(PoisonError::into_inner);
+            .unpoisoned();
         if !state.closed {
             state = changed
                 .wait_timeout_while(state, gather, |state| !state.closed)
-                .unwrap_or_else(PoisonError::into_inner)
+                .unpoisoned()
                 .0;
         }
         state.size = 0;

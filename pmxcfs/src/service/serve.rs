@@ -5,7 +5,7 @@ use std::{
     fmt, io,
     os::fd::AsFd as _,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
@@ -18,7 +18,9 @@ use nix::{
 };
 
 use super::answer::{Answers, Caller, Source};
-use crate::{clock, cluster::StatusService, dcdb::Backend, fs::Fs, metrics::METRICS};
+use crate::{
+    clock, cluster::StatusService, dcdb::Backend, fs::Fs, locks::Unpoisoned as _, metrics::METRICS,
+};
 
 /// Directory for the memory shared with clients.
 pub const SHARED_MEMORY: &str = "/dev/shm";
@@ -126,11 +128,7 @@ impl Service {
             tracing::error!("cannot stop the service for local clients: {error}");
             return;
         }
-        let thread = self
-            .thread
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let thread = self.thread.lock().unpoisoned().take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the service for local clients ended in a panic");
         }

@@ -6,7 +6,7 @@
 use std::{
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         mpsc::{RecvTimeoutError, Sender, channel},
     },
     thread::{self, JoinHandle},
@@ -14,6 +14,7 @@ use std::{
 };
 
 use super::Store;
+use crate::locks::Unpoisoned as _;
 
 /// The log is moved after this many changes.
 const CHANGES_MAX: usize = 300;
@@ -77,7 +78,7 @@ impl Checkpoints {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Logged> {
-        self.logged.lock().unwrap_or_else(PoisonError::into_inner)
+        self.logged.lock().unpoisoned()
     }
 }
 
@@ -88,7 +89,7 @@ fn start_timer(
     let (alive, end) = channel();
     let run = move || {
         while end.recv_timeout(age) == Err(RecvTimeoutError::Timeout) {
-            let mut logged = logged.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut logged = logged.lock().unpoisoned();
             if logged.changes > 0 {
                 logged.checkpoint();
             }

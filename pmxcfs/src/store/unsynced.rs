@@ -2,12 +2,12 @@
 
 use std::{
     io,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Condvar, Mutex, MutexGuard},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
-use crate::clock;
+use crate::{clock, locks::Unpoisoned as _};
 
 /// How long after a commit its sync starts: that leaves the disk one of the promised five seconds.
 pub(super) const SYNC_AFTER: Duration = Duration::from_secs(4);
@@ -66,18 +66,15 @@ impl Unsynced {
             state = match left {
                 Some(left) => {
                     let waited = self.changed.wait_timeout(state, left);
-                    waited.unwrap_or_else(PoisonError::into_inner).0
+                    waited.unpoisoned().0
                 }
-                None => self
-                    .changed
-                    .wait(state)
-                    .unwrap_or_else(PoisonError::into_inner),
+                None => self.changed.wait(state).unpoisoned(),
             };
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 }
 

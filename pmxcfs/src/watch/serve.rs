@@ -16,7 +16,7 @@ use std::{
         },
     },
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     thread,
     time::Duration,
 };
@@ -39,6 +39,7 @@ use crate::{
     clock,
     dcdb::{Observer, Step},
     fs::is_private,
+    locks::Unpoisoned as _,
     memdb::{Inode, Name, Tree, inside, join},
 };
 
@@ -100,7 +101,7 @@ impl Notifier {
     }
 
     fn lock(&self) -> MutexGuard<'_, Latest> {
-        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.latest.lock().unpoisoned()
     }
 
     /// Asks to be woken by the next tree. Returns false if there is one after `sent` already.

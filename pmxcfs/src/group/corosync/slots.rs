@@ -8,12 +8,15 @@
 //! from the other half without the lock: a sender that waits for room never keeps deliveries from
 //! being read.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use corosync_client::client::{Error, cpg};
 use corosync_client::service::Status;
 
-use crate::group::{GroupName, McastError, Multicast};
+use crate::{
+    group::{GroupName, McastError, Multicast},
+    locks::Unpoisoned as _,
+};
 
 /// State of a group's slot.
 pub(super) enum Slot {
@@ -42,7 +45,7 @@ impl Slots {
             GroupName::Status => &self.status,
         };
         // A panic elsewhere cannot leave a slot inconsistent.
-        slot.lock().unwrap_or_else(PoisonError::into_inner)
+        slot.lock().unpoisoned()
     }
 
     /// Replaces the slot, and gives what was in it.
