@@ -78,6 +78,16 @@ pub(super) enum Event {
     Polled(u64),
 }
 
+/// What becomes of a change that is delivered outside the session of a majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    Applied,
+    NoQuorum,
+    /// This member is alone, and still waits for the others to come back. Their tree would replace a change
+    /// that was under way when they left, so it is sent again later.
+    Postponed,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Participant {
     replica: Replica,
@@ -87,7 +97,7 @@ pub(super) struct Participant {
     session: Option<Session>,
     events: VecDeque<Event>,
     own: MemberId,
-    is_quorate: bool,
+    admission: Admission,
     /// Seconds since 1970.
     unix: u32,
     is_alone: bool,
@@ -114,7 +124,7 @@ impl Participant {
             session: None,
             events: VecDeque::new(),
             own: MemberId { node: 0, pid: 0 },
-            is_quorate: false,
+            admission: Admission::NoQuorum,
             unix: 0,
             is_alone: false,
             announced: (Route::Ring, 0),
@@ -184,12 +194,12 @@ impl Participant {
         self.unix = unix;
     }
 
-    pub(super) fn is_quorate(&self) -> bool {
-        self.is_quorate
+    pub(super) fn admission(&self) -> Admission {
+        self.admission
     }
 
-    pub(super) fn set_quorum(&mut self, is_quorate: bool) {
-        self.is_quorate = is_quorate;
+    pub(super) fn admit(&mut self, admission: Admission) {
+        self.admission = admission;
     }
 
     pub(super) fn set_votes(&mut self, config_version: u64, votes: Votes) {
@@ -470,7 +480,8 @@ impl App for Participant {
         // Whether a majority has a change shows in its notes. The loss of quorum may overtake a change
         // that the others commit.
         let is_safe = matches!(kind, Kind::Majority(_)) && self.drops_waiting();
-        self.replica.set_quorate(self.is_quorate || is_safe);
+        self.replica
+            .set_quorate(self.admission == Admission::Applied || is_safe);
         let start = self.version();
         let before = (kind == Kind::Minority).then(|| self.tree().clone());
         let (route, count) = std::mem::take(&mut self.announced);

@@ -11,7 +11,8 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Committer, LAG_TIMEOUT, Now, Output, PROPOSE_LIMIT, Request, Session, Severity, Ticket,
+    Admission, Committer, LAG_TIMEOUT, Now, Output, PROPOSE_LIMIT, Request, Session, Severity,
+    Ticket,
 };
 use crate::{
     confwatch,
@@ -285,8 +286,7 @@ impl Committer {
             };
             return self.reply(proposal.who, Err(error));
         }
-        if !self.dfsm.app().is_quorate() {
-            // See `is_alone_and_inactive`.
+        if self.dfsm.app().admission() == Admission::Postponed {
             return self.callers.park_before_unsent(proposal);
         }
         self.callers.delivered.push_back(Awaiting {

@@ -62,7 +62,7 @@ use super::{
         election::Votes,
         ledger::{self, Ledger},
     },
-    participant::{Event, Participant},
+    participant::{Admission, Event, Participant},
     replica::Replica,
     session::{Kind, Session},
     storage::LedgerRow,
@@ -198,8 +198,8 @@ impl Committer {
     pub fn handle_quorum(&mut self, now: Now, quorum: QuorumState) {
         self.settle(now);
         let was_quorate = self.quorum.is_quorate;
-        self.dfsm.app_mut().set_quorum(quorum.is_quorate);
         (self.quorum, self.stall) = (quorum, Stall::default());
+        self.admit(false);
         if !self.quorum.is_quorate {
             self.is_ready = false;
             self.lease.give_up();
@@ -256,15 +256,21 @@ impl Committer {
         if self.group.is_joined && !self.roster.is_excluded(from) {
             self.roster.heard(from);
             self.watch.heard(from, message.len());
-            let applies = self.quorum.is_quorate && !self.is_alone_and_inactive();
-            self.dfsm.app_mut().set_quorum(applies);
+            self.admit(self.is_alone_and_inactive());
             self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, message));
-            self.dfsm.app_mut().set_quorum(self.quorum.is_quorate);
+            self.admit(false);
         }
     }
 
-    /// Whether this member still waits for the others to come back. If it applied a change that was under
-    /// way when they left, their tree would replace it; so it sends the change again later.
+    fn admit(&mut self, is_postponed: bool) {
+        let admission = match (self.quorum.is_quorate, is_postponed) {
+            (false, _) => Admission::NoQuorum,
+            (true, true) => Admission::Postponed,
+            (true, false) => Admission::Applied,
+        };
+        self.dfsm.app_mut().admit(admission);
+    }
+
     fn is_alone_and_inactive(&self) -> bool {
         let is_inactive = self.entry.is_some_and(|entry| entry.active_from.is_none());
         is_inactive && self.is_minority() && self.session().is_some_and(Session::is_alone)
