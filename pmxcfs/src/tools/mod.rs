@@ -1,4 +1,4 @@
-//! Commands on an unmounted database: `pmxcfs check`, `repair`, `backup` and others.
+//! The subcommands of `pmxcfs`, on a database or on the mount: `check`, `repair`, `backup` and others.
 //!
 //! Read-only commands work while the daemon runs. The others take the lock of the daemon first, and
 //! keep the files that they replace; or they make ordinary changes in the mounted tree.
@@ -143,8 +143,42 @@ pub fn output_of(words: &[&OsStr]) -> Result<String> {
     Ok(String::from_utf8_lossy(&out).into_owned())
 }
 
+/// Standard output. If its reader leaves early, as `head` does, the command still finishes, and its exit
+/// code tells the result.
+struct Output {
+    stdout: io::StdoutLock<'static>,
+    /// Whether the command only ends with its reader.
+    needs_reader: bool,
+}
+
+impl Output {
+    fn or_discarded<T>(&self, result: io::Result<T>, discarded: T) -> io::Result<T> {
+        match result {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe && !self.needs_reader => {
+                Ok(discarded)
+            }
+            result => result,
+        }
+    }
+}
+
+impl io::Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.stdout.write(bytes);
+        self.or_discarded(written, bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let flushed = self.stdout.flush();
+        self.or_discarded(flushed, ())
+    }
+}
+
 fn run_as(command: &Command, is_json: bool) -> u8 {
-    let mut out = io::stdout().lock();
+    let mut out = Output {
+        stdout: io::stdout().lock(),
+        needs_reader: matches!(command, Command::Watch(_)),
+    };
     let done = shown::execute(command, is_json, &mut out);
     match done.and_then(|code| Ok(out.flush().map(|()| code)?)) {
         Ok(code) => code,

@@ -1,7 +1,7 @@
 //! Removes the keys of a former node: those authorized for root, and its host keys.
 //!
-//! The node's own record lists its keys. Nodes set up by another release have no record; their keys
-//! are recognized by the comment `root@NODE`. Keys that another node uses as well are kept.
+//! The node's own record lists its keys. Nodes set up by another release have no record, so keys with
+//! the comment `root@NODE` are removed too. Keys that another node uses as well are kept.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
