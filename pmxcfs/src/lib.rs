@@ -3,31 +3,50 @@
 //! A write goes from the kernel through the layers in this order: `fuse` (requests and replies),
 //! `fs` (paths, permissions, open files), [`dcdb`] (proposes operations), [`dfsm`] (their order),
 //! [`memdb`] (applies them), [`store`] (keeps them). Reads stop at [`memdb`].
+//!
+//! Other programs can use [`memdb`] and [`store`] for databases, [`wire`] for messages, [`confwatch`] to check
+//! a `corosync.conf`, and [`tools`] for the subcommands. The other modules are public for the programs and
+//! tests of this workspace. They keep their released items, but are left out of the documentation.
 
+#[cfg_attr(doc, doc(hidden))]
 pub mod address;
+#[cfg_attr(doc, doc(hidden))]
 pub mod clock;
+#[cfg_attr(doc, doc(hidden))]
 pub mod cluster;
 pub mod confwatch;
+#[cfg_attr(doc, doc(hidden))]
 pub mod daemon;
+#[cfg_attr(doc, doc(hidden))]
 pub mod dcdb;
+#[cfg_attr(doc, doc(hidden))]
 pub mod dfsm;
 mod files;
+#[cfg_attr(doc, doc(hidden))]
 pub mod fs;
+#[cfg_attr(doc, doc(hidden))]
 pub mod fuse;
 #[doc(hidden)]
 pub mod fuzzing;
+#[cfg_attr(doc, doc(hidden))]
 pub mod group;
+#[cfg_attr(doc, doc(hidden))]
 pub mod history;
 mod locks;
 pub mod memdb;
+#[cfg_attr(doc, doc(hidden))]
 pub mod memory;
 mod merge;
+#[cfg_attr(doc, doc(hidden))]
 pub mod metrics;
 #[doc(hidden)]
 mod released;
 mod reports;
+#[cfg_attr(doc, doc(hidden))]
 pub mod rrd;
+#[cfg_attr(doc, doc(hidden))]
 pub mod service;
+#[cfg_attr(doc, doc(hidden))]
 pub mod status;
 pub mod store;
 #[cfg(test)]
