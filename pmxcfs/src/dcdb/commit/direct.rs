@@ -392,7 +392,7 @@ impl Committer {
                 // One that has said hello is about to announce its endpoints.
                 let is_about_to = obstacle == Obstacle::NoContact && self.roster.has_greeted(*it);
                 let is_slow = self.roster.lease(*it).is_some();
-                paths.obstacle(*it) == Some(obstacle) && !is_about_to && !is_slow
+                paths.obstacle(now.at, *it) == Some(obstacle) && !is_about_to && !is_slow
             });
             let names: Vec<String> = hit.map(|it| self.name_of(it.node)).collect();
             (!names.is_empty()).then(|| names.join(", "))

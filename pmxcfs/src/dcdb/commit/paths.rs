@@ -17,9 +17,15 @@ use crate::wire::{
     direct::{Contact, DirectNote, Endpoint, Envelope, Key, Path},
 };
 
-/// A member is unreachable after so many pings on each path. Later pings come ever less often.
+/// A member counts as unreachable after this time. Before, it may hang or be about to drop out of the ring.
+const UNREACHABLE: Duration = Duration::from_secs(10);
+
+/// After so many pings on each path, they come ever less often.
 const ROUNDS: u32 = 3;
 const PING_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// More members than Corosync has room for.
+const MEMBERS_MAX: usize = 512;
 
 /// A direct note, ready to be sent.
 #[derive(Clone, Debug)]
@@ -44,6 +50,24 @@ pub(super) enum Obstacle {
     NoAnswer,
 }
 
+/// The pings to a member that has yet to answer.
+#[derive(Clone, Copy, Debug)]
+struct Search {
+    since: Instant,
+    pings: u32,
+    next: Instant,
+}
+
+impl Search {
+    fn new(now: Instant) -> Self {
+        Self {
+            since: now,
+            pings: 0,
+            next: now,
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Peer {
     key: Key,
@@ -51,8 +75,7 @@ struct Peer {
     paths: Vec<(Endpoint, SocketAddr)>,
     /// The position of the path on which notes are sent.
     in_use: usize,
-    /// Until it has answered: how many pings were sent, and when the next one is due.
-    search: Option<(u32, Instant)>,
+    search: Option<Search>,
 }
 
 #[derive(Debug)]
@@ -99,7 +122,7 @@ impl Paths {
             key: Key::new(&contact.secret),
             paths: self.contact.endpoints.iter().filter_map(path).collect(),
             in_use: 0,
-            search: Some((0, now)),
+            search: Some(Search::new(now)),
         };
         self.peers.insert(member, peer);
         if let Some(path) = self.unanswered.remove(&member) {
@@ -112,27 +135,26 @@ impl Paths {
         self.peers.len() == others && self.peers.values().all(|peer| peer.search.is_none())
     }
 
-    pub(super) fn obstacle(&self, member: MemberId) -> Option<Obstacle> {
+    pub(super) fn obstacle(&self, now: Instant, member: MemberId) -> Option<Obstacle> {
         let Some(peer) = self.peers.get(&member) else {
             return Some(Obstacle::NoContact);
         };
         if peer.paths.is_empty() {
             return Some(Obstacle::NoPath);
         }
-        let (pings, _) = peer.search?;
-        (pings as usize > ROUNDS as usize * peer.paths.len()).then_some(Obstacle::NoAnswer)
+        (now >= peer.search?.since + UNREACHABLE).then_some(Obstacle::NoAnswer)
     }
 
     /// A path may have failed.
     pub(super) fn search_again(&mut self, now: Instant) {
         for peer in self.peers.values_mut() {
-            peer.search.get_or_insert((0, now));
+            peer.search.get_or_insert(Search::new(now));
         }
     }
 
     pub(super) fn next_ping(&self) -> Option<Instant> {
         let peers = self.peers.values().filter(|peer| !peer.paths.is_empty());
-        peers.filter_map(|peer| Some(peer.search?.1)).min()
+        peers.filter_map(|peer| Some(peer.search?.next)).min()
     }
 
     /// Sends the pings that are due. `timeout`: how long an answer may take.
@@ -140,13 +162,13 @@ impl Paths {
         let mut due = Vec::new();
         for (member, peer) in &mut self.peers {
             let count = u32::try_from(peer.paths.len()).unwrap_or(0);
-            if let Some((pings, at)) = &mut peer.search
-                && *at <= now
+            if let Some(Search { pings, next, .. }) = &mut peer.search
+                && *next <= now
                 && count > 0
             {
                 let doublings = (*pings / count).saturating_sub(ROUNDS).min(8);
                 due.push((*member, (*pings % count) as usize));
-                *at = now + PING_PAUSE_MAX.min(timeout * (1 << doublings));
+                *next = now + PING_PAUSE_MAX.min(timeout * (1 << doublings));
                 *pings = pings.wrapping_add(1);
             }
         }
@@ -208,9 +230,6 @@ impl Paths {
         }
     }
 }
-
-/// More members than Corosync has room for.
-const MEMBERS_MAX: usize = 512;
 
 impl Peer {
     fn position(&self, path: Path) -> Option<usize> {

@@ -60,6 +60,8 @@ fn ring_takes_over_until_datagrams_pass_again() {
         c.mkdir(1, "a").expect(2, "50: n1 done");
         c.mkdir(1, "b").expect(2, "0: n1 done");
         assert!(c.node(3).shows("b") && c.node(1).core.fallbacks() == 1);
+        assert_eq!(c.detour(), None);
+        c.wait(10);
         let reason = c.detour().unwrap();
         assert!(
             reason.starts_with("no answer") && reason.contains("n3;"),
