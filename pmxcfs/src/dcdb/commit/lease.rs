@@ -42,6 +42,14 @@ struct Probation {
     last_pulse: Instant,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Return {
+    count: u64,
+    at: Instant,
+    /// The version that readers must see.
+    version: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct OwnLease {
     is_held: bool,
@@ -58,14 +66,16 @@ pub(super) struct OwnLease {
     /// The barrier for which readers wait, and the one without which the lease does not count.
     wanted: u64,
     required: u64,
-    /// Probes that have returned in this session, each with the version that readers must see.
-    returns: VecDeque<(u64, u64)>,
+    /// Probes that have returned in this session, and that readers have yet to pass.
+    returns: VecDeque<Return>,
 }
 
 impl OwnLease {
     /// What the other members are told.
     pub(super) fn state(&self, now: Instant, is_ready: bool) -> LeaseState {
         match self.probation {
+            // One that is slow at every synchronization must get the full time again, or it could never join.
+            Some(probation) if now >= probation.until && !is_ready => LeaseState::Arriving,
             Some(probation) if now >= probation.since + CACHES_EMPTY => LeaseState::Lost,
             None if !self.is_held && !is_ready => LeaseState::Arriving,
             _ => LeaseState::Held,
@@ -104,6 +114,12 @@ impl OwnLease {
     /// Whether a probe is under way that can be expected back.
     pub(super) fn is_probing(&self, now: Instant) -> bool {
         self.returned < self.sent && self.sent_at.is_some_and(|at| now < at + REPEAT)
+    }
+
+    /// Since when readers wait for a version to be shown, and that version.
+    pub(super) fn barrier_waits(&self) -> Option<(Instant, u64)> {
+        let first = self.returns.front().filter(|_| self.passed < self.wanted)?;
+        Some((first.at, first.version))
     }
 
     pub(super) fn probes_sent(&self) -> u64 {
@@ -190,7 +206,8 @@ impl Committer {
         let lease = &mut self.lease;
         lease.returned = lease.returned.max(count);
         if self.entry.is_some() {
-            lease.returns.push_back((count, self.dfsm.app().version()));
+            let (at, version) = (now.at, self.dfsm.app().version());
+            lease.returns.push_back(Return { count, at, version });
         }
         if resumes && lease.resuming.take_if(|it| *it == count).is_some() {
             // Callers of earlier changes have not waited for this member.
@@ -208,7 +225,7 @@ impl Committer {
         let seen = self.publisher.seen(self.tree().generation());
         let is_watch_due = self.watch.next_probe().is_some_and(|at| at <= now.at);
         let lease = &mut self.lease;
-        while let Some(&(count, version)) = lease.returns.front()
+        while let Some(&Return { count, version, .. }) = lease.returns.front()
             && version <= seen
         {
             lease.passed = lease.passed.max(count);
@@ -226,10 +243,7 @@ impl Committer {
         let is_served = lease.probation.is_none_or(|it| now.at >= it.until);
         let is_member = self.entry.is_some() && self.quorum.is_quorate;
         let resumes = is_member && !lease.is_held && is_served;
-        let covered = lease
-            .returns
-            .back()
-            .map_or(lease.passed, |(count, _)| *count);
+        let covered = lease.returns.back().map_or(lease.passed, |last| last.count);
         if resumes || is_watch_due || (is_member && covered < lease.wanted) {
             lease.sent += 1;
             lease.sent_at = Some(now.at);

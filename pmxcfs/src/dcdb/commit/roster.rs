@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Committer, Now, Severity};
+use super::{Committer, Now, Severity, watch::SILENCE};
 use crate::{
     dfsm::Mode,
     wire::{
@@ -244,6 +244,10 @@ impl Committer {
         );
         self.log_once(is_own, text);
         self.settle(now);
+        let nodes = members.iter().map(|it| it.node);
+        if !self.dfsm.app().votes().is_majority(nodes) {
+            self.stall.count(now.at, SILENCE);
+        }
         self.roster.excluded.insert(member);
         let lease = Lease::Expired { is_silent: true };
         self.roster.leases.insert(member, lease);

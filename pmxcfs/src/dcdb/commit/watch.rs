@@ -10,6 +10,7 @@
 //! | was asked [`LEASE`] ago | not waited for by callers |
 //! | has no lease, and is silent for [`SILENCE`] while it is needed | excluded |
 //! | has no lease, and holds up a synchronization for as long, although a majority is there | excluded |
+//! | has lost its lease for being slow, and does that for [`RELAPSE`] | excluded |
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +29,10 @@ const PATIENCE: Duration = Duration::from_millis(750);
 /// after 2 s, and its kernel caches for 1 s.
 const LEASE: Duration = Duration::from_secs(3);
 
-const SILENCE: Duration = Duration::from_millis(3500);
+pub(super) const SILENCE: Duration = Duration::from_millis(3500);
+
+/// A member that has delayed the others before gets less time.
+const RELAPSE: Duration = Duration::from_millis(400);
 
 /// A probe that takes longer than this shows that the ring or this process has stalled. The rest of its time
 /// does not count.
@@ -136,7 +140,12 @@ impl Committer {
         let watch = &mut self.watch;
         watch.inactive_since = is_inactive.then(|| watch.inactive_since.unwrap_or(now.at));
         let revoking = self.roster.is_revoking().then_some(now.at);
-        let waits = [watch.inactive_since, self.callers.waiting_since(), revoking];
+        let waits = [
+            watch.inactive_since,
+            self.callers.waiting_since(),
+            revoking,
+            self.lease.barrier_waits().map(|(since, _)| since),
+        ];
         let members = self.dfsm.members().count();
         match waits.into_iter().flatten().min() {
             Some(since) if is_member && members > 1 => {
@@ -169,8 +178,10 @@ impl Committer {
         let version = self.callers.first_version().unwrap_or(0);
         let is_inactive = entry.active_from.is_none() && !self.is_minority();
         let mut due = Vec::new();
-        if is_inactive || version > 0 || self.callers.wanted() > 0 {
-            let storing = session.storing(version, self.callers.wanted(), is_awaited);
+        // Readers without a lease wait for the commit of other members' changes.
+        let to_commit = version.max(self.lease.barrier_waits().map_or(0, |(_, version)| version));
+        if is_inactive || to_commit > 0 || self.callers.wanted() > 0 {
+            let storing = session.storing(to_commit, self.callers.wanted(), is_awaited);
             due.extend(storing.map(|(member, mark)| (member, Due::Store(mark))));
             // Disks that are no slower than this one are not to blame.
             if due.iter().any(|(member, _)| *member == self.dfsm.own()) {
@@ -243,9 +254,15 @@ impl Committer {
             let votes = self.dfsm.app().votes();
             votes.is_majority(others().map(|other| other.node))
         };
-        let is_due = lease == Lease::Expired { is_silent: true }
+        let in_round = match lease {
+            Lease::Expired { .. } => RELAPSE,
+            _ => SILENCE,
+        };
+        // A majority that is merely a moment late with its disks does not need this member.
+        let is_needed = || matches!(suspect.due, Some(Due::Step(_))) || !is_spare();
+        let is_due = (lease == Lease::Expired { is_silent: true } && is_needed())
             || suspect.silent >= SILENCE
-            || (suspect.in_round >= SILENCE && is_spare());
+            || (suspect.in_round >= in_round && is_spare());
         // Any other daemon would go on waiting for it.
         is_due && others().all(|other| self.roster.has_greeted(other))
     }

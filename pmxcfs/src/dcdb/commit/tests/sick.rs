@@ -132,6 +132,40 @@ fn slow_changes_do_not_shorten_the_wait_for_a_peer() {
 }
 
 #[test]
+fn slow_member_does_not_hold_up_the_next_synchronization_for_long() {
+    let mut c = Cluster::new(5);
+    c.node(3).has_slow_readers = true;
+    c.mkdir(1, "a").wait(4);
+    c.pause(3)
+        .form(&[1, 2, 3, 4], &[1, 2, 3, 4])
+        .form(&[5], &[5]);
+    let events = c.mkdir(1, "b").run(Duration::from_millis(700));
+    assert!(events.contains("n1 done"), "{events}");
+}
+
+#[test]
+fn reader_without_lease_starts_the_watch_on_a_writer_that_hangs() {
+    let mut c = Cluster::new(2);
+    c.node(1).has_slow_readers = true;
+    c.mkdir(2, "a").wait(4);
+    c.node(1).has_slow_readers = false;
+    c.wait(1);
+    c.mkdir(2, "b").step(&mut Vec::new());
+    let barrier = c.pause(2).node(1).core.barrier();
+    c.wait(5);
+    assert!(c.node(1).core.has_passed(barrier));
+}
+
+#[test]
+fn change_of_the_ring_does_not_restart_the_wait_for_a_needed_member() {
+    let mut c = Cluster::new(5);
+    c.pause(3).mkdir(1, "a").wait(3);
+    c.form(&[1, 2, 3], &[1, 2, 3]).form(&[4, 5], &[4, 5]);
+    let events = c.run(Duration::from_millis(1900));
+    assert!(events.contains("n1 done"), "{events}");
+}
+
+#[test]
 fn excluded_member_stays_away_while_its_sync_hangs() {
     let mut c = Cluster::new(2);
     c.mkdir(1, "a").wait(1);
