@@ -118,6 +118,23 @@ fn guests_behind_the_links_of_the_mount_are_imported() {
 }
 
 #[test]
+fn exit_code_does_not_depend_on_a_reader_of_the_output() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("config.db");
+    fs::write(&path, [b'x'; 8192]).unwrap();
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let check = || {
+        let mut command = Command::new(BINARY);
+        command.arg("check").arg(&path);
+        command
+    };
+    let code = check().output().unwrap().status.code();
+    assert_ne!(code, Some(0));
+    assert_eq!(check().stdout(writer).status().unwrap().code(), code);
+}
+
+#[test]
 fn part_of_a_backup_is_an_error() {
     let daemon = node();
     let (database, backup) = (place(&daemon), daemon.path("backup"));
