@@ -10,7 +10,7 @@ if [ -e /usr/share/perl5/PVE/Cluster.pm ]; then
     export PMXCFS_PVE_PERL="${PMXCFS_PVE_PERL:-/usr/share/perl5}"
 fi
 if [ -z "${PMXCFS_PEER_BIN:-}" ]; then
-    # Without a C daemon, the other implementation is the last release, which has the same protocol.
+    # Without a C daemon, the other implementation is the last release with its protocol.
     mkdir -p "$BIN/released"
     git archive fcf0c29 | tar -x -C "$BIN/released"
     (cd "$BIN/released" && cargo build --locked --package pmxcfs --target-dir target)
@@ -45,7 +45,7 @@ lane campaigns <<'END'
 tests/units.sh --ignored
 tests/campaign.sh cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir "$BIN"
 tests/campaign.sh "$BIN/debug/fuzz" --seed $SEED --seconds 3
-tests/campaign.sh "$BIN/debug/sim" --from $SEED --histories 10000 --threads 1
+tests/campaign.sh "$BIN/debug/sim" --from $((7000000000 + SEED)) --histories 10000 --threads 1
 tests/campaign.sh "$BIN/debug/sim" --rings --from $SEED --histories 2000
 COROSYNC_BIN=corosync-lite:corosync tests/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 3,5 --faults 20
 COROSYNC_BIN=corosync-lite tests/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 3 --faults 12 --offline
