@@ -164,7 +164,7 @@ impl Envelope {
     pub(crate) fn seal(&self, key: &Key) -> Bytes {
         let mut out = self.encode();
         let tag = key.0.clone().chain_update(&out).finalize().into_bytes();
-        out.put_slice(&tag[..TAG]);
+        out.extend(tag.iter().take(TAG));
         out.freeze()
     }
 

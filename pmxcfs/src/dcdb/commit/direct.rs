@@ -390,7 +390,7 @@ impl Committer {
             let others = self.members().filter(|it| *it != self.dfsm.own());
             let hit = others.filter(|it| {
                 // One that has said hello is about to announce its endpoints.
-                let is_about_to = obstacle == Obstacle::NoContact && self.roster.has_greeted(*it);
+                let is_about_to = obstacle == Obstacle::Unannounced && self.roster.has_greeted(*it);
                 let is_slow = self.roster.lease(*it).is_some();
                 paths.obstacle(now.at, *it) == Some(obstacle) && !is_about_to && !is_slow
             });
@@ -399,17 +399,17 @@ impl Committer {
         };
         let texts = [
             (
-                Obstacle::NoContact,
+                Obstacle::Unannounced,
                 "version 0.1.0 runs on",
                 "upgrade pmxcfs there",
             ),
             (
-                Obstacle::NoPath,
+                Obstacle::PortsTaken,
                 "UDP ports 5404 and 5412 are taken on",
                 FREE,
             ),
             (
-                Obstacle::NoAnswer,
+                Obstacle::Silent,
                 "no answer on UDP port 5404 or 5412 from",
                 "allow one of them between the cluster addresses",
             ),

@@ -43,11 +43,11 @@ pub struct Datagram {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Obstacle {
     /// It has announced nothing.
-    NoContact,
+    Unannounced,
     /// It has none of this member's ports.
-    NoPath,
+    PortsTaken,
     /// It answers on no path.
-    NoAnswer,
+    Silent,
 }
 
 /// The pings to a member that has yet to answer.
@@ -137,12 +137,12 @@ impl Paths {
 
     pub(super) fn obstacle(&self, now: Instant, member: MemberId) -> Option<Obstacle> {
         let Some(peer) = self.peers.get(&member) else {
-            return Some(Obstacle::NoContact);
+            return Some(Obstacle::Unannounced);
         };
         if peer.paths.is_empty() {
-            return Some(Obstacle::NoPath);
+            return Some(Obstacle::PortsTaken);
         }
-        (now >= peer.search?.since + UNREACHABLE).then_some(Obstacle::NoAnswer)
+        (now >= peer.search?.since + UNREACHABLE).then_some(Obstacle::Silent)
     }
 
     /// A path may have failed.

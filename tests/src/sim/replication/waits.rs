@@ -60,7 +60,7 @@ pub fn waits(seed: u64, nodes: usize, sickness: Sickness) -> Result<Waits, Failu
         disk_weight: 200,
         uneven_start: false,
         omits_changes: false,
-        direct: (seed % 4 > 0).then_some(0),
+        direct: (!seed.is_multiple_of(4)).then_some(0),
         ..Options::draw(seed)
     });
     with_seed(seed, || world.measure(sickness)).map_err(|mut failure| {
