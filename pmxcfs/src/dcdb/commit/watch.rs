@@ -41,6 +41,9 @@ const SLOW_PROBE: Duration = Duration::from_millis(150);
 /// Lateness is forgiven at this fraction of the time that passes.
 const FORGIVEN: u32 = 10;
 
+/// While the answers of more members than this come in one by one, the synchronization is slow as a whole.
+const FEW: usize = 4;
+
 /// A member that sends this much is not silent: its answer is queued behind that.
 const BUSY_BYTES: usize = 64 << 10;
 
@@ -69,6 +72,8 @@ struct Suspect {
 pub(super) struct Watch {
     /// Since when this member has been in no session, or in one that is not established.
     inactive_since: Option<Instant>,
+    /// The step of the synchronization, and how many members have yet to take it.
+    outstanding: (u8, usize),
     next_probe: Option<Instant>,
     last_return: Option<Instant>,
     suspects: BTreeMap<MemberId, Suspect>,
@@ -137,7 +142,15 @@ impl Committer {
         let (is_member, is_active) = (self.is_member(), self.is_active());
         // A minority waits for time to pass, not for its members.
         let is_inactive = is_member && !is_active && !(self.entry.is_some() && self.is_minority());
-        let watch = &mut self.watch;
+        let (step, awaited) = self.dfsm.awaited();
+        let (watch, outstanding) = (&mut self.watch, (step, awaited.len()));
+        if std::mem::replace(&mut watch.outstanding, outstanding) != outstanding
+            && awaited.len() > FEW
+        {
+            // Probes of all members would slow it down further, and exclusions start it anew.
+            watch.last_return = None;
+            watch.probed(now.at, self.dfsm.members().count());
+        }
         watch.inactive_since = is_inactive.then(|| watch.inactive_since.unwrap_or(now.at));
         let revoking = self.roster.is_revoking().then_some(now.at);
         let waits = [

@@ -166,6 +166,21 @@ fn change_of_the_ring_does_not_restart_the_wait_for_a_needed_member() {
 }
 
 #[test]
+fn nobody_is_excluded_while_many_members_answer_one_by_one() {
+    let (mut c, all) = (Cluster::new(16), Vec::from_iter(1..=16));
+    c.form(&all[..15], &all).form(&[16], &[16]).wait(1);
+    for id in 2..=16 {
+        c.pause(id);
+    }
+    c.form(&all, &all).mkdir(1, "a");
+    for id in 2..=12 {
+        let events = c.run(Duration::from_millis(350));
+        assert!(!events.contains("Warning"), "{events}");
+        c.resume(id);
+    }
+}
+
+#[test]
 fn excluded_member_stays_away_while_its_sync_hangs() {
     let mut c = Cluster::new(2);
     c.mkdir(1, "a").wait(1);
