@@ -122,7 +122,7 @@ fn exit_code_does_not_depend_on_a_reader_of_the_output() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("config.db");
     fs::write(&path, [b'x'; 8192]).unwrap();
-    let (reader, writer) = std::io::pipe().unwrap();
+    let (reader, writer) = io::pipe().unwrap();
     drop(reader);
     let check = || {
         let mut command = Command::new(BINARY);
