@@ -1,0 +1,166 @@
+#!/usr/bin/env python3
+"""Checks that the libraries still have the public items of the last release.
+
+    tests/api.py            compares them with tests/vectors/released/api.txt.gz
+    tests/api.py --print    prints them; after a release, compress this output into that file
+
+An item may move if its old path still leads to it. Types are compared by their names.
+"""
+
+import gzip
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+LIBRARIES = ["corosync_client", "corosync_lite", "corosync_os", "pmxcfs", "pvecm"]
+HERE = Path(__file__).resolve().parent
+# Entry points for this workspace's tests, which are no part of a release.
+UNRELEASED = {"fuzzing", "testing"}
+# Of the traits that the compiler implements by itself, these can be named.
+AUTO_TRAITS = {"Send", "Sync", "UnwindSafe", "RefUnwindSafe"}
+
+Json = dict[str, Any]
+
+
+def document() -> dict[str, Json]:
+    """Has rustdoc describe each library, hidden modules included."""
+    packages = [f"--package={name.replace('_', '-')}" for name in LIBRARIES]
+    flags = "-D warnings -Z unstable-options --output-format json --document-hidden-items"
+    env = os.environ | {"RUSTDOC": str(HERE / "rustdoc.sh"), "RUSTDOCFLAGS": flags}
+    subprocess.run(
+        ["cargo", "doc", "--locked", "--no-deps", "--lib", *packages], env=env, check=True
+    )
+    docs = Path(os.environ.get("CARGO_TARGET_DIR", "target")) / "doc"
+    return {name: json.loads((docs / f"{name}.json").read_text()) for name in LIBRARIES}
+
+
+def show(node: Any) -> str:
+    """A type or a signature as text, without the names of modules and parameters."""
+    if isinstance(node, list):
+        return ", ".join(filter(None, map(show, node)))
+    if not isinstance(node, dict):
+        return "" if node in (None, False, "none") else str(node)
+    if "path" in node:
+        args = show(node.get("args"))
+        return str(node["path"]).rsplit("::")[-1] + (f"<{args}>" if args else "")
+    if "inputs" in node:
+        inputs = [it[1] if isinstance(it, list) else it for it in node["inputs"]]
+        return f"({show(inputs)}) {show(node['output'])}".strip()
+    if "is_mutable" in node:
+        return ("&mut " if node["is_mutable"] else "&") + show(node["type"])
+    if "slice" in node:
+        return f"[{show(node['slice'])}]"
+    if "tuple" in node:
+        return f"({show(node['tuple'])})"
+    return show([value for key, value in sorted(node.items()) if key not in ("id", "lifetime")])
+
+
+class Libraries:
+    def __init__(self, crates: dict[str, Json]) -> None:
+        self.crates = crates
+        self.by_origin = {
+            (*crate["paths"][key]["path"], crate["paths"][key]["kind"]): (name, item)
+            for name, crate in crates.items()
+            for key, item in crate["index"].items()
+            if key in crate["paths"] and item["crate_id"] == 0
+        }
+
+    def item(self, crate: str, key: int | None) -> Json | None:
+        found: Json | None = self.crates[crate]["index"].get(str(key))
+        return found
+
+    def resolve(self, crate: str, key: int | None) -> tuple[str, Json] | None:
+        """Also finds the items that one library exports from another."""
+        if item := self.item(crate, key):
+            return crate, item
+        origin = self.crates[crate]["paths"].get(str(key))
+        return self.by_origin.get((*origin["path"], origin["kind"])) if origin else None
+
+    def module(self, crate: str, module: Json, path: str) -> Iterator[str]:
+        for key in module["inner"]["module"]["items"]:
+            item = self.crates[crate]["index"][str(key)]
+            use = item["inner"].get("use")
+            name = use["name"] if use else item["name"]
+            found = self.resolve(crate, use["id"]) if use else (crate, item)
+            if found is None:
+                yield f"{path}::{name} from another library"
+            elif use and use["is_glob"]:
+                yield from self.module(found[0], found[1], path)
+            elif name not in UNRELEASED:
+                yield from self.describe(found[0], found[1], f"{path}::{name}")
+
+    def describe(self, crate: str, item: Json, path: str) -> Iterator[str]:
+        ((kind, inner),) = item["inner"].items()
+        if kind == "module":
+            yield from self.module(crate, item, path)
+        elif kind == "function":
+            yield f"{path} fn{show(inner['sig'])}"
+        elif kind in ("struct", "enum"):
+            yield from self.shape(crate, item, path)
+            yield from self.impls(crate, inner["impls"], path)
+        elif kind == "trait":
+            members = [self.crates[crate]["index"][str(key)] for key in inner["items"]]
+            given = [it for it in members if it["inner"].get("function", {}).get("has_body")]
+            required = sorted(it["name"] for it in members if it not in given)
+            yield f"{path} trait, requires {show(required)}"
+            for member in members:
+                yield from self.describe(crate, member, f"{path}::{member['name']}")
+        elif kind == "struct_field":
+            yield f"{path} field {show(inner)}"
+        else:
+            yield f"{path} {kind} {show(inner.get('type') if isinstance(inner, dict) else None)}"
+
+    def shape(self, crate: str, item: Json, path: str) -> Iterator[str]:
+        """The fields or variants; if a program can list them all, also that there are no others."""
+        ((kind, inner),) = item["inner"].items()
+        form = inner.get("kind", inner)
+        form = next(iter(form.values())) if kind != "enum" and isinstance(form, dict) else form
+        if isinstance(form, dict):
+            keys = form["variants"] if "variants" in form else form["fields"]
+            is_open = form.get("has_stripped_fields") or form.get("has_stripped_variants")
+        else:
+            keys = form if isinstance(form, list) else []
+            is_open = None in keys
+        parts = [part for key in keys if (part := self.item(crate, key))]
+        yield f"{path} {kind}"
+        if not (is_open or "non_exhaustive" in str(item["attrs"])):
+            yield f"{path} has {len(parts)} parts"
+        for part in parts:
+            describe = self.shape if kind == "enum" else self.describe
+            yield from describe(crate, part, f"{path}::{part['name']}")
+
+    def impls(self, crate: str, keys: list[int], path: str) -> Iterator[str]:
+        for impl in (it["inner"]["impl"] for key in keys if (it := self.item(crate, key))):
+            if impl["trait"] is None:
+                for member in filter(None, (self.item(crate, key) for key in impl["items"])):
+                    yield from self.describe(crate, member, f"{path}::{member['name']}")
+            elif not impl["blanket_impl"] and not impl["is_negative"]:
+                name = show(impl["trait"])
+                if name in AUTO_TRAITS or not (impl["is_synthetic"] or "Structural" in name):
+                    yield f"{path} is {name}"
+
+    def facts(self) -> set[str]:
+        roots = ((name, it["index"][str(it["root"])]) for name, it in self.crates.items())
+        return {fact.strip() for name, root in roots for fact in self.module(name, root, name)}
+
+
+def main() -> int:
+    facts = Libraries(document()).facts()
+    if sys.argv[1:] == ["--print"]:
+        print(*sorted(facts), sep="\n")
+        return 0
+    with gzip.open(HERE / "vectors/released/api.txt.gz", "rt") as file:
+        released = file.read().splitlines()
+    broken = [fact for fact in released if fact not in facts]
+    for fact in broken:
+        print(f"not true any more: {fact}", file=sys.stderr)
+    print(f"{len(released) - len(broken)} of {len(released)} facts about released items hold")
+    return int(bool(broken))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
