@@ -1,7 +1,7 @@
 //! For how long this member has been unable to commit.
 //!
 //! A peer that restarts again and again lets a few changes through each time. A call that needs more, or
-//! is queued behind others, would wait anew each time, so recent stalls between sessions count as well.
+//! is queued behind others, would wait again each time, so recent stalls between sessions count as well.
 
 use std::time::{Duration, Instant};
 

@@ -147,7 +147,7 @@ impl Committer {
         if std::mem::replace(&mut watch.outstanding, outstanding) != outstanding
             && awaited.len() > FEW
         {
-            // Probes of all members would slow it down further, and exclusions start it anew.
+            // Probes of all members would slow it down further, and exclusions would restart it.
             watch.last_return = None;
             watch.probed(now.at, self.dfsm.members().count());
         }

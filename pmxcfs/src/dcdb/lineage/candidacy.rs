@@ -29,7 +29,7 @@ pub(in crate::dcdb) struct Candidacy {
     nonce: u64,
     config_version: u64,
     votes: Votes,
-    /// See [`Claim::steady`].
+    /// See [`Claim::continuous_members`].
     continuous_members: Vec<u32>,
 }
 
