@@ -4,7 +4,8 @@
 //! member has received a prefix of the log and delivers messages to its processes in that order.
 //! When the ring changes, the members that move on together first exchange what any of them has
 //! received, and then see the same membership change. Messages that only other members received are
-//! lost to them, but their own later ones are [not](recovery). A message that was not yet ordered is sent in the next ring.
+//! lost to them, but their own later ones may not be. A message that was not yet ordered is sent in the next
+//! ring.
 //!
 //! Quorum changes do not go through the groups. A process reads them first, so a quorum change may
 //! overtake messages of the previous ring.
