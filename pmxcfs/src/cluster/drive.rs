@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Shared, unconfirmed::ShownFile, workers::SyncJob};
+use super::{Shared, sockets::SocketState, unconfirmed::ShownFile, workers::SyncJob};
 use crate::{
     clock,
     dcdb::{
@@ -24,16 +24,6 @@ use crate::{
 pub(super) struct Leaving {
     /// The message to send before.
     pub(super) last: Option<Bytes>,
-}
-
-/// The sockets for direct notes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum SocketState {
-    /// There is no connection to Corosync.
-    Closed,
-    /// They must be opened for its configuration.
-    Outdated,
-    Open,
 }
 
 /// The commit rules, and what the shell keeps for them.

@@ -11,8 +11,9 @@ use bytes::Bytes;
 
 use super::{
     BEHIND, Core, Shared,
-    drive::{self, Leaving, SocketState},
+    drive::{self, Leaving},
     report::Reporter,
+    sockets::SocketState,
     workers::SyncJob,
 };
 use crate::{

@@ -31,6 +31,16 @@ const BATCH: usize = 256;
 /// Stands for the descriptor that wakes the cluster thread; sockets are known by their endpoints.
 const WAKE: u64 = u64::MAX;
 
+/// Whether the sockets are those that Corosync's configuration calls for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SocketState {
+    /// There is no connection to Corosync.
+    Closed,
+    /// They must be opened for its configuration.
+    Outdated,
+    Open,
+}
+
 #[derive(Debug)]
 pub(super) struct Sockets {
     /// Unlike `poll`, a thread that waits here does not keep the port of a closed socket.

@@ -4,7 +4,10 @@ use std::sync::mpsc::Receiver;
 
 use bytes::Bytes;
 
-use super::{Shared, drive::SocketState, sockets};
+use super::{
+    Shared,
+    sockets::{self, SocketState},
+};
 use crate::{
     confwatch::{self, Outcome, Reload},
     dcdb::{Storage, commit::Job},
