@@ -84,6 +84,9 @@ pub const PROPOSE_LIMIT: Duration = Duration::from_secs(60);
 /// How long a member waits for its disk, and callers for a member that knows no leases.
 const LAG_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// How long a needed member may be silent before it is excluded.
+const SILENCE: Duration = Duration::from_millis(3500);
+
 /// How long a node with quorum waits for the daemons of the other nodes before it accepts changes
 /// without a majority of the copies. The time for which it has [already waited](Stall::waited) is part of it.
 const GRACE: Duration = Duration::from_secs(4);

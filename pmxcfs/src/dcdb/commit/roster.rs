@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Committer, Now, Severity, watch::SILENCE};
+use super::{Committer, Now, SILENCE, Severity};
 use crate::{
     dfsm::Mode,
     wire::{

@@ -18,7 +18,7 @@ use std::{
 };
 
 use super::{
-    Committer, Now,
+    Committer, Now, SILENCE,
     roster::{Lease, checksum},
 };
 use crate::wire::{MemberId, control::Control};
@@ -28,8 +28,6 @@ const PATIENCE: Duration = Duration::from_millis(750);
 /// How long a member may go on relying on a lease that it does not know to be revoked: it notices a pause
 /// after 2 s, and its kernel caches for 1 s.
 const LEASE: Duration = Duration::from_secs(3);
-
-pub(super) const SILENCE: Duration = Duration::from_millis(3500);
 
 /// A member that has delayed the others before gets less time.
 const RELAPSE: Duration = Duration::from_millis(400);
