@@ -51,14 +51,13 @@ tests/program.sh tests pvecm --test-threads=4 --skip page:: --skip remedies:: --
 tests/program.sh tests certificates
 END
 lane nodes <<'END'
-tests/program.sh tests cluster
-COROSYNC_BIN=corosync-lite tests/program.sh tests cluster
+tests/program.sh tests nodes cluster::
+COROSYNC_BIN=corosync-lite tests/program.sh tests nodes cluster::
 # On a mixed ring, each test meets both messaging daemons.
-COROSYNC_BIN=corosync-lite:corosync tests/program.sh tests cluster
 COROSYNC_BIN=corosync-lite:corosync tests/program.sh tests nodes
 # The largest cluster starts when the compiler has left the cores.
 tests/program.sh tests pvecm five::
-tests/program.sh tests rings
+tests/program.sh tests ring_sim
 tests/program.sh tests model
 tests/program.sh tests fuzz
 END

@@ -26,7 +26,7 @@ fn modules(directory: &Path, parent: &[String], found: &mut BTreeMap<Module, Str
         let name = path.file_stem().unwrap().to_str().unwrap();
         let module = [parent, &[name.to_owned()]].concat();
         match name {
-            _ if name.ends_with("tests") || name.starts_with("test_") => {}
+            _ if name == "tests" || name.starts_with("test_") => {}
             // Old names lead everywhere. Without the module, the lines that export them lead nowhere.
             "released" => {}
             _ if path.is_dir() => modules(&path, &module, found),

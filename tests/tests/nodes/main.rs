@@ -8,6 +8,7 @@
 mod acknowledged;
 mod age_of_locks;
 mod archives;
+mod cluster;
 mod conf;
 mod direct;
 mod disk;

@@ -25,7 +25,7 @@ pub mod quorum;
 pub mod votequorum;
 
 #[cfg(test)]
-mod vector_tests;
+mod tests;
 
 pub use layout::{DecodeError, Message, RingId, Status};
 

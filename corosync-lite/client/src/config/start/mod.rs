@@ -131,5 +131,4 @@ fn is_host_name(name: &str) -> bool {
 }
 
 #[cfg(test)]
-#[path = "start_tests.rs"]
 mod tests;

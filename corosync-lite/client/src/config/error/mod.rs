@@ -401,5 +401,4 @@ impl Problem {
 }
 
 #[cfg(test)]
-#[path = "error_tests.rs"]
 mod tests;

@@ -288,5 +288,4 @@ fn order(a: &LogEntry, b: &LogEntry) -> Ordering {
 }
 
 #[cfg(test)]
-#[path = "clusterlog_tests.rs"]
 mod tests;

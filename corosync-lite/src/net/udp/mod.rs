@@ -433,5 +433,4 @@ fn is_fatal(error: &io::Error) -> bool {
 }
 
 #[cfg(test)]
-#[path = "udp_tests.rs"]
 pub(super) mod tests;

@@ -598,5 +598,4 @@ fn adjusted(value: &Raw, step: i32) -> Option<Raw> {
 }
 
 #[cfg(test)]
-#[path = "map_tests.rs"]
 mod tests;

@@ -428,5 +428,4 @@ fn path_of(name: &str) -> PathBuf {
 }
 
 #[cfg(test)]
-#[path = "client_tests.rs"]
 mod tests;

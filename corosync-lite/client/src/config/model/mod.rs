@@ -352,5 +352,4 @@ impl Config {
 }
 
 #[cfg(test)]
-#[path = "model_tests.rs"]
 mod tests;

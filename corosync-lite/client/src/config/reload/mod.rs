@@ -290,5 +290,4 @@ impl Host for AsBefore<'_> {
 }
 
 #[cfg(test)]
-#[path = "reload_tests.rs"]
 mod tests;

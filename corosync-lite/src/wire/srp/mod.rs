@@ -569,5 +569,4 @@ fn start(kind: u8, header: Header) -> Vec<u8> {
 }
 
 #[cfg(test)]
-#[path = "srp_tests.rs"]
 mod tests;

@@ -496,5 +496,4 @@ fn check_key(open: &[Section], current: &Section, item: &Item) -> Result<(), Con
 }
 
 #[cfg(test)]
-#[path = "syntax_tests.rs"]
 mod tests;

@@ -352,5 +352,4 @@ fn make(path: &Path, length: u64, memory: Memory) -> io::Result<File> {
 }
 
 #[cfg(test)]
-#[path = "ring_tests.rs"]
 mod tests;

@@ -40,7 +40,7 @@ fn histories_keep_rules() {
 
 #[test]
 fn old_failures_stay_fixed() {
-    replay(include_str!("sim/seeds.txt"), replication::run);
+    replay(include_str!("seeds.txt"), replication::run);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use rand_core::{RngCore as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
 
-use super::{
+use crate::history::{
     changes::{Between, Made, Published},
     edge::{Log, path_in},
     exchange::{Exchange, Message, Output},

@@ -1,9 +1,4 @@
-//! Three real nodes: replication, loss of the majority, crashes.
-
-#![expect(
-    clippy::unwrap_used,
-    reason = "functions that tests share fail the test as tests do"
-)]
+//! Replication, loss of the majority and crashes. These tests run on each messaging daemon.
 
 use std::fs;
 use std::io::ErrorKind;

@@ -184,5 +184,4 @@ impl Sockets {
 }
 
 #[cfg(test)]
-#[path = "bind_tests.rs"]
 mod tests;

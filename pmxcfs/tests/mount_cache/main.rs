@@ -2,10 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "../common/mod.rs"]
 mod common;
-#[path = "mount_cache/held.rs"]
 mod held;
-#[path = "mount_cache/seen.rs"]
 mod seen;
 
 use std::{

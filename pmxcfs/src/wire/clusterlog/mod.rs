@@ -422,5 +422,4 @@ impl TextBuffer {
 }
 
 #[cfg(test)]
-#[path = "clusterlog_tests.rs"]
 mod tests;

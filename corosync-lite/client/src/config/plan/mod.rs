@@ -398,5 +398,4 @@ fn differs(old: &Config, new: &Config, prefix: &str) -> bool {
 }
 
 #[cfg(test)]
-#[path = "plan_tests.rs"]
 mod tests;
