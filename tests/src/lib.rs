@@ -11,6 +11,7 @@ mod layers;
 pub mod ring;
 pub mod sample;
 pub mod sim;
+pub mod skip;
 pub mod soak;
 pub mod threads;
 pub mod wait;

@@ -22,6 +22,7 @@ use tests::lab::compare::{Rows, read_database};
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{MOUNT_POINT, built};
 use tests::lab::{Host, Output, Program, available, needs};
+use tests::or_skip;
 use tests::threads::in_parallel;
 use tests::wait::eventually_ok;
 
@@ -36,9 +37,7 @@ const NO_QUORUM: i32 = 3;
 
 #[test]
 fn concurrent_updatecerts_lets_all_nodes_connect() {
-    if !available(&needs::CLUSTER_WITH_SSH) {
-        return;
-    }
+    or_skip!(available(&needs::CLUSTER_WITH_SSH));
     let mut settings = Settings::new(NODES.len());
     if settings.messaging.is_empty() {
         settings.messaging = "corosync-lite".to_owned();
@@ -77,9 +76,7 @@ fn concurrent_updatecerts_lets_all_nodes_connect() {
 
 #[test]
 fn root_logs_in_without_mount_until_key_is_removed() {
-    if !available(&needs::CLUSTER_WITH_SSH) {
-        return;
-    }
+    or_skip!(available(&needs::CLUSTER_WITH_SSH));
     let mut cluster = Cluster::start(2).unwrap();
     let pvecm = built("pvecm", "PVECM_BIN").unwrap();
     let mut services = Vec::new();

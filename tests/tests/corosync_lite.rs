@@ -13,6 +13,7 @@ use tests::expect::{assert_contains, await_key, await_log, await_ok, await_true}
 use tests::lab::corosync::{Corosync, FORM_DEADLINE, Settings};
 use tests::lab::daemon::built;
 use tests::lab::{Host, Lab, available, needs};
+use tests::or_skip;
 use tests::ring::is_complaint;
 
 const END_LIMIT: Duration = Duration::from_secs(20);
@@ -48,7 +49,7 @@ fn status(host: &Host) -> serde_json::Value {
 
 #[test]
 fn corosync_tools_work_with_one_node() {
-    let Some(lab) = lab(1) else { return };
+    let lab = or_skip!(lab(1));
     let host = lab.host(1);
     let daemon = start(&lab).remove(0);
 
@@ -78,7 +79,7 @@ fn corosync_tools_work_with_one_node() {
 
 #[test]
 fn reload_applies_or_rejects_changes() {
-    let Some(lab) = lab(1) else { return };
+    let lab = or_skip!(lab(1));
     let host = lab.host(1);
     let mut settings = Settings::new(1);
     let daemon = start(&lab).remove(0);
@@ -112,7 +113,7 @@ fn reload_applies_or_rejects_changes() {
 
 #[test]
 fn relative_configuration_path_survives_reload() {
-    let Some(lab) = lab(1) else { return };
+    let lab = or_skip!(lab(1));
     let host = lab.host(1);
     Settings::new(1).install(host).unwrap();
     let command = format!(
@@ -130,7 +131,7 @@ fn relative_configuration_path_survives_reload() {
 
 #[test]
 fn users_need_permission() {
-    let Some(lab) = lab(1) else { return };
+    let lab = or_skip!(lab(1));
     let host = lab.host(1);
     let daemon = start(&lab).remove(0);
     let as_nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups corosync-cmapctl -g \
@@ -153,7 +154,7 @@ fn users_need_permission() {
 
 #[test]
 fn start_errors_have_codes_of_corosync() {
-    let Some(lab) = lab(1) else { return };
+    let lab = or_skip!(lab(1));
     let host = lab.host(1);
     let (code, text) = failing_start(host, &["-f"]);
     assert_eq!(code, Some(8));
@@ -201,7 +202,7 @@ fn start_errors_have_codes_of_corosync() {
 
 #[test]
 fn background_start_returns_when_ready() {
-    let Some(lab) = lab(1) else { return };
+    let lab = or_skip!(lab(1));
     let host = lab.host(1);
     let settings = Settings::new(1);
     settings.install(host).unwrap();
@@ -214,7 +215,7 @@ fn background_start_returns_when_ready() {
 
 #[test]
 fn removed_address_takes_its_link_down() {
-    let Some(lab) = lab(3) else { return };
+    let lab = or_skip!(lab(3));
     let hosts: Vec<_> = lab.hosts().iter().collect();
     let all = start(&lab);
     let address = hosts[0].address(0);

@@ -19,6 +19,7 @@ use tests::files;
 use tests::lab::compare::read_database;
 use tests::lab::daemon::{MOUNT_DEADLINE, Pmxcfs};
 use tests::lab::{Disk, Format, Host, Lab, available, needs};
+use tests::or_skip;
 use tests::sim::rng::Rng;
 use tests::wait::now;
 use tests::writers::Writer;
@@ -35,7 +36,7 @@ fn lab(hosts: usize) -> Option<Lab> {
 
 #[test]
 fn kills_lose_no_acknowledged_change() {
-    let Some(lab) = lab(1) else { return };
+    let lab = or_skip!(lab(1));
     let seed = std::env::var("PMXCFS_TEST_SEED").map_or(1, |text| text.parse().unwrap());
     let mut random = Rng::new(seed);
     let host = lab.host(1);
@@ -105,9 +106,7 @@ fn full_btrfs_loses_nothing_and_recovers() {
 }
 
 fn full_disk_loses_nothing_and_recovers(format: Format) {
-    let Some(lab) = lab(1).filter(|_| format.is_available()) else {
-        return;
-    };
+    let lab = or_skip!(lab(1).filter(|_| format.is_available()));
     let host = lab.host(1);
     let disk = Disk::with(host, &[DATABASE_DIR], format).unwrap();
     let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
@@ -190,7 +189,7 @@ fn shell_is_told(host: &Host) {
 
 #[test]
 fn reads_continue_while_database_is_locked() {
-    let Some(lab) = lab(1) else { return };
+    let lab = or_skip!(lab(1));
     let host = lab.host(1);
     let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
     files::replace(&daemon.path("f"), b"before").unwrap();

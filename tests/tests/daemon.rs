@@ -21,6 +21,7 @@ use tests::lab::corosync::Settings;
 use tests::lab::daemon::{MOUNT_DEADLINE, MOUNT_POINT, Pmxcfs, STOP_DEADLINE, binary};
 use tests::lab::process::Usage;
 use tests::lab::{Host, Lab, available, needs};
+use tests::or_skip;
 use tests::wait::now;
 
 /// How long a second instance waits for the first one to exit.
@@ -52,7 +53,7 @@ fn has_wal(host: &Host) -> bool {
 
 #[test]
 fn second_instance_waits_or_takes_over() {
-    let Some(lab) = lab() else { return };
+    let lab = or_skip!(lab());
     let host = lab.host(1);
     let first = Pmxcfs::start(host, &["-l"]).unwrap();
     files::replace(&first.path("f"), b"text").unwrap();
@@ -90,7 +91,7 @@ fn second_instance_waits_or_takes_over() {
 
 #[test]
 fn stale_mount_in_use_is_replaced() {
-    let Some(lab) = lab() else { return };
+    let lab = or_skip!(lab());
     let host = lab.host(1);
     let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
     files::replace(&daemon.path("f"), b"text").unwrap();
@@ -121,7 +122,7 @@ fn stale_mount_in_use_is_replaced() {
 
 #[test]
 fn usage_errors_have_reason_and_code() {
-    let Some(lab) = lab() else { return };
+    let lab = or_skip!(lab());
     let host = lab.host(1);
     let code = |args: &[&str]| failing_start(host, args, STOP_DEADLINE).0;
     assert_eq!(code(&["--nonsense"]), Some(1));
@@ -141,7 +142,7 @@ fn usage_errors_have_reason_and_code() {
 /// The Debian installer sets up hosts like this.
 #[test]
 fn host_name_may_resolve_to_loopback() {
-    let Some(lab) = lab() else { return };
+    let lab = or_skip!(lab());
     let host = lab.host(1);
     host.run("echo 127.0.1.1 n1 >/etc/hosts; echo 'hosts: files' >/etc/nsswitch.conf");
     // Without a cluster, the address is not needed.
@@ -171,7 +172,7 @@ fn host_name_may_resolve_to_loopback() {
 
 #[test]
 fn background_start_returns_when_mounted() {
-    let Some(lab) = lab() else { return };
+    let lab = or_skip!(lab());
     let host = lab.host(1);
     let binary = binary().unwrap();
     let binary = binary.to_str().unwrap();
@@ -211,7 +212,7 @@ fn background_start_returns_when_mounted() {
 
 #[test]
 fn first_start_imports_configuration_of_host() {
-    let Some(lab) = lab() else { return };
+    let lab = or_skip!(lab());
     let host = lab.host(1);
     let settings = Settings::new(1);
     settings.install(host).unwrap();
@@ -238,7 +239,7 @@ fn first_start_imports_configuration_of_host() {
 
 #[test]
 fn damaged_database_is_rejected_unchanged() {
-    let Some(lab) = lab() else { return };
+    let lab = or_skip!(lab());
     let host = lab.host(1);
     let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
     for number in 0..200 {
@@ -271,7 +272,7 @@ fn damaged_database_is_rejected_unchanged() {
 
 #[test]
 fn external_unmount_is_failure() {
-    let Some(lab) = lab() else { return };
+    let lab = or_skip!(lab());
     let host = lab.host(1);
     for command in ["umount", "umount -l"] {
         let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
@@ -289,7 +290,7 @@ fn external_unmount_is_failure() {
 
 #[test]
 fn debug_messages_can_be_switched_at_runtime() {
-    let Some(lab) = lab() else { return };
+    let lab = or_skip!(lab());
     let daemon = Pmxcfs::start(lab.host(1), &["-l"]).unwrap();
     let debug = daemon.path(".debug");
     // A change is logged before it is acknowledged, so there is no need to wait for the log.
@@ -315,7 +316,7 @@ fn debug_messages_can_be_switched_at_runtime() {
 
 #[test]
 fn signals_cause_clean_shutdown() {
-    let Some(lab) = lab() else { return };
+    let lab = or_skip!(lab());
     let host = lab.host(1);
     for signal in ["TERM", "INT", "HUP"] {
         let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
@@ -333,7 +334,7 @@ fn signals_cause_clean_shutdown() {
 /// process. Inspecting that process may need the same locks.
 #[test]
 fn programs_start_while_written_file_is_open() {
-    let Some(lab) = lab() else { return };
+    let lab = or_skip!(lab());
     let host = lab.host(1);
     let daemon = Pmxcfs::start(host, &["-l"]).unwrap();
     for name in ["other", "emptied"] {
@@ -368,7 +369,7 @@ fn programs_start_while_written_file_is_open() {
 fn memory_of_deleted_files_is_returned() {
     const FILES: u64 = 1000;
     const BYTES: u64 = 64 << 10;
-    let Some(lab) = lab() else { return };
+    let lab = or_skip!(lab());
     let daemon = Pmxcfs::start(lab.host(1), &["-l"]).unwrap();
     let memory = || Usage::of(daemon.program().pid()).unwrap().rss;
     let paths: Vec<_> = (0..FILES).map(|id| daemon.path(format!("f{id}"))).collect();

@@ -15,6 +15,7 @@ use std::time::Duration;
 use tests::expect::await_true;
 use tests::lab::corosync::{Corosync, Settings, await_quorate};
 use tests::lab::{Host, Lab, Program, available, needs};
+use tests::or_skip;
 use tests::ring::is_complaint;
 
 /// Environment variable that marks the process to be killed.
@@ -47,7 +48,7 @@ fn lab(hosts: usize) -> Option<Lab> {
 
 #[test]
 fn hosts_have_separate_names_networks_and_files() {
-    let Some(lab) = lab(2) else { return };
+    let lab = or_skip!(lab(2));
     for host in lab.hosts() {
         assert_eq!(host.run("hostname").trim(), host.name());
         let script = format!("getent hosts {}; echo $$", host.name());
@@ -69,7 +70,7 @@ fn hosts_have_separate_names_networks_and_files() {
 
 #[test]
 fn network_faults_can_be_created_and_healed() {
-    let Some(mut lab) = lab(3) else { return };
+    let mut lab = or_skip!(lab(3));
     for (from, to, link) in [(1, 2, 0), (2, 3, 1), (3, 1, 0)] {
         must_reach(&lab, from, to, link);
     }
@@ -98,7 +99,7 @@ fn network_faults_can_be_created_and_healed() {
 
 #[test]
 fn packet_loss_matches_requested_rate() {
-    let Some(mut lab) = lab(2) else { return };
+    let mut lab = or_skip!(lab(2));
     // The kernel counts datagrams that arrive at a port without a listener.
     let arrived = |lab: &Lab| {
         let script = "awk '/^Udp: [0-9]/ { print $3 }' /proc/net/snmp";
@@ -128,7 +129,7 @@ fn packet_loss_matches_requested_rate() {
 
 #[test]
 fn powered_off_host_keeps_only_files() {
-    let Some(mut lab) = lab(2) else { return };
+    let mut lab = or_skip!(lab(2));
     let program = sleeper(lab.host(1));
     lab.host(1)
         .run("echo kept > /etc/kept; echo lost > /run/lost");
@@ -143,9 +144,7 @@ fn powered_off_host_keeps_only_files() {
 
 #[test]
 fn lab_traffic_stays_in_lab() {
-    if !available(&needs::HOSTS) {
-        return;
-    }
+    or_skip!(available(&needs::HOSTS));
     let devices = || fs::read_to_string("/proc/net/dev").unwrap().lines().count();
     let before = devices();
     let lab = Lab::new(2).unwrap();
@@ -157,7 +156,7 @@ fn lab_traffic_stays_in_lab() {
 
 #[test]
 fn lab_leaves_nothing_behind() {
-    let Some(lab) = lab(2) else { return };
+    let lab = or_skip!(lab(2));
     let program = sleeper(lab.host(2));
     lab.host(2).run("setsid sleep 1000 > /dev/null 2>&1 &");
     let (dir, namespaces) = (lab.dir().to_owned(), open(&namespaces_of(&lab)));
@@ -170,9 +169,7 @@ fn lab_leaves_nothing_behind() {
 
 #[test]
 fn killed_test_leaves_nothing_behind() {
-    if !available(&needs::HOSTS) {
-        return;
-    }
+    or_skip!(available(&needs::HOSTS));
     let mut owner = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "lab_owner_waits_for_kill", "--nocapture"])
         .env(OWNER, "1")
@@ -211,9 +208,7 @@ fn lab_owner_waits_for_kill() {
 
 #[test]
 fn corosync_loses_and_regains_quorum() {
-    if !available(&needs::RING) {
-        return;
-    }
+    or_skip!(available(&needs::RING));
     let mut lab = Lab::new(3).unwrap();
     let settings = Settings::new(3);
     let mut all = Corosync::start_cluster(&lab, &settings).unwrap();

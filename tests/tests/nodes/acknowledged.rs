@@ -14,6 +14,7 @@ use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::conflicts::await_merged;
 use tests::lab::corosync::Settings;
 use tests::lab::pve2::Service;
+use tests::or_skip;
 use tests::threads::in_parallel;
 
 use crate::ending::await_token_away;
@@ -69,9 +70,7 @@ fn heal(cluster: &mut Cluster) {
 
 #[test]
 fn synced_file_of_isolated_node_is_kept() {
-    let Some(mut cluster) = patient_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(patient_nodes());
     let count = until_cut(&mut cluster, |root, number| {
         // Without truncation, so that one visit of the token is enough for it.
         let mut options = File::options();
@@ -99,9 +98,7 @@ fn synced_file_of_isolated_node_is_kept() {
 
 #[test]
 fn isolated_writer_does_not_undo_guest_move() {
-    let Some(mut cluster) = patient_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(patient_nodes());
     files::create_with(&guest(&cluster, 1, 1, 100), b"text").unwrap();
     let [from, to] = [1, 2].map(|node| guest(&cluster, 2, node, 100));
     until_cut(&mut cluster, |root, number| {
@@ -117,9 +114,7 @@ fn isolated_writer_does_not_undo_guest_move() {
 
 #[test]
 fn last_lock_of_isolated_node_stays_held() {
-    let Some(mut cluster) = patient_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(patient_nodes());
     fs::create_dir_all(cluster.path(1, "priv/lock")).unwrap();
     let lock = |number: usize| format!("priv/lock/{number}");
     let count = until_cut(&mut cluster, |root, number| {
@@ -135,9 +130,7 @@ fn next(id: usize) -> usize {
 
 #[test]
 fn closed_file_survives_kill_of_all_daemons() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     for id in NODES {
         let name = format!("last-{id}");
         // Changes in a row are the ones that a daemon would like to store together.
@@ -167,9 +160,7 @@ fn closed_file_survives_kill_of_all_daemons() {
 
 #[test]
 fn other_nodes_see_returned_calls_at_once() {
-    let Some(cluster) = three_nodes() else {
-        return;
-    };
+    let cluster = or_skip!(three_nodes());
     let is_listed = |id| {
         let mut entries = fs::read_dir(cluster.path(id, "")).unwrap();
         entries.any(|entry| entry.unwrap().file_name() == "f")
@@ -196,9 +187,7 @@ fn other_nodes_see_returned_calls_at_once() {
 
 #[test]
 fn appends_from_all_nodes_arrive() {
-    let Some(cluster) = three_nodes() else {
-        return;
-    };
+    let cluster = or_skip!(three_nodes());
     files::create_new(&cluster.path(1, "f")).unwrap();
     cluster.await_equal().unwrap();
     let lines = |id| (0..100).map(move |number| format!("n{id} {number}\n"));
@@ -219,9 +208,7 @@ fn appends_from_all_nodes_arrive() {
 
 #[test]
 fn mount_has_guests_that_service_lists() {
-    let Some(cluster) = three_nodes() else {
-        return;
-    };
+    let cluster = or_skip!(three_nodes());
     let [on_writer, on_reader] = [1, 2].map(|on| NODES.map(|node| guest(&cluster, on, node, 100)));
     files::create_new(&on_writer[0]).unwrap();
     cluster.await_equal().unwrap();
@@ -250,9 +237,7 @@ fn mount_has_guests_that_service_lists() {
 
 #[test]
 fn released_lock_is_free_at_once() {
-    let Some(cluster) = three_nodes() else {
-        return;
-    };
+    let cluster = or_skip!(three_nodes());
     fs::create_dir_all(cluster.path(1, "priv/lock")).unwrap();
     cluster.await_equal().unwrap();
     let locks = NODES.map(|id| cluster.path(id, "priv/lock/job"));

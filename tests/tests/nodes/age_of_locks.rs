@@ -12,6 +12,7 @@ use nix::errno::Errno;
 use tests::expect::{await_ok, await_true};
 use tests::files;
 use tests::lab::cluster::SYNC_DEADLINE;
+use tests::or_skip;
 use tests::wait::now;
 
 use crate::support::{gone_on_all, there_on_all, three_nodes};
@@ -21,7 +22,7 @@ const LOCK_LIFETIME: Duration = Duration::from_secs(120);
 
 #[test]
 fn locks_belong_to_one_node_until_expiry() {
-    let Some(cluster) = three_nodes() else { return };
+    let cluster = or_skip!(three_nodes());
     fs::create_dir_all(cluster.path(1, "priv/lock")).unwrap();
     there_on_all(&cluster, "priv/lock");
     let lock = |id: usize, name: &str| cluster.path(id, format!("priv/lock/{name}"));

@@ -8,6 +8,7 @@ use tests::expect::assert_contains;
 use tests::lab::compare::read_tree;
 use tests::lab::daemon::{Pmxcfs, binary, peer_binary};
 use tests::lab::{Host, Lab, available, needs};
+use tests::or_skip;
 
 type Files = BTreeMap<String, Vec<u8>>;
 
@@ -111,9 +112,7 @@ fn compare(host: &Host, pve: &str) {
 }
 
 fn compare_served_by(binary: &Path) {
-    if !available(&needs::MOUNTS) {
-        return;
-    }
+    or_skip!(available(&needs::MOUNTS));
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
     let daemon = Pmxcfs::start_binary(host, binary, &["-l"]).unwrap();

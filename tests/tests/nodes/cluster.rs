@@ -8,14 +8,13 @@ use tests::expect::{assert_contains, await_ok};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::daemon::binary;
 use tests::lab::{available, needs};
+use tests::or_skip;
 use tests::sample::write_sample_tree;
 use tests::threads::in_parallel;
 
 #[test]
 fn parallel_writers_leave_equal_nodes() {
-    if !available(&needs::CLUSTER) {
-        return;
-    }
+    or_skip!(available(&needs::CLUSTER));
     let cluster = Cluster::start(3).unwrap();
     write_sample_tree(&cluster.path(1, "")).unwrap();
     in_parallel(1..=3, |id| write_files(&cluster.path(id, ""), id));
@@ -31,9 +30,7 @@ fn parallel_writers_leave_equal_nodes() {
 
 #[test]
 fn minority_is_read_only_and_catches_up() {
-    if !available(&needs::CLUSTER) {
-        return;
-    }
+    or_skip!(available(&needs::CLUSTER));
     let mut cluster = Cluster::start(3).unwrap();
     fs::write(cluster.path(1, "a.cfg"), "before").unwrap();
     cluster.await_equal().unwrap();
@@ -67,9 +64,7 @@ fn minority_is_read_only_and_catches_up() {
 
 #[test]
 fn powered_off_node_returns_with_all_changes() {
-    if !available(&needs::CLUSTER) {
-        return;
-    }
+    or_skip!(available(&needs::CLUSTER));
     let mut cluster = Cluster::start(3).unwrap();
     fs::write(cluster.path(3, "a.cfg"), "before").unwrap();
     cluster.await_equal().unwrap();
@@ -87,9 +82,7 @@ fn powered_off_node_returns_with_all_changes() {
 
 #[test]
 fn killed_daemon_is_replaced_by_next_start() {
-    if !available(&needs::CLUSTER) {
-        return;
-    }
+    or_skip!(available(&needs::CLUSTER));
     let mut cluster = Cluster::start(3).unwrap();
     cluster.pmxcfs[0].take().unwrap().kill();
     assert_eq!(

@@ -13,6 +13,7 @@ use tests::lab::compare::await_equal;
 use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::daemon::Pmxcfs;
 use tests::lab::{Host, Lab, available, needs};
+use tests::or_skip;
 use tests::wait::now;
 
 use crate::support::{NODES, holds_on_all, settle, three_nodes};
@@ -21,9 +22,7 @@ const HOST_FILE: &str = "/etc/corosync/corosync.conf";
 
 #[test]
 fn edited_configuration_applies_to_all_or_none() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     let mut settings = Settings::new(3);
     for id in NODES {
         settings.config_version += 1;
@@ -63,9 +62,7 @@ fn edited_configuration_applies_to_all_or_none() {
 
 #[test]
 fn configuration_stays_in_force_without_its_file() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     let mut settings = Settings::new(3);
     let path = cluster.path(1, "corosync.conf");
     // As vim does.
@@ -91,9 +88,7 @@ fn configuration_stays_in_force_without_its_file() {
 /// A node that writes its file after the reload has it read later.
 #[test]
 fn late_nodes_follow() {
-    let Some(cluster) = three_nodes() else {
-        return;
-    };
+    let cluster = or_skip!(three_nodes());
     let late = cluster.pmxcfs(3).unwrap();
     late.freeze().unwrap();
     let mut settings = Settings::new(3);
@@ -107,9 +102,7 @@ fn late_nodes_follow() {
 /// Removing a node stops its Corosync, maybe before its pmxcfs has taken the last changes.
 #[test]
 fn removed_node_gets_last_configuration() {
-    let Some(cluster) = three_nodes() else {
-        return;
-    };
+    let cluster = or_skip!(three_nodes());
     let removed = cluster.pmxcfs(3).unwrap();
     removed.freeze().unwrap();
     let mut settings = Settings::new(3);
@@ -137,9 +130,7 @@ fn removed_node_gets_last_configuration() {
 /// At its first start, each node imports `corosync.conf` from its host, at a different time.
 #[test]
 fn equal_configurations_form_new_cluster() {
-    if !available(&needs::CLUSTER) {
-        return;
-    }
+    or_skip!(available(&needs::CLUSTER));
     let lab = Lab::new(NODES.len()).unwrap();
     let _corosync = Corosync::start_cluster(&lab, &Settings::new(NODES.len())).unwrap();
     let start = |host: &Host| {

@@ -7,6 +7,7 @@ use anyhow::ensure;
 use tests::expect::await_ok;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::direct::{Fault, await_reports};
+use tests::or_skip;
 
 use crate::support::{has_everywhere, log, three_nodes, write};
 
@@ -28,9 +29,7 @@ fn await_reason(cluster: &Cluster, id: usize, reason: Option<&str>) {
 
 #[test]
 fn notes_pass_either_firewall_and_move_to_another_link() {
-    let Some(cluster) = three_nodes() else {
-        return;
-    };
+    let cluster = or_skip!(three_nodes());
     let writer = cluster.lab.host(1);
     for (closed, open) in [(5412, 5404), (5404, 5412)] {
         for host in cluster.lab.hosts() {
@@ -49,9 +48,7 @@ fn notes_pass_either_firewall_and_move_to_another_link() {
 
 #[test]
 fn ring_takes_over_while_a_node_gets_no_notes() {
-    let Some(cluster) = three_nodes() else {
-        return;
-    };
+    let cluster = or_skip!(three_nodes());
     let (writer, blocked) = (cluster.lab.host(1), cluster.lab.host(3));
     await_reports(writer, "").unwrap();
     Fault::Blocked.begin(blocked).unwrap();

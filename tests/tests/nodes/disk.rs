@@ -11,6 +11,7 @@ use tests::expect::{assert_contains, await_ok, await_true};
 use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::read_database;
+use tests::or_skip;
 
 use crate::support::{Load, await_blocked, holds_on_all, log, spawn_change, stop, three_nodes};
 
@@ -24,9 +25,7 @@ fn is_stored(cluster: &Cluster, id: usize, name: &str) -> bool {
 
 #[test]
 fn restarted_daemon_shows_no_change_that_was_never_committed() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     fs::write(cluster.path(3, "confirmed"), "text").unwrap();
     let host_conf = cluster.lab.host(3).path("/etc/corosync/corosync.conf");
     let old = fs::read_to_string(&host_conf).unwrap();
@@ -83,9 +82,7 @@ fn restarted_daemon_shows_no_change_that_was_never_committed() {
 
 #[test]
 fn change_is_stored_before_it_is_answered() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     for name in (0..20).map(|number| format!("closed-{number}")) {
         fs::write(cluster.path(1, &name), "text").unwrap();
         assert!(is_stored(&cluster, 1, &name));
@@ -111,9 +108,7 @@ fn change_is_stored_before_it_is_answered() {
 /// Another process has the database locked, which delays a daemon like a disk that hangs.
 #[test]
 fn waiting_for_disk_delays_no_other_node() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     let mut locked = Connection::open(cluster.lab.host(2).database()).unwrap();
     let lock = locked.transaction_with_behavior(TransactionBehavior::Immediate);
     let lock = lock.unwrap();
@@ -161,9 +156,7 @@ fn text_is_appended_to_new_tree(cluster: &mut Cluster) {
 
 #[test]
 fn full_disk_makes_node_read_only() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     // Move the database to a small file system.
     stop(&mut cluster, 2);
     let host = cluster.lab.host(2);

@@ -12,6 +12,7 @@ use tests::files;
 use tests::lab::Host;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::quorum::QuorumView;
+use tests::or_skip;
 use tests::wait::now;
 
 use crate::support::{await_blocked, gone_on_all, on_all, settle, spawn_change, three_nodes};
@@ -26,19 +27,27 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(15);
 /// while changes are made.
 const TOKEN_LOST: Duration = Duration::from_millis(500);
 
-#[test]
-fn shutdown_ignores_blocked_changes() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+/// Three nodes with the file `f` and the directory `lone`.
+fn prepared() -> Option<Cluster> {
+    let cluster = three_nodes()?;
     files::replace(&cluster.path(1, "f"), b"text").unwrap();
     fs::create_dir(cluster.path(1, "lone")).unwrap();
     cluster.await_equal().unwrap();
+    Some(cluster)
+}
+
+#[test]
+fn changes_on_isolated_node_are_refused() {
+    let mut cluster = or_skip!(prepared());
     a_cut_during_a_change(&mut cluster);
     a_cut_that_is_noticed_late(&mut cluster);
+}
+
+#[test]
+fn shutdown_ignores_open_files_and_blocked_changes() {
+    let mut cluster = or_skip!(prepared());
     an_end_with_open_files(&mut cluster);
     an_end_during_a_change(&mut cluster);
-    a_loss_after_the_last_close(&cluster);
     cluster.await_equal().unwrap();
 }
 
@@ -148,7 +157,9 @@ fn an_end_during_a_change(cluster: &mut Cluster) {
 
 /// Changes made through a mapping are published when it is unmapped. No system call is left that
 /// could report a failure.
-fn a_loss_after_the_last_close(cluster: &Cluster) {
+#[test]
+fn loss_after_last_close_is_logged() {
+    let cluster = &or_skip!(three_nodes());
     // Python's `mmap` module keeps a duplicate of the descriptor, which would be closed last.
     const MAPPING: &str = "import ctypes, os, time
 libc = ctypes.CDLL(None)

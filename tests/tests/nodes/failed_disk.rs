@@ -9,6 +9,7 @@ use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::daemon::binary;
 use tests::lab::{Disk, Lab, available, needs};
+use tests::or_skip;
 use tests::wait::rest;
 
 use crate::support::{NODES, guest, holds_on_all, log};
@@ -29,9 +30,7 @@ fn with_disk(settings: &Settings, dirs: &[&'static str]) -> Option<(Cluster, Dis
 
 #[test]
 fn node_with_frozen_disk_follows_read_only() {
-    let Some((mut cluster, disk)) = with_disk(&Settings::new(3), &["/var/lib/pve-cluster"]) else {
-        return;
-    };
+    let (mut cluster, disk) = or_skip!(with_disk(&Settings::new(3), &["/var/lib/pve-cluster"]));
     let [from, to] = [3, 1].map(|node| guest(&cluster, 1, node, 100));
     files::create_new(&from).unwrap();
     let [old, new] = [3, 1].map(|node| guest(&cluster, 3, node, 100));
@@ -63,9 +62,7 @@ fn node_with_frozen_disk_follows_read_only() {
 #[test]
 fn frozen_disk_does_not_cost_quorum() {
     let settings = Settings::new(3).with_messaging("corosync-lite");
-    let Some((mut cluster, disk)) = with_disk(&settings, &["/var/lib/corosync"]) else {
-        return;
-    };
+    let (mut cluster, disk) = or_skip!(with_disk(&settings, &["/var/lib/corosync"]));
     let _frozen = disk.freeze(cluster.lab.host(3)).unwrap();
     cluster.corosync[1].take().unwrap().stop().unwrap();
     cluster.await_online(1, 2).unwrap();
@@ -75,9 +72,7 @@ fn frozen_disk_does_not_cost_quorum() {
 
 #[test]
 fn full_disk_is_not_announced_as_writable() {
-    let Some((mut cluster, disk)) = with_disk(&Settings::new(3), &["/var/lib/pve-cluster"]) else {
-        return;
-    };
+    let (mut cluster, disk) = or_skip!(with_disk(&Settings::new(3), &["/var/lib/pve-cluster"]));
     cluster.lab.isolate(3).unwrap();
     cluster.await_writable(3, false).unwrap();
     cluster.await_online(1, 2).unwrap();

@@ -16,6 +16,7 @@ use tests::lab::compare::read_database;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::binary;
 use tests::lab::quorum::QuorumView;
+use tests::or_skip;
 use tests::writers::Progress;
 
 use crate::support::{
@@ -24,9 +25,7 @@ use crate::support::{
 
 #[test]
 fn isolated_node_is_completely_read_only() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     fs::create_dir_all(cluster.path(3, "priv/lock")).unwrap();
     fs::create_dir(cluster.path(3, "d")).unwrap();
     // All versions of this file are checked below, so none may be published half written.
@@ -180,9 +179,7 @@ pub(crate) fn lose_links(cluster: &mut Cluster, id: usize, progress: &Progress) 
 
 #[test]
 fn killed_daemons_lose_no_acknowledged_change() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     let mut load = Load::new(&cluster, &NODES);
     for id in NODES {
         load.during(|progress| {
@@ -200,9 +197,7 @@ fn killed_daemons_lose_no_acknowledged_change() {
 
 #[test]
 fn cut_links_lose_no_acknowledged_change() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     let mut load = Load::new(&cluster, &NODES);
     for id in NODES {
         load.during(|progress| lose_links(&mut cluster, id, progress));
@@ -232,9 +227,7 @@ fn cluster_survives_loss_of_one_link() {
     // With the default settings, Corosync detects a dead link only just before the token timeout.
     let mut settings = Settings::new(3);
     settings.token = Duration::from_secs(5);
-    let Some(cluster) = three_nodes_with(&settings) else {
-        return;
-    };
+    let cluster = or_skip!(three_nodes_with(&settings));
     let changes = || -> usize {
         let logs = NODES.map(|id| log(&cluster, id)).concat();
         logs.matches("members of the group changed").count()
@@ -272,9 +265,7 @@ fn await_connected(cluster: &Cluster, link: usize) {
 
 #[test]
 fn lost_database_is_restored_from_others() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     tests::sample::write_sample_tree(&cluster.path(2, "")).unwrap();
     cluster.await_equal().unwrap();
     for id in [1, 3] {

@@ -11,6 +11,7 @@ use tests::lab::cluster::Cluster;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{binary, peer_binary};
 use tests::lab::{available, needs};
+use tests::or_skip;
 use tests::sample::write_sample_tree;
 
 use crate::faults::{apart_and_back, lose_corosync, lose_links, refuses_everything, start_later};
@@ -32,10 +33,8 @@ struct Mixed {
 impl Mixed {
     /// Runs a test on each kind of cluster. Does nothing if there is no other implementation.
     fn each(test: impl Fn(&mut Self)) {
-        let Some(peer) = peer_binary() else { return };
-        if !available(&needs::CLUSTER) {
-            return;
-        }
+        let peer = or_skip!(peer_binary());
+        or_skip!(available(&needs::CLUSTER));
         for peers in PLACES {
             eprintln!("the other implementation on {peers:?}");
             let own = binary().unwrap();

@@ -3,6 +3,7 @@
 use std::fs;
 
 use tests::expect::assert_contains;
+use tests::or_skip;
 
 use crate::support::{
     force_quorum, gone_on_all, has_everywhere, in_local_mode, merged, sh, stop, three_nodes, write,
@@ -10,9 +11,7 @@ use crate::support::{
 
 #[test]
 fn local_mode_between_forced_quorums_brings_no_guest_back() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     let (guest, status) = ("nodes/n2/lxc/100.conf", "ha/manager_status");
     write(&cluster, 1, guest, "guest");
     write(&cluster, 1, status, "old");
@@ -35,9 +34,7 @@ fn local_mode_between_forced_quorums_brings_no_guest_back() {
 
 #[test]
 fn disk_image_from_before_the_merge_brings_nothing_back() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     let added = ["nodes/n3/qemu-server/100.conf", "priv/token.cfg"];
     in_local_mode(&mut cluster, 3, |cluster| {
         added.iter().for_each(|it| write(cluster, 3, it, "added"));
@@ -56,9 +53,7 @@ fn disk_image_from_before_the_merge_brings_nothing_back() {
 
 #[test]
 fn guest_is_resolved_with_its_files_and_later_edits_are_guarded() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     let (winner, loser) = ("nodes/n1/lxc/101.conf", "nodes/n3/lxc/101.conf");
     let (rules, acl) = ("firewall/101.fw", "acl:1:/vms/101:bob@pve:PVEVMAdmin:\n");
     write(&cluster, 1, "user.cfg", "");

@@ -12,6 +12,7 @@ use nix::errno::Errno;
 use tests::files;
 use tests::lab::cluster::Cluster;
 use tests::lab::daemon::MOUNT_POINT;
+use tests::or_skip;
 use tests::threads::{End, in_background, in_parallel};
 
 use crate::support::{NODES, gone_on_all, holds_on_all, on_all, there_on_all, three_nodes};
@@ -22,7 +23,7 @@ const ROUNDS: usize = 150;
 
 #[test]
 fn operations_are_visible_on_all_nodes() {
-    let Some(cluster) = three_nodes() else { return };
+    let cluster = or_skip!(three_nodes());
     for id in NODES {
         operations_of(&cluster, id);
         files_from_nothing(&cluster, id);

@@ -8,6 +8,7 @@ use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::daemon::{Pmxcfs, binary};
 use tests::lab::{Lab, available, needs};
+use tests::or_skip;
 use tests::sample::{sample_tree, write_sample_tree};
 
 use crate::support::{
@@ -29,9 +30,7 @@ fn shut_down(cluster: &mut Cluster, id: usize) {
 
 #[test]
 fn locally_repaired_configuration_reaches_cluster() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     let mut settings = Settings::new(3);
     settings.config_version += 1;
     settings.totem = vec!["token_retransmits_before_loss_const: 6".to_owned()];
@@ -53,9 +52,7 @@ fn locally_repaired_configuration_reaches_cluster() {
 /// No other node has changed anything, so the tree of this one leads.
 #[test]
 fn forced_quorum_does_not_endorse_local_deletions() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     write_sample_tree(&cluster.path(1, "")).unwrap();
     cluster.lab.partition(&[&[1], &[2], &[3]]).unwrap();
     cluster.await_writable(3, false).unwrap();
@@ -85,9 +82,7 @@ fn forced_quorum_does_not_endorse_local_deletions() {
 
 #[test]
 fn separated_node_is_standalone() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     write_sample_tree(&cluster.path(1, "")).unwrap();
     shut_down(&mut cluster, 3);
     in_local_mode(&mut cluster, 3, |cluster| {
@@ -114,9 +109,7 @@ fn separated_node_is_standalone() {
 
 #[test]
 fn guests_moved_from_dead_nodes_stay_moved() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     write_sample_tree(&cluster.path(1, "")).unwrap();
     for index in [0, 1] {
         (cluster.corosync[index], cluster.pmxcfs[index]) = (None, None);
@@ -143,9 +136,7 @@ fn guests_moved_from_dead_nodes_stay_moved() {
 
 #[test]
 fn backup_restores_cluster_after_total_loss() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     write_sample_tree(&cluster.path(1, "")).unwrap();
     sh(&cluster, 1, "pmxcfs backup /root/pve.db");
     for id in NODES {
@@ -168,9 +159,7 @@ fn backup_restores_cluster_after_total_loss() {
 /// A standalone node gets a `corosync.conf`. New nodes start after it, or are a majority before.
 #[test]
 fn first_cluster_keeps_standalone_tree() {
-    if !available(&needs::CLUSTER) {
-        return;
-    }
+    or_skip!(available(&needs::CLUSTER));
     for is_first in [true, false] {
         let (lab, settings) = (Lab::new(NODES.len()).unwrap(), Settings::new(NODES.len()));
         let standalone = Pmxcfs::start(lab.host(1), &[]).unwrap();

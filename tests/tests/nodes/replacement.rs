@@ -7,6 +7,7 @@ use tests::lab::cluster::Cluster;
 use tests::lab::compare::{Rows, Tree, equal, read_database, read_tree};
 use tests::lab::daemon::{Pmxcfs, binary, peer_binary};
 use tests::lab::{Host, Lab, available, needs};
+use tests::or_skip;
 use tests::sample::write_sample_tree;
 
 use crate::support::{Load, NODES};
@@ -44,10 +45,8 @@ fn rows(host: &Host) -> Rows {
 
 #[test]
 fn database_works_with_both_implementations() {
-    let Some(peer) = peer_binary() else { return };
-    if !available(&needs::MOUNTS) {
-        return;
-    }
+    let peer = or_skip!(peer_binary());
+    or_skip!(available(&needs::MOUNTS));
     let own = binary().unwrap();
     for [first, second] in [[&own, &peer], [&peer, &own]] {
         let lab = Lab::new(1).unwrap();
@@ -76,10 +75,8 @@ fn change(daemon: &Pmxcfs) {
 
 #[test]
 fn daemons_replaced_under_load_lose_nothing() {
-    let Some(peer) = peer_binary() else { return };
-    if !available(&needs::CLUSTER) {
-        return;
-    }
+    let peer = or_skip!(peer_binary());
+    or_skip!(available(&needs::CLUSTER));
     let own = binary().unwrap();
     let mut cluster = Cluster::start(NODES.len()).unwrap();
     write_sample_tree(&cluster.path(1, "")).unwrap();

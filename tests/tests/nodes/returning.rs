@@ -11,6 +11,7 @@ use tests::lab::compare::read_tree;
 use tests::lab::conflicts::Conflict;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{Pmxcfs, binary, peer_binary};
+use tests::or_skip;
 use tests::wait::eventually;
 
 use crate::support::{
@@ -38,9 +39,7 @@ fn text(vmid: u32) -> String {
 
 #[test]
 fn local_edits_join_guests_of_majority() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     write(&cluster, 1, "f", "before");
     in_local_mode(&mut cluster, 3, |cluster| {
         write_often(cluster, 3, "f", "edited");
@@ -53,9 +52,7 @@ fn local_edits_join_guests_of_majority() {
 
 #[test]
 fn local_guest_survives_busier_majority() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     in_local_mode(&mut cluster, 3, |cluster| {
         create_guests(cluster, 3, 100..101);
         write_often(cluster, 1, "nodes/n1/lrm_status", "active");
@@ -67,9 +64,7 @@ fn local_guest_survives_busier_majority() {
 
 #[test]
 fn forced_quorum_is_merged_with_majority() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     let mut conflicts = Vec::new();
     for busier in [3, 1] {
         let name = |what: &str| format!("{what}-{busier}");
@@ -95,9 +90,7 @@ fn forced_quorum_is_merged_with_majority() {
 
 #[test]
 fn half_separation_deletes_no_guests() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     create_guests(&cluster, 1, 100..102);
     create_guests(&cluster, 2, 102..104);
     in_local_mode(&mut cluster, 3, |cluster| {
@@ -126,9 +119,7 @@ fn destroy(cluster: &Cluster, block: usize, text: &[u8]) {
 
 #[test]
 fn repaired_node_gets_lost_guests_back() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     create_guests(&cluster, 1, 100..140);
     stop(&mut cluster, 1);
     destroy(&cluster, 4096, b"guest-120");
@@ -149,9 +140,7 @@ fn repaired_node_gets_lost_guests_back() {
 
 #[test]
 fn import_adds_only_its_file() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     // The counter of the majority is lower than that of the import at first, then higher.
     for (name, write) in [("one", write as fn(&_, _, &_, &_)), ("two", write_often)] {
         write(&cluster, 1, "f", "before");
@@ -177,9 +166,7 @@ fn contents(cluster: &Cluster, id: usize) -> Vec<(String, Vec<u8>)> {
 
 #[test]
 fn standalone_tree_is_refused() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     create_guests(&cluster, 1, 100..102);
     let lab = Lab::new(1).unwrap();
     let standalone = Pmxcfs::start(lab.host(1), &[]).unwrap();
@@ -198,9 +185,7 @@ fn standalone_tree_is_refused() {
 
 #[test]
 fn host_of_another_cluster_is_refused() {
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let mut cluster = or_skip!(three_nodes());
     create_guests(&cluster, 1, 100..102);
     let mut settings = Settings::new(3);
     "other".clone_into(&mut settings.cluster_name);
@@ -243,10 +228,8 @@ fn is_refused(cluster: &mut Cluster) {
 
 #[test]
 fn local_edits_of_other_implementation_are_merged() {
-    let Some(peer) = peer_binary() else { return };
-    let Some(mut cluster) = three_nodes() else {
-        return;
-    };
+    let peer = or_skip!(peer_binary());
+    let mut cluster = or_skip!(three_nodes());
     for first in [100, 110] {
         let name = format!("edited-{first}");
         cluster.binaries[2] = peer.clone();

@@ -10,6 +10,7 @@ use tests::files;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::shape::Shape;
 use tests::lab::{available, needs};
+use tests::or_skip;
 
 use crate::support::{log, three_nodes, write};
 
@@ -38,9 +39,7 @@ fn await_text(cluster: &Cluster, id: usize, path: &str, text: &str) {
 
 #[test]
 fn one_of_two_nodes_goes_on_while_the_other_hangs() {
-    if !available(&needs::CLUSTER) {
-        return;
-    }
+    or_skip!(available(&needs::CLUSTER));
     let cluster = Cluster::with_settings(&Shape::Whole(2).settings()).unwrap();
     write(&cluster, 1, "priv/f", "old");
     await_text(&cluster, 2, "priv/f", "old");
@@ -58,9 +57,7 @@ fn one_of_two_nodes_goes_on_while_the_other_hangs() {
 
 #[test]
 fn stuttering_node_is_named_and_reads_what_was_acknowledged() {
-    let Some(cluster) = three_nodes() else {
-        return;
-    };
+    let cluster = or_skip!(three_nodes());
     let stutter = cluster
         .pmxcfs(3)
         .unwrap()
@@ -86,9 +83,7 @@ fn stuttering_node_is_named_and_reads_what_was_acknowledged() {
 
 #[test]
 fn node_restarts_while_another_one_hangs() {
-    if !available(&needs::CLUSTER) {
-        return;
-    }
+    or_skip!(available(&needs::CLUSTER));
     let mut cluster = Cluster::start(5).unwrap();
     cluster.pmxcfs(1).unwrap().freeze().unwrap();
     cluster.pmxcfs[4] = None;

@@ -11,6 +11,7 @@ use tests::expect::{assert_contains, await_true};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::{Entry, read_tree};
 use tests::lab::daemon::binary;
+use tests::or_skip;
 
 use crate::support::{NODES, in_local_mode, sh, stop, three_nodes};
 
@@ -134,7 +135,7 @@ fn version(list: &str, words: &str) -> String {
 
 #[test]
 fn node_that_was_off_or_is_new_undoes_as_the_others_do() {
-    let Some(mut cluster) = filled() else { return };
+    let mut cluster = or_skip!(filled());
     let guest = "/etc/pve/nodes/n2/qemu-server/102.conf";
     stop(&mut cluster, 3);
     await_absence(&cluster, 3);
@@ -292,7 +293,7 @@ impl Campaign {
 }
 
 fn run_campaign(rounds: usize) {
-    let Some(cluster) = filled() else { return };
+    let cluster = or_skip!(filled());
     let seed = std::env::var("PMXCFS_TEST_SEED").map_or(1, |text| text.parse().unwrap());
     println!("PMXCFS_TEST_SEED={seed}");
     let mut campaign = Campaign {

@@ -7,6 +7,7 @@ use tests::expect::{assert_contains, await_true};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::Lite;
 use tests::lab::services::PveLab;
+use tests::or_skip;
 
 use crate::support::{cluster, fresh};
 
@@ -71,9 +72,7 @@ fn lose_keys(nodes: &PveLab) {
 
 #[test]
 fn three_accidents_end_with_the_same_files() {
-    let Some(nodes) = cluster(&[Lite, Lite], 1) else {
-        return;
-    };
+    let nodes = or_skip!(cluster(&[Lite, Lite], 1));
     let fill = "cd /etc/pve && touch empty && for id in $(seq 1000 1999); do \
                 echo \"memory: $id\" >nodes/n$((id % 2 + 1))/qemu-server/$id.conf; done";
     nodes.host(1).run(fill);

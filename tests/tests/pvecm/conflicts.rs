@@ -8,6 +8,7 @@ use tests::expect::{assert_contains, await_ok};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::Lite;
 use tests::lab::services::PveLab;
+use tests::or_skip;
 
 use crate::support::{await_text, cluster, create, join};
 
@@ -38,9 +39,7 @@ fn backups(nodes: &PveLab, id: usize) -> usize {
 #[test]
 fn conflict_shows_and_is_resolved_everywhere() {
     const ALL: [usize; 3] = [1, 2, 3];
-    let Some(nodes) = cluster(&[Lite, Lite, Lite], 1) else {
-        return;
-    };
+    let nodes = or_skip!(cluster(&[Lite, Lite, Lite], 1));
     fs::write(nodes.path(1, "motd"), "base\n").unwrap();
     await_text(&nodes, &ALL, "/etc/pve/motd", "base");
     await_notes(&nodes, &ALL, &[]);
@@ -95,9 +94,7 @@ fn conflict_shows_and_is_resolved_everywhere() {
 /// `pvecm leave` deletes the other nodes in local mode. That must not return as an offline change.
 #[test]
 fn separated_node_founds_cluster_without_conflicts() {
-    let Some(nodes) = cluster(&[Lite, Lite], 1) else {
-        return;
-    };
+    let nodes = or_skip!(cluster(&[Lite, Lite], 1));
     let left = nodes.try_pvecm(2, "leave --yes").unwrap();
     let said = left.stderr;
     assert!(left.status.success() && !said.contains("merged"), "{said}");

@@ -6,14 +6,13 @@ use std::os::unix::fs::MetadataExt as _;
 use tests::expect::assert_contains;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::quorum::QuorumView;
+use tests::or_skip;
 
 use crate::support::{fails_with, fresh};
 
 #[test]
 fn create_works_with_either_messaging_daemon() {
-    let Some(nodes) = fresh(&[Corosync, Lite]) else {
-        return;
-    };
+    let nodes = or_skip!(fresh(&[Corosync, Lite]));
     for id in [1, 2] {
         let host = nodes.host(id);
         let args = format!(
@@ -52,9 +51,7 @@ fn create_works_with_either_messaging_daemon() {
 
 #[test]
 fn failed_create_restores_node() {
-    let Some(nodes) = fresh(&[Corosync]) else {
-        return;
-    };
+    let nodes = or_skip!(fresh(&[Corosync]));
     fs::write(nodes.path(1, "storage.cfg"), "dir: local\n").unwrap();
     // The daemon fails, or it is slow to start until the user presses Ctrl-C.
     let interrupted = "pvecm create lab >/run/create 2>&1 & creates=$!; \
@@ -86,7 +83,7 @@ fn failed_create_restores_node() {
 
 #[test]
 fn create_rejects_addresses_of_other_hosts() {
-    let Some(nodes) = fresh(&[Lite]) else { return };
+    let nodes = or_skip!(fresh(&[Lite]));
     let create = "create lab --link0 10.77.0.2";
     fails_with(&nodes, 1, create, 2, "not found on local node!");
     assert!(!nodes.path(1, "corosync.conf").exists());

@@ -6,6 +6,7 @@ use tests::expect::{assert_contains, await_quorum, await_true};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
+use tests::or_skip;
 use tests::threads::in_parallel;
 
 use crate::joining::{add_over_ssh, cluster_of_one, serve, with_password, with_token};
@@ -19,9 +20,7 @@ const GUEST: &str = "nodes/n4/qemu-server/104.conf";
 
 #[test]
 fn membership_of_five_changes_under_load() {
-    let Some(mut nodes) = fresh(&[Lite, Corosync, Lite, Corosync, Lite]) else {
-        return;
-    };
+    let mut nodes = or_skip!(fresh(&[Lite, Corosync, Lite, Corosync, Lite]));
     step("created", || cluster_of_one(&nodes, 2));
     let mut load = writers(&nodes, &[1]);
     load.during(|_| joins(&nodes)).unwrap();

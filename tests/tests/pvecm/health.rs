@@ -11,6 +11,7 @@ use tests::lab::Disk;
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
+use tests::or_skip;
 
 use crate::joining::{PASSWORD, serve};
 use crate::support::{await_text, cluster, step};
@@ -161,9 +162,7 @@ fn await_end(nodes: &PveLab, [kind, text]: [&str; 2]) {
 #[ignore = "takes minutes"]
 fn all_views_show_the_other_faults_of_the_lab() {
     const OFFLINE: [&str; 2] = ["node", "n3 is offline"];
-    let Some(mut nodes) = cluster(&[Lite, Corosync, Lite], 2) else {
-        return;
-    };
+    let mut nodes = or_skip!(cluster(&[Lite, Corosync, Lite], 2));
     nodes.host(3).run("systemctl stop pve-cluster");
     let disk = Disk::new(nodes.host(3), &["/var/lib/pve-cluster"]).unwrap();
     nodes.host(3).run("systemctl start pve-cluster");
@@ -231,9 +230,7 @@ fn all_views_show_the_other_faults_of_the_lab() {
 
 #[test]
 fn all_views_show_each_fault() {
-    let Some(mut nodes) = cluster(&[Lite, Corosync, Lite], 2) else {
-        return;
-    };
+    let mut nodes = or_skip!(cluster(&[Lite, Corosync, Lite], 2));
     nodes.host(3).run(SMALL_DISK);
     let ticket = prepare(&nodes);
     for [cause, end, kind, text] in FAULTS {

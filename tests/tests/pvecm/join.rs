@@ -7,6 +7,7 @@ use tests::expect::assert_contains;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::quorum::QuorumView;
 use tests::lab::services::PveLab;
+use tests::or_skip;
 use tests::threads::{End, in_background};
 
 use crate::joining::{
@@ -47,9 +48,7 @@ fn stays_writable(path: PathBuf, work: impl FnOnce()) -> bool {
 #[test]
 fn token_join_never_costs_quorum() {
     for messaging in [[Lite, Lite], [Corosync, Corosync]] {
-        let Some(nodes) = fresh(&messaging) else {
-            return;
-        };
+        let nodes = or_skip!(fresh(&messaging));
         let [first, second] = match messaging {
             [Lite, _] => [1, 2].map(|id| nodes.host(id).address(0)),
             _ => with_ipv6(&nodes),
@@ -100,9 +99,7 @@ fn token_join_never_costs_quorum() {
 #[test]
 fn token_join_that_fails_late_leaves_member_writable() {
     for messaging in [[Lite, Lite], [Corosync, Corosync]] {
-        let Some(nodes) = fresh(&messaging) else {
-            return;
-        };
+        let nodes = or_skip!(fresh(&messaging));
         cluster_of_one(&nodes, 1);
         // The new node has its vote when it cannot replace this directory with its certificate.
         fs::create_dir_all(nodes.path(1, "nodes/n2/pve-ssl.pem/x")).unwrap();
@@ -156,9 +153,7 @@ fn the_authority_gets_a_new_key(nodes: &PveLab) {
 
 #[test]
 fn join_checks_before_changing() {
-    let Some(nodes) = fresh(&[Lite, Corosync]) else {
-        return;
-    };
+    let nodes = or_skip!(fresh(&[Lite, Corosync]));
     cluster_of_one(&nodes, 1);
     let trust = format!("--fingerprint {}", fingerprint(&nodes, 1));
     let before = (state(&nodes, 1), state(&nodes, 2));
@@ -291,9 +286,7 @@ fn while_it_waits(nodes: &PveLab, add: &str, signal: &str) -> String {
 
 #[test]
 fn failed_join_rolls_back_both_nodes() {
-    let Some(nodes) = fresh(&[Lite, Lite]) else {
-        return;
-    };
+    let nodes = or_skip!(fresh(&[Lite, Lite]));
     cluster_of_one(&nodes, 1);
     let add = format!("add {}", with_password(&nodes, 1, 2));
     fs::write(nodes.path(2, "storage.cfg"), "dir: mine\n").unwrap();

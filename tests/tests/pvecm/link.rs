@@ -6,6 +6,7 @@ use tests::expect::{assert_contains, await_key, await_true};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
+use tests::or_skip;
 
 use crate::support::{CONF, await_text, cluster, fails, fails_with};
 
@@ -54,9 +55,7 @@ fn wrong_changes_are_refused(nodes: &PveLab) {
 
 #[test]
 fn links_are_added_moved_prioritized_and_removed() {
-    let Some(nodes) = cluster(&[Lite, Corosync, Lite], 1) else {
-        return;
-    };
+    let nodes = or_skip!(cluster(&[Lite, Corosync, Lite], 1));
     let ids = [1, 2, 3];
     let text = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
     let commented = text
@@ -163,9 +162,7 @@ fn renamed(nodes: &PveLab) {
 
 #[test]
 fn link_that_fails_is_rolled_back() {
-    let Some(nodes) = cluster(&[Corosync, Lite], 1) else {
-        return;
-    };
+    let nodes = or_skip!(cluster(&[Corosync, Lite], 1));
     let before = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
     nodes.lab.set_cable(2, 1, false).unwrap();
     let said = fails(&nodes, 1, "link add 1 n1=10.78.0.1 n2=10.78.0.2", 1);
@@ -188,9 +185,7 @@ fn link_that_fails_is_rolled_back() {
 
 #[test]
 fn manual_edit_reconfigures_all_nodes() {
-    let Some(nodes) = cluster(&[Corosync, Lite, Corosync], 1) else {
-        return;
-    };
+    let nodes = or_skip!(cluster(&[Corosync, Lite, Corosync], 1));
     for (id, token) in [(1, "4100"), (2, "4200"), (3, "4300")] {
         // As the documentation tells administrators to do it.
         let script = format!(

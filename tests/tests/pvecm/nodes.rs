@@ -6,6 +6,7 @@ use tests::expect::{assert_contains, await_key, await_quorum};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
+use tests::or_skip;
 
 use crate::joining::{serve, with_token};
 use crate::support::{
@@ -15,9 +16,7 @@ use crate::support::{
 #[test]
 fn added_node_costs_no_quorum_before_joining() {
     for daemons in [[Corosync, Lite], [Lite, Corosync]] {
-        let Some(nodes) = fresh(&daemons) else {
-            return;
-        };
+        let nodes = or_skip!(fresh(&daemons));
         nodes.pvecm(1, "create lab");
         let args = link_args(&nodes, 2, 1);
         nodes.pvecm(1, &format!("addnode n2 {args} --apiversion 1"));
@@ -41,9 +40,7 @@ fn added_node_costs_no_quorum_before_joining() {
 /// Either of two nodes can continue without the other; with a third node, a majority is needed.
 #[test]
 fn third_node_removes_two_node_option() {
-    let Some(mut nodes) = fresh(&[Corosync, Lite, Lite]) else {
-        return;
-    };
+    let mut nodes = or_skip!(fresh(&[Corosync, Lite, Lite]));
     let args = link_args(&nodes, 1, 1);
     let create = format!("create lab --two-node {args}");
     step("two nodes", || {
@@ -82,9 +79,7 @@ fn third_node_removes_two_node_option() {
 
 #[test]
 fn requests_that_break_cluster_are_rejected() {
-    let Some(nodes) = cluster(&[Lite, Corosync], 2) else {
-        return;
-    };
+    let nodes = or_skip!(cluster(&[Lite, Corosync], 2));
     let before = fs::read_to_string(nodes.path(1, "corosync.conf")).unwrap();
     let own = link_args(&nodes, 2, 2);
     for (args, text) in [
@@ -124,9 +119,7 @@ fn requests_that_break_cluster_are_rejected() {
 #[test]
 fn removed_running_partner_can_rejoin() {
     for daemons in [[Corosync, Lite], [Lite, Corosync]] {
-        let Some(nodes) = cluster(&daemons, 1) else {
-            return;
-        };
+        let nodes = or_skip!(cluster(&daemons, 1));
         for name in ["pve-ssl.key", "lrm_status"] {
             fs::write(nodes.path(1, format!("nodes/n2/{name}")), "x").unwrap();
         }
@@ -163,9 +156,7 @@ fn removed_running_partner_can_rejoin() {
 
 #[test]
 fn node_that_leaves_shares_no_key_with_cluster() {
-    let Some(nodes) = cluster(&[Lite, Lite], 1) else {
-        return;
-    };
+    let nodes = or_skip!(cluster(&[Lite, Lite], 1));
     let keys = [
         "priv/authkey.key",
         "authkey.pub",
@@ -194,9 +185,7 @@ fn node_that_leaves_shares_no_key_with_cluster() {
 
 #[test]
 fn failed_leave_restores_node() {
-    let Some(nodes) = cluster(&[Lite, Corosync], 1) else {
-        return;
-    };
+    let nodes = or_skip!(cluster(&[Lite, Corosync], 1));
     fails_with(&nodes, 2, "leave", 2, "--yes");
     let plan = nodes.pvecm(2, "leave --dry-run");
     assert_contains(&plan, "would start pve-cluster.service, alone");

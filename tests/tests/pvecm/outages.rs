@@ -6,6 +6,7 @@ use tests::expect::{assert_contains, await_log};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::{LOGS, PveLab};
+use tests::or_skip;
 
 use crate::joining::{cluster_of_one, serve, with_token};
 use crate::remedies::{await_well, findings, follow};
@@ -13,9 +14,7 @@ use crate::support::{CONF, await_text, cluster, fails, fails_with, fresh, step};
 
 #[test]
 fn cluster_in_new_subnet_is_renumbered() {
-    let Some(nodes) = cluster(&[Lite, Corosync, Lite], 1) else {
-        return;
-    };
+    let nodes = or_skip!(cluster(&[Lite, Corosync, Lite], 1));
     nodes.pvecm(3, "updatecerts");
     fs::write(nodes.path(1, "kept"), "before").unwrap();
     fails_with(
@@ -75,9 +74,7 @@ fn boot_as_proxmox_ve(nodes: &mut PveLab, id: usize) {
 
 #[test]
 fn node_that_missed_a_change_returns_unless_removed() {
-    let Some(mut nodes) = cluster(&[Lite, Lite, Corosync], 1) else {
-        return;
-    };
+    let mut nodes = or_skip!(cluster(&[Lite, Lite, Corosync], 1));
     for id in [2, 3, 1] {
         nodes.pvecm(id, "updatecerts");
         nodes.host(id).run("systemctl start ssh");
@@ -114,9 +111,7 @@ fn node_that_missed_a_change_returns_unless_removed() {
 
 #[test]
 fn join_killed_after_its_vote_costs_no_quorum() {
-    let Some(nodes) = fresh(&[Lite, Lite]) else {
-        return;
-    };
+    let nodes = or_skip!(fresh(&[Lite, Lite]));
     cluster_of_one(&nodes, 1);
     // The step after the vote waits for this lock.
     let lock = nodes.path(1, "priv/lock/updatecerts");

@@ -7,6 +7,7 @@ use tests::expect::{assert_contains, await_quorum};
 use tests::lab::corosync::Messaging::{self, Corosync, Lite};
 use tests::lab::services::PveLab;
 use tests::lab::{Requirement, available};
+use tests::or_skip;
 
 use crate::health::await_problem;
 use crate::joining::{answering_ssh, serve, set_password, with_token};
@@ -134,9 +135,7 @@ fn divide(nodes: &mut PveLab, halves: [&[usize]; 2]) {
 
 #[test]
 fn qdevice_vote_keeps_one_node_quorate() {
-    let Some(mut nodes) = cluster_and_server(&[Corosync, Lite]) else {
-        return;
-    };
+    let mut nodes = or_skip!(cluster_and_server(&[Corosync, Lite]));
     let plan = set_up(&nodes, 1, 3, "--dry-run");
     assert_contains(&plan, "would start and enable");
     assert_eq!(left(&nodes, 1), "");
@@ -189,9 +188,7 @@ fn force_quorum(nodes: &mut PveLab, id: usize) -> String {
 
 /// The server is down, and each node is alone in turn. In the end, the first one runs two commands.
 fn lose_server_and_partner(messaging: &[Messaging], commands: [&str; 2]) {
-    let Some(mut nodes) = cluster_and_server(messaging) else {
-        return;
-    };
+    let mut nodes = or_skip!(cluster_and_server(messaging));
     set_up(&nodes, 1, 3, "");
     await_votes(&nodes, &[1, 2], 3);
     nodes.host(2).run("systemctl stop corosync-qdevice");
@@ -250,9 +247,7 @@ fn quorum_is_forced_in_other_orders() {
 
 /// Loses each node in turn, then each half, then the server.
 fn lose_all(messaging: &[Messaging]) {
-    let Some(mut nodes) = cluster_and_server(messaging) else {
-        return;
-    };
+    let mut nodes = or_skip!(cluster_and_server(messaging));
     let server = messaging.len() + 1;
     let all: Vec<usize> = (1..server).collect();
     set_up(&nodes, 1, server, "");
@@ -310,9 +305,7 @@ fn qdevice_keeps_four_lite_nodes_quorate() {
 #[test]
 #[ignore = "takes minutes"]
 fn forced_qdevice_keeps_last_node_quorate() {
-    let Some(mut nodes) = cluster_and_server(&[Lite, Corosync, Lite]) else {
-        return;
-    };
+    let mut nodes = or_skip!(cluster_and_server(&[Lite, Corosync, Lite]));
     let at = trust(&nodes, 1, 4);
     let args = format!("qdevice setup {at}");
     fails_with(&nodes, 1, &args, 2, "none while the server is down");
@@ -328,9 +321,7 @@ fn forced_qdevice_keeps_last_node_quorate() {
 #[test]
 #[ignore = "takes minutes"]
 fn qdevice_vote_follows_joins_and_leaves() {
-    let Some(nodes) = cluster_and_server(&[Corosync, Lite]) else {
-        return;
-    };
+    let nodes = or_skip!(cluster_and_server(&[Corosync, Lite]));
     // The new node is the host of the server, which is not possible outside of a test.
     set_up(&nodes, 1, 3, "");
     await_votes(&nodes, &[1, 2], 3);
@@ -356,9 +347,7 @@ fn qdevice_vote_follows_joins_and_leaves() {
 #[test]
 #[ignore = "takes minutes"]
 fn qdevice_server_distinguishes_clusters_by_name() {
-    let Some(nodes) = cluster_and_server(&[Lite, Corosync, Lite, Corosync]) else {
-        return;
-    };
+    let nodes = or_skip!(cluster_and_server(&[Lite, Corosync, Lite, Corosync]));
     // The last two nodes leave, and form another cluster.
     for id in [4, 3] {
         nodes.pvecm(id, "leave --yes");
@@ -391,9 +380,7 @@ fn qdevice_server_distinguishes_clusters_by_name() {
 #[test]
 #[ignore = "takes minutes"]
 fn killed_qdevice_setup_rolls_back_all_nodes() {
-    let Some(nodes) = cluster_and_server(&[Lite, Corosync]) else {
-        return;
-    };
+    let nodes = or_skip!(cluster_and_server(&[Lite, Corosync]));
     let at = trust(&nodes, 1, 3);
     let host = nodes.host(1);
     for line in [
@@ -423,9 +410,7 @@ fn killed_qdevice_setup_rolls_back_all_nodes() {
 #[test]
 #[ignore = "takes minutes"]
 fn qdevice_remedies_of_doctor_work() {
-    let Some(nodes) = cluster_and_server(&[Lite, Corosync]) else {
-        return;
-    };
+    let nodes = or_skip!(cluster_and_server(&[Lite, Corosync]));
     let at = trust(&nodes, 2, 3);
     nodes.pvecm(2, &format!("qdevice setup {at}"));
     let follow = |id: usize, fault: &str, on: usize, words: &str| {

@@ -10,6 +10,7 @@ use tests::expect::{assert_contains, await_ok, await_true};
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::{Corosync, Lite};
 use tests::lab::services::PveLab;
+use tests::or_skip;
 
 use crate::support::{cluster, step};
 
@@ -273,9 +274,7 @@ fn votes_are_not_counted(nodes: &PveLab) {
 
 #[test]
 fn remedies_of_doctor_work() {
-    let Some(mut nodes) = cluster(&[Lite, Corosync, Lite], 1) else {
-        return;
-    };
+    let mut nodes = or_skip!(cluster(&[Lite, Corosync, Lite], 1));
     await_well(&nodes, 1);
     for (fault, words) in FAULTS {
         step(words, || {

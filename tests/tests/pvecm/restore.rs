@@ -3,6 +3,7 @@
 use std::fs;
 
 use tests::lab::corosync::Messaging::Lite;
+use tests::or_skip;
 
 use crate::joining::{serve, with_password};
 use crate::support::{cluster, fresh, link_args};
@@ -10,9 +11,7 @@ use crate::support::{cluster, fresh, link_args};
 #[test]
 fn backup_restores_lost_cluster() {
     let backup = {
-        let Some(nodes) = cluster(&[Lite, Lite], 1) else {
-            return;
-        };
+        let nodes = or_skip!(cluster(&[Lite, Lite], 1));
         fs::write(nodes.path(2, "storage.cfg"), "dir: shared\n").unwrap();
         nodes.host(2).run("pmxcfs backup /root/pve.db");
         fs::read(nodes.host(2).path("/root/pve.db")).unwrap()

@@ -7,6 +7,7 @@ use tests::expect::await_ok;
 use tests::lab::cluster::SYNC_DEADLINE;
 use tests::lab::corosync::Messaging::Lite;
 use tests::lab::services::{LOGS, PveLab};
+use tests::or_skip;
 
 use crate::support::{await_text, cluster};
 
@@ -78,9 +79,7 @@ fn watchers_see_what_they_may(nodes: &PveLab) {
 
 #[test]
 fn nginx_follows_changes_from_all_nodes() {
-    let Some(mut nodes) = cluster(&[Lite, Lite, Lite], 1) else {
-        return;
-    };
+    let mut nodes = or_skip!(cluster(&[Lite, Lite, Lite], 1));
     for id in 1..=3 {
         nodes.install_unit(id, "nginx", NGINX).unwrap();
         let unit = UNIT.replace("%i", "nginx");

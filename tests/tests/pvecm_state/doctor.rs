@@ -11,6 +11,7 @@ use tests::lab::cluster::Cluster;
 use tests::lab::corosync::Settings;
 use tests::lab::quorum::QuorumView;
 use tests::lab::{Host, Lab};
+use tests::or_skip;
 
 use crate::support::{DEADLINE, KINDS, can_run, can_run_clusters, document, pvecm, settings};
 
@@ -116,9 +117,7 @@ fn make_certificate(host: &Host, name: &str, days: u32) {
 
 #[test]
 fn doctor_finds_cluster_faults() {
-    if !can_run_clusters() {
-        return;
-    }
+    or_skip!(can_run_clusters());
     for kind in KINDS {
         let cluster = Cluster::with_settings(&settings(3, kind)).unwrap();
         let host = cluster.lab.host(1);
@@ -215,9 +214,7 @@ fn without_its_parts(mut cluster: Cluster) {
 
 #[test]
 fn doctor_checks_standalone_node() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
     let (text, errors, code) = pvecm(host, "doctor");

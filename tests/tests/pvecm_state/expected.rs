@@ -4,14 +4,13 @@ use std::fs;
 
 use tests::expect::{assert_contains, await_key, await_true};
 use tests::lab::cluster::Cluster;
+use tests::or_skip;
 
 use crate::support::{DEADLINE, KINDS, can_run_clusters, document, pvecm, settings};
 
 #[test]
 fn expected_restores_quorum_and_write_access() {
-    if !can_run_clusters() {
-        return;
-    }
+    or_skip!(can_run_clusters());
     for kind in KINDS {
         let mut cluster = Cluster::with_settings(&settings(3, kind)).unwrap();
         // All nodes are online: lower values are rejected, and nothing changes.

@@ -5,6 +5,7 @@ use std::fs;
 use tests::expect::{assert_contains, await_log, await_view};
 use tests::lab::corosync::{Corosync, FORM_DEADLINE, Settings, await_quorate};
 use tests::lab::{Host, Lab, Program};
+use tests::or_skip;
 
 use crate::support::{KINDS, can_run, document, pretend_mount, pvecm, said, settings};
 
@@ -52,9 +53,7 @@ fn install_names(settings: &Settings, host: &Host) {
 
 #[test]
 fn status_matches_quorumtool_with_and_without_quorum() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     for kind in KINDS {
         let lab = Lab::new(3).unwrap();
         let mut daemons = Corosync::start_cluster(&lab, &settings(3, kind)).unwrap();
@@ -147,9 +146,7 @@ fn on_a_terminal(host: &Host) {
 
 #[test]
 fn status_matches_quorumtool_for_two_nodes() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     for kind in KINDS {
         let lab = Lab::new(2).unwrap();
         let mut settings = settings(2, kind);
@@ -186,9 +183,7 @@ fn status_matches_quorumtool_for_two_nodes() {
 
 #[test]
 fn status_reports_missing_services() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
     let (text, errors, code) = pvecm(host, "status");

@@ -2,6 +2,7 @@
 
 use tests::expect::await_true;
 use tests::lab::quorum::QuorumView;
+use tests::or_skip;
 use tests::ring::Ring;
 
 use crate::support::{C, DEADLINE, L, can_run, client, encrypted};
@@ -12,9 +13,7 @@ fn is_quorate(ring: &Ring, id: usize) -> bool {
 
 #[test]
 fn two_nodes_wait_for_each_other_once() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     for kinds in [[L, C], [C, L]] {
         let mut settings = encrypted(2);
         settings.quorum.push("two_node: 1".to_owned());
@@ -40,9 +39,7 @@ fn two_nodes_wait_for_each_other_once() {
 
 #[test]
 fn three_nodes_wait_for_all() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let mut settings = encrypted(3);
     settings.quorum.push("wait_for_all: 1".to_owned());
     let mut ring = Ring::new(&[L, C, L], settings, client()).unwrap();

@@ -1,5 +1,7 @@
 //! Corosync compresses its messages in a ring with corosync-lite.
 
+use tests::or_skip;
+
 use crate::reload::{reload, ring_id};
 use crate::support::{C, L, can_run, lasting, start};
 
@@ -7,9 +9,7 @@ const SIZES: [usize; 3] = [50, 2500, 200_000];
 
 #[test]
 fn compression_can_be_configured_and_removed() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let mut settings = lasting(3);
     let keys = ["knet_compression_model: zlib", "knet_compression_level: 1"];
     settings.totem = keys.map(str::to_owned).into();

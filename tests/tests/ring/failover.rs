@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use tests::bench::failover::{Case, Fault};
+use tests::or_skip;
 
 use crate::support::{C, L, can_run};
 
 #[test]
 fn majority_waits_for_the_timers_of_corosync() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let case = Case {
         name: "cut",
         nodes: 3,
@@ -31,9 +30,7 @@ fn majority_waits_for_the_timers_of_corosync() {
 
 #[test]
 fn node_behind_a_rejecting_firewall_does_not_wait_for_its_timers() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let case = Case {
         name: "filtered",
         nodes: 3,

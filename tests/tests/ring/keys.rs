@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tests::expect::await_true;
 use tests::lab::corosync::Messaging;
+use tests::or_skip;
 use tests::ring::Ring;
 use tests::ring::load::{await_messages, begin, end};
 
@@ -55,9 +56,7 @@ fn change_keys(kinds: &[Messaging]) {
 
 #[test]
 fn key_changes_while_ring_runs() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     for kinds in [[L, C, C], [C, L, L], [L, L, L]] {
         change_keys(&kinds);
     }

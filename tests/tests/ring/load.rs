@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
+use tests::or_skip;
 use tests::ring::load::{Plan, run};
 
 use crate::support::{C, L, can_run, clear};
 
 #[test]
 fn members_agree_while_nodes_die() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let mut ring = crate::support::start(&[L, C, L, C], clear(4));
     let plan = Plan {
         time: Duration::from_secs(10),

@@ -2,6 +2,7 @@
 
 use tests::lab::corosync::Messaging;
 use tests::lab::corosync::Settings;
+use tests::or_skip;
 use tests::ring::Ring;
 use tests::ring::protocol::Event;
 
@@ -17,9 +18,7 @@ const NODE_DOWN: u8 = 3;
 const PROC_DOWN: u8 = 5;
 
 fn everything(kinds: &[Messaging], settings: Settings) {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let mut ring = start(kinds, settings);
     let all = ring.nodes();
     if ring.one_of_each().len() > 1 {

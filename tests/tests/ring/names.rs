@@ -2,6 +2,7 @@
 
 use tests::expect::await_true;
 use tests::lab::corosync::Messaging;
+use tests::or_skip;
 use tests::ring::Ring;
 
 use crate::support::{DEADLINE, L, can_run, client, encrypted};
@@ -19,9 +20,7 @@ fn on_all(ring: &Ring, command: &str) {
 
 #[test]
 fn nodes_start_while_name_server_is_down() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let mut settings = encrypted(3);
     settings.by_name = true;
     let mut ring = Ring::new(&[L, L, L], settings, client()).unwrap();

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use tests::expect::await_true;
 use tests::lab::tenants::pacemaker;
 use tests::lab::{Requirement, available};
+use tests::or_skip;
 use tests::ring::Ring;
 
 use crate::support::{DEADLINE, L, can_run, client, encrypted};
@@ -44,10 +45,7 @@ fn await_service(ring: &Ring, ids: &[usize]) -> usize {
 
 #[test]
 fn pacemaker_moves_resource_when_node_dies() {
-    let there = available(&[Requirement::Pacemaker]);
-    if !can_run() || !there {
-        return;
-    }
+    or_skip!(can_run() && available(&[Requirement::Pacemaker]));
     let mut ring = Ring::new(&[L, L, L], encrypted(3), client()).unwrap();
     let mut managers = BTreeMap::new();
     ring.start_daemons(&[1, 2, 3]).unwrap();

@@ -4,6 +4,7 @@
 use tests::expect::{await_true, await_view};
 use tests::lab::tenants::{device, device_section, device_server};
 use tests::lab::{Requirement, available};
+use tests::or_skip;
 use tests::ring::Ring;
 
 use crate::support::{C, DEADLINE, L, can_run, encrypted, start};
@@ -25,10 +26,7 @@ fn votes(ring: &Ring, id: usize) -> Vec<String> {
 
 #[test]
 fn qdevice_keeps_remaining_node_quorate() {
-    let there = available(&[Requirement::Qdevice]);
-    if !can_run() || !there {
-        return;
-    }
+    or_skip!(can_run() && available(&[Requirement::Qdevice]));
     let mut settings = encrypted(2);
     settings.quorum.push(device_section(1));
     let mut ring = start(&[L, C], settings);

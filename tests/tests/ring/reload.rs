@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tests::expect::{await_key, await_true, await_view};
 use tests::lab::quorum::QuorumView;
+use tests::or_skip;
 use tests::ring::Ring;
 
 use crate::support::{C, DEADLINE, L, can_run, lasting, ring, start};
@@ -77,9 +78,7 @@ fn await_trust(ring: &Ring) {
 
 #[test]
 fn reload_works_from_either_implementation() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let mut settings = lasting(4);
     settings.nodes = vec![1, 2];
     let mut ring = Ring::new(&[L, C, L, C], settings, crate::support::client()).unwrap();
@@ -111,9 +110,7 @@ fn reload_works_from_either_implementation() {
 
 #[test]
 fn links_are_added_and_removed() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let mut settings = lasting(3);
     settings.links = 1;
     let mut ring = start(&[L, C, C], settings);
@@ -130,9 +127,7 @@ fn links_are_added_and_removed() {
 
 #[test]
 fn ring_survives_loss_of_one_link() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let mut ring = ring(&[L, C, L]);
     await_links(&ring, 2);
     await_trust(&ring);

@@ -7,6 +7,7 @@ use tests::bench::Side;
 use tests::bench::lossy::TunnelRing;
 use tests::bench::slow::{Situation, SlowRing};
 use tests::lab::{Limited, available, needs};
+use tests::or_skip;
 
 use crate::support::L;
 
@@ -25,9 +26,7 @@ fn client() -> &'static Path {
 }
 
 fn all_writes_arrive(at: Limited) {
-    if !available(&needs::HOSTS) {
-        return;
-    }
+    or_skip!(available(&needs::HOSTS));
     let situation = Situation::slow(at, 1000);
     let mut ring = SlowRing::start(&side(), client(), situation, TIME).unwrap();
     println!("{:?}", ring.write_long().unwrap());

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use tests::expect::{await_true, await_view};
 use tests::lab::corosync::Messaging;
 use tests::lab::quorum::QuorumView;
+use tests::or_skip;
 use tests::ring::Ring;
 
 use crate::support::{C, DEADLINE, L, can_run, ring};
@@ -102,9 +103,7 @@ pub fn print_the_same_of_links(ring: &Ring) {
 
 #[test]
 fn tools_print_same_output_on_both() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let ring = ring(&[L, C, C]);
     let views: Vec<_> = ring
         .nodes()
@@ -169,9 +168,7 @@ fn tools_print_same_output_on_both() {
 
 #[test]
 fn expected_votes_work_from_either_implementation() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let mut ring = ring(&[L, C, C]);
     // An expected-votes value below the number of nodes is rejected everywhere.
     for id in [1, 2] {
@@ -201,9 +198,7 @@ fn expected_votes_work_from_either_implementation() {
 
 #[test]
 fn nodes_of_either_implementation_stop_on_request() {
-    if !can_run() {
-        return;
-    }
+    or_skip!(can_run());
     let mut ring = ring(&[L, C, L, C]);
     // From Corosync to corosync-lite, and vice versa.
     ring.host(2).run("corosync-cfgtool -k 3");

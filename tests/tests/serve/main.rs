@@ -15,6 +15,7 @@ use tests::expect::{assert_contains, await_true};
 use tests::lab::cluster::Cluster;
 use tests::lab::daemon::built;
 use tests::lab::{Program, Requirement, available, needs};
+use tests::or_skip;
 
 const START_LIMIT: Duration = Duration::from_secs(30);
 const END_LIMIT: Duration = Duration::from_secs(20);
@@ -86,9 +87,7 @@ impl Nodes {
 
 #[test]
 fn proxmoxer_client_uses_every_call() {
-    let Some(client) = client_and(&needs::CLUSTER) else {
-        return;
-    };
+    let client = or_skip!(client_and(&needs::CLUSTER));
     let nodes = Nodes::start(2);
     let (n1, n2) = (nodes.cluster.lab.host(1), nodes.cluster.lab.host(2));
     // PAM first uses the default configuration, then the file from the package.
@@ -110,9 +109,7 @@ fn proxmoxer_client_uses_every_call() {
 
 #[test]
 fn token_is_used_once_per_cluster() {
-    let Some(client) = client_and(&needs::CLUSTER) else {
-        return;
-    };
+    let client = or_skip!(client_and(&needs::CLUSTER));
     let nodes = Nodes::start(2);
     let (n1, n2) = (nodes.cluster.lab.host(1), nodes.cluster.lab.host(2));
     let made: serde_json::Value =
@@ -148,9 +145,7 @@ fn token_is_used_once_per_cluster() {
 
 #[test]
 fn only_usable_password_of_root_logs_in() {
-    if !available(&needs::CLUSTER) {
-        return;
-    }
+    or_skip!(available(&needs::CLUSTER));
     let nodes = Nodes::start(1);
     let host = nodes.cluster.lab.host(1);
     let pam = host.path("/etc/pam.d/proxmox-ve-auth");

@@ -7,6 +7,7 @@ use tests::expect::await_true;
 use tests::lab::daemon::Pmxcfs;
 use tests::lab::tenants::{RRD_SOCKET, rrdcached};
 use tests::lab::{Host, Lab, needs};
+use tests::or_skip;
 
 use crate::support::{check, compare, install, is_runnable, run};
 
@@ -15,9 +16,7 @@ const READY_LIMIT: Duration = Duration::from_secs(30);
 
 /// Runs a test on a new node.
 fn on_node(test: impl FnOnce(&Host, Pmxcfs) -> Pmxcfs) {
-    if !is_runnable(&needs::MOUNTS) {
-        return;
-    }
+    or_skip!(is_runnable(&needs::MOUNTS));
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);
     let daemon = Pmxcfs::start(host, &[]).unwrap();

@@ -5,6 +5,7 @@ use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{binary, peer_binary};
 use tests::lab::needs;
+use tests::or_skip;
 
 use crate::support::{check, compare, install, is_runnable, run};
 
@@ -12,9 +13,7 @@ pub(crate) const NODES: [usize; 3] = [1, 2, 3];
 
 /// Runs a test on clusters with the other daemon on none, one and two of the nodes.
 pub(crate) fn on_clusters(test: impl Fn(&mut Cluster)) {
-    if !is_runnable(&needs::CLUSTER) {
-        return;
-    }
+    or_skip!(is_runnable(&needs::CLUSTER));
     let own = binary().unwrap();
     let peer = peer_binary();
     let mixes: [&[usize]; 3] = [&[], &[1], &[2, 3]];

@@ -11,6 +11,7 @@ use tests::lab::corosync::Settings;
 use tests::lab::daemon::{binary, peer_binary};
 use tests::lab::needs;
 use tests::lab::process::{Memory, cpu_time};
+use tests::or_skip;
 use tests::wait::rest;
 
 use crate::cluster::NODES;
@@ -60,12 +61,8 @@ fn measure(binaries: &[&Path; 3]) -> Vec<(Duration, u64)> {
 #[test]
 #[ignore = "measures release builds for six minutes"]
 fn idle_node_needs_no_more_memory_than_peer() {
-    if !is_runnable(&needs::CLUSTER) {
-        return;
-    }
-    let Some(peer) = peer_binary() else {
-        return;
-    };
+    or_skip!(is_runnable(&needs::CLUSTER));
+    let peer = or_skip!(peer_binary());
     let own = binary().unwrap();
     let mut used: BTreeMap<&Path, Vec<(Duration, u64)>> = BTreeMap::new();
     // The first node becomes the master of the HA manager, which has more to do.

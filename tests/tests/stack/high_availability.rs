@@ -12,6 +12,7 @@ use tests::lab::corosync::{Corosync, Messaging, Settings};
 use tests::lab::daemon::{binary, built, peer_binary};
 use tests::lab::shape::Shape;
 use tests::lab::{Lab, Program, Requirement, available, needs};
+use tests::or_skip;
 use tests::threads::in_parallel;
 
 use crate::cluster::{NODES, on_clusters};
@@ -260,9 +261,7 @@ fn hung_daemon_costs_no_other_lock_with_qdevice() {
 
 #[test]
 fn no_guest_is_recovered_to_host_without_proxmox_ve() {
-    if !is_runnable(&needs::CLUSTER) {
-        return;
-    }
+    or_skip!(is_runnable(&needs::CLUSTER));
     let mut cluster = Cluster::start(NODES.len()).unwrap();
     let pvecm = built("pvecm", "PVECM_BIN").unwrap();
     let update = format!("{} updatecerts", pvecm.display());
@@ -291,9 +290,7 @@ fn no_guest_is_recovered_to_host_without_proxmox_ve() {
 /// With the other daemon in `PMXCFS_PEER_BIN` on one node, if there is one.
 #[test]
 fn switch_to_corosync_lite_keeps_fencing_safe() {
-    if !is_runnable(&needs::CLUSTER) {
-        return;
-    }
+    or_skip!(is_runnable(&needs::CLUSTER));
     let mut settings = Settings::new(NODES.len()).with_messaging("corosync");
     settings.use_default_timers();
     let own = binary().unwrap();

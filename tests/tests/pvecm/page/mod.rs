@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use tests::lab::corosync::Messaging;
 use tests::lab::services::PveLab;
+use tests::or_skip;
 use tests::threads::in_parallel;
 
 use crate::joining::{PASSWORD, serve};
@@ -97,9 +98,7 @@ fn cause_conflicts(nodes: &PveLab) {
 #[test]
 fn page_creates_cluster_and_removes_node() {
     // Before any host is created, so that all hosts see the installed files.
-    let Some(browser) = Browser::install() else {
-        return;
-    };
+    let browser = or_skip!(Browser::install());
     let Some(mut nodes) = fresh(&[Messaging::Lite; 3]) else {
         return;
     };
