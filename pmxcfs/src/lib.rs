@@ -32,7 +32,6 @@ pub mod fuzzing;
 pub mod group;
 #[cfg_attr(doc, doc(hidden))]
 pub mod history;
-mod locks;
 pub mod memdb;
 #[cfg_attr(doc, doc(hidden))]
 pub mod memory;

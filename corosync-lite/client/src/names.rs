@@ -14,10 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use corosync_os::clock;
+use corosync_os::locks::Unpoisoned as _;
 use nix::sys::signal::SigSet;
 
 use crate::config::{Config, Host, Keys, short};
@@ -263,7 +264,7 @@ fn start_threads(names: Vec<String>, look_up: fn(&str) -> Answer) -> Receiver<(S
     let names = Arc::new(Mutex::new(names));
     for _ in 0..count {
         let (names, sender) = (Arc::clone(&names), sender.clone());
-        let next = move || names.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let next = move || names.lock().unpoisoned().pop();
         let work = move || {
             // A thread that still waits for a name server must not get those of the daemon.
             SigSet::all().thread_block().ok();

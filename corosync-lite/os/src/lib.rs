@@ -6,6 +6,8 @@ pub mod cli;
 pub mod clock;
 pub mod file;
 pub mod limits;
+#[doc(hidden)]
+pub mod locks;
 pub mod net;
 mod sys;
 pub mod system_log;

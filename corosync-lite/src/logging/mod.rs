@@ -15,10 +15,11 @@
 
 use std::fmt::{self, Write as _};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use corosync_os::locks::Unpoisoned as _;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Metadata, Subscriber};
@@ -118,11 +119,7 @@ impl Log {
     /// Changes the routing.
     pub fn set(&self, settings: Settings) {
         let settings = Arc::new(settings);
-        let mut current = self
-            .0
-            .settings
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.settings.write().unpoisoned();
         *current = Arc::clone(&settings);
         drop(current);
         self.send(Job::Settings(settings));
@@ -148,16 +145,12 @@ impl Log {
     }
 
     fn settings(&self) -> Arc<Settings> {
-        let settings = self
-            .0
-            .settings
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let settings = self.0.settings.read().unpoisoned();
         Arc::clone(&settings)
     }
 
     fn way(&self) -> MutexGuard<'_, Way> {
-        self.0.way.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.way.lock().unpoisoned()
     }
 
     fn send(&self, job: Job) {

@@ -4,8 +4,10 @@
 //! in memory until the thread has stored it; where that is not possible, the call waits for the disk.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
+
+use corosync_os::locks::Unpoisoned as _;
 
 use crate::clock;
 use crate::names::Addresses;
@@ -106,7 +108,7 @@ impl StateWriter {
             return state;
         }
         let waited = self.0.changed.wait_while(state, State::is_busy);
-        waited.unwrap_or_else(PoisonError::into_inner)
+        waited.unpoisoned()
     }
 }
 
@@ -128,7 +130,7 @@ impl Shared {
         loop {
             let is_idle = |state: &mut State| state.next.is_empty() && !state.is_ended;
             let waited = self.changed.wait_while(self.lock(), is_idle);
-            let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+            let mut state = waited.unpoisoned();
             let values = std::mem::take(&mut state.next);
             if values.is_empty() {
                 return;
@@ -177,7 +179,7 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 }
 

@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use corosync_os::locks::Unpoisoned as _;
 
 use super::{Shared, sockets::SocketState, unconfirmed::ShownFile, workers::SyncJob};
 use crate::{
@@ -16,7 +17,6 @@ use crate::{
         commit::{Committer, Job, Now, Output, Publication, Request, Severity, Ticket},
     },
     group::GroupName,
-    locks::Unpoisoned as _,
     metrics::METRICS,
 };
 

@@ -8,10 +8,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{
-    dcdb::commit::{Committer, Reads},
-    locks::Unpoisoned as _,
-};
+use corosync_os::locks::Unpoisoned as _;
+
+use crate::dcdb::commit::{Committer, Reads};
 
 /// The cluster thread reads its messages every second; after this long it has been paused. With the
 /// time for which the kernel caches, this is the length of a lease.

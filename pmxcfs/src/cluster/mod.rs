@@ -31,6 +31,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use corosync_os::locks::Unpoisoned as _;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 pub(crate) use self::report::{REPORT_FILE, write_report};
@@ -47,7 +48,6 @@ use crate::{
         guard, wait_for,
     },
     group::{Group, Sender, corosync::CorosyncGroup},
-    locks::Unpoisoned as _,
     memdb::{Op, Tree},
 };
 

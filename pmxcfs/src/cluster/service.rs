@@ -9,13 +9,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use corosync_os::locks::Unpoisoned as _;
 use nix::sys::eventfd::EventFd;
 
 use super::unsent::Unsent;
 use crate::{
     clock,
     dfsm::{Dfsm, Mode},
-    locks::Unpoisoned as _,
     memdb::Tree,
     rrd::Samples,
     status::{LogRequest, Outgoing, SetError, Status, VersionCounters},

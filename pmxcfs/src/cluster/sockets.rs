@@ -12,6 +12,7 @@ use std::{
 };
 
 use corosync_client::config::{AnyNode, Config, Transport};
+use corosync_os::locks::Unpoisoned as _;
 use nix::sys::{
     epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout},
     eventfd::EventFd,
@@ -19,7 +20,6 @@ use nix::sys::{
 
 use crate::{
     dcdb::commit::{Datagram, Endpoint},
-    locks::Unpoisoned as _,
     wire::direct::DATAGRAM_MAX,
 };
 

@@ -21,6 +21,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use corosync_os::locks::Unpoisoned as _;
 
 use super::{
     Applied, Author, Backend, Caller, Done, Observer, ProposeError, Step, guard,
@@ -30,7 +31,6 @@ use super::{
 };
 use crate::{
     clock,
-    locks::Unpoisoned as _,
     memdb::{Change, Digest, LockTable, Op, OpError, Stamp, Tree, is_lock_path},
 };
 

@@ -5,8 +5,10 @@ use std::{
     sync::{Arc, OnceLock, RwLock},
 };
 
+use corosync_os::locks::Unpoisoned as _;
+
 use super::{Observer, Step};
-use crate::{locks::Unpoisoned as _, memdb::Tree};
+use crate::memdb::Tree;
 
 /// The last published tree and its observer.
 ///

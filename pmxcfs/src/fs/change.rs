@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use corosync_os::locks::Unpoisoned as _;
 
 use super::{
     Attr, Fs, FsError, Invalidation, Kind, ino_of,
@@ -17,7 +18,6 @@ use super::{
 };
 use crate::{
     dcdb::ProposeError,
-    locks::Unpoisoned as _,
     memdb::{Inode, Op, Tree},
 };
 

@@ -12,11 +12,13 @@
 
 use std::time::Duration;
 
+use corosync_os::locks::Unpoisoned as _;
+
 use super::{
     Attr, Fs, FsError, OpenRequest, Opened, Virtual,
     known::{Known, Retired},
 };
-use crate::{clock, locks::Unpoisoned as _};
+use crate::clock;
 
 /// How long after it was opened a file is expected to be closed again.
 const READ_WITHIN: Duration = Duration::from_millis(100);

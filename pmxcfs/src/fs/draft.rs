@@ -12,11 +12,10 @@
 
 use std::{collections::VecDeque, sync::Mutex};
 
+use corosync_os::locks::Unpoisoned as _;
+
 use super::perm::{dir_mode, is_private};
-use crate::{
-    locks::Unpoisoned as _,
-    memdb::{Inode, Name, TreeEntry},
-};
+use crate::memdb::{Inode, Name, TreeEntry};
 
 /// How many recently reserved names are remembered.
 const RESERVED_MAX: usize = 64;

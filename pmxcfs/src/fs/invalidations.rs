@@ -12,10 +12,9 @@ use std::{
     time::Duration,
 };
 
-use crate::{
-    locks::Unpoisoned as _,
-    memdb::{Name, Tree},
-};
+use corosync_os::locks::Unpoisoned as _;
+
+use crate::memdb::{Name, Tree};
 
 /// Maximum number of separate invalidations of one kind.
 pub const LIMIT: usize = 16_384;

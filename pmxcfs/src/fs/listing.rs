@@ -2,16 +2,15 @@
 
 use std::sync::{Arc, Mutex};
 
+use corosync_os::locks::Unpoisoned as _;
+
 use super::{
     Fs, FsError, Kind, Virtual,
     directory::{Directory, Pass},
     ino_of,
     open::Handle,
 };
-use crate::{
-    locks::Unpoisoned as _,
-    memdb::{Inode, Name},
-};
+use crate::memdb::{Inode, Name};
 
 /// An entry of a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -53,9 +53,10 @@ pub use pending_writes::PendingWrites;
 pub use perm::{dir_mode, file_mode, is_private, is_script, link_mode};
 pub use virt::{StatusSource, Virtual, vmlist};
 
+use corosync_os::locks::Unpoisoned as _;
+
 use crate::{
     dcdb::Backend,
-    locks::Unpoisoned as _,
     memdb::{Inode, Tree},
     memory::Peak,
 };

@@ -20,12 +20,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use corosync_os::locks::Unpoisoned as _;
 
 use super::{FsError, Virtual, directory::Directory, draft::Draft, pending_writes::PendingWrites};
-use crate::{
-    locks::Unpoisoned as _,
-    memdb::{Inode, TreeEntry},
-};
+use crate::memdb::{Inode, TreeEntry};
 
 /// Which node removed an open file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,11 +12,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use corosync_os::locks::Unpoisoned as _;
 
 use super::{ChangeDone, FsError, StatusSource};
 use crate::{
     dcdb::{Applied, Backend, Done, Observer, ProposeError, Step, guard},
-    locks::Unpoisoned as _,
     memdb::{Op, OpError, Stamp, Tree},
 };
 

@@ -8,7 +8,9 @@ use std::{
     time::Duration,
 };
 
-use crate::{dcdb::Caller, locks::Unpoisoned as _};
+use corosync_os::locks::Unpoisoned as _;
+
+use crate::dcdb::Caller;
 
 /// Maximum number of threads. Further calls are queued: they wait for the same total order anyway.
 const THREADS_MAX: usize = 64;

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use corosync_os::locks::Unpoisoned as _;
 use fuser::SessionACL;
 use nix::{
     mount::{MntFlags, MsFlags, umount2},
@@ -25,7 +26,7 @@ use super::{
     notify::{AtOnce, Invalidator},
     table,
 };
-use crate::{fs::Fs, locks::Unpoisoned as _, memory};
+use crate::{fs::Fs, memory};
 
 /// The character device of FUSE.
 const DEVICE: &str = "/dev/fuse";

@@ -21,9 +21,10 @@ use std::{
     time::Duration,
 };
 
+use corosync_os::locks::Unpoisoned as _;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-use crate::{clock, locks::Unpoisoned as _};
+use crate::clock;
 
 /// How long one step may take before another thread becomes the leader.
 const STEP_TIMEOUT: Duration = Duration::from_millis(2);

@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+use corosync_os::locks::Unpoisoned as _;
+
 use super::{
     changes::{Between, Made, Published},
     input::Input,
@@ -13,7 +15,6 @@ use super::{
 use crate::{
     clock,
     dcdb::{Observer, Step},
-    locks::Unpoisoned as _,
     memdb::Tree,
 };
 

@@ -7,8 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-
-use crate::locks::Unpoisoned as _;
+use corosync_os::locks::Unpoisoned as _;
 
 /// Maximum size of all keys and lines together, in bytes. Samples of 17,000 guests, which is as many
 /// as Proxmox VE's services can list, take 4 MB.

@@ -11,6 +11,7 @@ use std::{
 };
 
 use corosync_client::qb::{self, ConnectionId, Credentials, Event, SendError, Server};
+use corosync_os::locks::Unpoisoned as _;
 use nix::{
     errno::Errno,
     poll::{PollFd, PollFlags, PollTimeout, poll},
@@ -18,9 +19,7 @@ use nix::{
 };
 
 use super::answer::{Answers, Caller, Source};
-use crate::{
-    clock, cluster::StatusService, dcdb::Backend, fs::Fs, locks::Unpoisoned as _, metrics::METRICS,
-};
+use crate::{clock, cluster::StatusService, dcdb::Backend, fs::Fs, metrics::METRICS};
 
 /// Directory for the memory shared with clients.
 pub const SHARED_MEMORY: &str = "/dev/shm";

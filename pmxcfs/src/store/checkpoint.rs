@@ -13,8 +13,9 @@ use std::{
     time::Duration,
 };
 
+use corosync_os::locks::Unpoisoned as _;
+
 use super::Store;
-use crate::locks::Unpoisoned as _;
 
 /// The log is moved after this many changes.
 const CHANGES_MAX: usize = 300;

@@ -7,7 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{clock, locks::Unpoisoned as _};
+use corosync_os::locks::Unpoisoned as _;
+
+use crate::clock;
 
 /// How long after a commit its sync starts: that leaves the disk one of the promised five seconds.
 pub(super) const SYNC_AFTER: Duration = Duration::from_secs(4);

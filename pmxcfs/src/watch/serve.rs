@@ -21,6 +21,7 @@ use std::{
     time::Duration,
 };
 
+use corosync_os::locks::Unpoisoned as _;
 use imbl::ordmap::DiffItem;
 use nix::{
     errno::Errno,
@@ -39,7 +40,6 @@ use crate::{
     clock,
     dcdb::{Observer, Step},
     fs::is_private,
-    locks::Unpoisoned as _,
     memdb::{Inode, Name, Tree, inside, join},
 };
 

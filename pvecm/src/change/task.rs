@@ -92,18 +92,20 @@ fn end(mut log: File, outcome: &CommandResult) {
 
 #[cfg(test)]
 mod tests {
+    use corosync_os::locks::Unpoisoned as _;
+
     use super::*;
     use crate::error::CommandError;
     use crate::host::task::status;
     use crate::host::test_node::TestNode;
     use crate::test_support::AssertText as _;
     use std::fs;
-    use std::sync::{Mutex, MutexGuard, PoisonError};
+    use std::sync::{Mutex, MutexGuard};
 
     /// Serializes the tests: a process has only one task log.
     fn alone() -> MutexGuard<'static, ()> {
         static ONE: Mutex<()> = Mutex::new(());
-        ONE.lock().unwrap_or_else(PoisonError::into_inner)
+        ONE.lock().unpoisoned()
     }
 
     /// The log file of a node's only task.

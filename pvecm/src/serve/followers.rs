@@ -4,8 +4,10 @@
 //! join still reads the status and log of this node's tasks, and nothing else.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use corosync_os::locks::Unpoisoned as _;
 
 use super::answer::ApiError;
 use super::auth::{Caller, Digest, ROOT};
@@ -49,7 +51,7 @@ impl Followers {
     }
 
     fn remember(&self, ticket: Digest, now: Instant) {
-        let mut tickets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tickets = self.0.lock().unpoisoned();
         tickets.retain(|(known, _)| *known != ticket);
         tickets.push_back((ticket, now));
         if tickets.len() > COUNT_MAX {
@@ -58,7 +60,7 @@ impl Followers {
     }
 
     fn is_known(&self, ticket: Digest, now: Instant) -> bool {
-        let tickets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let tickets = self.0.lock().unpoisoned();
         let mut valid = tickets
             .iter()
             .filter(|(_, since)| now.saturating_duration_since(*since) < KEPT);

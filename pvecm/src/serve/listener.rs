@@ -6,9 +6,10 @@ use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use corosync_os::locks::Unpoisoned as _;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -42,7 +43,7 @@ impl Counted {
     /// Counts a connection, unless the limit is reached.
     fn new(counts: &Counts, from: IpAddr, server: &Server) -> Option<Self> {
         let client = client(from);
-        let mut table = counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = counts.lock().unpoisoned();
         let all: usize = table.values().sum();
         let of_one = table.get(&client).copied().unwrap_or(0);
         if all >= server.limits.connections || of_one >= server.limits.connections_of_one {
@@ -59,7 +60,7 @@ impl Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        let mut table = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.counts.lock().unpoisoned();
         if let Some(count) = table.get_mut(&self.client) {
             *count -= 1;
             if *count == 0 {

@@ -5,9 +5,10 @@
 
 use std::net::IpAddr;
 use std::pin::pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use corosync_os::locks::Unpoisoned as _;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use zeroize::Zeroizing;
@@ -111,10 +112,7 @@ fn conclude(mut attempt: Attempt, login: &Login) -> Result<Answer, ApiError> {
 }
 
 fn with_throttle<T>(server: &Server, act: impl FnOnce(&mut Throttle) -> T) -> T {
-    act(&mut server
-        .throttle
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner))
+    act(&mut server.throttle.lock().unpoisoned())
 }
 
 fn read(mut params: Params) -> Result<Login, ApiError> {

@@ -6,9 +6,10 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
+use corosync_os::locks::Unpoisoned as _;
 use openssl::pkey::PKey;
 use openssl::ssl::{SslAcceptor, SslMethod, SslOptions, SslVersion};
 use openssl::x509::X509;
@@ -103,7 +104,7 @@ impl Tls {
     }
 
     fn in_use(&self) -> MutexGuard<'_, Arc<SslAcceptor>> {
-        self.acceptor.lock().unwrap_or_else(PoisonError::into_inner)
+        self.acceptor.lock().unpoisoned()
     }
 
     fn renew(&self, seen: &mut Seen) {

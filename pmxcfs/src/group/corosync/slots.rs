@@ -12,11 +12,9 @@ use std::sync::{Mutex, MutexGuard};
 
 use corosync_client::client::{Error, cpg};
 use corosync_client::service::Status;
+use corosync_os::locks::Unpoisoned as _;
 
-use crate::{
-    group::{GroupName, McastError, Multicast},
-    locks::Unpoisoned as _,
-};
+use crate::group::{GroupName, McastError, Multicast};
 
 /// State of a group's slot.
 pub(super) enum Slot {

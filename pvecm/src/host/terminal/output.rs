@@ -5,10 +5,11 @@
 
 use std::fs::File;
 use std::io::Write as _;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use clap::ValueEnum;
 use corosync_os::cli::{Waiting, colour};
+use corosync_os::locks::Unpoisoned as _;
 use corosync_os::text::{self, printable};
 
 use crate::error::{CommandError, CommandResult};
@@ -33,7 +34,7 @@ pub fn copy_to(log: Option<File>) {
 }
 
 fn copy() -> MutexGuard<'static, Option<File>> {
-    COPY.lock().unwrap_or_else(PoisonError::into_inner)
+    COPY.lock().unpoisoned()
 }
 
 fn write_copy(line: &str) {

@@ -2,9 +2,10 @@
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use corosync_os::locks::Unpoisoned as _;
 use openssl::ssl::{SslConnector, SslMethod, SslVerifyMode};
 use openssl::x509::X509;
 
@@ -51,7 +52,7 @@ fn ask(at: SocketAddr, cluster: &str) -> io::Result<X509> {
     connector.set_verify_callback(SslVerifyMode::PEER, move |_, context| {
         if context.error_depth() == 0 {
             let certificate = context.current_cert().map(ToOwned::to_owned);
-            *seen.lock().unwrap_or_else(PoisonError::into_inner) = certificate;
+            *seen.lock().unpoisoned() = certificate;
         }
         true
     });
@@ -61,7 +62,7 @@ fn ask(at: SocketAddr, cluster: &str) -> io::Result<X509> {
         .verify_hostname(false);
     // The server ends the connection, as it gets no certificate.
     let connected = connector.connect("qnetd", stream);
-    let certificate = shown.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let certificate = shown.lock().unpoisoned().take();
     certificate.ok_or_else(|| match connected {
         Err(error) => io::Error::other(error.to_string()),
         Ok(_) => io::Error::other("it shows no certificate"),

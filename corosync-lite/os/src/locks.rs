@@ -1,8 +1,9 @@
-//! Locks without poisoning. The daemon aborts on a panic, so it only concerns tests.
+//! Locks without poisoning. The programs abort on a panic, so it only concerns tests.
 
 use std::sync::{LockResult, PoisonError};
 
-pub(crate) trait Unpoisoned<T> {
+/// The result of taking a lock.
+pub trait Unpoisoned<T> {
     /// The guard, even if another thread has panicked while it held the lock.
     fn unpoisoned(self) -> T;
 }
