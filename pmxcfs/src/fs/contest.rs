@@ -7,15 +7,15 @@
 //!
 //! | the file is | the inode | at the price that |
 //! |---|---|---|
-//! | part of a mount | shows the new version, and the old one to the reader | the kernel can mix them up if both are asked for at the same moment |
-//! | any other | stays with the reader; the name gets a new one | locks and inotify watches stay with it too |
+//! | part of a mount, locked, or watched by a reader | shows the new version, and the old one to the reader | the kernel can mix them up if both are asked for at the same moment |
+//! | any other | stays with the reader; the name gets a new one | the inotify watches of other processes stay with it too |
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use corosync_os::locks::Unpoisoned as _;
 
 use super::{
-    Attr, Fs, FsError, OpenRequest, Opened, Virtual,
+    Attr, Fs, FsError, OpenRequest, Opened, Virtual, ino_of,
     known::{Known, Retired},
 };
 use crate::clock;
@@ -29,6 +29,16 @@ pub(crate) enum Halt {
     Failed(FsError),
     /// Call [`Fs::decide`] for this inode, and ask again.
     Contested(u64),
+}
+
+/// A file whose readers stay.
+#[derive(Debug)]
+pub(crate) struct Contested {
+    pub(crate) path: Vec<u8>,
+    /// The kernel shows one of these as the number of its inode.
+    pub(crate) numbers: [u64; 3],
+    /// The threads that have opened it.
+    pub(crate) readers: BTreeSet<u32>,
 }
 
 impl From<FsError> for Halt {
@@ -105,8 +115,8 @@ impl Fs {
     }
 
     /// Ends the contest for an inode. Blocks, for [`READ_WITHIN`] at most and for `is_held`, which
-    /// tells whether the file with this path must keep the inode.
-    pub(crate) fn decide(&self, ino: u64, is_held: impl FnOnce(&[u8]) -> bool) {
+    /// tells whether the file must keep the inode.
+    pub(crate) fn decide(&self, ino: u64, is_held: impl FnOnce(&Contested) -> bool) {
         let known = self.known();
         let Some(until) = known.get(ino).map(|it| it.opened_at + READ_WITHIN) else {
             return;
@@ -121,12 +131,24 @@ impl Fs {
             let it = known.get(ino);
             it.is_some_and(|it| it.is_contested() && it.opened_at + READ_WITHIN == until)
         };
-        let (Some(it), Some(_), true) = (known.get(ino), known.retired(ino), is_due(&known)) else {
+        let (Some(it), Some(old), true) = (known.get(ino), known.retired(ino), is_due(&known))
+        else {
             return;
         };
         let path = self.snapshot().path_of(it.inode).unwrap_or_default();
+        let numbers = [ino, ino_of(it.inode), ino_of(old.entry.inode)];
         drop(known);
-        let is_held = is_held(&path);
+        let readers = self
+            .open
+            .through(ino)
+            .iter()
+            .map(|handle| handle.pid)
+            .collect();
+        let is_held = is_held(&Contested {
+            path,
+            numbers,
+            readers,
+        });
         let mut known = self.known();
         match is_due(&known) {
             true if is_held => self.revive(&mut known, ino),

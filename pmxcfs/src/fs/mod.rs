@@ -40,7 +40,7 @@ use std::{
 
 pub use attr::{Attr, Kind, SetAttr, Stats, TimeChange};
 pub use change::ChangeDone;
-pub(crate) use contest::Halt;
+pub(crate) use contest::{Contested, Halt};
 pub use error::FsError;
 pub use files::{OpenRequest, Opened};
 pub use flush::{FlushDone, FlushProbe};

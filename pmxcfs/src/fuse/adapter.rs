@@ -120,7 +120,7 @@ impl Adapter {
         let (fs, number) = (Arc::clone(&self.fs), self.number.clone());
         self.blocking.run(move || {
             loop {
-                fs.decide(ino, |path| holders::is_held(&number, path));
+                fs.decide(ino, |file| holders::is_held(&number, file));
                 fs.catch_up();
                 match call(&fs) {
                     Ok(found) => return answer(&fs, Ok(found)),

@@ -1,12 +1,47 @@
-//! Finds out from `/proc` whether a file is part of a mount. The kernel does not tell the daemon.
+//! Finds out from `/proc` whether a file is part of a mount, locked or watched. The kernel does not tell
+//! the daemon.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
 use super::table::{self, Mount};
+use crate::fs::Contested;
 
-/// Whether a file of the mount with that device number is bind-mounted or mounted on, in any mount
-/// namespace. Takes milliseconds.
-pub(super) fn is_held(device: &str, path: &[u8]) -> bool {
+/// Whether more than its readers hangs on the inode of a file in the mount with that device number. Takes
+/// milliseconds.
+pub(super) fn is_held(device: &str, file: &Contested) -> bool {
+    let number = |(major, minor): (&str, &str)| major.parse().ok().zip(minor.parse().ok());
+    let number = device.split_once(':').and_then(number);
+    number.is_some_and(|number| is_locked(number, file) || is_watched(number, file))
+        || is_mounted(device, &file.path)
+}
+
+fn is_locked((major, minor): (u32, u32), file: &Contested) -> bool {
+    let names = file
+        .numbers
+        .map(|ino| format!("{major:02x}:{minor:02x}:{ino}"));
+    let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
+    let mut words = locks.split_whitespace();
+    words.any(|word| names.iter().any(|name| name == word))
+}
+
+/// Whether a reader has an inotify watch on it, as `tail -f` has.
+fn is_watched((major, minor): (u32, u32), file: &Contested) -> bool {
+    let device = major << 20 | minor;
+    let names = file
+        .numbers
+        .map(|ino| format!(" ino:{ino:x} sdev:{device:x} "));
+    let is_watch =
+        |line: &str| line.starts_with("inotify") && names.iter().any(|name| line.contains(name));
+    let lists = file
+        .readers
+        .iter()
+        .map(|pid| fs::read_dir(format!("/proc/{pid}/fdinfo")));
+    let mut descriptors = lists.flatten().flatten().flatten();
+    descriptors.any(|it| fs::read_to_string(it.path()).is_ok_and(|info| info.lines().any(is_watch)))
+}
+
+/// Whether it is bind-mounted or mounted on, in any mount namespace.
+fn is_mounted(device: &str, path: &[u8]) -> bool {
     let path = table::path_of([b"/", path].concat());
     let mut namespaces = BTreeSet::new();
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();

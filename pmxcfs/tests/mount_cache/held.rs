@@ -182,10 +182,26 @@ fn lock_of_writer_excludes_across_changes() {
     holder.lock().unwrap();
     for text in ["one", "much longer", "s"] {
         mounted.backend.remote_write("f", text.as_bytes());
-        let other = File::open(mounted.path("f")).unwrap();
-        assert!(matches!(other.try_lock(), Err(TryLockError::WouldBlock)));
-        expect(&mounted.path("f"), text);
+        expect_locked(&mounted, text);
     }
+}
+
+#[test]
+fn lock_of_reader_excludes_across_changes() {
+    let mounted = with_file();
+    let holder = File::open(mounted.path("f")).unwrap();
+    holder.lock().unwrap();
+    change_elsewhere(&mounted, false, |text| expect_locked(&mounted, text));
+}
+
+#[track_caller]
+fn expect_locked(mounted: &Mounted, text: &str) {
+    let other = File::open(mounted.path("f")).unwrap();
+    assert!(
+        matches!(other.try_lock(), Err(TryLockError::WouldBlock)),
+        "{text}"
+    );
+    expect(&mounted.path("f"), text);
 }
 
 /// Texts of several pages; the first is as long as another, and between the other two.
@@ -249,15 +265,17 @@ fn reader_with_lock_keeps_its_version() {
 
 #[test]
 fn watch_reports_local_writes_after_changes() {
-    let mounted = with_file();
-    let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC).unwrap();
-    let path = mounted.path("f");
-    inotify.add_watch(&path, AddWatchFlags::IN_MODIFY).unwrap();
-    change_elsewhere(&mounted, false, |_| {
-        fs::write(&path, "from here").unwrap();
-        assert_eq!(
-            inotify.read_events().unwrap()[0].mask,
-            AddWatchFlags::IN_MODIFY
-        );
-    });
+    for is_read in [false, true] {
+        let mounted = with_file();
+        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC).unwrap();
+        let path = mounted.path("f");
+        inotify.add_watch(&path, AddWatchFlags::IN_MODIFY).unwrap();
+        change_elsewhere(&mounted, is_read, |_| {
+            fs::write(&path, "from here").unwrap();
+            assert_eq!(
+                inotify.read_events().unwrap()[0].mask,
+                AddWatchFlags::IN_MODIFY
+            );
+        });
+    }
 }
