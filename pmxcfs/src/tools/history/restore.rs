@@ -45,7 +45,10 @@ pub(super) fn run(
     mountpoint: &Path,
     out: &mut dyn Write,
 ) -> Result<()> {
-    let failed = || format!("cannot restore '{}'", printable(path));
+    let failed = || match path.is_empty() {
+        true => format!("cannot restore '{}'", mountpoint.display()),
+        false => format!("cannot restore '{}'", printable(path)),
+    };
     let version =
         version(past, to).with_context(|| format!("{}, so nothing was changed", failed()))?;
     let mount = Mount::open(mountpoint).with_context(failed)?;
