@@ -86,10 +86,9 @@ pub fn run(plan: &Plan, left: &AtomicI64, log: impl Fn(&str)) -> Result<Report> 
 /// # Errors
 /// If the plan is invalid, or the cluster does not start.
 pub fn run_offline(plan: &Plan, left: &AtomicI64, log: impl Fn(&str)) -> Result<Report> {
-    let has_majority_left = matches!(plan.shape, Shape::Whole(3..));
     ensure!(
-        has_majority_left,
-        "offline changes need three or more nodes that all run"
+        matches!(plan.shape, Shape::Whole(_)),
+        "offline changes need nodes that all run, and no QDevice"
     );
     let kinds = offline::KINDS.map(|(kind, name)| ((kind, name), name));
     let (mut deck, mut random) = (Deck::new(&kinds, &plan.only)?, Rng::new(plan.seed));

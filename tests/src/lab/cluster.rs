@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::files;
 use crate::lab::compare;
 use crate::lab::corosync::{Corosync, Settings};
 use crate::lab::daemon::{self, MOUNT_POINT, Pmxcfs};
@@ -101,6 +102,24 @@ impl Cluster {
         let host = self.lab.host(id);
         let daemon = Pmxcfs::start_binary(host, &self.binaries[id - 1], args)?;
         self.pmxcfs[id - 1] = Some(daemon);
+        Ok(())
+    }
+
+    /// From its next start on, the pmxcfs under test has a clock on this node that is off by so many
+    /// seconds. Needs `libfaketime`.
+    ///
+    /// # Errors
+    /// If its start script cannot be written.
+    pub fn set_clock(&mut self, id: usize, error: i32) -> Result<()> {
+        let script = format!(
+            "#!/bin/sh\nexport LD_PRELOAD='/usr/$LIB/faketime/libfaketimeMT.so.1' FAKETIME={error:+}\n\
+             export DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1\nexec '{}' \"$@\"\n",
+            daemon::binary()?.display()
+        );
+        let path = self.lab.dir().join(format!("clock-{id}"));
+        files::unshared(|| fs::write(&path, script))?;
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
+        self.binaries[id - 1] = path;
         Ok(())
     }
 

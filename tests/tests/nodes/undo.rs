@@ -2,8 +2,6 @@
 //! nothing wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 
 use rand_core::{RngCore as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
@@ -73,19 +71,6 @@ fn go_back(cluster: &Cluster, id: usize, point: &Point) -> Result<(), String> {
     assert!(wrong.is_empty(), "{wrong:?} after {said}");
     assert!(is_done || output.status.code() == Some(255), "{said}");
     is_done.then_some(()).ok_or(said)
-}
-
-/// From its next start on, the daemon of a node has a clock that is off by so many seconds.
-fn set_clock(cluster: &mut Cluster, id: usize, error: i32) {
-    let script = format!(
-        "#!/bin/sh\nexport LD_PRELOAD='/usr/$LIB/faketime/libfaketimeMT.so.1' FAKETIME={error:+}\n\
-         export DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1\nexec '{}' \"$@\"\n",
-        binary().unwrap().display()
-    );
-    let path = cluster.lab.dir().join(format!("clock-{id}"));
-    tests::files::unshared(|| fs::write(&path, script)).unwrap();
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
-    cluster.binaries[id - 1] = path;
 }
 
 fn start(cluster: &mut Cluster, id: usize) {
@@ -173,7 +158,7 @@ fn node_that_was_off_or_is_new_undoes_as_the_others_do() {
     await_absence(&cluster, 2);
     let forget = "rm /etc/pve/priv/leak; ! pmxcfs history forget priv/leak --yes";
     assert_contains(&sh(&cluster, 1, forget), "n1: forgotten");
-    set_clock(&mut cluster, 2, -300);
+    cluster.set_clock(2, -300).unwrap();
     start(&mut cluster, 2);
     list(&cluster);
     for id in NODES {
@@ -273,7 +258,8 @@ impl Campaign {
         let error = [0, 0, -300, 3600][self.below(4)];
         println!("n{id} starts, its clock is off by {error} s");
         // The clock of n1 stays right, or nothing could tell the time.
-        set_clock(&mut self.cluster, id, if id == 1 { 0 } else { error });
+        let error = if id == 1 { 0 } else { error };
+        self.cluster.set_clock(id, error).unwrap();
         start(&mut self.cluster, id);
     }
 

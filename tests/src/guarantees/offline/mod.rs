@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
+use super::mount::DIRECTORY;
 use super::nodes::{DATABASE_DIR, Nodes};
 use crate::files;
 use crate::lab::cluster::SYNC_DEADLINE;
@@ -32,9 +33,11 @@ pub(super) enum Kind {
     Snapshot,
     /// It is set back to an image with offline changes that the cluster has since merged and undone.
     OldImage,
+    /// The same after hundreds of sessions.
+    AncientImage,
 }
 
-pub(super) const KINDS: [(Kind, &str); 7] = [
+pub(super) const KINDS: [(Kind, &str); 8] = [
     (Kind::LocalMode, "local-mode"),
     (Kind::ForcedQuorum, "forced-quorum"),
     (Kind::LastDaemon, "last-daemon"),
@@ -42,12 +45,17 @@ pub(super) const KINDS: [(Kind, &str); 7] = [
     (Kind::Import, "import"),
     (Kind::Snapshot, "snapshot"),
     (Kind::OldImage, "old-image"),
+    (Kind::AncientImage, "ancient-image"),
 ];
 
 /// Most changes of a side in one turn.
 const CHANGES: u64 = 10;
 /// Size of the damage to a database.
 const SECTOR: usize = 512;
+/// Fewest and most sessions that an ancient image has missed. A tree remembers 512.
+const SESSIONS: (u64, u64) = (100, 600);
+/// By how many seconds the clock of a daemon may be off.
+const CLOCK_ERRORS: [i32; 4] = [0, 0, 3600, -3600];
 
 /// What a round has shown.
 pub(super) struct Outcome {
@@ -84,6 +92,7 @@ pub(super) fn run(
         away,
         journal,
     };
+    round.set_clock()?;
     eventually_ok(SYNC_DEADLINE, "an empty tree", || round.nodes.clear())?;
     round.change(Side::Cluster)?;
     round.change(Side::Cluster)?;
@@ -96,8 +105,8 @@ pub(super) fn run(
     round.come_back()?;
     let cluster = &round.nodes.cluster;
     let conflicts = conflicts::open(cluster.lab.host(1))?;
-    // The C daemon lets the higher counter win.
-    let cluster_stands = round.nodes.peers.is_empty();
+    // The C daemon lets the higher counter win, and one of two nodes is no majority.
+    let cluster_stands = round.nodes.peers.is_empty() && round.others.len() > 1;
     let loss = round
         .ledger
         .loss(&cluster.path(1, ""), &conflicts, cluster_stands)?;
@@ -121,7 +130,22 @@ impl Round<'_> {
             Kind::Import => self.import(),
             Kind::Snapshot => self.snapshot(),
             Kind::OldImage => self.old_image(),
+            Kind::AncientImage => self.ancient_image(),
         }
+    }
+
+    /// Gives the node that leaves another clock, from its next start on.
+    fn set_clock(&mut self) -> Result<()> {
+        let (id, error) = (self.away, *self.random.pick(&CLOCK_ERRORS));
+        if self.nodes.peers.contains(&id) {
+            return Ok(());
+        }
+        self.journal
+            .push(format!("n{id} restarts with a clock error of {error} s"));
+        self.nodes.cluster.set_clock(id, error)?;
+        self.stop(id)?;
+        self.nodes.start_missing(&[id])?;
+        self.nodes.await_whole()
     }
 
     /// Makes some changes on a side. There, each sees the ones before.
@@ -190,8 +214,11 @@ impl Round<'_> {
 
     fn forced_quorum(&mut self) -> Result<()> {
         self.nodes.cluster.lab.isolate(self.away)?;
-        self.nodes.cluster.await_writable(self.away, false)?;
-        self.sh("corosync-quorumtool -e 1")?;
+        // With `two_node`, both keep their quorum.
+        if self.others.len() > 1 {
+            self.nodes.cluster.await_writable(self.away, false)?;
+            self.sh("corosync-quorumtool -e 1")?;
+        }
         self.change_both()?;
         self.nodes.cluster.lab.heal()
     }
@@ -270,6 +297,25 @@ impl Round<'_> {
         })?;
         self.stop(self.away)?;
         self.sh("rm config.db*; cp /run/old/* .")
+    }
+
+    fn ancient_image(&mut self) -> Result<()> {
+        self.old_image()?;
+        let messaging = self.nodes.cluster.corosync[self.away - 1].take();
+        messaging.map_or(Ok(()), |it| it.stop())?;
+        let (id, count) = (self.others[0], self.random.between(SESSIONS.0, SESSIONS.1));
+        self.journal.push(format!(
+            "pmxcfs restarts {count} times on n{id}, and makes a change"
+        ));
+        let path = self.nodes.cluster.path(id, DIRECTORY).join("sessions");
+        for session in 0..count {
+            self.nodes.kill_pmxcfs(id)?;
+            self.nodes.start_missing(&[id])?;
+            eventually_ok(SYNC_DEADLINE, &format!("a change on n{id}"), || {
+                Ok(files::replace(&path, session.to_string().as_bytes())?)
+            })?;
+        }
+        Ok(())
     }
 
     /// Starts what is stopped. The node may be killed while it merges.
