@@ -32,6 +32,13 @@ fn numbers(text: &[u8]) -> impl Iterator<Item = u32> {
     words.filter_map(|word| str::from_utf8(word).ok()?.parse().ok())
 }
 
+/// The entries of a shared file: each line with the indented ones that follow it.
+fn entries(text: &[u8]) -> BTreeSet<&[u8]> {
+    let is_same = |last: &u8, next: &u8| *last != b'\n' || matches!(next, b' ' | b'\t');
+    let entries = text.chunk_by(is_same).map(<[u8]>::trim_ascii_end);
+    entries.filter(|entry| !entry.is_empty()).collect()
+}
+
 pub(super) fn is_companion(path: &[u8]) -> bool {
     SHARED.contains(&path) || owner(path).is_some()
 }
@@ -45,11 +52,10 @@ pub(super) fn reason(
 ) -> Option<String> {
     let mut named = BTreeSet::from_iter(owner(path));
     if SHARED.contains(&path) {
-        let lines = |text| BTreeSet::from_iter(<[u8]>::split(text, |byte| *byte == b'\n'));
-        let (old, new) = (lines(old), lines(new));
+        let (old, new) = (entries(old), entries(new));
         named.extend(
             old.symmetric_difference(&new)
-                .flat_map(|line| numbers(line)),
+                .flat_map(|entry| numbers(entry)),
         );
     }
     let named: Vec<String> = named.intersection(guests).map(u32::to_string).collect();
@@ -62,4 +68,16 @@ pub(crate) fn guests_of(record: &Record) -> BTreeSet<u32> {
     numbers(named.as_bytes())
         .chain(owner(&record.path))
         .collect()
+}
+
+/// Whether a conflict that waits for guests differs from the cluster's file in more than their entries.
+pub(crate) fn has_other_changes(record: &Record, cluster: &[u8]) -> bool {
+    let guests = guests_of(record);
+    let is_other = |entry: &&&[u8]| !numbers(entry).any(|number| guests.contains(&number));
+    let (kept, cluster) = (entries(record.kept.data()), entries(cluster));
+    let mut added = kept.difference(&cluster);
+    // An entry to which a guest was added, such as a pool, did not name it before.
+    let removed = cluster.difference(&kept).filter(is_other).count();
+    SHARED.contains(&&*record.path)
+        && (removed > added.clone().count() || added.any(|it| is_other(&it)))
 }

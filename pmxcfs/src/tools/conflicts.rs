@@ -25,7 +25,7 @@ use crate::{
     daemon::{ConflictAction, Side},
     memdb::{GuestPath, printable, split},
     merge::{
-        companions::guests_of,
+        companions::{guests_of, has_other_changes},
         record::{DATA_SUFFIX, DIR, Record, Version, is_id, is_part},
     },
     status::json::escape,
@@ -149,7 +149,7 @@ pub(super) fn run(action: &ConflictAction, out: &mut dyn Write) -> Result<()> {
     match action {
         ConflictAction::Show { conflicts, mount } => {
             let mount = Mount::open(&mount.mountpoint).context("cannot show conflicts")?;
-            let selected = select(read_mount(&mount)?, conflicts)?;
+            let selected = select(read_mount(&mount)?, conflicts, |_| Ok(true))?;
             selected
                 .iter()
                 .try_for_each(|conflict| conflict.show(&mount, out))
@@ -164,7 +164,9 @@ pub(super) fn run(action: &ConflictAction, out: &mut dyn Write) -> Result<()> {
             let mount = Mount::open(&mount.mountpoint)
                 .and_then(|mount| mount.check_writable().map(|()| mount))
                 .context("cannot resolve conflicts")?;
-            let mut selected = select(read_mount(&mount)?, conflicts)?;
+            let follows =
+                |record: &Record| Ok(*side == Side::Offline || may_discard(record, &mount)?);
+            let mut selected = select(read_mount(&mount)?, conflicts, follows)?;
             if *side == Side::Offline {
                 prepare_offline(&mut selected, &mount, *yes)?;
             }
@@ -174,8 +176,12 @@ pub(super) fn run(action: &ConflictAction, out: &mut dyn Write) -> Result<()> {
 }
 
 /// The conflicts with these IDs, or at or below these paths; all if there are none. A guest brings
-/// the conflicts that wait for it.
-fn select(mut conflicts: Vec<Conflict>, names: &[OsString]) -> Result<Vec<Conflict>> {
+/// the conflicts that wait for it, if `follows` agrees.
+fn select(
+    conflicts: Vec<Conflict>,
+    names: &[OsString],
+    follows: impl Fn(&Record) -> Result<bool>,
+) -> Result<Vec<Conflict>> {
     let node = crate::address::node_name()?;
     let exists = |name: &[u8]| conflicts.iter().any(|conflict| conflict.matches(name));
     let names: Vec<_> = names
@@ -201,8 +207,27 @@ fn select(mut conflicts: Vec<Conflict>, names: &[OsString]) -> Result<Vec<Confli
         let is_taken = |guest: &u32| guests.contains(&(*guest, record.node.clone()));
         !awaited.is_empty() && awaited.iter().all(is_taken)
     };
-    conflicts.retain(|it| is_named(it) || it.record.as_ref().is_ok_and(goes_along));
-    Ok(conflicts)
+    let mut selected = Vec::new();
+    for conflict in conflicts {
+        let waiting = conflict.record.as_ref().ok().filter(|it| goes_along(it));
+        if is_named(&conflict) || waiting.map_or(Ok(false), &follows)? {
+            selected.push(conflict);
+        }
+    }
+    Ok(selected)
+}
+
+/// Whether a conflict can be discarded with its guest. If not, says so.
+fn may_discard(record: &Record, mount: &Mount<'_>) -> Result<bool> {
+    if !has_other_changes(record, mount.read(&record.path)?.data()) {
+        return Ok(true);
+    }
+    let path = printable(&record.path);
+    let note = format!(
+        "'{path}' has other changes too, and stays a conflict; 'pmxcfs conflicts show {path}' compares\n"
+    );
+    text::write(&mut io::stderr(), &note)?;
+    Ok(false)
 }
 
 /// Checks that the offline changes can be applied together, and puts them in order.

@@ -80,3 +80,31 @@ fn guest_is_resolved_with_its_files_and_later_edits_are_guarded() {
         has_everywhere(&cluster, path, text);
     }
 }
+
+#[test]
+fn discarded_guest_takes_only_its_own_changes_along() {
+    let mut cluster = or_skip!(three_nodes());
+    let (winner, loser) = ("nodes/n1/lxc/101.conf", "nodes/n3/lxc/101.conf");
+    write(&cluster, 1, "ha/resources.cfg", "vm: 100\n");
+    in_local_mode(&mut cluster, 3, |cluster| {
+        write(cluster, 3, loser, "loser");
+        write(
+            cluster,
+            3,
+            "ha/resources.cfg",
+            "vm: 100\n\nct: 101\n\tstate started\n",
+        );
+        write(cluster, 3, "user.cfg", "user:bob@pve:1:0:\npool:p::101::\n");
+        write(cluster, 1, winner, "winner");
+    });
+    assert_eq!(merged(&mut cluster).len(), 3);
+    let said = sh(
+        &cluster,
+        2,
+        &format!("pmxcfs conflicts take cluster {loser} 2>&1"),
+    );
+    assert_contains(&said, "'user.cfg' has other changes too");
+    let paths: Vec<_> = merged(&mut cluster).into_iter().map(|it| it.path).collect();
+    assert_eq!(paths, ["user.cfg"]);
+    has_everywhere(&cluster, "ha/resources.cfg", "vm: 100\n");
+}
