@@ -51,6 +51,8 @@ pub(super) struct Roster {
     /// By node, the last process that has said hello.
     greeted: BTreeMap<u32, MemberId>,
     leases: BTreeMap<MemberId, Lease>,
+    /// By node, the last process that has left without a lease for being slow, until it says hello again.
+    left_slow: BTreeMap<u32, MemberId>,
 }
 
 impl Roster {
@@ -106,6 +108,31 @@ impl Roster {
         }
     }
 
+    /// Keeps the leases of the members that stay. One that has left for being slow may be so again before its
+    /// hello, and must not delay the others anew. Only a majority knows that it has not got a lease elsewhere.
+    fn keep_leases(
+        &mut self,
+        stays: impl Fn(&MemberId) -> bool,
+        joined: &[MemberId],
+        is_majority: bool,
+    ) {
+        for (member, lease) in self.leases.iter().filter(|(member, _)| !stays(member)) {
+            // If its hello has not come in time, it gets longer at its next attempt.
+            let has_tried = self.left_slow.remove(&member.node) == Some(*member);
+            if matches!(lease, Lease::Expired { .. }) && !has_tried {
+                self.left_slow.insert(member.node, *member);
+            }
+        }
+        if !is_majority {
+            self.left_slow.clear();
+        }
+        self.leases.retain(|member, _| stays(member));
+        for member in self.left_slow.values().filter(|it| joined.contains(it)) {
+            self.leases
+                .insert(*member, Lease::Expired { is_silent: false });
+        }
+    }
+
     /// This process is out of the group, and misses what happens there.
     pub(super) fn start_over(&mut self) {
         *self = Self {
@@ -136,7 +163,9 @@ impl Committer {
         let stays = |member: &MemberId| members.contains(member) && !joined.contains(member);
         self.roster.listed = members.to_vec();
         self.roster.excluded.clear();
-        self.roster.leases.retain(|member, _| stays(member));
+        let nodes = members.iter().filter(|it| stays(it)).map(|it| it.node);
+        let is_majority = self.dfsm.app().votes().is_majority(nodes);
+        self.roster.keep_leases(stays, joined, is_majority);
         self.watch.retain(stays);
         if members.len() > 1 && members.contains(&self.dfsm.own()) {
             let lease = self.lease.state(now.at, self.is_ready);
@@ -201,6 +230,9 @@ impl Committer {
             self.roster.leases.clear();
             self.handle_membership(now, &listed, &[]);
         }
+        if self.roster.left_slow.remove(&from.node) == Some(from) {
+            self.roster.leases.remove(&from);
+        }
         let lease = match lease {
             LeaseState::Held => return,
             LeaseState::Arriving => Lease::Arriving,
@@ -244,14 +276,19 @@ impl Committer {
         );
         self.log_once(is_own, text);
         self.settle(now);
-        let nodes = members.iter().map(|it| it.node);
-        if !self.dfsm.app().votes().is_majority(nodes) {
+        if !self.has_majority_without(member) {
             self.stall.count(now.at, SILENCE);
         }
         self.roster.excluded.insert(member);
         let lease = Lease::Expired { is_silent: true };
         self.roster.leases.insert(member, lease);
         self.regroup(now, &members, &[]);
+    }
+
+    pub(super) fn has_majority_without(&self, member: MemberId) -> bool {
+        let others = self.members().filter(|other| *other != member);
+        let votes = self.dfsm.app().votes();
+        votes.is_majority(others.map(|other| other.node))
     }
 
     /// Every member logs it, but only the one that has decided it writes to the cluster log.

@@ -5,12 +5,18 @@
 
 use std::time::{Duration, Instant};
 
+use super::GRACE;
+
 /// Shorter stalls are part of every synchronization.
 const NOTABLE: Duration = Duration::from_millis(250);
 
-/// Earlier stalls are forgiven at this fraction of the time without one, and never count for more than this.
+/// Delays are forgiven at this fraction of the time that passes.
 const FORGIVEN: u32 = 10;
-const EARLIER_MAX: Duration = Duration::from_secs(4);
+
+/// What is left of a delay after so much time.
+pub(super) fn unforgiven(delay: Duration, passed: Duration) -> Duration {
+    delay.saturating_sub(passed / FORGIVEN)
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Stall {
@@ -31,8 +37,7 @@ impl Stall {
     /// For how long this member has waited, in the current stall and in recent ones.
     pub(super) fn waited(&self, now: Instant) -> Duration {
         let since = self.since().unwrap_or(now);
-        let left =
-            |(length, end): (Duration, Instant)| length.saturating_sub((since - end) / FORGIVEN);
+        let left = |(length, end): (Duration, Instant)| unforgiven(length, since - end);
         self.earlier.map_or(Duration::ZERO, left) + (now - since)
     }
 
@@ -54,7 +59,7 @@ impl Stall {
             && std::mem::take(&mut self.was_inactive)
             && self.since().is_some_and(|since| now >= since + NOTABLE)
         {
-            self.earlier = Some((self.waited(now).min(EARLIER_MAX), now));
+            self.earlier = Some((self.waited(now).min(GRACE), now));
         }
         self.current = waits_at.map(|version| (since.unwrap_or(now), version));
         self.was_inactive |= !is_active;

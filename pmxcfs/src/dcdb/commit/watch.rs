@@ -20,6 +20,7 @@ use std::{
 use super::{
     Committer, Now, SILENCE,
     roster::{Lease, checksum},
+    stall::unforgiven,
 };
 use crate::wire::{MemberId, control::Control};
 
@@ -35,9 +36,6 @@ const RELAPSE: Duration = Duration::from_millis(400);
 /// A probe that takes longer than this shows that the ring or this process has stalled. The rest of its time
 /// does not count.
 const SLOW_PROBE: Duration = Duration::from_millis(150);
-
-/// Lateness is forgiven at this fraction of the time that passes.
-const FORGIVEN: u32 = 10;
 
 /// While the answers of more members than this come in one by one, the synchronization is slow as a whole.
 const FEW: usize = 4;
@@ -128,7 +126,7 @@ impl Watch {
             return suspect.silent.max(suspect.in_round);
         };
         let (late, at) = self.lateness.entry(member).or_insert((Duration::ZERO, now));
-        *late = late.saturating_sub(now.saturating_duration_since(*at) / FORGIVEN) + time;
+        *late = unforgiven(*late, now.saturating_duration_since(*at)) + time;
         *at = now;
         suspect.silent.max(*late)
     }
@@ -261,10 +259,7 @@ impl Committer {
             return false;
         };
         let others = || self.members().filter(|other| *other != member);
-        let is_spare = || {
-            let votes = self.dfsm.app().votes();
-            votes.is_majority(others().map(|other| other.node))
-        };
+        let is_spare = || self.has_majority_without(member);
         let in_round = match lease {
             Lease::Expired { .. } => RELAPSE,
             _ => SILENCE,

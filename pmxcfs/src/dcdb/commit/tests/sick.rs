@@ -144,6 +144,15 @@ fn slow_member_does_not_hold_up_the_next_synchronization_for_long() {
 }
 
 #[test]
+fn slow_member_that_stalls_as_it_joins_again_delays_no_second_time() {
+    let mut c = Cluster::new(3);
+    c.pause(3).mkdir(1, "a").wait(4);
+    c.form(&[1, 2], &[1, 2, 3]).wait(1);
+    let events = c.form(&[1, 2, 3], &[1, 2, 3]).mkdir(1, "b").wait(1);
+    assert!(events.contains("n1 done"), "{events}");
+}
+
+#[test]
 fn reader_without_lease_starts_the_watch_on_a_writer_that_hangs() {
     let mut c = Cluster::new(2);
     c.node(1).has_slow_readers = true;
