@@ -13,39 +13,51 @@ use crate::wire::{MemberId, direct::Position};
 /// How many versions are kept. Reports about older ones do not count, and are repeated in the ring.
 const KEPT: usize = 4096;
 
-/// By ascending version.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Chain(VecDeque<Position>);
+pub(super) struct Chain {
+    /// By ascending version.
+    positions: VecDeque<Position>,
+    /// Of all changes so far.
+    digest: u64,
+}
 
 impl Chain {
     /// For the tree that all members have when the session begins.
     pub(super) fn starting_at(version: u64) -> Self {
-        Self([Position { version, digest: 0 }].into())
+        Self {
+            positions: [Position { version, digest: 0 }].into(),
+            digest: 0,
+        }
     }
 
-    /// The message with this sender and sequence number has led to a new version.
-    pub(super) fn extend(&mut self, version: u64, from: MemberId, count: u64) {
+    /// The message with this sender and sequence number has led to a new version. `proven` ranks the tree
+    /// in an election, so the members must agree on that too.
+    pub(super) fn extend(&mut self, version: u64, from: MemberId, count: u64, proven: u64) {
         let sender = u64::from(from.node) << 32 | u64::from(from.pid);
         let mut hash = Sha256::new();
-        for number in [self.last().digest, sender, count] {
+        for number in [self.digest, sender, count] {
             hash.update(number.to_le_bytes());
         }
         let bytes = hash.finalize().first_chunk().copied();
-        let digest = u64::from_le_bytes(bytes.unwrap_or_default());
-        if self.0.len() == KEPT {
-            self.0.pop_front();
+        self.digest = u64::from_le_bytes(bytes.unwrap_or_default());
+        if self.positions.len() == KEPT {
+            self.positions.pop_front();
         }
-        self.0.push_back(Position { version, digest });
+        let digest = self.digest ^ proven;
+        self.positions.push_back(Position { version, digest });
     }
 
     pub(super) fn last(&self) -> Position {
-        self.0.back().copied().unwrap_or_default()
+        self.positions.back().copied().unwrap_or_default()
     }
 
     /// The position of this version; if there is none, the next one, or else the last.
     pub(super) fn near(&self, version: u64) -> Position {
-        let at = self.0.partition_point(|it| it.version < version);
-        self.0.get(at).copied().unwrap_or_else(|| self.last())
+        let at = self.positions.partition_point(|it| it.version < version);
+        self.positions
+            .get(at)
+            .copied()
+            .unwrap_or_else(|| self.last())
     }
 }
 
@@ -58,7 +70,7 @@ mod tests {
         let chain = |changes: [(u32, u64); 2]| {
             let mut chain = Chain::starting_at(4);
             for (version, (node, count)) in (5..).zip(changes) {
-                chain.extend(version, MemberId { node, pid: 1 }, count);
+                chain.extend(version, MemberId { node, pid: 1 }, count, 0);
             }
             chain.near(6)
         };
@@ -71,7 +83,7 @@ mod tests {
     fn old_versions_are_forgotten() {
         let mut chain = Chain::starting_at(0);
         for version in 1..=5000 {
-            chain.extend(version, MemberId { node: 1, pid: 1 }, version);
+            chain.extend(version, MemberId { node: 1, pid: 1 }, version, 0);
         }
         let versions = [1, 4000, 6000].map(|version| chain.near(version).version);
         assert_eq!(versions, [5000 - KEPT as u64 + 1, 4000, 5000]);

@@ -75,7 +75,7 @@ pub(super) enum Event {
     /// A member of the session takes direct notes.
     Contact(MemberId, Contact),
     /// A member asks for the progress up to this version in the ring.
-    Polled(u64),
+    Polled(MemberId, u64),
 }
 
 /// What becomes of a change that is delivered outside the session of a majority.
@@ -235,7 +235,8 @@ impl Participant {
         if self.standing.has_local_changes() {
             self.return_to_base(now);
         }
-        if self.standing.open_offline(kind, self.version()) {
+        let session = self.session.as_ref().map_or(0, |it| it.id);
+        if self.standing.open_offline(kind, session, self.version()) {
             self.events.push_back(Event::Ledger(Vec::new()));
         }
     }
@@ -286,8 +287,8 @@ impl Participant {
     /// Prepares the session that follows an election. `synced`: who has the leader's tree.
     fn conclude(&mut self, election: &Election, leader: usize, synced: &[bool], own: usize) {
         let elected = election.conclude(leader, synced, own);
-        let (members, votes) = (election.roll(), election.votes.clone());
-        let session = Session::new(elected.session, elected.term, self.own, &members, votes);
+        let (members, votes) = (election.session_members(), election.votes.clone());
+        let session = Session::new(elected.session, elected.term, self.own, members, votes);
         (self.session, self.elected) = (Some(session), Some(elected));
     }
 
@@ -306,6 +307,14 @@ impl Participant {
         self.candidacy
             .set_continuous(nodes.map(|member| member.node).collect());
         self.events.push_back(Event::Began(version));
+    }
+
+    /// A poll can overtake the changes that wait for the end of a synchronization.
+    fn mark_proven(&mut self) {
+        let session = self.session.as_ref().filter(|_| self.elected.is_none());
+        if let Some(proven) = session.and_then(Session::proven) {
+            self.standing.mark_proven(proven.min(self.version()));
+        }
     }
 
     /// Turns the effects of the replica into events.
@@ -450,7 +459,9 @@ impl App for Participant {
                 self.events.push_back(Event::Contact(from, contact));
             }
             (Ok(Note::Poll { session, version }), Some(own)) if session == own.id => {
-                self.events.push_back(Event::Polled(version));
+                own.prove(version);
+                self.mark_proven();
+                self.events.push_back(Event::Polled(from, version));
             }
             (Ok(note), Some(session)) => session.handle(from, &note),
             _ => {}
@@ -486,16 +497,19 @@ impl App for Participant {
         let before = (kind == Kind::Minority).then(|| self.tree().clone());
         let (route, count) = std::mem::take(&mut self.announced);
         let route = (message.0 != subtype::UNLOCK_REQUEST).then_some(route);
+        // Changes from before the session were dropped, and no caller's is sent too early.
+        let is_accepted = self.drops_waiting() && from != self.own && message.0 != subtype::UNLOCK;
         let delivery = self.replica.deliver(now, from, own, message);
         let version = self.version();
         if version != start {
             match before {
-                Some(before) => self.standing.change_offline(id, &before),
+                Some(before) => self.standing.change_offline(id, &before, is_accepted),
                 None => self.standing.change(id, start),
             }
             if let Some(session) = &mut self.session {
                 session.applied(version, from, count);
             }
+            self.mark_proven();
         }
         self.take_effects();
         self.events.push_back(Event::Delivered {

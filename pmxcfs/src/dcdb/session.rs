@@ -12,15 +12,22 @@
 //! A note in the ring proves by its place that its sender has this member's changes. A direct report
 //! proves it by a digest.
 //!
+//! A member that drops out of the ring can miss changes and apply later ones in their place, before it
+//! learns of that. A version is *proven* once a poll that names it has been delivered: its sender was still
+//! in the ring after it had applied that version.
+//!
 //! Invariants:
 //! - nothing counts as stored under a term before a majority has promised that term, so no two sessions
 //!   store under the same one;
-//! - direct reports commit a version only if *every* member has applied it. Otherwise one that has
-//!   dropped out of the ring could have other changes under the same term, and win the next election.
+//! - no tree with other changes in place of committed ones wins an election. Either *every* member has
+//!   reported directly that it has applied them, or a majority has stored that they are proven.
 
 use std::collections::BTreeMap;
 
-use super::{chain::Chain, lineage::election::Votes};
+use super::{
+    chain::Chain,
+    lineage::election::{Members, Votes},
+};
 use crate::wire::{
     MemberId,
     direct::{Position, Report},
@@ -103,42 +110,40 @@ pub(super) struct Session {
     committed: u64,
     /// The highest version that a writer has called committed.
     told: u64,
+    /// The highest proven version, if notes in the ring wait for that.
+    proven: Option<u64>,
 }
 
 impl Session {
-    /// `members`: each with whether it confirms changes. `term`: above all their promises.
-    pub(super) fn new(
-        id: u64,
-        term: u64,
-        own: MemberId,
-        members: &[(MemberId, bool)],
-        votes: Votes,
-    ) -> Self {
-        let ids = |confirms| {
-            members
-                .iter()
-                .filter(move |it| it.1 == confirms)
-                .map(|it| it.0)
-        };
-        let kind = if votes.is_majority(ids(true).map(|member| member.node)) {
+    /// `term`: above the promises of all members.
+    pub(super) fn new(id: u64, term: u64, own: MemberId, members: Members, votes: Votes) -> Self {
+        let Members {
+            confirming, legacy, ..
+        } = members;
+        let nodes = || confirming.iter().map(|member| member.node);
+        let kind = if votes.is_majority(nodes()) {
             Kind::Majority(term)
-        } else if votes.is_majority(members.iter().map(|it| it.0.node)) {
+        } else if votes.is_majority(nodes().chain(legacy.iter().map(|member| member.node))) {
             Kind::Mixed
         } else {
             Kind::Minority
         };
+        // If a commit needs all members, none has other changes.
+        let is_spare = |spare| votes.is_majority(nodes().filter(|node| *node != spare));
+        let needs_proofs = members.know_proofs && legacy.is_empty() && nodes().any(is_spare);
         Self {
             id,
             kind,
             votes,
             own,
-            peers: ids(true).map(|id| (id, Peer::default())).collect(),
-            legacy: ids(false).collect(),
+            peers: confirming.iter().map(|id| (*id, Peer::default())).collect(),
+            legacy,
             presumed: 0,
             returned: Progress::default(),
             chain: Chain::default(),
             committed: 0,
             told: 0,
+            proven: needs_proofs.then_some(0),
         }
     }
 
@@ -162,6 +167,17 @@ impl Session {
     /// This member has the leader's tree, at this version.
     pub(super) fn begin(&mut self, version: u64) {
         self.chain = Chain::starting_at(version);
+        self.prove(version);
+    }
+
+    /// A poll has named this version.
+    pub(super) fn prove(&mut self, version: u64) {
+        self.proven = self.proven.map(|proven| proven.max(version));
+    }
+
+    /// The highest proven version; `None` if this session needs no proofs.
+    pub(super) fn proven(&self) -> Option<u64> {
+        self.proven
     }
 
     /// The message with this sender and sequence number has led to a new version.
@@ -169,7 +185,8 @@ impl Session {
         if !self.allows_direct() {
             return;
         }
-        self.chain.extend(version, from, count);
+        self.chain
+            .extend(version, from, count, self.proven.unwrap_or(0));
         let mut has_news = false;
         for peer in self.peers.values_mut() {
             if let Some(report) = peer.early.take_if(|it| it.applied.version <= version) {
@@ -187,11 +204,16 @@ impl Session {
         self.chain.near(version)
     }
 
-    /// The progress of this member counts before its note comes back.
-    pub(super) fn set_own(&mut self, progress: Progress) {
-        if let Some(peer) = self.peers.get_mut(&self.own)
-            && std::mem::replace(&mut peer.noted, progress).stored != progress.stored
-        {
+    /// The progress of this member counts before its note comes back. `noted`: as far as it may say so in
+    /// the ring.
+    pub(super) fn set_own(&mut self, progress: Progress, noted: Progress) {
+        let Some(peer) = self.peers.get_mut(&self.own) else {
+            return;
+        };
+        let before = (peer.reported.stored, peer.noted.stored);
+        peer.noted = noted;
+        (peer.reported.stored, peer.reported.synced) = (progress.stored, progress.synced);
+        if before != (progress.stored, noted.stored) {
             self.update_committed();
         }
     }
@@ -283,12 +305,18 @@ impl Session {
             return;
         }
         self.committed = self.told.max(self.of_majority(|it| it.noted.stored));
-        let others = self.peers.iter().filter(|(id, _)| **id != self.own);
-        let unanimous = others.map(|(_, it)| it.reported.applied.version).min();
-        if let Some(unanimous) = unanimous.filter(|version| *version > self.committed) {
+        let unanimous = self.unanimous();
+        if unanimous > self.committed {
             let stored = self.of_majority(|it| it.progress().stored);
             self.committed = self.committed.max(stored.min(unanimous));
         }
+    }
+
+    /// The highest version that all other members have reported directly.
+    fn unanimous(&self) -> u64 {
+        let others = self.peers.iter().filter(|(id, _)| **id != self.own);
+        let applied = others.map(|(_, it)| it.reported.applied.version);
+        applied.min().unwrap_or(0)
     }
 
     /// The highest version that may be shown to readers.
@@ -320,7 +348,7 @@ impl Session {
             Kind::Majority(_) | Kind::Mixed => {
                 let reported = self.of_majority(|it| it.progress().synced);
                 let noted = self.of_majority(|it| it.noted.synced);
-                noted.max(reported.min(self.committed))
+                noted.max(reported.min(self.committed).min(self.unanimous()))
             }
         }
     }
@@ -350,10 +378,20 @@ impl Session {
         let is_uncommitted = !is_minority && self.committed() < version;
         let durable = self.durable(has_lease);
         let (is_unsynced, done) = (durable < wanted, durable.wrapping_add(self.committed()));
+        let is_polled = self.proven >= Some(version.max(wanted));
         let storing = self
             .peers
             .iter()
-            .map(|(id, peer)| (*id, peer.progress()))
+            .map(move |(id, peer)| {
+                (
+                    *id,
+                    if is_polled {
+                        peer.noted
+                    } else {
+                        peer.progress()
+                    },
+                )
+            })
             .filter(move |(id, progress)| {
                 (is_unpromised && !progress.has_promised)
                     || (!is_unpromised && is_uncommitted && progress.stored < version)
@@ -401,10 +439,15 @@ mod tests {
 
     /// As node 1 of five sees it.
     fn session(confirming: &[u32], legacy: &[u32]) -> Session {
-        let members = confirming.iter().map(|node| (member(*node), true));
-        let members = members.chain(legacy.iter().map(|node| (member(*node), false)));
+        let [confirming, legacy] =
+            [confirming, legacy].map(|it| it.iter().copied().map(member).collect());
+        let members = Members {
+            confirming,
+            legacy,
+            know_proofs: true,
+        };
         let votes = Votes((1..=5).map(|node| (node, 1)).collect());
-        Session::new(7, 2, member(1), &members.collect::<Vec<_>>(), votes)
+        Session::new(7, 2, member(1), members, votes)
     }
 
     fn ack(session: &mut Session, node: u32, [stored, seen, synced]: [u64; 3]) {
@@ -416,7 +459,7 @@ mod tests {
             wanted: 0,
         };
         if node == 1 {
-            session.set_own(progress);
+            session.set_own(progress, progress);
         }
         let note = Note::Ack {
             count: 1,
@@ -470,10 +513,11 @@ mod tests {
         let mut session = session(&[1], &[2, 3]);
         assert_eq!((session.kind, session.is_alone()), (Kind::Mixed, false));
         assert_eq!(session.legacy(), [2, 3].map(member));
-        session.set_own(Progress {
+        let progress = Progress {
             stored: 10,
             ..Progress::default()
-        });
+        };
+        session.set_own(progress, progress);
         assert_eq!(session.committed(), 0);
         ack(&mut session, 1, [10, 10, 0]);
         assert_eq!(session.confirmed(|_| true), 10);

@@ -134,8 +134,9 @@ fn is_placeholder(change: &OfflineChange, entry: &TreeEntry, node: &Context) -> 
         Phase::Pending | Phase::Creating { .. } => change.is_takeover,
         Phase::Attempted { .. } | Phase::Conflict(_) => false,
     };
+    // The file of a conflict has one content, whichever merge has created it.
     is_fresh
-        && is_ours
+        && (is_ours || record::is_part(&change.path))
         && change.expected == State::Absent
         && matches!(change.wanted, Version::File(_))
 }

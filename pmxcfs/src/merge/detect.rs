@@ -17,6 +17,7 @@ pub(super) const DELETED: &str = "the cluster deleted it";
 pub(super) const REPEATED: &str = "the cluster may have had this change already, and undone it";
 const REVERTED: &str = "the node undid a change that the cluster has merged";
 const DAMAGED: &str = "it was missing after a repair: deleted, or lost to the damage";
+const MISSED: &str = "the node lacks it: deleted, or missed as the node lost its connection";
 const DOUBTFUL: &str = "it may be an offline change, or an outdated version";
 const LOST: &str = "the cluster lacks it after a repair: deleted, or lost to the damage";
 const OVERRULED: &str = "a node that was away overwrote the cluster's version with it";
@@ -41,11 +42,7 @@ pub(super) fn changes(
     merged: &BTreeSet<u32>,
     now: u32,
 ) -> Vec<OfflineChange> {
-    let mut search = Search {
-        trees: *trees,
-        now,
-        found: Vec::new(),
-    };
+    let mut search = Search::new(trees, now);
     for (path, entry) in listed(trees.own, |entry| trees.is_own_change(entry)) {
         search.written(&path, entry);
     }
@@ -98,11 +95,7 @@ pub(super) fn reverted(
     merged: &BTreeSet<u32>,
     now: u32,
 ) -> Vec<OfflineChange> {
-    let mut search = Search {
-        trees: *trees,
-        now,
-        found: Vec::new(),
-    };
+    let mut search = Search::new(trees, now);
     if !merged.is_empty() {
         search.reverted(merged);
     }
@@ -143,6 +136,15 @@ impl Divergence<'_> {
     /// Whether the local tree has all that was done to it.
     pub(super) fn is_intact(&self) -> bool {
         self.scope == Scope::All && !self.doubt.is_own_damaged
+    }
+
+    /// Whether all that was written to the local tree after the fork counts as a change.
+    pub(super) fn has_all_writes(&self) -> bool {
+        let is_offline = self.scope
+            == Scope::Unverified {
+                until: self.own.root().version,
+            };
+        (self.scope == Scope::All || is_offline) && !self.doubt.is_own_damaged
     }
 
     /// Where a change comes from.
@@ -220,6 +222,13 @@ impl Divergence<'_> {
             .is_some_and(|base| base.find(path).is_some() || guest_elsewhere(base, path).is_some())
     }
 
+    fn may_have_missed(&self, path: &[u8], theirs: &TreeEntry) -> bool {
+        let (after, end) = self.doubt.unproven;
+        self.scope == Scope::All
+            && (after + 1..=end.min(self.fork)).contains(&theirs.version)
+            && !self.is_in_base(path)
+    }
+
     /// Whether the local tree had, and then lost, an entry of the cluster whose path it lacks.
     fn has_deleted(&self, path: &[u8], theirs: &TreeEntry) -> bool {
         let is_old = theirs.version <= self.fork
@@ -236,7 +245,15 @@ struct Search<'a> {
     found: Vec<OfflineChange>,
 }
 
-impl Search<'_> {
+impl<'a> Search<'a> {
+    fn new(trees: &Divergence<'a>, now: u32) -> Self {
+        Self {
+            trees: *trees,
+            now,
+            found: Vec::new(),
+        }
+    }
+
     fn is_takeover(&self) -> bool {
         self.trees.scope == Scope::Takeover
     }
@@ -298,6 +315,10 @@ impl Search<'_> {
         if from.is_none() && is_alike(own, theirs) {
             return;
         }
+        // A merge that was cut short leaves the file of a conflict empty.
+        if record::is_part(path) && theirs.size() == 0 {
+            return self.apply(path, None, Some(own));
+        }
         if !trees.is_unchanged(place, theirs) {
             if !self.is_takeover() {
                 let reason = from.as_deref().map_or(CHANGED.to_owned(), vmid_taken);
@@ -352,6 +373,8 @@ impl Search<'_> {
             }
         } else if is_repaired {
             self.conflict(path, None, DAMAGED);
+        } else if trees.may_have_missed(path, theirs) {
+            self.conflict(path, None, MISSED);
         } else if trees.is_unchanged(path, theirs) {
             self.apply(path, Some(theirs), None);
         } else if self.is_takeover() {

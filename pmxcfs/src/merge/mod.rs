@@ -61,6 +61,9 @@ pub(crate) struct Uncertainty {
     pub is_cluster_damaged: bool,
     /// So may what the local tree lacks.
     pub is_own_damaged: bool,
+    /// After the first of these versions and up to the second, the node may have missed changes as it dropped
+    /// out of the ring.
+    pub unproven: (u64, u64),
 }
 
 impl Uncertainty {
@@ -68,6 +71,7 @@ impl Uncertainty {
         above: u64::MAX,
         is_cluster_damaged: false,
         is_own_damaged: false,
+        unproven: (0, 0),
     };
 }
 

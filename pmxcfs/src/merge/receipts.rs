@@ -186,8 +186,8 @@ impl Batch {
     /// `None` if the changes have no names.
     pub(super) fn new(trees: &Divergence<'_>) -> Option<Self> {
         let ends = trees.sessions.iter().map(|it| (it.session, it.end));
-        let (mut inherited, known) = (Receipts::of(trees.own).all, Receipts::of(trees.cluster));
-        inherited.retain(|it| trees.is_intact() && it.version >= trees.fork && !known.has(it));
+        let mut inherited = Receipts::of(trees.own).all;
+        inherited.retain(|it| trees.has_all_writes() && it.version >= trees.fork);
         (!trees.sessions.is_empty()).then(|| Self {
             fork: trees.fork,
             is_overtaken: false,
@@ -198,6 +198,11 @@ impl Batch {
             },
             inherited,
         })
+    }
+
+    /// Leaves its receipt to a batch that still waits on this node.
+    pub(super) fn leave_to(&mut self, waiting: &Self) {
+        self.inherited.retain(|it| it.ends != waiting.receipt.ends);
     }
 
     pub(super) fn sessions(&self) -> Vec<Stretch> {
@@ -239,14 +244,20 @@ impl Batch {
         }
     }
 
-    /// The receipts of other merges, or other copies of this node, for the same sessions.
+    /// The receipts of other merges, or other copies of this node, for the same sessions or inherited ones.
     pub(super) fn rivals(&self, receipts: &Receipts, node: u32) -> Receipts {
         let own = self.receipt(node);
         let is_own = |it: &Receipt| it.is_for(&own) && it.step.is_some() && it.step <= own.step;
+        let is_related = |it: &Receipt| {
+            self.inherited
+                .iter()
+                .chain([&own])
+                .any(|own| it.shares_session(own))
+        };
         let rivals = receipts
             .all
             .iter()
-            .filter(|it| it.shares_session(&own) && !is_own(it));
+            .filter(|it| is_related(it) && !is_own(it));
         Receipts {
             forgotten: receipts.forgotten.filter(|version| *version >= self.fork),
             all: rivals.cloned().collect(),

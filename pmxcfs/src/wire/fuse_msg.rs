@@ -248,7 +248,7 @@ pub(crate) mod subtype {
     pub(super) const CREATE: u16 = 5;
     pub(super) const MTIME: u16 = 6;
     pub(crate) const UNLOCK_REQUEST: u16 = 7;
-    pub(super) const UNLOCK: u16 = 8;
+    pub(crate) const UNLOCK: u16 = 8;
 }
 
 #[cfg(test)]

@@ -100,6 +100,9 @@ pub(crate) struct Claim {
     /// Version and checksum of the newest entries, while some node has not been in a majority. It follows
     /// `newest`. A member whose claim ends before it elects by the rules of the first releases.
     pub(crate) recent: Option<Vec<(u64, u32)>>,
+    /// The changes up to this version are known to be in the order of the ring; 0 if that is not recorded. It
+    /// follows `recent`.
+    pub(crate) proven: u64,
 }
 
 impl Lineage {
@@ -200,6 +203,7 @@ impl Claim {
                     out.put_u64_le(*version);
                     out.put_u32_le(*sum);
                 });
+                out.put_u64_le(self.proven);
             }
         }
         out.freeze()
@@ -227,6 +231,10 @@ impl Claim {
             recent: (reader.remaining() > 0)
                 .then(|| list(reader, |reader| Ok((reader.u64()?, reader.u32()?))))
                 .transpose()?,
+            proven: match reader.remaining() {
+                0 => 0,
+                _ => reader.u64()?,
+            },
         })
     }
 }
@@ -286,6 +294,7 @@ mod tests {
             committed: Some(17),
             newest: Some(19),
             recent: Some(vec![(20, 21)]),
+            proven: 22,
         }
     }
 
@@ -312,9 +321,9 @@ mod tests {
         for len in 0..bytes.len() {
             let claim = Claim::decode(bytes.slice(..len)).ok();
             let expected = match bytes.len() - len {
-                16 => Some((Some(17), Some(19))),
-                20 => Some((Some(17), None)),
-                28 => Some((None, None)),
+                8 | 24 => Some((Some(17), Some(19))),
+                28 => Some((Some(17), None)),
+                36 => Some((None, None)),
                 _ => None,
             };
             assert_eq!(claim.map(|it| (it.committed, it.newest)), expected, "{len}");

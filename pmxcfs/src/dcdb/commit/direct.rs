@@ -75,6 +75,8 @@ struct Exchange {
     wanted_in_ring: u64,
     /// Since when a change of another member has waited for its commit, and what was committed then.
     uncommitted: Option<(Instant, u64)>,
+    /// Since when a caller of this member has waited for notes in the ring that need a proof.
+    unproven_since: Option<Instant>,
     polled_at: Option<Instant>,
 }
 
@@ -94,10 +96,12 @@ impl Direct {
         self.exchange = Exchange::default();
     }
 
-    /// The highest version that another member has asked for as durable.
+    /// The highest version that a member has asked for directly as durable.
     pub(super) fn asked(&self) -> u64 {
         let writers = self.exchange.writers.values();
-        writers.map(|writer| writer.wanted).max().unwrap_or(0)
+        writers
+            .map(|writer| writer.wanted)
+            .fold(self.exchange.wanted, u64::max)
     }
 
     /// The highest version for which another member has asked for direct reports.
@@ -332,13 +336,18 @@ impl Committer {
         since.map(|since| since + self.direct_timeout())
     }
 
-    /// When this member polls the others, if it is waiting for direct notes. A writer notices a loss
+    /// When this member polls the others, if it is waiting for direct notes or a proof. A writer does so
     /// first; the others must only cope with a writer that hangs.
     fn poll_due(&self) -> Option<Instant> {
         let exchange = &self.direct.exchange;
         let commit = exchange.uncommitted.map(|(since, _)| since);
         let commit = commit.map(|since| since + 4 * self.direct_timeout());
-        let due = self.change_due().into_iter().chain(commit).min()?;
+        let due = self
+            .change_due()
+            .into_iter()
+            .chain(commit)
+            .chain(exchange.unproven_since)
+            .min()?;
         Some(exchange.polled_at.map_or(due, |at| due.max(at + REPEAT)))
     }
 
@@ -347,9 +356,15 @@ impl Committer {
             return;
         };
         let (committed, version) = (session.committed(), self.dfsm.app().version());
+        let (proven, wanted) = (session.proven(), session.wanted().min(version));
+        let polled = proven.unwrap_or(self.notes.required);
         let (session, exchange) = (session.id, &mut self.direct.exchange);
+        let in_ring = self.notes.written.min(self.notes.required);
+        let in_ring = in_ring.max(exchange.wanted_in_ring).min(version);
+        let is_unproven = proven.is_some_and(|it| it < in_ring);
+        exchange.unproven_since = is_unproven.then(|| exchange.unproven_since.unwrap_or(now.at));
         let earlier = exchange.uncommitted.filter(|(_, then)| *then == committed);
-        let is_open = version > committed.max(self.notes.required);
+        let is_open = version > committed.max(polled) || proven.is_some_and(|it| it < wanted);
         exchange.uncommitted = is_open.then(|| earlier.unwrap_or((now.at, committed)));
         if self.poll_due().is_some_and(|at| at <= now.at) && !self.group.has_unsent() {
             if self.change_due().is_some_and(|at| at <= now.at) {
@@ -360,9 +375,14 @@ impl Committer {
         }
     }
 
-    pub(super) fn handle_poll(&mut self, version: u64) {
-        self.notes.require(version.min(self.dfsm.app().version()));
-        self.notes.awaited = self.notes.required;
+    pub(super) fn handle_poll(&mut self, from: MemberId, version: u64) {
+        let app = self.dfsm.app();
+        self.notes.require(version.min(app.version()));
+        self.notes.awaited = match from == self.dfsm.own() {
+            true => self.notes.awaited.max(self.direct.owed()),
+            false => self.notes.required,
+        };
+        self.disk.prove(app.standing().proven());
         self.direct.exchange.polled_at = None;
     }
 
@@ -370,7 +390,7 @@ impl Committer {
     pub(super) fn direct_deadline(&self, now: Now) -> Option<Instant> {
         let exchange = &self.direct.exchange;
         let reports = exchange.writers.values().filter_map(|it| it.report_at);
-        let ping = exchange.paths.as_ref()?.next_ping();
+        let ping = exchange.paths.as_ref().and_then(Paths::next_ping);
         let timers = [ping, self.poll_due(), self.sync_due()];
         let timers = timers.into_iter().flatten().chain(reports);
         timers.filter(|at| *at > now.at).min()
@@ -410,7 +430,7 @@ impl Committer {
             ),
             (
                 Obstacle::Silent,
-                "no answer on UDP port 5404 or 5412 from",
+                "no response on UDP port 5404 or 5412 from",
                 "allow one of them between the cluster addresses",
             ),
         ];

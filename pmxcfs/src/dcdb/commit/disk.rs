@@ -80,6 +80,7 @@ pub(super) struct DiskPosition {
     pub(super) sequence: u64,
     pub(super) generation: u64,
     pub(super) version: u64,
+    pub(super) proven: u64,
 }
 
 #[derive(Debug)]
@@ -124,6 +125,7 @@ impl Disk {
             sequence: 1,
             generation: ledger.tree.generation(),
             version: ledger.tree.root().version,
+            proven: 0,
         };
         Self {
             lineage: ledger.lineage().cloned(),
@@ -193,6 +195,12 @@ impl Disk {
 
     pub(super) fn replaced(&mut self) {
         self.changed(true);
+    }
+
+    /// The seal gets this proven version, unless it is about to.
+    pub(super) fn prove(&mut self, version: u64) {
+        let last = self.running.as_ref().map_or(self.stored, |it| it.position);
+        self.wanted += u64::from(last.sequence == self.wanted && last.proven < version);
     }
 
     pub(super) fn keep_copy(&mut self) {
@@ -332,29 +340,51 @@ impl Committer {
         }
     }
 
+    /// Whether a job would only store changes that need another one when their proof arrives.
+    fn awaits_proof(&self) -> bool {
+        let (disk, active_from) = (&self.disk, self.entry.and_then(|entry| entry.active_from));
+        let has_other_work = active_from.is_none_or(|sequence| disk.stored.sequence < sequence)
+            || !disk.edits.is_empty()
+            || disk.trouble.is_some()
+            || self.is_stopping;
+        let is_last = |proven| proven == disk.stored.proven && proven < self.notes.required;
+        !has_other_work && self.proven().is_some_and(is_last)
+    }
+
     /// Starts the next job and the next sync.
     pub(super) fn store(&mut self, now: Now) {
         let app = self.dfsm.app();
-        let asked = app.session().map_or(0, super::Session::wanted);
-        let asked = asked.max(self.callers.wanted()).max(self.direct.asked());
+        let in_ring = app.session().map_or(0, super::Session::wanted);
+        // Versions that must be on the disk, each with how much of it must be proven there.
+        let asked = match self.proven() {
+            Some(_) => [(in_ring, in_ring), (self.direct.asked(), 0)],
+            None => [
+                (in_ring.max(self.callers.wanted()), 0),
+                (self.direct.asked(), 0),
+            ],
+        };
+        let awaits_proof = self.awaits_proof();
         let disk = &mut self.disk;
         if disk.retry_at.is_some_and(|at| now.at < at) {
             return;
         }
         let active_from = self.entry.and_then(|entry| entry.active_from).unwrap_or(0);
-        let has = |position: DiskPosition| {
-            let is_current =
-                position.generation == app.tree().generation() && position.sequence >= active_from;
-            is_current && position.version >= asked
+        let is_ready = |(version, proven): (u64, u64)| {
+            let has = |position: DiskPosition| {
+                let is_current = position.generation == app.tree().generation()
+                    && position.sequence >= active_from;
+                is_current && position.version >= version && position.proven >= proven
+            };
+            version > 0 && !has(disk.synced) && has(disk.stored)
         };
-        let is_due = (asked > 0 && !has(disk.synced) && has(disk.stored))
+        let is_due = asked.into_iter().any(is_ready)
             || (disk.synced.sequence < disk.wanted_synced
                 && disk.wanted_synced <= disk.stored.sequence);
         if is_due && disk.syncing.is_none() {
             disk.syncing = Some((disk.stored, now.at));
             self.outputs.push_back(Output::Sync);
         }
-        if disk.running.is_some() || disk.stored.sequence == disk.wanted {
+        if disk.running.is_some() || disk.stored.sequence == disk.wanted || awaits_proof {
             return;
         }
         let (ledger, mut edits) = disk.ledger.next(app.tree(), app.standing());
@@ -372,6 +402,7 @@ impl Committer {
                 sequence: disk.wanted,
                 generation: job.new.generation(),
                 version: app.version(),
+                proven: app.standing().proven(),
             },
             ledger,
             edits: disk.edits.len(),

@@ -536,7 +536,7 @@ impl Committer {
                 self.direct.end_session();
             }
             Event::Contact(from, contact) => self.handle_contact(now, from, contact),
-            Event::Polled(version) => self.handle_poll(version),
+            Event::Polled(from, version) => self.handle_poll(from, version),
             Event::Control(from, control) => self.handle_control(now, from, control),
             Event::Began(version) => self.begin(now, version),
             Event::Refused { is_tie } => self.refuse(is_tie),

@@ -1,8 +1,8 @@
 //! What this member tells the others about its progress, through the ring.
 //!
 //! Notes are cumulative, and sent only if a member needs them and does not get [direct](super::direct)
-//! ones. With three nodes a change takes three: the writer's `stored`, and `stored` and `seen` in one from
-//! each of the others.
+//! ones. With three nodes a change takes four: the writer's poll and its `stored`, and `stored` and `seen` in one
+//! from each of the others.
 
 use std::time::{Duration, Instant};
 
@@ -56,6 +56,23 @@ impl ProgressSender {
 impl Committer {
     /// How far this member has come in the session.
     pub(super) fn progress(&self) -> Progress {
+        self.progress_of(|position| position.version)
+    }
+
+    /// How much of that counts in the ring.
+    fn proven_progress(&self) -> Progress {
+        match self.proven() {
+            Some(_) => self.progress_of(|position| position.proven),
+            None => self.progress(),
+        }
+    }
+
+    /// See [`Session::proven`](super::Session::proven).
+    pub(super) fn proven(&self) -> Option<u64> {
+        self.session()?.proven()
+    }
+
+    fn progress_of(&self, version: fn(DiskPosition) -> u64) -> Progress {
         let Some(entry) = self.entry else {
             return Progress::default();
         };
@@ -65,7 +82,7 @@ impl Committer {
         let is_safe = |active_from| !is_minority || self.disk.synced().sequence >= active_from;
         let counts = |position: DiskPosition| match entry.active_from {
             Some(active_from) if position.sequence >= active_from && is_safe(active_from) => {
-                position.version
+                version(position)
             }
             _ => 0,
         };
@@ -82,9 +99,9 @@ impl Committer {
     }
 
     pub(super) fn note_progress(&mut self) {
-        let progress = self.progress();
+        let (progress, noted) = (self.progress(), self.proven_progress());
         if let Some(session) = self.dfsm.app_mut().session_mut() {
-            session.set_own(progress);
+            session.set_own(progress, noted);
         }
     }
 
@@ -98,7 +115,7 @@ impl Committer {
         if session.is_alone() {
             return;
         }
-        let progress = self.progress();
+        let progress = self.proven_progress();
         let notes = &mut self.notes;
         let sent = notes.sent;
         let awaited = notes.awaited.max(session.skipped().unwrap_or(0));

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{
     Standing,
-    election::{Candidate, Election, RECENT_MAX, Votes},
+    election::{Candidate, Election, Members, RECENT_MAX, Votes},
     ledger,
     returning::Leader,
 };
@@ -101,6 +101,7 @@ impl Candidacy {
             } else {
                 Vec::new()
             }),
+            proven: standing.watermarks.proven,
         }
     }
 }
@@ -183,12 +184,18 @@ impl Election {
         self.has_lost_identity(own) && has_entries && is_unrelated(tree, leader)
     }
 
-    /// The members, each with whether it confirms changes.
-    pub(in crate::dcdb) fn roll(&self) -> Vec<(MemberId, bool)> {
-        let members = self.members.iter().enumerate();
+    pub(in crate::dcdb) fn session_members(&self) -> Members {
+        let mut members = Members {
+            know_proofs: self.has_current_rules(),
+            ..Members::default()
+        };
+        for (member, said) in &self.members {
+            match said {
+                Candidate::Claim(_) => members.confirming.push(*member),
+                Candidate::Legacy(_) => members.legacy.push(*member),
+            }
+        }
         members
-            .map(|(at, (member, _))| (*member, self.claim(at).is_some()))
-            .collect()
     }
 
     /// The outcome for the member `own`. `synced`: who has the leader's tree.

@@ -30,6 +30,16 @@ pub(in crate::dcdb) enum Candidate {
     Legacy(MemdbIndex),
 }
 
+/// The members of a session.
+#[derive(Clone, Debug, Default)]
+pub(in crate::dcdb) struct Members {
+    /// Those that make claims, and confirm changes.
+    pub(in crate::dcdb) confirming: Vec<MemberId>,
+    pub(in crate::dcdb) legacy: Vec<MemberId>,
+    /// Whether those that make claims keep which versions are proven.
+    pub(in crate::dcdb) know_proofs: bool,
+}
+
 /// The votes of all nodes, by node ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::dcdb) struct Votes(pub(in crate::dcdb) BTreeMap<u32, u32>);
@@ -78,6 +88,30 @@ fn has_branched_off(claim: &Claim, majority: &Claim) -> bool {
     own.iter()
         .filter(|(version, _)| *version <= committed)
         .any(differs)
+}
+
+/// The last version that two trees have in common, if their lineages show it.
+fn fork_of(claim: &Claim, other: &Claim) -> Option<u64> {
+    let fork = claim
+        .lineage
+        .fork(claim.version, &other.lineage, other.version);
+    fork.filter(|it| !it.is_forgotten).map(|it| it.version)
+}
+
+/// Whether a member made forced changes to the tree of a session, before it learned that this had the term of
+/// the `other` tree.
+fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
+    let (own, theirs) = (&claim.lineage, &other.lineage);
+    let Some(offline) = own.offline.filter(|it| it.kind == OfflineKind::Forced) else {
+        return false;
+    };
+    let span = theirs.spans.iter().find(|span| span.term >= theirs.term);
+    let start = span.map_or(other.version, |span| span.start);
+    has_term(claim)
+        && has_term(other)
+        && theirs.offline.is_none()
+        && (own.term + 1..=own.promised).contains(&theirs.term)
+        && fork_of(claim, other) >= Some(start.max(offline.base))
 }
 
 /// Which members decide an election. All must reach the same result, so the oldest one sets the rules.
@@ -152,12 +186,33 @@ impl Election {
         };
         if election.claims().any(|(_, claim)| claim.recent.is_none()) {
             election.rules = Rules::FirstReleases;
+        } else {
+            election.complete_terms();
         }
         let newest = election
             .claims()
             .max_by_key(|(at, it)| (it.config_version, Reverse(*at)));
         election.votes = Votes(newest.iter().flat_map(|it| it.1.votes.clone()).collect());
         election
+    }
+
+    /// A member that is excluded may have seen the last promise of a session, which the others went on without.
+    fn complete_terms(&mut self) {
+        for at in 0..self.members.len() {
+            let missed = |(_, other): &(usize, &Claim)| {
+                self.claim(at).is_some_and(|it| has_missed_term(it, other))
+            };
+            let term = self
+                .claims()
+                .filter(missed)
+                .map(|it| it.1.lineage.term)
+                .max();
+            if let (Some(term), Some((_, Candidate::Claim(claim)))) =
+                (term, self.members.get_mut(at))
+            {
+                claim.lineage.term = term;
+            }
+        }
     }
 
     pub(in crate::dcdb) fn claims(&self) -> impl Iterator<Item = (usize, &Claim)> {
@@ -243,7 +298,12 @@ impl Election {
     /// The member whose tree is presented; `None` if that of a legacy member is better.
     pub(in crate::dcdb) fn winner(&self) -> Option<usize> {
         let by_term = |&(at, claim): &(usize, &Claim)| {
-            let rank = (claim.lineage.term, self.tier(claim), claim.version);
+            let rank = (
+                claim.lineage.term,
+                self.tier(claim),
+                self.proven(claim),
+                claim.version,
+            );
             (rank, self.clock(claim), Reverse(at))
         };
         let live = self.claims().filter(|(_, claim)| self.is_live(claim));
@@ -270,6 +330,21 @@ impl Election {
             .best_legacy()
             .map(|index| (legacy_strength(index), index.mtime));
         (legacy <= Some((self.strength(at, claim), claim.mtime))).then_some(at)
+    }
+
+    pub(super) fn has_current_rules(&self) -> bool {
+        self.rules == Rules::Current
+    }
+
+    /// The proven version of a tree without offline changes, if all trees of its term have one. What follows
+    /// it may be the changes of a member that has dropped out of the ring.
+    fn proven(&self, claim: &Claim) -> Option<u64> {
+        let mut rivals = self
+            .claims()
+            .filter(|it| it.1.lineage.term == claim.lineage.term);
+        let is_known =
+            self.has_current_rules() && rivals.all(|(_, it)| it.proven > 0 || !has_term(it));
+        (is_known && claim.lineage.offline.is_none()).then_some(claim.proven)
     }
 
     /// The time that breaks a tie.
@@ -300,9 +375,19 @@ impl Election {
             let committed = other.committed.filter(|_| self.rules == Rules::Current);
             let reached = other.confirmed.min(committed.unwrap_or(u64::MAX));
             let is_rival = other.lineage.term == claim.lineage.term;
-            is_rival && other.lineage.offline.is_none() && reached > offline.base
+            let common = fork_of(claim, other).filter(|_| self.has_current_rules());
+            is_rival
+                && other.lineage.offline.is_none()
+                && reached > common.unwrap_or(0).max(offline.base)
+        };
+        // It may have dropped out of the ring, and have other changes in place of the proven ones.
+        let is_outproven = |(_, other): (usize, &Claim)| {
+            let is_rival = other.lineage.term == claim.lineage.term;
+            let is_unproven = (1..offline.base).contains(&claim.proven);
+            is_rival && is_unproven && self.proven(other) > Some(claim.proven)
         };
         match offline.kind {
+            _ if self.claims().any(is_outproven) => Tier::Merged,
             OfflineKind::Witnessed => Tier::Witnessed,
             OfflineKind::Forced if !self.claims().any(is_ahead) => Tier::Forced,
             _ => Tier::Merged,
@@ -356,7 +441,7 @@ mod tests {
     use super::*;
     use crate::wire::{
         index::IndexEntry,
-        lineage::{Lineage, Offline},
+        lineage::{Lineage, Offline, Span},
     };
 
     fn claim(term: u64, version: u64) -> Claim {
@@ -428,6 +513,44 @@ mod tests {
         assert_eq!(winner([claim(5, 21), witnessed]), Some(1));
         let local = offline(OfflineKind::Local, 5, 20);
         assert_eq!(winner([local, claim(5, 20)]), Some(1));
+    }
+
+    #[test]
+    fn proven_version_counts_before_version() {
+        let proven = |proven, version| with(claim(5, version), |it| it.proven = proven);
+        assert_eq!(winner([proven(20, 23), proven(21, 21)]), Some(1));
+        assert_eq!(winner([proven(21, 21), proven(21, 22)]), Some(1));
+        let forced = with(offline(OfflineKind::Forced, 5, 23), |it| it.proven = 20);
+        assert_eq!(winner([forced.clone(), proven(21, 21)]), Some(1));
+        assert_eq!(winner([forced, proven(20, 21)]), Some(0));
+        // Version 0.1.0 has stored one of the trees.
+        assert_eq!(winner([proven(0, 23), proven(21, 21)]), Some(0));
+    }
+
+    #[test]
+    fn offline_changes_lead_the_term_that_their_node_has_promised() {
+        let spans = |list: &[(u64, u64)]| {
+            let span = |&(session, start)| Span {
+                session,
+                start,
+                term: session % 10,
+            };
+            list.iter().map(span).collect()
+        };
+        let excluded = |committed| {
+            with(claim(6, 21), |it| {
+                (it.committed, it.lineage.spans) = (Some(committed), spans(&[(5, 3), (6, 20)]));
+            })
+        };
+        let forced = |promised| {
+            with(offline(OfflineKind::Forced, 5, 20), |it| {
+                it.lineage.promised = promised;
+                it.lineage.spans = spans(&[(5, 3), (6, 20), (10, 20)]);
+            })
+        };
+        assert_eq!(winner([excluded(20), forced(6)]), Some(1));
+        assert_eq!(winner([excluded(21), forced(6)]), Some(0));
+        assert_eq!(winner([excluded(20), forced(5)]), Some(0));
     }
 
     #[test]

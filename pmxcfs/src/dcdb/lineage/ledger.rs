@@ -50,11 +50,12 @@ struct Seal {
     /// Writer and time of the last change of the base, if there is one.
     base: Option<(u32, u32)>,
     before_local: Option<Root>,
+    proven: u64,
 }
 
 impl Seal {
     fn encode(self) -> Bytes {
-        let mut out = BytesMut::with_capacity(41);
+        let mut out = BytesMut::with_capacity(65);
         out.put_u64_le(self.version);
         out.put_u128_le(self.sum);
         out.put_u64_le(self.committed);
@@ -68,6 +69,7 @@ impl Seal {
             out.put_u32_le(root.writer);
             out.put_u32_le(root.mtime);
         }
+        out.put_u64_le(self.proven);
         out.freeze()
     }
 
@@ -81,13 +83,14 @@ impl Seal {
             base: (reader.u8()? != 0)
                 .then(|| (reader.u32().unwrap_or(0), reader.u32().unwrap_or(0))),
             before_local: match reader.remaining() {
-                0 => None,
+                0 | 8 => None,
                 _ => Some(Root {
                     version: reader.u64()?,
                     writer: reader.u32()?,
                     mtime: reader.u32()?,
                 }),
             },
+            proven: reader.u64().unwrap_or(0),
         })
     }
 }
@@ -176,6 +179,7 @@ impl Ledger {
                     .before_local
                     .and_then(|root| base_of(&ledger.tree, root, BEFORE_LOCAL, rows));
                 standing.watermarks.committed = seal.committed;
+                standing.watermarks.proven = seal.proven;
                 standing.lineage = lineage.clone();
                 ledger.bases = bases_of(&standing).map(|(_, base)| base.map(Tree::root));
                 ledger.lineage = Some(lineage);
@@ -237,6 +241,7 @@ impl Ledger {
             committed: standing.watermarks.committed,
             base: next.bases[0].map(|root| (root.writer, root.mtime)),
             before_local: next.bases[1],
+            proven: standing.watermarks.proven,
         };
         edits.push(put(SEAL, 0, seal.encode()));
         (next, edits)

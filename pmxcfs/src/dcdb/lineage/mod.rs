@@ -54,6 +54,11 @@ impl Standing {
         self.watermarks.committed
     }
 
+    /// The changes up to this version are known to be in the order of the ring.
+    pub(super) fn proven(&self) -> u64 {
+        self.watermarks.proven
+    }
+
     /// The version up to which the changes are known to be committed. Local mode and other programs
     /// leave no change open.
     pub(super) fn known_committed(&self, tree: &Tree) -> u64 {
@@ -64,11 +69,6 @@ impl Standing {
             }
             _ => version,
         }
-    }
-
-    /// What the changes of a minority are.
-    pub(super) fn offline_kind(&self) -> OfflineKind {
-        self.accepted.unwrap_or(OfflineKind::Tentative)
     }
 
     pub(super) fn has_local_changes(&self) -> bool {
@@ -138,6 +138,8 @@ impl Standing {
         let own = std::mem::take(&mut self.lineage);
         let claimed = elected.leader.claim.as_ref().and_then(|it| it.committed);
         self.watermarks.leader_committed = claimed.unwrap_or(version);
+        let proven = elected.leader.claim.as_ref().map_or(0, |it| it.proven);
+        self.watermarks.proven = term.map_or(proven, |_| version);
         let mut lineage = match elected.leader.claim {
             Some(claim) => {
                 self.watermarks.confirmed = claim.confirmed.max(self.watermarks.committed);
@@ -188,12 +190,18 @@ impl Standing {
     }
 
     /// A minority accepts changes, after the tree of this version. Returns whether that commits some.
-    pub(super) fn open_offline(&mut self, kind: OfflineKind, version: u64) -> bool {
+    pub(super) fn open_offline(&mut self, kind: OfflineKind, session: u64, version: u64) -> bool {
         self.accepted = Some(kind);
+        // Another member may have been the first to accept them.
+        let has_changes = self
+            .lineage
+            .spans
+            .last()
+            .is_some_and(|it| it.session == session);
         if let Some(offline) = &mut self.lineage.offline
-            && offline.kind == OfflineKind::Tentative
+            && (offline.kind == OfflineKind::Tentative || has_changes)
         {
-            offline.kind = kind;
+            offline.kind = offline.kind.max(kind);
         }
         // What the last session left open is answered in this one, so it must be merged as well.
         let commits = self.watermarks.committed < version;
@@ -215,10 +223,16 @@ impl Standing {
         });
     }
 
-    /// The tree `before` was changed in a session without a majority.
-    pub(super) fn change_offline(&mut self, session: u64, before: &Tree) {
+    /// The tree `before` was changed in a session without a majority. `is_accepted`: whether the writer is known
+    /// to accept offline changes, and so may answer its caller before this member does.
+    pub(super) fn change_offline(&mut self, session: u64, before: &Tree, is_accepted: bool) {
         self.change(session, before.root().version);
-        let kind = self.offline_kind();
+        let least = if is_accepted {
+            OfflineKind::Forced
+        } else {
+            OfflineKind::Tentative
+        };
+        let kind = self.accepted.unwrap_or(least);
         self.lineage.go_offline(kind, before, &mut self.base);
     }
 
@@ -237,6 +251,10 @@ impl Standing {
     /// Readers are shown this version, so its callers may be answered.
     pub(super) fn mark_shown(&mut self, version: u64) {
         self.watermarks.confirmed = self.watermarks.confirmed.max(version);
+    }
+
+    pub(super) fn mark_proven(&mut self, version: u64) {
+        self.watermarks.proven = self.watermarks.proven.max(version);
     }
 
     pub(super) fn mark_committed(&mut self, version: u64) {
@@ -286,6 +304,15 @@ impl Standing {
         Some((base, aside))
     }
 
+    /// See [`Uncertainty::unproven`]; for a tree of this version.
+    fn unproven(&self, version: u64) -> (u64, u64) {
+        let end = self.lineage.offline.map_or(version, |offline| offline.base);
+        match self.watermarks.proven {
+            0 => (0, 0),
+            proven => (proven, end),
+        }
+    }
+
     /// The leader's tree replaces this member's. `is_doubtful`: whether the trees suggest a loss.
     pub(super) fn replace(
         &mut self,
@@ -295,10 +322,17 @@ impl Standing {
         queue: &mut MergeQueue,
         now: u32,
     ) -> SetAside {
+        let version = old.root().version;
+        // Local mode has shown all of the tree, and its changes build on that.
+        let was_shown = !queue.on_top_of(version.saturating_sub(1)).is_empty();
         let own = LocalTree {
             tree: old,
             lineage: &self.lineage,
-            committed: self.watermarks.known_committed(old.root().version),
+            committed: if was_shown {
+                version
+            } else {
+                self.watermarks.known_committed(version)
+            },
             confirmed: self.watermarks.confirmed,
         };
         let plan = returning::plan(own, new, leader);
@@ -316,7 +350,10 @@ impl Standing {
                 own: old,
                 cluster: new,
                 fork,
-                doubt: plan.doubt,
+                doubt: Uncertainty {
+                    unproven: self.unproven(version),
+                    ..plan.doubt
+                },
                 base: self.base.as_ref(),
                 scope,
                 sessions: &plan.sessions,
@@ -329,6 +366,7 @@ impl Standing {
             committed: self.watermarks.committed.min(plan.kept),
             leader_committed: 0,
             confirmed: new.root().version,
+            proven: 0,
         };
         self.watermarks.assert_order(new.root().version);
         let warning = plan.warning(is_doubtful, queue.len().saturating_sub(waiting));
@@ -339,6 +377,10 @@ impl Standing {
 /// For tests that restart a member with another past.
 #[cfg(test)]
 impl Standing {
+    pub(super) fn accepted(&self) -> Option<OfflineKind> {
+        self.accepted
+    }
+
     pub(super) fn lineage_mut(&mut self) -> &mut Lineage {
         &mut self.lineage
     }

@@ -54,7 +54,7 @@ pub(in crate::dcdb) struct MergePlan {
     /// The new tree is known to have all changes of the old one up to this version.
     pub(in crate::dcdb) kept: u64,
     /// Whether the lineages show that every change which a caller may know of is kept.
-    is_proven: bool,
+    is_lossless: bool,
     /// Whether the old tree is known to have such changes, or may have, that the new one lacks.
     is_ahead: bool,
 }
@@ -68,7 +68,7 @@ enum Case {
     Behind,
     /// It has offline changes after the fork, or committed ones that the others lost with their disks.
     Ahead(Fork),
-    /// The leader was given quorum by force, and lacks changes that may or may not have been committed.
+    /// The leader has offline changes, and lacks changes that may or may not have been committed.
     LeftOpen(Fork),
     /// The other nodes have lost their databases, and started over.
     Recreated,
@@ -90,11 +90,14 @@ fn classify(own: LocalTree<'_>, leader: &Leader, fork: Option<Fork>) -> Case {
     let is_other = |theirs: &Lineage| theirs.cluster != 0 && theirs.cluster != lineage.cluster;
     let is_forced = |theirs: &Lineage| {
         let kind = theirs.offline.map(|offline| offline.kind);
-        theirs.term == lineage.term && kind == Some(OfflineKind::Forced)
+        theirs.term == lineage.term && kind >= Some(OfflineKind::Forced)
     };
     match (lineage.trust, offline, fork) {
         _ if leader.is_takeover => Case::Overruled,
         (Trust::Verified, Some(_), Some(fork)) => Case::Ahead(fork),
+        (Trust::Unverified { .. }, Some(offline), Some(fork)) if fork.version >= offline.base => {
+            Case::Ahead(fork)
+        }
         (Trust::Verified, None, Some(fork)) => {
             // A majority that uses a term again has lost its databases. Else it would have
             // committed what was answered.
@@ -161,27 +164,11 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         }
         _ => None,
     };
-    let sessions = match (case, merge) {
-        (Case::Overruled, _) => Vec::new(),
-        (Case::Ahead(fork) | Case::LeftOpen(fork), _) => lineage.stretches(fork.version, version),
-        // The tree as a whole stands for its sessions, so only an equal copy is recognized.
-        (_, merge) => {
-            let until = match merge {
-                Some((_, Scope::Repaired { until } | Scope::Unverified { until })) => until,
-                _ => 0,
-            };
-            let session = name_of(sum_of(own), version) ^ until.rotate_left(32);
-            vec![Stretch {
-                session,
-                end: version,
-            }]
-        }
-    };
     let is_verified = lineage.trust == Trust::Verified;
     let doubt = doubt(old, new, theirs, known.map(|fork| fork.version));
     let nothing = (version, Scope::Unverified { until: version });
     MergePlan {
-        is_proven: is_verified
+        is_lossless: is_verified
             && known.is_some()
             && merge.is_none()
             && !doubt.is_cluster_damaged
@@ -189,9 +176,32 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         is_ahead: is_verified && (merge.is_some() || known.is_some()),
         merge: merge.or((doubt != Uncertainty::NONE).then_some(nothing)),
         doubt,
-        sessions,
+        sessions: sessions(old, case, merge.map(|(_, scope)| scope)),
         caution,
         kept,
+    }
+}
+
+/// The names of the changes that are merged.
+fn sessions(own: LocalTree<'_>, case: Case, scope: Option<Scope>) -> Vec<Stretch> {
+    let version = own.tree.root().version;
+    let after = |fork| own.lineage.stretches(fork, version);
+    match case {
+        Case::Overruled => Vec::new(),
+        Case::Ahead(fork) | Case::LeftOpen(fork) => after(fork.version),
+        Case::OfflineAfter(base) if !after(base).is_empty() => after(base),
+        // The tree as a whole stands for its sessions, so only an equal copy is recognized.
+        _ => {
+            let until = match scope {
+                Some(Scope::Repaired { until } | Scope::Unverified { until }) => until,
+                _ => 0,
+            };
+            let session = name_of(sum_of(own.tree), version) ^ until.rotate_left(32);
+            vec![Stretch {
+                session,
+                end: version,
+            }]
+        }
     }
 }
 
@@ -229,6 +239,7 @@ fn doubt(
         above: if is_uncertain { common } else { u64::MAX },
         is_cluster_damaged,
         is_own_damaged,
+        ..Uncertainty::NONE
     }
 }
 
@@ -254,7 +265,7 @@ impl MergePlan {
         if merged > 0 {
             return Some(Self::merging(merged));
         }
-        (!self.is_proven && (is_doubtful || self.is_ahead)).then(|| {
+        (!self.is_lossless && (is_doubtful || self.is_ahead)).then(|| {
             "this node's tree may hold changes that the cluster does not have; the cluster's tree \
              replaces it, a copy of the old database is kept in the backup directory"
                 .to_owned()

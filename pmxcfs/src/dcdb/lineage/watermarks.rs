@@ -9,6 +9,8 @@ pub(super) struct Watermarks {
     pub(super) leader_committed: u64,
     /// No caller anywhere was told of the success of a later change.
     pub(super) confirmed: u64,
+    /// Known to be in the order of the ring; 0 if that is not recorded. The ledger keeps it.
+    pub(super) proven: u64,
 }
 
 impl Watermarks {

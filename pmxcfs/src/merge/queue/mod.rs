@@ -5,13 +5,15 @@
 //! after all changes, because a change can make one pointless.
 
 mod adoption;
+mod disputed;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+use self::disputed::{Disputed, guest_of, is_moot};
 use super::change::{OfflineChange, Phase};
-use super::companions::{self, is_companion};
+use super::companions::is_companion;
 use super::conflicts::{self, ConflictPlanner, Need};
 use super::decide::{Verdict, decide};
 use super::paths::{CONF, RECEIPTS, ancestors, guest_elsewhere};
@@ -189,6 +191,9 @@ impl MergeQueue {
         if let Some(mut batch) = batch.filter(|_| trees.is_intact() || !found.is_empty()) {
             let row = self.new_row();
             batch.set_paths(&found);
+            self.batches
+                .values()
+                .for_each(|waiting| batch.leave_to(waiting));
             for change in &mut found {
                 change.origin = trees.origin(change, row);
             }
@@ -320,7 +325,8 @@ impl MergeQueue {
         self.batches.get(&change.origin?.batch)
     }
 
-    /// The row of a batch whose changes are all applied or listed.
+    /// The row of the oldest batch, if its changes are all applied or listed. A later one may leave some of
+    /// its changes to it.
     fn finished_batch(&self) -> Option<u64> {
         let has_rows = |batch: u64| {
             let conflicts = self.conflicts.iter().map(|(_, change)| change);
@@ -331,7 +337,11 @@ impl MergeQueue {
                 .filter_map(|it| it.origin);
             origins.any(|origin| origin.batch == batch)
         };
-        self.batches.keys().copied().find(|batch| !has_rows(*batch))
+        self.batches
+            .keys()
+            .next()
+            .copied()
+            .filter(|batch| !has_rows(*batch))
     }
 
     /// The receipts of other merges that bear on a change.
@@ -445,21 +455,14 @@ impl MergeQueue {
         let first = self.changes.values().next()?;
         let batch = first.origin.map(|origin| origin.batch);
         let rivals = self.rivals(first, &Receipts::of(tree), node);
-        let conflicts = self.conflicts.iter().map(|(_, change)| change);
-        let open = conflicts.filter(|change| !change.is_takeover && !is_moot(change, tree));
-        let mut disputed: BTreeSet<u32> = open.filter_map(guest_of).collect();
+        let mut disputed = Disputed::of(self.conflicts.iter().map(|(_, change)| change), tree);
         for (&row, change) in self.changes.iter().take(CHUNK) {
             let is_of_batch = change.origin.map(|origin| origin.batch) == batch;
             if chunk.bytes >= CHUNK_BYTES || !is_of_batch || !chunk.is_independent(change) {
                 break;
             }
             let verdict = decide(change, tree, node, chunk.bytes);
-            let mut verdict = self.decide_once(change, &rivals, verdict);
-            if let (Verdict::Submit(..), Phase::Pending) = (&verdict, &change.phase) {
-                let old = tree.file(&change.path).unwrap_or_default();
-                let waits = companions::reason(&change.path, &old, change.wanted.data(), &disputed);
-                verdict = waits.map_or(verdict, Verdict::Conflict);
-            }
+            let verdict = disputed.review(change, tree, self.decide_once(change, &rivals, verdict));
             let reason = match (verdict, self.final_refusal(row)) {
                 (Verdict::Done, _) => {
                     self.finished.insert(row, None);
@@ -482,7 +485,7 @@ impl MergeQueue {
                     continue;
                 }
             };
-            disputed.extend(guest_of(change));
+            disputed.add_guest(change);
             let mut change = change.clone();
             change.phase = Phase::Conflict(reason);
             updated.push((row, change));
@@ -643,16 +646,6 @@ fn is_echo(old: &OfflineChange, new: &OfflineChange, own: &Tree) -> bool {
     };
     let is_same = old.wanted == new.wanted && (old.expected == new.expected || new.is_conflict());
     is_same || (old.phase != Phase::Pending && is_fresh(&new.path))
-}
-
-/// Whether the tree has what a conflict would keep.
-fn is_moot(change: &OfflineChange, tree: &Tree) -> bool {
-    let found = tree.find(&change.path).map(|entry| &**entry);
-    Version::new(found) == change.wanted && guest_elsewhere(tree, &change.path).is_none()
-}
-
-fn guest_of(change: &OfflineChange) -> Option<u32> {
-    GuestPath::parse(&change.path).map(|guest| guest.id)
 }
 
 fn record(change: &OfflineChange, tree: &Tree, node: &Context) -> Record {

@@ -191,3 +191,30 @@ fn what_names_a_vmid_waits_with_its_guest() {
         assert!(w.text("firewall/102.fw").is_some() && w.text("jobs.cfg").is_some());
     }
 }
+
+/// The node has listed a conflict under forced quorum, and its first return was cut short.
+#[test]
+fn empty_file_of_a_conflict_is_filled() {
+    let mut w = away();
+    let path = format!("{DIR}/0123456789abcdef.data");
+    w.offline().put(&path, "kept");
+    w.online()
+        .mkdir(DIR)
+        .run(&Op::Create { path: bytes(&path) });
+    w.merge(Scope::All, true);
+    assert_eq!(w.text(&path).as_deref(), Some("kept"));
+}
+
+/// An old copy of the node is given quorum, and merges into its own tree before it returns.
+#[test]
+fn change_that_was_merged_into_both_trees_is_a_conflict() {
+    let (mut w, mut alone) = (away(), away());
+    w.merge(Scope::All, true);
+    undo(&mut w);
+    alone.merge(Scope::All, true);
+    let mut image = World::new(w.base.clone());
+    (image.own, image.session) = (alone.cluster, Some(8));
+    let w = bring_back(image, &w);
+    assert_eq!(shown(&w), [None, None, Some("old".into())]);
+    assert_eq!(w.conflicts().len(), 3);
+}

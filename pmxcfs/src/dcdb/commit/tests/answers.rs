@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn only_needed_notes_are_sent() {
-    for (nodes, notes) in [(1, [0, 0]), (3, [3, 4]), (5, [9, 6])] {
+    for (nodes, notes) in [(1, [0, 0]), (2, [2, 3]), (3, [4, 4]), (5, [10, 6])] {
         let mut c = Cluster::new(nodes);
         c.mkdir(1, "a").expect(5, "0: n1 done");
         assert_eq!(c.messages, 1 + notes[0]);

@@ -64,7 +64,7 @@ fn ring_takes_over_until_datagrams_pass_again() {
         c.wait(10);
         let reason = c.detour().unwrap();
         assert!(
-            reason.starts_with("no answer") && reason.contains("n3;"),
+            reason.starts_with("no response") && reason.contains("n3;"),
             "{reason}"
         );
         c.blocked = None;
@@ -114,5 +114,5 @@ fn hanging_member_is_left_behind() {
 fn ring_is_used_next_to_a_member_without_direct_notes() {
     let mut c = Cluster::with_direct(3, 2);
     c.mkdir(1, "a").expect(1, "0: n1 done");
-    assert_eq!(c.sent(), (4, 0));
+    assert_eq!(c.sent(), (5, 0));
 }

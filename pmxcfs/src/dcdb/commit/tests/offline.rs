@@ -44,7 +44,7 @@ fn minority_shows_committed_tree_and_writes_at_once_if_forced() {
     }
     assert!(c.mkdir(1, "b").wait(0).ends_with("n1 done"));
     assert_eq!(
-        c.node(1).core.dfsm.app().standing().offline_kind(),
+        c.node(1).core.dfsm.app().standing().accepted().unwrap(),
         OfflineKind::Forced
     );
 }

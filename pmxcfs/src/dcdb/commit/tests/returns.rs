@@ -301,3 +301,76 @@ fn released_databases_merge_whole() {
         assert_eq!(tree.file(path.as_bytes()), Some(text.into()), "{path}");
     }
 }
+
+/// The cluster has never had a majority, so no tree is verified.
+#[test]
+fn forced_change_from_before_the_first_majority_does_not_come_back() {
+    let mut c = Cluster::new(5);
+    c.create(1, "base").create(1, "other").wait(1);
+    for id in 1..=5 {
+        c.restart(id, |tree, standing| {
+            *standing = Ledger::load(tree.clone(), &[]).1
+        });
+    }
+    c.force(&[3, 4]).make(3, [create("new")]);
+    c.form(&[4], &[4]).form(&[1, 2, 3], &[1, 2, 3]).wait(1);
+    c.make(1, [delete("new")]);
+    assert_eq!(c.meet(["new"]), ([false], vec![]));
+}
+
+/// Nodes 1 and 2 have stored a change that was not committed. Node 2 acknowledges it under forced quorum.
+#[test]
+fn local_deletion_of_an_uncommitted_change_is_not_overtaken_by_it() {
+    let mut c = Cluster::new(5);
+    c.create(1, "base").create(1, "other").wait(1);
+    let before = [3, 4, 5].map(|id| (id, c.image(id)));
+    c.pause(3).pause(4).pause(5).create(1, "new").wait(0);
+    c.change_locally(1, &[delete("new")]);
+    for (id, image) in &before {
+        c.put_back(*id, image);
+    }
+    c.force(&[2]).make(2, [create("forced")]);
+    c.form(&[3, 4, 5], &[3, 4, 5]).wait(1);
+    c.make(3, [create("later")]);
+    c.form(&[1, 3, 4, 5], &[1, 3, 4, 5]).wait(1);
+    assert_eq!(c.meet(["new", "forced"]), ([false, true], vec![]));
+}
+
+/// Node 1 misses the acknowledged directory `kept`, and is delivered its own changes when the ring breaks. Then
+/// all daemons restart.
+fn with_dropout() -> Cluster {
+    let mut c = Cluster::new(3);
+    c.create(1, "base").create(1, "other").wait(1);
+    assert!(c.pause(1).mkdir(3, "kept").wait(4).ends_with("n3 done"));
+    c.node(1).paused = None;
+    c.pause(2).pause(3).mkdir(1, "a").mkdir(1, "b");
+    c.step(&mut Vec::new());
+    assert!(c.node(1).core.tree().find(b"b").is_some());
+    for id in 1..=3 {
+        c.restart(id, |_, _| {});
+    }
+    c
+}
+
+#[test]
+fn dropout_with_other_changes_does_not_win_the_election() {
+    let mut c = with_dropout();
+    c.form(&[1, 2], &[1, 2]).wait(1);
+    assert!(c.node(1).shows("kept") && !c.node(1).shows("b"));
+}
+
+#[test]
+fn offline_changes_of_a_dropout_delete_nothing_that_it_has_missed() {
+    for is_local in [true, false] {
+        let mut c = with_dropout();
+        if is_local {
+            c.change_locally(1, &[create("offline")]);
+        } else {
+            c.force(&[1]).make(1, [create("offline")]);
+        }
+        assert_eq!(
+            c.meet(["kept", "offline"]),
+            ([true, true], vec!["kept".into()])
+        );
+    }
+}
