@@ -15,6 +15,7 @@
 //! - an acknowledged change is in the final tree or among its conflicts. If faults took it from a
 //!   disk, a copy in a backup is enough; if they took it from all, it is gone;
 //! - what was deleted or overwritten [never comes back](super::undone);
+//! - no acknowledged change is overruled by one that no reader has seen;
 //! - what `fsync` has acknowledged is on the disks of a majority;
 //! - synchronized members that processed the same messages have equal trees.
 
@@ -26,6 +27,7 @@ use pmxcfs::memdb::{Tree, TreeEntry};
 use super::{
     disk::{Disk, mentions},
     net::Node,
+    overruled::Overruled,
     undone::Undone,
     workload::{JOURNAL, TRACED},
 };
@@ -110,6 +112,8 @@ pub struct Checker {
     pub nodes: Vec<Observed>,
     /// What must not come back.
     pub undone: Undone,
+    /// Only for two nodes without legacy members, and until a disk has lost something.
+    overruled: Option<Overruled>,
     /// Whether some members keep to the old protocol.
     has_legacy: bool,
     is_strict: bool,
@@ -146,6 +150,7 @@ impl Checker {
             nodes: disks.iter().map(observed).collect(),
             has_legacy,
             is_strict: !has_legacy,
+            overruled: (disks.len() == 2 && !has_legacy).then(Overruled::default),
             ..Self::default()
         }
     }
@@ -197,6 +202,7 @@ impl Checker {
     /// `known`: how many of the traced changes the disk can still vouch for afterwards.
     fn erode_to(&mut self, node: Node, known: usize, fault: impl FnOnce(&Disk)) {
         self.relax();
+        self.overruled = None;
         self.undone.forget(node, self.nodes.len());
         let disk = &self.nodes[node].disk;
         let had: Vec<bool> = self.traced.iter().map(|it| disk.has(&it.token)).collect();
@@ -230,6 +236,19 @@ impl Checker {
                 self.fail("synchronized members are equal", text);
             }
             Some(_) => {}
+        }
+    }
+
+    /// A node has published a tree.
+    pub fn published(&mut self, tree: &Tree) {
+        self.overruled.iter_mut().for_each(|it| it.show(tree));
+    }
+
+    /// Checks a node that has given up a tree for another one.
+    pub fn replaced(&mut self, node: Node, old: &Tree, new: &Tree) {
+        if let Some(token) = self.overruled.as_ref().and_then(|it| it.find(old, new)) {
+            let text = format!("node {} gives up {}", node + 1, token.escape_ascii());
+            self.fail("nothing unacknowledged overrules", text);
         }
     }
 
@@ -281,6 +300,9 @@ impl Checker {
 
     /// Checks a traced change that has succeeded. `members`: the nodes that must show it.
     pub fn acknowledged_token(&mut self, node: Node, token: Bytes, members: &[Node]) {
+        if let Some(overruled) = &mut self.overruled {
+            overruled.acknowledge(token.clone());
+        }
         let traced = Traced {
             token,
             node,

@@ -78,7 +78,9 @@ pub(super) fn mentions(entry: &TreeEntry, token: &[u8]) -> bool {
 }
 
 fn contains(text: &[u8], token: &[u8]) -> bool {
-    text.windows(token.len()).any(|part| part == token)
+    // The first byte saves most comparisons.
+    let mut parts = text.windows(token.len());
+    parts.any(|part| part[0] == token[0] && part == token)
 }
 
 impl Disk {

@@ -215,10 +215,11 @@ impl World {
         for _ in 0..env.rng.between(1, 30) {
             let token = env.rng.chance(300).then(|| env.check.token());
             let undoes = env.options.undoes && token.is_none() && env.rng.chance(300);
-            let op = match &token {
-                None if undoes => env.check.undone.draw(&mut env.rng, &tree),
-                Some(token) => workload::traced_file(token),
-                None => workload::change(&mut env.rng, node, env.options.nodes),
+            let drawn = undoes.then(|| env.check.undone.draw(&mut env.rng, &tree));
+            let op = match (&token, &drawn) {
+                (_, Some(drawn)) => drawn.op.clone(),
+                (Some(token), None) => workload::traced_file(token),
+                (None, None) => workload::change(&mut env.rng, node, env.options.nodes),
             };
             let stamp = Stamp {
                 writer: 0,
@@ -231,9 +232,9 @@ impl World {
             if storage.commit(&[change]).is_err() {
                 return;
             }
-            if undoes {
+            if let Some(drawn) = drawn {
                 env.trace.log(env.now_ms, node, format!("locally {op}"));
-                env.check.acknowledged_undoing(node, op, &[node], 0);
+                env.check.acknowledged_undoing(node, drawn, &[node], 0);
             }
             if let Some(token) = token {
                 env.trace.log(

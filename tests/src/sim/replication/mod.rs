@@ -14,6 +14,7 @@ mod faults;
 pub mod net;
 pub mod node;
 pub mod options;
+mod overruled;
 pub mod trace;
 pub mod undone;
 pub mod waits;

@@ -1,7 +1,7 @@
 //! The rule that what was deleted or overwritten, by a caller who saw it, never comes back.
 //!
 //! Clients create empty files whose names are used once, and later delete or fill those that they see.
-//! In the end such a file is not there as it was created, unless a conflict says so. That holds for as
+//! In the end such a file is not there as it was created or seen, unless a conflict says so. That holds for as
 //! long as the nodes whose disks have forgotten the change are no majority.
 
 use std::collections::BTreeSet;
@@ -15,10 +15,18 @@ use crate::sim::{report::Failure, rng::Rng};
 /// First letter of the names of these files.
 const PREFIX: u8 = b'U';
 
+/// A change of one of these files.
+#[derive(Clone, Debug)]
+pub struct Drawn {
+    pub(super) op: Op,
+    /// Whether it deletes a file that its client has seen filled. A merge creates a file before it fills it.
+    deletes_content: bool,
+}
+
 /// An acknowledged change that has undone the creation of a file.
 #[derive(Clone, Debug)]
 struct Undoing {
-    op: Op,
+    change: Drawn,
     node: Node,
     /// The nodes whose disks have it.
     holders: BTreeSet<Node>,
@@ -33,13 +41,13 @@ pub struct Undone {
 
 impl Undone {
     /// Draws the creation of a file, or a change of one that this tree shows.
-    pub(super) fn draw(&mut self, rng: &mut Rng, tree: &Tree) -> Op {
+    pub(super) fn draw(&mut self, rng: &mut Rng, tree: &Tree) -> Drawn {
         let dir = tree.find(TRACED.as_bytes());
         let names = dir.and_then(|dir| tree.children(dir.inode));
         let names = names.into_iter().flatten().map(|(name, _)| name);
         let seen = rng.choose(names.filter(|name| name.first() == Some(&PREFIX)));
         let path = |name: &[u8]| Bytes::from([TRACED.as_bytes(), b"/", name].concat());
-        match seen.map(|name| path(name)) {
+        let op = match seen.map(|name| path(name)) {
             Some(path) if rng.chance(400) => Op::Delete { path },
             Some(path) if rng.chance(250) => Op::Write {
                 path,
@@ -53,6 +61,14 @@ impl Undone {
                 let path = path(name.as_bytes());
                 Op::Create { path }
             }
+        };
+        let is_filled = tree
+            .file(op.path())
+            .is_some_and(|content| !content.is_empty());
+        let deletes_content = is_filled && matches!(op, Op::Delete { .. });
+        Drawn {
+            op,
+            deletes_content,
         }
     }
 
@@ -78,11 +94,12 @@ impl Undone {
 
     /// Checks the final tree. Returns the number of changes that stand.
     pub(super) fn conclude(&self, tree: &Tree) -> Result<u64, Failure> {
-        for Undoing { op, node, .. } in &self.changes {
+        for Undoing { change, node, .. } in &self.changes {
+            let op = &change.op;
             let Some(content) = tree.file(op.path()) else {
                 continue;
             };
-            let is_back = content.is_empty() || matches!(op, Op::Delete { .. });
+            let is_back = content.is_empty() || change.deletes_content;
             let is_listed = || tree.entries().values().any(|it| mentions(it, op.path()));
             if is_back && !is_listed() {
                 let text = format!("node {} acknowledged {op}", node + 1);
@@ -95,11 +112,21 @@ impl Undone {
 
 impl Checker {
     /// A change from `Undone::draw` was acknowledged on a node, by `members` with this version.
-    pub fn acknowledged_undoing(&mut self, node: Node, op: Op, members: &[Node], version: u64) {
+    pub fn acknowledged_undoing(
+        &mut self,
+        node: Node,
+        change: Drawn,
+        members: &[Node],
+        version: u64,
+    ) {
         let has = |member: &Node| self.nodes[*member].disk.version() >= version;
         let holders: BTreeSet<Node> = members.iter().copied().filter(has).collect();
-        if !matches!(op, Op::Create { .. }) && !holders.is_empty() {
-            self.undone.changes.push(Undoing { op, node, holders });
+        if !matches!(change.op, Op::Create { .. }) && !holders.is_empty() {
+            self.undone.changes.push(Undoing {
+                change,
+                node,
+                holders,
+            });
         }
     }
 }

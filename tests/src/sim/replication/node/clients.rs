@@ -11,6 +11,7 @@ use pmxcfs::{
 use super::{Daemon, Engine, Env};
 use crate::sim::replication::{
     net::Group,
+    undone::Drawn,
     workload::{self, Operation},
 };
 
@@ -22,7 +23,7 @@ pub(super) struct Call {
     pub(super) before: usize,
     pub(super) token: Option<Bytes>,
     /// A change for the rule that nothing comes back.
-    pub(super) undoing: Option<Op>,
+    pub(super) undoing: Option<Drawn>,
     /// For `fsync`: the tree that was published when it began.
     pub(super) synced: Option<Tree>,
 }
@@ -47,8 +48,8 @@ impl Daemon {
                 Request::Change(Op::Mtime { path, mtime: 0 }, generation)
             }
             Operation::Trace if env.options.undoes && env.rng.chance(800) => {
-                let op = env.check.undone.draw(&mut env.rng, &self.published);
-                Request::Change(call.undoing.insert(op).clone(), generation)
+                let drawn = env.check.undone.draw(&mut env.rng, &self.published);
+                Request::Change(call.undoing.insert(drawn).op.clone(), generation)
             }
             Operation::Trace => {
                 let token = call.token.insert(env.check.token());

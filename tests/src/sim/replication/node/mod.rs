@@ -386,7 +386,13 @@ impl Daemon {
         };
         let next = |group| Some((group, env.net.next_event(self.node, group)?));
         match groups.into_iter().find_map(next) {
-            Some((Group::Config, event)) => self.handle_config(env, event),
+            Some((Group::Config, event)) => {
+                let old = self.tree().clone();
+                self.handle_config(env, event);
+                if old.generation() != self.tree().generation() {
+                    env.check.replaced(self.node, &old, self.tree());
+                }
+            }
             Some((Group::Status, event)) => self.handle_status(env, event),
             None => {}
         }

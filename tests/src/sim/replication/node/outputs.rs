@@ -45,6 +45,9 @@ impl Daemon {
         let outputs: Vec<Output> = std::iter::from_fn(|| committer.poll()).collect();
         self.is_refused = summary.refused.is_some();
         let returned = self.returning.take_if(|_| committer.is_quorate());
+        if returned.is_some() {
+            env.check.published(&self.published);
+        }
         if let Some(before) = returned.filter(|_| !summary.is_offline) {
             env.check.is_current(self.node, before);
         }
@@ -77,6 +80,7 @@ impl Daemon {
                 } else {
                     env.check.committed(self.node, &tree);
                 }
+                env.check.published(&tree);
                 self.published = tree.clone();
                 self.unseen = Some(tree);
             }
@@ -149,12 +153,12 @@ impl Daemon {
                 }
                 env.check.acknowledged(self.node, call.before);
                 let members: Vec<_> = committer.members().map(node_of).collect();
-                if let Some(op) = call.undoing {
+                if let Some(drawn) = call.undoing {
                     env.trace
-                        .log(env.now_ms, self.node, format!("acknowledges {op}"));
+                        .log(env.now_ms, self.node, format!("acknowledges {}", drawn.op));
                     let version = self.published.root().version;
                     env.check
-                        .acknowledged_undoing(self.node, op, &members, version);
+                        .acknowledged_undoing(self.node, drawn, &members, version);
                 }
                 if let Some(token) = token {
                     let text = format!("acknowledges {}", token.escape_ascii());
