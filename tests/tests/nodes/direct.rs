@@ -6,10 +6,11 @@ use std::fs;
 use anyhow::ensure;
 use tests::expect::await_ok;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::corosync::Settings;
 use tests::lab::direct::{Fault, await_reports};
 use tests::or_skip;
 
-use crate::support::{has_everywhere, log, three_nodes, write};
+use crate::support::{has_everywhere, log, three_nodes, three_nodes_with, write};
 
 /// Waits until a node gives this reason for confirming changes in the ring.
 fn await_reason(cluster: &Cluster, id: usize, reason: Option<&str>) {
@@ -52,7 +53,7 @@ fn ring_takes_over_while_a_node_gets_no_notes() {
     let (writer, blocked) = (cluster.lab.host(1), cluster.lab.host(3));
     await_reports(writer, "").unwrap();
     Fault::Blocked.begin(blocked).unwrap();
-    let reason = "no answer on UDP port 5404 or 5412 from n3";
+    let reason = "no response on UDP port 5404 or 5412 from n3";
     await_ok(SYNC_DEADLINE, "a message about n3", || {
         write(&cluster, 1, "f", "blocked");
         ensure!(log(&cluster, 1).contains(reason));
@@ -66,4 +67,22 @@ fn ring_takes_over_while_a_node_gets_no_notes() {
     assert!(Fault::Blocked.end(blocked).unwrap() > 0);
     await_reports(writer, "").unwrap();
     await_reason(&cluster, 1, None);
+}
+
+#[test]
+fn notes_outlast_a_change_of_the_cluster_key() {
+    let mut settings = Settings::new(3);
+    let mut cluster = or_skip!(three_nodes_with(&settings));
+    await_reports(cluster.lab.host(1), "").unwrap();
+    settings.key.reverse();
+    for host in cluster.lab.hosts() {
+        settings.install(host).unwrap();
+    }
+    cluster.lab.host(2).run("corosync-cfgtool -R");
+    await_reports(cluster.lab.host(1), "").unwrap();
+    // It comes back with the new key alone.
+    cluster.power_off(3);
+    cluster.start_node(3).unwrap();
+    cluster.await_in_sync().unwrap();
+    await_reports(cluster.lab.host(3), "").unwrap();
 }
