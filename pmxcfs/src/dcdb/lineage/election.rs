@@ -58,6 +58,13 @@ impl Votes {
     pub(in crate::dcdb) fn is_majority(&self, nodes: impl IntoIterator<Item = u32>) -> bool {
         2 * self.of(nodes) > self.0.values().map(|votes| u64::from(*votes)).sum()
     }
+
+    /// Whether a change can be committed without some node.
+    fn can_spare_one(&self) -> bool {
+        let least = self.0.iter().min_by_key(|(_, votes)| **votes);
+        let others = self.0.iter().filter(|it| Some(*it) != least);
+        self.is_majority(others.map(|(node, _)| *node))
+    }
 }
 
 /// Whether a tree is known to come from a majority without legacy members.
@@ -372,7 +379,11 @@ impl Election {
             return Tier::Plain;
         };
         let is_ahead = |(_, other): (usize, &Claim)| {
-            let committed = other.committed.filter(|_| self.rules == Rules::Current);
+            // Forced changes that no caller has heard of must not overrule any that one may have.
+            let is_answered = claim.confirmed > offline.base;
+            let committed = other
+                .committed
+                .filter(|_| self.has_current_rules() && is_answered);
             let reached = other.confirmed.min(committed.unwrap_or(u64::MAX));
             let is_rival = other.lineage.term == claim.lineage.term;
             let common = fork_of(claim, other).filter(|_| self.has_current_rules());
@@ -387,7 +398,7 @@ impl Election {
             is_rival && is_unproven && self.proven(other) > Some(claim.proven)
         };
         match offline.kind {
-            _ if self.claims().any(is_outproven) => Tier::Merged,
+            _ if self.votes.can_spare_one() && self.claims().any(is_outproven) => Tier::Merged,
             OfflineKind::Witnessed => Tier::Witnessed,
             OfflineKind::Forced if !self.claims().any(is_ahead) => Tier::Forced,
             _ => Tier::Merged,
@@ -582,6 +593,25 @@ mod tests {
         assert_eq!(winner([restarted.clone(), forced()]), Some(1));
         let first_release = with(restarted, |it| it.recent = None);
         assert_eq!(winner([first_release, forced()]), Some(0));
+    }
+
+    #[test]
+    fn forced_changes_that_were_never_answered_overrule_no_stored_change() {
+        let unanswered = || with(offline(OfflineKind::Forced, 5, 20), |it| it.confirmed = 20);
+        let restarted = with(claim(5, 21), |it| it.committed = Some(20));
+        assert_eq!(winner([unanswered(), restarted]), Some(1));
+        assert_eq!(winner([claim(5, 20), unanswered()]), Some(1));
+    }
+
+    #[test]
+    fn one_of_two_nodes_has_missed_no_committed_change() {
+        let of_two = |claim, proven| {
+            with(claim, |it| {
+                (it.votes, it.proven, it.committed) = (vec![(1, 1), (2, 1)], proven, Some(20));
+            })
+        };
+        let forced = of_two(offline(OfflineKind::Forced, 5, 20), 19);
+        assert_eq!(winner([of_two(claim(5, 21), 21), forced]), Some(1));
     }
 
     #[test]
