@@ -200,9 +200,13 @@ impl Batch {
         })
     }
 
-    /// Leaves its receipt to a batch that still waits on this node.
-    pub(super) fn leave_to(&mut self, waiting: &Self) {
-        self.inherited.retain(|it| it.ends != waiting.receipt.ends);
+    /// Leaves its receipt to a batch that still waits on this node, unless the cluster has finished such a merge.
+    pub(super) fn leave_to(&mut self, waiting: &Self, cluster: &Receipts) {
+        let is_rival = |it: &Receipt| it.step.is_none() && it.shares_session(&waiting.receipt);
+        if !cluster.all.iter().any(is_rival) {
+            let names = [&waiting.receipt.ends, &waiting.open_receipt(0).ends];
+            self.inherited.retain(|it| !names.contains(&&it.ends));
+        }
     }
 
     pub(super) fn sessions(&self) -> Vec<Stretch> {
@@ -244,20 +248,22 @@ impl Batch {
         }
     }
 
+    /// Until it is closed, the receipt names the inherited sessions too: their changes are being applied.
+    fn open_receipt(&self, node: u32) -> Receipt {
+        let mut open = self.receipt(node);
+        open.ends
+            .extend(self.inherited.iter().flat_map(|it| &it.ends));
+        open
+    }
+
     /// The receipts of other merges, or other copies of this node, for the same sessions or inherited ones.
     pub(super) fn rivals(&self, receipts: &Receipts, node: u32) -> Receipts {
-        let own = self.receipt(node);
+        let own = self.open_receipt(node);
         let is_own = |it: &Receipt| it.is_for(&own) && it.step.is_some() && it.step <= own.step;
-        let is_related = |it: &Receipt| {
-            self.inherited
-                .iter()
-                .chain([&own])
-                .any(|own| it.shares_session(own))
-        };
         let rivals = receipts
             .all
             .iter()
-            .filter(|it| is_related(it) && !is_own(it));
+            .filter(|it| it.shares_session(&own) && !is_own(it));
         Receipts {
             forgotten: receipts.forgotten.filter(|version| *version >= self.fork),
             all: rivals.cloned().collect(),
@@ -267,11 +273,16 @@ impl Batch {
     /// `rivals`: from [`Self::rivals`].
     pub(super) fn past(&self, rivals: &Receipts, origin: Origin, path: &[u8]) -> Past {
         let mut all = rivals.all.iter();
+        // A rival that has undone a change does not list its path.
+        let is_inherited = |rival: &Receipt| {
+            let mut inherited = self.inherited.iter();
+            inherited.any(|it| it.may_change(path) && it.shares_session(rival))
+        };
         if all.clone().any(|it| it.step.is_none() && it.covers(origin)) {
             Past::Merged
         } else if self.is_overtaken
             || rivals.forgotten.is_some()
-            || all.any(|it| it.covers(origin) || it.may_change(path))
+            || all.any(|it| it.covers(origin) || it.may_change(path) || is_inherited(it))
         {
             Past::Unknown
         } else {
@@ -281,7 +292,7 @@ impl Batch {
 
     /// Begins the next submission. The batch must be saved before its receipt is written.
     pub(super) fn advance(&mut self, rivals: &Receipts, node: u32) {
-        let own = self.receipt(node);
+        let own = self.open_receipt(node);
         let copy = rivals.all.iter().find(|it| it.is_for(&own));
         self.is_overtaken |= copy.is_some();
         let last = own.step.max(copy.and_then(|copy| copy.step));
@@ -290,13 +301,19 @@ impl Batch {
 
     /// The operations that bring the receipt up to date, or close it; none if the tree has it.
     pub(super) fn record(&self, tree: &Tree, node: u32, closes: bool) -> Vec<(Op, Option<u64>)> {
-        let (mut own, mut receipts) = (self.receipt(node), Receipts::of(tree));
-        own.step = own.step.filter(|_| !closes);
-        if receipts.has(&own) {
+        let (open, mut receipts) = (self.open_receipt(node), Receipts::of(tree));
+        let mut closed = self.receipt(node);
+        closed.step = None;
+        if receipts.has(&closed) || (!closes && receipts.has(&open)) {
             return Vec::new();
         }
-        for receipt in self.inherited.iter().filter(|_| closes).chain([&own]) {
-            receipts.put(receipt, tree.root().version);
+        if closes {
+            receipts.all.retain(|it| !it.is_for(&open));
+            for receipt in self.inherited.iter().chain([&closed]) {
+                receipts.put(receipt, tree.root().version);
+            }
+        } else {
+            receipts.put(&open, tree.root().version);
         }
         let path = Bytes::from_static(RECEIPTS);
         if let Some(entry) = tree.find(RECEIPTS) {

@@ -337,9 +337,9 @@ impl Standing {
         };
         let plan = returning::plan(own, new, leader);
         let theirs = leader.claim.as_ref().map(|claim| &claim.lineage);
-        let theirs = theirs.filter(|it| it.trust == Trust::Verified);
+        let unverified = theirs.filter(|it| it.trust != Trust::Verified).map(|_| new);
         let past = theirs.map(|it| it.stretches(0, new.root().version));
-        let mut rows = queue.drop_contained(&past.unwrap_or_default());
+        let mut rows = queue.drop_contained(&past.unwrap_or_default(), unverified);
         let waiting = queue.len();
         rows.extend(queue.add_reverted(old, new, now));
         // Changes on top of the old tree must not reach the cluster before those that they undo.

@@ -82,12 +82,16 @@ enum Case {
     },
 }
 
+/// Whether the other nodes have lost their databases, and started over.
+fn is_recreated(own: &Lineage, theirs: Option<&Lineage>) -> bool {
+    own.term > 0 && theirs.is_some_and(|it| it.cluster != 0 && it.cluster != own.cluster)
+}
+
 fn classify(own: LocalTree<'_>, leader: &Leader, fork: Option<Fork>) -> Case {
     let (lineage, theirs) = (own.lineage, leader.lineage());
     let offline = lineage
         .offline
         .filter(|it| it.kind > OfflineKind::Tentative);
-    let is_other = |theirs: &Lineage| theirs.cluster != 0 && theirs.cluster != lineage.cluster;
     let is_forced = |theirs: &Lineage| {
         let kind = theirs.offline.map(|offline| offline.kind);
         theirs.term == lineage.term && kind >= Some(OfflineKind::Forced)
@@ -111,9 +115,7 @@ fn classify(own: LocalTree<'_>, leader: &Leader, fork: Option<Fork>) -> Case {
                 Case::Behind
             }
         }
-        (Trust::Verified, _, None) if lineage.term > 0 && theirs.is_some_and(is_other) => {
-            Case::Recreated
-        }
+        (Trust::Verified, _, None) if is_recreated(lineage, theirs) => Case::Recreated,
         (_, Some(offline), _) => Case::OfflineAfter(offline.base),
         (Trust::Verified, None, None) => Case::Behind,
         (Trust::Repaired { until }, ..) => Case::Repaired { until },
@@ -128,6 +130,8 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
     let known = theirs.and_then(|theirs| lineage.fork(version, theirs, new.root().version));
     let kept = known.map_or(0, |fork| fork.version);
     let estimate = || estimate_fork(own, new);
+    // Without a common entry, these are two trees that never had a common base.
+    let is_related = |fork| fork > 0 || is_recreated(lineage, theirs);
     let case = classify(old, leader, known);
     let merge = match case {
         Case::Overruled => Some((estimate(), Scope::Takeover)),
@@ -137,7 +141,7 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         Case::OfflineAfter(base) => {
             // Of the changes up to the base, the leader cannot have more than its version.
             let fork = base.min(new.root().version);
-            (estimate() > 0).then_some((fork, Scope::Unverified { until: version }))
+            is_related(estimate()).then_some((fork, Scope::Unverified { until: version }))
         }
         Case::Repaired { until } => {
             let is_behind = leader.is_live || new.root().version >= until;
@@ -146,13 +150,12 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
                 true => before_local_changes(own, fork, until),
                 false => fork,
             };
-            (fork > 0).then_some((fork, Scope::Repaired { until }))
+            is_related(fork).then_some((fork, Scope::Repaired { until }))
         }
         Case::Unverified { until } => {
-            // Without a common entry, these are two trees that never had a common base.
             let fork = kept.max(estimate());
             let until = if known.is_some() { until } else { 0 };
-            (fork > 0).then_some((fork, Scope::Unverified { until }))
+            is_related(fork).then_some((fork, Scope::Unverified { until }))
         }
     };
     let caution = match case {

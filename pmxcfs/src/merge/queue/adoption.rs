@@ -1,6 +1,6 @@
 //! What becomes of the changes that already wait when this node adopts another tree.
 
-use super::MergeQueue;
+use super::{MergeQueue, disputed::is_moot};
 use crate::{
     memdb::Tree,
     merge::{Divergence, Rows, Scope, Stretch, Uncertainty, detect},
@@ -15,9 +15,13 @@ impl MergeQueue {
     }
 
     /// Drops the changes that a tree with this past has had all along: it comes from a node that made them too.
-    pub(crate) fn drop_contained(&mut self, past: &[Stretch]) -> Rows {
+    /// `unverified`: that tree, if another program may have changed it. It must still show them then.
+    pub(crate) fn drop_contained(&mut self, past: &[Stretch], unverified: Option<&Tree>) -> Rows {
         self.interrupted();
-        let is_contained = |change| self.batch_of(change).is_some_and(|it| it.is_part_of(past));
+        let is_contained = |change| {
+            self.batch_of(change).is_some_and(|it| it.is_part_of(past))
+                && unverified.is_none_or(|tree| is_moot(change, tree))
+        };
         let rows = self.changes.iter().filter(|(_, it)| is_contained(it));
         let rows: Rows = rows.map(|(row, _)| (*row, None)).collect();
         for (row, _) in &rows {

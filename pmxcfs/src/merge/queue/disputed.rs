@@ -47,8 +47,10 @@ impl Disputed {
 
     /// The verdict on a change, given the one that it would get by itself.
     pub(super) fn review(&self, change: &OfflineChange, tree: &Tree, verdict: Verdict) -> Verdict {
+        // A deletion that was attempted may have been in a tree that the node has since given up.
+        let is_open = change.phase == Phase::Pending || change.wanted == Version::Absent;
         match (&change.phase, &verdict) {
-            (Phase::Pending, _) if self.repeated.contains(&change.path) => {
+            _ if is_open && self.repeated.contains(&change.path) => {
                 Verdict::Conflict(OVERTAKEN.to_owned())
             }
             (Phase::Pending, Verdict::Submit(..)) => {

@@ -191,9 +191,10 @@ impl MergeQueue {
         if let Some(mut batch) = batch.filter(|_| trees.is_intact() || !found.is_empty()) {
             let row = self.new_row();
             batch.set_paths(&found);
-            self.batches
-                .values()
-                .for_each(|waiting| batch.leave_to(waiting));
+            let receipts = Receipts::of(trees.cluster);
+            for waiting in self.batches.values() {
+                batch.leave_to(waiting, &receipts);
+            }
             for change in &mut found {
                 change.origin = trees.origin(change, row);
             }
@@ -645,7 +646,8 @@ fn is_echo(old: &OfflineChange, new: &OfflineChange, own: &Tree) -> bool {
         entry.is_some_and(|e| !e.is_dir() && e.inode.0 == e.version && e.writer != 0)
     };
     let is_same = old.wanted == new.wanted && (old.expected == new.expected || new.is_conflict());
-    is_same || (old.phase != Phase::Pending && is_fresh(&new.path))
+    let is_written = old.phase != Phase::Pending && old.wanted != Version::Absent;
+    is_same || (is_written && is_fresh(&new.path))
 }
 
 fn record(change: &OfflineChange, tree: &Tree, node: &Context) -> Record {

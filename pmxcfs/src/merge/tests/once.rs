@@ -133,6 +133,30 @@ fn receipts_follow_changes_that_are_merged_twice_over() {
 }
 
 #[test]
+fn receipts_follow_changes_at_every_step_of_a_second_merge() {
+    let mut w = away();
+    let image = w.clone();
+    w.merge(Scope::All, true);
+    w.own = std::mem::replace(&mut w.cluster, w.base.clone());
+    w.session = Some(8);
+    w.add(Scope::All, true);
+    let mut checked = 0;
+    while !w.rows.is_empty() {
+        w.run_steps(1);
+        if w.text("priv/token.cfg").is_some() {
+            let mut undone = w.clone();
+            undo(&mut undone);
+            assert_eq!(
+                bring_back(image.clone(), &undone).text("priv/token.cfg"),
+                None
+            );
+            checked += 1;
+        }
+    }
+    assert!(checked > 3, "{checked}");
+}
+
+#[test]
 fn beyond_the_receipts_changes_are_conflicts() {
     let mut w = away();
     let image = w.clone();
