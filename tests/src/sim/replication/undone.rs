@@ -19,8 +19,8 @@ const PREFIX: u8 = b'U';
 #[derive(Clone, Debug)]
 pub struct Drawn {
     pub(super) op: Op,
-    /// Whether it deletes a file that its client has seen filled. A merge creates a file before it fills it.
-    deletes_content: bool,
+    /// The content that its client has seen. A merge creates a file before it fills it.
+    seen: Bytes,
 }
 
 /// An acknowledged change that has undone the creation of a file.
@@ -37,6 +37,7 @@ struct Undoing {
 pub struct Undone {
     changes: Vec<Undoing>,
     files: u64,
+    contents: u64,
 }
 
 impl Undone {
@@ -49,12 +50,15 @@ impl Undone {
         let path = |name: &[u8]| Bytes::from([TRACED.as_bytes(), b"/", name].concat());
         let op = match seen.map(|name| path(name)) {
             Some(path) if rng.chance(400) => Op::Delete { path },
-            Some(path) if rng.chance(250) => Op::Write {
-                path,
-                offset: 0,
-                data: "filled".into(),
-                truncate: true,
-            },
+            Some(path) if rng.chance(250) => {
+                self.contents += 1;
+                Op::Write {
+                    path,
+                    offset: 0,
+                    data: format!("{:06}", self.contents).into(),
+                    truncate: true,
+                }
+            }
             _ => {
                 self.files += 1;
                 let name = format!("{0}{1}{0}", char::from(PREFIX), self.files);
@@ -62,14 +66,8 @@ impl Undone {
                 Op::Create { path }
             }
         };
-        let is_filled = tree
-            .file(op.path())
-            .is_some_and(|content| !content.is_empty());
-        let deletes_content = is_filled && matches!(op, Op::Delete { .. });
-        Drawn {
-            op,
-            deletes_content,
-        }
+        let seen = tree.file(op.path()).unwrap_or_default();
+        Drawn { op, seen }
     }
 
     /// The disk of one of `nodes` nodes may have lost anything.
@@ -99,7 +97,7 @@ impl Undone {
             let Some(content) = tree.file(op.path()) else {
                 continue;
             };
-            let is_back = content.is_empty() || change.deletes_content;
+            let is_back = content.is_empty() || content == change.seen;
             let is_listed = || tree.entries().values().any(|it| mentions(it, op.path()));
             if is_back && !is_listed() {
                 let text = format!("node {} acknowledged {op}", node + 1);
