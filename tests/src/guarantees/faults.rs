@@ -29,6 +29,8 @@ pub(super) enum Kind {
     PausePmxcfs,
     /// Their pmxcfs runs for that many milliseconds every 2.5 s.
     Stutter(u64),
+    /// Their pmxcfs has to swap.
+    LowMemory,
     PauseMessaging,
     PauseBoth,
     StopPmxcfs,
@@ -52,7 +54,7 @@ pub(super) enum Kind {
 }
 
 /// Each kind with its name. One that is listed twice occurs twice as often.
-const KINDS: [(Kind, &str); 27] = [
+const KINDS: [(Kind, &str); 28] = [
     (Kind::Cut, "cut"),
     (Kind::Cut, "cut"),
     (Kind::Cut, "cut"),
@@ -64,6 +66,7 @@ const KINDS: [(Kind, &str); 27] = [
     (Kind::PausePmxcfs, "pause-pmxcfs"),
     (Kind::Stutter(50), "stutter"),
     (Kind::Stutter(2), "stutter-badly"),
+    (Kind::LowMemory, "low-memory"),
     (Kind::PauseMessaging, "pause-messaging"),
     (Kind::PauseBoth, "pause-both"),
     (Kind::StopPmxcfs, "stop-pmxcfs"),
@@ -93,6 +96,11 @@ impl Kind {
         found.map_or("", |(_, name)| name)
     }
 
+    /// Whether a plan asks for it by name.
+    pub(super) fn is_named(self, plan: &Plan) -> bool {
+        plan.only.iter().any(|name| name == self.name())
+    }
+
     /// Whether it stops the daemons of all nodes.
     pub(super) fn stops_all(self) -> bool {
         matches!(self, Self::KillAll | Self::PowerCutAll | Self::PowerCutIdle)
@@ -102,7 +110,7 @@ impl Kind {
     fn suspends(self) -> bool {
         matches!(
             self,
-            Self::PausePmxcfs | Self::Stutter(_) | Self::HangAndRestart
+            Self::PausePmxcfs | Self::Stutter(_) | Self::LowMemory | Self::HangAndRestart
         )
     }
 
@@ -141,7 +149,9 @@ impl Fault {
     /// The nodes whose pmxcfs stays in the ring, but is slow or hangs.
     pub(super) fn slow(&self) -> &[usize] {
         match self.kind {
-            Kind::PausePmxcfs | Kind::Stutter(_) | Kind::FrozenDisk => &self.nodes,
+            Kind::PausePmxcfs | Kind::Stutter(_) | Kind::LowMemory | Kind::FrozenDisk => {
+                &self.nodes
+            }
             Kind::HangAndRestart => &self.nodes[..1],
             _ => &[],
         }
@@ -209,6 +219,9 @@ pub(super) struct Sequence {
 impl Sequence {
     pub(super) fn new(plan: &Plan) -> Result<Self> {
         let (mut deck, shape) = (Deck::new(&KINDS, &plan.only)?, plan.shape);
+        // Not every machine has swap.
+        deck.all
+            .retain(|kind| *kind != Kind::LowMemory || kind.is_named(plan));
         // If the ring of two nodes breaks, either both go on or neither does.
         if shape.running() == 2 {
             deck.all
@@ -265,7 +278,7 @@ impl Sequence {
         };
         let percent = u32::try_from(self.random.below(longest)).unwrap_or_default();
         let is_long = match kind {
-            Kind::Stutter(_) | Kind::RestartLoop => true,
+            Kind::Stutter(_) | Kind::LowMemory | Kind::RestartLoop => true,
             Kind::StopPmxcfs | Kind::KillPmxcfs | Kind::Direct(_) => false,
             _ => kind.spares_ring() && self.random.chance(500),
         };

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 
+use super::faults::Kind;
 use super::mount::DIRECTORY;
 use super::plan::Plan;
 use crate::lab::cluster::{Cluster, SYNC_DEADLINE};
@@ -13,7 +14,7 @@ use crate::lab::conflicts;
 use crate::lab::corosync::{await_quorate, program_of};
 use crate::lab::daemon::{MOUNT_POINT, Pmxcfs, STOP_DEADLINE, binary};
 use crate::lab::pve2::Service;
-use crate::lab::{Disk, Lab, Program};
+use crate::lab::{Disk, Lab, Memory, Program};
 use crate::wait::{eventually, eventually_ok};
 
 pub(super) const DATABASE_DIR: &str = "/var/lib/pve-cluster";
@@ -25,6 +26,8 @@ pub(super) struct Nodes {
     _qdevice: Vec<Program>,
     pub(super) cluster: Cluster,
     pub(super) disks: Vec<Disk>,
+    /// Empty unless the plan limits memory.
+    pub(super) memory: Vec<Memory>,
     /// The nodes with another implementation.
     pub(super) peers: Vec<usize>,
     /// The nodes whose pmxcfs did not end when it was killed.
@@ -50,11 +53,20 @@ impl Nodes {
                 _ => binary()?,
             });
         }
+        let mut memory = Vec::new();
+        if Kind::LowMemory.is_named(plan) {
+            for (id, binary) in (1..).zip(&mut binaries) {
+                let (group, script) = Memory::new(&lab, id, binary)?;
+                memory.push(group);
+                *binary = script;
+            }
+        }
         let (cluster, qdevice) = plan.shape.start(lab, &settings, &binaries)?;
         Ok(Self {
             _qdevice: qdevice,
             cluster,
             disks,
+            memory,
             peers,
             survivors: Vec::new(),
         })

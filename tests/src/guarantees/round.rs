@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use super::call::{Answer, Call, Object, Request, Source};
 use super::client::Orders;
@@ -13,7 +13,7 @@ use super::mount::{DIRECTORY, Mount};
 use super::nodes::Nodes;
 use super::plan::Plan;
 use super::stalls;
-use super::waits::{BOUND, Expected};
+use super::waits::{BOUND, Expected, first_delay};
 use crate::files;
 use crate::lab::cluster::SYNC_DEADLINE;
 use crate::lab::compare::equal_trees;
@@ -157,7 +157,13 @@ impl Round<'_> {
         // A node that stutters is waited for if it is needed for a majority. One that is silent is not.
         let is_silent = |fault: &Fault| fault.kind == Kind::PausePmxcfs;
         let needs_none = healthy.len() >= majority || faults.iter().all(is_silent);
-        let stutters = faults.iter().any(|it| matches!(it.kind, Kind::Stutter(_)));
+        let stutters = faults
+            .iter()
+            .any(|it| matches!(it.kind, Kind::Stutter(_) | Kind::LowMemory));
+        // A daemon that swaps turns slow at a time of its own.
+        let swaps = faults.iter().any(|it| it.kind == Kind::LowMemory);
+        let delayed = first_delay(&self.history.calls, &healthy).filter(|_| swaps);
+        let begun = begun.max(delayed.unwrap_or_default());
         Ok(Expected {
             needs_slow_node: stutters && !needs_none,
             is_ring_whole: out.is_empty(),
@@ -284,6 +290,7 @@ impl Round<'_> {
                 let runs = Duration::from_millis(runs);
                 self.stutters.push(cluster.pmxcfs(id)?.stutter(runs));
             }
+            Kind::LowMemory => self.nodes.memory[id - 1].limit()?,
             Kind::KillPmxcfs | Kind::RestartLoop => self.nodes.kill_pmxcfs(id)?,
             Kind::KillMessaging => drop(cluster.corosync[id - 1].take()),
             Kind::FullDisk => disk.fill(cluster.lab.host(id))?,
@@ -377,6 +384,11 @@ impl Round<'_> {
                 let host = self.nodes.cluster.lab.host(*id);
                 match kind {
                     Kind::FullDisk => self.nodes.disks[id - 1].free(host)?,
+                    Kind::LowMemory => {
+                        let count = self.nodes.memory[id - 1].free()?;
+                        ensure!(count > 0, "n{id} has not swapped");
+                        self.note(&format!("n{id} has read {count} pages back"));
+                    }
                     Kind::Direct(direct) => {
                         let count = direct.end(host)?;
                         self.note(&format!("{count} direct notes were hit on n{id}"));

@@ -14,6 +14,16 @@ pub(super) const BOUND: Duration = Duration::from_secs(5);
 /// A call that takes longer has waited for a sick node: it is hundreds of times the usual.
 const DELAYED: Duration = Duration::from_secs(1);
 
+/// When the first call on one of these nodes began that was delayed.
+pub(super) fn first_delay(calls: &[Call], nodes: &[usize]) -> Option<Duration> {
+    let spans = calls
+        .iter()
+        .filter(|it| nodes.contains(&it.node))
+        .map(|it| &it.longest);
+    let delayed = spans.filter(|it| it.end().saturating_sub(*it.start()) > DELAYED);
+    delayed.map(|it| *it.start()).min()
+}
+
 /// What a round expects.
 #[derive(Debug, Default)]
 pub(super) struct Expected {

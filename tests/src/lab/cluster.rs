@@ -2,14 +2,13 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::os::unix::fs::{MetadataExt, PermissionsExt as _};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::files;
 use crate::lab::compare;
 use crate::lab::corosync::{Corosync, Settings};
 use crate::lab::daemon::{self, MOUNT_POINT, Pmxcfs};
@@ -111,15 +110,12 @@ impl Cluster {
     /// # Errors
     /// If its start script cannot be written.
     pub fn set_clock(&mut self, id: usize, error: i32) -> Result<()> {
-        let script = format!(
-            "#!/bin/sh\nexport LD_PRELOAD='/usr/$LIB/faketime/libfaketimeMT.so.1' FAKETIME={error:+}\n\
-             export DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1\nexec '{}' \"$@\"\n",
-            daemon::binary()?.display()
+        let clock = format!(
+            "export LD_PRELOAD='/usr/$LIB/faketime/libfaketimeMT.so.1' FAKETIME={error:+}\n\
+             export DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1"
         );
-        let path = self.lab.dir().join(format!("clock-{id}"));
-        files::unshared(|| fs::write(&path, script))?;
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
-        self.binaries[id - 1] = path;
+        let script = self.lab.dir().join(format!("clock-{id}"));
+        self.binaries[id - 1] = daemon::wrapped(script, &clock, &daemon::binary()?)?;
         Ok(())
     }
 

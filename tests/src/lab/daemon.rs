@@ -1,5 +1,7 @@
 //! The `pmxcfs` daemon on a test host.
 
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
@@ -173,4 +175,16 @@ pub fn peer_binary() -> Option<PathBuf> {
         eprintln!("skipped: mixed clusters need another daemon, set by PMXCFS_PEER_BIN");
     }
     found
+}
+
+/// Writes a script that runs these shell commands and then becomes `program`, and returns its path.
+///
+/// # Errors
+/// If it cannot be written.
+pub fn wrapped(script: PathBuf, commands: &str, program: &Path) -> Result<PathBuf> {
+    let program = program.display();
+    let text = format!("#!/bin/sh -e\n{commands}\nexec '{program}' \"$@\"\n");
+    crate::files::unshared(|| fs::write(&script, text))?;
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
+    Ok(script)
 }

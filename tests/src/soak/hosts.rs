@@ -6,7 +6,6 @@
 //! the machine's clock stay as they are.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -204,19 +203,13 @@ fn with_clock(dir: &Path, id: usize, name: &str, program: &Path) -> Result<PathB
     let clock = clock(dir, id);
     fs::write(&clock, "+0\n")?;
     let script = dir.join(format!("{name}-{id}"));
-    let text = format!(
-        "#!/bin/sh
-export LD_PRELOAD={} FAKETIME_TIMESTAMP_FILE={} FAKETIME_CACHE_DURATION=1
-export FAKETIME_DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1
-exec {} \"$@\"
-",
+    let variables = format!(
+        "export LD_PRELOAD={} FAKETIME_TIMESTAMP_FILE={} FAKETIME_CACHE_DURATION=1
+export FAKETIME_DONT_FAKE_MONOTONIC=1 NO_FAKE_STAT=1",
         library.display(),
         clock.display(),
-        program.display()
     );
-    fs::write(&script, text)?;
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
-    Ok(script)
+    crate::lab::daemon::wrapped(script, &variables, program)
 }
 
 #[cfg(test)]
