@@ -24,3 +24,4 @@ mod returning;
 mod sick;
 mod support;
 mod undo;
+mod watchdog;

@@ -1,0 +1,103 @@
+//! systemd's watchdog spares a daemon that loads, sends or adopts the largest tree.
+
+use std::io::ErrorKind;
+use std::os::unix::net::UnixDatagram;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use tests::expect::await_ok;
+use tests::files;
+use tests::lab::cluster::Cluster;
+use tests::lab::daemon::wrapped;
+use tests::or_skip;
+use tests::wait::machine_clock;
+
+use crate::support::{NODES, three_nodes};
+
+/// With those of a new cluster, nearly as many entries and bytes as a tree may have.
+const FILES: u32 = 262_000;
+const FILE_SIZE: u32 = 500;
+
+/// Adds the files to the database of a stopped node, whose tree then has the highest version.
+fn fill(cluster: &Cluster, id: usize) {
+    let path = cluster.lab.host(id).disk("var/lib/pve-cluster/config.db");
+    let sql = format!(
+        "WITH RECURSIVE file(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM file WHERE n < {FILES})
+         INSERT INTO tree SELECT 1000 + n, 0, 1000 + n, 1, 1, 8, 'f' || n, zeroblob({FILE_SIZE}) FROM file;
+         UPDATE tree SET version = 1000 + {FILES} WHERE inode = 0"
+    );
+    let database = rusqlite::Connection::open(path).unwrap();
+    database.execute_batch(&sql).unwrap();
+}
+
+/// Listens as systemd does, until `is_over`. Returns the longest silence, and the daemon's limit for it.
+fn listen(socket: &UnixDatagram, is_over: &AtomicBool) -> (Duration, Duration) {
+    let (mut longest, mut limit, mut fed) = (Duration::ZERO, Duration::ZERO, None);
+    let mut buffer = [0; 1024];
+    let pause = Duration::from_millis(100);
+    socket.set_read_timeout(Some(pause)).unwrap();
+    while !is_over.load(Ordering::Relaxed) {
+        let length = match socket.recv(&mut buffer) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => 0,
+            length => length.unwrap(),
+        };
+        longest = longest.max(fed.map_or(Duration::ZERO, |at| machine_clock() - at));
+        for line in str::from_utf8(&buffer[..length]).unwrap().lines() {
+            match line.split_once('=') {
+                Some(("WATCHDOG_USEC", it)) => limit = Duration::from_micros(it.parse().unwrap()),
+                Some(("WATCHDOG", "1")) => fed = Some(machine_clock()),
+                _ => {}
+            }
+        }
+    }
+    (longest, limit)
+}
+
+/// Ends the listeners, also if the test fails.
+struct Over<'a>(&'a AtomicBool);
+
+impl Drop for Over<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+#[ignore = "takes a minute and 3 GiB"]
+fn largest_tree_is_adopted_within_the_limit_of_the_watchdog() {
+    let mut cluster = or_skip!(three_nodes());
+    let sockets = NODES.map(|id| {
+        cluster.pmxcfs[id - 1].take().unwrap().stop().unwrap();
+        let script = cluster.lab.dir().join(format!("watched-{id}"));
+        let socket = script.with_extension("socket");
+        let export = format!("export NOTIFY_SOCKET='{}'", socket.display());
+        cluster.binaries[id - 1] = wrapped(script, &export, &cluster.binaries[id - 1]).unwrap();
+        UnixDatagram::bind(socket).unwrap()
+    });
+    fill(&cluster, 1);
+    fill(&cluster, 2);
+    let is_over = &AtomicBool::new(false);
+    let results = thread::scope(|scope| {
+        let over = Over(is_over);
+        let listeners = sockets
+            .each_ref()
+            .map(|it| scope.spawn(move || listen(it, is_over)));
+        cluster.start_pmxcfs(1, &[]).unwrap();
+        for id in [2, 3] {
+            cluster.start_pmxcfs(id, &[]).unwrap();
+            // A change on the new member shows that it is in sync.
+            await_ok(Duration::from_secs(300), "the largest tree", || {
+                cluster.path(id, format!("f{FILES}")).metadata()?;
+                Ok(files::rewrite(&cluster.path(id, "f1"), b"new")?)
+            });
+        }
+        cluster.await_in_sync().unwrap();
+        drop(over);
+        listeners.map(|it| it.join().unwrap())
+    });
+    for (id, (longest, limit)) in NODES.into_iter().zip(results) {
+        println!("n{id} was silent for up to {longest:.1?} of {limit:?}");
+        assert!(longest < limit, "systemd would have restarted n{id}");
+    }
+}
