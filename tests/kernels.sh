@@ -3,7 +3,8 @@
 #
 # tests/kernels.sh [--kernel VERSION] [--part PART] [-- ARGUMENTS]
 #   --kernel VERSION  only this one; default: 6.1 and 6.12, which Debian 12 has
-#   --part PART       only 'mount' (tests of the mount and of full disks), 'guarantees' or 'power'
+#   --part PART       only 'mount' (tests of the mount and of full disks), 'guarantees', 'memory', 'power' or
+#                     'zfs' (power cuts and a full pool; builds Debian's modules, which is possible for 6.1)
 #   ARGUMENTS         for the test programs of 'mount', such as '--skip NAME'
 #
 # KERNELS_DIR  directory of the kernels, which are kept, and of the logs; default /var/tmp/pmxcfs-kernels
@@ -14,11 +15,11 @@ cd "$(dirname "$0")/.."
 . tests/setup.sh
 dir=${KERNELS_DIR:-/var/tmp/pmxcfs-kernels}
 
-kernels="6.1 6.12" parts="mount guarantees power" formats="ext4 xfs btrfs"
+kernels="6.1 6.12" parts="mount guarantees memory power zfs"
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--kernel "?*) kernels=$2 ;;
-        "--part mount" | "--part guarantees" | "--part power") parts=$2 ;;
+        "--part mount" | "--part guarantees" | "--part memory" | "--part power" | "--part zfs") parts=$2 ;;
         "-- "*) shift; break ;;
         *) sed -n '2,/^set/s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;
     esac
@@ -69,7 +70,7 @@ prepare() {
 
 # Boots, runs tests/kernels/guest.sh with these arguments, and cuts the power when that has its verdict.
 boot() {
-    log=$root/$(echo "$1 ${2:-}" | tr -cd a-z).log
+    log=$root/$(echo "$part ${2:-}" | tr -cd a-z).log
     echo "--- Linux $release: $* ($log)"
     echo "cd '$PWD' && exec tests/kernels/guest.sh '$dir' $*" >"$root/job"
     : >"$log"
@@ -89,8 +90,9 @@ boot() {
     grep -aq '^verdict: passed' "$log" || failed="$failed $log"
 }
 
-# Each boot checks what the one before was told is durable.
+# Each boot checks what the one before was told is durable, on each of these file systems.
 cut_power() {
+    formats=$*
     for format in $formats; do
         rm -f "$root/$format.img"
         truncate --size 512M "$root/$format.img"
@@ -112,8 +114,13 @@ for kernel in $kernels; do
         drives=""
         case $part in
             mount) boot mount "" "$arguments" ;;
-            guarantees) boot guarantees ;;
-            power) cut_power ;;
+            guarantees | memory) boot "$part" ;;
+            power) cut_power ext4 xfs btrfs ;;
+            zfs)
+                [ "$kernel" = 6.1 ] || continue
+                tests/kernels/zfs.sh "$root/zfs" "$release" >"$root/zfs.log"
+                cut_power zfs
+                ;;
         esac
     done
 done

@@ -32,6 +32,15 @@ case $part in
     guarantees)
         "$bin/guarantees" --nodes 3 --faults 3 --token 10000 --beat 2000 --only cut,kill-pmxcfs,kill-all
         ;;
+    memory)
+        modprobe zram
+        echo 1G >/sys/block/zram0/disksize
+        mkswap /dev/zram0
+        swapon /dev/zram0
+        mount -t cgroup2 none /sys/fs/cgroup
+        echo +memory >/sys/fs/cgroup/cgroup.subtree_control
+        "$bin/guarantees" --nodes 3 --faults 3 --token 10000 --beat 2000 --only low-memory
+        ;;
     power)
         step=$1 nodes=""
         shift
