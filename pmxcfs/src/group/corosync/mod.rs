@@ -17,7 +17,7 @@ use corosync_client::client::cmap::Map;
 use corosync_client::client::quorum::{Partition, Quorum};
 use corosync_client::client::{Error, cpg};
 use corosync_client::service::TRACK_CHANGES;
-use corosync_client::service::cpg::Address;
+use corosync_client::service::cpg::{Address, Reason};
 
 pub(crate) use self::fd::{Ready, wait_ready};
 use self::forced::Votes;
@@ -69,6 +69,8 @@ struct Link {
     is_quorate: bool,
     /// Whether the last batch of the configuration group was full.
     has_backlog: bool,
+    /// The nodes in the last news about quorum.
+    ring: Vec<u32>,
     /// The return of quorum, and the number of events before it was noticed.
     regained: Option<(usize, GroupEvent)>,
     /// The receiving halves of joined groups; the slots have the others.
@@ -282,6 +284,7 @@ impl Link {
             nodes_stale: false,
             is_quorate: false,
             has_backlog: false,
+            ring: Vec::new(),
             regained: None,
             config: None,
             status: None,
@@ -401,6 +404,7 @@ impl Link {
         for partition in news {
             let is_regained = partition.is_quorate && !self.is_quorate;
             self.is_quorate = partition.is_quorate;
+            self.ring.clone_from(&partition.members);
             let event = GroupEvent::Quorum {
                 quorate: partition.is_quorate,
                 members: partition.members,
@@ -473,6 +477,12 @@ impl Link {
             if let cpg::Event::Deliver { data, .. } = &event {
                 bytes += data.len();
             }
+            if self.is_quorate && self.regained.is_none() && precedes_quorum(&event, &self.ring) {
+                events.push(GroupEvent::Quorum {
+                    quorate: true,
+                    members: self.ring.clone(),
+                });
+            }
             events.push(group_event(group, event));
             quorum?;
             if bytes >= BATCH_BYTES {
@@ -481,6 +491,13 @@ impl Link {
         }
         Ok(true)
     }
+}
+
+/// Whether an event shows that nodes have left the `ring` of the last news about quorum. Corosync tells groups
+/// first, so that news is repeated: what has waited for those nodes must not take them for stopped daemons.
+fn precedes_quorum(event: &cpg::Event, ring: &[u32]) -> bool {
+    let is_news = |it: &Address| it.reason == Reason::NodeDown && ring.contains(&it.nodeid);
+    matches!(event, cpg::Event::Confchg { left, .. } if left.iter().any(is_news))
 }
 
 /// The position for the return of quorum, which was `noticed` there: before the members of the majority
@@ -543,5 +560,26 @@ impl From<Error> for GroupError {
 impl From<Error> for Lost {
     fn from(error: Error) -> Self {
         Self(error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_loss_of_a_node_that_quorum_still_counts_repeats_it() {
+        let left = |nodeid, reason| cpg::Event::Confchg {
+            members: Vec::new(),
+            left: vec![Address {
+                nodeid,
+                pid: 9,
+                reason,
+            }],
+            joined: Vec::new(),
+        };
+        assert!(precedes_quorum(&left(2, Reason::NodeDown), &[1, 2]));
+        assert!(!precedes_quorum(&left(3, Reason::NodeDown), &[1, 2]));
+        assert!(!precedes_quorum(&left(2, Reason::Leave), &[1, 2]));
     }
 }

@@ -175,6 +175,17 @@ fn change_of_the_ring_does_not_restart_the_wait_for_a_needed_member() {
 }
 
 #[test]
+fn time_in_a_broken_ring_does_not_count_as_a_wait_for_daemons() {
+    let mut c = Cluster::new(3);
+    c.pause(2).pause(3).mkdir(1, "a").wait(2);
+    // The group changes first, and the old quorum is repeated before it.
+    let events = c.form(&[1], &[1, 2, 3]).wait(3);
+    assert!(!events.contains("done"), "{events}");
+    let events = c.form(&[1], &[1]).wait(5);
+    assert!(!events.contains("done"), "{events}");
+}
+
+#[test]
 fn nobody_is_excluded_while_many_members_answer_one_by_one() {
     let (mut c, all) = (Cluster::new(16), Vec::from_iter(1..=16));
     c.form(&all[..15], &all).form(&[16], &[16]).wait(1);
