@@ -160,7 +160,7 @@ impl Round<'_> {
         let stutters = faults
             .iter()
             .any(|it| matches!(it.kind, Kind::Stutter(_) | Kind::LowMemory));
-        // A daemon that swaps turns slow at a time of its own.
+        // A daemon that swaps may keep up for a while.
         let swaps = faults.iter().any(|it| it.kind == Kind::LowMemory);
         let delayed = first_delay(&self.history.calls, &healthy).filter(|_| swaps);
         let begun = begun.max(delayed.unwrap_or_default());

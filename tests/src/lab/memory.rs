@@ -11,7 +11,7 @@ const GROUPS: &str = "/sys/fs/cgroup";
 /// A fraction of what an idle daemon uses, so that it swaps at every step.
 const LIMIT: &str = "512K";
 
-/// The control group of one host's daemon. Drop it after the daemon has ended.
+/// The control group of one host's daemon. Drop it after the daemon has exited.
 #[derive(Debug)]
 pub(crate) struct Memory(PathBuf);
 

@@ -109,7 +109,7 @@ impl Roster {
     }
 
     /// Keeps the leases of the members that stay. One that has left for being slow may be so again before its
-    /// hello, and must not delay the others anew. Only a majority knows that it has not got a lease elsewhere.
+    /// hello, and must not delay the others again. Only a majority knows that it has not got a lease elsewhere.
     fn keep_leases(
         &mut self,
         stays: impl Fn(&MemberId) -> bool,

@@ -69,7 +69,7 @@ struct Link {
     is_quorate: bool,
     /// Whether the last batch of the configuration group was full.
     has_backlog: bool,
-    /// The nodes in the last news about quorum.
+    /// The nodes in the last quorum event.
     ring: Vec<u32>,
     /// The return of quorum, and the number of events before it was noticed.
     regained: Option<(usize, GroupEvent)>,
@@ -493,8 +493,8 @@ impl Link {
     }
 }
 
-/// Whether an event shows that nodes have left the `ring` of the last news about quorum. Corosync tells groups
-/// first, so that news is repeated: what has waited for those nodes must not take them for stopped daemons.
+/// Whether an event shows that nodes have left the `ring` of the last quorum event. Corosync reports that
+/// to groups first. Repeating the event restarts the wait for stopped daemons, which the failover would have used up.
 fn precedes_quorum(event: &cpg::Event, ring: &[u32]) -> bool {
     let is_news = |it: &Address| it.reason == Reason::NodeDown && ring.contains(&it.nodeid);
     matches!(event, cpg::Event::Confchg { left, .. } if left.iter().any(is_news))
