@@ -398,6 +398,34 @@ fn leader_verifies_updated_members() {
 }
 
 #[test]
+fn verification_waits_for_the_last_update() {
+    let mut group = Group::new(vec![tree_with(&["newer"]), Tree::new()]);
+    let members = group.members();
+    for node in &mut group.nodes {
+        node.handle_membership(0, &members, true);
+    }
+    let mut updates = Vec::new();
+    // The start, the claims and the states.
+    for from in [0, 1].repeat(3) {
+        for message in sent(&mut group.nodes[from]) {
+            if Message::is_update(&message) {
+                updates.push(message);
+            } else {
+                group.broadcast(members[from], &message);
+            }
+        }
+    }
+    assert_eq!(group.modes(), [Mode::Synced, Mode::Update]);
+    group.tick(VERIFY_SETTLE_SECS);
+    assert!(sent(&mut group.nodes[0]).is_empty());
+    for message in &updates {
+        group.broadcast(members[0], message);
+    }
+    group.tick(VERIFY_SETTLE_SECS + 1);
+    assert_eq!(sent(&mut group.nodes[0]).len(), 1);
+}
+
+#[test]
 fn member_without_state_is_reported() {
     let mut group = Group::new(vec![Tree::new(), Tree::new()]);
     let members = group.members();

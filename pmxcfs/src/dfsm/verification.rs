@@ -27,7 +27,9 @@ impl<A: App> Dfsm<A> {
         let due = *self.next_verify.get_or_insert(now + VERIFY_INTERVAL_SECS);
         let settled = now.saturating_sub(self.synced_since) >= VERIFY_SETTLE_SECS;
         let is_verifier = self.updated_others || self.is_lowest();
-        if now < due || self.mode != Mode::Synced || !is_verifier || !settled {
+        // A C daemon that is still being updated leaves the group on a request.
+        let is_synced = self.mode == Mode::Synced && self.members.iter().all(|it| it.synced);
+        if now < due || !is_synced || !is_verifier || !settled {
             return;
         }
         self.next_verify = Some(now + VERIFY_INTERVAL_SECS);

@@ -142,6 +142,12 @@ impl Message {
         field.map_or(0, u64::from_le_bytes)
     }
 
+    /// Whether an encoded message is one of those that carry the leader's tree.
+    pub(crate) fn is_update(message: &[u8]) -> bool {
+        let kind = message.first_chunk().copied().map(u16::from_le_bytes);
+        matches!(kind, Some(kind::UPDATE | kind::UPDATE_COMPLETE))
+    }
+
     /// Decodes a message of a group with protocol version `version`.
     ///
     /// # Errors
