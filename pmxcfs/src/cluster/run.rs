@@ -129,6 +129,9 @@ impl<G: Group> Runner<G> {
             shared.drive(|core, now| {
                 core.sleeps_until = None;
                 shared.freshness.report(now.at, &mut core.committer);
+                for (from, len) in self.group.unfinished() {
+                    core.committer.handle_unfinished(from, len);
+                }
                 for event in events.drain(..) {
                     self.handle_config(core, now, event);
                 }

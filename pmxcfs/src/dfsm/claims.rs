@@ -8,6 +8,9 @@ use bytes::Bytes;
 use super::{App, Dfsm, Member, Message, Mode, Opening, Violation, seconds};
 use crate::wire::{MemberId, note::Aside};
 
+/// The last step of a synchronization: the leader sends its updates.
+pub(crate) const UPDATE_STEP: u8 = 3;
+
 impl<A: App> Dfsm<A> {
     /// Creates a message for [`App::note`].
     pub(crate) fn make_note(note: Bytes) -> Bytes {
@@ -38,13 +41,16 @@ impl<A: App> Dfsm<A> {
                 (1, members(&|it| it.claim.is_none() && it.state.is_none()))
             }
             Mode::StartSync => (2, members(&|it| it.state.is_none())),
-            // The first member with the leader's state sends the updates.
-            Mode::Update => {
-                let leader = self.members.iter().find(|member| member.synced);
-                (3, leader.iter().map(|member| member.id).collect())
-            }
-            _ => (4, Vec::new()),
+            Mode::Update => (UPDATE_STEP, self.updater_of(self.own).into_iter().collect()),
+            _ => (UPDATE_STEP + 1, Vec::new()),
         }
+    }
+
+    /// The member whose updates this one waits for, if it does: the first with the leader's state.
+    pub(crate) fn updater_of(&self, id: MemberId) -> Option<MemberId> {
+        let waits = self.members.iter().any(|it| it.id == id && !it.synced);
+        let leader = self.members.iter().find(|it| it.synced && waits)?;
+        Some(leader.id)
     }
 
     pub(super) fn handle_aside(&mut self, now: u64, from: MemberId, aside: Aside) {

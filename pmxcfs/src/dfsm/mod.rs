@@ -29,6 +29,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
+pub(crate) use self::claims::UPDATE_STEP;
 pub use self::{
     interface::{Action, App, Delivery, Evaluation, Mode, Opening, Violation},
     state_timer::{SILENT_MEMBER_SECS, STATE_TIMEOUT_SECS},

@@ -212,6 +212,11 @@ pub trait Group {
         true
     }
 
+    /// The members of the configuration group whose long messages have arrived in part, and the bytes so far.
+    fn unfinished(&self) -> Vec<(MemberId, usize)> {
+        Vec::new()
+    }
+
     /// Asks the messaging daemon for a sign of life, without waiting. Returns whether it has failed to
     /// give one since the last call.
     fn is_stalled(&mut self) -> bool {

@@ -64,7 +64,7 @@ impl Drop for Over<'_> {
 }
 
 #[test]
-#[ignore = "takes a minute and 3 GiB"]
+#[ignore = "takes two minutes and 1.5 GiB"]
 fn largest_tree_is_adopted_within_the_limit_of_the_watchdog() {
     let mut cluster = or_skip!(three_nodes());
     let sockets = NODES.map(|id| {

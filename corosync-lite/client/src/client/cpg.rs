@@ -184,6 +184,12 @@ impl Receiver {
         }
         Ok(None)
     }
+
+    /// The node and process IDs of the senders whose messages have arrived in part, and the bytes so far.
+    pub fn unfinished(&self) -> impl Iterator<Item = ((u32, u32), usize)> {
+        let all = self.unfinished.0.iter();
+        all.map(|(from, message)| (*from, message.data.len()))
+    }
 }
 
 impl AsFd for Receiver {

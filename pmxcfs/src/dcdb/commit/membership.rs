@@ -16,7 +16,7 @@ use crate::{
         retry::{self, Busy},
     },
     memdb::is_lock_path,
-    wire::{MemberId, control::Control, fuse_msg::FuseMessage, note::Note},
+    wire::{MemberId, control::Control, dfsm::Message, fuse_msg::FuseMessage, note::Note},
 };
 
 /// Pause between leaving the group because of a fault and rejoining it: a node that fails repeatedly
@@ -29,15 +29,22 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 /// The same for a member that was excluded: at first, and after many times.
 const EXCLUDED_PAUSE: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(32)];
 
+/// After so many bytes of updates, the leader reads its messages again.
+const UPDATE_BYTES: usize = 1 << 20;
+
 #[derive(Debug)]
 pub(super) struct GroupMembership {
     pub(super) is_joined: bool,
     join_at: Instant,
     /// Each with whether the process must leave if it cannot be sent.
     outbox: VecDeque<(Bytes, bool)>,
+    /// The leader's tree. It can take long to send, so all other messages go first.
+    pub(super) updates: VecDeque<(Bytes, bool)>,
     pub(super) busy: Busy,
     /// Nothing is sent before, because the messaging daemon was busy.
     retry_at: Instant,
+    /// The same for updates alone.
+    update_at: Instant,
     /// The pause and the last message of a member that is about to leave for being refused.
     refusal: Option<(Duration, Bytes)>,
     exclusions: Backoff,
@@ -49,8 +56,10 @@ impl GroupMembership {
             is_joined: false,
             join_at: now,
             outbox: VecDeque::new(),
+            updates: VecDeque::new(),
             busy: Busy::default(),
             retry_at: now,
+            update_at: now,
             refusal: None,
             exclusions: Backoff::default(),
         }
@@ -90,7 +99,7 @@ impl Committer {
     /// How many messages wait for the messaging daemon.
     #[must_use]
     pub fn unsent(&self) -> usize {
-        self.group.outbox.len()
+        self.group.outbox.len() + self.group.updates.len()
     }
 
     /// The messaging daemon is connected, and knows this process by that ID.
@@ -186,6 +195,9 @@ impl Committer {
         let mut leave = None;
         while let Some(action) = self.dfsm.poll_action() {
             match action {
+                Action::Send { message, or_leave } if Message::is_update(&message) => {
+                    self.group.updates.push_back((message, or_leave));
+                }
                 Action::Send { message, or_leave } => {
                     self.group.outbox.push_back((message, or_leave));
                 }
@@ -232,22 +244,55 @@ impl Committer {
         send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
     ) {
         while self.group.may_send(now.at)
-            && let Some((message, or_leave)) = self.group.outbox.pop_front()
+            && let Some(queued) = self.group.outbox.pop_front()
         {
-            let Err(error) = send(&message) else {
-                self.group.busy.end();
-                continue;
-            };
-            if error == McastError::Backpressure && !self.group.busy.is_hopeless(now.at) {
-                self.group.outbox.push_front((message, or_leave));
-                return self.group.was_refused(now.at);
+            if !self.hand_over(now, &queued, send) {
+                self.group.outbox.push_front(queued);
+                self.group.was_refused(now.at);
             }
-            self.group.busy.end();
+        }
+    }
+
+    /// Sends updates, if nothing else waits. Their refusal makes no other message wait.
+    pub(super) fn send_updates(
+        &mut self,
+        now: Now,
+        send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
+    ) {
+        let mut bytes = 0;
+        while bytes < UPDATE_BYTES
+            && self.group.may_send(now.at)
+            && now.at >= self.group.update_at
+            && let Some(queued) = self.group.updates.pop_front()
+        {
+            bytes += queued.0.len();
+            if !self.hand_over(now, &queued, send) {
+                self.group.updates.push_front(queued);
+                self.group.busy.refused(now.at);
+                self.group.update_at = now.at + retry::PAUSE;
+            }
+        }
+    }
+
+    /// Returns false if the message must be sent again, because the messaging daemon is busy.
+    fn hand_over(
+        &mut self,
+        now: Now,
+        (message, or_leave): &(Bytes, bool),
+        send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
+    ) -> bool {
+        let result = send(message);
+        if result == Err(McastError::Backpressure) && !self.group.busy.is_hopeless(now.at) {
+            return false;
+        }
+        self.group.busy.end();
+        if let Err(error) = result {
             let text = format!("a message to the configuration group could not be sent: {error}");
             self.log(Severity::Detail, text);
-            if or_leave {
+            if *or_leave {
                 self.drive(now, |dfsm| dfsm.handle_send_failure(&error.to_string()));
             }
         }
+        true
     }
 }

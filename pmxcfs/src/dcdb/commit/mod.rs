@@ -307,6 +307,7 @@ impl Committer {
         self.update_ready();
         self.flush(now, send);
         self.send_parked(now, send);
+        self.send_updates(now, send);
         self.store(now);
     }
 
@@ -363,7 +364,7 @@ impl Committer {
     /// Whether something waits that only time will move.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
-        self.callers.has_parked() || self.group.has_unsent() || self.notes.is_deferring()
+        self.callers.has_parked() || self.unsent() > 0 || self.notes.is_deferring()
     }
 
     /// Whether this node is in sync, and has nothing left to send, store, publish or answer.
@@ -531,6 +532,8 @@ impl Committer {
             Event::Dropped { keeps_tree: true } => self.callers.send_again(u64::MAX),
             Event::Dropped { keeps_tree: false } => self.abort_sent(),
             Event::Ended => {
+                // No member waits for them any more.
+                self.group.updates.clear();
                 self.callers.end_session();
                 self.lease.end_session();
                 self.direct.end_session();

@@ -286,9 +286,12 @@ impl Committer {
     }
 
     pub(super) fn has_majority_without(&self, member: MemberId) -> bool {
-        let others = self.members().filter(|other| *other != member);
+        self.has_majority_of(self.members().filter(|other| *other != member))
+    }
+
+    pub(super) fn has_majority_of(&self, members: impl Iterator<Item = MemberId>) -> bool {
         let votes = self.dfsm.app().votes();
-        votes.is_majority(others.map(|other| other.node))
+        votes.is_majority(members.map(|member| member.node))
     }
 
     /// Every member logs it, but only the one that has decided it writes to the cluster log.

@@ -9,7 +9,7 @@
 //! | is silent, or late by [`PATIENCE`] in all | asked to give up its lease |
 //! | was asked [`LEASE`] ago | not waited for by callers |
 //! | has no lease, and is silent for [`SILENCE`] while it is needed | excluded |
-//! | has no lease, and holds up a synchronization for as long, although a majority is there | excluded |
+//! | has no lease, and holds up a synchronization for as long, although a majority keeps up | excluded |
 //! | has lost its lease for being slow, and does that for [`RELAPSE`] | excluded |
 
 use std::{
@@ -22,7 +22,10 @@ use super::{
     roster::{Lease, checksum},
     stall::unforgiven,
 };
-use crate::wire::{MemberId, control::Control};
+use crate::{
+    dfsm::UPDATE_STEP,
+    wire::{MemberId, control::Control},
+};
 
 const PATIENCE: Duration = Duration::from_millis(750);
 
@@ -62,6 +65,8 @@ struct Suspect {
     /// For how long it has held up synchronizations since this member was last in sync.
     in_round: Duration,
     bytes: usize,
+    /// How much of its latest long message had arrived.
+    unfinished: usize,
 }
 
 #[derive(Debug, Default)]
@@ -117,7 +122,12 @@ impl Watch {
         if let (Some(Due::Step(_)), Due::Step(_)) = (before, due) {
             suspect.in_round += time;
         }
-        if before != Some(due) || suspect.bytes >= BUSY_BYTES {
+        let is_busy = suspect.bytes >= BUSY_BYTES;
+        if is_busy && suspect.silent < PATIENCE {
+            // A large tree takes its time, whichever member sends it.
+            suspect.in_round = suspect.in_round.saturating_sub(suspect.silent + time);
+        }
+        if before != Some(due) || is_busy {
             (suspect.silent, suspect.bytes) = (Duration::ZERO, 0);
             return suspect.in_round;
         }
@@ -133,6 +143,19 @@ impl Watch {
 }
 
 impl Committer {
+    /// So many bytes of a long message have arrived. Its sender can say nothing else until it has sent all.
+    pub(crate) fn handle_unfinished(&mut self, from: MemberId, len: usize) {
+        let Some(suspect) = self.watch.suspects.get_mut(&from) else {
+            return;
+        };
+        let before = std::mem::replace(&mut suspect.unfinished, len);
+        if len != before {
+            // Fewer bytes are those of the next message.
+            suspect.bytes += len.checked_sub(before).unwrap_or(len);
+            self.roster.heard(from);
+        }
+    }
+
     /// Plans the next probe, if this member waits for others.
     pub(super) fn plan_watch(&mut self, now: Now) {
         let (is_member, is_active) = (self.is_member(), self.is_active());
@@ -196,6 +219,10 @@ impl Committer {
             if due.iter().any(|(member, _)| *member == self.dfsm.own()) {
                 due.clear();
             }
+            // Nor is a member that has yet to get the tree.
+            let updater = due.iter().find_map(|(it, _)| self.dfsm.updater_of(*it));
+            due.retain(|(it, _)| Some(*it) != updater && self.dfsm.updater_of(*it).is_none());
+            due.extend(updater.map(|it| (it, Due::Step(UPDATE_STEP))));
         }
         if version <= session.committed() {
             let late = session.late(version, is_awaited).into_iter();
@@ -259,16 +286,19 @@ impl Committer {
             return false;
         };
         let others = || self.members().filter(|other| *other != member);
-        let is_spare = || self.has_majority_without(member);
+        // Another slow member is no replacement: the two would take turns, and neither would get in sync.
+        let is_slow = |other| matches!(self.roster.lease(other), Some(Lease::Expired { .. }));
+        let is_replaceable = || self.has_majority_of(others().filter(|it| !is_slow(*it)));
         let in_round = match lease {
             Lease::Expired { .. } => RELAPSE,
             _ => SILENCE,
         };
         // A majority that is merely a moment late with its disks does not need this member.
-        let is_needed = || matches!(suspect.due, Some(Due::Step(_))) || !is_spare();
+        let is_needed =
+            || matches!(suspect.due, Some(Due::Step(_))) || !self.has_majority_without(member);
         let is_due = (lease == Lease::Expired { is_silent: true } && is_needed())
             || suspect.silent >= SILENCE
-            || (suspect.in_round >= in_round && is_spare());
+            || (suspect.in_round >= in_round && is_replaceable());
         // Any other daemon would go on waiting for it.
         is_due && others().all(|other| self.roster.has_greeted(other))
     }

@@ -144,6 +144,13 @@ impl Group for CorosyncGroup {
         self.link.as_ref().is_none_or(|link| !link.has_backlog)
     }
 
+    fn unfinished(&self) -> Vec<(MemberId, usize)> {
+        let receiver = self.link.iter().flat_map(|link| &link.config);
+        let all = receiver.flat_map(cpg::Receiver::unfinished);
+        all.map(|((node, pid), len)| (MemberId { node, pid }, len))
+            .collect()
+    }
+
     fn is_stalled(&mut self) -> bool {
         // A lost connection is reported by the next wait.
         let is_stalled =

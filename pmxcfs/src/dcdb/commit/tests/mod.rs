@@ -128,6 +128,8 @@ struct Cluster {
     /// What the messaging daemons answer to a message, and whether they then drop it.
     sending: Result<(), McastError>,
     is_dropping: bool,
+    /// Whether they are too busy for the entries of the leader's tree.
+    refuses_updates: bool,
     messages: usize,
     /// The node to which no datagram gets through.
     blocked: Option<u32>,
@@ -176,6 +178,7 @@ impl Cluster {
             now,
             sending: Ok(()),
             is_dropping: false,
+            refuses_updates: false,
             messages: 0,
             blocked: None,
             datagrams: 0,
@@ -267,6 +270,9 @@ impl Cluster {
                 continue;
             }
             node.core.advance(now, &mut |message| {
+                if self.refuses_updates && crate::wire::dfsm::Message::is_update(message) {
+                    return Err(McastError::Backpressure);
+                }
                 let is_hello = message.len() == 34 && message[32] == 4;
                 if self.sending.is_ok() && !(node.is_old && is_hello) {
                     sent.push((member(node.id), message.clone()));

@@ -153,6 +153,69 @@ fn slow_member_that_stalls_as_it_joins_again_delays_no_second_time() {
 }
 
 #[test]
+fn slow_member_is_not_excluded_in_favor_of_another_slow_one() {
+    let mut c = Cluster::new(3);
+    (c.node(2).has_slow_readers, c.node(3).has_slow_readers) = (true, true);
+    c.mkdir(1, "a").wait(4);
+    (c.node(2).has_slow_readers, c.node(3).has_slow_readers) = (false, false);
+    c.form(&[1, 2], &[1, 2, 3]).form(&[3], &[1, 2, 3]).wait(1);
+    c.pause(2).form(&[1, 2, 3], &[1, 2, 3]).wait(2);
+    assert!(!c.resume(2).wait(1).contains("leaves"));
+}
+
+#[test]
+fn member_that_sends_a_long_state_is_not_silent() {
+    let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
+    c.form(&[1, 2], &all).form(&[3], &all).wait(1);
+    c.pause(2).form(&all, &all).mkdir(1, "a");
+    for parts in 1..=20 {
+        for id in [1, 3] {
+            c.node(id).core.handle_unfinished(member(2), parts << 20);
+        }
+        assert_eq!(c.run(Duration::from_millis(500)), "");
+    }
+    // It hangs in the middle of the message.
+    c.node(1).core.handle_unfinished(member(2), 20 << 20);
+    assert!(c.wait(4).contains("n1 done"));
+}
+
+/// A cluster whose last node has missed a change, and waits for updates that the ring is too slow for.
+fn updating(count: u32) -> Cluster {
+    let (mut c, all) = (Cluster::new(count), Vec::from_iter(1..=count));
+    c.form(&all[..all.len() - 1], &all).form(&[count], &[count]);
+    c.mkdir(1, "a").wait(5);
+    c.refuses_updates = true;
+    c.form(&all, &all).wait(1);
+    assert_eq!(c.node(count).core.mode(), Mode::Update);
+    c
+}
+
+#[test]
+fn changes_do_not_wait_for_the_updates_of_another_member() {
+    let mut c = updating(3);
+    c.mkdir(1, "b").mkdir(2, "c").wait(1);
+    assert!(c.node(2).shows("b") && c.node(1).shows("c"));
+    c.refuses_updates = false;
+    c.wait(1);
+    assert!(["a", "b", "c"].iter().all(|path| c.node(3).shows(path)));
+}
+
+#[test]
+fn updates_of_an_interrupted_synchronization_are_dropped() {
+    let mut c = updating(3);
+    c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
+    // The end of the new one.
+    assert_eq!(c.node(1).core.unsent(), 1);
+}
+
+#[test]
+fn member_that_waits_for_updates_is_not_blamed() {
+    let mut c = updating(2);
+    c.mkdir(1, "b").wait(2);
+    assert!(!left_behind(&mut c, 1).contains(&2));
+}
+
+#[test]
 fn reader_without_lease_starts_the_watch_on_a_writer_that_hangs() {
     let mut c = Cluster::new(2);
     c.node(1).has_slow_readers = true;
