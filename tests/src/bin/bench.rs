@@ -30,7 +30,7 @@ struct Arguments {
     #[arg(long)]
     json: bool,
     /// Nodes of a cluster that is started
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=32))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=64))]
     nodes: u8,
     /// Measure time and packets of an update as Proxmox VE makes it instead, in clusters of these sizes
     #[arg(long, value_name = "N,...", value_delimiter = ',')]
