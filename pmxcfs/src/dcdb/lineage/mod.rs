@@ -296,6 +296,8 @@ impl Standing {
             };
             aside.rows = queue.add(&divergence, now);
             aside.warning = Some(MergePlan::merging(queue.len()));
+            // Alone, this member has claimed all of its tree, but the base may end in uncommitted changes.
+            self.watermarks.leader_committed = 0;
         }
         let version = base.root().version;
         self.lineage.spans.retain(|span| span.start <= version);

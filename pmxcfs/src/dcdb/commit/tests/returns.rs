@@ -142,6 +142,23 @@ fn change_that_nobody_acknowledged_overrules_no_forced_one() {
 }
 
 #[test]
+fn local_mode_does_not_make_a_stored_change_committed() {
+    let mut c = Cluster::new(2);
+    c.create(1, "100").create(1, "101").wait(1);
+    let before = c.image(2);
+    c.node(2).disk = None;
+    let [_, write] = new_file("100", "unacknowledged");
+    assert!(!c.change(1, write).wait(0).contains("done"));
+    c.put_back(2, &before);
+    c.change_locally(1, &[create("local")]);
+    c.form(&[1], &[1]).form(&[2], &[2]).wait(1);
+    let [_, write] = new_file("100", "forced");
+    c.force(&[2]).make(2, [write]);
+    assert_eq!(c.meet(["local"]), ([true], vec!["100".into()]));
+    assert_eq!(c.node(1).core.tree().file(b"100"), Some("forced".into()));
+}
+
+#[test]
 fn image_from_before_the_merge_brings_nothing_back() {
     for is_local in [true, false] {
         let mut c = Cluster::new(3);
