@@ -225,8 +225,8 @@ impl Batch {
 
     /// Checksums of the paths that an earlier merge of these changes has had.
     pub(super) fn merged_paths(&self, cluster: &Tree) -> BTreeSet<u32> {
-        let known = Receipts::of(cluster).all;
-        let related = known.iter().filter(|it| it.shares_session(&self.receipt));
+        let (known, own) = (Receipts::of(cluster).all, self.open_receipt(0));
+        let related = known.iter().filter(|it| it.shares_session(&own));
         let paths = related
             .chain(&self.inherited)
             .filter_map(|it| it.paths.as_ref());

@@ -30,12 +30,12 @@ impl MergeQueue {
         rows
     }
 
-    /// Changes of local mode were set aside from `base` before the cluster's tree was known. Adds a conflict
-    /// for each file that they left as it was, but that the cluster has merged from an earlier copy.
+    /// The waiting changes were found by comparison with `base`, or an earlier tree. Adds a conflict for each
+    /// file that they left as it was, but that the cluster has merged from another copy.
     pub(crate) fn add_reverted(&mut self, base: &Tree, cluster: &Tree, now: u32) -> Rows {
         let (fork, mut found) = (base.root().version, Vec::new());
-        for (row, batch) in self.batches.iter().filter(|(_, batch)| batch.fork == fork) {
-            let mut merged = batch.merged_paths(cluster);
+        for (row, batch) in &self.batches {
+            let mut merged = &batch.merged_paths(cluster) - &batch.merged_paths(base);
             for change in self.changes.values() {
                 for path in change.from.iter().chain([&change.path]) {
                     merged.remove(&crc32fast::hash(path));

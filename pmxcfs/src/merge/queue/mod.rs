@@ -326,23 +326,11 @@ impl MergeQueue {
         self.batches.get(&change.origin?.batch)
     }
 
-    /// The row of the oldest batch, if its changes are all applied or listed. A later one may leave some of
-    /// its changes to it.
+    /// The row of the oldest batch, once all changes are applied or listed. A later batch may leave some of
+    /// its changes to it, or carry those that it has merged into a tree that was given up.
     fn finished_batch(&self) -> Option<u64> {
-        let has_rows = |batch: u64| {
-            let conflicts = self.conflicts.iter().map(|(_, change)| change);
-            let mut origins = self
-                .changes
-                .values()
-                .chain(conflicts)
-                .filter_map(|it| it.origin);
-            origins.any(|origin| origin.batch == batch)
-        };
-        self.batches
-            .keys()
-            .next()
-            .copied()
-            .filter(|batch| !has_rows(*batch))
+        let is_done = self.changes.is_empty() && self.conflicts.is_empty();
+        self.batches.keys().next().copied().filter(|_| is_done)
     }
 
     /// The receipts of other merges that bear on a change.

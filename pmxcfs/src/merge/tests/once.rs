@@ -242,3 +242,52 @@ fn change_that_was_merged_into_both_trees_is_a_conflict() {
     assert_eq!(shown(&w), [None, None, Some("old".into())]);
     assert_eq!(w.conflicts().len(), 3);
 }
+
+/// The node gives up the tree into which it has merged, for one that is as it was at the fork.
+fn give_up_cluster(w: &mut World, cluster: Tree) {
+    w.own = std::mem::replace(&mut w.cluster, cluster);
+    w.session = Some(8);
+    w.add(Scope::All, true);
+}
+
+#[test]
+fn receipt_is_not_closed_while_its_changes_wait_again() {
+    let mut w = away();
+    let image = w.clone();
+    w.add(Scope::All, true);
+    while w.queue.len() > 0 {
+        w.run_steps(1);
+    }
+    give_up_cluster(&mut w, image.base.clone());
+    while !w.queue.is_empty() {
+        let back = bring_back(image.clone(), &w);
+        let is_listed = back.conflicts().iter().any(|it| it.contains(GUEST));
+        assert!(is_listed || back.text(GUEST).as_deref() == Some("own"));
+        w.run_steps(1);
+    }
+}
+
+#[test]
+fn undone_change_that_another_node_merges_elsewhere_is_a_conflict() {
+    for has_finished in [false, true] {
+        let mut first = away();
+        let mut w = World {
+            node: 2,
+            ..first.clone()
+        };
+        first.merge(Scope::All, true);
+        w.offline().rm(GUEST);
+        w.online().put("other", "side");
+        w.add(Scope::All, true);
+        if has_finished {
+            w.finish();
+            give_up_cluster(&mut w, first.cluster);
+        } else {
+            let rows = w.queue.add_reverted(&w.cluster, &first.cluster, 1000);
+            w.save(rows);
+            w.cluster = first.cluster;
+        }
+        w.finish();
+        assert_eq!(w.conflicts(), [format!("delete {GUEST}")], "{has_finished}");
+    }
+}
