@@ -46,6 +46,11 @@ impl<A: App> Dfsm<A> {
         }
     }
 
+    /// Whether no member waits for states or updates.
+    pub(crate) fn are_all_synced(&self) -> bool {
+        self.mode == Mode::Synced && self.members.iter().all(|it| it.synced)
+    }
+
     /// The member whose updates this one waits for, if it does: the first with the leader's state.
     pub(crate) fn updater_of(&self, id: MemberId) -> Option<MemberId> {
         let waits = self.members.iter().any(|it| it.id == id && !it.synced);

@@ -1,6 +1,6 @@
 //! Verification: all members compare their checksums at the same point in the order.
 
-use super::{App, Dfsm, Digest, Epoch, MemberId, Message, Mode, seconds};
+use super::{App, Dfsm, Digest, Epoch, MemberId, Message, seconds};
 
 /// Seconds between two verifications.
 pub const VERIFY_INTERVAL_SECS: u64 = 3600;
@@ -28,8 +28,7 @@ impl<A: App> Dfsm<A> {
         let settled = now.saturating_sub(self.synced_since) >= VERIFY_SETTLE_SECS;
         let is_verifier = self.updated_others || self.is_lowest();
         // A C daemon that is still being updated leaves the group on a request.
-        let is_synced = self.mode == Mode::Synced && self.members.iter().all(|it| it.synced);
-        if now < due || !is_synced || !is_verifier || !settled {
+        if now < due || !self.are_all_synced() || !is_verifier || !settled {
             return;
         }
         self.next_verify = Some(now + VERIFY_INTERVAL_SECS);

@@ -32,19 +32,24 @@ const EXCLUDED_PAUSE: [Duration; 2] = [Duration::from_millis(500), Duration::fro
 /// After so many bytes of updates, the leader reads its messages again.
 const UPDATE_BYTES: usize = 1 << 20;
 
+/// The leader's tree. It can take long to send, so all other messages go first.
+#[derive(Debug, Default)]
+pub(super) struct Updates {
+    queue: VecDeque<(Bytes, bool)>,
+    busy: Busy,
+    retry_at: Option<Instant>,
+}
+
 #[derive(Debug)]
 pub(super) struct GroupMembership {
     pub(super) is_joined: bool,
     join_at: Instant,
     /// Each with whether the process must leave if it cannot be sent.
     outbox: VecDeque<(Bytes, bool)>,
-    /// The leader's tree. It can take long to send, so all other messages go first.
-    pub(super) updates: VecDeque<(Bytes, bool)>,
+    pub(super) updates: Updates,
     pub(super) busy: Busy,
     /// Nothing is sent before, because the messaging daemon was busy.
     retry_at: Instant,
-    /// The same for updates alone.
-    update_at: Instant,
     /// The pause and the last message of a member that is about to leave for being refused.
     refusal: Option<(Duration, Bytes)>,
     exclusions: Backoff,
@@ -56,10 +61,9 @@ impl GroupMembership {
             is_joined: false,
             join_at: now,
             outbox: VecDeque::new(),
-            updates: VecDeque::new(),
+            updates: Updates::default(),
             busy: Busy::default(),
             retry_at: now,
-            update_at: now,
             refusal: None,
             exclusions: Backoff::default(),
         }
@@ -99,7 +103,7 @@ impl Committer {
     /// How many messages wait for the messaging daemon.
     #[must_use]
     pub fn unsent(&self) -> usize {
-        self.group.outbox.len() + self.group.updates.len()
+        self.group.outbox.len() + self.group.updates.queue.len()
     }
 
     /// The messaging daemon is connected, and knows this process by that ID.
@@ -193,10 +197,14 @@ impl Committer {
 
     pub(super) fn take_actions(&mut self, now: Now) {
         let mut leave = None;
+        // A legacy member is presumed to have all that the leader has sent before a note.
+        let may_overtake = self.session().is_some_and(|it| it.legacy().is_empty());
         while let Some(action) = self.dfsm.poll_action() {
             match action {
-                Action::Send { message, or_leave } if Message::is_update(&message) => {
-                    self.group.updates.push_back((message, or_leave));
+                Action::Send { message, or_leave }
+                    if may_overtake && Message::is_update(&message) =>
+                {
+                    self.group.updates.queue.push_back((message, or_leave));
                 }
                 Action::Send { message, or_leave } => {
                     self.group.outbox.push_back((message, or_leave));
@@ -246,7 +254,9 @@ impl Committer {
         while self.group.may_send(now.at)
             && let Some(queued) = self.group.outbox.pop_front()
         {
-            if !self.hand_over(now, &queued, send) {
+            if self.hand_over(now, &queued, self.group.busy, send) {
+                self.group.busy.end();
+            } else {
                 self.group.outbox.push_front(queued);
                 self.group.was_refused(now.at);
             }
@@ -262,14 +272,18 @@ impl Committer {
         let mut bytes = 0;
         while bytes < UPDATE_BYTES
             && self.group.may_send(now.at)
-            && now.at >= self.group.update_at
-            && let Some(queued) = self.group.updates.pop_front()
+            && Some(now.at) >= self.group.updates.retry_at
+            && let Some(queued) = self.group.updates.queue.pop_front()
         {
             bytes += queued.0.len();
-            if !self.hand_over(now, &queued, send) {
-                self.group.updates.push_front(queued);
-                self.group.busy.refused(now.at);
-                self.group.update_at = now.at + retry::PAUSE;
+            let is_done = self.hand_over(now, &queued, self.group.updates.busy, send);
+            let updates = &mut self.group.updates;
+            if is_done {
+                updates.busy.end();
+            } else {
+                updates.queue.push_front(queued);
+                updates.busy.refused(now.at);
+                updates.retry_at = Some(now.at + retry::PAUSE);
             }
         }
     }
@@ -279,13 +293,13 @@ impl Committer {
         &mut self,
         now: Now,
         (message, or_leave): &(Bytes, bool),
+        busy: Busy,
         send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
     ) -> bool {
         let result = send(message);
-        if result == Err(McastError::Backpressure) && !self.group.busy.is_hopeless(now.at) {
+        if result == Err(McastError::Backpressure) && !busy.is_hopeless(now.at) {
             return false;
         }
-        self.group.busy.end();
         if let Err(error) = result {
             let text = format!("a message to the configuration group could not be sent: {error}");
             self.log(Severity::Detail, text);

@@ -242,6 +242,7 @@ impl Committer {
         if session.votes == *self.dfsm.app().votes()
             || !session.legacy().is_empty()
             || !self.dfsm.is_lowest()
+            || !self.dfsm.are_all_synced()
             || std::mem::replace(&mut self.notes.has_resynced, true)
         {
             return;
@@ -533,7 +534,7 @@ impl Committer {
             Event::Dropped { keeps_tree: false } => self.abort_sent(),
             Event::Ended => {
                 // No member waits for them any more.
-                self.group.updates.clear();
+                self.group.updates = membership::Updates::default();
                 self.callers.end_session();
                 self.lease.end_session();
                 self.direct.end_session();

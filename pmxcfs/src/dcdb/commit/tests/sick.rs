@@ -1,6 +1,10 @@
 //! Members that are slow or silent hold up nobody for long, and serve no old file as current.
 
 use super::*;
+use crate::{
+    dfsm::Action,
+    wire::{dfsm::Message, fuse_msg::FuseMessage},
+};
 
 fn left_behind(c: &mut Cluster, id: u32) -> Vec<u32> {
     c.node(id).core.summary().left_behind
@@ -198,6 +202,60 @@ fn changes_do_not_wait_for_the_updates_of_another_member() {
     c.refuses_updates = false;
     c.wait(1);
     assert!(["a", "b", "c"].iter().all(|path| c.node(3).shows(path)));
+}
+
+#[test]
+fn nothing_overtakes_the_updates_of_a_legacy_member() {
+    let mut c = Cluster::new(2);
+    c.mkdir(1, "a").mkdir(1, "b").wait(1);
+    let (now, members) = (c.now, [1, 2].map(member));
+    let core = c.restart(1, |_, _| {});
+    let mut legacy = Dfsm::new(Replica::new(Tree::new(), 0), members[1]);
+    core.handle_join(now, true);
+    core.handle_membership(now, &members, &members);
+    legacy.handle_membership(now.steady, &members, true);
+    let mut is_refusing = false;
+    for turn in 0..10 {
+        let (mut sent, at) = (Vec::new(), now.at + Duration::from_millis(200) * turn);
+        let now = Now { at, ..now };
+        core.advance(now, &mut |message| {
+            if Message::is_update(message) {
+                is_refusing = true;
+                return Err(McastError::Backpressure);
+            }
+            assert!(!is_refusing, "{message:?}");
+            sent.push((members[0], message.clone()));
+            Ok(())
+        });
+        while let Some(Action::Send { message, .. }) = legacy.poll_action() {
+            sent.push((members[1], message));
+        }
+        for (from, message) in sent {
+            core.handle_message(now, from, &message);
+            legacy.handle_message(now.steady, from, &message);
+        }
+        if is_refusing {
+            core.send_aside(
+                now,
+                &FuseMessage::UnlockRequest {
+                    checksum: Default::default(),
+                    path: "a".into(),
+                },
+            );
+        }
+    }
+    assert!(is_refusing && legacy.mode() == Mode::Update);
+}
+
+#[test]
+fn new_votes_wait_for_the_last_update() {
+    let mut c = updating(3);
+    for node in &mut c.nodes {
+        node.core.handle_nodes(c.now, node_list(4));
+    }
+    assert!(!c.wait(1).contains("leaves"));
+    c.refuses_updates = false;
+    assert!(c.wait(2).contains("n1 session, n2 session, n3 session"));
 }
 
 #[test]
