@@ -179,20 +179,23 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         is_ahead: is_verified && (merge.is_some() || known.is_some()),
         merge: merge.or((doubt != Uncertainty::NONE).then_some(nothing)),
         doubt,
-        sessions: sessions(old, case, merge.map(|(_, scope)| scope)),
+        sessions: sessions(old, case, merge),
         caution,
         kept,
     }
 }
 
 /// The names of the changes that are merged.
-fn sessions(own: LocalTree<'_>, case: Case, scope: Option<Scope>) -> Vec<Stretch> {
+fn sessions(own: LocalTree<'_>, case: Case, merge: Option<(u64, Scope)>) -> Vec<Stretch> {
     let version = own.tree.root().version;
     let after = |fork| own.lineage.stretches(fork, version);
+    let (estimate, scope) = merge.unzip();
+    let estimate = estimate.unwrap_or(version);
     match case {
         Case::Overruled => Vec::new(),
         Case::Ahead(fork) | Case::LeftOpen(fork) => after(fork.version),
         Case::OfflineAfter(base) if !after(base).is_empty() => after(base),
+        Case::Recreated if !after(estimate).is_empty() => after(estimate),
         // The tree as a whole stands for its sessions, so only an equal copy is recognized.
         _ => {
             let until = match scope {
