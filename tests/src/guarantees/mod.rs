@@ -32,6 +32,7 @@ mod shrink;
 mod stalls;
 mod unseen;
 mod waits;
+mod zones;
 
 use std::fs;
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -10,6 +10,7 @@ use porcupine_rs::{CheckResult, Model, Operation, check_operations_timeout};
 
 use super::call::{Answer, Call, LINE, Object, Request, repeats};
 use super::unseen::{Turn, with_turns, without_unseen_appends};
+use super::zones::proposed_order;
 
 /// The numbers in a file, or the place of another object.
 type Value = Vec<u32>;
@@ -152,11 +153,25 @@ pub(super) fn after(old: &Value, call: &Call) -> Option<Value> {
 /// Whether the events have an order that fits their times and the model; `None` if the checker does
 /// not find out in time.
 pub(super) fn is_linearizable(events: &[Event], limit: Duration) -> Option<bool> {
+    if proposed_order(events).is_some_and(|order| is_valid(&order)) {
+        return Some(true);
+    }
     let fewer = without_unseen_appends(events);
     if fewer.len() < events.len() && is_linearizable_with(with_turns(&fewer), limit) == Some(true) {
         return Some(true);
     }
     is_linearizable_with(with_turns(events), limit)
+}
+
+/// Whether this order fits the times and the model.
+fn is_valid(order: &[&Event]) -> bool {
+    let (mut state, mut now) = (Sequential::init(), Duration::ZERO);
+    order.iter().all(|event| {
+        now = now.max(event.from);
+        let is_legal;
+        (is_legal, state) = Sequential::step(&state, &(event.step.clone(), None, None));
+        is_legal && now <= event.to
+    })
 }
 
 pub(super) fn is_linearizable_with(

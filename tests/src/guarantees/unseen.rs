@@ -173,6 +173,15 @@ mod tests {
     }
 
     #[test]
+    fn many_concurrent_overwrites_that_were_read_are_decided() {
+        let write = |at: u32| event(Request::Write(at), Answer::Done, [at.into(), 100], false);
+        let mut events: Vec<Event> = (0..60).map(write).collect();
+        events.extend((0..60).map(|at| read(at, [0, 200])));
+        events.push(read(0, [300, 1]));
+        assert_eq!(is_linearizable(&events, LIMIT), Some(true));
+    }
+
+    #[test]
     fn many_concurrent_overwrites_are_decided() {
         let write = |at: u32| event(Request::Write(at), Answer::Done, [at.into(), 100], false);
         let mut events: Vec<Event> = (0..60).map(write).collect();
