@@ -189,10 +189,10 @@ impl World {
         let Some(node) = self.daemons.iter().position(is_refused) else {
             return;
         };
-        if ![Fault::LostDatabase, Fault::OldDatabase]
-            .iter()
-            .any(|it| self.env.options.has(*it))
-        {
+        let has = |fault| self.env.options.has(fault);
+        // Forced quorum lets a node without a database write one that has nothing of the cluster's.
+        let is_own = self.began_empty.contains(&node) && has(Fault::ForcedQuorum);
+        if !is_own && !has(Fault::LostDatabase) && !has(Fault::OldDatabase) {
             let text = format!("node {} is", node + 1);
             self.env.check.fail("no member is refused", text);
         }

@@ -45,6 +45,8 @@ pub struct World {
     steps: u64,
     /// Whether the clients are active.
     pub(super) busy: bool,
+    /// The nodes that began without a database.
+    pub(super) began_empty: Vec<Node>,
 }
 
 impl World {
@@ -53,13 +55,15 @@ impl World {
     pub fn new(options: Options) -> Self {
         let mut rng = Rng::new(options.seed);
         let skeleton = workload::skeleton(options.nodes);
-        let disk = |_| {
+        let mut began_empty = Vec::new();
+        let disk = |node| {
             let is_uneven = options.uneven_start && rng.chance(300);
             let known = if is_uneven {
                 rng.index(skeleton.len())
             } else {
                 skeleton.len()
             };
+            began_empty.extend((known == 0).then_some(node));
             Disk::new(&grown(&skeleton[..known]))
         };
         let disks: Vec<Disk> = (0..options.nodes).map(disk).collect();
@@ -88,6 +92,7 @@ impl World {
             clients: Vec::new(),
             steps: 0,
             busy: true,
+            began_empty,
         };
         for node in 0..world.env.options.nodes {
             world.add_clients(node, world.env.options.clients);
