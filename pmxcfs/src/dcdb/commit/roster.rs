@@ -180,9 +180,19 @@ impl Committer {
             members.iter().any(on_node) && !joined.iter().any(on_node)
         };
         self.dfsm.app_mut().retain_continuous(stays);
+        self.admit(self.is_left_alone(members));
         self.drive(now, |dfsm| {
             dfsm.handle_membership(now.steady, members, !joined.is_empty());
         });
+        self.admit(false);
+    }
+
+    /// Whether the changes that wait for a synchronization must go on waiting, with only these members left.
+    /// Applied here alone, they would be undone when a peer returns. A legacy member may have applied them.
+    fn is_left_alone(&self, members: &[MemberId]) -> bool {
+        members == [self.dfsm.own()]
+            && !self.has_majority_of(members.iter().copied())
+            && self.members().all(|member| self.roster.has_greeted(member))
     }
 
     pub(super) fn handle_control(&mut self, now: Now, from: MemberId, control: Control) {

@@ -121,6 +121,29 @@ fn peer_that_restarts_in_a_loop_does_not_restart_the_wait() {
 }
 
 #[test]
+fn change_that_was_under_way_outlasts_a_moment_alone() {
+    let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
+    c.pause(3).mkdir(1, "a").wait(4);
+    let (now, mut sent) = (c.now, Vec::new());
+    let node = c.mkdir(1, "b").node(1);
+    node.core.advance(now, &mut |message| {
+        sent.push(Missed::Message(member(1), message.clone()));
+        Ok(())
+    });
+    // The ring puts the change after the death of the second node, and the third is excluded.
+    (node.reaches, node.members) = (vec![1, 3], vec![member(1), member(3)]);
+    node.tell(now, Missed::Members(node.members.clone(), Vec::new()));
+    sent.into_iter().for_each(|it| node.tell(now, it));
+    c.node(2).reaches.clear();
+    let events = c.run(Duration::from_millis(300));
+    assert_eq!(c.node(1).core.members().count(), 1, "{events}");
+    c.restart(2, |_, _| {});
+    let events = c.form(&[1, 2], &all).wait(1);
+    assert!(events.contains("n1 done"), "{events}");
+    assert!(c.node(2).shows("b"));
+}
+
+#[test]
 fn slow_changes_do_not_shorten_the_wait_for_a_peer() {
     let mut c = Cluster::new(2);
     for _ in 0..20 {
