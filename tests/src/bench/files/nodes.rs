@@ -25,7 +25,9 @@ impl Nodes {
             let pmxcfs = Pmxcfs::start_binary(lab.host(1), program, &["-l"])?;
             return Ok(Self::Standalone { pmxcfs, _lab: lab });
         };
-        let settings = Settings::new(count).with_messaging(messaging);
+        let mut settings = Settings::new(count).with_messaging(messaging);
+        // With the short timers of the tests, a large ring does not form.
+        settings.use_default_timers();
         let programs = vec![program.to_owned(); count];
         Ok(Self::Cluster(Cluster::start_with(&settings, &programs)?))
     }
