@@ -51,6 +51,8 @@ const BUSY_BYTES: usize = 64 << 10;
 enum Due {
     /// This step of a synchronization.
     Step(u8),
+    /// Probe, while the first member does not begin a synchronization; with the number of its messages so far.
+    Probe(u64),
     /// Store or sync, for a majority; with a number that grows as it does so.
     Store(u64),
     /// Show this version, which is committed.
@@ -64,6 +66,7 @@ struct Suspect {
     silent: Duration,
     /// For how long it has held up synchronizations since this member was last in sync.
     in_round: Duration,
+    messages: u64,
     bytes: usize,
     /// How much of its latest long message had arrived.
     unfinished: usize,
@@ -98,6 +101,7 @@ impl Watch {
 
     pub(super) fn heard(&mut self, from: MemberId, len: usize) {
         if let Some(suspect) = self.suspects.get_mut(&from) {
+            suspect.messages += 1;
             suspect.bytes += len;
         }
     }
@@ -200,11 +204,7 @@ impl Committer {
     /// The members for which this one waits.
     fn awaited(&self) -> Vec<(MemberId, Due)> {
         let (Some(session), Some(entry)) = (self.session(), self.entry) else {
-            let (step, members) = self.dfsm.awaited();
-            return members
-                .into_iter()
-                .map(|it| (it, Due::Step(step)))
-                .collect();
+            return self.awaited_in_round();
         };
         let is_awaited = |member| self.roster.is_awaited(member);
         let version = self.callers.first_version().unwrap_or(0);
@@ -229,6 +229,21 @@ impl Committer {
             let late = late.filter(|member| due.iter().all(|(other, _)| other != member));
             let late: Vec<_> = late.map(|member| (member, Due::Show(version))).collect();
             due.extend(late);
+        }
+        due
+    }
+
+    /// The members for which a synchronization waits. While the first one does not begin it, all others wait
+    /// and probe. Those that are silent too are found meanwhile, not one after the other.
+    fn awaited_in_round(&self) -> Vec<(MemberId, Due)> {
+        let (step, members) = self.dfsm.awaited();
+        let suspect = |member: &MemberId| self.watch.suspects.get(member);
+        let is_late = |member| suspect(member).is_some_and(|it| it.silent >= PATIENCE / 2);
+        let mut due: Vec<_> = members.iter().map(|it| (*it, Due::Step(step))).collect();
+        if step == 0 && members.iter().any(is_late) {
+            let probe = |member| Due::Probe(suspect(&member).map_or(0, |it| it.messages));
+            let others = self.members().filter(|member| !members.contains(member));
+            due.extend(others.map(|member| (member, probe(member))));
         }
         due
     }
@@ -294,8 +309,8 @@ impl Committer {
             _ => SILENCE,
         };
         // A majority that is merely a moment late with its disks does not need this member.
-        let is_needed =
-            || matches!(suspect.due, Some(Due::Step(_))) || !self.has_majority_without(member);
+        let is_in_round = matches!(suspect.due, Some(Due::Step(_) | Due::Probe(_)));
+        let is_needed = || is_in_round || !self.has_majority_without(member);
         let is_due = (lease == Lease::Expired { is_silent: true } && is_needed())
             || suspect.silent >= SILENCE
             || (suspect.in_round >= in_round && is_replaceable());

@@ -171,6 +171,21 @@ fn slow_member_does_not_hold_up_the_next_synchronization_for_long() {
 }
 
 #[test]
+fn members_that_hang_at_once_delay_a_synchronization_once() {
+    let all = [1, 2, 3, 4, 5, 6, 7];
+    for hung in [&[1][..], &[1, 2], &[1, 6], &[1, 2, 3], &[5, 6]] {
+        let mut c = Cluster::new(7);
+        c.form(&all[..6], &all).form(&[7], &[7]).wait(1);
+        for id in hung {
+            c.pause(*id);
+        }
+        let events = c.form(&all, &all).mkdir(4, "a").wait(5);
+        assert!(events.contains("n4 done"), "{hung:?}: {events}");
+        assert_eq!(left_behind(&mut c, 4), hung);
+    }
+}
+
+#[test]
 fn slow_member_that_stalls_as_it_joins_again_delays_no_second_time() {
     let mut c = Cluster::new(3);
     c.pause(3).mkdir(1, "a").wait(4);
