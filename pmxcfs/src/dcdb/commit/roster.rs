@@ -187,7 +187,7 @@ impl Committer {
         self.admit(false);
     }
 
-    /// Whether the changes that wait for a synchronization must go on waiting, with only these members left.
+    /// Whether the changes that wait for a synchronization must keep waiting, with only these members left.
     /// Applied here alone, they would be undone when a peer returns. A legacy member may have applied them.
     fn is_left_alone(&self, members: &[MemberId]) -> bool {
         members == [self.dfsm.own()]

@@ -234,7 +234,7 @@ impl Committer {
     }
 
     /// The members for which a synchronization waits. While the first one does not begin it, all others wait
-    /// and probe. Those that are silent too are found meanwhile, not one after the other.
+    /// and probe. Those that are silent too are found meanwhile, not one at a time.
     fn awaited_in_round(&self) -> Vec<(MemberId, Due)> {
         let (step, members) = self.dfsm.awaited();
         let suspect = |member: &MemberId| self.watch.suspects.get(member);
