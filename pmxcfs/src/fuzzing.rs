@@ -113,6 +113,7 @@ pub fn note_seeds() -> Vec<Bytes> {
         Control::Probe {
             count,
             resumes: true,
+            is_roll_call: true,
         },
         Control::Revoke { member, id: count },
         Control::Exclude { member, among: 1 },

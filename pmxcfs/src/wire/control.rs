@@ -21,8 +21,12 @@ pub(crate) enum Control {
     /// The sender has seen the membership change, and understands these notes.
     Hello(LeaseState),
     /// Shows its sender that it has read all earlier messages. If it `resumes`, the sender holds a lease
-    /// from here on.
-    Probe { count: u64, resumes: bool },
+    /// from here on. All other members answer a roll call with a probe of their own.
+    Probe {
+        count: u64,
+        resumes: bool,
+        is_roll_call: bool,
+    },
     /// The member must give up its lease.
     Revoke { member: MemberId, id: u64 },
     /// The lease that was revoked under this ID has run out: no caller waits for the member.
@@ -40,10 +44,14 @@ impl Control {
         };
         match self {
             Self::Hello(lease) => out.put_slice(&[4, *lease as u8]),
-            Self::Probe { count, resumes } => {
+            Self::Probe {
+                count,
+                resumes,
+                is_roll_call,
+            } => {
                 out.put_u8(5);
                 out.put_u64_le(*count);
-                out.put_u8((*resumes).into());
+                out.put_slice(&[(*resumes).into(), (*is_roll_call).into()]);
             }
             Self::Revoke { member, id } => {
                 about(out, 6, member);
@@ -72,6 +80,7 @@ impl Control {
             5 => Self::Probe {
                 count: reader.u64()?,
                 resumes: reader.u8()? != 0,
+                is_roll_call: reader.u8()? != 0,
             },
             6 => Self::Revoke {
                 member: reader.member()?,

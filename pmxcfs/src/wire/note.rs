@@ -328,6 +328,7 @@ mod tests {
             Note::Control(Control::Probe {
                 count: 3,
                 resumes: true,
+                is_roll_call: false,
             }),
             Note::Control(Control::Revoke { member, id: 4 }),
             Note::Control(Control::Expire { member, id: 4 }),

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Committer, Now, Severity, backoff::Backoff, notes::REPEAT};
+use super::{Committer, Now, Severity, backoff::Backoff, notes::REPEAT, watch::spacing};
 use crate::wire::control::{Control, LeaseState};
 
 /// By then the kernel has dropped what it cached under a lease.
@@ -63,6 +63,8 @@ pub(super) struct OwnLease {
     returned: u64,
     passed: u64,
     sent_at: Option<Instant>,
+    /// Whether a roll call waits for the next probe.
+    owes_answer: bool,
     /// The barrier for which readers wait, and the one without which the lease does not count.
     wanted: u64,
     required: u64,
@@ -202,6 +204,12 @@ impl Committer {
         self.log(Severity::Warning, text);
     }
 
+    /// Several members may call the roll, and one probe answers them all.
+    pub(super) fn answer_roll_call(&mut self, now: Now) {
+        let recent = spacing(self.members().count()) / 2;
+        self.lease.owes_answer |= self.lease.sent_at.is_none_or(|at| now.at >= at + recent);
+    }
+
     pub(super) fn probe_returned(&mut self, now: Now, count: u64, resumes: bool) {
         let lease = &mut self.lease;
         lease.returned = lease.returned.max(count);
@@ -244,12 +252,16 @@ impl Committer {
         let is_member = self.entry.is_some() && self.quorum.is_quorate;
         let resumes = is_member && !lease.is_held && is_served;
         let covered = lease.returns.back().map_or(lease.passed, |last| last.count);
-        if resumes || is_watch_due || (is_member && covered < lease.wanted) {
+        if resumes || is_watch_due || lease.owes_answer || (is_member && covered < lease.wanted) {
             lease.sent += 1;
-            lease.sent_at = Some(now.at);
+            (lease.sent_at, lease.owes_answer) = (Some(now.at), false);
             let count = lease.sent;
             lease.resuming = resumes.then_some(count);
-            self.group.send_control(Control::Probe { count, resumes });
+            self.group.send_control(Control::Probe {
+                count,
+                resumes,
+                is_roll_call: self.is_calling_roll(),
+            });
             self.watch.probed(now.at, self.members().count());
         }
     }

@@ -50,6 +50,8 @@ pub(super) struct Roster {
     excluded: BTreeSet<MemberId>,
     /// By node, the last process that has said hello.
     greeted: BTreeMap<u32, MemberId>,
+    /// Members that have sent nothing since they joined.
+    unheard: BTreeSet<MemberId>,
     leases: BTreeMap<MemberId, Lease>,
     /// By node, the last process that has left without a lease for being slow, until it says hello again.
     left_slow: BTreeMap<u32, MemberId>,
@@ -101,6 +103,7 @@ impl Roster {
     }
 
     pub(super) fn heard(&mut self, from: MemberId) {
+        self.unheard.remove(&from);
         match self.leases.get_mut(&from) {
             Some(Lease::Revoked(revocation)) => revocation.is_answered = true,
             Some(Lease::Expired { is_silent }) => *is_silent = false,
@@ -172,6 +175,8 @@ impl Committer {
             self.group.send_control(Control::Hello(lease));
         }
         self.regroup(now, members, joined);
+        self.roster.unheard.retain(stays);
+        self.roster.unheard.extend(joined);
     }
 
     fn regroup(&mut self, now: Now, members: &[MemberId], joined: &[MemberId]) {
@@ -188,27 +193,36 @@ impl Committer {
     }
 
     /// Whether the changes that wait for a synchronization must keep waiting, with only these members left.
-    /// Applied here alone, they would be undone when a peer returns. A legacy member may have applied them.
+    /// Applied here alone, they would be undone when a peer returns. A legacy member may have applied them,
+    /// unless it has not even begun to synchronize.
     fn is_left_alone(&self, members: &[MemberId]) -> bool {
+        let has_dropped_them =
+            |member| self.roster.has_greeted(member) || self.roster.unheard.contains(&member);
         members == [self.dfsm.own()]
             && !self.has_majority_of(members.iter().copied())
-            && self.members().all(|member| self.roster.has_greeted(member))
+            && self.members().all(has_dropped_them)
     }
 
     pub(super) fn handle_control(&mut self, now: Now, from: MemberId, control: Control) {
         let own = self.dfsm.own();
         match control {
             Control::Hello(lease) => self.greet(now, from, lease),
-            Control::Probe { count, resumes } if from == own => {
+            Control::Probe { count, resumes, .. } if from == own => {
                 self.probe_returned(now, count, resumes);
             }
-            Control::Probe { resumes: true, .. } => {
-                if let Some(Lease::Expired { .. }) = self.roster.leases.remove(&from) {
+            Control::Probe {
+                resumes,
+                is_roll_call,
+                ..
+            } => {
+                if is_roll_call {
+                    self.answer_roll_call(now);
+                }
+                if resumes && let Some(Lease::Expired { .. }) = self.roster.leases.remove(&from) {
                     let text = format!("pmxcfs on {} keeps up again", self.name_of(from.node));
                     self.log(Severity::Detail, text);
                 }
             }
-            Control::Probe { .. } => {}
             Control::Revoke { member, .. } if member == own => self.lose_lease(now),
             Control::Revoke { member, id } => self.revoke(member, id, from == own),
             Control::Expire { member, id } => {

@@ -2,7 +2,8 @@
 //!
 //! While this member waits, it sends one probe after another through the ring. Time counts against
 //! another member only between two probes that have come back. So a ring that is slow or fails over, or
-//! a pause of this process, is blamed on nobody.
+//! a pause of this process, is blamed on nobody. While one member is late, the probes are roll calls, which
+//! all others answer. So the waits for several silent members overlap, instead of adding up.
 //!
 //! | a member that | is |
 //! |---|---|
@@ -51,8 +52,8 @@ const BUSY_BYTES: usize = 64 << 10;
 enum Due {
     /// This step of a synchronization.
     Step(u8),
-    /// Probe, while the first member does not begin a synchronization; with the number of its messages so far.
-    Probe(u64),
+    /// Answer a roll call; with the number of its messages so far.
+    Answer(u64),
     /// Store or sync, for a majority; with a number that grows as it does so.
     Store(u64),
     /// Show this version, which is committed.
@@ -131,7 +132,8 @@ impl Watch {
             // A large tree takes its time, whichever member sends it.
             suspect.in_round = suspect.in_round.saturating_sub(suspect.silent + time);
         }
-        if before != Some(due) || is_busy {
+        let has_not_moved = before == Some(due) || before == Some(Due::Answer(suspect.messages));
+        if !has_not_moved || is_busy {
             (suspect.silent, suspect.bytes) = (Duration::ZERO, 0);
             return suspect.in_round;
         }
@@ -201,10 +203,35 @@ impl Committer {
         }
     }
 
+    /// Whether this member has been waiting for another one for so long that it checks on all.
+    pub(super) fn is_calling_roll(&self) -> bool {
+        let is_late = |suspect: &Suspect| match suspect.due {
+            None | Some(Due::Answer(_)) => false,
+            Some(_) => suspect.silent >= PATIENCE / 2,
+        };
+        self.roster.is_revoking() || self.watch.suspects.values().any(is_late)
+    }
+
+    /// The members that owe this one something: those for which it waits, and in a roll call all that know
+    /// of it.
+    fn watched(&self) -> Vec<(MemberId, Due)> {
+        let mut watched = self.awaited();
+        if self.is_calling_roll() {
+            let heard = |member| self.watch.suspects.get(&member).map_or(0, |it| it.messages);
+            for member in self.members().filter(|it| self.roster.has_greeted(*it)) {
+                if watched.iter().all(|(other, _)| *other != member) {
+                    watched.push((member, Due::Answer(heard(member))));
+                }
+            }
+        }
+        watched
+    }
+
     /// The members for which this one waits.
     fn awaited(&self) -> Vec<(MemberId, Due)> {
         let (Some(session), Some(entry)) = (self.session(), self.entry) else {
-            return self.awaited_in_round();
+            let (step, members) = self.dfsm.awaited();
+            return members.iter().map(|it| (*it, Due::Step(step))).collect();
         };
         let is_awaited = |member| self.roster.is_awaited(member);
         let version = self.callers.first_version().unwrap_or(0);
@@ -233,21 +260,6 @@ impl Committer {
         due
     }
 
-    /// The members for which a synchronization waits. While the first one does not begin it, all others wait
-    /// and probe. Those that are silent too are found meanwhile, not one at a time.
-    fn awaited_in_round(&self) -> Vec<(MemberId, Due)> {
-        let (step, members) = self.dfsm.awaited();
-        let suspect = |member: &MemberId| self.watch.suspects.get(member);
-        let is_late = |member| suspect(member).is_some_and(|it| it.silent >= PATIENCE / 2);
-        let mut due: Vec<_> = members.iter().map(|it| (*it, Due::Step(step))).collect();
-        if step == 0 && members.iter().any(is_late) {
-            let probe = |member| Due::Probe(suspect(&member).map_or(0, |it| it.messages));
-            let others = self.members().filter(|member| !members.contains(member));
-            due.extend(others.map(|member| (member, probe(member))));
-        }
-        due
-    }
-
     /// A probe has come back, so this member has read what the others sent before it.
     pub(super) fn judge_members(&mut self, now: Now) {
         if self.watch.next_probe.is_none() {
@@ -269,16 +281,16 @@ impl Committer {
                 self.group.send_control(Control::Expire { member, id });
             }
         }
-        let (own, awaited) = (self.dfsm.own(), self.awaited());
+        let (own, watched) = (self.dfsm.own(), self.watched());
         for (member, suspect) in &mut self.watch.suspects {
             suspect.due = suspect
                 .due
-                .filter(|_| awaited.iter().any(|(it, _)| it == member));
+                .filter(|_| watched.iter().any(|(it, _)| it == member));
             if self.entry.is_some() {
                 suspect.in_round = Duration::ZERO;
             }
         }
-        for (member, due) in awaited.into_iter().filter(|(member, _)| *member != own) {
+        for (member, due) in watched.into_iter().filter(|(member, _)| *member != own) {
             let late = self.watch.charge(now.at, member, due, time);
             match self.roster.lease(member) {
                 _ if !self.roster.has_greeted(member) => {}
@@ -300,6 +312,10 @@ impl Committer {
         let Some(suspect) = self.watch.suspects.get(&member) else {
             return false;
         };
+        let is_in_round = match suspect.due {
+            Some(Due::Answer(_)) if self.entry.is_some() => return false,
+            due => matches!(due, Some(Due::Step(_) | Due::Answer(_))),
+        };
         let others = || self.members().filter(|other| *other != member);
         // Another slow member is no replacement: the two would take turns, and neither would get in sync.
         let is_slow = |other| matches!(self.roster.lease(other), Some(Lease::Expired { .. }));
@@ -309,7 +325,6 @@ impl Committer {
             _ => SILENCE,
         };
         // A majority that is merely a moment late with its disks does not need this member.
-        let is_in_round = matches!(suspect.due, Some(Due::Step(_) | Due::Probe(_)));
         let is_needed = || is_in_round || !self.has_majority_without(member);
         let is_due = (lease == Lease::Expired { is_silent: true } && is_needed())
             || suspect.silent >= SILENCE

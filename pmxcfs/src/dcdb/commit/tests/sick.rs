@@ -144,6 +144,26 @@ fn change_that_was_under_way_outlasts_a_moment_alone() {
 }
 
 #[test]
+fn change_that_was_under_way_outlasts_a_member_that_dies_before_its_hello() {
+    let mut c = Cluster::new(2);
+    let (now, mut sent) = (c.now, Vec::new());
+    let node = c.mkdir(1, "a").node(1);
+    node.core.advance(now, &mut |message| {
+        sent.push(Missed::Message(member(1), message.clone()));
+        Ok(())
+    });
+    let next = MemberId { node: 2, pid: 2 };
+    node.tell(now, Missed::Members(vec![member(1), next], vec![next]));
+    sent.into_iter().for_each(|it| node.tell(now, it));
+    c.node(2).reaches.clear();
+    c.form(&[1], &[1, 2]).run(Duration::from_millis(300));
+    c.restart(2, |_, _| {});
+    let events = c.form(&[1, 2], &[1, 2]).wait(1);
+    assert!(events.contains("n1 done"), "{events}");
+    assert!(c.node(2).shows("a"));
+}
+
+#[test]
 fn slow_changes_do_not_shorten_the_wait_for_a_peer() {
     let mut c = Cluster::new(2);
     for _ in 0..20 {
@@ -182,6 +202,23 @@ fn members_that_hang_at_once_delay_a_synchronization_once() {
         let events = c.form(&all, &all).mkdir(4, "a").wait(5);
         assert!(events.contains("n4 done"), "{hung:?}: {events}");
         assert_eq!(left_behind(&mut c, 4), hung);
+    }
+}
+
+#[test]
+fn waits_for_members_that_hang_one_after_another_overlap() {
+    let all = [1, 2, 3, 4, 5];
+    for is_synchronizing in [true, false] {
+        let mut c = Cluster::new(5);
+        if is_synchronizing {
+            c.form(&all[..4], &all).form(&[5], &[5]).wait(1);
+            c.pause(3).form(&all, &all);
+        }
+        c.pause(3).mkdir(4, "a").wait(1);
+        // The second call was queued behind the first.
+        let events = c.pause(2).wait(3) + &c.mkdir(4, "b").wait(1);
+        assert_eq!(events.matches("n4 done").count(), 2, "{events}");
+        assert_eq!(left_behind(&mut c, 4), [2, 3]);
     }
 }
 
