@@ -19,6 +19,7 @@ mod report;
 mod run;
 mod service;
 mod sockets;
+mod starts;
 mod unconfirmed;
 mod unsent;
 mod workers;
@@ -36,8 +37,13 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 
 pub(crate) use self::report::{REPORT_FILE, write_report};
 pub use self::service::StatusService;
-pub(crate) use self::unconfirmed::SHOWN_FILE;
-use self::{drive::Core, freshness::Freshness, sockets::Sockets};
+use self::{
+    drive::Core,
+    freshness::Freshness,
+    sockets::Sockets,
+    starts::{STARTS_FILE, Start},
+    unconfirmed::{SHOWN_FILE, ShownFile},
+};
 pub use crate::dcdb::commit::PROPOSE_LIMIT;
 use crate::{
     clock,
@@ -139,15 +145,15 @@ impl ClusterDb {
         Self::start_with(tree, storage, status, options, None)
     }
 
-    /// The same; changes that are stored but not committed are noted in `shown_file`.
+    /// The same; what the next daemon must know about this one is kept in `runtime_dir`.
     pub(crate) fn start_with(
         mut tree: Tree,
         storage: Box<dyn Storage>,
         status: Arc<StatusService>,
         options: ClusterOptions,
-        shown_file: Option<&Path>,
+        runtime_dir: Option<&Path>,
     ) -> io::Result<Self> {
-        let opened = shown_file.map(|path| unconfirmed::ShownFile::open(path, &tree));
+        let opened = runtime_dir.map(|dir| ShownFile::open(&dir.join(SHOWN_FILE), &tree));
         let (shown_file, shown) = opened.transpose()?.unzip();
         let shown = shown.flatten().inspect(|it| tree.continue_counters(it));
         let group = CorosyncGroup::new();
@@ -191,13 +197,15 @@ impl ClusterDb {
             let thread = std::thread::Builder::new().name(name.into());
             thread.spawn(move || body(shared))
         };
+        let start = runtime_dir.map(|dir| Start::count(dir.join(STARTS_FILE), clock::monotonic()));
+        let run = |shared| run::Runner::new(shared, group, start).run();
         let threads = vec![
             spawn(
                 "disk",
                 Box::new(move |it| workers::store(&it, storage, &jobs)),
             )?,
             spawn("sync", Box::new(move |it| workers::sync(&it, &sync_jobs)))?,
-            spawn("cluster", Box::new(|it| run::Runner::new(it, group).run()))?,
+            spawn("cluster", Box::new(run))?,
         ];
         Ok(Self {
             shared,

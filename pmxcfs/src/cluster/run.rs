@@ -14,6 +14,7 @@ use super::{
     drive::{self, Leaving},
     report::Reporter,
     sockets::SocketState,
+    starts::Start,
     workers::SyncJob,
 };
 use crate::{
@@ -80,6 +81,8 @@ pub(super) struct Runner<G> {
     shared: Arc<Shared>,
     group: G,
     status: Membership,
+    /// Until this daemon has settled.
+    start: Option<Start>,
     connect_at: Instant,
     tick_at: Instant,
     alive_at: Instant,
@@ -92,13 +95,14 @@ pub(super) struct Runner<G> {
 }
 
 impl<G: Group> Runner<G> {
-    pub(super) fn new(shared: Arc<Shared>, group: G) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, group: G, start: Option<Start>) -> Self {
         let now = clock::monotonic();
         Self {
             shared,
             group,
             status: Membership::new(now),
-            connect_at: now,
+            connect_at: start.as_ref().map_or(now, Start::join_at),
+            start,
             tick_at: now,
             alive_at: now,
             reporter: Reporter::default(),
@@ -148,6 +152,9 @@ impl<G: Group> Runner<G> {
         // Log entries of the shutdown.
         self.drain_status();
         self.group.disconnect();
+        if let Some(start) = self.start {
+            start.forget();
+        }
     }
 
     /// Connects, leaves and joins as needed. Returns until when to wait, or `None` to stop.
@@ -375,6 +382,9 @@ impl<G: Group> Runner<G> {
             return;
         }
         self.tick_at = now + TICK;
+        if let Some(start) = self.start.take_if(|start| start.has_settled(now)) {
+            start.forget();
+        }
         if now >= self.alive_at {
             self.alive_at = now + ALIVE;
             (self.shared.options.alive)();

@@ -12,7 +12,7 @@ use std::{
 use crate::{dcdb::commit::unconfirmed, memdb::Tree};
 
 /// Name of the file in the runtime directory.
-pub(crate) const SHOWN_FILE: &str = "unconfirmed";
+pub(super) const SHOWN_FILE: &str = "unconfirmed";
 
 #[derive(Debug)]
 pub(super) struct ShownFile {

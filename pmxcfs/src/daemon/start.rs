@@ -35,7 +35,7 @@ use super::{
 };
 use crate::{
     address, clock,
-    cluster::{ClusterDb, ClusterOptions, REPORT_FILE, SHOWN_FILE, StatusService, write_report},
+    cluster::{ClusterDb, ClusterOptions, REPORT_FILE, StatusService, write_report},
     confwatch,
     dcdb::{Backend, LocalDb, Observer, commit::Summary, offline_storage},
     files::sidecar,
@@ -490,8 +490,7 @@ impl Database {
             alive,
         };
         let (storage, status) = (Box::new(storage), Arc::clone(status));
-        let shown_file = cli.runtime_dir.join(SHOWN_FILE);
-        let cluster = ClusterDb::start_with(tree, storage, status, options, Some(&shown_file))
+        let cluster = ClusterDb::start_with(tree, storage, status, options, Some(&cli.runtime_dir))
             .context("cannot start the threads of the cluster")?;
         cluster.report_to(report);
         Ok(Self::Cluster(Arc::new(cluster)))

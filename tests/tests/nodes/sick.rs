@@ -95,3 +95,19 @@ fn node_restarts_while_another_one_hangs() {
     await_text(&cluster, 1, "f", "new");
     cluster.await_in_sync().unwrap();
 }
+
+#[test]
+fn node_in_a_restart_loop_waits_before_it_joins_and_comes_back() {
+    let mut cluster = or_skip!(three_nodes());
+    let mut starts = 0;
+    while !log(&cluster, 3).contains("before it joins the cluster") {
+        starts += 1;
+        assert!(starts < 10, "every daemon joins at once");
+        cluster.pmxcfs[2] = None;
+        cluster.start_pmxcfs(3, &[]).unwrap();
+    }
+    write(&cluster, 1, "f", "new");
+    assert_current_or_read_only(&cluster, 3, "f", "new");
+    await_text(&cluster, 3, "f", "new");
+    cluster.await_in_sync().unwrap();
+}
