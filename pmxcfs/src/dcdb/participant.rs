@@ -230,13 +230,16 @@ impl Participant {
         self.standing.establish(term_of(kind));
     }
 
-    /// This session accepts changes without a majority of the copies.
-    pub(super) fn open_offline(&mut self, kind: OfflineKind, now: u64) {
+    /// This session accepts changes without a majority of the copies. See [`Standing::open_offline`].
+    pub(super) fn open_offline(&mut self, kind: OfflineKind, now: u64, shown: Option<&Tree>) {
         if self.standing.has_local_changes() {
             self.return_to_base(now);
         }
         let session = self.session.as_ref().map_or(0, |it| it.id);
-        if self.standing.open_offline(kind, session, self.version()) {
+        if self
+            .standing
+            .open_offline(kind, session, self.version(), shown)
+        {
             self.events.push_back(Event::Ledger(Vec::new()));
         }
     }

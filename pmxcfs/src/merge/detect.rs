@@ -194,8 +194,9 @@ impl Divergence<'_> {
         if let Some(base) = self.base.filter(|base| base.root().version == self.fork) {
             return find(base, path);
         }
-        let trees = [Some(self.cluster), Some(self.own), self.base];
-        let mut entries = trees.into_iter().filter_map(|tree| find(tree?, path));
+        let theirs = find(self.cluster, path).filter(|entry| entry.version <= self.doubt.shared);
+        let own = [Some(self.own), self.base].map(|tree| find(tree?, path));
+        let mut entries = [theirs].into_iter().chain(own).flatten();
         entries.find(|entry| entry.version <= self.fork)
     }
 

@@ -57,6 +57,8 @@ pub(crate) struct Stretch {
 pub(crate) struct Uncertainty {
     /// Local entries above this version may be outdated, or the only copy.
     pub above: u64,
+    /// The cluster's entries above this version may be from another history, although they precede the fork.
+    pub shared: u64,
     /// What the cluster lacks may have been lost in a repair.
     pub is_cluster_damaged: bool,
     /// So may what the local tree lacks.
@@ -69,6 +71,7 @@ pub(crate) struct Uncertainty {
 impl Uncertainty {
     pub(crate) const NONE: Self = Self {
         above: u64::MAX,
+        shared: u64::MAX,
         is_cluster_damaged: false,
         is_own_damaged: false,
         unproven: (0, 0),

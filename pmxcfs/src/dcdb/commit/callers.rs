@@ -147,6 +147,11 @@ impl Callers {
         self.delivered.front().map(|it| it.version)
     }
 
+    /// The version for which the last caller waits.
+    pub(super) fn last_version(&self) -> Option<u64> {
+        self.delivered.back().map(|it| it.version)
+    }
+
     /// Since when a caller waits for other members.
     pub(super) fn waiting_since(&self) -> Option<Instant> {
         let first = self

@@ -634,7 +634,12 @@ impl Committer {
         } else {
             OfflineKind::Forced
         };
-        self.drive(now, |dfsm| dfsm.app_mut().open_offline(kind, now.steady));
+        let is_awaited = self.callers.last_version() > Some(self.publisher.version());
+        let shown = is_awaited.then(|| self.publisher.tree().clone());
+        self.drive(now, |dfsm| {
+            dfsm.app_mut()
+                .open_offline(kind, now.steady, shown.as_ref())
+        });
         if !is_whole {
             let text = "pmxcfs runs on too few nodes: changes are accepted here, and merged when the \
                         other nodes are back";

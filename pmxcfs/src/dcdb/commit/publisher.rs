@@ -23,8 +23,8 @@ struct Pending {
 #[derive(Debug)]
 pub(super) struct Publisher {
     pending: VecDeque<Pending>,
-    /// Generation and version of the published tree, and of the one that all readers see.
-    published: (u64, u64),
+    published: Tree,
+    /// Generation and version of the tree that all readers see.
     seen: (u64, u64),
     /// Changes of legacy members up to this version do not wait for a commit.
     pub(super) unconfirmed_until: u64,
@@ -38,7 +38,7 @@ impl Publisher {
     pub(super) fn new(tree: &Tree) -> Self {
         Self {
             pending: VecDeque::new(),
-            published: place(tree),
+            published: tree.clone(),
             seen: place(tree),
             unconfirmed_until: 0,
             held_conf: None,
@@ -47,15 +47,19 @@ impl Publisher {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.pending.is_empty() && self.seen == self.published
+        self.pending.is_empty() && self.seen == place(&self.published)
+    }
+
+    pub(super) fn tree(&self) -> &Tree {
+        &self.published
     }
 
     pub(super) fn generation(&self) -> u64 {
-        self.published.0
+        self.published.generation()
     }
 
     pub(super) fn version(&self) -> u64 {
-        self.published.1
+        self.published.root().version
     }
 
     /// How far readers see the tree of this generation.
@@ -106,7 +110,7 @@ impl Publisher {
                 let earlier = self.held_conf.take().is_some_and(|it| it.1);
                 self.held_conf = Some((content, reload || earlier));
             }
-            self.published = place(&tree);
+            self.published = tree.clone();
             let Some(change) = change else {
                 let changes = None;
                 return Some(Publication { tree, changes });

@@ -394,7 +394,7 @@ impl Election {
         // It may have dropped out of the ring, and have other changes in place of the proven ones.
         let is_outproven = |(_, other): (usize, &Claim)| {
             let is_rival = other.lineage.term == claim.lineage.term;
-            let is_unproven = (1..offline.base).contains(&claim.proven);
+            let is_unproven = (1..claim.lineage.last_online(claim.version)).contains(&claim.proven);
             is_rival && is_unproven && self.proven(other) > Some(claim.proven)
         };
         match offline.kind {

@@ -190,8 +190,19 @@ impl Standing {
     }
 
     /// A minority accepts changes, after the tree of this version. Returns whether that commits some.
-    pub(super) fn open_offline(&mut self, kind: OfflineKind, session: u64, version: u64) -> bool {
+    /// `shown`: the committed tree, if callers wait for changes after it.
+    pub(super) fn open_offline(
+        &mut self,
+        kind: OfflineKind,
+        session: u64,
+        version: u64,
+        shown: Option<&Tree>,
+    ) -> bool {
         self.accepted = Some(kind);
+        // If the ring broke, the nodes beyond the break may have other changes under the same versions.
+        if let Some(shown) = shown.filter(|_| self.lineage.offline.is_none()) {
+            self.lineage.go_offline(kind, shown, &mut self.base);
+        }
         // Another member may have been the first to accept them.
         let has_changes = self
             .lineage
@@ -308,11 +319,9 @@ impl Standing {
 
     /// See [`Uncertainty::unproven`]; for a tree of this version.
     fn unproven(&self, version: u64) -> (u64, u64) {
-        let end = self.lineage.offline.map_or(version, |offline| offline.base);
-        match self.watermarks.proven {
-            0 => (0, 0),
-            proven => (proven, end),
-        }
+        let base = self.lineage.offline.map_or(version, |offline| offline.base);
+        let proven = Some(self.watermarks.proven).filter(|it| (1..base).contains(it));
+        (proven.unwrap_or(base), self.lineage.last_online(version))
     }
 
     /// The leader's tree replaces this member's. `is_doubtful`: whether the trees suggest a loss.

@@ -168,8 +168,18 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         _ => None,
     };
     let is_verified = lineage.trust == Trust::Verified;
-    let doubt = doubt(old, new, theirs, known.map(|fork| fork.version));
-    let nothing = (version, Scope::Unverified { until: version });
+    let mut doubt = doubt(old, new, theirs, known.map(|fork| fork.version));
+    let nothing =
+        (doubt != Uncertainty::NONE).then_some((version, Scope::Unverified { until: version }));
+    if known.is_none() {
+        // Both trees may have gone on from an earlier version than the fork that is assumed.
+        doubt.shared = estimate();
+    } else if let Some(offline) = lineage.offline
+        && (offline.base + 1..=lineage.last_online(version)).contains(&kept)
+    {
+        // Changes that were never committed may differ although session and version are the same.
+        (doubt.above, doubt.shared) = (doubt.above.min(offline.base), offline.base);
+    }
     MergePlan {
         is_lossless: is_verified
             && known.is_some()
@@ -177,7 +187,7 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
             && !doubt.is_cluster_damaged
             && old.confirmed.min(version) <= kept,
         is_ahead: is_verified && (merge.is_some() || known.is_some()),
-        merge: merge.or((doubt != Uncertainty::NONE).then_some(nothing)),
+        merge: merge.or(nothing),
         doubt,
         sessions: sessions(old, case, merge),
         caution,

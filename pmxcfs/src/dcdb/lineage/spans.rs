@@ -1,6 +1,6 @@
 //! What the lineage of a tree shows: which sessions made it, and where it forked from another one.
 //!
-//! Invariant: a session and a version name the same tree on every node.
+//! Invariant: a session and a committed version name the same tree on every node.
 
 use crate::{
     memdb::Tree,
@@ -54,6 +54,17 @@ impl Lineage {
             }
         });
         offline.kind = offline.kind.max(kind);
+    }
+
+    /// The last version that was made before the node went offline, for a tree of this version. It is above
+    /// the base if a minority has acknowledged changes that the session before it left open.
+    pub(super) fn last_online(&self, version: u64) -> u64 {
+        let Some(Offline { base, .. }) = self.offline else {
+            return version;
+        };
+        let is_later = |span: &&Span| span.start > base || (span.start, span.term) == (base, 0);
+        let later = self.spans.iter().find(is_later);
+        later.map_or(version, |span| span.start)
     }
 
     /// The sessions that have changed the tree between two versions, as far as no repair has followed.

@@ -391,3 +391,60 @@ fn offline_changes_of_a_dropout_delete_nothing_that_it_has_missed() {
         );
     }
 }
+
+/// Node 3 comes with a tree from before the upgrade, which is longer than the others'.
+#[test]
+fn forced_change_without_a_common_session_overwrites_no_change_of_the_cluster() {
+    let mut c = Cluster::new(3);
+    c.make(1, [create("file"), create("base")]);
+    for id in 1..=3 {
+        c.restart(id, |tree, standing| {
+            if id == 3 {
+                apply_all(tree, stamp(3, 9), &["a", "b", "c"].map(create));
+            }
+            *standing = Ledger::load(tree.clone(), &[]).1;
+        });
+    }
+    let [[_, forced], [_, committed]] = ["forced", "committed"].map(|it| new_file("file", it));
+    c.force(&[3]).make(3, [forced]);
+    c.form(&[1, 2], &[1, 2]).make(1, [committed]);
+    assert!(c.meet([]).1.contains(&"file".into()));
+    assert_eq!(
+        c.node(3).core.tree().file(b"file"),
+        Some("committed".into())
+    );
+}
+
+/// As the ring breaks, each of two nodes is delivered only its own change, and answers it when it is alone.
+#[test]
+fn changes_that_two_nodes_acknowledge_under_one_version_are_both_kept() {
+    for goes_on in [false, true] {
+        let mut c = Cluster::new(2);
+        c.create(1, "base").create(1, "other").wait(1);
+        let now = c.now;
+        for (id, path) in [(1, "one"), (2, "two")] {
+            let (node, mut sent) = (c.create(id, path).node(id), Vec::new());
+            node.core.advance(now, &mut |message| {
+                sent.push(Missed::Message(member(id), message.clone()));
+                Ok(())
+            });
+            sent.into_iter().for_each(|it| node.tell(now, it));
+            node.reaches = vec![id];
+            let quorum = QuorumState {
+                is_quorate: true,
+                is_forced: true,
+                ring: vec![id],
+            };
+            node.core.handle_quorum(now, quorum);
+        }
+        assert_eq!(c.wait(1).matches("done").count(), 2);
+        if goes_on {
+            c.make(1, [create("a")]).make(2, [create("b")]);
+        }
+        let (shown, conflicts) = c.meet(["one", "two"]);
+        assert!(
+            shown == [true, false] && conflicts.contains(&"two".into()),
+            "{conflicts:?}"
+        );
+    }
+}
