@@ -120,6 +120,8 @@ pub struct Checker {
     failure: Option<Failure>,
     synced: BTreeMap<(u64, u64), (Node, Tree)>,
     committed: BTreeMap<u64, Tree>,
+    /// The databases with which the history begins. No majority need have had them.
+    initial: Vec<Tree>,
     traced: Vec<Traced>,
     refused: Vec<Bytes>,
     tokens: u64,
@@ -148,6 +150,7 @@ impl Checker {
         };
         Self {
             nodes: disks.iter().map(observed).collect(),
+            initial: disks.iter().filter_map(|disk| disk.load().ok()).collect(),
             has_legacy,
             is_strict: !has_legacy,
             overruled: (disks.len() == 2 && !has_legacy).then(Overruled::default),
@@ -254,6 +257,9 @@ impl Checker {
 
     /// Checks a tree that a node shows as committed.
     pub fn committed(&mut self, node: Node, tree: &Tree) {
+        if self.initial.contains(tree) {
+            return;
+        }
         let version = tree.root().version;
         let known = self
             .committed
