@@ -63,6 +63,7 @@ pub(super) fn changes(
     }
     if trees.is_intact() && !merged.is_empty() {
         search.reverted(merged);
+        search.unproven(merged);
     }
     let mut found = search.found;
     if let Some(reason) = trees.caution {
@@ -223,11 +224,10 @@ impl Divergence<'_> {
             .is_some_and(|base| base.find(path).is_some() || guest_elsewhere(base, path).is_some())
     }
 
-    fn may_have_missed(&self, path: &[u8], theirs: &TreeEntry) -> bool {
+    /// Whether the other tree may have another change under the version of this entry, before the fork.
+    fn is_unproven(&self, entry: &TreeEntry) -> bool {
         let (after, end) = self.doubt.unproven;
-        self.scope == Scope::All
-            && (after + 1..=end.min(self.fork)).contains(&theirs.version)
-            && !self.is_in_base(path)
+        self.scope == Scope::All && (after + 1..=end.min(self.fork)).contains(&entry.version)
     }
 
     /// Whether the local tree had, and then lost, an entry of the cluster whose path it lacks.
@@ -374,7 +374,7 @@ impl<'a> Search<'a> {
             }
         } else if is_repaired {
             self.conflict(path, None, DAMAGED);
-        } else if trees.may_have_missed(path, theirs) {
+        } else if trees.is_unproven(theirs) && !trees.is_in_base(path) {
             self.conflict(path, None, MISSED);
         } else if trees.is_unchanged(path, theirs) {
             self.apply(path, Some(theirs), None);
@@ -401,6 +401,22 @@ impl<'a> Search<'a> {
             {
                 let place = guest_elsewhere(trees.own, &path).unwrap_or(path);
                 self.conflict(&place, find(trees.own, &place), REVERTED);
+            }
+        }
+    }
+
+    /// A merge that went on offline has taken such files for applied or listed, but the cluster may never have
+    /// had them.
+    fn unproven(&mut self, merged: &BTreeSet<u32>) {
+        let trees = self.trees;
+        for (path, own) in listed(trees.own, |it| !it.is_dir() && trees.is_unproven(it)) {
+            let theirs = find(trees.cluster, &path);
+            if record::is_part(&path) {
+                if theirs.is_none_or(|theirs| theirs.size() < own.size()) {
+                    self.apply(&path, None, Some(own));
+                }
+            } else if theirs.is_none() && merged.contains(&crc32fast::hash(&path)) {
+                self.conflict(&path, Some(own), DOUBTFUL);
             }
         }
     }

@@ -292,3 +292,30 @@ fn undone_change_that_another_node_merges_elsewhere_is_a_conflict() {
         assert_eq!(w.conflicts(), [format!("delete {GUEST}")], "{has_finished}");
     }
 }
+
+/// One submission reaches only this node, as it drops out of the ring. It finishes the merge under forced quorum.
+#[test]
+fn merge_that_a_dropout_has_finished_alone_is_not_lost() {
+    let mut w = away();
+    w.online().put("a", "theirs");
+    w.add(Scope::All, true);
+    while !w.queue.is_empty() {
+        let mut cluster = w.cluster.clone();
+        w.run_steps(1);
+        let unproven = (cluster.root().version, w.cluster.root().version);
+        while cluster.root().version < unproven.1 {
+            Editor(&mut cluster, 1).put("user.cfg", "other");
+        }
+        let mut alone = w.clone();
+        alone.finish();
+        let mut back = World::new(w.cluster.clone());
+        (back.own, back.cluster, back.session) = (alone.cluster, cluster, Some(8));
+        back.doubt.unproven = unproven;
+        back.merge(Scope::All, true);
+        for path in [GUEST, "priv/token.cfg", "a"] {
+            let is_listed = back.conflicts().contains(&format!("write {path} own"));
+            let is_applied = back.text(path).as_deref() == Some("own");
+            assert!(is_listed || is_applied, "{path} after {unproven:?}");
+        }
+    }
+}
