@@ -224,10 +224,10 @@ impl Divergence<'_> {
             .is_some_and(|base| base.find(path).is_some() || guest_elsewhere(base, path).is_some())
     }
 
-    /// Whether the other tree may have another change under the version of this entry, before the fork.
-    fn is_unproven(&self, entry: &TreeEntry) -> bool {
+    /// Whether the other tree may have another change under this version, before the fork.
+    fn is_unproven(&self, version: u64) -> bool {
         let (after, end) = self.doubt.unproven;
-        self.scope == Scope::All && (after + 1..=end.min(self.fork)).contains(&entry.version)
+        self.scope == Scope::All && (after + 1..=end.min(self.fork)).contains(&version)
     }
 
     /// Whether the local tree had, and then lost, an entry of the cluster whose path it lacks.
@@ -304,7 +304,9 @@ impl<'a> Search<'a> {
         let from = guest_elsewhere(trees.cluster, path);
         let place = from.as_ref().unwrap_or(path);
         let Some(theirs) = find(trees.cluster, place) else {
-            let existed = trees.existed(path, own);
+            // The cluster has not resolved a conflict whose creation it may have missed.
+            let is_missed = record::is_part(path) && trees.is_unproven(own.inode.0);
+            let existed = !is_missed && trees.existed(path, own);
             if existed && !self.is_takeover() {
                 return self.conflict(path, Some(own), DELETED);
             }
@@ -374,7 +376,7 @@ impl<'a> Search<'a> {
             }
         } else if is_repaired {
             self.conflict(path, None, DAMAGED);
-        } else if trees.is_unproven(theirs) && !trees.is_in_base(path) {
+        } else if trees.is_unproven(theirs.version) && !trees.is_in_base(path) {
             self.conflict(path, None, MISSED);
         } else if trees.is_unchanged(path, theirs) {
             self.apply(path, Some(theirs), None);
@@ -409,7 +411,9 @@ impl<'a> Search<'a> {
     /// had them.
     fn unproven(&mut self, merged: &BTreeSet<u32>) {
         let trees = self.trees;
-        for (path, own) in listed(trees.own, |it| !it.is_dir() && trees.is_unproven(it)) {
+        for (path, own) in listed(trees.own, |it| {
+            !it.is_dir() && trees.is_unproven(it.version)
+        }) {
             let theirs = find(trees.cluster, &path);
             if record::is_part(&path) {
                 if theirs.is_none_or(|theirs| theirs.size() < own.size()) {

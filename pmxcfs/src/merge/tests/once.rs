@@ -319,3 +319,19 @@ fn merge_that_a_dropout_has_finished_alone_is_not_lost() {
         }
     }
 }
+
+#[test]
+fn file_of_a_conflict_that_a_dropout_has_filled_alone_is_not_lost() {
+    let part = format!("{DIR}/0123456789abcdef{DATA_SUFFIX}");
+    let mut cluster = Tree::new();
+    Editor(&mut cluster, 1).mkdir(DIR);
+    let mut base = cluster.clone();
+    Editor(&mut base, OWN).run(&Op::Create { path: bytes(&part) });
+    let mut w = World::new(base);
+    w.doubt.unproven = (cluster.root().version, w.base.root().version);
+    w.cluster = cluster;
+    w.online().mkdir("other");
+    w.offline().put(&part, "kept");
+    w.merge(Scope::All, true);
+    assert_eq!(w.text(&part).as_deref(), Some("kept"));
+}
