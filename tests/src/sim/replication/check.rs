@@ -255,6 +255,14 @@ impl Checker {
         }
     }
 
+    /// A minority begins to accept changes. That commits those which its tree has left open.
+    pub(super) fn begins_offline(&mut self, tree: &Tree) {
+        let known = self.committed.get(&tree.root().version);
+        if !self.initial.contains(tree) && known.is_none_or(|it| it.root() != tree.root()) {
+            self.relax();
+        }
+    }
+
     /// Checks a tree that a node shows as committed.
     pub fn committed(&mut self, node: Node, tree: &Tree) {
         if self.initial.contains(tree) {

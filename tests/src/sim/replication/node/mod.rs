@@ -98,6 +98,8 @@ pub struct Daemon {
     pub is_up: bool,
     /// Whether the cluster refuses its database.
     pub is_refused: bool,
+    /// Whether it accepts changes without a majority.
+    is_offline: bool,
     /// How many seconds the clock of this node is ahead.
     pub clock_ahead: u64,
     /// Answers to clients.
@@ -169,6 +171,7 @@ impl Daemon {
             paused: false,
             is_up: true,
             is_refused: false,
+            is_offline: false,
             clock_ahead,
             answers: Vec::new(),
             config,

@@ -44,6 +44,10 @@ impl Daemon {
         let summary = committer.summary();
         let outputs: Vec<Output> = std::iter::from_fn(|| committer.poll()).collect();
         self.is_refused = summary.refused.is_some();
+        let was_offline = std::mem::replace(&mut self.is_offline, summary.is_offline);
+        if self.is_offline && !was_offline {
+            env.check.begins_offline(committer.tree());
+        }
         let returned = self.returning.take_if(|_| committer.is_quorate());
         if returned.is_some() {
             env.check.published(&self.published);
