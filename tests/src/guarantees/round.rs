@@ -13,7 +13,7 @@ use super::mount::{DIRECTORY, Mount};
 use super::nodes::Nodes;
 use super::plan::Plan;
 use super::stalls;
-use super::waits::{BOUND, Expected, first_delay};
+use super::waits::{BOUND, Expected, first_change, first_delay};
 use crate::files;
 use crate::lab::cluster::SYNC_DEADLINE;
 use crate::lab::compare::equal_trees;
@@ -163,7 +163,8 @@ impl Round<'_> {
         // A daemon that swaps may keep up for a while.
         let swaps = faults.iter().any(|it| it.kind == Kind::LowMemory);
         let delayed = first_delay(&self.history.calls, &healthy).filter(|_| swaps);
-        let begun = begun.max(delayed.unwrap_or_default());
+        let changed = first_change(&self.history.calls, &healthy, begun);
+        let begun = begun.max(delayed.max(changed).unwrap_or_default());
         Ok(Expected {
             needs_slow_node: stutters && !needs_none,
             is_ring_whole: out.is_empty(),

@@ -24,6 +24,13 @@ pub(super) fn first_delay(calls: &[Call], nodes: &[usize]) -> Option<Duration> {
     delayed.map(|it| *it.start()).min()
 }
 
+/// When the first change on one of these nodes began that was made during a fault. Nobody waits before that.
+pub(super) fn first_change(calls: &[Call], nodes: &[usize], fault: Duration) -> Option<Duration> {
+    let during = calls.iter().filter(|it| it.is_done() && it.ended > fault);
+    let changes = during.filter(|it| nodes.contains(&it.node));
+    changes.map(|it| it.begun).min()
+}
+
 /// What a round expects.
 #[derive(Debug, Default)]
 pub(super) struct Expected {
@@ -175,6 +182,22 @@ mod tests {
         assert_eq!(verdict(1, span(20, 31), Answer::Done), []);
         assert_eq!(verdict(1, span(20, 32), Answer::Done), [Holdup::TooLong]);
         assert_eq!(verdict(2, span(20, 31), Answer::Done), [Holdup::TooLong]);
+    }
+
+    #[test]
+    fn wait_for_a_sick_node_begins_with_a_change() {
+        let calls = [
+            (1, Answer::Done, span(1, 2)),
+            (1, Answer::Present(true), span(4, 5)),
+            (2, Answer::Done, span(5, 6)),
+            (1, Answer::Synced, span(7, 11)),
+        ];
+        let calls = calls.map(|(node, answer, at)| {
+            Call::new(node, Object::Lock, Request::Create(1), answer, at)
+        });
+        let first = |fault| first_change(&calls, &[1], Duration::from_secs(fault));
+        assert_eq!(first(3), Some(Duration::from_secs(7)));
+        assert_eq!(first(11), None);
     }
 
     #[test]
