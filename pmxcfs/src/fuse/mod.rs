@@ -1,7 +1,7 @@
 //! The FUSE mount: the only module that uses `fuser`, which speaks the kernel's protocol.
 //!
 //! Owns: the meaning of each request (`adapter`, `reply`), the schedule of the serving threads
-//! (`serve`), the mount itself (`mount`), the threads that invalidate the kernel's cache
+//! (`serve`), the mount itself (`mount`, `abort`), the threads that invalidate the kernel's cache
 //! (`notify`), and the threads for blocking calls (`blocking`).
 //!
 //! The kernel caches names and attributes for the times in `reply::Lifetimes`, where [`crate::fs`]
@@ -15,6 +15,7 @@
 //! inodes, which never waits for a change, and others for names, which may wait for a directory in
 //! which a change of this node is in progress.
 
+mod abort;
 mod adapter;
 mod blocking;
 mod descriptors;

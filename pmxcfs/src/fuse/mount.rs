@@ -21,6 +21,7 @@ use nix::{
 use thiserror::Error;
 
 use super::{
+    abort::AbortOnDeath,
     adapter::Adapter,
     blocking::Blocking,
     notify::{AtOnce, Invalidator},
@@ -189,7 +190,7 @@ pub fn clear_stale_mount(path: &Path) -> io::Result<()> {
 }
 
 /// Ends the mount at `path` if the process `pid` was killed while it notified the kernel. Its last
-/// thread then waits for a request that waits for it, and keeps the connection and the database.
+/// thread then keeps the connection and the database, if [`AbortOnDeath`] was missing or killed too.
 pub(crate) fn abort_killed(pid: u32, path: &Path) {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     if status.contains("\nState:\tZ")
@@ -320,7 +321,14 @@ fn serve(
     fs.attach(Some(Box::new(AtOnce(notifier.clone()))));
     let life = Arc::new(Life::default());
     let on_unmount = OnUnmount::new(on_unmount);
-    let workers = run_workers(|| connection.run(), &life, &on_unmount)?;
+    let watched = number.clone();
+    let run = move || {
+        let _abort = AbortOnDeath::start(&watched).inspect_err(|error| {
+            tracing::debug!(%error, "only the next start can abort the mount after a kill");
+        });
+        connection.run()
+    };
+    let workers = run_workers(run, &life, &on_unmount)?;
     let invalidator = Invalidator::start(&fs, notifier)?;
     let stop_watching = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
     let mut session = Session {

@@ -7,7 +7,7 @@
 //! neither delays the rest.
 //!
 //! A thread that waits in the kernel for a request cannot be killed, and keeps the connection open on
-//! which that request waits. So in a cluster, where requests wait for long and no new call depends on
+//! which that request waits (`abort`). So in a cluster, where requests wait for long and no new call depends on
 //! these notifications, they are put off until most are unnecessary.
 //!
 //! Dropping a name detaches whatever is mounted on or below it, and leaves working directories there

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use nix::errno::Errno;
+use nix::sys::signal::Signal;
 use tests::expect::{await_path, await_true, await_view};
 use tests::files;
 use tests::lab::Host;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::quorum::QuorumView;
 use tests::or_skip;
-use tests::wait::now;
+use tests::wait::{eventually, now};
 
 use crate::support::{await_blocked, gone_on_all, on_all, settle, spawn_change, three_nodes};
 
@@ -189,4 +190,51 @@ libc.munmap(ctypes.c_void_p(at), ctypes.c_size_t(4))";
         ensure!(log.contains("writes to 'mapped' could not be"), "{log}");
         Ok(())
     });
+}
+
+/// Has a file read ahead, and takes that request away from the daemon: the page stays locked.
+const UNANSWERED: &str = "import ctypes, glob, os, signal, struct, time
+PIDFD_GETFD, FUSE_READ = 438, 15
+daemon = int(open('/run/pve-cluster.pid').read())
+fds = glob.glob(f'/proc/{daemon}/fd/*')
+fd = next(int(os.path.basename(fd)) for fd in fds if os.path.realpath(fd) == '/dev/fuse')
+device = ctypes.CDLL(None).syscall(PIDFD_GETFD, os.pidfd_open(daemon), fd, 0)
+file = os.open('/etc/pve/unread', os.O_RDWR)
+os.kill(daemon, signal.SIGSTOP)
+while any(') T ' not in open(task).read() for task in glob.glob(f'/proc/{daemon}/task/*/stat')):
+    time.sleep(0.01)
+os.posix_fadvise(file, 0, 0, os.POSIX_FADV_WILLNEED)
+while struct.unpack_from('I', os.read(device, 1 << 25), 4) != (FUSE_READ,): pass
+os.close(device)
+os.kill(daemon, signal.SIGCONT)
+open('/run/locked', 'w').close()
+signal.pause()";
+
+#[test]
+fn killed_daemon_ends_while_a_notification_waits_for_a_request() {
+    let cluster = or_skip!(three_nodes());
+    files::replace(&cluster.path(1, "unread"), b"old").unwrap();
+    await_path(ANSWER_LIMIT, &cluster.path(2, "unread"));
+    let (host, daemon) = (cluster.lab.host(2), cluster.pmxcfs(2).unwrap());
+    let reader = host.start("reader", "python3".as_ref(), &["-c", UNANSWERED]);
+    let _reader = reader.unwrap();
+    await_path(ANSWER_LIMIT, &host.path("/run/locked"));
+    files::rewrite(&cluster.path(1, "unread"), b"new").unwrap();
+    let is_stuck = || {
+        let tasks = fs::read_dir(format!("/proc/{}/task", daemon.pid()));
+        let tasks = tasks.into_iter().flatten().flatten();
+        let mut stats = tasks.filter_map(|task| fs::read_to_string(task.path().join("stat")).ok());
+        stats.any(|stat| stat.contains("(pmxcfs-inodes) D"))
+    };
+    let stuck = eventually(ANSWER_LIMIT, "a waiting notification", is_stuck);
+    daemon.signal(Signal::SIGKILL).unwrap();
+    let is_dead = || daemon.check_running().is_err();
+    let ended = eventually(STOP_LIMIT, "the end of pmxcfs", is_dead);
+    if ended.is_err() {
+        // Or the test could not end either.
+        drop(host.sh("umount --force --no-canonicalize /etc/pve"));
+    }
+    stuck.and(ended).unwrap();
+    let stale = fs::read_dir(cluster.path(2, "")).map(drop);
+    assert_eq!(files::errno(stale), Errno::ENOTCONN);
 }
