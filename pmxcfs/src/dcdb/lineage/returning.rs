@@ -243,9 +243,12 @@ fn doubt(
     let is_uncertain = match own.lineage.trust {
         // A repair forgets which changes were offline.
         Trust::Repaired { .. } => true,
-        // The lineages have nothing in common after a repair, or an upgrade.
+        // The lineages have nothing in common after a repair, an upgrade, or the loss of a majority's disks.
         Trust::Verified => {
-            let is_overruled = own.lineage.term > 0 && theirs.is_some_and(|it| it.term == 0);
+            let has_other_past = |it: &Lineage| {
+                it.term == 0 || it.spans.first().is_some_and(|it| it.start < own.committed)
+            };
+            let is_overruled = own.lineage.term > 0 && theirs.is_some_and(has_other_past);
             fork.is_none() && (is_overruled || is_cluster_damaged || is_own_damaged)
         }
         // A higher version suggests changes that the leader lacks.
