@@ -47,8 +47,12 @@ impl Receipt {
     }
 
     fn covers(&self, origin: Origin) -> bool {
+        self.reaches(origin.session, origin.version)
+    }
+
+    fn reaches(&self, session: u64, version: u64) -> bool {
         let mut ends = self.ends.iter();
-        ends.any(|(session, end)| *session == origin.session && origin.version <= *end)
+        ends.any(|(own, end)| *own == session && version <= *end)
     }
 
     fn shares_session(&self, other: &Self) -> bool {
@@ -57,8 +61,11 @@ impl Receipt {
     }
 
     fn may_change(&self, path: &[u8]) -> bool {
-        let paths = self.paths.as_ref();
-        paths.is_none_or(|paths| paths.contains(&crc32fast::hash(path)))
+        self.may_have(crc32fast::hash(path))
+    }
+
+    fn may_have(&self, sum: u32) -> bool {
+        self.paths.as_ref().is_none_or(|paths| paths.contains(&sum))
     }
 
     fn line(&self) -> String {
@@ -201,12 +208,15 @@ impl Batch {
     }
 
     /// Leaves its receipt to a batch that still waits on this node, unless the cluster has finished such a merge.
-    pub(super) fn leave_to(&mut self, waiting: &Self, cluster: &Receipts) {
+    /// Returns whether that batch has begun to merge into the tree that was given up.
+    pub(super) fn leave_to(&mut self, waiting: &Self, cluster: &Receipts) -> bool {
+        let names = [&waiting.receipt.ends, &waiting.open_receipt(0).ends];
+        let has_begun = self.inherited.iter().any(|it| names.contains(&&it.ends));
         let is_rival = |it: &Receipt| it.step.is_none() && it.shares_session(&waiting.receipt);
         if !cluster.all.iter().any(is_rival) {
-            let names = [&waiting.receipt.ends, &waiting.open_receipt(0).ends];
             self.inherited.retain(|it| !names.contains(&&it.ends));
         }
+        has_begun
     }
 
     pub(super) fn sessions(&self) -> Vec<Stretch> {
@@ -231,6 +241,19 @@ impl Batch {
             .chain(&self.inherited)
             .filter_map(|it| it.paths.as_ref());
         paths.flatten().copied().collect()
+    }
+
+    /// Checksums of the paths that a copy without the last of these changes has merged, and no batch of `own` has.
+    pub(super) fn overtaken_paths(&self, cluster: &Tree, own: &[Self]) -> BTreeSet<u32> {
+        let is_behind = |it: &&Receipt| {
+            let mut ends = self.receipt.ends.iter();
+            it.shares_session(&self.receipt)
+                && !ends.all(|&(session, version)| it.reaches(session, version))
+        };
+        let is_left = |sum: &u32| own.iter().all(|it| !it.receipt.may_have(*sum));
+        let known = Receipts::of(cluster).all;
+        let paths = known.iter().filter(is_behind).flat_map(|it| &it.paths);
+        paths.flatten().copied().filter(is_left).collect()
     }
 
     pub(super) fn set_paths(&mut self, changes: &[OfflineChange]) {

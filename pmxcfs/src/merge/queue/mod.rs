@@ -53,6 +53,8 @@ pub(crate) struct MergeQueue {
     finished: BTreeMap<u64, Option<String>>,
     /// The conflicts wait until [`conflicts::fingerprint`] differs from this.
     blocked: Option<[u64; 4]>,
+    /// The tree with which the changes were last compared, until the receipts are closed.
+    compared: Option<Tree>,
     report: Report,
 }
 
@@ -186,23 +188,31 @@ impl MergeQueue {
             let mut earlier = waiting.get(&new.path).into_iter().flatten();
             !earlier.any(|old| is_echo(old, new, trees.own))
         });
-        let mut rows = Rows::new();
+        let (mut rows, mut is_resumed) = (Rows::new(), false);
         // Without changes too: an earlier copy of the tree may have some that were undone.
-        if let Some(mut batch) = batch.filter(|_| trees.is_intact() || !found.is_empty()) {
+        let has_writes = trees.has_all_writes() && trees.fork < trees.own.root().version;
+        let may_undo = trees.is_intact() || has_writes;
+        if let Some(mut batch) = batch.filter(|_| may_undo || !found.is_empty()) {
             let row = self.new_row();
             batch.set_paths(&found);
             let receipts = Receipts::of(trees.cluster);
             for waiting in self.batches.values() {
-                batch.leave_to(waiting, &receipts);
+                is_resumed |= batch.leave_to(waiting, &receipts);
             }
             for change in &mut found {
                 change.origin = trees.origin(change, row);
             }
             rows.push((row, Some(batch.encode())));
             self.batches.insert(row, batch);
+            self.compared.get_or_insert_with(|| trees.cluster.clone());
         }
-        // What was made on top of the new changes, in local mode, follows them.
-        for row in self.on_top_of(trees.fork) {
+        // What was made on top of the new changes, in local mode, follows them. So does the rest of a merge
+        // that has made them.
+        let mut later = BTreeSet::from_iter(self.on_top_of(trees.fork));
+        if is_resumed {
+            later.extend(self.unapplied(trees.own));
+        }
+        for row in later {
             rows.push((row, None));
             found.extend(self.take(row));
         }
@@ -242,6 +252,10 @@ impl MergeQueue {
                 return line;
             }
             let step = match std::mem::take(&mut self.stage) {
+                Stage::Plan if self.finished_batch().is_some() && self.compared.is_some() => {
+                    let rows = self.add_overtaken(tree, node.now);
+                    (!rows.is_empty()).then_some(Step::Save(rows))
+                }
                 Stage::Plan if self.finished_batch().is_some() => {
                     let closing = self
                         .finished_batch()
@@ -442,6 +456,7 @@ impl MergeQueue {
         let mut chunk = Chunk::default();
         let mut updated = Vec::new();
         let first = self.changes.values().next()?;
+        self.compared.get_or_insert_with(|| tree.clone());
         let batch = first.origin.map(|origin| origin.batch);
         let rivals = self.rivals(first, &Receipts::of(tree), node);
         let mut disputed = Disputed::of(self.conflicts.iter().map(|(_, change)| change), tree);

@@ -293,6 +293,53 @@ fn undone_change_that_another_node_merges_elsewhere_is_a_conflict() {
     }
 }
 
+#[test]
+fn undone_change_that_another_node_merges_at_the_same_time_is_a_conflict() {
+    let mut first = away();
+    let mut second = World {
+        node: 2,
+        ..first.clone()
+    };
+    second.offline().rm(GUEST).put("new", "own");
+    second.add(Scope::All, true);
+    first.add(Scope::All, true);
+    let mut late = first.clone();
+    let mut early = second.clone();
+
+    first.finish();
+    second.cluster = first.cluster;
+    second.finish();
+    assert_eq!(second.conflicts(), [format!("delete {GUEST}")]);
+
+    early.finish();
+    late.cluster = early.cluster;
+    late.finish();
+    assert_eq!((late.text(GUEST), late.conflicts()), (None, vec![]));
+}
+
+#[test]
+fn rest_of_a_merge_follows_what_it_has_made_in_a_tree_that_is_given_up() {
+    let mut w = away();
+    let mut local = World::new(w.own.clone());
+    local.session = Some(9);
+    local.offline().rm(GUEST);
+    local.add(Scope::All, true);
+    (w.queue, w.rows) = (local.queue, local.rows);
+    while w.cluster.root().version <= w.own.root().version {
+        w.online().put("user.cfg", "other");
+    }
+    w.add(Scope::All, true);
+    w.base = w.cluster.clone();
+    while !w.queue.is_empty() {
+        let mut back = w.clone();
+        give_up_cluster(&mut back, w.base.clone());
+        back.finish();
+        let is_listed = back.conflicts().iter().any(|it| it.contains(GUEST));
+        assert!(is_listed || back.text(GUEST).is_none());
+        w.run_steps(1);
+    }
+}
+
 /// One submission reaches only this node, as it drops out of the ring. It finishes the merge under forced quorum.
 #[test]
 fn merge_that_a_dropout_has_finished_alone_is_not_lost() {
