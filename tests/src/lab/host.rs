@@ -257,7 +257,7 @@ impl Host {
         mount_tmpfs("/dev/shm", "mode=1777")?;
         // As under systemd. It fails if that is mounted already, or the kernel has no FUSE.
         let (kind, at) = (Some("fusectl"), "/sys/fs/fuse/connections");
-        let _: nix::Result<()> = mount(kind, at, kind, MsFlags::empty(), None::<&str>);
+        mount(kind, at, kind, MsFlags::empty(), None::<&str>).unwrap_or_default();
         fs::write("/etc/hostname", format!("{}\n", self.name()))?;
         fs::write("/etc/hosts", self.hosts_file())?;
         Ok(())
