@@ -182,6 +182,9 @@ impl Fs {
                     it.kept.get_or_insert_with(|| old.clone());
                 }
             }
+            // The pages are theirs until the next open drops them. A notification could cross the
+            // answer that gives a reader its size, which the kernel would then discard.
+            return known.share(inode);
         }
         if old.is_some() || known.current(inode) != Some(ino) {
             known.share(inode);
