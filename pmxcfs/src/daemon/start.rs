@@ -180,7 +180,7 @@ fn mount(cli: &Cli, file_system: Arc<Fs>) -> Result<(fuse::Session, Arc<EventFd>
     };
     let session = fuse::mount(&config, file_system, on_unmount)
         .with_context(|| format!("cannot mount '{}'", cli.mountpoint.display()))?;
-    Ok((session, unmounted))
+    Ok((session.abort_on_death(), unmounted))
 }
 
 /// Restores the status keys of the last daemon, if it exited cleanly since the host was booted.

@@ -137,6 +137,7 @@ pub struct Session {
     workers: Option<JoinHandle<()>>,
     watcher: Option<JoinHandle<()>>,
     stop_watching: Arc<EventFd>,
+    abort: Option<AbortOnDeath>,
 }
 
 /// Mounts a file system.
@@ -201,6 +202,16 @@ pub(crate) fn abort_killed(pid: u32, path: &Path) {
 }
 
 impl Session {
+    /// Has the connection aborted if the calling thread exits before the session ends. This forks, so
+    /// it is only for a process that opens no files on its own mount.
+    pub(crate) fn abort_on_death(mut self) -> Self {
+        let started = AbortOnDeath::start(&self.device).inspect_err(|error| {
+            tracing::debug!(%error, "only the next start can abort the mount after a kill");
+        });
+        self.abort = started.ok();
+        self
+    }
+
     /// Whether the session has ended, for any reason.
     #[must_use]
     pub fn has_ended(&self) -> bool {
@@ -321,14 +332,7 @@ fn serve(
     fs.attach(Some(Box::new(AtOnce(notifier.clone()))));
     let life = Arc::new(Life::default());
     let on_unmount = OnUnmount::new(on_unmount);
-    let watched = number.clone();
-    let run = move || {
-        let _abort = AbortOnDeath::start(&watched).inspect_err(|error| {
-            tracing::debug!(%error, "only the next start can abort the mount after a kill");
-        });
-        connection.run()
-    };
-    let workers = run_workers(run, &life, &on_unmount)?;
+    let workers = run_workers(|| connection.run(), &life, &on_unmount)?;
     let invalidator = Invalidator::start(&fs, notifier)?;
     let stop_watching = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
     let mut session = Session {
@@ -340,6 +344,7 @@ fn serve(
         workers: Some(workers),
         watcher: None,
         stop_watching,
+        abort: None,
     };
     session.watcher = Some(watch_mounts(&session, on_unmount)?);
     Ok(session)
