@@ -144,6 +144,8 @@ enum Tier {
     /// Its offline changes are merged into another tree.
     Merged,
     Plain,
+    /// Its forced changes may have been stored only.
+    MaybeShown,
     Forced,
     Witnessed,
 }
@@ -397,11 +399,14 @@ impl Election {
             let is_unproven = (1..claim.lineage.last_online(claim.version)).contains(&claim.proven);
             is_rival && is_unproven && self.proven(other) > Some(claim.proven)
         };
+        let is_shown = claim.committed > Some(offline.base);
         match offline.kind {
             _ if self.votes.can_spare_one() && self.claims().any(is_outproven) => Tier::Merged,
             OfflineKind::Witnessed => Tier::Witnessed,
-            OfflineKind::Forced if !self.claims().any(is_ahead) => Tier::Forced,
-            _ => Tier::Merged,
+            OfflineKind::Tentative | OfflineKind::Local => Tier::Merged,
+            OfflineKind::Forced if self.claims().any(is_ahead) => Tier::Merged,
+            OfflineKind::Forced if is_shown || !self.has_current_rules() => Tier::Forced,
+            OfflineKind::Forced => Tier::MaybeShown,
         }
     }
 
@@ -601,6 +606,17 @@ mod tests {
         let restarted = with(claim(5, 21), |it| it.committed = Some(20));
         assert_eq!(winner([unanswered(), restarted]), Some(1));
         assert_eq!(winner([claim(5, 20), unanswered()]), Some(1));
+    }
+
+    #[test]
+    fn forced_changes_that_were_shown_lead_those_that_may_not_have_been() {
+        let forced = |version, committed| {
+            with(offline(OfflineKind::Forced, 5, 20), |it| {
+                (it.version, it.committed) = (version, Some(committed));
+            })
+        };
+        assert_eq!(winner([forced(23, 20), forced(21, 21)]), Some(1));
+        assert_eq!(winner([forced(23, 21), forced(21, 21)]), Some(0));
     }
 
     #[test]

@@ -214,9 +214,13 @@ impl Standing {
         {
             offline.kind = offline.kind.max(kind);
         }
-        // What the last session left open is answered in this one, so it must be merged as well.
-        let commits = self.watermarks.committed < version;
-        self.mark_committed(version);
+        // What the last session left open is answered in this one, so it must be merged as well. Offline
+        // changes are in any case, and count as committed only once they are shown.
+        let commits = self.watermarks.committed < version && self.lineage.offline.is_none();
+        self.mark_shown(version);
+        if commits {
+            self.mark_committed(version);
+        }
         commits
     }
 
