@@ -175,6 +175,8 @@ pub fn merge(rows: Vec<Bytes>) -> impl Debug {
         name: "n1".to_owned(),
         members: vec!["n1".to_owned(), "n2".to_owned()],
         now: STAMP.mtime,
+        nonce: 1,
+        past: Vec::new(),
     };
     let most = 100 * (rows.len() + 1);
     let (mut queue, mut tree) = (MergeQueue::load((0..).zip(rows)), tree());
@@ -214,6 +216,7 @@ pub fn merge_seeds() -> Vec<Bytes> {
             session: 1,
             end: own.root().version,
         }],
+        past: &[],
         caution: None,
     };
     let rows = MergeQueue::default().add(&trees, STAMP.mtime).into_iter();

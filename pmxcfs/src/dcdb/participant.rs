@@ -158,6 +158,10 @@ impl Participant {
         self.standing.known_committed(self.tree())
     }
 
+    pub(super) fn nonce(&self) -> u64 {
+        self.candidacy.nonce()
+    }
+
     pub(super) fn votes(&self) -> &Votes {
         self.candidacy.votes()
     }

@@ -41,13 +41,15 @@ pub(super) enum Phase {
     Attempted { seen: u64, since: u64 },
     /// It will not be applied, for this reason.
     Conflict(String),
+    /// It restores the content from before the fork, so there is nothing to apply.
+    Reverted,
 }
 
 /// Names a change on every node that has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Origin {
-    /// The row of its batch on this node.
-    pub batch: u64,
+    /// The last version that its tree had in common with the cluster's.
+    pub fork: u64,
     pub session: u64,
     /// The version that it made; for a deletion, the last one that it may have made.
     pub version: u64,
@@ -74,6 +76,27 @@ pub(super) struct OfflineChange {
 }
 
 impl OfflineChange {
+    pub(super) fn deletion(path: Bytes, time: u32) -> Self {
+        Self {
+            path,
+            from: None,
+            expected: State::Absent,
+            wanted: Version::Absent,
+            phase: Phase::Pending,
+            time,
+            is_takeover: false,
+            is_with_node: false,
+            origin: None,
+        }
+    }
+
+    pub(super) fn as_conflict(&self, reason: impl Into<String>) -> Self {
+        Self {
+            phase: Phase::Conflict(reason.into()),
+            ..self.clone()
+        }
+    }
+
     pub(super) fn is_conflict(&self) -> bool {
         matches!(self.phase, Phase::Conflict(_))
     }
@@ -115,22 +138,19 @@ impl OfflineChange {
                 row.put_u8(3);
                 put_bytes(&mut row, reason.as_bytes());
             }
+            Phase::Reverted => row.put_u8(4),
         }
         if let Some(origin) = self.origin {
-            row.put_u64_le(origin.batch);
+            row.put_u64_le(origin.fork);
             row.put_u64_le(origin.session);
             row.put_u64_le(origin.version);
         }
-        row.put_u32_le(crc32fast::hash(&row));
-        row.into()
+        seal(row)
     }
 
     /// `None` for a damaged row, or one of another format.
-    pub(super) fn decode(mut row: Bytes) -> Option<Self> {
-        let checksum = row.split_off(row.len().checked_sub(4)?).get_u32_le();
-        if checksum != crc32fast::hash(&row) {
-            return None;
-        }
+    pub(super) fn decode(row: Bytes) -> Option<Self> {
+        let mut row = unseal(row)?;
         let format = row.try_get_u8().ok()?;
         let flags = row.try_get_u8().ok()?;
         let time = row.try_get_u32_le().ok()?;
@@ -162,12 +182,13 @@ impl OfflineChange {
                 since: row.try_get_u64_le().ok()?,
             },
             3 => Phase::Conflict(String::from_utf8(take_bytes(&mut row)?.into()).ok()?),
+            4 => Phase::Reverted,
             _ => return None,
         };
         let origin = match format {
             FORMAT => None,
             WITH_ORIGIN => Some(Origin {
-                batch: row.try_get_u64_le().ok()?,
+                fork: row.try_get_u64_le().ok()?,
                 session: row.try_get_u64_le().ok()?,
                 version: row.try_get_u64_le().ok()?,
             }),
@@ -185,6 +206,18 @@ impl OfflineChange {
             origin,
         })
     }
+}
+
+/// Ends a row with its checksum.
+pub(super) fn seal(mut row: Vec<u8>) -> Bytes {
+    row.put_u32_le(crc32fast::hash(&row));
+    row.into()
+}
+
+/// A row without its checksum; `None` if it is damaged.
+pub(super) fn unseal(mut row: Bytes) -> Option<Bytes> {
+    let checksum = row.split_off(row.len().checked_sub(4)?).get_u32_le();
+    (checksum == crc32fast::hash(&row)).then_some(row)
 }
 
 fn put_bytes(row: &mut Vec<u8>, bytes: &[u8]) {

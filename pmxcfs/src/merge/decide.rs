@@ -1,16 +1,20 @@
 //! Decides what to do with one change, given the cluster's current tree.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
-use super::Context;
+use super::batch::Past;
 use super::change::{OfflineChange, Phase, State};
 use super::detect::{CHANGED, DELETED, vmid_taken};
 use super::paths::{CONF, ancestors, guest_elsewhere, is_status, node_dir};
 use super::record::{self, Version};
+use super::{Context, companions};
 use crate::confwatch;
 use crate::memdb::{GuestPath, MAX_TOTAL_BYTES, Op, Tree, TreeEntry, printable, split};
 
-const UNCERTAIN: &str = "the cluster may have changed it while it was merged";
+const REPEATED: &str = "the cluster may have had this change already, and undone it";
+pub(super) const UNCERTAIN: &str = "the cluster may have changed it while it was merged";
 
 /// What becomes of a change.
 #[derive(Debug)]
@@ -21,6 +25,39 @@ pub(super) enum Verdict {
     Conflict(String),
     /// Save the change in this state, then submit the operation.
     Submit(Box<OfflineChange>, Attempt),
+}
+
+impl Verdict {
+    /// Repeats nothing that another copy of the tree may have brought.
+    pub(super) fn once(self, change: &OfflineChange, past: Past) -> Self {
+        let fork = change.origin.map_or(0, |origin| origin.fork);
+        let is_creating = matches!(change.phase, Phase::Creating { .. });
+        match (past, &self) {
+            // An empty file that was created for the change must not stay empty.
+            (_, Self::Submit(_, attempt)) if is_creating && attempt.seen != 0 => self,
+            (Past::Merged, _) => Self::Done,
+            // An entry that is untouched since the fork has not had the change.
+            (Past::Unknown, Self::Submit(_, attempt)) if !(1..=fork).contains(&attempt.seen) => {
+                Self::Conflict(REPEATED.to_owned())
+            }
+            (Past::New | Past::Unknown, _) => self,
+        }
+    }
+
+    /// Holds back a change that names one of these guests, which are conflicts.
+    pub(super) fn with_guests(
+        self,
+        change: &OfflineChange,
+        tree: &Tree,
+        guests: &BTreeSet<u32>,
+    ) -> Self {
+        let (Phase::Pending, Self::Submit(..)) = (&change.phase, &self) else {
+            return self;
+        };
+        let old = tree.file(&change.path).unwrap_or_default();
+        let reason = companions::reason(&change.path, &old, change.wanted.data(), guests);
+        reason.map_or(self, Self::Conflict)
+    }
 }
 
 /// An operation for a change.
@@ -132,7 +169,7 @@ fn is_placeholder(change: &OfflineChange, entry: &TreeEntry, node: &Context) -> 
     let is_ours = match change.phase {
         Phase::Creating { since } if entry.writer == node.id && entry.version > since => true,
         Phase::Pending | Phase::Creating { .. } => change.is_takeover,
-        Phase::Attempted { .. } | Phase::Conflict(_) => false,
+        Phase::Attempted { .. } | Phase::Conflict(_) | Phase::Reverted => false,
     };
     // The file of a conflict has one content, whichever merge has created it.
     is_fresh

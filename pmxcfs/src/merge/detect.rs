@@ -8,14 +8,15 @@ use bytes::Bytes;
 use super::change::{OfflineChange, Origin, Phase, State};
 use super::companions::is_companion;
 use super::paths::{CONF, guest_elsewhere, is_lock, is_status, node_dir};
+use super::receipts::key_of;
 use super::record::{self, Version};
-use super::{Divergence, Scope};
+use super::{Divergence, Scope, Stretch};
 use crate::memdb::{GuestPath, Tree, TreeEntry, components, printable, split};
 
 pub(super) const CHANGED: &str = "the cluster changed it too";
 pub(super) const DELETED: &str = "the cluster deleted it";
-pub(super) const REPEATED: &str = "the cluster may have had this change already, and undone it";
-const REVERTED: &str = "the node undid a change that the cluster has merged";
+pub(super) const UNDONE: &str =
+    "the node may have undone this change, which another one has brought";
 const DAMAGED: &str = "it was missing after a repair: deleted, or lost to the damage";
 const MISSED: &str = "the node lacks it: deleted, or missed as the node lost its connection";
 const DOUBTFUL: &str = "it may be an offline change, or an outdated version";
@@ -35,8 +36,8 @@ pub(crate) fn estimate_fork(own: &Tree, cluster: &Tree) -> u64 {
     common.map(|entry| entry.version).max().unwrap_or(0)
 }
 
-/// The changes, in the order in which they can be applied. `merged`: checksums of the paths that the
-/// cluster may have got from an earlier state of the local tree.
+/// The changes, in the order in which they can be applied. `merged`: the keys of the files that
+/// merges have brought into the local tree.
 pub(super) fn changes(
     trees: &Divergence<'_>,
     merged: &BTreeSet<u32>,
@@ -62,7 +63,6 @@ pub(super) fn changes(
         }
     }
     if trees.is_intact() && !merged.is_empty() {
-        search.reverted(merged);
         search.unproven(merged);
     }
     let mut found = search.found;
@@ -90,22 +90,22 @@ pub(super) fn changes(
     found
 }
 
-/// Only the conflicts for those of the `merged` paths that the local tree has as they were at the fork.
-pub(super) fn reverted(
-    trees: &Divergence<'_>,
-    merged: &BTreeSet<u32>,
-    now: u32,
-) -> Vec<OfflineChange> {
-    let mut search = Search::new(trees, now);
-    if !merged.is_empty() {
-        search.reverted(merged);
-    }
-    search.found.retain(|change| !record::is_part(&change.path));
-    search.found
+/// The files that were changed, and then changed back.
+pub(super) fn reverted(trees: &Divergence<'_>, now: u32) -> Vec<OfflineChange> {
+    let search = Search::new(trees, now);
+    listed(trees.own, |entry| {
+        !entry.is_dir() && trees.is_own_change(entry)
+    })
+    .filter(|(path, own)| trees.is_unchanged(path, own))
+    .map(|(path, own)| OfflineChange {
+        phase: Phase::Reverted,
+        ..search.change(&path, None, Some(own))
+    })
+    .collect()
 }
 
 /// The selected entries of a tree with their paths, except locks.
-fn listed(
+pub(super) fn listed(
     tree: &Tree,
     is_selected: impl Fn(&TreeEntry) -> bool,
 ) -> impl Iterator<Item = (Bytes, &TreeEntry)> {
@@ -135,7 +135,7 @@ fn is_alike(one: &TreeEntry, other: &TreeEntry) -> bool {
 
 impl Divergence<'_> {
     /// Whether the local tree has all that was done to it.
-    pub(super) fn is_intact(&self) -> bool {
+    fn is_intact(&self) -> bool {
         self.scope == Scope::All && !self.doubt.is_own_damaged
     }
 
@@ -149,14 +149,13 @@ impl Divergence<'_> {
     }
 
     /// Where a change comes from.
-    pub(super) fn origin(&self, change: &OfflineChange, batch: u64) -> Option<Origin> {
+    fn origin(&self, path: &[u8]) -> Option<Origin> {
         let last = self.sessions.last()?;
-        let made = find(self.own, &change.path).map(|entry| entry.version);
+        let made = find(self.own, path).map(|entry| entry.version);
         let version = made.filter(|made| *made > self.fork).unwrap_or(last.end);
-        let stretch = self.sessions.iter().find(|stretch| version <= stretch.end);
         Some(Origin {
-            batch,
-            session: stretch.unwrap_or(last).session,
+            fork: self.fork,
+            session: Stretch::session_of(self.sessions, version).unwrap_or(last.session),
             version,
         })
     }
@@ -275,7 +274,7 @@ impl<'a> Search<'a> {
             time: self.now,
             is_takeover: self.is_takeover(),
             is_with_node: new.is_none() && node_dir(path).is_some_and(is_gone),
-            origin: None,
+            origin: self.trees.origin(path),
         }
     }
 
@@ -284,9 +283,8 @@ impl<'a> Search<'a> {
     }
 
     fn conflict(&mut self, path: &Bytes, kept: Option<&TreeEntry>, reason: &str) {
-        let phase = Phase::Conflict(reason.to_owned());
-        let change = self.change(path, None, kept);
-        self.found.push(OfflineChange { phase, ..change });
+        self.found
+            .push(self.change(path, None, kept).as_conflict(reason));
     }
 
     /// A local entry was created, written or renamed.
@@ -388,25 +386,6 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// A file that is as it was at the fork may have been different when the cluster merged it.
-    fn reverted(&mut self, merged: &BTreeSet<u32>) {
-        let trees = self.trees;
-        let changed: BTreeSet<Bytes> = self.found.iter().map(|it| it.path.clone()).collect();
-        let is_later = |entry: &TreeEntry| !entry.is_dir() && !trees.is_shared(entry);
-        for (path, theirs) in listed(trees.cluster, is_later) {
-            let own = find(trees.own, &path);
-            let is_moved =
-                || guest_elsewhere(trees.own, &path).is_some_and(|to| changed.contains(&to));
-            if merged.contains(&crc32fast::hash(&path))
-                && own.is_none_or(|own| !is_alike(own, theirs))
-                && !(changed.contains(&path) || is_status(&path) || is_moved())
-            {
-                let place = guest_elsewhere(trees.own, &path).unwrap_or(path);
-                self.conflict(&place, find(trees.own, &place), REVERTED);
-            }
-        }
-    }
-
     /// A merge that went on offline has taken such files for applied or listed, but the cluster may never have
     /// had them.
     fn unproven(&mut self, merged: &BTreeSet<u32>) {
@@ -419,7 +398,7 @@ impl<'a> Search<'a> {
                 if theirs.is_none_or(|theirs| theirs.size() < own.size()) {
                     self.apply(&path, None, Some(own));
                 }
-            } else if theirs.is_none() && merged.contains(&crc32fast::hash(&path)) {
+            } else if theirs.is_none() && merged.contains(&key_of(&path)) {
                 self.conflict(&path, Some(own), DOUBTFUL);
             }
         }

@@ -6,8 +6,9 @@
 //!
 //! Invariants: a row is removed only after a quorum has its change, or its conflict, on disk. A row
 //! is saved as attempted before it is submitted, and submitted again only if the first attempt
-//! cannot have been applied. Another copy of the node learns from [`receipts`] what was merged.
+//! cannot have been applied. [`batch`] has the rules for changes that several nodes, or copies, bring.
 
+mod batch;
 mod change;
 pub(crate) mod companions;
 mod conflicts;
@@ -40,6 +41,8 @@ pub(crate) struct Divergence<'a> {
     pub scope: Scope,
     /// The sessions that made the changes, oldest first.
     pub sessions: &'a [Stretch],
+    /// All known sessions that made `own`.
+    pub past: &'a [Stretch],
     /// Why a change is applied only to an entry that the cluster has not touched since the fork.
     pub caution: Option<&'static str>,
 }
@@ -50,6 +53,14 @@ pub(crate) struct Stretch {
     pub session: u64,
     /// Version of the last change.
     pub end: u64,
+}
+
+impl Stretch {
+    /// The session that made a version.
+    fn session_of(stretches: &[Self], version: u64) -> Option<u64> {
+        let at = stretches.partition_point(|stretch| stretch.end < version);
+        stretches.get(at).map(|stretch| stretch.session)
+    }
 }
 
 /// Differences that are not known to be changes of either side. They become conflicts.
@@ -105,6 +116,10 @@ pub(crate) struct Context {
     pub members: Vec<String>,
     /// Seconds since 1970.
     pub now: u32,
+    /// Differs from that of every other node, and of every copy of this one.
+    pub nonce: u64,
+    /// The sessions that made its current tree, oldest first.
+    pub past: Vec<Stretch>,
 }
 
 /// Rows to put (`Some`) or delete (`None`), in one transaction.

@@ -82,12 +82,7 @@ pub(crate) struct Record {
 impl Record {
     /// The name of its file.
     pub(crate) fn id(&self) -> String {
-        let digest = Sha256::new()
-            .chain_update(&self.path)
-            .chain_update([0])
-            .chain_update(self.kept.verb())
-            .chain_update(self.kept.data());
-        short(digest)
+        id_of(&self.path, &self.kept)
     }
 
     /// The text of the file `ID`.
@@ -149,6 +144,16 @@ impl Record {
     }
 }
 
+/// The ID of the conflict that keeps this version of a path.
+pub(super) fn id_of(path: &[u8], kept: &Version) -> String {
+    let digest = Sha256::new()
+        .chain_update(path)
+        .chain_update([0])
+        .chain_update(kept.verb())
+        .chain_update(kept.data());
+    short(digest)
+}
+
 fn short(digest: Sha256) -> String {
     let mut first = [0; ID_LEN / 2];
     first.copy_from_slice(&digest.finalize()[..ID_LEN / 2]);
@@ -168,7 +173,7 @@ pub(crate) fn is_part(path: &[u8]) -> bool {
 }
 
 /// Printable ASCII stays, except `%`; other bytes become `%XX`.
-fn escape(bytes: &[u8]) -> String {
+pub(super) fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for &byte in bytes {
         if matches!(byte, b' '..=b'~') && byte != b'%' {
@@ -180,7 +185,7 @@ fn escape(bytes: &[u8]) -> String {
     text
 }
 
-fn unescape(text: &str) -> Option<Vec<u8>> {
+pub(super) fn unescape(text: &str) -> Option<Vec<u8>> {
     let mut parts = text.split('%');
     let mut bytes = parts.next()?.as_bytes().to_vec();
     for part in parts {

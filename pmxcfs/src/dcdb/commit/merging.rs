@@ -124,6 +124,8 @@ impl Committer {
             name: self.node_name.clone(),
             members: self.nodes.nodes.iter().map(|it| it.name.clone()).collect(),
             now: now.unix,
+            nonce: self.dfsm.app().nonce(),
+            past: self.dfsm.app().standing().past(self.tree()),
         };
         let app = self.dfsm.app_mut();
         let version = app.version();

@@ -54,6 +54,11 @@ impl Candidacy {
         }
     }
 
+    /// That of the last claim.
+    pub(in crate::dcdb) fn nonce(&self) -> u64 {
+        self.nonce
+    }
+
     pub(in crate::dcdb) fn votes(&self) -> &Votes {
         &self.votes
     }

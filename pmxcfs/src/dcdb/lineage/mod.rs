@@ -18,7 +18,7 @@ use self::{
 use crate::{
     confwatch::TREE_NAME,
     memdb::Tree,
-    merge::{Divergence, MergeQueue, Rows, Scope, Uncertainty},
+    merge::{Divergence, MergeQueue, Rows, Scope, Stretch, Uncertainty},
     wire::lineage::{Lineage, Offline, OfflineKind, Span, Trust},
 };
 
@@ -47,6 +47,11 @@ pub(super) struct SetAside {
 impl Standing {
     pub(super) fn lineage(&self) -> &Lineage {
         &self.lineage
+    }
+
+    /// The sessions that have made the tree.
+    pub(super) fn past(&self, tree: &Tree) -> Vec<Stretch> {
+        self.lineage.stretches(0, tree.root().version)
     }
 
     /// The changes up to this version have been shown to readers.
@@ -307,6 +312,7 @@ impl Standing {
                 base: Some(before),
                 scope: Scope::All,
                 sessions: &self.lineage.stretches(fork, tree.root().version),
+                past: &self.past(tree),
                 caution: None,
             };
             aside.rows = queue.add(&divergence, now);
@@ -351,12 +357,7 @@ impl Standing {
             confirmed: self.watermarks.confirmed,
         };
         let plan = returning::plan(own, new, leader);
-        let theirs = leader.claim.as_ref().map(|claim| &claim.lineage);
-        let unverified = theirs.filter(|it| it.trust != Trust::Verified).map(|_| new);
-        let past = theirs.map(|it| it.stretches(0, new.root().version));
-        let mut rows = queue.drop_contained(&past.unwrap_or_default(), unverified);
-        let waiting = queue.len();
-        rows.extend(queue.add_reverted(old, new, now));
+        let (mut rows, waiting) = (Rows::new(), queue.len());
         // Changes on top of the old tree must not reach the cluster before those that they undo.
         let merges =
             |(fork, _): &(u64, Scope)| leader.is_merger || !queue.on_top_of(*fork).is_empty();
@@ -372,9 +373,10 @@ impl Standing {
                 base: self.base.as_ref(),
                 scope,
                 sessions: &plan.sessions,
+                past: &self.past(old),
                 caution: plan.caution,
             };
-            rows.extend(queue.add(&divergence, now));
+            rows = queue.add(&divergence, now);
         }
         self.base = None;
         self.watermarks = Watermarks {

@@ -1,104 +1,150 @@
-//! What becomes of the changes that already wait when this node adopts another tree.
+//! How the queue is filled when this node gives up its tree, and what becomes of the changes that already wait.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{MergeQueue, disputed::is_moot};
+use bytes::Bytes;
+
+use super::{MergeQueue, is_moot};
 use crate::{
     memdb::Tree,
     merge::{
-        Divergence, Rows, Scope, Stretch, Uncertainty, change::Phase, detect, receipts::Batch,
+        Divergence, Rows, Stretch,
+        batch::Batch,
+        change::{OfflineChange, Phase},
+        detect::{self, UNDONE},
+        receipts::key_of,
+        record::{self, DIR, Version},
     },
 };
 
 impl MergeQueue {
+    /// Finds the offline changes. Returns the rows to store together with the cluster's tree.
+    pub(crate) fn add(&mut self, trees: &Divergence<'_>, now: u32) -> Rows {
+        self.interrupted();
+        let mut rows = self.add_undone(trees.own, trees.past, now);
+        let mut batch = self.batch.clone().unwrap_or(Batch::new(self.next_row));
+        let is_resumed = batch.add_tree(trees);
+        let mut found = detect::changes(trees, &batch.named(), now);
+        batch.add_names(trees, &found);
+        self.drop_echoes(&mut found, trees.own);
+
+        // Without changes too: an earlier copy of the tree may have some that were undone.
+        let may_undo = trees.has_all_writes() && trees.fork < trees.own.root().version;
+        let needs_receipt = !trees.sessions.is_empty() && (may_undo || !found.is_empty());
+        if needs_receipt {
+            self.next_row = self.next_row.max(batch.rows()[1].saturating_add(1));
+            found.extend(detect::reverted(trees, now));
+        }
+        // What was made on top of the new changes, in local mode, follows them. So does the rest of a merge
+        // that has made them.
+        let mut later = BTreeSet::from_iter(self.on_top_of(trees.fork));
+        if is_resumed {
+            later.extend(self.unapplied(trees.own));
+        }
+        for row in later {
+            rows.push((row, None));
+            found.extend(self.take(row));
+        }
+        rows.extend(self.enqueue(found));
+        if needs_receipt {
+            for change in self.changes.values() {
+                match change.wanted {
+                    Version::File(_) => batch.files.insert(key_of(&change.path)),
+                    _ => batch.files.remove(&key_of(&change.path)),
+                };
+            }
+            rows.extend([batch.content_row(), batch.steps_row()]);
+            self.batch = Some(batch);
+        }
+        rows
+    }
+
+    /// Adds a conflict for each file of [`Batch::undone`] that no change or conflict is about.
+    pub(super) fn add_undone(&mut self, tree: &Tree, past: &[Stretch], now: u32) -> Rows {
+        let Some(batch) = &mut self.batch else {
+            return Rows::new();
+        };
+        let key = |change: &OfflineChange| key_of(&change.path);
+        let waiting: BTreeSet<u32> = self.changes.values().map(key).collect();
+        let reverted = self.reverted.iter().map(|(row, it)| (key(it), (*row, it)));
+        let reverted = BTreeMap::from_iter(reverted);
+        let (mut rows, mut found) = (Rows::new(), Vec::new());
+        let is_raced = batch.is_raced(tree);
+        for path in batch.undone(tree, past, |key| reverted.contains_key(&key)) {
+            let (row, change) = reverted.get(&key_of(&path)).copied().unzip();
+            let mut conflict = change
+                .cloned()
+                .unwrap_or(OfflineChange::deletion(path, now));
+            let id = record::id_of(&conflict.path, &conflict.wanted);
+            let listed = tree.find(format!("{DIR}/{id}").as_bytes());
+            if listed.is_some_and(|entry| entry.size() > 0)
+                || waiting.contains(&key(&conflict))
+                || change.is_some_and(|change| is_moot(change, tree) && !is_raced)
+            {
+                continue;
+            }
+            batch.files.insert(key(&conflict));
+            rows.extend(row.map(|row| (row, None)));
+            (conflict.phase, conflict.origin) = (Phase::Conflict(UNDONE.to_owned()), None);
+            found.push(conflict);
+        }
+        for (row, _) in &rows {
+            self.reverted.remove(row);
+        }
+        rows.extend((!found.is_empty()).then(|| batch.content_row()));
+        rows.extend(self.enqueue(found));
+        rows
+    }
+
+    fn enqueue(&mut self, changes: Vec<OfflineChange>) -> Rows {
+        let mut rows = Rows::new();
+        for change in changes {
+            rows.push((self.next_row, Some(change.encode())));
+            self.insert(self.next_row, change);
+            self.next_row = self.next_row.saturating_add(1);
+        }
+        rows
+    }
+
     /// The rows of the waiting changes that were made on top of later versions than this one.
     pub(crate) fn on_top_of(&self, version: u64) -> Vec<u64> {
-        let is_on_top = |change| self.batch_of(change).is_some_and(|it| it.fork > version);
+        let is_on_top = |change: &OfflineChange| change.origin.is_some_and(|it| it.fork > version);
         let on_top = self.changes.iter().filter(|(_, change)| is_on_top(change));
         on_top.map(|(row, _)| *row).collect()
     }
 
     /// The rows of the waiting changes that have had no effect on this tree.
-    pub(super) fn unapplied<'a>(&'a self, tree: &'a Tree) -> impl Iterator<Item = u64> + 'a {
+    fn unapplied<'a>(&'a self, tree: &'a Tree) -> impl Iterator<Item = u64> + 'a {
         self.changes.iter().filter_map(|(row, change)| {
             let entry = tree.find(change.from.as_ref().unwrap_or(&change.path));
             let is_unapplied = match change.phase {
                 Phase::Attempted { seen, .. } => seen == entry.map_or(0, |it| it.version),
                 Phase::Creating { .. } => entry.is_none(),
-                Phase::Pending | Phase::Conflict(_) => true,
+                Phase::Pending | Phase::Conflict(_) | Phase::Reverted => true,
             };
             is_unapplied.then_some(*row)
         })
     }
 
-    /// Drops the changes that a tree with this past has had all along: it comes from a node that made them too.
-    /// `unverified`: that tree, if another program may have changed it. It must still show them then.
-    pub(crate) fn drop_contained(&mut self, past: &[Stretch], unverified: Option<&Tree>) -> Rows {
-        self.interrupted();
-        let is_contained = |change| {
-            self.batch_of(change).is_some_and(|it| it.is_part_of(past))
-                && unverified.is_none_or(|tree| is_moot(change, tree))
-        };
-        let rows = self.changes.iter().filter(|(_, it)| is_contained(it));
-        let rows: Rows = rows.map(|(row, _)| (*row, None)).collect();
-        for (row, _) in &rows {
-            self.take(*row);
+    /// Drops what is only the effect that an attempt at a waiting change had on the local tree.
+    fn drop_echoes(&self, found: &mut Vec<OfflineChange>, own: &Tree) {
+        let mut waiting: BTreeMap<&Bytes, Vec<&OfflineChange>> = BTreeMap::new();
+        for change in self.changes.values() {
+            waiting.entry(&change.path).or_default().push(change);
         }
-        rows
+        found.retain(|new| {
+            let mut earlier = waiting.get(&new.path).into_iter().flatten();
+            !earlier.any(|old| is_echo(old, new, own))
+        });
     }
+}
 
-    /// The waiting changes were found by comparison with `base`, or an earlier tree. Adds a conflict for each
-    /// file that they left as it was, but that the cluster has merged from another copy.
-    pub(crate) fn add_reverted(&mut self, base: &Tree, cluster: &Tree, now: u32) -> Rows {
-        let mut rows = self.add_overtaken(base, now);
-        rows.extend(self.add_reverted_of(base, cluster, now, |batch| {
-            &batch.merged_paths(cluster) - &batch.merged_paths(base)
-        }));
-        self.compared = (!self.batches.is_empty()).then(|| cluster.clone());
-        rows
-    }
-
-    /// The same for what another copy has merged since the last comparison, as both returned at once.
-    pub(super) fn add_overtaken(&mut self, tree: &Tree, now: u32) -> Rows {
-        let Some(base) = self.compared.take() else {
-            return Rows::new();
-        };
-        let own: Vec<Batch> = self.batches.values().cloned().collect();
-        self.add_reverted_of(&base, tree, now, |batch| {
-            &batch.overtaken_paths(tree, &own) - &batch.merged_paths(&base)
-        })
-    }
-
-    fn add_reverted_of(
-        &mut self,
-        base: &Tree,
-        cluster: &Tree,
-        now: u32,
-        merged: impl Fn(&Batch) -> BTreeSet<u32>,
-    ) -> Rows {
-        let (fork, mut found) = (base.root().version, Vec::new());
-        for (row, batch) in &self.batches {
-            let mut merged = merged(batch);
-            for change in self.changes.values() {
-                for path in change.from.iter().chain([&change.path]) {
-                    merged.remove(&crc32fast::hash(path));
-                }
-            }
-            let trees = Divergence {
-                own: base,
-                cluster,
-                fork,
-                doubt: Uncertainty::NONE,
-                base: Some(base),
-                scope: Scope::All,
-                sessions: &batch.sessions(),
-                caution: None,
-            };
-            for mut change in detect::reverted(&trees, &merged, now) {
-                change.origin = trees.origin(&change, *row);
-                found.push(change);
-            }
-        }
-        self.enqueue(found)
-    }
+fn is_echo(old: &OfflineChange, new: &OfflineChange, own: &Tree) -> bool {
+    let is_fresh = |path| {
+        let entry = own.find(path);
+        entry.is_some_and(|e| !e.is_dir() && e.inode.0 == e.version && e.writer != 0)
+    };
+    let is_same = old.wanted == new.wanted && (old.expected == new.expected || new.is_conflict());
+    let is_written = old.phase != Phase::Pending && old.wanted != Version::Absent;
+    is_same || (is_written && is_fresh(&new.path))
 }

@@ -5,27 +5,28 @@
 //! after all changes, because a change can make one pointless.
 
 mod adoption;
-mod disputed;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use self::disputed::{Disputed, guest_of, is_moot};
-use super::change::{OfflineChange, Phase};
+use super::batch::{Batch, Past};
+use super::change::{OfflineChange, Phase, State};
 use super::companions::is_companion;
 use super::conflicts::{self, ConflictPlanner, Need};
-use super::decide::{Verdict, decide};
+use super::decide::{Attempt, UNCERTAIN, Verdict, decide};
 use super::paths::{CONF, RECEIPTS, ancestors, guest_elsewhere};
-use super::receipts::{Batch, Past, Receipts};
-use super::record::{DIR, Record, Version};
-use super::{Context, Divergence, Outcome, Rows, Step, detect};
+use super::receipts::{Receipt, Receipts};
+use super::record::{DIR, Record, Version, is_part};
+use super::{Context, Outcome, Rows, Step, detect};
 use crate::memdb::{GuestPath, Op, Tree, components, printable};
 
 /// Most changes in a chunk.
 const CHUNK: usize = 256;
 /// A chunk ends when its contents have this many bytes.
 const CHUNK_BYTES: u64 = 4 << 20;
+/// Or its paths this many: the receipt names them.
+const CHUNK_PATH_BYTES: usize = 8 << 10;
 /// A refusal can be due to a concurrent change. After this many, it is taken as final.
 const MAX_REFUSALS: u8 = 3;
 /// All nodes that return at once write their receipts to one file.
@@ -42,8 +43,10 @@ pub(crate) struct MergeQueue {
     confs: BTreeSet<u64>,
     /// Changes to keep as conflicts.
     conflicts: VecDeque<(u64, OfflineChange)>,
-    /// The batches whose receipts are not closed, by row.
-    batches: BTreeMap<u64, Batch>,
+    /// Files that were changed and changed back, by row. Another node may bring the state in between.
+    reverted: BTreeMap<u64, OfflineChange>,
+    /// Until its receipt is closed.
+    batch: Option<Batch>,
     unreadable: usize,
     next_row: u64,
     /// How often the cluster refused a row, and why.
@@ -53,8 +56,6 @@ pub(crate) struct MergeQueue {
     finished: BTreeMap<u64, Option<String>>,
     /// The conflicts wait until [`conflicts::fingerprint`] differs from this.
     blocked: Option<[u64; 4]>,
-    /// The tree with which the changes were last compared, until the receipts are closed.
-    compared: Option<Tree>,
     report: Report,
 }
 
@@ -69,12 +70,14 @@ enum Stage {
     Remove,
 }
 
-/// The receipt of a batch is being written.
+/// A receipt is being written.
 #[derive(Clone, Debug)]
 struct Recording {
-    batch: u64,
-    /// What is submitted afterwards, and the receipts that it was planned with. `None` closes the batch.
-    then: Option<(Vec<Planned>, Receipts)>,
+    receipt: Receipt,
+    /// The rivals with which the step was planned.
+    rivals: Receipts,
+    /// What is submitted afterwards.
+    ops: Vec<Planned>,
 }
 
 #[derive(Clone, Debug)]
@@ -112,12 +115,18 @@ struct Chunk {
     parents: BTreeSet<Bytes>,
     guests: BTreeSet<u32>,
     bytes: u64,
+    path_bytes: usize,
+    has_deletion: bool,
 }
 
 impl Chunk {
-    fn is_independent(&self, change: &OfflineChange) -> bool {
+    fn admits(&self, change: &OfflineChange) -> bool {
         let path = &change.path;
-        !self.paths.contains(path)
+        self.bytes < CHUNK_BYTES
+            && self.path_bytes < CHUNK_PATH_BYTES
+            // `Batch::vanished` could not tell these deletions from that of the new file.
+            && !(self.has_deletion && change.expected == State::Absent)
+            && !self.paths.contains(path)
             && !self.parents.contains(path)
             && !ancestors(path).any(|dir| self.paths.contains(dir))
             && guest_of(change).is_none_or(|guest| !self.guests.contains(&guest))
@@ -136,6 +145,22 @@ impl Chunk {
         self.guests.extend(GuestPath::parse(path).map(|g| g.id));
     }
 
+    /// Adds the next operation of a change.
+    fn attempt(&mut self, tree: &Tree, row: u64, change: &OfflineChange, attempt: Attempt) {
+        self.prepare(tree, attempt.op.path());
+        self.prepare(tree, &change.path);
+        self.bytes += change.wanted.data().len() as u64;
+        self.path_bytes += change.path.len();
+        self.has_deletion |= change.wanted == Version::Absent;
+        self.ops.push(Planned {
+            op: attempt.op,
+            condition: Some(attempt.seen),
+            row: Some(row),
+            is_last: attempt.is_last,
+            line: None,
+        });
+    }
+
     /// Adds an operation whose outcome shows in that of a later one.
     fn push(&mut self, op: Op) {
         self.ops.push(Planned {
@@ -152,13 +177,19 @@ impl MergeQueue {
     /// Continues with rows that were saved earlier. One that cannot be decoded stays, is counted
     /// and is reported.
     pub(crate) fn load(rows: impl IntoIterator<Item = (u64, Bytes)>) -> Self {
-        let mut queue = Self::default();
-        for (row, bytes) in rows.into_iter().collect::<BTreeMap<_, _>>() {
-            queue.next_row = row.saturating_add(1);
-            match (Batch::decode(&bytes), OfflineChange::decode(bytes)) {
-                (Some(batch), _) => drop(queue.batches.insert(row, batch)),
-                (_, Some(change)) => queue.insert(row, change),
-                _ => queue.unreadable += 1,
+        let mut rows = BTreeMap::from_iter(rows);
+        let mut queue = Self {
+            next_row: rows
+                .keys()
+                .next_back()
+                .map_or(0, |row| row.saturating_add(1)),
+            batch: Batch::load(&mut rows),
+            ..Self::default()
+        };
+        for (row, bytes) in rows {
+            match OfflineChange::decode(bytes) {
+                Some(change) => queue.insert(row, change),
+                None => queue.unreadable += 1,
             }
         }
         if queue.unreadable > 0 {
@@ -172,64 +203,6 @@ impl MergeQueue {
         queue
     }
 
-    /// Finds the offline changes. Returns the rows to store together with the cluster's tree.
-    pub(crate) fn add(&mut self, trees: &Divergence<'_>, now: u32) -> Rows {
-        self.interrupted();
-        let mut waiting: BTreeMap<&Bytes, Vec<&OfflineChange>> = BTreeMap::new();
-        for change in self.changes.values() {
-            waiting.entry(&change.path).or_default().push(change);
-        }
-        let batch = Batch::new(trees);
-        let merged = batch
-            .as_ref()
-            .map(|batch| batch.merged_paths(trees.cluster));
-        let mut found = detect::changes(trees, &merged.unwrap_or_default(), now);
-        found.retain(|new| {
-            let mut earlier = waiting.get(&new.path).into_iter().flatten();
-            !earlier.any(|old| is_echo(old, new, trees.own))
-        });
-        let (mut rows, mut is_resumed) = (Rows::new(), false);
-        // Without changes too: an earlier copy of the tree may have some that were undone.
-        let has_writes = trees.has_all_writes() && trees.fork < trees.own.root().version;
-        let may_undo = trees.is_intact() || has_writes;
-        if let Some(mut batch) = batch.filter(|_| may_undo || !found.is_empty()) {
-            let row = self.new_row();
-            batch.set_paths(&found);
-            let receipts = Receipts::of(trees.cluster);
-            for waiting in self.batches.values() {
-                is_resumed |= batch.leave_to(waiting, &receipts);
-            }
-            for change in &mut found {
-                change.origin = trees.origin(change, row);
-            }
-            rows.push((row, Some(batch.encode())));
-            self.batches.insert(row, batch);
-            self.compared.get_or_insert_with(|| trees.cluster.clone());
-        }
-        // What was made on top of the new changes, in local mode, follows them. So does the rest of a merge
-        // that has made them.
-        let mut later = BTreeSet::from_iter(self.on_top_of(trees.fork));
-        if is_resumed {
-            later.extend(self.unapplied(trees.own));
-        }
-        for row in later {
-            rows.push((row, None));
-            found.extend(self.take(row));
-        }
-        rows.extend(self.enqueue(found));
-        rows
-    }
-
-    fn enqueue(&mut self, changes: Vec<OfflineChange>) -> Rows {
-        let mut rows = Rows::new();
-        for change in changes {
-            let row = self.new_row();
-            rows.push((row, Some(change.encode())));
-            self.insert(row, change);
-        }
-        rows
-    }
-
     /// Number of changes, and conflicts that the cluster does not have yet.
     pub(crate) fn len(&self) -> usize {
         self.changes.len() + self.conflicts.len() + self.unreadable
@@ -237,7 +210,7 @@ impl MergeQueue {
 
     /// Whether nothing is left to do.
     pub(crate) fn is_empty(&self) -> bool {
-        self.len() == 0 && self.batches.is_empty()
+        self.len() == 0 && self.batch.is_none()
     }
 
     /// Whether a `corosync.conf` waits that may still be applied.
@@ -252,21 +225,18 @@ impl MergeQueue {
                 return line;
             }
             let step = match std::mem::take(&mut self.stage) {
-                Stage::Plan if self.finished_batch().is_some() && self.compared.is_some() => {
-                    let rows = self.add_overtaken(tree, node.now);
-                    (!rows.is_empty()).then_some(Step::Save(rows))
-                }
-                Stage::Plan if self.finished_batch().is_some() => {
-                    let closing = self
-                        .finished_batch()
-                        .map(|batch| Recording { batch, then: None });
-                    closing.and_then(|closing| self.record(closing, tree, node))
-                }
                 Stage::Record(recording) => self.record(recording, tree, node),
                 Stage::Plan if !self.changes.is_empty() => self.plan_changes(tree, node),
-                Stage::Plan if self.can_shelve(tree, node) => {
+                Stage::Plan if self.can_list(tree, node) => {
                     self.plan_conflicts(tree, node);
                     None
+                }
+                Stage::Plan if self.conflicts.is_empty() && self.batch.is_some() => {
+                    let mut rows = self.add_undone(tree, &node.past, node.now);
+                    if rows.is_empty() {
+                        rows = self.announce(Vec::new(), tree, node);
+                    }
+                    Some(Step::Save(rows))
                 }
                 Stage::Plan => {
                     self.summarize();
@@ -289,9 +259,9 @@ impl MergeQueue {
 
     /// Takes the outcomes of the last [`Step::Submit`], in its order.
     pub(crate) fn submitted(&mut self, outcomes: Vec<Outcome>) {
-        if let Stage::Record(Recording { batch, .. }) = self.stage {
+        if let (Stage::Record(_), Some(batch)) = (&self.stage, &self.batch) {
             if let Some(Outcome::Refused(why)) = outcomes.into_iter().next_back() {
-                self.count_refusal(batch, why);
+                self.count_refusal(batch.rows()[0], why);
             }
             return;
         }
@@ -317,11 +287,8 @@ impl MergeQueue {
 
     /// Forgets the current chunk: a sync failed, or the tree was replaced.
     pub(crate) fn interrupted(&mut self) {
-        if let Stage::Submit(unsent)
-        | Stage::Record(Recording {
-            then: Some((unsent, _)),
-            ..
-        }) = std::mem::take(&mut self.stage)
+        if let Stage::Submit(unsent) | Stage::Record(Recording { ops: unsent, .. }) =
+            std::mem::take(&mut self.stage)
         {
             unsent.iter().for_each(|planned| self.withdraw(planned));
         }
@@ -330,75 +297,40 @@ impl MergeQueue {
         self.blocked = None;
     }
 
-    fn new_row(&mut self) -> u64 {
-        let row = self.next_row;
-        self.next_row = row.saturating_add(1);
-        row
+    /// Has the receipt written before these operations; without any, it is closed. Returns what to save first.
+    fn announce(&mut self, ops: Vec<Planned>, tree: &Tree, node: &Context) -> Rows {
+        let Some(batch) = &mut self.batch else {
+            self.stage = Stage::Submit(ops);
+            return Rows::new();
+        };
+        let creations = ops.iter().filter(|it| matches!(it.op, Op::Create { .. }));
+        let creating = creations.map(|it| it.op.path().clone()).collect();
+        self.stage = Stage::Record(Recording {
+            rivals: batch.rivals(tree),
+            receipt: batch.advance(tree, node, (!ops.is_empty()).then_some(creating)),
+            ops,
+        });
+        vec![batch.steps_row()]
     }
 
-    fn batch_of(&self, change: &OfflineChange) -> Option<&Batch> {
-        self.batches.get(&change.origin?.batch)
-    }
-
-    /// The row of the oldest batch, once all changes are applied or listed. A later batch may leave some of
-    /// its changes to it, or carry those that it has merged into a tree that was given up.
-    fn finished_batch(&self) -> Option<u64> {
-        let is_done = self.changes.is_empty() && self.conflicts.is_empty();
-        self.batches.keys().next().copied().filter(|_| is_done)
-    }
-
-    /// The receipts of other merges that bear on a change.
-    fn rivals(&self, change: &OfflineChange, receipts: &Receipts, node: &Context) -> Receipts {
-        let batch = self.batch_of(change);
-        batch.map_or_else(Receipts::default, |batch| batch.rivals(receipts, node.id))
-    }
-
-    fn past(&self, change: &OfflineChange, rivals: &Receipts) -> Past {
-        let known = self.batch_of(change).zip(change.origin);
-        known.map_or(Past::New, |(batch, origin)| {
-            batch.past(rivals, origin, &change.path)
-        })
-    }
-
-    /// Like [`decide`], but repeats nothing that another copy of the tree may have brought.
-    fn decide_once(&self, change: &OfflineChange, rivals: &Receipts, verdict: Verdict) -> Verdict {
-        let fork = self.batch_of(change).map_or(0, |batch| batch.fork);
-        match (self.past(change, rivals), &verdict) {
-            // An entry that is untouched since the fork has not had the change. An empty file that
-            // was created for it must not stay empty.
-            (Past::Unknown, Verdict::Submit(_, attempt)) if (1..=fork).contains(&attempt.seen) => {
-                verdict
-            }
-            (_, Verdict::Submit(_, attempt))
-                if attempt.seen != 0 && matches!(change.phase, Phase::Creating { .. }) =>
-            {
-                verdict
-            }
-            (Past::Merged, _) => Verdict::Done,
-            (Past::Unknown, Verdict::Submit(..)) => Verdict::Conflict(detect::REPEATED.to_owned()),
-            (Past::New | Past::Unknown, _) => verdict,
-        }
-    }
-
-    /// Writes the receipt of a batch, and continues when the tree has it.
+    /// Writes a receipt, and continues when the tree has it. If a rival comes first, the step is planned again.
     fn record(&mut self, recording: Recording, tree: &Tree, node: &Context) -> Option<Step> {
-        let (row, batch) = (recording.batch, self.batches.get(&recording.batch)?);
-        if let Some((unsent, rivals)) = &recording.then
-            && *rivals != batch.rivals(&Receipts::of(tree), node.id)
-        {
-            unsent.iter().for_each(|planned| self.withdraw(planned));
+        let batch = self.batch.as_ref()?;
+        let (ops, rows) = (batch.record(tree, recording.receipt.clone()), batch.rows());
+        if !ops.is_empty() && recording.rivals != batch.rivals(tree) {
+            recording
+                .ops
+                .iter()
+                .for_each(|planned| self.withdraw(planned));
             return None;
         }
-        let ops = batch.record(tree, node.id, recording.then.is_none());
-        let refusal = self
-            .refusals
-            .get(&row)
-            .filter(|(count, _)| *count >= MAX_RECEIPT_REFUSALS);
+        let refusal = self.refusals.get(&rows[0]);
+        let refusal = refusal.filter(|(count, _)| *count >= MAX_RECEIPT_REFUSALS);
         if refusal.is_none() && !ops.is_empty() {
             self.stage = Stage::Record(recording);
             return Some(Step::Submit(ops));
         }
-        if let Some((_, why)) = refusal.filter(|_| recording.then.is_none()) {
+        if let Some((_, why)) = refusal.filter(|_| recording.receipt.is_closed) {
             let text = format!(
                 "cannot record this merge in '{}': {why}; an older copy of {} would repeat it",
                 printable(RECEIPTS),
@@ -406,14 +338,12 @@ impl MergeQueue {
             );
             self.report.log(true, text);
         }
-        self.refusals.remove(&row);
-        self.stage = match recording.then {
-            Some((ops, _)) => Stage::Submit(ops),
-            None => {
-                self.finished.insert(row, None);
-                Stage::Sync
-            }
-        };
+        self.refusals.remove(&rows[0]);
+        if recording.receipt.is_closed {
+            let rows = rows.iter().chain(self.reverted.keys());
+            self.finished.extend(rows.map(|row| (*row, None)));
+        }
+        self.stage = Stage::Submit(recording.ops);
         None
     }
 
@@ -425,6 +355,10 @@ impl MergeQueue {
     fn insert(&mut self, row: u64, change: OfflineChange) {
         if change.is_conflict() {
             self.conflicts.push_back((row, change));
+            return;
+        }
+        if change.phase == Phase::Reverted {
+            self.reverted.insert(row, change);
             return;
         }
         if change.path == CONF && change.wanted != Version::Absent {
@@ -453,20 +387,21 @@ impl MergeQueue {
     }
 
     fn plan_changes(&mut self, tree: &Tree, node: &Context) -> Option<Step> {
-        let mut chunk = Chunk::default();
-        let mut updated = Vec::new();
-        let first = self.changes.values().next()?;
-        self.compared.get_or_insert_with(|| tree.clone());
-        let batch = first.origin.map(|origin| origin.batch);
-        let rivals = self.rivals(first, &Receipts::of(tree), node);
-        let mut disputed = Disputed::of(self.conflicts.iter().map(|(_, change)| change), tree);
-        for (&row, change) in self.changes.iter().take(CHUNK) {
-            let is_of_batch = change.origin.map(|origin| origin.batch) == batch;
-            if chunk.bytes >= CHUNK_BYTES || !is_of_batch || !chunk.is_independent(change) {
+        let mut rows = self.give_up_vanished(tree);
+        let (mut chunk, mut updated) = (Chunk::default(), Vec::new());
+        let conflicts = self.conflicts.iter().map(|(_, change)| change);
+        let open = conflicts.filter(|it| !it.is_takeover && !is_moot(it, tree));
+        let mut disputed: BTreeSet<u32> = open.filter_map(guest_of).collect();
+        let next = self.changes.iter().take(CHUNK);
+        let pasts = self.pasts(next.clone().map(|(_, change)| change), tree, node);
+        for ((&row, change), past) in next.zip(pasts) {
+            if !chunk.admits(change) {
                 break;
             }
             let verdict = decide(change, tree, node, chunk.bytes);
-            let verdict = disputed.review(change, tree, self.decide_once(change, &rivals, verdict));
+            let verdict = verdict
+                .once(change, past)
+                .with_guests(change, tree, &disputed);
             let reason = match (verdict, self.final_refusal(row)) {
                 (Verdict::Done, _) => {
                     self.finished.insert(row, None);
@@ -475,50 +410,64 @@ impl MergeQueue {
                 (Verdict::Conflict(reason), _) => reason,
                 (Verdict::Submit(..), Some(why)) => format!("the cluster rejected it: {why}"),
                 (Verdict::Submit(change, attempt), None) => {
-                    chunk.prepare(tree, attempt.op.path());
-                    chunk.prepare(tree, &change.path);
-                    chunk.bytes += change.wanted.data().len() as u64;
-                    chunk.ops.push(Planned {
-                        op: attempt.op,
-                        condition: Some(attempt.seen),
-                        row: Some(row),
-                        is_last: attempt.is_last,
-                        line: None,
-                    });
+                    chunk.attempt(tree, row, &change, attempt);
                     updated.push((row, *change));
                     continue;
                 }
             };
-            disputed.add_guest(change);
-            let mut change = change.clone();
-            change.phase = Phase::Conflict(reason);
-            updated.push((row, change));
+            disputed.extend(guest_of(change));
+            updated.push((row, change.as_conflict(reason)));
         }
+        rows.extend(self.update(updated));
+        self.stage = Stage::Sync;
+        if !chunk.ops.is_empty() {
+            rows.extend(self.announce(chunk.ops, tree, node));
+        }
+        (!rows.is_empty()).then_some(Step::Save(rows))
+    }
+
+    /// What the cluster knows of each of these changes.
+    fn pasts<'a>(
+        &self,
+        changes: impl Iterator<Item = &'a OfflineChange>,
+        tree: &Tree,
+        node: &Context,
+    ) -> Vec<Past> {
+        match &self.batch {
+            Some(batch) => changes.map(batch.past(tree, &node.past)).collect(),
+            None => changes.map(|_| Past::New).collect(),
+        }
+    }
+
+    /// Creates no file of [`Batch::vanished`] again. The files of a conflict are not undone by deleting them.
+    fn give_up_vanished(&mut self, tree: &Tree) -> Rows {
+        let paths = self.batch.iter().flat_map(|batch| batch.vanished(tree));
+        let paths: BTreeSet<Bytes> = paths.filter(|path| !is_part(path)).collect();
+        if paths.is_empty() {
+            return Rows::new();
+        }
+        let vanished = self.changes.iter().filter(|(row, change)| {
+            paths.contains(&change.path)
+                && change.expected == State::Absent
+                && !self.refusals.contains_key(row)
+        });
+        let conflicts = vanished.map(|(row, it)| (*row, it.as_conflict(UNCERTAIN)));
+        self.update(conflicts.collect())
+    }
+
+    fn update(&mut self, changes: Vec<(u64, OfflineChange)>) -> Rows {
         let mut rows = Rows::new();
-        let batch = batch.and_then(|row| Some((row, self.batches.get_mut(&row)?)));
-        self.stage = match batch.filter(|_| !chunk.ops.is_empty()) {
-            Some((row, batch)) => {
-                batch.advance(&rivals, node.id);
-                rows.push((row, Some(batch.encode())));
-                let rivals = batch.rivals(&Receipts::of(tree), node.id);
-                Stage::Record(Recording {
-                    batch: row,
-                    then: Some((chunk.ops, rivals)),
-                })
-            }
-            None => Stage::Submit(chunk.ops),
-        };
-        for (row, change) in updated {
+        for (row, change) in changes {
             rows.push((row, Some(change.encode())));
             if change.is_conflict() {
                 self.take(row);
             }
             self.insert(row, change);
         }
-        (!rows.is_empty()).then_some(Step::Save(rows))
+        rows
     }
 
-    fn can_shelve(&self, tree: &Tree, node: &Context) -> bool {
+    fn can_list(&self, tree: &Tree, node: &Context) -> bool {
         !self.conflicts.is_empty() && self.blocked != Some(conflicts::fingerprint(tree, node.now))
     }
 
@@ -526,9 +475,9 @@ impl MergeQueue {
         self.blocked = None;
         let mut planner = ConflictPlanner::new(tree);
         let mut chunk = Chunk::default();
-        let (mut obstacle, receipts) = (None, Receipts::of(tree));
-        for (row, change) in self.conflicts.iter().take(CHUNK) {
-            let past = self.past(change, &self.rivals(change, &receipts, node));
+        let (mut obstacle, next) = (None, self.conflicts.iter().take(CHUNK));
+        let pasts = self.pasts(next.clone().map(|(_, change)| change), tree, node);
+        for ((row, change), past) in next.zip(pasts) {
             if past == Past::Merged || is_moot(change, tree) {
                 self.finished.insert(*row, None);
                 continue;
@@ -614,7 +563,8 @@ impl MergeQueue {
         let mut rows = Rows::new();
         for (row, line) in finished {
             rows.push((row, None));
-            self.batches.remove(&row);
+            self.batch.take_if(|batch| batch.rows().contains(&row));
+            self.reverted.remove(&row);
             self.report.merged += usize::from(self.take(row).is_some());
             if let Some(line) = line {
                 self.report.kept += 1;
@@ -642,15 +592,16 @@ impl MergeQueue {
     }
 }
 
-/// Whether `new` is only the effect that an attempt at `old` had on the local tree.
-fn is_echo(old: &OfflineChange, new: &OfflineChange, own: &Tree) -> bool {
-    let is_fresh = |path| {
-        let entry = own.find(path);
-        entry.is_some_and(|e| !e.is_dir() && e.inode.0 == e.version && e.writer != 0)
-    };
-    let is_same = old.wanted == new.wanted && (old.expected == new.expected || new.is_conflict());
-    let is_written = old.phase != Phase::Pending && old.wanted != Version::Absent;
-    is_same || (is_written && is_fresh(&new.path))
+/// Whether the tree has what a conflict would keep. An undone change may still be on its way.
+fn is_moot(change: &OfflineChange, tree: &Tree) -> bool {
+    let found = tree.find(&change.path).map(|entry| &**entry);
+    Version::new(found) == change.wanted
+        && guest_elsewhere(tree, &change.path).is_none()
+        && !matches!(&change.phase, Phase::Conflict(reason) if reason == detect::UNDONE)
+}
+
+fn guest_of(change: &OfflineChange) -> Option<u32> {
+    GuestPath::parse(&change.path).map(|guest| guest.id)
 }
 
 fn record(change: &OfflineChange, tree: &Tree, node: &Context) -> Record {

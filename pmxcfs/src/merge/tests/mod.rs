@@ -83,6 +83,10 @@ struct World {
     /// The session of the offline changes, if they have one.
     session: Option<u64>,
     node: u32,
+    /// Counts how often the node was restored from an image.
+    copy: u64,
+    /// The sessions that made the cluster's tree.
+    past: Vec<Stretch>,
 }
 
 impl World {
@@ -97,6 +101,8 @@ impl World {
             doubt: Uncertainty::NONE,
             session: None,
             node: OWN,
+            copy: 0,
+            past: Vec::new(),
         }
     }
 
@@ -119,6 +125,7 @@ impl World {
             base: has_base.then_some(&self.base),
             scope,
             sessions: stretch.as_slice(),
+            past: stretch.as_slice(),
             caution: None,
         };
         let rows = self.queue.add(&trees, 1000);
@@ -140,6 +147,8 @@ impl World {
             name: "n3".to_owned(),
             members: ["n1", "n2.example.org", "n3"].map(str::to_owned).into(),
             now: 1000,
+            nonce: u64::from(self.node) << 48 | self.copy << 32,
+            past: self.past.clone(),
         };
         self.queue.next(&self.cluster, &node)
     }

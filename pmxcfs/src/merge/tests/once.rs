@@ -35,7 +35,7 @@ fn shown(w: &World) -> [Option<String>; 3] {
 
 /// A copy of the node meets the cluster as it is in `later`.
 fn bring_back(mut image: World, later: &World) -> World {
-    image.cluster = later.cluster.clone();
+    (image.cluster, image.copy) = (later.cluster.clone(), later.copy + 1);
     image.queue = MergeQueue::load(image.rows.clone());
     if image.rows.is_empty() {
         image.add(Scope::All, true);
@@ -255,8 +255,8 @@ fn receipt_is_not_closed_while_its_changes_wait_again() {
     let mut w = away();
     let image = w.clone();
     w.add(Scope::All, true);
-    // Until only the row of the batch is left.
-    while w.rows.len() > 1 {
+    // Until only the batch is left.
+    while w.queue.len() > 0 {
         w.run_steps(1);
     }
     give_up_cluster(&mut w, image.base.clone());
@@ -284,8 +284,6 @@ fn undone_change_that_another_node_merges_elsewhere_is_a_conflict() {
             w.finish();
             give_up_cluster(&mut w, first.cluster);
         } else {
-            let rows = w.queue.add_reverted(&w.cluster, &first.cluster, 1000);
-            w.save(rows);
             w.cluster = first.cluster;
         }
         w.finish();
@@ -381,4 +379,100 @@ fn file_of_a_conflict_that_a_dropout_has_filled_alone_is_not_lost() {
     w.offline().put(&part, "kept");
     w.merge(Scope::All, true);
     assert_eq!(w.text(&part).as_deref(), Some("kept"));
+}
+
+/// Whether a file that a node has deleted is in the cluster, and no conflict says so.
+fn is_silently_back(w: &World, path: &str) -> bool {
+    w.text(path).is_some() && !w.records().iter().any(|record| record.path == path)
+}
+
+#[test]
+fn submission_that_is_under_way_during_another_whole_merge_undoes_nothing() {
+    let mut first = away();
+    let mut second = World {
+        node: 2,
+        ..first.clone()
+    };
+    second.offline().rm(GUEST).put("a", "old");
+    first.add(Scope::All, true);
+    while !first.rows.is_empty() {
+        let mut slow = first.clone();
+        let step = slow.next();
+        slow.cluster = bring_back(second.clone(), &slow).cluster;
+        slow.run(step);
+        slow.finish();
+        assert!(!is_silently_back(&slow, GUEST));
+        let is_listed = slow.conflicts().contains(&"write a old".to_owned());
+        assert!(is_listed || slow.text("a").as_deref() == Some("old"));
+        first.run_steps(1);
+    }
+}
+
+#[test]
+fn undone_change_is_listed_after_a_restart_and_among_any_number_of_files() {
+    for files in [0, 1100] {
+        let mut first = away();
+        for file in 0..files {
+            first.offline().put(format!("many/{file}"), "own");
+        }
+        let mut second = World {
+            node: 2,
+            ..first.clone()
+        };
+        second.offline().rm(GUEST);
+        second.add(Scope::All, true);
+        first.merge(Scope::All, true);
+        let w = bring_back(second, &first);
+        assert_eq!(w.conflicts(), [format!("delete {GUEST}")], "{files}");
+    }
+}
+
+#[test]
+fn file_that_is_deleted_before_it_is_filled_is_not_created_again() {
+    let mut w = away();
+    w.add(Scope::All, true);
+    while w.text(GUEST).is_none() {
+        w.run_steps(1);
+    }
+    w.online().rm(GUEST);
+    w.finish();
+    assert_eq!(w.text(GUEST), None);
+    assert_eq!(w.conflicts(), [format!("write {GUEST} own")]);
+}
+
+/// One step reaches a node that then goes on alone, and is repeated in the cluster.
+#[test]
+fn step_that_reaches_both_sides_of_a_split_is_applied_once() {
+    let mut w = away();
+    w.add(Scope::All, true);
+    while !w.rows.is_empty() {
+        let mut alone = World::new(w.cluster.clone());
+        w.run_steps(1);
+        (alone.own, alone.session, alone.node) = (w.cluster.clone(), Some(8), 2);
+        let mut cluster = w.clone();
+        cluster.finish();
+        undo(&mut cluster);
+        assert_eq!(bring_back(alone, &cluster).text(GUEST), None);
+    }
+}
+
+/// Two nodes have made the changes. The tree of one becomes the cluster's; the other merges into a third.
+#[test]
+fn tree_that_has_had_the_changes_all_along_meets_one_that_has_merged_them() {
+    for is_deleted_in_cluster in [false, true] {
+        let mut w = away();
+        let (mut cluster, end) = (w.own.clone(), w.own.root().version);
+        w.merge(Scope::All, true);
+        let tree = if is_deleted_in_cluster {
+            &mut cluster
+        } else {
+            &mut w.cluster
+        };
+        Editor(tree, 1).rm(GUEST);
+        w.past = vec![Stretch { session: 7, end }];
+        give_up_cluster(&mut w, cluster);
+        w.finish();
+        assert!(!is_silently_back(&w, GUEST), "{is_deleted_in_cluster}");
+        assert_eq!(w.records().len(), 1);
+    }
 }

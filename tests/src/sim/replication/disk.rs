@@ -72,9 +72,9 @@ impl Rows {
     }
 }
 
-/// Whether the name or the text of an entry has a token.
+/// Whether the name or the text of an entry has a token. A receipt names files, but keeps none.
 pub(super) fn mentions(entry: &TreeEntry, token: &[u8]) -> bool {
-    *entry.name == *token || contains(&entry.data(), token)
+    *entry.name == *token || (*entry.name != *b".merged" && contains(&entry.data(), token))
 }
 
 fn contains(text: &[u8], token: &[u8]) -> bool {

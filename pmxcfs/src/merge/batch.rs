@@ -1,0 +1,303 @@
+//! This node's merge, and the two rules by which nothing that was undone comes back:
+//!
+//! - [`Batch::past`]: a change that the cluster has seen, under any of its names, is not applied again;
+//! - [`Batch::undone`]: a file that this node has seen and lacks is listed, if another node brings it.
+//!
+//! Invariants: each step is decided on the receipts that its own receipt then replaces, so of two merges
+//! the later one knows of the earlier. A step is saved before its receipt is written, so a receipt with
+//! an unknown step is a *rival*, even if another copy of this node wrote it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{BufMut, Bytes};
+
+use super::{
+    Context, Divergence, Stretch,
+    change::{OfflineChange, seal, unseal},
+    detect::listed,
+    paths::is_status,
+    receipts::{Receipt, Receipts, key_of},
+    record::{self, Version},
+};
+use crate::memdb::{Op, Tree};
+
+/// First bytes of its two rows. The steps are saved often, and the rest can be long.
+const CONTENT: u8 = b'M';
+const STEPS: u8 = b'S';
+
+/// What the cluster knows of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Past {
+    /// It has seen neither the change nor the file that it changes.
+    New,
+    /// It was applied, listed, or superseded by a later offline change.
+    Merged,
+    /// It may have been applied and undone.
+    Unknown,
+}
+
+/// What the changes that wait on this node have in common.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Batch {
+    /// The first of its rows.
+    row: u64,
+    receipt: Receipt,
+    /// The keys of the files that this node had, or has listed as undone.
+    pub(super) files: BTreeSet<u32>,
+    /// Its steps, each with the version of the tree on which it was planned.
+    steps: BTreeMap<u64, u64>,
+}
+
+impl Batch {
+    pub(super) fn new(row: u64) -> Self {
+        Self {
+            row,
+            ..Self::default()
+        }
+    }
+
+    fn owns(&self, receipt: &Receipt) -> bool {
+        self.steps.contains_key(&receipt.step)
+    }
+
+    /// Takes over what a tree has seen. Returns whether this batch has been merging into it since the fork.
+    pub(super) fn add_tree(&mut self, trees: &Divergence<'_>) -> bool {
+        let (own, cluster) = (Receipts::of(trees.own).all, Receipts::of(trees.cluster));
+        let is_later = |receipt: &Receipt| receipt.version >= trees.fork;
+        let is_resumed = own.iter().any(|it| self.owns(it) && is_later(it));
+        // A step that was under way at the fork may have created a file on either side.
+        let has_appeared = |path: &Bytes| {
+            let mut entries = [trees.own, trees.cluster]
+                .into_iter()
+                .flat_map(|it| it.find(path));
+            entries.any(|entry| entry.inode.0 > trees.fork)
+        };
+        for receipt in own.iter().filter(|_| trees.has_all_writes()) {
+            let is_known =
+                cluster.all.contains(receipt) || Some(receipt.version) <= cluster.forgotten;
+            if is_later(receipt) || !is_known || receipt.creating.iter().any(has_appeared) {
+                self.receipt
+                    .inherit(receipt, receipt.is_closed && is_later(receipt));
+            }
+        }
+        self.receipt.add_sessions(trees.sessions);
+        // What these steps did is found again as changes, which must not be repeated in that tree.
+        self.steps.retain(|_, version| *version <= trees.fork);
+        let files = listed(trees.own, |entry| !entry.is_dir());
+        self.files = files.map(|(path, _)| key_of(&path)).collect();
+        is_resumed
+    }
+
+    /// Names each changed file by its creation and its last change, if those follow the fork.
+    pub(super) fn add_names(&mut self, trees: &Divergence<'_>, changes: &[OfflineChange]) {
+        for change in changes {
+            let entry = trees.own.find(&change.path);
+            let versions = entry
+                .iter()
+                .flat_map(|entry| [entry.inode.0, entry.version]);
+            for version in versions.filter(|version| *version > trees.fork) {
+                if let Some(session) = Stretch::session_of(trees.sessions, version) {
+                    self.receipt
+                        .add_file(key_of(&change.path), session, version);
+                }
+            }
+        }
+        self.receipt.abridge();
+    }
+
+    /// The keys of the files that have a name.
+    pub(super) fn named(&self) -> BTreeSet<u32> {
+        self.receipt.keys().collect()
+    }
+
+    /// The other merges in a tree that have a session in common with this one.
+    pub(super) fn rivals(&self, tree: &Tree) -> Receipts {
+        let mut receipts = Receipts::of(tree);
+        let is_rival = |it: &Receipt| it.shares_session(&self.receipt) && !self.owns(it);
+        receipts.all.retain(is_rival);
+        receipts
+    }
+
+    /// Whether a rival may be about to change a file.
+    pub(super) fn is_raced(&self, tree: &Tree) -> bool {
+        self.rivals(tree).all.iter().any(|rival| !rival.is_closed)
+    }
+
+    /// Tells what a tree that these sessions have made knows of a change.
+    pub(super) fn past(
+        &self,
+        tree: &Tree,
+        sessions: &[Stretch],
+    ) -> impl Fn(&OfflineChange) -> Past {
+        let (own, rivals) = (&self.receipt, self.rivals(tree));
+        let mut lineage = Receipt::default();
+        lineage.add_sessions(sessions);
+        move |change| {
+            let (Some(origin), key) = (change.origin, key_of(&change.path)) else {
+                return Past::New;
+            };
+            let has_seen = |other: &Receipt| {
+                other.has_seen(origin.session, origin.version) || other.has_seen_file(own, key)
+            };
+            // A deletion leaves no entry that would show when it was made.
+            let is_nameless = own.is_abridged || change.wanted == Version::Absent;
+            let may_have_had = |rival: &Receipt| {
+                is_nameless || rival.is_abridged || has_seen(rival) || own.has_seen_file(rival, key)
+            };
+            let mut all = rivals.all.iter();
+            if all
+                .clone()
+                .any(|it| it.has_merged(origin.session, origin.version))
+            {
+                Past::Merged
+            } else if all.any(may_have_had)
+                || has_seen(&lineage)
+                || rivals.forgotten >= Some(origin.fork)
+            {
+                Past::Unknown
+            } else {
+                Past::New
+            }
+        }
+    }
+
+    /// The files that a tree has, or is about to get, in a state that this node has seen and then left: those
+    /// that it lacks, and those that it has `reverted`.
+    pub(super) fn undone(
+        &self,
+        tree: &Tree,
+        sessions: &[Stretch],
+        reverted: impl Fn(u32) -> bool,
+    ) -> BTreeSet<Bytes> {
+        let own = &self.receipt;
+        let (ahead, rivals): (Vec<_>, Vec<_>) = self
+            .rivals(tree)
+            .all
+            .into_iter()
+            .partition(|it| it.includes(own));
+        if ahead.iter().any(|rival| rival.is_closed) {
+            return BTreeSet::new();
+        }
+        let is_brought = |path: &[u8], writer| {
+            rivals.iter().any(|rival| {
+                own.has_seen_file(rival, key_of(path))
+                    || (rival.is_abridged && rival.node == writer)
+            })
+        };
+        let is_seen = |version| {
+            Stretch::session_of(sessions, version).is_some_and(|it| own.has_seen(it, version))
+        };
+        let files = listed(tree, |entry| !entry.is_dir());
+        let files = files.map(|(path, entry)| (path, entry.writer, entry.version));
+        let coming = rivals.iter().flat_map(|rival| {
+            let paths = rival.creating.iter();
+            paths.map(|path| (path.clone(), rival.node, u64::MAX))
+        });
+        let is_undone = |(path, writer, version): &(Bytes, u32, u64)| {
+            (!self.files.contains(&key_of(path)) || reverted(key_of(path)))
+                && !(is_status(path) || record::is_part(path))
+                && (is_brought(path, *writer) || is_seen(*version))
+        };
+        let undone = files.chain(coming).filter(is_undone);
+        undone.map(|(path, ..)| path).collect()
+    }
+
+    /// The files that the last step may have created, and someone deleted since.
+    pub(super) fn vanished(&self, tree: &Tree) -> Vec<Bytes> {
+        let own = Receipts::of(tree).all.into_iter().find(|it| self.owns(it));
+        let mut own = own.unwrap_or_default();
+        own.creating.retain(|path| tree.find(path).is_none());
+        // That would have taken two versions which no entry has.
+        let has_gap = || {
+            let versions = tree
+                .entries()
+                .values()
+                .flat_map(|it| [it.inode.0, it.version]);
+            let later: BTreeSet<u64> = versions.filter(|it| *it > own.version).collect();
+            tree.root().version.saturating_sub(own.version) >= later.len() as u64 + 2
+        };
+        if own.creating.is_empty() || !has_gap() {
+            return Vec::new();
+        }
+        own.creating
+    }
+
+    /// Begins a step that creates these files, or else the last one. Its receipt may be written once
+    /// [`Self::steps_row`] is saved.
+    pub(super) fn advance(
+        &mut self,
+        tree: &Tree,
+        node: &Context,
+        creating: Option<Vec<Bytes>>,
+    ) -> Receipt {
+        let mut receipt = self.receipt.clone();
+        receipt.step = node.nonce.wrapping_add(tree.root().version);
+        while self.owns(&receipt) {
+            receipt.step = receipt.step.wrapping_add(1);
+        }
+        self.steps.insert(receipt.step, tree.root().version);
+        (receipt.node, receipt.is_closed) = (node.id, creating.is_none());
+        receipt.creating = creating.unwrap_or_default();
+        receipt
+    }
+
+    /// The operations that put a receipt in place of the last one; none if the tree needs none.
+    pub(super) fn record(&self, tree: &Tree, mut receipt: Receipt) -> Vec<(Op, Option<u64>)> {
+        let mut receipts = Receipts::of(tree);
+        let is_final = |it: &Receipt| receipt.is_closed && it.is_closed && it.includes(&receipt);
+        if receipts
+            .all
+            .iter()
+            .any(|it| it.step == receipt.step || is_final(it))
+        {
+            return Vec::new();
+        }
+        receipts.all.retain(|it| !self.owns(it));
+        receipt.version = tree.root().version;
+        receipts.all.push(receipt);
+        receipts.store(tree)
+    }
+
+    pub(super) fn rows(&self) -> [u64; 2] {
+        [self.row, self.row.saturating_add(1)]
+    }
+
+    pub(super) fn content_row(&self) -> (u64, Option<Bytes>) {
+        let mut row = [&[CONTENT], self.receipt.line().as_bytes()].concat();
+        self.files.iter().for_each(|key| row.put_u32_le(*key));
+        (self.row, Some(seal(row)))
+    }
+
+    pub(super) fn steps_row(&self) -> (u64, Option<Bytes>) {
+        let mut row = vec![STEPS];
+        for (step, version) in &self.steps {
+            row.put_u64_le(*step);
+            row.put_u64_le(*version);
+        }
+        (self.rows()[1], Some(seal(row)))
+    }
+
+    /// Takes its rows out of those that were saved, unless they are damaged.
+    pub(super) fn load(rows: &mut BTreeMap<u64, Bytes>) -> Option<Self> {
+        let body = |row, kind| {
+            let bytes = rows.get(&row).filter(|it| it.first() == Some(&kind))?;
+            Some(unseal(bytes.clone())?.get(1..)?.to_vec())
+        };
+        let batch = rows.keys().find_map(|&row| {
+            let (content, steps) = (body(row, CONTENT)?, body(row.checked_add(1)?, STEPS)?);
+            let mut parts = content.splitn(2, |byte| *byte == b'\n');
+            let (line, files) = (parts.next()?, parts.next()?.as_chunks().0);
+            let steps = steps.as_chunks().0.as_chunks::<2>().0.iter();
+            Some(Self {
+                row,
+                receipt: Receipt::parse(str::from_utf8(line).ok()?)?,
+                files: files.iter().copied().map(u32::from_le_bytes).collect(),
+                steps: steps
+                    .map(|pair| pair.map(u64::from_le_bytes).into())
+                    .collect(),
+            })
+        })?;
+        rows.retain(|row, _| !batch.rows().contains(row));
+        Some(batch)
+    }
+}
