@@ -37,7 +37,7 @@ impl<T: Send + 'static> Background<T> {
         failed: impl FnOnce(&io::Error) -> T,
     ) -> Option<JoinHandle<()>> {
         let (sender, receiver) = channel();
-        let tell = {
+        let notify = {
             let done = Arc::clone(&self.done);
             move |result| {
                 sender.send(result).ok();
@@ -46,12 +46,15 @@ impl<T: Send + 'static> Background<T> {
             }
         };
         let run = {
-            let tell = tell.clone();
-            move || tell(work())
+            let notify = notify.clone();
+            move || notify(work())
         };
         let thread = std::thread::Builder::new().name(name.to_owned());
         self.running = Some(receiver);
-        thread.spawn(run).map_err(|error| tell(failed(&error))).ok()
+        thread
+            .spawn(run)
+            .map_err(|error| notify(failed(&error)))
+            .ok()
     }
 
     /// The result, once available.

@@ -236,7 +236,7 @@ impl Runtime {
             let deadline = self.deadline();
             self.wait(deadline)?;
             let now = clock::now();
-            self.tell_pause(deadline, now);
+            self.report_pause(deadline, now);
             self.turn(now)?;
         }
     }
@@ -313,7 +313,7 @@ impl Runtime {
             self.settle(now)?;
         }
         self.outbox
-            .tell(&mut self.node, id, &mut self.failures, now);
+            .notify(&mut self.node, id, &mut self.failures, now);
         Ok(())
     }
 
@@ -524,7 +524,7 @@ impl Runtime {
     }
 
     /// Logs a warning if the process was not scheduled in time.
-    fn tell_pause(&mut self, deadline: Option<Instant>, now: Instant) {
+    fn report_pause(&mut self, deadline: Option<Instant>, now: Instant) {
         let token = u64::from(self.node.config().totem.timers.token);
         let threshold = Duration::from_millis(token).mul_f32(0.8);
         let late = deadline.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));

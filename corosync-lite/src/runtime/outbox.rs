@@ -66,7 +66,7 @@ impl Outbox {
     }
 
     /// Notifies the node of errors for datagrams sent earlier.
-    pub(super) fn tell(
+    pub(super) fn notify(
         &self,
         node: &mut Node,
         id: SocketId,

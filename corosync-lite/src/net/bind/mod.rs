@@ -46,7 +46,7 @@ struct Entry {
     /// Unique number of the socket, see [`Sockets::open`].
     number: u64,
     /// Error of the last attempt, so that it is reported only once.
-    error: Option<Option<i32>>,
+    error: Option<String>,
 }
 
 impl Entry {
@@ -107,9 +107,9 @@ impl Sockets {
                         changes.push(Change::Bound(*id, bind));
                     }
                     Err(error) => {
-                        let number = Some(error.raw_os_error());
-                        if entry.error != number {
-                            entry.error = number;
+                        let text = Some(error.to_string());
+                        if entry.error != text {
+                            entry.error = text;
                             changes.push(Change::Failed(*id, bind, error));
                         }
                     }

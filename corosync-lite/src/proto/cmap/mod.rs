@@ -166,7 +166,7 @@ impl Cmap {
     /// Lets the daemon write keys, including read-only ones, and notifies trackers.
     pub fn update<T>(&mut self, write: impl FnOnce(&mut Map) -> T) -> T {
         let result = write(&mut self.map);
-        self.tell();
+        self.notify();
         result
     }
 
@@ -206,7 +206,7 @@ impl Cmap {
         if let Some(key) = outcome.changed {
             self.act(&key, view.config());
         }
-        self.tell();
+        self.notify();
         self.output
             .push_back(Output::Respond(client, outcome.response));
     }
@@ -228,7 +228,7 @@ impl Cmap {
             *known = Some(version);
         }
         keys::put_member_version(&mut self.map, sender, version);
-        self.tell();
+        self.notify();
     }
 
     /// A regular configuration was installed. `transitional` contains the members that moved with
@@ -295,7 +295,7 @@ impl Cmap {
         for flag in FLAGS {
             self.map.set(flag, Raw::u8(0));
         }
-        self.tell();
+        self.notify();
         self.announce();
     }
 
@@ -303,7 +303,7 @@ impl Cmap {
     pub fn handle_timeout(&mut self, now: Instant, view: &dyn View) {
         if self.poll_timeout().is_some_and(|at| now >= at) {
             self.count(now, view);
-            self.tell();
+            self.notify();
         }
     }
 
@@ -348,7 +348,7 @@ impl Cmap {
         self.output.push_back(Output::Mcast { lane, message });
     }
 
-    fn tell(&mut self) {
+    fn notify(&mut self) {
         while let Some((client, event)) = self.map.poll_event() {
             self.output.push_back(Output::Event(client, event));
         }

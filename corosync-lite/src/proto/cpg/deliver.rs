@@ -32,7 +32,7 @@ impl Cpg {
         self.announce(&group, &[], &[address(process, Reason::Join)]);
         if let Some(client) = wants_ring {
             let event = self.totem_event();
-            self.tell(client, event);
+            self.notify(client, event);
         }
     }
 

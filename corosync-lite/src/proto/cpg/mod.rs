@@ -222,7 +222,7 @@ impl Cpg {
     }
 
     /// Sends an event to a client unless it wants none.
-    fn tell(&mut self, client: ClientId, event: Event) {
+    fn notify(&mut self, client: ClientId, event: Event) {
         if self
             .clients
             .get(&client)

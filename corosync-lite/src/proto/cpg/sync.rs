@@ -113,7 +113,7 @@ impl Cpg {
         let event = self.totem_event();
         let clients: Vec<_> = self.clients.keys().copied().collect();
         for client in clients {
-            self.tell(client, event.clone());
+            self.notify(client, event.clone());
         }
     }
 

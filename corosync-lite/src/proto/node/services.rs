@@ -94,7 +94,7 @@ impl Node {
         }
     }
 
-    fn tell(&mut self, client: ClientId, event: ClientEvent) {
+    fn notify(&mut self, client: ClientId, event: ClientEvent) {
         if let Some(connection) = self.connections.get_mut(&client) {
             connection.events += 1;
             self.outputs.push_back(Output::Event(client, event));
@@ -128,7 +128,7 @@ impl Node {
             cpg::Output::Respond(client, response) => {
                 self.respond(client, Response::Cpg(response));
             }
-            cpg::Output::Event(client, event) => self.tell(client, ClientEvent::Cpg(event)),
+            cpg::Output::Event(client, event) => self.notify(client, ClientEvent::Cpg(event)),
             cpg::Output::Log(log) => self.log_line(log_text::of_cpg(&log)),
         }
     }
@@ -145,10 +145,10 @@ impl Node {
                 self.respond(client, Response::Votequorum(response));
             }
             quorum::Output::EventQuorum(client, event) => {
-                self.tell(client, ClientEvent::Quorum(event));
+                self.notify(client, ClientEvent::Quorum(event));
             }
             quorum::Output::EventVotequorum(client, event) => {
-                self.tell(client, ClientEvent::Votequorum(event));
+                self.notify(client, ClientEvent::Votequorum(event));
             }
             // Process groups work without quorum; their users check it themselves.
             quorum::Output::Quorate { .. } => {}
@@ -173,7 +173,7 @@ impl Node {
             cmap::Output::Respond(client, response) => {
                 self.respond(client, Response::Cmap(response));
             }
-            cmap::Output::Event(client, event) => self.tell(client, ClientEvent::Cmap(event)),
+            cmap::Output::Event(client, event) => self.notify(client, ClientEvent::Cmap(event)),
             cmap::Output::Reconfigure(reload) => self.apply(now, &reload.plan, false),
             cmap::Output::CancelWaitForAll => self.quorum.cancel_wait_for_all(),
             cmap::Output::ForceGather => self.srp.gather(now),
@@ -200,7 +200,7 @@ impl Node {
             cfg::Output::Respond(client, response) => {
                 self.respond(client, Response::Cfg(response));
             }
-            cfg::Output::Event(client, event) => self.tell(client, ClientEvent::Cfg(event)),
+            cfg::Output::Event(client, event) => self.notify(client, ClientEvent::Cfg(event)),
             cfg::Output::Reload => {
                 self.defer_messages(now);
                 self.read_file();

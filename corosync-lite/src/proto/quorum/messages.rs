@@ -128,7 +128,7 @@ impl Quorum {
                     self.votes.own_mut().expected = own.max(self.votes.tracked);
                 }
                 // Clients are notified of a command even if it changes nothing.
-                self.tell_expected();
+                self.notify_expected();
                 self.recount(Decrease::Allowed);
             }
             Parameter::ExpectedVotes => {}

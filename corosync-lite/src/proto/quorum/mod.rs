@@ -332,7 +332,7 @@ impl Quorum {
             self.outputs.push_back(Output::Track(self.votes.tracked));
         }
         if self.votes.own().expected != self.told_expected {
-            self.tell_expected();
+            self.notify_expected();
         }
     }
 

@@ -89,8 +89,8 @@ impl Quorum {
 
     fn track_quorum(&mut self, client: ClientId, wanted: u32) -> quorum::Response {
         if wanted & (TRACK_CURRENT | TRACK_CHANGES) != 0 {
-            self.tell_members(client, false);
-            self.tell_quorum(client);
+            self.notify_members(client, false);
+            self.notify_quorum(client);
         }
         if self.trackers.quorum.contains(&client) {
             return quorum::Response::TrackStarted(Status::EXIST);
@@ -103,8 +103,8 @@ impl Quorum {
 
     fn track_votequorum(&mut self, client: ClientId, context: u64, wanted: u32) -> Status {
         if wanted & (TRACK_CURRENT | TRACK_CHANGES) != 0 {
-            self.tell_nodelist(client, context);
-            self.tell_votequorum(client, context);
+            self.notify_nodelist(client, context);
+            self.notify_votequorum(client, context);
         }
         if self.trackers.votequorum.contains_key(&client) {
             return Status::EXIST;

@@ -53,7 +53,7 @@ impl Quorum {
             self.send(Lane::Sync, Message::Device { registered, name });
         }
         for (client, context) in self.trackers.votequorum.clone() {
-            self.tell_nodelist(client, context);
+            self.notify_nodelist(client, context);
         }
     }
 
@@ -72,7 +72,7 @@ impl Quorum {
                 self.settled = self.votes.members.clone();
                 let clients: Vec<_> = self.trackers.quorum.iter().copied().collect();
                 for client in clients {
-                    self.tell_members(client, true);
+                    self.notify_members(client, true);
                 }
                 if !self.provider {
                     self.votes.in_sync = false;

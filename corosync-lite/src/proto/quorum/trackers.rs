@@ -56,10 +56,10 @@ impl Quorum {
         self.output_quorate();
         let clients: Vec<ClientId> = self.trackers.quorum.iter().copied().collect();
         for client in clients {
-            self.tell_quorum(client);
+            self.notify_quorum(client);
         }
         for (client, context) in self.trackers.votequorum.clone() {
-            self.tell_votequorum(client, context);
+            self.notify_votequorum(client, context);
         }
     }
 
@@ -77,7 +77,7 @@ impl Quorum {
     }
 
     /// Sends the quorum state to a client of `quorum`.
-    pub(super) fn tell_quorum(&mut self, client: ClientId) {
+    pub(super) fn notify_quorum(&mut self, client: ClientId) {
         let Announced {
             quorate,
             ref members,
@@ -100,7 +100,7 @@ impl Quorum {
     }
 
     /// Sends the members to a client of `quorum`, with the differences if `changes` is set.
-    pub(super) fn tell_members(&mut self, client: ClientId, changes: bool) {
+    pub(super) fn notify_members(&mut self, client: ClientId, changes: bool) {
         if self.trackers.model(client) != Model::Apart {
             return;
         }
@@ -115,7 +115,7 @@ impl Quorum {
     }
 
     /// Sends the quorum state and the node states to a client of `votequorum`.
-    pub(super) fn tell_votequorum(&mut self, client: ClientId, context: u64) {
+    pub(super) fn notify_votequorum(&mut self, client: ClientId, context: u64) {
         let states = self.votes.records();
         let mut nodes: Vec<_> = states
             .map(|(node, record)| (node.0, record.state.number()))
@@ -136,7 +136,7 @@ impl Quorum {
     }
 
     /// Sends the members to a client of `votequorum`.
-    pub(super) fn tell_nodelist(&mut self, client: ClientId, context: u64) {
+    pub(super) fn notify_nodelist(&mut self, client: ClientId, context: u64) {
         let event = votequorum::Event::Nodelist {
             context,
             ring: service_ring(self.ring),
@@ -147,7 +147,7 @@ impl Quorum {
     }
 
     /// Sends the expected votes to all clients of `votequorum`.
-    pub(super) fn tell_expected(&mut self) {
+    pub(super) fn notify_expected(&mut self) {
         self.told_expected = self.votes.own().expected;
         for (client, context) in self.trackers.votequorum.clone() {
             let event = votequorum::Event::ExpectedVotes {

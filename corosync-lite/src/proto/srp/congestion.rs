@@ -90,9 +90,9 @@ struct Visit {
     resent_at: Option<Instant>,
 }
 
-/// A visit whose duration was blamed on its messages, although the delay of the path was not known.
+/// A reduction of the window after a slow visit, made before the delay of the path was known.
 #[derive(Clone, Copy, Debug)]
-struct Doubt {
+struct Reduction {
     visit: Visit,
     took: Duration,
     /// The window before it was reduced.
@@ -104,7 +104,7 @@ struct Doubt {
 pub(super) struct Congestion {
     path: Path,
     long: LongPath,
-    doubt: Option<Doubt>,
+    tentative: Option<Reduction>,
     /// Bytes per receiver that may be sent at a visit.
     window: usize,
     /// The window is doubled up to this limit, and then grows slowly.
@@ -146,7 +146,7 @@ impl Congestion {
         Self {
             path: Path::default(),
             long: LongPath::default(),
-            doubt: None,
+            tentative: None,
             window: WINDOW_START,
             ceiling: WINDOW_MAX,
             room: 0,
@@ -302,16 +302,16 @@ impl Congestion {
         }
         let (visit, took, window) = (*last, self.took, self.window);
         let must_pause = self.adapt(last, took);
-        let is_doubtful =
-            self.long.is_stale() && self.doubt.is_none() && took > self.base_rotation + SHARE;
-        if is_doubtful {
-            self.doubt = Some(Doubt {
+        let is_tentative =
+            self.long.is_stale() && self.tentative.is_none() && took > self.base_rotation + SHARE;
+        if is_tentative {
+            self.tentative = Some(Reduction {
                 visit,
                 took,
                 window,
             });
         }
-        must_pause || is_doubtful
+        must_pause || is_tentative
     }
 
     /// No node has sent in the last rotation. If it was slow all the same, the messages before it were
@@ -324,10 +324,10 @@ impl Congestion {
             self.ceiling = WINDOW_MAX;
             self.lost_at = None;
         }
-        if let Some(doubt) = self.doubt.take().filter(|_| self.has_long_path()) {
-            self.window = doubt.window;
+        if let Some(tentative) = self.tentative.take().filter(|_| self.has_long_path()) {
+            self.window = tentative.window;
             self.narrow_at = None;
-            self.adapt(&doubt.visit, doubt.took);
+            self.adapt(&tentative.visit, tentative.took);
         }
     }
 
