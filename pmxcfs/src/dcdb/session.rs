@@ -69,7 +69,7 @@ impl Peer {
         let (noted, reported) = (self.noted, self.reported);
         Progress {
             stored: noted.stored.max(reported.stored),
-            seen: noted.seen.max(reported.seen),
+            shown: noted.shown.max(reported.shown),
             synced: noted.synced.max(reported.synced),
             ..noted
         }
@@ -84,7 +84,7 @@ impl Peer {
             self.reported = Report {
                 applied: report.applied,
                 stored: known.stored.max(report.stored.min(version)),
-                seen: known.seen.max(report.seen.min(version)),
+                shown: known.shown.max(report.shown.min(version)),
                 synced: known.synced.max(report.synced.min(version)),
             };
         }
@@ -239,7 +239,7 @@ impl Session {
     pub(super) fn unaware(&self) -> impl Iterator<Item = (MemberId, u64)> {
         self.peers.iter().filter_map(|(member, peer)| {
             let version = self.committed.min(peer.reported.applied.version);
-            (version > peer.progress().seen).then_some((*member, version))
+            (version > peer.progress().shown).then_some((*member, version))
         })
     }
 
@@ -252,7 +252,7 @@ impl Session {
                 let Some(peer) = self.peers.get_mut(&from) else {
                     return;
                 };
-                peer.skipped = peer.skipped.filter(|version| progress.seen < *version);
+                peer.skipped = peer.skipped.filter(|version| progress.shown < *version);
                 self.presumed = self.presumed.max(progress.stored);
                 if from == self.own {
                     self.returned = progress;
@@ -269,8 +269,8 @@ impl Session {
                 let (is_own, returned) = (member == self.own, self.returned);
                 if let Some(peer) = self.peers.get_mut(&member) {
                     // Decided by delivered notes alone, as on every other member.
-                    let seen = if is_own { returned } else { peer.noted }.seen;
-                    if seen < version {
+                    let shown = if is_own { returned } else { peer.noted }.shown;
+                    if shown < version {
                         peer.skipped = peer.skipped.max(Some(version));
                     }
                 }
@@ -333,9 +333,9 @@ impl Session {
 
     /// The highest version whose callers may be answered.
     pub(super) fn confirmed(&self, has_lease: impl HasLease) -> u64 {
-        let seen = self.awaited(has_lease).map(|(_, progress)| progress.seen);
+        let shown = self.awaited(has_lease).map(|(_, progress)| progress.shown);
         let presumed = (!self.legacy.is_empty()).then_some(self.presumed);
-        seen.chain(presumed).fold(self.committed(), u64::min)
+        shown.chain(presumed).fold(self.committed(), u64::min)
     }
 
     /// The highest version that survives a power cut of all nodes.
@@ -361,7 +361,7 @@ impl Session {
 
     /// The other members for which a caller of this version waits.
     pub(super) fn late(&self, version: u64, has_lease: impl HasLease) -> Vec<MemberId> {
-        let late = self.awaited(has_lease).filter(|(_, it)| it.seen < version);
+        let late = self.awaited(has_lease).filter(|(_, it)| it.shown < version);
         late.map(|it| it.0).filter(|id| *id != self.own).collect()
     }
 
@@ -421,7 +421,7 @@ impl Session {
     }
 
     /// Whether this member and any other one are a majority. It then learns of a commit from the
-    /// note of the writer, and can report `stored` and `seen` at once.
+    /// note of the writer, and can report `stored` and `shown` at once.
     pub(super) fn commits_in_pairs(&self) -> bool {
         let pair = |other: &MemberId| self.votes.is_majority([self.own.node, other.node]);
         matches!(self.kind, Kind::Majority(_))
@@ -450,11 +450,11 @@ mod tests {
         Session::new(7, 2, member(1), members, votes)
     }
 
-    fn ack(session: &mut Session, node: u32, [stored, seen, synced]: [u64; 3]) {
+    fn ack(session: &mut Session, node: u32, [stored, shown, synced]: [u64; 3]) {
         let progress = Progress {
             has_promised: true,
             stored,
-            seen,
+            shown,
             synced,
             wanted: 0,
         };
@@ -532,11 +532,11 @@ mod tests {
         session
     }
 
-    fn report(session: &mut Session, node: u32, applied: Position, [stored, seen]: [u64; 2]) {
+    fn report(session: &mut Session, node: u32, applied: Position, [stored, shown]: [u64; 2]) {
         let report = Report {
             applied,
             stored,
-            seen,
+            shown,
             synced: stored,
         };
         session.handle_report(member(node), report);

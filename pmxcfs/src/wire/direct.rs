@@ -136,7 +136,7 @@ pub(crate) struct Position {
 pub(crate) struct Report {
     pub(crate) applied: Position,
     pub(crate) stored: u64,
-    pub(crate) seen: u64,
+    pub(crate) shown: u64,
     pub(crate) synced: u64,
 }
 
@@ -199,7 +199,7 @@ impl Envelope {
                 numbers(
                     &mut out,
                     3,
-                    &[version, digest, it.stored, it.seen, it.synced],
+                    &[version, digest, it.stored, it.shown, it.synced],
                 );
             }
             DirectNote::Commit(version) => numbers(&mut out, 4, &[version]),
@@ -229,7 +229,7 @@ impl Envelope {
                 3 => DirectNote::Report(Report {
                     applied: position(reader)?,
                     stored: reader.u64()?,
-                    seen: reader.u64()?,
+                    shown: reader.u64()?,
                     synced: reader.u64()?,
                 }),
                 4 => DirectNote::Commit(reader.u64()?),
@@ -254,7 +254,7 @@ mod tests {
         let report = Report {
             applied,
             stored: 5,
-            seen: 6,
+            shown: 6,
             synced: 7,
         };
         let paths = [DirectNote::Ping, DirectNote::Pong].map(|it| it(path));

@@ -85,7 +85,7 @@ pub(crate) struct Claim {
     /// Whether the tree has nothing but the configuration that a first start imports.
     pub(crate) is_blank: bool,
     /// No caller was told of the success of a later change.
-    pub(crate) confirmed: u64,
+    pub(crate) maybe_confirmed: u64,
     /// Version of the `corosync.conf` that lists the votes.
     pub(crate) config_version: u64,
     /// Node ID and votes of all nodes.
@@ -183,7 +183,7 @@ impl Claim {
         out.put_u128_le(self.sum);
         out.put_u32_le(self.conf);
         out.put_u8(self.is_blank.into());
-        out.put_u64_le(self.confirmed);
+        out.put_u64_le(self.maybe_confirmed);
         out.put_u64_le(self.config_version);
         put_list(&mut out, &self.votes, |out, (node, votes)| {
             out.put_u32_le(*node);
@@ -218,7 +218,7 @@ impl Claim {
             sum: u128::from_le_bytes(reader.array()?),
             conf: reader.u32()?,
             is_blank: reader.u8()? != 0,
-            confirmed: reader.u64()?,
+            maybe_confirmed: reader.u64()?,
             config_version: reader.u64()?,
             votes: list(reader, |reader| Ok((reader.u32()?, reader.u32()?)))?,
             continuous_members: list(reader, Reader::u32)?,
@@ -268,7 +268,7 @@ mod tests {
             sum: 4,
             conf: 16,
             is_blank: false,
-            confirmed: 5,
+            maybe_confirmed: 5,
             config_version: 6,
             votes: vec![(1, 1), (2, 3)],
             continuous_members: vec![2],

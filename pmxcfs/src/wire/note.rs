@@ -92,7 +92,7 @@ pub(crate) struct Progress {
     /// In its database, under that term.
     pub(crate) stored: u64,
     /// Shown to all of its readers.
-    pub(crate) seen: u64,
+    pub(crate) shown: u64,
     /// On its disk.
     pub(crate) synced: u64,
     /// What it asks all members to have on their disks.
@@ -144,7 +144,7 @@ impl Note {
                 out.put_u64_le(*count);
                 out.put_u8(progress.has_promised.into());
                 out.put_u64_le(progress.stored);
-                out.put_u64_le(progress.seen);
+                out.put_u64_le(progress.shown);
                 out.put_u64_le(progress.synced);
                 out.put_u64_le(progress.wanted);
             }
@@ -185,7 +185,7 @@ impl Note {
                 progress: Progress {
                     has_promised: reader.u8()? != 0,
                     stored: reader.u64()?,
-                    seen: reader.u64()?,
+                    shown: reader.u64()?,
                     synced: reader.u64()?,
                     wanted: reader.u64()?,
                 },
@@ -299,7 +299,7 @@ mod tests {
         let progress = Progress {
             has_promised: true,
             stored: 4,
-            seen: 3,
+            shown: 3,
             synced: 2,
             wanted: 5,
         };

@@ -41,9 +41,9 @@ struct Writer {
     /// The version at its last change, and the one that it wants to be durable.
     version: u64,
     wanted: u64,
-    /// The versions from which on it learns something from `stored`, and from `seen`.
+    /// The versions from which on it learns something from `stored`, and from `shown`.
     unstored: u64,
-    unseen: u64,
+    unshown: u64,
     reported: Report,
     /// When a change is reported even if it is not stored.
     report_at: Option<Instant>,
@@ -54,7 +54,7 @@ impl Writer {
         let sent = self.reported;
         let is_news = |new, old, first, last| new > old && new >= first && old < last;
         is_news(report.stored, sent.stored, self.unstored, self.version)
-            || is_news(report.seen, sent.seen, self.unseen, self.version)
+            || is_news(report.shown, sent.shown, self.unshown, self.version)
             || is_news(report.synced, sent.synced, 0, self.wanted)
             || self.report_at.is_some_and(|at| at <= now)
     }
@@ -198,8 +198,8 @@ impl Committer {
         if sent.stored >= writer.version {
             writer.unstored = version;
         }
-        if sent.seen >= writer.version {
-            writer.unseen = version;
+        if sent.shown >= writer.version {
+            writer.unshown = version;
         }
         writer.version = version;
         if version > sent.applied.version {
@@ -245,21 +245,21 @@ impl Committer {
         for (member, writer) in &mut exchange.writers {
             let last = writer.version.max(writer.wanted);
             let sent = writer.reported;
-            if sent.stored.min(sent.seen) >= writer.version && sent.synced >= writer.wanted {
+            if sent.stored.min(sent.shown) >= writer.version && sent.synced >= writer.wanted {
                 continue;
             }
             let applied = session.position(last);
             let Progress {
                 stored,
-                seen,
+                shown,
                 synced,
                 ..
             } = progress;
-            let [stored, seen, synced] = [stored, seen, synced].map(|it| it.min(applied.version));
+            let [stored, shown, synced] = [stored, shown, synced].map(|it| it.min(applied.version));
             let report = Report {
                 applied,
                 stored,
-                seen,
+                shown,
                 synced,
             };
             if writer.is_due(now.at, &report) {

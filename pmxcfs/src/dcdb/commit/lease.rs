@@ -230,11 +230,11 @@ impl Committer {
 
     /// Passes barriers, and sends the probe that readers, the lease or the watch need.
     pub(super) fn keep_lease(&mut self, now: Now) {
-        let seen = self.publisher.seen(self.tree().generation());
+        let shown = self.publisher.shown(self.tree().generation());
         let is_watch_due = self.watch.next_probe().is_some_and(|at| at <= now.at);
         let lease = &mut self.lease;
         while let Some(&Return { count, version, .. }) = lease.returns.front()
-            && version <= seen
+            && version <= shown
         {
             lease.passed = lease.passed.max(count);
             lease.returns.pop_front();

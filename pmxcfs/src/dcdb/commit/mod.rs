@@ -322,7 +322,7 @@ impl Committer {
     fn update_ready(&mut self) {
         let is_shown = self
             .entry
-            .is_some_and(|entry| self.progress().seen >= entry.start);
+            .is_some_and(|entry| self.progress().shown >= entry.start);
         let is_busy = !self.has_current_reads() || self.merging.is_active();
         self.is_ready |= is_shown && self.quorum.is_quorate && !is_busy;
     }

@@ -1,7 +1,7 @@
 //! What this member tells the others about its progress, through the ring.
 //!
 //! Notes are cumulative, and sent only if a member needs them and does not get [direct](super::direct)
-//! ones. With three nodes a change takes four: the writer's poll and its `stored`, and `stored` and `seen` in one
+//! ones. With three nodes a change takes four: the writer's poll and its `stored`, and `stored` and `shown` in one
 //! from each of the others.
 
 use std::time::{Duration, Instant};
@@ -25,7 +25,7 @@ pub(super) struct ProgressSender {
     pub(super) awaited: u64,
     /// The version of this member's last change.
     pub(super) written: u64,
-    /// When `stored` was first held back, to be sent with `seen`.
+    /// When `stored` was first held back, to be sent with `shown`.
     deferred: Option<Instant>,
     /// When members were last skipped.
     skipped_at: Option<Instant>,
@@ -86,13 +86,13 @@ impl Committer {
             }
             _ => 0,
         };
-        let seen = self.publisher.seen(self.tree().generation());
+        let shown = self.publisher.shown(self.tree().generation());
         // A majority commits without this member's disk; a minority relies on all of its members.
         let is_shown = entry.active_from.is_some() || !is_minority;
         Progress {
             has_promised: self.disk.synced().sequence >= entry.promise,
             stored: counts(self.disk.stored()),
-            seen: if is_shown { seen } else { 0 },
+            shown: if is_shown { shown } else { 0 },
             synced: counts(self.disk.synced()),
             wanted: self.callers.wanted().min(self.direct.wanted_in_ring()),
         }
@@ -129,7 +129,7 @@ impl Committer {
             notes.sent_at.is_some_and(|at| now.at >= at + REPEAT) && session.returned != sent;
         // One note after the other: while Corosync is busy, the next one replaces many.
         let is_due = (is_stored && !may_defer)
-            || (progress.seen > sent.seen && sent.seen < awaited)
+            || (progress.shown > sent.shown && sent.shown < awaited)
             || (progress.synced > sent.synced && sent.synced < session.wanted())
             || progress.wanted > sent.wanted
             || (progress.has_promised && !sent.has_promised)

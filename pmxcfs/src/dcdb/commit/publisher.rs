@@ -25,7 +25,7 @@ pub(super) struct Publisher {
     pending: VecDeque<Pending>,
     published: Tree,
     /// Generation and version of the tree that all readers see.
-    seen: (u64, u64),
+    shown: (u64, u64),
     /// Changes of legacy members up to this version do not wait for a commit.
     pub(super) unconfirmed_until: u64,
     /// A change of `corosync.conf` that the host has not got, since an unmerged one stands in its way.
@@ -39,7 +39,7 @@ impl Publisher {
         Self {
             pending: VecDeque::new(),
             published: tree.clone(),
-            seen: place(tree),
+            shown: place(tree),
             unconfirmed_until: 0,
             held_conf: None,
             is_conf_withheld: false,
@@ -47,7 +47,7 @@ impl Publisher {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.pending.is_empty() && self.seen == place(&self.published)
+        self.pending.is_empty() && self.shown == place(&self.published)
     }
 
     pub(super) fn tree(&self) -> &Tree {
@@ -63,9 +63,9 @@ impl Publisher {
     }
 
     /// How far readers see the tree of this generation.
-    pub(super) fn seen(&self, generation: u64) -> u64 {
-        if self.seen.0 == generation {
-            self.seen.1
+    pub(super) fn shown(&self, generation: u64) -> u64 {
+        if self.shown.0 == generation {
+            self.shown.1
         } else {
             0
         }
@@ -143,7 +143,7 @@ impl Committer {
 
     /// All readers see the published tree of this generation and version, or a later one.
     pub fn handle_seen(&mut self, generation: u64, version: u64) {
-        self.publisher.seen = self.publisher.seen.max((generation, version));
+        self.publisher.shown = self.publisher.shown.max((generation, version));
     }
 
     pub(super) fn publish(&mut self) {

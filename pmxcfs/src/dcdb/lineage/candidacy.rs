@@ -94,7 +94,7 @@ impl Candidacy {
             sum: ledger::sum_of(tree),
             conf: crc32fast::hash(&tree.file(TREE_NAME.as_bytes()).unwrap_or_default()),
             is_blank: is_blank(root.version, tree.entries().len()),
-            confirmed: standing.watermarks.confirmed.min(root.version),
+            maybe_confirmed: standing.watermarks.maybe_confirmed.min(root.version),
             config_version: self.config_version,
             votes: self.votes.0.iter().map(|(id, it)| (*id, *it)).collect(),
             continuous_members: self.continuous_members.clone(),

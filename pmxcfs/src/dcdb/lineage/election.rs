@@ -300,7 +300,7 @@ impl Election {
         let fingerprint = |it: &Claim| (it.version, it.sum, it.lineage.trust, it.lineage.offline);
         let own = self.claim(at).map(fingerprint);
         let same = self.claims().filter(|it| Some(fingerprint(it.1)) == own);
-        let best = same.max_by_key(|(at, it)| (it.committed, it.confirmed, Reverse(*at)));
+        let best = same.max_by_key(|(at, it)| (it.committed, it.maybe_confirmed, Reverse(*at)));
         best.is_some_and(|it| it.0 == at)
     }
 
@@ -382,11 +382,11 @@ impl Election {
         };
         let is_ahead = |(_, other): (usize, &Claim)| {
             // Forced changes that no caller has heard of must not overrule any that one may have.
-            let is_answered = claim.confirmed > offline.base;
+            let is_answered = claim.maybe_confirmed > offline.base;
             let committed = other
                 .committed
                 .filter(|_| self.has_current_rules() && is_answered);
-            let reached = other.confirmed.min(committed.unwrap_or(u64::MAX));
+            let reached = other.maybe_confirmed.min(committed.unwrap_or(u64::MAX));
             let is_rival = other.lineage.term == claim.lineage.term;
             let common = fork_of(claim, other).filter(|_| self.has_current_rules());
             is_rival
@@ -424,10 +424,10 @@ impl Election {
                 OfflineKind::Tentative | OfflineKind::Local => (offline.base, Rest::Unanswered),
             },
             // A majority may have committed changes that nobody has answered yet.
-            None if has_term(claim) || claim.confirmed >= claim.version => {
-                (claim.confirmed, Rest::Nothing)
+            None if has_term(claim) || claim.maybe_confirmed >= claim.version => {
+                (claim.maybe_confirmed, Rest::Nothing)
             }
-            None => (claim.confirmed, Rest::Unanswered),
+            None => (claim.maybe_confirmed, Rest::Unanswered),
         };
         Strength {
             condition,
@@ -463,7 +463,7 @@ mod tests {
     fn claim(term: u64, version: u64) -> Claim {
         Claim {
             version,
-            confirmed: version,
+            maybe_confirmed: version,
             committed: Some(version),
             recent: Some(Vec::new()),
             votes: vec![(1, 1), (2, 1), (3, 1)],
@@ -602,7 +602,11 @@ mod tests {
 
     #[test]
     fn forced_changes_that_were_never_answered_overrule_no_stored_change() {
-        let unanswered = || with(offline(OfflineKind::Forced, 5, 20), |it| it.confirmed = 20);
+        let unanswered = || {
+            with(offline(OfflineKind::Forced, 5, 20), |it| {
+                it.maybe_confirmed = 20
+            })
+        };
         let restarted = with(claim(5, 21), |it| it.committed = Some(20));
         assert_eq!(winner([unanswered(), restarted]), Some(1));
         assert_eq!(winner([claim(5, 20), unanswered()]), Some(1));
@@ -676,7 +680,7 @@ mod tests {
 
     #[test]
     fn unanswered_changes_do_not_overrule_legacy_member() {
-        let cut_off = || with(claim(5, 24), |it| it.confirmed = 20);
+        let cut_off = || with(claim(5, 24), |it| it.maybe_confirmed = 20);
         assert_eq!(election([cut_off()], Some(21)).winner(), None);
         assert_eq!(election([cut_off()], Some(19)).winner(), Some(0));
         assert_eq!(election([claim(5, 24)], Some(21)).winner(), Some(0));

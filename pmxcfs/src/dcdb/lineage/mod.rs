@@ -92,11 +92,11 @@ impl Standing {
             *self = Self::default();
             self.lineage.trust = Trust::Unverified { until: 0 };
         }
-        self.watermarks.confirmed = tree.root().version;
+        self.watermarks.maybe_confirmed = tree.root().version;
         if self.lineage.trust != Trust::Verified && tree.root().writer == 0 {
             // Another daemon has changed it in local mode.
             let ordered = tree.entries().values().filter(|entry| entry.writer != 0);
-            self.watermarks.confirmed = ordered.map(|entry| entry.version).max().unwrap_or(0);
+            self.watermarks.maybe_confirmed = ordered.map(|entry| entry.version).max().unwrap_or(0);
         }
         self.mark_shown(self.watermarks.committed);
     }
@@ -147,7 +147,8 @@ impl Standing {
         self.watermarks.proven = term.map_or(proven, |_| version);
         let mut lineage = match elected.leader.claim {
             Some(claim) => {
-                self.watermarks.confirmed = claim.confirmed.max(self.watermarks.committed);
+                self.watermarks.maybe_confirmed =
+                    claim.maybe_confirmed.max(self.watermarks.committed);
                 claim.lineage
             }
             None => Lineage {
@@ -270,7 +271,7 @@ impl Standing {
 
     /// Readers are shown this version, so its callers may be answered.
     pub(super) fn mark_shown(&mut self, version: u64) {
-        self.watermarks.confirmed = self.watermarks.confirmed.max(version);
+        self.watermarks.maybe_confirmed = self.watermarks.maybe_confirmed.max(version);
     }
 
     pub(super) fn mark_proven(&mut self, version: u64) {
@@ -354,7 +355,7 @@ impl Standing {
             } else {
                 self.watermarks.known_committed(version)
             },
-            confirmed: self.watermarks.confirmed,
+            maybe_confirmed: self.watermarks.maybe_confirmed,
         };
         let plan = returning::plan(own, new, leader);
         let (mut rows, waiting) = (Rows::new(), queue.len());
@@ -382,7 +383,7 @@ impl Standing {
         self.watermarks = Watermarks {
             committed: self.watermarks.committed.min(plan.kept),
             leader_committed: 0,
-            confirmed: new.root().version,
+            maybe_confirmed: new.root().version,
             proven: 0,
         };
         self.watermarks.assert_order(new.root().version);

@@ -37,7 +37,7 @@ pub(in crate::dcdb) struct LocalTree<'a> {
     /// The changes up to this version are known to be committed.
     pub(in crate::dcdb) committed: u64,
     /// No caller was told of a later change.
-    pub(in crate::dcdb) confirmed: u64,
+    pub(in crate::dcdb) maybe_confirmed: u64,
 }
 
 /// See [`plan`].
@@ -106,7 +106,7 @@ fn classify(own: LocalTree<'_>, leader: &Leader, fork: Option<Fork>) -> Case {
             // A majority that uses a term again has lost its databases. Else it would have
             // committed what was answered.
             let has_forgotten = fork.next_term.is_some_and(|term| term <= lineage.term);
-            let may_be_answered = own.confirmed > fork.version;
+            let may_be_answered = own.maybe_confirmed > fork.version;
             if own.committed > fork.version || (may_be_answered && has_forgotten) {
                 Case::Ahead(fork)
             } else if may_be_answered && theirs.is_some_and(is_forced) {
@@ -185,7 +185,7 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
             && known.is_some()
             && merge.is_none()
             && !doubt.is_cluster_damaged
-            && old.confirmed.min(version) <= kept,
+            && old.maybe_confirmed.min(version) <= kept,
         is_ahead: is_verified && (merge.is_some() || known.is_some()),
         merge: merge.or(nothing),
         doubt,

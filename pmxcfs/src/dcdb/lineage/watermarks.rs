@@ -8,7 +8,7 @@ pub(super) struct Watermarks {
     /// Committed, according to the last leader.
     pub(super) leader_committed: u64,
     /// No caller anywhere was told of the success of a later change.
-    pub(super) confirmed: u64,
+    pub(super) maybe_confirmed: u64,
     /// Known to be in the order of the ring; 0 if that is not recorded. The ledger keeps it.
     pub(super) proven: u64,
 }
@@ -23,7 +23,7 @@ impl Watermarks {
     /// Nothing counts as committed that the tree lacks, or that no caller may know of.
     pub(super) fn assert_order(self, version: u64) {
         debug_assert!(
-            self.committed <= version.min(self.confirmed),
+            self.committed <= version.min(self.maybe_confirmed),
             "{self:?} at version {version}"
         );
     }
