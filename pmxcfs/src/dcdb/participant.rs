@@ -427,7 +427,10 @@ impl App for Participant {
         if election.is_stray(own, self.replica.tree(), index) {
             return Err(self.refuse(false));
         }
-        let leader = states.iter().position(|it| it.0 == leader).unwrap_or(own);
+        let leader = states
+            .iter()
+            .position(|(member, _)| *member == leader)
+            .unwrap_or(own);
         self.conclude(&election, leader, &evaluation.synced, own);
         if self.drops_waiting() {
             let keeps_tree = evaluation.synced.get(own) == Some(&true);

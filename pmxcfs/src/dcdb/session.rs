@@ -281,8 +281,12 @@ impl Session {
 
     /// Whether a majority has promised the term.
     pub(super) fn is_promised(&self) -> bool {
-        let promised = self.peers.iter().filter(|it| it.1.noted.has_promised);
-        self.votes.is_majority(promised.map(|it| it.0.node))
+        let promised = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| peer.noted.has_promised);
+        self.votes
+            .is_majority(promised.map(|(member, _)| member.node))
     }
 
     /// The highest version that a majority has reached.
@@ -294,9 +298,14 @@ impl Session {
             .chain(presumed.map(|member| (self.presumed, member.node)))
             .collect();
         all.sort_unstable_by(|a, b| b.cmp(a));
-        let lacks = |count: &usize| !self.votes.is_majority(all[..*count].iter().map(|it| it.1));
+        let lacks = |count: &usize| {
+            !self
+                .votes
+                .is_majority(all[..*count].iter().map(|(_, node)| *node))
+        };
         let counts: Vec<usize> = (1..=all.len()).collect();
-        all.get(counts.partition_point(lacks)).map_or(0, |it| it.0)
+        all.get(counts.partition_point(lacks))
+            .map_or(0, |(version, _)| *version)
     }
 
     fn update_committed(&mut self) {
@@ -362,7 +371,9 @@ impl Session {
     /// The other members for which a caller of this version waits.
     pub(super) fn late(&self, version: u64, has_lease: impl HasLease) -> Vec<MemberId> {
         let late = self.awaited(has_lease).filter(|(_, it)| it.shown < version);
-        late.map(|it| it.0).filter(|id| *id != self.own).collect()
+        late.map(|(id, _)| id)
+            .filter(|id| *id != self.own)
+            .collect()
     }
 
     /// The members whose disks are waited for: to establish the term, to commit `version`, or to make
@@ -416,8 +427,8 @@ impl Session {
 
     /// The nodes of the members for which callers do not wait any longer.
     pub(super) fn skipped_nodes(&self) -> impl Iterator<Item = u32> {
-        let skipped = self.peers.iter().filter(|it| it.1.skipped.is_some());
-        skipped.map(|it| it.0.node)
+        let skipped = self.peers.iter().filter(|(_, peer)| peer.skipped.is_some());
+        skipped.map(|(member, _)| member.node)
     }
 
     /// Whether this member and any other one are a majority. It then learns of a commit from the

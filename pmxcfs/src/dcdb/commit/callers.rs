@@ -127,7 +127,7 @@ impl Callers {
     pub(super) fn send_again(&mut self, below: u64) {
         let later = self.sent.split_off(&below);
         let lost = std::mem::replace(&mut self.sent, later);
-        self.park_first(lost.into_values().map(|it| it.0).collect());
+        self.park_first(lost.into_values().map(|(proposal, _)| proposal).collect());
     }
 
     pub(super) fn lose_quorum(&mut self, now: Instant) {
@@ -312,7 +312,9 @@ impl Committer {
             expired.extend((deadline <= now.at).then_some(who));
             deadline > now.at
         };
-        callers.sent.retain(|_, it| is_due(it.0.who, it.0.deadline));
+        callers
+            .sent
+            .retain(|_, (sent, _)| is_due(sent.who, sent.deadline));
         callers.delivered.retain(|it| is_due(it.who, it.deadline));
         callers.syncing.retain(|it| is_due(it.who, it.deadline));
         callers.parked.retain(|it| is_due(it.who, it.deadline));
@@ -358,7 +360,10 @@ impl Committer {
             self.reply(done.who, done.result);
         }
         let first = self.callers.first_version();
-        let held = self.callers.held.filter(|it| Some(it.0) == first);
+        let held = self
+            .callers
+            .held
+            .filter(|(version, _)| Some(*version) == first);
         let first = first.filter(|version| *version <= committed);
         self.callers.held = held.or(first.map(|version| (version, now.at)));
     }

@@ -32,10 +32,17 @@ const EXCLUDED_PAUSE: [Duration; 2] = [Duration::from_millis(500), Duration::fro
 /// After so many bytes of updates, the leader reads its messages again.
 const UPDATE_BYTES: usize = 1 << 20;
 
+#[derive(Debug)]
+struct Outgoing {
+    message: Bytes,
+    /// Whether the process must leave if it cannot be sent.
+    or_leave: bool,
+}
+
 /// The leader's tree. It can take long to send, so all other messages go first.
 #[derive(Debug, Default)]
 pub(super) struct Updates {
-    queue: VecDeque<(Bytes, bool)>,
+    queue: VecDeque<Outgoing>,
     busy: Busy,
     retry_at: Option<Instant>,
 }
@@ -44,8 +51,7 @@ pub(super) struct Updates {
 pub(super) struct GroupMembership {
     pub(super) is_joined: bool,
     join_at: Instant,
-    /// Each with whether the process must leave if it cannot be sent.
-    outbox: VecDeque<(Bytes, bool)>,
+    outbox: VecDeque<Outgoing>,
     pub(super) updates: Updates,
     pub(super) busy: Busy,
     /// Nothing is sent before, because the messaging daemon was busy.
@@ -90,12 +96,15 @@ impl GroupMembership {
         let message = Dfsm::<Participant>::make_note(Note::Control(control).encode());
         // Everything else is repeated.
         let or_leave = matches!(control, Control::Hello(_));
-        self.outbox.push_back((message, or_leave));
+        self.outbox.push_back(Outgoing { message, or_leave });
     }
 
     pub(super) fn send_note(&mut self, note: &Note) {
         let message = Dfsm::<Participant>::make_note(note.encode());
-        self.outbox.push_back((message, false));
+        self.outbox.push_back(Outgoing {
+            message,
+            or_leave: false,
+        });
     }
 }
 
@@ -204,10 +213,13 @@ impl Committer {
                 Action::Send { message, or_leave }
                     if may_overtake && Message::is_update(&message) =>
                 {
-                    self.group.updates.queue.push_back((message, or_leave));
+                    self.group
+                        .updates
+                        .queue
+                        .push_back(Outgoing { message, or_leave });
                 }
                 Action::Send { message, or_leave } => {
-                    self.group.outbox.push_back((message, or_leave));
+                    self.group.outbox.push_back(Outgoing { message, or_leave });
                 }
                 // The participant reports results, with the version that must be confirmed.
                 Action::Answer { .. } => {}
@@ -224,7 +236,10 @@ impl Committer {
     pub(super) fn send_aside(&mut self, now: Now, message: &FuseMessage) {
         let (subtype, payload) = (message.subtype(), message.encode());
         let (_, message) = self.dfsm.make_normal(now.unix, subtype, payload);
-        self.group.outbox.push_back((message, false));
+        self.group.outbox.push_back(Outgoing {
+            message,
+            or_leave: false,
+        });
     }
 
     /// Asks the lowest node to release an old lock; does not wait for it.
@@ -275,7 +290,7 @@ impl Committer {
             && Some(now.at) >= self.group.updates.retry_at
             && let Some(queued) = self.group.updates.queue.pop_front()
         {
-            bytes += queued.0.len();
+            bytes += queued.message.len();
             let is_done = self.hand_over(now, &queued, self.group.updates.busy, send);
             let updates = &mut self.group.updates;
             if is_done {
@@ -292,7 +307,7 @@ impl Committer {
     fn hand_over(
         &mut self,
         now: Now,
-        (message, or_leave): &(Bytes, bool),
+        Outgoing { message, or_leave }: &Outgoing,
         busy: Busy,
         send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
     ) -> bool {

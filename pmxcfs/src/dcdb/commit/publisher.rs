@@ -20,6 +20,13 @@ struct Pending {
     conf: Option<bool>,
 }
 
+/// See [`Output::Conf`].
+#[derive(Debug)]
+struct HeldConf {
+    content: Bytes,
+    reload: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct Publisher {
     pending: VecDeque<Pending>,
@@ -29,7 +36,7 @@ pub(super) struct Publisher {
     /// Changes of legacy members up to this version do not wait for a commit.
     pub(super) unconfirmed_until: u64,
     /// A change of `corosync.conf` that the host has not got, since an unmerged one stands in its way.
-    held_conf: Option<(Bytes, bool)>,
+    held_conf: Option<HeldConf>,
     /// Whether the host gets the `corosync.conf` of the working tree as soon as that is known to be committed.
     is_conf_withheld: bool,
 }
@@ -107,8 +114,12 @@ impl Publisher {
             && let Some(Pending { tree, change, conf }) = self.pending.pop_front()
         {
             if let Some((reload, content)) = conf.zip(tree.file(TREE_NAME.as_bytes())) {
-                let earlier = self.held_conf.take().is_some_and(|it| it.1);
-                self.held_conf = Some((content, reload || earlier));
+                let reload = reload
+                    || self
+                        .held_conf
+                        .as_ref()
+                        .is_some_and(|earlier| earlier.reload);
+                self.held_conf = Some(HeldConf { content, reload });
             }
             self.published = tree.clone();
             let Some(change) = change else {
@@ -179,10 +190,16 @@ impl Committer {
             && conf.version <= app.known_committed()
         {
             publisher.is_conf_withheld = false;
-            publisher.held_conf = app.tree().file(TREE_NAME.as_bytes()).map(|it| (it, true));
+            publisher.held_conf = app
+                .tree()
+                .file(TREE_NAME.as_bytes())
+                .map(|content| HeldConf {
+                    content,
+                    reload: true,
+                });
         }
         if !app.merge_queue().has_conf()
-            && let Some((content, reload)) = publisher.held_conf.take()
+            && let Some(HeldConf { content, reload }) = publisher.held_conf.take()
         {
             self.outputs.push_back(Output::Conf(content, reload));
         }

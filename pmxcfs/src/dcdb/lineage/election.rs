@@ -138,6 +138,15 @@ pub(in crate::dcdb) enum Foreign {
     Tied,
 }
 
+/// Orders the trees that have a term; greater is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    term: u64,
+    tier: Tier,
+    proven: Option<u64>,
+    version: u64,
+}
+
 /// Orders the trees of one term; greater is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Tier {
@@ -201,7 +210,12 @@ impl Election {
         let newest = election
             .claims()
             .max_by_key(|(at, it)| (it.config_version, Reverse(*at)));
-        election.votes = Votes(newest.iter().flat_map(|it| it.1.votes.clone()).collect());
+        election.votes = Votes(
+            newest
+                .iter()
+                .flat_map(|(_, claim)| claim.votes.clone())
+                .collect(),
+        );
         election
     }
 
@@ -214,7 +228,7 @@ impl Election {
             let term = self
                 .claims()
                 .filter(missed)
-                .map(|it| it.1.lineage.term)
+                .map(|(_, claim)| claim.lineage.term)
                 .max();
             if let (Some(term), Some((_, Candidate::Claim(claim)))) =
                 (term, self.members.get_mut(at))
@@ -255,7 +269,10 @@ impl Election {
             is_known.then_some(claim.lineage.cluster)
         };
         let weight = |cluster| {
-            let same = || self.claims().filter(|it| cluster_of(it.1) == Some(cluster));
+            let same = || {
+                self.claims()
+                    .filter(|(_, claim)| cluster_of(claim) == Some(cluster))
+            };
             let is_live = same().any(|(_, claim)| self.is_live(claim));
             (is_live, self.votes.of(same().map(|(at, _)| self.node(at))))
         };
@@ -299,20 +316,22 @@ impl Election {
     pub(in crate::dcdb) fn is_merger(&self, at: usize) -> bool {
         let fingerprint = |it: &Claim| (it.version, it.sum, it.lineage.trust, it.lineage.offline);
         let own = self.claim(at).map(fingerprint);
-        let same = self.claims().filter(|it| Some(fingerprint(it.1)) == own);
+        let same = self
+            .claims()
+            .filter(|(_, claim)| Some(fingerprint(claim)) == own);
         let best = same.max_by_key(|(at, it)| (it.committed, it.maybe_confirmed, Reverse(*at)));
-        best.is_some_and(|it| it.0 == at)
+        best.is_some_and(|(best, _)| best == at)
     }
 
     /// The member whose tree is presented; `None` if that of a legacy member is better.
     pub(in crate::dcdb) fn winner(&self) -> Option<usize> {
         let by_term = |&(at, claim): &(usize, &Claim)| {
-            let rank = (
-                claim.lineage.term,
-                self.tier(claim),
-                self.proven(claim),
-                claim.version,
-            );
+            let rank = Rank {
+                term: claim.lineage.term,
+                tier: self.tier(claim),
+                proven: self.proven(claim),
+                version: claim.version,
+            };
             (rank, self.clock(claim), Reverse(at))
         };
         let live = self.claims().filter(|(_, claim)| self.is_live(claim));
@@ -350,7 +369,7 @@ impl Election {
     fn proven(&self, claim: &Claim) -> Option<u64> {
         let mut rivals = self
             .claims()
-            .filter(|it| it.1.lineage.term == claim.lineage.term);
+            .filter(|(_, other)| other.lineage.term == claim.lineage.term);
         let is_known =
             self.has_current_rules() && rivals.all(|(_, it)| it.proven > 0 || !has_term(it));
         (is_known && claim.lineage.offline.is_none()).then_some(claim.proven)
