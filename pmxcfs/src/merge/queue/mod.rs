@@ -5,28 +5,23 @@
 //! after all changes, because a change can make one pointless.
 
 mod adoption;
+mod chunk;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+use self::chunk::{CHUNK, CHUNK_BYTES, Chunk, Planned, guest_of};
 use super::batch::{Batch, Past};
 use super::change::{OfflineChange, Phase, State};
-use super::companions::is_companion;
 use super::conflicts::{self, ConflictPlanner, Need};
-use super::decide::{Attempt, UNCERTAIN, Verdict, decide};
-use super::paths::{CONF, RECEIPTS, ancestors, guest_elsewhere};
+use super::decide::{UNCERTAIN, Verdict, decide};
+use super::paths::{CONF, RECEIPTS, guest_elsewhere};
 use super::receipts::{Receipt, Receipts};
 use super::record::{DIR, Record, Version, is_part};
 use super::{Context, Outcome, Rows, Step, detect};
-use crate::memdb::{GuestPath, Op, Tree, components, printable};
+use crate::memdb::{Op, Tree, components, printable};
 
-/// Most changes in a chunk.
-const CHUNK: usize = 256;
-/// A chunk ends when its contents have this many bytes.
-const CHUNK_BYTES: u64 = 4 << 20;
-/// Or its paths this many: the receipt names them.
-const CHUNK_PATH_BYTES: usize = 8 << 10;
 /// A refusal can be due to a concurrent change. After this many, it is taken as final.
 const MAX_REFUSALS: u8 = 3;
 /// All nodes that return at once write their receipts to one file.
@@ -80,18 +75,6 @@ struct Recording {
     ops: Vec<Planned>,
 }
 
-#[derive(Clone, Debug)]
-struct Planned {
-    op: Op,
-    condition: Option<u64>,
-    /// The row that the outcome matters to.
-    row: Option<u64>,
-    /// Whether success finishes the row.
-    is_last: bool,
-    /// What to log then.
-    line: Option<String>,
-}
-
 #[derive(Clone, Debug, Default)]
 struct Report {
     lines: VecDeque<Step>,
@@ -103,73 +86,6 @@ struct Report {
 impl Report {
     fn log(&mut self, is_warning: bool, text: String) {
         self.lines.push_back(Step::Log { is_warning, text });
-    }
-}
-
-/// The operations of a chunk. All are planned against one tree, so none may depend on another.
-#[derive(Default)]
-struct Chunk {
-    ops: Vec<Planned>,
-    paths: BTreeSet<Bytes>,
-    /// The directories that lead to `paths`.
-    parents: BTreeSet<Bytes>,
-    guests: BTreeSet<u32>,
-    bytes: u64,
-    path_bytes: usize,
-    has_deletion: bool,
-}
-
-impl Chunk {
-    fn admits(&self, change: &OfflineChange) -> bool {
-        let path = &change.path;
-        self.bytes < CHUNK_BYTES
-            && self.path_bytes < CHUNK_PATH_BYTES
-            // `Batch::vanished` could not tell these deletions from that of the new file.
-            && !(self.has_deletion && change.expected == State::Absent)
-            && !self.paths.contains(path)
-            && !self.parents.contains(path)
-            && !ancestors(path).any(|dir| self.paths.contains(dir))
-            && guest_of(change).is_none_or(|guest| !self.guests.contains(&guest))
-            && (self.guests.is_empty() || !is_companion(path))
-    }
-
-    /// Notes a path, and creates the directories that lead to it.
-    fn prepare(&mut self, tree: &Tree, path: &Bytes) {
-        for dir in ancestors(path) {
-            let dir = path.slice_ref(dir);
-            if self.parents.insert(dir.clone()) && tree.find(&dir).is_none() {
-                self.push(Op::Mkdir { path: dir });
-            }
-        }
-        self.paths.insert(path.clone());
-        self.guests.extend(GuestPath::parse(path).map(|g| g.id));
-    }
-
-    /// Adds the next operation of a change.
-    fn attempt(&mut self, tree: &Tree, row: u64, change: &OfflineChange, attempt: Attempt) {
-        self.prepare(tree, attempt.op.path());
-        self.prepare(tree, &change.path);
-        self.bytes += change.wanted.data().len() as u64;
-        self.path_bytes += change.path.len();
-        self.has_deletion |= change.wanted == Version::Absent;
-        self.ops.push(Planned {
-            op: attempt.op,
-            condition: Some(attempt.seen),
-            row: Some(row),
-            is_last: attempt.is_last,
-            line: None,
-        });
-    }
-
-    /// Adds an operation whose outcome shows in that of a later one.
-    fn push(&mut self, op: Op) {
-        self.ops.push(Planned {
-            op,
-            condition: None,
-            row: None,
-            is_last: false,
-            line: None,
-        });
     }
 }
 
@@ -598,10 +514,6 @@ fn is_moot(change: &OfflineChange, tree: &Tree) -> bool {
     Version::new(found) == change.wanted
         && guest_elsewhere(tree, &change.path).is_none()
         && !matches!(&change.phase, Phase::Conflict(reason) if reason == detect::UNDONE)
-}
-
-fn guest_of(change: &OfflineChange) -> Option<u32> {
-    GuestPath::parse(&change.path).map(|guest| guest.id)
 }
 
 fn record(change: &OfflineChange, tree: &Tree, node: &Context) -> Record {

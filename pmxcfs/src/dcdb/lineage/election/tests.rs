@@ -1,0 +1,247 @@
+
+use super::*;
+use crate::wire::{
+    index::IndexEntry,
+    lineage::{Lineage, Offline, Span},
+};
+
+fn claim(term: u64, version: u64) -> Claim {
+    Claim {
+        version,
+        maybe_confirmed: version,
+        committed: Some(version),
+        recent: Some(Vec::new()),
+        votes: vec![(1, 1), (2, 1), (3, 1)],
+        lineage: Lineage {
+            cluster: 7,
+            promised: term,
+            term,
+            nodes: vec![1, 2, 3],
+            ..Lineage::default()
+        },
+        ..Claim::default()
+    }
+}
+
+fn with(mut claim: Claim, change: impl FnOnce(&mut Claim)) -> Claim {
+    change(&mut claim);
+    claim
+}
+
+fn offline(kind: OfflineKind, term: u64, base: u64) -> Claim {
+    with(claim(term, 900), |it| {
+        it.lineage.offline = Some(Offline { kind, base });
+    })
+}
+
+fn election(claims: impl IntoIterator<Item = Claim>, legacy: Option<u64>) -> Election {
+    let entry = |inode| IndexEntry {
+        inode,
+        digest: [0; 32],
+    };
+    let legacy = legacy.map(|version| {
+        Candidate::Legacy(MemdbIndex {
+            version,
+            last_inode: 9,
+            writer: 1,
+            mtime: 0,
+            entries: (0..9).map(entry).collect(),
+        })
+    });
+    let said = claims.into_iter().map(|it| Candidate::Claim(Box::new(it)));
+    let members = (1..).map(|node| MemberId { node, pid: 1 });
+    Election::new(members.zip(said.chain(legacy)).collect())
+}
+
+fn winner<const N: usize>(claims: [Claim; N]) -> Option<usize> {
+    election(claims, None).winner()
+}
+
+#[test]
+fn term_counts_before_version() {
+    assert_eq!(winner([claim(4, 500), claim(5, 20)]), Some(1));
+    assert_eq!(winner([claim(5, 20), claim(5, 21)]), Some(1));
+    assert_eq!(winner([claim(5, 20), claim(5, 20)]), Some(0));
+}
+
+#[test]
+fn offline_changes_lead_only_those_who_stood_still() {
+    let forced = || offline(OfflineKind::Forced, 5, 20);
+    assert_eq!(winner([claim(5, 20), forced()]), Some(1));
+    assert_eq!(winner([claim(5, 21), forced()]), Some(0));
+    assert_eq!(winner([claim(6, 20), forced()]), Some(0));
+    let witnessed = offline(OfflineKind::Witnessed, 5, 20);
+    assert_eq!(winner([claim(5, 21), witnessed]), Some(1));
+    let local = offline(OfflineKind::Local, 5, 20);
+    assert_eq!(winner([local, claim(5, 20)]), Some(1));
+}
+
+#[test]
+fn proven_version_counts_before_version() {
+    let proven = |proven, version| with(claim(5, version), |it| it.proven = proven);
+    assert_eq!(winner([proven(20, 23), proven(21, 21)]), Some(1));
+    assert_eq!(winner([proven(21, 21), proven(21, 22)]), Some(1));
+    let forced = with(offline(OfflineKind::Forced, 5, 23), |it| it.proven = 20);
+    assert_eq!(winner([forced.clone(), proven(21, 21)]), Some(1));
+    assert_eq!(winner([forced, proven(20, 21)]), Some(0));
+    // Version 0.1.0 has stored one of the trees.
+    assert_eq!(winner([proven(0, 23), proven(21, 21)]), Some(0));
+}
+
+#[test]
+fn offline_changes_lead_the_term_that_their_node_has_promised() {
+    let spans = |list: &[(u64, u64)]| {
+        let span = |&(session, start)| Span {
+            session,
+            start,
+            term: session % 10,
+        };
+        list.iter().map(span).collect()
+    };
+    let excluded = |committed| {
+        with(claim(6, 21), |it| {
+            (it.committed, it.lineage.spans) = (Some(committed), spans(&[(5, 3), (6, 20)]));
+        })
+    };
+    let forced = |promised| {
+        with(offline(OfflineKind::Forced, 5, 20), |it| {
+            it.lineage.promised = promised;
+            it.lineage.spans = spans(&[(5, 3), (6, 20), (10, 20)]);
+        })
+    };
+    assert_eq!(winner([excluded(20), forced(6)]), Some(1));
+    assert_eq!(winner([excluded(21), forced(6)]), Some(0));
+    assert_eq!(winner([excluded(20), forced(5)]), Some(0));
+}
+
+#[test]
+fn running_majority_leads() {
+    let live = || with(claim(5, 20), |it| it.continuous_members = vec![1, 2]);
+    assert_eq!(winner([live(), live(), claim(9, 500)]), Some(0));
+    // It was not told that the others went on without it.
+    let unaware = with(claim(5, 20), |it| it.continuous_members = vec![1, 2, 3]);
+    assert_eq!(winner([unaware, claim(6, 25), claim(6, 25)]), Some(1));
+}
+
+#[test]
+fn doubtful_trees_lead_only_blank_ones() {
+    let repaired = with(claim(5, 500), |it| {
+        it.lineage.trust = Trust::Repaired { until: 500 };
+    });
+    let restored = with(claim(0, 500), |it| it.lineage = Lineage::default());
+    let blank = with(claim(9, 3), |it| it.is_blank = true);
+    for doubtful in [repaired, restored] {
+        assert_eq!(winner([doubtful.clone(), claim(5, 20)]), Some(1));
+        assert_eq!(winner([blank.clone(), doubtful]), Some(1));
+    }
+}
+
+#[test]
+fn stored_change_overrules_forced_ones_only_if_it_is_known_to_be_committed() {
+    let forced = || offline(OfflineKind::Forced, 5, 20);
+    let restarted = with(claim(5, 21), |it| it.committed = Some(20));
+    assert_eq!(winner([restarted.clone(), forced()]), Some(1));
+    let first_release = with(restarted, |it| it.recent = None);
+    assert_eq!(winner([first_release, forced()]), Some(0));
+}
+
+#[test]
+fn forced_changes_that_were_never_answered_overrule_no_stored_change() {
+    let unanswered = || {
+        with(offline(OfflineKind::Forced, 5, 20), |it| {
+            it.maybe_confirmed = 20
+        })
+    };
+    let restarted = with(claim(5, 21), |it| it.committed = Some(20));
+    assert_eq!(winner([unanswered(), restarted]), Some(1));
+    assert_eq!(winner([claim(5, 20), unanswered()]), Some(1));
+}
+
+#[test]
+fn forced_changes_that_were_shown_lead_those_that_may_not_have_been() {
+    let forced = |version, committed| {
+        with(offline(OfflineKind::Forced, 5, 20), |it| {
+            (it.version, it.committed) = (version, Some(committed));
+        })
+    };
+    assert_eq!(winner([forced(23, 20), forced(21, 21)]), Some(1));
+    assert_eq!(winner([forced(23, 21), forced(21, 21)]), Some(0));
+}
+
+#[test]
+fn one_of_two_nodes_has_missed_no_committed_change() {
+    let of_two = |claim, proven| {
+        with(claim, |it| {
+            (it.votes, it.proven, it.committed) = (vec![(1, 1), (2, 1)], proven, Some(20));
+        })
+    };
+    let forced = of_two(offline(OfflineKind::Forced, 5, 20), 19);
+    assert_eq!(winner([of_two(claim(5, 21), 21), forced]), Some(1));
+}
+
+#[test]
+fn version_without_term_counts_unless_tree_has_branched_off() {
+    let upgraded = |entry| {
+        with(claim(0, 500), |it| {
+            (it.newest, it.lineage.trust) = (Some(1), Trust::Unverified { until: 0 });
+            it.recent = Some(vec![(500, 1), entry]);
+        })
+    };
+    let majority = |committed| {
+        with(claim(5, 20), |it| {
+            (it.mtime, it.committed) = (3600, Some(committed));
+            it.recent = Some(vec![(20, 1), (18, 1), (3, 1)]);
+        })
+    };
+    for (entry, committed, leader) in [
+        ((18, 1), 20, 0),
+        ((18, 2), 19, 1),
+        ((17, 1), 20, 1),
+        ((17, 1), 19, 0),
+        ((20, 2), 19, 0),
+    ] {
+        let found = winner([upgraded(entry), majority(committed)]);
+        assert_eq!(found, Some(leader), "{entry:?} {committed}");
+    }
+}
+
+#[test]
+fn next_to_first_releases_version_without_term_counts_only_if_tree_is_as_recent() {
+    let majority = || with(claim(5, 20), |it| (it.mtime, it.recent) = (7, None));
+    let upgraded = |mtime| {
+        with(claim(0, 500), |it| {
+            (it.newest, it.lineage.trust) = (Some(mtime), Trust::Unverified { until: 0 });
+        })
+    };
+    assert_eq!(winner([upgraded(6), majority()]), Some(1));
+    assert_eq!(winner([upgraded(7), majority()]), Some(0));
+    let forced = with(offline(OfflineKind::Forced, 5, 20), |it| {
+        (it.mtime, it.recent) = (7, None)
+    });
+    assert_eq!(winner([upgraded(6), forced]), Some(0));
+    let downgraded = with(upgraded(6), |it| it.lineage.term = 5);
+    assert_eq!(winner([downgraded, majority()]), Some(0));
+}
+
+#[test]
+fn unanswered_changes_do_not_overrule_legacy_member() {
+    let cut_off = || with(claim(5, 24), |it| it.maybe_confirmed = 20);
+    assert_eq!(election([cut_off()], Some(21)).winner(), None);
+    assert_eq!(election([cut_off()], Some(19)).winner(), Some(0));
+    assert_eq!(election([claim(5, 24)], Some(21)).winner(), Some(0));
+}
+
+#[test]
+fn other_cluster_is_refused() {
+    let other = || with(claim(50, 500), |it| (it.lineage.cluster, it.conf) = (8, 1));
+    let foreign = |election: Election| [0, 1, 2].map(|at| election.foreign(at));
+    let three = election([other(), claim(5, 20), claim(5, 20)], None);
+    assert_eq!(foreign(three), [Some(Foreign::Outvoted), None, None]);
+    let two = election([other(), claim(5, 20)], None);
+    assert_eq!(
+        foreign(two),
+        [Some(Foreign::Tied), Some(Foreign::Tied), None]
+    );
+    let reborn = with(other(), |it| it.conf = 0);
+    assert_eq!(foreign(election([reborn, claim(5, 20)], None)), [None; 3]);
+}
