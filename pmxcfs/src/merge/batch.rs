@@ -19,7 +19,7 @@ use super::{
     receipts::{Receipt, Receipts, key_of},
     record::{self, Version},
 };
-use crate::memdb::{Op, Tree};
+use crate::memdb::{Op, Tree, TreeEntry};
 
 /// First bytes of its two rows. The steps are saved often, and the rest can be long.
 const CONTENT: u8 = b'M';
@@ -72,42 +72,50 @@ impl Batch {
                 .flat_map(|it| it.find(path));
             entries.any(|entry| entry.inode.0 > trees.fork)
         };
+        let files = listed(trees.own, |entry| !entry.is_dir());
+        self.files = files.map(|(path, _)| key_of(&path)).collect();
         for receipt in own.iter().filter(|_| trees.has_all_writes()) {
             let is_known =
                 cluster.all.contains(receipt) || Some(receipt.version) <= cluster.forgotten;
-            if is_later(receipt) || !is_known || receipt.creating.iter().any(has_appeared) {
-                self.receipt
-                    .inherit(receipt, receipt.is_closed && is_later(receipt));
+            if is_later(receipt) {
+                self.receipt.inherit(receipt, receipt.is_closed);
+            } else if !is_known || receipt.creating.iter().any(has_appeared) {
+                self.receipt.inherit(receipt, false);
+                // Its later steps have never reached this tree.
+                let creating = BTreeSet::from_iter(receipt.creating.iter().map(|it| key_of(it)));
+                self.files
+                    .extend(receipt.keys().filter(|key| !creating.contains(key)));
             }
         }
         self.receipt.add_sessions(trees.sessions);
         // What these steps did is found again as changes, which must not be repeated in that tree.
         self.steps.retain(|_, version| *version <= trees.fork);
-        let files = listed(trees.own, |entry| !entry.is_dir());
-        self.files = files.map(|(path, _)| key_of(&path)).collect();
         is_resumed
     }
 
     /// Names each changed file by its creation and its last change, if those follow the fork.
     pub(super) fn add_names(&mut self, trees: &Divergence<'_>, changes: &[OfflineChange]) {
         for change in changes {
-            let entry = trees.own.find(&change.path);
-            let versions = entry
-                .iter()
-                .flat_map(|entry| [entry.inode.0, entry.version]);
-            for version in versions.filter(|version| *version > trees.fork) {
-                if let Some(session) = Stretch::session_of(trees.sessions, version) {
-                    self.receipt
-                        .add_file(key_of(&change.path), session, version);
+            let (Some(entry), Some(first)) = (trees.own.find(&change.path), trees.sessions.first())
+            else {
+                continue;
+            };
+            let key = key_of(&change.path);
+            // It may have replaced a file of the first session.
+            self.receipt
+                .add_file(key, first.session, first.end.saturating_add(1));
+            for version in [entry.inode.0, entry.version] {
+                let session = Stretch::session_of(trees.sessions, version);
+                if let Some(session) = session.filter(|_| version > trees.fork) {
+                    self.receipt.add_file(key, session, version);
                 }
             }
         }
         self.receipt.abridge();
     }
 
-    /// The keys of the files that have a name.
-    pub(super) fn named(&self) -> BTreeSet<u32> {
-        self.receipt.keys().collect()
+    pub(super) fn receipt(&self) -> &Receipt {
+        &self.receipt
     }
 
     /// The other merges in a tree that have a session in common with this one.
@@ -140,9 +148,13 @@ impl Batch {
                 other.has_seen(origin.session, origin.version) || other.has_seen_file(own, key)
             };
             // A deletion leaves no entry that would show when it was made.
-            let is_nameless = own.is_abridged || change.wanted == Version::Absent;
+            let is_nameless = change.wanted == Version::Absent;
             let may_have_had = |rival: &Receipt| {
-                is_nameless || rival.is_abridged || has_seen(rival) || own.has_seen_file(rival, key)
+                is_nameless
+                    || rival.is_abridged
+                    || has_seen(rival)
+                    || rival.may_have_undone(own, key)
+                    || own.has_seen_file(rival, key)
             };
             let mut all = rivals.all.iter();
             if all
@@ -167,7 +179,7 @@ impl Batch {
         &self,
         tree: &Tree,
         sessions: &[Stretch],
-        reverted: impl Fn(u32) -> bool,
+        reverted: &BTreeMap<u32, &Bytes>,
     ) -> BTreeSet<Bytes> {
         let own = &self.receipt;
         let (ahead, rivals): (Vec<_>, Vec<_>) = self
@@ -178,28 +190,32 @@ impl Batch {
         if ahead.iter().any(|rival| rival.is_closed) {
             return BTreeSet::new();
         }
-        let is_brought = |path: &[u8], writer| {
+        let is_brought = |path: &[u8], entry: Option<&TreeEntry>| {
             rivals.iter().any(|rival| {
-                own.has_seen_file(rival, key_of(path))
-                    || (rival.is_abridged && rival.node == writer)
+                let is_its = |entry: &TreeEntry| {
+                    entry.writer == rival.node
+                        && (!rival.is_closed || entry.inode.0 <= rival.version)
+                };
+                own.may_have_undone(rival, key_of(path))
+                    && (!rival.is_abridged || entry.is_none_or(is_its))
             })
         };
-        let is_seen = |version| {
+        let is_seen = |&TreeEntry { version, .. }: &TreeEntry| {
             Stretch::session_of(sessions, version).is_some_and(|it| own.has_seen(it, version))
         };
-        let files = listed(tree, |entry| !entry.is_dir());
-        let files = files.map(|(path, entry)| (path, entry.writer, entry.version));
-        let coming = rivals.iter().flat_map(|rival| {
-            let paths = rival.creating.iter();
-            paths.map(|path| (path.clone(), rival.node, u64::MAX))
-        });
-        let is_undone = |(path, writer, version): &(Bytes, u32, u64)| {
-            (!self.files.contains(&key_of(path)) || reverted(key_of(path)))
+        let is_undone = |(path, entry): &(Bytes, Option<&TreeEntry>)| {
+            (!self.files.contains(&key_of(path)) || reverted.contains_key(&key_of(path)))
                 && !(is_status(path) || record::is_part(path))
-                && (is_brought(path, *writer) || is_seen(*version))
+                && (is_brought(path, *entry) || entry.is_some_and(is_seen))
         };
-        let undone = files.chain(coming).filter(is_undone);
-        undone.map(|(path, ..)| path).collect()
+        let files = listed(tree, |entry| !entry.is_dir()).map(|(path, entry)| (path, Some(entry)));
+        let coming = rivals.iter().flat_map(|rival| &rival.creating);
+        let undone = files
+            .chain(coming.map(|path| (path.clone(), None)))
+            .filter(is_undone);
+        let is_deleted = |path: &Bytes| !rivals.is_empty() && tree.find(path).is_none();
+        let deleted = reverted.values().copied().cloned().filter(is_deleted);
+        undone.map(|(path, _)| path).chain(deleted).collect()
     }
 
     /// The files that the last step may have created, and someone deleted since.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::change::{OfflineChange, Origin, Phase, State};
 use super::companions::is_companion;
 use super::paths::{CONF, guest_elsewhere, is_lock, is_status, node_dir};
-use super::receipts::key_of;
+use super::receipts::{Receipt, key_of};
 use super::record::{self, Version};
 use super::{Divergence, Scope, Stretch};
 use crate::memdb::{GuestPath, Tree, TreeEntry, components, printable, split};
@@ -36,13 +36,9 @@ pub(crate) fn estimate_fork(own: &Tree, cluster: &Tree) -> u64 {
     common.map(|entry| entry.version).max().unwrap_or(0)
 }
 
-/// The changes, in the order in which they can be applied. `merged`: the keys of the files that
+/// The changes, in the order in which they can be applied. `merged`: what
 /// merges have brought into the local tree.
-pub(super) fn changes(
-    trees: &Divergence<'_>,
-    merged: &BTreeSet<u32>,
-    now: u32,
-) -> Vec<OfflineChange> {
+pub(super) fn changes(trees: &Divergence<'_>, merged: &Receipt, now: u32) -> Vec<OfflineChange> {
     let mut search = Search::new(trees, now);
     for (path, entry) in listed(trees.own, |entry| trees.is_own_change(entry)) {
         search.written(&path, entry);
@@ -62,7 +58,7 @@ pub(super) fn changes(
             search.restore(&path, entry);
         }
     }
-    if trees.is_intact() && !merged.is_empty() {
+    if trees.has_all_writes() && (merged.is_abridged || merged.keys().next().is_some()) {
         search.unproven(merged);
     }
     let mut found = search.found;
@@ -96,7 +92,9 @@ pub(super) fn reverted(trees: &Divergence<'_>, now: u32) -> Vec<OfflineChange> {
     listed(trees.own, |entry| {
         !entry.is_dir() && trees.is_own_change(entry)
     })
-    .filter(|(path, own)| trees.is_unchanged(path, own))
+    .filter(|(path, own)| {
+        !is_status(path) && !record::is_part(path) && trees.is_unchanged(path, own)
+    })
     .map(|(path, own)| OfflineChange {
         phase: Phase::Reverted,
         ..search.change(&path, None, Some(own))
@@ -134,11 +132,6 @@ fn is_alike(one: &TreeEntry, other: &TreeEntry) -> bool {
 }
 
 impl Divergence<'_> {
-    /// Whether the local tree has all that was done to it.
-    fn is_intact(&self) -> bool {
-        self.scope == Scope::All && !self.doubt.is_own_damaged
-    }
-
     /// Whether all that was written to the local tree after the fork counts as a change.
     pub(super) fn has_all_writes(&self) -> bool {
         let is_offline = self.scope
@@ -388,7 +381,7 @@ impl<'a> Search<'a> {
 
     /// A merge that went on offline has taken such files for applied or listed, but the cluster may never have
     /// had them.
-    fn unproven(&mut self, merged: &BTreeSet<u32>) {
+    fn unproven(&mut self, merged: &Receipt) {
         let trees = self.trees;
         for (path, own) in listed(trees.own, |it| {
             !it.is_dir() && trees.is_unproven(it.version)
@@ -398,7 +391,7 @@ impl<'a> Search<'a> {
                 if theirs.is_none_or(|theirs| theirs.size() < own.size()) {
                     self.apply(&path, None, Some(own));
                 }
-            } else if theirs.is_none() && merged.contains(&key_of(&path)) {
+            } else if theirs.is_none() && merged.brings(key_of(&path)) {
                 self.conflict(&path, Some(own), DOUBTFUL);
             }
         }

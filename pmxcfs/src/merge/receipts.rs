@@ -17,8 +17,8 @@ use crate::memdb::{GuestPath, Op, Tree};
 
 /// The oldest receipts are forgotten when the file would be longer.
 const BYTES_MAX: usize = 64 << 10;
-/// A receipt for more files names none.
-const FILES_MAX: usize = 1000;
+/// A receipt that would need more names has none.
+const NAMES_MAX: usize = 2000;
 
 /// Stands for a path in a receipt. A guest keeps its key when it moves.
 pub(super) fn key_of(path: &[u8]) -> u32 {
@@ -83,9 +83,9 @@ impl Receipt {
         }
     }
 
-    /// Keeps it within [`FILES_MAX`].
+    /// Keeps it within [`NAMES_MAX`].
     pub(super) fn abridge(&mut self) {
-        if self.keys().count() > FILES_MAX {
+        if self.keys().count() > NAMES_MAX {
             self.is_abridged = true;
             self.sessions.values_mut().for_each(|it| it.files.clear());
         }
@@ -110,6 +110,20 @@ impl Receipt {
             let version = session.files.get(&key);
             version.is_some_and(|version| self.has_seen(*id, *version))
         })
+    }
+
+    /// Whether it has gone on without the `other` merge from a session in which that one may have had this file.
+    pub(super) fn may_have_undone(&self, other: &Self, key: u32) -> bool {
+        let has_file = |(id, session): (&u64, &Session)| {
+            self.sessions.contains_key(id)
+                && (other.is_abridged || session.files.contains_key(&key))
+        };
+        other.sessions.iter().any(has_file) && !other.includes(self)
+    }
+
+    /// Whether it may bring this file.
+    pub(super) fn brings(&self, key: u32) -> bool {
+        self.is_abridged || self.sessions.values().any(|it| it.files.contains_key(&key))
     }
 
     /// Whether it brings all that the `other` merge does.

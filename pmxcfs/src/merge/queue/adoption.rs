@@ -24,7 +24,7 @@ impl MergeQueue {
         let mut rows = self.add_undone(trees.own, trees.past, now);
         let mut batch = self.batch.clone().unwrap_or(Batch::new(self.next_row));
         let is_resumed = batch.add_tree(trees);
-        let mut found = detect::changes(trees, &batch.named(), now);
+        let mut found = detect::changes(trees, batch.receipt(), now);
         batch.add_names(trees, &found);
         self.drop_echoes(&mut found, trees.own);
 
@@ -70,7 +70,10 @@ impl MergeQueue {
         let reverted = BTreeMap::from_iter(reverted);
         let (mut rows, mut found) = (Rows::new(), Vec::new());
         let is_raced = batch.is_raced(tree);
-        for path in batch.undone(tree, past, |key| reverted.contains_key(&key)) {
+        let paths = reverted
+            .iter()
+            .map(|(key, (_, change))| (*key, &change.path));
+        for path in batch.undone(tree, past, &paths.collect()) {
             let (row, change) = reverted.get(&key_of(&path)).copied().unzip();
             let mut conflict = change
                 .cloned()

@@ -53,7 +53,7 @@ impl Chunk {
         self.bytes < CHUNK_BYTES
             && self.path_bytes < CHUNK_PATH_BYTES
             // `Batch::vanished` could not tell these deletions from that of the new file.
-            && !(self.has_deletion && change.expected == State::Absent)
+            && (!self.has_deletion || change.expected != State::Absent)
             && !self.paths.contains(path)
             && !self.parents.contains(path)
             && !ancestors(path).any(|dir| self.paths.contains(dir))

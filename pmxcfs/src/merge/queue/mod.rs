@@ -14,6 +14,7 @@ use bytes::Bytes;
 use self::chunk::{CHUNK, CHUNK_BYTES, Chunk, Planned, guest_of};
 use super::batch::{Batch, Past};
 use super::change::{OfflineChange, Phase, State};
+use super::companions::is_companion;
 use super::conflicts::{self, ConflictPlanner, Need};
 use super::decide::{UNCERTAIN, Verdict, decide};
 use super::paths::{CONF, RECEIPTS, guest_elsewhere};
@@ -305,10 +306,13 @@ impl MergeQueue {
     fn plan_changes(&mut self, tree: &Tree, node: &Context) -> Option<Step> {
         let mut rows = self.give_up_vanished(tree);
         let (mut chunk, mut updated) = (Chunk::default(), Vec::new());
-        let conflicts = self.conflicts.iter().map(|(_, change)| change);
-        let open = conflicts.filter(|it| !it.is_takeover && !is_moot(it, tree));
-        let mut disputed: BTreeSet<u32> = open.filter_map(guest_of).collect();
         let next = self.changes.iter().take(CHUNK);
+        let mut disputed = BTreeSet::new();
+        if next.clone().any(|(_, change)| is_companion(&change.path)) {
+            let conflicts = self.conflicts.iter().map(|(_, change)| change);
+            let open = conflicts.filter(|it| !it.is_takeover && !is_moot(it, tree));
+            disputed.extend(open.filter_map(guest_of));
+        }
         let pasts = self.pasts(next.clone().map(|(_, change)| change), tree, node);
         for ((&row, change), past) in next.zip(pasts) {
             if !chunk.admits(change) {

@@ -82,6 +82,8 @@ struct World {
     doubt: Uncertainty,
     /// The session of the offline changes, if they have one.
     session: Option<u64>,
+    /// Those before it, if there are several.
+    earlier: Vec<Stretch>,
     node: u32,
     /// Counts how often the node was restored from an image.
     copy: u64,
@@ -100,6 +102,7 @@ impl World {
             log: Vec::new(),
             doubt: Uncertainty::NONE,
             session: None,
+            earlier: Vec::new(),
             node: OWN,
             copy: 0,
             past: Vec::new(),
@@ -117,6 +120,7 @@ impl World {
     fn add(&mut self, scope: Scope, has_base: bool) {
         let end = self.own.root().version;
         let stretch = self.session.map(|session| Stretch { session, end });
+        let sessions = [&self.earlier, stretch.as_slice()].concat();
         let trees = Divergence {
             own: &self.own,
             cluster: &self.cluster,
@@ -124,8 +128,8 @@ impl World {
             doubt: self.doubt,
             base: has_base.then_some(&self.base),
             scope,
-            sessions: stretch.as_slice(),
-            past: stretch.as_slice(),
+            sessions: &sessions,
+            past: &sessions,
             caution: None,
         };
         let rows = self.queue.add(&trees, 1000);

@@ -410,7 +410,7 @@ fn submission_that_is_under_way_during_another_whole_merge_undoes_nothing() {
 
 #[test]
 fn undone_change_is_listed_after_a_restart_and_among_any_number_of_files() {
-    for files in [0, 1100] {
+    for files in [0, 2100] {
         let mut first = away();
         for file in 0..files {
             first.offline().put(format!("many/{file}"), "own");
@@ -422,6 +422,7 @@ fn undone_change_is_listed_after_a_restart_and_among_any_number_of_files() {
         second.offline().rm(GUEST);
         second.add(Scope::All, true);
         first.merge(Scope::All, true);
+        Editor(&mut first.cluster, OWN).put("later", "own");
         let w = bring_back(second, &first);
         assert_eq!(w.conflicts(), [format!("delete {GUEST}")], "{files}");
     }
@@ -475,4 +476,56 @@ fn tree_that_has_had_the_changes_all_along_meets_one_that_has_merged_them() {
         assert!(!is_silently_back(&w, GUEST), "{is_deleted_in_cluster}");
         assert_eq!(w.records().len(), 1);
     }
+}
+
+#[test]
+fn guest_that_one_member_replaces_and_another_destroys_is_a_conflict() {
+    let [mut editor, mut destroyer] = [OWN, 2].map(|node| {
+        let mut w = World { node, ..away() };
+        let end = w.own.root().version;
+        w.earlier = vec![Stretch { session: 7, end }];
+        w.session = Some(u64::from(node));
+        w
+    });
+    editor.offline().put("tmp", "edited").mv("tmp", GUEST);
+    destroyer.offline().rm(GUEST);
+    for (mut first, second) in [(editor.clone(), destroyer.clone()), (destroyer, editor)] {
+        first.merge(Scope::All, true);
+        let records = bring_back(second, &first).records();
+        assert!(
+            matches!(&records[..], [only] if only.path == GUEST),
+            "{records:?}"
+        );
+    }
+}
+
+#[test]
+fn file_that_was_restored_after_another_member_left_is_not_lost() {
+    let mut first = away();
+    first.offline().rm("a");
+    let mut second = World {
+        node: 2,
+        ..first.clone()
+    };
+    second.offline().put("a", "old");
+    first.merge(Scope::All, true);
+    assert_eq!(bring_back(second, &first).conflicts(), ["write a old"]);
+}
+
+#[test]
+fn node_that_leaves_during_a_merge_has_not_undone_its_later_steps() {
+    let mut w = away();
+    for file in 0..300 {
+        w.offline().put(format!("many/{file}"), "own");
+    }
+    w.add(Scope::All, true);
+    while w.text("many/0").is_none() {
+        w.run_steps(1);
+    }
+    let mut left = World::new(w.cluster.clone());
+    (left.session, left.node) = (Some(8), 2);
+    left.offline().put("new", "own");
+    w.finish();
+    let w = bring_back(left, &w);
+    assert_eq!((w.text("new"), w.conflicts()), (Some("own".into()), vec![]));
 }
