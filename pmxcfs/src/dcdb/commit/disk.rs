@@ -29,7 +29,7 @@ pub struct Job {
     pub old: Tree,
     /// The tree that it gets.
     pub new: Tree,
-    edits: Vec<LedgerEdit>,
+    pub(super) edits: Vec<LedgerEdit>,
     /// Whether a copy of the database is kept first.
     pub(super) keeps_copy: bool,
     /// Whether the writes of the disk are tested first, because it has failed.

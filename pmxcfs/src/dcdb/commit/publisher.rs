@@ -183,6 +183,12 @@ impl Committer {
         }
         if publisher.generation() == app.tree().generation() {
             let shown = publisher.version().min(committed);
+            let standing = app.standing();
+            let base = standing.lineage().offline.map(|offline| offline.base);
+            if base.is_some_and(|base| (standing.committed()..shown).contains(&base)) {
+                // The next election goes by this, and no other transaction may follow.
+                self.disk.edit(Vec::new());
+            }
             app.mark_committed(shown);
         }
         if publisher.is_conf_withheld

@@ -43,6 +43,8 @@ struct Node {
     held: Vec<Output>,
     was_writable: bool,
     shown: Option<Box<Publication>>,
+    /// The rows that its jobs have put into the ledger, oldest first.
+    rows: Vec<LedgerRow>,
 }
 
 impl Node {
@@ -65,10 +67,11 @@ impl Node {
             held: Vec::new(),
             was_writable: false,
             shown: None,
+            rows: Vec::new(),
         }
     }
 
-    fn tell(&mut self, now: Now, event: Missed) {
+    fn receive(&mut self, now: Now, event: Missed) {
         match (&mut self.paused, event) {
             (Some(missed), event) => missed.push(event),
             (None, Missed::Members(all, new)) => self.core.handle_membership(now, &all, &new),
@@ -99,6 +102,7 @@ impl Node {
                 }
                 (Output::Store(job), Some(result)) => {
                     job.keeps_copy.then(|| note("copy"));
+                    self.rows.extend(written(job.edits));
                     core.handle_stored(now, result);
                 }
                 (Output::Sync, Some(result)) if self.syncs_left > 0 => {
@@ -227,7 +231,7 @@ impl Cluster {
         let (now, node) = (self.now, self.node(id));
         node.core.handle_pause();
         for event in node.paused.take().unwrap_or_default() {
-            node.tell(now, event);
+            node.receive(now, event);
         }
         self
     }
@@ -263,7 +267,7 @@ impl Cluster {
             if members != node.members {
                 let mut new = members.clone();
                 new.retain(|it| !node.members.contains(it));
-                node.tell(now, Missed::Members(members.clone(), new));
+                node.receive(now, Missed::Members(members.clone(), new));
                 node.members = members;
             }
             if node.paused.is_some() {
@@ -288,7 +292,7 @@ impl Cluster {
         self.messages += sent.len();
         for (from, message) in sent.iter().filter(|_| !self.is_dropping) {
             for node in self.nodes.iter_mut().filter(|it| it.members.contains(from)) {
-                node.tell(now, Missed::Message(*from, message.clone()));
+                node.receive(now, Missed::Message(*from, message.clone()));
             }
         }
         self.pass_datagrams() || has_moved || !sent.is_empty()
@@ -306,7 +310,7 @@ impl Cluster {
             };
             if self.blocked != Some(address.into()) {
                 let event = Missed::Datagram(datagram.bytes.clone());
-                self.node(address.into()).tell(now, event);
+                self.node(address.into()).receive(now, event);
             }
         }
         !sent.is_empty()

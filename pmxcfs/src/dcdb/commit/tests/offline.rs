@@ -50,6 +50,18 @@ fn minority_shows_committed_tree_and_writes_at_once_if_forced() {
 }
 
 #[test]
+fn ledger_records_that_a_single_offline_change_was_shown() {
+    let mut c = Cluster::new(3);
+    c.mkdir(1, "base").wait(1);
+    c.form(&[1], &[1, 2]).mkdir(1, "a").wait(6);
+    let node = c.node(1);
+    node.rows.reverse();
+    let (ledger, standing) = Ledger::load(node.core.tree().clone(), &node.rows);
+    assert!(node.shows("a"));
+    assert_eq!(standing.committed(), ledger.tree.root().version);
+}
+
+#[test]
 fn grace_starts_again_with_each_ring_and_each_return_of_quorum() {
     let mut c = Cluster::new(5);
     c.form(&[1, 2], &[1, 2, 3]).wait(3);

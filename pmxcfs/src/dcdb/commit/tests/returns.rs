@@ -428,7 +428,7 @@ fn changes_that_two_nodes_acknowledge_under_one_version_are_both_kept() {
                 sent.push(Missed::Message(member(id), message.clone()));
                 Ok(())
             });
-            sent.into_iter().for_each(|it| node.tell(now, it));
+            sent.into_iter().for_each(|it| node.receive(now, it));
             node.reaches = vec![id];
             let quorum = QuorumState {
                 is_quorate: true,

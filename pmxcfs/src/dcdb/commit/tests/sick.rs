@@ -132,8 +132,8 @@ fn change_that_was_under_way_outlasts_a_moment_alone() {
     });
     // The ring puts the change after the death of the second node, and the third is excluded.
     (node.reaches, node.members) = (vec![1, 3], vec![member(1), member(3)]);
-    node.tell(now, Missed::Members(node.members.clone(), Vec::new()));
-    sent.into_iter().for_each(|it| node.tell(now, it));
+    node.receive(now, Missed::Members(node.members.clone(), Vec::new()));
+    sent.into_iter().for_each(|it| node.receive(now, it));
     c.node(2).reaches.clear();
     let events = c.run(Duration::from_millis(300));
     assert_eq!(c.node(1).core.members().count(), 1, "{events}");
@@ -153,8 +153,8 @@ fn change_that_was_under_way_outlasts_a_member_that_dies_before_its_hello() {
         Ok(())
     });
     let next = MemberId { node: 2, pid: 2 };
-    node.tell(now, Missed::Members(vec![member(1), next], vec![next]));
-    sent.into_iter().for_each(|it| node.tell(now, it));
+    node.receive(now, Missed::Members(vec![member(1), next], vec![next]));
+    sent.into_iter().for_each(|it| node.receive(now, it));
     c.node(2).reaches.clear();
     c.form(&[1], &[1, 2]).run(Duration::from_millis(300));
     c.restart(2, |_, _| {});
