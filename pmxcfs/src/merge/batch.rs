@@ -213,8 +213,8 @@ impl Batch {
         let undone = files
             .chain(coming.map(|path| (path.clone(), None)))
             .filter(is_undone);
-        let is_deleted = |path: &Bytes| !rivals.is_empty() && tree.find(path).is_none();
-        let deleted = reverted.values().copied().cloned().filter(is_deleted);
+        let is_deleted = |path: &&Bytes| !rivals.is_empty() && tree.find(path).is_none();
+        let deleted = reverted.values().copied().filter(is_deleted).cloned();
         undone.map(|(path, _)| path).chain(deleted).collect()
     }
 

@@ -255,8 +255,8 @@ fn receipt_is_not_closed_while_its_changes_wait_again() {
     let mut w = away();
     let image = w.clone();
     w.add(Scope::All, true);
-    // Until only the batch is left.
-    while w.queue.len() > 0 {
+    // Until only the rows of the batch are left.
+    while w.rows.len() > 2 {
         w.run_steps(1);
     }
     give_up_cluster(&mut w, image.base.clone());
