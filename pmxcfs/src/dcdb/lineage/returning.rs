@@ -7,7 +7,7 @@ use super::{
 use crate::{
     memdb::Tree,
     merge::{Scope, Stretch, Uncertainty, estimate_fork},
-    wire::lineage::{Claim, Lineage, OfflineKind, Trust},
+    wire::lineage::{Claim, Lineage, OfflineKind, Span, Trust},
 };
 
 /// What a member knows about the tree that it takes over.
@@ -246,7 +246,11 @@ fn doubt(
         // The lineages have nothing in common after a repair, an upgrade, or the loss of a majority's disks.
         Trust::Verified => {
             let has_other_past = |it: &Lineage| {
-                it.term == 0 || it.spans.first().is_some_and(|it| it.start < own.committed)
+                let is_other = |first: &Span| {
+                    first.start < own.committed.max(own.maybe_confirmed)
+                        || (1..=own.lineage.term).contains(&first.term)
+                };
+                it.term == 0 || it.spans.first().is_some_and(is_other)
             };
             let is_overruled = own.lineage.term > 0 && theirs.is_some_and(has_other_past);
             fork.is_none() && (is_overruled || is_cluster_damaged || is_own_damaged)
@@ -289,5 +293,53 @@ impl MergePlan {
              replaces it, a copy of the old database is kept in the backup directory"
                 .to_owned()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_support::{mkdir, stamp};
+
+    /// A majority was restored from images that precede all sessions of this node.
+    #[test]
+    fn stored_change_that_no_common_session_explains_is_doubted() {
+        let tree = |paths: [&'static str; 2]| {
+            let mut tree = Tree::new();
+            for path in paths {
+                tree.apply(&mkdir(path), stamp(1, 1));
+            }
+            tree
+        };
+        let (old, new) = (tree(["common", "own"]), tree(["common", "theirs"]));
+        let common = old.root().version - 1;
+        let lineage = |session, start, term| Lineage {
+            term,
+            spans: vec![Span {
+                session,
+                start,
+                term,
+            }],
+            ..Lineage::default()
+        };
+        let own = LocalTree {
+            tree: &old,
+            lineage: &lineage(1, common, 3),
+            committed: 0,
+            maybe_confirmed: common + 1,
+        };
+        for (start, term, above) in [
+            (common, 4, common),
+            (common + 1, 3, common),
+            (common + 1, 4, u64::MAX),
+        ] {
+            let mut leader = Leader::default();
+            leader.claim.get_or_insert_default().lineage = lineage(2, start, term);
+            assert_eq!(
+                plan(own, &new, &leader).doubt.above,
+                above,
+                "{start} {term}"
+            );
+        }
     }
 }
