@@ -87,7 +87,8 @@ impl Batch {
                     .extend(receipt.keys().filter(|key| !creating.contains(key)));
             }
         }
-        self.receipt.add_sessions(trees.sessions);
+        self.receipt
+            .inherit(&Receipt::of_sessions(trees.sessions), true);
         // What these steps did is found again as changes, which must not be repeated in that tree.
         self.steps.retain(|_, version| *version <= trees.fork);
         is_resumed
@@ -96,14 +97,17 @@ impl Batch {
     /// Names each changed file by its creation and its last change, if those follow the fork.
     pub(super) fn add_names(&mut self, trees: &Divergence<'_>, changes: &[OfflineChange]) {
         for change in changes {
-            let (Some(entry), Some(first)) = (trees.own.find(&change.path), trees.sessions.first())
-            else {
+            let Some(entry) = trees.own.find(&change.path) else {
                 continue;
             };
             let key = key_of(&change.path);
-            // It may have replaced a file of the first session.
-            self.receipt
-                .add_file(key, first.session, first.end.saturating_add(1));
+            // It may have replaced a file of the first session in which its path may have existed.
+            let base = trees.base.filter(|_| !trees.is_in_base(&change.path));
+            let absent_at = base.map_or(0, |base| base.root().version);
+            if let Some(first) = trees.sessions.iter().find(|it| it.end > absent_at) {
+                self.receipt
+                    .add_file(key, first.session, first.end.saturating_add(1));
+            }
             for version in [entry.inode.0, entry.version] {
                 let session = Stretch::session_of(trees.sessions, version);
                 if let Some(session) = session.filter(|_| version > trees.fork) {
@@ -138,8 +142,7 @@ impl Batch {
         sessions: &[Stretch],
     ) -> impl Fn(&OfflineChange) -> Past {
         let (own, rivals) = (&self.receipt, self.rivals(tree));
-        let mut lineage = Receipt::default();
-        lineage.add_sessions(sessions);
+        let lineage = Receipt::of_sessions(sessions);
         move |change| {
             let (Some(origin), key) = (change.origin, key_of(&change.path)) else {
                 return Past::New;

@@ -211,7 +211,7 @@ impl Divergence<'_> {
         own.inode.0 <= self.fork && !trees.any(was_elsewhere)
     }
 
-    fn is_in_base(&self, path: &[u8]) -> bool {
+    pub(super) fn is_in_base(&self, path: &[u8]) -> bool {
         self.base
             .is_some_and(|base| base.find(path).is_some() || guest_elsewhere(base, path).is_some())
     }
@@ -391,7 +391,7 @@ impl<'a> Search<'a> {
                 if theirs.is_none_or(|theirs| theirs.size() < own.size()) {
                     self.apply(&path, None, Some(own));
                 }
-            } else if theirs.is_none() && merged.brings(key_of(&path)) {
+            } else if theirs.is_none_or(|it| !is_alike(own, it)) && merged.brings(key_of(&path)) {
                 self.conflict(&path, Some(own), DOUBTFUL);
             }
         }

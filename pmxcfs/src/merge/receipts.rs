@@ -54,12 +54,14 @@ pub(super) struct Receipt {
 }
 
 impl Receipt {
-    pub(super) fn add_sessions(&mut self, stretches: &[Stretch]) {
+    /// Stands for a tree that these sessions have made.
+    pub(super) fn of_sessions(stretches: &[Stretch]) -> Self {
+        let mut receipt = Self::default();
         for stretch in stretches {
-            let session = self.sessions.entry(stretch.session).or_default();
-            session.seen = session.seen.max(stretch.end);
-            session.merged = session.merged.max(stretch.end);
+            let session = receipt.sessions.entry(stretch.session).or_default();
+            (session.seen, session.merged) = (stretch.end, stretch.end);
         }
+        receipt
     }
 
     pub(super) fn add_file(&mut self, key: u32, session: u64, version: u64) {
@@ -68,7 +70,7 @@ impl Receipt {
         *first = version.min(*first);
     }
 
-    /// Takes over a merge into the tree that is given up. `is_whole`: whether all of its changes follow.
+    /// Takes over what the tree that is given up has had. `is_whole`: whether all of its changes follow.
     pub(super) fn inherit(&mut self, other: &Self, is_whole: bool) {
         self.is_abridged |= other.is_abridged;
         for (id, theirs) in &other.sessions {

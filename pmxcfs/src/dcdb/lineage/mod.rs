@@ -358,7 +358,10 @@ impl Standing {
             maybe_confirmed: self.watermarks.maybe_confirmed,
         };
         let plan = returning::plan(own, new, leader);
-        let (mut rows, waiting) = (Rows::new(), queue.len());
+        let verified = leader.lineage().filter(|it| it.trust == Trust::Verified);
+        let past = verified.map(|it| it.stretches(0, new.root().version));
+        let mut rows = queue.drop_contained(&past.unwrap_or_default());
+        let waiting = queue.len();
         // Changes on top of the old tree must not reach the cluster before those that they undo.
         let merges =
             |(fork, _): &(u64, Scope)| leader.is_merger || !queue.on_top_of(*fork).is_empty();
@@ -377,7 +380,7 @@ impl Standing {
                 past: &self.past(old),
                 caution: plan.caution,
             };
-            rows = queue.add(&divergence, now);
+            rows.extend(queue.add(&divergence, now));
         }
         self.base = None;
         self.watermarks = Watermarks {

@@ -24,7 +24,7 @@ pub(in crate::dcdb) struct Leader {
 }
 
 impl Leader {
-    fn lineage(&self) -> Option<&Lineage> {
+    pub(super) fn lineage(&self) -> Option<&Lineage> {
         self.claim.as_ref().map(|claim| &claim.lineage)
     }
 }

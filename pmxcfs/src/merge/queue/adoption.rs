@@ -12,7 +12,7 @@ use crate::{
         batch::Batch,
         change::{OfflineChange, Phase},
         detect::{self, UNDONE},
-        receipts::key_of,
+        receipts::{Receipt, key_of},
         record::{self, DIR, Version},
     },
 };
@@ -96,6 +96,21 @@ impl MergeQueue {
         }
         rows.extend((!found.is_empty()).then(|| batch.content_row()));
         rows.extend(self.enqueue(found));
+        rows
+    }
+
+    /// Drops the changes if a tree with this past has had them all along: it comes from a node that made them too.
+    pub(crate) fn drop_contained(&mut self, past: &[Stretch]) -> Rows {
+        let is_contained = |batch: &Batch| Receipt::of_sessions(past).includes(batch.receipt());
+        if !self.batch.as_ref().is_some_and(is_contained) {
+            return Rows::new();
+        }
+        self.interrupted();
+        let named = self.changes.iter().filter(|(_, it)| it.origin.is_some());
+        let rows: Rows = named.map(|(row, _)| (*row, None)).collect();
+        for (row, _) in &rows {
+            self.take(*row);
+        }
         rows
     }
 
