@@ -328,13 +328,6 @@ impl Standing {
         Some((base, aside))
     }
 
-    /// See [`Uncertainty::unproven`]; for a tree of this version.
-    fn unproven(&self, version: u64) -> (u64, u64) {
-        let base = self.lineage.offline.map_or(version, |offline| offline.base);
-        let proven = Some(self.watermarks.proven).filter(|it| (1..base).contains(it));
-        (proven.unwrap_or(base), self.lineage.last_online(version))
-    }
-
     /// The leader's tree replaces this member's. `is_doubtful`: whether the trees suggest a loss.
     pub(super) fn replace(
         &mut self,
@@ -356,6 +349,7 @@ impl Standing {
                 self.watermarks.known_committed(version)
             },
             maybe_confirmed: self.watermarks.maybe_confirmed,
+            proven: self.watermarks.proven,
         };
         let plan = returning::plan(own, new, leader);
         let verified = leader.lineage().filter(|it| it.trust == Trust::Verified);
@@ -370,10 +364,7 @@ impl Standing {
                 own: old,
                 cluster: new,
                 fork,
-                doubt: Uncertainty {
-                    unproven: self.unproven(version),
-                    ..plan.doubt
-                },
+                doubt: plan.doubt,
                 base: self.base.as_ref(),
                 scope,
                 sessions: &plan.sessions,

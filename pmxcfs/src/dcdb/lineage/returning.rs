@@ -38,6 +38,8 @@ pub(in crate::dcdb) struct LocalTree<'a> {
     pub(in crate::dcdb) committed: u64,
     /// No caller was told of a later change.
     pub(in crate::dcdb) maybe_confirmed: u64,
+    /// Those up to this version are known to be in the order of the ring; 0 if that is not recorded.
+    pub(in crate::dcdb) proven: u64,
 }
 
 /// See [`plan`].
@@ -171,14 +173,10 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
     let mut doubt = doubt(old, new, theirs, known.map(|fork| fork.version));
     let nothing =
         (doubt != Uncertainty::NONE).then_some((version, Scope::Unverified { until: version }));
-    if known.is_none() {
+    match known {
+        Some(fork) => doubt_dropout(&mut doubt, old, new, fork),
         // Both trees may have gone on from an earlier version than the fork that is assumed.
-        doubt.shared = estimate();
-    } else if let Some(offline) = lineage.offline
-        && (offline.base + 1..=lineage.last_online(version)).contains(&kept)
-    {
-        // Changes that were never committed may differ although session and version are the same.
-        (doubt.above, doubt.shared) = (doubt.above.min(offline.base), offline.base);
+        None => doubt.shared = estimate(),
     }
     MergePlan {
         is_lossless: is_verified
@@ -266,6 +264,24 @@ fn doubt(
     }
 }
 
+/// Changes that were never committed may differ although session and version are the same: one of the nodes may
+/// have dropped out of the ring.
+fn doubt_dropout(doubt: &mut Uncertainty, own: LocalTree<'_>, new: &Tree, fork: Fork) {
+    let (lineage, version) = (own.lineage, own.tree.root().version);
+    let base = lineage.offline.map_or(version, |offline| offline.base);
+    let proven = Some(own.proven).filter(|it| (1..base).contains(it));
+    doubt.unproven = (proven.unwrap_or(base), lineage.last_online(version));
+    if (base + 1..=doubt.unproven.1).contains(&fork.version) {
+        (doubt.above, doubt.shared) = (doubt.above.min(base), base);
+    }
+    // A term proves the tree with which it begins, but only to those that have had that term.
+    if let Some(start) = fork.unproven_after.filter(|_| fork.version < version) {
+        let common = estimate_fork(own.tree, new).max(start);
+        (doubt.above, doubt.shared) = (doubt.above.min(common), doubt.shared.min(common));
+        doubt.unproven = (doubt.unproven.0.min(common), version);
+    }
+}
+
 /// The version between `fork` and `until` after which only local mode has changed a tree. No other
 /// tree has those changes, however far it has come.
 fn before_local_changes(own: &Tree, fork: u64, until: u64) -> u64 {
@@ -301,19 +317,16 @@ mod tests {
     use super::*;
     use crate::test_support::{mkdir, stamp};
 
-    /// A majority was restored from images that precede all sessions of this node.
-    #[test]
-    fn stored_change_that_no_common_session_explains_is_doubted() {
-        let tree = |paths: [&'static str; 2]| {
-            let mut tree = Tree::new();
-            for path in paths {
-                tree.apply(&mkdir(path), stamp(1, 1));
-            }
-            tree
-        };
-        let (old, new) = (tree(["common", "own"]), tree(["common", "theirs"]));
-        let common = old.root().version - 1;
-        let lineage = |session, start, term| Lineage {
+    fn tree(paths: &[&'static str]) -> Tree {
+        let mut tree = Tree::new();
+        for path in paths {
+            tree.apply(&mkdir(path), stamp(1, 1));
+        }
+        tree
+    }
+
+    fn lineage(session: u64, start: u64, term: u64) -> Lineage {
+        Lineage {
             term,
             spans: vec![Span {
                 session,
@@ -321,12 +334,20 @@ mod tests {
                 term,
             }],
             ..Lineage::default()
-        };
+        }
+    }
+
+    /// A majority was restored from images that precede all sessions of this node.
+    #[test]
+    fn stored_change_that_no_common_session_explains_is_doubted() {
+        let (old, new) = (tree(&["common", "own"]), tree(&["common", "theirs"]));
+        let common = old.root().version - 1;
         let own = LocalTree {
             tree: &old,
             lineage: &lineage(1, common, 3),
             committed: 0,
             maybe_confirmed: common + 1,
+            proven: 0,
         };
         for (start, term, above) in [
             (common, 4, common),
@@ -341,5 +362,28 @@ mod tests {
                 "{start} {term}"
             );
         }
+    }
+
+    /// The node dropped out of session 1, and then began a term of which the cluster knows nothing.
+    #[test]
+    fn term_that_the_cluster_lacks_proves_nothing() {
+        let (old, new) = (
+            tree(&["common", "own", "later"]),
+            tree(&["common", "missed"]),
+        );
+        let fork = new.root().version;
+        let mut promised = lineage(1, 0, 1);
+        promised.spans.extend(lineage(2, fork + 1, 2).spans);
+        let own = LocalTree {
+            tree: &old,
+            lineage: &promised,
+            committed: fork + 1,
+            maybe_confirmed: fork + 1,
+            proven: fork + 1,
+        };
+        let mut leader = Leader::default();
+        leader.claim.get_or_insert_default().lineage = lineage(1, 0, 1);
+        let doubt = plan(own, &new, &leader).doubt;
+        assert_eq!((doubt.above, doubt.unproven.0), (fork - 1, fork - 1));
     }
 }

@@ -21,6 +21,8 @@ pub(super) struct Fork {
     pub(super) next_term: Option<u64>,
     /// Whether the other lineage has forgotten the sessions that would show a later fork.
     pub(super) is_forgotten: bool,
+    /// The start of the last common session, if it was a majority's and this tree has begun another term since.
+    pub(super) unproven_after: Option<u64>,
 }
 
 impl Lineage {
@@ -93,10 +95,13 @@ impl Lineage {
             return self.fork_before(version, other);
         };
         let mut later = other.spans.iter().skip(theirs + 1).map(|span| span.term);
+        let (last, since) = self.spans.get(own..)?.split_first()?;
+        let has_other_term = last.term > 0 && since.iter().any(|span| span.term > 0);
         Some(Fork {
             version: end(&self.spans, own, version).min(end(&other.spans, theirs, other_version)),
             next_term: later.find(|term| *term > 0),
             is_forgotten: false,
+            unproven_after: has_other_term.then_some(last.start),
         })
     }
 
@@ -112,6 +117,7 @@ impl Lineage {
             version,
             next_term: Some(other.term),
             is_forgotten,
+            unproven_after: None,
         })
     }
 }
