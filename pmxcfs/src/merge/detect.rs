@@ -188,6 +188,8 @@ impl Divergence<'_> {
             return find(base, path);
         }
         let theirs = find(self.cluster, path).filter(|entry| entry.version <= self.doubt.shared);
+        // A dropout may never have had it. If it has, its base shows that.
+        let theirs = theirs.filter(|entry| self.base.is_none() || !self.is_unproven(entry.version));
         let own = [Some(self.own), self.base].map(|tree| find(tree?, path));
         let mut entries = [theirs].into_iter().chain(own).flatten();
         entries.find(|entry| entry.version <= self.fork)
@@ -360,6 +362,9 @@ impl<'a> Search<'a> {
         // The base is from after any repair, so what it has was really deleted.
         let is_repaired = (trees.doubt.is_own_damaged && !trees.is_in_base(path))
             || matches!(trees.scope, Scope::Repaired { .. });
+        // A tree that ends at the fork has deleted nothing since.
+        let may_have_missed =
+            trees.is_unproven(theirs.version) || trees.own.root().version <= trees.fork;
         if !theirs.is_dir() && is_status(path) {
             // It only goes with its directory, which could not be removed otherwise.
             if !is_repaired && trees.own.lookup(split(path).0).is_none() {
@@ -367,7 +372,7 @@ impl<'a> Search<'a> {
             }
         } else if is_repaired {
             self.conflict(path, None, DAMAGED);
-        } else if trees.is_unproven(theirs.version) && !trees.is_in_base(path) {
+        } else if may_have_missed && !trees.is_in_base(path) {
             self.conflict(path, None, MISSED);
         } else if trees.is_unchanged(path, theirs) {
             self.apply(path, Some(theirs), None);
