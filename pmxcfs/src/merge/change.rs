@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes};
 use sha2::{Digest as _, Sha256};
 
 use super::record::Version;
-use crate::memdb::{Digest, TreeEntry};
+use crate::memdb::{Digest, Op, TreeEntry};
 
 /// First byte of a row without an origin, and of one with it.
 const FORMAT: u8 = 1;
@@ -205,6 +205,16 @@ impl OfflineChange {
             is_with_node: flags & 2 != 0,
             origin,
         })
+    }
+}
+
+/// The operation that replaces the content of a file.
+pub(super) fn write(path: Bytes, data: Bytes) -> Op {
+    Op::Write {
+        path,
+        offset: 0,
+        data,
+        truncate: true,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::decide::write;
+use super::change::write;
 use super::paths::ancestors;
 use super::record::{self, DATA_SUFFIX, DIR, Record, Version};
 use crate::memdb::{MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, Tree};

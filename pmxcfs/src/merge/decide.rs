@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-
 use super::batch::Past;
-use super::change::{OfflineChange, Phase, State};
+use super::change::{OfflineChange, Phase, State, write};
 use super::detect::{CHANGED, DELETED, vmid_taken};
 use super::paths::{CONF, ancestors, guest_elsewhere, is_status, node_dir};
 use super::record::{self, Version};
@@ -151,16 +149,6 @@ fn examine(
         }
     };
     Ok(Some((change, Attempt { op, seen, is_last })))
-}
-
-/// The operation that replaces the content of a file.
-pub(super) fn write(path: Bytes, data: Bytes) -> Op {
-    Op::Write {
-        path,
-        offset: 0,
-        data,
-        truncate: true,
-    }
 }
 
 /// Whether an entry is the empty file that was created for this change.

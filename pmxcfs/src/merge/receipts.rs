@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{
     Stretch,
-    decide::write,
+    change::write,
     paths::{RECEIPTS, ancestors},
     record::{escape, unescape},
 };

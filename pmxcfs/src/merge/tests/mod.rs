@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::decide::write;
+use super::change::write;
 use super::paths::ancestors;
 use super::record::{self, DATA_SUFFIX, DIR, Record};
 use super::{Context, Divergence, MergeQueue, Outcome, Rows, Scope, Step, Stretch, Uncertainty};
