@@ -74,27 +74,32 @@ fn has_term(claim: &Claim) -> bool {
     is_known && lineage.term > 0 && !claim.is_blank
 }
 
-/// Whether a tree without a term has a change in place of one that a majority has committed. It then
-/// left their common history before the upgrade, however high its version is.
+/// Whether a tree without a term has left the history of a majority's tree, however high its version is: it has
+/// a change in place of a committed one, or others in place of all that the majority may have acknowledged.
 fn has_branched_off(claim: &Claim, majority: &Claim) -> bool {
     let (Some(own), Some(theirs)) = (&claim.recent, &majority.recent) else {
         return false;
     };
-    let committed = majority.committed.unwrap_or(0);
+    let oldest = theirs.iter().map(|(version, _)| *version).min();
     let is_whole = (1..RECENT_MAX).contains(&theirs.len());
+    let listed = oldest.map_or(u64::MAX, |oldest| if is_whole { 0 } else { oldest });
     let theirs = BTreeMap::from_iter(theirs.iter().copied());
-    let listed = theirs
-        .keys()
-        .next()
-        .map_or(u64::MAX, |oldest| if is_whole { 0 } else { *oldest });
-    let differs = |(version, sum): &(u64, u32)| match theirs.get(version) {
-        Some(their_sum) => their_sum != sum,
-        // An uncommitted change may have replaced the entry.
-        None => committed == majority.version && *version >= listed,
+    let offline = majority.lineage.offline;
+    let answered = offline.map_or(majority.maybe_confirmed, |it| it.base);
+    let committed = majority.committed.unwrap_or(0).min(answered);
+    let replaces_committed = |(version, sum): &(u64, u32)| {
+        let is_other = match theirs.get(version) {
+            Some(their_sum) => their_sum != sum,
+            // A later change may have replaced the entry.
+            None => committed == majority.version,
+        };
+        is_other && (listed..=committed).contains(version)
     };
-    own.iter()
-        .filter(|(version, _)| *version <= committed)
-        .any(differs)
+    let first_term = majority.lineage.spans.iter().find(|span| span.term > 0);
+    let since = first_term.map_or(u64::MAX, |span| listed.max(span.start.saturating_add(1)));
+    let in_terms = Vec::from_iter(own.iter().filter(|it| (since..=answered).contains(&it.0)));
+    let is_shared = |(version, sum): &&(u64, u32)| theirs.get(version) == Some(sum);
+    own.iter().any(replaces_committed) || !(in_terms.is_empty() || in_terms.iter().any(is_shared))
 }
 
 /// The last version that two trees have in common, if their lineages show it.
@@ -114,7 +119,7 @@ fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
     };
     let span = theirs.spans.iter().find(|span| span.term >= theirs.term);
     let start = span.map_or(other.version, |span| span.start);
-    has_term(claim)
+    (has_term(claim) || own.term == 0)
         && has_term(other)
         && theirs.offline.is_none()
         && (own.term + 1..=own.promised).contains(&theirs.term)
@@ -233,7 +238,7 @@ impl Election {
             if let (Some(term), Some((_, Candidate::Claim(claim)))) =
                 (term, self.members.get_mut(at))
             {
-                claim.lineage.term = term;
+                (claim.lineage.term, claim.lineage.trust) = (term, Trust::Verified);
             }
         }
     }
@@ -389,9 +394,12 @@ impl Election {
         let is_unknown = lineage.term == 0 && lineage.trust != Trust::Verified && !is_witnessed;
         let is_earlier = || match self.rules {
             Rules::Current => has_branched_off(claim, majority),
-            Rules::FirstReleases => claim.newest.is_some_and(|time| time < majority.mtime),
+            Rules::FirstReleases => {
+                majority.lineage.offline.is_none()
+                    && claim.newest.is_some_and(|time| time < majority.mtime)
+            }
         };
-        is_unknown && majority.lineage.offline.is_none() && is_earlier()
+        is_unknown && is_earlier()
     }
 
     /// Forced changes lead unless another member knows of a committed change that they lack.

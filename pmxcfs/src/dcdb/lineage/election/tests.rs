@@ -111,6 +111,10 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
     assert_eq!(winner([excluded(20), forced(6)]), Some(1));
     assert_eq!(winner([excluded(21), forced(6)]), Some(0));
     assert_eq!(winner([excluded(20), forced(5)]), Some(0));
+    let without_term = with(forced(6), |it| {
+        (it.lineage.term, it.lineage.trust) = (0, Trust::Unverified { until: 0 });
+    });
+    assert_eq!(winner([excluded(20), without_term]), Some(1));
 }
 
 #[test]
@@ -201,6 +205,39 @@ fn version_without_term_counts_unless_tree_has_branched_off() {
     ] {
         let found = winner([upgraded(entry), majority(committed)]);
         assert_eq!(found, Some(leader), "{entry:?} {committed}");
+    }
+}
+
+/// The majority began at version 17. It has restarted, and does not know what it has committed.
+#[test]
+fn version_without_term_does_not_count_if_tree_has_no_change_of_the_majority() {
+    let upgraded = |recent: &[(u64, u32)]| {
+        with(claim(0, 500), |it| {
+            (it.recent, it.lineage.trust) = (Some(recent.into()), Trust::Unverified { until: 0 });
+        })
+    };
+    let majority = with(claim(5, 20), |it| {
+        (it.committed, it.recent) = (Some(0), Some(vec![(20, 1), (18, 1), (3, 1)]));
+        it.lineage.spans = vec![Span {
+            session: 1,
+            start: 17,
+            term: 1,
+        }];
+    });
+    let forced = with(majority.clone(), |it| {
+        let (kind, base) = (OfflineKind::Forced, 19);
+        it.lineage.offline = Some(Offline { kind, base });
+    });
+    for (recent, leader) in [
+        (&[(19, 2), (3, 1)][..], 1),
+        (&[(18, 2)], 1),
+        (&[(20, 2), (19, 2), (18, 1)], 0),
+        (&[(17, 2)], 0),
+    ] {
+        for majority in [&majority, &forced] {
+            let found = winner([upgraded(recent), majority.clone()]);
+            assert_eq!(found, Some(leader), "{recent:?}");
+        }
     }
 }
 
