@@ -240,12 +240,8 @@ impl Participant {
             self.return_to_base(now);
         }
         let session = self.session.as_ref().map_or(0, |it| it.id);
-        if self
-            .standing
-            .open_offline(kind, session, self.version(), shown)
-        {
-            self.events.push_back(Event::Ledger(Vec::new()));
-        }
+        self.standing
+            .open_offline(kind, session, self.replica.tree(), shown);
     }
 
     pub(super) fn close_offline(&mut self) {
@@ -253,8 +249,8 @@ impl Participant {
     }
 
     /// See [`Standing::mark_shown`].
-    pub(super) fn mark_shown(&mut self, version: u64) {
-        self.standing.mark_shown(version);
+    pub(super) fn mark_shown(&mut self, tree: &Tree) {
+        self.standing.mark_shown(tree);
     }
 
     pub(super) fn mark_committed(&mut self, version: u64) {
@@ -277,10 +273,14 @@ impl Participant {
     fn return_to_base(&mut self, now: u64) {
         let (tree, queue) = (self.replica.tree(), &mut self.merge_queue);
         if let Some((base, aside)) = self.standing.return_to_base(tree, queue, self.unix) {
-            self.replica.reset(base.clone(), now);
-            self.report_replaced(base.into(), aside);
-            self.events.push_back(Event::Conf { reload: true });
+            self.rewind(base, aside, now);
         }
+    }
+
+    fn rewind(&mut self, earlier: Tree, aside: SetAside, now: u64) {
+        self.replica.reset(earlier.clone(), now);
+        self.report_replaced(earlier.into(), aside);
+        self.events.push_back(Event::Conf { reload: true });
     }
 
     fn report_replaced(&mut self, tree: Box<Tree>, aside: SetAside) {
@@ -404,6 +404,11 @@ impl App for Participant {
         let election = Election::decode(openings)?;
         if let Some(foreign) = election.foreign(own) {
             return Err(self.refuse(foreign == Foreign::Tied));
+        }
+        if election.overrules(own)
+            && let Some(shown) = self.standing.withdraw_unshown(self.replica.tree())
+        {
+            self.rewind(shown, SetAside::default(), now);
         }
         let state = election.present(own, &mut self.replica, openings, now);
         self.take_effects();

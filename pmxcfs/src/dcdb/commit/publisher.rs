@@ -161,11 +161,12 @@ impl Committer {
         let app = self.dfsm.app_mut();
         let session = app.session().filter(|_| self.entry.is_some());
         let publisher = &mut self.publisher;
+        let is_minority = session.is_some_and(|it| it.kind == Kind::Minority);
         let committed = session.map_or(0, super::Session::committed);
         let mut version = committed.max(publisher.unconfirmed_until);
         // Members without quorum show the newest committed tree that they have, unless that would hide
         // changes that wait to be merged.
-        if session.is_some_and(|it| it.kind == Kind::Minority)
+        if is_minority
             && !self.quorum.is_quorate
             && app.merge_queue().is_empty()
             && let Some(first @ Pending { change: None, .. }) = publisher.pending.front_mut()
@@ -178,14 +179,15 @@ impl Committer {
             }
         }
         while let Some(publication) = publisher.take(version) {
-            app.mark_shown(publisher.version());
+            app.mark_shown(publisher.tree());
             self.outputs.push_back(Output::Publish(publication.into()));
         }
         if publisher.generation() == app.tree().generation() {
             let shown = publisher.version().min(committed);
             let standing = app.standing();
             let base = standing.lineage().offline.map(|offline| offline.base);
-            if base.is_some_and(|base| (standing.committed()..shown).contains(&base)) {
+            let first = base.or(is_minority.then(|| standing.committed()));
+            if first.is_some_and(|first| (standing.committed()..shown).contains(&first)) {
                 // The next election goes by this, and no other transaction may follow.
                 self.disk.edit(Vec::new());
             }

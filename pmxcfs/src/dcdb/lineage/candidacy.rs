@@ -157,8 +157,7 @@ impl Election {
         now: u64,
     ) -> Result<Bytes, Violation> {
         let winner = self.winner().and_then(|at| self.claim(at));
-        let fingerprint = |claim: &Claim| (claim.version, claim.mtime, claim.sum);
-        let leads = winner.map(fingerprint) == self.claim(own).map(fingerprint);
+        let leads = self.leads(own);
         if let (Some(winner), Some(rival), true) = (winner, self.best_legacy(), leads)
             && self.is_live(winner)
             && rival.version >= winner.version

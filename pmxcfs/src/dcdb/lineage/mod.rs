@@ -31,6 +31,8 @@ pub(super) struct Standing {
     /// The tree before the changes of local mode, if those follow other offline changes.
     before_local: Option<Tree>,
     watermarks: Watermarks,
+    /// The tree at the version `maybe_confirmed`, once this member has accepted offline changes.
+    shown: Option<Tree>,
     /// What the changes of a minority are, while it accepts them.
     accepted: Option<OfflineKind>,
 }
@@ -98,7 +100,7 @@ impl Standing {
             let ordered = tree.entries().values().filter(|entry| entry.writer != 0);
             self.watermarks.maybe_confirmed = ordered.map(|entry| entry.version).max().unwrap_or(0);
         }
-        self.mark_shown(self.watermarks.committed);
+        self.mark_committed(self.watermarks.committed);
     }
 
     /// The tree serves a standalone node.
@@ -142,13 +144,13 @@ impl Standing {
     ) {
         let own = std::mem::take(&mut self.lineage);
         let claimed = elected.leader.claim.as_ref().and_then(|it| it.committed);
-        self.watermarks.leader_committed = claimed.unwrap_or(version);
+        self.watermarks.leader_committed = claimed.unwrap_or(version).min(version);
         let proven = elected.leader.claim.as_ref().map_or(0, |it| it.proven);
-        self.watermarks.proven = term.map_or(proven, |_| version);
+        self.watermarks.proven = term.map_or(proven.min(version), |_| version);
         let mut lineage = match elected.leader.claim {
             Some(claim) => {
-                self.watermarks.maybe_confirmed =
-                    claim.maybe_confirmed.max(self.watermarks.committed);
+                let answered = claim.maybe_confirmed.min(version);
+                self.watermarks.maybe_confirmed = answered.max(self.watermarks.committed);
                 claim.lineage
             }
             None => Lineage {
@@ -160,6 +162,8 @@ impl Standing {
                 ..own.clone()
             },
         };
+        // The leader may have withdrawn changes since its claim.
+        lineage.spans.retain(|span| span.start <= version);
         if lineage.offline != own.offline {
             self.base = None;
         }
@@ -170,7 +174,8 @@ impl Standing {
                 // Until a majority has stored it, no member is refused for its identity.
                 lineage.term = 0;
             }
-            lineage.promised = term;
+            // The other members may commit all of this tree.
+            (lineage.promised, self.shown) = (term, None);
             (lineage.cluster, lineage.nodes) = (elected.cluster, elected.nodes);
         }
         if term.is_some() || lineage.spans.is_empty() {
@@ -192,18 +197,18 @@ impl Standing {
         lineage.is_mixed = term.is_none();
         lineage.trust = Trust::Verified;
         lineage.offline = None;
-        (self.base, self.before_local) = (None, None);
+        (self.base, self.before_local, self.shown) = (None, None, None);
     }
 
-    /// A minority accepts changes, after the tree of this version. Returns whether that commits some.
-    /// `shown`: the committed tree, if callers wait for changes after it.
+    /// A minority accepts changes, after this tree. `shown`: the committed tree, if callers wait for changes
+    /// after it.
     pub(super) fn open_offline(
         &mut self,
         kind: OfflineKind,
         session: u64,
-        version: u64,
+        tree: &Tree,
         shown: Option<&Tree>,
-    ) -> bool {
+    ) {
         self.accepted = Some(kind);
         // If the ring broke, the nodes beyond the break may have other changes under the same versions.
         if let Some(shown) = shown.filter(|_| self.lineage.offline.is_none()) {
@@ -220,14 +225,8 @@ impl Standing {
         {
             offline.kind = offline.kind.max(kind);
         }
-        // What the last session left open is answered in this one, so it must be merged as well. Offline
-        // changes are in any case, and count as committed only once they are shown.
-        let commits = self.watermarks.committed < version && self.lineage.offline.is_none();
-        self.mark_shown(version);
-        if commits {
-            self.mark_committed(version);
-        }
-        commits
+        // What the last session left open is answered in this one.
+        self.mark_shown(tree);
     }
 
     /// A minority accepts no more changes.
@@ -269,9 +268,13 @@ impl Standing {
         self.change(session, before.root().version);
     }
 
-    /// Readers are shown this version, so its callers may be answered.
-    pub(super) fn mark_shown(&mut self, version: u64) {
-        self.watermarks.maybe_confirmed = self.watermarks.maybe_confirmed.max(version);
+    /// Readers are shown this tree, so its callers may be answered.
+    pub(super) fn mark_shown(&mut self, tree: &Tree) {
+        let version = tree.root().version;
+        if version >= self.watermarks.maybe_confirmed {
+            self.watermarks.maybe_confirmed = version;
+            self.shown = self.accepted.map(|_| tree.clone());
+        }
     }
 
     pub(super) fn mark_proven(&mut self, version: u64) {
@@ -280,7 +283,27 @@ impl Standing {
 
     pub(super) fn mark_committed(&mut self, version: u64) {
         self.watermarks.committed = self.watermarks.committed.max(version);
-        self.mark_shown(version);
+        self.watermarks.maybe_confirmed = self.watermarks.maybe_confirmed.max(version);
+    }
+
+    /// The tree without the last offline changes, if no reader has seen those.
+    pub(super) fn withdraw_unshown(&mut self, tree: &Tree) -> Option<Tree> {
+        let version = self.watermarks.maybe_confirmed;
+        let is_last = |it: &mut Tree| it.root().version == version && version < tree.root().version;
+        let shown = self.shown.take_if(is_last)?;
+        Some(self.rewind(shown, tree))
+    }
+
+    /// An `earlier` state replaces `tree`.
+    fn rewind(&mut self, mut earlier: Tree, tree: &Tree) -> Tree {
+        let version = earlier.root().version;
+        self.lineage.spans.retain(|span| span.start <= version);
+        let marks = &mut self.watermarks;
+        marks.committed = marks.committed.min(version);
+        marks.maybe_confirmed = marks.maybe_confirmed.min(version);
+        self.shown = None;
+        earlier.continue_counters(tree);
+        earlier
     }
 
     /// The tree before the changes that no quorum has ordered, if there are any. Those of local mode
@@ -300,7 +323,7 @@ impl Standing {
                 .take_if(|it| is_unordered(it))
                 .is_some()
         });
-        let mut base = unordered.or_else(|| before_local.clone())?;
+        let base = unordered.or_else(|| before_local.clone())?;
         let mut aside = SetAside::default();
         if has_local_changes {
             let before = before_local.as_ref().unwrap_or(&base);
@@ -321,11 +344,7 @@ impl Standing {
             // Alone, this member has claimed all of its tree, but the base may end in uncommitted changes.
             self.watermarks.leader_committed = 0;
         }
-        let version = base.root().version;
-        self.lineage.spans.retain(|span| span.start <= version);
-        self.watermarks.committed = self.watermarks.committed.min(version);
-        base.continue_counters(tree);
-        Some((base, aside))
+        Some((self.rewind(base, tree), aside))
     }
 
     /// The leader's tree replaces this member's. `is_doubtful`: whether the trees suggest a loss.
@@ -373,7 +392,7 @@ impl Standing {
             };
             rows.extend(queue.add(&divergence, now));
         }
-        self.base = None;
+        (self.base, self.shown) = (None, None);
         self.watermarks = Watermarks {
             committed: self.watermarks.committed.min(plan.kept),
             leader_committed: 0,

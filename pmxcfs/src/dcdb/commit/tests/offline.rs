@@ -42,7 +42,7 @@ fn minority_shows_committed_tree_and_writes_at_once_if_forced() {
         (quorum.is_quorate, quorum.is_forced) = (true, true);
         node.core.handle_quorum(c.now, quorum);
     }
-    assert!(c.mkdir(1, "b").wait(0).ends_with("n1 done"));
+    c.mkdir(1, "b").expect(0, "0: n1 done, n1 rw, n4 rw");
     assert_eq!(
         c.node(1).core.dfsm.app().standing().accepted().unwrap(),
         OfflineKind::Forced

@@ -448,3 +448,46 @@ fn changes_that_two_nodes_acknowledge_under_one_version_are_both_kept() {
         );
     }
 }
+
+/// Node 1 has more forced changes than node 2, and one under way as they meet.
+#[test]
+fn forced_change_that_was_not_shown_overrules_no_acknowledged_one() {
+    for is_rival in [true, false] {
+        let mut c = Cluster::new(2);
+        c.create(1, "file").create(1, "base").wait(1);
+        let [[_, unshown], [_, answered]] = ["unshown", "answered"].map(|it| new_file("file", it));
+        c.force(&[1]).force(&[2]).make(1, ["a", "b"].map(create));
+        c.make(2, is_rival.then_some(answered)).node(1).disk = None;
+        c.change(1, unshown).wait(0);
+        let mut events = c.form(&[1, 2], &[1, 2]).wait(0);
+        c.node(1).disk = Some(Ok(()));
+        events += &c.wait(2);
+        assert_eq!(c.meet(["a", "b"]), ([true, true], vec![]));
+        let (text, answer) = match is_rival {
+            true => ("answered", "n1 EBUSY"),
+            false => ("unshown", "n1 done"),
+        };
+        assert_eq!(c.node(2).core.tree().file(b"file"), Some(text.into()));
+        assert!(events.contains(answer), "{events}");
+    }
+}
+
+#[test]
+fn forced_quorum_commits_a_stored_change_only_when_it_shows_it() {
+    for (syncs, text) in [(0, "forced"), (u32::MAX, "stored")] {
+        let mut c = Cluster::new(2);
+        c.create(1, "file").create(1, "base").wait(1);
+        let [[_, stored], [_, forced]] = ["stored", "forced"].map(|it| new_file("file", it));
+        let before = c.image(2);
+        c.node(2).disk = None;
+        c.change(1, stored).wait(0);
+        c.restart(1, |_, _| {});
+        c.put_back(2, &before);
+        c.node(1).syncs_left = syncs;
+        c.force(&[1]).force(&[2]).make(2, [forced]);
+        c.form(&[1, 2], &[1, 2]).wait(0);
+        c.node(1).syncs_left = u32::MAX;
+        assert_eq!(c.meet([]).1, ["file"]);
+        assert_eq!(c.node(2).core.tree().file(b"file"), Some(text.into()));
+    }
+}

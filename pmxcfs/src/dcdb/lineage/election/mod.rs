@@ -365,6 +365,25 @@ impl Election {
         (legacy <= Some((self.strength(at, claim), claim.mtime))).then_some(at)
     }
 
+    /// Whether the tree of this member leads, and another one has offline changes that it lacks, and of which
+    /// callers may know.
+    pub(in crate::dcdb) fn overrules(&self, at: usize) -> bool {
+        let Some(own) = self.claim(at).filter(|_| self.leads(at)) else {
+            return false;
+        };
+        let is_overruled = |(_, other): (usize, &Claim)| {
+            let base = other.lineage.offline.map_or(u64::MAX, |it| it.base);
+            other.maybe_confirmed > fork_of(own, other).unwrap_or(0).max(base)
+        };
+        self.has_current_rules() && self.best_legacy().is_none() && self.claims().any(is_overruled)
+    }
+
+    /// Whether a member has the winner's tree.
+    pub(super) fn leads(&self, at: usize) -> bool {
+        let fingerprint = |at| self.claim(at).map(|it| (it.version, it.mtime, it.sum));
+        self.winner().and_then(fingerprint) == fingerprint(at)
+    }
+
     pub(super) fn has_current_rules(&self) -> bool {
         self.rules == Rules::Current
     }
