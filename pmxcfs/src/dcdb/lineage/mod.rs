@@ -375,10 +375,9 @@ impl Standing {
         let past = verified.map(|it| it.stretches(0, new.root().version));
         let mut rows = queue.drop_contained(&past.unwrap_or_default());
         let waiting = queue.len();
-        // Changes on top of the old tree must not reach the cluster before those that they undo.
-        let merges =
-            |(fork, _): &(u64, Scope)| leader.is_merger || !queue.on_top_of(*fork).is_empty();
-        if let Some((fork, scope)) = plan.merge.filter(merges) {
+        // Changes that wait may build on the old tree, or be part of it.
+        let merges = leader.is_merger || !queue.is_empty();
+        if let Some((fork, scope)) = plan.merge.filter(|_| merges) {
             let divergence = Divergence {
                 own: old,
                 cluster: new,

@@ -491,3 +491,33 @@ fn forced_quorum_commits_a_stored_change_only_when_it_shows_it() {
         assert_eq!(c.node(2).core.tree().file(b"file"), Some(text.into()));
     }
 }
+
+/// Nodes 4 and 5 give up the same tree, into which node 5 has begun to merge. Node 4 then loses its disk.
+#[test]
+fn member_in_the_middle_of_a_merge_relies_on_no_other() {
+    let mut c = Cluster::new(5);
+    c.create(1, "base").create(1, "old").wait(1);
+    let before = c.image(4);
+    c.form(&[1, 2, 3], &[1, 2, 3]).form(&[4], &[4]).wait(1);
+    c.make(1, [create("other")]);
+    c.change_locally(5, &[delete("old"), create("new")]);
+    c.form(&[4, 5], &[4, 5]).wait(1);
+    for id in [4, 5] {
+        let quorum = QuorumState {
+            is_quorate: true,
+            is_forced: true,
+            ring: vec![4, 5],
+        };
+        let now = c.now;
+        c.node(id).core.handle_quorum(now, quorum);
+    }
+    while c.node(5).core.tree().find(b"new").is_none() {
+        assert!(c.step(&mut Vec::new()));
+    }
+    c.pause(5).wait(0);
+    c.node(4).disk = None;
+    c.form(&[1, 2, 3, 4, 5], &[1, 2, 3, 4, 5]).resume(5).wait(0);
+    c.form(&[1, 2, 3, 5], &[1, 2, 3, 5]).put_back(4, &before);
+    c.wait(1);
+    assert_eq!(c.meet(["old", "other"]).0, [false, true]);
+}
