@@ -10,7 +10,7 @@ use super::companions::is_companion;
 use super::paths::{CONF, guest_elsewhere, is_lock, is_status, node_dir};
 use super::receipts::{Receipt, key_of};
 use super::record::{self, Version};
-use super::{Divergence, Scope, Stretch};
+use super::{Caution, Divergence, Scope, Stretch};
 use crate::memdb::{GuestPath, Tree, TreeEntry, components, printable, split};
 
 pub(super) const CHANGED: &str = "the cluster changed it too";
@@ -62,8 +62,15 @@ pub(super) fn changes(trees: &Divergence<'_>, merged: &Receipt, now: u32) -> Vec
         search.unproven(merged);
     }
     let mut found = search.found;
-    if let Some(reason) = trees.caution {
-        for change in found.iter_mut().filter(|change| !change.is_conflict()) {
+    if let Some(Caution { until, reason }) = trees.caution {
+        // A conflict that was resolved may open again; one that was lost would be gone for good.
+        let is_meant = |it: &OfflineChange| {
+            it.origin.is_none_or(|origin| origin.version <= until) && !record::is_part(&it.path)
+        };
+        for change in found
+            .iter_mut()
+            .filter(|it| !it.is_conflict() && is_meant(it))
+        {
             let theirs = find(trees.cluster, change.from.as_ref().unwrap_or(&change.path));
             if theirs.is_none_or(|theirs| theirs.version > trees.fork) {
                 change.phase = Phase::Conflict(reason.to_owned());

@@ -43,8 +43,17 @@ pub(crate) struct Divergence<'a> {
     pub sessions: &'a [Stretch],
     /// All known sessions that made `own`.
     pub past: &'a [Stretch],
-    /// Why a change is applied only to an entry that the cluster has not touched since the fork.
-    pub caution: Option<&'static str>,
+    /// Which of the changes the cluster may have had already.
+    pub caution: Option<Caution>,
+}
+
+/// Changes that are applied only to an entry which the cluster has not touched since the fork.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Caution {
+    /// Those up to this version.
+    pub until: u64,
+    /// Why the others are conflicts.
+    pub reason: &'static str,
 }
 
 /// The changes of one session, which follow those of the one before.

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     memdb::Tree,
-    merge::{Scope, Stretch, Uncertainty, estimate_fork},
+    merge::{Caution, Scope, Stretch, Uncertainty, estimate_fork},
     wire::lineage::{Claim, Lineage, OfflineKind, Span, Trust},
 };
 
@@ -52,7 +52,7 @@ pub(in crate::dcdb) struct MergePlan {
     /// The sessions that made those changes.
     pub(in crate::dcdb) sessions: Vec<Stretch>,
     /// Why only some of them can be applied.
-    pub(in crate::dcdb) caution: Option<&'static str>,
+    pub(in crate::dcdb) caution: Option<Caution>,
     /// The new tree is known to have all changes of the old one up to this version.
     pub(in crate::dcdb) kept: u64,
     /// Whether the lineages show that every change which a caller may know of is kept.
@@ -131,23 +131,23 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
     let version = own.root().version;
     let known = theirs.and_then(|theirs| lineage.fork(version, theirs, new.root().version));
     let kept = known.map_or(0, |fork| fork.version);
-    let estimate = || estimate_fork(own, new);
+    let estimate = estimate_fork(own, new);
     // Without a common entry, these are two trees that never had a common base.
     let is_related = |fork| fork > 0 || is_recreated(lineage, theirs);
     let case = classify(old, leader, known);
     let merge = match case {
-        Case::Overruled => Some((estimate(), Scope::Takeover)),
+        Case::Overruled => Some((estimate, Scope::Takeover)),
         Case::Behind => None,
         Case::Ahead(fork) | Case::LeftOpen(fork) => Some((fork.version, Scope::All)),
-        Case::Recreated => Some((estimate(), Scope::Unverified { until: version })),
+        Case::Recreated => Some((estimate, Scope::Unverified { until: version })),
         Case::OfflineAfter(base) => {
             // Of the changes up to the base, the leader cannot have more than its version.
             let fork = base.min(new.root().version);
-            is_related(estimate()).then_some((fork, Scope::Unverified { until: version }))
+            is_related(estimate).then_some((fork, Scope::Unverified { until: version }))
         }
         Case::Repaired { until } => {
             let is_behind = leader.is_live || new.root().version >= until;
-            let fork = kept.max(estimate());
+            let fork = kept.max(estimate);
             let fork = match known.is_none() && is_behind {
                 true => before_local_changes(own, fork, until),
                 false => fork,
@@ -155,28 +155,19 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
             is_related(fork).then_some((fork, Scope::Repaired { until }))
         }
         Case::Unverified { until } => {
-            let fork = kept.max(estimate());
+            let fork = kept.max(estimate);
             let until = if known.is_some() { until } else { 0 };
             is_related(fork).then_some((fork, Scope::Unverified { until }))
         }
     };
-    let caution = match case {
-        Case::LeftOpen(_) => {
-            Some("the node went down before it knew whether this change was committed")
-        }
-        Case::Ahead(fork) if fork.is_forgotten => {
-            Some("the node was away for too long to know whether the cluster has had this change")
-        }
-        _ => None,
-    };
     let is_verified = lineage.trust == Trust::Verified;
-    let mut doubt = doubt(old, new, theirs, known.map(|fork| fork.version));
+    let mut doubt = doubt(old, new, theirs, known, estimate);
     let nothing =
         (doubt != Uncertainty::NONE).then_some((version, Scope::Unverified { until: version }));
     match known {
-        Some(fork) => doubt_dropout(&mut doubt, old, new, fork),
+        Some(fork) => doubt_dropout(&mut doubt, old, leader, fork, estimate),
         // Both trees may have gone on from an earlier version than the fork that is assumed.
-        None => doubt.shared = estimate(),
+        None => doubt.shared = estimate,
     }
     MergePlan {
         is_lossless: is_verified
@@ -188,9 +179,34 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         merge: merge.or(nothing),
         doubt,
         sessions: sessions(old, case, merge),
-        caution,
+        caution: caution(case, lineage, leader, estimate),
         kept,
     }
+}
+
+/// Which changes the cluster may have had and undone. `estimate`: the trees are equal up to this version.
+fn caution(case: Case, own: &Lineage, leader: &Leader, estimate: u64) -> Option<Caution> {
+    let may_be_dropout = |fork: Fork| {
+        let proven = leader.claim.as_ref().filter(|_| fork.next_term.is_none());
+        proven.map_or(0, |it| it.proven).max(estimate) < fork.version
+    };
+    let (until, reason) = match case {
+        Case::LeftOpen(_) => (
+            u64::MAX,
+            "the node went down before it knew whether this change was committed",
+        ),
+        Case::Ahead(fork) if fork.is_forgotten => (
+            u64::MAX,
+            "the node was away for too long to know whether the cluster has had this change",
+        ),
+        // A dropout has the changes after its gap under lower versions.
+        Case::Ahead(fork) if own.offline.is_some() && may_be_dropout(fork) => (
+            fork.session_end,
+            "the cluster may have had this change as the node lost its connection, and undone it",
+        ),
+        _ => return None,
+    };
+    Some(Caution { until, reason })
 }
 
 /// The names of the changes that are merged.
@@ -224,14 +240,20 @@ fn doubt(
     own: LocalTree<'_>,
     new: &Tree,
     theirs: Option<&Lineage>,
-    fork: Option<u64>,
+    fork: Option<Fork>,
+    estimate: u64,
 ) -> Uncertainty {
     let repaired = theirs.map_or(0, |it| it.repaired);
-    let is_settled = |fork| fork > repaired.max(own.lineage.repaired);
-    if own.lineage.trust == Trust::Verified && fork.is_some_and(is_settled) {
-        return Uncertainty::NONE;
+    let is_settled = |fork: &Fork| fork.version > repaired.max(own.lineage.repaired);
+    if let (Trust::Verified, Some(fork)) = (own.lineage.trust, fork.filter(is_settled)) {
+        // The leader lacks a term of this tree. Either nothing was committed in it, or its disks were lost.
+        let is_open = own.lineage.term > fork.term && own.maybe_confirmed > fork.version;
+        return Uncertainty {
+            above: if is_open { fork.version } else { u64::MAX },
+            ..Uncertainty::NONE
+        };
     }
-    let common = fork.unwrap_or(0).max(estimate_fork(own.tree, new));
+    let common = fork.map_or(0, |it| it.version).max(estimate);
     if common == 0 {
         // These trees never had a common base.
         return Uncertainty::NONE;
@@ -265,19 +287,32 @@ fn doubt(
 }
 
 /// Changes that were never committed may differ although session and version are the same: one of the nodes may
-/// have dropped out of the ring.
-fn doubt_dropout(doubt: &mut Uncertainty, own: LocalTree<'_>, new: &Tree, fork: Fork) {
+/// have dropped out of the ring. `estimate`: the trees are equal up to this version.
+fn doubt_dropout(
+    doubt: &mut Uncertainty,
+    own: LocalTree<'_>,
+    leader: &Leader,
+    fork: Fork,
+    estimate: u64,
+) {
     let (lineage, version) = (own.lineage, own.tree.root().version);
     let base = lineage.offline.map_or(version, |offline| offline.base);
     let proven = Some(own.proven).filter(|it| (1..base).contains(it));
-    doubt.unproven = (proven.unwrap_or(base), lineage.last_online(version));
-    if (base + 1..=doubt.unproven.1).contains(&fork.version) {
-        (doubt.above, doubt.shared) = (doubt.above.min(base), base);
-    }
-    // A term proves the tree with which it begins, but only to those that have had that term.
-    if let Some(start) = fork.unproven_after.filter(|_| fork.version < version) {
-        let common = estimate_fork(own.tree, new).max(start);
-        (doubt.above, doubt.shared) = (doubt.above.min(common), doubt.shared.min(common));
+    let last_online = lineage.last_online(version);
+    doubt.unproven = (proven.unwrap_or(base).max(estimate), last_online);
+    let theirs = leader.claim.as_ref().map(|it| it.proven);
+    // After these versions, the leader may lack changes that callers were told of.
+    let starts = [
+        // A minority has answered what the session before it left open.
+        Some(base).filter(|base| (base + 1..=last_online).contains(&fork.version)),
+        // A term proves the tree with which it begins, but only to those that have had that term.
+        fork.unproven_after.filter(|_| fork.version < version),
+        // The leader is the dropout.
+        theirs.filter(|it| (1..own.proven.min(fork.version)).contains(it)),
+    ];
+    if let Some(start) = starts.into_iter().flatten().min() {
+        let common = start.max(estimate);
+        (doubt.above, doubt.shared) = (doubt.above.min(common), common);
         doubt.unproven = (doubt.unproven.0.min(common), version);
     }
 }

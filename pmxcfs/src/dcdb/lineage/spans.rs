@@ -17,6 +17,10 @@ const SPANS_MIN: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fork {
     pub(super) version: u64,
+    /// The last version that this tree has from the last common session.
+    pub(super) session_end: u64,
+    /// The last term up to that session.
+    pub(super) term: u64,
     /// The first term in which the other tree went on from there.
     pub(super) next_term: Option<u64>,
     /// Whether the other lineage has forgotten the sessions that would show a later fork.
@@ -34,11 +38,12 @@ impl Lineage {
         {
             return;
         }
-        // Sessions without changes must not push out the others. The first one has the next term.
-        if let [.., first, _] = self.spans[..]
+        // Sessions without changes must not push out the others. The first one has the next term, and
+        // a member that is away may have changes of the last.
+        if let [.., first, _, _] = self.spans[..]
             && first.start == span.start
         {
-            self.spans.pop();
+            self.spans.remove(self.spans.len() - 2);
         }
         if self.spans.len() >= SPANS_MAX {
             self.spans.remove(0);
@@ -85,7 +90,9 @@ impl Lineage {
     /// Where the tree with this lineage and version forked from another one, if the lineages show it.
     pub(super) fn fork(&self, version: u64, other: &Self, other_version: u64) -> Option<Fork> {
         let end = |spans: &[Span], at: usize, version: u64| {
-            spans.get(at + 1).map_or(version, |next| next.start)
+            spans
+                .get(at + 1)
+                .map_or(version, |next| next.start.min(version))
         };
         let common = self.spans.iter().enumerate().rev().find_map(|(at, span)| {
             let is_same = |theirs: &Span| theirs.session == span.session;
@@ -97,8 +104,12 @@ impl Lineage {
         let mut later = other.spans.iter().skip(theirs + 1).map(|span| span.term);
         let (last, since) = self.spans.get(own..)?.split_first()?;
         let has_other_term = last.term > 0 && since.iter().any(|span| span.term > 0);
+        let session_end = end(&self.spans, own, version);
+        let terms = self.spans.iter().take(own + 1).map(|span| span.term);
         Some(Fork {
-            version: end(&self.spans, own, version).min(end(&other.spans, theirs, other_version)),
+            version: session_end.min(end(&other.spans, theirs, other_version)),
+            session_end,
+            term: terms.max().unwrap_or(0),
             next_term: later.find(|term| *term > 0),
             is_forgotten: false,
             unproven_after: has_other_term.then_some(last.start),
@@ -115,6 +126,8 @@ impl Lineage {
             && version <= oldest.start;
         is_forgotten.then_some(Fork {
             version,
+            session_end: version,
+            term: self.term,
             next_term: Some(other.term),
             is_forgotten,
             unproven_after: None,

@@ -80,10 +80,13 @@ struct World {
     rows: BTreeMap<u64, Bytes>,
     log: Vec<String>,
     doubt: Uncertainty,
+    caution: Option<super::Caution>,
     /// The session of the offline changes, if they have one.
     session: Option<u64>,
     /// Those before it, if there are several.
     earlier: Vec<Stretch>,
+    /// Those before the fork.
+    before: Vec<Stretch>,
     node: u32,
     /// Counts how often the node was restored from an image.
     copy: u64,
@@ -101,8 +104,10 @@ impl World {
             rows: BTreeMap::new(),
             log: Vec::new(),
             doubt: Uncertainty::NONE,
+            caution: None,
             session: None,
             earlier: Vec::new(),
+            before: Vec::new(),
             node: OWN,
             copy: 0,
             past: Vec::new(),
@@ -129,8 +134,8 @@ impl World {
             base: has_base.then_some(&self.base),
             scope,
             sessions: &sessions,
-            past: &sessions,
-            caution: None,
+            past: &[&self.before[..], &sessions].concat(),
+            caution: self.caution,
         };
         let rows = self.queue.add(&trees, 1000);
         self.save(rows);

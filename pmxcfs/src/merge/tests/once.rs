@@ -1,7 +1,7 @@
 //! Copies of one node that return more than once, and guests with the files that name them.
 
 use super::*;
-use crate::merge::{companions::guests_of, paths::RECEIPTS};
+use crate::merge::{Caution, companions::guests_of, paths::RECEIPTS};
 
 const GUEST: &str = "nodes/n3/qemu-server/101.conf";
 
@@ -528,4 +528,17 @@ fn node_that_leaves_during_a_merge_has_not_undone_its_later_steps() {
     w.finish();
     let w = bring_back(left, &w);
     assert_eq!((w.text("new"), w.conflicts()), (Some("own".into()), vec![]));
+}
+
+#[test]
+fn conflict_that_the_cluster_may_have_had_is_not_dropped() {
+    let mut w = away();
+    let part = format!("{DIR}/0123456789abcdef{DATA_SUFFIX}");
+    w.offline().put(&part, "kept");
+    w.caution = Some(Caution {
+        until: u64::MAX,
+        reason: "unknown",
+    });
+    w.merge(Scope::All, true);
+    assert_eq!((w.text(&part), w.text(GUEST)), (Some("kept".into()), None));
 }

@@ -521,3 +521,63 @@ fn member_in_the_middle_of_a_merge_relies_on_no_other() {
     c.wait(1);
     assert_eq!(c.meet(["old", "other"]).0, [false, true]);
 }
+
+/// Node 3 misses the directory `kept`, and so has `new` under a lower version than node 1. It deletes that file.
+fn with_forced_dropout(is_acknowledged: bool) -> Cluster {
+    let mut c = Cluster::new(3);
+    c.create(1, "base").create(1, "other").wait(1);
+    let before = c.image(3);
+    c.pause(3).mkdir(1, "kept").wait(4);
+    c.pause(2).create(1, "new").wait(0);
+    c.restart(1, |_, standing| {
+        if !is_acknowledged {
+            *standing = before.1.clone();
+        }
+    });
+    c.restart(2, |_, _| {});
+    c.restart(3, |tree, standing| {
+        (*tree, *standing) = before;
+        apply_all(tree, stamp(3, 1), &[create("new")]);
+    });
+    c.force(&[1]).make(1, [create("forced")]);
+    c.force(&[3]).make(3, [delete("new")]);
+    c.make(3, ["a", "b", "c"].map(create));
+    c.form(&[1, 3], &[1, 3]).wait(2);
+    c
+}
+
+#[test]
+fn file_that_a_dropout_has_had_under_another_version_and_deleted_stays_deleted() {
+    let mut c = with_forced_dropout(false);
+    let (shown, conflicts) = c.meet(["new", "forced"]);
+    assert!(shown == [false, true] && conflicts.contains(&"new".into()));
+}
+
+#[test]
+fn dropout_that_leads_erases_nothing_that_it_has_missed() {
+    let (shown, conflicts) = with_forced_dropout(true).meet(["kept"]);
+    assert!(shown == [true] || conflicts.contains(&"kept".into()));
+}
+
+/// Nodes 1 and 2 go back to old images, and begin a term that node 3 has passed long ago. Node 1 restarts before
+/// it has recorded their commit, and node 2 goes back again.
+#[test]
+fn change_of_a_term_that_the_leader_lacks_is_listed() {
+    let mut c = Cluster::new(3);
+    c.create(1, "base").create(1, "other").wait(1);
+    let images = [1, 2].map(|id| c.image(id));
+    for _ in 0..3 {
+        c.form(&[1], &[1]).form(&[2], &[2]).form(&[3], &[3]).wait(0);
+        c.restart(2, |_, standing| standing.lineage_mut().promised += 9);
+        c.meet([]);
+    }
+    c.form(&[3], &[3]).put_back(1, &images[0]);
+    c.put_back(2, &images[1]);
+    c.wait(1);
+    c.form(&[1, 2], &[1, 2]).wait(1);
+    let begun = c.image(1).1;
+    c.make(1, [create("acknowledged")]);
+    c.restart(1, |_, standing| *standing = begun);
+    c.put_back(2, &images[1]);
+    assert_eq!(c.meet([]).1, ["acknowledged"]);
+}
