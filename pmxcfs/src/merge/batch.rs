@@ -89,6 +89,14 @@ impl Batch {
         }
         self.receipt
             .inherit(&Receipt::of_sessions(trees.sessions), true);
+        if trees.has_all_writes() {
+            // What the cluster may lack of its earlier sessions can arrive with another tree.
+            let unshared = trees
+                .past
+                .partition_point(|it| it.end <= trees.doubt.shared);
+            let seen = Receipt::of_sessions(trees.past.get(unshared..).unwrap_or_default());
+            self.receipt.inherit(&seen, false);
+        }
         // What these steps did is found again as changes, which must not be repeated in that tree.
         self.steps.retain(|_, version| *version <= trees.fork);
         is_resumed

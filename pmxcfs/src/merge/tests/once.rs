@@ -542,3 +542,22 @@ fn conflict_that_the_cluster_may_have_had_is_not_dropped() {
     w.merge(Scope::All, true);
     assert_eq!((w.text(&part), w.text(GUEST)), (Some("kept".into()), None));
 }
+
+/// The node gives up its tree for an unrelated one, and that for the tree of a member which it had left.
+#[test]
+fn deletion_of_a_file_that_the_first_leader_lacks_reaches_the_next() {
+    let member = away();
+    let shared = Stretch {
+        session: 7,
+        end: member.own.root().version,
+    };
+    let mut w = World::new(member.own.clone());
+    (w.cluster, w.doubt.shared) = (member.base.clone(), member.base.root().version);
+    (w.session, w.before) = (Some(9), vec![shared]);
+    w.offline().rm(GUEST);
+    w.merge(Scope::All, true);
+    (w.base, w.before, w.past) = (member.base, Vec::new(), vec![shared]);
+    give_up_cluster(&mut w, member.own);
+    w.finish();
+    assert!(!is_silently_back(&w, GUEST));
+}
