@@ -72,8 +72,7 @@ impl Batch {
                 .flat_map(|it| it.find(path));
             entries.any(|entry| entry.inode.0 > trees.fork)
         };
-        let files = listed(trees.own, |entry| !entry.is_dir());
-        self.files = files.map(|(path, _)| key_of(&path)).collect();
+        self.files.clear();
         for receipt in own.iter().filter(|_| trees.has_all_writes()) {
             let is_known =
                 cluster.all.contains(receipt) || Some(receipt.version) <= cluster.forgotten;
@@ -219,7 +218,9 @@ impl Batch {
                 && !(is_status(path) || record::is_part(path))
                 && (is_brought(path, *entry) || entry.is_some_and(is_seen))
         };
-        let files = listed(tree, |entry| !entry.is_dir()).map(|(path, entry)| (path, Some(entry)));
+        let is_candidate =
+            |entry: &TreeEntry| !entry.is_dir() && (!rivals.is_empty() || is_seen(entry));
+        let files = listed(tree, is_candidate).map(|(path, entry)| (path, Some(entry)));
         let coming = rivals.iter().flat_map(|rival| &rival.creating);
         let undone = files
             .chain(coming.map(|path| (path.clone(), None)))

@@ -47,6 +47,8 @@ impl MergeQueue {
         }
         rows.extend(self.enqueue(found));
         if needs_receipt {
+            let files = detect::listed(trees.own, |entry| !entry.is_dir());
+            batch.files.extend(files.map(|(path, _)| key_of(&path)));
             for change in self.changes.values() {
                 match change.wanted {
                     Version::File(_) => batch.files.insert(key_of(&change.path)),
