@@ -309,7 +309,8 @@ impl Round<'_> {
         ));
         let path = self.nodes.cluster.path(id, DIRECTORY).join("sessions");
         for session in 0..count {
-            self.nodes.kill_pmxcfs(id)?;
+            // A daemon that is killed again and again waits for seconds before it joins.
+            self.nodes.stop_pmxcfs(id)?;
             self.nodes.start_missing(&[id])?;
             eventually_ok(SYNC_DEADLINE, &format!("a change on n{id}"), || {
                 Ok(files::replace(&path, session.to_string().as_bytes())?)
