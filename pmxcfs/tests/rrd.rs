@@ -5,6 +5,8 @@
 #![expect(clippy::unwrap_used, reason = "a test")]
 
 mod common;
+#[path = "../../tests/src/skip.rs"]
+mod skip;
 
 use std::{
     fs,
@@ -224,9 +226,7 @@ fn check_generation(generation: Generation, files: &[(&str, String, &str)], mode
 
 #[test]
 fn files_are_those_of_version_eight() {
-    if !available() {
-        return;
-    }
+    or_skip!(available());
     let readings = [
         "0.5:4:0.1:0.01:1000:500:10:1:2000:200:50:60",
         "4:0.1:1000:500:2000:20:5:6:7:8",
@@ -241,9 +241,7 @@ fn files_are_those_of_version_eight() {
 
 #[test]
 fn files_are_those_of_version_nine() {
-    if !available() {
-        return;
-    }
+    or_skip!(available());
     let readings = [
         "0.5:4:0.1:0.01:1000:500:10:1:2000:200:50:60:400:0:0:0:0:0:0",
         "4:0.1:1000:500:2000:20:5:6:7:8:510:0:0:0:0:0:0",
@@ -260,9 +258,7 @@ fn files_are_those_of_version_nine() {
 
 #[test]
 fn samples_reach_files_without_rrdcached() {
-    if !available() {
-        return;
-    }
+    or_skip!(available());
     let mut node = Node::new(Generation::Nine);
     let peer = NodeInfo {
         id: 2,
@@ -298,9 +294,7 @@ fn samples_reach_files_without_rrdcached() {
 
 #[test]
 fn restart_of_rrdcached_loses_no_samples() {
-    if !available() {
-        return;
-    }
+    or_skip!(available());
     let mut node = Node::new(Generation::Eight);
     let rrdcached = node.start_rrdcached();
     let file = EIGHT[2].0;
@@ -322,9 +316,7 @@ fn restart_of_rrdcached_loses_no_samples() {
 
 #[test]
 fn all_samples_of_burst_are_stored() {
-    if !available() {
-        return;
-    }
+    or_skip!(available());
     let mut node = Node::new(Generation::Eight);
     let _rrdcached = node.start_rrdcached();
     let time = unix_seconds();
@@ -342,9 +334,7 @@ fn all_samples_of_burst_are_stored() {
 
 #[test]
 fn hung_rrdcached_delays_only_samples() {
-    if !available() {
-        return;
-    }
+    or_skip!(available());
     let mut node = Node::new(Generation::Eight);
     let listener = UnixListener::bind(node.dir.path().join("socket")).unwrap();
     let accept = || {

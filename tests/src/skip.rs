@@ -25,8 +25,7 @@ impl<T> Setup for Option<T> {
     }
 }
 
-/// Ends the test if its [`Setup`] is `false` or `None`. That setup has said why, by
-/// [`available`](crate::lab::available).
+/// Ends the test if its [`Setup`] is `false` or `None`. That setup has said why.
 #[macro_export]
 macro_rules! or_skip {
     ($setup:expr) => {
