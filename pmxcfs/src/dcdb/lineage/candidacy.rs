@@ -4,15 +4,16 @@ use bytes::Bytes;
 
 use super::{
     Standing,
-    election::{Candidate, Election, Members, RECENT_MAX, Votes},
+    election::{Candidate, Election, Members, Votes},
     ledger,
+    recent::recent_entries,
     returning::Leader,
 };
 use crate::{
     confwatch::TREE_NAME,
     dcdb::{replica::Replica, update::is_blank},
     dfsm::{App as _, Opening, Violation},
-    memdb::{Inode, Tree, TreeEntry},
+    memdb::{Inode, Tree},
     wire::{
         MemberId,
         index::{IndexEntry, MemdbIndex},
@@ -109,19 +110,6 @@ impl Candidacy {
             proven: standing.watermarks.proven,
         }
     }
-}
-
-/// See [`Claim::recent`].
-fn recent_entries(tree: &Tree) -> Vec<(u64, u32)> {
-    let mut entries: Vec<&TreeEntry> = tree.entries().values().map(|entry| &**entry).collect();
-    entries.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.version));
-    // Not the content: a file that has a length but no data is filled without a new version.
-    let sum = |entry: &TreeEntry| {
-        let ids = [entry.inode.0, entry.parent.0, entry.writer.into()].map(u64::to_le_bytes);
-        crc32fast::hash(&[ids.as_flattened(), &entry.name[..]].concat())
-    };
-    let newest = entries.into_iter().take(RECENT_MAX);
-    newest.map(|entry| (entry.version, sum(entry))).collect()
 }
 
 /// Whether two trees share no entry.

@@ -6,6 +6,7 @@ pub(super) mod candidacy;
 pub(super) mod election;
 pub(super) mod ledger;
 pub(super) mod offline;
+mod recent;
 mod returning;
 mod spans;
 mod watermarks;

@@ -10,6 +10,7 @@ use std::{
     collections::BTreeMap,
 };
 
+use super::recent::has_branched_off;
 use crate::{
     dcdb::update::is_blank,
     wire::{
@@ -18,9 +19,6 @@ use crate::{
         lineage::{Claim, OfflineKind, Trust},
     },
 };
-
-/// Most entries in [`Claim::recent`].
-pub(super) const RECENT_MAX: usize = 1024;
 
 /// What a member has said.
 #[derive(Clone, Debug)]
@@ -72,34 +70,6 @@ fn has_term(claim: &Claim) -> bool {
     let lineage = &claim.lineage;
     let is_known = lineage.trust == Trust::Verified && !lineage.is_mixed;
     is_known && lineage.term > 0 && !claim.is_blank
-}
-
-/// Whether a tree without a term has left the history of a majority's tree, however high its version is: it has
-/// a change in place of a committed one, or others in place of all that the majority may have acknowledged.
-fn has_branched_off(claim: &Claim, majority: &Claim) -> bool {
-    let (Some(own), Some(theirs)) = (&claim.recent, &majority.recent) else {
-        return false;
-    };
-    let oldest = theirs.iter().map(|(version, _)| *version).min();
-    let is_whole = (1..RECENT_MAX).contains(&theirs.len());
-    let listed = oldest.map_or(u64::MAX, |oldest| if is_whole { 0 } else { oldest });
-    let theirs = BTreeMap::from_iter(theirs.iter().copied());
-    let offline = majority.lineage.offline;
-    let answered = offline.map_or(majority.maybe_confirmed, |it| it.base);
-    let committed = majority.committed.unwrap_or(0).min(answered);
-    let replaces_committed = |(version, sum): &(u64, u32)| {
-        let is_other = match theirs.get(version) {
-            Some(their_sum) => their_sum != sum,
-            // A later change may have replaced the entry.
-            None => committed == majority.version,
-        };
-        is_other && (listed..=committed).contains(version)
-    };
-    let first_term = majority.lineage.spans.iter().find(|span| span.term > 0);
-    let since = first_term.map_or(u64::MAX, |span| listed.max(span.start.saturating_add(1)));
-    let in_terms = Vec::from_iter(own.iter().filter(|it| (since..=answered).contains(&it.0)));
-    let is_shared = |(version, sum): &&(u64, u32)| theirs.get(version) == Some(sum);
-    own.iter().any(replaces_committed) || !(in_terms.is_empty() || in_terms.iter().any(is_shared))
 }
 
 /// The last version that two trees have in common, if their lineages show it.

@@ -1,0 +1,52 @@
+//! The newest entries of a tree. During an upgrade, they stand in for the lineage that a tree lacks.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    memdb::{Tree, TreeEntry},
+    wire::lineage::Claim,
+};
+
+/// Most entries in [`Claim::recent`].
+const RECENT_MAX: usize = 1024;
+
+/// See [`Claim::recent`].
+pub(super) fn recent_entries(tree: &Tree) -> Vec<(u64, u32)> {
+    let mut entries: Vec<&TreeEntry> = tree.entries().values().map(|entry| &**entry).collect();
+    entries.sort_unstable_by_key(|entry| std::cmp::Reverse(entry.version));
+    // Not the content: a file that has a length but no data is filled without a new version.
+    let sum = |entry: &TreeEntry| {
+        let ids = [entry.inode.0, entry.parent.0, entry.writer.into()].map(u64::to_le_bytes);
+        crc32fast::hash(&[ids.as_flattened(), &entry.name[..]].concat())
+    };
+    let newest = entries.into_iter().take(RECENT_MAX);
+    newest.map(|entry| (entry.version, sum(entry))).collect()
+}
+
+/// Whether a tree without a term has left the history of a majority's tree, however high its version is: it has
+/// a change in place of a committed one, or others in place of all that the majority may have acknowledged.
+pub(super) fn has_branched_off(claim: &Claim, majority: &Claim) -> bool {
+    let (Some(own), Some(theirs)) = (&claim.recent, &majority.recent) else {
+        return false;
+    };
+    let oldest = theirs.iter().map(|(version, _)| *version).min();
+    let is_whole = (1..RECENT_MAX).contains(&theirs.len());
+    let listed = oldest.map_or(u64::MAX, |oldest| if is_whole { 0 } else { oldest });
+    let theirs = BTreeMap::from_iter(theirs.iter().copied());
+    let offline = majority.lineage.offline;
+    let answered = offline.map_or(majority.maybe_confirmed, |it| it.base);
+    let committed = majority.committed.unwrap_or(0).min(answered);
+    let replaces_committed = |(version, sum): &(u64, u32)| {
+        let is_other = match theirs.get(version) {
+            Some(their_sum) => their_sum != sum,
+            // A later change may have replaced the entry.
+            None => committed == majority.version,
+        };
+        is_other && (listed..=committed).contains(version)
+    };
+    let first_term = majority.lineage.spans.iter().find(|span| span.term > 0);
+    let since = first_term.map_or(u64::MAX, |span| listed.max(span.start.saturating_add(1)));
+    let in_terms = Vec::from_iter(own.iter().filter(|it| (since..=answered).contains(&it.0)));
+    let is_shared = |(version, sum): &&(u64, u32)| theirs.get(version) == Some(sum);
+    own.iter().any(replaces_committed) || !(in_terms.is_empty() || in_terms.iter().any(is_shared))
+}
