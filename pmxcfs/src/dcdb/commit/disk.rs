@@ -300,6 +300,11 @@ impl Committer {
         self.dfsm.app_mut().roll_back(tree, now.steady);
         let text = format!("the database could not be written: {error}");
         self.log(Severity::Detail, text);
+        if self.disk.has_failed {
+            // Only a job that succeeds makes the node writable again.
+            self.disk.wanted += 1;
+            self.disk_failed(now, error);
+        }
     }
 
     fn disk_failed(&mut self, now: Now, error: StorageError) {

@@ -136,3 +136,21 @@ fn requested_copy_gets_more_time_but_no_second_attempt() {
         c.expect(11, events);
     }
 }
+
+#[test]
+fn only_member_retries_its_failed_disk_after_it_has_rolled_a_change_back() {
+    let mut c = Cluster::new(1);
+    let (now, mut sent) = (c.now, Vec::new());
+    let node = c.mkdir(1, "a").node(1);
+    node.core.advance(now, &mut |message| {
+        sent.push(Missed::Message(member(1), message.clone()));
+        Ok(())
+    });
+    node.disk = FULL;
+    node.core.disk.edit(Vec::new());
+    c.expect(0, "0: n1 ro, n1 Error");
+    sent.into_iter().for_each(|it| c.node(1).receive(now, it));
+    assert!(c.wait(3).contains("n1 ENOSPC"));
+    c.node(1).disk = Some(Ok(()));
+    assert!(c.wait(3).contains("n1 rw"));
+}
