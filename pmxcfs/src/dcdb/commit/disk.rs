@@ -162,6 +162,11 @@ impl Disk {
         self.stored.sequence == self.wanted && self.syncing.is_none()
     }
 
+    /// Whether a state that has to be on the disk is not there yet.
+    pub(super) fn awaits_sync(&self) -> bool {
+        self.synced.sequence < self.wanted_synced
+    }
+
     /// Whether a job is under way whose end is likely to be near.
     pub(super) fn is_busy_briefly(&self, now: Instant) -> bool {
         self.running
@@ -383,8 +388,7 @@ impl Committer {
             version > 0 && !has(disk.synced) && has(disk.stored)
         };
         let is_due = asked.into_iter().any(is_ready)
-            || (disk.synced.sequence < disk.wanted_synced
-                && disk.wanted_synced <= disk.stored.sequence);
+            || (disk.awaits_sync() && disk.wanted_synced <= disk.stored.sequence);
         if is_due && disk.syncing.is_none() {
             disk.syncing = Some((disk.stored, now.at));
             self.outputs.push_back(Output::Sync);

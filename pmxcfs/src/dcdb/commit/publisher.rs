@@ -189,7 +189,11 @@ impl Committer {
             let first = base.or(is_minority.then(|| standing.committed()));
             if first.is_some_and(|first| (standing.committed()..shown).contains(&first)) {
                 // The next election goes by this, and no other transaction may follow.
-                self.disk.edit(Vec::new());
+                let state = self.disk.edit(Vec::new());
+                if base.is_none() {
+                    // Without it, what the last session left open would be dropped after a power cut.
+                    self.disk.want_synced(state);
+                }
             }
             app.mark_committed(shown);
         }
@@ -206,7 +210,8 @@ impl Committer {
                     reload: true,
                 });
         }
-        if !app.merge_queue().has_conf()
+        let may_be_dropped = is_minority && self.disk.awaits_sync();
+        if !(may_be_dropped || app.merge_queue().has_conf())
             && let Some(HeldConf { content, reload }) = publisher.held_conf.take()
         {
             self.outputs.push_back(Output::Conf(content, reload));

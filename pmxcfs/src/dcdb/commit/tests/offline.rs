@@ -368,3 +368,21 @@ fn higher_version_without_term_erases_nothing() {
         );
     }
 }
+
+/// The node stores a configuration as it is cut off, and is given quorum after its caller has got an error.
+#[test]
+fn host_gets_an_open_configuration_only_when_its_commit_is_on_disk() {
+    let mut c = Cluster::new(3);
+    c.create(1, "corosync.conf").wait(1);
+    c.pause(2).pause(3).change(1, write_conf(CONF)).wait(0);
+    assert!(c.form(&[1], &[1]).wait(1).contains("n1 EBUSY"));
+    let (now, node) = (c.now, c.node(1));
+    let mut quorum = node.core.quorum.clone();
+    (quorum.is_quorate, quorum.is_forced) = (true, true);
+    node.core.handle_quorum(now, quorum);
+    node.syncs_left = 1;
+    c.expect(0, "0: n1 rw");
+    c.ask(1, Request::Sync).expect(1, "");
+    c.node(1).syncs_left = u32::MAX;
+    c.expect(0, "0: n1 reload, n1 done");
+}
