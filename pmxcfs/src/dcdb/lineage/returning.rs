@@ -184,7 +184,7 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
     }
 }
 
-/// Which changes the cluster may have had and undone. `estimate`: the trees are equal up to this version.
+/// Which changes the cluster may have had and undone. `estimate`: see [`estimate_fork`].
 fn caution(case: Case, own: &Lineage, leader: &Leader, estimate: u64) -> Option<Caution> {
     let may_be_dropout = |fork: Fork| {
         let proven = leader.claim.as_ref().filter(|_| fork.next_term.is_none());
@@ -247,7 +247,7 @@ fn doubt(
     let is_settled = |fork: &Fork| fork.version > repaired.max(own.lineage.repaired);
     if let (Trust::Verified, Some(fork)) = (own.lineage.trust, fork.filter(is_settled)) {
         // The leader lacks a term of this tree. Either nothing was committed in it, or its disks were lost.
-        let is_open = own.lineage.term > fork.term && own.maybe_confirmed > fork.version;
+        let is_open = fork.has_later_term && own.maybe_confirmed > fork.version;
         return Uncertainty {
             above: if is_open { fork.version } else { u64::MAX },
             ..Uncertainty::NONE
@@ -287,7 +287,7 @@ fn doubt(
 }
 
 /// Changes that were never committed may differ although session and version are the same: one of the nodes may
-/// have dropped out of the ring. `estimate`: the trees are equal up to this version.
+/// have dropped out of the ring. `estimate`: see [`estimate_fork`].
 fn doubt_dropout(
     doubt: &mut Uncertainty,
     own: LocalTree<'_>,
@@ -299,19 +299,23 @@ fn doubt_dropout(
     let base = lineage.offline.map_or(version, |offline| offline.base);
     let proven = Some(own.proven).filter(|it| (1..base).contains(it));
     let last_online = lineage.last_online(version);
-    doubt.unproven = (proven.unwrap_or(base).max(estimate), last_online);
+    doubt.unproven = (proven.unwrap_or(base), last_online);
     let theirs = leader.claim.as_ref().map(|it| it.proven);
+    let not_before_estimate = |start: u64| start.max(estimate);
     // After these versions, the leader may lack changes that callers were told of.
     let starts = [
         // A minority has answered what the session before it left open.
         Some(base).filter(|base| (base + 1..=last_online).contains(&fork.version)),
         // A term proves the tree with which it begins, but only to those that have had that term.
-        fork.unproven_after.filter(|_| fork.version < version),
+        fork.unproven_after
+            .filter(|_| fork.version < version)
+            .map(not_before_estimate),
         // The leader is the dropout.
-        theirs.filter(|it| (1..own.proven.min(fork.version)).contains(it)),
+        theirs
+            .filter(|it| (1..own.proven.min(fork.version)).contains(it))
+            .map(not_before_estimate),
     ];
-    if let Some(start) = starts.into_iter().flatten().min() {
-        let common = start.max(estimate);
+    if let Some(common) = starts.into_iter().flatten().min() {
         (doubt.above, doubt.shared) = (doubt.above.min(common), common);
         doubt.unproven = (doubt.unproven.0.min(common), version);
     }
@@ -350,7 +354,10 @@ impl MergePlan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::{mkdir, stamp};
+    use crate::{
+        test_support::{mkdir, stamp},
+        wire::lineage::Offline,
+    };
 
     fn tree(paths: &[&'static str]) -> Tree {
         let mut tree = Tree::new();
@@ -397,6 +404,29 @@ mod tests {
                 "{start} {term}"
             );
         }
+    }
+
+    /// A write succeeds only on the dropout, which has missed the deletion of that file. The versions agree again.
+    #[test]
+    fn identical_entry_does_not_hide_an_earlier_change_that_was_answered() {
+        let (old, new) = (
+            tree(&["common", "own", "same"]),
+            tree(&["common", "missed", "same"]),
+        );
+        let base = new.root().version - 2;
+        let mut forced = lineage(1, 0, 1);
+        let kind = OfflineKind::Forced;
+        forced.offline = Some(Offline { kind, base });
+        let own = LocalTree {
+            tree: &old,
+            lineage: &forced,
+            committed: base + 2,
+            maybe_confirmed: base + 2,
+            proven: base,
+        };
+        let mut leader = Leader::default();
+        leader.claim.get_or_insert_default().lineage = lineage(1, 0, 1);
+        assert_eq!(plan(own, &new, &leader).doubt.above, base);
     }
 
     /// The node dropped out of session 1, and then began a term of which the cluster knows nothing.

@@ -19,8 +19,8 @@ pub(super) struct Fork {
     pub(super) version: u64,
     /// The last version that this tree has from the last common session.
     pub(super) session_end: u64,
-    /// The last term up to that session.
-    pub(super) term: u64,
+    /// Whether this tree has been that of a majority in a later session.
+    pub(super) has_later_term: bool,
     /// The first term in which the other tree went on from there.
     pub(super) next_term: Option<u64>,
     /// Whether the other lineage has forgotten the sessions that would show a later fork.
@@ -105,11 +105,12 @@ impl Lineage {
         let (last, since) = self.spans.get(own..)?.split_first()?;
         let has_other_term = last.term > 0 && since.iter().any(|span| span.term > 0);
         let session_end = end(&self.spans, own, version);
-        let terms = self.spans.iter().take(own + 1).map(|span| span.term);
         Some(Fork {
             version: session_end.min(end(&other.spans, theirs, other_version)),
             session_end,
-            term: terms.max().unwrap_or(0),
+            has_later_term: since
+                .iter()
+                .any(|span| (1..=self.term).contains(&span.term)),
             next_term: later.find(|term| *term > 0),
             is_forgotten: false,
             unproven_after: has_other_term.then_some(last.start),
@@ -127,7 +128,7 @@ impl Lineage {
         is_forgotten.then_some(Fork {
             version,
             session_end: version,
-            term: self.term,
+            has_later_term: false,
             next_term: Some(other.term),
             is_forgotten,
             unproven_after: None,
