@@ -97,8 +97,9 @@ pub(crate) struct Claim {
     pub(crate) committed: Option<u64>,
     /// The latest time of the root or an entry; `utime` sets that of the root too. It follows `committed`.
     pub(crate) newest: Option<u32>,
-    /// Version and checksum of the newest entries, while some node has not been in a majority. It follows
-    /// `newest`. A member whose claim ends before it elects by the rules of the first releases.
+    /// Version and checksum of the newest entries before any offline changes, while some node has not been in a
+    /// majority. It follows `newest`. A member whose claim ends before it elects by the rules of the
+    /// first releases.
     pub(crate) recent: Option<Vec<(u64, u32)>>,
     /// The changes up to this version are known to be in the order of the ring; 0 if that is not recorded. It
     /// follows `recent`.

@@ -103,7 +103,7 @@ impl Candidacy {
             committed: Some(standing.known_committed(tree)),
             newest: Some(times.fold(root.mtime, u32::max)),
             recent: Some(if is_upgrading {
-                recent_entries(tree)
+                recent_entries(standing.base.as_ref().unwrap_or(tree))
             } else {
                 Vec::new()
             }),

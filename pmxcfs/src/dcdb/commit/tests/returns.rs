@@ -581,3 +581,23 @@ fn change_of_a_term_that_the_leader_lacks_is_listed() {
     c.put_back(2, &images[1]);
     assert_eq!(c.meet([]).1, ["acknowledged"]);
 }
+
+/// Node 3 has followed the first majority as a C daemon, and gone on without node 1.
+#[test]
+fn forced_changes_do_not_hide_that_a_longer_tree_has_followed_the_majority() {
+    let mut c = Cluster::new(3);
+    c.make(1, [create("status")])
+        .form(&[2], &[2])
+        .form(&[3], &[3]);
+    c.restart(1, |_, standing| standing.lineage_mut().nodes = vec![1, 2]);
+    c.restart(3, |tree, standing| {
+        apply_all(tree, stamp(3, 9), &["a", "b", "c"].map(create));
+        *standing = Ledger::load(tree.clone(), &[]).1;
+    });
+    let [_, write] = new_file("status", "forced");
+    c.force(&[1])
+        .make(1, [write])
+        .form(&[1, 3], &[1, 3])
+        .wait(2);
+    assert!(["a", "b", "c"].iter().all(|path| c.node(1).shows(path)));
+}
