@@ -179,13 +179,13 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         merge: merge.or(nothing),
         doubt,
         sessions: sessions(old, case, merge),
-        caution: caution(case, lineage, leader, estimate),
+        caution: caution(case, leader, estimate),
         kept,
     }
 }
 
 /// Which changes the cluster may have had and undone. `estimate`: see [`estimate_fork`].
-fn caution(case: Case, own: &Lineage, leader: &Leader, estimate: u64) -> Option<Caution> {
+fn caution(case: Case, leader: &Leader, estimate: u64) -> Option<Caution> {
     let may_be_dropout = |fork: Fork| {
         let proven = leader.claim.as_ref().filter(|_| fork.next_term.is_none());
         proven.map_or(0, |it| it.proven).max(estimate) < fork.version
@@ -200,7 +200,7 @@ fn caution(case: Case, own: &Lineage, leader: &Leader, estimate: u64) -> Option<
             "the node was away for too long to know whether the cluster has had this change",
         ),
         // A dropout has the changes after its gap under lower versions.
-        Case::Ahead(fork) if own.offline.is_some() && may_be_dropout(fork) => (
+        Case::Ahead(fork) if may_be_dropout(fork) => (
             fork.session_end,
             "the cluster may have had this change as the node lost its connection, and undone it",
         ),

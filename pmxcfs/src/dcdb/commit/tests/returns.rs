@@ -523,7 +523,8 @@ fn member_in_the_middle_of_a_merge_relies_on_no_other() {
 }
 
 /// Node 3 misses the directory `kept`, and so has `new` under a lower version than node 1. It deletes that file.
-fn with_forced_dropout(is_acknowledged: bool) -> Cluster {
+/// Node 1 is given quorum too, and makes these changes.
+fn with_forced_dropout(is_acknowledged: bool, changes: Vec<Op>) -> Cluster {
     let mut c = Cluster::new(3);
     c.create(1, "base").create(1, "other").wait(1);
     let before = c.image(3);
@@ -539,23 +540,34 @@ fn with_forced_dropout(is_acknowledged: bool) -> Cluster {
         (*tree, *standing) = before;
         apply_all(tree, stamp(3, 1), &[create("new")]);
     });
-    c.force(&[1]).make(1, [create("forced")]);
+    c.force(&[1]).make(1, changes);
     c.force(&[3]).make(3, [delete("new")]);
     c.make(3, ["a", "b", "c"].map(create));
-    c.form(&[1, 3], &[1, 3]).wait(2);
     c
 }
 
 #[test]
 fn file_that_a_dropout_has_had_under_another_version_and_deleted_stays_deleted() {
-    let mut c = with_forced_dropout(false);
+    let mut c = with_forced_dropout(false, vec![create("forced")]);
+    c.form(&[1, 3], &[1, 3]).wait(2);
     let (shown, conflicts) = c.meet(["new", "forced"]);
     assert!(shown == [false, true] && conflicts.contains(&"new".into()));
+
+    // Node 1 has only shown the file, and the dropout leads a majority.
+    let mut c = with_forced_dropout(false, vec![]);
+    c.restart(2, |tree, standing| {
+        (*tree, *standing) = (Tree::new(), Standing::default());
+    });
+    c.form(&[2, 3], &[2, 3]).wait(2);
+    let (shown, conflicts) = c.meet(["new"]);
+    assert!(shown == [false] && conflicts.contains(&"new".into()));
 }
 
 #[test]
 fn dropout_that_leads_erases_nothing_that_it_has_missed() {
-    let (shown, conflicts) = with_forced_dropout(true).meet(["kept"]);
+    let mut c = with_forced_dropout(true, vec![create("forced")]);
+    c.form(&[1, 3], &[1, 3]).wait(2);
+    let (shown, conflicts) = c.meet(["kept"]);
     assert!(shown == [true] || conflicts.contains(&"kept".into()));
 }
 
