@@ -326,6 +326,10 @@ impl Standing {
         });
         let base = unordered.or_else(|| before_local.clone())?;
         let mut aside = SetAside::default();
+        if self.lineage.is_mixed {
+            // Next to legacy members, a tentative change may be one that its writer has answered.
+            aside.warning = Some(MergePlan::DOUBTFUL.to_owned());
+        }
         if has_local_changes {
             let before = before_local.as_ref().unwrap_or(&base);
             let fork = before.root().version;

@@ -330,6 +330,9 @@ fn before_local_changes(own: &Tree, fork: u64, until: u64) -> u64 {
 }
 
 impl MergePlan {
+    pub(super) const DOUBTFUL: &str = "this node's tree may hold changes that the cluster does not have; the \
+        cluster's tree replaces it, a copy of the old database is kept in the backup directory";
+
     pub(in crate::dcdb) fn merging(count: usize) -> String {
         format!(
             "this node has {count} changes that the cluster does not have; they are merged as soon \
@@ -343,11 +346,8 @@ impl MergePlan {
         if merged > 0 {
             return Some(Self::merging(merged));
         }
-        (!self.is_lossless && (is_doubtful || self.is_ahead)).then(|| {
-            "this node's tree may hold changes that the cluster does not have; the cluster's tree \
-             replaces it, a copy of the old database is kept in the backup directory"
-                .to_owned()
-        })
+        let may_lose = !self.is_lossless && (is_doubtful || self.is_ahead);
+        may_lose.then(|| Self::DOUBTFUL.to_owned())
     }
 }
 
