@@ -34,8 +34,11 @@ fn files(cluster: &Cluster, id: usize) -> Files {
 /// The present tree, named by the next version.
 fn by_version(cluster: &Cluster, id: usize) -> Point {
     // The node that has made a change has stored it too.
-    sh(cluster, id, "cd /etc/pve; mkdir probe; rmdir probe");
+    let probe = || sh(cluster, id, "cd /etc/pve; mkdir probe; rmdir probe");
+    probe();
     let stored = pmxcfs::store::check(&cluster.lab.host(id).database()).unwrap();
+    // A version that no change has yet is refused.
+    probe();
     Point {
         files: files(cluster, id),
         option: format!("--before {}", stored.tree.root().version + 1),
