@@ -128,7 +128,10 @@ impl Watch {
             suspect.in_round += time;
         }
         let is_busy = suspect.bytes >= BUSY_BYTES;
-        if is_busy && suspect.silent < PATIENCE {
+        if is_busy && due == Due::Step(UPDATE_STEP) {
+            // Its earlier steps are over, and an exclusion would start the transfer over.
+            suspect.in_round = Duration::ZERO;
+        } else if is_busy && suspect.silent < PATIENCE {
             // A large tree takes its time, whichever member sends it.
             suspect.in_round = suspect.in_round.saturating_sub(suspect.silent + time);
         }
@@ -331,5 +334,22 @@ impl Committer {
             || (suspect.in_round >= in_round && is_replaceable());
         // Any other daemon would go on waiting for it.
         is_due && others().all(|other| self.roster.has_greeted(other))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_whose_updates_arrive_is_not_late_for_its_slow_state() {
+        let (mut watch, now) = (Watch::default(), crate::clock::monotonic());
+        let leader = MemberId { node: 1, pid: 1 };
+        let [state, updates] = [UPDATE_STEP - 1, UPDATE_STEP].map(Due::Step);
+        watch.charge(now, leader, state, Duration::ZERO);
+        assert_eq!(watch.charge(now, leader, state, LEASE), LEASE);
+        watch.heard(leader, BUSY_BYTES);
+        assert!(watch.charge(now, leader, updates, RELAPSE).is_zero());
+        assert_eq!(watch.charge(now, leader, updates, RELAPSE), RELAPSE);
     }
 }
