@@ -172,13 +172,14 @@ fn absorb(kept: &mut Listed, twin: Listed, in_cluster: bool) {
     }
 }
 
-/// Whether a line of the list would add nothing to the one before it.
+/// Whether a line of the list would add nothing to the one before it. Only some nodes save a file again
+/// whose time was set, so the author of that change does not count.
 fn repeats(last: &Listed, next: &Listed) -> bool {
     let record = &next.entry.record;
     let is_saved = matches!(record.event, Event::Written { from: None, .. });
     last.origin == next.origin
         && is_same(&last.entry, &next.entry)
-        && (record.event.content().is_none() || is_saved && record.author.is_none())
+        && (record.event.content().is_none() || is_saved)
 }
 
 /// The history of the whole tree.
