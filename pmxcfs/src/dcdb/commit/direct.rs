@@ -383,7 +383,10 @@ impl Committer {
             false => self.notes.required,
         };
         self.disk.prove(app.standing().proven());
-        self.direct.exchange.polled_at = None;
+        // One at a time: if each poll let all members that lag send another, their backlog would only grow.
+        if from == self.dfsm.own() {
+            self.direct.exchange.polled_at = None;
+        }
     }
 
     /// When [`Self::exchange_directly`] is due if nothing happens before.

@@ -116,3 +116,15 @@ fn ring_is_used_next_to_a_member_without_direct_notes() {
     c.mkdir(1, "a").expect(1, "0: n1 done");
     assert_eq!(c.sent(), (5, 0));
 }
+
+#[test]
+fn poll_of_another_member_causes_no_second_one() {
+    let mut c = Cluster::new(3);
+    c.mkdir(1, "a").step(&mut Vec::new());
+    c.is_dropping = true;
+    c.wait(0);
+    assert!(c.messages > 0);
+    c.node(1).core.handle_poll(member(2), 0);
+    c.wait(0);
+    assert_eq!(c.messages, 0);
+}
