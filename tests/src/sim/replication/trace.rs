@@ -57,7 +57,7 @@ pub struct Trace {
     hasher: DefaultHasher,
     last: VecDeque<Happened>,
     /// Whether each event is printed at once.
-    pub(super) is_loud: bool,
+    pub(in crate::sim) is_loud: bool,
 }
 
 impl Trace {

@@ -81,6 +81,11 @@ impl Replicas {
         }
     }
 
+    /// Prints each event of the replicas immediately.
+    pub(super) fn print_events(&mut self) {
+        self.env.trace.is_loud = true;
+    }
+
     pub(super) fn acknowledged(&self) -> u64 {
         self.env.check.counts.acknowledged
     }

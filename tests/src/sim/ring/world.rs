@@ -96,6 +96,7 @@ impl World {
     #[must_use]
     pub fn loud(mut self) -> Self {
         self.journal.is_loud = true;
+        self.replicas.iter_mut().for_each(Replicas::print_events);
         self
     }
 
