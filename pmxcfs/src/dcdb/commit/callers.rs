@@ -370,8 +370,7 @@ impl Committer {
 
     fn answer_syncs(&mut self, now: Now) {
         let own = self.disk.synced();
-        let may_be_dropped = self.is_minority() && self.disk.awaits_sync();
-        let is_current = own.generation == self.tree().generation() && !may_be_dropped;
+        let is_current = own.generation == self.tree().generation() && !self.may_be_dropped();
         let own = is_current.then_some(own.version);
         let durable = self.session().filter(|_| self.entry.is_some());
         let durable = durable.map_or(0, |it| it.durable(|member| self.roster.is_awaited(member)));

@@ -157,6 +157,11 @@ impl Committer {
         self.publisher.shown = self.publisher.shown.max((generation, version));
     }
 
+    /// Whether a power cut could undo the record that this minority has shown its changes.
+    pub(super) fn may_be_dropped(&self) -> bool {
+        self.is_minority() && self.disk.awaits_sync()
+    }
+
     pub(super) fn publish(&mut self) {
         let app = self.dfsm.app_mut();
         let session = app.session().filter(|_| self.entry.is_some());
@@ -210,9 +215,8 @@ impl Committer {
                     reload: true,
                 });
         }
-        let may_be_dropped = is_minority && self.disk.awaits_sync();
-        if !(may_be_dropped || app.merge_queue().has_conf())
-            && let Some(HeldConf { content, reload }) = publisher.held_conf.take()
+        if !(self.may_be_dropped() || self.has_unmerged_conf())
+            && let Some(HeldConf { content, reload }) = self.publisher.held_conf.take()
         {
             self.outputs.push_back(Output::Conf(content, reload));
         }
