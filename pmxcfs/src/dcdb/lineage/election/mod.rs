@@ -286,6 +286,18 @@ impl Election {
         self.claim(at).is_some_and(is_unknown) && self.claims().any(knows)
     }
 
+    /// Whether a member left a majority's session before it had the tree, and has an identity that no majority has
+    /// stored. The others count it as upgraded, so [`has_branched_off`] cannot judge it.
+    fn has_missed_identity(&self, at: usize, claim: &Claim) -> bool {
+        let knows = |(_, other): (usize, &Claim)| {
+            let theirs = &other.lineage;
+            has_term(other)
+                && theirs.cluster != claim.lineage.cluster
+                && theirs.nodes.contains(&self.node(at))
+        };
+        self.has_current_rules() && claim.lineage.term == 0 && self.claims().any(knows)
+    }
+
     /// Whether a member merges the changes of its tree, should that lose. Of the members that have the
     /// same tree and trust it alike, only the one that knows most about its changes does.
     pub(in crate::dcdb) fn is_merger(&self, at: usize) -> bool {
@@ -431,6 +443,7 @@ impl Election {
         let condition = match claim.is_blank {
             true => Condition::Blank,
             false if is_repaired || self.has_lost_identity(at) => Condition::Doubtful,
+            false if self.has_missed_identity(at, claim) => Condition::Doubtful,
             false => Condition::Sound,
         };
         let (counted, rest) = match claim.lineage.offline {

@@ -64,6 +64,15 @@ fn term_counts_before_version() {
 }
 
 #[test]
+fn longer_tree_with_an_identity_that_no_majority_has_stored_loses() {
+    let upgraded = with(claim(0, 500), |it| {
+        (it.lineage.cluster, it.lineage.promised) = (9, 1);
+        it.lineage.trust = Trust::Unverified { until: 0 };
+    });
+    assert_eq!(winner([upgraded, claim(1, 20)]), Some(1));
+}
+
+#[test]
 fn offline_changes_lead_only_those_who_stood_still() {
     let forced = || offline(OfflineKind::Forced, 5, 20);
     assert_eq!(winner([claim(5, 20), forced()]), Some(1));
