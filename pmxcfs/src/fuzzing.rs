@@ -212,10 +212,7 @@ pub fn merge_seeds() -> Vec<Bytes> {
         doubt: Uncertainty::NONE,
         base: Some(&base),
         scope: Scope::All,
-        sessions: &[merge::Stretch {
-            session: 1,
-            end: own.root().version,
-        }],
+        sessions: &[merge::Stretch::new(1, own.root().version)],
         past: &[],
         caution: None,
     };

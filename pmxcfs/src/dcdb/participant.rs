@@ -316,11 +316,20 @@ impl Participant {
         self.events.push_back(Event::Began(version));
     }
 
-    /// A poll can overtake the changes that wait for the end of a synchronization.
+    /// Records how far the changes are known to be in the order of the ring. A note can overtake the changes that
+    /// wait for the end of a synchronization.
     fn mark_proven(&mut self) {
-        let session = self.session.as_ref().filter(|_| self.elected.is_none());
-        if let Some(proven) = session.and_then(Session::proven) {
-            self.standing.mark_proven(proven.min(self.version()));
+        let version = self.version();
+        let Some(session) = self.session.as_ref().filter(|_| self.elected.is_none()) else {
+            return;
+        };
+        if let Some(proven) = session.proven() {
+            self.standing.mark_proven(proven.min(version));
+        } else if let Some(reported) = session.reported()
+            && self.standing.mark_reported(session.id, reported, version)
+        {
+            // No other transaction may follow.
+            self.events.push_back(Event::Ledger(Vec::new()));
         }
     }
 
@@ -475,12 +484,12 @@ impl App for Participant {
             }
             (Ok(Note::Poll { session, version }), Some(own)) if session == own.id => {
                 own.prove(version);
-                self.mark_proven();
                 self.events.push_back(Event::Polled(from, version));
             }
             (Ok(note), Some(session)) => session.handle(from, &note),
             _ => {}
         }
+        self.mark_proven();
     }
 
     fn announce(&mut self, raw: &[u8]) {

@@ -105,6 +105,8 @@ pub(super) struct Session {
     presumed: u64,
     /// The last progress of this member that has come back.
     pub(super) returned: Progress,
+    /// The version of the tree with which it began.
+    start: u64,
     chain: Chain,
     /// The highest version that may be shown to readers.
     committed: u64,
@@ -140,6 +142,7 @@ impl Session {
             legacy,
             presumed: 0,
             returned: Progress::default(),
+            start: 0,
             chain: Chain::default(),
             committed: 0,
             told: 0,
@@ -166,7 +169,7 @@ impl Session {
 
     /// This member has the leader's tree, at this version.
     pub(super) fn begin(&mut self, version: u64) {
-        self.chain = Chain::starting_at(version);
+        (self.start, self.chain) = (version, Chain::starting_at(version));
         self.prove(version);
     }
 
@@ -326,6 +329,14 @@ impl Session {
         let others = self.peers.iter().filter(|(id, _)| **id != self.own);
         let applied = others.map(|(_, it)| it.reported.applied.version);
         applied.min().unwrap_or(0)
+    }
+
+    /// In the session of a minority, the highest version that all other members have reported. They have the
+    /// same changes up to it, even if the ring breaks.
+    pub(super) fn reported(&self) -> Option<u64> {
+        let others = self.peers.iter().filter(|(id, _)| **id != self.own);
+        let reported = others.map(|(_, it)| it.noted.stored.max(self.start)).min();
+        reported.filter(|_| self.kind == Kind::Minority)
     }
 
     /// The highest version that may be shown to readers.

@@ -72,7 +72,7 @@ impl Batch {
                 .flat_map(|it| it.find(path));
             entries.any(|entry| entry.inode.0 > trees.fork)
         };
-        self.files.clear();
+        let (earlier, had) = (self.receipt.clone(), std::mem::take(&mut self.files));
         for receipt in own.iter().filter(|_| trees.has_all_writes()) {
             let is_known =
                 cluster.all.contains(receipt) || Some(receipt.version) <= cluster.forgotten;
@@ -80,10 +80,11 @@ impl Batch {
                 self.receipt.inherit(receipt, receipt.is_closed);
             } else if !is_known || receipt.creating.iter().any(has_appeared) {
                 self.receipt.inherit(receipt, false);
-                // Its later steps have never reached this tree.
+                // Its later steps have never reached this tree, but an earlier one may have undone their files.
                 let creating = BTreeSet::from_iter(receipt.creating.iter().map(|it| key_of(it)));
-                self.files
-                    .extend(receipt.keys().filter(|key| !creating.contains(key)));
+                let is_undone = |key| !had.contains(&key) && earlier.may_have_undone(receipt, key);
+                let missed = receipt.keys().filter(|key| !creating.contains(key));
+                self.files.extend(missed.filter(|key| !is_undone(*key)));
             }
         }
         self.receipt
@@ -167,10 +168,8 @@ impl Batch {
                     || own.has_seen_file(rival, key)
             };
             let mut all = rivals.all.iter();
-            if all
-                .clone()
-                .any(|it| it.has_merged(origin.session, origin.version))
-            {
+            let has_merged = |it: &Receipt| it.has_merged(origin.session, origin.version);
+            if all.clone().any(has_merged) {
                 Past::Merged
             } else if all.any(may_have_had)
                 || has_seen(&lineage)

@@ -155,7 +155,7 @@ impl Divergence<'_> {
         let version = made.filter(|made| *made > self.fork).unwrap_or(last.end);
         Some(Origin {
             fork: self.fork,
-            session: Stretch::session_of(self.sessions, version).unwrap_or(last.session),
+            session: Stretch::name_of(self.sessions, version).unwrap_or(last.session),
             version,
         })
     }
@@ -234,10 +234,18 @@ impl Divergence<'_> {
     /// Whether the local tree had, and then lost, an entry of the cluster whose path it lacks.
     fn has_deleted(&self, path: &[u8], theirs: &TreeEntry) -> bool {
         let is_old = theirs.version <= self.fork
-            || (self.base.is_none()
+            || (self
+                .base
+                .is_none_or(|base| base.root().version < theirs.inode.0)
                 && theirs.inode.0 <= self.fork
                 && self.own.get(theirs.inode).is_none());
         self.is_in_base(path) || (is_old && matches!(self.scope, Scope::All | Scope::Takeover))
+    }
+
+    /// Whether a dropout may have had an entry of the cluster under a lower version, and deleted it since.
+    fn may_have_had(&self, theirs: &TreeEntry) -> bool {
+        (self.fork + 1..=self.doubt.renumbered).contains(&theirs.inode.0)
+            && self.own.root().version > self.fork
     }
 }
 
@@ -363,7 +371,13 @@ impl<'a> Search<'a> {
     fn deleted(&mut self, path: &Bytes, theirs: &TreeEntry) {
         let trees = self.trees;
         let is_there = trees.own.find(path).is_some() || guest_elsewhere(trees.own, path).is_some();
-        if is_there || !trees.has_deleted(path, theirs) {
+        if is_there {
+            return;
+        }
+        if !trees.has_deleted(path, theirs) {
+            if trees.may_have_had(theirs) && !is_status(path) {
+                self.conflict(path, None, MISSED);
+            }
             return;
         }
         // The base is from after any repair, so what it has was really deleted.

@@ -62,9 +62,26 @@ pub(crate) struct Stretch {
     pub session: u64,
     /// Version of the last change.
     pub end: u64,
+    /// Other trees may have other changes of this session under later versions.
+    pub proven: u64,
 }
 
 impl Stretch {
+    /// One whose changes are all proven.
+    pub(crate) fn new(session: u64, end: u64) -> Self {
+        Self {
+            session,
+            end,
+            proven: end,
+        }
+    }
+
+    /// The session that identifies the change of a version. An unproven one goes by the session that follows it.
+    fn name_of(stretches: &[Self], version: u64) -> Option<u64> {
+        let at = stretches.partition_point(|stretch| stretch.proven < version);
+        stretches.get(at).map(|stretch| stretch.session)
+    }
+
     /// The session that made a version.
     fn session_of(stretches: &[Self], version: u64) -> Option<u64> {
         let at = stretches.partition_point(|stretch| stretch.end < version);
@@ -86,6 +103,8 @@ pub(crate) struct Uncertainty {
     /// After the first of these versions and up to the second, the node may have missed changes as it dropped
     /// out of the ring.
     pub unproven: (u64, u64),
+    /// It may have had what the cluster created after the fork, up to this version, under lower versions.
+    pub renumbered: u64,
 }
 
 impl Uncertainty {
@@ -95,6 +114,7 @@ impl Uncertainty {
         is_cluster_damaged: false,
         is_own_damaged: false,
         unproven: (0, 0),
+        renumbered: 0,
     };
 }
 

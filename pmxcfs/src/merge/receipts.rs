@@ -30,7 +30,8 @@ pub(super) fn key_of(path: &[u8]) -> u32 {
 struct Session {
     /// The node may have had, and undone, the changes up to this version.
     seen: u64,
-    /// Those up to this version are applied, listed or superseded when the receipt is closed.
+    /// Those up to this version are applied, listed or superseded when the receipt is closed; 0 if none are. It
+    /// leaves out unproven changes: another node may have others under their versions.
     merged: u64,
     /// The version that names each file, by key.
     files: BTreeMap<u32, u64>,
@@ -59,7 +60,7 @@ impl Receipt {
         let mut receipt = Self::default();
         for stretch in stretches {
             let session = receipt.sessions.entry(stretch.session).or_default();
-            (session.seen, session.merged) = (stretch.end, stretch.end);
+            (session.seen, session.merged) = (stretch.end, stretch.proven);
         }
         receipt
     }

@@ -2,6 +2,8 @@
 //!
 //! Decoders ignore bytes after the last known field, so that later versions can add fields.
 
+use std::collections::BTreeMap;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{DecodeError, Reader, length_field};
@@ -27,6 +29,9 @@ pub(crate) struct Lineage {
     pub(crate) nodes: Vec<u32>,
     /// The version at the last repair, in which the tree may have lost entries; 0 if there was none.
     pub(crate) repaired: u64,
+    /// Sessions whose last changes are not proven, each with the version that those follow. A majority's session is
+    /// listed once the tree has gone on offline.
+    pub(crate) unproven: BTreeMap<u64, u64>,
 }
 
 /// The versions that one session made: from its start to that of the next span.
@@ -128,8 +133,14 @@ impl Lineage {
             out.put_u64_le(span.term);
         });
         put_list(&mut out, &self.nodes, |out, node| out.put_u32_le(*node));
-        if self.repaired != 0 {
+        if self.repaired != 0 || !self.unproven.is_empty() {
             out.put_u64_le(self.repaired);
+        }
+        if !self.unproven.is_empty() {
+            put_list(&mut out, &self.unproven, |out, (session, version)| {
+                out.put_u64_le(*session);
+                out.put_u64_le(*version);
+            });
         }
         out.freeze()
     }
@@ -171,6 +182,7 @@ impl Lineage {
             spans: list(reader, span)?,
             nodes: list(reader, Reader::u32)?,
             repaired: reader.u64().unwrap_or(0),
+            unproven: list(reader, |it| Ok((it.u64()?, it.u64()?))).unwrap_or_default(),
         })
     }
 }
@@ -240,18 +252,21 @@ impl Claim {
     }
 }
 
-fn put_list<T>(out: &mut BytesMut, items: &[T], put: impl Fn(&mut BytesMut, &T)) {
+fn put_list<T>(
+    out: &mut BytesMut,
+    items: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
+    put: impl Fn(&mut BytesMut, T),
+) {
+    let items = items.into_iter();
     out.put_u32_le(length_field(items.len()));
-    for item in items {
-        put(out, item);
-    }
+    items.for_each(|item| put(out, item));
 }
 
 /// The count is not trusted with an allocation: each item consumes input.
-fn list<T>(
+fn list<T, L: FromIterator<T>>(
     reader: &mut Reader,
     item: impl Fn(&mut Reader) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
+) -> Result<L, DecodeError> {
     (0..reader.u32()?).map(|_| item(reader)).collect()
 }
 
@@ -291,6 +306,7 @@ mod tests {
                 }],
                 nodes: vec![15],
                 repaired: 0,
+                unproven: BTreeMap::new(),
             },
             committed: Some(17),
             newest: Some(19),
@@ -307,11 +323,26 @@ mod tests {
                       03 0b00000000000000 01000000 0c00000000000000 0d00000000000000 \
                       0e00000000000000 01000000 0f000000";
         assert_eq!(text, fields.replace(' ', ""));
-        let mut repaired = sample().lineage;
-        repaired.repaired = 18;
-        let bytes = repaired.encode();
-        assert_eq!(crate::test_support::hex(&bytes), text + "1200000000000000");
-        assert_eq!(Lineage::decode(bytes), Ok(repaired));
+        for (repaired, unproven, rest) in [
+            (18, None, "1200000000000000"),
+            (
+                0,
+                Some((12, 23)),
+                "0000000000000000 01000000 0c00000000000000 1700000000000000",
+            ),
+        ] {
+            let lineage = Lineage {
+                repaired,
+                unproven: unproven.into_iter().collect(),
+                ..sample().lineage
+            };
+            let bytes = lineage.encode();
+            assert_eq!(
+                crate::test_support::hex(&bytes),
+                text.clone() + &rest.replace(' ', "")
+            );
+            assert_eq!(Lineage::decode(bytes), Ok(lineage));
+        }
     }
 
     #[test]

@@ -178,7 +178,7 @@ impl Ledger {
                 standing.before_local = seal
                     .before_local
                     .and_then(|root| base_of(&ledger.tree, root, BEFORE_LOCAL, rows));
-                standing.watermarks.committed = seal.committed;
+                standing.mark_committed(seal.committed);
                 standing.watermarks.proven = seal.proven;
                 standing.lineage = lineage.clone();
                 ledger.bases = bases_of(&standing).map(|(_, base)| base.map(Tree::root));

@@ -23,6 +23,9 @@ use crate::{
     wire::lineage::{Lineage, Offline, OfflineKind, Span, Trust},
 };
 
+const WITHDRAWN: &str = "this node's tree may hold changes that the cluster does not have; it takes \
+    them back, and keeps a copy of the old database in the backup directory";
+
 /// Where the tree of this node stands.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Standing {
@@ -211,6 +214,7 @@ impl Standing {
         shown: Option<&Tree>,
     ) {
         self.accepted = Some(kind);
+        self.leave_unproven(tree);
         // If the ring broke, the nodes beyond the break may have other changes under the same versions.
         if let Some(shown) = shown.filter(|_| self.lineage.offline.is_none()) {
             self.lineage.go_offline(kind, shown, &mut self.base);
@@ -247,6 +251,7 @@ impl Standing {
     /// The tree `before` was changed in a session without a majority. `is_accepted`: whether the writer is known
     /// to accept offline changes, and so may answer its caller before this member does.
     pub(super) fn change_offline(&mut self, session: u64, before: &Tree, is_accepted: bool) {
+        self.leave_unproven(before);
         self.change(session, before.root().version);
         let least = if is_accepted {
             OfflineKind::Forced
@@ -257,8 +262,30 @@ impl Standing {
         self.lineage.go_offline(kind, before, &mut self.base);
     }
 
+    /// The tree goes on offline or is given up, so what the session of a majority has left unproven stays so.
+    fn leave_unproven(&mut self, tree: &Tree) {
+        let (lineage, version) = (&mut self.lineage, tree.root().version);
+        let mut proven = self.watermarks.known_committed(version);
+        if lineage.promised == lineage.term {
+            // A term that was merely promised proves nothing.
+            proven = proven.max(self.watermarks.proven);
+        }
+        lineage.leave_unproven(proven, version);
+    }
+
+    /// In this session of a minority, all other members have reported the changes up to `reported`. Returns whether
+    /// that has proven the last one of a tree with this version.
+    pub(super) fn mark_reported(&mut self, session: u64, reported: u64, version: u64) -> bool {
+        if reported < version {
+            self.lineage.unproven.insert(session, reported);
+            return false;
+        }
+        self.lineage.unproven.remove(&session).is_some()
+    }
+
     /// The tree `before` was changed in local mode. That leaves earlier offline changes as they are.
     pub(super) fn change_locally(&mut self, session: u64, before: &Tree) {
+        self.leave_unproven(before);
         match self.lineage.offline {
             None => self
                 .lineage
@@ -328,7 +355,7 @@ impl Standing {
         let mut aside = SetAside::default();
         if self.lineage.is_mixed {
             // Next to legacy members, a tentative change may be one that its writer has answered.
-            aside.warning = Some(MergePlan::DOUBTFUL.to_owned());
+            aside.warning = Some(WITHDRAWN.to_owned());
         }
         if has_local_changes {
             let before = before_local.as_ref().unwrap_or(&base);
@@ -361,6 +388,7 @@ impl Standing {
         queue: &mut MergeQueue,
         now: u32,
     ) -> SetAside {
+        self.leave_unproven(old);
         let version = old.root().version;
         // Local mode has shown all of the tree, and its changes build on that.
         let was_shown = !queue.on_top_of(version.saturating_sub(1)).is_empty();

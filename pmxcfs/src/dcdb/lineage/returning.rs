@@ -179,13 +179,13 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         merge: merge.or(nothing),
         doubt,
         sessions: sessions(old, case, merge),
-        caution: caution(case, leader, estimate),
+        caution: caution(case, lineage.last_online(version), leader, estimate),
         kept,
     }
 }
 
 /// Which changes the cluster may have had and undone. `estimate`: see [`estimate_fork`].
-fn caution(case: Case, leader: &Leader, estimate: u64) -> Option<Caution> {
+fn caution(case: Case, last_online: u64, leader: &Leader, estimate: u64) -> Option<Caution> {
     let may_be_dropout = |fork: Fork| {
         let proven = leader.claim.as_ref().filter(|_| fork.next_term.is_none());
         proven.map_or(0, |it| it.proven).max(estimate) < fork.version
@@ -198,6 +198,11 @@ fn caution(case: Case, leader: &Leader, estimate: u64) -> Option<Caution> {
         Case::Ahead(fork) if fork.is_forgotten => (
             u64::MAX,
             "the node was away for too long to know whether the cluster has had this change",
+        ),
+        // The base is older than the fork, so it does not show which paths existed then.
+        Case::Ahead(fork) if fork.version > last_online && fork.has_other_gone_on => (
+            u64::MAX,
+            "it may replace a file that the node had in common with the cluster, which has deleted it",
         ),
         // A dropout has the changes after its gap under lower versions.
         Case::Ahead(fork) if may_be_dropout(fork) => (
@@ -215,24 +220,27 @@ fn sessions(own: LocalTree<'_>, case: Case, merge: Option<(u64, Scope)>) -> Vec<
     let after = |fork| own.lineage.stretches(fork, version);
     let (estimate, scope) = merge.unzip();
     let estimate = estimate.unwrap_or(version);
-    match case {
+    let until = match scope {
+        Some(Scope::Repaired { until } | Scope::Unverified { until }) => until,
+        _ => 0,
+    };
+    // The tree as a whole stands for changes that have no name, so only an equal copy is recognized.
+    let whole = || {
+        let name = name_of(sum_of(own.tree), version) ^ until.rotate_left(32);
+        Stretch::new(name, version)
+    };
+    let mut named = match case {
         Case::Overruled => Vec::new(),
         Case::Ahead(fork) | Case::LeftOpen(fork) => after(fork.version),
         Case::OfflineAfter(base) if !after(base).is_empty() => after(base),
         Case::Recreated if !after(estimate).is_empty() => after(estimate),
-        // The tree as a whole stands for its sessions, so only an equal copy is recognized.
-        _ => {
-            let until = match scope {
-                Some(Scope::Repaired { until } | Scope::Unverified { until }) => until,
-                _ => 0,
-            };
-            let session = name_of(sum_of(own.tree), version) ^ until.rotate_left(32);
-            vec![Stretch {
-                session,
-                end: version,
-            }]
-        }
+        _ => vec![whole()],
+    };
+    // Unproven changes are told apart by the session that follows them, if there is one.
+    if named.last().is_some_and(|last| last.proven < last.end) {
+        named.push(whole());
     }
+    named
 }
 
 /// Which differences between the trees the lineages do not explain. `fork`: if they show it.
@@ -299,13 +307,16 @@ fn doubt_dropout(
     let base = lineage.offline.map_or(version, |offline| offline.base);
     let proven = Some(own.proven).filter(|it| (1..base).contains(it));
     let last_online = lineage.last_online(version);
-    doubt.unproven = (proven.unwrap_or(base), last_online);
+    let agreed = fork.unreported_after.or(proven).unwrap_or(base);
+    doubt.unproven = (agreed, last_online);
     let theirs = leader.claim.as_ref().map(|it| it.proven);
     let not_before_estimate = |start: u64| start.max(estimate);
     // After these versions, the leader may lack changes that callers were told of.
     let starts = [
         // A minority has answered what the session before it left open.
         Some(base).filter(|base| (base + 1..=last_online).contains(&fork.version)),
+        // The ring broke in the session of a minority.
+        fork.unreported_after,
         // A term proves the tree with which it begins, but only to those that have had that term.
         fork.unproven_after
             .filter(|_| fork.version < version)
@@ -318,6 +329,7 @@ fn doubt_dropout(
     if let Some(common) = starts.into_iter().flatten().min() {
         (doubt.above, doubt.shared) = (doubt.above.min(common), common);
         doubt.unproven = (doubt.unproven.0.min(common), version);
+        doubt.renumbered = fork.other_end;
     }
 }
 
@@ -330,7 +342,7 @@ fn before_local_changes(own: &Tree, fork: u64, until: u64) -> u64 {
 }
 
 impl MergePlan {
-    pub(super) const DOUBTFUL: &str = "this node's tree may hold changes that the cluster does not have; the \
+    const DOUBTFUL: &str = "this node's tree may hold changes that the cluster does not have; the \
         cluster's tree replaces it, a copy of the old database is kept in the backup directory";
 
     pub(in crate::dcdb) fn merging(count: usize) -> String {

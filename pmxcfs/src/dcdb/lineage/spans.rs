@@ -1,6 +1,6 @@
 //! What the lineage of a tree shows: which sessions made it, and where it forked from another one.
 //!
-//! Invariant: a session and a committed version name the same tree on every node.
+//! Invariant: a session and a proven version name the same tree on every node.
 
 use crate::{
     memdb::Tree,
@@ -19,6 +19,10 @@ pub(super) struct Fork {
     pub(super) version: u64,
     /// The last version that this tree has from the last common session.
     pub(super) session_end: u64,
+    /// The same for the other tree.
+    pub(super) other_end: u64,
+    /// Whether the other tree has changes after the fork.
+    pub(super) has_other_gone_on: bool,
     /// Whether this tree has been that of a majority in a later session.
     pub(super) has_later_term: bool,
     /// The first term in which the other tree went on from there.
@@ -27,6 +31,8 @@ pub(super) struct Fork {
     pub(super) is_forgotten: bool,
     /// The start of the last common session, if it was a majority's and this tree has begun another term since.
     pub(super) unproven_after: Option<u64>,
+    /// The last version that all members of that session had, if it was a minority's and both trees have more.
+    pub(super) unreported_after: Option<u64>,
 }
 
 impl Lineage {
@@ -49,6 +55,9 @@ impl Lineage {
             self.spans.remove(0);
         }
         self.spans.push(span);
+        let spans = &self.spans;
+        self.unproven
+            .retain(|session, _| spans.iter().any(|span| span.session == *session));
     }
 
     /// Notes that offline changes of this kind follow `tree`, which becomes the base of the first.
@@ -63,26 +72,44 @@ impl Lineage {
         offline.kind = offline.kind.max(kind);
     }
 
+    /// The spans of a tree with this version, each with its last version.
+    fn with_ends(&self, version: u64) -> impl Iterator<Item = (&Span, u64)> {
+        let ends = self.spans.iter().skip(1).map(|next| next.start);
+        self.spans.iter().zip(ends.chain([version]))
+    }
+
+    /// Notes that the changes of majorities after `proven` are unproven, in a tree of this version.
+    pub(super) fn leave_unproven(&mut self, proven: u64, version: u64) {
+        let spans = self.with_ends(version).filter(|(span, _)| span.term > 0);
+        let open = spans.map(|(span, end)| (span.session, proven.max(span.start), end));
+        for (session, after, _) in Vec::from_iter(open.filter(|(_, after, end)| after < end)) {
+            self.unproven.entry(session).or_insert(after);
+        }
+    }
+
     /// The last version that was made before the node went offline, for a tree of this version. It is above
     /// the base if a minority has acknowledged changes that the session before it left open.
     pub(super) fn last_online(&self, version: u64) -> u64 {
         let Some(Offline { base, .. }) = self.offline else {
             return version;
         };
-        let is_later = |span: &&Span| span.start > base || (span.start, span.term) == (base, 0);
-        let later = self.spans.iter().find(is_later);
-        later.map_or(version, |span| span.start)
+        let mut spans = self.with_ends(version);
+        let first = spans.find(|(span, end)| span.term == 0 && (base..*end).contains(&span.start));
+        first.map_or(version, |(span, _)| span.start)
     }
 
     /// The sessions that have changed the tree between two versions, as far as no repair has followed.
     pub(super) fn stretches(&self, after: u64, version: u64) -> Vec<Stretch> {
-        let ends = self.spans.iter().skip(1).map(|next| next.start);
-        let spans = self.spans.iter().zip(ends.chain([version]));
+        let spans = self.with_ends(version);
         let later =
             spans.filter(|(span, end)| *end > span.start.max(after) && span.start >= self.repaired);
         let stretch = |(span, end): (&Span, u64)| Stretch {
             session: span.session,
             end,
+            proven: self
+                .unproven
+                .get(&span.session)
+                .map_or(end, |it| end.min(*it)),
         };
         later.map(stretch).collect()
     }
@@ -105,15 +132,22 @@ impl Lineage {
         let (last, since) = self.spans.get(own..)?.split_first()?;
         let has_other_term = last.term > 0 && since.iter().any(|span| span.term > 0);
         let session_end = end(&self.spans, own, version);
+        let other_end = end(&other.spans, theirs, other_version);
+        let version = session_end.min(other_end);
+        let [own_reported, reported] = [self, other].map(|it| it.unproven.get(&last.session));
+        let reported = own_reported.zip(reported).map(|(own, it)| *own.max(it));
         Some(Fork {
-            version: session_end.min(end(&other.spans, theirs, other_version)),
+            version,
             session_end,
+            other_end,
+            has_other_gone_on: other_version > version,
             has_later_term: since
                 .iter()
                 .any(|span| (1..=self.term).contains(&span.term)),
             next_term: later.find(|term| *term > 0),
             is_forgotten: false,
             unproven_after: has_other_term.then_some(last.start),
+            unreported_after: reported.filter(|it| last.term == 0 && *it < version),
         })
     }
 
@@ -128,10 +162,13 @@ impl Lineage {
         is_forgotten.then_some(Fork {
             version,
             session_end: version,
+            other_end: version,
+            has_other_gone_on: true,
             has_later_term: false,
             next_term: Some(other.term),
             is_forgotten,
             unproven_after: None,
+            unreported_after: None,
         })
     }
 }
@@ -165,6 +202,15 @@ mod tests {
         let offline = lineage([(1, 3), (2, 10), (9, 12)]);
         assert_eq!(offline.fork(50, &cluster, 40).unwrap().version, 12);
         assert_eq!(lineage([(8, 3)]).fork(5, &cluster, 40), None);
+    }
+
+    #[test]
+    fn offline_changes_begin_with_the_first_session_without_a_term_that_has_changes() {
+        let mut lineage = lineage([(1, 15), (2, 15), (3, 17), (4, 18)]);
+        (lineage.spans[0].term, lineage.spans[3].term) = (0, 0);
+        let kind = OfflineKind::Forced;
+        lineage.offline = Some(Offline { kind, base: 15 });
+        assert_eq!(lineage.last_online(30), 18);
     }
 
     #[test]

@@ -124,7 +124,7 @@ impl World {
 
     fn add(&mut self, scope: Scope, has_base: bool) {
         let end = self.own.root().version;
-        let stretch = self.session.map(|session| Stretch { session, end });
+        let stretch = self.session.map(|session| Stretch::new(session, end));
         let sessions = [&self.earlier, stretch.as_slice()].concat();
         let trees = Divergence {
             own: &self.own,

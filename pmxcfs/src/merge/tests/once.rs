@@ -470,7 +470,7 @@ fn tree_that_has_had_the_changes_all_along_meets_one_that_has_merged_them() {
             &mut w.cluster
         };
         Editor(tree, 1).rm(GUEST);
-        w.past = vec![Stretch { session: 7, end }];
+        w.past = vec![Stretch::new(7, end)];
         give_up_cluster(&mut w, cluster);
         w.finish();
         assert!(!is_silently_back(&w, GUEST), "{is_deleted_in_cluster}");
@@ -483,7 +483,7 @@ fn guest_that_one_member_replaces_and_another_destroys_is_a_conflict() {
     let [mut editor, mut destroyer] = [OWN, 2].map(|node| {
         let mut w = World { node, ..away() };
         let end = w.own.root().version;
-        w.earlier = vec![Stretch { session: 7, end }];
+        w.earlier = vec![Stretch::new(7, end)];
         w.session = Some(u64::from(node));
         w
     });
@@ -547,10 +547,7 @@ fn conflict_that_the_cluster_may_have_had_is_not_dropped() {
 #[test]
 fn deletion_of_a_file_that_the_first_leader_lacks_reaches_the_next() {
     let member = away();
-    let shared = Stretch {
-        session: 7,
-        end: member.own.root().version,
-    };
+    let shared = Stretch::new(7, member.own.root().version);
     let mut w = World::new(member.own.clone());
     (w.cluster, w.doubt.shared) = (member.base.clone(), member.base.root().version);
     (w.session, w.before) = (Some(9), vec![shared]);

@@ -415,38 +415,189 @@ fn forced_change_without_a_common_session_overwrites_no_change_of_the_cluster() 
     );
 }
 
-/// As the ring breaks, each of two nodes is delivered only its own change, and answers it when it is alone.
+/// Nodes 1 and 2 create `one` and `two`. As the ring breaks, each is delivered its own change; with `is_one_whole`,
+/// node 1 then gets the other too. Each answers its caller when it is alone.
+fn split_while_writing(c: &mut Cluster, is_one_whole: bool) {
+    let now = c.now;
+    for (id, path) in [(1, "one"), (2, "two")] {
+        let mut sent = Vec::new();
+        c.create(id, path).node(id).core.advance(now, &mut |it| {
+            sent.push(it.clone());
+            Ok(())
+        });
+        for to in [1, 2]
+            .into_iter()
+            .filter(|to| *to == id || (*to < id && is_one_whole))
+        {
+            for message in &sent {
+                let message = Missed::Message(member(id), message.clone());
+                c.node(to).receive(now, message);
+            }
+        }
+    }
+    for id in [1, 2] {
+        let quorum = QuorumState {
+            is_quorate: true,
+            is_forced: true,
+            ring: vec![id],
+        };
+        c.node(id).reaches = vec![id];
+        c.node(id).core.handle_quorum(now, quorum);
+    }
+    assert_eq!(c.wait(1).matches("done").count(), 2);
+}
+
+/// Clusters in whose session nodes 1 and 2 take part, each with a description of that session.
+fn shared_sessions() -> [(Cluster, &'static str); 5] {
+    let [two, mut upgraded, five, mut forced, mut changed] = [2, 2, 5, 5, 5].map(|count| {
+        let mut c = Cluster::new(count);
+        c.create(1, "base").create(1, "other").wait(1);
+        c
+    });
+    for id in 1..=2 {
+        upgraded.restart(id, |tree, standing| {
+            *standing = Ledger::load(tree.clone(), &[]).1;
+        });
+        upgraded.form(&[id], &[id]).wait(1);
+    }
+    upgraded.meet([]);
+    for c in [&mut forced, &mut changed] {
+        c.form(&[3, 4, 5], &[3, 4, 5]).force(&[1, 2]);
+    }
+    changed.make(1, [create("forced")]);
+    [
+        (two, "of two nodes"),
+        (upgraded, "first after an upgrade"),
+        (five, "of five nodes"),
+        (forced, "forced"),
+        (changed, "forced, with earlier changes"),
+    ]
+}
+
 #[test]
 fn changes_that_two_nodes_acknowledge_under_one_version_are_both_kept() {
-    for goes_on in [false, true] {
-        let mut c = Cluster::new(2);
-        c.create(1, "base").create(1, "other").wait(1);
-        let now = c.now;
-        for (id, path) in [(1, "one"), (2, "two")] {
-            let (node, mut sent) = (c.create(id, path).node(id), Vec::new());
-            node.core.advance(now, &mut |message| {
-                sent.push(Missed::Message(member(id), message.clone()));
-                Ok(())
-            });
-            sent.into_iter().for_each(|it| node.receive(now, it));
-            node.reaches = vec![id];
-            let quorum = QuorumState {
-                is_quorate: true,
-                is_forced: true,
-                ring: vec![id],
-            };
-            node.core.handle_quorum(now, quorum);
+    for (goes_on, meet_first) in [(false, true), (true, true), (false, false), (true, false)] {
+        for (mut c, session) in shared_sessions() {
+            let others = Vec::from_iter(c.nodes.iter().skip(2).map(|node| node.id));
+            c.form(&others, &others);
+            split_while_writing(&mut c, false);
+            if goes_on {
+                c.make(1, [create("a")]).make(2, [create("b")]);
+            }
+            if meet_first {
+                c.force(&[1, 2]);
+            } else if !others.is_empty() {
+                c.form(&[1, 3, 4, 5], &[1, 3, 4, 5]).wait(2);
+            }
+            let (shown, conflicts) = c.meet(["one", "two"]);
+            assert!(
+                shown[0] && (shown[1] || conflicts.contains(&"two".into())),
+                "{session}, {goes_on}, {meet_first}: {shown:?} {conflicts:?}"
+            );
         }
-        assert_eq!(c.wait(1).matches("done").count(), 2);
-        if goes_on {
-            c.make(1, [create("a")]).make(2, [create("b")]);
-        }
-        let (shown, conflicts) = c.meet(["one", "two"]);
-        assert!(
-            shown == [true, false] && conflicts.contains(&"two".into()),
-            "{conflicts:?}"
-        );
     }
+}
+
+#[test]
+fn file_that_a_dropout_has_deleted_is_listed_if_the_leader_has_it_under_a_later_version() {
+    for (mut c, session) in shared_sessions() {
+        let others = Vec::from_iter(c.nodes.iter().skip(2).map(|node| node.id));
+        c.form(&others, &others);
+        split_while_writing(&mut c, true);
+        c.make(1, ["a", "b"].map(create)).make(2, [delete("two")]);
+        let (shown, conflicts) = c.force(&[1, 2]).meet(["two"]);
+        assert!(!shown[0] || conflicts.contains(&"two".into()), "{session}");
+    }
+}
+
+/// After the split, one node of a forced pair changes a file of their session, and the other deletes it.
+#[test]
+fn shared_offline_file_that_one_side_changes_and_the_other_deletes_is_listed() {
+    let [created, written] = new_file("file", "text");
+    let mut replaced = Vec::from(new_file("file.new", "text"));
+    replaced.push(Op::Rename {
+        from: "file.new".into(),
+        to: "file".into(),
+    });
+    let deleted = vec![delete("file")];
+    for (leader, member, is_shown) in [
+        (vec![written], deleted.clone(), true),
+        (deleted, replaced, false),
+    ] {
+        let mut c = Cluster::new(5);
+        c.create(1, "base").create(1, "other").wait(1);
+        c.form(&[3, 4, 5], &[3, 4, 5]).force(&[1, 2]);
+        c.make(1, [created.clone()]).form(&[2], &[2]);
+        c.force(&[1]).make(1, leader);
+        c.make(1, ["a", "b", "c"].map(create));
+        c.force(&[2]).make(2, member);
+        let result = c.force(&[1, 2]).meet(["file"]);
+        assert_eq!(result, ([is_shown], vec!["file".into()]));
+    }
+}
+
+/// Nodes 4 and 5 have stored different changes under one version, and cannot tell whether those were committed.
+#[test]
+fn receipt_for_an_open_change_does_not_cover_another_of_its_version() {
+    let mut c = Cluster::new(5);
+    c.create(1, "base").create(1, "other").wait(1);
+    for (id, path) in [(4, "four"), (5, "five")] {
+        c.restart(id, |tree, _| {
+            apply_all(tree, stamp(id, 1), &[create(path)]);
+        });
+    }
+    c.force(&[1]).make(1, [create("forced")]);
+    let image = c.image(4);
+    c.force(&[1, 4]).force(&[1, 4, 5]);
+    let (_, mut conflicts) = c.meet([]);
+    conflicts.sort();
+    assert_eq!(conflicts, ["five", "four"]);
+
+    // An equal copy is still recognized.
+    let tree = c.node(1).core.tree();
+    let dir = tree.find(b"priv/conflicts").unwrap().inode;
+    let names = tree.children(dir).unwrap().keys();
+    let paths = names.map(|name| [b"priv/conflicts/", &name[..]].concat().into());
+    let resolved = Vec::from_iter(paths.map(|path| Op::Delete { path }));
+    c.make(1, resolved).put_back(4, &image);
+    assert_eq!(c.meet(["four"]), ([false], vec![]));
+}
+
+/// Their first session ends during a change, and the second one between two.
+#[test]
+fn unproven_change_that_two_nodes_share_makes_no_conflicts_of_later_ones() {
+    for order in [[1, 2], [2, 1]] {
+        let mut c = Cluster::new(5);
+        c.create(1, "base").create(1, "other").wait(1);
+        c.form(&[3, 4, 5], &[3, 4, 5]).force(&[1, 2]);
+        c.make(3, [create("majority")]).make(1, [create("first")]);
+        c.pause(2).create(1, "unproven").wait(0);
+        c.restart(2, |_, _| {});
+        c.force(&[1]).force(&[1, 2]).make(1, [create("shared")]);
+        c.form(&[2], &[2]).force(&[1]).make(1, [create("later")]);
+        let ids = [order[0], 3, 4, 5];
+        c.form(&[order[1]], &[order[1]]).form(&ids, &ids).wait(2);
+        assert_eq!(c.meet(["unproven", "later"]), ([true, true], vec![]));
+    }
+}
+
+/// Node 2 dies after the last change of their session, which node 1 then undoes.
+#[test]
+fn change_that_all_members_of_a_minority_have_reported_is_not_doubted() {
+    let mut c = Cluster::new(5);
+    c.create(1, "base").create(1, "other").wait(1);
+    c.form(&[3, 4, 5], &[3, 4, 5]).force(&[1, 2]);
+    c.make(1, [create("file")]);
+    let (now, node) = (c.now, c.node(2));
+    let (tree, mut rows) = (node.core.tree().clone(), node.rows.clone());
+    rows.reverse();
+    *node = Node::new(now, 2, 5, tree, &rows);
+    c.force(&[1]).make(1, [delete("file"), create("later")]);
+    c.form(&[2, 3, 4, 5], &[2, 3, 4, 5]).wait(2);
+    assert_eq!(
+        c.meet(["file", "later"]),
+        ([true, true], vec!["file".into()])
+    );
 }
 
 /// Node 1 has more forced changes than node 2, and one under way as they meet.
