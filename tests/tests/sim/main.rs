@@ -3,7 +3,9 @@
 
 use tests::sim::histories::{assert_reproducible, on_all_cores, replay};
 use tests::sim::replication::waits::{Sickness, waits};
-use tests::sim::replication::{self, Defect, FIRST_DIRECT, Fault, Options, World, check::Counts};
+use tests::sim::replication::{
+    self, Defect, FIRST_DIRECT, FIRST_SPLITTING, Fault, Options, World, check::Counts,
+};
 
 /// Number of histories in a test run, limited to keep it short.
 const HISTORIES: u64 = 1200;
@@ -115,6 +117,12 @@ fn direct_notes_commit_one_history_when_ring_breaks() {
         counts.strict == 400 && counts.datagrams > 100_000,
         "{counts:?}"
     );
+}
+
+#[test]
+fn parts_of_a_broken_ring_that_all_go_on_lose_nothing() {
+    let counts = run_all(|at| Options::draw(FIRST_SPLITTING + at).splitting(), 150);
+    assert!(counts.undone > 150 && counts.offline > 150, "{counts:?}");
 }
 
 #[test]

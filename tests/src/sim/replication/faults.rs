@@ -191,7 +191,8 @@ impl World {
         };
         let has = |fault| self.env.options.has(fault);
         // Forced quorum lets a node without a database write one that has nothing of the cluster's.
-        let is_own = self.began_empty.contains(&node) && has(Fault::ForcedQuorum);
+        let is_forced = has(Fault::ForcedQuorum) || self.env.options.always_quorate;
+        let is_own = self.began_empty.contains(&node) && is_forced;
         if !is_own && !has(Fault::LostDatabase) && !has(Fault::OldDatabase) {
             let text = format!("node {} is", node + 1);
             self.env.check.fail("no member is refused", text);
@@ -282,6 +283,15 @@ impl World {
                 self.env.net.set_side(node, away);
                 if left > 0 {
                     self.later(1500, Repair::Toggle(node, left - 1));
+                }
+            }
+            Repair::CutOff(node) if self.env.options.always_quorate => {
+                // Its partition may be a minority, and neither part is in a hurry to rejoin.
+                self.env.net.set_side(node, 30 + side(node));
+                self.env.net.set_only_receiver(None);
+                self.later(4000, Repair::Connect);
+                if self.env.rng.chance(200) {
+                    self.later(8, Repair::CrashAll);
                 }
             }
             Repair::CutOff(node) => {

@@ -127,6 +127,9 @@ const FIRST_RETURNING: u64 = 6_000_000_000;
 /// From this seed on, most histories have [direct notes](Options::direct) and [gaps](Options::gaps).
 pub const FIRST_DIRECT: u64 = 7_000_000_000;
 
+/// From this seed on, some histories are [`Options::splitting`].
+pub const FIRST_SPLITTING: u64 = 10_000_000_000;
+
 /// The parameters of one history.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -166,6 +169,8 @@ pub struct Options {
     pub direct: Option<u64>,
     /// Whether a ring that breaks delivers the messages of those that stay together after a gap.
     pub gaps: bool,
+    /// Whether every ring has quorum, as with `two_node`.
+    pub always_quorate: bool,
     /// The deliberate defect and the node that has it.
     pub defect: Option<(Defect, usize)>,
 }
@@ -198,6 +203,7 @@ impl Options {
             undoes: false,
             direct: None,
             gaps: false,
+            always_quorate: false,
             defect: None,
         };
         if seed >= FIRST_DIRECT {
@@ -207,6 +213,9 @@ impl Options {
             if rng.chance(200) {
                 return options.breaking();
             }
+        }
+        if seed >= FIRST_SPLITTING && rng.chance(250) {
+            return options.splitting();
         }
         if seed >= FIRST_RETURNING && rng.chance(500) {
             return options.returning();
@@ -261,6 +270,19 @@ impl Options {
             direct: Some(0),
             gaps: true,
             ..self
+        }
+    }
+
+    /// Turns a history into one of rings that break while several nodes write, and whose parts all go on writing.
+    #[must_use]
+    pub fn splitting(self) -> Self {
+        let mut rng = Rng::new(self.seed ^ 0x7370_6c69_7474_696e);
+        Self {
+            nodes: *rng.pick(&[2, 2, 3, 4, 5, 5]),
+            faults: vec![Fault::Gap, Fault::Gap, Fault::Partition],
+            undoes: true,
+            always_quorate: true,
+            ..self.breaking()
         }
     }
 

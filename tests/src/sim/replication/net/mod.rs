@@ -156,6 +156,7 @@ pub struct Net {
     split_changes: bool,
     omits_changes: bool,
     has_gaps: bool,
+    is_always_quorate: bool,
     only_receiver: Option<Node>,
 }
 
@@ -174,6 +175,7 @@ impl Net {
             split_changes,
             omits_changes: false,
             has_gaps: false,
+            is_always_quorate: false,
             only_receiver: None,
         }
     }
@@ -221,6 +223,11 @@ impl Net {
             host.quorum.push_back(quorum);
         }
         host.is_up
+    }
+
+    /// Sets whether every ring has quorum from its start.
+    pub fn set_always_quorate(&mut self, is_always_quorate: bool) {
+        self.is_always_quorate = is_always_quorate;
     }
 
     /// Gives the ring of a host quorum, as lowering its expected votes does.
@@ -472,7 +479,8 @@ impl Net {
         self.recover(&members, rng);
         let old_rings: Vec<Option<usize>> = self.hosts.iter().map(|host| host.ring).collect();
         let id = self.rings.len() as u64;
-        let quorate = members.len() * 2 > self.hosts.len();
+        let is_majority = members.len() * 2 > self.hosts.len();
+        let quorate = is_majority || self.is_always_quorate;
         let views = Group::ALL.map(|group| self.joined_in(&members, group));
         let is_unused =
             |at: &Node| old_rings[*at].is_some_and(|ring| self.rings[ring].log.is_empty());
@@ -483,7 +491,7 @@ impl Net {
             members: members.clone(),
             log: Vec::new(),
             quorate,
-            is_forced: false,
+            is_forced: quorate && !is_majority,
             is_stalled: false,
         };
         for at in &members {
