@@ -15,6 +15,7 @@
 //! | `network` | links: loss, delay, cuts; datagrams in flight |
 //! | `member` | a node with its disk, sockets and processes |
 //! | `world` | the event loop |
+//! | `outputs` | what the nodes send, store, log and answer |
 //! | `workload` | the actions of processes |
 //! | `faults` | fault injection |
 //! | `phases` | the phases of a history, and the final checks |
@@ -33,6 +34,7 @@ mod journal;
 mod member;
 mod network;
 pub mod options;
+mod outputs;
 mod phases;
 mod replicas;
 mod scenario;

@@ -1,26 +1,19 @@
-//! The event loop of the simulator: delivers scheduled events and executes the outputs of the
-//! nodes.
+//! The event loop of the simulator: delivers scheduled events to the nodes.
 
 use std::{
     fmt,
-    net::{Ipv4Addr, SocketAddr},
     time::{Duration, Instant},
 };
 
 use corosync_lite::{
-    config::Reload,
-    proto::node::{
-        ClientEvent, Credentials, Flow, Log, Node, Output, Request, Response, SendFailure, Service,
-        SocketId, Transmit,
-    },
-    service::{ClientId, cpg, quorum},
+    proto::node::{Credentials, Node, Request, SendFailure, Service, SocketId},
+    service::ClientId,
 };
 use pmxcfs::clock;
 
 use super::{
-    check::{Checker, Claim, Counts},
-    cluster::{Cluster, Machine, address, place},
-    faults::Repair,
+    check::{Checker, Counts},
+    cluster::{Cluster, place},
     journal::Journal,
     member::{Member, Owner, SOCKET_MAX, Stage},
     network::{Agenda, Happening, Network, Packet},
@@ -34,12 +27,8 @@ use crate::sim::{
 
 /// Nanoseconds per millisecond.
 pub(super) const MS: u64 = 1_000_000;
-/// Maximum number of messages that a ring may queue; more indicates a leak.
-const QUEUED_MAX: usize = 20_000;
 /// Maximum number of scheduled events; more indicates a storm that feeds itself.
 const FLYING_MAX: usize = 400_000;
-/// Size of the IP and UDP headers of a datagram.
-const HEADERS: usize = 28;
 
 /// The outcome of a history.
 pub type Report = crate::sim::report::Report<Options, Counts>;
@@ -61,7 +50,7 @@ pub struct World {
     pub(super) steps: u64,
     /// Whether the first phase is running, with workload and faults.
     pub(super) busy: bool,
-    base: Instant,
+    pub(super) base: Instant,
     numbers: u32,
 }
 
@@ -136,7 +125,7 @@ impl World {
         &mut self.members[Self::at(id)]
     }
 
-    fn instant(&self) -> Instant {
+    pub(super) fn instant(&self) -> Instant {
         self.base + Duration::from_nanos(self.now)
     }
 
@@ -405,299 +394,5 @@ impl World {
             self.hand_in(id, &packet);
         }
         self.with(id, Node::handle_timeout);
-    }
-
-    /// Executes the pending outputs of a node.
-    fn drain(&mut self, id: u32) {
-        let at = Self::at(id);
-        loop {
-            let member = &mut self.members[at];
-            let Some(output) = member.node.as_mut().and_then(Node::poll_output) else {
-                break;
-            };
-            if let Some(left) = &mut member.dies_after {
-                if *left == 0 {
-                    self.crash(id);
-                    return;
-                }
-                *left -= 1;
-            }
-            self.carry_out(id, output);
-        }
-        let member = &mut self.members[at];
-        if std::mem::take(&mut member.reload_wanted) {
-            self.reload(id);
-            return;
-        }
-        if std::mem::take(&mut member.must_stop) {
-            self.note(id, format_args!("shuts down"));
-            self.leave(id);
-            return;
-        }
-        self.look_at(id);
-        self.plan_wake(id);
-    }
-
-    /// Stops a daemon cleanly and schedules its restart.
-    pub(super) fn leave(&mut self, id: u32) {
-        self.with(id, Node::leave);
-        let restart = self.now + MS * self.rng.between(100, 4000);
-        let member = self.member(id);
-        if let Some(node) = &member.node {
-            if node.is_stopped() {
-                self.crash(id);
-            } else {
-                let exit = Repair::Finish(id, member.lives);
-                self.agenda
-                    .plan(self.now + 1500 * MS, Happening::Repair(exit));
-            }
-        }
-        let repair = Happening::Repair(Repair::Boot(id));
-        self.agenda.plan(restart.max(self.now + 1600 * MS), repair);
-    }
-
-    /// Checks a node after its outputs were executed.
-    fn look_at(&mut self, id: u32) {
-        let member = &self.members[Self::at(id)];
-        let Some(node) = &member.node else { return };
-        if node.queued() > QUEUED_MAX {
-            let text = format!("n{id} queues {} messages", node.queued());
-            self.check.fail("queues are bounded", text);
-        }
-        let claims = self.options.defect == Some((Defect::ClaimQuorum, id));
-        let quorate = node.is_quorate() || claims;
-        if node.is_synchronized() && self.check.quorum(id, quorate) {
-            self.journal
-                .log(self.now, id, format_args!("quorate: {quorate}"));
-        }
-        if let Some(replicas) = &mut self.replicas {
-            replicas.set_quorate(id, node.is_quorate());
-        }
-        // During a synchronization, the last count stands.
-        let seq = member.installed_seq;
-        let is_counted = |claim: &Claim| claim.seq == seq || !node.is_synchronized();
-        let is_same = member
-            .claim
-            .as_ref()
-            .map_or(!quorate, |it| quorate && is_counted(it));
-        if !is_same {
-            let claim = quorate.then(|| Claim {
-                node: node.id(),
-                seq,
-                members: node.members(),
-            });
-            self.member(id).claim = claim;
-            self.note_claims();
-        }
-    }
-
-    /// Shows the checker which running nodes call themselves quorate.
-    fn note_claims(&mut self) {
-        let running = self.members.iter().filter(|member| !member.paused);
-        let claims: Vec<_> = running.filter_map(|member| member.claim.as_ref()).collect();
-        let nodes = self.members.len();
-        self.check.overlap.note(self.now, &claims, nodes);
-    }
-
-    fn plan_wake(&mut self, id: u32) {
-        let (base, now) = (self.base, self.now);
-        let member = &mut self.members[Self::at(id)];
-        let Some(due) = member.node.as_ref().and_then(Node::poll_timeout) else {
-            return;
-        };
-        let due = due.saturating_duration_since(base).as_nanos();
-        let earliest = now + u64::from(!self.agenda.timers_last);
-        let due = u64::try_from(due).unwrap_or(u64::MAX).max(earliest);
-        if member.wake_at.is_none_or(|planned| due < planned) {
-            member.wake_at = Some(due);
-            self.agenda.plan(due, Happening::Wake(id));
-        }
-    }
-
-    fn carry_out(&mut self, id: u32, output: Output) {
-        let member = &mut self.members[Self::at(id)];
-        if let Some(observed) = &mut member.observed {
-            observed.add(output.clone());
-            // The test decides whether and when these happen.
-            if matches!(output, Output::Reload | Output::Shutdown(_)) {
-                return;
-            }
-        }
-        match output {
-            Output::Transmit(transmit) => self.transmit(id, &transmit),
-            Output::PersistRing(seq) => {
-                if seq <= member.stored.ring_seq {
-                    let text = format!("n{id}: {seq} after {}", member.stored.ring_seq);
-                    self.check.fail("ring sequences increase", text);
-                }
-                member.stored.ring_seq = seq;
-            }
-            Output::PersistExpectedVotes(votes) => member.stored.expected_votes = Some(votes),
-            Output::Respond(client, response) => self.respond(id, client, &response),
-            Output::Event(client, event) => self.event(id, client, event),
-            Output::FlowControl(Service::Cpg, flow) => member.is_blocked = flow == Flow::Blocked,
-            Output::FlowControl(..) | Output::ReopenLogs => {}
-            Output::Sockets => {
-                member.sockets = member.node.as_ref().map(Node::sockets).unwrap_or_default();
-            }
-            Output::Reload => member.reload_wanted = true,
-            Output::Shutdown(reason) => {
-                member.must_stop = true;
-                self.note(id, format_args!("shutdown: {reason}"));
-            }
-            Output::Log(log) => self.log(id, &log),
-        }
-    }
-
-    fn log(&mut self, id: u32, log: &Log) {
-        self.note(id, format_args!("{log}"));
-        match log {
-            Log::Ring { phase, .. } => self.check.phase(id, *phase),
-            Log::Membership {
-                ring,
-                members,
-                joined,
-                ..
-            } => {
-                let member = &mut self.members[Self::at(id)];
-                if ring.seq > member.stored.ring_seq {
-                    let text = format!("n{id} is in ring {ring}");
-                    self.check.fail("stored before used", text);
-                }
-                if ring.seq <= member.installed_seq {
-                    let text = format!("n{id}: {ring} after {}", member.installed_seq);
-                    self.check.fail("ring sequences increase", text);
-                }
-                member.installed_seq = ring.seq;
-                self.check.installed(id, *ring, members, joined);
-            }
-            Log::Synchronized(ring) => self.check.synchronized(id, *ring),
-            _ => {}
-        }
-    }
-
-    fn transmit(&mut self, id: u32, transmit: &Transmit) {
-        let now = self.instant();
-        let member = &mut self.members[Self::at(id)];
-        let Some(spec) = member.sockets.iter().find(|it| it.id == transmit.socket) else {
-            let wanted = member.node.as_ref().map(Node::sockets).unwrap_or_default();
-            if member.observed.is_some() && wanted.iter().all(|it| it.id != transmit.socket) {
-                let text = format!("n{id} sends on {:?}", transmit.socket);
-                self.check.fail("sockets are asked for", text);
-            }
-            return;
-        };
-        let (from, dont_fragment) = (spec.bind, spec.dont_fragment);
-        let (_, link) = place(from.ip());
-        let mtu = self.network.mtu;
-        let exceeds = |mtu| HEADERS + transmit.datagram.len() > usize::from(mtu);
-        let failure = if member.unusable.contains(&link) {
-            Some(SendFailure::LinkUnusable)
-        } else if member.is_filtered {
-            Some(SendFailure::Other)
-        } else if dont_fragment && mtu.is_some_and(exceeds) {
-            Some(SendFailure::TooLarge { mtu })
-        } else {
-            None
-        };
-        if let (Some(failure), Some(node)) = (failure, &mut member.node) {
-            node.handle_send_failure(now, transmit, failure);
-            if member.has_rejected {
-                node.handle_rejecting_firewall(now);
-            }
-            return;
-        }
-        let sent = self.network.leave(self.now, from, transmit.datagram.len());
-        let sent = match (sent, &mut member.node) {
-            (Ok(sent), _) => sent,
-            (Err(true), Some(node)) => {
-                node.handle_no_room(now, vec![transmit.clone()]);
-                return;
-            }
-            (Err(_), _) => return,
-        };
-        let to_all = transmit.to.ip().is_multicast() || transmit.to.ip() == Ipv4Addr::BROADCAST;
-        let receivers: Vec<SocketAddr> = if to_all {
-            let others = (1..=self.options.nodes).filter(|other| *other != id);
-            let port = transmit.to.port();
-            others
-                .map(|other| SocketAddr::new(address(other, link), port))
-                .collect()
-        } else {
-            vec![transmit.to]
-        };
-        for to in receivers {
-            let packet = Packet {
-                from,
-                to,
-                to_all,
-                datagram: transmit.datagram.clone(),
-            };
-            self.network
-                .send(sent, packet, &mut self.rng, &mut self.agenda);
-        }
-    }
-
-    /// Reloads the configuration file of a node.
-    pub(super) fn reload(&mut self, id: u32) {
-        let member = self.member(id);
-        let Some(running) = member.node.as_ref().map(|node| node.config().clone()) else {
-            return;
-        };
-        let result = Reload::of_file(&running, member.file.text().as_bytes(), [], &Machine(id));
-        let version = member.file.version;
-        self.note(id, format_args!("loads configuration {version}"));
-        self.with(id, |node, now| match &result {
-            Ok(reload) => node.reload(now, reload),
-            Err(refusal) => node.reload_failed(now, refusal),
-        });
-    }
-
-    fn respond(&mut self, id: u32, client: ClientId, response: &Response) {
-        let owner = self.members[Self::at(id)].owners.get(&client).copied();
-        self.journal.mix((self.now, id, client));
-        if let (Some(owner), Response::Cpg(response)) = (owner, response) {
-            self.responded(id, owner, response);
-        }
-    }
-
-    fn event(&mut self, id: u32, client: ClientId, event: ClientEvent) {
-        let owner = self.members[Self::at(id)].owners.get(&client).copied();
-        match event {
-            ClientEvent::Cpg(event) => {
-                if self.options.defect.is_some_and(|(_, at)| at == id) {
-                    self.spoil(id, client, owner, event);
-                } else {
-                    self.cpg_event(id, client, owner, event);
-                }
-            }
-            ClientEvent::Quorum(quorum::Event::Quorum { quorate, .. }) => {
-                self.journal.mix((self.now, id, quorate));
-            }
-            _ => {}
-        }
-    }
-
-    pub(super) fn cpg_event(
-        &mut self,
-        id: u32,
-        client: ClientId,
-        owner: Option<Owner>,
-        event: cpg::Event,
-    ) {
-        if let cpg::Event::Deliver {
-            nodeid, pid, data, ..
-        } = &event
-        {
-            self.journal.mix((self.now, id, nodeid, pid, data.len()));
-        } else if let cpg::Event::Confchg { members, .. } = &event {
-            let members: Vec<_> = members.iter().map(|it| (it.nodeid, it.pid)).collect();
-            let number = client.0;
-            self.note(id, format_args!("client {number} members {members:?}"));
-        }
-        self.check.event(id, client, &event);
-        if let Some(owner) = owner {
-            self.told(id, owner, event);
-        }
     }
 }
