@@ -262,7 +262,7 @@ impl Standing {
         self.lineage.go_offline(kind, before, &mut self.base);
     }
 
-    /// The tree goes on offline or is given up, so what the session of a majority has left unproven stays so.
+    /// The tree is changed offline or given up, so what the session of a majority has left unproven stays so.
     fn leave_unproven(&mut self, tree: &Tree) {
         let (lineage, version) = (&mut self.lineage, tree.root().version);
         let mut proven = self.watermarks.known_committed(version);
