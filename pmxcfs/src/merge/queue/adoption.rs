@@ -21,7 +21,8 @@ impl MergeQueue {
     /// Finds the offline changes. Returns the rows to store together with the cluster's tree.
     pub(crate) fn add(&mut self, trees: &Divergence<'_>, now: u32) -> Rows {
         self.interrupted();
-        let mut rows = self.add_undone(trees.own, trees.past, now);
+        let mut rows = self.give_up_vanished(trees.own);
+        rows.extend(self.add_undone(trees.own, trees.past, now));
         let mut batch = self.batch.clone().unwrap_or(Batch::new(self.next_row));
         let is_resumed = batch.add_tree(trees);
         let mut found = detect::changes(trees, batch.receipt(), now);
