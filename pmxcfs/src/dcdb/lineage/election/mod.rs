@@ -267,11 +267,18 @@ impl Election {
     /// Whether a majority has been with this member ever since it had the tree of a majority. No
     /// other majority can have changed anything then.
     pub(in crate::dcdb) fn is_live(&self, claim: &Claim) -> bool {
-        // Corosync may fail to tell a member that it was away. The others have a later promise then.
-        let agrees = |at: usize| {
-            let theirs = self.claim(at);
-            theirs.is_none_or(|theirs| theirs.lineage.promised <= claim.lineage.promised)
+        // Corosync may fail to tell a member that it was away. The others have a later promise then, or have
+        // made offline changes since the same one.
+        let has_parted = |theirs: &Claim| match theirs.lineage.promised.cmp(&claim.lineage.promised)
+        {
+            Ordering::Greater => true,
+            Ordering::Equal => {
+                let is_offline = theirs.lineage.offline.is_some();
+                is_offline && theirs.continuous_members.is_empty() && self.has_current_rules()
+            }
+            Ordering::Less => false,
         };
+        let agrees = |at: usize| !self.claim(at).is_some_and(has_parted);
         let continuous_members = (0..self.members.len()).filter(|at| agrees(*at));
         let continuous_members = continuous_members.map(|at| self.node(at));
         let continuous_members =

@@ -73,6 +73,15 @@ fn longer_tree_with_an_identity_that_no_majority_has_stored_loses() {
 }
 
 #[test]
+fn member_that_was_not_told_of_a_split_is_no_running_majority() {
+    let unaware = with(claim(5, 22), |it| {
+        (it.committed, it.continuous_members) = (Some(20), vec![1, 2]);
+    });
+    let forced = offline(OfflineKind::Forced, 5, 20);
+    assert_eq!(winner([unaware, forced]), Some(1));
+}
+
+#[test]
 fn offline_changes_lead_only_those_who_stood_still() {
     let forced = || offline(OfflineKind::Forced, 5, 20);
     assert_eq!(winner([claim(5, 20), forced()]), Some(1));
