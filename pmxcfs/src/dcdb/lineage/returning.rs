@@ -331,6 +331,11 @@ fn doubt_dropout(
         doubt.unproven = (doubt.unproven.0.min(common), version);
         doubt.renumbered = fork.other_end;
     }
+    // This member may never have had the leader's unproven changes, so it must not overwrite them.
+    let unproven = fork.other_unproven_after.map(not_before_estimate);
+    if let Some(after) = unproven.filter(|it| *it < fork.version) {
+        doubt.shared = doubt.shared.min(after);
+    }
 }
 
 /// The version between `fork` and `until` after which only local mode has changed a tree. No other

@@ -31,6 +31,8 @@ pub(super) struct Fork {
     pub(super) is_forgotten: bool,
     /// The start of the last common session, if it was a majority's and this tree has begun another term since.
     pub(super) unproven_after: Option<u64>,
+    /// The version after which the other tree has unproven changes of that session.
+    pub(super) other_unproven_after: Option<u64>,
     /// The last version that all members of that session had, if it was a minority's and both trees have more.
     pub(super) unreported_after: Option<u64>,
 }
@@ -134,8 +136,9 @@ impl Lineage {
         let session_end = end(&self.spans, own, version);
         let other_end = end(&other.spans, theirs, other_version);
         let version = session_end.min(other_end);
-        let [own_reported, reported] = [self, other].map(|it| it.unproven.get(&last.session));
-        let reported = own_reported.zip(reported).map(|(own, it)| *own.max(it));
+        let [own_open, other_open] =
+            [self, other].map(|it| it.unproven.get(&last.session).copied());
+        let reported = own_open.zip(other_open).map(|(own, other)| own.max(other));
         Some(Fork {
             version,
             session_end,
@@ -147,6 +150,7 @@ impl Lineage {
             next_term: later.find(|term| *term > 0),
             is_forgotten: false,
             unproven_after: has_other_term.then_some(last.start),
+            other_unproven_after: other_open,
             unreported_after: reported.filter(|it| last.term == 0 && *it < version),
         })
     }
@@ -168,6 +172,7 @@ impl Lineage {
             next_term: Some(other.term),
             is_forgotten,
             unproven_after: None,
+            other_unproven_after: None,
             unreported_after: None,
         })
     }

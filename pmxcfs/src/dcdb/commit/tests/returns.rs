@@ -563,6 +563,20 @@ fn receipt_for_an_open_change_does_not_cover_another_of_its_version() {
     assert_eq!(c.meet(["four"]), ([false], vec![]));
 }
 
+/// Both have stored changes that the other has missed. Node 1 shows its own under forced quorum.
+#[test]
+fn open_change_does_not_overwrite_an_unproven_one_of_the_leader() {
+    let mut c = Cluster::new(2);
+    c.create(1, "base").create(1, "file").wait(1);
+    let [[_, own], [_, theirs]] = ["one", "two"].map(|it| new_file("file", it));
+    for (id, ops) in [(1, vec![own]), (2, vec![create("a"), theirs])] {
+        c.restart(id, |tree, _| apply_all(tree, stamp(id, 1), &ops));
+    }
+    c.force(&[1]).make(1, [create("forced")]);
+    assert!(c.meet([]).1.contains(&"file".into()));
+    assert_eq!(c.node(2).core.tree().file(b"file"), Some("one".into()));
+}
+
 /// Their first session ends during a change, and the second one between two.
 #[test]
 fn unproven_change_that_two_nodes_share_makes_no_conflicts_of_later_ones() {
