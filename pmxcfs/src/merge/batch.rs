@@ -73,6 +73,7 @@ impl Batch {
             entries.any(|entry| entry.inode.0 > trees.fork)
         };
         let (earlier, had) = (self.receipt.clone(), std::mem::take(&mut self.files));
+        let merges = || own.iter().filter(|it| is_later(it)).chain([&earlier]);
         for receipt in own.iter().filter(|_| trees.has_all_writes()) {
             let is_known =
                 cluster.all.contains(receipt) || Some(receipt.version) <= cluster.forgotten;
@@ -80,9 +81,11 @@ impl Batch {
                 self.receipt.inherit(receipt, receipt.is_closed);
             } else if !is_known || receipt.creating.iter().any(has_appeared) {
                 self.receipt.inherit(receipt, false);
-                // Its later steps have never reached this tree, but an earlier one may have undone their files.
+                // Its later steps have never reached this tree, but another merge may have undone their files.
                 let creating = BTreeSet::from_iter(receipt.creating.iter().map(|it| key_of(it)));
-                let is_undone = |key| !had.contains(&key) && earlier.may_have_undone(receipt, key);
+                let is_undone = |key| {
+                    !had.contains(&key) && merges().any(|it| it.may_have_undone(receipt, key))
+                };
                 let missed = receipt.keys().filter(|key| !creating.contains(key));
                 self.files.extend(missed.filter(|key| !is_undone(*key)));
             }
