@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{
     lineage::{
-        SetAside, Standing,
+        MinorityPeers, SetAside, Standing,
         candidacy::{Candidacy, Elected},
         election::{Candidate, Election, Foreign, Votes},
         ledger,
@@ -307,9 +307,13 @@ impl Participant {
         };
         session.begin(version);
         let is_minority = session.kind == Kind::Minority;
-        let is_mixed = is_minority && !session.legacy().is_empty();
+        let peers = match session.legacy() {
+            _ if !is_minority || session.is_alone() => MinorityPeers::None,
+            [] => MinorityPeers::Current,
+            _ => MinorityPeers::Legacy,
+        };
         self.standing
-            .begin(elected, version, term_of(session.kind), is_mixed);
+            .begin(elected, version, term_of(session.kind), peers);
         let nodes = session.members().filter(|_| !is_minority);
         self.candidacy
             .set_continuous(nodes.map(|member| member.node).collect());

@@ -21,6 +21,8 @@ pub(crate) struct Lineage {
     pub(crate) is_mixed: bool,
     /// Whether the tree has served a standalone node since.
     pub(crate) is_detached: bool,
+    /// Whether several members of a minority have had the tree since. Any of them may have answered its changes.
+    pub(crate) is_shared: bool,
     pub(crate) trust: Trust,
     pub(crate) offline: Option<Offline>,
     /// The last sessions in which the tree was changed, oldest first.
@@ -117,7 +119,11 @@ impl Lineage {
         out.put_u64_le(self.cluster);
         out.put_u64_le(self.promised);
         out.put_u64_le(self.term);
-        out.put_u8(u8::from(self.is_mixed) | u8::from(self.is_detached) << 1);
+        out.put_u8(
+            u8::from(self.is_mixed)
+                | u8::from(self.is_detached) << 1
+                | u8::from(self.is_shared) << 2,
+        );
         let (trust, until) = match self.trust {
             Trust::Verified => (0, 0),
             Trust::Unverified { until } => (1, until),
@@ -177,6 +183,7 @@ impl Lineage {
             term,
             is_mixed: flags & 1 != 0,
             is_detached: flags & 2 != 0,
+            is_shared: flags & 4 != 0,
             trust,
             offline: kind.map(|kind| Offline { kind, base }),
             spans: list(reader, span)?,
@@ -294,6 +301,7 @@ mod tests {
                 term: 8,
                 is_mixed: false,
                 is_detached: true,
+                is_shared: false,
                 trust: Trust::Repaired { until: 10 },
                 offline: Some(Offline {
                     kind: OfflineKind::Forced,

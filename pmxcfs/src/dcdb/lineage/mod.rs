@@ -41,6 +41,17 @@ pub(super) struct Standing {
     accepted: Option<OfflineKind>,
 }
 
+/// The other members of a minority's session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MinorityPeers {
+    /// This member is alone, or the session is a majority's.
+    None,
+    /// All of them make claims.
+    Current,
+    /// Some of them are legacy members.
+    Legacy,
+}
+
 /// What remains of a tree that a member gives up.
 #[derive(Debug, Default)]
 pub(super) struct SetAside {
@@ -144,7 +155,7 @@ impl Standing {
         elected: Elected,
         version: u64,
         term: Option<u64>,
-        is_mixed: bool,
+        peers: MinorityPeers,
     ) {
         let own = std::mem::take(&mut self.lineage);
         let claimed = elected.leader.claim.as_ref().and_then(|it| it.committed);
@@ -172,7 +183,8 @@ impl Standing {
             self.base = None;
         }
         lineage.promised = lineage.promised.max(own.promised);
-        lineage.is_mixed |= is_mixed;
+        lineage.is_mixed |= peers == MinorityPeers::Legacy;
+        lineage.is_shared |= peers != MinorityPeers::None;
         if let Some(term) = term {
             if lineage.cluster != elected.cluster {
                 // Until a majority has stored it, no member is refused for its identity.
@@ -198,7 +210,7 @@ impl Standing {
     pub(super) fn establish(&mut self, term: Option<u64>) {
         let lineage = &mut self.lineage;
         lineage.term = term.unwrap_or(lineage.term);
-        lineage.is_mixed = term.is_none();
+        (lineage.is_mixed, lineage.is_shared) = (term.is_none(), false);
         lineage.trust = Trust::Verified;
         lineage.offline = None;
         (self.base, self.before_local, self.shown) = (None, None, None);

@@ -307,7 +307,7 @@ fn doubt_dropout(
     let base = lineage.offline.map_or(version, |offline| offline.base);
     let proven = Some(own.proven).filter(|it| (1..base).contains(it));
     let last_online = lineage.last_online(version);
-    let agreed = fork.unreported_after.or(proven).unwrap_or(base);
+    let agreed = fork.disputed_after.or(proven).unwrap_or(base);
     doubt.unproven = (agreed, last_online);
     let theirs = leader.claim.as_ref().map(|it| it.proven);
     let not_before_estimate = |start: u64| start.max(estimate);
@@ -315,8 +315,8 @@ fn doubt_dropout(
     let starts = [
         // A minority has answered what the session before it left open.
         Some(base).filter(|base| (base + 1..=last_online).contains(&fork.version)),
-        // The ring broke in the session of a minority.
-        fork.unreported_after,
+        // Another member of a minority may have answered changes that are not proven.
+        fork.disputed_after,
         // A term proves the tree with which it begins, but only to those that have had that term.
         fork.unproven_after
             .filter(|_| fork.version < version)

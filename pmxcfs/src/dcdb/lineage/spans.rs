@@ -33,8 +33,8 @@ pub(super) struct Fork {
     pub(super) unproven_after: Option<u64>,
     /// The version after which the other tree has unproven changes of that session.
     pub(super) other_unproven_after: Option<u64>,
-    /// The last version that all members of that session had, if it was a minority's and both trees have more.
-    pub(super) unreported_after: Option<u64>,
+    /// The same for this tree, if that is before the fork and another member of a minority may have answered them.
+    pub(super) disputed_after: Option<u64>,
 }
 
 impl Lineage {
@@ -138,7 +138,11 @@ impl Lineage {
         let version = session_end.min(other_end);
         let [own_open, other_open] =
             [self, other].map(|it| it.unproven.get(&last.session).copied());
-        let reported = own_open.zip(other_open).map(|(own, other)| own.max(other));
+        let disputed = match last.term {
+            // What all members have reported to either tree, both have.
+            0 => own_open.zip(other_open).map(|(own, other)| own.max(other)),
+            _ => own_open.filter(|_| self.is_shared),
+        };
         Some(Fork {
             version,
             session_end,
@@ -151,7 +155,7 @@ impl Lineage {
             is_forgotten: false,
             unproven_after: has_other_term.then_some(last.start),
             other_unproven_after: other_open,
-            unreported_after: reported.filter(|it| last.term == 0 && *it < version),
+            disputed_after: disputed.filter(|it| *it < version),
         })
     }
 
@@ -173,7 +177,7 @@ impl Lineage {
             is_forgotten,
             unproven_after: None,
             other_unproven_after: None,
-            unreported_after: None,
+            disputed_after: None,
         })
     }
 }
