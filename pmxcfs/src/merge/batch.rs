@@ -176,6 +176,7 @@ impl Batch {
                 Past::Merged
             } else if all.any(may_have_had)
                 || has_seen(&lineage)
+                || lineage.may_have_renumbered(own, key)
                 || rivals.forgotten >= Some(origin.fork)
             {
                 Past::Unknown

@@ -115,6 +115,15 @@ impl Receipt {
         })
     }
 
+    /// Whether its unproven changes may include, under another version, one by which the `other` merge brings this file.
+    pub(super) fn may_have_renumbered(&self, other: &Self, key: u32) -> bool {
+        other.sessions.iter().any(|(id, theirs)| {
+            let own = self.sessions.get(id).filter(|own| own.merged < own.seen);
+            let made = own.zip(theirs.files.get(&key));
+            made.is_some_and(|(own, version)| (own.merged + 1..=theirs.seen).contains(version))
+        })
+    }
+
     /// Whether it has gone on without the `other` merge from a session in which that one may have had this file.
     pub(super) fn may_have_undone(&self, other: &Self, key: u32) -> bool {
         let has_file = |(id, session): (&u64, &Session)| {
