@@ -309,7 +309,8 @@ fn doubt_dropout(
     let last_online = lineage.last_online(version);
     let agreed = fork.disputed_after.or(proven).unwrap_or(base);
     doubt.unproven = (agreed, last_online);
-    let theirs = leader.claim.as_ref().map(|it| it.proven);
+    let claimed = leader.claim.as_ref().map(|it| it.proven);
+    let theirs = fork.other_unproven_after.or(claimed);
     let not_before_estimate = |start: u64| start.max(estimate);
     // After these versions, the leader may lack changes that callers were told of.
     let starts = [
