@@ -570,7 +570,7 @@ fn open_change_does_not_overwrite_an_unproven_one_of_the_leader() {
     c.create(1, "base").create(1, "file").wait(1);
     let [[_, own], [_, theirs]] = ["one", "two"].map(|it| new_file("file", it));
     for (id, ops) in [(1, vec![own]), (2, vec![create("a"), theirs])] {
-        c.restart(id, |tree, _| apply_all(tree, stamp(id, 1), &ops));
+        c.restart(id, |tree, _| drop(apply_all(tree, stamp(id, 1), &ops)));
     }
     c.force(&[1]).make(1, [create("forced")]);
     assert!(c.meet([]).1.contains(&"file".into()));
