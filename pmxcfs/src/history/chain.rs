@@ -139,9 +139,30 @@ impl<'a> Chain<'a> {
                 if self.edges.insert(*at) {
                     let edge = &self.log.edges[*at];
                     waiting.push((edge.since, edge.before));
+                    waiting.extend(self.returns_within(edge, ending));
                 }
             }
         }
+    }
+
+    /// Where an edge has left out a file that came and went, and another node has recorded its removal. The
+    /// state before the edge has returned there.
+    fn returns_within(
+        &self,
+        edge: &Edge,
+        ending: &BTreeMap<(Mark, u64), Vec<usize>>,
+    ) -> Vec<(u64, Mark)> {
+        let is_recorded = |gap: &&Entry| {
+            let others = ending.get(&(edge.before, gap.until)).into_iter().flatten();
+            let mut entries = others.flat_map(|at| &self.log.edges[*at].entries);
+            entries.any(|Entry { record, .. }| {
+                (&record.path, record.version) == (&gap.record.path, gap.until)
+                    && (record.node == 0) == (gap.record.node == 0)
+            })
+        };
+        let gaps = edge.entries.iter().filter(|it| it.kind == Kind::Gap);
+        let recorded = gaps.filter(is_recorded);
+        recorded.map(|gap| (gap.until, edge.before)).collect()
     }
 
     fn has(&self, mark: Mark, version: u64) -> bool {

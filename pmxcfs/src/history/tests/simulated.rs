@@ -346,6 +346,13 @@ fn file_whose_time_was_set_has_the_same_versions_on_all_nodes() {
 }
 
 #[test]
+fn file_that_came_and_went_has_the_same_versions_on_all_nodes() {
+    let mut world = World::new(3_523_195_822_238);
+    (0..120).for_each(|_| world.step());
+    world.finish();
+}
+
+#[test]
 #[ignore = "takes a minute"]
 fn past_is_exact_or_unknown_with_new_seeds() {
     let seed: u64 = std::env::var("PMXCFS_TEST_SEED").map_or(1, |it| it.parse().unwrap());
