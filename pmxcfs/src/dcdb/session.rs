@@ -334,9 +334,11 @@ impl Session {
     /// In the session of a minority, the highest version that all other members have reported. They have the
     /// same changes up to it, even if the ring breaks.
     pub(super) fn reported(&self) -> Option<u64> {
+        if self.kind != Kind::Minority {
+            return None;
+        }
         let others = self.peers.iter().filter(|(id, _)| **id != self.own);
-        let reported = others.map(|(_, it)| it.noted.stored.max(self.start)).min();
-        reported.filter(|_| self.kind == Kind::Minority)
+        others.map(|(_, it)| it.noted.stored.max(self.start)).min()
     }
 
     /// The highest version that may be shown to readers.
