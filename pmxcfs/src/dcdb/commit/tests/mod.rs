@@ -4,6 +4,7 @@
 mod answers;
 mod direct;
 mod disks;
+mod dropouts;
 mod members;
 mod offline;
 mod returns;
