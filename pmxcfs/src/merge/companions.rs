@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::record::Record;
-use crate::memdb::split;
+use crate::memdb::{components, split};
 
 /// The files in which lines about guests stand among others.
 const SHARED: [&[u8]; 6] = [
@@ -41,6 +41,12 @@ fn entries(text: &[u8]) -> BTreeSet<&[u8]> {
 
 pub(super) fn is_companion(path: &[u8]) -> bool {
     SHARED.contains(&path) || owner(path).is_some()
+}
+
+/// Whether a path may be such a file, or be in the way of one. Its changes follow those of the guests.
+pub(super) fn follows_guests(path: &[u8]) -> bool {
+    let top = components(path).next().unwrap_or_default();
+    top == b"firewall" || SHARED.iter().any(|it| components(it).next() == Some(top))
 }
 
 /// Why the change of a file from `old` to `new` has to wait, if it names one of these guests.

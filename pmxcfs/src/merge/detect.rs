@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::change::{OfflineChange, Origin, Phase, State};
-use super::companions::is_companion;
+use super::companions::follows_guests;
 use super::paths::{CONF, guest_elsewhere, is_lock, is_status, node_dir};
 use super::receipts::{Receipt, key_of};
 use super::record::{self, Version};
@@ -86,9 +86,10 @@ pub(super) fn changes(trees: &Divergence<'_>, merged: &Receipt, now: u32) -> Vec
             _ if change.path == CONF => (0, 0),
             _ if change.from.is_some() => (1, 0),
             Version::Absent => (2, components(&change.path).count()),
-            _ => (3 + u8::from(is_companion(&change.path)), 0),
+            _ => (3, 0),
         };
-        (rank, Reverse(depth), change.path.clone())
+        let is_late = follows_guests(&change.path);
+        (is_late, rank, Reverse(depth), change.path.clone())
     });
     found
 }

@@ -216,6 +216,34 @@ fn what_names_a_vmid_waits_with_its_guest() {
     }
 }
 
+#[test]
+fn deletion_that_names_a_vmid_waits_with_its_guest() {
+    let mut base = Tree::new();
+    Editor(&mut base, 1)
+        .put(GUEST, "old")
+        .put("firewall/101.fw", "old")
+        .put("firewall/102.fw", "old")
+        .put("ha/resources.cfg", "vm: 102\n")
+        .put("replication.cfg", "local: 101-0\n");
+    let mut w = World::new(base);
+    w.offline()
+        .put(GUEST, "own")
+        .rm("firewall/101.fw")
+        .rm("firewall/102.fw")
+        .rm("ha")
+        .rm("replication.cfg");
+    // As for local mode, the changes are found before the cluster's tree is known.
+    w.add(Scope::All, true);
+    w.online().put(GUEST, "theirs");
+    w.finish();
+    let write = format!("write {GUEST} own");
+    assert_eq!(
+        w.conflicts(),
+        ["delete firewall/101.fw", "delete replication.cfg", &write]
+    );
+    assert!(w.text("firewall/102.fw").is_none() && w.cluster.find(b"ha").is_none());
+}
+
 /// The node has listed a conflict under forced quorum, and its first return was cut short.
 #[test]
 fn empty_file_of_a_conflict_is_filled() {
