@@ -1,6 +1,9 @@
 //! `pmxcfs replace`: makes the mounted tree equal to a database, by ordinary changes.
 
-use std::{io::Write, path::Path};
+use std::{
+    io::Write,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context as _, Result, bail};
 use corosync_os::text::ShellCommand;
@@ -14,8 +17,8 @@ use super::{
 use crate::{
     clock,
     daemon::Replace,
-    memdb::{Tree, inside, printable},
-    merge::record::Version,
+    memdb::{Tree, inside, printable, split},
+    merge::{paths::CONF, record::Version},
     store,
 };
 
@@ -68,8 +71,30 @@ pub(super) fn run(args: &Replace, out: &mut dyn Write) -> Result<()> {
             plan.len()
         ))?;
     }
-    let undo = back_up(args, &mount).context("cannot keep a copy, so nothing was changed")?;
-    plan.apply(&mount, &undo, out)
+    let copy = back_up(args, &mount).context("cannot keep a copy, so nothing was changed")?;
+    let way_back = match copy {
+        Some(copy) => undo(args, &mount, &plan, &copy, path).to_string(),
+        None => "the newest copy in the backup directory of any node".to_owned(),
+    };
+    plan.apply(&mount, &format!("go back with {way_back}"), out)
+}
+
+/// The command that undoes the replacement of `path`, which is yet to be made. It touches as little else as it can.
+fn undo(args: &Replace, mount: &Mount<'_>, plan: &Plan, copy: &Path, path: &[u8]) -> ShellCommand {
+    let is_new = |path: &[u8]| !path.is_empty() && !mount.at(path).exists();
+    if is_new(path) && !plan.moves_guests && path != CONF {
+        return ShellCommand::new("rm -r").arg(mount.at(path));
+    }
+    let mut path = path;
+    while is_new(path) {
+        path = split(path).0;
+    }
+    let command = ShellCommand::new("pmxcfs replace");
+    let command = plan.undo_with(command, &args.mount.mountpoint, args.database.path());
+    match path {
+        [] => command.arg(copy),
+        _ => command.arg(copy).arg(mount.at(path)),
+    }
 }
 
 fn stored(tree: &Tree) -> Files {
@@ -79,8 +104,8 @@ fn stored(tree: &Tree) -> Files {
         .collect()
 }
 
-/// Has every node keep a copy of its database. Returns the advice on how to go back.
-fn back_up(args: &Replace, mount: &Mount<'_>) -> Result<String> {
+/// Has every node keep a copy of its database. Returns this node's, if its database is known.
+fn back_up(args: &Replace, mount: &Mount<'_>) -> Result<Option<PathBuf>> {
     // An interrupted run may have left the lock.
     for version in [Version::Absent, Version::Directory, Version::Absent] {
         mount.put(BACKUP_LOCK, &version)?;
@@ -88,7 +113,7 @@ fn back_up(args: &Replace, mount: &Mount<'_>) -> Result<String> {
     mount.sync()?;
     // Other daemons ignore the lock, and automatic copies are pruned, so this node gets a named one.
     if args.database.path().is_none() && args.mount.mountpoint != Path::new(USUAL) {
-        return Ok("go back with the newest copy in the backup directory of any node".to_owned());
+        return Ok(None);
     }
     let database = Database::new(args.database.path());
     let copy = store::new_backup(
@@ -96,8 +121,5 @@ fn back_up(args: &Replace, mount: &Mount<'_>) -> Result<String> {
         clock::unix_seconds(),
     );
     store::copy(&database.path, &copy)?;
-    Ok(format!(
-        "go back with {}",
-        ShellCommand::new("pmxcfs replace").arg(copy)
-    ))
+    Ok(Some(copy))
 }

@@ -4,11 +4,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::Write,
+    path::Path,
 };
 
 use anyhow::{Context as _, Result, anyhow};
+use corosync_os::text::ShellCommand;
 
-use super::mount::{Mount, is_virtual, order};
+use super::mount::{Mount, USUAL, is_virtual, order};
 use crate::{
     confwatch::with_version,
     history::forget,
@@ -56,6 +58,9 @@ pub(super) struct Plan {
     pub(super) is_partial: bool,
     /// Deletions that the cluster may not survive, one line each.
     warnings: Vec<String>,
+    pub(super) moves_guests: bool,
+    /// Whether `--with-corosync-conf` has that file replaced.
+    replaces_conf: bool,
 }
 
 /// Whether a path is left as it is, on either side.
@@ -127,6 +132,7 @@ impl Plan {
             let (place, is_same) = (printable(from), current.get(from) == Some(version));
             if scope.deletes {
                 let more = if is_same { "" } else { ", and write it" };
+                plan.moves_guests = true;
                 plan.add(path, version, format!("move    {place} to {name}{more}"));
                 continue;
             }
@@ -196,9 +202,11 @@ impl Plan {
 
     fn add_conf(&mut self, mount: &Mount<'_>, conf: &Version, scope: &Scope<'_>) -> Result<()> {
         let is_like = |other: &[u8]| with_version(conf.data(), 0) == with_version(other, 0);
-        if is_like(mount.read(CONF)?.data()) {
+        let current = mount.read(CONF)?;
+        if is_like(current.data()) {
             return Ok(());
         }
+        self.replaces_conf = scope.with_conf && current != Version::Absent;
         // If the file was deleted, the cluster still runs with it.
         if scope.with_conf
             || scope.path == CONF
@@ -221,6 +229,25 @@ impl Plan {
 
     pub(super) fn len(&self) -> usize {
         self.changes.len()
+    }
+
+    /// Adds the options with which a command undoes all of these changes, in the same tree.
+    pub(super) fn undo_with(
+        &self,
+        mut command: ShellCommand,
+        mountpoint: &Path,
+        database: Option<&Path>,
+    ) -> ShellCommand {
+        if self.replaces_conf {
+            command = command.words("--with-corosync-conf");
+        }
+        if mountpoint != Path::new(USUAL) {
+            command = command.words("--mountpoint").arg(mountpoint);
+        }
+        match database {
+            Some(database) => command.words("--database").arg(database),
+            None => command,
+        }
     }
 
     /// Prints the changes. Returns whether there are any to make.

@@ -9,7 +9,7 @@ use std::{
 
 use sha2::{Digest as _, Sha256};
 
-use super::{BINARY, Daemon, common::ops::hex, failed, good, succeeded};
+use super::{BINARY, Daemon, common::ops::hex, failed, good, succeeded, undo_of};
 
 const GUEST: &str = "nodes/n1/lxc/100.conf";
 const MOVED: &str = "nodes/n2/qemu-server/100.conf";
@@ -243,12 +243,7 @@ fn replace_makes_trees_equal_and_can_be_undone() {
         "nothing to change\n"
     );
 
-    let advice = done.trim_end().trim_end_matches('\'');
-    let copy = advice.rsplit(' ').next().unwrap();
-    succeeds(
-        &daemon,
-        &format!("replace {copy} --yes --with-corosync-conf"),
-    );
+    daemon.sh(&undo_of(&done));
     before.insert("corosync.conf".to_owned(), Some(conf(9, 3000)));
     assert_eq!(content(&daemon), before);
 }

@@ -172,6 +172,16 @@ fn shell(dir: &Path, script: &str) -> Output {
     shell.output().unwrap()
 }
 
+/// The command with which an output says to go back, as a script that asks nothing.
+fn undo_of(output: &str) -> String {
+    let (_, quoted) = output.trim_end().split_once("go back with ").unwrap();
+    let command = &quoted[1..quoted.len() - 1];
+    match command.strip_prefix("pmxcfs ") {
+        Some(arguments) => format!("$pmxcfs {arguments} --yes"),
+        None => command.to_owned(),
+    }
+}
+
 #[track_caller]
 fn sh(dir: &Path, script: &str) -> String {
     succeeded(script, shell(dir, script))

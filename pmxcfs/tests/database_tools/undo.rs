@@ -7,7 +7,7 @@ use super::{
     backups::{self, files},
     common::eventually,
     conflicts::conf,
-    good,
+    good, undo_of,
 };
 
 /// The first version in a list whose line has these words.
@@ -84,9 +84,9 @@ fn removed_directory_is_listed_and_restored() {
     let done = daemon.in_mount(&format!("{restore} --delete --yes"));
 
     // That can be undone as well.
-    let undo = done.split("pmxcfs history ").last().unwrap().trim_end();
-    let undo = undo.trim_end_matches('\'');
-    daemon.in_mount(&format!("{undo} --yes; test -s nodes/n2/new/file"));
+    daemon.await_history();
+    daemon.sh(&undo_of(&done));
+    daemon.in_mount("test -s nodes/n2/new/file");
     daemon.in_mount(&format!("{restore} --delete --yes; rm outside"));
     assert_eq!(state(&daemon), before);
     daemon.fails_in_mount("restore nodes/n2", "--at TIME");
@@ -288,6 +288,31 @@ fn forgotten_secret_leaves_the_history() {
     // The rest of the history goes on.
     let list = daemon.in_mount("echo 2 >qemu-server/100.conf; history qemu-server/100.conf");
     assert_eq!(list.lines().count(), 3, "{list}");
+}
+
+#[test]
+fn advice_of_replace_undoes_only_its_own_changes() {
+    let daemon = start();
+    daemon.in_mount("tar -cf ../a.tar .");
+    for (path, mistake) in [
+        ("nodes/n2", "echo 2 >nodes/n2/priv/key"),
+        ("nodes/n2/priv", "rm -r nodes/n2/priv"),
+        (
+            "nodes/n2",
+            "mv nodes/n2/qemu-server/200.conf qemu-server/; rm -r nodes/n2",
+        ),
+    ] {
+        daemon.in_mount(mistake);
+        let before = state(&daemon);
+        let done = daemon.sh(&format!(
+            "$pmxcfs replace a.tar {path} --yes --mountpoint $PWD/mnt --database db"
+        ));
+        assert_ne!(state(&daemon), before);
+        daemon.in_mount("echo later >outside");
+        daemon.sh(&undo_of(&done));
+        daemon.in_mount("rm outside");
+        assert_eq!(state(&daemon), before, "{done}");
+    }
 }
 
 #[test]

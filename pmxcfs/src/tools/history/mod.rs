@@ -57,7 +57,7 @@ pub(super) fn run(
             ..
         }) => match (version.is_empty(), to.at.is_some() || to.before.is_some()) {
             (false, false) => file()?.restore(version, mountpoint, to.dry_run, out),
-            (true, true) => restore::run(&past, &found, to, mountpoint, out),
+            (true, true) => restore::run(&past, &found, to, mountpoint, database.path(), out),
             _ => bail!(
                 "name one of a version, --at TIME and --before VERSION; 'pmxcfs history' lists them"
             ),

@@ -43,6 +43,7 @@ pub(super) fn run(
     path: &[u8],
     to: &RestoreTo,
     mountpoint: &Path,
+    database: Option<&Path>,
     out: &mut dyn Write,
 ) -> Result<()> {
     let failed = || match path.is_empty() {
@@ -91,6 +92,7 @@ pub(super) fn run(
         let undo = ShellCommand::new("pmxcfs history restore").arg(mount.at(path));
         let next = past.tree.root().version + 1;
         let undo = undo.words("--delete --before").arg(next.to_string());
+        let undo = plan.undo_with(undo, mountpoint, database);
         plan.apply(&mount, &format!("go back with {undo}"), out)?;
     }
     match doubt {
