@@ -324,7 +324,10 @@ impl Committer {
             .entry
             .is_some_and(|entry| self.progress().shown >= entry.start);
         let is_busy = !self.has_current_reads() || self.merging.is_active();
-        self.is_ready |= is_shown && self.quorum.is_quorate && !is_busy;
+        if !self.is_ready && is_shown && self.quorum.is_quorate && !is_busy {
+            self.is_ready = true;
+            self.publish();
+        }
     }
 
     /// Whether this node has quorum, and shows the tree of the nodes that give it. Programs take

@@ -183,11 +183,14 @@ impl Committer {
                 publisher.is_conf_withheld |= first.conf.take().is_some();
             }
         }
+        // What the daemon has shown since its start counts for a minority only once it reports quorum.
+        let mut is_seen = !is_minority || self.is_ready;
         while let Some(publication) = publisher.take(version) {
+            is_seen = true;
             app.mark_shown(publisher.tree());
             self.outputs.push_back(Output::Publish(publication.into()));
         }
-        if publisher.generation() == app.tree().generation() {
+        if is_seen && publisher.generation() == app.tree().generation() {
             let shown = publisher.version().min(committed);
             let standing = app.standing();
             let base = standing.lineage().offline.map(|offline| offline.base);
