@@ -253,6 +253,14 @@ impl Participant {
         self.standing.mark_shown(tree);
     }
 
+    /// See [`Standing::restore_shown`].
+    pub(super) fn restore_shown(&mut self, shown: &Tree) {
+        // It may have changes of local mode that were set aside since.
+        if self.merge_queue.is_empty() {
+            self.standing.restore_shown(shown);
+        }
+    }
+
     pub(super) fn mark_committed(&mut self, version: u64) {
         self.standing.mark_committed(version);
     }

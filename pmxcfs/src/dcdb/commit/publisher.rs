@@ -137,9 +137,10 @@ impl Publisher {
 impl Committer {
     /// To be called at the start: readers see this tree, of an earlier generation, until the one from the
     /// database is committed or replaced.
-    pub(crate) fn begin_with(&mut self, shown: &Tree) {
+    pub fn begin_with(&mut self, shown: &Tree) {
         self.publisher = Publisher::new(shown);
         self.publisher.replaced(self.tree().clone());
+        self.dfsm.app_mut().restore_shown(shown);
     }
 
     /// The `corosync.conf` for the host at the start. If the host `has_own`, it gets one that may never have

@@ -317,6 +317,16 @@ impl Standing {
         }
     }
 
+    /// The last daemon was killed when readers saw this tree. If it had shown offline changes, and was alone with them,
+    /// no caller knows of the later ones.
+    pub(super) fn restore_shown(&mut self, shown: &Tree) {
+        let (lineage, version) = (&self.lineage, shown.root().version);
+        let is_shown = |it: Offline| (it.base + 1..=version).contains(&self.watermarks.committed);
+        if lineage.offline.is_some_and(is_shown) && !lineage.is_shared {
+            (self.watermarks.maybe_confirmed, self.shown) = (version, Some(shown.clone()));
+        }
+    }
+
     pub(super) fn mark_proven(&mut self, version: u64) {
         self.watermarks.proven = self.watermarks.proven.max(version);
     }

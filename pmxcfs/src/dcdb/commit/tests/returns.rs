@@ -426,6 +426,21 @@ fn forced_change_that_was_not_shown_overrules_no_acknowledged_one() {
 }
 
 #[test]
+fn forced_change_that_a_killed_daemon_had_not_shown_overrules_no_acknowledged_one() {
+    let mut c = Cluster::new(2);
+    c.create(1, "file").create(1, "base").wait(1);
+    let [[_, unshown], [_, answered]] = ["unshown", "answered"].map(|it| new_file("file", it));
+    c.force(&[1]).force(&[2]).make(1, ["a", "b"].map(create));
+    let shown = c.node(1).core.tree().clone();
+    c.make(2, [answered]).node(1).disk = None;
+    c.change(1, unshown).wait(0);
+    c.restart(1, |tree, _| tree.continue_counters(&shown))
+        .begin_with(&shown);
+    assert_eq!(c.meet(["a", "b"]), ([true, true], vec![]));
+    assert_eq!(c.node(2).core.tree().file(b"file"), Some("answered".into()));
+}
+
+#[test]
 fn forced_quorum_commits_a_stored_change_only_when_it_shows_it() {
     for (syncs, text) in [(0, "forced"), (u32::MAX, "stored")] {
         let mut c = Cluster::new(2);
