@@ -4,7 +4,7 @@
 use tests::sim::histories::{assert_reproducible, on_all_cores, replay};
 use tests::sim::replication::waits::{Sickness, waits};
 use tests::sim::replication::{
-    self, Defect, FIRST_DIRECT, FIRST_SPLITTING, Fault, Options, World, check::Counts,
+    self, Defect, FIRST_DIRECT, FIRST_RESUMING, Fault, Options, World, check::Counts,
 };
 
 /// Number of histories in a test run, limited to keep it short.
@@ -121,7 +121,7 @@ fn direct_notes_commit_one_history_when_ring_breaks() {
 
 #[test]
 fn parts_of_a_broken_ring_that_all_go_on_lose_nothing() {
-    let counts = run_all(|at| Options::draw(FIRST_SPLITTING + at).splitting(), 150);
+    let counts = run_all(|at| Options::draw(FIRST_RESUMING + at).splitting(), 150);
     assert!(counts.undone > 150 && counts.offline > 150, "{counts:?}");
 }
 

@@ -157,6 +157,9 @@ impl World {
             return;
         }
         self.daemons[node].crash(&mut self.env);
+        if matches!(fault, Fault::PowerLoss | Fault::OldDatabase) {
+            self.daemons[node].lose_runtime_dir();
+        }
         let (check, rng) = (&mut self.env.check, &mut self.env.rng);
         match fault {
             Fault::PowerLoss => {
@@ -334,11 +337,8 @@ impl World {
         if daemon.is_up {
             return;
         }
-        let (disk, ahead) = (daemon.disk.clone(), daemon.clock_ahead);
-        let answers = daemon.answers.clone();
         self.env.trace.log(self.env.now_ms, node, "starts".into());
-        self.daemons[node] = Daemon::start(node, disk, &mut self.env, ahead);
-        self.daemons[node].answers = answers;
+        self.daemons[node] = daemon.successor(&mut self.env);
     }
 
     /// Ends all faults.

@@ -24,7 +24,7 @@ mod world;
 pub(crate) use self::world::{compare, grown};
 
 pub use self::{
-    options::{Defect, FIRST_DIRECT, FIRST_SPLITTING, Fault, Options},
+    options::{Defect, FIRST_DIRECT, FIRST_RESUMING, FIRST_SPLITTING, Fault, Options},
     world::{Report, World},
 };
 

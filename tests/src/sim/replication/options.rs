@@ -130,6 +130,9 @@ pub const FIRST_DIRECT: u64 = 7_000_000_000;
 /// From this seed on, some histories are [`Options::splitting`].
 pub const FIRST_SPLITTING: u64 = 10_000_000_000;
 
+/// From this seed on, a daemon that is killed leaves the record of its unconfirmed changes to the next one.
+pub const FIRST_RESUMING: u64 = 20_000_000_000;
+
 /// The parameters of one history.
 #[derive(Clone, Debug)]
 pub struct Options {

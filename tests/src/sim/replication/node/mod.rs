@@ -29,7 +29,7 @@ use super::{
     check::Checker,
     disk::Disk,
     net::{Event, Group, Net, Node, endpoints_of, node_of},
-    options::{Defect, Options},
+    options::{Defect, FIRST_RESUMING, Options},
     trace::Trace,
 };
 use crate::sim::rng::Rng;
@@ -126,6 +126,8 @@ pub struct Daemon {
     jobs: VecDeque<Job>,
     is_syncing: bool,
     published: Tree,
+    /// What it has last put into the database; `None` once the host has lost its runtime directory.
+    stored: Option<Tree>,
     /// The published tree, while the kernel may have an older one.
     unseen: Option<Tree>,
     defect: Option<Defect>,
@@ -137,16 +139,51 @@ pub struct Daemon {
 impl Daemon {
     /// Starts a process with an existing database.
     pub fn start(node: Node, disk: Disk, env: &mut Env, clock_ahead: u64) -> Self {
+        Self::start_showing(node, disk, env, clock_ahead, None)
+    }
+
+    /// Starts the process that follows this one.
+    #[must_use]
+    pub(super) fn successor(&self, env: &mut Env) -> Self {
+        let place = |tree: &Tree| (tree.generation(), tree.root().version);
+        let is_ahead = |stored: &Tree| {
+            place(stored) > place(&self.published)
+                && self.disk.load().is_ok_and(|it| it.root() == stored.root())
+        };
+        let has_record = env.options.seed >= FIRST_RESUMING
+            && !env.options.is_legacy(self.node)
+            && self.stored.as_ref().is_some_and(is_ahead);
+        let shown = has_record.then(|| self.published.clone());
+        Self {
+            answers: self.answers.clone(),
+            ..Self::start_showing(self.node, self.disk.clone(), env, self.clock_ahead, shown)
+        }
+    }
+
+    /// The host of this stopped process goes down.
+    pub(super) fn lose_runtime_dir(&mut self) {
+        self.stored = None;
+    }
+
+    /// `shown`: what the last process has shown, if the database is ahead of that.
+    fn start_showing(
+        node: Node,
+        disk: Disk,
+        env: &mut Env,
+        clock_ahead: u64,
+        shown: Option<Tree>,
+    ) -> Self {
         env.last_pid += 1;
         let member = MemberId {
             node: u32::try_from(node + 1).unwrap_or(0),
             pid: env.last_pid,
         };
-        let tree = disk.load().unwrap_or_else(|error| {
+        let mut tree = disk.load().unwrap_or_else(|error| {
             let text = format!("node {} cannot load its database: {error}", node + 1);
             env.check.fail("databases load", text);
             Tree::new()
         });
+        shown.iter().for_each(|it| tree.continue_counters(it));
         let origin = pmxcfs::clock::monotonic();
         let now = time_of(origin, clock_ahead, env);
         let name = name_of(node);
@@ -157,11 +194,14 @@ impl Daemon {
             Engine::Legacy(Legacy::new(tree.clone(), member, now.steady).into())
         } else {
             let (rows, seed) = (disk.ledger().unwrap_or_default(), env.rng.below(u64::MAX));
-            Engine::Current(Committer::new(now, &name, tree.clone(), &rows, seed).into())
+            let mut committer = Committer::new(now, &name, tree.clone(), &rows, seed);
+            shown.iter().for_each(|it| committer.begin_with(it));
+            Engine::Current(committer.into())
         };
+        let published = shown.unwrap_or_else(|| tree.clone());
         let wanted = env.options.defect.filter(|(_, at)| *at == node);
         // What a node shows before it has synchronized is not promised to be new.
-        env.check.nodes[node].seen = tree.clone();
+        env.check.nodes[node].seen = published.clone();
         Self {
             node,
             member,
@@ -190,7 +230,8 @@ impl Daemon {
             calls: BTreeMap::new(),
             jobs: VecDeque::new(),
             is_syncing: false,
-            published: tree,
+            published,
+            stored: Some(tree),
             unseen: None,
             defect: wanted.map(|(defect, _)| defect),
             held: None,

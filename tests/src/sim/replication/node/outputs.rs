@@ -209,6 +209,9 @@ impl Daemon {
                 let text = format!("node {}: {difference}", self.node + 1);
                 env.check.fail("database equals tree", text);
             }
+            if result.is_ok() {
+                self.stored = Some(job.new);
+            }
             if self.defect != Some(Defect::AnswerEarly) {
                 self.with_committer(env, |it, now| it.handle_stored(now, result));
             }
