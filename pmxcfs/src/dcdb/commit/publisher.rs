@@ -184,8 +184,8 @@ impl Committer {
                 publisher.is_conf_withheld |= first.conf.take().is_some();
             }
         }
-        // What the daemon has shown since its start counts for a minority only once it reports quorum.
-        let mut is_seen = !is_minority || self.is_ready;
+        // What the daemon has shown since its start counts for a minority only once it reports quorum, or merges.
+        let mut is_seen = !is_minority || self.is_ready || self.merging.is_active();
         while let Some(publication) = publisher.take(version) {
             is_seen = true;
             app.mark_shown(publisher.tree());

@@ -1,6 +1,6 @@
 //! Recoveries after which a node must bring back only what is new.
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use super::{offline::conflicts, *};
 use crate::{
@@ -438,6 +438,38 @@ fn forced_change_that_a_killed_daemon_had_not_shown_overrules_no_acknowledged_on
         .begin_with(&shown);
     assert_eq!(c.meet(["a", "b"]), ([true, true], vec![]));
     assert_eq!(c.node(2).core.tree().file(b"file"), Some("answered".into()));
+}
+
+/// Node 1 has only stored a merged change when it loses power, and then finds that change in its tree.
+#[test]
+fn merge_commits_the_change_that_it_finds_before_it_forgets_it() {
+    let mut c = Cluster::new(3);
+    c.create(1, "base").wait(1);
+    c.change_locally(1, &[create("new")]);
+    c.form(&[1, 2, 3], &[1, 2, 3]);
+    let is_merged = |tree: &Tree| tree.find(b"new").is_some_and(|it| it.writer == 1);
+    while !is_merged(c.node(1).core.tree()) {
+        assert!(c.step(&mut Vec::new()));
+    }
+    let (now, node) = (c.now, c.node(1));
+    let (tree, standing) = (node.core.tree().clone(), node.core.dfsm.app().standing());
+    let mut rows = written(Ledger::load(tree.clone(), &[]).0.next(&tree, standing).1);
+    let waiting = BTreeMap::from_iter(ledger::unmerged(&node.rows));
+    let waiting = waiting.into_iter().map(|(row, it)| (row, Some(it)));
+    rows.extend(written(waiting.map(ledger::unmerged_edit).collect()));
+    *node = Node::new(now, 1, 3, tree.clone(), &rows);
+    c.form(&[2, 3], &[2, 3]).form(&[1], &[1]).wait(0);
+    let quorum = QuorumState {
+        is_quorate: true,
+        is_forced: true,
+        ring: vec![1],
+    };
+    c.node(1).core.handle_quorum(now, quorum);
+    assert_eq!(c.node(1).core.summary().unmerged, 1);
+    while c.node(1).core.summary().unmerged > 0 {
+        assert!(c.step(&mut Vec::new()));
+    }
+    assert!(c.image(1).1.committed() >= tree.root().version);
 }
 
 #[test]
