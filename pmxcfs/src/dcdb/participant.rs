@@ -255,10 +255,7 @@ impl Participant {
 
     /// See [`Standing::restore_shown`].
     pub(super) fn restore_shown(&mut self, shown: &Tree) {
-        // It may have changes of local mode that were set aside since.
-        if self.merge_queue.is_empty() {
-            self.standing.restore_shown(shown);
-        }
+        self.standing.restore_shown(shown);
     }
 
     pub(super) fn mark_committed(&mut self, version: u64) {

@@ -317,12 +317,17 @@ impl Standing {
         }
     }
 
-    /// The last daemon was killed when readers saw this tree. If it had shown offline changes, and was alone with them,
-    /// no caller knows of the later ones.
+    /// The last daemon was killed when readers saw this tree. If it then made the later changes offline and alone,
+    /// no caller knows of them.
     pub(super) fn restore_shown(&mut self, shown: &Tree) {
         let (lineage, version) = (&self.lineage, shown.root().version);
-        let is_shown = |it: Offline| (it.base + 1..=version).contains(&self.watermarks.committed);
-        if lineage.offline.is_some_and(is_shown) && !lineage.is_shared {
+        // Otherwise it may be a tree that the stored one has replaced.
+        let is_shown_in = |last: &Span| {
+            let since = version.min(last.start + 1);
+            last.start <= version && (since..=version).contains(&self.watermarks.committed)
+        };
+        let last = lineage.spans.last().filter(|it| it.term == 0);
+        if lineage.offline.is_some() && !lineage.is_shared && last.is_some_and(is_shown_in) {
             (self.watermarks.maybe_confirmed, self.shown) = (version, Some(shown.clone()));
         }
     }
@@ -464,6 +469,10 @@ impl Standing {
 impl Standing {
     pub(super) fn accepted(&self) -> Option<OfflineKind> {
         self.accepted
+    }
+
+    pub(super) fn set_committed(&mut self, version: u64) {
+        self.watermarks.committed = version;
     }
 
     pub(super) fn lineage_mut(&mut self) -> &mut Lineage {

@@ -440,6 +440,27 @@ fn forced_change_that_a_killed_daemon_had_not_shown_overrules_no_acknowledged_on
     assert_eq!(c.node(2).core.tree().file(b"file"), Some("answered".into()));
 }
 
+/// The stored tree is the leader's, whose callers know more than this node has shown.
+#[test]
+fn adopted_tree_is_not_withdrawn_after_a_kill() {
+    let mut c = Cluster::new(2);
+    c.create(1, "base").wait(1);
+    c.force(&[1]).make(1, ["a", "b"].map(create));
+    let shown = c.node(1).core.tree().clone();
+    c.make(1, [create("c")]).node(1).syncs_left = 0;
+    c.form(&[1, 2], &[1, 2]).wait(0);
+    let adopted = c.image(1);
+    let core = c.restart(2, |tree, standing| {
+        (*tree, *standing) = adopted;
+        standing.set_committed(shown.root().version);
+        tree.continue_counters(&shown);
+    });
+    core.begin_with(&shown);
+    let (tree, mut standing) = c.image(2);
+    assert!(standing.lineage().offline.is_some());
+    assert_eq!(standing.withdraw_unshown(&tree), None);
+}
+
 /// Node 1 has only stored a merged change when it loses power, and then finds that change in its tree.
 #[test]
 fn merge_commits_the_change_that_it_finds_before_it_forgets_it() {
