@@ -1,7 +1,7 @@
 //! The files that name a guest by its VMID. They wait while that guest is a conflict: the cluster may
 //! have given the VMID to another one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::record::Record;
 use crate::memdb::{components, split};
@@ -16,6 +16,9 @@ const SHARED: [&[u8]; 6] = [
     b"ha/rules.cfg",
 ];
 
+/// Proxmox VE gives no guest a lower one.
+const VMID_MIN: u32 = 100;
+
 /// Start of the reason of such a conflict; the VMIDs follow.
 const WAITS: &str = "it waits for the conflict of guest ";
 
@@ -23,13 +26,21 @@ const WAITS: &str = "it waits for the conflict of guest ";
 fn owner(path: &[u8]) -> Option<u32> {
     let (dir, name) = split(path);
     let digits = name.strip_suffix(b".fw").filter(|_| dir == b"firewall")?;
-    str::from_utf8(digits).ok()?.parse().ok()
+    number(digits)
 }
 
-/// The words of a text that are numbers. A part of an address is none.
-fn numbers(text: &[u8]) -> impl Iterator<Item = u32> {
+/// The words of a text. An address is one word.
+fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let words = text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'.');
-    words.filter_map(|word| str::from_utf8(word).ok()?.parse().ok())
+    words.filter(|word| !word.is_empty())
+}
+
+fn number(word: &[u8]) -> Option<u32> {
+    str::from_utf8(word).ok()?.parse().ok()
+}
+
+fn numbers(text: &[u8]) -> impl Iterator<Item = u32> {
+    words(text).filter_map(number)
 }
 
 /// The entries of a shared file: each line with the indented ones that follow it.
@@ -76,14 +87,61 @@ pub(crate) fn guests_of(record: &Record) -> BTreeSet<u32> {
         .collect()
 }
 
-/// Whether a conflict that waits for guests differs from the cluster's file in more than their entries.
+/// Whether a conflict that waits for guests differs from the cluster's file in more than their own entries, and
+/// their places in the lists of others, such as pools.
 pub(crate) fn has_other_changes(record: &Record, cluster: &[u8]) -> bool {
     let guests = guests_of(record);
-    let is_other = |entry: &&&[u8]| !numbers(entry).any(|number| guests.contains(&number));
+    let is_guest = |word: &[u8]| number(word).is_some_and(|id| guests.contains(&id));
+    let names_guest = |entry: &[u8]| words(entry).any(is_guest);
+    let is_theirs = |entry: &[u8]| {
+        names_guest(entry) && numbers(entry).all(|id| id < VMID_MIN || guests.contains(&id))
+    };
+    let rest = |entry| {
+        let is_other = |word: &&[u8]| !is_guest(word) && !matches!(*word, b"vm" | b"ct");
+        Vec::from_iter(words(entry).filter(is_other))
+    };
     let (kept, cluster) = (entries(record.kept.data()), entries(cluster));
-    let mut added = kept.difference(&cluster);
-    // An entry to which a guest was added, such as a pool, did not name it before.
-    let removed = cluster.difference(&kept).filter(is_other).count();
-    SHARED.contains(&&*record.path)
-        && (removed > added.clone().count() || added.any(|it| is_other(&it)))
+    let sides = [&kept - &cluster, &cluster - &kept];
+    let differs = |[one, other]: [usize; 2]| {
+        let twins = BTreeMap::from_iter(sides[other].iter().map(|it| (rest(*it), names_guest(it))));
+        let has_twin = |entry| {
+            let twin = twins.get(&rest(entry));
+            twin.is_some_and(|names| *names || names_guest(entry))
+        };
+        sides[one].iter().any(|it| !is_theirs(it) && !has_twin(*it))
+    };
+    SHARED.contains(&&*record.path) && (differs([0, 1]) || differs([1, 0]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::merge::record::Version;
+
+    #[test]
+    fn only_the_changes_for_a_guest_are_discarded_with_it() {
+        let cluster = "acl:1:/:bob:Admin:\npool:p::100::\nrule: r\n\tresources ct:100\n";
+        for (old, new, is_other) in [
+            ("pool", "acl:1:/vms/101:eve:User:\npool", false),
+            ("::100::", "::100,101::", false),
+            ("ct:100", "ct:100,vm:101", false),
+            ("acl:1:/:bob:Admin:", "acl:1:/vms/101:eve:User:", true),
+            ("::100::", "::100,101,102::", true),
+            ("::100::", "::101::", true),
+            ("::100::", ":note:100,101::", true),
+            ("::100::", ":100:::", true),
+            ("pool", "pool:q::101,102::\npool", true),
+        ] {
+            let record = Record {
+                path: "user.cfg".into(),
+                kept: Version::File(cluster.replace(old, new).into()),
+                reason: format!("{WAITS}101"),
+                node: String::new(),
+                time: 0,
+                cluster: None,
+            };
+            let found = has_other_changes(&record, cluster.as_bytes());
+            assert_eq!(found, is_other, "{new}");
+        }
+    }
 }
