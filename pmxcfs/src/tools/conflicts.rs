@@ -1,7 +1,7 @@
 //! `pmxcfs conflicts`: lists, compares and resolves the offline changes that were not merged.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsString,
     fs,
     io::{self, Write},
@@ -248,6 +248,7 @@ fn prepare_offline(
         let is_deleted = record.kept == Version::Absent && mount.at(&record.path).exists();
         deleted += usize::from(guest.is_some() && is_deleted);
     }
+    check_deletions(conflicts, mount)?;
     let mut edited = 0;
     for conflict in conflicts.iter() {
         if let Some(warning) = conflict.edit_warning(mount)? {
@@ -266,6 +267,27 @@ fn prepare_offline(
         ))?;
     }
     conflicts.sort_by_cached_key(|it| it.record.as_ref().ok().map(|r| order(&r.path, &r.kept)));
+    Ok(())
+}
+
+/// Deleting a guest that has moved since does nothing, so the files that name it must not lose it either.
+fn check_deletions(conflicts: &[Conflict], mount: &Mount<'_>) -> Result<()> {
+    let records = || conflicts.iter().filter_map(|it| it.record.as_ref().ok());
+    let named = records().flat_map(|it| guests_of(it).into_iter().map(|id| (id, &it.path)));
+    let named = BTreeMap::from_iter(named);
+    for record in records().filter(|it| it.kept == Version::Absent) {
+        let file = GuestPath::parse(&record.path).and_then(|guest| named.get(&guest.id));
+        if let Some(file) = file
+            && let Some(place) = mount.guest_elsewhere(&record.path)?
+        {
+            bail!(
+                "cannot take the offline side: the guest would stay at '{}', but lose its part of '{}'; \
+                 delete it there first, or take the cluster's side",
+                printable(&place),
+                printable(file)
+            );
+        }
+    }
     Ok(())
 }
 
@@ -340,10 +362,13 @@ impl Conflict {
             // Earlier versions have recorded nothing better than the times.
             None => mtime(&place) > mtime(format!("{DIR}/{}", self.id).as_bytes()),
         };
-        let is_lost = matches!(current, Version::File(_)) && current != record.kept;
+        let done = match current {
+            Version::Absent => "deleted",
+            Version::File(_) | Version::Directory => "changed",
+        };
         let place = printable(&place);
-        Ok((is_edited && is_lost)
-            .then(|| format!("'{place}' was changed after its conflict arose\n")))
+        Ok((is_edited && current != record.kept)
+            .then(|| format!("'{place}' was {done} after its conflict arose\n")))
     }
 
     fn row(&self) -> [String; 6] {
@@ -399,14 +424,15 @@ impl Conflict {
             "conflict {id}, {time} on {node}: {change} '{path}': {reason}"
         )?;
         write!(out, "{}", self.edit_warning(mount)?.unwrap_or_default())?;
-        let moved = match record.kept {
-            Version::File(_) => mount.guest_elsewhere(&record.path)?,
-            Version::Absent | Version::Directory => None,
-        };
+        let moved = mount.guest_elsewhere(&record.path)?;
         let place = moved.as_deref().unwrap_or(&record.path);
         let (cluster, offline) = (mount.read(place)?, &record.kept);
-        if moved.is_some() {
-            writeln!(out, "the guest would move here from '{}'", printable(place))?;
+        match (&moved, offline) {
+            (None, _) => {}
+            (Some(_), Version::File(_)) => {
+                writeln!(out, "the guest would move here from '{}'", printable(place))?;
+            }
+            (Some(_), _) => return Ok(writeln!(out, "the guest stays at '{}'", printable(place))?),
         }
         let (old, new) = (cluster.data(), offline.data());
         if old == new || old.contains(&0) || new.contains(&0) {

@@ -178,6 +178,34 @@ fn edit_after_conflict_of_earlier_version_is_noticed_by_its_time() {
     assert_eq!(get(&daemon, "motd").unwrap(), "offline\n");
 }
 
+#[test]
+fn file_that_was_deleted_after_its_conflict_comes_back_only_on_request() {
+    let daemon = start(&[]);
+    let id = conflict(&daemon, "write", "motd", "offline\n");
+    let listed = hex(&Sha256::digest("writecluster\n")[..8]);
+    daemon.in_mount(&format!("echo 'cluster: {listed}' >>priv/conflicts/{id}"));
+    let warning = "'motd' was deleted after its conflict arose";
+    fails(&daemon, "conflicts take offline --all", warning);
+    assert_eq!(get(&daemon, "motd"), None);
+    succeeds(&daemon, "conflicts take offline --all --yes");
+    assert_eq!(get(&daemon, "motd").unwrap(), "offline\n");
+}
+
+#[test]
+fn guest_that_has_moved_since_its_deletion_keeps_its_firewall() {
+    let daemon = start(&[(MOVED, "guest"), ("firewall/100.fw", "rules")]);
+    conflict(&daemon, "delete", GUEST, "");
+    conflict(&daemon, "delete", "firewall/100.fw", "");
+    let shown = succeeds(&daemon, &format!("conflicts show {GUEST}"));
+    assert!(shown.contains(&format!("stays at '{MOVED}'")), "{shown}");
+    let take = format!("conflicts take offline {GUEST} --yes");
+    fails(&daemon, &take, "delete it there first");
+    assert!(get(&daemon, "firewall/100.fw").is_some());
+    daemon.in_mount(&format!("rm {MOVED}"));
+    succeeds(&daemon, &take);
+    assert_eq!(get(&daemon, "firewall/100.fw"), None);
+}
+
 /// Paths and contents of a mount, by way of its database.
 fn content(daemon: &Daemon) -> BTreeMap<String, Option<String>> {
     let listing = good(&daemon.database(), &["ls", "-r"]);
