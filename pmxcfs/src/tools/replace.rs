@@ -18,7 +18,7 @@ use crate::{
     clock,
     daemon::Replace,
     memdb::{Tree, inside, printable, split},
-    merge::{paths::CONF, record::Version},
+    merge::record::Version,
     store,
 };
 
@@ -72,8 +72,9 @@ pub(super) fn run(args: &Replace, out: &mut dyn Write) -> Result<()> {
         ))?;
     }
     let copy = back_up(args, &mount).context("cannot keep a copy, so nothing was changed")?;
+    let place = mount.guest_elsewhere(path)?;
     let way_back = match copy {
-        Some(copy) => undo(args, &mount, &plan, &copy, path).to_string(),
+        Some(copy) => undo(args, &mount, &plan, &copy, place.as_ref().unwrap_or(path)).to_string(),
         None => "the newest copy in the backup directory of any node".to_owned(),
     };
     plan.apply(&mount, &format!("go back with {way_back}"), out)
@@ -82,7 +83,7 @@ pub(super) fn run(args: &Replace, out: &mut dyn Write) -> Result<()> {
 /// The command that undoes the replacement of `path`, which is yet to be made. It touches as little else as it can.
 fn undo(args: &Replace, mount: &Mount<'_>, plan: &Plan, copy: &Path, path: &[u8]) -> ShellCommand {
     let is_new = |path: &[u8]| !path.is_empty() && !mount.at(path).exists();
-    if is_new(path) && !plan.moves_guests && path != CONF {
+    if is_new(path) && !plan.moves_guests {
         return ShellCommand::new("rm -r").arg(mount.at(path));
     }
     let mut path = path;

@@ -298,6 +298,10 @@ fn advice_of_replace_undoes_only_its_own_changes() {
         ("nodes/n2", "echo 2 >nodes/n2/priv/key"),
         ("nodes/n2/priv", "rm -r nodes/n2/priv"),
         (
+            "nodes/n2/qemu-server/201.conf",
+            "mv nodes/n2/qemu-server/201.conf qemu-server/",
+        ),
+        (
             "nodes/n2",
             "mv nodes/n2/qemu-server/200.conf qemu-server/; rm -r nodes/n2",
         ),
@@ -308,9 +312,13 @@ fn advice_of_replace_undoes_only_its_own_changes() {
             "$pmxcfs replace a.tar {path} --yes --mountpoint $PWD/mnt --database db"
         ));
         assert_ne!(state(&daemon), before);
-        daemon.in_mount("echo later >outside");
+        let later = match path {
+            "nodes/n2" => "outside",
+            _ => "nodes/n2/qemu-server/300.conf",
+        };
+        daemon.in_mount(&format!("echo later >{later}"));
         daemon.sh(&undo_of(&done));
-        daemon.in_mount("rm outside");
+        daemon.in_mount(&format!("rm {later}"));
         assert_eq!(state(&daemon), before, "{done}");
     }
 }
