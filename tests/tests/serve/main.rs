@@ -128,6 +128,7 @@ fn token_is_used_once_per_cluster() {
     let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
     let id = listed[0]["id"].as_str().unwrap();
     nodes.await_tokens(2, 1);
+    nodes.run(2, &format!("token --dry-run revoke {id}"));
     nodes.run(2, &format!("token revoke {id}"));
     let again = n2
         .sh(&format!("{} token revoke {id}", nodes.pvecm))

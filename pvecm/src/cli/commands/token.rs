@@ -23,7 +23,9 @@ pub fn run(host: &Host, args: &Token) -> CommandResult {
     match &args.action {
         None => make(host, &tokens, args),
         Some(TokenAction::List) => list(host, &tokens, args.output_format),
-        Some(TokenAction::Revoke { id, dry_run }) => revoke(host, &tokens, id, *dry_run),
+        Some(TokenAction::Revoke { id, dry_run }) => {
+            revoke(host, &tokens, id, *dry_run || args.dry_run)
+        }
     }
 }
 
