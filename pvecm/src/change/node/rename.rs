@@ -37,6 +37,9 @@ const MADE_ANEW: [&str; 4] = [
     "ssh_root_keys",
 ];
 
+/// It is moved, but HA and `updatecerts` may write it under both names.
+const HA_STATUS: &str = "lrm_status";
+
 /// The renaming of this node.
 pub(super) struct Rename<'a> {
     node: Node<'a>,
@@ -417,7 +420,7 @@ fn remaining(directory: &Path) -> CommandResult<Vec<PathBuf>> {
         let path = directory.join(&entry);
         if path.is_dir() {
             found.extend(remaining(&path)?);
-        } else if !is_made_anew(&entry) {
+        } else if !is_made_anew(&entry) && entry != HA_STATUS {
             found.push(path);
         }
     }

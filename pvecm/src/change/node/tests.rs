@@ -239,6 +239,18 @@ fn failed_rename_moves_files_back() {
 }
 
 #[test]
+fn failed_rename_removes_second_ha_status() {
+    let fake = machine("m1", "10.0.0.1");
+    fake.host.write("etc/pve/nodes/n1/lrm_status", "old");
+    let before = files(&fake);
+    fake.host.write("etc/pve/nodes/m1/lrm_status", "new");
+    fake.break_at(Break::Fails(1));
+    let failure = run(&fake, RENAME).unwrap_err();
+    assert!(failure.text().contains("were restored"), "{failure}");
+    assert_eq!(files(&fake), before);
+}
+
+#[test]
 fn failed_rename_restores_backup_schedule() {
     let fake = machine("m1", "10.0.0.1");
     let schedule = fake.host.paths.at("etc/cron.d/vzdump");
