@@ -12,7 +12,7 @@ use corosync_os::text::ShellCommand;
 
 use super::step::{Change, Node, Step, print_plan, run_on_node};
 use crate::change::qdevice::DepartingNode;
-use crate::change::{self, need_root};
+use crate::change::{self, ha, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::listed;
 use crate::error::CommandResult;
@@ -147,9 +147,14 @@ impl LeavePlan {
                 stranded.entry(guest.node).or_default().push(id);
             }
         }
+        let quorate = pve::state(&host.paths) == State::Writable;
+        // Without quorum, nothing can be taken out of HA here.
+        if quorate && !others.is_empty() {
+            ha::refuse_managed(host, &[&host.name], "or migrate it, and run this again")?;
+        }
         Ok(Self {
             others,
-            quorate: pve::state(&host.paths) == State::Writable,
+            quorate,
             guests,
             stranded,
             conf,
@@ -198,7 +203,8 @@ impl LeavePlan {
         if !self.guests.is_empty() {
             lines.push(format!(
                 "guests of this node stay on it: {}; the cluster must not use their VMIDs and \
-                 disks again: separate shared storage first",
+                 disks again: separate shared storage first, and delete their files in 'nodes/{own}' there \
+                 afterwards",
                 listed(&self.guests)
             ));
         }

@@ -12,6 +12,7 @@ pub mod certs;
 pub mod create;
 pub mod delnode;
 mod diff;
+mod ha;
 pub mod join;
 pub mod keygen;
 pub mod leave;

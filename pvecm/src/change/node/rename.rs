@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use corosync_os::text::ShellCommand;
 
 use super::{Ring, named, reload, restart};
+use crate::change::ha;
 use crate::change::leftovers::Leftovers;
 use crate::change::rollout::{await_applied, pending};
 use crate::change::step::{self, Change, Node, Step};
@@ -126,7 +127,7 @@ impl<'a> Rename<'a> {
             return Ok(found(Entry::New));
         }
         refuse_own_name(own, old)?;
-        refuse_managed(host, [old, new])?;
+        ha::refuse_managed(host, &[old, new], "run this again, and then add it again")?;
         let mut renamed = conf.clone();
         let changed = renamed.rename_node(old.as_str(), new);
         changed.map_err(CommandError::refused)?;
@@ -353,32 +354,6 @@ fn refuse_own_name(own: &NodeEntry, old: &NodeName) -> CommandResult {
             .arg(link.to_string())
             .arg(old)
             .words("ADDRESS")
-    )))
-}
-
-/// Rejects a rename of a node with HA-managed guests: they would be started elsewhere when it
-/// disappears.
-fn refuse_managed(host: &Host, names: [&NodeName; 2]) -> CommandResult {
-    let text = files::read(&host.paths.pve("ha/resources.cfg"))?.unwrap_or_default();
-    let guests = pve::guests(&host.paths)?;
-    let is_here = |id: &str| {
-        let guest = id.parse().ok().and_then(|id: u32| guests.get(&id));
-        guest.is_some_and(|guest| names.iter().any(|name| guest.node == name.as_str()))
-    };
-    let text = String::from_utf8_lossy(&text);
-    let managed: Vec<String> = text
-        .lines()
-        .filter_map(|line| line.split_once(':'))
-        .filter(|(kind, id)| ["vm", "ct"].contains(kind) && is_here(id.trim()))
-        .map(|(kind, id)| format!("{kind}:{}", id.trim()))
-        .collect();
-    if managed.is_empty() {
-        return Ok(());
-    }
-    Err(CommandError::refused(format!(
-        "guests of this node are managed by HA, which would see the node gone and start them on another one: \
-         {}; take each out ('ha-manager remove ID'), run this again, and then add it again",
-        managed.join(", ")
     )))
 }
 

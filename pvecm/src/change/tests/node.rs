@@ -52,6 +52,21 @@ fn leave(node: &Fake) -> CommandResult {
     run_on_node(node.node(), "pvecm leave", &mut separation)
 }
 
+#[test]
+fn node_does_not_leave_with_guests_that_ha_would_start_again() {
+    let node = member();
+    let guests = r#"{"ids":{"100":{"node":"n1","type":"qemu"},"200":{"node":"n2","type":"qemu"}}}"#;
+    node.host.write("etc/pve/.vmlist", guests);
+    let refusal = |resources, is_joined| {
+        node.host.write("etc/pve/ha/resources.cfg", resources);
+        let refusal = LeavePlan::new(&node.host, &|_| is_joined).err();
+        refusal.map(|it| it.text().contains("on another one: vm:100; take"))
+    };
+    assert_eq!(refusal("vm: 100\n\nvm: 200\n", true), Some(true));
+    assert_eq!(refusal("vm: 200\n", true), None);
+    assert_eq!(refusal("vm: 100\n", false), None);
+}
+
 /// A dry run, and the same list when it is run.
 #[test]
 fn plan_lists_steps_and_changes_nothing() {
