@@ -23,8 +23,11 @@ const KEYS: [&str; 7] = [
 pub(crate) fn forget(host: &Host) -> CommandResult {
     let paths = &host.paths;
     let authority = x509::bundle(&ca::path(paths)).unwrap_or_default();
-    let is_elsewhere = !paths.pve("priv/pve-root-ca.key").exists()
-        && authority.first().is_some_and(|it| !ca::is_ours(it));
+    // The key of the cluster's earlier CA may still be there.
+    let key = x509::key(&paths.pve("priv/pve-root-ca.key"))?.or_nothing();
+    let key = key.ok().flatten();
+    let has_key = key.is_some_and(|key| authority.iter().any(|it| x509::is_of(it, &key)));
+    let is_elsewhere = !has_key && authority.first().is_some_and(|it| !ca::is_ours(it));
     let mut old = KEYS.map(|key| paths.pve(key)).to_vec();
     if !is_elsewhere {
         old.push(ca::path(paths));

@@ -478,3 +478,18 @@ fn keys_are_generated_before_the_changes() {
     stored.sort();
     assert_eq!(texts, stored);
 }
+
+#[test]
+fn leaving_node_keeps_an_administrators_ca_unless_the_cluster_has_its_key() {
+    for (key, is_kept) in [("own.key", true), ("priv/pve-root-ca.key", false)] {
+        let node = certified();
+        node.openssl(&format!(
+            "req -x509 -newkey ed25519 -nodes -subj /CN=own -keyout {key} -out pve-root-ca.pem"
+        ));
+        forget(&node.host).unwrap();
+        for file in ["pve-root-ca.pem", "nodes/n1/pve-ssl.key"] {
+            assert_eq!(node.pve(file).exists(), is_kept, "{key}: {file}");
+        }
+        assert!(!node.pve("priv/pve-root-ca.key").exists());
+    }
+}
