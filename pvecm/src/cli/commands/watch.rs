@@ -46,10 +46,20 @@ impl Follower {
             .values()
             .chain(last.values())
             .any(|it| it.note.is_failure && it.kind != Kind::Quorum);
+        // Nor are the links and the mount of a node that is offline looked at, or any mount without quorum.
+        let is_hidden = |problem: &Problem| {
+            let hides = |it: &Problem| match (it.kind, problem.kind) {
+                (Kind::Node, Kind::Link | Kind::Mount) => it.node == problem.node,
+                (Kind::Quorum, Kind::Mount) => !problem.note.is_failure,
+                _ => false,
+            };
+            now.values().chain(last.values()).any(hides)
+        };
         let mut changes = Vec::new();
         self.open.retain(|key, problem| {
             let lasts = now.contains_key(key)
                 || last.contains_key(key)
+                || is_hidden(problem)
                 || is_blind && !problem.note.is_failure;
             changes.extend((!lasts).then(|| (false, problem.clone())));
             lasts
@@ -133,6 +143,9 @@ mod tests {
         };
         let offline: &[Problem] = &[problem(Kind::Node, false)];
         let blind: &[Problem] = &[problem(Kind::Messaging, true)];
+        let link: &[Problem] = &[problem(Kind::Link, false)];
+        let mount: &[Problem] = &[problem(Kind::Mount, false)];
+        let no_quorum: &[Problem] = &[problem(Kind::Quorum, true)];
         let begins = "problem node n2: what; remedy\n";
         let mut follower = Follower::default();
         for (look, told) in [
@@ -147,6 +160,17 @@ mod tests {
             (blind, "problem messaging n2: what; remedy\n"),
             (&[], ""),
             (&[], "resolved messaging n2: what\nresolved node n2: what\n"),
+            (link, ""),
+            (link, "problem link n2: what; remedy\n"),
+            (offline, ""),
+            (offline, begins),
+            (mount, ""),
+            (
+                mount,
+                "resolved node n2: what\nresolved link n2: what\nproblem mount n2: what; remedy\n",
+            ),
+            (no_quorum, ""),
+            (no_quorum, "problem quorum n2: what; remedy\n"),
         ] {
             let changes = follower.follow(look);
             let lines = changes.iter().map(|it| line(Format::Text, it));
