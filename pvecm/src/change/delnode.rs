@@ -294,9 +294,12 @@ fn clean_up(host: &Host, args: &Delnode, removed: &mut Removed) {
 /// under load.
 fn known_to(name: &str) -> String {
     format!(
-        "'{name}' still has the cluster's keys; if you do not trust it, replace them: run 'pvecm keygen FILE', \
-         copy FILE to /etc/corosync/authkey on all nodes and run 'corosync-lite reload' (with Corosync: \
-         'corosync-cfgtool -R') on one of them; replace the cluster CA with 'pvecm certs rollover'"
+        "'{name}' still has the cluster's keys; if you do not trust it, replace them: first root's password and the \
+         key of login tickets ('rm /etc/pve/priv/authkey.key /etc/pve/authkey.pub*', then 'pvecm updatecerts'), \
+         with which it could fetch the others; then run 'pvecm keygen FILE', copy FILE to \
+         /etc/corosync/authkey on all nodes and run 'corosync-lite reload' (with Corosync: \
+         'corosync-cfgtool -R') on one of them; replace the cluster CA, beginning with 'pvecm certs rollover \
+         announce', and then each node's pve-ssl.key"
     )
 }
 
