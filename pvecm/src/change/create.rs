@@ -203,7 +203,7 @@ impl<'a> Change<'a> for Creation<'a> {
                 |it: &mut Self, transaction| it.node.start_file_system(transaction),
             ),
             Step::new(
-                "prepare root's SSH key and sshd on this node",
+                "prepare root's SSH key on this node, and set 'PermitRootLogin yes'",
                 |it: &mut Self, transaction| {
                     let Node { host, machine } = it.node;
                     machine.services().prepare(host, transaction)

@@ -113,7 +113,7 @@ impl<'a> Change<'a> for Join<'a> {
         let key = paths.corosync("authkey");
         let backup = paths.database("backup");
         let mut steps = vec![Step::new(
-            "prepare root's SSH key and sshd on this node",
+            "prepare root's SSH key on this node, and set 'PermitRootLogin yes'",
             Self::prepare_ssh,
         )];
         if plan.replaces_leftover {
