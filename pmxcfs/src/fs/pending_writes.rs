@@ -140,7 +140,7 @@ impl PendingWrites {
         if result == base {
             return None;
         }
-        let (offset, data, truncate) = match self.small_edit(base.len()) {
+        let (offset, data, truncate) = match self.small_edit(base.len(), &result) {
             Some(edit) => edit,
             None => (0, Bytes::from(result), true),
         };
@@ -152,18 +152,20 @@ impl PendingWrites {
         })
     }
 
-    /// The edit as one partial write or truncation, if that is possible.
-    fn small_edit(&self, base: usize) -> Option<(usize, Bytes, bool)> {
-        match (self.fixed, self.extents.len()) {
-            (Some(len), 0) if len == self.keep => Some((len, Bytes::new(), true)),
-            (None, 0) => Some((base, Bytes::copy_from_slice(&self.tail), false)),
-            (None, 1) if self.tail.is_empty() => {
-                let (&offset, data) = self.extents.first_key_value()?;
-                let whole = offset == 0 && data.len() >= base;
-                Some((offset, Bytes::copy_from_slice(data), whole))
-            }
-            _ => None,
+    /// The edit as one partial write or truncation, if that is possible. `result`: the edited base.
+    fn small_edit(&self, base: usize, result: &[u8]) -> Option<(usize, Bytes, bool)> {
+        if let Some(len) = self.fixed {
+            let is_cut = self.extents.is_empty() && len == self.keep;
+            return is_cut.then(|| (len, Bytes::new(), true));
         }
+        let start = self.extents.keys().next().map_or(base, |offset| *offset);
+        let end = match self.extents.last_key_value() {
+            Some((offset, data)) if self.tail.is_empty() => offset + data.len(),
+            _ => result.len(),
+        };
+        // Of two nodes that fill a new file, one must win as a whole.
+        let is_whole = base == 0 && self.extents.contains_key(&0);
+        Some((start, Bytes::copy_from_slice(&result[start..end]), is_whole))
     }
 
     /// Length without the tail.

@@ -49,6 +49,24 @@ fn small_edit_sends_only_changed_range() {
 }
 
 #[test]
+fn edits_without_truncation_keep_a_simultaneous_append() {
+    for (edits, wanted) in [
+        (&[(1, "a"), (3, "b")][..], "0a2b4 remote"),
+        (&[(0, "abcde")], "abcde remote"),
+    ] {
+        let (backend, fs) = with_file("f", b"01234");
+        let file = open(&fs, "f", libc::O_RDWR);
+        for (offset, text) in edits {
+            write(&fs, file, *offset, text.as_bytes());
+        }
+        backend.remote_first(op::write_at("f", 5, " remote", false));
+        fs.flush(file.handle).unwrap();
+        assert_eq!(backend.take_log().len(), 1);
+        assert_eq!(backend.content("f").unwrap(), wanted);
+    }
+}
+
+#[test]
 fn appends_go_to_current_end() {
     let (backend, fs) = with_file("log", b"one\n");
     let file = open(&fs, "log", libc::O_WRONLY | libc::O_APPEND);
