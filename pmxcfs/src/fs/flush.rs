@@ -284,12 +284,11 @@ impl Fs {
                     self.backend.commit_submitted();
                 })
             });
-            let time = |_| match self.time_op(&path, mtime) {
-                Some(op) => self.backend.propose(op),
-                None => Ok(0),
-            };
-            match result.and_then(time) {
-                Ok(_) => return Ok(()),
+            match result {
+                Ok(_) => {
+                    let time = self.time_op(&path, mtime);
+                    return time.map_or(Ok(()), |op| after_time(&self.backend.propose(op)));
+                }
                 Err(ProposeError::Op(OpError::NotFound)) => {
                     last_path = Some(path);
                     tries -= 1;
@@ -414,10 +413,7 @@ impl Flush {
     fn set_time(self, path: &Bytes, mtime: Option<u32>) {
         let backend = Arc::clone(&self.fs.backend);
         match self.fs.time_op(path, mtime) {
-            Some(op) => backend.submit(
-                op,
-                Box::new(move |result| self.end(result.map(|_| ()).map_err(FsError::from))),
-            ),
+            Some(op) => backend.submit(op, Box::new(move |result| self.end(after_time(&result)))),
             None => self.end(Ok(())),
         }
     }
@@ -426,6 +422,15 @@ impl Flush {
         let result = self.fs.conclude(&self.handle, result, OnFailure::Discard);
         drop(self.publication);
         (self.done)(result);
+    }
+}
+
+/// The result of a publication whose last step has set the time. The content is published by then, which every error
+/// but `EBUSY` would deny.
+fn after_time(result: &Result<u32, ProposeError>) -> Result<(), FsError> {
+    match result {
+        Ok(_) | Err(ProposeError::Op(OpError::NotFound)) => Ok(()),
+        Err(_) => Err(ProposeError::Busy.into()),
     }
 }
 

@@ -75,6 +75,25 @@ fn time_set_before_close_is_kept() {
 }
 
 #[test]
+fn published_append_is_not_repeated_if_its_time_cannot_be_set() {
+    for (error, wanted) in [
+        (ProposeError::NoQuorum, Some(libc::EBUSY)),
+        (OpError::NotFound.into(), None),
+    ] {
+        let (backend, fs) = with_file("log", b"one\n");
+        let file = open(&fs, "log", libc::O_WRONLY | libc::O_APPEND);
+        fs.write(file.handle, 4, b"two\n", true, 0).unwrap();
+        let time = mtime(TimeChange::At(77));
+        fs.setattr(ino(&fs, "log"), Some(file.handle), &time)
+            .unwrap();
+        backend.fail_second(error);
+        assert_eq!(fs.fsync(file.handle).err().map(|it| it.errno()), wanted);
+        release(&fs, file);
+        assert_eq!(backend.content("log").unwrap(), "one\ntwo\n");
+    }
+}
+
+#[test]
 fn lock_release_precedes_setting_time() {
     let (backend, fs) = setup();
     let private = mkdir(&fs, ROOT_INO, "priv").unwrap();
