@@ -24,10 +24,8 @@ pub fn check(text: &[u8], host: &dyn Host) -> Result<Config, ConfigError> {
 /// As [`check`], and for settings that daemons accept but that harm the cluster.
 pub fn check_shared(text: &[u8], host: &dyn Host) -> Result<Config, ConfigError> {
     let config = check(text, host)?;
-    config.check_secrecy()?;
-    config.check_quorum()?;
-    config.check_nodes()?;
-    Ok(config)
+    let harm = config.harms().into_iter().next();
+    harm.map_or(Ok(config), Err)
 }
 
 /// Checks a text that replaces another one. `host` returns the machine for a text.
@@ -36,14 +34,17 @@ pub fn check_shared(text: &[u8], host: &dyn Host) -> Result<Config, ConfigError>
 /// As [`check_shared`], except for a problem that the old text has too: fixing it may take several
 /// edits, so it must not block them.
 pub fn check_change<H: Host>(new: &[u8], old: Option<&[u8]>, host: impl Fn(&[u8]) -> H) -> Done {
-    let fault = |text: &[u8]| check_shared(text, &host(text)).err();
-    let Some(error) = fault(new) else {
-        return Ok(());
+    let faults = |text: &[u8]| check(text, &host(text)).map_or_else(|it| vec![it], |it| it.harms());
+    let found = faults(new);
+    // Reading a text may look up names.
+    let before = old.filter(|_| !found.is_empty()).map(faults);
+    let is_old = |error: &ConfigError| {
+        before
+            .iter()
+            .flatten()
+            .any(|it| it.problem == error.problem)
     };
-    match old.and_then(fault) {
-        Some(before) if before.problem == error.problem => Ok(()),
-        _ => Err(error),
-    }
+    found.into_iter().find(|it| !is_old(it)).map_or(Ok(()), Err)
 }
 
 impl Config {
@@ -53,6 +54,16 @@ impl Config {
     /// The first problem that prevents a daemon from starting.
     pub fn checked(self) -> Result<Self, ConfigError> {
         self.check_start().map(|()| self)
+    }
+
+    /// The first setting of each kind that daemons accept, but that harms the cluster.
+    fn harms(&self) -> Vec<ConfigError> {
+        let checks = [
+            self.check_secrecy(),
+            self.check_quorum(),
+            self.check_nodes(),
+        ];
+        checks.into_iter().filter_map(Result::err).collect()
     }
 
     fn check_start(&self) -> Done {

@@ -120,6 +120,12 @@ fn change_passes_with_previous_problem() {
     assert!(change(&bad, None).is_err());
     assert!(change(&bad, Some(&text(3, "token: 5000"))).is_err());
     assert!(change(&bad, Some(&text(3, "token: 20"))).is_ok());
+    // One problem does not hide another.
+    let unencrypted = text(3, "secauth: yes");
+    let both = unencrypted.replace("provider: corosync_votequorum", "");
+    let error = change(&both, Some(&unencrypted)).unwrap_err();
+    assert_eq!(error.problem, Problem::NoProvider);
+    assert!(change(&both.replace("secauth: yes", ""), Some(&both)).is_ok());
 }
 
 #[test]
