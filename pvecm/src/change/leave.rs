@@ -203,8 +203,7 @@ impl LeavePlan {
         if !self.guests.is_empty() {
             lines.push(format!(
                 "guests of this node stay on it: {}; the cluster must not use their VMIDs and \
-                 disks again: separate shared storage first, and delete their files in 'nodes/{own}' there \
-                 afterwards",
+                 disks again: separate shared storage first",
                 listed(&self.guests)
             ));
         }
