@@ -298,8 +298,8 @@ fn known_to(name: &str) -> String {
          key of login tickets ('rm /etc/pve/priv/authkey.key /etc/pve/authkey.pub*', then 'pvecm updatecerts'), \
          with which it could fetch the others; then run 'pvecm keygen FILE', copy FILE to \
          /etc/corosync/authkey on all nodes and run 'corosync-lite reload' (with Corosync: \
-         'corosync-cfgtool -R') on one of them; replace the cluster CA, beginning with 'pvecm certs rollover \
-         announce', and then each node's pve-ssl.key"
+         'corosync-cfgtool -R') on one of them; replace the key of login tickets again; replace the \
+         cluster CA, beginning with 'pvecm certs rollover announce', and then each node's pve-ssl.key"
     )
 }
 
