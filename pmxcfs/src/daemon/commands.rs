@@ -247,7 +247,7 @@ pub enum ConflictAction {
         /// Resolve all conflicts
         #[arg(long, conflicts_with = "conflicts")]
         all: bool,
-        /// Skip the confirmation prompt before guests are deleted or later edits replaced
+        /// Skip the confirmation prompt before guests are deleted or later changes undone
         #[arg(long)]
         yes: bool,
         /// The mounted tree.

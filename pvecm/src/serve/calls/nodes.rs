@@ -1,7 +1,7 @@
 //! Calls that add or remove nodes.
 //!
 //! Invariant: a join token admits one node. After that, it can only add the same node again or
-//! remove it, and only until the node has been online.
+//! remove it, and only while that node is offline.
 
 use std::net::IpAddr;
 use std::time::Duration;
