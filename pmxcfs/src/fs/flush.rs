@@ -11,6 +11,7 @@ use super::{
     pending_writes::PendingWrites,
 };
 use crate::{
+    confwatch::TREE_NAME,
     dcdb::{Done, ProposeError, wait_for},
     memdb::{Content, Op, OpError, Tree, TreeEntry},
 };
@@ -329,7 +330,14 @@ impl Fs {
         if last_path == Some(&path) {
             return ControlFlow::Break(Err(FsError::Removed));
         }
-        let op = pending.to_op(path.clone(), &entry.data());
+        // A partial write would shorten a file without data, and could mix the configuration that was checked with
+        // another node's.
+        let is_fragile = matches!(entry.content, Content::Sparse(_)) || path == TREE_NAME;
+        let op = pending.publication(
+            path.clone(),
+            &entry.data(),
+            is_fragile && pending.has_extents(),
+        );
         ControlFlow::Continue((path, op.map(|op| (tree, op))))
     }
 
@@ -354,7 +362,7 @@ impl Fs {
             let sent = edits.publishing.take();
             let is_unknown = error == Some(&FsError::Change(ProposeError::Busy));
             let may_repeat = |sent: &PendingWrites| {
-                on_failure == OnFailure::Keep && !(is_unknown && sent.is_append())
+                on_failure == OnFailure::Keep && !(is_unknown && sent.has_tail())
             };
             match (error, sent.filter(may_repeat)) {
                 (None, _) => {}

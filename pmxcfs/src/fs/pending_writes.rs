@@ -64,6 +64,16 @@ impl PendingWrites {
         self.fixed.is_none() && self.extents.is_empty() && !self.tail.is_empty()
     }
 
+    /// Whether publishing them twice would append twice.
+    pub(super) fn has_tail(&self) -> bool {
+        !self.tail.is_empty()
+    }
+
+    /// Whether bytes were written at an offset.
+    pub(super) fn has_extents(&self) -> bool {
+        !self.extents.is_empty()
+    }
+
     /// Writes at an offset. `base` is the length of the underlying file.
     pub fn write(&mut self, base: usize, offset: usize, data: &[u8]) {
         self.place_tail(base);
@@ -128,6 +138,11 @@ impl PendingWrites {
     /// The single operation that publishes these edits over `base`; `None` if it changes nothing.
     #[must_use]
     pub fn to_op(&self, path: Bytes, base: &[u8]) -> Option<Op> {
+        self.publication(path, base, false)
+    }
+
+    /// The same; with `is_whole`, the operation has the file's whole content.
+    pub(super) fn publication(&self, path: Bytes, base: &[u8], is_whole: bool) -> Option<Op> {
         let mut result = base[..base.len().min(self.keep)].to_vec();
         if self.keep < base.len() {
             // The length is then fixed, so `apply` does not depend on the length of the base.
@@ -140,10 +155,9 @@ impl PendingWrites {
         if result == base {
             return None;
         }
-        let (offset, data, truncate) = match self.small_edit(base.len(), &result) {
-            Some(edit) => edit,
-            None => (0, Bytes::from(result), true),
-        };
+        let edit = (!is_whole).then(|| self.small_edit(base.len(), &result));
+        let whole = || (0, Bytes::from(result), true);
+        let (offset, data, truncate) = edit.flatten().unwrap_or_else(whole);
         Some(Op::Write {
             path,
             offset: u32::try_from(offset).unwrap_or(u32::MAX),

@@ -67,6 +67,26 @@ fn edits_without_truncation_keep_a_simultaneous_append() {
 }
 
 #[test]
+fn edit_keeps_the_length_of_a_file_without_data() {
+    let (backend, fs) = with_file("f", b"");
+    backend.remote(op::write_at("f", 4, "", true));
+    let file = open(&fs, "f", libc::O_RDWR);
+    write(&fs, file, 1, b"a");
+    release(&fs, file);
+    assert_eq!(backend.content("f").unwrap(), "\0a\0\0");
+}
+
+#[test]
+fn overwritten_configuration_is_not_mixed_with_another_nodes() {
+    let (backend, fs) = with_file("corosync.conf", b"old");
+    let file = open(&fs, "corosync.conf", libc::O_RDWR);
+    write(&fs, file, 0, b"own");
+    backend.remote_first(op::put("corosync.conf", "another node's"));
+    fs.flush(file.handle).unwrap();
+    assert_eq!(backend.content("corosync.conf").unwrap(), "own");
+}
+
+#[test]
 fn appends_go_to_current_end() {
     let (backend, fs) = with_file("log", b"one\n");
     let file = open(&fs, "log", libc::O_WRONLY | libc::O_APPEND);
@@ -214,13 +234,18 @@ fn nothing_is_published_after_failed_close() {
 
 #[test]
 fn append_of_unknown_outcome_is_not_sent_again() {
-    let (backend, fs) = with_file("log", b"one\n");
-    let file = open(&fs, "log", libc::O_WRONLY | libc::O_APPEND);
-    fs.write(file.handle, 4, b"two\n", true, 0).unwrap();
-    backend.fail_next(ProposeError::Busy);
-    assert_eq!(errno(fs.fsync(file.handle)), libc::EBUSY);
-    assert_eq!(errno(fs.flush(file.handle)), libc::EBUSY);
-    assert_eq!(backend.take_log(), []);
+    for follows_edit in [false, true] {
+        let (backend, fs) = with_file("log", b"one\n");
+        let file = open(&fs, "log", libc::O_WRONLY | libc::O_APPEND);
+        if follows_edit {
+            write(&fs, file, 0, b"O");
+        }
+        fs.write(file.handle, 4, b"two\n", true, 0).unwrap();
+        backend.fail_next(ProposeError::Busy);
+        assert_eq!(errno(fs.fsync(file.handle)), libc::EBUSY);
+        assert_eq!(errno(fs.flush(file.handle)), libc::EBUSY);
+        assert_eq!(backend.take_log(), []);
+    }
 }
 
 #[test]
