@@ -296,6 +296,21 @@ pub enum Problem {
 }
 
 impl Problem {
+    /// Whether this is the same problem, wherever in the text it is.
+    pub(super) fn is_like(&self, that: &Self) -> bool {
+        match (self, that) {
+            (
+                Self::SameNode { key, value, .. },
+                Self::SameNode {
+                    key: its_key,
+                    value: its_value,
+                    ..
+                },
+            ) => (key, value) == (its_key, its_value),
+            _ => self == that,
+        }
+    }
+
     fn stage(&self) -> Stage {
         match self {
             Self::TooLarge

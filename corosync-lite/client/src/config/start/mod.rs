@@ -42,7 +42,7 @@ pub fn check_change<H: Host>(new: &[u8], old: Option<&[u8]>, host: impl Fn(&[u8]
         before
             .iter()
             .flatten()
-            .any(|it| it.problem == error.problem)
+            .any(|it| it.problem.is_like(&error.problem))
     };
     found.into_iter().find(|it| !is_old(it)).map_or(Ok(()), Err)
 }

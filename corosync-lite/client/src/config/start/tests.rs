@@ -126,6 +126,11 @@ fn change_passes_with_previous_problem() {
     let error = change(&both, Some(&unencrypted)).unwrap_err();
     assert_eq!(error.problem, Problem::NoProvider);
     assert!(change(&both.replace("secauth: yes", ""), Some(&both)).is_ok());
+    // Nor does it become another one in another line.
+    let twin = " node {\n  name: n1\n  nodeid: 2\n  ring0_addr: 10.77.0.2\n }\n node {";
+    let twins = text(3, "").replace(" node {", twin);
+    assert!(change(&twins, None).is_err());
+    assert!(change(&format!("# moved\n{twins}"), Some(&twins)).is_ok());
 }
 
 #[test]
