@@ -55,8 +55,8 @@ pub fn remove(server: &Server, caller: &Caller, mut params: Params) -> Result<Va
     if let Caller::Joiner { id, secret } = caller {
         let joined = Tokens::new(paths).joined(id, secret).map_err(refused)?;
         if joined.as_ref() != Some(&node) || is_online(&server.host, &node)? {
-            let text = "a join token can only remove the node that it has added, and only until \
-                that has been online";
+            let text = "a join token can only remove the node that it has added, and only while \
+                that is offline";
             return Err(ApiError::new(403, text));
         }
     }

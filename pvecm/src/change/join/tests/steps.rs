@@ -196,7 +196,7 @@ fn failed_join_returns_its_votes_before_it_stops() {
     let mut peer = FakePeer::new();
     let key = machine.host.paths.corosync("authkey");
     peer.withdraw = Box::new(move || match key.exists() {
-        true => Err(CommandError::failed("403 only until that has been online")),
+        true => Err(CommandError::failed("403 only while that is offline")),
         false => Ok(()),
     });
     run(&machine, &mut peer, &mut plan()).unwrap_err();
