@@ -28,7 +28,7 @@ use crate::host::lock::ClusterLock;
 use crate::host::network::hosts;
 use crate::host::services::FILE_SYSTEM;
 use crate::host::system::Machine;
-use crate::host::{Host, clusterconf, pve};
+use crate::host::{clusterconf, pve};
 
 /// Files that are created again under the new name instead of moved.
 const MADE_ANEW: [&str; 4] = [
