@@ -5,6 +5,7 @@ use super::{
     spans::Fork,
 };
 use crate::{
+    confwatch::TREE_NAME,
     memdb::Tree,
     merge::{Caution, Scope, Stretch, Uncertainty, estimate_fork},
     wire::lineage::{Claim, Lineage, OfflineKind, Span, Trust},
@@ -143,7 +144,11 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         Case::OfflineAfter(base) => {
             // Of the changes up to the base, the leader cannot have more than its version.
             let fork = base.min(new.root().version);
-            is_related(estimate).then_some((fork, Scope::Unverified { until: version }))
+            // The others may have started over before this member had a term.
+            let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
+            let is_member = lineage.cluster != 0 || conf(own).is_some() && conf(own) == conf(new);
+            (is_related(estimate) || is_member)
+                .then_some((fork, Scope::Unverified { until: version }))
         }
         Case::Repaired { until } => {
             let is_behind = leader.is_live || new.root().version >= until;
@@ -373,7 +378,7 @@ impl MergePlan {
 mod tests {
     use super::*;
     use crate::{
-        test_support::{mkdir, stamp},
+        test_support::{apply_all, mkdir, new_file, stamp},
         wire::lineage::Offline,
     };
 
@@ -445,6 +450,38 @@ mod tests {
         let mut leader = Leader::default();
         leader.claim.get_or_insert_default().lineage = lineage(1, 0, 1);
         assert_eq!(plan(own, &new, &leader).doubt.above, base);
+    }
+
+    /// The node has never been in a majority, and its tree shares no entry with the leader's.
+    #[test]
+    fn offline_changes_are_merged_only_into_the_nodes_own_cluster() {
+        let with_conf = |first: &[&'static str], text| {
+            let mut tree = tree(first);
+            apply_all(&mut tree, stamp(1, 1), &new_file(TREE_NAME, text));
+            tree
+        };
+        let old = with_conf(&["own"], "ours");
+        for (cluster, conf, is_merged) in
+            [(0, "ours", true), (7, "other", true), (0, "other", false)]
+        {
+            let (kind, base) = (OfflineKind::Forced, 1);
+            let own = LocalTree {
+                tree: &old,
+                lineage: &Lineage {
+                    cluster,
+                    trust: Trust::Unverified { until: 0 },
+                    offline: Some(Offline { kind, base }),
+                    ..lineage(1, base, 0)
+                },
+                committed: old.root().version,
+                maybe_confirmed: old.root().version,
+                proven: 0,
+            };
+            let mut leader = Leader::default();
+            leader.claim.get_or_insert_default().lineage = lineage(2, 0, 1);
+            let merge = plan(own, &with_conf(&[], conf), &leader).merge;
+            assert_eq!(merge.is_some(), is_merged, "{cluster} {conf}");
+        }
     }
 
     /// The node dropped out of session 1, and then began a term of which the cluster knows nothing.
