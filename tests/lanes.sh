@@ -20,12 +20,24 @@ lane() {
     lanes="$lanes $1:$!"
 }
 
+# await_end NAME:PID: waits for a lane, unless that was done before.
+await_end() {
+    [ -e "$logs/${1%:*}.ended" ] || wait "${1#*:}" || echo "the lane was killed" >>"$logs/${1%:*}.failed"
+    : >"$logs/${1%:*}.ended"
+}
+
+# Like lane, but returns only when its commands have ended.
+lane_alone() {
+    lane "$1"
+    await_end "$1:$!"
+}
+
 # Shows the output of each lane when it has finished, without what passed tests have printed; then the
 # counts of the tests, and all commands that have failed.
 await_lanes() {
     for lane in $lanes; do
         name=${lane%:*}
-        wait "${lane#*:}" || echo "the lane was killed" >>"$logs/$name.failed"
+        await_end "$lane"
         echo "=== tests: $name"
         sed '/^successes:$/,/^failures:$\|^test result: /{/^failures:$\|^test result: /!d}' "$logs/$name"
         cat "$logs/$name" >>"$logs/output"

@@ -18,6 +18,11 @@ if [ -z "${PMXCFS_PEER_BIN:-}" ]; then
 fi
 echo "mixed clusters run $PMXCFS_PEER_BIN"
 
+# This test measures how long busy daemons are silent, so it needs the cores for itself.
+largest=largest_tree_is_adopted_within_the_limit_of_the_watchdog
+lane_alone largest <<END
+tests/program.sh tests nodes --ignored $largest
+END
 lane peers <<'END'
 COROSYNC_BIN=corosync tests/program.sh tests nodes
 COROSYNC_BIN=corosync-lite tests/program.sh tests nodes
@@ -34,8 +39,8 @@ lane cost <<END
 PMXCFS_BIN=\$BIN/release/pmxcfs tests/program.sh tests stack --ignored $cost
 END
 while read -r package name program; do
-    if (cd "$package" && "$program" --list --ignored --skip $cost) | grep ': test$' >/dev/null; then
-        echo "tests/program.sh $package $name --ignored --skip $cost --test-threads=3"
+    if (cd "$package" && "$program" --list --ignored --skip $cost --skip $largest) | grep ': test$' >/dev/null; then
+        echo "tests/program.sh $package $name --ignored --skip $cost --skip $largest --test-threads=3"
     fi
 done <"$TEST_PROGRAMS" >"$logs/ignored"
 lane ignored_tests <"$logs/ignored"
