@@ -1,5 +1,7 @@
 //! Decides what becomes of a member's own tree when it takes over the leader's.
 
+use std::ops::RangeInclusive;
+
 use super::{
     ledger::{name_of, sum_of},
     spans::Fork,
@@ -283,7 +285,9 @@ fn doubt(
                     first.start < own.committed.max(own.maybe_confirmed)
                         || (1..=own.lineage.term).contains(&first.term)
                 };
-                it.term == 0 || it.spans.first().is_some_and(is_other)
+                it.term == 0
+                    || it.spans.first().is_some_and(is_other)
+                    || has_other_changes(own.tree, new, common + 1..=own.committed)
             };
             let is_overruled = own.lineage.term > 0 && theirs.is_some_and(has_other_past);
             fork.is_none() && (is_overruled || is_cluster_damaged || is_own_damaged)
@@ -297,6 +301,15 @@ fn doubt(
         is_own_damaged,
         ..Uncertainty::NONE
     }
+}
+
+/// Whether the entries of `new` show that it had other changes than `own` under these versions, which are above
+/// those of all common entries.
+fn has_other_changes(own: &Tree, new: &Tree, versions: RangeInclusive<u64>) -> bool {
+    new.entries().values().any(|entry| {
+        let is_unknown = versions.contains(&entry.inode.0) && own.get(entry.inode).is_none();
+        is_unknown || versions.contains(&entry.version)
+    })
 }
 
 /// Changes that were never committed may differ although session and version are the same: one of the nodes may
