@@ -293,7 +293,17 @@ impl World {
                 self.bring_back(at);
             }
         }
-        (0..3).for_each(|at| self.check(at));
+        // A node gives its older records only once it has fetched those that link them to the tree.
+        let sizes = |world: &Self| world.nodes.each_ref().map(|it| it.disk.log.edges.len());
+        for round in 1.. {
+            (0..3).for_each(|at| self.check(at));
+            let before = sizes(self);
+            (0..3).for_each(|at| drop(self.fetch(at)));
+            if sizes(self) == before {
+                break;
+            }
+            assert!(round < 3, "the nodes keep fetching");
+        }
         let timelines = [0, 1, 2].map(|at| self.fetch(at));
         let [one, two, three] = timelines.each_ref().map(|timeline| {
             let lines = timeline.lines.values().flat_map(|line| &line.listed);
@@ -348,6 +358,13 @@ fn file_whose_time_was_set_has_the_same_versions_on_all_nodes() {
 #[test]
 fn file_that_came_and_went_has_the_same_versions_on_all_nodes() {
     let mut world = World::new(3_523_195_822_238);
+    (0..120).for_each(|_| world.step());
+    world.finish();
+}
+
+#[test]
+fn records_that_only_other_nodes_link_to_the_tree_reach_all() {
+    let mut world = World::new(4_005_163_363_028);
     (0..120).for_each(|_| world.step());
     world.finish();
 }
