@@ -61,7 +61,7 @@ impl PendingWrites {
 
     /// Whether all edits are appends, whose place does not depend on the length of the base.
     pub(super) fn is_append(&self) -> bool {
-        self.fixed.is_none() && self.extents.is_empty() && !self.tail.is_empty()
+        self.fixed.is_none() && !self.has_extents() && self.has_tail()
     }
 
     /// Whether publishing them twice would append twice.

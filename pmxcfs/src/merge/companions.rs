@@ -101,16 +101,16 @@ pub(crate) fn has_other_changes(record: &Record, cluster: &[u8]) -> bool {
         Vec::from_iter(words(entry).filter(is_other))
     };
     let (kept, cluster) = (entries(record.kept.data()), entries(cluster));
-    let sides = [&kept - &cluster, &cluster - &kept];
-    let differs = |[one, other]: [usize; 2]| {
-        let twins = BTreeMap::from_iter(sides[other].iter().map(|it| (rest(*it), names_guest(it))));
+    let (added, removed) = (&kept - &cluster, &cluster - &kept);
+    let differs = |[one, other]: [&BTreeSet<_>; 2]| {
+        let twins = BTreeMap::from_iter(other.iter().map(|&it| (rest(it), names_guest(it))));
         let has_twin = |entry| {
             let twin = twins.get(&rest(entry));
             twin.is_some_and(|names| *names || names_guest(entry))
         };
-        sides[one].iter().any(|it| !is_theirs(it) && !has_twin(*it))
+        one.iter().any(|&it| !has_twin(it) && !is_theirs(it))
     };
-    SHARED.contains(&&*record.path) && (differs([0, 1]) || differs([1, 0]))
+    SHARED.contains(&&*record.path) && (differs([&added, &removed]) || differs([&removed, &added]))
 }
 
 #[cfg(test)]
