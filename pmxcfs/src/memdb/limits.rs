@@ -1,5 +1,7 @@
 //! Limits of the tree.
 
+/// The lowest VMID that Proxmox VE gives a guest.
+pub(crate) const VMID_MIN: u32 = 100;
 /// Largest file size in bytes. A write beyond it fails with `EFBIG` on every node.
 pub const MAX_FILE_SIZE: u32 = 1 << 20;
 

@@ -22,6 +22,7 @@ mod tree;
 
 pub use entry::{Content, Digest, Inode, Name, TreeEntry, TreeHasher};
 pub use guests::{Guest, GuestKind, GuestPath, Guests, is_valid_node_name};
+pub(crate) use limits::VMID_MIN;
 pub use limits::{MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES};
 pub use load::{LoadIssue, LoadProblem, RowRef, VIRTUAL_NAMES};
 pub use lock::{LOCK_LIFETIME_SECS, LockTable, is_lock_path, lock_name};

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::record::Record;
-use crate::memdb::{components, split};
+use crate::memdb::{VMID_MIN, components, split};
 
 /// The files in which lines about guests stand among others.
 const SHARED: [&[u8]; 6] = [
@@ -15,9 +15,6 @@ const SHARED: [&[u8]; 6] = [
     b"ha/resources.cfg",
     b"ha/rules.cfg",
 ];
-
-/// Proxmox VE gives no guest a lower one.
-const VMID_MIN: u32 = 100;
 
 /// Start of the reason of such a conflict; the VMIDs follow.
 const WAITS: &str = "it waits for the conflict of guest ";

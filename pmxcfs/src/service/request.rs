@@ -3,14 +3,13 @@
 use nix::errno::Errno;
 
 use crate::{
+    memdb::VMID_MIN,
     status::kvstore::VALUE_LEN_MAX,
     wire::{kv::KEY_FIELD_LEN, slice_until_nul},
 };
 
 /// Length of the header of each request.
 const HEADER_LEN: usize = 16;
-/// Lowest VMID that a client may ask for.
-const VMID_MIN: u32 = 100;
 
 /// A request; texts end before their NUL.
 #[derive(Clone, Debug, PartialEq, Eq)]
