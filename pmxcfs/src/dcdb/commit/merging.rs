@@ -1,7 +1,7 @@
 //! Takes the steps by which the offline changes of this node reach the cluster, one at a time.
 
 use super::{
-    Committer, Now, PROPOSE_LIMIT, Severity,
+    Committer, Now, PROPOSE_LIMIT, Session, Severity,
     callers::{Proposal, Who},
 };
 use crate::{
@@ -43,9 +43,9 @@ impl Merging {
         }
     }
 
-    /// Changes may have made room for what could not be merged.
-    pub(super) fn look_again(&mut self, version: u64) {
-        if !matches!(self.state, State::Idle(tried) if tried == version) {
+    /// Changes may have made room for what could not be merged, or it may be this member's turn.
+    pub(super) fn look_again(&mut self, version: u64, queue: &MergeQueue) {
+        if queue.is_waiting() || !matches!(self.state, State::Idle(tried) if tried == version) {
             self.wake();
         }
     }
@@ -124,8 +124,14 @@ impl Committer {
             name: self.node_name.clone(),
             members: self.nodes.nodes.iter().map(|it| it.name.clone()).collect(),
             now: now.unix,
+            steady: now.steady,
             nonce: self.dfsm.app().nonce(),
             past: self.dfsm.app().standing().past(self.tree()),
+            session: self
+                .session()
+                .into_iter()
+                .flat_map(Session::members)
+                .collect(),
         };
         let app = self.dfsm.app_mut();
         let version = app.version();

@@ -294,7 +294,8 @@ impl Committer {
             self.drive(now, |dfsm| dfsm.handle_tick(now.steady));
             self.resync_if_votes_changed(now);
             self.look_for_lost(now);
-            self.merging.look_again(self.dfsm.app().version());
+            let app = self.dfsm.app();
+            self.merging.look_again(app.version(), app.merge_queue());
         }
         self.watch_disk(now);
         self.activate(now);

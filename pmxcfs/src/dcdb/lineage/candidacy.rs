@@ -222,7 +222,8 @@ impl Election {
                 is_live: claim.is_some_and(|it| self.is_live(it)),
                 is_takeover: self.claim(leader).is_none()
                     && self.claim(own).is_some_and(is_takeover),
-                is_merger: self.is_merger(own),
+                earlier_mergers: self.earlier_mergers(own),
+                has_receipts: self.has_current_rules(),
             },
             cluster: named.map_or(session | 1, |it| it.lineage.cluster),
             nodes,

@@ -436,7 +436,13 @@ impl Standing {
         let mut rows = queue.drop_contained(&past.unwrap_or_default());
         let waiting = queue.len();
         // Changes that wait may build on the old tree, or be part of it.
-        let merges = leader.is_merger || !queue.is_empty();
+        let earlier = match queue.is_empty() || queue.is_waiting() {
+            true => leader.earlier_mergers.clone(),
+            false => Vec::new(),
+        };
+        // Without a receipt, it could not tell that an earlier member has merged them.
+        let has_receipt = leader.has_receipts && !plan.sessions.is_empty();
+        let merges = earlier.is_empty() || has_receipt || !queue.is_empty();
         if let Some((fork, scope)) = plan.merge.filter(|_| merges) {
             let divergence = Divergence {
                 own: old,
@@ -450,6 +456,7 @@ impl Standing {
                 caution: plan.caution,
             };
             rows.extend(queue.add(&divergence, now));
+            queue.wait_for(earlier);
         }
         (self.base, self.shown) = (None, None);
         self.watermarks = Watermarks {

@@ -6,12 +6,14 @@
 
 mod adoption;
 mod chunk;
+mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
 use self::chunk::{CHUNK, CHUNK_BYTES, Chunk, Planned, guest_of};
+use self::turn::Turn;
 use super::batch::{Batch, Past};
 use super::change::{OfflineChange, Phase, State};
 use super::companions::is_companion;
@@ -43,6 +45,7 @@ pub(crate) struct MergeQueue {
     reverted: BTreeMap<u64, OfflineChange>,
     /// Until its receipt is closed.
     batch: Option<Batch>,
+    turn: Turn,
     unreadable: usize,
     next_row: u64,
     /// How often the cluster refused a row, and why.
@@ -137,6 +140,10 @@ impl MergeQueue {
 
     /// The next step. The node must be quorate and in sync, and the previous step must have ended.
     pub(crate) fn next(&mut self, tree: &Tree, node: &Context) -> Step {
+        self.take_turn(tree, node);
+        if self.is_waiting() {
+            return Step::Idle;
+        }
         loop {
             if let Some(line) = self.report.lines.pop_front() {
                 return line;
@@ -212,6 +219,7 @@ impl MergeQueue {
         self.finished.clear();
         self.refusals.clear();
         self.blocked = None;
+        self.turn.seen = None;
     }
 
     /// Has the receipt written before these operations; without any, it is closed. Returns what to save first.

@@ -9,6 +9,8 @@ use crate::{
     test_support::{apply_all, create, delete, new_file, stamp},
 };
 
+const RECEIPTS: &[u8] = b"priv/.merged";
+
 impl Cluster {
     /// The daemons of `ids` meet, and are given quorum by hand.
     pub(super) fn force(&mut self, ids: &[u32]) -> &mut Self {
@@ -541,6 +543,69 @@ fn member_in_the_middle_of_a_merge_relies_on_no_other() {
     c.form(&[1, 2, 3, 5], &[1, 2, 3, 5]).put_back(4, &before);
     c.wait(1);
     assert_eq!(c.meet(["old", "other"]).0, [false, true]);
+}
+
+/// The nodes from 5 on have made forced changes together. One of them is a conflict.
+fn forced_partition(count: u32) -> (Cluster, Vec<u32>) {
+    let mut c = Cluster::new(count);
+    c.create(1, "base").wait(1);
+    let all = Vec::from_iter(1..=count);
+    let (majority, minority) = all.split_at(4);
+    c.form(majority, majority).force(minority);
+    c.make(5, new_file("new", "forced"))
+        .make(5, new_file("both", "forced"))
+        .make(1, new_file("both", "cluster"));
+    (c, all)
+}
+
+impl Cluster {
+    /// Runs until a merge has opened its receipt.
+    fn begin_merge(&mut self) -> &mut Self {
+        let receipts = |c: &mut Self| c.node(1).core.tree().file(RECEIPTS).unwrap_or_default();
+        while receipts(self).is_empty() {
+            assert!(self.step(&mut Vec::new()));
+        }
+        self
+    }
+
+    fn has_merged(&mut self, id: u32) -> bool {
+        self.node(id).core.dfsm.app().merge_queue().is_empty()
+    }
+}
+
+#[test]
+fn members_that_return_together_merge_once() {
+    let (mut c, all) = forced_partition(7);
+    // A change of membership does not end the wait for node 5.
+    c.form(&all, &all).begin_merge();
+    c.form(&[1, 2, 3, 5, 6, 7], &[1, 2, 3, 5, 6, 7]).wait(2);
+    assert!(all.into_iter().all(|id| c.has_merged(id)));
+    let tree = c.node(1).core.tree();
+    assert_eq!(tree.file(b"new"), Some("forced".into()));
+    assert_eq!(conflicts(tree), ["both"]);
+    let receipts = tree.file(RECEIPTS).unwrap();
+    assert_eq!(receipts.split_inclusive(|it| *it == b'\n').count(), 1);
+}
+
+#[test]
+fn next_member_goes_on_with_a_merge_that_is_cut_short() {
+    for has_left in [true, false] {
+        let (mut c, all) = forced_partition(6);
+        c.form(&all, &all).begin_merge();
+        if has_left {
+            c.form(&[1, 2, 3, 4, 6], &[1, 2, 3, 4, 6]).form(&[5], &[5]);
+        } else {
+            c.node(5).disk = FULL;
+            c.wait(9);
+            assert!(!c.has_merged(6));
+        }
+        c.wait(3);
+        assert!(c.has_merged(6), "{has_left}");
+        let tree = c.node(1).core.tree();
+        let is_applied = tree.file(b"new") == Some("forced".into());
+        assert!(is_applied || conflicts(tree).contains(&"new".into()));
+        assert!(conflicts(tree).contains(&"both".into()));
+    }
 }
 
 /// Nodes 1 and 2 go back to old images, and begin a term that node 3 has passed long ago. Node 1 restarts before

@@ -305,16 +305,19 @@ impl Election {
         self.has_current_rules() && claim.lineage.term == 0 && self.claims().any(knows)
     }
 
-    /// Whether a member merges the changes of its tree, should that lose. Of the members that have the
-    /// same tree and trust it alike, only the one that knows most about its changes does.
-    pub(in crate::dcdb) fn is_merger(&self, at: usize) -> bool {
+    /// The members that merge before this one, should its tree lose: those that have the same tree, trust it
+    /// alike, and know more about its changes.
+    pub(in crate::dcdb) fn earlier_mergers(&self, own: usize) -> Vec<MemberId> {
+        let Some(mine) = self.claim(own) else {
+            return Vec::new();
+        };
         let fingerprint = |it: &Claim| (it.version, it.sum, it.lineage.trust, it.lineage.offline);
-        let own = self.claim(at).map(fingerprint);
-        let same = self
-            .claims()
-            .filter(|(_, claim)| Some(fingerprint(claim)) == own);
-        let best = same.max_by_key(|(at, it)| (it.committed, it.maybe_confirmed, Reverse(*at)));
-        best.is_some_and(|(best, _)| best == at)
+        let rank = |at, it: &Claim| (it.committed, it.maybe_confirmed, Reverse(at));
+        let earlier = self.claims().filter(|(at, claim)| {
+            fingerprint(claim) == fingerprint(mine) && rank(*at, claim) > rank(own, mine)
+        });
+        let members = earlier.filter_map(|(at, _)| self.members.get(at));
+        members.map(|(member, _)| *member).collect()
     }
 
     /// The member whose tree is presented; `None` if that of a legacy member is better.
