@@ -14,7 +14,7 @@ use crate::{
     clock,
     dcdb::{
         Applied, Author, Done, ProposeError, Step,
-        commit::{Committer, Job, Now, Output, Publication, Request, Severity, Ticket},
+        commit::{Committer, Job, Now, Output, Publication, Severity, Ticket},
     },
     group::GroupName,
     metrics::METRICS,
@@ -90,12 +90,16 @@ pub(super) fn now() -> Now {
 
 impl Shared {
     /// Passes on a request; `done` gets the answer, on any thread.
-    pub(super) fn request(&self, request: Request, author: Option<Author>, done: Done) {
+    pub(super) fn request(
+        &self,
+        ask: impl FnOnce(&mut Committer, Now, Ticket),
+        author: Option<Author>,
+        done: Done,
+    ) {
         self.drive(|core, now| {
             core.last_ticket += 1;
             core.callers.insert(core.last_ticket, (done, author));
-            core.committer
-                .handle_request(now, core.last_ticket, request);
+            ask(&mut core.committer, now, core.last_ticket);
         });
     }
 

@@ -55,6 +55,7 @@ use crate::{
     },
     group::{Group, Sender, corosync::CorosyncGroup},
     memdb::{Op, Tree},
+    wire::note::Mark,
 };
 
 /// What the cluster shell must know about this node.
@@ -109,7 +110,7 @@ impl Shared {
     }
 
     /// Has a change ordered, stored and confirmed. It was made for the tree `seen`.
-    fn submit(&self, seen: &Tree, op: Op, request: impl FnOnce(Op) -> Request, done: Done) {
+    fn submit(&self, seen: &Tree, op: Op, mark: Mark, done: Done) {
         // The check may have to resolve names, so it runs without a lock.
         let (name, host) = (&self.options.node_name, &self.options.host_conf);
         let check =
@@ -120,7 +121,10 @@ impl Shared {
             return done(Err(ProposeError::InvalidContent(text)));
         }
         let author = Author::of(&op);
-        self.request(request(op), author, Box::new(Caller::keep(done)));
+        let ask = |committer: &mut Committer, now, ticket| {
+            committer.handle_change(now, ticket, op, mark, seen.generation());
+        };
+        self.request(ask, author, Box::new(Caller::keep(done)));
     }
 }
 
@@ -278,12 +282,16 @@ impl Backend for ClusterDb {
     }
 
     fn submit_for(&self, seen: &Tree, op: Op, done: Done) {
-        let change = |op| Request::Change(op, seen.generation());
-        self.shared.submit(seen, op, change, done);
+        self.shared.submit(seen, op, Mark::None, done);
     }
 
     fn append(&self, seen: &Tree, op: Op, done: Done) {
-        self.shared.submit(seen, op, Request::Append, done);
+        self.shared.submit(seen, op, Mark::Append, done);
+    }
+
+    fn edit(&self, seen: &Tree, op: Op, done: Done) {
+        let mark = Mark::if_version(seen.find(op.path()).map_or(0, |entry| entry.version));
+        self.shared.submit(seen, op, mark, done);
     }
 
     fn catch_up(&self) {
@@ -298,7 +306,10 @@ impl Backend for ClusterDb {
     }
 
     fn sync(&self) -> Result<(), ProposeError> {
-        wait_for(|done| self.shared.request(Request::Sync, None, done)).map(drop)
+        let ask = |committer: &mut Committer, now, ticket| {
+            committer.handle_request(now, ticket, Request::Sync);
+        };
+        wait_for(|done| self.shared.request(ask, None, done)).map(drop)
     }
 
     fn request_unlock(&self, path: &Bytes) -> Result<(), ProposeError> {

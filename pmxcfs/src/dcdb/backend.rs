@@ -177,6 +177,12 @@ pub trait Backend: Send + Sync + 'static {
         self.submit_for(seen, op, done);
     }
 
+    /// Like [`Backend::submit_for`], for an [`Op::Write`] that repeats bytes of the file:
+    /// [`OpError::Exists`] if another node has changed the file since, which the next snapshot shows.
+    fn edit(&self, seen: &Tree, op: Op, done: Done) {
+        self.submit_for(seen, op, done);
+    }
+
     /// Returns at once while this node holds a read lease. Otherwise waits until it has caught up, or
     /// for 2 s, after which it is read-only. To be called before a read is answered.
     fn catch_up(&self) {}

@@ -1,18 +1,19 @@
 //! Publishes the edits of a handle as one operation. Except for [`Fs::flush_then`], this blocks
 //! until the change is ordered.
 
-use std::{ops::ControlFlow, sync::Arc};
+use std::{ops::ControlFlow, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 
 use super::{
     Fs, FsError, ino_of,
     open::{FileHandle, Handle, Lookalike, Publication, RemovedBy, State},
-    pending_writes::PendingWrites,
+    pending_writes::{PendingWrites, WriteKind},
 };
 use crate::{
+    clock,
     confwatch::TREE_NAME,
-    dcdb::{Done, ProposeError, wait_for},
+    dcdb::{Done, ProposeError, commit::PROPOSE_LIMIT, wait_for},
     memdb::{Content, Op, OpError, Tree, TreeEntry},
 };
 
@@ -23,7 +24,46 @@ const RENAME_RETRIES: usize = 3;
 pub type FlushDone = Box<dyn FnOnce(Result<(), FsError>) + Send>;
 
 /// An operation, and the tree for which it was made.
-type Planned = (Arc<Tree>, Op);
+struct Planned {
+    seen: Arc<Tree>,
+    op: Op,
+    kind: WriteKind,
+}
+
+/// The attempts at one publication that have had no effect.
+#[derive(Default)]
+struct Attempts {
+    /// The path where the file was just not found.
+    last_path: Option<Bytes>,
+    renames: usize,
+    /// Since when other nodes keep changing the file just before an edit.
+    raced_since: Option<Instant>,
+}
+
+impl Attempts {
+    /// Records that the operation on a path has failed. Returns the error if no other attempt follows.
+    fn fail(&mut self, path: Bytes, error: ProposeError) -> Result<(), FsError> {
+        self.last_path = None;
+        match error {
+            ProposeError::Op(OpError::NotFound) => {
+                self.last_path = Some(path);
+                self.renames += 1;
+                if self.renames >= RENAME_RETRIES {
+                    return Err(FsError::Removed);
+                }
+            }
+            ProposeError::Op(OpError::Exists) => {
+                let now = clock::monotonic();
+                if now >= *self.raced_since.get_or_insert(now) + PROPOSE_LIMIT {
+                    return Err(ProposeError::Busy.into());
+                }
+            }
+            ProposeError::Outdated => {}
+            error => return Err(error.into()),
+        }
+        Ok(())
+    }
+}
 
 /// Information to determine whether copies of a closed descriptor remain.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -207,7 +247,7 @@ impl Fs {
             done,
         };
         match begun {
-            Ok(Some((pending, mtime))) => flush.submit(pending, mtime, None, RENAME_RETRIES),
+            Ok(Some((pending, mtime))) => flush.submit(pending, mtime, Attempts::default()),
             Ok(None) => flush.end(Ok(())),
             Err(error) => flush.end(Err(error)),
         }
@@ -272,16 +312,15 @@ impl Fs {
         pending: &PendingWrites,
         mtime: Option<u32>,
     ) -> Result<(), FsError> {
-        let mut last_path = None;
-        let mut tries = RENAME_RETRIES;
-        while tries > 0 {
-            let (path, op) = match self.next_op(handle, pending, last_path.as_ref()) {
+        let mut attempts = Attempts::default();
+        loop {
+            let (path, op) = match self.next_op(handle, pending, &attempts) {
                 ControlFlow::Continue(next) => next,
                 ControlFlow::Break(result) => return result,
             };
-            let result = op.map_or(Ok(0), |(tree, op)| {
+            let result = op.map_or(Ok(0), |planned| {
                 wait_for(|done| {
-                    self.send(pending.is_append(), &tree, op, done);
+                    self.send(planned, done);
                     self.backend.commit_submitted();
                 })
             });
@@ -290,32 +329,27 @@ impl Fs {
                     let time = self.time_op(&path, mtime);
                     return time.map_or(Ok(()), |op| after_time(&self.backend.propose(op)));
                 }
-                Err(ProposeError::Op(OpError::NotFound)) => {
-                    last_path = Some(path);
-                    tries -= 1;
-                }
-                Err(ProposeError::Outdated) => last_path = None,
-                Err(error) => return Err(error.into()),
+                Err(error) => attempts.fail(path, error)?,
             }
         }
-        Err(FsError::Removed)
     }
 
-    fn send(&self, is_append: bool, seen: &Tree, op: Op, done: Done) {
-        if is_append {
-            self.backend.append(seen, op, done);
-        } else {
-            self.backend.submit_for(seen, op, done);
+    fn send(&self, Planned { seen, op, kind }: Planned, done: Done) {
+        match kind {
+            WriteKind::Own => self.backend.submit_for(&seen, op, done),
+            WriteKind::Append => self.backend.append(&seen, op, done),
+            // A second attempt would check the configuration on a thread that must not wait for a name server.
+            WriteKind::Edit if op.path() == TREE_NAME => self.backend.submit_for(&seen, op, done),
+            WriteKind::Edit => self.backend.edit(&seen, op, done),
         }
     }
 
-    /// Path and operation to propose, if any, or the final result. `last_path` is the path where
-    /// the file was just not found.
+    /// Path and operation to propose, if any, or the final result.
     fn next_op(
         &self,
         handle: &FileHandle,
         pending: &PendingWrites,
-        last_path: Option<&Bytes>,
+        attempts: &Attempts,
     ) -> ControlFlow<Result<(), FsError>, (Bytes, Option<Planned>)> {
         let without_observer = self.known();
         let (tree, gone) = (self.snapshot(), handle.file.state().gone);
@@ -327,18 +361,20 @@ impl Fs {
                 Some(RemovedBy::OtherNode) | None => Err(FsError::Removed),
             });
         };
-        if last_path == Some(&path) {
+        if attempts.last_path.as_ref() == Some(&path) {
             return ControlFlow::Break(Err(FsError::Removed));
         }
         // A partial write would shorten a file without data, and could mix the configuration that was checked with
         // another node's.
         let is_fragile = matches!(entry.content, Content::Sparse(_)) || path == TREE_NAME;
-        let op = pending.publication(
-            path.clone(),
-            &entry.data(),
-            is_fragile && pending.has_extents(),
-        );
-        ControlFlow::Continue((path, op.map(|op| (tree, op))))
+        let base = entry.data();
+        let op = pending.publication(path.clone(), &base, is_fragile && pending.has_extents());
+        let planned = op.map(|op| Planned {
+            kind: pending.kind_of(&op, base.len()),
+            seen: tree,
+            op,
+        });
+        ControlFlow::Continue((path, planned))
     }
 
     /// The operation that sets the time which was requested before the edits were published.
@@ -391,29 +427,21 @@ struct Flush {
 }
 
 impl Flush {
-    fn submit(
-        self,
-        pending: PendingWrites,
-        mtime: Option<u32>,
-        last_path: Option<Bytes>,
-        tries: usize,
-    ) {
-        let (path, op) = match self.fs.next_op(&self.handle, &pending, last_path.as_ref()) {
-            ControlFlow::Continue(next) if tries > 0 => next,
-            ControlFlow::Continue(_) => return self.end(Err(FsError::Removed)),
+    fn submit(self, pending: PendingWrites, mtime: Option<u32>, mut attempts: Attempts) {
+        let (path, op) = match self.fs.next_op(&self.handle, &pending, &attempts) {
+            ControlFlow::Continue(next) => next,
             ControlFlow::Break(result) => return self.end(result),
         };
-        let (fs, is_append) = (Arc::clone(&self.fs), pending.is_append());
+        let fs = Arc::clone(&self.fs);
         let answer = move |result| match result {
             Ok(_) => self.set_time(&path, mtime),
-            Err(ProposeError::Op(OpError::NotFound)) => {
-                self.submit(pending, mtime, Some(path), tries - 1);
-            }
-            Err(ProposeError::Outdated) => self.submit(pending, mtime, None, tries),
-            Err(error) => self.end(Err(error.into())),
+            Err(error) => match attempts.fail(path, error) {
+                Ok(()) => self.submit(pending, mtime, attempts),
+                failed => self.end(failed),
+            },
         };
         match op {
-            Some((tree, op)) => fs.send(is_append, &tree, op, Box::new(answer)),
+            Some(planned) => fs.send(planned, Box::new(answer)),
             None => answer(Ok(0)),
         }
     }

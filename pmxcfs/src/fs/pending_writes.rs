@@ -28,6 +28,17 @@ pub struct PendingWrites {
     written: usize,
 }
 
+/// What a published write depends on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WriteKind {
+    /// It has only what the caller wrote.
+    Own,
+    /// It goes to the end of the file, wherever that is.
+    Append,
+    /// It repeats bytes of the base, or relies on its length, so the file must not have changed.
+    Edit,
+}
+
 impl Default for PendingWrites {
     fn default() -> Self {
         Self {
@@ -59,9 +70,14 @@ impl PendingWrites {
         self.fixed == Some(0)
     }
 
-    /// Whether all edits are appends, whose place does not depend on the length of the base.
-    pub(super) fn is_append(&self) -> bool {
-        self.fixed.is_none() && !self.has_extents() && self.has_tail()
+    /// The kind of the operation that publishes these edits over a base of that length.
+    pub(super) fn kind_of(&self, op: &Op, base: usize) -> WriteKind {
+        let has_more = matches!(op, Op::Write { data, .. } if data.len() > self.held());
+        match (self.has_tail(), self.has_extents()) {
+            (true, false) => WriteKind::Append,
+            (has_tail, _) if base.min(self.keep) > 0 && (has_tail || has_more) => WriteKind::Edit,
+            _ => WriteKind::Own,
+        }
     }
 
     /// Whether publishing them twice would append twice.

@@ -365,6 +365,15 @@ impl Backend for MemBackend {
         self.submit_at(op, Place::End, done);
     }
 
+    fn edit(&self, seen: &Tree, op: Op, done: Done) {
+        let first = lock(&self.orders).remote_first.take();
+        first.into_iter().for_each(|it| self.remote(it));
+        if self.snapshot().find(op.path()) != seen.find(op.path()) {
+            return done(Err(OpError::Exists.into()));
+        }
+        self.submit_for(seen, op, done);
+    }
+
     fn settle(&self) {
         self.commit_submitted();
     }

@@ -2,7 +2,9 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -204,6 +206,65 @@ fn appends_from_all_nodes_arrive() {
         let own = own.filter(|line| line.starts_with(&format!("n{id} ")));
         assert!(own.eq(lines(id)), "{text}");
     }
+}
+
+/// Each node owns two bytes of a file, and those of the others lie in between.
+#[test]
+fn edits_from_all_nodes_keep_each_others_bytes() {
+    let cluster = or_skip!(three_nodes());
+    fs::write(cluster.path(1, "f"), [0; 8]).unwrap();
+    cluster.await_equal().unwrap();
+    in_parallel(NODES, |id| {
+        let (path, places) = (cluster.path(id, "f"), [id, id + 4]);
+        let edit = |round| -> io::Result<()> {
+            let file = File::options().write(true).open(&path)?;
+            for place in places {
+                file.write_all_at(&[round], place.try_into().unwrap())?;
+            }
+            files::close(file)?;
+            let text = fs::read(&path)?;
+            assert_eq!(places.map(|at| text[at]), [round; 2], "n{id}");
+            Ok(())
+        };
+        files::unshared(|| (1..=100).try_for_each(edit)).unwrap();
+    });
+    cluster.await_equal().unwrap();
+    let text = fs::read(cluster.path(1, "f")).unwrap();
+    assert_eq!(text, [0, 100, 100, 100].repeat(2));
+}
+
+#[test]
+fn edit_gets_through_while_other_nodes_append() {
+    let cluster = or_skip!(three_nodes());
+    fs::write(cluster.path(1, "f"), "...").unwrap();
+    cluster.await_equal().unwrap();
+    let is_done = AtomicBool::new(false);
+    in_parallel(NODES, |id| {
+        let path = cluster.path(id, "f");
+        let append = || {
+            while !is_done.load(Ordering::Relaxed) {
+                files::append(&path, b"x")?;
+            }
+            Ok(())
+        };
+        let edit = |round| {
+            let file = File::options().write(true).open(&path)?;
+            file.write_all_at(&[round], 0)?;
+            file.write_all_at(&[round], 2)?;
+            files::close(file)
+        };
+        files::unshared(|| match id {
+            1 => {
+                let edited = (1..=20).try_for_each(edit);
+                is_done.store(true, Ordering::Relaxed);
+                edited
+            }
+            _ => append(),
+        })
+        .unwrap();
+    });
+    let text = fs::read(cluster.path(1, "f")).unwrap();
+    assert_eq!(text[..3], [20, b'.', 20]);
 }
 
 #[test]

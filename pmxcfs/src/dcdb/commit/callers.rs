@@ -18,7 +18,7 @@ use crate::{
     confwatch,
     dcdb::{ProposeError, Replica, guard},
     group::McastError,
-    memdb::{Digest, Op, OpError},
+    memdb::{Digest, Op, OpError, Tree},
     wire::{
         fuse_msg::FuseMessage,
         note::{Mark, Route},
@@ -184,16 +184,28 @@ impl Committer {
     /// A request of a caller, who gets exactly one [`Output::Answer`].
     pub fn handle_request(&mut self, now: Now, ticket: Ticket, request: Request) {
         let who = Who::Caller(ticket);
-        let (op, mark, generation) = match request {
-            // What is written depends on the file that the caller saw.
-            Request::Change(op @ Op::Write { .. }, seen) => (op, Mark::None, Some(seen)),
-            Request::Change(op, _) => (op, Mark::None, None),
-            Request::Append(op) => (op, Mark::Append, None),
-            Request::Sync if self.is_stopping => return self.reply(who, Err(ProposeError::Busy)),
-            Request::Sync => return self.await_durable(now, who, self.publisher.version()),
-        };
+        match request {
+            Request::Change(op, seen) => self.handle_change(now, ticket, op, Mark::None, seen),
+            Request::Append(op) => self.handle_change(now, ticket, op, Mark::Append, 0),
+            Request::Sync if self.is_stopping => self.reply(who, Err(ProposeError::Busy)),
+            Request::Sync => self.await_durable(now, who, self.publisher.version()),
+        }
+    }
+
+    /// The same for a change with any mark, made for the tree of the generation `seen`.
+    pub(crate) fn handle_change(
+        &mut self,
+        now: Now,
+        ticket: Ticket,
+        op: Op,
+        mark: Mark,
+        seen: u64,
+    ) {
+        // What is written depends on the file that the caller saw.
+        let is_dependent = matches!(op, Op::Write { .. }) && mark != Mark::Append;
+        let generation = is_dependent.then_some(seen);
         self.callers.parked.push_back(Proposal {
-            who,
+            who: Who::Caller(ticket),
             op,
             mark,
             generation,
@@ -413,7 +425,7 @@ impl Committer {
             }
             let refusal = match self.accepts() {
                 Ok(()) if self.group.busy.is_hopeless(now.at) => Err(ProposeError::Busy),
-                Ok(()) if !self.may_send(now, proposal.who) => {
+                Ok(()) if !self.may_send(now, proposal.who) || self.is_overtaken(&proposal) => {
                     return self.callers.parked.push_front(proposal);
                 }
                 accepted => accepted,
@@ -455,6 +467,19 @@ impl Committer {
         if !self.group.has_unsent() {
             self.group.busy.end();
         }
+    }
+
+    /// Whether a caller's condition has failed by a change that the caller cannot see yet.
+    fn is_overtaken(&self, proposal: &Proposal) -> bool {
+        let holds = |tree: &Tree| {
+            let version = tree.find(proposal.op.path()).map_or(0, |it| it.version);
+            proposal.mark == Mark::if_version(version)
+        };
+        matches!(
+            (proposal.who, proposal.mark),
+            (Who::Caller(_), Mark::IfVersion(_))
+        ) && holds(self.publisher.tree())
+            && !holds(self.tree())
     }
 
     fn may_send(&mut self, now: Now, who: Who) -> bool {

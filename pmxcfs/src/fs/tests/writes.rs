@@ -67,6 +67,34 @@ fn edits_without_truncation_keep_a_simultaneous_append() {
 }
 
 #[test]
+fn edit_keeps_what_another_node_writes_between_its_writes() {
+    for (by_flush, is_cut, wanted) in [
+        (true, false, "0aXb4"),
+        (false, false, "0aXb4"),
+        (true, true, "0aXb"),
+    ] {
+        let (backend, fs) = with_file("f", b"01234");
+        let file = open(&fs, "f", libc::O_RDWR);
+        write(&fs, file, 1, b"a");
+        write(&fs, file, 3, b"b");
+        if is_cut {
+            let set = SetAttr {
+                size: Some(4),
+                ..SetAttr::default()
+            };
+            fs.setattr(ino(&fs, "f"), Some(file.handle), &set).unwrap();
+        }
+        backend.remote_first(op::write_at("f", 2, "X", false));
+        if by_flush {
+            wait(|done| assert!(fs.flush_then(file.handle, done).is_ok())).unwrap();
+        } else {
+            fs.fsync(file.handle).unwrap();
+        }
+        assert_eq!(backend.content("f").unwrap(), wanted);
+    }
+}
+
+#[test]
 fn edit_keeps_the_length_of_a_file_without_data() {
     let (backend, fs) = with_file("f", b"");
     backend.remote(op::write_at("f", 4, "", true));

@@ -1,6 +1,7 @@
 //! When callers are answered, and what they are told.
 
 use super::*;
+use crate::{test_support::put, wire::note::Mark};
 
 #[test]
 fn only_needed_notes_are_sent() {
@@ -22,6 +23,24 @@ fn dropped_change_is_sent_again_or_given_up() {
     c.expect(3, "2000: n1 done");
     c.is_dropping = true;
     c.mkdir(1, "b").expect(61, "60000: n1 EBUSY");
+}
+
+#[test]
+fn overtaken_edit_fails_once_its_caller_can_see_why() {
+    let mut c = Cluster::new(3);
+    c.create(1, "f").wait(1);
+    let seen = c.node(2).core.tree().clone();
+    let mark = Mark::if_version(seen.find(b"f").unwrap().version);
+    for id in [1, 3] {
+        c.node(id).disk = None;
+    }
+    c.change(1, put("f", "first")).wait(0);
+    let now = c.now;
+    let core = &mut c.node(2).core;
+    core.handle_change(now, 2, put("f", "second"), mark, seen.generation());
+    c.expect(0, "");
+    c.node(1).disk = Some(Ok(()));
+    c.expect(0, "0: n2 EEXIST, n1 done");
 }
 
 #[test]
