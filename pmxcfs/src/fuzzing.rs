@@ -175,10 +175,8 @@ pub fn merge(rows: Vec<Bytes>) -> impl Debug {
         name: "n1".to_owned(),
         members: vec!["n1".to_owned(), "n2".to_owned()],
         now: STAMP.mtime,
-        steady: 0,
         nonce: 1,
         past: Vec::new(),
-        session: Vec::new(),
     };
     let most = 100 * (rows.len() + 1);
     let (mut queue, mut tree) = (MergeQueue::load((0..).zip(rows)), tree());

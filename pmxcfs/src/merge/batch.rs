@@ -46,6 +46,8 @@ pub(super) struct Batch {
     pub(super) files: BTreeSet<u32>,
     /// Its steps, each with the version of the tree on which it was planned.
     steps: BTreeMap<u64, u64>,
+    /// How many members it waits for, because they bring the same changes.
+    pub(super) earlier: u64,
 }
 
 impl Batch {
@@ -305,6 +307,7 @@ impl Batch {
             row.put_u64_le(*step);
             row.put_u64_le(*version);
         }
+        row.put_u64_le(self.earlier);
         (self.rows()[1], Some(seal(row)))
     }
 
@@ -318,12 +321,14 @@ impl Batch {
             let (content, steps) = (body(row, CONTENT)?, body(row.checked_add(1)?, STEPS)?);
             let mut parts = content.splitn(2, |byte| *byte == b'\n');
             let (line, files) = (parts.next()?, parts.next()?.as_chunks().0);
-            let steps = steps.as_chunks().0.as_chunks::<2>().0.iter();
+            let (steps, earlier) = steps.as_chunks().0.as_chunks::<2>();
             Some(Self {
                 row,
                 receipt: Receipt::parse(str::from_utf8(line).ok()?)?,
                 files: files.iter().copied().map(u32::from_le_bytes).collect(),
+                earlier: earlier.first().copied().map_or(0, u64::from_le_bytes),
                 steps: steps
+                    .iter()
                     .map(|pair| pair.map(u64::from_le_bytes).into())
                     .collect(),
             })

@@ -22,10 +22,7 @@ pub(crate) mod record;
 use bytes::Bytes;
 
 pub(crate) use self::{detect::estimate_fork, queue::MergeQueue};
-use crate::{
-    memdb::{Op, Tree},
-    wire::MemberId,
-};
+use crate::memdb::{Op, Tree};
 
 /// Two trees with a common past.
 #[derive(Clone, Copy, Debug)]
@@ -148,14 +145,10 @@ pub(crate) struct Context {
     pub members: Vec<String>,
     /// Seconds since 1970.
     pub now: u32,
-    /// Seconds of a clock that is never set.
-    pub steady: u64,
     /// Differs from that of every other node, and of every copy of this one.
     pub nonce: u64,
     /// The sessions that made its current tree, oldest first.
     pub past: Vec<Stretch>,
-    /// The members of the current session.
-    pub session: Vec<MemberId>,
 }
 
 /// Rows to put (`Some`) or delete (`None`), in one transaction.

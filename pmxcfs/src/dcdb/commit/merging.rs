@@ -1,7 +1,7 @@
 //! Takes the steps by which the offline changes of this node reach the cluster, one at a time.
 
 use super::{
-    Committer, Now, PROPOSE_LIMIT, Session, Severity,
+    Committer, Now, PROPOSE_LIMIT, Severity,
     callers::{Proposal, Who},
 };
 use crate::{
@@ -124,14 +124,8 @@ impl Committer {
             name: self.node_name.clone(),
             members: self.nodes.nodes.iter().map(|it| it.name.clone()).collect(),
             now: now.unix,
-            steady: now.steady,
             nonce: self.dfsm.app().nonce(),
             past: self.dfsm.app().standing().past(self.tree()),
-            session: self
-                .session()
-                .into_iter()
-                .flat_map(Session::members)
-                .collect(),
         };
         let app = self.dfsm.app_mut();
         let version = app.version();

@@ -174,7 +174,7 @@ impl Committer {
         // changes that wait to be merged.
         if is_minority
             && !self.quorum.is_quorate
-            && app.merge_queue().is_empty()
+            && (app.merge_queue().is_empty() || app.merge_queue().is_waiting())
             && let Some(first @ Pending { change: None, .. }) = publisher.pending.front_mut()
         {
             if first.tree.root().version <= app.known_committed() {

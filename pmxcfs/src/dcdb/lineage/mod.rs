@@ -437,12 +437,12 @@ impl Standing {
         let waiting = queue.len();
         // Changes that wait may build on the old tree, or be part of it.
         let earlier = match queue.is_empty() || queue.is_waiting() {
-            true => leader.earlier_mergers.clone(),
-            false => Vec::new(),
+            true => leader.earlier_mergers,
+            false => 0,
         };
         // Without a receipt, it could not tell that an earlier member has merged them.
         let has_receipt = leader.has_receipts && !plan.sessions.is_empty();
-        let merges = earlier.is_empty() || has_receipt || !queue.is_empty();
+        let merges = earlier == 0 || has_receipt || !queue.is_empty();
         if let Some((fork, scope)) = plan.merge.filter(|_| merges) {
             let divergence = Divergence {
                 own: old,
@@ -456,7 +456,7 @@ impl Standing {
                 caution: plan.caution,
             };
             rows.extend(queue.add(&divergence, now));
-            queue.wait_for(earlier);
+            rows.extend(queue.wait_for(earlier, new));
         }
         (self.base, self.shown) = (None, None);
         self.watermarks = Watermarks {

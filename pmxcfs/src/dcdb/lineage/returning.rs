@@ -10,10 +10,7 @@ use crate::{
     confwatch::TREE_NAME,
     memdb::Tree,
     merge::{Caution, Scope, Stretch, Uncertainty, estimate_fork},
-    wire::{
-        MemberId,
-        lineage::{Claim, Lineage, OfflineKind, Span, Trust},
-    },
+    wire::lineage::{Claim, Lineage, OfflineKind, Span, Trust},
 };
 
 /// What a member knows about the tree that it takes over.
@@ -25,8 +22,8 @@ pub(in crate::dcdb) struct Leader {
     pub(in crate::dcdb) is_live: bool,
     /// Whether a legacy member overrules the running majority to which this member belongs.
     pub(in crate::dcdb) is_takeover: bool,
-    /// The members that give up the same tree, and merge before this one.
-    pub(in crate::dcdb) earlier_mergers: Vec<MemberId>,
+    /// How many members give up the same tree, and merge before this one.
+    pub(in crate::dcdb) earlier_mergers: usize,
     /// Whether all members that make claims leave receipts of their merges.
     pub(in crate::dcdb) has_receipts: bool,
 }

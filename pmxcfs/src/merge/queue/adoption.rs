@@ -24,6 +24,8 @@ impl MergeQueue {
         let mut rows = self.give_up_vanished(trees.own);
         rows.extend(self.add_undone(trees.own, trees.past, now));
         let mut batch = self.batch.clone().unwrap_or(Batch::new(self.next_row));
+        // Other members may not have these changes.
+        batch.earlier = 0;
         let is_resumed = batch.add_tree(trees);
         let mut found = detect::changes(trees, batch.receipt(), now);
         batch.add_names(trees, &found);

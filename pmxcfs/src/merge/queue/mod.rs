@@ -82,6 +82,8 @@ struct Recording {
 #[derive(Clone, Debug, Default)]
 struct Report {
     lines: VecDeque<Step>,
+    /// The rows of changes that another merge has dealt with.
+    repeated: BTreeSet<u64>,
     merged: usize,
     kept: usize,
     has_reported_block: bool,
@@ -133,14 +135,14 @@ impl MergeQueue {
         self.len() == 0 && self.batch.is_none()
     }
 
-    /// Whether a `corosync.conf` waits that may still be applied.
+    /// Whether a `corosync.conf` waits that this member is about to apply.
     pub(crate) fn has_conf(&self) -> bool {
-        !self.confs.is_empty()
+        !self.confs.is_empty() && !self.is_waiting()
     }
 
     /// The next step. The node must be quorate and in sync, and the previous step must have ended.
     pub(crate) fn next(&mut self, tree: &Tree, node: &Context) -> Step {
-        self.take_turn(tree, node);
+        self.take_turn(tree);
         if self.is_waiting() {
             return Step::Idle;
         }
@@ -219,7 +221,6 @@ impl MergeQueue {
         self.finished.clear();
         self.refusals.clear();
         self.blocked = None;
-        self.turn.seen = None;
     }
 
     /// Has the receipt written before these operations; without any, it is closed. Returns what to save first.
@@ -332,6 +333,9 @@ impl MergeQueue {
                 .with_guests(change, tree, &disputed);
             let reason = match (verdict, self.final_refusal(row)) {
                 (Verdict::Done, _) => {
+                    self.report
+                        .repeated
+                        .extend((past == Past::Merged).then_some(row));
                     self.finished.insert(row, None);
                     continue;
                 }
@@ -493,7 +497,8 @@ impl MergeQueue {
             rows.push((row, None));
             self.batch.take_if(|batch| batch.rows().contains(&row));
             self.reverted.remove(&row);
-            self.report.merged += usize::from(self.take(row).is_some());
+            let is_repeated = self.report.repeated.remove(&row);
+            self.report.merged += usize::from(self.take(row).is_some() && !is_repeated);
             if let Some(line) = line {
                 self.report.kept += 1;
                 if self.report.kept <= MAX_LOGGED {

@@ -1,57 +1,64 @@
 //! Members that give up the same tree merge in turn. The later ones find nothing left to do, unless the earlier
 //! ones have failed.
 //!
-//! Waiting only spares conflicts: the receipts keep apart merges that run at the same time.
+//! Waiting spares conflicts: a merge cannot tell how far another one has come.
 
 use super::MergeQueue;
 use crate::{
     memdb::Tree,
-    merge::{Context, paths::RECEIPTS},
-    wire::MemberId,
+    merge::{Rows, paths::RECEIPTS},
 };
 
-/// Seconds without a new receipt that each earlier member is given.
-const STALL: u64 = 10;
+/// Seconds without a new receipt after which the earlier members count as failed. A daemon restarts in less.
+const STALL: u64 = 30;
+/// Further seconds for each of them, so that one member goes on, and not all.
+const STAGGER: u64 = 2;
 
-/// What this member waits for.
-#[derive(Clone, Debug, Default)]
+/// What a member has seen while it waits.
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Turn {
-    /// The members that merge before it.
-    earlier: Vec<MemberId>,
-    /// The version of the receipts, and when it was first seen in this session.
-    pub(super) seen: Option<(u64, u64)>,
+    /// The version of the tree that it has adopted, unless it has restarted since.
+    adopted: Option<u64>,
+    /// The version of the receipts.
+    receipts: u64,
+    /// Seconds with quorum since they last changed.
+    stalled: u64,
 }
 
 impl MergeQueue {
-    /// Lets these members merge first.
-    pub(crate) fn wait_for(&mut self, earlier: Vec<MemberId>) {
-        self.turn.earlier = earlier;
-    }
-
-    /// Whether it waits for other members, so that time alone can lead to a step.
-    pub(crate) fn is_waiting(&self) -> bool {
-        !self.turn.earlier.is_empty()
-    }
-
-    /// Ends the wait if the earlier members have finished, left or stalled.
-    pub(super) fn take_turn(&mut self, tree: &Tree, node: &Context) {
-        let (Turn { earlier, seen }, Some(batch)) = (&mut self.turn, &self.batch) else {
-            return self.turn.earlier.clear();
+    /// Lets a number of members merge first into this tree. Returns the rows to store with it.
+    pub(crate) fn wait_for(&mut self, earlier: usize, tree: &Tree) -> Rows {
+        let Some(batch) = &mut self.batch else {
+            return Rows::new();
         };
-        earlier.retain(|member| node.session.contains(member));
-        if earlier.is_empty() {
+        batch.earlier = earlier as u64;
+        self.turn = Turn {
+            adopted: Some(tree.root().version),
+            ..Turn::default()
+        };
+        vec![batch.steps_row()]
+    }
+
+    /// Whether it waits for other members. [`Self::next`] must then be called once a second.
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.batch.as_ref().is_some_and(|batch| batch.earlier > 0)
+    }
+
+    /// Ends the wait if the earlier members have finished or stalled.
+    pub(super) fn take_turn(&mut self, tree: &Tree) {
+        let Some(batch) = self.batch.as_mut().filter(|batch| batch.earlier > 0) else {
             return;
-        }
+        };
+        let turn = &mut self.turn;
         let version = tree.find(RECEIPTS).map_or(0, |entry| entry.version);
-        seen.take_if(|(last, _)| *last != version);
-        let (_, since) = *seen.get_or_insert((version, node.steady));
-        let is_stalled = node.steady >= since + STALL * earlier.len() as u64;
+        let has_changed = std::mem::replace(&mut turn.receipts, version) != version;
+        turn.stalled = if has_changed { 0 } else { turn.stalled + 1 };
         let is_finished = batch.rivals(tree).all.iter().any(|rival| {
-            let is_earlier = earlier.iter().any(|member| member.node == rival.node);
-            rival.is_closed && (is_earlier || rival.includes(batch.receipt()))
+            let is_new = turn.adopted.is_some_and(|it| rival.version >= it);
+            rival.is_closed && (is_new || rival.includes(batch.receipt()))
         });
-        if is_stalled || is_finished {
-            earlier.clear();
+        if is_finished || turn.stalled.saturating_sub(STALL) / STAGGER >= batch.earlier {
+            batch.earlier = 0;
         }
     }
 }

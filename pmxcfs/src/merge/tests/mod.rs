@@ -156,10 +156,8 @@ impl World {
             name: "n3".to_owned(),
             members: ["n1", "n2.example.org", "n3"].map(str::to_owned).into(),
             now: 1000,
-            steady: 0,
             nonce: u64::from(self.node) << 48 | self.copy << 32,
             past: self.past.clone(),
-            session: Vec::new(),
         };
         self.queue.next(&self.cluster, &node)
     }

@@ -61,6 +61,25 @@ fn image_from_before_merge_brings_nothing() {
 }
 
 #[test]
+fn member_waits_for_its_turn_after_a_restart_and_reports_nothing() {
+    let mut first = away();
+    let mut second = World {
+        node: 2,
+        ..first.clone()
+    };
+    second.add(Scope::All, true);
+    let rows = second.queue.wait_for(1, &second.cluster);
+    second.save(rows);
+    second.restart_after(0);
+    assert_eq!(second.next(), Step::Idle);
+    first.merge(Scope::All, true);
+    second.cluster = first.cluster.clone();
+    second.finish();
+    assert!(second.queue.is_empty() && second.log.is_empty());
+    assert_eq!(second.cluster, first.cluster);
+}
+
+#[test]
 fn image_from_any_step_repeats_nothing_after_any_later_step() {
     let mut image = away();
     image.add(Scope::All, true);

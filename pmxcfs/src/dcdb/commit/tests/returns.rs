@@ -576,36 +576,31 @@ impl Cluster {
 #[test]
 fn members_that_return_together_merge_once() {
     let (mut c, all) = forced_partition(7);
-    // A change of membership does not end the wait for node 5.
+    // The others go on waiting while node 5 is away.
     c.form(&all, &all).begin_merge();
-    c.form(&[1, 2, 3, 5, 6, 7], &[1, 2, 3, 5, 6, 7]).wait(2);
+    c.form(&[1, 2, 3, 4, 6, 7], &all).form(&[5], &[5]).wait(20);
+    assert_eq!(c.meet(["new"]), ([true], vec!["both".into()]));
     assert!(all.into_iter().all(|id| c.has_merged(id)));
     let tree = c.node(1).core.tree();
     assert_eq!(tree.file(b"new"), Some("forced".into()));
-    assert_eq!(conflicts(tree), ["both"]);
     let receipts = tree.file(RECEIPTS).unwrap();
     assert_eq!(receipts.split_inclusive(|it| *it == b'\n').count(), 1);
 }
 
 #[test]
-fn next_member_goes_on_with_a_merge_that_is_cut_short() {
-    for has_left in [true, false] {
-        let (mut c, all) = forced_partition(6);
-        c.form(&all, &all).begin_merge();
-        if has_left {
-            c.form(&[1, 2, 3, 4, 6], &[1, 2, 3, 4, 6]).form(&[5], &[5]);
-        } else {
-            c.node(5).disk = FULL;
-            c.wait(9);
-            assert!(!c.has_merged(6));
-        }
-        c.wait(3);
-        assert!(c.has_merged(6), "{has_left}");
-        let tree = c.node(1).core.tree();
-        let is_applied = tree.file(b"new") == Some("forced".into());
-        assert!(is_applied || conflicts(tree).contains(&"new".into()));
-        assert!(conflicts(tree).contains(&"both".into()));
-    }
+fn next_member_lists_what_a_failed_one_may_have_merged() {
+    let (mut c, all) = forced_partition(7);
+    c.form(&all, &all).begin_merge();
+    c.form(&[1, 2, 3, 4, 6, 7], &all).form(&[5], &[5]).wait(30);
+    assert!(!c.has_merged(6));
+    c.wait(5);
+    assert!(c.has_merged(6) && c.has_merged(7));
+    let tree = c.node(1).core.tree();
+    let mut listed = conflicts(tree);
+    listed.sort();
+    assert_eq!(listed, ["both", "new"]);
+    let receipts = tree.file(RECEIPTS).unwrap();
+    assert_eq!(receipts.split_inclusive(|it| *it == b'\n').count(), 2);
 }
 
 /// Nodes 1 and 2 go back to old images, and begin a term that node 3 has passed long ago. Node 1 restarts before

@@ -305,19 +305,18 @@ impl Election {
         self.has_current_rules() && claim.lineage.term == 0 && self.claims().any(knows)
     }
 
-    /// The members that merge before this one, should its tree lose: those that have the same tree, trust it
+    /// How many members merge before this one, should its tree lose: those that have the same tree, trust it
     /// alike, and know more about its changes.
-    pub(in crate::dcdb) fn earlier_mergers(&self, own: usize) -> Vec<MemberId> {
+    pub(in crate::dcdb) fn earlier_mergers(&self, own: usize) -> usize {
         let Some(mine) = self.claim(own) else {
-            return Vec::new();
+            return 0;
         };
         let fingerprint = |it: &Claim| (it.version, it.sum, it.lineage.trust, it.lineage.offline);
         let rank = |at, it: &Claim| (it.committed, it.maybe_confirmed, Reverse(at));
         let earlier = self.claims().filter(|(at, claim)| {
             fingerprint(claim) == fingerprint(mine) && rank(*at, claim) > rank(own, mine)
         });
-        let members = earlier.filter_map(|(at, _)| self.members.get(at));
-        members.map(|(member, _)| *member).collect()
+        earlier.count()
     }
 
     /// The member whose tree is presented; `None` if that of a legacy member is better.
