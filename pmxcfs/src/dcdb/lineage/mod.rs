@@ -440,7 +440,7 @@ impl Standing {
             true => leader.earlier_mergers,
             false => 0,
         };
-        // Without a receipt, it could not tell that an earlier member has merged them.
+        // Without a receipt, it could not know that an earlier member has merged them.
         let has_receipt = leader.has_receipts && !plan.sessions.is_empty();
         let merges = earlier == 0 || has_receipt || !queue.is_empty();
         if let Some((fork, scope)) = plan.merge.filter(|_| merges) {

@@ -1,7 +1,7 @@
 //! Members that give up the same tree merge in turn. The later ones find nothing left to do, unless the earlier
 //! ones have failed.
 //!
-//! Waiting spares conflicts: a merge cannot tell how far another one has come.
+//! Waiting spares conflicts: a merge does not know how far another one has come.
 
 use super::MergeQueue;
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
 
 /// Seconds without a new receipt after which the earlier members count as failed. A daemon restarts in less.
 const STALL: u64 = 30;
-/// Further seconds for each of them, so that one member goes on, and not all.
+/// Further seconds for each of them, so that one member takes over, and not all.
 const STAGGER: u64 = 2;
 
 /// What a member has seen while it waits.

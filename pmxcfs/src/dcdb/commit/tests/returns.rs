@@ -576,7 +576,7 @@ impl Cluster {
 #[test]
 fn members_that_return_together_merge_once() {
     let (mut c, all) = forced_partition(7);
-    // The others go on waiting while node 5 is away.
+    // The others keep waiting while node 5 is away.
     c.form(&all, &all).begin_merge();
     c.form(&[1, 2, 3, 4, 6, 7], &all).form(&[5], &[5]).wait(20);
     assert_eq!(c.meet(["new"]), ([true], vec!["both".into()]));
