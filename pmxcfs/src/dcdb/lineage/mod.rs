@@ -85,11 +85,12 @@ impl Standing {
     /// leave no change open.
     pub(super) fn known_committed(&self, tree: &Tree) -> u64 {
         let version = tree.root().version;
-        match self.lineage.trust {
-            Trust::Verified if !self.has_local_changes() => {
-                self.watermarks.known_committed(version)
-            }
-            _ => version,
+        let recorded = || self.watermarks.known_committed(version);
+        match (self.lineage.trust, self.lineage.offline) {
+            _ if self.has_local_changes() => version,
+            (Trust::Verified, _) => recorded(),
+            (_, Some(offline)) => recorded().max(offline.base).min(version),
+            (_, None) => version,
         }
     }
 

@@ -545,6 +545,18 @@ fn member_in_the_middle_of_a_merge_relies_on_no_other() {
     assert_eq!(c.meet(["old", "other"]).0, [false, true]);
 }
 
+#[test]
+fn forced_change_before_the_first_term_is_not_taken_for_committed() {
+    let mut tree = Tree::new();
+    apply_all(&mut tree, stamp(1, 1), &[create("base")]);
+    let (base, mut standing) = (tree.root().version, Ledger::load(tree.clone(), &[]).1);
+    standing.change_offline(7, &tree, true);
+    apply_all(&mut tree, stamp(1, 1), &[create("new")]);
+    assert_eq!(standing.known_committed(&tree), base);
+    standing.mark_committed(base + 1);
+    assert_eq!(standing.known_committed(&tree), base + 1);
+}
+
 /// The nodes from 5 on have made forced changes together. One of them is a conflict.
 fn forced_partition(count: u32) -> (Cluster, Vec<u32>) {
     let mut c = Cluster::new(count);
