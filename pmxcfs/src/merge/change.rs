@@ -101,6 +101,11 @@ impl OfflineChange {
         matches!(self.phase, Phase::Conflict(_))
     }
 
+    /// Whether an entry of this version (0: none) is from before the fork, and so cannot have had the change.
+    pub(super) fn is_untouched(&self, version: u64) -> bool {
+        (1..=self.origin.map_or(0, |origin| origin.fork)).contains(&version)
+    }
+
     pub(super) fn encode(&self) -> Bytes {
         let mut row = vec![self.origin.map_or(FORMAT, |_| WITH_ORIGIN)];
         row.put_u8(u8::from(self.is_takeover) | u8::from(self.is_with_node) << 1);

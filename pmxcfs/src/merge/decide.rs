@@ -11,7 +11,7 @@ use super::{Context, companions};
 use crate::confwatch;
 use crate::memdb::{GuestPath, MAX_TOTAL_BYTES, Op, Tree, TreeEntry, printable, split};
 
-const REPEATED: &str = "the cluster may have had this change already, and undone it";
+pub(super) const REPEATED: &str = "the cluster may have had this change already, and undone it";
 pub(super) const UNCERTAIN: &str = "the cluster may have changed it while it was merged";
 
 /// What becomes of a change.
@@ -28,14 +28,12 @@ pub(super) enum Verdict {
 impl Verdict {
     /// Repeats nothing that another copy of the tree may have brought.
     pub(super) fn once(self, change: &OfflineChange, past: Past) -> Self {
-        let fork = change.origin.map_or(0, |origin| origin.fork);
         let is_creating = matches!(change.phase, Phase::Creating { .. });
         match (past, &self) {
             // An empty file that was created for the change must not stay empty.
             (_, Self::Submit(_, attempt)) if is_creating && attempt.seen != 0 => self,
             (Past::Merged, _) => Self::Done,
-            // An entry that is untouched since the fork has not had the change.
-            (Past::Unknown, Self::Submit(_, attempt)) if !(1..=fork).contains(&attempt.seen) => {
+            (Past::Unknown, Self::Submit(_, attempt)) if !change.is_untouched(attempt.seen) => {
                 Self::Conflict(REPEATED.to_owned())
             }
             (Past::New | Past::Unknown, _) => self,

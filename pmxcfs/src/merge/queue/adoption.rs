@@ -9,8 +9,9 @@ use crate::{
     memdb::Tree,
     merge::{
         Divergence, Rows, Stretch,
-        batch::Batch,
+        batch::{Batch, Past},
         change::{OfflineChange, Phase},
+        decide::REPEATED,
         detect::{self, UNDONE},
         receipts::{Receipt, key_of},
         record::{self, DIR, Version},
@@ -22,6 +23,7 @@ impl MergeQueue {
     pub(crate) fn add(&mut self, trees: &Divergence<'_>, now: u32) -> Rows {
         self.interrupted();
         let mut rows = self.give_up_vanished(trees.own);
+        rows.extend(self.give_up_repeated(trees.own));
         rows.extend(self.add_undone(trees.own, trees.past, now));
         let mut batch = self.batch.clone().unwrap_or(Batch::new(self.next_row));
         // Other members may not have these changes.
@@ -62,6 +64,24 @@ impl MergeQueue {
             self.batch = Some(batch);
         }
         rows
+    }
+
+    /// Turns into conflicts the waiting changes that a rival may have brought into this tree, where they were undone.
+    /// Its receipt becomes part of this batch, and would not show that later.
+    fn give_up_repeated(&mut self, tree: &Tree) -> Rows {
+        let Some(past) = self.batch.as_ref().map(|batch| batch.past(tree, &[])) else {
+            return Rows::new();
+        };
+        let repeated = self.changes.iter().filter(|(_, change)| {
+            let entry = tree.find(change.from.as_ref().unwrap_or(&change.path));
+            change.phase == Phase::Pending
+                && past(change) != Past::New
+                && !(record::is_part(&change.path) || is_moot(change, tree))
+                && !change.is_untouched(entry.map_or(0, |it| it.version))
+        });
+        let conflicts = Vec::from_iter(repeated.map(|(row, it)| (*row, it.as_conflict(REPEATED))));
+        drop(past);
+        self.update(conflicts)
     }
 
     /// Adds a conflict for each file of [`Batch::undone`] that no change or conflict is about.

@@ -298,6 +298,23 @@ fn give_up_cluster(w: &mut World, cluster: Tree) {
 }
 
 #[test]
+fn waiting_change_that_was_merged_and_undone_in_a_tree_that_is_given_up_is_a_conflict() {
+    let mut first = away();
+    let mut w = World {
+        node: 2,
+        ..first.clone()
+    };
+    w.add(Scope::All, true);
+    first.merge(Scope::All, true);
+    first.online().rm(GUEST);
+    w.cluster = first.cluster;
+    give_up_cluster(&mut w, first.base);
+    w.finish();
+    assert_eq!(shown(&w), [None, Some("own".into()), Some("own".into())]);
+    assert_eq!(w.conflicts(), [format!("write {GUEST} own")]);
+}
+
+#[test]
 fn receipt_is_not_closed_while_its_changes_wait_again() {
     let mut w = away();
     let image = w.clone();
