@@ -23,7 +23,7 @@ impl MergeQueue {
     pub(crate) fn add(&mut self, trees: &Divergence<'_>, now: u32) -> Rows {
         self.interrupted();
         let mut rows = self.give_up_vanished(trees.own);
-        rows.extend(self.give_up_repeated(trees.own));
+        rows.extend(self.give_up_repeated(trees.own, trees.past));
         rows.extend(self.add_undone(trees.own, trees.past, now));
         let mut batch = self.batch.clone().unwrap_or(Batch::new(self.next_row));
         // Other members may not have these changes.
@@ -48,7 +48,11 @@ impl MergeQueue {
         }
         for row in later {
             rows.push((row, None));
-            found.extend(self.take(row));
+            let mut change = self.take(row);
+            if let Some(origin) = change.as_mut().and_then(|it| it.origin.as_mut()) {
+                origin.fork = origin.fork.min(trees.fork);
+            }
+            found.extend(change);
         }
         rows.extend(self.enqueue(found));
         if needs_receipt {
@@ -66,18 +70,23 @@ impl MergeQueue {
         rows
     }
 
-    /// Turns into conflicts the waiting changes that a rival may have brought into this tree, where they were undone.
-    /// Its receipt becomes part of this batch, and would not show that later.
-    fn give_up_repeated(&mut self, tree: &Tree) -> Rows {
-        let Some(past) = self.batch.as_ref().map(|batch| batch.past(tree, &[])) else {
+    /// Turns into conflicts the waiting changes that this tree may have had, and undone. The next tree would not show
+    /// that. What this one still has of them is found again.
+    fn give_up_repeated(&mut self, tree: &Tree, sessions: &[Stretch]) -> Rows {
+        let Some(past) = self.batch.as_ref().map(|batch| batch.past(tree, sessions)) else {
             return Rows::new();
         };
         let repeated = self.changes.iter().filter(|(_, change)| {
             let entry = tree.find(change.from.as_ref().unwrap_or(&change.path));
-            change.phase == Phase::Pending
-                && past(change) != Past::New
-                && !(record::is_part(&change.path) || is_moot(change, tree))
-                && !change.is_untouched(entry.map_or(0, |it| it.version))
+            let version = entry.map_or(0, |it| it.version);
+            match change.phase {
+                _ if record::is_part(&change.path) => false,
+                Phase::Pending => past(change) != Past::New && !change.is_untouched(version),
+                Phase::Attempted { seen, .. } => {
+                    version != seen && change.from.is_none() && !is_moot(change, tree)
+                }
+                _ => false,
+            }
         });
         let conflicts = Vec::from_iter(repeated.map(|(row, it)| (*row, it.as_conflict(REPEATED))));
         drop(past);

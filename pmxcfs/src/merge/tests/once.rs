@@ -315,6 +315,66 @@ fn waiting_change_that_was_merged_and_undone_in_a_tree_that_is_given_up_is_a_con
 }
 
 #[test]
+fn waiting_change_that_a_tree_has_had_all_along_and_undone_is_a_conflict() {
+    let mut w = away();
+    w.add(Scope::All, true);
+    (w.cluster, w.earlier) = (w.own.clone(), vec![Stretch::new(7, w.own.root().version)]);
+    w.online().rm(GUEST);
+    let base = w.base.clone();
+    give_up_cluster(&mut w, base);
+    w.finish();
+    assert!(w.text(GUEST).is_none() && w.conflicts() == [format!("write {GUEST} own")]);
+}
+
+#[test]
+fn file_that_is_created_again_is_not_taken_for_a_waiting_change() {
+    let mut first = away();
+    let mut w = World {
+        node: 2,
+        ..first.clone()
+    };
+    w.add(Scope::All, true);
+    first.merge(Scope::All, true);
+    first.online().rm(GUEST);
+    (w.base, w.cluster) = (first.cluster.clone(), first.cluster.clone());
+    w.online().put(GUEST, "own");
+    give_up_cluster(&mut w, first.cluster);
+    w.finish();
+    assert_eq!(w.conflicts(), [format!("write {GUEST} own")]);
+}
+
+#[test]
+fn attempt_that_was_undone_in_a_tree_that_is_given_up_is_not_repeated() {
+    let mut w = away();
+    w.add(Scope::All, true);
+    while w.text("a").as_deref() != Some("own") {
+        w.run_steps(1);
+    }
+    w.restart_after(0);
+    w.online().put("a", "old");
+    let base = w.base.clone();
+    give_up_cluster(&mut w, base);
+    w.finish();
+    assert_eq!(w.text("a").as_deref(), Some("old"));
+}
+
+#[test]
+fn waiting_change_takes_the_earlier_fork_of_the_next_tree() {
+    let (mut w, early) = (away(), away().base);
+    for _ in 0..50 {
+        Editor(&mut w.base, 1).put("other", "");
+    }
+    (w.own, w.cluster) = (w.base.clone(), w.base.clone());
+    w.offline().put("a", "own");
+    w.add(Scope::All, true);
+    let fork = early.root().version;
+    assert!(!w.queue.on_top_of(fork).is_empty());
+    w.base = early.clone();
+    give_up_cluster(&mut w, early);
+    assert!(w.queue.on_top_of(fork).is_empty());
+}
+
+#[test]
 fn receipt_is_not_closed_while_its_changes_wait_again() {
     let mut w = away();
     let image = w.clone();
