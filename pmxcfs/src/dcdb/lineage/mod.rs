@@ -85,12 +85,13 @@ impl Standing {
     /// leave no change open.
     pub(super) fn known_committed(&self, tree: &Tree) -> u64 {
         let version = tree.root().version;
-        let recorded = || self.watermarks.known_committed(version);
-        match (self.lineage.trust, self.lineage.offline) {
-            _ if self.has_local_changes() => version,
-            (Trust::Verified, _) => recorded(),
-            (_, Some(offline)) => recorded().max(offline.base).min(version),
-            (_, None) => version,
+        if self.has_local_changes() {
+            return version;
+        }
+        let recorded = self.watermarks.known_committed(version);
+        match self.lineage.trust {
+            Trust::Verified => recorded,
+            _ => recorded.max(self.lineage.last_unrecorded(version)),
         }
     }
 

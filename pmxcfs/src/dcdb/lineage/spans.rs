@@ -100,6 +100,17 @@ impl Lineage {
         first.map_or(version, |(span, _)| span.start)
     }
 
+    /// The last version that a repair or another program may have made, in an unverified tree of this version.
+    /// Majorities and offline changes have made the rest.
+    pub(super) fn last_unrecorded(&self, version: u64) -> u64 {
+        let online = self.offline.map_or(version, |offline| offline.base);
+        let is_offline = |span: &&Span| self.offline.is_some() && span.start >= online;
+        let spans = self.spans.iter().rev().skip_while(is_offline);
+        let first = spans.take_while(|span| span.term > 0).last();
+        let last = first.map_or(online, |span| span.start);
+        last.max(self.repaired).min(version)
+    }
+
     /// The sessions that have changed the tree between two versions, as far as no repair has followed.
     pub(super) fn stretches(&self, after: u64, version: u64) -> Vec<Stretch> {
         let spans = self.with_ends(version);
@@ -220,6 +231,20 @@ mod tests {
         let kind = OfflineKind::Forced;
         lineage.offline = Some(Offline { kind, base: 15 });
         assert_eq!(lineage.last_online(30), 18);
+    }
+
+    #[test]
+    fn other_programs_have_made_nothing_since_the_last_terms_began() {
+        let mut lineage = lineage([(1, 3), (2, 10), (3, 15), (4, 17), (5, 20)]);
+        lineage.spans[1].term = 0;
+        assert_eq!(lineage.last_unrecorded(30), 15);
+        lineage.spans[4].term = 0;
+        assert_eq!(lineage.last_unrecorded(30), 30);
+        let kind = OfflineKind::Forced;
+        lineage.offline = Some(Offline { kind, base: 20 });
+        assert_eq!(lineage.last_unrecorded(30), 15);
+        lineage.repaired = 18;
+        assert_eq!(lineage.last_unrecorded(30), 18);
     }
 
     #[test]
