@@ -297,8 +297,8 @@ fn give_up_cluster(w: &mut World, cluster: Tree) {
     w.add(Scope::All, true);
 }
 
-#[test]
-fn waiting_change_that_was_merged_and_undone_in_a_tree_that_is_given_up_is_a_conflict() {
+/// Two nodes with the same changes. The first has merged them, its guest was deleted, and the second still waits.
+fn merged_and_undone() -> (World, World) {
     let mut first = away();
     let mut w = World {
         node: 2,
@@ -307,6 +307,12 @@ fn waiting_change_that_was_merged_and_undone_in_a_tree_that_is_given_up_is_a_con
     w.add(Scope::All, true);
     first.merge(Scope::All, true);
     first.online().rm(GUEST);
+    (first, w)
+}
+
+#[test]
+fn waiting_change_that_was_merged_and_undone_in_a_tree_that_is_given_up_is_a_conflict() {
+    let (first, mut w) = merged_and_undone();
     w.cluster = first.cluster;
     give_up_cluster(&mut w, first.base);
     w.finish();
@@ -328,14 +334,7 @@ fn waiting_change_that_a_tree_has_had_all_along_and_undone_is_a_conflict() {
 
 #[test]
 fn file_that_is_created_again_is_not_taken_for_a_waiting_change() {
-    let mut first = away();
-    let mut w = World {
-        node: 2,
-        ..first.clone()
-    };
-    w.add(Scope::All, true);
-    first.merge(Scope::All, true);
-    first.online().rm(GUEST);
+    let (first, mut w) = merged_and_undone();
     (w.base, w.cluster) = (first.cluster.clone(), first.cluster.clone());
     w.online().put(GUEST, "own");
     give_up_cluster(&mut w, first.cluster);
