@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -31,9 +32,19 @@ pub(super) fn vmid_taken(place: &[u8]) -> String {
 
 /// The highest version of an entry that is identical in both trees; 0 if there is none.
 pub(crate) fn estimate_fork(own: &Tree, cluster: &Tree) -> u64 {
-    let entries = own.entries().values();
-    let common = entries.filter(|entry| cluster.get(entry.inode) == Some(entry));
+    let common = identical(own, cluster);
     common.map(|entry| entry.version).max().unwrap_or(0)
+}
+
+/// The same without the entries of local mode. Those do not name their node, so two nodes can make the same one.
+pub(crate) fn earliest_fork(own: &Tree, cluster: &Tree) -> u64 {
+    let ordered = identical(own, cluster).filter(|entry| entry.writer != 0);
+    ordered.map(|entry| entry.version).max().unwrap_or(0)
+}
+
+fn identical<'a>(own: &'a Tree, cluster: &Tree) -> impl Iterator<Item = &'a Arc<TreeEntry>> {
+    let entries = own.entries().values();
+    entries.filter(|entry| cluster.get(entry.inode) == Some(entry))
 }
 
 /// The changes, in the order in which they can be applied. `merged`: what
@@ -173,9 +184,10 @@ impl Divergence<'_> {
     /// Why an entry that is not known to be a change is kept all the same.
     fn doubt_about(&self, entry: &TreeEntry) -> Option<&'static str> {
         let is_made_up = matches!(self.scope, Scope::Repaired { until } if entry.version > until);
+        let is_local = entry.writer == 0 && entry.version > self.doubt.shared;
         if is_made_up || self.is_own_change(entry) {
             None
-        } else if entry.version > self.doubt.above {
+        } else if entry.version > self.doubt.above || is_local {
             Some(DOUBTFUL)
         } else {
             let is_missing =

@@ -21,7 +21,8 @@ pub(crate) mod record;
 
 use bytes::Bytes;
 
-pub(crate) use self::{detect::estimate_fork, queue::MergeQueue};
+pub(crate) use self::detect::{earliest_fork, estimate_fork};
+pub(crate) use self::queue::MergeQueue;
 use crate::memdb::{Op, Tree};
 
 /// Two trees with a common past.
@@ -94,7 +95,8 @@ impl Stretch {
 pub(crate) struct Uncertainty {
     /// Local entries above this version may be outdated, or the only copy.
     pub above: u64,
-    /// The cluster's entries above this version may be from another history, although they precede the fork.
+    /// Above this version, the cluster's entries and those of local mode may be from another history, although they
+    /// precede the fork.
     pub shared: u64,
     /// What the cluster lacks may have been lost in a repair.
     pub is_cluster_damaged: bool,

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     confwatch::TREE_NAME,
     memdb::Tree,
-    merge::{Caution, Scope, Stretch, Uncertainty, estimate_fork},
+    merge::{Caution, Scope, Stretch, Uncertainty, earliest_fork, estimate_fork},
     wire::lineage::{Claim, Lineage, OfflineKind, Span, Trust},
 };
 
@@ -136,7 +136,7 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
     let version = own.root().version;
     let known = theirs.and_then(|theirs| lineage.fork(version, theirs, new.root().version));
     let kept = known.map_or(0, |fork| fork.version);
-    let estimate = estimate_fork(own, new);
+    let (estimate, earliest) = (estimate_fork(own, new), earliest_fork(own, new).max(kept));
     // Without a common entry, these are two trees that never had a common base.
     let is_related = |fork| fork > 0 || is_recreated(lineage, theirs);
     let case = classify(old, leader, known);
@@ -170,14 +170,14 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         }
     };
     let is_verified = lineage.trust == Trust::Verified;
-    let mut doubt = doubt(old, new, theirs, known, estimate);
+    let mut doubt = doubt(old, new, theirs, known, (earliest, estimate));
     let nothing =
         (doubt != Uncertainty::NONE).then_some((version, Scope::Unverified { until: version }));
-    match known {
-        Some(fork) => doubt_dropout(&mut doubt, old, leader, fork, estimate),
-        // Both trees may have gone on from an earlier version than the fork that is assumed.
-        None => doubt.shared = estimate,
+    if let Some(fork) = known {
+        doubt_dropout(&mut doubt, old, leader, fork, estimate);
     }
+    // Both trees may have gone on from an earlier version than the fork that is assumed.
+    doubt.shared = doubt.shared.min(earliest);
     MergePlan {
         is_lossless: is_verified
             && known.is_some()
@@ -258,7 +258,7 @@ fn doubt(
     new: &Tree,
     theirs: Option<&Lineage>,
     fork: Option<Fork>,
-    estimate: u64,
+    (earliest, estimate): (u64, u64),
 ) -> Uncertainty {
     let repaired = theirs.map_or(0, |it| it.repaired);
     let is_settled = |fork: &Fork| fork.version > repaired.max(own.lineage.repaired);
@@ -298,7 +298,7 @@ fn doubt(
         Trust::Unverified { .. } => own.tree.root().version > new.root().version,
     };
     Uncertainty {
-        above: if is_uncertain { common } else { u64::MAX },
+        above: if is_uncertain { earliest } else { u64::MAX },
         is_cluster_damaged,
         is_own_damaged,
         ..Uncertainty::NONE

@@ -5,7 +5,7 @@ use crate::{
     dcdb::after_repair,
     memdb::TreeEntry,
     merge::record::{DATA_SUFFIX, DIR, Record},
-    test_support::{apply_all, delete, mkdir, stamp, touch},
+    test_support::{apply_all, delete, mkdir, put, stamp, touch},
 };
 
 #[test]
@@ -222,6 +222,47 @@ fn repaired_node_keeps_doubtful_changes_as_conflicts() {
     c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
     assert!(c.node(3).shows("local") && !c.node(3).shows("a"));
     assert_eq!(conflicts(c.node(3).core.tree()), ["a"]);
+}
+
+/// A command ran on both sides in the same second, and after the same number of other changes.
+#[test]
+fn same_change_in_local_mode_does_not_hide_earlier_ones() {
+    for is_repaired in [false, true] {
+        let mut c = Cluster::new(3);
+        c.create(1, "file").mkdir(1, "base").wait(1);
+        let own = [mkdir("own"), mkdir("same"), put("file", "own")];
+        let theirs = [put("file", "theirs"), mkdir("same"), mkdir("later")];
+        for (id, ops) in [(1, &own), (2, &theirs), (3, &theirs)] {
+            c.restart(id, |tree, standing| {
+                apply_all(tree, stamp(0, 1), ops);
+                *standing = Ledger::load(tree.clone(), &[]).1;
+            });
+        }
+        if is_repaired {
+            repair(&mut c, 1, &[]);
+        }
+        c.form(&[1], &[1]).form(&[2, 3], &[2, 3]).wait(1);
+        c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
+        let tree = c.node(3).core.tree();
+        assert_eq!(tree.file(b"file").unwrap(), "theirs", "{is_repaired}");
+        assert_eq!(conflicts(tree), ["own", "file"], "{is_repaired}");
+    }
+}
+
+/// The node was upgraded after a change in the local mode of the C daemon, and then had forced quorum.
+#[test]
+fn forced_change_does_not_hide_earlier_one_of_another_program() {
+    let mut c = Cluster::new(3);
+    c.mkdir(1, "base").wait(1);
+    c.restart(1, |tree, standing| {
+        apply_all(tree, stamp(0, 1), &[mkdir("local")]);
+        *standing = Ledger::load(tree.clone(), &[]).1;
+    });
+    c.form(&[1], &[1, 2]).form(&[2, 3], &[2, 3]).wait(0);
+    c.mkdir(1, "forced").mkdir(2, "a").mkdir(2, "b").wait(6);
+    c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
+    assert!(c.node(3).shows("forced"));
+    assert_eq!(conflicts(c.node(3).core.tree()), ["local"]);
 }
 
 #[test]
