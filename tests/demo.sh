@@ -6,6 +6,5 @@ cd "$(dirname "$0")/.."
 . tests/setup.sh
 install_missing
 # The development profile compiles in half the time, and the tests use the result too.
-cargo build --locked --package corosync-lite --package pmxcfs --package tests \
-    --bin corosync-lite --bin pmxcfs --bin lab
+cargo build --locked --workspace --bin corosync-lite --bin pmxcfs --bin lab
 exec "${CARGO_TARGET_DIR:-target}/debug/lab" "$@"

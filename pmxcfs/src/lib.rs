@@ -19,8 +19,6 @@ pub mod confwatch;
 pub mod daemon;
 #[cfg_attr(doc, doc(hidden))]
 pub mod dcdb;
-#[cfg_attr(doc, doc(hidden))]
-pub mod dfsm;
 mod files;
 #[cfg_attr(doc, doc(hidden))]
 pub mod fs;
@@ -32,10 +30,8 @@ pub mod fuzzing;
 pub mod group;
 #[cfg_attr(doc, doc(hidden))]
 pub mod history;
-pub mod memdb;
 #[cfg_attr(doc, doc(hidden))]
 pub mod memory;
-mod merge;
 #[cfg_attr(doc, doc(hidden))]
 pub mod metrics;
 #[doc(hidden)]
@@ -45,11 +41,17 @@ mod reports;
 pub mod rrd;
 #[cfg_attr(doc, doc(hidden))]
 pub mod service;
-#[cfg_attr(doc, doc(hidden))]
-pub mod status;
+pub mod source;
 pub mod store;
 #[cfg(test)]
+#[path = "../core/src/test_support.rs"]
+#[allow(dead_code, reason = "the tests of the core use the rest")]
 mod test_support;
 pub mod tools;
 mod watch;
-pub mod wire;
+
+use pmxcfs_core::merge;
+#[cfg_attr(doc, doc(hidden))]
+pub use pmxcfs_core::{dfsm, status};
+#[doc(inline)]
+pub use pmxcfs_core::{memdb, wire};

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use crate::confwatch::Outcome;
 use crate::fs::{Fs, FsError, InvalidationQueue};
 use crate::history::History;
-use crate::memdb::{Content, Tree, TreeEntry};
 use crate::metrics::{Latency, Metrics};
 
 pub(crate) mod in_corosync {
@@ -25,37 +24,15 @@ pub(crate) mod in_daemon {
     }
 }
 
-pub(crate) mod in_dcdb {
-    pub use crate::dcdb::BusyTimeout as Patience;
-}
-
-pub(crate) mod in_dfsm {
-    #[deprecated = "renamed to `STATE_TIMEOUT_SECS`"]
-    pub const PATIENCE_SECS: u64 = crate::dfsm::STATE_TIMEOUT_SECS;
-}
-
 pub(crate) mod in_fs {
     pub use crate::fs::{
         Invalidation as Stale, InvalidationQueue as Notes, PendingWrites as Session,
     };
 }
 
-pub(crate) mod in_retry {
-    #[deprecated = "use `Busy`"]
-    pub const ATTEMPTS: u32 = 100;
-}
-
 pub(crate) mod in_store {
+    pub use crate::source::Source;
     pub use crate::store::SqliteStorage as Keeper;
-}
-
-#[doc(hidden)]
-#[expect(non_snake_case, reason = "it was a variant")]
-impl Content {
-    #[deprecated = "renamed to `Sparse`"]
-    pub const fn Hollow(size: u32) -> Self {
-        Self::Sparse(size)
-    }
 }
 
 #[doc(hidden)]
@@ -85,14 +62,6 @@ impl Outcome {
     #[deprecated = "match on `Written`"]
     pub fn wants_reload(&self) -> bool {
         matches!(self, Self::Written { before: 1.., .. })
-    }
-}
-
-#[doc(hidden)]
-impl Tree {
-    #[deprecated = "renamed to `fill_sparse`"]
-    pub fn fill_hollow(&mut self) -> Vec<Arc<TreeEntry>> {
-        self.fill_sparse()
     }
 }
 

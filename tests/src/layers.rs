@@ -142,7 +142,8 @@ fn pvecm_modules_use_only_layers_below() {
 
 #[test]
 fn pmxcfs_modules_form_no_circle() {
-    assert!(check("pmxcfs", &[]) > 300);
+    assert!(check("pmxcfs", &[]) > 200);
+    assert!(check("pmxcfs/core", &[]) > 100);
 }
 
 #[test]

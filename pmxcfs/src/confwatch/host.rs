@@ -7,11 +7,8 @@ use std::path::{Path, PathBuf};
 use corosync_client::config::{self, ConfigError};
 use corosync_client::host::any_node;
 
-use super::version::config_version;
+use super::config_version;
 use crate::files;
-
-/// Name of the file in the root of the tree.
-pub const TREE_NAME: &str = "corosync.conf";
 
 /// Path from which Corosync reads it.
 pub const HOST_FILE: &str = "/etc/corosync/corosync.conf";

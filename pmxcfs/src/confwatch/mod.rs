@@ -11,15 +11,16 @@
 //! Invariant: the host's file is replaced as a whole or not at all, never with an older version,
 //! and a valid file is never replaced with an invalid one.
 
-mod check;
+mod here;
 mod host;
 mod in_force;
 mod reload;
-mod version;
 
-pub use self::check::{ConfError, Problem, check, check_here};
-pub use self::host::{HOST_FILE, Outcome, SyncError, TREE_NAME, sync_host_file};
+pub(crate) use pmxcfs_core::confwatch::with_version;
+#[doc(inline)]
+pub use pmxcfs_core::confwatch::{ConfError, Problem, TREE_NAME, check, config_version};
+
+pub use self::here::check_here;
+pub use self::host::{HOST_FILE, Outcome, SyncError, sync_host_file};
 pub(crate) use self::in_force::{check_in_force, deleted_in_cluster};
 pub use self::reload::{DELAY, Reload, Reloader};
-pub use self::version::config_version;
-pub(crate) use self::version::with_version;

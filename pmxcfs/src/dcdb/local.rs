@@ -24,10 +24,8 @@ use bytes::Bytes;
 use corosync_os::locks::Unpoisoned as _;
 
 use super::{
-    Applied, Author, Backend, Caller, Done, Observer, ProposeError, Step, guard,
-    published::Published,
-    storage::{Closed, Storage, StorageError, Syncer},
-    wait_for,
+    Applied, Author, Backend, Caller, Closed, Done, Observer, ProposeError, Published, Step,
+    Storage, StorageError, Syncer, guard, wait_for,
 };
 use crate::{
     clock,

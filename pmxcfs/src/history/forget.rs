@@ -23,7 +23,8 @@ use super::{
 use crate::{
     dcdb::Backend,
     memdb::{GuestPath, Tree, inside, join, printable, split},
-    store::{self, Source},
+    source::Source,
+    store::{self},
 };
 
 /// Holds each request as `ID`, with the path and a zero byte in it, and the answers as `ID.NODE`.

@@ -7,7 +7,6 @@
 //!
 //! | module | task |
 //! |---|---|
-//! | `queue` | samples that are not written yet |
 //! | `layout` | names and definitions of the files, and how samples fit them |
 //! | `writer` | creates and updates files |
 //! | `rrdcached` | client of `rrdcached` |
@@ -15,7 +14,6 @@
 
 mod layout;
 mod librrd;
-mod queue;
 mod rrdcached;
 mod writer;
 
@@ -27,8 +25,9 @@ use std::{
     time::Duration,
 };
 
+pub use self::layout::Generation;
 use self::writer::Writer;
-pub use self::{layout::Generation, queue::Samples};
+pub use pmxcfs_core::samples::Samples;
 
 /// How long to collect samples before they are written: a node sends those of all of its guests
 /// within a moment.

@@ -12,12 +12,12 @@ use std::{
 use bytes::Bytes;
 use jiff::{Timestamp, tz::TimeZone};
 use nix::sys::statvfs::statvfs;
+use pmxcfs_core::samples::{Lines, Samples, pairs};
 
 use super::{
     Options,
     layout::{Generation, STEP, Sample, Subject},
     librrd::Librrd,
-    queue::{Lines, Samples, pairs},
     rrdcached::{Client, Update},
 };
 use crate::{clock, files::free_bytes, reports::Reports};

@@ -21,7 +21,7 @@ use super::{
     files::{FILE_MODE, sidecar},
 };
 
-pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// Most bytes of a statement: a file far above the limit of the tree, in hexadecimal.
 const STATEMENT_MAX: u64 = 32 << 20;
 /// 512 MiB in pages of the default size.
@@ -152,7 +152,7 @@ fn write_value(value: ValueRef<'_>, output: &mut impl Write) -> io::Result<()> {
 }
 
 /// Loads a dump into a new database file. Returns why it is not whole, if so.
-pub(super) fn load(dump: impl Read, target: &Path) -> io::Result<Option<String>> {
+pub(crate) fn load(dump: impl Read, target: &Path) -> io::Result<Option<String>> {
     let failed = |error| io::Error::other(format!("cannot load the dump: {error}"));
     let mut conn = Connection::open(target).map_err(failed)?;
     conn.execute_batch(SETUP).map_err(failed)?;

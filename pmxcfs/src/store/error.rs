@@ -71,7 +71,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io {
             action,
             path: path.to_path_buf(),
@@ -359,7 +359,7 @@ const OWN_DATABASE: &str = "/var/lib/pve-cluster/config.db";
 const PROBLEMS_SHOWN: usize = 20;
 
 /// The error for an oversized backup. `what` is the start of a sentence that ends with the limit.
-pub(super) fn too_large(what: &str, most: u64) -> io::Error {
+pub(crate) fn too_large(what: &str, most: u64) -> io::Error {
     let text = format!(
         "{what} more than {} MiB, which no backup of /etc/pve does; if it has other files too, \
          unpack it and use only /etc/pve or config.db",

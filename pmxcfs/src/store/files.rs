@@ -83,7 +83,7 @@ fn create(path: &Path) -> io::Result<File> {
 }
 
 /// Creates a file that only root can read; returns its length.
-pub(super) fn write_new(path: &Path, content: &mut impl Read) -> io::Result<u64> {
+pub(crate) fn write_new(path: &Path, content: &mut impl Read) -> io::Result<u64> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(FILE_MODE);
     io::copy(content, &mut options.open(path)?)

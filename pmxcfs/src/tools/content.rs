@@ -9,7 +9,8 @@ use super::{Database, repair};
 use crate::{
     fs::{dir_mode, file_mode},
     memdb::{Inode, Tree, printable},
-    store::{self, Note, Report, Source, StoreError},
+    source::Source,
+    store::{self, Note, Report, StoreError},
 };
 
 /// What can be read of a database or backup.

@@ -9,7 +9,8 @@ use super::{Database, EXIT_ODD, EXIT_REFUSED, paths::tree_path, time::utc};
 use crate::{
     fs::{dir_mode, file_mode},
     memdb::{Inode, RowRef, Tree, TreeEntry, join, printable},
-    store::{self, Refusal, Report, Source, StoreError},
+    source::Source,
+    store::{self, Refusal, Report, StoreError},
 };
 
 /// The result of `check`.

@@ -6,7 +6,7 @@
     reason = "helpers of tests, of which each test program uses its own part"
 )]
 
-#[path = "../../src/test_support.rs"]
+#[path = "../../core/src/test_support.rs"]
 pub mod ops;
 
 use std::{

@@ -5,7 +5,7 @@
 use std::sync::OnceLock;
 
 use libfuzzer_sys::fuzz_target;
-use tests::fuzz::{Target, find};
+use fuzz::{Target, find};
 
 static TARGET: OnceLock<&'static Target> = OnceLock::new();
 

@@ -1,4 +1,4 @@
-//! Tests of three real nodes with Corosync, one module per subject.
+//! Tests of real nodes, alone and in clusters, one module per subject.
 
 #![expect(
     clippy::unwrap_used,
@@ -10,11 +10,14 @@ mod age_of_locks;
 mod archives;
 mod cluster;
 mod conf;
+mod crash;
+mod daemon;
 mod direct;
 mod disk;
 mod ending;
 mod failed_disk;
 mod faults;
+mod guarantees;
 mod mixed;
 mod once;
 mod operations;
@@ -22,6 +25,7 @@ mod recipes;
 mod replacement;
 mod returning;
 mod sick;
+mod stack;
 mod support;
 mod undo;
 mod watchdog;

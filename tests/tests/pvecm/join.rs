@@ -83,8 +83,7 @@ fn token_join_never_costs_quorum() {
         assert_contains(&conf, &format!("ring0_addr: {second}\n"));
         assert!(nodes.path(1, "nodes/n2/pve-ssl.pem").exists());
         let family = if second.contains(':') { "ip6" } else { "ip" };
-        tests::lab::direct::await_reports(nodes.host(1), &format!("{family} saddr {second}"))
-            .unwrap();
+        lab::direct::await_reports(nodes.host(1), &format!("{family} saddr {second}")).unwrap();
 
         // Repeating the command is harmless.
         let again = nodes.pvecm(2, &add);

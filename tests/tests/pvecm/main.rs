@@ -6,6 +6,7 @@
 )]
 
 mod accidents;
+mod certificates;
 mod conflicts;
 mod create;
 mod five;
@@ -19,5 +20,7 @@ mod page;
 mod qdevice;
 mod remedies;
 mod restore;
+mod serve;
+mod state;
 mod support;
 mod watch;

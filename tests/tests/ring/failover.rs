@@ -1,4 +1,4 @@
-//! The loss of a node in a mixed ring. `ringbench --failover` measures more cases.
+//! The loss of a node in a mixed ring. `bench ring --failover` measures more cases.
 
 use std::time::Duration;
 

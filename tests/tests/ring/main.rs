@@ -7,7 +7,9 @@
 
 mod cold;
 mod compression;
+mod corosync_lite;
 mod failover;
+mod harness;
 mod keys;
 mod load;
 mod matrix;

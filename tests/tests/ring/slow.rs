@@ -1,4 +1,4 @@
-//! Writes over a slow network. `slowbench` measures the same at more bandwidths.
+//! Writes over a slow network. `bench slow` measures the same at more bandwidths.
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,7 +22,7 @@ fn side() -> Side {
 }
 
 fn client() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_slowbench"))
+    Path::new(env!("CARGO_BIN_EXE_bench"))
 }
 
 fn all_writes_arrive(at: Limited) {

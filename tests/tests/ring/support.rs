@@ -17,7 +17,7 @@ pub fn can_run() -> bool {
 
 /// Returns the program that contains the client.
 pub fn client() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_ringload"))
+    Path::new(env!("CARGO_BIN_EXE_bench"))
 }
 
 /// Encrypted knet over two links.

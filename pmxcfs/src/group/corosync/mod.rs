@@ -549,21 +549,6 @@ fn member_ids(addresses: &[Address]) -> Vec<MemberId> {
     ids
 }
 
-impl From<Error> for GroupError {
-    fn from(error: Error) -> Self {
-        let call = error.service;
-        if error.is_busy() {
-            return Self::Busy { call };
-        }
-        let reason = error.cause.to_string();
-        if error.is_gone() {
-            Self::Unavailable { call, reason }
-        } else {
-            Self::Refused { call, reason }
-        }
-    }
-}
-
 impl From<Error> for Lost {
     fn from(error: Error) -> Self {
         Self(error.to_string())

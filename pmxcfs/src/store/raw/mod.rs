@@ -7,5 +7,5 @@
 //! | `salvage` | all rows that are left in a damaged database |
 
 pub(super) mod btree;
-pub(super) mod pages;
+pub(crate) mod pages;
 pub(super) mod salvage;

@@ -23,7 +23,8 @@ use crate::{
     confwatch::TREE_NAME,
     dcdb,
     memdb::Inode,
-    store::{self, KIND_FILE, Problem, Source, StoreError, StoredRow, StoredRows},
+    source::Source,
+    store::{self, KIND_FILE, Problem, StoreError, StoredRow, StoredRows},
 };
 
 /// How many intact copies are searched for the names of lost directories. Damaged ones do not count:

@@ -9,7 +9,7 @@ struct Case {
     exit: u64,
 }
 
-/// Recorded with `cargo run -p tests --bin conf-verdicts`.
+/// Recorded with `cargo run -p tests --bin bench -- conf-verdicts`.
 fn cases() -> Vec<Case> {
     let text = crate::testing::vectors::text("totem/conf-slips.json");
     let all: serde_json::Value = serde_json::from_str(&text).unwrap();

@@ -1,0 +1,523 @@
+//! The callers of this node: their changes are parked, sent, delivered, and answered when confirmed.
+//!
+//! Changes are sent only in sync: the other members would apply them in a different order. A change
+//! that another member may have applied fails with `EBUSY`, whatever the reason.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+
+use super::{
+    Admission, Committer, LAG_TIMEOUT, Now, Output, PROPOSE_LIMIT, Request, Session, Severity,
+    Ticket,
+};
+use crate::{
+    confwatch,
+    dcdb::{ProposeError, Replica, guard},
+    group::McastError,
+    memdb::{Digest, Op, OpError, Tree},
+    wire::{
+        fuse_msg::FuseMessage,
+        note::{Mark, Route},
+    },
+};
+
+/// A change that is not delivered after this time may be lost.
+const LATE: Duration = Duration::from_secs(2);
+
+/// Members sync by themselves within 5 s, and a loss of quorum is noticed within as many.
+const SYNCED_AFTER: Duration = Duration::from_secs(10);
+
+/// Who waits for an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Who {
+    Caller(Ticket),
+    /// The merge: number of its step, and position in it.
+    Merge(u64, usize),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Proposal {
+    pub(super) who: Who,
+    pub(super) op: Op,
+    pub(super) mark: Mark,
+    /// Generation of the tree in which the caller saw the file, if the change depends on that.
+    pub(super) generation: Option<u64>,
+    pub(super) deadline: Instant,
+    /// How many synchronizations began while it was under way. It was delivered after the first one
+    /// began, and to its members only; those may have finished it before a second one cut this node off.
+    pub(super) rounds: u8,
+}
+
+impl Proposal {
+    /// The error for a change that this node will not apply.
+    fn failure(&self, error: ProposeError) -> ProposeError {
+        if self.rounds > 1 {
+            ProposeError::Busy
+        } else {
+            error
+        }
+    }
+}
+
+/// A caller that waits for a version to be confirmed, or to be durable.
+#[derive(Clone, Debug)]
+struct Awaiting {
+    who: Who,
+    version: u64,
+    result: Result<u32, ProposeError>,
+    since: Instant,
+    deadline: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Callers {
+    parked: VecDeque<Proposal>,
+    /// By sequence number, with the time of sending. Messages of one process arrive in the order in
+    /// which they were sent, so a delivery shows that all earlier ones are lost: an overloaded Corosync
+    /// drops messages that it has accepted.
+    sent: BTreeMap<u64, (Proposal, Instant)>,
+    /// By ascending version.
+    delivered: VecDeque<Awaiting>,
+    syncing: Vec<Awaiting>,
+    /// The version for which the first caller waits, and when it was committed.
+    pub(super) held: Option<(u64, Instant)>,
+    /// When a change of this node was last answered.
+    answered_at: Option<Instant>,
+    /// Whether that was so shortly before the loss of quorum that the others may not have synced it.
+    may_be_unsynced: bool,
+}
+
+impl Callers {
+    pub(super) fn has_parked(&self) -> bool {
+        !self.parked.is_empty()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        let waiting = self.sent.len() + self.delivered.len() + self.syncing.len();
+        waiting + self.parked.len() == 0
+    }
+
+    pub(super) fn ticket(&self, count: u64) -> Option<Ticket> {
+        match self.sent.get(&count)?.0.who {
+            Who::Caller(ticket) => Some(ticket),
+            Who::Merge(..) => None,
+        }
+    }
+
+    /// Parks the changes of a merge, ahead of the callers, who wait for its end.
+    pub(super) fn park_first(&mut self, proposals: Vec<Proposal>) {
+        for proposal in proposals.into_iter().rev() {
+            self.parked.push_front(proposal);
+        }
+    }
+
+    /// Parks a change again, ahead of those that were asked for later.
+    fn park_before_unsent(&mut self, proposal: Proposal) {
+        let is_later = |other: &Proposal| other.deadline > proposal.deadline;
+        let at = self.parked.iter().position(is_later);
+        self.parked
+            .insert(at.unwrap_or(self.parked.len()), proposal);
+    }
+
+    /// No member will apply the changes that were sent with a lower number than this.
+    pub(super) fn send_again(&mut self, below: u64) {
+        let later = self.sent.split_off(&below);
+        let lost = std::mem::replace(&mut self.sent, later);
+        self.park_first(lost.into_values().map(|(proposal, _)| proposal).collect());
+    }
+
+    pub(super) fn lose_quorum(&mut self, now: Instant) {
+        self.may_be_unsynced = self.answered_at.is_some_and(|at| now < at + SYNCED_AFTER);
+    }
+
+    /// A synchronization begins.
+    pub(super) fn end_session(&mut self) {
+        self.held = None;
+        for (proposal, _) in self.sent.values_mut() {
+            proposal.rounds = proposal.rounds.saturating_add(1);
+        }
+    }
+
+    /// The version for which the first caller waits.
+    pub(super) fn first_version(&self) -> Option<u64> {
+        self.delivered.front().map(|it| it.version)
+    }
+
+    /// The version for which the last caller waits.
+    pub(super) fn last_version(&self) -> Option<u64> {
+        self.delivered.back().map(|it| it.version)
+    }
+
+    /// Since when a caller waits for other members.
+    pub(super) fn waiting_since(&self) -> Option<Instant> {
+        let first = self
+            .delivered
+            .front()
+            .into_iter()
+            .chain(self.syncing.first());
+        first.map(|it| it.since).min()
+    }
+
+    /// Since when a caller waits for a version above this one to be confirmed.
+    pub(super) fn delivered_since(&self, version: u64) -> Option<Instant> {
+        let at = self.delivered.partition_point(|it| it.version <= version);
+        self.delivered.get(at).map(|it| it.since)
+    }
+
+    /// Since when a caller waits for a version above this one to be durable.
+    pub(super) fn syncing_since(&self, version: u64) -> Option<Instant> {
+        let first = self.syncing.iter().find(|it| it.version > version);
+        first.map(|it| it.since)
+    }
+
+    /// The highest version that a caller wants to be durable.
+    pub(super) fn wanted(&self) -> u64 {
+        self.syncing.iter().map(|it| it.version).max().unwrap_or(0)
+    }
+}
+
+impl Committer {
+    /// A request of a caller, who gets exactly one [`Output::Answer`].
+    pub fn handle_request(&mut self, now: Now, ticket: Ticket, request: Request) {
+        let who = Who::Caller(ticket);
+        match request {
+            Request::Change(op, seen) => self.handle_change(now, ticket, op, Mark::None, seen),
+            Request::Append(op) => self.handle_change(now, ticket, op, Mark::Append, 0),
+            Request::Sync if self.is_stopping => self.reply(who, Err(ProposeError::Busy)),
+            Request::Sync => self.await_durable(now, who, self.publisher.version()),
+        }
+    }
+
+    /// The same for a change with any mark, made for the tree of the generation `seen`.
+    #[doc(hidden)]
+    pub fn handle_change(&mut self, now: Now, ticket: Ticket, op: Op, mark: Mark, seen: u64) {
+        // What is written depends on the file that the caller saw.
+        let is_dependent = matches!(op, Op::Write { .. }) && mark != Mark::Append;
+        let generation = is_dependent.then_some(seen);
+        self.callers.parked.push_back(Proposal {
+            who: Who::Caller(ticket),
+            op,
+            mark,
+            generation,
+            deadline: now.at + PROPOSE_LIMIT,
+            rounds: 0,
+        });
+    }
+
+    pub(super) fn await_durable(&mut self, now: Now, who: Who, version: u64) {
+        // A tree that is about to be published has what the cluster kept of the old one.
+        let is_current = self.publisher.generation() == self.tree().generation();
+        let version = if is_current {
+            version
+        } else {
+            self.dfsm.app().version()
+        };
+        self.callers.syncing.push(Awaiting {
+            who,
+            version,
+            result: Ok(0),
+            since: now.at,
+            deadline: now.at + PROPOSE_LIMIT,
+        });
+    }
+
+    fn reply(&mut self, who: Who, result: Result<u32, ProposeError>) {
+        match who {
+            Who::Caller(ticket) => self.outputs.push_back(Output::Answer(ticket, result)),
+            Who::Merge(step, at) => self.merging.answered(step, at, result),
+        }
+    }
+
+    /// The outcome of everything that was sent is unknown.
+    pub(super) fn abort_sent(&mut self) {
+        self.abort_delivered();
+        for (proposal, _) in std::mem::take(&mut self.callers.sent).into_values() {
+            self.reply(proposal.who, Err(ProposeError::Busy));
+        }
+    }
+
+    /// The outcome of everything that waits for other members is unknown.
+    pub(super) fn abort_delivered(&mut self) {
+        let delivered = std::mem::take(&mut self.callers.delivered);
+        for waiting in delivered
+            .into_iter()
+            .chain(std::mem::take(&mut self.callers.syncing))
+        {
+            self.reply(waiting.who, Err(ProposeError::Busy));
+        }
+    }
+
+    /// The changes after this version were rolled back, on the only member.
+    pub(super) fn fail_after(&mut self, version: u64, error: &ProposeError) {
+        let kept = self
+            .callers
+            .delivered
+            .partition_point(|it| it.version <= version);
+        for lost in self.callers.delivered.split_off(kept) {
+            self.reply(lost.who, Err(error.clone()));
+        }
+    }
+
+    /// The disk could not be synced.
+    pub(super) fn fail_syncing(&mut self, error: &ProposeError) {
+        for failed in std::mem::take(&mut self.callers.syncing) {
+            self.reply(failed.who, Err(error.clone()));
+        }
+    }
+
+    /// A message of this process was applied, or has failed, on the tree of this version.
+    pub(super) fn delivered(
+        &mut self,
+        now: Now,
+        count: u64,
+        result: Result<u32, OpError>,
+        version: u64,
+    ) {
+        let lost = self.callers.sent.range(..count).count();
+        if lost > 0 && self.dfsm.is_in_order(count) {
+            let text =
+                format!("corosync was overloaded and dropped {lost} messages; retransmitting them");
+            self.log(Severity::Detail, text);
+            self.callers.send_again(count);
+        }
+        self.notes.written = version;
+        let Some((proposal, _)) = self.callers.sent.remove(&count) else {
+            return;
+        };
+        if !self.quorum.is_quorate {
+            let is_rejected = result.is_err() && self.session().is_some_and(Session::is_alone);
+            let error = if is_rejected {
+                proposal.failure(ProposeError::NoQuorum)
+            } else {
+                ProposeError::Busy
+            };
+            return self.reply(proposal.who, Err(error));
+        }
+        if self.dfsm.app().admission() == Admission::Postponed {
+            return self.callers.park_before_unsent(proposal);
+        }
+        self.callers.delivered.push_back(Awaiting {
+            who: proposal.who,
+            version,
+            result: result.map_err(ProposeError::from),
+            since: now.at,
+            deadline: proposal.deadline,
+        });
+    }
+
+    /// Sends a message whose delivery shows whether earlier changes are lost, and gives up on callers
+    /// that have waited too long; their change may still be applied.
+    pub(super) fn look_for_lost(&mut self, now: Now) {
+        let callers = &mut self.callers;
+        let mut expired = Vec::new();
+        let mut is_due = |who, deadline| {
+            expired.extend((deadline <= now.at).then_some(who));
+            deadline > now.at
+        };
+        callers
+            .sent
+            .retain(|_, (sent, _)| is_due(sent.who, sent.deadline));
+        callers.delivered.retain(|it| is_due(it.who, it.deadline));
+        callers.syncing.retain(|it| is_due(it.who, it.deadline));
+        callers.parked.retain(|it| is_due(it.who, it.deadline));
+        for who in expired {
+            self.reply(who, Err(ProposeError::Busy));
+        }
+        let oldest = self.callers.sent.values().next();
+        let is_late = oldest.is_some_and(|(_, sent)| now.at >= *sent + LATE);
+        if is_late && self.entry.is_some() && !self.group.has_unsent() {
+            // No such lock exists, so the message has no effect.
+            let message = FuseMessage::UnlockRequest {
+                checksum: Digest::default(),
+                path: Bytes::from_static(b"priv/lock/-"),
+            };
+            self.send_aside(now, &message);
+        }
+    }
+
+    /// Answers the callers whose changes are confirmed, or durable.
+    pub(super) fn answer(&mut self, now: Now) {
+        if !self.callers.delivered.is_empty() {
+            self.answer_changes(now);
+        }
+        if !self.callers.syncing.is_empty() {
+            self.answer_syncs(now);
+        }
+    }
+
+    fn answer_changes(&mut self, now: Now) {
+        let Some(session) = self.session().filter(|_| self.entry.is_some()) else {
+            return;
+        };
+        let has_lease = |member| self.roster.is_awaited(member);
+        let (committed, mut confirmed) = (session.committed(), session.confirmed(has_lease));
+        if self.disk.trouble().is_none() {
+            confirmed = confirmed.min(self.progress().stored);
+        }
+        while let Some(first) = self.callers.delivered.front()
+            && first.version <= confirmed
+            && let Some(done) = self.callers.delivered.pop_front()
+        {
+            self.callers.answered_at = Some(now.at);
+            self.reply(done.who, done.result);
+        }
+        let first = self.callers.first_version();
+        let held = self
+            .callers
+            .held
+            .filter(|(version, _)| Some(*version) == first);
+        let first = first.filter(|version| *version <= committed);
+        self.callers.held = held.or(first.map(|version| (version, now.at)));
+    }
+
+    fn answer_syncs(&mut self, now: Now) {
+        let own = self.disk.synced();
+        let is_current = own.generation == self.tree().generation() && !self.may_be_dropped();
+        let own = is_current.then_some(own.version);
+        let durable = self.session().filter(|_| self.entry.is_some());
+        let durable = durable.map_or(0, |it| it.durable(|member| self.roster.is_awaited(member)));
+        // Without quorum no change is under way, and only this node's disk can be asked.
+        let is_cut_off = !self.quorum.is_quorate || self.refused.is_some();
+        let trouble = self.disk.trouble().cloned().map(ProposeError::from);
+        for waiting in std::mem::take(&mut self.callers.syncing) {
+            let is_here = own >= Some(waiting.version);
+            let is_slow = trouble.is_some() || now.at >= waiting.since + LAG_TIMEOUT;
+            let result = match &trouble {
+                _ if durable >= waiting.version && (is_here || is_slow) => Ok(0),
+                _ if is_cut_off && is_here => {
+                    let is_unsure =
+                        self.callers.may_be_unsynced || matches!(waiting.who, Who::Merge(..));
+                    if is_unsure {
+                        Err(ProposeError::Busy)
+                    } else {
+                        Ok(0)
+                    }
+                }
+                Some(error) if is_cut_off || self.entry.is_none() => Err(error.clone()),
+                _ => {
+                    self.callers.syncing.push(waiting);
+                    continue;
+                }
+            };
+            self.reply(waiting.who, result);
+        }
+    }
+
+    /// Sends parked changes as far as possible, and answers those that fail.
+    pub(super) fn send_parked(
+        &mut self,
+        now: Now,
+        send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
+    ) {
+        while let Some(proposal) = self.callers.parked.pop_front() {
+            if !self.merging.is_current(proposal.who) {
+                continue;
+            }
+            let refusal = match self.accepts() {
+                Ok(()) if self.group.busy.is_hopeless(now.at) => Err(ProposeError::Busy),
+                Ok(()) if !self.may_send(now, proposal.who) || self.is_overtaken(&proposal) => {
+                    return self.callers.parked.push_front(proposal);
+                }
+                accepted => accepted,
+            };
+            let message = match refusal.and_then(|()| self.message_for(&proposal)) {
+                Ok(message) => message,
+                Err(error) => {
+                    self.reply(proposal.who, Err(proposal.failure(error)));
+                    continue;
+                }
+            };
+            let (count, bytes) =
+                self.dfsm
+                    .make_normal(now.unix, message.subtype(), message.encode());
+            let route = if proposal.mark.allows_direct() {
+                self.route(now)
+            } else {
+                Route::Ring
+            };
+            match send(&proposal.mark.put_on(route, bytes)) {
+                Ok(()) => {
+                    self.direct.count(route);
+                    self.group.busy.end();
+                    self.callers.sent.insert(count, (proposal, now.at));
+                }
+                Err(McastError::Backpressure) => {
+                    self.group.was_refused(now.at);
+                    return self.callers.parked.push_front(proposal);
+                }
+                Err(error) => {
+                    self.log(
+                        Severity::Detail,
+                        format!("a change could not be sent: {error}"),
+                    );
+                    self.reply(proposal.who, Err(ProposeError::Busy));
+                }
+            }
+        }
+        if !self.group.has_unsent() {
+            self.group.busy.end();
+        }
+    }
+
+    /// Whether a caller's condition has failed by a change that the caller cannot see yet.
+    fn is_overtaken(&self, proposal: &Proposal) -> bool {
+        let holds = |tree: &Tree| {
+            let version = tree.find(proposal.op.path()).map_or(0, |it| it.version);
+            proposal.mark == Mark::if_version(version)
+        };
+        matches!(
+            (proposal.who, proposal.mark),
+            (Who::Caller(_), Mark::IfVersion(_))
+        ) && holds(self.publisher.tree())
+            && !holds(self.tree())
+    }
+
+    fn may_send(&mut self, now: Now, who: Who) -> bool {
+        let is_active = self.is_active();
+        if !is_active && !self.group.has_unsent() {
+            // It is not Corosync that the change waits for.
+            self.group.busy.end();
+        }
+        // Until a tree that was taken over is published, callers would not find the files that an
+        // answer mentions.
+        is_active
+            && self.publisher.generation() == self.tree().generation()
+            && self.group.may_send(now.at)
+            && !self.group.has_unsent()
+            && (matches!(who, Who::Merge(..)) || !self.merging.is_active())
+    }
+
+    fn message_for(&mut self, proposal: &Proposal) -> Result<FuseMessage, ProposeError> {
+        let tree = self.tree();
+        if proposal
+            .generation
+            .is_some_and(|it| it != tree.generation())
+        {
+            return Err(ProposeError::Outdated);
+        }
+        // Members that know no marks get what the mark means for this tree.
+        let op = self
+            .dfsm
+            .app()
+            .replica()
+            .marked(proposal.op.clone(), proposal.mark);
+        let op = guard::checked(tree, op.ok_or(OpError::Exists)?)?;
+        // The merge has its own rules for a configuration that was repaired in local mode.
+        if let Who::Caller(_) = proposal.who {
+            let check =
+                |new: &[u8], old: Option<&[u8]>| confwatch::check(new, old, &self.node_name);
+            match guard::check_conf(tree, &op, check) {
+                Err(ProposeError::InvalidContent(text)) => {
+                    self.log(Severity::Warning, text.clone());
+                    return Err(ProposeError::InvalidContent(text));
+                }
+                checked => checked?,
+            }
+        }
+        Ok(Replica::message_for(op))
+    }
+}

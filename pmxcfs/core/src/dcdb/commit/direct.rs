@@ -1,0 +1,449 @@
+//! Direct notes: the members report to the writer of a change alone, so that its cost grows with their
+//! number and not with the square of it.
+//!
+//! | step | from | note |
+//! |---|---|---|
+//! | 1 | each member | `Report`: it has applied and stored the change |
+//! | 2 | the writer | `Commit`, once all have applied it and a majority has stored it |
+//! | 3 | each member | `Report`: it shows the change |
+//!
+//! Nothing is retransmitted. A member that has waited for too long polls all others in the ring, and
+//! everything about slow and silent members is decided there.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use super::{
+    Committer, Now,
+    notes::REPEAT,
+    paths::{Datagram, Obstacle, Paths},
+    watch::spacing,
+};
+use crate::wire::{
+    MemberId,
+    direct::{Contact, DirectNote, Endpoint, Report, Secret},
+    note::{Note, Progress, Route},
+};
+
+/// How long a member waits for its disk before it reports a change as merely applied, for each member.
+const DISK_WAIT: Duration = Duration::from_micros(500);
+
+/// After a fallback the ring is used for a time within these limits. It doubles with each fallback, and
+/// halves after so many changes without one.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(10));
+const HALVED_AFTER: u32 = 64;
+
+/// What another member waits for.
+#[derive(Clone, Copy, Debug, Default)]
+struct Writer {
+    /// The version at its last change, and the one that it wants to be durable.
+    version: u64,
+    wanted: u64,
+    /// The versions from which on it learns something from `stored`, and from `shown`.
+    unstored: u64,
+    unshown: u64,
+    reported: Report,
+    /// When a change is reported even if it is not stored.
+    report_at: Option<Instant>,
+}
+
+impl Writer {
+    fn is_due(&self, now: Instant, report: &Report) -> bool {
+        let sent = self.reported;
+        let is_news = |new, old, first, last| new > old && new >= first && old < last;
+        is_news(report.stored, sent.stored, self.unstored, self.version)
+            || is_news(report.shown, sent.shown, self.unshown, self.version)
+            || is_news(report.synced, sent.synced, 0, self.wanted)
+            || self.report_at.is_some_and(|at| at <= now)
+    }
+}
+
+/// The direct notes of one session.
+#[derive(Debug, Default)]
+struct Exchange {
+    contacts: BTreeMap<MemberId, Contact>,
+    paths: Option<Paths>,
+    /// When this member has sent its contact, until that has returned.
+    announced_at: Option<Instant>,
+    writers: BTreeMap<MemberId, Writer>,
+    /// The last commit that each member was told of.
+    told: BTreeMap<MemberId, u64>,
+    /// The last version that was asked for as durable directly, and in the ring.
+    wanted: u64,
+    wanted_in_ring: u64,
+    /// Since when a change of another member has waited for its commit, and what was committed then.
+    uncommitted: Option<(Instant, u64)>,
+    /// Since when a caller of this member has waited for notes in the ring that need a proof.
+    unproven_since: Option<Instant>,
+    polled_at: Option<Instant>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Direct {
+    /// With the secret from which those of the sessions are derived.
+    own: Option<Contact>,
+    exchange: Exchange,
+    pause: Duration,
+    paused_until: Option<Instant>,
+    since_fallback: u32,
+    fallbacks: u64,
+}
+
+impl Direct {
+    pub(super) fn end_session(&mut self) {
+        self.exchange = Exchange::default();
+    }
+
+    /// The highest version that a member has asked for directly as durable.
+    pub(super) fn asked(&self) -> u64 {
+        let writers = self.exchange.writers.values();
+        writers
+            .map(|writer| writer.wanted)
+            .fold(self.exchange.wanted, u64::max)
+    }
+
+    /// The highest version for which another member has asked for direct reports.
+    pub(super) fn owed(&self) -> u64 {
+        let writers = self.exchange.writers.values();
+        writers.map(|writer| writer.version).max().unwrap_or(0)
+    }
+
+    /// How much of what this member wants to be durable is asked for in the ring.
+    pub(super) fn wanted_in_ring(&self) -> u64 {
+        self.exchange.wanted_in_ring
+    }
+
+    /// A change of this member was sent on this route.
+    pub(super) fn count(&mut self, route: Route) {
+        self.since_fallback += u32::from(route == Route::Direct);
+        if self.since_fallback == HALVED_AFTER {
+            (self.since_fallback, self.pause) = (0, self.pause / 2);
+        }
+    }
+
+    fn fall_back(&mut self, now: Instant) {
+        self.pause = (2 * self.pause).clamp(PAUSE.0, PAUSE.1);
+        (self.paused_until, self.since_fallback) = (Some(now + self.pause), 0);
+        self.fallbacks += 1;
+        if let Some(paths) = &mut self.exchange.paths {
+            paths.search_again(now);
+        }
+    }
+}
+
+impl Committer {
+    /// This process receives datagrams on these endpoints, the preferred one first. `secret`: random bytes.
+    pub fn handle_endpoints(&mut self, secret: [u8; 32], endpoints: Vec<Endpoint>) {
+        let own = &mut self.direct.own;
+        if own.as_ref().is_none_or(|own| own.endpoints != endpoints) {
+            let secret = own.as_ref().map_or(Secret(secret), |own| own.secret);
+            *own = Some(Contact { secret, endpoints });
+            self.direct.exchange.paths = None;
+        }
+    }
+
+    /// Takes the next datagram to send. It may be dropped if that is not possible at once.
+    #[must_use]
+    pub fn poll_datagram(&mut self) -> Option<Datagram> {
+        self.direct.exchange.paths.as_mut()?.poll()
+    }
+
+    /// A datagram has arrived, from anywhere.
+    pub fn handle_datagram(&mut self, datagram: &[u8]) {
+        let exchange = &mut self.direct.exchange;
+        let paths = exchange.paths.as_mut().filter(|_| self.entry.is_some());
+        let received = paths.and_then(|paths| paths.receive(datagram));
+        let Some(((from, note), session)) = received.zip(self.dfsm.app_mut().session_mut()) else {
+            return;
+        };
+        match note {
+            DirectNote::Report(report) => session.handle_report(from, report),
+            DirectNote::Commit(version) => session.handle_commit(version),
+            DirectNote::Sync(version) => {
+                let writer = exchange.writers.entry(from).or_default();
+                writer.wanted = writer.wanted.max(version);
+            }
+            DirectNote::Ping(_) | DirectNote::Pong(_) => {}
+        }
+    }
+
+    /// How often this process has waited in vain for the direct notes about a change.
+    #[must_use]
+    pub fn fallbacks(&self) -> u64 {
+        self.direct.fallbacks
+    }
+
+    pub(super) fn handle_contact(&mut self, now: Now, from: MemberId, contact: Contact) {
+        let is_member = |member| member == from;
+        let is_known = self.session().is_some_and(|it| it.members().any(is_member));
+        let exchange = &mut self.direct.exchange;
+        if from == self.dfsm.own() {
+            let own = exchange.paths.as_ref().map(Paths::contact);
+            exchange.announced_at.take_if(|_| own == Some(&contact));
+        } else if is_known {
+            if let Some(paths) = &mut exchange.paths {
+                paths.add(now.at, from, &contact);
+            }
+            exchange.contacts.insert(from, contact);
+        }
+    }
+
+    /// Another member waits for direct reports up to this version.
+    pub(super) fn owe_reports(&mut self, now: Now, to: MemberId, version: u64) {
+        let members = u32::try_from(self.members().count()).unwrap_or(u32::MAX);
+        let writer = self.direct.exchange.writers.entry(to).or_default();
+        let sent = writer.reported;
+        if sent.stored >= writer.version {
+            writer.unstored = version;
+        }
+        if sent.shown >= writer.version {
+            writer.unshown = version;
+        }
+        writer.version = version;
+        if version > sent.applied.version {
+            // A disk that was behind the last time is not waited for again.
+            let is_behind = sent.stored < sent.applied.version;
+            let wait = DISK_WAIT * if is_behind { 0 } else { members };
+            writer.report_at.get_or_insert(now.at + wait);
+        }
+    }
+
+    /// How the notes about a change that is sent now should travel.
+    pub(super) fn route(&self, now: Now) -> Route {
+        let others = self.members().count().saturating_sub(1);
+        let paths = self.direct.exchange.paths.as_ref();
+        // A slow member would hold up a commit that needs all.
+        let is_direct = paths.is_some_and(|paths| paths.reaches_all(others))
+            && self.roster.all_hold_leases()
+            && self.direct.paused_until.is_none_or(|at| at <= now.at);
+        if is_direct {
+            Route::Direct
+        } else {
+            Route::Ring
+        }
+    }
+
+    /// Sends the direct notes that are due, and falls back to the ring if those of others are overdue.
+    pub(super) fn exchange_directly(&mut self, now: Now) {
+        self.announce(now);
+        self.ask_for_syncs(now);
+        self.poll_if_overdue(now);
+        let (progress, timeout) = (self.progress(), self.direct_timeout());
+        let exchange = &mut self.direct.exchange;
+        let (Some(session), Some(paths)) = (self.dfsm.app().session(), &mut exchange.paths) else {
+            return;
+        };
+        for (member, version) in session.unaware() {
+            let told = exchange.told.entry(member).or_default();
+            if version > *told {
+                *told = version;
+                paths.send(member, DirectNote::Commit(version));
+            }
+        }
+        for (member, writer) in &mut exchange.writers {
+            let last = writer.version.max(writer.wanted);
+            let sent = writer.reported;
+            if sent.stored.min(sent.shown) >= writer.version && sent.synced >= writer.wanted {
+                continue;
+            }
+            let applied = session.position(last);
+            let Progress {
+                stored,
+                shown,
+                synced,
+                ..
+            } = progress;
+            let [stored, shown, synced] = [stored, shown, synced].map(|it| it.min(applied.version));
+            let report = Report {
+                applied,
+                stored,
+                shown,
+                synced,
+            };
+            if writer.is_due(now.at, &report) {
+                (writer.reported, writer.report_at) = (report, None);
+                paths.send(*member, DirectNote::Report(report));
+            }
+        }
+        if exchange.announced_at.is_none() {
+            paths.ping(now.at, timeout);
+        }
+    }
+
+    /// A member waits for direct notes until its first probe, so that no member is blamed for a lost one.
+    fn direct_timeout(&self) -> Duration {
+        spacing(self.members().count())
+    }
+
+    fn announce(&mut self, now: Now) {
+        let session = self.dfsm.app().session();
+        let session = session.filter(|it| it.allows_direct() && self.entry.is_some());
+        let (Some(session), Some(own)) = (session.map(|it| it.id), &self.direct.own) else {
+            return;
+        };
+        let exchange = &mut self.direct.exchange;
+        let is_lost = |at| now.at >= at + REPEAT && !self.group.has_unsent();
+        if exchange.paths.is_some() && !exchange.announced_at.is_some_and(is_lost) {
+            return;
+        }
+        let contact = Contact {
+            secret: own.secret.for_session(session),
+            endpoints: own.endpoints.clone(),
+        };
+        exchange.paths.get_or_insert_with(|| {
+            let mut paths = Paths::new(session, self.dfsm.own(), contact.clone());
+            for (member, contact) in &exchange.contacts {
+                paths.add(now.at, *member, contact);
+            }
+            paths
+        });
+        exchange.announced_at = Some(now.at);
+        self.group.send_note(&Note::Contact { session, contact });
+    }
+
+    fn ask_for_syncs(&mut self, now: Now) {
+        let (wanted, exchange) = (self.callers.wanted(), &self.direct.exchange);
+        if wanted <= exchange.wanted_in_ring {
+            return;
+        }
+        let is_overdue = self.sync_due().is_some_and(|at| at <= now.at);
+        let is_direct = self.route(now) == Route::Direct && !is_overdue;
+        let exchange = &mut self.direct.exchange;
+        match &mut exchange.paths {
+            Some(paths) if is_direct => {
+                if wanted > exchange.wanted {
+                    exchange.wanted = wanted;
+                    for member in exchange.contacts.keys() {
+                        paths.send(*member, DirectNote::Sync(wanted));
+                    }
+                }
+            }
+            _ => exchange.wanted_in_ring = wanted,
+        }
+    }
+
+    /// When a sync that was asked for directly is overdue.
+    fn sync_due(&self) -> Option<Instant> {
+        let since = self.callers.syncing_since(self.direct.wanted_in_ring());
+        since.map(|since| since + self.direct_timeout())
+    }
+
+    /// When a change of this member is overdue.
+    fn change_due(&self) -> Option<Instant> {
+        let since = self.callers.delivered_since(self.notes.required);
+        since.map(|since| since + self.direct_timeout())
+    }
+
+    /// When this member polls the others, if it is waiting for direct notes or a proof. A writer does so
+    /// first; the others must only cope with a writer that hangs.
+    fn poll_due(&self) -> Option<Instant> {
+        let exchange = &self.direct.exchange;
+        let commit = exchange.uncommitted.map(|(since, _)| since);
+        let commit = commit.map(|since| since + 4 * self.direct_timeout());
+        let due = self
+            .change_due()
+            .into_iter()
+            .chain(commit)
+            .chain(exchange.unproven_since)
+            .min()?;
+        Some(exchange.polled_at.map_or(due, |at| due.max(at + REPEAT)))
+    }
+
+    fn poll_if_overdue(&mut self, now: Now) {
+        let Some(session) = self.session().filter(|_| self.entry.is_some()) else {
+            return;
+        };
+        let (committed, version) = (session.committed(), self.dfsm.app().version());
+        let (proven, wanted) = (session.proven(), session.wanted().min(version));
+        let polled = proven.unwrap_or(self.notes.required);
+        let (session, exchange) = (session.id, &mut self.direct.exchange);
+        let in_ring = self.notes.written.min(self.notes.required);
+        let in_ring = in_ring.max(exchange.wanted_in_ring).min(version);
+        let is_unproven = proven.is_some_and(|it| it < in_ring);
+        exchange.unproven_since = is_unproven.then(|| exchange.unproven_since.unwrap_or(now.at));
+        let earlier = exchange.uncommitted.filter(|(_, then)| *then == committed);
+        let is_open = version > committed.max(polled) || proven.is_some_and(|it| it < wanted);
+        exchange.uncommitted = is_open.then(|| earlier.unwrap_or((now.at, committed)));
+        if self.poll_due().is_some_and(|at| at <= now.at) && !self.group.has_unsent() {
+            if self.change_due().is_some_and(|at| at <= now.at) {
+                self.direct.fall_back(now.at);
+            }
+            self.direct.exchange.polled_at = Some(now.at);
+            self.group.send_note(&Note::Poll { session, version });
+        }
+    }
+
+    pub(super) fn handle_poll(&mut self, from: MemberId, version: u64) {
+        let app = self.dfsm.app();
+        self.notes.require(version.min(app.version()));
+        self.notes.awaited = match from == self.dfsm.own() {
+            true => self.notes.awaited.max(self.direct.owed()),
+            false => self.notes.required,
+        };
+        self.disk.prove(app.standing().proven());
+        // One at a time: if each poll let all members that lag send another, their backlog would only grow.
+        if from == self.dfsm.own() {
+            self.direct.exchange.polled_at = None;
+        }
+    }
+
+    /// When [`Self::exchange_directly`] is due if nothing happens before.
+    pub(super) fn direct_deadline(&self, now: Now) -> Option<Instant> {
+        let exchange = &self.direct.exchange;
+        let reports = exchange.writers.values().filter_map(|it| it.report_at);
+        let ping = exchange.paths.as_ref().and_then(Paths::next_ping);
+        let timers = [ping, self.poll_due(), self.sync_due()];
+        let timers = timers.into_iter().flatten().chain(reports);
+        timers.filter(|at| *at > now.at).min()
+    }
+
+    /// Why changes are confirmed in the ring, and after a semicolon what to do about it. `None` if that is
+    /// not going to last, or is reported otherwise.
+    #[doc(hidden)]
+    pub fn detour(&self, now: Now) -> Option<String> {
+        const FREE: &str = "'ss -ulpn' shows which program has them";
+        let paths = self.direct.exchange.paths.as_ref()?;
+        if paths.contact().endpoints.is_empty() {
+            return Some(format!(
+                "this node cannot open UDP port 5404 or 5412; {FREE}"
+            ));
+        }
+        let names = |obstacle| {
+            let others = self.members().filter(|it| *it != self.dfsm.own());
+            let hit = others.filter(|it| {
+                // One that has said hello is about to announce its endpoints.
+                let is_about_to = obstacle == Obstacle::Unannounced && self.roster.has_greeted(*it);
+                let is_slow = self.roster.lease(*it).is_some();
+                paths.obstacle(now.at, *it) == Some(obstacle) && !is_about_to && !is_slow
+            });
+            let names: Vec<String> = hit.map(|it| self.name_of(it.node)).collect();
+            (!names.is_empty()).then(|| names.join(", "))
+        };
+        let texts = [
+            (
+                Obstacle::Unannounced,
+                "version 0.1.0 runs on",
+                "upgrade pmxcfs there",
+            ),
+            (
+                Obstacle::PortsTaken,
+                "UDP ports 5404 and 5412 are taken on",
+                FREE,
+            ),
+            (
+                Obstacle::Silent,
+                "no response on UDP port 5404 or 5412 from",
+                "allow one of them between the cluster addresses",
+            ),
+        ];
+        let mut texts = texts.into_iter();
+        let blocked =
+            texts.find_map(|(it, what, remedy)| Some(format!("{what} {}; {remedy}", names(it)?)));
+        let is_paused = self.direct.paused_until.is_some_and(|at| now.at < at);
+        let late =
+            "too many confirmations are lost or late; check the network and the load of the nodes";
+        blocked.or_else(|| (is_paused && self.direct.pause == PAUSE.1).then(|| late.to_owned()))
+    }
+}

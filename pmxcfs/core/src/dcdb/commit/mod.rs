@@ -1,0 +1,654 @@
+//! The path of a change through a cluster node: when it is sent, stored, published and answered.
+//!
+//! A core without socket, clock, thread or random source, which the daemon and the simulator both
+//! run. Input comes in through the `handle_*` methods; [`Committer::advance`] then takes every step
+//! that is possible, and [`Committer::poll`] returns what the shell must do, in order.
+//!
+//! | module | decides |
+//! |---|---|
+//! | `callers` | when a change is sent, and when its caller is answered |
+//! | `disk` | what is stored next, and whether the disk keeps up |
+//! | `direct` | what a writer and the other members tell each other outside the ring, and when they give that up |
+//! | `paths` | over which link and port they do so |
+//! | `notes` | what this member tells all others about its progress, in the ring |
+//! | `roster` | which members take part, and for which of them callers wait |
+//! | `watch` | when a slow member loses its lease, and a silent one is excluded |
+//! | `lease` | what readers on this node wait for |
+//! | `publisher` | which tree readers see |
+//! | `merging` | the steps by which offline changes reach the cluster |
+//!
+//! What counts as committed, confirmed and durable is in `dcdb::session`.
+
+mod backoff;
+mod callers;
+mod direct;
+mod disk;
+mod interface;
+mod lease;
+mod membership;
+mod merging;
+mod notes;
+mod paths;
+mod publisher;
+mod roster;
+mod stall;
+#[cfg(test)]
+mod tests;
+#[doc(hidden)]
+pub mod unconfirmed;
+mod watch;
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+
+use self::{
+    callers::Callers, direct::Direct, disk::Disk, lease::OwnLease, membership::GroupMembership,
+    merging::Merging, notes::ProgressSender, publisher::Publisher, roster::Roster, stall::Stall,
+    watch::Watch,
+};
+pub use self::{
+    disk::Job,
+    interface::{Now, Output, Publication, QuorumState, Request, Severity, Summary, Ticket},
+    lease::Reads,
+    paths::Datagram,
+};
+use super::{
+    ProposeError,
+    lineage::{
+        election::Votes,
+        ledger::{self, Ledger},
+    },
+    participant::{Admission, Event, Participant},
+    replica::Replica,
+    session::{Kind, Session},
+    storage::LedgerRow,
+};
+pub use crate::wire::direct::Endpoint;
+use crate::{
+    dfsm::{Dfsm, Mode},
+    group::{McastError, NodeList},
+    memdb::Tree,
+    merge::MergeQueue,
+    wire::{MemberId, fuse_msg::FuseMessage, lineage::OfflineKind, note::Route},
+};
+
+/// How long it may take to order and confirm a change.
+///
+/// Longer than it takes to detect failed nodes, so that writes of the majority succeed.
+pub const PROPOSE_LIMIT: Duration = Duration::from_secs(60);
+
+/// How long a member waits for its disk, and callers for a member that knows no leases.
+const LAG_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a needed member may be silent before it is excluded.
+const SILENCE: Duration = Duration::from_millis(3500);
+
+/// How long a node with quorum waits for the daemons of the other nodes before it accepts changes
+/// without a majority of the copies. The time for which it has [already waited](Stall::waited) is part of it.
+const GRACE: Duration = Duration::from_secs(4);
+
+/// How often timers are checked while something is under way, and otherwise.
+const BUSY_TICK: Duration = Duration::from_millis(20);
+const TICK: Duration = Duration::from_secs(1);
+
+/// Creating this directory makes every member keep a copy of its database.
+const BACKUP_REQUEST: &[u8] = b"priv/lock/pmxcfs-backup";
+
+/// This member's own steps in a session.
+#[derive(Clone, Copy, Debug)]
+struct SessionEntry {
+    /// The state of the disk with its promise.
+    promise: u64,
+    /// The first state of the disk in which stored changes count.
+    active_from: Option<u64>,
+    /// The version of the tree with which it began.
+    start: u64,
+    /// End of the wait for members that the ring has and the session lacks.
+    grace_ends: Instant,
+}
+
+/// The commit rules of one node.
+#[derive(Debug)]
+pub struct Committer {
+    dfsm: Dfsm<Participant>,
+    group: GroupMembership,
+    callers: Callers,
+    disk: Disk,
+    publisher: Publisher,
+    notes: ProgressSender,
+    direct: Direct,
+    roster: Roster,
+    watch: Watch,
+    lease: OwnLease,
+    merging: Merging,
+    entry: Option<SessionEntry>,
+    quorum: QuorumState,
+    nodes: NodeList,
+    node_name: String,
+    /// Why this node is kept out of the cluster.
+    refused: Option<String>,
+    /// Whether readers have seen the cluster's tree since this node was last away.
+    is_ready: bool,
+    /// In this ring.
+    stall: Stall,
+    is_stopping: bool,
+    tick_at: Instant,
+    outputs: VecDeque<Output>,
+}
+
+impl Committer {
+    /// For the tree and the ledger that the database holds. `seed`: a random number.
+    #[must_use]
+    pub fn new(now: Now, node_name: &str, tree: Tree, rows: &[LedgerRow], seed: u64) -> Self {
+        let (stored, standing) = Ledger::load(tree.clone(), rows);
+        let queue = MergeQueue::load(ledger::unmerged(rows));
+        let replica = Replica::new(tree.clone(), now.steady);
+        let participant = Participant::new(replica, standing, queue, seed);
+        let own = participant.own();
+        Self {
+            dfsm: Dfsm::new(participant, own),
+            group: GroupMembership::new(now.at),
+            callers: Callers::default(),
+            disk: Disk::new(stored),
+            publisher: Publisher::new(&tree),
+            notes: ProgressSender::default(),
+            direct: Direct::default(),
+            roster: Roster::default(),
+            watch: Watch::default(),
+            lease: OwnLease::default(),
+            merging: Merging::default(),
+            entry: None,
+            quorum: QuorumState::default(),
+            nodes: NodeList::default(),
+            node_name: node_name.to_owned(),
+            refused: None,
+            is_ready: false,
+            stall: Stall::default(),
+            is_stopping: false,
+            tick_at: now.at,
+            outputs: VecDeque::new(),
+        }
+    }
+
+    /// The working tree: all that was delivered, committed or not.
+    #[must_use]
+    pub fn tree(&self) -> &Tree {
+        self.dfsm.app().tree()
+    }
+
+    /// State of this process in the group.
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        self.dfsm.mode()
+    }
+
+    /// Processes of the group, in member order.
+    pub fn members(&self) -> impl Iterator<Item = MemberId> + '_ {
+        self.dfsm.members()
+    }
+
+    /// Takes the next thing to do.
+    #[must_use]
+    pub fn poll(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Quorum or the ring has changed.
+    pub fn handle_quorum(&mut self, now: Now, quorum: QuorumState) {
+        self.settle(now);
+        let was_quorate = self.quorum.is_quorate;
+        (self.quorum, self.stall) = (quorum, Stall::default());
+        self.admit(false);
+        if !self.quorum.is_quorate {
+            self.is_ready = false;
+            self.lease.give_up();
+            self.abort_delivered();
+            if was_quorate {
+                self.callers.lose_quorum(now.at);
+            }
+        } else if !was_quorate {
+            // The news may have overtaken the end of this session.
+            self.handle_pause();
+        }
+        let is_minority = self.is_minority();
+        if let Some(entry) = &mut self.entry
+            && is_minority
+            && !(was_quorate && self.quorum.is_quorate && entry.active_from.is_some())
+        {
+            (entry.active_from, entry.grace_ends) = (None, now.at + GRACE);
+            self.dfsm.app_mut().close_offline();
+        }
+    }
+
+    /// The configured nodes have changed.
+    pub fn handle_nodes(&mut self, now: Now, nodes: NodeList) {
+        let votes = Votes(nodes.nodes.iter().map(|it| (it.id, it.votes)).collect());
+        self.dfsm.app_mut().set_votes(nodes.config_version, votes);
+        self.nodes = nodes;
+        self.notes.has_resynced = false;
+        self.resync_if_votes_changed(now);
+    }
+
+    /// Starts another session if the votes are not those of this one.
+    fn resync_if_votes_changed(&mut self, now: Now) {
+        let (Some(session), Some(_)) = (self.session(), self.entry) else {
+            return;
+        };
+        let is_alone = session.is_alone();
+        if session.votes == *self.dfsm.app().votes()
+            || !session.legacy().is_empty()
+            || !self.dfsm.is_lowest()
+            || !self.dfsm.are_all_synced()
+            || std::mem::replace(&mut self.notes.has_resynced, true)
+        {
+            return;
+        }
+        if is_alone {
+            let own = [self.dfsm.own()];
+            self.drive(now, |dfsm| dfsm.handle_membership(now.steady, &own, false));
+        } else {
+            self.drive(now, |dfsm| dfsm.synchronize_again(now.steady));
+        }
+    }
+
+    /// A message of the group.
+    pub fn handle_message(&mut self, now: Now, from: MemberId, message: &Bytes) {
+        if self.group.is_joined && !self.roster.is_excluded(from) {
+            self.roster.heard(from);
+            self.watch.heard(from, message.len());
+            self.admit(self.is_alone_and_inactive());
+            self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, message));
+            self.admit(false);
+        }
+    }
+
+    fn admit(&mut self, is_postponed: bool) {
+        let admission = match (self.quorum.is_quorate, is_postponed) {
+            (false, _) => Admission::NoQuorum,
+            (true, true) => Admission::Postponed,
+            (true, false) => Admission::Applied,
+        };
+        self.dfsm.app_mut().admit(admission);
+    }
+
+    fn is_alone_and_inactive(&self) -> bool {
+        let is_inactive = self.entry.is_some_and(|entry| entry.active_from.is_none());
+        is_inactive && self.is_minority() && self.session().is_some_and(Session::is_alone)
+    }
+
+    /// Rejects changes from now on, answers all callers, and has the last state stored.
+    pub fn stop(&mut self) {
+        self.is_stopping = true;
+        self.abort_sent();
+        self.disk.finish(self.dfsm.app().standing().committed());
+    }
+
+    /// Takes every step that is possible. `send` sends a message to the group.
+    pub fn advance(&mut self, now: Now, send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>) {
+        if now.at >= self.tick_at {
+            self.tick_at = now.at + TICK;
+            self.drive(now, |dfsm| dfsm.handle_tick(now.steady));
+            self.resync_if_votes_changed(now);
+            self.look_for_lost(now);
+            let app = self.dfsm.app();
+            self.merging.look_again(app.version(), app.merge_queue());
+        }
+        self.watch_disk(now);
+        self.activate(now);
+        self.settle(now);
+        self.merge(now);
+        self.exchange_directly(now);
+        self.send_progress(now);
+        self.note_stall(now);
+        self.plan_watch(now);
+        self.keep_lease(now);
+        self.update_ready();
+        self.flush(now, send);
+        self.send_parked(now, send);
+        self.send_updates(now, send);
+        self.store(now);
+    }
+
+    fn note_stall(&mut self, now: Now) {
+        let is_active = self.is_active();
+        let is_busy = !is_active || !self.publisher.is_empty() || self.callers.wanted() > 0;
+        let waits_at = (self.is_member() && is_busy).then(|| self.publisher.version());
+        self.stall.update(now.at, waits_at, is_active);
+    }
+
+    fn update_ready(&mut self) {
+        let is_shown = self
+            .entry
+            .is_some_and(|entry| self.progress().shown >= entry.start);
+        let is_busy = !self.has_current_reads() || self.merging.is_active();
+        if !self.is_ready && is_shown && self.quorum.is_quorate && !is_busy {
+            self.is_ready = true;
+            self.publish();
+        }
+    }
+
+    /// Whether this node has quorum, and shows the tree of the nodes that give it. Programs take
+    /// quorum as the sign that they may act on what they read.
+    #[must_use]
+    pub fn is_quorate(&self) -> bool {
+        self.is_ready
+    }
+
+    /// Publishes what is committed and answers what is confirmed, also before a session ends.
+    fn settle(&mut self, now: Now) {
+        self.note_progress();
+        self.publish();
+        self.answer(now);
+    }
+
+    /// When [`Self::advance`] is due if nothing happens before.
+    #[must_use]
+    pub fn deadline(&self, now: Now) -> Instant {
+        let is_busy = self.is_waiting() || self.disk.is_busy_briefly(now.at);
+        let next = if is_busy {
+            now.at + BUSY_TICK
+        } else {
+            self.tick_at
+        };
+        let grace = self.entry.filter(|entry| entry.active_from.is_none());
+        let timers = [
+            self.group.join_at(),
+            grace.map(|entry| entry.grace_ends),
+            self.watch.next_probe(),
+            self.lease.deadline(now.at),
+            self.direct_deadline(now),
+        ];
+        let timers = timers.into_iter().flatten().filter(|at| *at > now.at);
+        timers.fold(next.min(self.tick_at), Instant::min)
+    }
+
+    /// Whether something waits that only time will move.
+    #[must_use]
+    pub fn is_waiting(&self) -> bool {
+        self.callers.has_parked() || self.unsent() > 0 || self.notes.is_deferring()
+    }
+
+    /// Whether this node is in sync, and has nothing left to send, store, publish or answer.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.is_active()
+            && !self.is_waiting()
+            && self.callers.is_empty()
+            && self.disk.is_idle()
+            && self.publisher.is_empty()
+            && !self.merging.is_active()
+    }
+
+    /// Whether the mount is writable.
+    ///
+    /// # Errors
+    /// Why not.
+    pub fn writable(&self) -> Result<(), ProposeError> {
+        self.accepts()?;
+        self.is_ready.then_some(()).ok_or(ProposeError::NoQuorum)
+    }
+
+    /// Whether changes are accepted; they may have to wait.
+    fn accepts(&self) -> Result<(), ProposeError> {
+        if self.is_stopping {
+            return Err(ProposeError::Busy);
+        }
+        if matches!(self.mode(), Mode::Error | Mode::VersionError) {
+            let text = "this node cannot take part in the cluster, see the log";
+            return Err(ProposeError::Storage(text.into()));
+        }
+        if let Some(text) = &self.refused {
+            return Err(ProposeError::Storage(text.clone()));
+        }
+        if let Some(error) = self.disk.trouble() {
+            return Err(error.clone().into());
+        }
+        if !self.quorum.is_quorate {
+            return Err(ProposeError::NoQuorum);
+        }
+        Ok(())
+    }
+
+    /// What limits the guarantees on this node.
+    #[must_use]
+    pub fn summary(&self) -> Summary {
+        let legacy = self.session().map_or(&[][..], Session::legacy);
+        let skipped = self.session().into_iter().flat_map(Session::skipped_nodes);
+        let own = self.lease.is_on_probation().then(|| self.dfsm.own().node);
+        let slow = skipped.chain(own).chain(self.roster.slow_nodes());
+        let slow: BTreeSet<u32> = slow.chain(self.watch.overdue_nodes()).collect();
+        let read_only = match self.writable() {
+            Err(ProposeError::Storage(text) | ProposeError::NoSpace(text)) => Some(text),
+            _ => None,
+        };
+        Summary {
+            limited_by: legacy.iter().map(|it| self.name_of(it.node)).collect(),
+            is_offline: self.is_minority() && self.is_active(),
+            unmerged: self.dfsm.app().merge_queue().len(),
+            read_only: read_only.filter(|_| self.refused.is_none()),
+            refused: self.refused.clone(),
+            is_writable: self.writable().is_ok(),
+            is_synced: self.mode() == Mode::Synced,
+            left_behind: slow.into_iter().collect(),
+        }
+    }
+
+    /// Whether a `corosync.conf` waits to be merged, which the host's file must not give way to.
+    #[must_use]
+    pub fn has_unmerged_conf(&self) -> bool {
+        self.dfsm.app().merge_queue().has_conf()
+    }
+
+    fn session(&self) -> Option<&Session> {
+        self.dfsm.app().session()
+    }
+
+    /// Whether this node has quorum, and this process is in the group.
+    fn is_member(&self) -> bool {
+        self.quorum.is_quorate && self.mode() != Mode::Start
+    }
+
+    /// Whether what this member stores counts in its session.
+    fn is_active(&self) -> bool {
+        self.entry.is_some_and(|entry| entry.active_from.is_some())
+    }
+
+    fn is_minority(&self) -> bool {
+        self.session().is_some_and(|it| it.kind == Kind::Minority)
+    }
+
+    fn name_of(&self, id: u32) -> String {
+        let node = self.nodes.nodes.iter().find(|node| node.id == id);
+        node.map_or_else(|| format!("node {id}"), |node| node.name.clone())
+    }
+
+    fn log(&mut self, severity: Severity, text: impl Into<String>) {
+        self.outputs.push_back(Output::Log(severity, text.into()));
+    }
+
+    /// Gives the state machine an input, and follows what that leads to.
+    fn drive(&mut self, now: Now, input: impl FnOnce(&mut Dfsm<Participant>)) {
+        self.dfsm.app_mut().set_time(now.unix);
+        input(&mut self.dfsm);
+        if self.mode() != Mode::Synced {
+            self.entry = None;
+        }
+        while let Some(event) = self.dfsm.app_mut().poll_event() {
+            self.follow(now, event);
+        }
+        self.take_actions(now);
+    }
+
+    fn follow(&mut self, now: Now, event: Event) {
+        match event {
+            Event::Applied(change, own, tree) => {
+                let is_request = |entry: &Arc<_>| tree.find(BACKUP_REQUEST) == Some(entry);
+                let is_alone = self.session().is_some_and(Session::is_alone);
+                self.disk.changed(!is_alone);
+                if change.upsert.as_ref().is_some_and(is_request) {
+                    self.disk.keep_copy();
+                }
+                let ticket = own.and_then(|count| self.callers.ticket(count));
+                self.publisher.applied(change, ticket, *tree);
+            }
+            Event::Delivered {
+                from,
+                own,
+                delivery,
+                version,
+                route,
+            } => {
+                if self.session().is_some_and(|it| it.legacy().contains(&from)) {
+                    // Its caller has been answered already.
+                    self.publisher.unconfirmed_until = version;
+                }
+                if route == Some(Route::Ring) {
+                    self.notes.require(version);
+                    // No writer polls for an earlier change any more.
+                    self.notes.awaited = self.notes.awaited.max(self.direct.owed());
+                }
+                match (own, route) {
+                    (Some(count), _) => self.delivered(now, count, delivery.result, version),
+                    (None, Some(Route::Ring)) => self.notes.awaited = version,
+                    (None, Some(Route::Direct)) => self.owe_reports(now, from, version),
+                    (None, None) => {}
+                }
+            }
+            Event::Replaced(tree, warning) => {
+                self.abort_sent();
+                self.merging
+                    .interrupt(self.dfsm.app_mut().merge_queue_mut());
+                self.disk.replaced();
+                self.publisher.replaced(*tree);
+                if let Some(text) = warning {
+                    self.disk.keep_copy();
+                    self.log(Severity::Warning, text);
+                }
+            }
+            Event::Conf { reload } => self.publisher.conf_changed(reload),
+            Event::GrantUnlock { path, checksum } => {
+                self.send_aside(now, &FuseMessage::Unlock { checksum, path });
+            }
+            Event::Ledger(edits) => drop(self.disk.edit(edits)),
+            Event::Dropped { keeps_tree: true } => self.callers.send_again(u64::MAX),
+            Event::Dropped { keeps_tree: false } => self.abort_sent(),
+            Event::Ended => {
+                // No member waits for them any more.
+                self.group.updates = membership::Updates::default();
+                self.callers.end_session();
+                self.lease.end_session();
+                self.direct.end_session();
+            }
+            Event::Contact(from, contact) => self.handle_contact(now, from, contact),
+            Event::Polled(from, version) => self.handle_poll(from, version),
+            Event::Control(from, control) => self.handle_control(now, from, control),
+            Event::Began(version) => self.begin(now, version),
+            Event::Refused { is_tie } => self.refuse(is_tie),
+            Event::Foreign(member) => {
+                let text = format!(
+                    "the host at the address of {} has the database of another cluster, or of a \
+                     standalone node; it is refused and changes nothing",
+                    self.name_of(member.node)
+                );
+                self.log(Severity::Warning, text);
+            }
+        }
+    }
+
+    fn begin(&mut self, now: Now, version: u64) {
+        let Some(kind) = self.session().map(|session| session.kind) else {
+            return;
+        };
+        if !self.session().is_some_and(Session::is_alone) {
+            self.refused = None;
+        }
+        if kind == Kind::Mixed {
+            self.dfsm.app_mut().establish(kind);
+        }
+        let state = self
+            .disk
+            .begin_session(self.dfsm.app().standing().lineage());
+        if let Kind::Majority(_) = kind {
+            self.disk.want_synced(state);
+        }
+        self.entry = Some(SessionEntry {
+            promise: state,
+            start: version,
+            active_from: (kind == Kind::Mixed).then_some(state),
+            grace_ends: now.at + GRACE.saturating_sub(self.stall.waited(now.at)),
+        });
+        self.notes.begin(version);
+        self.merging.wake();
+        self.outputs.push_back(Output::Synchronized);
+    }
+
+    /// Lets what this member stores count, as soon as it may.
+    fn activate(&mut self, now: Now) {
+        self.note_progress();
+        let (
+            Some(session),
+            Some(
+                entry @ SessionEntry {
+                    active_from: None, ..
+                },
+            ),
+        ) = (self.session(), self.entry)
+        else {
+            return;
+        };
+        let kind = session.kind;
+        if kind == Kind::Minority {
+            let has_copy = |node: &u32| session.members().any(|member| member.node == *node);
+            let is_whole = self.quorum.ring.iter().all(has_copy);
+            if !self.quorum.is_quorate || !(is_whole || now.at >= entry.grace_ends) {
+                return;
+            }
+            self.open_offline(now, is_whole);
+        } else if session.is_promised() && self.disk.synced().sequence >= entry.promise {
+            self.dfsm.app_mut().establish(kind);
+        } else {
+            return;
+        }
+        let active_from = self
+            .disk
+            .begin_session(self.dfsm.app().standing().lineage());
+        if kind == Kind::Minority {
+            self.disk.want_synced(active_from);
+        }
+        let start = entry.start.min(self.dfsm.app().version());
+        self.entry = Some(SessionEntry {
+            active_from: Some(active_from),
+            start,
+            ..entry
+        });
+    }
+
+    /// Accepts changes without a majority of the copies.
+    fn open_offline(&mut self, now: Now, is_whole: bool) {
+        if is_whole {
+            // No host is left that could disagree.
+            self.refused = None;
+        }
+        let kind = if is_whole && !self.quorum.is_forced {
+            OfflineKind::Witnessed
+        } else {
+            OfflineKind::Forced
+        };
+        let is_awaited = self.callers.last_version() > Some(self.publisher.version());
+        let shown = is_awaited.then(|| self.publisher.tree().clone());
+        self.drive(now, |dfsm| {
+            dfsm.app_mut()
+                .open_offline(kind, now.steady, shown.as_ref())
+        });
+        if !is_whole {
+            let text = "pmxcfs runs on too few nodes: changes are accepted here, and merged when the \
+                        other nodes are back";
+            self.log(Severity::Warning, text);
+        }
+    }
+}

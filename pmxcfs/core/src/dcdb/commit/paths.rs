@@ -1,0 +1,239 @@
+//! The paths on which this member reaches the others with direct notes.
+//!
+//! In each session, every member announces its endpoints and a key in the ring. It then pings each of the
+//! others on one path after another, until one answers. The other member sends on the path of the last
+//! ping, so when a link fails, it is enough that the writer finds a new one.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+
+use crate::wire::{
+    MemberId,
+    direct::{Contact, DirectNote, Endpoint, Envelope, Key, Path},
+};
+
+/// A member counts as unreachable after this time. Before, it may hang or be about to drop out of the ring.
+const UNREACHABLE: Duration = Duration::from_secs(10);
+
+/// After so many pings on each path, they come ever less often.
+const ROUNDS: u32 = 3;
+const PING_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// More members than Corosync has room for.
+const MEMBERS_MAX: usize = 512;
+
+/// A direct note, ready to be sent.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Datagram {
+    /// The socket to send it from.
+    pub from: Endpoint,
+    /// The endpoint of the other member.
+    pub to: SocketAddr,
+    /// The authenticated note.
+    pub bytes: Bytes,
+}
+
+/// What keeps direct notes from a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Obstacle {
+    /// It has announced nothing.
+    Unannounced,
+    /// It has none of this member's ports.
+    PortsTaken,
+    /// It answers on no path.
+    Silent,
+}
+
+/// The pings to a member that has yet to answer.
+#[derive(Clone, Copy, Debug)]
+struct Search {
+    since: Instant,
+    pings: u32,
+    next: Instant,
+}
+
+impl Search {
+    fn new(now: Instant) -> Self {
+        Self {
+            since: now,
+            pings: 0,
+            next: now,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Peer {
+    key: Key,
+    /// The paths that both members have, the preferred one first: the own end, and the other.
+    paths: Vec<(Endpoint, SocketAddr)>,
+    /// The position of the path on which notes are sent.
+    in_use: usize,
+    search: Option<Search>,
+}
+
+#[derive(Debug)]
+pub(super) struct Paths {
+    session: u64,
+    own: MemberId,
+    contact: Contact,
+    key: Key,
+    peers: BTreeMap<MemberId, Peer>,
+    /// Pings that have overtaken the contact of their sender.
+    unanswered: BTreeMap<MemberId, Path>,
+    outbox: VecDeque<Datagram>,
+}
+
+impl Paths {
+    /// `contact`: this member's, for that session.
+    pub(super) fn new(session: u64, own: MemberId, contact: Contact) -> Self {
+        Self {
+            session,
+            own,
+            key: Key::new(&contact.secret),
+            contact,
+            peers: BTreeMap::new(),
+            unanswered: BTreeMap::new(),
+            outbox: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn contact(&self) -> &Contact {
+        &self.contact
+    }
+
+    pub(super) fn poll(&mut self) -> Option<Datagram> {
+        self.outbox.pop_front()
+    }
+
+    /// Another member has announced its endpoints.
+    pub(super) fn add(&mut self, now: Instant, member: MemberId, contact: &Contact) {
+        let path = |own: &Endpoint| {
+            let theirs = contact.endpoints.iter().find(|it| it.path() == own.path());
+            Some((*own, theirs?.address))
+        };
+        let peer = Peer {
+            key: Key::new(&contact.secret),
+            paths: self.contact.endpoints.iter().filter_map(path).collect(),
+            in_use: 0,
+            search: Some(Search::new(now)),
+        };
+        self.peers.insert(member, peer);
+        if let Some(path) = self.unanswered.remove(&member) {
+            self.answer(member, path);
+        }
+    }
+
+    /// Whether all of so many other members have answered.
+    pub(super) fn reaches_all(&self, others: usize) -> bool {
+        self.peers.len() == others && self.peers.values().all(|peer| peer.search.is_none())
+    }
+
+    pub(super) fn obstacle(&self, now: Instant, member: MemberId) -> Option<Obstacle> {
+        let Some(peer) = self.peers.get(&member) else {
+            return Some(Obstacle::Unannounced);
+        };
+        if peer.paths.is_empty() {
+            return Some(Obstacle::PortsTaken);
+        }
+        (now >= peer.search?.since + UNREACHABLE).then_some(Obstacle::Silent)
+    }
+
+    /// A path may have failed.
+    pub(super) fn search_again(&mut self, now: Instant) {
+        for peer in self.peers.values_mut() {
+            peer.search.get_or_insert(Search::new(now));
+        }
+    }
+
+    pub(super) fn next_ping(&self) -> Option<Instant> {
+        let peers = self.peers.values().filter(|peer| !peer.paths.is_empty());
+        peers.filter_map(|peer| Some(peer.search?.next)).min()
+    }
+
+    /// Sends the pings that are due. `timeout`: how long an answer may take.
+    pub(super) fn ping(&mut self, now: Instant, timeout: Duration) {
+        let mut due = Vec::new();
+        for (member, peer) in &mut self.peers {
+            let count = u32::try_from(peer.paths.len()).unwrap_or(0);
+            if let Some(Search { pings, next, .. }) = &mut peer.search
+                && *next <= now
+                && count > 0
+            {
+                let doublings = (*pings / count).saturating_sub(ROUNDS).min(8);
+                due.push((*member, (*pings % count) as usize));
+                *next = now + PING_PAUSE_MAX.min(timeout * (1 << doublings));
+                *pings = pings.wrapping_add(1);
+            }
+        }
+        for (member, at) in due {
+            self.send_on(member, at, DirectNote::Ping);
+        }
+    }
+
+    pub(super) fn send(&mut self, to: MemberId, note: DirectNote) {
+        if let Some(peer) = self.peers.get(&to) {
+            self.send_on(to, peer.in_use, |_| note);
+        }
+    }
+
+    fn send_on(&mut self, to: MemberId, at: usize, note: impl FnOnce(Path) -> DirectNote) {
+        let peer = self.peers.get(&to);
+        let Some((peer, (own, address))) = peer.and_then(|it| Some((it, it.paths.get(at)?))) else {
+            return;
+        };
+        let envelope = Envelope {
+            session: self.session,
+            from: self.own,
+            to,
+            note: note(own.path()),
+        };
+        self.outbox.push_back(Datagram {
+            from: *own,
+            to: *address,
+            bytes: envelope.seal(&peer.key),
+        });
+    }
+
+    /// Returns the note in a datagram, if it is from another member of this session. Answers pings.
+    pub(super) fn receive(&mut self, datagram: &[u8]) -> Option<(MemberId, DirectNote)> {
+        let Envelope { from, note, .. } = Envelope::open(datagram, &self.key)
+            .filter(|it| (it.session, it.to) == (self.session, self.own))?;
+        match (note, self.peers.get_mut(&from)) {
+            (DirectNote::Ping(path), Some(_)) => self.answer(from, path),
+            (DirectNote::Ping(path), None) if self.unanswered.len() < MEMBERS_MAX => {
+                self.unanswered.insert(from, path);
+            }
+            (DirectNote::Pong(path), Some(peer)) => {
+                if let Some((at, _)) = peer.position(path).zip(peer.search) {
+                    (peer.in_use, peer.search) = (at, None);
+                }
+            }
+            (_, Some(_)) => return Some((from, note)),
+            (_, None) => {}
+        }
+        None
+    }
+
+    fn answer(&mut self, member: MemberId, path: Path) {
+        if let Some(peer) = self.peers.get_mut(&member)
+            && let Some(at) = peer.position(path)
+        {
+            peer.in_use = at;
+            self.send_on(member, at, DirectNote::Pong);
+        }
+    }
+}
+
+impl Peer {
+    fn position(&self, path: Path) -> Option<usize> {
+        self.paths.iter().position(|(own, _)| own.path() == path)
+    }
+}

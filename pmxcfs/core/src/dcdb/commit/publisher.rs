@@ -1,0 +1,229 @@
+//! Which tree readers see: the working tree as far as it is committed.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::{Committer, Kind, Output, Publication, Ticket, unconfirmed::place};
+use crate::{
+    confwatch::TREE_NAME,
+    memdb::{Change, Tree},
+};
+
+/// A state of the working tree that is not published yet.
+#[derive(Debug)]
+struct Pending {
+    tree: Tree,
+    /// `None` if the tree was replaced.
+    change: Option<(Change, Option<Ticket>)>,
+    /// Whether `corosync.conf` may have changed, and then whether this node requests the reload.
+    conf: Option<bool>,
+}
+
+/// See [`Output::Conf`].
+#[derive(Debug)]
+struct HeldConf {
+    content: Bytes,
+    reload: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Publisher {
+    pending: VecDeque<Pending>,
+    published: Tree,
+    /// Generation and version of the tree that all readers see.
+    shown: (u64, u64),
+    /// Changes of legacy members up to this version do not wait for a commit.
+    pub(super) unconfirmed_until: u64,
+    /// A change of `corosync.conf` that the host has not got, since an unmerged one stands in its way.
+    held_conf: Option<HeldConf>,
+    /// Whether the host gets the `corosync.conf` of the working tree as soon as that is known to be committed.
+    is_conf_withheld: bool,
+}
+
+impl Publisher {
+    pub(super) fn new(tree: &Tree) -> Self {
+        Self {
+            pending: VecDeque::new(),
+            published: tree.clone(),
+            shown: place(tree),
+            unconfirmed_until: 0,
+            held_conf: None,
+            is_conf_withheld: false,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.pending.is_empty() && self.shown == place(&self.published)
+    }
+
+    pub(super) fn tree(&self) -> &Tree {
+        &self.published
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.published.generation()
+    }
+
+    pub(super) fn version(&self) -> u64 {
+        self.published.root().version
+    }
+
+    /// How far readers see the tree of this generation.
+    pub(super) fn shown(&self, generation: u64) -> u64 {
+        if self.shown.0 == generation {
+            self.shown.1
+        } else {
+            0
+        }
+    }
+
+    pub(super) fn applied(&mut self, change: Change, ticket: Option<Ticket>, tree: Tree) {
+        self.pending.push_back(Pending {
+            tree,
+            change: Some((change, ticket)),
+            conf: None,
+        });
+    }
+
+    pub(super) fn replaced(&mut self, tree: Tree) {
+        self.unconfirmed_until = 0;
+        self.pending = VecDeque::from([Pending {
+            tree,
+            change: None,
+            conf: None,
+        }]);
+    }
+
+    pub(super) fn conf_changed(&mut self, reload: bool) {
+        if let Some(last) = self.pending.back_mut() {
+            last.conf = Some(reload);
+        }
+    }
+
+    pub(super) fn roll_back(&mut self, tree: &Tree) {
+        self.pending.retain(|it| place(&it.tree) <= place(tree));
+    }
+
+    /// Takes what is pending up to a version: a replaced tree, or else all changes.
+    fn take(&mut self, version: u64) -> Option<Publication> {
+        let mut last = None;
+        let mut changes = Vec::new();
+        while let Some(first) = self.pending.front()
+            && first.tree.root().version <= version
+            && let Some(Pending { tree, change, conf }) = self.pending.pop_front()
+        {
+            if let Some((reload, content)) = conf.zip(tree.file(TREE_NAME.as_bytes())) {
+                let reload = reload
+                    || self
+                        .held_conf
+                        .as_ref()
+                        .is_some_and(|earlier| earlier.reload);
+                self.held_conf = Some(HeldConf { content, reload });
+            }
+            self.published = tree.clone();
+            let Some(change) = change else {
+                let changes = None;
+                return Some(Publication { tree, changes });
+            };
+            changes.push(change);
+            last = Some(tree);
+        }
+        let changes = Some(changes);
+        last.map(|tree| Publication { tree, changes })
+    }
+}
+
+impl Committer {
+    /// To be called at the start: readers see this tree, of an earlier generation, until the one from the
+    /// database is committed or replaced.
+    pub fn begin_with(&mut self, shown: &Tree) {
+        self.publisher = Publisher::new(shown);
+        self.publisher.replaced(self.tree().clone());
+        self.dfsm.app_mut().restore_shown(shown);
+    }
+
+    /// The `corosync.conf` for the host at the start. If the host `has_own`, it gets one that may never have
+    /// been committed only once that is known: a version above the cluster's would stay there for good.
+    #[doc(hidden)]
+    pub fn conf_at_start(&mut self, has_own: bool) -> Option<Bytes> {
+        let app = self.dfsm.app();
+        let conf = app.tree().find(TREE_NAME.as_bytes())?;
+        self.publisher.is_conf_withheld = has_own && conf.version > app.known_committed();
+        let is_due = !self.publisher.is_conf_withheld && !self.has_unmerged_conf();
+        app.tree().file(TREE_NAME.as_bytes()).filter(|_| is_due)
+    }
+
+    /// All readers see the published tree of this generation and version, or a later one.
+    pub fn handle_seen(&mut self, generation: u64, version: u64) {
+        self.publisher.shown = self.publisher.shown.max((generation, version));
+    }
+
+    /// Whether a power cut could undo the record that this minority has shown its changes.
+    pub(super) fn may_be_dropped(&self) -> bool {
+        self.is_minority() && self.disk.awaits_sync()
+    }
+
+    pub(super) fn publish(&mut self) {
+        let app = self.dfsm.app_mut();
+        let session = app.session().filter(|_| self.entry.is_some());
+        let publisher = &mut self.publisher;
+        let is_minority = session.is_some_and(|it| it.kind == Kind::Minority);
+        let committed = session.map_or(0, super::Session::committed);
+        let mut version = committed.max(publisher.unconfirmed_until);
+        // Members without quorum show the newest committed tree that they have, unless that would hide
+        // changes that wait to be merged.
+        if is_minority
+            && !self.quorum.is_quorate
+            && (app.merge_queue().is_empty() || app.merge_queue().is_waiting())
+            && let Some(first @ Pending { change: None, .. }) = publisher.pending.front_mut()
+        {
+            if first.tree.root().version <= app.known_committed() {
+                version = version.max(first.tree.root().version);
+            } else {
+                // The node may need the configuration in it to get quorum.
+                publisher.is_conf_withheld |= first.conf.take().is_some();
+            }
+        }
+        // What the daemon has shown since its start counts for a minority only once it reports quorum, or merges.
+        let mut is_seen = !is_minority || self.is_ready || self.merging.is_active();
+        while let Some(publication) = publisher.take(version) {
+            is_seen = true;
+            app.mark_shown(publisher.tree());
+            self.outputs.push_back(Output::Publish(publication.into()));
+        }
+        if is_seen && publisher.generation() == app.tree().generation() {
+            let shown = publisher.version().min(committed);
+            let standing = app.standing();
+            let base = standing.lineage().offline.map(|offline| offline.base);
+            let first = base.or(is_minority.then(|| standing.committed()));
+            if first.is_some_and(|first| (standing.committed()..shown).contains(&first)) {
+                // The next election goes by this, and no other transaction may follow.
+                let state = self.disk.edit(Vec::new());
+                if base.is_none() {
+                    // Without it, what the last session left open would be dropped after a power cut.
+                    self.disk.want_synced(state);
+                }
+            }
+            app.mark_committed(shown);
+        }
+        if publisher.is_conf_withheld
+            && let Some(conf) = app.tree().find(TREE_NAME.as_bytes())
+            && conf.version <= app.known_committed()
+        {
+            publisher.is_conf_withheld = false;
+            publisher.held_conf = app
+                .tree()
+                .file(TREE_NAME.as_bytes())
+                .map(|content| HeldConf {
+                    content,
+                    reload: true,
+                });
+        }
+        if !(self.may_be_dropped() || self.has_unmerged_conf())
+            && let Some(HeldConf { content, reload }) = self.publisher.held_conf.take()
+        {
+            self.outputs.push_back(Output::Conf(content, reload));
+        }
+    }
+}

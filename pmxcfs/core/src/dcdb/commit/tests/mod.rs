@@ -1,0 +1,370 @@
+//! Scripted scenarios for what the simulator does not check: time limits, which error a caller
+//! gets, and what the shell and the administrator are told.
+
+mod answers;
+mod direct;
+mod disks;
+mod dropouts;
+mod members;
+mod offline;
+mod released;
+mod returns;
+mod sick;
+
+use super::*;
+use crate::{
+    dcdb::{LedgerEdit, StorageError, lineage::Standing},
+    group::NodeInfo,
+    memdb::{Op, Stamp},
+};
+
+/// What the messaging daemon has for a process.
+enum Missed {
+    Members(Vec<MemberId>, Vec<MemberId>),
+    Message(MemberId, Bytes),
+    Datagram(Bytes),
+}
+
+/// A committer with its shell.
+struct Node {
+    id: u32,
+    core: Committer,
+    /// The nodes whose daemons it reaches, and the members that it was last told of.
+    reaches: Vec<u32>,
+    members: Vec<MemberId>,
+    /// The result of jobs and syncs; `None` while the disk hangs.
+    disk: Option<Result<(), StorageError>>,
+    /// After this many more syncs, they hang.
+    syncs_left: u32,
+    has_slow_readers: bool,
+    /// The messages and membership changes that wait while the process is paused.
+    paused: Option<Vec<Missed>>,
+    /// Whether its hellos are lost, so that it passes for version 0.1.0.
+    is_old: bool,
+    /// Outputs that wait for the disk or the readers.
+    held: Vec<Output>,
+    was_writable: bool,
+    shown: Option<Box<Publication>>,
+    /// The rows that its jobs have put into the ledger, oldest first.
+    rows: Vec<LedgerRow>,
+}
+
+impl Node {
+    /// One of `count` nodes, whose daemon starts with this database.
+    fn new(now: Now, id: u32, count: u32, tree: Tree, rows: &[LedgerRow]) -> Self {
+        let seed = u64::from(count * id) + (now.steady << 8);
+        let mut core = Committer::new(now, &format!("n{id}"), tree, rows, seed);
+        core.handle_connected(now, member(id));
+        core.handle_nodes(now, node_list(count));
+        Self {
+            id,
+            core,
+            reaches: Vec::new(),
+            members: Vec::new(),
+            disk: Some(Ok(())),
+            syncs_left: u32::MAX,
+            has_slow_readers: false,
+            paused: None,
+            is_old: false,
+            held: Vec::new(),
+            was_writable: false,
+            shown: None,
+            rows: Vec::new(),
+        }
+    }
+
+    fn receive(&mut self, now: Now, event: Missed) {
+        match (&mut self.paused, event) {
+            (Some(missed), event) => missed.push(event),
+            (None, Missed::Members(all, new)) => self.core.handle_membership(now, &all, &new),
+            (None, Missed::Datagram(datagram)) => self.core.handle_datagram(&datagram),
+            (None, Missed::Message(from, message)) => self.core.handle_message(now, from, &message),
+        }
+    }
+
+    fn shows(&self, path: &str) -> bool {
+        let tree = self.shown.as_ref().map(|it| &it.tree);
+        tree.is_some_and(|it| it.find(path.as_bytes()).is_some())
+    }
+
+    /// Carries out the outputs, and adds those of interest to `events`. False if there were none.
+    fn serve(&mut self, now: Now, events: &mut Vec<String>) -> bool {
+        let (mut outputs, core) = (std::mem::take(&mut self.held), &mut self.core);
+        outputs.extend(std::iter::from_fn(|| core.poll()));
+        let count = outputs.len();
+        let mut note = |text: &str| events.push(format!("n{} {text}", self.id));
+        if std::mem::replace(&mut self.was_writable, core.writable().is_ok()) != self.was_writable {
+            note(if self.was_writable { "rw" } else { "ro" });
+        }
+        for output in outputs {
+            match (output, self.disk.clone()) {
+                (Output::Publish(it), _) if !self.has_slow_readers => {
+                    core.handle_seen(it.tree.generation(), it.tree.root().version);
+                    self.shown = Some(it);
+                }
+                (Output::Store(job), Some(result)) => {
+                    job.keeps_copy.then(|| note("copy"));
+                    self.rows.extend(written(job.edits));
+                    core.handle_stored(now, result);
+                }
+                (Output::Sync, Some(result)) if self.syncs_left > 0 => {
+                    self.syncs_left -= 1;
+                    core.handle_synced(now, result);
+                }
+                (Output::Answer(_, Ok(_)), _) => note("done"),
+                (Output::Answer(_, Err(error)), _) => {
+                    note(&format!("{:?}", nix::Error::from_raw(error.errno())));
+                }
+                (Output::Conf(_, reload), _) => note(if reload { "reload" } else { "conf" }),
+                (Output::Leave(_), _) => note("leaves"),
+                (Output::Synchronized, _) => note("session"),
+                (Output::Log(Severity::Detail, _), _) => {}
+                (Output::Log(severity, _), _) => note(&format!("{severity:?}")),
+                (output, _) => self.held.push(output),
+            }
+        }
+        self.held.len() < count
+    }
+}
+
+/// Nodes on a network without delay.
+struct Cluster {
+    nodes: Vec<Node>,
+    now: Now,
+    /// What the messaging daemons answer to a message, and whether they then drop it.
+    sending: Result<(), McastError>,
+    is_dropping: bool,
+    /// Whether they are too busy for the entries of the leader's tree.
+    refuses_updates: bool,
+    messages: usize,
+    /// The node to which no datagram gets through.
+    blocked: Option<u32>,
+    datagrams: usize,
+}
+
+/// The rows that edits leave in an empty ledger.
+fn written(edits: Vec<LedgerEdit>) -> Vec<LedgerRow> {
+    let rows = edits.into_iter().filter_map(|edit| match edit {
+        LedgerEdit::Put(row) => Some(row),
+        _ => None,
+    });
+    rows.collect()
+}
+
+fn member(node: u32) -> MemberId {
+    MemberId { node, pid: 1 }
+}
+
+fn node_list(count: u32) -> NodeList {
+    let node = |id| NodeInfo {
+        id,
+        name: format!("n{id}"),
+        votes: 1,
+        ring0_addr: None,
+    };
+    NodeList {
+        config_version: count.into(),
+        nodes: (1..=count).map(node).collect(),
+        ..NodeList::default()
+    }
+}
+
+impl Cluster {
+    /// Nodes 1 to `count`, synchronized.
+    fn new(count: u32) -> Self {
+        let now = Now {
+            at: corosync_os::clock::now(),
+            steady: 0,
+            unix: 1,
+        };
+        let node = |id| Node::new(now, id, count, Tree::new(), &[]);
+        let nodes = (1..=count).map(node).collect();
+        let mut cluster = Self {
+            nodes,
+            now,
+            sending: Ok(()),
+            is_dropping: false,
+            refuses_updates: false,
+            messages: 0,
+            blocked: None,
+            datagrams: 0,
+        };
+        let all: Vec<u32> = (1..=count).collect();
+        cluster.form(&all, &all).wait(1);
+        cluster
+    }
+
+    fn node(&mut self, id: u32) -> &mut Node {
+        &mut self.nodes[id as usize - 1]
+    }
+
+    /// The daemons of `ids` meet, on the hosts of `ring`.
+    fn form(&mut self, ids: &[u32], ring: &[u32]) -> &mut Self {
+        let quorum = QuorumState {
+            is_quorate: 2 * ring.len() > self.nodes.len(),
+            is_forced: false,
+            ring: ring.to_vec(),
+        };
+        for node in self.nodes.iter_mut().filter(|it| ids.contains(&it.id)) {
+            node.reaches = ids.to_vec();
+            node.core.handle_quorum(self.now, quorum.clone());
+        }
+        self
+    }
+
+    /// Restarts a daemon that has stored everything. In between, `edit` changes its database.
+    fn restart(&mut self, id: u32, edit: impl FnOnce(&mut Tree, &mut Standing)) -> &mut Committer {
+        let (now, count) = (self.now, self.nodes.len().try_into().unwrap());
+        let node = self.node(id);
+        let app = node.core.dfsm.app();
+        let (mut tree, mut standing) = (app.tree().clone(), app.standing().clone());
+        edit(&mut tree, &mut standing);
+        let (_, edits) = Ledger::load(tree.clone(), &[]).0.next(&tree, &standing);
+        *node = Node::new(now, id, count, tree, &written(edits));
+        &mut node.core
+    }
+
+    fn pause(&mut self, id: u32) -> &mut Self {
+        self.node(id).paused.get_or_insert_default();
+        self
+    }
+
+    fn resume(&mut self, id: u32) -> &mut Self {
+        let (now, node) = (self.now, self.node(id));
+        node.core.handle_pause();
+        for event in node.paused.take().unwrap_or_default() {
+            node.receive(now, event);
+        }
+        self
+    }
+
+    /// The ticket of a caller is the ID of its node.
+    fn ask(&mut self, id: u32, request: Request) -> &mut Self {
+        let now = self.now;
+        self.node(id).core.handle_request(now, id.into(), request);
+        self
+    }
+
+    fn change(&mut self, id: u32, op: Op) -> &mut Self {
+        let generation = self.node(id).core.tree().generation();
+        self.ask(id, Request::Change(op, generation))
+    }
+
+    fn mkdir(&mut self, id: u32, path: &'static str) -> &mut Self {
+        self.change(id, Op::Mkdir { path: path.into() })
+    }
+
+    fn create(&mut self, id: u32, path: &'static str) -> &mut Self {
+        self.change(id, Op::Create { path: path.into() })
+    }
+
+    /// Gives each node a turn, and delivers what was sent. False if nothing has happened.
+    fn step(&mut self, events: &mut Vec<String>) -> bool {
+        let joined = self.nodes.iter().filter(|it| it.core.group.is_joined);
+        let joined: Vec<MemberId> = joined.map(|it| member(it.id)).collect();
+        let (now, mut sent, mut has_moved) = (self.now, Vec::new(), false);
+        for node in &mut self.nodes {
+            let mut members = joined.clone();
+            members.retain(|it| node.core.group.is_joined && node.reaches.contains(&it.node));
+            if members != node.members {
+                let mut new = members.clone();
+                new.retain(|it| !node.members.contains(it));
+                node.receive(now, Missed::Members(members.clone(), new));
+                node.members = members;
+            }
+            if node.paused.is_some() {
+                continue;
+            }
+            node.core.advance(now, &mut |message| {
+                if self.refuses_updates && crate::wire::dfsm::Message::is_update(message) {
+                    return Err(McastError::Backpressure);
+                }
+                let is_hello = message.len() == 34 && message[32] == 4;
+                if self.sending.is_ok() && !(node.is_old && is_hello) {
+                    sent.push((member(node.id), message.clone()));
+                }
+                self.sending.clone()
+            });
+            has_moved |= node.serve(now, events);
+            if node.core.wants_join(now) {
+                node.core.handle_join(now, true);
+                has_moved = true;
+            }
+        }
+        self.messages += sent.len();
+        for (from, message) in sent.iter().filter(|_| !self.is_dropping) {
+            for node in self.nodes.iter_mut().filter(|it| it.members.contains(from)) {
+                node.receive(now, Missed::Message(*from, message.clone()));
+            }
+        }
+        self.pass_datagrams() || has_moved || !sent.is_empty()
+    }
+
+    /// The address of a node is its ID.
+    fn pass_datagrams(&mut self) -> bool {
+        let cores = self.nodes.iter_mut().map(|node| &mut node.core);
+        let sent = cores.flat_map(|core| std::iter::from_fn(|| core.poll_datagram()));
+        let (sent, now): (Vec<Datagram>, _) = (sent.collect(), self.now);
+        self.datagrams += sent.len();
+        for datagram in &sent {
+            let std::net::IpAddr::V4(address) = datagram.to.ip() else {
+                continue;
+            };
+            if self.blocked != Some(address.into()) {
+                let event = Missed::Datagram(datagram.bytes.clone());
+                self.node(address.into()).receive(now, event);
+            }
+        }
+        !sent.is_empty()
+    }
+
+    /// Runs for some seconds. Returns what has happened, and after how many milliseconds.
+    fn wait(&mut self, seconds: u64) -> String {
+        self.run(Duration::from_secs(seconds))
+    }
+
+    fn run(&mut self, time: Duration) -> String {
+        let (start, steady, mut lines) = (self.now.at, self.now.steady, Vec::new());
+        let end = start + time;
+        (self.messages, self.datagrams) = (0, 0);
+        loop {
+            let (elapsed, mut events) = (self.now.at - start, Vec::new());
+            self.now.steady = steady + elapsed.as_secs();
+            while self.step(&mut events) {}
+            if !events.is_empty() {
+                lines.push(format!("{}: {}", elapsed.as_millis(), events.join(", ")));
+            }
+            if self.now.at == end {
+                return lines.join("; ");
+            }
+            let deadlines = self
+                .nodes
+                .iter()
+                .filter(|it| it.paused.is_none())
+                .map(|it| it.core.deadline(self.now));
+            self.now.at = deadlines.fold(end, Instant::min);
+        }
+    }
+
+    #[track_caller]
+    fn expect(&mut self, seconds: u64, events: &str) {
+        assert_eq!(self.wait(seconds), events);
+    }
+}
+
+const CONF: &str = "quorum {\nprovider: corosync_votequorum\n}\ntotem {\ncluster_name: c\nversion: 2\n\
+                    config_version: 1\n}\nnodelist {\nnode {\nname: n1\nnodeid: 1\nring0_addr: 10.0.0.1\n}\n}\n";
+
+fn write_conf(text: &str) -> Op {
+    Op::Write {
+        path: "corosync.conf".into(),
+        offset: 0,
+        data: text.to_owned().into(),
+        truncate: true,
+    }
+}
+
+/// Node 1 has revoked the lease of node 2.
+const SLOW_N2: &str = "800: n1 Warning, n2 Warning";
+
+const FULL: Option<Result<(), StorageError>> = Some(Err(StorageError::NoSpace(String::new())));

@@ -1,0 +1,26 @@
+//! The replicated configuration database: orders, applies, stores and publishes changes.
+
+mod author;
+mod backend;
+mod chain;
+pub mod commit;
+pub mod guard;
+mod lineage;
+mod participant;
+mod published;
+mod replica;
+mod session;
+mod storage;
+mod update;
+
+pub use author::{Author, Caller};
+#[doc(hidden)]
+pub use backend::wait_for;
+pub use backend::{Applied, Backend, Done, Observer, ProposeError, Step};
+pub use lineage::{ledger::after_repair, offline::offline_storage};
+pub use published::Published;
+pub use replica::{Effect, Replica};
+pub use storage::{BusyTimeout, Closed, LedgerEdit, LedgerRow, Storage, StorageError, Syncer};
+
+#[doc(hidden)]
+pub use crate::released::in_dcdb::*;

@@ -1,0 +1,24 @@
+//! The replication core of `pmxcfs`: state machines and formats, without files, sockets or clocks.
+//!
+//! [`dcdb`] proposes and commits operations, [`dfsm`] orders them, [`memdb`] applies them, and [`wire`]
+//! encodes them. The daemon and the simulator each give them their own network, disk and time.
+//!
+//! Other programs use these modules through `pmxcfs`, which exports them. What is hidden from the
+//! documentation is public for that crate only.
+
+pub mod confwatch;
+pub mod dcdb;
+pub mod dfsm;
+#[doc(hidden)]
+pub mod fuzzing;
+pub mod group;
+pub mod memdb;
+#[doc(hidden)]
+pub mod merge;
+#[doc(hidden)]
+mod released;
+pub mod samples;
+pub mod status;
+#[cfg(test)]
+mod test_support;
+pub mod wire;

@@ -1,0 +1,144 @@
+//! The files that name a guest by its VMID. They wait while that guest is a conflict: the cluster may
+//! have given the VMID to another one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::record::Record;
+use crate::memdb::{VMID_MIN, components, split};
+
+/// The files in which lines about guests stand among others.
+const SHARED: [&[u8]; 6] = [
+    b"user.cfg",
+    b"jobs.cfg",
+    b"vzdump.cron",
+    b"replication.cfg",
+    b"ha/resources.cfg",
+    b"ha/rules.cfg",
+];
+
+/// Start of the reason of such a conflict; the VMIDs follow.
+const WAITS: &str = "it waits for the conflict of guest ";
+
+/// The VMID of `firewall/VMID.fw`.
+fn owner(path: &[u8]) -> Option<u32> {
+    let (dir, name) = split(path);
+    let digits = name.strip_suffix(b".fw").filter(|_| dir == b"firewall")?;
+    number(digits)
+}
+
+/// The words of a text. An address is one word.
+fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let words = text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'.');
+    words.filter(|word| !word.is_empty())
+}
+
+fn number(word: &[u8]) -> Option<u32> {
+    str::from_utf8(word).ok()?.parse().ok()
+}
+
+fn numbers(text: &[u8]) -> impl Iterator<Item = u32> {
+    words(text).filter_map(number)
+}
+
+/// The entries of a shared file: each line with the indented ones that follow it.
+fn entries(text: &[u8]) -> BTreeSet<&[u8]> {
+    let is_same = |last: &u8, next: &u8| *last != b'\n' || matches!(next, b' ' | b'\t');
+    let entries = text.chunk_by(is_same).map(<[u8]>::trim_ascii_end);
+    entries.filter(|entry| !entry.is_empty()).collect()
+}
+
+pub(super) fn is_companion(path: &[u8]) -> bool {
+    SHARED.contains(&path) || owner(path).is_some()
+}
+
+/// Whether a path may be such a file, or be in the way of one. Its changes follow those of the guests.
+pub(super) fn follows_guests(path: &[u8]) -> bool {
+    let top = components(path).next().unwrap_or_default();
+    top == b"firewall" || SHARED.iter().any(|it| components(it).next() == Some(top))
+}
+
+/// Why the change of a file from `old` to `new` has to wait, if it names one of these guests.
+pub(super) fn reason(
+    path: &[u8],
+    old: &[u8],
+    new: &[u8],
+    guests: &BTreeSet<u32>,
+) -> Option<String> {
+    let mut named = BTreeSet::from_iter(owner(path));
+    if SHARED.contains(&path) {
+        let (old, new) = (entries(old), entries(new));
+        named.extend(
+            old.symmetric_difference(&new)
+                .flat_map(|entry| numbers(entry)),
+        );
+    }
+    let named: Vec<String> = named.intersection(guests).map(u32::to_string).collect();
+    (!named.is_empty()).then(|| format!("{WAITS}{}", named.join(", ")))
+}
+
+/// The guests with which a conflict is resolved.
+pub fn guests_of(record: &Record) -> BTreeSet<u32> {
+    let named = record.reason.strip_prefix(WAITS).unwrap_or_default();
+    numbers(named.as_bytes())
+        .chain(owner(&record.path))
+        .collect()
+}
+
+/// Whether a conflict that waits for guests differs from the cluster's file in more than their own entries, and
+/// their places in the lists of others, such as pools.
+pub fn has_other_changes(record: &Record, cluster: &[u8]) -> bool {
+    let guests = guests_of(record);
+    let is_guest = |word: &[u8]| number(word).is_some_and(|id| guests.contains(&id));
+    let names_guest = |entry: &[u8]| words(entry).any(is_guest);
+    let is_theirs = |entry: &[u8]| {
+        names_guest(entry) && numbers(entry).all(|id| id < VMID_MIN || guests.contains(&id))
+    };
+    let rest = |entry| {
+        let is_other = |word: &&[u8]| !is_guest(word) && !matches!(*word, b"vm" | b"ct");
+        Vec::from_iter(words(entry).filter(is_other))
+    };
+    let (kept, cluster) = (entries(record.kept.data()), entries(cluster));
+    let (added, removed) = (&kept - &cluster, &cluster - &kept);
+    let differs = |[one, other]: [&BTreeSet<_>; 2]| {
+        let twins = BTreeMap::from_iter(other.iter().map(|&it| (rest(it), names_guest(it))));
+        let has_twin = |entry| {
+            let twin = twins.get(&rest(entry));
+            twin.is_some_and(|names| *names || names_guest(entry))
+        };
+        one.iter().any(|&it| !has_twin(it) && !is_theirs(it))
+    };
+    SHARED.contains(&&*record.path) && (differs([&added, &removed]) || differs([&removed, &added]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::merge::record::Version;
+
+    #[test]
+    fn only_the_changes_for_a_guest_are_discarded_with_it() {
+        let cluster = "acl:1:/:bob:Admin:\npool:p::100::\nrule: r\n\tresources ct:100\n";
+        for (old, new, is_other) in [
+            ("pool", "acl:1:/vms/101:eve:User:\npool", false),
+            ("::100::", "::100,101::", false),
+            ("ct:100", "ct:100,vm:101", false),
+            ("acl:1:/:bob:Admin:", "acl:1:/vms/101:eve:User:", true),
+            ("::100::", "::100,101,102::", true),
+            ("::100::", "::101::", true),
+            ("::100::", ":note:100,101::", true),
+            ("::100::", ":100:::", true),
+            ("pool", "pool:q::101,102::\npool", true),
+        ] {
+            let record = Record {
+                path: "user.cfg".into(),
+                kept: Version::File(cluster.replace(old, new).into()),
+                reason: format!("{WAITS}101"),
+                node: String::new(),
+                time: 0,
+                cluster: None,
+            };
+            let found = has_other_changes(&record, cluster.as_bytes());
+            assert_eq!(found, is_other, "{new}");
+        }
+    }
+}

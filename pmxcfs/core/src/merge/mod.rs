@@ -1,0 +1,187 @@
+//! Merges the changes that a node made away from the cluster into the cluster's tree. Does no I/O.
+//!
+//! [`MergeQueue::add`] compares the two trees and keeps each offline change as a row of the node's
+//! database. [`MergeQueue::next`] then submits the rows as ordinary changes. What cannot be applied
+//! becomes a conflict: files in `priv/conflicts`, in the format of [`record`].
+//!
+//! Invariants: a row is removed only after a quorum has its change, or its conflict, on disk. A row
+//! is saved as attempted before it is submitted, and submitted again only if the first attempt
+//! cannot have been applied. [`batch`] has the rules for changes that several nodes, or copies, bring.
+
+mod batch;
+mod change;
+pub mod companions;
+mod conflicts;
+mod decide;
+mod detect;
+pub mod paths;
+mod queue;
+mod receipts;
+pub mod record;
+
+use bytes::Bytes;
+
+pub(crate) use self::detect::{earliest_fork, estimate_fork};
+pub(crate) use self::queue::MergeQueue;
+use crate::memdb::{Op, Tree};
+
+/// Two trees with a common past.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Divergence<'a> {
+    /// The tree that this node gives up.
+    pub own: &'a Tree,
+    /// The tree that replaces it.
+    pub cluster: &'a Tree,
+    /// The last version that both have in common.
+    pub fork: u64,
+    /// Which differences may or may not be changes.
+    pub doubt: Uncertainty,
+    /// `own` when it went offline, if known. Its entries above `fork` are not common history.
+    pub base: Option<&'a Tree>,
+    /// Which differences are changes.
+    pub scope: Scope,
+    /// The sessions that made the changes, oldest first.
+    pub sessions: &'a [Stretch],
+    /// All known sessions that made `own`.
+    pub past: &'a [Stretch],
+    /// Which of the changes the cluster may have had already.
+    pub caution: Option<Caution>,
+}
+
+/// Changes that are applied only to an entry which the cluster has not touched since the fork.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Caution {
+    /// Those up to this version.
+    pub until: u64,
+    /// Why the others are conflicts.
+    pub reason: &'static str,
+}
+
+/// The changes of one session, which follow those of the one before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stretch {
+    pub session: u64,
+    /// Version of the last change.
+    pub end: u64,
+    /// Other trees may have other changes of this session under later versions.
+    pub proven: u64,
+}
+
+impl Stretch {
+    /// One whose changes are all proven.
+    pub(crate) fn new(session: u64, end: u64) -> Self {
+        Self {
+            session,
+            end,
+            proven: end,
+        }
+    }
+
+    /// The session that identifies the change of a version. An unproven one goes by the session that follows it.
+    fn name_of(stretches: &[Self], version: u64) -> Option<u64> {
+        let at = stretches.partition_point(|stretch| stretch.proven < version);
+        stretches.get(at).map(|stretch| stretch.session)
+    }
+
+    /// The session that made a version.
+    fn session_of(stretches: &[Self], version: u64) -> Option<u64> {
+        let at = stretches.partition_point(|stretch| stretch.end < version);
+        stretches.get(at).map(|stretch| stretch.session)
+    }
+}
+
+/// Differences that are not known to be changes of either side. They become conflicts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Uncertainty {
+    /// Local entries above this version may be outdated, or the only copy.
+    pub above: u64,
+    /// Above this version, the cluster's entries and those of local mode may be from another history, although they
+    /// precede the fork.
+    pub shared: u64,
+    /// What the cluster lacks may have been lost in a repair.
+    pub is_cluster_damaged: bool,
+    /// So may what the local tree lacks.
+    pub is_own_damaged: bool,
+    /// After the first of these versions and up to the second, the node may have missed changes as it dropped
+    /// out of the ring.
+    pub unproven: (u64, u64),
+    /// It may have had what the cluster created after the fork, up to this version, under lower versions.
+    pub renumbered: u64,
+}
+
+impl Uncertainty {
+    pub(crate) const NONE: Self = Self {
+        above: u64::MAX,
+        shared: u64::MAX,
+        is_cluster_damaged: false,
+        is_own_damaged: false,
+        unproven: (0, 0),
+        renumbered: 0,
+    };
+}
+
+/// How far the local tree can be trusted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// It is intact: what it lacks was deleted.
+    All,
+    /// It was repaired: only versions up to `until` are changes. A path that only `base` has may
+    /// have been deleted or lost, so it becomes a conflict.
+    Repaired { until: u64 },
+    /// Another program changed it: versions up to `until` are changes, and those of local mode.
+    /// Only `base` shows deletions.
+    Unverified { until: u64 },
+    /// It was the quorate cluster's, and lost to a higher counter: its changes stand, and those of
+    /// the other tree become the conflicts.
+    Takeover,
+}
+
+/// The node that merges.
+#[derive(Clone, Debug)]
+pub(crate) struct Context {
+    /// Its node ID.
+    pub id: u32,
+    /// Its name.
+    pub name: String,
+    /// The names in the node list.
+    pub members: Vec<String>,
+    /// Seconds since 1970.
+    pub now: u32,
+    /// Differs from that of every other node, and of every copy of this one.
+    pub nonce: u64,
+    /// The sessions that made its current tree, oldest first.
+    pub past: Vec<Stretch>,
+}
+
+/// Rows to put (`Some`) or delete (`None`), in one transaction.
+pub(crate) type Rows = Vec<(u64, Option<Bytes>)>;
+
+/// What the caller must do before it asks for the next step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Store these rows on this node, and sync them.
+    Save(Rows),
+    /// Submit these in order, each only if the entry at its path has that version (0: is absent).
+    /// Then call [`MergeQueue::submitted`].
+    Submit(Vec<(Op, Option<u64>)>),
+    /// Wait until a quorum has everything so far on disk.
+    Sync,
+    /// Write this to the daemon's log and the cluster log.
+    Log { is_warning: bool, text: String },
+    /// Nothing can be done until the tree changes, or [`MergeQueue::is_waiting`] ends.
+    Idle,
+}
+
+/// Result of a submitted operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// It was applied.
+    Done,
+    /// It had no effect, for this reason.
+    Refused(String),
+    /// It may have been applied.
+    Unknown,
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,50 @@
+//! Paths that the merge treats specially.
+
+use bytes::Bytes;
+
+use crate::memdb::{GuestPath, Tree, components, is_lock_path, split};
+
+/// The cluster configuration.
+pub const CONF: &[u8] = b"corosync.conf";
+
+/// The receipts of merges.
+pub(super) const RECEIPTS: &[u8] = b"priv/.merged";
+
+/// Whether a path is a lock, or the directory of locks.
+pub fn is_lock(path: &[u8]) -> bool {
+    path == b"priv/lock" || is_lock_path(path)
+}
+
+/// Whether services keep their state in a file, or it is the temporary file of a write.
+pub fn is_status(path: &[u8]) -> bool {
+    let (dir, name) = split(path);
+    is_temporary(path)
+        || matches!(path, b"ha/manager_status" | b"ha/crm_commands" | RECEIPTS)
+        || (name == b"lrm_status" && split(dir).0 == b"nodes")
+}
+
+/// Whether a file is named as those that Proxmox VE writes and then renames.
+pub fn is_temporary(path: &[u8]) -> bool {
+    let digits = path.iter().rev().take_while(|b| b.is_ascii_digit()).count();
+    digits > 0 && path[..path.len() - digits].ends_with(b".tmp.")
+}
+
+/// `nodes/NAME`, if the path is that directory or in it.
+pub(super) fn node_dir(path: &[u8]) -> Option<&[u8]> {
+    let name = components(path.strip_prefix(b"nodes/")?).next()?;
+    path.get(..b"nodes/".len() + name.len())
+}
+
+/// The directories that lead to a path, outermost first, without the root.
+pub(super) fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let slashes = (0..path.len()).filter(|at| path[*at] == b'/');
+    slashes.map(|at| &path[..at])
+}
+
+/// Where a tree has the guest that `path` configures, if that is another path.
+pub(super) fn guest_elsewhere(tree: &Tree, path: &[u8]) -> Option<Bytes> {
+    let id = GuestPath::parse(path)?.id;
+    let guest = tree.guests().get(id)?;
+    let found = format!("nodes/{}/{}/{id}.conf", guest.node, guest.kind.folder());
+    (found.as_bytes() != path).then(|| found.into())
+}

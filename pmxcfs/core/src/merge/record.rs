@@ -1,0 +1,197 @@
+//! A conflict as files in `priv/conflicts`: see `docs/internals/formats.md`.
+//!
+//! `ID` describes it, and `ID.data` has the content, if it is about a file. `ID` is written last and
+//! removed first, so a conflict is open exactly while that file is not empty. The ID is a digest of
+//! the path and the version that was not applied: writing a conflict twice gives the same files.
+
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
+
+use crate::memdb::{TreeEntry, split};
+
+/// The directory of conflicts.
+pub const DIR: &str = "priv/conflicts";
+/// End of the name of the file with the content.
+pub const DATA_SUFFIX: &str = ".data";
+
+const FIRST_LINE: &str = "pmxcfs conflict 1";
+const ID_LEN: usize = 16;
+
+/// What one side has at a path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Version {
+    Absent,
+    Directory,
+    File(Bytes),
+}
+
+impl Version {
+    pub fn new(entry: Option<&TreeEntry>) -> Self {
+        match entry {
+            None => Self::Absent,
+            Some(entry) if entry.is_dir() => Self::Directory,
+            Some(entry) => Self::File(entry.data()),
+        }
+    }
+
+    /// The content; empty unless this is a file.
+    pub fn data(&self) -> &[u8] {
+        match self {
+            Self::File(data) => data,
+            Self::Absent | Self::Directory => &[],
+        }
+    }
+
+    /// Distinguishes this version from others, in a few characters.
+    pub fn fingerprint(&self) -> String {
+        short(
+            Sha256::new()
+                .chain_update(self.verb())
+                .chain_update(self.data()),
+        )
+    }
+
+    /// The change that leads to this version.
+    pub fn verb(&self) -> &'static str {
+        match self {
+            Self::Absent => "delete",
+            Self::Directory => "mkdir",
+            Self::File(_) => "write",
+        }
+    }
+}
+
+/// A change that was not applied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    pub path: Bytes,
+    /// What the change would have left at the path.
+    pub kept: Version,
+    /// Why it was not applied.
+    pub reason: String,
+    /// The node that found the conflict.
+    pub node: String,
+    /// When that node returned, seconds since 1970.
+    pub time: u32,
+    /// The fingerprint of what the cluster had when the conflict was listed. Earlier versions have none.
+    pub cluster: Option<String>,
+}
+
+impl Record {
+    /// The name of its file.
+    pub fn id(&self) -> String {
+        id_of(&self.path, &self.kept)
+    }
+
+    /// The text of the file `ID`.
+    pub fn description(&self) -> String {
+        let cluster = self
+            .cluster
+            .as_ref()
+            .map(|it| format!("cluster: {}\n", escape(it.as_bytes())));
+        format!(
+            "{FIRST_LINE}\npath: {}\nchange: {}\nreason: {}\nnode: {}\ntime: {}\n{}",
+            escape(&self.path),
+            self.kept.verb(),
+            escape(self.reason.as_bytes()),
+            escape(self.node.as_bytes()),
+            self.time,
+            cluster.unwrap_or_default()
+        )
+    }
+
+    /// Reads the files `ID` and `ID.data`. Unknown keys are ignored.
+    ///
+    /// # Errors
+    /// What is wrong with them.
+    pub fn parse(id: &str, description: &[u8], data: Option<Bytes>) -> Result<Self, String> {
+        let text = String::from_utf8_lossy(description);
+        if text.lines().next() != Some(FIRST_LINE) {
+            return Err("it is damaged, or from a newer version of pmxcfs".to_owned());
+        }
+        let value = |key: &str| {
+            let mut values = text.lines().filter_map(|line| line.split_once(": "));
+            let found = values.find(|(name, _)| *name == key);
+            found
+                .and_then(|(_, value)| unescape(value))
+                .ok_or_else(|| format!("it has no valid '{key}'"))
+        };
+        let string = |key| value(key).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let kept = match string("change")?.as_str() {
+            "delete" => Version::Absent,
+            "mkdir" => Version::Directory,
+            "write" => Version::File(data.ok_or("the file with its content is missing")?),
+            _ => return Err("it has no valid 'change'".to_owned()),
+        };
+        let record = Self {
+            path: value("path")?.into(),
+            kept,
+            reason: string("reason")?,
+            node: string("node")?,
+            time: string("time")?.parse().or(Err("it has no valid 'time'"))?,
+            cluster: string("cluster").ok(),
+        };
+        let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && !name.contains(&0);
+        if !record.path.split(|byte| *byte == b'/').all(is_name) {
+            return Err("it has no valid 'path'".to_owned());
+        }
+        if record.id() != id {
+            return Err("its path or content was modified".to_owned());
+        }
+        Ok(record)
+    }
+}
+
+/// The ID of the conflict that keeps this version of a path.
+pub(super) fn id_of(path: &[u8], kept: &Version) -> String {
+    let digest = Sha256::new()
+        .chain_update(path)
+        .chain_update([0])
+        .chain_update(kept.verb())
+        .chain_update(kept.data());
+    short(digest)
+}
+
+fn short(digest: Sha256) -> String {
+    let mut first = [0; ID_LEN / 2];
+    first.copy_from_slice(&digest.finalize()[..ID_LEN / 2]);
+    format!("{:016x}", u64::from_be_bytes(first))
+}
+
+/// Whether a name in [`DIR`] is that of a description.
+pub fn is_id(name: &[u8]) -> bool {
+    let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    name.len() == ID_LEN && name.iter().all(is_digit)
+}
+
+/// Whether a path is one of the two files of a conflict.
+pub fn is_part(path: &[u8]) -> bool {
+    let (dir, name) = split(path);
+    dir == DIR.as_bytes() && is_id(name.strip_suffix(DATA_SUFFIX.as_bytes()).unwrap_or(name))
+}
+
+/// Printable ASCII stays, except `%`; other bytes become `%XX`.
+pub(super) fn escape(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for &byte in bytes {
+        if matches!(byte, b' '..=b'~') && byte != b'%' {
+            text.push(byte.into());
+        } else {
+            write!(text, "%{byte:02X}").unwrap_or_default();
+        }
+    }
+    text
+}
+
+pub(super) fn unescape(text: &str) -> Option<Vec<u8>> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(digits, 16).ok()?);
+        bytes.extend_from_slice(rest.as_bytes());
+    }
+    Some(bytes)
+}

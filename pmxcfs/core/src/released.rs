@@ -1,0 +1,36 @@
+//! Names that earlier releases had, as in the module of the same name in `pmxcfs`.
+
+use std::sync::Arc;
+
+use crate::memdb::{Content, Tree, TreeEntry};
+
+pub(crate) mod in_dcdb {
+    pub use crate::dcdb::BusyTimeout as Patience;
+}
+
+pub(crate) mod in_dfsm {
+    #[deprecated = "renamed to `STATE_TIMEOUT_SECS`"]
+    pub const PATIENCE_SECS: u64 = crate::dfsm::STATE_TIMEOUT_SECS;
+}
+
+pub(crate) mod in_retry {
+    #[deprecated = "use `Busy`"]
+    pub const ATTEMPTS: u32 = 100;
+}
+
+#[doc(hidden)]
+#[expect(non_snake_case, reason = "it was a variant")]
+impl Content {
+    #[deprecated = "renamed to `Sparse`"]
+    pub const fn Hollow(size: u32) -> Self {
+        Self::Sparse(size)
+    }
+}
+
+#[doc(hidden)]
+impl Tree {
+    #[deprecated = "renamed to `fill_sparse`"]
+    pub fn fill_hollow(&mut self) -> Vec<Arc<TreeEntry>> {
+        self.fill_sparse()
+    }
+}

@@ -1,0 +1,366 @@
+//! What members of this implementation tell each other in the configuration group, unnoticed by
+//! other daemons.
+//!
+//! Every daemon ignores a state message whose epoch is not the current one, in any mode, and no
+//! synchronization has [`EPOCH`]. No daemon reads the last field of the common header. So both carry
+//! additions, which have their place in the one order of all changes.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::{
+    DecodeError, MemberId, Reader,
+    control::Control,
+    dfsm::{Epoch, Message},
+    direct::Contact,
+};
+
+/// Real epochs name a node, and no node has ID 0.
+const EPOCH: Epoch = Epoch {
+    counter: 0,
+    time: 0,
+    node_id: 0,
+    pid: u32::MAX,
+};
+const CLAIM: u16 = 0x8001;
+const NOTE: u16 = 0x8002;
+/// Position of the mark in the common header.
+const MARK: std::ops::Range<usize> = 12..16;
+
+/// A message that other daemons ignore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Aside {
+    /// Precedes the sender's state in that synchronization.
+    Claim(Epoch, Bytes),
+    /// An encoded [`Note`].
+    Note(Bytes),
+}
+
+impl Aside {
+    /// `None` for every other message.
+    pub(crate) fn of(message: &Message) -> Option<Self> {
+        let Message::Unknown {
+            kind,
+            epoch: EPOCH,
+            payload,
+            ..
+        } = message
+        else {
+            return None;
+        };
+        let mut reader = Reader::new(payload.clone());
+        match *kind {
+            CLAIM => {
+                let epoch = Epoch {
+                    counter: reader.u32().ok()?,
+                    time: reader.u32().ok()?,
+                    node_id: reader.u32().ok()?,
+                    pid: reader.u32().ok()?,
+                };
+                Some(Self::Claim(epoch, reader.rest()))
+            }
+            NOTE => Some(Self::Note(reader.rest())),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn into_message(self) -> Message {
+        let (kind, payload) = match self {
+            Self::Claim(epoch, claim) => {
+                let mut out = BytesMut::new();
+                for field in [epoch.counter, epoch.time, epoch.node_id, epoch.pid] {
+                    out.put_u32_le(field);
+                }
+                out.put_slice(&claim);
+                (CLAIM, out.freeze())
+            }
+            Self::Note(note) => (NOTE, note),
+        };
+        Message::Unknown {
+            kind,
+            time: 0,
+            epoch: EPOCH,
+            payload,
+        }
+    }
+}
+
+/// How far a member has come with the tree of a session, in versions; 0 if it has not begun.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Progress {
+    /// Whether its promise for the term of the session is on its disk.
+    pub(crate) has_promised: bool,
+    /// In its database, under that term.
+    pub(crate) stored: u64,
+    /// Shown to all of its readers.
+    pub(crate) shown: u64,
+    /// On its disk.
+    pub(crate) synced: u64,
+    /// What it asks all members to have on their disks.
+    pub(crate) wanted: u64,
+}
+
+/// A message about a session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Note {
+    /// The sender's progress. `count` numbers its notes in the session, from 1.
+    Ack {
+        session: u64,
+        count: u64,
+        progress: Progress,
+    },
+    /// No caller waits for that member any more, until it has seen this version. Takes the place of a
+    /// revocation if the sender or that member runs version 0.1.0.
+    Skip {
+        session: u64,
+        member: MemberId,
+        version: u64,
+    },
+    /// The sender leaves, because its tree is not from this cluster.
+    Refused,
+    Control(Control),
+    /// The sender takes direct notes in this session.
+    Contact {
+        session: u64,
+        contact: Contact,
+    },
+    /// Direct notes are overdue: all members report their progress up to this version in the ring.
+    Poll {
+        session: u64,
+        version: u64,
+    },
+}
+
+impl Note {
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::with_capacity(50);
+        match self {
+            Self::Ack {
+                session,
+                count,
+                progress,
+            } => {
+                out.put_u8(1);
+                out.put_u64_le(*session);
+                out.put_u64_le(*count);
+                out.put_u8(progress.has_promised.into());
+                out.put_u64_le(progress.stored);
+                out.put_u64_le(progress.shown);
+                out.put_u64_le(progress.synced);
+                out.put_u64_le(progress.wanted);
+            }
+            Self::Skip {
+                session,
+                member,
+                version,
+            } => {
+                out.put_u8(2);
+                out.put_u64_le(*session);
+                out.put_u32_le(member.node);
+                out.put_u32_le(member.pid);
+                out.put_u64_le(*version);
+            }
+            Self::Refused => out.put_u8(3),
+            Self::Control(control) => control.encode(&mut out),
+            Self::Contact { session, contact } => {
+                out.put_u8(9);
+                out.put_u64_le(*session);
+                contact.encode(&mut out);
+            }
+            Self::Poll { session, version } => {
+                out.put_u8(10);
+                out.put_u64_le(*session);
+                out.put_u64_le(*version);
+            }
+        }
+        out.freeze()
+    }
+
+    /// Bytes after the last known field are ignored.
+    pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(bytes);
+        Ok(match reader.u8()? {
+            1 => Self::Ack {
+                session: reader.u64()?,
+                count: reader.u64()?,
+                progress: Progress {
+                    has_promised: reader.u8()? != 0,
+                    stored: reader.u64()?,
+                    shown: reader.u64()?,
+                    synced: reader.u64()?,
+                    wanted: reader.u64()?,
+                },
+            },
+            2 => Self::Skip {
+                session: reader.u64()?,
+                member: reader.member()?,
+                version: reader.u64()?,
+            },
+            3 => Self::Refused,
+            9 => Self::Contact {
+                session: reader.u64()?,
+                contact: Contact::decode(&mut reader)?,
+            },
+            10 => Self::Poll {
+                session: reader.u64()?,
+                version: reader.u64()?,
+            },
+            kind => Self::Control(Control::decode(kind, &mut reader)?),
+        })
+    }
+}
+
+/// How a change is applied if all members know marks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Mark {
+    #[default]
+    None,
+    /// The data of a write goes to the end of the file.
+    Append,
+    /// Only if the entry has a version with these low bits; 0 if there must be no entry.
+    IfVersion(u32),
+}
+
+const VERSION_BITS: u32 = (1 << 30) - 1;
+
+impl Mark {
+    /// The condition that an entry has that version.
+    #[doc(hidden)]
+    pub fn if_version(version: u64) -> Self {
+        Self::IfVersion(u32::try_from(version & u64::from(VERSION_BITS)).unwrap_or(0))
+    }
+
+    /// The mark of an encoded message.
+    pub(crate) fn of(message: &[u8]) -> Self {
+        let field = mark_field(message);
+        match field >> 30 {
+            1 => Self::Append,
+            2 => Self::IfVersion(field & VERSION_BITS),
+            _ => Self::None,
+        }
+    }
+
+    /// Whether the field has room for a route.
+    pub(crate) fn allows_direct(self) -> bool {
+        !matches!(self, Self::IfVersion(_))
+    }
+
+    /// Puts it into an encoded message, with the route of its notes if it [allows](Self::allows_direct) one.
+    pub(crate) fn put_on(self, route: Route, message: Bytes) -> Bytes {
+        let direct = u32::from(route == Route::Direct);
+        let field: u32 = match self {
+            Self::None if direct == 0 => return message,
+            Self::None => direct,
+            Self::Append => 1 << 30 | direct,
+            Self::IfVersion(version) => 2 << 30 | version,
+        };
+        let mut message = BytesMut::from(message);
+        if let Some(place) = message.get_mut(MARK) {
+            place.copy_from_slice(&field.to_le_bytes());
+        }
+        message.freeze()
+    }
+}
+
+/// How the members report their progress with a change. Its writer chooses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// To all members, in the ring.
+    #[default]
+    Ring,
+    /// To the writer alone, in datagrams.
+    Direct,
+}
+
+impl Route {
+    /// The route of an encoded message.
+    pub(crate) fn of(message: &[u8]) -> Self {
+        if Mark::of(message).allows_direct() && mark_field(message) & 1 == 1 {
+            Self::Direct
+        } else {
+            Self::Ring
+        }
+    }
+}
+
+fn mark_field(message: &[u8]) -> u32 {
+    let field = message.get(MARK).and_then(|field| field.try_into().ok());
+    field.map_or(0, u32::from_le_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::{
+        control::LeaseState,
+        direct::{Endpoint, Secret},
+    };
+
+    #[test]
+    fn notes_survive_their_envelope() {
+        let progress = Progress {
+            has_promised: true,
+            stored: 4,
+            shown: 3,
+            synced: 2,
+            wanted: 5,
+        };
+        let (session, version) = (7, 9);
+        let member = MemberId { node: 2, pid: 8 };
+        let endpoint = |address: &str| Endpoint::new(1, address.parse().unwrap());
+        let contact = Contact {
+            secret: Secret([3; 32]),
+            endpoints: ["10.0.0.1:5404", "[fd00::1]:5412"].map(endpoint).into(),
+        };
+        for note in [
+            Note::Contact { session, contact },
+            Note::Poll { session, version },
+            Note::Ack {
+                session,
+                count: 6,
+                progress,
+            },
+            Note::Skip {
+                session,
+                member,
+                version,
+            },
+            Note::Refused,
+            Note::Control(Control::Hello(LeaseState::Lost)),
+            Note::Control(Control::Probe {
+                count: 3,
+                resumes: true,
+                is_roll_call: false,
+            }),
+            Note::Control(Control::Revoke { member, id: 4 }),
+            Note::Control(Control::Expire { member, id: 4 }),
+            Note::Control(Control::Exclude { member, among: 5 }),
+        ] {
+            let encoded = note.encode();
+            let aside = Aside::Note(encoded.clone());
+            let message = Message::decode(1, aside.clone().into_message().encode(1)).unwrap();
+            assert_eq!(Aside::of(&message), Some(aside));
+            assert_eq!(Note::decode(encoded.clone()), Ok(note));
+            assert!(Note::decode(encoded.slice(..encoded.len() - 1)).is_err());
+        }
+    }
+
+    #[test]
+    fn mark_leaves_message_as_it_is() {
+        let message = Message::Normal {
+            subtype: 1,
+            time: 2,
+            count: 3,
+            payload: Bytes::from_static(b"data"),
+        };
+        for mark in [Mark::None, Mark::Append, Mark::if_version(u64::MAX)] {
+            for route in [Route::Ring, Route::Direct] {
+                let marked = mark.put_on(route, message.encode(1));
+                assert_eq!(Mark::of(&marked), mark);
+                let is_direct = route == Route::Direct && mark.allows_direct();
+                assert_eq!(Route::of(&marked) == Route::Direct, is_direct);
+                assert_eq!(Message::decode(1, marked), Ok(message.clone()));
+            }
+        }
+    }
+}

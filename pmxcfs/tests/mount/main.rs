@@ -1,0 +1,11 @@
+//! The file system on real mounts, one module per subject.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod basic;
+mod cache;
+mod callers;
+#[path = "../common/mod.rs"]
+mod common;
+mod cost;
+mod tools;

@@ -1,0 +1,48 @@
+//! Sends what the services of a node send every ten seconds.
+
+use std::path::Path;
+use std::time::Duration;
+
+use crate::wait::unix_seconds;
+use anyhow::{Context, Result};
+
+use super::GUESTS;
+use crate::lab::pve2::Service;
+use crate::wait::{eventually_ok, rest};
+
+/// First argument that makes the program send statistics on a host.
+pub const STATISTICS_OPTION: &str = "--statistics";
+
+/// Time limit for the daemon to offer its service.
+const CONNECT_DEADLINE: Duration = Duration::from_secs(60);
+
+/// Sends the statistics of node `id` until the program is killed. `interval` is the time between two
+/// rounds in milliseconds.
+///
+/// # Errors
+/// If the daemon does not take them.
+pub fn run_statistics(id: usize, interval: &Path) -> Result<()> {
+    let interval = interval.to_str().context("no number")?.parse()?;
+    let connect = || Ok(Service::connect()?);
+    let mut service = eventually_ok(CONNECT_DEADLINE, "the local service", connect)?;
+    let mut send = |key: &str, value: &str| service.set_status(key, value);
+    // Files accept no two samples of the same second.
+    for time in (unix_seconds()..).step_by(10) {
+        let load = time % 97;
+        let node =
+            format!("{load}:c:{time}:0.{load}:8:0.{load}:0:64:{load}:8:0:100:50:{time}:{time}");
+        send(&format!("rrd/pve2-node/n{id}"), &node)?;
+        for guest in 0..GUESTS {
+            let line = format!(
+                "{load}:vm{guest}:running:0:{time}:4:0.{load}:8:{load}:32:0:{time}:{time}:0:0"
+            );
+            send(&format!("rrd/pve2.3-vm/{id}{guest:02}"), &line)?;
+        }
+        send(
+            &format!("rrd/pve2-storage/n{id}/local"),
+            &format!("{time}:100:{load}"),
+        )?;
+        rest(Duration::from_millis(interval));
+    }
+    Ok(())
+}

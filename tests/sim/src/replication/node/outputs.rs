@@ -1,0 +1,245 @@
+//! Carries out what the commit rules decide, as the daemon's shell does. What its threads do at their
+//! own pace waits for [`Daemon::store`].
+
+use bytes::Bytes;
+use pmxcfs::{
+    dcdb::{
+        ProposeError,
+        commit::{Committer, Now, Output, Publication, Reads, Ticket},
+    },
+    group::McastError,
+    memdb::Tree,
+};
+
+use super::{Answer, Daemon, Engine, Env};
+use crate::replication::{
+    net::{Group, Refused, node_of},
+    options::Defect,
+};
+
+impl Daemon {
+    /// Takes the steps that are possible.
+    pub(super) fn advance(&mut self, env: &mut Env) {
+        let now = self.now(env);
+        let Engine::Current(committer) = &mut self.config else {
+            return self.advance_legacy(env);
+        };
+        let (member, defect) = (self.member, self.defect);
+        committer.advance(now, &mut |message| {
+            let sent = env
+                .net
+                .send(Group::Config, member, &distorted(message, defect));
+            sent.map_err(|refused| match refused {
+                Refused::Busy => McastError::Backpressure,
+                Refused::NotMember => McastError::NotMember,
+                Refused::Other => McastError::Other("no".into()),
+            })
+        });
+        while let Some(datagram) = committer.poll_datagram() {
+            let loss = env.options.direct.unwrap_or(0);
+            env.check.counts.datagrams += 1;
+            env.net
+                .send_datagram(self.node, datagram, loss, &mut env.rng);
+        }
+        let summary = committer.summary();
+        let outputs: Vec<Output> = std::iter::from_fn(|| committer.poll()).collect();
+        self.is_refused = summary.refused.is_some();
+        let was_offline = std::mem::replace(&mut self.is_offline, summary.is_offline);
+        if self.is_offline && !was_offline {
+            env.check.begins_offline(committer.tree());
+        }
+        let returned = self.returning.take_if(|_| committer.is_quorate());
+        if returned.is_some() {
+            env.check.published(&self.published);
+        }
+        if let Some(before) = returned.filter(|_| !summary.is_offline) {
+            env.check.is_current(self.node, before);
+        }
+        let reads = committer.is_quorate().then(|| committer.reads());
+        let passed = self
+            .reader
+            .take_if(|(barrier, _)| committer.has_passed(*barrier));
+        if let Some((_, before)) = passed.filter(|_| reads.is_some() && !summary.is_offline) {
+            env.check.is_current(self.node, before);
+        }
+        if reads == Some(Reads::AfterBarrier) && self.reader.is_none() && env.rng.chance(20) {
+            self.reader = Some((committer.barrier(), env.check.traced()));
+        }
+        env.check.nodes[self.node].has_lease =
+            committer.is_quorate() && committer.reads() == Reads::Direct;
+        for output in outputs {
+            self.carry_out(env, output, summary.is_offline);
+        }
+    }
+
+    fn carry_out(&mut self, env: &mut Env, output: Output, is_offline: bool) {
+        match output {
+            Output::Publish(publication) => {
+                let Publication { tree, changes } = *publication;
+                let data = [tree.root().version, changes.is_none().into()];
+                env.trace.add(env.now_ms, self.node, "publishes", data);
+                env.check.counts.replaced += u64::from(changes.is_none());
+                if is_offline && tree.root() != self.published.root() {
+                    env.check.relax();
+                } else {
+                    env.check.committed(self.node, &tree);
+                }
+                env.check.published(&tree);
+                self.published = tree.clone();
+                self.unseen = Some(tree);
+            }
+            Output::Answer(ticket, result) => self.answer(env, ticket, &result, is_offline),
+            Output::Store(job) => {
+                if self.defect == Some(Defect::AnswerEarly) {
+                    self.with_committer(env, |it, now| it.handle_stored(now, Ok(())));
+                }
+                self.jobs.push_back(*job);
+            }
+            Output::Sync if self.defect == Some(Defect::NoSync) => {
+                self.with_committer(env, |it, now| it.handle_synced(now, Ok(())));
+            }
+            Output::Sync => self.is_syncing = true,
+            Output::Leave(last) => {
+                env.check.counts.leaves += 1;
+                if let Some(message) = last {
+                    // Only for the log of the others.
+                    env.net.send(Group::Config, self.member, &message).ok();
+                }
+                env.net.leave(Group::Config, self.member);
+            }
+            Output::Synchronized => env.check.counts.rounds += 1,
+            Output::Log(_, text) => {
+                env.trace.log(env.now_ms, self.node, text);
+            }
+            Output::Conf(..) => {}
+        }
+    }
+
+    pub(super) fn answer(
+        &mut self,
+        env: &mut Env,
+        ticket: Ticket,
+        result: &Result<u32, ProposeError>,
+        is_offline: bool,
+    ) {
+        let Some(call) = self.calls.remove(&ticket) else {
+            return env
+                .check
+                .fail("one answer per call", format!("node {}", self.node + 1));
+        };
+        let answer = match result {
+            Ok(_) => Answer::Done,
+            Err(ProposeError::Busy) => Answer::Unknown,
+            Err(_) => Answer::Refused,
+        };
+        self.answers.push((call.client, answer));
+        let counts = &mut env.check.counts;
+        counts.late += u64::from(answer == Answer::Unknown);
+        counts.refused += u64::from(*result == Err(ProposeError::NoQuorum));
+        if is_offline && answer == Answer::Done {
+            counts.offline += 1;
+            env.check.relax();
+        }
+        // What a daemon of the old protocol answers is not a promise.
+        let Engine::Current(committer) = &self.config else {
+            return;
+        };
+        match (answer, call.synced, call.token) {
+            (Answer::Done, Some(tree), _) if !self.was_cut_off => {
+                env.check.synced(self.node, &tree)
+            }
+            (Answer::Done, None, token) => {
+                if !self.quorate {
+                    env.check.fail(
+                        "no change without quorum",
+                        format!("node {}", self.node + 1),
+                    );
+                }
+                env.check.acknowledged(self.node, call.before);
+                let members: Vec<_> = committer.members().map(node_of).collect();
+                if let Some(drawn) = call.undoing {
+                    env.trace
+                        .log(env.now_ms, self.node, format!("acknowledges {}", drawn.op));
+                    let version = self.published.root().version;
+                    env.check
+                        .acknowledged_undoing(self.node, drawn, &members, version);
+                }
+                if let Some(token) = token {
+                    let text = format!("acknowledges {}", token.escape_ascii());
+                    env.trace.log(env.now_ms, self.node, text);
+                    env.check.acknowledged_token(self.node, token, &members);
+                }
+            }
+            (Answer::Refused, _, Some(token)) => {
+                let text = format!("refuses {}: {result:?}", token.escape_ascii());
+                env.trace.log(env.now_ms, self.node, text);
+                env.check.refused_token(token);
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn with_committer(&mut self, env: &Env, input: impl FnOnce(&mut Committer, Now)) {
+        let now = self.now(env);
+        if let Engine::Current(committer) = &mut self.config {
+            input(committer, now);
+        }
+    }
+
+    /// Returns whether the disk or the kernel has something to do for this process.
+    #[must_use]
+    pub fn has_items(&self) -> bool {
+        let has_writes = !self.jobs.is_empty() || self.is_syncing;
+        self.is_up && !self.paused && (self.unseen.is_some() || (has_writes && !self.disk_hangs))
+    }
+
+    /// Lets the disk finish a transaction or a sync, or the kernel its invalidations.
+    pub fn store(&mut self, env: &mut Env) {
+        let can_write = !self.disk_hangs && (self.unseen.is_none() || env.rng.chance(500));
+        if can_write && self.is_syncing && (self.jobs.is_empty() || env.rng.chance(500)) {
+            self.is_syncing = false;
+            self.disk.sync();
+            self.with_committer(env, |it, now| it.handle_synced(now, Ok(())));
+        } else if can_write && let Some(job) = self.jobs.pop_front() {
+            let result = job.run(&mut self.disk);
+            if self.defect == Some(Defect::DropRow) && env.rng.chance(100) {
+                self.disk.drop_row();
+            }
+            if let (Ok(()), Some(difference)) = (&result, self.disk.difference(&job.new)) {
+                let text = format!("node {}: {difference}", self.node + 1);
+                env.check.fail("database equals tree", text);
+            }
+            if result.is_ok() {
+                self.stored = Some(job.new);
+            }
+            if self.defect != Some(Defect::AnswerEarly) {
+                self.with_committer(env, |it, now| it.handle_stored(now, result));
+            }
+        } else if let Some(tree) = self.unseen.take() {
+            self.see(env, tree);
+        }
+        self.advance(env);
+    }
+
+    fn see(&mut self, env: &mut Env, tree: Tree) {
+        let (generation, version) = (tree.generation(), tree.root().version);
+        self.with_committer(env, |it, _| it.handle_seen(generation, version));
+        if self.defect != Some(Defect::StaleCache) || env.rng.chance(800) {
+            env.check.nodes[self.node].seen = tree;
+        }
+    }
+}
+
+/// The message as a node with that defect sends it.
+fn distorted(message: &Bytes, defect: Option<Defect>) -> Bytes {
+    let mut bytes = message.clone();
+    // The version in a state.
+    if defect == Some(Defect::HighestWins) && message.first() == Some(&2) && message.len() > 40 {
+        let mut state = message.to_vec();
+        if state[32..40] == [0; 8] {
+            state[36] = 1;
+        }
+        bytes = state.into();
+    }
+    bytes
+}

@@ -1,0 +1,303 @@
+//! The parameters of a history, drawn from its seed.
+//!
+//! Swarm testing: each history has only some of the faults, so that both rare combinations and long
+//! undisturbed periods occur.
+
+use rng::Rng;
+
+/// A deliberate defect, used to prove that the checkers detect it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Defect {
+    /// A node applies changes without quorum.
+    IgnoreQuorum,
+    /// A node applies two messages in the wrong order.
+    SwapOrder,
+    /// A node says that a change is stored before it is.
+    AnswerEarly,
+    /// A database loses a row of a transaction.
+    DropRow,
+    /// A node presents its tree with a high version although it has lost the election.
+    HighestWins,
+    /// A node says that its readers see a change before they do.
+    StaleCache,
+    /// A node says that its disk is synced, and does not sync it.
+    NoSync,
+}
+
+impl Defect {
+    /// All defects.
+    pub const ALL: [Self; 7] = [
+        Self::IgnoreQuorum,
+        Self::SwapOrder,
+        Self::AnswerEarly,
+        Self::DropRow,
+        Self::HighestWins,
+        Self::StaleCache,
+        Self::NoSync,
+    ];
+}
+
+/// A fault injected in the first phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// The network is partitioned.
+    Partition,
+    /// One node can only send or only receive, so that the membership keeps changing.
+    OneWay,
+    /// A daemon dies; committed changes survive.
+    Crash,
+    /// A host loses power; unsynced transactions are lost.
+    PowerLoss,
+    /// A daemon is paused while its events queue up.
+    Pause,
+    /// A host freezes and drops out of the ring.
+    Freeze,
+    /// The Corosync daemon of a node dies.
+    MessagingLoss,
+    /// The disk of a node is full.
+    DiskFull,
+    /// The database is replaced by an empty one while the daemon is down.
+    LostDatabase,
+    /// The database is replaced by an old copy while the daemon is down.
+    OldDatabase,
+    /// The Corosync daemon of a node accepts no messages for a while.
+    Backpressure,
+    /// Sending a message fails for another reason.
+    SendFailure,
+    /// A process joins both groups, sends nothing and dies.
+    SilentMember,
+    /// A daemon dies during a synchronization, e.g. the leader while it sends updates.
+    DieInRound,
+    /// Many clients connect at once.
+    Burst,
+    /// The disk of a node finishes nothing for a while.
+    DiskHangs,
+    /// All daemons die at once.
+    CrashAll,
+    /// The daemons of most nodes are stopped for long, while their hosts count for quorum.
+    Stopped,
+    /// A daemon is stopped, and its database changed in local mode or by an import.
+    LocalMode,
+    /// A partition without quorum is given quorum by hand.
+    ForcedQuorum,
+    /// A database loses rows, and is repaired.
+    Repair,
+    /// A daemon is paused for longer than the others wait.
+    Hang,
+    /// A daemon runs only for moments, as on a host that swaps.
+    Stutter,
+    /// The others miss the last messages of a node, send their own, and go on without it. Then all daemons
+    /// may die. Only in [`Options::breaking`].
+    Gap,
+}
+
+impl Fault {
+    /// All faults that any history may have.
+    pub const ALL: [Self; 23] = [
+        Self::Partition,
+        Self::OneWay,
+        Self::Crash,
+        Self::PowerLoss,
+        Self::Pause,
+        Self::Freeze,
+        Self::MessagingLoss,
+        Self::DiskFull,
+        Self::LostDatabase,
+        Self::OldDatabase,
+        Self::Backpressure,
+        Self::SendFailure,
+        Self::SilentMember,
+        Self::DieInRound,
+        Self::Burst,
+        Self::DiskHangs,
+        Self::CrashAll,
+        Self::Stopped,
+        Self::LocalMode,
+        Self::ForcedQuorum,
+        Self::Repair,
+        Self::Hang,
+        Self::Stutter,
+    ];
+}
+
+/// From this seed on, half of the histories are [`Options::returning`]. Lower seeds are regression
+/// tests, and keep their histories.
+const FIRST_RETURNING: u64 = 6_000_000_000;
+
+/// From this seed on, most histories have [direct notes](Options::direct) and [gaps](Options::gaps).
+pub const FIRST_DIRECT: u64 = 7_000_000_000;
+
+/// From this seed on, some histories are [`Options::splitting`].
+pub const FIRST_SPLITTING: u64 = 10_000_000_000;
+
+/// From this seed on, a daemon that is killed leaves the record of its unconfirmed changes to the next one.
+pub const FIRST_RESUMING: u64 = 20_000_000_000;
+
+/// The parameters of one history.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The seed of all random decisions.
+    pub seed: u64,
+    /// Number of nodes, 1 to 9.
+    pub nodes: usize,
+    /// Number of steps of the first phase.
+    pub steps: u64,
+    /// The faults that occur.
+    pub faults: Vec<Fault>,
+    /// Average number of steps between two faults.
+    pub fault_gap: u64,
+    /// Whether messages are delivered only once all members of the ring have received them.
+    pub safe_delivery: bool,
+    /// Whether a merge is reported as two membership changes: first who left, then who joined.
+    pub split_changes: bool,
+    /// Whether the status group is simulated.
+    pub status: bool,
+    /// How many nodes keep to the old protocol, as C daemons do.
+    pub legacy: usize,
+    /// Whether some clients of those nodes check nothing before they send.
+    pub unchecked_writers: bool,
+    /// Largest difference between the clocks of the nodes, in seconds.
+    pub skew_secs: u64,
+    /// Number of clients on each node.
+    pub clients: usize,
+    /// Share of disk steps among all steps, per mille; a low value simulates a slow disk.
+    pub disk_weight: u64,
+    /// Whether some nodes start with an older or empty database.
+    pub uneven_start: bool,
+    /// Whether some nodes are not told that a member went away and came back.
+    pub omits_changes: bool,
+    /// Whether clients undo what they see, and disks are copied rarely and after local mode.
+    pub undoes: bool,
+    /// If the nodes send direct notes: how many datagrams are lost, per mille.
+    pub direct: Option<u64>,
+    /// Whether a ring that breaks delivers the messages of those that stay together after a gap.
+    pub gaps: bool,
+    /// Whether every ring has quorum, as with `two_node`.
+    pub always_quorate: bool,
+    /// The deliberate defect and the node that has it.
+    pub defect: Option<(Defect, usize)>,
+}
+
+impl Options {
+    /// Draws the parameters for a seed.
+    #[must_use]
+    pub fn draw(seed: u64) -> Self {
+        let mut rng = Rng::new(seed ^ 0x6f70_7469_6f6e_7321);
+        let nodes = *rng.pick(&[1, 2, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7, 9]);
+        let appetite = *rng.pick(&[0, 150, 300, 300, 600]);
+        let faults = Fault::ALL.into_iter().filter(|_| rng.chance(appetite));
+        let faults: Vec<Fault> = faults.collect();
+        let mut options = Self {
+            seed,
+            nodes,
+            steps: rng.between(1000, 10_000),
+            faults,
+            fault_gap: *rng.pick(&[200, 400, 800, 1600]),
+            safe_delivery: rng.chance(300),
+            split_changes: rng.chance(500),
+            status: rng.chance(400),
+            legacy: if rng.chance(250) { rng.index(nodes) } else { 0 },
+            unchecked_writers: rng.chance(500),
+            skew_secs: *rng.pick(&[0, 0, 3, 1000]),
+            clients: *rng.pick(&[1, 2, 4]),
+            disk_weight: *rng.pick(&[30, 100, 200, 300]),
+            uneven_start: rng.chance(200),
+            omits_changes: rng.chance(200),
+            undoes: false,
+            direct: None,
+            gaps: false,
+            always_quorate: false,
+            defect: None,
+        };
+        if seed >= FIRST_DIRECT {
+            let loss = *rng.pick(&[0, 0, 0, 10, 200, 1000]);
+            options.direct = rng.chance(900).then_some(loss);
+            options.gaps = rng.chance(700);
+            if rng.chance(200) {
+                return options.breaking();
+            }
+        }
+        if seed >= FIRST_SPLITTING && rng.chance(250) {
+            return options.splitting();
+        }
+        if seed >= FIRST_RETURNING && rng.chance(500) {
+            return options.returning();
+        }
+        options
+    }
+
+    /// Turns a history into one of small clusters whose nodes are changed while they are away, and
+    /// come back from old copies. One in twenty has hundreds of sessions.
+    #[must_use]
+    pub fn returning(self) -> Self {
+        let mut rng = Rng::new(self.seed ^ 0x7265_7475_726e_7321);
+        let mut faults = vec![Fault::Partition, Fault::ForcedQuorum];
+        let others = [
+            Fault::ForcedQuorum,
+            Fault::LocalMode,
+            Fault::OldDatabase,
+            Fault::Stopped,
+            Fault::CrashAll,
+            Fault::PowerLoss,
+            Fault::DieInRound,
+        ];
+        faults.extend(others.into_iter().filter(|_| rng.chance(600)));
+        Self {
+            nodes: *rng.pick(&[2, 2, 2, 3, 3, 5]),
+            steps: self.steps * if rng.chance(50) { 8 } else { 1 },
+            faults,
+            fault_gap: *rng.pick(&[100, 200, 400]),
+            status: false,
+            legacy: 0,
+            skew_secs: *rng.pick(&[0, 7200]),
+            undoes: true,
+            ..self
+        }
+    }
+
+    /// Turns a history into one of rings that break while several nodes write with direct notes.
+    #[must_use]
+    pub fn breaking(self) -> Self {
+        let mut rng = Rng::new(self.seed ^ 0x6272_6561_6b69_6e67);
+        let mut faults = vec![Fault::Gap];
+        faults.extend(rng.chance(300).then_some(Fault::Partition));
+        Self {
+            nodes: *rng.pick(&[3, 3, 3, 4, 5]),
+            faults,
+            fault_gap: *rng.pick(&[400, 800]),
+            safe_delivery: false,
+            status: false,
+            legacy: 0,
+            clients: 2,
+            disk_weight: 300,
+            direct: Some(0),
+            gaps: true,
+            ..self
+        }
+    }
+
+    /// Turns a history into one of rings that break while several nodes write, and whose parts all go on writing.
+    #[must_use]
+    pub fn splitting(self) -> Self {
+        let mut rng = Rng::new(self.seed ^ 0x7370_6c69_7474_696e);
+        Self {
+            nodes: *rng.pick(&[2, 2, 3, 4, 5, 5]),
+            faults: vec![Fault::Gap, Fault::Gap, Fault::Partition],
+            undoes: true,
+            always_quorate: true,
+            ..self.breaking()
+        }
+    }
+
+    /// Returns whether a node keeps to the old protocol.
+    #[must_use]
+    pub fn is_legacy(&self, node: usize) -> bool {
+        (node as u64 + self.seed % 11) % (self.nodes as u64) < self.legacy as u64
+    }
+
+    /// Returns whether a fault can occur.
+    #[must_use]
+    pub fn has(&self, fault: Fault) -> bool {
+        self.faults.contains(&fault)
+    }
+}

@@ -1,0 +1,225 @@
+//! Simulated histories of whole clusters: new seeds, regressions, fixed scenarios, and proof that
+//! the checkers detect defects.
+
+mod model;
+mod rings;
+
+use sim::histories::{assert_reproducible, on_all_cores, replay};
+use sim::replication::waits::{Sickness, waits};
+use sim::replication::{
+    self, Defect, FIRST_DIRECT, FIRST_RESUMING, Fault, Options, World, check::Counts,
+};
+
+/// Number of histories in a test run, limited to keep it short.
+const HISTORIES: u64 = 1200;
+
+/// Runs histories on all cores. The first failure ends the test.
+fn run_all(histories: impl Fn(u64) -> Options + Sync, count: u64) -> Counts {
+    on_all_cores(count, |at| World::new(histories(at)).run(), Counts::add)
+}
+
+/// A cluster with only these faults.
+fn with_faults(seed: u64, nodes: usize, faults: &[Fault]) -> Options {
+    Options {
+        nodes,
+        steps: 5000,
+        faults: faults.to_vec(),
+        fault_gap: 300,
+        legacy: 0,
+        clients: 2,
+        ..Options::draw(seed)
+    }
+}
+
+#[test]
+fn histories_keep_rules() {
+    let counts = run_all(|at| Options::draw(FIRST_DIRECT + at), HISTORIES);
+    // The nodes must have done something.
+    assert!(counts.datagrams > HISTORIES * 100, "{counts:?}");
+    assert!(counts.acknowledged > HISTORIES * 5, "{counts:?}");
+    assert!(counts.replaced > HISTORIES, "{counts:?}");
+    assert!(counts.refused > HISTORIES / 20, "{counts:?}");
+    assert!(counts.offline > HISTORIES / 20, "{counts:?}");
+    assert!(counts.strict > HISTORIES / 5, "{counts:?}");
+}
+
+#[test]
+fn old_failures_stay_fixed() {
+    replay(include_str!("seeds.txt"), replication::run);
+}
+
+#[test]
+fn seed_reproduces_events() {
+    assert_reproducible(20, replication::run);
+}
+
+#[test]
+fn silent_new_member_delays_only_while_alive() {
+    run_all(|at| with_faults(at, 3, &[Fault::SilentMember]), 40);
+}
+
+#[test]
+fn synchronization_survives_dying_leader() {
+    let faults = [Fault::DieInRound, Fault::OldDatabase, Fault::Partition];
+    let counts = run_all(|at| with_faults(at, 5, &faults), 40);
+    assert!(counts.replaced > 0, "{counts:?}");
+}
+
+#[test]
+fn quorum_is_lost_between_proposal_and_delivery() {
+    let counts = run_all(
+        |at| with_faults(at, 3, &[Fault::Partition, Fault::Burst]),
+        60,
+    );
+    assert!(counts.refused > 0, "{counts:?}");
+}
+
+#[test]
+fn cluster_survives_disk_failure_at_commit() {
+    let counts = run_all(
+        |at| with_faults(at, 3, &[Fault::DiskFull, Fault::DiskHangs]),
+        40,
+    );
+    assert_eq!(counts.superseded, 0, "{counts:?}");
+}
+
+#[test]
+fn cluster_survives_write_storm_on_busy_ring() {
+    run_all(
+        |at| with_faults(at, 5, &[Fault::Burst, Fault::Backpressure]),
+        30,
+    );
+}
+
+#[test]
+fn cluster_survives_node_that_nobody_hears() {
+    run_all(|at| with_faults(at, 4, &[Fault::OneWay]), 40);
+}
+
+#[test]
+fn acknowledged_changes_survive_network_faults() {
+    let faults = [
+        Fault::Partition,
+        Fault::OneWay,
+        Fault::Pause,
+        Fault::Freeze,
+        Fault::CrashAll,
+    ];
+    for nodes in [3, 5] {
+        let counts = run_all(|at| with_faults(at, nodes, &faults), 100);
+        assert_eq!(counts.superseded, 0, "{counts:?}");
+        assert!(counts.strict > 50 && counts.late > 0, "{counts:?}");
+    }
+}
+
+/// Among these, some fail without the digest, and one if a majority's direct reports are enough.
+#[test]
+fn direct_notes_commit_one_history_when_ring_breaks() {
+    let counts = run_all(|at| Options::draw(FIRST_DIRECT + at).breaking(), 400);
+    assert!(
+        counts.strict == 400 && counts.datagrams > 100_000,
+        "{counts:?}"
+    );
+}
+
+#[test]
+fn parts_of_a_broken_ring_that_all_go_on_lose_nothing() {
+    let counts = run_all(|at| Options::draw(FIRST_RESUMING + at).splitting(), 150);
+    assert!(counts.undone > 150 && counts.offline > 150, "{counts:?}");
+}
+
+#[test]
+fn offline_changes_are_merged_or_listed() {
+    let faults = [
+        Fault::Partition,
+        Fault::ForcedQuorum,
+        Fault::LocalMode,
+        Fault::Stopped,
+    ];
+    for nodes in [2, 3, 5] {
+        let counts = run_all(|at| with_faults(at, nodes, &faults), 100);
+        assert_eq!(counts.superseded, 0, "{counts:?}");
+        assert!(counts.offline > 0, "{counts:?}");
+    }
+}
+
+#[test]
+fn returning_nodes_bring_back_only_what_is_new() {
+    let counts = run_all(|at| Options::draw(2_000_000 + at).returning(), 150);
+    assert!(counts.undone > 150 && counts.offline > 150, "{counts:?}");
+}
+
+#[test]
+fn sick_node_delays_the_others_once_and_for_less_than_5_s() {
+    use Sickness::{
+        DiskFull, DiskHangs, Hang, HangAndRestart, NeededDisksHang, NeededStutter, RestartLoop,
+        Stutter,
+    };
+    let any: &[usize] = &[2, 3, 5];
+    let mut wrong = Vec::new();
+    for (sickness, sizes) in [
+        (Hang, any),
+        (Stutter, any),
+        (HangAndRestart, &[5]),
+        (RestartLoop, &[2, 2, 2, 3, 5]),
+        (DiskHangs, any),
+        (DiskFull, any),
+        (NeededDisksHang, &[5]),
+        (NeededStutter, &[3]),
+    ] {
+        for (seed, nodes) in (0..24).zip(sizes.iter().cycle()) {
+            let waits = waits(seed, *nodes, sickness).unwrap_or_else(|it| {
+                panic!("{sickness:?}, seed {seed}: {}: {}", it.checker, it.text)
+            });
+            // A member that is needed for a majority is waited for, as long as it answers.
+            let is_needed = sickness == NeededStutter
+                || (*nodes == 2 && matches!(sickness, Stutter | RestartLoop));
+            if waits.longest >= 5000
+                || waits.failed > 0
+                || (!is_needed && waits.longest_later >= 1000)
+            {
+                wrong.push(format!(
+                    "{sickness:?}, {nodes} nodes, seed {seed}: {waits:?}"
+                ));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// Returns the checker that first detects a defect.
+fn noticed(defect: Defect) -> Option<&'static str> {
+    let history = |seed| {
+        let mut options = Options::draw(seed);
+        options.nodes = 3;
+        options.steps = 6000;
+        options.legacy = 0;
+        options.faults = vec![Fault::Partition, Fault::Crash, Fault::Pause];
+        options.fault_gap = 400;
+        options.clients = 2;
+        options.defect = Some((defect, usize::try_from(seed % 3).expect("small")));
+        World::new(options).run()
+    };
+    (0..60).find_map(|seed| Some(history(seed).failure?.checker))
+}
+
+#[test]
+fn checkers_detect_defects() {
+    for defect in Defect::ALL {
+        let checker = noticed(defect);
+        let expected: &[&str] = match defect {
+            Defect::IgnoreQuorum => &["no change without quorum"],
+            Defect::SwapOrder => &["synchronized members are equal", "one committed history"],
+            Defect::AnswerEarly => &["stored before acknowledged"],
+            Defect::DropRow => &["database equals tree"],
+            Defect::HighestWins => &[
+                "the healed cluster recovers",
+                "acknowledged changes survive",
+            ],
+            Defect::StaleCache => &["seen when acknowledged", "acknowledged changes survive"],
+            Defect::NoSync => &["durable when synced"],
+        };
+        let is_expected = checker.is_some_and(|checker| expected.contains(&checker));
+        assert!(is_expected, "{defect:?}: {checker:?}");
+    }
+}

@@ -1,0 +1,162 @@
+//! Compares mounted directories, or daemons that it starts itself: `bench [OPTIONS] TARGET ...`.
+//! The other measurements are subcommands.
+
+mod conf_verdicts;
+mod ring;
+mod ring_load;
+mod slow;
+mod watch;
+mod wear;
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::{Parser, Subcommand};
+use nix::sys::signal::{SigSet, Signal};
+
+use tests::bench::files::{Op, Plan, Target, TargetSpec, run};
+use tests::bench::wear::{STATISTICS_OPTION, run_statistics};
+use tests::bench::{STREAM_OPTION, run_stream, sizes, waits};
+use tests::lab::agent::run_if_asked;
+use tests::print;
+use tests::ring::{CLIENT_OPTION, run_client};
+
+/// Measure one or more file systems alternately and compare the results.
+#[derive(Debug, Parser)]
+#[command(
+    name = "bench",
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true
+)]
+struct Arguments {
+    #[command(subcommand)]
+    other: Option<Other>,
+    /// Number of operations of each kind per round
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=5000))]
+    ops: u32,
+    /// Start new rounds for this many seconds
+    #[arg(long, default_value_t = 20)]
+    seconds: u64,
+    /// Measure only these kinds of operations
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<Op>,
+    /// Print the results as JSON
+    #[arg(long)]
+    json: bool,
+    /// Nodes of a cluster that is started
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=64))]
+    nodes: u8,
+    /// Measure time and packets of an update as Proxmox VE makes it instead, in clusters of these sizes
+    #[arg(long, value_name = "N,...", value_delimiter = ',')]
+    #[arg(value_parser = clap::value_parser!(u8).range(2..=64))]
+    #[arg(conflicts_with_all = ["ops", "seconds", "only", "nodes"])]
+    sizes: Vec<u8>,
+    /// Also draw the results of --sizes, as SVG
+    #[arg(long, value_name = "FILE", requires = "sizes")]
+    chart: Option<PathBuf>,
+    /// Measure the longest wait on a healthy node instead, while another node is sick
+    #[arg(long, conflicts_with_all = ["ops", "seconds", "only", "nodes", "sizes"])]
+    faults: bool,
+    /// NAME=PROGRAM starts this pmxcfs on a standalone node, NAME=PROGRAM:MESSAGING starts a cluster
+    /// on 'corosync', 'corosync-lite' or the program at a path. NAME=DIR or NAME=DIR:PID is a
+    /// mounted directory, with the PID of the daemon that serves it. A PROGRAM named 'etcd' is
+    /// started as a cluster of etcd
+    #[arg(required = true, value_name = "TARGET")]
+    targets: Vec<TargetSpec>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Other {
+    Ring(ring::Arguments),
+    RingLoad(ring_load::Arguments),
+    Slow(slow::Arguments),
+    Watch(watch::Arguments),
+    Wear(wear::Arguments),
+    /// Record Corosync's verdicts on the files in tests/vectors/totem/conf-slips.json. Requires root.
+    ConfVerdicts,
+}
+
+fn main() -> Result<()> {
+    // Measurements start this program on their hosts too.
+    let as_agent = run_if_asked(CLIENT_OPTION, run_client)
+        .or_else(|| run_if_asked(STREAM_OPTION, run_stream))
+        .or_else(|| run_if_asked(STATISTICS_OPTION, run_statistics));
+    if let Some(result) = as_agent {
+        return result;
+    }
+    let mut arguments = Arguments::parse();
+    match arguments.other.take() {
+        None => compare(arguments),
+        Some(Other::Ring(arguments)) => ring::measure(arguments),
+        Some(Other::RingLoad(arguments)) => ring_load::load(&arguments),
+        Some(Other::Slow(arguments)) => slow::measure(arguments),
+        Some(Other::Watch(arguments)) => watch::measure(&arguments),
+        Some(Other::Wear(arguments)) => wear::compare(arguments),
+        Some(Other::ConfVerdicts) => conf_verdicts::record(),
+    }
+}
+
+fn compare(arguments: Arguments) -> Result<()> {
+    let log = |line: &str| eprintln!("{line}");
+    if arguments.faults {
+        return print(&waits::measure(&arguments.targets, log)?, arguments.json);
+    }
+    if arguments.sizes.is_empty() {
+        return measure(arguments);
+    }
+    let sizes: Vec<_> = arguments.sizes.into_iter().map(usize::from).collect();
+    let costs = sizes::measure(&arguments.targets, &sizes, log)?;
+    print(&costs, arguments.json)?;
+    arguments.chart.map_or(Ok(()), |path| {
+        fs::write(&path, costs.chart()).with_context(|| format!("cannot write {}", path.display()))
+    })
+}
+
+fn measure(arguments: Arguments) -> Result<()> {
+    let stop = stop_on_signal()?;
+    let targets: Vec<_> = arguments
+        .targets
+        .iter()
+        .map(|spec| {
+            Target::prepare(spec, arguments.nodes.into())
+                .with_context(|| format!("target {}", spec.name))
+        })
+        .collect::<Result<_>>()?;
+    let kinds = if arguments.only.is_empty() {
+        Op::ALL.to_vec()
+    } else {
+        arguments.only
+    };
+    let time = Duration::from_secs(arguments.seconds);
+    let report = run(
+        &targets,
+        &Plan {
+            ops: arguments.ops,
+            time,
+            kinds,
+        },
+        &stop,
+    )?;
+    print(&report, arguments.json)
+}
+
+/// Ctrl-C ends the run after the current measurement; the report so far is printed and nothing is
+/// left behind.
+fn stop_on_signal() -> Result<Arc<AtomicBool>> {
+    let mut signals = SigSet::empty();
+    signals.add(Signal::SIGINT);
+    signals.add(Signal::SIGTERM);
+    signals.thread_block()?;
+    let stop = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&stop);
+    std::thread::spawn(move || {
+        if signals.wait().is_ok() {
+            flag.store(true, Ordering::Relaxed);
+        }
+    });
+    Ok(stop)
+}

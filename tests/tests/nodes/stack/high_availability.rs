@@ -1,0 +1,325 @@
+//! The HA manager while a node dies, a daemon restarts or hangs, and Corosync is replaced.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use tests::expect::await_ok;
+use tests::lab::cluster::Cluster;
+use tests::lab::corosync::{Corosync, Messaging, Settings};
+use tests::lab::daemon::{binary, built, peer_binary};
+use tests::lab::shape::Shape;
+use tests::lab::{Lab, Program, Requirement, available, needs};
+use tests::or_skip;
+use tests::threads::in_parallel;
+
+use super::cluster::{NODES, on_clusters};
+use super::support::{install, is_runnable, run, start};
+
+/// Time limit for a state that follows within some rounds of the services, which take ten seconds.
+const ROUNDS: Duration = Duration::from_secs(120);
+/// Time limit until the guests of a dead node run elsewhere: its locks expire after two minutes,
+/// first that of the master, then that of the node.
+const RECOVERY: Duration = Duration::from_secs(420);
+/// A service that has not fed the watchdog for this long gets its node reset.
+const WATCHDOG: Duration = Duration::from_secs(60);
+/// The time that the watchdog device adds to that.
+const RESET: Duration = Duration::from_secs(10);
+/// Seconds for which a daemon hangs: a node that does not renew its lock for 60 is fenced.
+const HANGS: i64 = 70;
+/// Time limit for the next renewal of a lock: two rounds, and the longest wait for another node.
+const RENEWAL: Duration = Duration::from_secs(25);
+
+/// Nodes with the services of the HA manager, and a guest for each.
+struct Managed<'a> {
+    cluster: &'a mut Cluster,
+    services: Vec<Program>,
+}
+
+impl Drop for Managed<'_> {
+    /// A service that waits for a suspended daemon cannot be killed.
+    fn drop(&mut self) {
+        for daemon in self.cluster.pmxcfs.iter().flatten() {
+            drop(daemon.program().thaw());
+        }
+    }
+}
+
+impl<'a> Managed<'a> {
+    fn start(cluster: &'a mut Cluster, nodes: &[usize]) -> Self {
+        let mut resources = String::new();
+        for &id in nodes {
+            let guest = cluster.path(id, format!("nodes/n{id}/qemu-server/{id}00.conf"));
+            fs::write(guest, format!("name: g{id}\nmemory: 512\n")).unwrap();
+            resources += &format!("vm: {id}00\n\tstate started\n\n");
+        }
+        fs::write(cluster.path(1, "ha/resources.cfg"), resources).unwrap();
+        let hosts = nodes.iter().map(|id| cluster.lab.host(*id));
+        let services = hosts.map(|host| start(host, "ha", &[])).collect();
+        Self { cluster, services }
+    }
+
+    /// The state that the master writes, as a node reads it.
+    fn state(&self, reader: usize) -> Result<Value> {
+        let text = fs::read(self.cluster.path(reader, "ha/manager_status"))?;
+        Ok(serde_json::from_slice(&text)?)
+    }
+
+    fn master(&self, reader: usize) -> usize {
+        let state = self.state(reader).unwrap();
+        let name = state["master_node"].as_str().unwrap();
+        name.trim_start_matches('n').parse().unwrap()
+    }
+
+    /// Waits until all guests run, each on exactly one of these nodes, and returns the places.
+    fn await_running(&self, nodes: &[usize], limit: Duration) -> Vec<usize> {
+        await_ok(limit, "all guests running", || {
+            let state = self.state(nodes[0])?;
+            let guests = 1..=self.services.len();
+            guests.map(|id| self.place(nodes, &state, id)).collect()
+        })
+    }
+
+    /// The node on which the guest of a node runs.
+    fn place(&self, nodes: &[usize], state: &Value, id: usize) -> Result<usize> {
+        let service = &state["service_status"][format!("vm:{id}00")];
+        let guest = format!("/run/guests/{id}00");
+        let runs = |node: &usize| self.cluster.lab.host(*node).path(&guest).exists();
+        let places: Vec<_> = nodes.iter().copied().filter(runs).collect();
+        ensure!(places.len() == 1, "guest {id}00 runs on {places:?}");
+        let place = places[0];
+        ensure!(
+            service["state"] == "started" && service["node"] == format!("n{place}"),
+            "guest {id}00 on n{place}: {service}"
+        );
+        let file = format!("nodes/n{place}/qemu-server/{id}00.conf");
+        fs::metadata(self.cluster.path(nodes[0], file)).context("its file is elsewhere")?;
+        Ok(place)
+    }
+
+    /// Orders on node `on` that the guest of node `id` moves, and waits until it runs on `target`.
+    fn migrate(&self, on: usize, id: usize, target: usize) {
+        let command = format!("migrate vm:{id}00 n{target}");
+        run(self.cluster.lab.host(on), "ha-command", &[&command]);
+        await_ok(ROUNDS, "the guest on its target", || {
+            let place = self.place(&NODES, &self.state(on)?, id)?;
+            ensure!(place == target, "it runs on n{place}");
+            Ok(())
+        });
+    }
+
+    /// How many seconds each feed of a node's watchdog came after the one before.
+    fn feeds(&self, id: usize) -> Vec<u64> {
+        let log = self.services[id - 1].log();
+        let pauses = log
+            .lines()
+            .filter_map(|line| line.strip_prefix("watchdog: "));
+        pauses.map(|pause| pause.parse().unwrap()).collect()
+    }
+
+    /// Replaces the messaging daemon of one node after the other. No watchdog may come near its end.
+    fn switch(&mut self, nodes: &[usize], to: Messaging) {
+        for &id in nodes {
+            self.cluster.corosync[id - 1]
+                .take()
+                .unwrap()
+                .stop()
+                .unwrap();
+            let started = Corosync::start_program(self.cluster.lab.host(id), &to.binary().unwrap());
+            self.cluster.corosync[id - 1] = Some(started.unwrap());
+            self.cluster.await_online(id, nodes.len()).unwrap();
+            self.cluster.await_writable(id, true).unwrap();
+            let status = run(self.cluster.lab.host(id), "pvecm", &["status"]);
+            assert!(status.contains("Quorate:          Yes"), "{status}");
+        }
+        for &id in nodes {
+            // More than the master alone feeds within the time of the watchdog.
+            let wanted = self.feeds(id).len() + 8;
+            await_ok(ROUNDS, "feeds of the watchdog", || {
+                ensure!(self.feeds(id).len() >= wanted);
+                Ok(())
+            });
+        }
+        let longest = nodes.iter().flat_map(|id| self.feeds(*id)).max().unwrap();
+        eprintln!("to {to:?}: a watchdog has waited {longest} s at most");
+        assert!(longest < WATCHDOG.as_secs() / 2);
+    }
+
+    /// Asserts that a node renews a lock in time, for more than that many seconds.
+    fn assert_renews(&self, id: usize, lock: &str, seconds: i64) {
+        let path = self.cluster.path(id, format!("priv/lock/{lock}"));
+        let renewed = || fs::metadata(&path).unwrap().mtime();
+        let (first, limit) = (renewed(), RENEWAL.as_secs().cast_signed());
+        let mut last = first;
+        while last <= first + seconds {
+            let next = await_ok(RENEWAL, &format!("the renewal of {lock}"), || {
+                Some(renewed()).filter(|it| *it > last).context("none")
+            });
+            assert!(next - last <= limit, "{lock}: after {} s", next - last);
+            last = next;
+        }
+    }
+
+    /// Asserts that no service lost its lock or met an error.
+    fn assert_calm(&self, nodes: &[usize]) {
+        for id in nodes {
+            let log = self.services[id - 1].log();
+            let complaints: Vec<_> = log.lines().filter(|line| line.starts_with("err")).collect();
+            assert!(complaints.is_empty(), "n{id}: {complaints:#?}");
+        }
+    }
+}
+
+#[test]
+fn guests_of_dead_master_start_elsewhere() {
+    on_clusters(|cluster| {
+        let managed = Managed::start(cluster, &NODES);
+        assert_eq!(managed.await_running(&NODES, ROUNDS), NODES);
+
+        let dead = managed.master(1);
+        managed.cluster.pmxcfs[dead - 1]
+            .take()
+            .unwrap()
+            .stop()
+            .unwrap();
+        managed.cluster.start_pmxcfs(dead, &[]).unwrap();
+        let target = dead % NODES.len() + 1;
+        managed.migrate(target, dead, target);
+        assert_eq!(
+            managed.master(target),
+            dead,
+            "a restart of pmxcfs must not move the master"
+        );
+        managed.assert_calm(&NODES);
+
+        let other = NODES
+            .into_iter()
+            .find(|id| ![dead, target].contains(id))
+            .unwrap();
+        managed.migrate(target, other, dead);
+
+        managed.cluster.lab.power_off(dead);
+        let alive: Vec<_> = NODES.into_iter().filter(|id| *id != dead).collect();
+        managed.await_running(&alive, RECOVERY);
+        assert_ne!(managed.master(target), dead);
+        managed.assert_calm(&alive);
+    });
+}
+
+/// Suspends the daemon of the master, and in a second cluster that of another node.
+fn others_keep_their_locks(shape: Shape) {
+    in_parallel([true, false], |hits_master| {
+        let nodes: Vec<_> = (1..=shape.running()).collect();
+        let lab = Lab::new(nodes.len()).unwrap();
+        let mut settings = shape.settings();
+        settings.use_default_timers();
+        let binaries = vec![binary().unwrap(); nodes.len()];
+        let (mut cluster, _qdevice) = shape.start(lab, &settings, &binaries).unwrap();
+        cluster.lab.hosts().iter().for_each(install);
+        let managed = Managed::start(&mut cluster, &nodes);
+        assert_eq!(managed.await_running(&nodes, ROUNDS), nodes);
+
+        let master = managed.master(1);
+        let hung = *nodes
+            .iter()
+            .find(|id| (**id == master) == hits_master)
+            .unwrap();
+        let others: Vec<_> = nodes.iter().copied().filter(|id| *id != hung).collect();
+        let agents = others
+            .iter()
+            .map(|id| (*id, format!("ha_agent_n{id}_lock")));
+        let manager = (!hits_master).then(|| (master, "ha_manager_lock".to_owned()));
+        let daemon = managed.cluster.pmxcfs(hung).unwrap();
+        daemon.freeze().unwrap();
+        let locks = agents.chain(manager);
+        in_parallel(locks, |(id, lock)| managed.assert_renews(id, &lock, HANGS));
+        daemon.thaw().unwrap();
+
+        managed.cluster.await_in_sync().unwrap();
+        in_parallel(&others, |id| {
+            managed.assert_renews(*id, &format!("ha_agent_n{id}_lock"), 10);
+        });
+        managed.assert_calm(&others);
+    });
+}
+
+#[test]
+fn hung_daemon_costs_no_other_lock_among_three_nodes() {
+    if is_runnable(&needs::CLUSTER) {
+        others_keep_their_locks(Shape::Whole(3));
+    }
+}
+
+#[test]
+fn hung_daemon_costs_no_other_lock_with_qdevice() {
+    if is_runnable(&needs::CLUSTER) && available(&[Requirement::Qdevice]) {
+        others_keep_their_locks(Shape::QDevice);
+    }
+}
+
+#[test]
+fn no_guest_is_recovered_to_host_without_proxmox_ve() {
+    or_skip!(is_runnable(&needs::CLUSTER));
+    let mut cluster = Cluster::start(NODES.len()).unwrap();
+    let pvecm = built("pvecm", "PVECM_BIN").unwrap();
+    let update = format!("{} updatecerts", pvecm.display());
+    cluster.lab.host(3).run(&update);
+    for id in [1, 2] {
+        install(cluster.lab.host(id));
+    }
+    let managed = Managed::start(&mut cluster, &[1, 2]);
+    let await_on = |managed: &Managed<'_>, guest, node, limit| {
+        let running = || managed.place(&[node], &managed.state(node)?, guest);
+        await_ok(limit, "the guest running", running);
+    };
+    await_on(&managed, 1, 1, ROUNDS);
+    await_on(&managed, 2, 2, ROUNDS);
+
+    // The master stays, with a guest of its own: n3 has none, and looks like the better place.
+    let master = managed.master(1);
+    let dead = 3 - master;
+    managed.cluster.lab.power_off(dead);
+    await_on(&managed, dead, master, RECOVERY);
+    let state = managed.state(master).unwrap();
+    assert_eq!(state["node_status"]["n3"], "maintenance");
+    managed.assert_calm(&[master]);
+}
+
+/// With the other daemon in `PMXCFS_PEER_BIN` on one node, if there is one.
+#[test]
+fn switch_to_corosync_lite_keeps_fencing_safe() {
+    or_skip!(is_runnable(&needs::CLUSTER));
+    let mut settings = Settings::new(NODES.len()).with_messaging("corosync");
+    settings.use_default_timers();
+    let own = binary().unwrap();
+    let binaries = [own.clone(), peer_binary().unwrap_or(own.clone()), own];
+    let mut cluster = Cluster::start_with(&settings, &binaries).unwrap();
+    cluster.lab.hosts().iter().for_each(install);
+    let mut managed = Managed::start(&mut cluster, &NODES);
+    assert_eq!(managed.await_running(&NODES, ROUNDS), NODES);
+    managed.switch(&NODES, Messaging::Lite);
+    assert_eq!(managed.await_running(&NODES, ROUNDS), NODES);
+
+    // Its services run on, so that they could feed the watchdog too long.
+    managed.cluster.lab.isolate(3).unwrap();
+    let place = managed.await_running(&[1, 2], RECOVERY)[2];
+    let changed = |id, path| {
+        let file = fs::metadata(managed.cluster.lab.host(id).path(path));
+        file.unwrap().modified().unwrap()
+    };
+    let margin = changed(place, "/run/guests/300").duration_since(changed(3, "/run/watchdog-fed"));
+    eprintln!("the guest starts elsewhere {margin:?} after the last feed of its node's watchdog");
+    assert!(margin.unwrap() > WATCHDOG + RESET);
+
+    managed.cluster.power_off(3);
+    run(managed.cluster.lab.host(1), "pvecm", &["delnode", "n3"]);
+    await_ok(ROUNDS, "the removal on the other node", || {
+        let status = run(managed.cluster.lab.host(2), "pvecm", &["status"]);
+        ensure!(status.contains("Expected votes:   2"), "{status}");
+        Ok(())
+    });
+    managed.switch(&[1, 2], Messaging::Corosync);
+    assert_eq!(managed.await_running(&[1, 2], ROUNDS), [1, 2, place]);
+}
