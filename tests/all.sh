@@ -1,20 +1,65 @@
 #!/bin/sh
-# Runs the tests, and ends with their counts.
-#   tests/all.sh              those that every change has to pass; requires root, for mounts and namespaces
-#   tests/all.sh --long       all the rest, with new random seeds; requires root
-#   tests/all.sh --quick      nearly all unit tests, which need neither root nor a cluster
-#   tests/all.sh ARGUMENTS    one run of 'cargo test' with these arguments
+# Runs the tests, and ends with the seconds of each step and their counts.
+#   tests/all.sh                            those that every change has to pass; requires root
+#   tests/all.sh --long                     all the rest, with new random seeds; requires root
+#   tests/all.sh --quick                    nearly all unit tests, which need neither root nor a cluster
+#   tests/all.sh --unit PACKAGE [FILTER]    the unit tests of one package
+#   tests/all.sh --test SUITE [FILTER]      one suite; installs and builds only what that needs
+#   tests/all.sh ARGUMENTS                  one run of 'cargo test' with these arguments
 set -eu
 cd "$(dirname "$0")/.."
 . tests/setup.sh
-if [ "$*" != --quick ]; then
-    install_missing tests
-    # Missing requirements fail the tests instead of skipping them.
+
+# Missing requirements fail the tests instead of skipping them.
+require_all() {
+    install_missing "$1"
     export PMXCFS_TEST_ALL=1
-fi
+}
+
+# one_suite NAME [ARGUMENTS]. The larger modules of a suite can be named like one.
+one_suite() {
+    case $1 in
+        crash | daemon | guarantees | stack) suite=nodes module=$1:: ;;
+        corosync_lite | harness) suite=ring module=$1:: ;;
+        certificates | pvecm_state) suite=pvecm module=${1#pvecm_}:: ;;
+        group_corosync | rrd) suite=debian module=$1:: ;;
+        'mount_*') suite=mount module="" ;;
+        mount_*) suite=mount module=${1#mount_}:: ;;
+        model) suite=sim module=model:: ;;
+        ring_sim) suite=sim module=rings:: ;;
+        *) suite=$1 module="" ;;
+    esac
+    shift
+    require_all "$suite"
+    case $suite in
+        sim | fuzz | mount | debian | database_tools) ;;
+        nodes | ring) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs ;;
+        *) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs --bin pvecm ;;
+    esac
+    # A filter of the caller selects instead of the module, since two filters add up.
+    case ${1:--} in
+        -*) set -- ${module:+"$module"} "$@" ;;
+    esac
+    exec cargo test --no-fail-fast --locked --workspace --test "$suite" "$@"
+}
+
 case "$*" in
-    "" | --long | --quick) ;;
+    "" | --long) require_all tests ;;
+    --quick) install_missing units ;;
+    "--unit "*)
+        case $2 in
+            pvecm | fuzz | tests) install_missing units ;;
+            *) install_missing compiler ;;
+        esac
+        shift
+        exec cargo test --locked --lib --package features --package "$@"
+        ;;
+    "--test "*)
+        shift
+        one_suite "$@"
+        ;;
     *)
+        require_all tests
         cargo build --locked --workspace --bins
         exec cargo test --no-fail-fast --locked --workspace "$@"
         ;;
@@ -23,7 +68,7 @@ esac
 # Cluster tests mostly wait for tokens, timeouts and locks, so they run in parallel lanes. The output of
 # each lane is shown when it has finished.
 . tests/lanes.sh
-export PMXCFS_LAB_SHARED=1
+export PMXCFS_LAB_SHARED=1 TEST_PROGRAMS="$logs/programs" COMPILER="$logs/compiler"
 
 if [ "$*" = --quick ]; then
     # The two longest simulations would take a quarter of the time.
@@ -34,51 +79,65 @@ END
     exit
 fi
 
-# Programs and tests at once, so that no core waits for the last program.
-cargo build --locked --workspace --bins --test '*' --message-format json-render-diagnostics >"$logs/build"
-export TEST_PROGRAMS="$logs/programs"
-jq --raw-output 'select(.profile.test and .executable)
-    | "\(.manifest_path | split("/")[-2]) \(.target.name) \(.executable)"' "$logs/build" >"$TEST_PROGRAMS"
+# build TARGETS: builds them, and lists the suites among them for tests/program.sh. Every build selects
+# the whole workspace: another selection has other features, for which Cargo compiles everything again.
+build() {
+    cargo build --locked --workspace "$@" --message-format json-render-diagnostics >"$logs/build"
+    jq --raw-output --arg root "$(pwd -P)/" 'select(.profile.test and .executable)
+        | "\(.target.name) \(.manifest_path | ltrimstr($root) | rtrimstr("/Cargo.toml")) \(.executable)"' \
+        "$logs/build" >"$TEST_PROGRAMS.new"
+    mv "$TEST_PROGRAMS.new" "$TEST_PROGRAMS"
+}
+
+# The modules of the suite 'nodes' that choose their messaging daemon themselves, or need none.
+export APART="daemon:: crash:: guarantees:: stack::"
+export NOT_APART="--skip daemon:: --skip crash:: --skip guarantees:: --skip stack::"
 
 if [ "$*" = --long ]; then
+    timed "build: programs and suites" build --bins --test '*'
     . tests/long.sh
     await_lanes
     exit
 fi
 
+# The suites that wait start first, and the rest is compiled meanwhile.
+timed "build: daemons and cluster suites" \
+    build --bin corosync-lite --bin pmxcfs --bin pvecm --test nodes --test pvecm --test ring
 lane pvecm <<'END'
-tests/program.sh tests pvecm --test-threads=4 --skip page:: --skip remedies:: --skip five::
-tests/program.sh tests certificates
+tests/program.sh pvecm --test-threads=4 --skip page:: --skip remedies:: --skip five::
 END
 lane nodes <<'END'
-tests/program.sh tests nodes cluster::
-COROSYNC_BIN=corosync-lite tests/program.sh tests nodes cluster::
+tests/program.sh nodes cluster:: $NOT_APART
+COROSYNC_BIN=corosync-lite tests/program.sh nodes cluster:: $NOT_APART
 # On a mixed ring, each test meets both messaging daemons.
-COROSYNC_BIN=corosync-lite:corosync tests/program.sh tests nodes
+COROSYNC_BIN=corosync-lite:corosync tests/program.sh nodes --test-threads=3 $NOT_APART
 # The largest cluster starts when the compiler has left the cores.
-tests/program.sh tests pvecm five::
-tests/program.sh tests ring_sim
-tests/program.sh tests model
-tests/program.sh tests fuzz
+flock "$COMPILER" tests/program.sh pvecm five::
 END
+lane ring <<'END'
+# The tests of the messaging daemons leave them their real-time priority.
+PMXCFS_LAB_SHARED= tests/program.sh ring --test-threads=3
+tests/program.sh pvecm page:: remedies::
+tests/program.sh nodes $APART
+END
+
+exec 9>"$COMPILER"
+flock 9
+timed "build: other suites" build --bins --test '*'
+lane simulations <<'END'
+nice tests/program.sh sim
+nice tests/program.sh fuzz
+END
+# All suites that are not named above.
+while read -r name _; do
+    grep -qE "program.sh $name( |$)" "$logs"/*.commands || echo "tests/program.sh $name"
+done <"$TEST_PROGRAMS" >"$logs/rest"
+lane others <"$logs/rest"
+timed "build: unit tests" cargo test --no-run --locked --workspace --lib --bin pages
+flock --unlock 9
+exec 9>&-
 lane units <<'END'
 tests/units.sh
-tests/program.sh tests sim
 END
-cat >"$logs/first.commands" <<'END'
-# The tests of the messaging daemons leave them their real-time priority.
-PMXCFS_LAB_SHARED= tests/program.sh tests ring --test-threads=3
-PMXCFS_LAB_SHARED= tests/program.sh tests corosync_lite
-PMXCFS_LAB_SHARED= tests/program.sh tests harness
-tests/program.sh tests pvecm page:: remedies::
-END
-{
-    cat "$logs/first.commands"
-    # All programs that are not named above.
-    while read -r package name _; do
-        grep -qE "program.sh $package $name( |$)" "$logs"/*.commands || echo "tests/program.sh $package $name"
-    done <"$TEST_PROGRAMS"
-} >"$logs/rest"
-lane others <"$logs/rest"
 
 await_lanes

@@ -17,6 +17,8 @@ from pathlib import Path
 from typing import Any
 
 LIBRARIES = ["corosync_client", "corosync_lite", "corosync_os", "pmxcfs", "pvecm"]
+# Libraries whose items are released only under the paths by which the others export them.
+INNER = ["pmxcfs_core"]
 HERE = Path(__file__).resolve().parent
 # Entry points for this workspace's tests, which are no part of a release.
 UNRELEASED = {"fuzzing", "testing"}
@@ -28,14 +30,16 @@ Json = dict[str, Any]
 
 def document() -> dict[str, Json]:
     """Has rustdoc describe each library, hidden modules included."""
-    packages = [f"--package={name.replace('_', '-')}" for name in LIBRARIES]
+    names = LIBRARIES + INNER
+    # With the features of the whole workspace, for which the dependencies are checked already.
+    packages = [f"--package={name.replace('_', '-')}" for name in [*names, "features"]]
     flags = "-D warnings -Z unstable-options --output-format json --document-hidden-items"
     env = os.environ | {"RUSTDOC": str(HERE / "rustdoc.sh"), "RUSTDOCFLAGS": flags}
     subprocess.run(
         ["cargo", "doc", "--locked", "--no-deps", "--lib", *packages], env=env, check=True
     )
     docs = Path(os.environ.get("CARGO_TARGET_DIR", "target")) / "doc"
-    return {name: json.loads((docs / f"{name}.json").read_text()) for name in LIBRARIES}
+    return {name: json.loads((docs / f"{name}.json").read_text()) for name in names}
 
 
 def show(node: Any) -> str:
@@ -143,8 +147,12 @@ class Libraries:
                 if name in AUTO_TRAITS or not (impl["is_synthetic"] or "Structural" in name):
                     yield f"{path} is {name}"
 
+    def root(self, crate: str) -> Json:
+        found: Json = self.crates[crate]["index"][str(self.crates[crate]["root"])]
+        return found
+
     def facts(self) -> set[str]:
-        roots = ((name, it["index"][str(it["root"])]) for name, it in self.crates.items())
+        roots = ((name, self.root(name)) for name in LIBRARIES)
         return {fact.strip() for name, root in roots for fact in self.module(name, root, name)}
 
 

@@ -36,10 +36,10 @@ install_packages
 
 # Copies, so that a build meanwhile does not change them under the machine.
 mkdir -p "$dir/bin"
-cargo build --locked --workspace --bins --test 'mount_*' --test crash \
+cargo build --locked --workspace --bins --test mount --test nodes \
     --message-format json-render-diagnostics >"$dir/build"
 jq --raw-output 'select(.executable) | "\(.target.name) \(.executable)"' "$dir/build" |
-    grep -E '^(mount_[a-z]*|crash|pmxcfs|corosync-lite|guarantees) ' |
+    grep -E '^(mount|nodes|pmxcfs|corosync-lite|guarantees) ' |
     while read -r name program; do strip -o "$dir/bin/$name" "$program"; done
 
 # Unpacks the newest package of kernel $1, and makes the file system that it starts with.

@@ -3,6 +3,7 @@
 
 logs=$(mktemp -d)
 lanes=""
+begun=$(date +%s)
 end_lanes() {
     for lane in $lanes; do kill -- "-${lane#*:}" 2>/dev/null || :; done
     rm -rf "$logs"
@@ -10,12 +11,23 @@ end_lanes() {
 trap end_lanes EXIT
 trap 'exit 130' INT TERM
 
+# timed NAME COMMAND...: runs a command, and notes its seconds.
+timed() {
+    timed_name=$1 timed_start=$(date +%s)
+    shift
+    "$@"
+    echo "$(($(date +%s) - timed_start)) $timed_name" >>"$logs/seconds"
+}
+
 # lane NAME: starts the commands on standard input, one per line. A failure does not stop the others.
 lane() {
     cat >"$logs/$1.commands"
     # shellcheck disable=SC2016 # for the shell of the lane
     setsid sh -uc 'while read command; do
+        case $command in "#"*) continue ;; esac
+        start=$(date +%s)
         (eval "$command") </dev/null || echo "$command" >>"$0.failed"
+        echo "$(($(date +%s) - start)) ${0##*/}: $command" >>"$0.seconds"
     done <"$0.commands"' "$logs/$1" >"$logs/$1" 2>&1 &
     lanes="$lanes $1:$!"
 }
@@ -33,7 +45,7 @@ lane_alone() {
 }
 
 # Shows the output of each lane when it has finished, without what passed tests have printed; then the
-# counts of the tests, and all commands that have failed.
+# seconds of each command, the counts of the tests, and all commands that have failed.
 await_lanes() {
     for lane in $lanes; do
         name=${lane%:*}
@@ -41,7 +53,11 @@ await_lanes() {
         echo "=== tests: $name"
         sed '/^successes:$/,/^failures:$\|^test result: /{/^failures:$\|^test result: /!d}' "$logs/$name"
         cat "$logs/$name" >>"$logs/output"
+        [ ! -e "$logs/$name.seconds" ] || cat "$logs/$name.seconds" >>"$logs/seconds"
     done
+    echo "$(($(date +%s) - begun)) in all" >>"$logs/seconds"
+    echo "=== seconds"
+    awk '{ $1 = sprintf("%5d", $1); print }' "$logs/seconds"
     awk -f tests/counts.awk "$logs/output"
     failed=""
     for lane in $lanes; do

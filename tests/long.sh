@@ -21,26 +21,26 @@ echo "mixed clusters run $PMXCFS_PEER_BIN"
 # This test measures how long busy daemons are silent, so it needs the cores for itself.
 largest=largest_tree_is_adopted_within_the_limit_of_the_watchdog
 lane_alone largest <<END
-tests/program.sh tests nodes --ignored $largest
+tests/program.sh nodes --ignored $largest
 END
 lane peers <<'END'
-COROSYNC_BIN=corosync tests/program.sh tests nodes
-COROSYNC_BIN=corosync-lite tests/program.sh tests nodes
+COROSYNC_BIN=corosync tests/program.sh nodes $NOT_APART
+COROSYNC_BIN=corosync-lite tests/program.sh nodes $NOT_APART
 END
 # This test compares the costs of two daemons, so it needs a release build and has its own lane.
 cost=idle_node_needs_no_more_memory_than_peer
 lane stack <<END
-tests/program.sh tests stack --skip $cost
+tests/program.sh nodes stack:: --skip $cost
 END
 if [ -n "${PMXCFS_PVE_PERL:-}" ]; then
     cargo build --locked --release --package pmxcfs
 fi
 lane cost <<END
-PMXCFS_BIN=\$BIN/release/pmxcfs tests/program.sh tests stack --ignored $cost
+PMXCFS_BIN=\$BIN/release/pmxcfs tests/program.sh nodes --ignored $cost
 END
-while read -r package name program; do
+while read -r name package program; do
     if (cd "$package" && "$program" --list --ignored --skip $cost --skip $largest) | grep ': test$' >/dev/null; then
-        echo "tests/program.sh $package $name --ignored --skip $cost --skip $largest --test-threads=3"
+        echo "tests/program.sh $name --ignored --skip $cost --skip $largest --test-threads=3"
     fi
 done <"$TEST_PROGRAMS" >"$logs/ignored"
 lane ignored_tests <"$logs/ignored"

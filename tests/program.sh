@@ -1,10 +1,9 @@
 #!/bin/sh
-# tests/program.sh PACKAGE NAME [ARGUMENTS]: runs a test program that tests/all.sh has built, as
-# 'cargo test --package PACKAGE --test NAME -- ARGUMENTS' would. Cargo itself builds the workspace again
-# whenever a selection of packages needs other features, and makes all other lanes wait for that.
+# tests/program.sh SUITE [ARGUMENTS]: runs a suite that tests/all.sh has built, as
+# 'cargo test --test SUITE -- ARGUMENTS' would. Cargo itself would wait for the builds that run meanwhile.
 set -eu
-program=$(sed -n "s|^$1 $2 ||p" "$TEST_PROGRAMS")
+found=$(sed -n "s|^$1 ||p" "$TEST_PROGRAMS")
 echo "--- $*"
-cd "$1"
-shift 2
-exec "$program" --show-output "$@"
+cd "${found%% *}"
+shift
+exec "${found#* }" --show-output "$@"

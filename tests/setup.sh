@@ -1,14 +1,17 @@
 #!/bin/sh
 # Installs missing packages that are needed to build and test. Sourced by the other scripts.
-# Call 'install_missing' for the demo, 'install_missing tests' for the tests, or
-# 'install_missing packages' to build the Debian packages.
+# Call 'install_missing PURPOSE'; 'groups_for' lists the purposes.
 set -eu
 
 need_package() {
     # $1: a file or command of the package; $2: the package
     case "$1" in
-        /*) [ -e "$1" ] || missing="$missing $2" ;;
-        *) command -v "$1" >/dev/null 2>&1 || missing="$missing $2" ;;
+        /*) [ -e "$1" ] && return ;;
+        *) command -v "$1" >/dev/null 2>&1 && return ;;
+    esac
+    case "$missing " in
+        *" $2 "*) ;;
+        *) missing="$missing $2" ;;
     esac
 }
 
@@ -73,74 +76,126 @@ candidate() {
     LC_ALL=C apt-cache policy "$1" 2>/dev/null | sed -n 's/^ *Candidate: \([0-9]\)/\1/p'
 }
 
+# The groups of packages that a purpose needs: the demo, a build, a suite, or all tests.
+groups_for() {
+    case $1 in
+        compiler | sim) ;;
+        demo) echo hosts ;;
+        demo-corosync) echo hosts corosync ;;
+        packages) echo pvecm debs ;;
+        units | fuzz) echo pvecm ;;
+        serve | command) echo pvecm mounts ssh ;;
+        mount) echo mounts archives ssh writers ;;
+        database_tools) echo mounts archives ;;
+        debian) echo hosts corosync rrd ;;
+        ring) echo pvecm hosts corosync qdevice pacemaker ;;
+        nodes) echo pvecm hosts corosync archives faults "${PMXCFS_PVE_PERL:+qdevice rrd}" ;;
+        pvecm) echo pvecm hosts corosync qdevice ssh web ;;
+        *) echo pvecm hosts corosync qdevice pacemaker archives faults rrd ssh web writers scripts ;;
+    esac
+}
+
+need_group() {
+    case $1 in
+        pvecm)
+            need_package pkg-config pkg-config
+            need_pkgconfig openssl libssl-dev
+            ;;
+        debs)
+            need_package dpkg-shlibdeps dpkg-dev
+            need_package xz xz-utils
+            ;;
+        mounts)
+            need_package nsenter util-linux
+            need_package umount mount
+            need_package bash bash
+            ;;
+        hosts)
+            need_group mounts
+            need_package ip iproute2
+            need_package nft nftables
+            need_package mkfs.ext4 e2fsprogs
+            ;;
+        corosync) need_package corosync corosync ;;
+        qdevice)
+            need_package corosync-qdevice corosync-qdevice
+            need_package corosync-qnetd corosync-qnetd
+            ;;
+        pacemaker)
+            need_package pacemakerd pacemaker
+            need_package crm_mon pacemaker-cli-utils
+            ;;
+        faults)
+            need_package mkfs.xfs xfsprogs
+            need_package mkfs.btrfs btrfs-progs
+            need_package faketime faketime
+            need_package python3 python3
+            ;;
+        rrd)
+            need_package rrdtool rrdtool
+            need_package rrdcached rrdcached
+            ;;
+        # Programs that make backups.
+        archives)
+            need_package bsdtar libarchive-tools
+            need_package bzip2 bzip2
+            need_package cpio cpio
+            need_package git git
+            need_package sqlite3 sqlite3
+            need_package unzip unzip
+            need_package xz xz-utils
+            need_package zip zip
+            need_package zstd zstd
+            ;;
+        ssh)
+            need_package ssh openssh-client
+            need_package openssl openssl
+            ;;
+        # What pvecm's nodes and their clients run.
+        web)
+            need_package /usr/sbin/sshd openssh-server
+            need_package /usr/sbin/nginx nginx-light
+            need_package curl curl
+            need_package rsync rsync
+            # API clients are installed from PyPI into a directory of the tests.
+            python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"
+            # A browser for the web page; the library that controls it is installed from npm.
+            need_package chromium chromium
+            need_package node nodejs
+            need_package npm npm
+            ;;
+        # Programs that write files to the mount.
+        writers)
+            need_package augtool augeas-tools
+            need_package crudini crudini
+            need_package curl curl
+            need_package dos2unix dos2unix
+            need_package ed ed
+            need_package gpg gpg
+            need_package gpg-agent gpg-agent
+            need_package jq jq
+            need_package /usr/sbin/logrotate logrotate
+            need_package mg mg
+            need_package nano nano
+            need_package patch patch
+            need_package python3 python3
+            need_package rsync rsync
+            need_package sponge moreutils
+            need_package vim vim-tiny
+            ;;
+        scripts)
+            need_package jq jq
+            need_package shellcheck shellcheck
+            ;;
+    esac
+}
+
 install_missing() {
     missing=""
     need_rust
     need_package cc gcc
-    if [ -n "${1:-}" ]; then
-        # For pvecm.
-        need_package pkg-config pkg-config
-        need_pkgconfig openssl libssl-dev
-    fi
-    if [ "${1:-}" = packages ]; then
-        need_package dpkg-shlibdeps dpkg-dev
-        need_package xz xz-utils
-    else
-        need_package corosync corosync
-        need_package ip iproute2
-        need_package nft nftables
-        need_package nsenter util-linux
-        need_package mount mount
-        need_package umount mount
-        need_package mkfs.ext4 e2fsprogs
-        need_package bash bash
-    fi
-    if [ "${1:-}" = tests ]; then
-        need_package mkfs.xfs xfsprogs
-        need_package mkfs.btrfs btrfs-progs
-        need_package rsync rsync
-        need_package faketime faketime
-        need_package corosync-qdevice corosync-qdevice
-        need_package corosync-qnetd corosync-qnetd
-        need_package pacemakerd pacemaker
-        need_package crm_mon pacemaker-cli-utils
-        need_package git git
-        need_package python3 python3
-        # API clients are installed from PyPI into a directory of the tests.
-        python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"
-        need_package vim vim-tiny
-        need_package sqlite3 sqlite3
-        need_package rrdtool rrdtool
-        need_package rrdcached rrdcached
-        need_package /usr/sbin/sshd openssh-server
-        need_package ssh openssh-client
-        need_package openssl openssl
-        need_package shellcheck shellcheck
-        need_package /usr/sbin/nginx nginx-light
-        # A browser for the web page; the library that controls it is installed from npm.
-        need_package chromium chromium
-        need_package node nodejs
-        need_package npm npm
-        # Programs that write files to the mount.
-        need_package augtool augeas-tools
-        need_package bsdtar libarchive-tools
-        need_package bzip2 bzip2
-        need_package cpio cpio
-        need_package crudini crudini
-        need_package curl curl
-        need_package dos2unix dos2unix
-        need_package ed ed
-        need_package gpg gpg
-        need_package gpg-agent gpg-agent
-        need_package jq jq
-        need_package /usr/sbin/logrotate logrotate
-        need_package mg mg
-        need_package nano nano
-        need_package patch patch
-        need_package sponge moreutils
-        need_package unzip unzip
-        need_package xz xz-utils
-        need_package zip zip
-    fi
+    for group in $(groups_for "$1"); do
+        need_group "$group"
+    done
     install_packages
 }

@@ -1,10 +1,10 @@
 #!/bin/sh
-# Runs the compatibility tests in pmxcfs/tests/tour with all programs, and installs those that are
+# Runs the compatibility tests in pmxcfs/tests/mount/tools with all programs, and installs those that are
 # missing, including large ones. Requires root.
 set -eu
 cd "$(dirname "$0")/.."
 . tests/setup.sh
-install_missing tests
+install_missing mount
 missing=""
 need_package 7z p7zip-full
 need_package borg borgbackup
@@ -20,4 +20,4 @@ install_packages
 python3 -m venv target/tour
 target/tour/bin/pip install --quiet --disable-pip-version-check ansible-core
 PATH="$PWD/target/tour/bin:$PATH" PMXCFS_TOUR_ALL=1 \
-    cargo test --locked --package pmxcfs --test mount_tools -- --nocapture
+    cargo test --locked --workspace --test mount tools:: -- --nocapture

@@ -1,4 +1,3 @@
 #!/bin/sh
 # tests/units.sh [ARGUMENTS]: runs the unit tests of all crates with these arguments.
-RUSTC_WRAPPER=$PWD/tests/unoptimized.sh \
-    exec cargo test --no-fail-fast --locked --workspace --lib --bin pages -- --show-output "$@"
+exec cargo test --no-fail-fast --locked --workspace --lib --bin pages -- --show-output "$@"

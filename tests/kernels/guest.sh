@@ -23,10 +23,11 @@ modprobe --all fuse loop virtio_blk
 case $part in
     mount)
         status=0
-        for name in basic cache callers cost; do
-            (cd pmxcfs && "$bin/mount_$name" --color never "$@") || status=1
-        done
-        "$bin/crash" --color never --skip kills_lose "$@" || status=1
+        (cd pmxcfs && "$bin/mount" --color never --skip tools:: "$@") || status=1
+        # The arguments of the caller may select tests too, and filters add up; so all others are skipped.
+        others=$("$bin/nodes" --list --format terse | sed -n '/^crash::/d; s/^\([a-z_]*::\).*/--skip \1/p' | uniq)
+        # shellcheck disable=SC2086 # two words per module
+        "$bin/nodes" --color never $others --skip kills_lose "$@" || status=1
         [ $status = 0 ]
         ;;
     guarantees)

@@ -1,5 +1,5 @@
 //! The kernel answers repeated calls on a real mount from its cache. Prints what they cost; run with
-//! `--release -- --nocapture`. The benchmark `tests/src/bin/bench.rs` measures all others.
+//! `--release -- --nocapture`. The benchmark `bench` measures all others.
 
 use std::{fs, time::Duration};
 

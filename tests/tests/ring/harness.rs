@@ -289,6 +289,7 @@ test result: FAILED. 3 passed; 1 failed; 1 ignored; 0 measured
 #[test]
 fn lane_runs_all_commands_and_names_those_that_fail() {
     let script = "set -eu; . tests/lanes.sh
+timed build true
 lane one <<'END'
 false first
 # A comment.
@@ -306,9 +307,15 @@ await_lanes";
         .output()
         .unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let without_seconds: String = String::from_utf8_lossy(&output.stdout)
+        .split_inclusive('\n')
+        .map(|line| line.trim_start_matches(|ch: char| ch == ' ' || ch.is_ascii_digit()))
+        .collect();
     assert_eq!(
-        String::from_utf8_lossy(&output.stdout),
+        without_seconds,
         "=== tests: one\nsecond\nthird\n=== tests: two\nfourth\n\
+         === seconds\nbuild\none: false first\none: WORD=second sh -c 'echo $WORD; exit 3'\n\
+         one: echo third\ntwo: echo fourth\nin all\n\
          === counts\ntests: 0 passed, 0 failed, 0 skipped\n"
     );
     assert_eq!(
