@@ -174,6 +174,16 @@ impl Callers {
         first.map(|it| it.since)
     }
 
+    /// `version`: that of the working tree.
+    pub(super) fn validate(&self, version: u64) -> Result<(), &'static str> {
+        let versions = self.delivered.iter().map(|caller| caller.version);
+        ensure!(
+            versions.chain([version]).is_sorted(),
+            "callers wait for versions that the tree has, in ascending order"
+        );
+        Ok(())
+    }
+
     /// The highest version that a caller wants to be durable.
     pub(super) fn wanted(&self) -> u64 {
         self.syncing.iter().map(|it| it.version).max().unwrap_or(0)
@@ -353,7 +363,7 @@ impl Committer {
         let Some(session) = self.session().filter(|_| self.entry.is_some()) else {
             return;
         };
-        let has_lease = |member| self.roster.is_awaited(member);
+        let has_lease = |member| self.liveness.is_awaited(member);
         let (committed, mut confirmed) = (session.committed(), session.confirmed(has_lease));
         if self.disk.trouble().is_none() {
             confirmed = confirmed.min(self.progress().stored);
@@ -379,7 +389,9 @@ impl Committer {
         let is_current = own.generation == self.tree().generation() && !self.may_be_dropped();
         let own = is_current.then_some(own.version);
         let durable = self.session().filter(|_| self.entry.is_some());
-        let durable = durable.map_or(0, |it| it.durable(|member| self.roster.is_awaited(member)));
+        let durable = durable.map_or(0, |it| {
+            it.durable(|member| self.liveness.is_awaited(member))
+        });
         // Without quorum no change is under way, and only this node's disk can be asked.
         let is_cut_off = !self.quorum.is_quorate || self.refused.is_some();
         let trouble = self.disk.trouble().cloned().map(ProposeError::from);

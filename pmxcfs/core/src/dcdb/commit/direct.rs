@@ -17,9 +17,9 @@ use std::{
 
 use super::{
     Committer, Now,
+    liveness::spacing,
     notes::REPEAT,
     paths::{Datagram, Obstacle, Paths},
-    watch::spacing,
 };
 use crate::wire::{
     MemberId,
@@ -216,7 +216,7 @@ impl Committer {
         let paths = self.direct.exchange.paths.as_ref();
         // A slow member would hold up a commit that needs all.
         let is_direct = paths.is_some_and(|paths| paths.reaches_all(others))
-            && self.roster.all_hold_leases()
+            && self.liveness.all_keep_up()
             && self.direct.paused_until.is_none_or(|at| at <= now.at);
         if is_direct {
             Route::Direct
@@ -414,8 +414,9 @@ impl Committer {
             let others = self.members().filter(|it| *it != self.dfsm.own());
             let hit = others.filter(|it| {
                 // One that has said hello is about to announce its endpoints.
-                let is_about_to = obstacle == Obstacle::Unannounced && self.roster.has_greeted(*it);
-                let is_slow = self.roster.lease(*it).is_some();
+                let is_about_to =
+                    obstacle == Obstacle::Unannounced && self.liveness.has_greeted(*it);
+                let is_slow = !self.liveness.keeps_up(*it);
                 paths.obstacle(now.at, *it) == Some(obstacle) && !is_about_to && !is_slow
             });
             let names: Vec<String> = hit.map(|it| self.name_of(it.node)).collect();

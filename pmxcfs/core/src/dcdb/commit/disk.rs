@@ -234,6 +234,24 @@ impl Disk {
         self.wanted_synced = self.wanted_synced.max(state);
     }
 
+    pub(super) fn validate(&self) -> Result<(), &'static str> {
+        let running = self
+            .running
+            .as_ref()
+            .map_or(self.stored, |job| job.position);
+        ensure!(
+            [
+                self.synced.sequence,
+                self.stored.sequence,
+                running.sequence,
+                self.wanted
+            ]
+            .is_sorted(),
+            "a state of the database is wanted, written, stored and synced, in this order"
+        );
+        Ok(())
+    }
+
     /// The daemon stops: the seal gets the last commit.
     pub(super) fn finish(&mut self, committed: u64) {
         if committed > self.committed && self.stored.sequence > 1 {
@@ -345,7 +363,7 @@ impl Committer {
         let version = self.dfsm.app().version();
         let is_blocked = session.is_some_and(|it| it.committed() < version);
         let is_overdue = |since| now.at >= since + LAG_TIMEOUT;
-        if is_blocked && self.stall.since().is_some_and(is_overdue) {
+        if is_blocked && self.liveness.stalled_since().is_some_and(is_overdue) {
             self.leave(now, "the other nodes wait for the disk of this node");
         }
     }

@@ -147,8 +147,7 @@ impl Committer {
         self.dfsm.restart();
         self.dfsm.app_mut().start_over();
         (self.entry, self.is_ready) = (None, false);
-        self.roster.start_over();
-        self.lease.start_over();
+        self.liveness.start_over();
         self.direct.end_session();
         self.group = GroupMembership {
             retry_at: self.group.retry_at,

@@ -11,32 +11,39 @@
 //! | `direct` | what a writer and the other members tell each other outside the ring, and when they give that up |
 //! | `paths` | over which link and port they do so |
 //! | `notes` | what this member tells all others about its progress, in the ring |
-//! | `roster` | which members take part, and for which of them callers wait |
-//! | `watch` | when a slow member loses its lease, and a silent one is excluded |
-//! | `lease` | what readers on this node wait for |
+//! | `liveness` | which members keep up, and what readers on this node wait for |
+//! | `members` | how those decisions and changes of membership are carried out |
+//! | `membership` | when this process joins and leaves the group, and which message it sends next |
 //! | `publisher` | which tree readers see |
 //! | `merging` | the steps by which offline changes reach the cluster |
 //!
 //! What counts as committed, confirmed and durable is in `dcdb::session`.
+
+/// Returns from a `validate` method with the invariant that does not hold.
+macro_rules! ensure {
+    ($holds:expr, $invariant:literal) => {
+        if !$holds {
+            return Err($invariant);
+        }
+    };
+}
 
 mod backoff;
 mod callers;
 mod direct;
 mod disk;
 mod interface;
-mod lease;
+mod liveness;
+mod members;
 mod membership;
 mod merging;
 mod notes;
 mod paths;
 mod publisher;
-mod roster;
-mod stall;
 #[cfg(test)]
 mod tests;
 #[doc(hidden)]
 pub mod unconfirmed;
-mod watch;
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -47,14 +54,13 @@ use std::{
 use bytes::Bytes;
 
 use self::{
-    callers::Callers, direct::Direct, disk::Disk, lease::OwnLease, membership::GroupMembership,
-    merging::Merging, notes::ProgressSender, publisher::Publisher, roster::Roster, stall::Stall,
-    watch::Watch,
+    callers::Callers, direct::Direct, disk::Disk, liveness::Liveness, membership::GroupMembership,
+    merging::Merging, notes::ProgressSender, publisher::Publisher,
 };
 pub use self::{
     disk::Job,
     interface::{Now, Output, Publication, QuorumState, Request, Severity, Summary, Ticket},
-    lease::Reads,
+    liveness::Reads,
     paths::Datagram,
 };
 use super::{
@@ -85,11 +91,8 @@ pub const PROPOSE_LIMIT: Duration = Duration::from_secs(60);
 /// How long a member waits for its disk, and callers for a member that knows no leases.
 const LAG_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a needed member may be silent before it is excluded.
-const SILENCE: Duration = Duration::from_millis(3500);
-
 /// How long a node with quorum waits for the daemons of the other nodes before it accepts changes
-/// without a majority of the copies. The time for which it has [already waited](Stall::waited) is part of it.
+/// without a majority of the copies. The time for which it has [already waited](Liveness::waited) is part of it.
 const GRACE: Duration = Duration::from_secs(4);
 
 /// How often timers are checked while something is under way, and otherwise.
@@ -122,9 +125,7 @@ pub struct Committer {
     publisher: Publisher,
     notes: ProgressSender,
     direct: Direct,
-    roster: Roster,
-    watch: Watch,
-    lease: OwnLease,
+    liveness: Liveness,
     merging: Merging,
     entry: Option<SessionEntry>,
     quorum: QuorumState,
@@ -134,8 +135,6 @@ pub struct Committer {
     refused: Option<String>,
     /// Whether readers have seen the cluster's tree since this node was last away.
     is_ready: bool,
-    /// In this ring.
-    stall: Stall,
     is_stopping: bool,
     tick_at: Instant,
     outputs: VecDeque<Output>,
@@ -158,9 +157,7 @@ impl Committer {
             publisher: Publisher::new(&tree),
             notes: ProgressSender::default(),
             direct: Direct::default(),
-            roster: Roster::default(),
-            watch: Watch::default(),
-            lease: OwnLease::default(),
+            liveness: Liveness::default(),
             merging: Merging::default(),
             entry: None,
             quorum: QuorumState::default(),
@@ -168,7 +165,6 @@ impl Committer {
             node_name: node_name.to_owned(),
             refused: None,
             is_ready: false,
-            stall: Stall::default(),
             is_stopping: false,
             tick_at: now.at,
             outputs: VecDeque::new(),
@@ -202,11 +198,11 @@ impl Committer {
     pub fn handle_quorum(&mut self, now: Now, quorum: QuorumState) {
         self.settle(now);
         let was_quorate = self.quorum.is_quorate;
-        (self.quorum, self.stall) = (quorum, Stall::default());
+        self.liveness.handle_quorum(quorum.is_quorate);
+        self.quorum = quorum;
         self.admit(false);
         if !self.quorum.is_quorate {
             self.is_ready = false;
-            self.lease.give_up();
             self.abort_delivered();
             if was_quorate {
                 self.callers.lose_quorum(now.at);
@@ -258,9 +254,8 @@ impl Committer {
 
     /// A message of the group.
     pub fn handle_message(&mut self, now: Now, from: MemberId, message: &Bytes) {
-        if self.group.is_joined && !self.roster.is_excluded(from) {
-            self.roster.heard(from);
-            self.watch.heard(from, message.len());
+        if self.group.is_joined && !self.liveness.is_excluded(from) {
+            self.liveness.heard(from, message.len());
             self.admit(self.is_alone_and_inactive());
             self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, message));
             self.admit(false);
@@ -298,27 +293,47 @@ impl Committer {
             let app = self.dfsm.app();
             self.merging.look_again(app.version(), app.merge_queue());
         }
+        // First what the input has made possible: each of these steps can enable the next.
         self.watch_disk(now);
         self.activate(now);
         self.settle(now);
         self.merge(now);
+        // Then the notes about the result. A probe is queued only if no other note is.
         self.exchange_directly(now);
         self.send_progress(now);
-        self.note_stall(now);
-        self.plan_watch(now);
-        self.keep_lease(now);
+        self.watch_members(now);
         self.update_ready();
+        // Notes go before changes, and changes before the leader's updates, which can take long.
         self.flush(now, send);
         self.send_parked(now, send);
         self.send_updates(now, send);
+        // Last, so that one transaction has all that the steps above have changed.
         self.store(now);
     }
 
-    fn note_stall(&mut self, now: Now) {
-        let is_active = self.is_active();
-        let is_busy = !is_active || !self.publisher.is_empty() || self.callers.wanted() > 0;
-        let waits_at = (self.is_member() && is_busy).then(|| self.publisher.version());
-        self.stall.update(now.at, waits_at, is_active);
+    /// Checks the invariants that hold after each [`Self::advance`]. For the tests and the simulator.
+    ///
+    /// # Errors
+    /// The invariant that does not hold.
+    #[doc(hidden)]
+    pub fn validate(&self) -> Result<(), &'static str> {
+        let version = self.dfsm.app().version();
+        ensure!(
+            self.entry.is_none() || (self.mode() == Mode::Synced && self.session().is_some()),
+            "a member enters a session only in sync"
+        );
+        ensure!(
+            self.quorum.is_quorate || !self.is_ready,
+            "a node reports quorum only while it has it"
+        );
+        ensure!(
+            self.publisher.generation() < self.tree().generation()
+                || self.publisher.version() <= version,
+            "readers see nothing that the working tree lacks"
+        );
+        self.callers.validate(version)?;
+        self.disk.validate()?;
+        self.liveness.validate(self.facts())
     }
 
     fn update_ready(&mut self) {
@@ -356,11 +371,12 @@ impl Committer {
             self.tick_at
         };
         let grace = self.entry.filter(|entry| entry.active_from.is_none());
+        let [probe, pulse] = self.liveness.timers(now.at);
         let timers = [
             self.group.join_at(),
             grace.map(|entry| entry.grace_ends),
-            self.watch.next_probe(),
-            self.lease.deadline(now.at),
+            probe,
+            pulse,
             self.direct_deadline(now),
         ];
         let timers = timers.into_iter().flatten().filter(|at| *at > now.at);
@@ -419,9 +435,8 @@ impl Committer {
     pub fn summary(&self) -> Summary {
         let legacy = self.session().map_or(&[][..], Session::legacy);
         let skipped = self.session().into_iter().flat_map(Session::skipped_nodes);
-        let own = self.lease.is_on_probation().then(|| self.dfsm.own().node);
-        let slow = skipped.chain(own).chain(self.roster.slow_nodes());
-        let slow: BTreeSet<u32> = slow.chain(self.watch.overdue_nodes()).collect();
+        let slow = self.liveness.slow_nodes(self.dfsm.own().node);
+        let slow: BTreeSet<u32> = skipped.chain(slow).collect();
         let read_only = match self.writable() {
             Err(ProposeError::Storage(text) | ProposeError::NoSpace(text)) => Some(text),
             _ => None,
@@ -446,11 +461,6 @@ impl Committer {
 
     fn session(&self) -> Option<&Session> {
         self.dfsm.app().session()
-    }
-
-    /// Whether this node has quorum, and this process is in the group.
-    fn is_member(&self) -> bool {
-        self.quorum.is_quorate && self.mode() != Mode::Start
     }
 
     /// Whether what this member stores counts in its session.
@@ -541,7 +551,7 @@ impl Committer {
                 // No member waits for them any more.
                 self.group.updates = membership::Updates::default();
                 self.callers.end_session();
-                self.lease.end_session();
+                self.liveness.end_session();
                 self.direct.end_session();
             }
             Event::Contact(from, contact) => self.handle_contact(now, from, contact),
@@ -580,7 +590,7 @@ impl Committer {
             promise: state,
             start: version,
             active_from: (kind == Kind::Mixed).then_some(state),
-            grace_ends: now.at + GRACE.saturating_sub(self.stall.waited(now.at)),
+            grace_ends: now.at + GRACE.saturating_sub(self.liveness.waited(now.at)),
         });
         self.notes.begin(version);
         self.merging.wake();

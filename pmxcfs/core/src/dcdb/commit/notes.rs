@@ -158,7 +158,7 @@ impl Committer {
         if now.at < since + LAG_TIMEOUT || is_repeated {
             return;
         }
-        let is_old = |member| !self.roster.has_greeted(member);
+        let is_old = |member| !self.liveness.has_greeted(member);
         let (late, session) = (session.late(version, is_old), session.id);
         for member in late {
             self.notes.skipped_at = Some(now.at);

@@ -35,6 +35,9 @@ impl Daemon {
                 Refused::Other => McastError::Other("no".into()),
             })
         });
+        if let Err(invariant) = committer.validate() {
+            env.check.fail(invariant, format!("node {}", self.node + 1));
+        }
         while let Some(datagram) = committer.poll_datagram() {
             let loss = env.options.direct.unwrap_or(0);
             env.check.counts.datagrams += 1;

@@ -285,6 +285,7 @@ impl Cluster {
                 }
                 self.sending.clone()
             });
+            assert_eq!(node.core.validate(), Ok(()));
             has_moved |= node.serve(now, events);
             if node.core.wants_join(now) {
                 node.core.handle_join(now, true);

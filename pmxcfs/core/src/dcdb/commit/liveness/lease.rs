@@ -11,8 +11,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Committer, Now, Severity, backoff::Backoff, notes::REPEAT, watch::spacing};
-use crate::wire::control::{Control, LeaseState};
+use super::{Decision, Facts, Finding, Liveness, spacing};
+use crate::{
+    dcdb::commit::{backoff::Backoff, notes::REPEAT},
+    wire::control::{Control, LeaseState},
+};
 
 /// By then the kernel has dropped what it cached under a lease.
 const CACHES_EMPTY: Duration = Duration::from_millis(1500);
@@ -30,7 +33,7 @@ const LAPSE: Duration = Duration::from_millis(400);
 pub enum Reads {
     /// Nothing: this node holds a lease, or is read-only and promises nothing.
     Direct,
-    /// Wait for a [barrier](Committer::barrier).
+    /// Wait for a [barrier](crate::dcdb::commit::Committer::barrier).
     AfterBarrier,
 }
 
@@ -74,7 +77,7 @@ pub(super) struct OwnLease {
 
 impl OwnLease {
     /// What the other members are told.
-    pub(super) fn state(&self, now: Instant, is_ready: bool) -> LeaseState {
+    fn state(&self, now: Instant, is_ready: bool) -> LeaseState {
         match self.probation {
             // One that is slow at every synchronization must get the full time again, or it could never join.
             Some(probation) if now >= probation.until && !is_ready => LeaseState::Arriving,
@@ -114,7 +117,7 @@ impl OwnLease {
     }
 
     /// Whether a probe is under way that can be expected back.
-    pub(super) fn is_probing(&self, now: Instant) -> bool {
+    fn is_probing(&self, now: Instant) -> bool {
         self.returned < self.sent && self.sent_at.is_some_and(|at| now < at + REPEAT)
     }
 
@@ -131,57 +134,57 @@ impl OwnLease {
     pub(super) fn deadline(&self, now: Instant) -> Option<Instant> {
         self.probation.map(|_| now + PULSE)
     }
+
+    pub(super) fn validate(&self) -> Result<(), &'static str> {
+        ensure!(
+            self.passed <= self.returned && self.returned <= self.sent,
+            "a probe is sent, returns, and is passed, in this order"
+        );
+        ensure!(
+            !(self.is_held && self.is_on_probation()),
+            "a member on probation holds no lease"
+        );
+        Ok(())
+    }
 }
 
-impl Committer {
-    /// The process or its messaging daemon has not run for a while, and the others may have stopped
-    /// waiting for it.
-    pub fn handle_pause(&mut self) {
+impl Liveness {
+    /// The others may have stopped waiting for this member.
+    pub(crate) fn handle_pause(&mut self) {
         self.lease.require_barrier();
     }
 
-    /// Whether readers may be shown an older tree than callers on other nodes were promised.
-    #[must_use]
-    pub fn is_catching_up(&self) -> bool {
-        let is_member = self.quorum.is_quorate && self.group.is_joined;
-        let is_skipped = self.session().is_some_and(|it| it.skipped().is_some());
-        is_member && (self.lease.passed < self.lease.required || is_skipped)
+    pub(crate) fn holds_lease(&self) -> bool {
+        self.lease.is_held
     }
 
-    /// What readers must do at present.
-    #[must_use]
-    pub fn reads(&self) -> Reads {
-        if self.is_ready && (!self.lease.is_held || self.is_catching_up()) {
-            Reads::AfterBarrier
-        } else {
-            Reads::Direct
-        }
+    /// Whether this member has lost its lease for being slow.
+    pub(crate) fn is_on_probation(&self) -> bool {
+        self.lease.is_on_probation()
     }
 
-    /// Whether the kernel may answer readers from its cache.
-    #[must_use]
-    pub fn may_cache(&self) -> bool {
-        !self.lease.is_on_probation() && self.reads() == Reads::Direct
+    /// Whether the lease does not count until a barrier is passed.
+    pub(crate) fn owes_barrier(&self) -> bool {
+        self.lease.passed < self.lease.required
     }
 
-    /// Begins a barrier for the readers that wait; returns its number.
-    pub fn barrier(&mut self) -> u64 {
+    /// Begins a barrier; returns its number.
+    pub(crate) fn barrier(&mut self) -> u64 {
         self.lease.wanted = self.lease.sent + 1;
         self.lease.wanted
     }
 
-    /// Whether readers see every change that was answered anywhere before that barrier began.
-    #[must_use]
-    pub fn has_passed(&self, barrier: u64) -> bool {
+    pub(crate) fn has_passed(&self, barrier: u64) -> bool {
         self.lease.passed >= barrier
     }
 
-    /// Whether this node may report quorum, as far as its readers are concerned.
-    pub(super) fn has_current_reads(&self) -> bool {
-        (self.lease.is_held || self.lease.is_on_probation()) && !self.is_catching_up()
+    /// `is_ready`: whether this node reports quorum.
+    pub(crate) fn say_hello(&mut self, now: Instant, is_ready: bool) {
+        let hello = Control::Hello(self.lease.state(now, is_ready));
+        self.decisions.push_back(Decision::Send(hello));
     }
 
-    pub(super) fn lose_lease(&mut self, now: Now) {
+    pub(super) fn lose_lease(&mut self, now: Instant) {
         let lease = &mut self.lease;
         (lease.is_held, lease.resuming) = (false, None);
         // The probe also shows the others that this member is alive.
@@ -189,32 +192,34 @@ impl Committer {
         if lease.probation.is_some() {
             return;
         }
-        let length = lease.relapses.next(now.at, PROBATION);
+        let length = lease.relapses.next(now, PROBATION);
         lease.probation = Some(Probation {
-            since: now.at,
+            since: now,
             length,
-            until: now.at + length,
-            last_pulse: now.at,
+            until: now + length,
+            last_pulse: now,
         });
-        let text = format!(
-            "this node is too slow for the others; it checks with them before each read until it has \
-             kept up for {} s",
-            length.as_secs()
-        );
-        self.log(Severity::Warning, text);
+        let finding = Finding::OnProbation(length);
+        self.decisions.push_back(Decision::Report(finding));
     }
 
     /// Several members may call the roll, and one probe answers them all.
-    pub(super) fn answer_roll_call(&mut self, now: Now) {
-        let recent = spacing(self.members().count()) / 2;
-        self.lease.owes_answer |= self.lease.sent_at.is_none_or(|at| now.at >= at + recent);
+    pub(super) fn answer_roll_call(&mut self, now: Instant, facts: Facts<'_>) {
+        let recent = spacing(facts.members().count()) / 2;
+        self.lease.owes_answer |= self.lease.sent_at.is_none_or(|at| now >= at + recent);
     }
 
-    pub(super) fn probe_returned(&mut self, now: Now, count: u64, resumes: bool) {
+    pub(super) fn probe_returned(
+        &mut self,
+        now: Instant,
+        facts: Facts<'_>,
+        count: u64,
+        resumes: bool,
+    ) {
         let lease = &mut self.lease;
         lease.returned = lease.returned.max(count);
-        if self.entry.is_some() {
-            let (at, version) = (now.at, self.dfsm.app().version());
+        if facts.entry.is_some() {
+            let (at, version) = (now, facts.dfsm.app().version());
             lease.returns.push_back(Return { count, at, version });
         }
         if resumes && lease.resuming.take_if(|it| *it == count).is_some() {
@@ -222,16 +227,15 @@ impl Committer {
             (lease.is_held, lease.required) = (true, lease.required.max(count));
             lease.wanted = lease.wanted.max(count);
             if lease.probation.take().is_some() {
-                self.log(Severity::Notice, "this node keeps up again");
+                self.decisions
+                    .push_back(Decision::Report(Finding::ProbationServed));
             }
         }
-        self.judge_members(now);
+        self.judge_members(now, facts);
     }
 
-    /// Passes barriers, and sends the probe that readers, the lease or the watch need.
-    pub(super) fn keep_lease(&mut self, now: Now) {
-        let shown = self.publisher.shown(self.tree().generation());
-        let is_watch_due = self.watch.next_probe().is_some_and(|at| at <= now.at);
+    /// Passes the barriers for which readers see enough. `has_lapsed`: whether the probation starts over.
+    pub(crate) fn keep_lease(&mut self, now: Instant, shown: u64, has_lapsed: bool) {
         let lease = &mut self.lease;
         while let Some(&Return { count, version, .. }) = lease.returns.front()
             && version <= shown
@@ -240,29 +244,36 @@ impl Committer {
             lease.returns.pop_front();
         }
         if let Some(probation) = &mut lease.probation {
-            if now.at > probation.last_pulse + LAPSE || self.disk.is_overdue(now.at) {
-                probation.until = now.at + probation.length;
+            if now > probation.last_pulse + LAPSE || has_lapsed {
+                probation.until = now + probation.length;
             }
-            probation.last_pulse = now.at;
+            probation.last_pulse = now;
         }
-        if lease.is_probing(now.at) || self.group.has_unsent() || !self.group.is_joined {
+    }
+
+    /// Sends the probe that readers, the lease or the watch need.
+    pub(crate) fn probe_if_due(&mut self, now: Instant, facts: Facts<'_>) {
+        let is_watch_due = self.watch.next_probe().is_some_and(|at| at <= now);
+        let lease = &mut self.lease;
+        if lease.is_probing(now) {
             return;
         }
-        let is_served = lease.probation.is_none_or(|it| now.at >= it.until);
-        let is_member = self.entry.is_some() && self.quorum.is_quorate;
+        let is_served = lease.probation.is_none_or(|it| now >= it.until);
+        let is_member = facts.entry.is_some() && facts.is_quorate;
         let resumes = is_member && !lease.is_held && is_served;
         let covered = lease.returns.back().map_or(lease.passed, |last| last.count);
         if resumes || is_watch_due || lease.owes_answer || (is_member && covered < lease.wanted) {
             lease.sent += 1;
-            (lease.sent_at, lease.owes_answer) = (Some(now.at), false);
+            (lease.sent_at, lease.owes_answer) = (Some(now), false);
             let count = lease.sent;
             lease.resuming = resumes.then_some(count);
-            self.group.send_control(Control::Probe {
+            let probe = Control::Probe {
                 count,
                 resumes,
                 is_roll_call: self.is_calling_roll(),
-            });
-            self.watch.probed(now.at, self.members().count());
+            };
+            self.decisions.push_back(Decision::Send(probe));
+            self.watch.probed(now, facts.members().count());
         }
     }
 }

@@ -10,16 +10,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use super::{Committer, Now, SILENCE, Severity};
-use crate::{
-    dfsm::Mode,
-    wire::{
-        MemberId,
-        control::{Control, LeaseState},
-    },
+use super::{Decision, Facts, Finding, Liveness, SILENCE};
+use crate::wire::{
+    MemberId,
+    control::{Control, LeaseState},
 };
 
 /// The lease of a member that does not simply hold one.
@@ -58,10 +55,6 @@ pub(super) struct Roster {
 }
 
 impl Roster {
-    pub(super) fn is_excluded(&self, member: MemberId) -> bool {
-        self.excluded.contains(&member)
-    }
-
     /// Whether the member is known to understand leases and exclusions.
     pub(super) fn has_greeted(&self, member: MemberId) -> bool {
         self.greeted.get(&member.node) == Some(&member)
@@ -69,16 +62,6 @@ impl Roster {
 
     pub(super) fn lease(&self, member: MemberId) -> Option<Lease> {
         self.leases.get(&member).copied()
-    }
-
-    /// Whether callers wait until the member shows their changes.
-    pub(super) fn is_awaited(&self, member: MemberId) -> bool {
-        matches!(self.lease(member), None | Some(Lease::Revoked(_)))
-    }
-
-    /// Of the members that take part.
-    pub(super) fn all_hold_leases(&self) -> bool {
-        self.leases.keys().all(|member| self.is_excluded(*member))
     }
 
     pub(super) fn revocations(&mut self) -> impl Iterator<Item = (MemberId, &mut Revocation)> {
@@ -143,6 +126,19 @@ impl Roster {
             ..Self::default()
         };
     }
+
+    pub(super) fn validate(&self, facts: Facts<'_>) -> Result<(), &'static str> {
+        let takes_part = |member| self.listed.contains(&member) && !self.excluded.contains(&member);
+        ensure!(
+            facts.dfsm.mode().is_error() || facts.members().all(takes_part),
+            "the members are listed by the messaging daemon, and not excluded"
+        );
+        ensure!(
+            !self.excluded.contains(&facts.own()),
+            "a member that is excluded leaves"
+        );
+        Ok(())
+    }
 }
 
 /// Identifies a list of members.
@@ -155,60 +151,110 @@ pub(super) fn checksum(members: impl Iterator<Item = MemberId>) -> u32 {
     sum.finalize()
 }
 
-impl Committer {
-    /// The members of the group have changed.
-    pub fn handle_membership(&mut self, now: Now, members: &[MemberId], joined: &[MemberId]) {
-        if !self.group.is_joined {
-            return;
-        }
-        self.settle(now);
-        // Those that have joined know of no exclusion, so it must be repeated.
-        let stays = |member: &MemberId| members.contains(member) && !joined.contains(member);
-        self.roster.listed = members.to_vec();
-        self.roster.excluded.clear();
-        let nodes = members.iter().filter(|it| stays(it)).map(|it| it.node);
-        let is_majority = self.dfsm.app().votes().is_majority(nodes);
-        self.roster.keep_leases(stays, joined, is_majority);
-        self.watch.retain(stays);
-        if members.len() > 1 && members.contains(&self.dfsm.own()) {
-            let lease = self.lease.state(now.at, self.is_ready);
-            self.group.send_control(Control::Hello(lease));
-        }
-        self.regroup(now, members, joined);
-        self.roster.unheard.retain(stays);
-        self.roster.unheard.extend(joined);
+impl Facts<'_> {
+    /// Whether a note about `member` was sent when the members were the same as they are here.
+    pub(crate) fn is_among(self, member: MemberId, among: u32) -> bool {
+        among == checksum(self.members()) && self.members().any(|other| other == member)
+    }
+}
+
+impl Liveness {
+    pub(crate) fn is_excluded(&self, member: MemberId) -> bool {
+        self.roster.excluded.contains(&member)
     }
 
-    fn regroup(&mut self, now: Now, members: &[MemberId], joined: &[MemberId]) {
-        let stays = |node: &u32| {
-            let on_node = |member: &MemberId| member.node == *node;
-            members.iter().any(on_node) && !joined.iter().any(on_node)
-        };
-        self.dfsm.app_mut().retain_continuous(stays);
-        self.admit(self.is_left_alone(members));
-        self.drive(now, |dfsm| {
-            dfsm.handle_membership(now.steady, members, !joined.is_empty());
-        });
-        self.admit(false);
+    /// Whether the member is known to understand leases and exclusions.
+    pub(crate) fn has_greeted(&self, member: MemberId) -> bool {
+        self.roster.has_greeted(member)
     }
 
-    /// Whether the changes that wait for a synchronization must keep waiting, with only these members left.
+    /// Whether the member holds a lease that no other one has revoked.
+    pub(crate) fn keeps_up(&self, member: MemberId) -> bool {
+        self.roster.lease(member).is_none()
+    }
+
+    /// Whether all that take part do.
+    pub(crate) fn all_keep_up(&self) -> bool {
+        let mut others = self.roster.leases.keys();
+        others.all(|member| self.is_excluded(*member))
+    }
+
+    /// Whether callers wait until the member shows their changes.
+    pub(crate) fn is_awaited(&self, member: MemberId) -> bool {
+        matches!(self.roster.lease(member), None | Some(Lease::Revoked(_)))
+    }
+
+    /// Whether the changes that wait for a synchronization must keep waiting, if only these members are left.
     /// Applied here alone, they would be undone when a peer returns. A legacy member may have applied them,
     /// unless it has not even begun to synchronize.
-    fn is_left_alone(&self, members: &[MemberId]) -> bool {
+    pub(crate) fn is_left_alone(&self, facts: Facts<'_>, members: &[MemberId]) -> bool {
         let has_dropped_them =
-            |member| self.roster.has_greeted(member) || self.roster.unheard.contains(&member);
-        members == [self.dfsm.own()]
-            && !self.has_majority_of(members.iter().copied())
-            && self.members().all(has_dropped_them)
+            |member| self.has_greeted(member) || self.roster.unheard.contains(&member);
+        members == [facts.own()]
+            && !facts.is_majority(members.iter().copied())
+            && facts.members().all(has_dropped_them)
     }
 
-    pub(super) fn handle_control(&mut self, now: Now, from: MemberId, control: Control) {
-        let own = self.dfsm.own();
+    /// The messaging daemon lists other members.
+    pub(crate) fn handle_membership(
+        &mut self,
+        facts: Facts<'_>,
+        members: &[MemberId],
+        joined: &[MemberId],
+    ) {
+        let stays = |member: &MemberId| members.contains(member) && !joined.contains(member);
+        let roster = &mut self.roster;
+        roster.listed = members.to_vec();
+        // Those that have joined know of no exclusion, so it must be repeated.
+        roster.excluded.clear();
+        let is_majority = facts.is_majority(members.iter().copied().filter(stays));
+        roster.keep_leases(stays, joined, is_majority);
+        roster.unheard.retain(stays);
+        roster.unheard.extend(joined);
+        self.watch.retain(stays);
+    }
+
+    /// A member has said hello.
+    pub(crate) fn greet(&mut self, from: MemberId) {
+        self.roster.greeted.insert(from.node, from);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn forget_hellos(&mut self) {
+        self.roster.greeted.clear();
+    }
+
+    /// Any member may have been away. Returns them all.
+    pub(crate) fn forget_leases(&mut self) -> Vec<MemberId> {
+        self.roster.leases.clear();
+        self.roster.listed.clone()
+    }
+
+    /// Another member has said this about its lease.
+    pub(crate) fn set_lease(&mut self, from: MemberId, lease: LeaseState) {
+        if self.roster.left_slow.remove(&from.node) == Some(from) {
+            self.roster.leases.remove(&from);
+        }
+        let lease = match lease {
+            LeaseState::Held => return,
+            LeaseState::Arriving => Lease::Arriving,
+            LeaseState::Lost => Lease::Expired { is_silent: false },
+        };
+        self.roster.leases.insert(from, lease);
+    }
+
+    /// A note about probes or leases.
+    pub(crate) fn handle_control(
+        &mut self,
+        now: Instant,
+        facts: Facts<'_>,
+        from: MemberId,
+        control: Control,
+    ) {
+        let own = facts.own();
         match control {
-            Control::Hello(lease) => self.greet(now, from, lease),
             Control::Probe { count, resumes, .. } if from == own => {
-                self.probe_returned(now, count, resumes);
+                self.probe_returned(now, facts, count, resumes);
             }
             Control::Probe {
                 resumes,
@@ -216,11 +262,11 @@ impl Committer {
                 ..
             } => {
                 if is_roll_call {
-                    self.answer_roll_call(now);
+                    self.answer_roll_call(now, facts);
                 }
                 if resumes && let Some(Lease::Expired { .. }) = self.roster.leases.remove(&from) {
-                    let text = format!("pmxcfs on {} keeps up again", self.name_of(from.node));
-                    self.log(Severity::Detail, text);
+                    let finding = Finding::KeepsUp(from);
+                    self.decisions.push_back(Decision::Report(finding));
                 }
             }
             Control::Revoke { member, .. } if member == own => self.lose_lease(now),
@@ -234,35 +280,9 @@ impl Committer {
                     self.roster.leases.insert(member, lease);
                 }
             }
-            // Even if the others ignore it: its sender does not wait for this member.
-            Control::Exclude { member, .. } if member == own => self.leave_excluded(now, from),
-            Control::Exclude { member, among } if among == checksum(self.members()) => {
-                self.exclude(now, member, from == own);
-            }
-            Control::Exclude { .. } => {}
+            // These can start a synchronization, which is not decided here.
+            Control::Hello(_) | Control::Exclude { .. } => {}
         }
-    }
-
-    fn greet(&mut self, now: Now, from: MemberId, lease: LeaseState) {
-        self.roster.greeted.insert(from.node, from);
-        if from == self.dfsm.own() {
-            return;
-        }
-        if self.mode() == Mode::Synced {
-            // A hello precedes its sender's claim, so Corosync has left out a change of membership.
-            let listed = self.roster.listed.clone();
-            self.roster.leases.clear();
-            self.handle_membership(now, &listed, &[]);
-        }
-        if self.roster.left_slow.remove(&from.node) == Some(from) {
-            self.roster.leases.remove(&from);
-        }
-        let lease = match lease {
-            LeaseState::Held => return,
-            LeaseState::Arriving => Lease::Arriving,
-            LeaseState::Lost => Lease::Expired { is_silent: false },
-        };
-        self.roster.leases.insert(from, lease);
     }
 
     fn revoke(&mut self, member: MemberId, id: u64, is_own: bool) {
@@ -272,11 +292,8 @@ impl Committer {
                 ..earlier
             },
             None if self.roster.listed.contains(&member) => {
-                let text = format!(
-                    "pmxcfs on {} is slow or hangs; going on without it until it keeps up",
-                    self.name_of(member.node)
-                );
-                self.log_once(is_own, text);
+                let finding = Finding::Slow { member, is_own };
+                self.decisions.push_back(Decision::Report(finding));
                 Revocation {
                     id,
                     age: Duration::ZERO,
@@ -289,42 +306,13 @@ impl Committer {
         self.roster.leases.insert(member, Lease::Revoked(lease));
     }
 
-    fn exclude(&mut self, now: Now, member: MemberId, is_own: bool) {
-        let members: Vec<MemberId> = self.members().filter(|it| *it != member).collect();
-        if members.len() == self.members().count() {
-            return;
-        }
-        let text = format!(
-            "pmxcfs on {} does not answer; it counts as stopped until it joins again",
-            self.name_of(member.node)
-        );
-        self.log_once(is_own, text);
-        self.settle(now);
-        if !self.has_majority_without(member) {
-            self.stall.count(now.at, SILENCE);
+    /// The member takes no further part.
+    pub(crate) fn exclude(&mut self, now: Instant, facts: Facts<'_>, member: MemberId) {
+        if !facts.has_majority_without(member) {
+            self.stall.count(now, SILENCE);
         }
         self.roster.excluded.insert(member);
         let lease = Lease::Expired { is_silent: true };
         self.roster.leases.insert(member, lease);
-        self.regroup(now, &members, &[]);
-    }
-
-    pub(super) fn has_majority_without(&self, member: MemberId) -> bool {
-        self.has_majority_of(self.members().filter(|other| *other != member))
-    }
-
-    pub(super) fn has_majority_of(&self, members: impl Iterator<Item = MemberId>) -> bool {
-        let votes = self.dfsm.app().votes();
-        votes.is_majority(members.map(|member| member.node))
-    }
-
-    /// Every member logs it, but only the one that has decided it writes to the cluster log.
-    fn log_once(&mut self, is_own: bool, text: String) {
-        let severity = if is_own {
-            Severity::Warning
-        } else {
-            Severity::Detail
-        };
-        self.log(severity, text);
     }
 }

@@ -19,8 +19,9 @@ use std::{
 };
 
 use super::{
-    Committer, Now, SILENCE,
+    Decision, Facts, Liveness, SILENCE,
     roster::{Lease, checksum},
+    spacing,
     stall::unforgiven,
 };
 use crate::{
@@ -86,11 +87,6 @@ pub(super) struct Watch {
     lateness: BTreeMap<MemberId, (Duration, Instant)>,
 }
 
-/// Time between two probes. All members may be probing, so it grows with their number.
-pub(super) fn spacing(members: usize) -> Duration {
-    Duration::from_micros(12_500) * u32::try_from(members.clamp(4, 20)).unwrap_or(20)
-}
-
 impl Watch {
     pub(super) fn next_probe(&self) -> Option<Instant> {
         self.next_probe
@@ -151,10 +147,9 @@ impl Watch {
     }
 }
 
-impl Committer {
+impl Liveness {
     /// So many bytes of a long message have arrived. Its sender can say nothing else until it has sent all.
-    #[doc(hidden)]
-    pub fn handle_unfinished(&mut self, from: MemberId, len: usize) {
+    pub(crate) fn handle_unfinished(&mut self, from: MemberId, len: usize) {
         let Some(suspect) = self.watch.suspects.get_mut(&from) else {
             return;
         };
@@ -167,28 +162,29 @@ impl Committer {
     }
 
     /// Plans the next probe, if this member waits for others.
-    pub(super) fn plan_watch(&mut self, now: Now) {
-        let (is_member, is_active) = (self.is_member(), self.is_active());
+    pub(crate) fn plan_watch(&mut self, now: Instant, facts: Facts<'_>) {
+        let (is_member, is_active) = (facts.is_member(), facts.is_active());
         // A minority waits for time to pass, not for its members.
-        let is_inactive = is_member && !is_active && !(self.entry.is_some() && self.is_minority());
-        let (step, awaited) = self.dfsm.awaited();
+        let is_inactive =
+            is_member && !is_active && !(facts.entry.is_some() && facts.is_minority());
+        let (step, awaited) = facts.dfsm.awaited();
         let (watch, outstanding) = (&mut self.watch, (step, awaited.len()));
         if std::mem::replace(&mut watch.outstanding, outstanding) != outstanding
             && awaited.len() > FEW
         {
             // Probes of all members would slow it down further, and exclusions would restart it.
             watch.last_return = None;
-            watch.probed(now.at, self.dfsm.members().count());
+            watch.probed(now, facts.members().count());
         }
-        watch.inactive_since = is_inactive.then(|| watch.inactive_since.unwrap_or(now.at));
-        let revoking = self.roster.is_revoking().then_some(now.at);
+        watch.inactive_since = is_inactive.then(|| watch.inactive_since.unwrap_or(now));
+        let revoking = self.roster.is_revoking().then_some(now);
         let waits = [
             watch.inactive_since,
-            self.callers.waiting_since(),
+            facts.callers.waiting_since(),
             revoking,
             self.lease.barrier_waits().map(|(since, _)| since),
         ];
-        let members = self.dfsm.members().count();
+        let members = facts.members().count();
         match waits.into_iter().flatten().min() {
             Some(since) if is_member && members > 1 => {
                 let first = since + spacing(members);
@@ -218,11 +214,11 @@ impl Committer {
 
     /// The members that owe this one something: those for which it waits, and in a roll call all that know
     /// of it.
-    fn watched(&self) -> Vec<(MemberId, Due)> {
-        let mut watched = self.awaited();
+    fn watched(&self, facts: Facts<'_>) -> Vec<(MemberId, Due)> {
+        let mut watched = self.awaited(facts);
         if self.is_calling_roll() {
             let heard = |member| self.watch.suspects.get(&member).map_or(0, |it| it.messages);
-            for member in self.members().filter(|it| self.roster.has_greeted(*it)) {
+            for member in facts.members().filter(|it| self.roster.has_greeted(*it)) {
                 if watched.iter().all(|(other, _)| *other != member) {
                     watched.push((member, Due::Answer(heard(member))));
                 }
@@ -232,27 +228,27 @@ impl Committer {
     }
 
     /// The members for which this one waits.
-    fn awaited(&self) -> Vec<(MemberId, Due)> {
-        let (Some(session), Some(entry)) = (self.session(), self.entry) else {
-            let (step, members) = self.dfsm.awaited();
+    fn awaited(&self, facts: Facts<'_>) -> Vec<(MemberId, Due)> {
+        let (Some(session), Some(entry)) = (facts.session(), facts.entry) else {
+            let (step, members) = facts.dfsm.awaited();
             return members.iter().map(|it| (*it, Due::Step(step))).collect();
         };
-        let is_awaited = |member| self.roster.is_awaited(member);
-        let version = self.callers.first_version().unwrap_or(0);
-        let is_inactive = entry.active_from.is_none() && !self.is_minority();
+        let is_awaited = |member| self.is_awaited(member);
+        let version = facts.callers.first_version().unwrap_or(0);
+        let is_inactive = entry.active_from.is_none() && !facts.is_minority();
         let mut due = Vec::new();
         // Readers without a lease wait for the commit of other members' changes.
         let to_commit = version.max(self.lease.barrier_waits().map_or(0, |(_, version)| version));
-        if is_inactive || to_commit > 0 || self.callers.wanted() > 0 {
-            let storing = session.storing(to_commit, self.callers.wanted(), is_awaited);
+        if is_inactive || to_commit > 0 || facts.callers.wanted() > 0 {
+            let storing = session.storing(to_commit, facts.callers.wanted(), is_awaited);
             due.extend(storing.map(|(member, mark)| (member, Due::Store(mark))));
             // Disks that are no slower than this one are not to blame.
-            if due.iter().any(|(member, _)| *member == self.dfsm.own()) {
+            if due.iter().any(|(member, _)| *member == facts.own()) {
                 due.clear();
             }
             // Nor is a member that has yet to get the tree.
-            let updater = due.iter().find_map(|(it, _)| self.dfsm.updater_of(*it));
-            due.retain(|(it, _)| Some(*it) != updater && self.dfsm.updater_of(*it).is_none());
+            let updater = due.iter().find_map(|(it, _)| facts.dfsm.updater_of(*it));
+            due.retain(|(it, _)| Some(*it) != updater && facts.dfsm.updater_of(*it).is_none());
             due.extend(updater.map(|it| (it, Due::Step(UPDATE_STEP))));
         }
         if version <= session.committed() {
@@ -265,13 +261,13 @@ impl Committer {
     }
 
     /// A probe has come back, so this member has read what the others sent before it.
-    pub(super) fn judge_members(&mut self, now: Now) {
+    pub(super) fn judge_members(&mut self, now: Instant, facts: Facts<'_>) {
         if self.watch.next_probe.is_none() {
             return;
         }
-        let most = spacing(self.members().count()) + SLOW_PROBE;
-        let last = self.watch.last_return.replace(now.at);
-        let time = last.map_or(Duration::ZERO, |at| most.min(now.at - at));
+        let most = spacing(facts.members().count()) + SLOW_PROBE;
+        let last = self.watch.last_return.replace(now);
+        let time = last.map_or(Duration::ZERO, |at| most.min(now - at));
         for (member, revocation) in self.roster.revocations() {
             // The first probe shows that the revocation has reached the member's host.
             let is_first = revocation.age.is_zero();
@@ -282,54 +278,57 @@ impl Committer {
             };
             if revocation.age > LEASE {
                 let id = revocation.id;
-                self.group.send_control(Control::Expire { member, id });
+                self.decisions
+                    .push_back(Decision::Send(Control::Expire { member, id }));
             }
         }
-        let (own, watched) = (self.dfsm.own(), self.watched());
+        let (own, watched) = (facts.own(), self.watched(facts));
         for (member, suspect) in &mut self.watch.suspects {
             suspect.due = suspect
                 .due
                 .filter(|_| watched.iter().any(|(it, _)| it == member));
-            if self.entry.is_some() {
+            if facts.entry.is_some() {
                 suspect.in_round = Duration::ZERO;
             }
         }
         for (member, due) in watched.into_iter().filter(|(member, _)| *member != own) {
-            let late = self.watch.charge(now.at, member, due, time);
+            let late = self.watch.charge(now, member, due, time);
             match self.roster.lease(member) {
                 _ if !self.roster.has_greeted(member) => {}
                 None if late >= PATIENCE => {
                     let id = u64::from(own.node) << 32 ^ self.lease.probes_sent();
-                    self.group.send_control(Control::Revoke { member, id });
+                    self.decisions
+                        .push_back(Decision::Send(Control::Revoke { member, id }));
                 }
                 None | Some(Lease::Revoked(_)) => {}
-                Some(lease) if self.may_exclude(member, lease) => {
-                    let among = checksum(self.members());
-                    self.group.send_control(Control::Exclude { member, among });
+                Some(lease) if self.may_exclude(facts, member, lease) => {
+                    let among = checksum(facts.members());
+                    self.decisions
+                        .push_back(Decision::Send(Control::Exclude { member, among }));
                 }
                 Some(_) => {}
             }
         }
     }
 
-    fn may_exclude(&self, member: MemberId, lease: Lease) -> bool {
+    fn may_exclude(&self, facts: Facts<'_>, member: MemberId, lease: Lease) -> bool {
         let Some(suspect) = self.watch.suspects.get(&member) else {
             return false;
         };
         let is_in_round = match suspect.due {
-            Some(Due::Answer(_)) if self.entry.is_some() => return false,
+            Some(Due::Answer(_)) if facts.entry.is_some() => return false,
             due => matches!(due, Some(Due::Step(_) | Due::Answer(_))),
         };
-        let others = || self.members().filter(|other| *other != member);
+        let others = || facts.members().filter(|other| *other != member);
         // Another slow member is no replacement: the two would take turns, and neither would get in sync.
         let is_slow = |other| matches!(self.roster.lease(other), Some(Lease::Expired { .. }));
-        let is_replaceable = || self.has_majority_of(others().filter(|it| !is_slow(*it)));
+        let is_replaceable = || facts.is_majority(others().filter(|it| !is_slow(*it)));
         let in_round = match lease {
             Lease::Expired { .. } => RELAPSE,
             _ => SILENCE,
         };
         // A majority that is merely a moment late with its disks does not need this member.
-        let is_needed = || is_in_round || !self.has_majority_without(member);
+        let is_needed = || is_in_round || !facts.has_majority_without(member);
         let is_due = (lease == Lease::Expired { is_silent: true } && is_needed())
             || suspect.silent >= SILENCE
             || (suspect.in_round >= in_round && is_replaceable());

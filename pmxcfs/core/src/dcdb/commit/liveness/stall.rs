@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::GRACE;
+use crate::dcdb::commit::GRACE;
 
 /// Shorter stalls are part of every synchronization.
 const NOTABLE: Duration = Duration::from_millis(250);

@@ -1,0 +1,186 @@
+//! Which members keep up, and what this one does about those that do not.
+//!
+//! [`Liveness`] is told the [`Facts`] of the member, and returns [`Decision`]s. It changes nothing else.
+//!
+//! | module | keeps |
+//! |---|---|
+//! | `roster` | which members take part, and for which of them callers wait |
+//! | `watch` | for how long each member has held this one up |
+//! | `lease` | this member's read lease, and what its readers wait for without one |
+//! | `stall` | for how long this member has been unable to commit |
+
+mod lease;
+mod roster;
+mod stall;
+mod watch;
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+pub use self::lease::Reads;
+use self::{lease::OwnLease, roster::Roster, stall::Stall, watch::Watch};
+use super::{Participant, Session, SessionEntry, callers::Callers};
+use crate::{
+    dcdb::session::Kind,
+    dfsm::{Dfsm, Mode},
+    wire::{MemberId, control::Control},
+};
+
+/// How long a needed member may be silent before it is excluded.
+const SILENCE: Duration = Duration::from_millis(3500);
+
+/// Time between two probes. All members may be probing, so it grows with their number.
+pub(super) fn spacing(members: usize) -> Duration {
+    Duration::from_micros(12_500) * u32::try_from(members.clamp(4, 20)).unwrap_or(20)
+}
+
+/// What the other parts of the member know.
+#[derive(Clone, Copy)]
+pub(super) struct Facts<'a> {
+    pub(super) dfsm: &'a Dfsm<Participant>,
+    pub(super) callers: &'a Callers,
+    pub(super) entry: Option<SessionEntry>,
+    pub(super) is_quorate: bool,
+}
+
+impl<'a> Facts<'a> {
+    fn own(self) -> MemberId {
+        self.dfsm.own()
+    }
+
+    fn members(self) -> impl Iterator<Item = MemberId> + 'a {
+        self.dfsm.members()
+    }
+
+    fn session(self) -> Option<&'a Session> {
+        self.dfsm.app().session()
+    }
+
+    /// Whether this node has quorum, and this process is in the group.
+    fn is_member(self) -> bool {
+        self.is_quorate && self.dfsm.mode() != Mode::Start
+    }
+
+    fn is_active(self) -> bool {
+        self.entry.is_some_and(|entry| entry.active_from.is_some())
+    }
+
+    fn is_minority(self) -> bool {
+        let is_minority = |session: &Session| session.kind == Kind::Minority;
+        self.session().is_some_and(is_minority)
+    }
+
+    fn is_majority(self, members: impl Iterator<Item = MemberId>) -> bool {
+        let votes = self.dfsm.app().votes();
+        votes.is_majority(members.map(|member| member.node))
+    }
+
+    fn has_majority_without(self, member: MemberId) -> bool {
+        self.is_majority(self.members().filter(|other| *other != member))
+    }
+}
+
+/// What the member must do, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    Send(Control),
+    Report(Finding),
+}
+
+/// What the administrator is told.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Finding {
+    /// Another member must give up its lease; `is_own`: at the request of this one.
+    Slow { member: MemberId, is_own: bool },
+    /// It has its lease again.
+    KeepsUp(MemberId),
+    /// This member has lost its lease, until it has kept up for so long.
+    OnProbation(Duration),
+    /// It has.
+    ProbationServed,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Liveness {
+    roster: Roster,
+    watch: Watch,
+    lease: OwnLease,
+    /// In this ring.
+    stall: Stall,
+    decisions: VecDeque<Decision>,
+}
+
+impl Liveness {
+    /// Takes the next decision.
+    pub(super) fn poll(&mut self) -> Option<Decision> {
+        self.decisions.pop_front()
+    }
+
+    /// A message of so many bytes has arrived.
+    pub(super) fn heard(&mut self, from: MemberId, len: usize) {
+        self.roster.heard(from);
+        self.watch.heard(from, len);
+    }
+
+    /// The ring has changed, or its quorum.
+    pub(super) fn handle_quorum(&mut self, is_quorate: bool) {
+        self.stall = Stall::default();
+        if !is_quorate {
+            self.lease.give_up();
+        }
+    }
+
+    pub(super) fn end_session(&mut self) {
+        self.lease.end_session();
+    }
+
+    /// This process is out of the group, and misses what happens there.
+    pub(super) fn start_over(&mut self) {
+        self.roster.start_over();
+        self.lease.start_over();
+    }
+
+    /// `published`: the version that readers see; `is_unpublished`: whether a later one waits.
+    pub(super) fn note_stall(
+        &mut self,
+        now: Instant,
+        facts: Facts<'_>,
+        published: u64,
+        is_unpublished: bool,
+    ) {
+        let is_busy = !facts.is_active() || is_unpublished || facts.callers.wanted() > 0;
+        let waits_at = (facts.is_member() && is_busy).then_some(published);
+        self.stall.update(now, waits_at, facts.is_active());
+    }
+
+    /// Since when this member has been unable to commit.
+    pub(super) fn stalled_since(&self) -> Option<Instant> {
+        self.stall.since()
+    }
+
+    /// For how long it has been so, recent stalls included.
+    pub(super) fn waited(&self, now: Instant) -> Duration {
+        self.stall.waited(now)
+    }
+
+    /// The nodes that do not keep up.
+    pub(super) fn slow_nodes(&self, own: u32) -> impl Iterator<Item = u32> {
+        let own = self.lease.is_on_probation().then_some(own);
+        let others = self.roster.slow_nodes().chain(self.watch.overdue_nodes());
+        own.into_iter().chain(others)
+    }
+
+    /// The timers that are running.
+    pub(super) fn timers(&self, now: Instant) -> [Option<Instant>; 2] {
+        [self.watch.next_probe(), self.lease.deadline(now)]
+    }
+
+    /// Checks the invariants.
+    pub(super) fn validate(&self, facts: Facts<'_>) -> Result<(), &'static str> {
+        ensure!(self.decisions.is_empty(), "all decisions are carried out");
+        self.roster.validate(facts)?;
+        self.lease.validate()
+    }
+}
