@@ -37,6 +37,9 @@ struct Arguments {
     /// Number of nodes of each history (with --rings); the seed determines it if not given
     #[arg(long, requires = "rings", value_parser = clap::value_parser!(u32).range(1..=128))]
     nodes: Option<u32>,
+    /// Only histories of a whole ring with slow and paused members
+    #[arg(long, conflicts_with = "rings")]
+    slow: bool,
     /// Go on after a failure, and print one line for each
     #[arg(long)]
     keep_going: bool,
@@ -90,7 +93,8 @@ fn run(seed: u64, arguments: &Arguments) -> Outcome {
         counts.rings = report.counts;
         (report.steps, report.hash, report.failure_text())
     } else {
-        let world = replication::World::new(replication::Options::draw(seed));
+        let drawn = replication::Options::draw(seed);
+        let world = replication::World::new(if arguments.slow { drawn.slow() } else { drawn });
         let report = if arguments.log { world.loud() } else { world }.run();
         counts.replicas = report.counts;
         (report.steps, report.hash, report.failure_text())

@@ -10,6 +10,9 @@
 //! - a member without a lease shows it after any barrier that begins later;
 //! - an append arrives once if it was acknowledged, and never if it was refused.
 //!
+//! While the ring is whole and the tree stays with a running daemon, a history is *ordered*. The same rules then
+//! hold however slow the members are, except that a change may have fewer copies, and nothing becomes a conflict.
+//!
 //! In every history:
 //!
 //! - an acknowledged change is in the final tree or among its conflicts. If faults took it from a
@@ -117,6 +120,7 @@ pub struct Checker {
     /// Whether some members keep to the old protocol.
     has_legacy: bool,
     is_strict: bool,
+    is_ordered: bool,
     failure: Option<Failure>,
     synced: BTreeMap<(u64, u64), (Node, Tree)>,
     committed: BTreeMap<u64, Tree>,
@@ -172,6 +176,19 @@ impl Checker {
     /// Something has happened under which only the rules for every history hold.
     pub fn relax(&mut self) {
         self.is_strict = false;
+    }
+
+    /// From here on, the history is ordered.
+    pub(super) fn keep_order(&mut self) {
+        self.is_ordered = true;
+    }
+
+    pub(super) fn is_ordered(&self) -> bool {
+        self.is_ordered
+    }
+
+    fn has_one_history(&self) -> bool {
+        self.is_strict || self.is_ordered
     }
 
     /// Returns a token that no other change has, and that is not part of another one.
@@ -265,7 +282,7 @@ impl Checker {
 
     /// Checks a tree that a node shows as committed.
     pub fn committed(&mut self, node: Node, tree: &Tree) {
-        if self.initial.contains(tree) {
+        if self.initial.contains(tree) || !self.has_one_history() {
             return;
         }
         let version = tree.root().version;
@@ -281,7 +298,7 @@ impl Checker {
             })
         };
         let differs = known.root() != tree.root() || tree.entries().values().any(is_other);
-        if self.is_strict && differs {
+        if differs {
             let text = format!("node {} shows another tree of version {version}", node + 1);
             self.fail("one committed history", text);
         }
@@ -300,7 +317,7 @@ impl Checker {
     pub fn is_current(&mut self, node: Node, before: usize) {
         let seen = &self.nodes[node].seen;
         let mut earlier = self.traced[..before].iter().rev().take(20);
-        if self.is_strict
+        if self.has_one_history()
             && let Some(lost) = earlier.find(|it| !shows(seen, &it.token))
         {
             let text = format!(
@@ -329,7 +346,7 @@ impl Checker {
             let other = &self.nodes[**at];
             other.has_lease && !other.is_unaware && !shows(&other.seen, &traced.token)
         };
-        if !self.is_strict {
+        if !self.has_one_history() {
             // A disk may have lost it between its note and this answer.
             let is_destroyed = holders == 0;
             let is_eroded = traced.is_eroded || (members.len() > 1 && holders < members.len());
@@ -339,7 +356,7 @@ impl Checker {
                 ..traced
             });
         }
-        if 2 * holders <= self.nodes.len() {
+        if self.is_strict && 2 * holders <= self.nodes.len() {
             let text = format!("only {holders} nodes have {}", traced.describe());
             self.fail("stored before acknowledged", text);
         } else if let Some(stale) = members.iter().find(is_stale) {
@@ -392,15 +409,21 @@ impl Checker {
         for traced in self.traced.iter().filter(|it| !shows(tree, &it.token)) {
             let token = &traced.token;
             let is_conflict = || tree.entries().values().any(|entry| mentions(entry, token));
-            if !self.is_strict && is_conflict() {
+            if !self.has_one_history() && is_conflict() {
                 continue;
             }
             let is_copied = || self.nodes.iter().any(|it| it.disk.has_in_backup(token));
-            if !(traced.is_destroyed || (traced.is_eroded && is_copied())) {
+            if self.is_ordered || !(traced.is_destroyed || (traced.is_eroded && is_copied())) {
                 let text = format!("the final tree lacks {}", traced.describe());
                 return Err(Failure::new("acknowledged changes survive", text));
             }
             self.counts.superseded += 1;
+        }
+        if self.is_ordered && tree.find(b"priv/conflicts").is_some() {
+            return Err(Failure::new(
+                "slowness makes no conflict",
+                "the final tree lists one",
+            ));
         }
         self.counts.undone = self.undone.conclude(tree)?;
         self.counts.strict = self.is_strict.into();

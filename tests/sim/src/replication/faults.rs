@@ -30,6 +30,8 @@ enum Repair {
     Stutter(Node, u32),
     StartMessaging(Node),
     DiskWorks(Node),
+    FastDisk(Node),
+    FastLink,
     NotBusy(Node),
     EndSilent(MemberId),
     /// Ends a [`Fault::Gap`] by cutting the node off.
@@ -116,12 +118,40 @@ impl World {
                 self.later(6, Repair::CutOff(node));
             }
             Fault::Gap => {}
+            Fault::SlowDisk => {
+                self.slow_down_disk(node);
+                self.later(60_000, Repair::FastDisk(node));
+            }
+            Fault::SlowLink => {
+                self.slow_down_link();
+                self.later(40_000, Repair::FastLink);
+            }
+            Fault::Rejoin => self.rejoin(node),
         }
     }
 
     fn later(&mut self, within_ms: u64, repair: Repair) {
         let at = self.env.now_ms + self.env.rng.below(within_ms);
         self.repairs.0.push((at, repair));
+    }
+
+    fn rejoin(&mut self, node: Node) {
+        let nodes = self.env.options.nodes;
+        let has_tree = |daemon: &Daemon| {
+            daemon.is_up && daemon.mode() == Mode::Synced && daemon.members().len() == nodes
+        };
+        // A paused daemon has yet to read what has happened since.
+        if self.daemons.iter().all(has_tree) && !self.env.net.has_events(node) {
+            let is_blank = self.env.rng.chance(400);
+            self.crash(
+                if is_blank {
+                    Fault::LostDatabase
+                } else {
+                    Fault::Crash
+                },
+                node,
+            );
+        }
     }
 
     fn partition(&mut self) {
@@ -323,6 +353,8 @@ impl World {
                 self.daemons[node].disk.set_full(false);
                 self.daemons[node].disk_hangs = false;
             }
+            Repair::FastDisk(node) => self.daemons[node].sync_ms = 0,
+            Repair::FastLink => self.link = None,
             Repair::NotBusy(node) => self.env.net.set_busy(node, false),
             Repair::EndSilent(member) => {
                 for group in Group::ALL {

@@ -15,6 +15,7 @@ pub mod net;
 pub mod node;
 pub mod options;
 mod overruled;
+mod slowness;
 pub mod trace;
 pub mod undone;
 pub mod waits;
@@ -24,7 +25,7 @@ mod world;
 pub(crate) use self::world::{compare, grown};
 
 pub use self::{
-    options::{Defect, FIRST_DIRECT, FIRST_RESUMING, FIRST_SPLITTING, Fault, Options},
+    options::{Defect, FIRST_DIRECT, FIRST_RESUMING, FIRST_SLOW, FIRST_SPLITTING, Fault, Options},
     world::{Report, World},
 };
 

@@ -89,6 +89,12 @@ pub enum Fault {
     /// The others miss the last messages of a node, send their own, and go on without it. Then all daemons
     /// may die. Only in [`Options::breaking`].
     Gap,
+    /// Each sync of a node's disk takes up to 10 s.
+    SlowDisk,
+    /// The ring has little bandwidth, or a long round trip.
+    SlowLink,
+    /// A daemon restarts while all others have the tree, sometimes with an empty database. Only in [`Options::slow`].
+    Rejoin,
 }
 
 impl Fault {
@@ -133,6 +139,9 @@ pub const FIRST_SPLITTING: u64 = 10_000_000_000;
 /// From this seed on, a daemon that is killed leaves the record of its unconfirmed changes to the next one.
 pub const FIRST_RESUMING: u64 = 20_000_000_000;
 
+/// From this seed on, some histories are [`Options::slow`], and others have slow disks and links too.
+pub const FIRST_SLOW: u64 = 40_000_000_000;
+
 /// The parameters of one history.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -174,6 +183,9 @@ pub struct Options {
     pub gaps: bool,
     /// Whether every ring has quorum, as with `two_node`.
     pub always_quorate: bool,
+    /// Whether the ring stays whole and the tree stays with a running daemon, so that slowness is all that can
+    /// go wrong.
+    pub is_whole: bool,
     /// The deliberate defect and the node that has it.
     pub defect: Option<(Defect, usize)>,
 }
@@ -207,12 +219,20 @@ impl Options {
             direct: None,
             gaps: false,
             always_quorate: false,
+            is_whole: false,
             defect: None,
         };
         if seed >= FIRST_DIRECT {
             let loss = *rng.pick(&[0, 0, 0, 10, 200, 1000]);
             options.direct = rng.chance(900).then_some(loss);
             options.gaps = rng.chance(700);
+            if seed >= FIRST_SLOW {
+                if rng.chance(250) {
+                    return options.slow();
+                }
+                let slow = [Fault::SlowDisk, Fault::SlowLink].into_iter();
+                options.faults.extend(slow.filter(|_| rng.chance(appetite)));
+            }
             if rng.chance(200) {
                 return options.breaking();
             }
@@ -224,6 +244,35 @@ impl Options {
             return options.returning();
         }
         options
+    }
+
+    /// Turns a history into one of a whole ring whose members are slow or paused, often several at once or in turn.
+    #[must_use]
+    pub fn slow(self) -> Self {
+        let mut rng = Rng::new(self.seed ^ 0x736c_6f77_6e65_7373);
+        let faults = [
+            Fault::Pause,
+            Fault::Hang,
+            Fault::Stutter,
+            Fault::DiskHangs,
+            Fault::SlowDisk,
+            Fault::SlowLink,
+            Fault::Rejoin,
+        ];
+        Self {
+            nodes: *rng.pick(&[2, 2, 3, 3, 3, 4, 5]),
+            faults: faults.into_iter().filter(|_| rng.chance(600)).collect(),
+            fault_gap: *rng.pick(&[200, 400, 800]),
+            status: false,
+            legacy: 0,
+            disk_weight: 300,
+            uneven_start: false,
+            omits_changes: false,
+            // With direct notes the clock mostly stands still, and few limits run out.
+            direct: self.direct.filter(|_| rng.chance(300)),
+            is_whole: true,
+            ..self
+        }
     }
 
     /// Turns a history into one of small clusters whose nodes are changed while they are away, and
@@ -242,6 +291,7 @@ impl Options {
             Fault::DieInRound,
         ];
         faults.extend(others.into_iter().filter(|_| rng.chance(600)));
+        faults.extend(self.pauses(&mut rng));
         Self {
             nodes: *rng.pick(&[2, 2, 2, 3, 3, 5]),
             steps: self.steps * if rng.chance(50) { 8 } else { 1 },
@@ -282,11 +332,22 @@ impl Options {
         let mut rng = Rng::new(self.seed ^ 0x7370_6c69_7474_696e);
         Self {
             nodes: *rng.pick(&[2, 2, 3, 4, 5, 5]),
-            faults: vec![Fault::Gap, Fault::Gap, Fault::Partition],
+            faults: [
+                vec![Fault::Gap, Fault::Gap, Fault::Partition],
+                self.pauses(&mut rng),
+            ]
+            .concat(),
             undoes: true,
             always_quorate: true,
             ..self.breaking()
         }
+    }
+
+    /// Faults that degrade sessions, for a history that is about something else.
+    fn pauses(&self, rng: &mut Rng) -> Vec<Fault> {
+        let has_pauses = self.seed >= FIRST_SLOW && rng.chance(400);
+        let faults = [Fault::Pause, Fault::DiskHangs].into_iter();
+        faults.filter(|_| has_pauses).collect()
     }
 
     /// Returns whether a node keeps to the old protocol.

@@ -10,6 +10,7 @@ use super::{
     net::{Group, Net, Node},
     node::{Answer, Daemon, Env},
     options::Options,
+    slowness::SlowLink,
     trace::Trace,
     workload::{self, Operation},
 };
@@ -41,6 +42,7 @@ pub struct World {
     pub(super) env: Env,
     pub(super) daemons: Vec<Daemon>,
     pub(super) repairs: Repairs,
+    pub(super) link: Option<SlowLink>,
     pub(super) clients: Vec<Client>,
     steps: u64,
     /// Whether the clients are active.
@@ -90,6 +92,7 @@ impl World {
             env,
             daemons,
             repairs: Repairs::default(),
+            link: None,
             clients: Vec::new(),
             steps: 0,
             busy: true,
@@ -140,6 +143,12 @@ impl World {
     }
 
     fn phases(&mut self) -> Result<(), Failure> {
+        if self.env.options.is_whole {
+            self.busy = false;
+            self.settle("the new cluster becomes idle")?;
+            self.env.check.keep_order();
+            self.busy = true;
+        }
         for _ in 0..self.env.options.steps {
             self.inject();
             self.step()?;
@@ -165,6 +174,7 @@ impl World {
         };
         self.repair();
         self.replace_refused();
+        self.pass_token();
         for daemon in &self.daemons {
             let is_unaware = daemon.was_paused(&self.env) || self.env.net.is_breaking(daemon.node);
             self.env.check.nodes[daemon.node].is_unaware = is_unaware;
@@ -207,7 +217,13 @@ impl World {
             .daemons
             .iter()
             .filter(|daemon| daemon.is_up && !daemon.paused);
-        let next = running.map(|daemon| daemon.next_ms(&self.env)).min();
+        let timers = running.flat_map(|daemon| [Some(daemon.next_ms(&self.env)), daemon.synced_ms]);
+        let has_messages = self.env.net.can_order().next().is_some();
+        let round = self.link.as_ref().filter(|_| has_messages);
+        let next = timers
+            .flatten()
+            .chain(round.map(|link| link.round_ms))
+            .min();
         if self.is_quick() && self.busy {
             return;
         }
@@ -220,6 +236,7 @@ impl World {
         let first = env.rng.index(3);
         let mut attempt = |kind| {
             match kind {
+                0 if self.link.is_some() => return None,
                 0 => {
                     let node = env.rng.choose(env.net.can_order())?;
                     env.net.order(node);
@@ -240,7 +257,11 @@ impl World {
     }
 
     fn store(&mut self) -> bool {
-        let with_items = self.daemons.iter_mut().filter(|daemon| daemon.has_items());
+        let now = self.env.now_ms;
+        let with_items = self
+            .daemons
+            .iter_mut()
+            .filter(|daemon| daemon.has_items(now));
         let Some(daemon) = self.env.rng.choose(with_items) else {
             return false;
         };

@@ -216,7 +216,7 @@ impl World {
                 daemon.run(env);
             }
         }
-        while daemon.has_items() && env.rng.chance(800) {
+        while daemon.has_items(env.now_ms) && env.rng.chance(800) {
             daemon.store(env);
         }
         daemon.answers.clear();

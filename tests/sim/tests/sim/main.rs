@@ -7,7 +7,7 @@ mod rings;
 use sim::histories::{assert_reproducible, on_all_cores, replay};
 use sim::replication::waits::{Sickness, waits};
 use sim::replication::{
-    self, Defect, FIRST_DIRECT, FIRST_RESUMING, Fault, Options, World, check::Counts,
+    self, Defect, FIRST_DIRECT, FIRST_RESUMING, FIRST_SLOW, Fault, Options, World, check::Counts,
 };
 
 /// Number of histories in a test run, limited to keep it short.
@@ -33,7 +33,7 @@ fn with_faults(seed: u64, nodes: usize, faults: &[Fault]) -> Options {
 
 #[test]
 fn histories_keep_rules() {
-    let counts = run_all(|at| Options::draw(FIRST_DIRECT + at), HISTORIES);
+    let counts = run_all(|at| Options::draw(FIRST_SLOW + at), HISTORIES);
     // The nodes must have done something.
     assert!(counts.datagrams > HISTORIES * 100, "{counts:?}");
     assert!(counts.acknowledged > HISTORIES * 5, "{counts:?}");
@@ -126,6 +126,30 @@ fn direct_notes_commit_one_history_when_ring_breaks() {
 fn parts_of_a_broken_ring_that_all_go_on_lose_nothing() {
     let counts = run_all(|at| Options::draw(FIRST_RESUMING + at).splitting(), 150);
     assert!(counts.undone > 150 && counts.offline > 150, "{counts:?}");
+}
+
+#[test]
+fn slow_members_keep_the_order() {
+    let counts = run_all(|at| Options::draw(2 * FIRST_SLOW + at).slow(), 200);
+    assert!(counts.offline > 200 && counts.replaced > 50, "{counts:?}");
+}
+
+/// The C daemon fails no call on such a cluster either.
+#[test]
+fn slowness_alone_fails_no_call() {
+    let history = |at| Options {
+        faults: vec![
+            Fault::Pause,
+            Fault::Stutter,
+            Fault::SlowDisk,
+            Fault::DiskHangs,
+        ],
+        fault_gap: 1200,
+        ..Options::draw(3 * FIRST_SLOW + at).slow()
+    };
+    let counts = run_all(history, 100);
+    assert!(counts.offline > 0, "{counts:?}");
+    assert_eq!((counts.late, counts.refused, counts.leaves), (0, 0, 0));
 }
 
 #[test]

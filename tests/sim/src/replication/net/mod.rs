@@ -351,6 +351,16 @@ impl Net {
         })
     }
 
+    /// Returns the message that [`Self::order`] would take; an empty one for a join or a leave.
+    #[must_use]
+    pub fn next_to_order(&self, node: Node) -> Option<&[u8]> {
+        self.can_order().find(|other| *other == node)?;
+        Some(match self.hosts[node].outgoing.front()? {
+            Entry::Data(_, _, message) => message,
+            Entry::Join(..) | Entry::Leave(..) => &[],
+        })
+    }
+
     /// Orders the oldest queued message of a host.
     pub fn order(&mut self, node: Node) {
         let host = &mut self.hosts[node];

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use pmxcfs::{
     dcdb::{
         Storage as _,
-        commit::{Committer, Job, Now, Ticket},
+        commit::{Committer, Job, Now, Summary, Ticket},
     },
     dfsm::{Dfsm, Mode},
     group::{self, NodeList},
@@ -92,6 +92,9 @@ pub struct Daemon {
     pub disk: Disk,
     /// Whether the disk finishes nothing.
     pub disk_hangs: bool,
+    /// How long each sync of the disk takes, and when a slow one that is under way ends.
+    pub(super) sync_ms: u64,
+    pub(super) synced_ms: Option<u64>,
     /// Whether the process is paused.
     pub paused: bool,
     /// Whether the process is running.
@@ -156,6 +159,7 @@ impl Daemon {
         let shown = has_record.then(|| self.published.clone());
         Self {
             answers: self.answers.clone(),
+            sync_ms: self.sync_ms,
             ..Self::start_showing(self.node, self.disk.clone(), env, self.clock_ahead, shown)
         }
     }
@@ -208,6 +212,8 @@ impl Daemon {
             status: Dfsm::new(status, member),
             disk,
             disk_hangs: false,
+            sync_ms: 0,
+            synced_ms: None,
             paused: false,
             is_up: true,
             is_refused: false,
@@ -272,7 +278,7 @@ impl Daemon {
         }
     }
 
-    fn members(&self) -> Vec<MemberId> {
+    pub(super) fn members(&self) -> Vec<MemberId> {
         match &self.config {
             Engine::Current(committer) => committer.members().collect(),
             Engine::Legacy(legacy) => legacy.dfsm.members().collect(),
@@ -309,7 +315,8 @@ impl Daemon {
     pub fn is_settled(&self, env: &Env) -> bool {
         let is_idle = match &self.config {
             Engine::Current(it) => {
-                it.is_idle() && it.writable().is_ok() && it.summary().unmerged == 0
+                let is_merged = |summary: Summary| summary.unmerged == 0 && !summary.is_offline;
+                it.is_idle() && it.writable().is_ok() && is_merged(it.summary())
             }
             Engine::Legacy(it) => it.membership.outbox.is_empty(),
         };

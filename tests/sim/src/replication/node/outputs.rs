@@ -55,14 +55,15 @@ impl Daemon {
         if returned.is_some() {
             env.check.published(&self.published);
         }
-        if let Some(before) = returned.filter(|_| !summary.is_offline) {
+        let is_current = !summary.is_offline || env.check.is_ordered();
+        if let Some(before) = returned.filter(|_| is_current) {
             env.check.is_current(self.node, before);
         }
         let reads = committer.is_quorate().then(|| committer.reads());
         let passed = self
             .reader
             .take_if(|(barrier, _)| committer.has_passed(*barrier));
-        if let Some((_, before)) = passed.filter(|_| reads.is_some() && !summary.is_offline) {
+        if let Some((_, before)) = passed.filter(|_| reads.is_some() && is_current) {
             env.check.is_current(self.node, before);
         }
         if reads == Some(Reads::AfterBarrier) && self.reader.is_none() && env.rng.chance(20) {
@@ -84,9 +85,8 @@ impl Daemon {
                 env.check.counts.replaced += u64::from(changes.is_none());
                 if is_offline && tree.root() != self.published.root() {
                     env.check.relax();
-                } else {
-                    env.check.committed(self.node, &tree);
                 }
+                env.check.committed(self.node, &tree);
                 env.check.published(&tree);
                 self.published = tree.clone();
                 self.unseen = Some(tree);
@@ -101,7 +101,10 @@ impl Daemon {
             Output::Sync if self.defect == Some(Defect::NoSync) => {
                 self.with_committer(env, |it, now| it.handle_synced(now, Ok(())));
             }
-            Output::Sync => self.is_syncing = true,
+            Output::Sync => {
+                self.is_syncing = true;
+                self.synced_ms = (self.sync_ms > 0).then(|| env.now_ms + self.sync_ms);
+            }
             Output::Leave(last) => {
                 env.check.counts.leaves += 1;
                 if let Some(message) = last {
@@ -191,16 +194,20 @@ impl Daemon {
 
     /// Returns whether the disk or the kernel has something to do for this process.
     #[must_use]
-    pub fn has_items(&self) -> bool {
-        let has_writes = !self.jobs.is_empty() || self.is_syncing;
+    pub fn has_items(&self, now_ms: u64) -> bool {
+        let has_writes = !self.jobs.is_empty() || self.can_sync(now_ms);
         self.is_up && !self.paused && (self.unseen.is_some() || (has_writes && !self.disk_hangs))
+    }
+
+    fn can_sync(&self, now_ms: u64) -> bool {
+        self.is_syncing && self.synced_ms <= Some(now_ms)
     }
 
     /// Lets the disk finish a transaction or a sync, or the kernel its invalidations.
     pub fn store(&mut self, env: &mut Env) {
         let can_write = !self.disk_hangs && (self.unseen.is_none() || env.rng.chance(500));
-        if can_write && self.is_syncing && (self.jobs.is_empty() || env.rng.chance(500)) {
-            self.is_syncing = false;
+        if can_write && self.can_sync(env.now_ms) && (self.jobs.is_empty() || env.rng.chance(500)) {
+            (self.is_syncing, self.synced_ms) = (false, None);
             self.disk.sync();
             self.with_committer(env, |it, now| it.handle_synced(now, Ok(())));
         } else if can_write && let Some(job) = self.jobs.pop_front() {
