@@ -102,7 +102,11 @@ pub fn note_seeds() -> Vec<Bytes> {
         version,
     };
     let controls = [
-        Control::Hello(LeaseState::Lost),
+        Control::Hello {
+            lease: LeaseState::Lost,
+            knows_degraded: true,
+        },
+        Control::Away,
         Control::Probe {
             count,
             resumes: true,

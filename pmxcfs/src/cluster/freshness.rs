@@ -18,7 +18,11 @@ const PAUSED: Duration = Duration::from_secs(2);
 
 /// Readers wait for a barrier in steps, so that a pause of the process counts as only one of them.
 const STEP: Duration = Duration::from_millis(100);
-const STEPS: u32 = 20;
+
+/// They give up after so many steps: soon if the messaging daemon does not answer, and otherwise only after a
+/// slow link has carried the largest file, or a slow disk has synced.
+const STEPS_IF_STALLED: u32 = 20;
+const STEPS: u32 = 200;
 
 #[derive(Debug)]
 struct State {
@@ -26,6 +30,8 @@ struct State {
     drained_at: Instant,
     /// Whether there was a pause that the commit rules do not know of.
     was_paused: bool,
+    /// Whether the messaging daemon has not answered.
+    is_stalled: bool,
     reads: Reads,
     may_cache: bool,
     /// Readers are numbered: the last one that has asked for a barrier, and the last one that may go on.
@@ -60,6 +66,7 @@ impl Freshness {
         let state = State {
             drained_at: now,
             was_paused: false,
+            is_stalled: false,
             reads: Reads::Direct,
             may_cache: true,
             asked: 0,
@@ -81,6 +88,10 @@ impl Freshness {
     pub(super) fn drained(&self, at: Instant) {
         let mut state = self.lock();
         state.drained_at = state.drained_at.max(at);
+    }
+
+    pub(super) fn set_stalled(&self, is_stalled: bool) {
+        self.lock().is_stalled = is_stalled;
     }
 
     /// Tells the commit rules of a pause, and of readers that wait.
@@ -138,13 +149,16 @@ impl Freshness {
         state.asked += 1;
         let reader = state.asked;
         wake();
-        for _ in 0..STEPS {
+        for step in 1..=STEPS {
             let is_held = |state: &mut State| state.served < reader && !state.is_behind;
             let waited = self.served.wait_timeout_while(state, STEP, is_held);
             let (woken, waited) = waited.unpoisoned();
             state = woken;
             if !waited.timed_out() {
                 return true;
+            }
+            if state.is_stalled && step >= STEPS_IF_STALLED {
+                break;
             }
         }
         state.is_behind = true;

@@ -394,7 +394,9 @@ impl<G: Group> Runner<G> {
             core.queue_sync_job(SyncJob::OpenSockets);
         }
         drop(core);
-        if self.group.is_stalled() {
+        let is_stalled = self.group.is_stalled();
+        self.shared.freshness.set_stalled(is_stalled);
+        if is_stalled {
             // The others may go on without this node, which then hears nothing of it.
             self.shared.drive(|core, _| core.committer.handle_pause());
         }

@@ -29,7 +29,7 @@ fn with_disk(settings: &Settings, dirs: &[&'static str]) -> Option<(Cluster, Dis
 }
 
 #[test]
-fn node_with_frozen_disk_follows_read_only() {
+fn node_with_frozen_disk_follows_in_memory() {
     let (mut cluster, disk) = or_skip!(with_disk(&Settings::new(3), &["/var/lib/pve-cluster"]));
     let [from, to] = [3, 1].map(|node| guest(&cluster, 1, node, 100));
     files::create_new(&from).unwrap();
@@ -42,9 +42,10 @@ fn node_with_frozen_disk_follows_read_only() {
     assert!(!old.exists() && new.exists());
     let list = fs::read_to_string(cluster.path(3, ".vmlist")).unwrap();
     assert_contains(&list, r#""node": "n1""#);
-    cluster.await_writable(3, false).unwrap();
-    let is_logged = || log(&cluster, 3)[before..].contains("disk");
+    let is_logged = || log(&cluster, 3)[before..].contains("disk of this node is slow");
     await_true(SYNC_DEADLINE, "a line about the disk", is_logged);
+    files::replace(&cluster.path(3, "own"), b"text").unwrap();
+    assert_eq!(fs::read(cluster.path(1, "own")).unwrap(), b"text");
     cluster.lab.isolate(3).unwrap();
     cluster.await_online(1, 2).unwrap();
     await_true(SYNC_DEADLINE, "the loss of quorum", || {

@@ -47,7 +47,7 @@ fn one_of_two_nodes_goes_on_while_the_other_hangs() {
     peer.freeze().unwrap();
     files::unshared(|| fs::create_dir_all(cluster.path(1, "priv/lock/l"))).unwrap();
     write(&cluster, 1, "priv/f", "new");
-    assert_contains(&log(&cluster, 1), "pmxcfs on n2 does not answer");
+    assert_contains(&log(&cluster, 1), "too few nodes keep up");
     peer.thaw().unwrap();
     assert_current_or_read_only(&cluster, 2, "priv/f", "new");
     await_text(&cluster, 2, "priv/f", "new");

@@ -168,13 +168,11 @@ fn all_views_show_the_other_faults_of_the_lab() {
     nodes.host(3).run("systemctl start pve-cluster");
     let ticket = prepare(&nodes);
 
-    let read_only = ["mount", "/etc/pve is read-only on n3"];
+    let behind = ["mount", "n3 does not keep up"];
     let frozen = disk.freeze(nodes.host(3)).unwrap();
-    step("frozen disk", || {
-        await_beginning(&nodes, &ticket, read_only)
-    });
+    step("frozen disk", || await_beginning(&nodes, &ticket, behind));
     drop(frozen);
-    await_end(&nodes, read_only);
+    await_end(&nodes, behind);
 
     let not_running = ["mount", "pve-cluster is not running on n3"];
     for (cause, end, problem) in [

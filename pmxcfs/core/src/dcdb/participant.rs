@@ -64,6 +64,13 @@ pub(super) enum Event {
     Ended,
     /// This member has the tree of a new session, at this version.
     Began(u64),
+    /// A member asks to degrade the session, or else to restore it.
+    Switch {
+        from: MemberId,
+        degrades: bool,
+    },
+    /// That has begun a new session, at this version.
+    Switched(u64),
     /// This member must leave, since its database is not of this cluster. With a tie, that is not
     /// known of which member.
     Refused {
@@ -223,6 +230,38 @@ impl Participant {
             .continuous_members
     }
 
+    /// See [`Candidacy::has_running_tree`].
+    pub(super) fn has_running_tree(&self) -> bool {
+        self.candidacy.has_running_tree()
+    }
+
+    /// That member has excluded this one.
+    pub(super) fn excluded_by(&mut self, member: MemberId) {
+        if self.candidacy.runs_with(member.node) {
+            self.standing.leave_behind();
+        }
+    }
+
+    /// Ends the session, and begins its [successor](Session::successor). All members have the same tree at this point
+    /// in the order, so each is its own leader.
+    pub(super) fn switch_session(&mut self) {
+        let Some(session) = self.session.as_ref().filter(|_| self.elected.is_none()) else {
+            return;
+        };
+        // A member that has dropped out of the ring may have other changes, and then must get another session.
+        let id = ledger::name_after(session.id, self.replica.tree());
+        let Some(successor) = session.successor(id) else {
+            return;
+        };
+        self.events.push_back(Event::Ended);
+        self.end_session();
+        let elected = self
+            .candidacy
+            .succeed(id, self.replica.tree(), &self.standing);
+        (self.session, self.elected) = (Some(successor), Some(elected));
+        self.begin(Event::Switched);
+    }
+
     /// This process is out of the group.
     pub(super) fn start_over(&mut self) {
         self.end_session();
@@ -305,7 +344,7 @@ impl Participant {
     }
 
     /// This member has the leader's tree.
-    fn begin(&mut self) {
+    fn begin(&mut self, event: fn(u64) -> Event) {
         let version = self.version();
         let (Some(elected), Some(session)) = (self.elected.take(), &mut self.session) else {
             return;
@@ -319,10 +358,12 @@ impl Participant {
         };
         self.standing
             .begin(elected, version, term_of(session.kind), peers);
-        let nodes = session.members().filter(|_| !is_minority);
+        let nodes = session
+            .members()
+            .filter(|_| !is_minority || session.is_degraded());
         self.candidacy
             .set_continuous(nodes.map(|member| member.node).collect());
-        self.events.push_back(Event::Began(version));
+        self.events.push_back(event(version));
     }
 
     /// Records how far the changes are known to be in the order of the ring. A note can overtake the changes that
@@ -479,7 +520,7 @@ impl App for Participant {
             let claim = Candidate::Claim(claim.into());
             self.conclude(&Election::new(vec![(self.own, claim)]), 0, &[true], 0);
         }
-        self.begin();
+        self.begin(Event::Began);
         Vec::new()
     }
 
@@ -494,6 +535,12 @@ impl App for Participant {
             (Ok(Note::Poll { session, version }), Some(own)) if session == own.id => {
                 own.prove(version);
                 self.events.push_back(Event::Polled(from, version));
+            }
+            // Several members may ask, and the first note decides.
+            (Ok(Note::Switch { session, degrades }), Some(own))
+                if session == own.id && degrades != own.is_degraded() =>
+            {
+                self.events.push_back(Event::Switch { from, degrades });
             }
             (Ok(note), Some(session)) => session.handle(from, &note),
             _ => {}
@@ -523,7 +570,8 @@ impl App for Participant {
             .map_or((0, Kind::Minority), |it| (it.id, it.kind));
         // Whether a majority has a change shows in its notes. The loss of quorum may overtake a change
         // that the others commit.
-        let is_safe = matches!(kind, Kind::Majority(_)) && self.drops_waiting();
+        let is_degraded = self.session.as_ref().is_some_and(Session::is_degraded);
+        let is_safe = (matches!(kind, Kind::Majority(_)) || is_degraded) && self.drops_waiting();
         self.replica
             .set_quorate(self.admission == Admission::Applied || is_safe);
         let start = self.version();
@@ -531,7 +579,8 @@ impl App for Participant {
         let (route, count) = std::mem::take(&mut self.announced);
         let route = (message.0 != subtype::UNLOCK_REQUEST).then_some(route);
         // Changes from before the session were dropped, and no caller's is sent too early.
-        let is_accepted = self.drops_waiting() && from != self.own && message.0 != subtype::UNLOCK;
+        let is_accepted =
+            is_degraded || self.drops_waiting() && from != self.own && message.0 != subtype::UNLOCK;
         let delivery = self.replica.deliver(now, from, own, message);
         let version = self.version();
         if version != start {

@@ -1,6 +1,6 @@
 //! Decides when a change is confirmed.
 //!
-//! A session lasts from one synchronization to the next. Its members tell each other how far they
+//! A session lasts from one synchronization to the next, or until it is degraded or restored. Its members tell each other how far they
 //! have come, in versions of the tree:
 //!
 //! | a version is | when |
@@ -42,8 +42,19 @@ pub(super) enum Kind {
     /// A majority only with legacy members, which confirm nothing. They are taken to have what was
     /// sent before a note that came back.
     Mixed,
-    /// No majority. With quorum all the same, its changes are offline changes.
+    /// No majority, or none that keeps up. With quorum all the same, its changes are offline changes.
     Minority,
+}
+
+/// What the disk of a member has yet to get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Owed {
+    /// The promise for the term, which takes a sync.
+    Promise,
+    /// A change, which takes none.
+    Change,
+    /// The sync that a caller has asked for.
+    Sync,
 }
 
 /// Tells whether a member holds a read lease.
@@ -96,6 +107,10 @@ impl Peer {
 pub(super) struct Session {
     pub(super) id: u64,
     pub(super) kind: Kind,
+    /// If it is degraded, the term of the majority's session that it follows.
+    degraded_from: Option<u64>,
+    /// Whether its members record proven versions.
+    know_proofs: bool,
     pub(super) votes: Votes,
     own: MemberId,
     /// The members that confirm changes, this one included.
@@ -136,6 +151,8 @@ impl Session {
         Self {
             id,
             kind,
+            degraded_from: None,
+            know_proofs: members.know_proofs,
             votes,
             own,
             peers: confirming.iter().map(|id| (*id, Peer::default())).collect(),
@@ -148,6 +165,32 @@ impl Session {
             told: 0,
             proven: needs_proofs.then_some(0),
         }
+    }
+
+    /// The session of the same members that follows without a synchronization: a degraded one after a majority's,
+    /// and a majority's with the next term after a degraded one. No other session has a successor.
+    pub(super) fn successor(&self, id: u64) -> Option<Self> {
+        let members = Members {
+            confirming: self.peers.keys().copied().collect(),
+            legacy: Vec::new(),
+            know_proofs: self.know_proofs,
+        };
+        let with_term = |term| Self::new(id, term, self.own, members, self.votes.clone());
+        match (self.kind, self.degraded_from) {
+            (Kind::Majority(term), _) if self.legacy.is_empty() => Some(Self {
+                kind: Kind::Minority,
+                degraded_from: Some(term),
+                proven: None,
+                ..with_term(term)
+            }),
+            (_, Some(term)) => Some(with_term(term.saturating_add(1))),
+            _ => None,
+        }
+    }
+
+    /// Whether its members are a majority, but too few of them keep up.
+    pub(super) fn is_degraded(&self) -> bool {
+        self.degraded_from.is_some()
     }
 
     pub(super) fn members(&self) -> impl Iterator<Item = MemberId> + '_ {
@@ -389,47 +432,48 @@ impl Session {
             .collect()
     }
 
+    /// The members that have begun the session on their disks, and have stored this version.
+    pub(super) fn holders(&self, version: u64) -> impl Iterator<Item = MemberId> {
+        let peers = self.peers.iter();
+        peers
+            .filter(move |(_, peer)| peer.noted.has_promised && peer.noted.stored >= version)
+            .map(|(member, _)| *member)
+    }
+
     /// The members whose disks are waited for: to establish the term, to commit `version`, or to make
     /// `wanted` durable. Each with a number that grows as its disk or the majority gets on.
     pub(super) fn storing(
         &self,
         version: u64,
         wanted: u64,
-        has_lease: impl HasLease,
-    ) -> impl Iterator<Item = (MemberId, u64)> {
+        must_sync: impl HasLease,
+    ) -> impl Iterator<Item = (MemberId, Owed, u64)> {
         let is_minority = self.kind == Kind::Minority;
-        let is_unpromised = matches!(self.kind, Kind::Majority(_)) && !self.is_promised();
+        let has_term = matches!(self.kind, Kind::Majority(_));
+        let is_unpromised = has_term && !self.is_promised();
         let is_uncommitted = !is_minority && self.committed() < version;
-        let durable = self.durable(has_lease);
-        let (is_unsynced, done) = (durable < wanted, durable.wrapping_add(self.committed()));
+        let durable = self.durable(must_sync);
         let is_polled = self.proven >= Some(version.max(wanted));
-        let storing = self
-            .peers
-            .iter()
-            .map(move |(id, peer)| {
-                (
-                    *id,
-                    if is_polled {
-                        peer.noted
-                    } else {
-                        peer.progress()
-                    },
-                )
-            })
-            .filter(move |(id, progress)| {
-                (is_unpromised && !progress.has_promised)
-                    || (!is_unpromised && is_uncommitted && progress.stored < version)
-                    || (!is_unpromised
-                        && is_unsynced
-                        && progress.synced < wanted
-                        && (!is_minority || has_lease(*id)))
-            });
-        storing.map(move |(id, progress)| {
-            (
-                id,
-                done.wrapping_add(progress.stored)
-                    .wrapping_add(progress.synced),
-            )
+        self.peers.iter().filter_map(move |(member, peer)| {
+            let progress = if is_polled {
+                peer.noted
+            } else {
+                peer.progress()
+            };
+            let lacks_change = is_uncommitted && progress.stored < version;
+            let lacks_sync = durable < wanted
+                && progress.synced < wanted
+                && (!is_minority || must_sync(*member));
+            if has_term && !progress.has_promised && (is_unpromised || lacks_change || lacks_sync) {
+                Some((*member, Owed::Promise, 0))
+            } else if is_unpromised {
+                None
+            } else if lacks_change {
+                let mark = self.committed().wrapping_add(progress.stored);
+                Some((*member, Owed::Change, mark))
+            } else {
+                lacks_sync.then_some((*member, Owed::Sync, durable.wrapping_add(progress.synced)))
+            }
         })
     }
 

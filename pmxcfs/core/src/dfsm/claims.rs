@@ -46,6 +46,17 @@ impl<A: App> Dfsm<A> {
         }
     }
 
+    /// The members that have yet to send their states are slow, and have not missed the synchronization. To
+    /// leave and rejoin would not help.
+    pub(crate) fn wait_longer(&mut self, now: u64) {
+        self.state_timer.extend(now);
+    }
+
+    /// Whether this process leaves because it has waited too long for states.
+    pub(crate) fn has_timed_out(&self) -> bool {
+        self.state_timer.has_run_out()
+    }
+
     /// Whether no member waits for states or updates.
     pub(crate) fn are_all_synced(&self) -> bool {
         self.mode == Mode::Synced && self.members.iter().all(|it| it.synced)

@@ -454,6 +454,7 @@ impl<A: App> Dfsm<A> {
         if member.state.replace(blob).is_some() {
             return self.leave(format!("second state from {from} in one round"));
         }
+        self.state_timer.extend(now);
         self.state_if_opened(now);
         let collected = |member: &Member| Some((member.id, member.state.clone()?));
         let states: Option<Vec<_>> = self.members.iter().map(collected).collect();

@@ -24,6 +24,9 @@ pub(super) enum Verdict {
 #[derive(Debug, Default)]
 pub(super) struct StateTimer {
     since: u64,
+    /// When there was last a reason to expect the states.
+    extended: u64,
+    has_run_out: bool,
     is_logged: bool,
     /// Whether a synchronization has started since the membership changed.
     is_started: bool,
@@ -34,9 +37,18 @@ pub(super) struct StateTimer {
 impl StateTimer {
     /// The members are about to synchronize.
     pub(super) fn begin(&mut self, now: u64) {
-        self.since = now;
+        (self.since, self.extended, self.has_run_out) = (now, now, false);
         self.is_logged = false;
         self.is_started = false;
+    }
+
+    /// The time after which this process leaves starts over.
+    pub(super) fn extend(&mut self, now: u64) {
+        self.extended = now;
+    }
+
+    pub(super) fn has_run_out(&self) -> bool {
+        self.has_run_out
     }
 
     /// A member has started the synchronization.
@@ -50,7 +62,7 @@ impl StateTimer {
 
     /// This process is in sync.
     pub(super) fn synced(&mut self) {
-        self.rejoins = 0;
+        (self.rejoins, self.has_run_out) = (0, false);
     }
 
     /// `lower`: how many members come before this one.
@@ -62,7 +74,8 @@ impl StateTimer {
             lower.max(1)
         };
         let waited = now.saturating_sub(self.since);
-        if waited >= (STATE_TIMEOUT_SECS * turn as u64) << self.rejoins {
+        if now.saturating_sub(self.extended) >= (STATE_TIMEOUT_SECS * turn as u64) << self.rejoins {
+            self.has_run_out = true;
             self.rejoins = (self.rejoins + 1).min(DOUBLED_MAX);
             Verdict::Leave
         } else if waited >= SILENT_MEMBER_SECS && !self.is_logged {

@@ -9,8 +9,8 @@ pub use crate::released::in_retry::*;
 /// Pause between two attempts.
 pub const PAUSE: Duration = Duration::from_millis(100);
 
-/// How long Corosync may be busy before a sender gives up.
-const LIMIT: Duration = Duration::from_secs(10);
+/// How long Corosync may be busy before a sender gives up. At 0.5 Mbit/s, one large file takes it 17 s.
+const LIMIT: Duration = Duration::from_secs(50);
 
 /// When Corosync began to refuse all messages because it is busy; `None` if it accepts them.
 #[derive(Clone, Copy, Debug, Default)]

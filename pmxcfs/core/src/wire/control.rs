@@ -18,8 +18,12 @@ pub(crate) enum LeaseState {
 /// A note that concerns the members of the group, whatever their trees are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Control {
-    /// The sender has seen the membership change, and understands these notes.
-    Hello(LeaseState),
+    /// The sender has seen the membership change, and understands these notes. Version 0.1.1 knows no degraded
+    /// sessions.
+    Hello {
+        lease: LeaseState,
+        knows_degraded: bool,
+    },
     /// Shows its sender that it has read all earlier messages. If it `resumes`, the sender holds a lease
     /// from here on. All other members answer a roll call with a probe of their own.
     Probe {
@@ -33,6 +37,8 @@ pub(crate) enum Control {
     Expire { member: MemberId, id: u64 },
     /// The member counts as stopped, if the members have the checksum `among`.
     Exclude { member: MemberId, among: u32 },
+    /// The sender leaves to start a synchronization over, and joins again in a few seconds.
+    Away,
 }
 
 impl Control {
@@ -43,7 +49,11 @@ impl Control {
             out.put_u32_le(member.pid);
         };
         match self {
-            Self::Hello(lease) => out.put_slice(&[4, *lease as u8]),
+            Self::Hello {
+                lease,
+                knows_degraded,
+            } => out.put_slice(&[4, *lease as u8, (*knows_degraded).into()]),
+            Self::Away => out.put_u8(12),
             Self::Probe {
                 count,
                 resumes,
@@ -71,12 +81,15 @@ impl Control {
     /// Decodes what follows the first byte of a note.
     pub(super) fn decode(kind: u8, reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match kind {
-            4 => Self::Hello(match reader.u8()? {
-                1 => LeaseState::Arriving,
-                2 => LeaseState::Lost,
-                // Waiting for a member is always safe.
-                _ => LeaseState::Held,
-            }),
+            4 => Self::Hello {
+                lease: match reader.u8()? {
+                    1 => LeaseState::Arriving,
+                    2 => LeaseState::Lost,
+                    // Waiting for a member is always safe.
+                    _ => LeaseState::Held,
+                },
+                knows_degraded: reader.u8().is_ok_and(|flags| flags & 1 == 1),
+            },
             5 => Self::Probe {
                 count: reader.u64()?,
                 resumes: reader.u8()? != 0,
@@ -94,6 +107,7 @@ impl Control {
                 member: reader.member()?,
                 among: reader.u32()?,
             },
+            12 => Self::Away,
             kind => return Err(DecodeError::UnknownSubtype(kind.into())),
         })
     }

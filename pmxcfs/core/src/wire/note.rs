@@ -128,6 +128,11 @@ pub(crate) enum Note {
         session: u64,
         version: u64,
     },
+    /// That session ends, and its members go on in a degraded one, or else in a majority's.
+    Switch {
+        session: u64,
+        degrades: bool,
+    },
 }
 
 impl Note {
@@ -171,6 +176,11 @@ impl Note {
                 out.put_u64_le(*session);
                 out.put_u64_le(*version);
             }
+            Self::Switch { session, degrades } => {
+                out.put_u8(11);
+                out.put_u64_le(*session);
+                out.put_u8((*degrades).into());
+            }
         }
         out.freeze()
     }
@@ -203,6 +213,10 @@ impl Note {
             10 => Self::Poll {
                 session: reader.u64()?,
                 version: reader.u64()?,
+            },
+            11 => Self::Switch {
+                session: reader.u64()?,
+                degrades: reader.u8()? != 0,
             },
             kind => Self::Control(Control::decode(kind, &mut reader)?),
         })
@@ -326,7 +340,11 @@ mod tests {
                 version,
             },
             Note::Refused,
-            Note::Control(Control::Hello(LeaseState::Lost)),
+            Note::Switch {
+                session,
+                degrades: true,
+            },
+            Note::Control(Control::Away),
             Note::Control(Control::Probe {
                 count: 3,
                 resumes: true,
@@ -343,6 +361,20 @@ mod tests {
             assert_eq!(Note::decode(encoded.clone()), Ok(note));
             assert!(Note::decode(encoded.slice(..encoded.len() - 1)).is_err());
         }
+    }
+
+    #[test]
+    fn hello_of_version_0_1_1_is_one_byte_shorter() {
+        let hello = |knows_degraded| {
+            let lease = LeaseState::Lost;
+            Note::Control(Control::Hello {
+                lease,
+                knows_degraded,
+            })
+        };
+        assert_eq!(hello(true).encode(), [4, 2, 1][..]);
+        assert_eq!(Note::decode(hello(true).encode()), Ok(hello(true)));
+        assert_eq!(Note::decode(Bytes::from_static(&[4, 2])), Ok(hello(false)));
     }
 
     #[test]

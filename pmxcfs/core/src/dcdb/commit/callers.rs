@@ -11,8 +11,8 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Admission, Committer, LAG_TIMEOUT, Now, Output, PROPOSE_LIMIT, Request, Session, Severity,
-    Ticket,
+    Admission, Committer, HUNG_DISK, LAG_TIMEOUT, Now, Output, PROPOSE_LIMIT, Request, Session,
+    Severity, Ticket,
 };
 use crate::{
     confwatch,
@@ -87,7 +87,9 @@ pub(super) struct Callers {
     pub(super) held: Option<(u64, Instant)>,
     /// When a change of this node was last answered.
     answered_at: Option<Instant>,
-    /// Whether that was so shortly before the loss of quorum that the others may not have synced it.
+    /// When an entry of the leader's tree last arrived, for this member or another.
+    updated_at: Option<Instant>,
+    /// Whether the last answer came so shortly before the loss of quorum that the others may not have synced it.
     may_be_unsynced: bool,
 }
 
@@ -132,6 +134,10 @@ impl Callers {
 
     pub(super) fn lose_quorum(&mut self, now: Instant) {
         self.may_be_unsynced = self.answered_at.is_some_and(|at| now < at + SYNCED_AFTER);
+    }
+
+    pub(super) fn updated(&mut self, now: Instant) {
+        self.updated_at = Some(now);
     }
 
     /// A synchronization begins.
@@ -324,16 +330,26 @@ impl Committer {
     pub(super) fn look_for_lost(&mut self, now: Now) {
         let callers = &mut self.callers;
         let mut expired = Vec::new();
-        let mut is_due = |who, deadline| {
-            expired.extend((deadline <= now.at).then_some(who));
-            deadline > now.at
+        // On a slow link, a call waits for as long as those before it, or the leader's tree, get on.
+        let (answered_at, updated_at) = (callers.answered_at, callers.updated_at);
+        let moved_at = answered_at.max(updated_at);
+        let mut waits = |who, deadline: Instant, moved_at: Option<Instant>| {
+            let waits = now.at < deadline || moved_at.is_some_and(|at| now.at < at + PROPOSE_LIMIT);
+            expired.extend((!waits).then_some(who));
+            waits
         };
         callers
             .sent
-            .retain(|_, (sent, _)| is_due(sent.who, sent.deadline));
-        callers.delivered.retain(|it| is_due(it.who, it.deadline));
-        callers.syncing.retain(|it| is_due(it.who, it.deadline));
-        callers.parked.retain(|it| is_due(it.who, it.deadline));
+            .retain(|_, (sent, _)| waits(sent.who, sent.deadline, moved_at));
+        callers
+            .delivered
+            .retain(|caller| waits(caller.who, caller.deadline, moved_at));
+        callers
+            .syncing
+            .retain(|caller| waits(caller.who, caller.deadline, updated_at));
+        callers
+            .parked
+            .retain(|parked| waits(parked.who, parked.deadline, moved_at));
         for who in expired {
             self.reply(who, Err(ProposeError::Busy));
         }
@@ -365,7 +381,7 @@ impl Committer {
         };
         let has_lease = |member| self.liveness.is_awaited(member);
         let (committed, mut confirmed) = (session.committed(), session.confirmed(has_lease));
-        if self.disk.trouble().is_none() {
+        if self.disk.trouble().is_none() && !self.disk.is_behind(now.at) {
             confirmed = confirmed.min(self.progress().stored);
         }
         while let Some(first) = self.callers.delivered.front()
@@ -388,9 +404,12 @@ impl Committer {
         let own = self.disk.synced();
         let is_current = own.generation == self.tree().generation() && !self.may_be_dropped();
         let own = is_current.then_some(own.version);
-        let durable = self.session().filter(|_| self.entry.is_some());
-        let durable = durable.map_or(0, |it| {
-            it.durable(|member| self.liveness.is_awaited(member))
+        let session = self.session().filter(|_| self.entry.is_some());
+        let [by_all, by_prompt] = session.map_or([0, 0], |session| {
+            [
+                session.durable(|member| self.liveness.must_sync(session, member)),
+                session.durable(|member| self.liveness.is_awaited(member)),
+            ]
         });
         // Without quorum no change is under way, and only this node's disk can be asked.
         let is_cut_off = !self.quorum.is_quorate || self.refused.is_some();
@@ -398,6 +417,8 @@ impl Committer {
         for waiting in std::mem::take(&mut self.callers.syncing) {
             let is_here = own >= Some(waiting.version);
             let is_slow = trouble.is_some() || now.at >= waiting.since + LAG_TIMEOUT;
+            let has_hung = now.at >= waiting.since + HUNG_DISK;
+            let durable = if has_hung { by_prompt } else { by_all };
             let result = match &trouble {
                 _ if durable >= waiting.version && (is_here || is_slow) => Ok(0),
                 _ if is_cut_off && is_here => {

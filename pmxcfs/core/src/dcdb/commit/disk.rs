@@ -2,11 +2,12 @@
 //!
 //! A job takes the database from the state that it has to the working state, whatever lies between.
 //! So a slow disk gets larger transactions instead of a queue, and a job that failed is simply tried
-//! again. Meanwhile the node follows the cluster in memory, and is read-only.
+//! again. Meanwhile the node follows the cluster in memory. It is read-only if the disk has failed, but not
+//! while it is merely slow.
 
 use std::time::{Duration, Instant};
 
-use super::{Committer, LAG_TIMEOUT, Now, Output, Severity, TICK};
+use super::{Committer, LAG_TIMEOUT, Now, Output, SLOW_DISK, Severity, TICK};
 use crate::{
     dcdb::{
         LedgerEdit, Storage, StorageError,
@@ -19,8 +20,12 @@ use crate::{
 /// Time between two attempts to write to a disk that failed.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// How long a sync may take, and a job that copies or replaces the whole database.
+/// A disk is reported as slow if a job takes longer than [`LAG_TIMEOUT`]. A sync may take this long, and so may a
+/// job that copies or replaces the whole database.
 const WHOLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A disk counts as failed if one job or sync takes so much longer still.
+const DEAD_DISK: Duration = Duration::from_secs(120);
 
 /// One transaction.
 #[derive(Clone, Debug)]
@@ -116,6 +121,8 @@ pub(super) struct Disk {
     trouble: Option<StorageError>,
     /// Whether the last job or sync has failed.
     has_failed: bool,
+    /// Whether the one that is under way has been reported as slow.
+    is_slow: bool,
     retry_at: Option<Instant>,
 }
 
@@ -142,6 +149,7 @@ impl Disk {
             synced: DiskPosition::default(),
             trouble: None,
             has_failed: false,
+            is_slow: false,
             retry_at: None,
         }
     }
@@ -183,10 +191,21 @@ impl Disk {
             .any(|since| now >= since + LAG_TIMEOUT)
     }
 
-    fn hangs(&self, now: Instant) -> bool {
-        let job = self.running.as_ref().map(|it| it.since + it.limit);
+    /// Whether a job has taken longer than this node's callers wait for one.
+    pub(super) fn is_behind(&self, now: Instant) -> bool {
+        let job = self.running.as_ref();
+        job.is_some_and(|job| now >= job.since + LAG_TIMEOUT)
+    }
+
+    pub(super) fn is_slow(&self) -> bool {
+        self.is_slow
+    }
+
+    /// Whether a job or a sync has exceeded its limit by so much.
+    fn is_late_by(&self, now: Instant, time: Duration) -> bool {
+        let job = self.running.as_ref().map(|job| job.since + job.limit);
         let sync = self.syncing.map(|(_, since)| since + WHOLE_TIMEOUT);
-        job.into_iter().chain(sync).any(|limit| now >= limit)
+        job.into_iter().chain(sync).any(|limit| now >= limit + time)
     }
 
     /// The working tree has changed.
@@ -345,9 +364,21 @@ impl Committer {
         }
     }
 
-    /// Notices a disk that hangs, and leaves if the other members are blocked by this one.
+    /// Notices a disk that is slow or hangs.
     pub(super) fn watch_disk(&mut self, now: Now) {
-        match (self.disk.trouble.is_some(), self.disk.hangs(now.at)) {
+        let is_slow = self.disk.is_late_by(now.at, Duration::ZERO);
+        match (std::mem::replace(&mut self.disk.is_slow, is_slow), is_slow) {
+            (false, true) => {
+                let text = "the disk of this node is slow or hangs; it follows the cluster in memory meanwhile";
+                self.log(Severity::Warning, text);
+            }
+            (true, false) => self.log(Severity::Detail, "the disk of this node has caught up"),
+            _ => {}
+        }
+        match (
+            self.disk.trouble.is_some(),
+            self.disk.is_late_by(now.at, DEAD_DISK),
+        ) {
             (false, true) => {
                 let cause = "its disk hangs, or another process has it locked";
                 self.set_trouble(StorageError::Busy(cause.into()));
@@ -358,14 +389,24 @@ impl Committer {
             }
             _ => {}
         }
-        let session = self.session().filter(|it| !it.is_alone());
-        let session = session.filter(|_| self.disk.trouble.is_some());
-        let version = self.dfsm.app().version();
-        let is_blocked = session.is_some_and(|it| it.committed() < version);
-        let is_overdue = |since| now.at >= since + LAG_TIMEOUT;
-        if is_blocked && self.liveness.stalled_since().is_some_and(is_overdue) {
+        if self.blocks_others(now) {
             self.leave(now, "the other nodes wait for the disk of this node");
         }
+    }
+
+    /// A member whose disk is slow stays in the order, unless the others know no way to go on while it does.
+    fn blocks_others(&self, now: Now) -> bool {
+        let patience = if self.disk.has_failed {
+            LAG_TIMEOUT
+        } else if self.disk.is_slow && !self.liveness.can_degrade(self.facts()) {
+            SLOW_DISK
+        } else {
+            return false;
+        };
+        let session = self.session().filter(|session| !session.is_alone());
+        let stalled_since = self.liveness.stalled_since();
+        session.is_some_and(|session| session.committed() < self.dfsm.app().version())
+            && stalled_since.is_some_and(|since| now.at >= since + patience)
     }
 
     /// Whether a job would only store changes that need another one when their proof arrives.

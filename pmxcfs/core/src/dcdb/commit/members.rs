@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     dfsm::Mode,
-    wire::{MemberId, control::Control},
+    wire::{MemberId, control::Control, note::Note},
 };
 
 impl Committer {
@@ -31,6 +31,12 @@ impl Committer {
         while let Some(decision) = self.liveness.poll() {
             match decision {
                 Decision::Send(control) => self.group.send_control(control),
+                Decision::Degrade | Decision::Restore => {
+                    if let Some(session) = self.session().map(|session| session.id) {
+                        let degrades = decision == Decision::Degrade;
+                        self.group.send_note(&Note::Switch { session, degrades });
+                    }
+                }
                 Decision::Report(finding) => self.report(finding),
             }
         }
@@ -80,7 +86,7 @@ impl Committer {
         let is_ready = self.is_ready;
         let is_left_alone = self.liveness.is_left_alone(self.facts(), members);
         self.consult(|liveness, facts| {
-            liveness.handle_membership(facts, members, joined);
+            liveness.handle_membership(members, joined);
             if members.len() > 1 && members.contains(&facts.dfsm.own()) {
                 liveness.say_hello(now.at, is_ready);
             }
@@ -105,8 +111,11 @@ impl Committer {
     pub(super) fn handle_control(&mut self, now: Now, from: MemberId, control: Control) {
         let own = self.dfsm.own();
         match control {
-            Control::Hello(lease) => {
-                self.liveness.greet(from);
+            Control::Hello {
+                lease,
+                knows_degraded,
+            } => {
+                self.liveness.greet(from, knows_degraded);
                 if from == own {
                     return;
                 }
@@ -136,10 +145,37 @@ impl Committer {
         );
         self.log_once(is_own, text);
         self.settle(now);
-        self.consult(|liveness, facts| liveness.exclude(now.at, facts, member));
+        self.liveness.exclude(member);
         let members: Vec<MemberId> = self.members().filter(|other| *other != member).collect();
         let is_left_alone = self.liveness.is_left_alone(self.facts(), &members);
         self.regroup(now, &members, &[], is_left_alone);
+    }
+
+    /// A member has asked to degrade the session, or to restore it.
+    pub(super) fn switch_session(&mut self, now: Now, from: MemberId, degrades: bool) {
+        // A member that lacks the last update has dropped out of the ring, and is about to learn of that.
+        if !self.dfsm.are_all_synced() {
+            return;
+        }
+        self.settle(now);
+        self.drive(now, |dfsm| dfsm.app_mut().switch_session());
+        let is_own = from == self.dfsm.own();
+        if !degrades {
+            let text = "a majority of the nodes stores the changes again";
+            let severity = if is_own {
+                Severity::Notice
+            } else {
+                Severity::Detail
+            };
+            return self.log(severity, text);
+        }
+        let text = "too few nodes keep up: changes are accepted with fewer copies until the others have \
+                    caught up";
+        self.log_once(is_own, text.to_owned());
+        self.liveness
+            .handle_degraded(now.at, self.dfsm.app().version());
+        // Changes that were under way follow the note.
+        self.activate(now);
     }
 
     /// So many bytes of a long message have arrived. Its sender can say nothing else until it has sent all.

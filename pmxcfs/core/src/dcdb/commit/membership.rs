@@ -7,7 +7,9 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Committer, Now, Output, Participant, QuorumState, Severity, backoff::Backoff};
+use super::{
+    Committer, Now, Output, Participant, QuorumState, Severity, backoff::Backoff, pace::Pace,
+};
 use crate::{
     dcdb::ProposeError,
     dfsm::{Action, Dfsm, Mode},
@@ -29,9 +31,6 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 /// The same for a member that was excluded: at first, and after many times.
 const EXCLUDED_PAUSE: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(32)];
 
-/// After so many bytes of updates, the leader reads its messages again.
-const UPDATE_BYTES: usize = 1 << 20;
-
 #[derive(Debug)]
 struct Outgoing {
     message: Bytes,
@@ -43,7 +42,8 @@ struct Outgoing {
 #[derive(Debug, Default)]
 pub(super) struct Updates {
     queue: VecDeque<Outgoing>,
-    busy: Busy,
+    pub(super) pace: Pace,
+    pub(super) busy: Busy,
     retry_at: Option<Instant>,
 }
 
@@ -95,7 +95,7 @@ impl GroupMembership {
     pub(super) fn send_control(&mut self, control: Control) {
         let message = Dfsm::<Participant>::make_note(Note::Control(control).encode());
         // Everything else is repeated.
-        let or_leave = matches!(control, Control::Hello(_));
+        let or_leave = matches!(control, Control::Hello { .. });
         self.outbox.push_back(Outgoing { message, or_leave });
     }
 
@@ -161,21 +161,27 @@ impl Committer {
         let text = format!("leaving the configuration group: {reason}");
         self.log(Severity::Detail, text);
         let (pause, last) = self.group.refusal.take().unzip();
+        // The others must not take this daemon for stopped, and go on with an older tree.
+        let away = || Dfsm::<Participant>::make_note(Note::Control(Control::Away).encode());
+        let last = last.or_else(|| self.dfsm.has_timed_out().then(away));
         self.outputs.push_back(Output::Leave(last));
         self.start_over(now.at + pause.unwrap_or(REJOIN_PAUSE));
     }
 
-    /// Another member has gone on without this one.
+    /// Another member has gone on without this one. Its callers and readers wait until it is back.
     pub(super) fn leave_excluded(&mut self, now: Now, by: MemberId) {
         let text = format!(
-            "this node did not answer in time, and {} has gone on without it; it is read-only until \
+            "this node did not answer in time, and {} has gone on without it; calls wait until \
              it has joined again",
             self.name_of(by.node)
         );
         self.log(Severity::Error, text);
         self.outputs.push_back(Output::Leave(None));
         let pause = self.group.exclusions.next(now.at, EXCLUDED_PAUSE);
+        self.dfsm.app_mut().excluded_by(by);
+        let is_ready = self.is_ready;
         self.start_over(now.at + pause);
+        self.is_ready = is_ready;
     }
 
     /// This member is about to leave, because its database is not of this cluster.
@@ -283,17 +289,16 @@ impl Committer {
         now: Now,
         send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
     ) {
-        let mut bytes = 0;
-        while bytes < UPDATE_BYTES
+        while self.group.updates.pace.may_send(now.at)
             && self.group.may_send(now.at)
             && Some(now.at) >= self.group.updates.retry_at
             && let Some(queued) = self.group.updates.queue.pop_front()
         {
-            bytes += queued.message.len();
             let is_done = self.hand_over(now, &queued, self.group.updates.busy, send);
             let updates = &mut self.group.updates;
             if is_done {
                 updates.busy.end();
+                updates.pace.sent(now.at, queued.message.len());
             } else {
                 updates.queue.push_front(queued);
                 updates.busy.refused(now.at);

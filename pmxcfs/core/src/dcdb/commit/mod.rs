@@ -14,6 +14,7 @@
 //! | `liveness` | which members keep up, and what readers on this node wait for |
 //! | `members` | how those decisions and changes of membership are carried out |
 //! | `membership` | when this process joins and leaves the group, and which message it sends next |
+//! | `pace` | how fast a leader sends its tree |
 //! | `publisher` | which tree readers see |
 //! | `merging` | the steps by which offline changes reach the cluster |
 //!
@@ -38,6 +39,7 @@ mod members;
 mod membership;
 mod merging;
 mod notes;
+mod pace;
 mod paths;
 mod publisher;
 #[cfg(test)]
@@ -80,16 +82,23 @@ use crate::{
     group::{McastError, NodeList},
     memdb::Tree,
     merge::MergeQueue,
-    wire::{MemberId, fuse_msg::FuseMessage, lineage::OfflineKind, note::Route},
+    wire::{MemberId, dfsm::Message, fuse_msg::FuseMessage, lineage::OfflineKind, note::Route},
 };
 
-/// How long it may take to order and confirm a change.
+/// How long it may take to order and confirm a change, if nothing else moves meanwhile.
 ///
 /// Longer than it takes to detect failed nodes, so that writes of the majority succeed.
 pub const PROPOSE_LIMIT: Duration = Duration::from_secs(60);
 
-/// How long a member waits for its disk, and callers for a member that knows no leases.
+/// How long callers wait for this node's disk if a majority has their change without it, and for a member that
+/// knows no leases.
 const LAG_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a new session waits for the disk of a member that answers, before it goes on with fewer copies.
+const SLOW_DISK: Duration = Duration::from_secs(12);
+
+/// The same for `fsync`, which has no other purpose than to wait for disks. It ends before [`PROPOSE_LIMIT`].
+const HUNG_DISK: Duration = Duration::from_secs(45);
 
 /// How long a node with quorum waits for the daemons of the other nodes before it accepts changes
 /// without a majority of the copies. The time for which it has [already waited](Liveness::waited) is part of it.
@@ -256,6 +265,12 @@ impl Committer {
     pub fn handle_message(&mut self, now: Now, from: MemberId, message: &Bytes) {
         if self.group.is_joined && !self.liveness.is_excluded(from) {
             self.liveness.heard(from, message.len());
+            if Message::is_update(message) {
+                self.callers.updated(now.at);
+                if from == self.dfsm.own() {
+                    self.group.updates.pace.returned(now.at);
+                }
+            }
             self.admit(self.is_alone_and_inactive());
             self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, message));
             self.admit(false);
@@ -287,7 +302,11 @@ impl Committer {
     pub fn advance(&mut self, now: Now, send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>) {
         if now.at >= self.tick_at {
             self.tick_at = now.at + TICK;
+            if self.liveness.is_merely_slow(self.facts()) {
+                self.dfsm.wait_longer(now.steady);
+            }
             self.drive(now, |dfsm| dfsm.handle_tick(now.steady));
+            self.consult(|liveness, facts| liveness.restore_if_due(now.at, facts));
             self.resync_if_votes_changed(now);
             self.look_for_lost(now);
             let app = self.dfsm.app();
@@ -435,7 +454,11 @@ impl Committer {
     pub fn summary(&self) -> Summary {
         let legacy = self.session().map_or(&[][..], Session::legacy);
         let skipped = self.session().into_iter().flat_map(Session::skipped_nodes);
-        let slow = self.liveness.slow_nodes(self.dfsm.own().node);
+        let own = self.dfsm.own().node;
+        let slow = self
+            .liveness
+            .slow_nodes(own)
+            .chain(self.disk.is_slow().then_some(own));
         let slow: BTreeSet<u32> = skipped.chain(slow).collect();
         let read_only = match self.writable() {
             Err(ProposeError::Storage(text) | ProposeError::NoSpace(text)) => Some(text),
@@ -470,6 +493,10 @@ impl Committer {
 
     fn is_minority(&self) -> bool {
         self.session().is_some_and(|it| it.kind == Kind::Minority)
+    }
+
+    fn is_degraded(&self) -> bool {
+        self.session().is_some_and(Session::is_degraded)
     }
 
     fn name_of(&self, id: u32) -> String {
@@ -557,7 +584,12 @@ impl Committer {
             Event::Contact(from, contact) => self.handle_contact(now, from, contact),
             Event::Polled(from, version) => self.handle_poll(from, version),
             Event::Control(from, control) => self.handle_control(now, from, control),
-            Event::Began(version) => self.begin(now, version),
+            Event::Switch { from, degrades } => self.switch_session(now, from, degrades),
+            Event::Began(version) => {
+                self.begin(now, version);
+                self.outputs.push_back(Output::Synchronized);
+            }
+            Event::Switched(version) => self.begin(now, version),
             Event::Refused { is_tie } => self.refuse(is_tie),
             Event::Foreign(member) => {
                 let text = format!(
@@ -586,15 +618,19 @@ impl Committer {
         if let Kind::Majority(_) = kind {
             self.disk.want_synced(state);
         }
+        let grace_ends = if self.is_degraded() {
+            now.at
+        } else {
+            now.at + GRACE.saturating_sub(self.liveness.waited(now.at))
+        };
         self.entry = Some(SessionEntry {
             promise: state,
             start: version,
             active_from: (kind == Kind::Mixed).then_some(state),
-            grace_ends: now.at + GRACE.saturating_sub(self.liveness.waited(now.at)),
+            grace_ends,
         });
         self.notes.begin(version);
         self.merging.wake();
-        self.outputs.push_back(Output::Synchronized);
     }
 
     /// Lets what this member stores count, as soon as it may.
@@ -615,12 +651,15 @@ impl Committer {
         if kind == Kind::Minority {
             let has_copy = |node: &u32| session.members().any(|member| member.node == *node);
             let is_whole = self.quorum.ring.iter().all(has_copy);
-            if !self.quorum.is_quorate || !(is_whole || now.at >= entry.grace_ends) {
+            let is_expecting = Some(now.at) < self.liveness.expected_back();
+            let has_waited = now.at >= entry.grace_ends && (!is_expecting || self.is_degraded());
+            if !self.quorum.is_quorate || !(is_whole || has_waited) {
                 return;
             }
             self.open_offline(now, is_whole);
         } else if session.is_promised() && self.disk.synced().sequence >= entry.promise {
             self.dfsm.app_mut().establish(kind);
+            self.liveness.handle_established();
         } else {
             return;
         }
@@ -644,7 +683,8 @@ impl Committer {
             // No host is left that could disagree.
             self.refused = None;
         }
-        let kind = if is_whole && !self.quorum.is_forced {
+        // Members that do not keep up witness nothing.
+        let kind = if is_whole && !self.quorum.is_forced && !self.is_degraded() {
             OfflineKind::Witnessed
         } else {
             OfflineKind::Forced
@@ -655,7 +695,7 @@ impl Committer {
             dfsm.app_mut()
                 .open_offline(kind, now.steady, shown.as_ref())
         });
-        if !is_whole {
+        if !is_whole && !self.is_degraded() {
             let text = "pmxcfs runs on too few nodes: changes are accepted here, and merged when the \
                         other nodes are back";
             self.log(Severity::Warning, text);

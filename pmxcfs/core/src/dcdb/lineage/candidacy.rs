@@ -77,6 +77,38 @@ impl Candidacy {
         self.continuous_members.retain(stays);
     }
 
+    /// Whether a majority has been in the group with this member ever since they had the tree of a majority. No node
+    /// has a later change then.
+    pub(in crate::dcdb) fn has_running_tree(&self) -> bool {
+        self.votes
+            .is_majority(self.continuous_members.iter().copied())
+    }
+
+    /// Whether that node holds the running tree together with this one.
+    pub(in crate::dcdb) fn runs_with(&self, node: u32) -> bool {
+        self.has_running_tree() && self.continuous_members.contains(&node)
+    }
+
+    /// The outcome for a `session` that follows the last one without an election: this member's tree goes on.
+    pub(in crate::dcdb) fn succeed(
+        &mut self,
+        session: u64,
+        tree: &Tree,
+        standing: &Standing,
+    ) -> Elected {
+        let lineage = &standing.lineage;
+        Elected {
+            session,
+            term: lineage.promised,
+            leader: Leader {
+                claim: Some(self.claim(tree, standing)),
+                ..Leader::default()
+            },
+            cluster: lineage.cluster,
+            nodes: lineage.nodes.clone(),
+        }
+    }
+
     pub(in crate::dcdb) fn claim(&mut self, tree: &Tree, standing: &Standing) -> Claim {
         // The steps of SplitMix64: the nonces of two processes never fall into line.
         self.nonce = self.nonce.wrapping_add(0x9E37_79B9_7F4A_7C15);

@@ -111,6 +111,13 @@ pub(super) fn name_of(sum: u128, version: u64) -> u64 {
     u64::try_from(sum >> 64).unwrap_or(0) ^ version
 }
 
+/// A number for the session that follows another one with this tree.
+pub(in crate::dcdb) fn name_after(session: u64, tree: &Tree) -> u64 {
+    // A step of a congruential generator: sessions without changes must not lead back to an earlier number.
+    let mixed = session ^ name_of(sum_of(tree), tree.root().version);
+    (mixed.wrapping_mul(0x5851_F42D_4C95_7F2D).wrapping_add(1)).rotate_left(29)
+}
+
 /// The earlier trees that are kept, each with the kind of its rows.
 fn bases_of(standing: &Standing) -> [(u8, Option<&Tree>); 2] {
     [

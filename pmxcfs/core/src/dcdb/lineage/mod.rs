@@ -39,6 +39,8 @@ pub(super) struct Standing {
     shown: Option<Tree>,
     /// What the changes of a minority are, while it accepts them.
     accepted: Option<OfflineKind>,
+    /// Whether members that have had the same messages went on without this one, and its tree is as it was then.
+    is_left_behind: bool,
 }
 
 /// The other members of a minority's session.
@@ -159,6 +161,7 @@ impl Standing {
         term: Option<u64>,
         peers: MinorityPeers,
     ) {
+        self.is_left_behind &= term.is_none();
         let own = std::mem::take(&mut self.lineage);
         let claimed = elected.leader.claim.as_ref().and_then(|it| it.committed);
         self.watermarks.leader_committed = claimed.unwrap_or(version).min(version);
@@ -248,6 +251,11 @@ impl Standing {
         self.mark_shown(tree);
     }
 
+    /// The running majority goes on without this member.
+    pub(super) fn leave_behind(&mut self) {
+        self.is_left_behind = true;
+    }
+
     /// A minority accepts no more changes.
     pub(super) fn close_offline(&mut self) {
         self.accepted = None;
@@ -255,6 +263,7 @@ impl Standing {
 
     /// The tree was changed in this session, after the version `start`.
     pub(super) fn change(&mut self, session: u64, start: u64) {
+        self.is_left_behind = false;
         self.lineage.enter(Span {
             session,
             start,
@@ -432,7 +441,11 @@ impl Standing {
             maybe_confirmed: self.watermarks.maybe_confirmed,
             proven: self.watermarks.proven,
         };
-        let plan = returning::plan(own, new, leader);
+        let mut plan = returning::plan(own, new, leader);
+        // The lineages cannot show that a member which was too slow to report has followed a degraded session.
+        if std::mem::take(&mut self.is_left_behind) && leader.is_live && plan.kept == version {
+            plan = MergePlan::nothing(version);
+        }
         let verified = leader.lineage().filter(|it| it.trust == Trust::Verified);
         let past = verified.map(|it| it.stretches(0, new.root().version));
         let mut rows = queue.drop_contained(&past.unwrap_or_default());

@@ -371,6 +371,19 @@ impl MergePlan {
     const DOUBTFUL: &str = "this node's tree may hold changes that the cluster does not have; the \
         cluster's tree replaces it, a copy of the old database is kept in the backup directory";
 
+    /// For a tree of this version whose changes the leader's has all.
+    pub(super) fn nothing(version: u64) -> Self {
+        Self {
+            merge: None,
+            doubt: Uncertainty::NONE,
+            sessions: Vec::new(),
+            caution: None,
+            kept: version,
+            is_lossless: true,
+            is_ahead: false,
+        }
+    }
+
     pub(in crate::dcdb) fn merging(count: usize) -> String {
         format!(
             "this node has {count} changes that the cluster does not have; they are merged as soon \

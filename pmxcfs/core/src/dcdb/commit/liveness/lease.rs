@@ -79,7 +79,6 @@ impl OwnLease {
     /// What the other members are told.
     fn state(&self, now: Instant, is_ready: bool) -> LeaseState {
         match self.probation {
-            // One that is slow at every synchronization must get the full time again, or it could never join.
             Some(probation) if now >= probation.until && !is_ready => LeaseState::Arriving,
             Some(probation) if now >= probation.since + CACHES_EMPTY => LeaseState::Lost,
             None if !self.is_held && !is_ready => LeaseState::Arriving,
@@ -180,8 +179,10 @@ impl Liveness {
 
     /// `is_ready`: whether this node reports quorum.
     pub(crate) fn say_hello(&mut self, now: Instant, is_ready: bool) {
-        let hello = Control::Hello(self.lease.state(now, is_ready));
-        self.decisions.push_back(Decision::Send(hello));
+        self.send(Control::Hello {
+            lease: self.lease.state(now, is_ready),
+            knows_degraded: true,
+        });
     }
 
     pub(super) fn lose_lease(&mut self, now: Instant) {
@@ -231,7 +232,9 @@ impl Liveness {
                     .push_back(Decision::Report(Finding::ProbationServed));
             }
         }
-        self.judge_members(now, facts);
+        // Only the time of the last probe is known; an earlier one has taken longer than `REPEAT`.
+        let sent_at = self.lease.sent_at.filter(|_| count == self.lease.sent);
+        self.judge_members(now, facts, sent_at.map_or(REPEAT, |at| now - at));
     }
 
     /// Passes the barriers for which readers see enough. `has_lapsed`: whether the probation starts over.
@@ -272,7 +275,7 @@ impl Liveness {
                 resumes,
                 is_roll_call: self.is_calling_roll(),
             };
-            self.decisions.push_back(Decision::Send(probe));
+            self.send(probe);
             self.watch.probed(now, facts.members().count());
         }
     }

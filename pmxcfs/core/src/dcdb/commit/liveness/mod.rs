@@ -6,9 +6,11 @@
 //! |---|---|
 //! | `roster` | which members take part, and for which of them callers wait |
 //! | `watch` | for how long each member has held this one up |
+//! | `degraded` | when the members go on with fewer copies than a majority, and when they stop doing so |
 //! | `lease` | this member's read lease, and what its readers wait for without one |
 //! | `stall` | for how long this member has been unable to commit |
 
+mod degraded;
 mod lease;
 mod roster;
 mod stall;
@@ -20,7 +22,7 @@ use std::{
 };
 
 pub use self::lease::Reads;
-use self::{lease::OwnLease, roster::Roster, stall::Stall, watch::Watch};
+use self::{degraded::Degraded, lease::OwnLease, roster::Roster, stall::Stall, watch::Watch};
 use super::{Participant, Session, SessionEntry, callers::Callers};
 use crate::{
     dcdb::session::Kind,
@@ -28,7 +30,7 @@ use crate::{
     wire::{MemberId, control::Control},
 };
 
-/// How long a needed member may be silent before it is excluded.
+/// A member that has not answered roll calls for this long is *silent*.
 const SILENCE: Duration = Duration::from_millis(3500);
 
 /// Time between two probes. All members may be probing, so it grows with their number.
@@ -86,6 +88,9 @@ impl<'a> Facts<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     Send(Control),
+    /// Ask all members to degrade the session, or to restore it.
+    Degrade,
+    Restore,
     Report(Finding),
 }
 
@@ -106,6 +111,7 @@ pub(super) enum Finding {
 pub(super) struct Liveness {
     roster: Roster,
     watch: Watch,
+    degraded: Degraded,
     lease: OwnLease,
     /// In this ring.
     stall: Stall,
@@ -116,6 +122,10 @@ impl Liveness {
     /// Takes the next decision.
     pub(super) fn poll(&mut self) -> Option<Decision> {
         self.decisions.pop_front()
+    }
+
+    fn send(&mut self, control: Control) {
+        self.decisions.push_back(Decision::Send(control));
     }
 
     /// A message of so many bytes has arrived.
@@ -180,6 +190,12 @@ impl Liveness {
     /// Checks the invariants.
     pub(super) fn validate(&self, facts: Facts<'_>) -> Result<(), &'static str> {
         ensure!(self.decisions.is_empty(), "all decisions are carried out");
+        ensure!(
+            !facts.session().is_some_and(Session::is_degraded)
+                || facts.dfsm.are_all_synced()
+                || facts.dfsm.mode() != Mode::Synced,
+            "all members of a degraded session have its tree, or find it in their queue"
+        );
         self.roster.validate(facts)?;
         self.lease.validate()
     }

@@ -19,13 +19,16 @@ use crate::wire::{
     control::{Control, LeaseState},
 };
 
+/// How long a member that has announced its return is waited for.
+const AWAY: Duration = Duration::from_secs(20);
+
 /// The lease of a member that does not simply hold one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lease {
     /// It is still waited for.
     Revoked(Revocation),
-    /// It was too slow; whether it has not even answered the revocation.
-    Expired { is_silent: bool },
+    /// It was too slow.
+    Expired,
     /// It is read-only until it has the cluster's tree.
     Arriving,
 }
@@ -45,19 +48,50 @@ pub(super) struct Roster {
     /// As the messaging daemon lists them.
     listed: Vec<MemberId>,
     excluded: BTreeSet<MemberId>,
-    /// By node, the last process that has said hello.
-    greeted: BTreeMap<u32, MemberId>,
+    /// By node, the last process that has said hello, and whether it knows degraded sessions.
+    greeted: BTreeMap<u32, (MemberId, bool)>,
     /// Members that have sent nothing since they joined.
     unheard: BTreeSet<MemberId>,
     leases: BTreeMap<MemberId, Lease>,
-    /// By node, the last process that has left without a lease for being slow, until it says hello again.
-    left_slow: BTreeMap<u32, MemberId>,
+    /// The silent members, and for how long they have been so at least. For ever, once they are excluded.
+    silent: BTreeMap<MemberId, Duration>,
+    /// By node, the last process that was excluded, and how often since it last took a lease.
+    exclusions: BTreeMap<u32, (MemberId, u32)>,
+    /// The nodes whose daemons have left the group only for a moment, and until when they are expected back.
+    away: BTreeMap<u32, Instant>,
 }
 
 impl Roster {
     /// Whether the member is known to understand leases and exclusions.
     pub(super) fn has_greeted(&self, member: MemberId) -> bool {
-        self.greeted.get(&member.node) == Some(&member)
+        let greeted = self.greeted.get(&member.node);
+        greeted.is_some_and(|(process, _)| *process == member)
+    }
+
+    pub(super) fn knows_degraded(&self, member: MemberId) -> bool {
+        self.greeted.get(&member.node) == Some(&(member, true))
+    }
+
+    pub(super) fn is_silent(&self, member: MemberId) -> bool {
+        self.silent.contains_key(&member)
+    }
+
+    pub(super) fn found_silent(&mut self, member: MemberId, time: Duration) {
+        let known = self.silent.entry(member).or_default();
+        *known = time.max(*known);
+    }
+
+    /// Whether a member has been silent for too long to stay in a synchronization. The limit doubles with each
+    /// exclusion, so that one which always needs longer gets in.
+    pub(super) fn has_used_up_its_time(&self, member: MemberId) -> bool {
+        let limit = SILENCE * (1 << self.exclusions_of(member).min(10));
+        self.silent.get(&member) >= Some(&limit)
+    }
+
+    fn exclusions_of(&self, member: MemberId) -> u32 {
+        let last = self.exclusions.get(&member.node);
+        last.filter(|(process, _)| *process == member)
+            .map_or(0, |(_, count)| *count)
     }
 
     pub(super) fn lease(&self, member: MemberId) -> Option<Lease> {
@@ -87,35 +121,9 @@ impl Roster {
 
     pub(super) fn heard(&mut self, from: MemberId) {
         self.unheard.remove(&from);
-        match self.leases.get_mut(&from) {
-            Some(Lease::Revoked(revocation)) => revocation.is_answered = true,
-            Some(Lease::Expired { is_silent }) => *is_silent = false,
-            _ => {}
-        }
-    }
-
-    /// Keeps the leases of the members that stay. One that has left for being slow may be so again before its
-    /// hello, and must not delay the others again. Only a majority knows that it has not got a lease elsewhere.
-    fn keep_leases(
-        &mut self,
-        stays: impl Fn(&MemberId) -> bool,
-        joined: &[MemberId],
-        is_majority: bool,
-    ) {
-        for (member, lease) in self.leases.iter().filter(|(member, _)| !stays(member)) {
-            // If its hello has not come in time, it gets longer at its next attempt.
-            let has_tried = self.left_slow.remove(&member.node) == Some(*member);
-            if matches!(lease, Lease::Expired { .. }) && !has_tried {
-                self.left_slow.insert(member.node, *member);
-            }
-        }
-        if !is_majority {
-            self.left_slow.clear();
-        }
-        self.leases.retain(|member, _| stays(member));
-        for member in self.left_slow.values().filter(|it| joined.contains(it)) {
-            self.leases
-                .insert(*member, Lease::Expired { is_silent: false });
+        self.silent.remove(&from);
+        if let Some(Lease::Revoked(revocation)) = self.leases.get_mut(&from) {
+            revocation.is_answered = true;
         }
     }
 
@@ -196,27 +204,32 @@ impl Liveness {
     }
 
     /// The messaging daemon lists other members.
-    pub(crate) fn handle_membership(
-        &mut self,
-        facts: Facts<'_>,
-        members: &[MemberId],
-        joined: &[MemberId],
-    ) {
+    pub(crate) fn handle_membership(&mut self, members: &[MemberId], joined: &[MemberId]) {
         let stays = |member: &MemberId| members.contains(member) && !joined.contains(member);
         let roster = &mut self.roster;
         roster.listed = members.to_vec();
         // Those that have joined know of no exclusion, so it must be repeated.
         roster.excluded.clear();
-        let is_majority = facts.is_majority(members.iter().copied().filter(stays));
-        roster.keep_leases(stays, joined, is_majority);
+        roster.leases.retain(|member, _| stays(member));
+        roster.silent.retain(|member, _| stays(member));
         roster.unheard.retain(stays);
         roster.unheard.extend(joined);
+        for member in joined {
+            roster.away.remove(&member.node);
+        }
         self.watch.retain(stays);
     }
 
+    /// Until when a daemon is expected back that may have a newer tree than the members.
+    pub(crate) fn expected_back(&self) -> Option<Instant> {
+        self.roster.away.values().copied().max()
+    }
+
     /// A member has said hello.
-    pub(crate) fn greet(&mut self, from: MemberId) {
-        self.roster.greeted.insert(from.node, from);
+    pub(crate) fn greet(&mut self, from: MemberId, knows_degraded: bool) {
+        self.roster
+            .greeted
+            .insert(from.node, (from, knows_degraded));
     }
 
     #[cfg(test)]
@@ -232,13 +245,10 @@ impl Liveness {
 
     /// Another member has said this about its lease.
     pub(crate) fn set_lease(&mut self, from: MemberId, lease: LeaseState) {
-        if self.roster.left_slow.remove(&from.node) == Some(from) {
-            self.roster.leases.remove(&from);
-        }
         let lease = match lease {
             LeaseState::Held => return,
             LeaseState::Arriving => Lease::Arriving,
-            LeaseState::Lost => Lease::Expired { is_silent: false },
+            LeaseState::Lost => Lease::Expired,
         };
         self.roster.leases.insert(from, lease);
     }
@@ -264,7 +274,10 @@ impl Liveness {
                 if is_roll_call {
                     self.answer_roll_call(now, facts);
                 }
-                if resumes && let Some(Lease::Expired { .. }) = self.roster.leases.remove(&from) {
+                if resumes {
+                    self.roster.exclusions.remove(&from.node);
+                }
+                if resumes && self.roster.leases.remove(&from) == Some(Lease::Expired) {
                     let finding = Finding::KeepsUp(from);
                     self.decisions.push_back(Decision::Report(finding));
                 }
@@ -275,13 +288,15 @@ impl Liveness {
                 if let Some(Lease::Revoked(revocation)) = self.roster.lease(member)
                     && revocation.id == id
                 {
-                    let is_silent = !revocation.is_answered;
-                    let lease = Lease::Expired { is_silent };
-                    self.roster.leases.insert(member, lease);
+                    self.roster.leases.insert(member, Lease::Expired);
+                    if !revocation.is_answered {
+                        self.roster.found_silent(member, SILENCE);
+                    }
                 }
             }
+            Control::Away => drop(self.roster.away.insert(from.node, now + AWAY)),
             // These can start a synchronization, which is not decided here.
-            Control::Hello(_) | Control::Exclude { .. } => {}
+            Control::Hello { .. } | Control::Exclude { .. } => {}
         }
     }
 
@@ -307,12 +322,14 @@ impl Liveness {
     }
 
     /// The member takes no further part.
-    pub(crate) fn exclude(&mut self, now: Instant, facts: Facts<'_>, member: MemberId) {
-        if !facts.has_majority_without(member) {
-            self.stall.count(now, SILENCE);
+    pub(crate) fn exclude(&mut self, member: MemberId) {
+        let roster = &mut self.roster;
+        roster.excluded.insert(member);
+        roster.leases.insert(member, Lease::Expired);
+        // A change of membership makes the members repeat an exclusion, which counts once.
+        if roster.silent.insert(member, Duration::MAX) != Some(Duration::MAX) {
+            let count = roster.exclusions_of(member).saturating_add(1);
+            roster.exclusions.insert(member.node, (member, count));
         }
-        self.roster.excluded.insert(member);
-        let lease = Lease::Expired { is_silent: true };
-        self.roster.leases.insert(member, lease);
     }
 }

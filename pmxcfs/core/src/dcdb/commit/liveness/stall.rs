@@ -41,14 +41,6 @@ impl Stall {
         self.earlier.map_or(Duration::ZERO, left) + (now - since)
     }
 
-    /// This member has waited for at least so long, even if the ring has changed meanwhile.
-    pub(super) fn count(&mut self, now: Instant, time: Duration) {
-        let since = self.since().unwrap_or(now);
-        if self.waited(now) < time {
-            self.earlier = Some((time.saturating_sub(now - since), since));
-        }
-    }
-
     /// `waits_at`: the published version, if something waits. A new one ends the stall of a member whose
     /// session `is_active`.
     pub(super) fn update(&mut self, now: Instant, waits_at: Option<u64>, is_active: bool) {

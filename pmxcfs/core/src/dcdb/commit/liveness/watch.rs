@@ -3,15 +3,16 @@
 //! While this member waits, it sends one probe after another through the ring. Time counts against
 //! another member only between two probes that have come back. So a ring that is slow or fails over, or
 //! a pause of this process, is blamed on nobody. While one member is late, the probes are roll calls, which
-//! all others answer. So the waits for several silent members overlap, instead of adding up.
+//! all others answer. That tells a slow member from a silent one, and lets the waits for several overlap.
 //!
-//! | a member that | is |
+//! | when a member | then |
 //! |---|---|
-//! | is silent, or late by [`PATIENCE`] in all | asked to give up its lease |
-//! | was asked [`LEASE`] ago | not waited for by callers |
-//! | has no lease, and is silent for [`SILENCE`] while it is needed | excluded |
-//! | has no lease, and holds up a synchronization for as long, although a majority keeps up | excluded |
-//! | has lost its lease for being slow, and does that for [`RELAPSE`] | excluded |
+//! | is silent, or late with changes, for [`PATIENCE`] | it is asked to give up its lease |
+//! | was asked [`LEASE`] ago | callers stop waiting until it shows their changes |
+//! | has no lease, is needed for a majority, and is silent or stores nothing for [`SILENCE`] | the session is degraded |
+//! | has no lease, is not needed, and is silent for [`SILENCE`] during a synchronization | it is excluded |
+//!
+//! A member that answers is never excluded, and its syncs get much longer: [`SLOW_DISK`] and [`HUNG_DISK`].
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +26,11 @@ use super::{
     stall::unforgiven,
 };
 use crate::{
-    dfsm::UPDATE_STEP,
+    dcdb::{
+        commit::{HUNG_DISK, SLOW_DISK},
+        session::Owed,
+    },
+    dfsm::{Mode, UPDATE_STEP},
     wire::{MemberId, control::Control},
 };
 
@@ -35,17 +40,21 @@ const PATIENCE: Duration = Duration::from_millis(750);
 /// after 2 s, and its kernel caches for 1 s.
 const LEASE: Duration = Duration::from_secs(3);
 
-/// A member that has delayed the others before gets less time.
-const RELAPSE: Duration = Duration::from_millis(400);
+/// How much more than their spacing counts of the time between two probes. The rest shows that the ring or
+/// this process has stalled.
+const JITTER: Duration = Duration::from_millis(150);
 
-/// A probe that takes longer than this shows that the ring or this process has stalled. The rest of its time
-/// does not count.
-const SLOW_PROBE: Duration = Duration::from_millis(150);
+/// A probe that takes longer than this shows that the ring is congested. An answer may then be queued behind
+/// a long message for many rounds of the token, so only the spacing counts, and all limits grow with the round trip.
+const SLOW_PROBE: Duration = Duration::from_millis(250);
+
+/// A member that still answers when it has owed a step of a synchronization for this long is not going to take it.
+const STUCK: Duration = Duration::from_secs(10);
 
 /// While the answers of more members than this come in one by one, the synchronization is slow as a whole.
 const FEW: usize = 4;
 
-/// A member that sends this much is not silent: its answer is queued behind that.
+/// A member that sends this much is not late: its note is queued behind that.
 const BUSY_BYTES: usize = 64 << 10;
 
 /// What a member has yet to do.
@@ -53,22 +62,23 @@ const BUSY_BYTES: usize = 64 << 10;
 enum Due {
     /// This step of a synchronization.
     Step(u8),
-    /// Answer a roll call; with the number of its messages so far.
-    Answer(u64),
-    /// Store or sync, for a majority; with a number that grows as it does so.
-    Store(u64),
+    /// Answer a roll call.
+    Answer,
+    /// Write to its disk, for a majority; with a number that grows as it does so.
+    Disk(Owed, u64),
     /// Show this version, which is committed.
     Show(u64),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Suspect {
-    /// What it had to do when the last probe came back.
+    /// What it had to do when the last probe came back, and for how long it has had to.
     due: Option<Due>,
+    owing: Duration,
+    /// For how long it has sent nothing, as of that probe.
     silent: Duration,
-    /// For how long it has held up synchronizations since this member was last in sync.
-    in_round: Duration,
-    messages: u64,
+    has_spoken: bool,
+    /// How much it has sent while it has been owing.
     bytes: usize,
     /// How much of its latest long message had arrived.
     unfinished: usize,
@@ -98,7 +108,7 @@ impl Watch {
 
     pub(super) fn heard(&mut self, from: MemberId, len: usize) {
         if let Some(suspect) = self.suspects.get_mut(&from) {
-            suspect.messages += 1;
+            suspect.has_spoken = true;
             suspect.bytes += len;
         }
     }
@@ -108,42 +118,44 @@ impl Watch {
         self.lateness.retain(|member, _| stays(member));
     }
 
-    /// The nodes that have held this one up for longer than it would wait if it could exclude them.
+    /// The nodes that have held this one up for long, for whatever reason it still waits for them.
     pub(super) fn overdue_nodes(&self) -> impl Iterator<Item = u32> {
+        let is_overdue = |suspect: &Suspect| match suspect.due {
+            None => false,
+            Some(Due::Answer) => suspect.silent >= SILENCE,
+            Some(_) => suspect.owing >= SILENCE,
+        };
         let suspects = self.suspects.iter();
-        let overdue = suspects.filter(|(_, it)| it.due.is_some() && it.silent >= SILENCE);
+        let overdue = suspects.filter(move |(_, suspect)| is_overdue(suspect));
         overdue.map(|(member, _)| member.node)
     }
 
-    /// Counts `time` against a member if it has the same thing to do as before. Returns by how much it
-    /// is late.
-    fn charge(&mut self, now: Instant, member: MemberId, due: Due, time: Duration) -> Duration {
+    /// Counts `time` against a member, as far as it has done nothing since the last probe.
+    fn charge(&mut self, now: Instant, member: MemberId, due: Due, time: Duration) -> Suspect {
         let suspect = self.suspects.entry(member).or_default();
         let before = suspect.due.replace(due);
-        if let (Some(Due::Step(_)), Due::Step(_)) = (before, due) {
-            suspect.in_round += time;
-        }
-        let is_busy = suspect.bytes >= BUSY_BYTES;
-        if is_busy && due == Due::Step(UPDATE_STEP) {
-            // Its earlier steps are over, and an exclusion would start the transfer over.
-            suspect.in_round = Duration::ZERO;
-        } else if is_busy && suspect.silent < PATIENCE {
-            // A large tree takes its time, whichever member sends it.
-            suspect.in_round = suspect.in_round.saturating_sub(suspect.silent + time);
-        }
-        let has_not_moved = before == Some(due) || before == Some(Due::Answer(suspect.messages));
-        if !has_not_moved || is_busy {
-            (suspect.silent, suspect.bytes) = (Duration::ZERO, 0);
-            return suspect.in_round;
-        }
-        suspect.silent += time;
-        let Due::Show(_) = due else {
-            return suspect.silent.max(suspect.in_round);
+        let has_spoken = std::mem::take(&mut suspect.has_spoken);
+        suspect.silent = match before {
+            Some(_) if !has_spoken => suspect.silent + time,
+            _ => Duration::ZERO,
         };
-        let (late, at) = self.lateness.entry(member).or_insert((Duration::ZERO, now));
-        *late = unforgiven(*late, now.saturating_duration_since(*at)) + time;
-        *at = now;
-        suspect.silent.max(*late)
+        if before != Some(due) || suspect.bytes >= BUSY_BYTES && !matches!(due, Due::Disk(..)) {
+            (suspect.owing, suspect.bytes) = (Duration::ZERO, 0);
+            return *suspect;
+        }
+        suspect.owing += time;
+        if let Due::Show(_) = due {
+            let (late, at) = self.lateness.entry(member).or_insert((Duration::ZERO, now));
+            *late = unforgiven(*late, now.saturating_duration_since(*at)) + time;
+            *at = now;
+        }
+        *suspect
+    }
+
+    /// Whether a member has been late with so many changes that it adds up.
+    fn is_often_late(&self, member: MemberId, now: Instant) -> bool {
+        let lateness = self.lateness.get(&member);
+        lateness.is_some_and(|(late, at)| *at == now && *late >= PATIENCE)
     }
 }
 
@@ -156,25 +168,25 @@ impl Liveness {
         let before = std::mem::replace(&mut suspect.unfinished, len);
         if len != before {
             // Fewer bytes are those of the next message.
-            suspect.bytes += len.checked_sub(before).unwrap_or(len);
-            self.roster.heard(from);
+            self.heard(from, len.checked_sub(before).unwrap_or(len));
         }
     }
 
     /// Plans the next probe, if this member waits for others.
     pub(crate) fn plan_watch(&mut self, now: Instant, facts: Facts<'_>) {
-        let (is_member, is_active) = (facts.is_member(), facts.is_active());
+        let is_member = facts.is_member();
         // A minority waits for time to pass, not for its members.
         let is_inactive =
-            is_member && !is_active && !(facts.entry.is_some() && facts.is_minority());
+            is_member && !facts.is_active() && !(facts.entry.is_some() && facts.is_minority());
         let (step, awaited) = facts.dfsm.awaited();
+        let members = facts.members().count();
         let (watch, outstanding) = (&mut self.watch, (step, awaited.len()));
         if std::mem::replace(&mut watch.outstanding, outstanding) != outstanding
             && awaited.len() > FEW
         {
             // Probes of all members would slow it down further, and exclusions would restart it.
             watch.last_return = None;
-            watch.probed(now, facts.members().count());
+            watch.probed(now, members);
         }
         watch.inactive_since = is_inactive.then(|| watch.inactive_since.unwrap_or(now));
         let revoking = self.roster.is_revoking().then_some(now);
@@ -184,7 +196,6 @@ impl Liveness {
             revoking,
             self.lease.barrier_waits().map(|(since, _)| since),
         ];
-        let members = facts.members().count();
         match waits.into_iter().flatten().min() {
             Some(since) if is_member && members > 1 => {
                 let first = since + spacing(members);
@@ -203,71 +214,121 @@ impl Liveness {
         }
     }
 
+    /// Whether the synchronization ends by itself, however long that takes. It may not if a member runs a daemon
+    /// that can miss its start, or answers roll calls and still does not take its step.
+    pub(crate) fn is_merely_slow(&self, facts: Facts<'_>) -> bool {
+        let is_stuck = |suspect: &Suspect| {
+            matches!(suspect.due, Some(Due::Step(_))) && suspect.owing >= STUCK + suspect.silent
+        };
+        facts.is_member()
+            && facts.members().all(|member| self.has_greeted(member))
+            && !self.watch.suspects.values().any(is_stuck)
+    }
+
     /// Whether this member has been waiting for another one for so long that it checks on all.
     pub(super) fn is_calling_roll(&self) -> bool {
         let is_late = |suspect: &Suspect| match suspect.due {
-            None | Some(Due::Answer(_)) => false,
-            Some(_) => suspect.silent >= PATIENCE / 2,
+            None | Some(Due::Answer) => false,
+            Some(_) => suspect.owing.max(suspect.silent) >= PATIENCE / 2,
         };
         self.roster.is_revoking() || self.watch.suspects.values().any(is_late)
     }
 
-    /// The members that owe this one something: those for which it waits, and in a roll call all that know
+    /// The other members that owe this one something: those for which it waits, and in a roll call all that know
     /// of it.
-    fn watched(&self, facts: Facts<'_>) -> Vec<(MemberId, Due)> {
+    fn watched(&self, facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
         let mut watched = self.awaited(facts);
         if self.is_calling_roll() {
-            let heard = |member| self.watch.suspects.get(&member).map_or(0, |it| it.messages);
-            for member in facts.members().filter(|it| self.roster.has_greeted(*it)) {
-                if watched.iter().all(|(other, _)| *other != member) {
-                    watched.push((member, Due::Answer(heard(member))));
-                }
+            for member in facts.members().filter(|member| self.has_greeted(*member)) {
+                watched.entry(member).or_insert(Due::Answer);
             }
         }
+        watched.remove(&facts.own());
         watched
     }
 
     /// The members for which this one waits.
-    fn awaited(&self, facts: Facts<'_>) -> Vec<(MemberId, Due)> {
-        let (Some(session), Some(entry)) = (facts.session(), facts.entry) else {
-            let (step, members) = facts.dfsm.awaited();
-            return members.iter().map(|it| (*it, Due::Step(step))).collect();
+    fn awaited(&self, facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
+        let (dfsm, callers) = (facts.dfsm, facts.callers);
+        let Some(session) = facts.session().filter(|_| facts.entry.is_some()) else {
+            let (step, members) = dfsm.awaited();
+            let owes_step = |member| (member, Due::Step(step));
+            return members.into_iter().map(owes_step).collect();
         };
-        let is_awaited = |member| self.is_awaited(member);
-        let version = facts.callers.first_version().unwrap_or(0);
-        let is_inactive = entry.active_from.is_none() && !facts.is_minority();
-        let mut due = Vec::new();
+        let version = callers.first_version().unwrap_or(0);
+        let is_inactive = !facts.is_active() && !facts.is_minority();
+        let mut due = BTreeMap::new();
         // Readers without a lease wait for the commit of other members' changes.
         let to_commit = version.max(self.lease.barrier_waits().map_or(0, |(_, version)| version));
-        if is_inactive || to_commit > 0 || facts.callers.wanted() > 0 {
-            let storing = session.storing(to_commit, facts.callers.wanted(), is_awaited);
-            due.extend(storing.map(|(member, mark)| (member, Due::Store(mark))));
+        if is_inactive || to_commit > 0 || callers.wanted() > 0 {
+            let must_sync = |member| self.must_sync(session, member);
+            let storing = session.storing(to_commit, callers.wanted(), must_sync);
+            due.extend(storing.map(|(member, owed, mark)| (member, Due::Disk(owed, mark))));
             // Disks that are no slower than this one are not to blame.
-            if due.iter().any(|(member, _)| *member == facts.own()) {
+            if due.contains_key(&facts.own()) {
                 due.clear();
             }
             // Nor is a member that has yet to get the tree.
-            let updater = due.iter().find_map(|(it, _)| facts.dfsm.updater_of(*it));
-            due.retain(|(it, _)| Some(*it) != updater && facts.dfsm.updater_of(*it).is_none());
-            due.extend(updater.map(|it| (it, Due::Step(UPDATE_STEP))));
+            let updater = due.keys().find_map(|member| dfsm.updater_of(*member));
+            due.retain(|member, _| dfsm.updater_of(*member).is_none());
+            due.extend(updater.map(|member| (member, Due::Step(UPDATE_STEP))));
         }
         if version <= session.committed() {
-            let late = session.late(version, is_awaited).into_iter();
-            let late = late.filter(|member| due.iter().all(|(other, _)| other != member));
-            let late: Vec<_> = late.map(|member| (member, Due::Show(version))).collect();
-            due.extend(late);
+            for member in session.late(version, |member| self.is_awaited(member)) {
+                // A change is more urgent than an `fsync`.
+                if due.get(&member) != Some(&Due::Step(UPDATE_STEP)) {
+                    due.insert(member, Due::Show(version));
+                }
+            }
         }
         due
     }
 
-    /// A probe has come back, so this member has read what the others sent before it.
-    pub(super) fn judge_members(&mut self, now: Instant, facts: Facts<'_>) {
+    /// A probe has come back after `round_trip`, so this member has read what the others sent before it.
+    pub(super) fn judge_members(&mut self, now: Instant, facts: Facts<'_>, round_trip: Duration) {
         if self.watch.next_probe.is_none() {
             return;
         }
-        let most = spacing(facts.members().count()) + SLOW_PROBE;
+        let mut most = spacing(facts.members().count());
+        if round_trip <= SLOW_PROBE {
+            most += JITTER;
+        }
         let last = self.watch.last_return.replace(now);
         let time = last.map_or(Duration::ZERO, |at| most.min(now - at));
+        self.age_revocations(time);
+        let watched = self.watched(facts);
+        for (member, suspect) in &mut self.watch.suspects {
+            suspect.due.take_if(|_| !watched.contains_key(member));
+        }
+        let mut given_up = Vec::new();
+        for (member, due) in watched {
+            let suspect = self.watch.charge(now, member, due, time);
+            if suspect.silent >= SILENCE {
+                self.roster.found_silent(member, suspect.silent);
+            }
+            let (late, is_given_up) = self.weigh(member, due, &suspect);
+            let is_late = late >= PATIENCE || self.watch.is_often_late(member, now);
+            match self.roster.lease(member) {
+                _ if !self.has_greeted(member) => {}
+                None if is_late => {
+                    let id = u64::from(facts.own().node) << 32 ^ self.lease.probes_sent();
+                    self.send(Control::Revoke { member, id });
+                }
+                None | Some(Lease::Revoked(_)) => {}
+                Some(_) if self.may_exclude(facts, member, due) => {
+                    let among = checksum(facts.members());
+                    self.send(Control::Exclude { member, among });
+                }
+                Some(_) => given_up.extend(is_given_up.then_some(member)),
+            }
+        }
+        let others = facts.members().filter(|member| !given_up.contains(member));
+        if !given_up.is_empty() && !facts.is_majority(others) && self.may_degrade(facts) {
+            self.decisions.push_back(Decision::Degrade);
+        }
+    }
+
+    fn age_revocations(&mut self, time: Duration) {
         for (member, revocation) in self.roster.revocations() {
             // The first probe shows that the revocation has reached the member's host.
             let is_first = revocation.age.is_zero();
@@ -278,62 +339,43 @@ impl Liveness {
             };
             if revocation.age > LEASE {
                 let id = revocation.id;
-                self.decisions
-                    .push_back(Decision::Send(Control::Expire { member, id }));
-            }
-        }
-        let (own, watched) = (facts.own(), self.watched(facts));
-        for (member, suspect) in &mut self.watch.suspects {
-            suspect.due = suspect
-                .due
-                .filter(|_| watched.iter().any(|(it, _)| it == member));
-            if facts.entry.is_some() {
-                suspect.in_round = Duration::ZERO;
-            }
-        }
-        for (member, due) in watched.into_iter().filter(|(member, _)| *member != own) {
-            let late = self.watch.charge(now, member, due, time);
-            match self.roster.lease(member) {
-                _ if !self.roster.has_greeted(member) => {}
-                None if late >= PATIENCE => {
-                    let id = u64::from(own.node) << 32 ^ self.lease.probes_sent();
-                    self.decisions
-                        .push_back(Decision::Send(Control::Revoke { member, id }));
-                }
-                None | Some(Lease::Revoked(_)) => {}
-                Some(lease) if self.may_exclude(facts, member, lease) => {
-                    let among = checksum(facts.members());
-                    self.decisions
-                        .push_back(Decision::Send(Control::Exclude { member, among }));
-                }
-                Some(_) => {}
+                let expire = Control::Expire { member, id };
+                self.decisions.push_back(Decision::Send(expire));
             }
         }
     }
 
-    fn may_exclude(&self, facts: Facts<'_>, member: MemberId, lease: Lease) -> bool {
-        let Some(suspect) = self.watch.suspects.get(&member) else {
-            return false;
+    /// How much counts against the lease of a member, and whether a majority should stop waiting for its disk.
+    fn weigh(&self, member: MemberId, due: Due, suspect: &Suspect) -> (Duration, bool) {
+        let limit = match due {
+            Due::Step(_) | Due::Answer => return (suspect.silent, false),
+            Due::Show(_) => return (suspect.owing, false),
+            Due::Disk(Owed::Change, _) => SILENCE,
+            // Each session that fails in this way gives the next one twice the time.
+            Due::Disk(Owed::Promise, _) => HUNG_DISK.min(SLOW_DISK * self.degraded.factor()),
+            Due::Disk(Owed::Sync, _) => HUNG_DISK,
         };
-        let is_in_round = match suspect.due {
-            Some(Due::Answer(_)) if facts.entry.is_some() => return false,
-            due => matches!(due, Some(Due::Step(_) | Due::Answer(_))),
+        // The lease runs out at about the same time.
+        let late = suspect.owing.saturating_sub(limit - SILENCE);
+        let is_given_up = suspect.owing >= limit || self.roster.is_silent(member);
+        (late.max(suspect.silent), is_given_up)
+    }
+
+    /// An excluded member misses changes, so the others must be certain that it has none that they lack, and must
+    /// not need it. Otherwise they wait, as the C daemon does.
+    fn may_exclude(&self, facts: Facts<'_>, member: MemberId, due: Due) -> bool {
+        let holds_up_round = match facts.dfsm.mode() {
+            Mode::StartSync => true,
+            Mode::Synced => due == Due::Step(UPDATE_STEP),
+            _ => false,
         };
-        let others = || facts.members().filter(|other| *other != member);
-        // Another slow member is no replacement: the two would take turns, and neither would get in sync.
-        let is_slow = |other| matches!(self.roster.lease(other), Some(Lease::Expired { .. }));
-        let is_replaceable = || facts.is_majority(others().filter(|it| !is_slow(*it)));
-        let in_round = match lease {
-            Lease::Expired { .. } => RELAPSE,
-            _ => SILENCE,
-        };
-        // A majority that is merely a moment late with its disks does not need this member.
-        let is_needed = || is_in_round || !facts.has_majority_without(member);
-        let is_due = (lease == Lease::Expired { is_silent: true } && is_needed())
-            || suspect.silent >= SILENCE
-            || (suspect.in_round >= in_round && is_replaceable());
-        // Any other daemon would go on waiting for it.
-        is_due && others().all(|other| self.roster.has_greeted(other))
+        let mut others = facts.members().filter(|other| *other != member);
+        holds_up_round
+            && self.roster.has_used_up_its_time(member)
+            && facts.dfsm.app().has_running_tree()
+            && facts.has_majority_without(member)
+            // Any other daemon would go on waiting for it.
+            && others.all(|other| self.has_greeted(other))
     }
 }
 
@@ -342,14 +384,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leader_whose_updates_arrive_is_not_late_for_its_slow_state() {
+    fn member_that_answers_is_not_silent_however_long_it_owes() {
         let (mut watch, now) = (Watch::default(), corosync_os::clock::now());
-        let leader = MemberId { node: 1, pid: 1 };
-        let [state, updates] = [UPDATE_STEP - 1, UPDATE_STEP].map(Due::Step);
-        watch.charge(now, leader, state, Duration::ZERO);
-        assert_eq!(watch.charge(now, leader, state, LEASE), LEASE);
-        watch.heard(leader, BUSY_BYTES);
-        assert!(watch.charge(now, leader, updates, RELAPSE).is_zero());
-        assert_eq!(watch.charge(now, leader, updates, RELAPSE), RELAPSE);
+        let (member, due) = (MemberId { node: 1, pid: 1 }, Due::Step(2));
+        let charge = |watch: &mut Watch| {
+            let suspect = watch.charge(now, member, due, LEASE);
+            (suspect.owing, suspect.silent)
+        };
+        assert_eq!(charge(&mut watch), (Duration::ZERO, Duration::ZERO));
+        assert_eq!(charge(&mut watch), (LEASE, LEASE));
+        watch.heard(member, 40);
+        assert_eq!(charge(&mut watch), (2 * LEASE, Duration::ZERO));
+        watch.heard(member, BUSY_BYTES);
+        assert_eq!(charge(&mut watch), (Duration::ZERO, Duration::ZERO));
     }
 }

@@ -51,7 +51,7 @@ fn change_waits_for_busy_corosync_with_limit() {
     c.sending = Ok(());
     c.expect(1, "100: n1 done");
     c.sending = Err(McastError::Backpressure);
-    c.mkdir(1, "b").expect(11, "10020: n1 EBUSY");
+    c.mkdir(1, "b").expect(51, "50020: n1 EBUSY");
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn fsync_waits_for_majority_to_sync_what_is_published() {
     // What was synced with the promise of a session does not count for its term.
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
     c.node(2).syncs_left = 0;
-    c.ask(1, Request::Sync).expect(1, SLOW_N2);
+    c.ask(1, Request::Sync).expect(1, "");
     assert!(!c.node(1).core.is_idle());
     c.node(2).syncs_left = 1;
     c.expect(1, "0: n1 done");

@@ -55,14 +55,17 @@ fn majority_goes_on_without_hanging_disk() {
     c.node(1).disk = None;
     c.mkdir(1, "a").expect(1, "");
     c.ask(1, Request::Sync)
-        .expect(9, "2000: n1 ro, n1 Error, n1 done, n1 done");
+        .expect(9, "2000: n1 Warning, n1 done; 3000: n1 done");
     assert!(!c.node(1).core.is_stored());
+    assert_eq!(c.node(1).core.summary().left_behind, [1]);
+    c.mkdir(1, "meanwhile")
+        .expect(120, "20: n1 done; 113000: n1 ro, n1 Error");
     c.node(1).disk = Some(Ok(()));
     c.expect(1, "0: n1 rw, n1 Notice");
     c.mkdir(1, "b").wait(1);
     c.node(1).disk = None;
     c.ask(1, Request::Sync)
-        .expect(11, "3000: n1 done; 10000: n1 ro, n1 Error");
+        .expect(11, "3000: n1 done; 10000: n1 Warning");
 }
 
 #[test]
@@ -128,7 +131,7 @@ fn fsync_on_failed_disk_fails_only_if_no_majority_can_help() {
 
 #[test]
 fn requested_copy_gets_more_time_but_no_second_attempt() {
-    for (disk, events) in [(None, "10000: n3 ro, n3 Error"), (FULL, "")] {
+    for (disk, events) in [(None, "10000: n3 Warning"), (FULL, "")] {
         let mut c = Cluster::new(3);
         c.mkdir(1, "priv").mkdir(1, "priv/lock").wait(1);
         c.node(3).disk = disk;

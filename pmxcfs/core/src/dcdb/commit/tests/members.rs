@@ -126,7 +126,7 @@ fn member_leaves_if_it_cannot_start_synchronization() {
     let mut c = Cluster::new(3);
     c.sending = Err(McastError::Backpressure);
     c.form(&[1, 2], &[1, 2]).mkdir(1, "a");
-    c.expect(11, "10020: n1 ro, n1 leaves, n2 ro, n2 leaves, n3 session");
+    c.expect(51, "50020: n1 ro, n1 leaves, n2 ro, n2 leaves, n3 session");
     // Any other error is final.
     c.sending = Err(McastError::NotMember);
     assert!(c.wait(5).contains("n1 leaves"));

@@ -10,6 +10,7 @@ mod offline;
 mod released;
 mod returns;
 mod sick;
+mod slow;
 
 use super::*;
 use crate::{
@@ -44,6 +45,8 @@ struct Node {
     /// Outputs that wait for the disk or the readers.
     held: Vec<Output>,
     was_writable: bool,
+    /// The message with which it has announced its return.
+    farewell: Option<Bytes>,
     shown: Option<Box<Publication>>,
     /// The rows that its jobs have put into the ledger, oldest first.
     rows: Vec<LedgerRow>,
@@ -68,6 +71,7 @@ impl Node {
             is_old: false,
             held: Vec::new(),
             was_writable: false,
+            farewell: None,
             shown: None,
             rows: Vec::new(),
         }
@@ -116,7 +120,10 @@ impl Node {
                     note(&format!("{:?}", nix::Error::from_raw(error.errno())));
                 }
                 (Output::Conf(_, reload), _) => note(if reload { "reload" } else { "conf" }),
-                (Output::Leave(_), _) => note("leaves"),
+                (Output::Leave(last), _) => {
+                    self.farewell = last.filter(|_| core.refused.is_none());
+                    note("leaves");
+                }
                 (Output::Synchronized, _) => note("session"),
                 (Output::Log(Severity::Detail, _), _) => {}
                 (Output::Log(severity, _), _) => note(&format!("{severity:?}")),
@@ -276,10 +283,10 @@ impl Cluster {
                 continue;
             }
             node.core.advance(now, &mut |message| {
-                if self.refuses_updates && crate::wire::dfsm::Message::is_update(message) {
+                if self.refuses_updates && Message::is_update(message) {
                     return Err(McastError::Backpressure);
                 }
-                let is_hello = message.len() == 34 && message[32] == 4;
+                let is_hello = message.len() == 35 && message[32] == 4;
                 if self.sending.is_ok() && !(node.is_old && is_hello) {
                     sent.push((member(node.id), message.clone()));
                 }
@@ -287,6 +294,7 @@ impl Cluster {
             });
             assert_eq!(node.core.validate(), Ok(()));
             has_moved |= node.serve(now, events);
+            sent.extend(node.farewell.take().map(|last| (member(node.id), last)));
             if node.core.wants_join(now) {
                 node.core.handle_join(now, true);
                 has_moved = true;
@@ -364,8 +372,5 @@ fn write_conf(text: &str) -> Op {
         truncate: true,
     }
 }
-
-/// Node 1 has revoked the lease of node 2.
-const SLOW_N2: &str = "800: n1 Warning, n2 Warning";
 
 const FULL: Option<Result<(), StorageError>> = Some(Err(StorageError::NoSpace(String::new())));

@@ -150,10 +150,7 @@ fn merge_outlasts_dropped_change_and_failed_sync() {
     c.is_dropping = true;
     c.wait(0);
     c.is_dropping = false;
-    c.mkdir(2, "c").expect(
-        3,
-        "0: n2 done; 2800: n1 Warning, n1 Warning, n2 Warning, n3 Warning",
-    );
+    c.mkdir(2, "c").expect(3, "0: n2 done");
     assert!(c.node(3).shows("a"));
     (c.node(2).syncs_left, c.node(3).syncs_left) = (u32::MAX, u32::MAX);
     c.form(&[1], &[1])

@@ -71,23 +71,18 @@ fn stalled_ring_and_own_pause_are_blamed_on_nobody() {
 }
 
 #[test]
-fn silent_one_of_two_is_excluded_and_comes_back() {
+fn silent_one_of_two_delays_once_and_catches_up() {
     let mut c = Cluster::new(2);
-    c.pause(2).mkdir(1, "a").expect(
-        5,
-        "800: n1 Warning; 3900: n1 Warning, n1 session; 4000: n1 Warning, n1 done",
-    );
+    c.pause(2)
+        .mkdir(1, "a")
+        .expect(5, "800: n1 Warning; 3900: n1 Warning, n1 done");
     c.mkdir(1, "b").expect(0, "0: n1 done");
     assert_eq!(left_behind(&mut c, 1), [2]);
-    // What it sends before it reads of its exclusion has no effect.
-    c.mkdir(2, "stale");
-    let events = c.resume(2).wait(1);
-    assert!(
-        events.contains("n2 ro") && events.contains("n2 leaves"),
-        "{events}"
-    );
+    c.mkdir(2, "late")
+        .resume(2)
+        .expect(0, "0: n2 Warning, n2 done");
     c.wait(11);
-    assert!(c.node(2).shows("b") && c.node(2).core.may_cache());
+    assert!(c.node(2).shows("b") && c.node(1).shows("late") && c.node(2).core.may_cache());
     assert!(left_behind(&mut c, 1).is_empty());
 }
 
@@ -123,18 +118,21 @@ fn peer_that_restarts_in_a_loop_does_not_restart_the_wait() {
 #[test]
 fn change_that_was_under_way_outlasts_a_moment_alone() {
     let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
-    c.pause(3).mkdir(1, "a").wait(4);
+    c.mkdir(1, "a").wait(4);
     let (now, mut sent) = (c.now, Vec::new());
     let node = c.mkdir(1, "b").node(1);
     node.core.advance(now, &mut |message| {
         sent.push(Missed::Message(member(1), message.clone()));
         Ok(())
     });
-    // The ring puts the change after the death of the second node, and the third is excluded.
+    // The ring puts the change after the death of the second node, and then the third one dies.
     (node.reaches, node.members) = (vec![1, 3], vec![member(1), member(3)]);
     node.receive(now, Missed::Members(node.members.clone(), Vec::new()));
     sent.into_iter().for_each(|it| node.receive(now, it));
-    c.node(2).reaches.clear();
+    for id in [2, 3] {
+        c.pause(id).node(id).reaches.clear();
+    }
+    c.node(1).reaches = vec![1];
     let events = c.run(Duration::from_millis(300));
     assert_eq!(c.node(1).core.members().count(), 1, "{events}");
     c.restart(2, |_, _| {});
@@ -179,14 +177,11 @@ fn slow_changes_do_not_shorten_the_wait_for_a_peer() {
 }
 
 #[test]
-fn slow_member_does_not_hold_up_the_next_synchronization_for_long() {
+fn member_that_is_known_to_be_silent_does_not_hold_up_the_next_synchronization() {
     let mut c = Cluster::new(5);
-    c.node(3).has_slow_readers = true;
-    c.mkdir(1, "a").wait(4);
-    c.pause(3)
-        .form(&[1, 2, 3, 4], &[1, 2, 3, 4])
-        .form(&[5], &[5]);
-    let events = c.mkdir(1, "b").run(Duration::from_millis(700));
+    c.pause(3).mkdir(1, "a").wait(4);
+    c.form(&[1, 2, 3, 4], &[1, 2, 3, 4]).form(&[5], &[5]);
+    let events = c.mkdir(1, "b").run(Duration::from_millis(200));
     assert!(events.contains("n1 done"), "{events}");
 }
 
@@ -220,15 +215,6 @@ fn waits_for_members_that_hang_one_after_another_overlap() {
         assert_eq!(events.matches("n4 done").count(), 2, "{events}");
         assert_eq!(left_behind(&mut c, 4), [2, 3]);
     }
-}
-
-#[test]
-fn slow_member_that_stalls_as_it_joins_again_delays_no_second_time() {
-    let mut c = Cluster::new(3);
-    c.pause(3).mkdir(1, "a").wait(4);
-    c.form(&[1, 2], &[1, 2, 3]).wait(1);
-    let events = c.form(&[1, 2, 3], &[1, 2, 3]).mkdir(1, "b").wait(1);
-    assert!(events.contains("n1 done"), "{events}");
 }
 
 #[test]
@@ -362,15 +348,6 @@ fn reader_without_lease_starts_the_watch_on_a_writer_that_hangs() {
 }
 
 #[test]
-fn change_of_the_ring_does_not_restart_the_wait_for_a_needed_member() {
-    let mut c = Cluster::new(5);
-    c.pause(3).mkdir(1, "a").wait(3);
-    c.form(&[1, 2, 3], &[1, 2, 3]).form(&[4, 5], &[4, 5]);
-    let events = c.run(Duration::from_millis(1900));
-    assert!(events.contains("n1 done"), "{events}");
-}
-
-#[test]
 fn time_in_a_broken_ring_does_not_count_as_a_wait_for_daemons() {
     let mut c = Cluster::new(3);
     c.pause(2).pause(3).mkdir(1, "a").wait(2);
@@ -398,14 +375,19 @@ fn nobody_is_excluded_while_many_members_answer_one_by_one() {
 
 #[test]
 fn excluded_member_stays_away_while_its_sync_hangs() {
-    let mut c = Cluster::new(2);
+    let mut c = Cluster::new(5);
+    c.node(3).syncs_left = 0;
     c.mkdir(1, "a").wait(1);
-    c.node(2).syncs_left = 0;
-    assert!(c.ask(1, Request::Sync).wait(5).contains("n1 done"));
-    c.mkdir(1, "b").expect(1, "0: n1 done");
-    c.node(2).syncs_left = u32::MAX;
+    c.ask(3, Request::Sync).wait(4);
+    c.pause(3)
+        .form(&[1, 2, 3, 4], &[1, 2, 3, 4])
+        .form(&[5], &[5]);
+    assert!(c.mkdir(1, "b").wait(5).contains("n1 done"));
+    assert!(c.resume(3).wait(5).contains("n3 leaves"));
+    assert_eq!(c.node(1).core.members().count(), 3);
+    c.node(3).syncs_left = u32::MAX;
     c.wait(2);
-    assert!(c.node(2).shows("b"));
+    assert!(c.node(3).shows("b"));
 }
 
 #[test]

@@ -1,0 +1,86 @@
+//! When a session is degraded, and when it is restored.
+//!
+//! If a member that the majority needs is silent, the others go on in a *degraded* session. It has the same
+//! members and the same order, but counts as a minority's, so its changes are offline changes. The silent member
+//! finds them in its queue and applies them before any of its own, and nothing is granted twice. Once a majority
+//! has caught up, the session is *restored*: it takes the next term, which makes the changes ordinary ones.
+//!
+//! Neither step needs a synchronization, for which the silent member would have to answer. Each is one note, and
+//! every member takes it at that point in the order.
+
+use std::time::{Duration, Instant};
+
+use super::{Decision, Facts, Liveness};
+use crate::{
+    dcdb::{commit::backoff::Backoff, session::Session},
+    wire::MemberId,
+};
+
+/// How long a session stays degraded at least: at first, and when members keep falling silent. Each attempt to
+/// restore it makes callers wait for them again.
+const DEGRADED_FOR: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(32)];
+
+#[derive(Debug, Default)]
+pub(super) struct Degraded {
+    pauses: Backoff,
+    restore_at: Option<Instant>,
+    /// The version that a majority must have stored to count as having caught up.
+    mark: u64,
+    /// How many sessions were degraded since a majority's was last established.
+    count: u32,
+}
+
+impl Degraded {
+    /// By how much a limit grows that has run out in each of those sessions.
+    pub(super) fn factor(&self) -> u32 {
+        1 << self.count.min(4)
+    }
+}
+
+impl Liveness {
+    /// Whether all members would follow a note that degrades the session.
+    pub(crate) fn can_degrade(&self, facts: Facts<'_>) -> bool {
+        facts
+            .members()
+            .all(|member| self.roster.knows_degraded(member))
+    }
+
+    /// Until the last update is delivered, a member's queue lacks the tree on which the changes build.
+    pub(super) fn may_degrade(&self, facts: Facts<'_>) -> bool {
+        !facts.is_minority() && facts.dfsm.are_all_synced() && self.can_degrade(facts)
+    }
+
+    /// The session was degraded, at this version.
+    pub(crate) fn handle_degraded(&mut self, now: Instant, version: u64) {
+        let degraded = &mut self.degraded;
+        degraded.restore_at = Some(now + degraded.pauses.next(now, DEGRADED_FOR));
+        (degraded.mark, degraded.count) = (version, degraded.count.saturating_add(1));
+    }
+
+    /// A majority has stored the term of the session.
+    pub(crate) fn handle_established(&mut self) {
+        self.degraded.count = 0;
+    }
+
+    /// Restores a degraded session if a majority has stored what this member had at the last call. To be called
+    /// once a second.
+    pub(crate) fn restore_if_due(&mut self, now: Instant, facts: Facts<'_>) {
+        let Some(session) = facts.session().filter(|session| session.is_degraded()) else {
+            return;
+        };
+        let mark = std::mem::replace(&mut self.degraded.mark, facts.dfsm.app().version());
+        let caught_up = session.holders(mark);
+        if facts.is_majority(caught_up.filter(|member| !self.roster.is_silent(*member)))
+            && facts.is_active()
+            && self.degraded.restore_at <= Some(now)
+        {
+            self.decisions.push_back(Decision::Restore);
+        }
+    }
+
+    /// Whether `fsync` waits for this member, in a session without a majority. Slow syncs of one that answers are
+    /// what the caller has asked for.
+    pub(crate) fn must_sync(&self, session: &Session, member: MemberId) -> bool {
+        self.is_awaited(member) || session.is_degraded() && !self.roster.is_silent(member)
+    }
+}

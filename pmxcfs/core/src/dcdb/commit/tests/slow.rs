@@ -1,0 +1,259 @@
+//! Slow is not gone: whoever is slow or paused stays in the order, and nothing is granted twice.
+
+use super::*;
+use crate::test_support::put;
+
+fn is_offline(c: &mut Cluster, id: u32) -> bool {
+    c.node(id).core.summary().is_offline
+}
+
+fn term(c: &mut Cluster, id: u32) -> u64 {
+    c.node(id).core.dfsm.app().standing().lineage().term
+}
+
+#[track_caller]
+fn assert_none_of(events: &str, words: &[&str]) {
+    assert!(!words.iter().any(|word| events.contains(word)), "{events}");
+}
+
+/// Makes a daemon start again with an empty database.
+fn blank(c: &mut Cluster, id: u32) {
+    let (now, count) = (c.now, c.nodes.len().try_into().unwrap());
+    *c.node(id) = Node::new(now, id, count, Tree::new(), &[]);
+}
+
+#[test]
+fn members_that_pause_in_turn_grant_a_lock_once() {
+    for count in [2, 3] {
+        let mut c = Cluster::new(count);
+        c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
+        let first = c.pause(2).mkdir(1, "lock").wait(6);
+        assert!(first.contains("n1 done"), "{first}");
+        let second = c.pause(1).resume(2).mkdir(2, "lock").wait(8);
+        assert!(second.contains("n2 EEXIST"), "{second}");
+        let last = c.resume(1).wait(5);
+        assert_none_of(
+            &[first, second, last].concat(),
+            &["leaves", " ro", "copy", "session"],
+        );
+        assert!(!is_offline(&mut c, 1) && !is_offline(&mut c, 2));
+    }
+}
+
+#[test]
+fn restored_session_has_the_next_term_and_no_offline_changes() {
+    let mut c = Cluster::new(2);
+    let before = term(&mut c, 1);
+    c.pause(2).mkdir(1, "a").wait(5);
+    let lineage = |c: &mut Cluster, id| c.node(id).core.dfsm.app().standing().lineage().clone();
+    let kind = lineage(&mut c, 1).offline.map(|offline| offline.kind);
+    assert_eq!(kind, Some(OfflineKind::Forced));
+    c.resume(2).wait(3);
+    assert_eq!(
+        (term(&mut c, 1), lineage(&mut c, 1).offline),
+        (before + 1, None)
+    );
+    assert_eq!(term(&mut c, 2), before + 1);
+    // It is waited for again.
+    assert_none_of(&c.pause(2).mkdir(1, "b").wait(3), &["done"]);
+}
+
+#[test]
+fn changes_of_a_degraded_session_are_merged_if_the_others_never_read_them() {
+    let mut c = Cluster::new(3);
+    c.mkdir(1, "common").wait(1);
+    assert!(
+        c.pause(2)
+            .pause(3)
+            .mkdir(1, "a")
+            .wait(5)
+            .contains("n1 done")
+    );
+    for id in [2, 3] {
+        c.restart(id, |_, _| {});
+    }
+    c.form(&[1], &[1])
+        .form(&[2, 3], &[2, 3])
+        .mkdir(2, "b")
+        .wait(2);
+    c.form(&[1, 2, 3], &[1, 2, 3]).wait(5);
+    assert!(
+        c.nodes
+            .iter()
+            .all(|node| node.shows("a") && node.shows("b"))
+    );
+}
+
+#[test]
+fn member_that_is_excluded_after_a_degraded_session_brings_no_conflict() {
+    let (mut c, all) = (Cluster::new(5), [1, 2, 3, 4, 5]);
+    c.create(1, "f").wait(1);
+    c.pause(3)
+        .pause(4)
+        .pause(5)
+        .change(1, put("f", "old"))
+        .wait(5);
+    c.change(1, put("f", "degraded")).wait(1);
+    // Node 3 stays silent, and has not reported these changes when node 5 restarts.
+    c.resume(4).restart(5, |_, _| {});
+    c.form(&all[..4], &all).wait(1);
+    c.form(&all, &all).change(1, put("f", "new")).wait(5);
+    assert_none_of(&c.resume(3).wait(5), &["copy"]);
+    assert_eq!(c.node(3).core.tree().file(b"f"), Some("new".into()));
+    assert!(!c.node(1).shows("priv"));
+}
+
+#[test]
+fn slow_syncs_delay_only_fsync() {
+    let mut c = Cluster::new(3);
+    c.mkdir(1, "a").wait(1);
+    (c.node(2).syncs_left, c.node(3).syncs_left) = (0, 0);
+    c.ask(1, Request::Sync).expect(8, "");
+    assert_eq!(c.node(1).core.summary().left_behind, [2, 3]);
+    c.mkdir(1, "b")
+        .mkdir(2, "c")
+        .expect(0, "0: n1 done, n2 done");
+    c.node(2).syncs_left = u32::MAX;
+    c.expect(0, "0: n1 done");
+}
+
+#[test]
+fn fsync_waits_for_a_member_that_answers_even_in_a_degraded_session() {
+    let mut c = Cluster::new(2);
+    c.node(2).disk = None;
+    assert!(c.mkdir(1, "a").wait(5).contains("n1 done") && is_offline(&mut c, 1));
+    assert_none_of(&c.ask(1, Request::Sync).wait(40), &["done"]);
+    // Not for ever, and not for one that is silent.
+    assert!(c.wait(10).contains("n1 done"));
+    assert!(c.pause(2).ask(1, Request::Sync).wait(5).contains("n1 done"));
+}
+
+#[test]
+fn new_session_waits_for_a_slow_promise() {
+    let mut c = Cluster::new(3);
+    c.node(2).syncs_left = 0;
+    c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(0);
+    assert_none_of(&c.mkdir(1, "a").mkdir(2, "b").wait(9), &["n1", "n2"]);
+    c.node(2).syncs_left = u32::MAX;
+    c.expect(0, "0: n2 done, n1 done");
+}
+
+#[test]
+fn promise_that_always_takes_too_long_gets_twice_the_time() {
+    let mut c = Cluster::new(3);
+    c.node(2).syncs_left = 0;
+    c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(0);
+    let before = term(&mut c, 1);
+    let mut events = c.mkdir(1, "a").wait(20);
+    assert!(
+        events.contains("n1 done") && is_offline(&mut c, 1),
+        "{events}"
+    );
+    // Each sync takes 20 s.
+    for _ in 0..4 {
+        c.node(2).syncs_left = 1;
+        events += &c.wait(20);
+    }
+    assert!(
+        term(&mut c, 1) > before && !is_offline(&mut c, 1),
+        "{events}"
+    );
+    assert_none_of(&events, &["leaves", "n2 ro"]);
+}
+
+#[test]
+fn blank_member_waits_for_a_leader_that_seems_silent() {
+    let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
+    c.mkdir(1, "lock").wait(1);
+    c.form(&[1, 2], &all).form(&[3], &all).wait(1);
+    blank(&mut c, 3);
+    c.refuses_updates = true;
+    c.form(&all, &all).wait(1);
+    let events = c.pause(1).pause(2).mkdir(3, "lock").wait(30);
+    assert_none_of(&events, &["done", "session", "rw", "leaves"]);
+    c.refuses_updates = false;
+    let events = c.resume(1).resume(2).wait(2);
+    assert!(events.contains("n3 EEXIST"), "{events}");
+}
+
+#[test]
+fn members_that_have_just_started_exclude_nobody() {
+    let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
+    c.form(&[1], &all).mkdir(1, "lock").wait(5);
+    for id in [2, 3] {
+        c.restart(id, |tree, standing| {
+            (*tree, *standing) = (Tree::new(), Standing::default())
+        });
+    }
+    let events = c
+        .form(&all, &all)
+        .step(&mut Vec::new())
+        .then(|| c.pause(1).mkdir(2, "lock").wait(50));
+    assert_none_of(&events.unwrap(), &["done", "rw"]);
+    assert!(c.resume(1).wait(8).contains("n2 EEXIST"));
+}
+
+#[test]
+fn synchronization_waits_for_a_needed_member_and_nobody_leaves() {
+    let mut c = Cluster::new(3);
+    c.pause(2).form(&[1, 2], &[1, 2]).form(&[3], &[3]);
+    assert_none_of(
+        &c.mkdir(1, "a").wait(50),
+        &["n1 done", "n1 leaves", "n1 ro"],
+    );
+    assert_eq!(c.node(1).core.summary().left_behind, [2]);
+    assert!(c.resume(2).wait(0).contains("n1 done"));
+}
+
+#[test]
+fn daemon_that_leaves_a_stuck_synchronization_is_waited_for() {
+    let mut c = Cluster::new(2);
+    c.form(&[1], &[1, 2]).mkdir(1, "lock").wait(5);
+    blank(&mut c, 2);
+    c.node(1).core.liveness.forget_hellos();
+    // Node 2 hangs before its hello, so it may be a C daemon that has missed the synchronization.
+    c.form(&[2], &[1, 2]).wait(0);
+    let events = c.pause(2).form(&[1, 2], &[1, 2]).wait(15);
+    assert!(events.contains("n1 leaves"), "{events}");
+    let events = c.resume(2).mkdir(2, "lock").wait(10);
+    assert!(events.contains("n2 EEXIST"), "{events}");
+}
+
+#[test]
+fn member_that_is_silent_at_every_step_gets_in() {
+    let (mut c, all) = (Cluster::new(5), [1, 2, 3, 4, 5]);
+    c.pause(3).form(&all[..4], &all[..4]).form(&[5], &[5]);
+    let mut events = c.wait(10) + &c.mkdir(1, "a").wait(0);
+    // It runs for one step every 10 s.
+    for _ in 0..20 {
+        c.resume(3).step(&mut Vec::new());
+        events += &c.pause(3).wait(10);
+    }
+    assert_eq!(c.node(1).core.members().count(), 4, "{events}");
+    assert!(c.node(3).core.tree().find(b"a").is_some() && c.node(3).core.writable().is_ok());
+}
+
+#[test]
+fn session_is_not_degraded_next_to_version_0_1_1() {
+    let mut c = Cluster::new(2);
+    c.node(1).core.liveness.greet(member(2), false);
+    assert_none_of(&c.pause(2).mkdir(1, "a").wait(30), &["done", "session"]);
+    assert!(c.resume(2).wait(0).contains("n1 done"));
+}
+
+#[test]
+fn call_waits_for_as_long_as_the_updates_arrive() {
+    let mut c = Cluster::new(2);
+    c.form(&[1], &[1, 2]).form(&[2], &[2]).mkdir(1, "a").wait(5);
+    c.refuses_updates = true;
+    c.form(&[1, 2], &[1, 2]).mkdir(1, "b");
+    for _ in 0..5 {
+        assert_none_of(&c.wait(30), &["EBUSY"]);
+        // The messaging daemon has taken one of them.
+        let (now, core) = (c.now.at, &mut c.node(1).core);
+        core.callers.updated(now);
+        core.group.updates.busy.end();
+    }
+    c.refuses_updates = false;
+    assert!(c.wait(1).contains("n1 done"));
+}
