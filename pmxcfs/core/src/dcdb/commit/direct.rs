@@ -228,6 +228,9 @@ impl Committer {
     /// Sends the direct notes that are due, and falls back to the ring if those of others are overdue.
     pub(super) fn exchange_directly(&mut self, now: Now) {
         self.announce(now);
+        if let Some(paths) = &mut self.direct.exchange.paths {
+            paths.time_pongs(now.at);
+        }
         self.ask_for_syncs(now);
         self.poll_if_overdue(now);
         let (progress, timeout) = (self.progress(), self.direct_timeout());
@@ -272,9 +275,11 @@ impl Committer {
         }
     }
 
-    /// A member waits for direct notes until its first probe, so that no member is blamed for a lost one.
-    fn direct_timeout(&self) -> Duration {
-        spacing(self.members().count())
+    /// How long a member waits for direct notes: a change takes two round trips after its delivery, and the third
+    /// is a margin. Its first probe waits as long, so that no member is blamed for a lost note.
+    pub(super) fn direct_timeout(&self) -> Duration {
+        let paths = self.direct.exchange.paths.as_ref();
+        spacing(self.members().count()) + 3 * paths.map_or(Duration::ZERO, Paths::round_trip)
     }
 
     fn announce(&mut self, now: Now) {

@@ -190,9 +190,10 @@ impl Committer {
         let shown = self.publisher.shown(self.tree().generation());
         let has_lapsed = self.disk.is_overdue(now.at);
         let may_send = self.group.is_joined && !self.group.has_unsent();
+        let usual_wait = self.direct_timeout();
         self.consult(|liveness, facts| {
             liveness.note_stall(now.at, facts, published, is_unpublished);
-            liveness.plan_watch(now.at, facts);
+            liveness.plan_watch(now.at, facts, usual_wait);
             liveness.keep_lease(now.at, shown, has_lapsed);
             if may_send {
                 liveness.probe_if_due(now.at, facts);

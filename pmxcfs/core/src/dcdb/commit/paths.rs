@@ -24,6 +24,9 @@ const UNREACHABLE: Duration = Duration::from_secs(10);
 const ROUNDS: u32 = 3;
 const PING_PAUSE_MAX: Duration = Duration::from_secs(10);
 
+/// A longer round trip is that of a member that was paused.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(250);
+
 /// More members than Corosync has room for.
 const MEMBERS_MAX: usize = 512;
 
@@ -77,6 +80,11 @@ struct Peer {
     /// The position of the path on which notes are sent.
     in_use: usize,
     search: Option<Search>,
+    /// By position, when each path was last pinged.
+    pinged: BTreeMap<usize, Instant>,
+    /// Whether a pong has arrived on the path in use that has yet to be timed.
+    has_pong: bool,
+    round_trip: Duration,
 }
 
 #[derive(Debug)]
@@ -124,6 +132,9 @@ impl Paths {
             paths: self.contact.endpoints.iter().filter_map(path).collect(),
             in_use: 0,
             search: Some(Search::new(now)),
+            pinged: BTreeMap::new(),
+            has_pong: false,
+            round_trip: Duration::ZERO,
         };
         self.peers.insert(member, peer);
         if let Some(path) = self.unanswered.remove(&member) {
@@ -144,6 +155,24 @@ impl Paths {
             return Some(Obstacle::PortsTaken);
         }
         (now >= peer.search?.since + UNREACHABLE).then_some(Obstacle::Silent)
+    }
+
+    /// The longest round trip to another member.
+    pub(super) fn round_trip(&self) -> Duration {
+        let round_trips = self.peers.values().map(|peer| peer.round_trip);
+        round_trips.max().unwrap_or_default()
+    }
+
+    /// Times the pongs that have just arrived. Pings end with the first pong, so the last pong answers the last ping.
+    pub(super) fn time_pongs(&mut self, now: Instant) {
+        for peer in self.peers.values_mut() {
+            if std::mem::take(&mut peer.has_pong)
+                && let Some(pinged) = peer.pinged.get(&peer.in_use)
+                && now <= *pinged + ROUND_TRIP_MAX
+            {
+                peer.round_trip = now.saturating_duration_since(*pinged);
+            }
+        }
     }
 
     /// A path may have failed.
@@ -168,7 +197,9 @@ impl Paths {
                 && count > 0
             {
                 let doublings = (*pings / count).saturating_sub(ROUNDS).min(8);
-                due.push((*member, (*pings % count) as usize));
+                let at = (*pings % count) as usize;
+                due.push((*member, at));
+                peer.pinged.insert(at, now);
                 *next = now + PING_PAUSE_MAX.min(timeout * (1 << doublings));
                 *pings = pings.wrapping_add(1);
             }
@@ -215,6 +246,7 @@ impl Paths {
                 if let Some((at, _)) = peer.position(path).zip(peer.search) {
                     (peer.in_use, peer.search) = (at, None);
                 }
+                peer.has_pong |= peer.position(path) == Some(peer.in_use);
             }
             (_, Some(_)) => return Some((from, note)),
             (_, None) => {}

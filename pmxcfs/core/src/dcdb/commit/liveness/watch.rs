@@ -172,8 +172,8 @@ impl Liveness {
         }
     }
 
-    /// Plans the next probe, if this member waits for others.
-    pub(crate) fn plan_watch(&mut self, now: Instant, facts: Facts<'_>) {
+    /// Plans the next probe, if this member has waited for others for longer than `usual`.
+    pub(crate) fn plan_watch(&mut self, now: Instant, facts: Facts<'_>, usual: Duration) {
         let is_member = facts.is_member();
         // A minority waits for time to pass, not for its members.
         let is_inactive =
@@ -198,7 +198,7 @@ impl Liveness {
         ];
         match waits.into_iter().flatten().min() {
             Some(since) if is_member && members > 1 => {
-                let first = since + spacing(members);
+                let first = since + usual;
                 let is_running = watch.last_return.is_some() || revoking.is_some();
                 let planned = watch.next_probe.unwrap_or(first);
                 watch.next_probe = Some(if is_running {

@@ -53,6 +53,17 @@ fn hanging_disk_of_a_member_delays_one_change_by_milliseconds() {
 }
 
 #[test]
+fn notes_from_far_away_are_waited_for() {
+    let mut c = Cluster::with_direct(3, 3);
+    c.latency = Duration::from_millis(65);
+    // The pings of a new session measure that.
+    c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
+    c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
+    c.mkdir(1, "a").expect(1, "195: n1 done");
+    assert_eq!((c.sent(), c.node(1).core.fallbacks()), ((1, 6), 0));
+}
+
+#[test]
 fn ring_takes_over_until_datagrams_pass_again() {
     for blocked in [1, 3] {
         let mut c = Cluster::with_direct(3, 3);

@@ -147,6 +147,9 @@ struct Cluster {
     /// The node to which no datagram gets through.
     blocked: Option<u32>,
     datagrams: usize,
+    /// How long a datagram takes, and those that are under way.
+    latency: Duration,
+    under_way: VecDeque<(Instant, Datagram)>,
 }
 
 /// The rows that edits leave in an empty ledger.
@@ -195,6 +198,8 @@ impl Cluster {
             messages: 0,
             blocked: None,
             datagrams: 0,
+            latency: Duration::ZERO,
+            under_way: VecDeque::new(),
         };
         let all: Vec<u32> = (1..=count).collect();
         cluster.form(&all, &all).wait(1);
@@ -315,7 +320,11 @@ impl Cluster {
         let sent = cores.flat_map(|core| std::iter::from_fn(|| core.poll_datagram()));
         let (sent, now): (Vec<Datagram>, _) = (sent.collect(), self.now);
         self.datagrams += sent.len();
-        for datagram in &sent {
+        let arrival = now.at + self.latency;
+        let sent = sent.into_iter().map(|datagram| (arrival, datagram));
+        self.under_way.extend(sent);
+        let due = self.under_way.partition_point(|(at, _)| *at <= now.at);
+        for (_, datagram) in Vec::from_iter(self.under_way.drain(..due)) {
             let std::net::IpAddr::V4(address) = datagram.to.ip() else {
                 continue;
             };
@@ -324,7 +333,7 @@ impl Cluster {
                 self.node(address.into()).receive(now, event);
             }
         }
-        !sent.is_empty()
+        due > 0
     }
 
     /// Runs for some seconds. Returns what has happened, and after how many milliseconds.
@@ -351,6 +360,7 @@ impl Cluster {
                 .iter()
                 .filter(|it| it.paused.is_none())
                 .map(|it| it.core.deadline(self.now));
+            let deadlines = deadlines.chain(self.under_way.front().map(|(at, _)| *at));
             self.now.at = deadlines.fold(end, Instant::min);
         }
     }
