@@ -50,7 +50,7 @@ lane campaigns <<'END'
 tests/units.sh --ignored
 tests/campaign.sh cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir "$BIN"
 tests/campaign.sh "$BIN/debug/fuzz" --seed $SEED --seconds 3
-tests/campaign.sh "$BIN/debug/sim" --from $((20000000000 + SEED)) --histories 10000 --threads 1
+tests/campaign.sh "$BIN/debug/sim" --from $((40000000000 + SEED)) --histories 10000 --threads 1
 tests/campaign.sh "$BIN/debug/sim" --rings --from $SEED --histories 2000
 COROSYNC_BIN=corosync-lite:corosync tests/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 3,5 --faults 20
 COROSYNC_BIN=corosync-lite tests/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 2,3 --faults 16 --offline
