@@ -108,16 +108,7 @@ impl World {
             Fault::SendFailure => self.env.net.fail_sends(node, 1),
             Fault::SilentMember => self.silent_member(node),
             Fault::Burst => self.add_clients(node, 10),
-            Fault::Gap
-                if self
-                    .daemons
-                    .iter()
-                    .all(|it| it.is_up && it.mode() == Mode::Synced) =>
-            {
-                self.env.net.set_only_receiver(Some(node));
-                self.later(6, Repair::CutOff(node));
-            }
-            Fault::Gap => {}
+            Fault::Gap => self.open_gap(node),
             Fault::SlowDisk => {
                 self.slow_down_disk(node);
                 self.later(60_000, Repair::FastDisk(node));
@@ -133,6 +124,14 @@ impl World {
     fn later(&mut self, within_ms: u64, repair: Repair) {
         let at = self.env.now_ms + self.env.rng.below(within_ms);
         self.repairs.0.push((at, repair));
+    }
+
+    fn open_gap(&mut self, node: Node) {
+        let is_synced = |daemon: &Daemon| daemon.is_up && daemon.mode() == Mode::Synced;
+        if self.daemons.iter().all(is_synced) {
+            self.env.net.set_only_receiver(Some(node));
+            self.later(6, Repair::CutOff(node));
+        }
     }
 
     fn rejoin(&mut self, node: Node) {

@@ -82,7 +82,7 @@ use crate::{
     group::{McastError, NodeList},
     memdb::Tree,
     merge::MergeQueue,
-    wire::{MemberId, dfsm::Message, fuse_msg::FuseMessage, lineage::OfflineKind, note::Route},
+    wire::{MemberId, dfsm::Message, fuse_msg::FuseMessage, lineage::OfflineKind},
 };
 
 /// How long it may take to order and confirm a change, if nothing else moves meanwhile.
@@ -544,16 +544,9 @@ impl Committer {
                     // Its caller has been answered already.
                     self.publisher.unconfirmed_until = version;
                 }
-                if route == Some(Route::Ring) {
-                    self.notes.require(version);
-                    // No writer polls for an earlier change any more.
-                    self.notes.awaited = self.notes.awaited.max(self.direct.owed());
-                }
-                match (own, route) {
-                    (Some(count), _) => self.delivered(now, count, delivery.result, version),
-                    (None, Some(Route::Ring)) => self.notes.awaited = version,
-                    (None, Some(Route::Direct)) => self.owe_reports(now, from, version),
-                    (None, None) => {}
+                self.note_delivery(now, from, route, version);
+                if let Some(count) = own {
+                    self.delivered(now, count, delivery.result, version);
                 }
             }
             Event::Replaced(tree, warning) => {

@@ -7,7 +7,10 @@
 use std::time::{Duration, Instant};
 
 use super::{BUSY_TICK, Committer, LAG_TIMEOUT, Now, Severity, disk::DiskPosition};
-use crate::wire::note::{Note, Progress};
+use crate::wire::{
+    MemberId,
+    note::{Note, Progress, Route},
+};
 
 /// A note that has not come back after this time is retransmitted.
 pub(super) const REPEAT: Duration = Duration::from_secs(2);
@@ -102,6 +105,27 @@ impl Committer {
         let (progress, noted) = (self.progress(), self.proven_progress());
         if let Some(session) = self.dfsm.app_mut().session_mut() {
             session.set_own(progress, noted);
+        }
+    }
+
+    /// A message has led to this version. `route`: how its writer wants to learn of that, if it does.
+    pub(super) fn note_delivery(
+        &mut self,
+        now: Now,
+        from: MemberId,
+        route: Option<Route>,
+        version: u64,
+    ) {
+        let is_own = from == self.dfsm.own();
+        match route {
+            Some(Route::Ring) => {
+                self.notes.require(version);
+                // No writer polls for an earlier change any more.
+                let owed = self.notes.awaited.max(self.direct.owed());
+                self.notes.awaited = if is_own { owed } else { version };
+            }
+            Some(Route::Direct) if !is_own => self.owe_reports(now, from, version),
+            Some(Route::Direct) | None => {}
         }
     }
 
