@@ -68,6 +68,8 @@ impl Liveness {
         let Some(session) = facts.session().filter(|session| session.is_degraded()) else {
             return;
         };
+        // If the silent daemon is killed, callers are not delayed a second time.
+        self.stall.exhaust(now);
         let mark = std::mem::replace(&mut self.degraded.mark, facts.dfsm.app().version());
         let caught_up = session.holders(mark);
         if facts.is_majority(caught_up.filter(|member| !self.roster.is_silent(*member)))

@@ -41,6 +41,11 @@ impl Stall {
         self.earlier.map_or(Duration::ZERO, left) + (now - since)
     }
 
+    /// This member accepts changes without a majority, so it has waited for long enough.
+    pub(super) fn exhaust(&mut self, now: Instant) {
+        self.earlier = Some((GRACE, self.since().unwrap_or(now)));
+    }
+
     /// `waits_at`: the published version, if something waits. A new one ends the stall of a member whose
     /// session `is_active`.
     pub(super) fn update(&mut self, now: Instant, waits_at: Option<u64>, is_active: bool) {

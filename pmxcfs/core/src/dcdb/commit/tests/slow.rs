@@ -41,6 +41,15 @@ fn members_that_pause_in_turn_grant_a_lock_once() {
 }
 
 #[test]
+fn daemon_that_hangs_and_is_killed_delays_once() {
+    let mut c = Cluster::new(2);
+    c.pause(2).mkdir(1, "a").wait(20);
+    c.node(1).reaches = vec![1];
+    let events = c.mkdir(1, "b").wait(1);
+    assert!(events.contains("n1 done"), "{events}");
+}
+
+#[test]
 fn restored_session_has_the_next_term_and_no_offline_changes() {
     let mut c = Cluster::new(2);
     let before = term(&mut c, 1);
