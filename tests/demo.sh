@@ -4,7 +4,11 @@
 set -eu
 cd "$(dirname "$0")/.."
 . tests/setup.sh
-install_missing
+# Debian's Corosync would stay in use if the packages were installed on this host afterwards.
+case " $* " in
+    *[\ =:]corosync[\ :]*) install_missing demo-corosync ;;
+    *) install_missing demo ;;
+esac
 # The development profile compiles in half the time, and the tests use the result too.
 cargo build --locked --workspace --bin corosync-lite --bin pmxcfs --bin lab
 exec "${CARGO_TARGET_DIR:-target}/debug/lab" "$@"

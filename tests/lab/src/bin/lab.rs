@@ -6,13 +6,14 @@ use std::io::ErrorKind;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
+use corosync_client::client::quorum::Quorum;
 use nix::sys::signal::{SigSet, Signal};
 
 use lab::cluster::Cluster;
 use lab::compare::{read_database, read_tree};
-use lab::corosync::{Corosync, Settings};
+use lab::corosync::{Corosync, FORM_DEADLINE, Settings};
 use lab::daemon::{self, MOUNT_POINT};
 use lab::sample::write_sample_tree;
 use lab::statistics::{millis, percentile};
@@ -84,7 +85,7 @@ fn end_on_signals() -> Result<()> {
 }
 
 fn show(arguments: &Arguments) -> Result<()> {
-    require(&needs::CLUSTER)?;
+    require(&needs::MOUNTS)?;
     let mut cluster = start(&arguments.messaging)?;
     fill(&cluster)?;
     travel(&cluster)?;
@@ -103,6 +104,26 @@ fn show(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
+/// Like [`Corosync::start_cluster`], but without the tools of Corosync, which need not be installed.
+fn form_ring(lab: &Lab, settings: &Settings) -> Result<Vec<Corosync>> {
+    let mut daemons = Vec::new();
+    for host in lab.hosts() {
+        settings.install(host)?;
+        daemons.push(Corosync::start(host, settings)?);
+    }
+    for (host, daemon) in lab.hosts().iter().zip(&daemons) {
+        eventually_ok(FORM_DEADLINE, "a ring of all nodes", || {
+            let partition = host.inside(|| Ok(Quorum::connect(FORM_DEADLINE)?.partition()?))?;
+            let is_whole =
+                partition.is_some_and(|ring| ring.is_quorate && ring.members.len() == NODES);
+            ensure!(is_whole, "{} does not see all nodes", host.name());
+            Ok(())
+        })
+        .with_context(|| daemon.program().log_tail())?;
+    }
+    Ok(daemons)
+}
+
 fn start(messaging: &str) -> Result<Cluster> {
     step("Three nodes");
     let binary = daemon::binary()?;
@@ -117,7 +138,7 @@ fn start(messaging: &str) -> Result<Cluster> {
         ));
     }
     let settings = Settings::new(NODES).with_messaging(messaging);
-    let corosync = Corosync::start_cluster(&lab, &settings)?;
+    let corosync = form_ring(&lab, &settings)?;
     report(&format!(
         "{messaging} formed an encrypted ring over two links ({})",
         since(start)
@@ -243,7 +264,7 @@ fn heal(cluster: &mut Cluster) -> Result<()> {
 
 fn shell(cluster: &Cluster) -> Result<()> {
     step("A shell on n1");
-    report("the tree is in /etc/pve; corosync-quorumtool and corosync-cfgtool -s show the ring");
+    report("the tree is in /etc/pve; /etc/pve/.members lists the nodes");
     report("to open a shell on a node, run in another terminal on this machine:");
     for host in cluster.lab.hosts() {
         report(&format!(
