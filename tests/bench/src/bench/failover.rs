@@ -78,6 +78,8 @@ pub fn cases() -> Vec<Case> {
     let all = [
         ("cut", 3, usual, Fault::Cut),
         ("cut", 8, usual, Fault::Cut),
+        ("cut, pvecm timers", 3, (3000, 125), Fault::Cut),
+        ("cut, pvecm timers", 8, (3000, 125), Fault::Cut),
         ("cut, token 8 s", 3, (8000, 650), Fault::Cut),
         ("killed", 3, usual, Fault::Killed),
         ("filtered", 3, usual, Fault::Filtered),
