@@ -30,6 +30,57 @@ struct Planned {
     kind: WriteKind,
 }
 
+/// An operation to submit.
+enum Request {
+    Write(Planned),
+    Time(Op),
+}
+
+/// The steps of one publication: the write, repeated while it has had no effect, and then the time. The
+/// caller submits each request, and waits for its answer or has a callback continue.
+struct Steps {
+    pending: PendingWrites,
+    mtime: Option<u32>,
+    attempts: Attempts,
+    /// The path of the write that awaits its answer; `None` once the time does.
+    writing: Option<Bytes>,
+}
+
+/// The next request of a publication, or its result.
+type Next = ControlFlow<Result<(), FsError>, Request>;
+
+impl Steps {
+    fn write(&mut self, fs: &Fs, handle: &FileHandle) -> Next {
+        let (path, planned) = fs.next_op(handle, &self.pending, &self.attempts)?;
+        self.writing = Some(path);
+        match planned {
+            Some(planned) => ControlFlow::Continue(Request::Write(planned)),
+            None => self.answered(fs, handle, Ok(0)),
+        }
+    }
+
+    fn answered(
+        &mut self,
+        fs: &Fs,
+        handle: &FileHandle,
+        answer: Result<u32, ProposeError>,
+    ) -> Next {
+        let Some(path) = self.writing.take() else {
+            return ControlFlow::Break(after_time(&answer));
+        };
+        match answer {
+            Ok(_) => match fs.time_op(&path, self.mtime) {
+                Some(op) => ControlFlow::Continue(Request::Time(op)),
+                None => ControlFlow::Break(Ok(())),
+            },
+            Err(error) => match self.attempts.fail(path, error) {
+                Ok(()) => self.write(fs, handle),
+                failed => ControlFlow::Break(failed),
+            },
+        }
+    }
+}
+
 /// The attempts at one publication that have had no effect.
 #[derive(Default)]
 struct Attempts {
@@ -247,7 +298,10 @@ impl Fs {
             done,
         };
         match begun {
-            Ok(Some((pending, mtime))) => flush.submit(pending, mtime, Attempts::default()),
+            Ok(Some(mut steps)) => {
+                let next = steps.write(self, &flush.handle);
+                flush.proceed(steps, next);
+            }
             Ok(None) => flush.end(Ok(())),
             Err(error) => flush.end(Err(error)),
         }
@@ -260,7 +314,7 @@ impl Fs {
         }
         let _alone = handle.file.begin_publication();
         let result = self.begin(handle).and_then(|begun| match begun {
-            Some((pending, mtime)) => self.submit(handle, &pending, mtime),
+            Some(steps) => self.wait_through(handle, steps),
             None => Ok(()),
         });
         self.conclude(handle, result, on_failure)
@@ -281,7 +335,7 @@ impl Fs {
     }
 
     /// Takes the edits to publish; `None` if nothing is left to do.
-    fn begin(&self, handle: &FileHandle) -> Result<Option<(PendingWrites, Option<u32>)>, FsError> {
+    fn begin(&self, handle: &FileHandle) -> Result<Option<Steps>, FsError> {
         let mut state = handle.file.state();
         state.check_whole(handle.id)?;
         let gone = state.gone;
@@ -303,38 +357,34 @@ impl Fs {
         if gone == Some(RemovedBy::OtherNode) {
             return Err(FsError::Removed);
         }
-        Ok(Some((pending, mtime)))
+        Ok(Some(Steps {
+            pending,
+            mtime,
+            attempts: Attempts::default(),
+            writing: None,
+        }))
     }
 
-    fn submit(
-        &self,
-        handle: &FileHandle,
-        pending: &PendingWrites,
-        mtime: Option<u32>,
-    ) -> Result<(), FsError> {
-        let mut attempts = Attempts::default();
+    fn wait_through(&self, handle: &FileHandle, mut steps: Steps) -> Result<(), FsError> {
+        let mut next = steps.write(self, handle);
         loop {
-            let (path, op) = match self.next_op(handle, pending, &attempts) {
-                ControlFlow::Continue(next) => next,
+            let request = match next {
+                ControlFlow::Continue(request) => request,
                 ControlFlow::Break(result) => return result,
             };
-            let result = op.map_or(Ok(0), |planned| {
-                wait_for(|done| {
-                    self.send(planned, done);
-                    self.backend.commit_submitted();
-                })
+            let answer = wait_for(|done| {
+                self.send(request, done);
+                self.backend.commit_submitted();
             });
-            match result {
-                Ok(_) => {
-                    let time = self.time_op(&path, mtime);
-                    return time.map_or(Ok(()), |op| after_time(&self.backend.propose(op)));
-                }
-                Err(error) => attempts.fail(path, error)?,
-            }
+            next = steps.answered(self, handle, answer);
         }
     }
 
-    fn send(&self, Planned { seen, op, kind }: Planned, done: Done) {
+    fn send(&self, request: Request, done: Done) {
+        let Planned { seen, op, kind } = match request {
+            Request::Write(planned) => planned,
+            Request::Time(op) => return self.backend.submit(op, done),
+        };
         match kind {
             WriteKind::Own => self.backend.submit_for(&seen, op, done),
             WriteKind::Append => self.backend.append(&seen, op, done),
@@ -427,31 +477,17 @@ struct Flush {
 }
 
 impl Flush {
-    fn submit(self, pending: PendingWrites, mtime: Option<u32>, mut attempts: Attempts) {
-        let (path, op) = match self.fs.next_op(&self.handle, &pending, &attempts) {
-            ControlFlow::Continue(next) => next,
+    fn proceed(self, mut steps: Steps, next: Next) {
+        let request = match next {
+            ControlFlow::Continue(request) => request,
             ControlFlow::Break(result) => return self.end(result),
         };
         let fs = Arc::clone(&self.fs);
-        let answer = move |result| match result {
-            Ok(_) => self.set_time(&path, mtime),
-            Err(error) => match attempts.fail(path, error) {
-                Ok(()) => self.submit(pending, mtime, attempts),
-                failed => self.end(failed),
-            },
+        let answered = move |answer| {
+            let next = steps.answered(&self.fs, &self.handle, answer);
+            self.proceed(steps, next);
         };
-        match op {
-            Some(planned) => fs.send(planned, Box::new(answer)),
-            None => answer(Ok(0)),
-        }
-    }
-
-    fn set_time(self, path: &Bytes, mtime: Option<u32>) {
-        let backend = Arc::clone(&self.fs.backend);
-        match self.fs.time_op(path, mtime) {
-            Some(op) => backend.submit(op, Box::new(move |result| self.end(after_time(&result)))),
-            None => self.end(Ok(())),
-        }
+        fs.send(request, Box::new(answered));
     }
 
     fn end(self, result: Result<(), FsError>) {
