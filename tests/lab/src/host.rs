@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 
 use std::os::unix::process::CommandExt;
 
@@ -13,6 +14,7 @@ use nix::unistd::sethostname;
 
 use super::namespaces::{Namespaces, command};
 use super::program::{Program, Programs};
+use super::syncs::{Listener, SyncTime};
 use super::{LINKS, SharedNamespaces, address, below_root};
 
 /// Directories of the machine of which a host has a private copy-on-write view.
@@ -48,6 +50,8 @@ pub struct Host {
     dir: PathBuf,
     namespaces: Option<SharedNamespaces>,
     programs: Programs,
+    /// `None` unless syncs are intercepted, which would distort measurements.
+    sync_time: Option<SyncTime>,
 }
 
 impl Host {
@@ -59,7 +63,23 @@ impl Host {
             dir,
             namespaces: None,
             programs: Programs::default(),
+            sync_time: None,
         }
+    }
+
+    pub(super) fn intercept_syncs(&mut self) {
+        self.sync_time = Some(SyncTime::default());
+    }
+
+    /// Makes each `fsync` and `fdatasync` of the programs from [`start`](Self::start) take this much longer,
+    /// including those that are under way, and across reboots. Those in `/etc/pve` are not delayed.
+    ///
+    /// # Errors
+    /// Unless the lab is from [`Lab::with_slow_disks`](super::Lab::with_slow_disks).
+    pub fn set_sync_time(&self, time: Duration) -> Result<()> {
+        let own = self.sync_time.as_ref();
+        own.context("this lab has no slow disks")?.set(time);
+        Ok(())
     }
 
     /// Number of the host, starting at 1.
@@ -164,8 +184,10 @@ impl Host {
         let program = program
             .to_str()
             .context("the path of the program is not valid UTF-8")?;
-        let child = self.namespaces()?.inside(|| {
-            command(program)
+        let (child, listener) = self.namespaces()?.inside(|| {
+            let listener = self.sync_time.as_ref().map(|_| Listener::intercept());
+            let listener = listener.transpose()?;
+            let child = command(program)
                 .args(args)
                 .stdin(Stdio::null())
                 .stdout(file.try_clone()?)
@@ -173,8 +195,12 @@ impl Host {
                 // Ctrl-C in the terminal must only reach the test, which then stops its programs.
                 .process_group(0)
                 .spawn()
-                .with_context(|| format!("cannot start {program} on {}", self.name()))
+                .with_context(|| format!("cannot start {program} on {}", self.name()))?;
+            Ok((child, listener))
         })?;
+        if let Some((time, listener)) = self.sync_time.as_ref().zip(listener) {
+            time.apply(listener);
+        }
         let (program, process) = Program::new(format!("{name} on {}", self.name()), log, child);
         self.programs.add(&process);
         Ok(program)

@@ -47,6 +47,7 @@ pub mod process;
 mod program;
 pub mod pve2;
 pub mod quorum;
+mod relay;
 mod requirements;
 pub mod ring;
 pub mod sample;
@@ -54,6 +55,7 @@ pub mod services;
 pub mod shape;
 pub mod skip;
 pub mod statistics;
+mod syncs;
 pub mod tenants;
 pub mod threads;
 pub mod tunnel;
@@ -63,6 +65,7 @@ pub mod writers;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 pub use rng;
@@ -115,6 +118,16 @@ impl Lab {
         for id in 1..=count {
             lab.boot(id)?;
         }
+        Ok(lab)
+    }
+
+    /// Like [`new`](Self::new), for hosts that support [`Host::set_sync_time`].
+    ///
+    /// # Errors
+    /// As for [`new`](Self::new).
+    pub fn with_slow_disks(count: usize) -> Result<Self> {
+        let mut lab = Self::new(count)?;
+        lab.hosts.iter_mut().for_each(Host::intercept_syncs);
         Ok(lab)
     }
 
@@ -210,6 +223,23 @@ impl Lab {
     /// If there is no such host.
     pub fn limit(&self, id: usize, limit: Limit) -> Result<()> {
         self.network.limit(self.host(id), limit)
+    }
+
+    /// Ends the limit of a running host at the switch.
+    ///
+    /// # Errors
+    /// If the kernel reports an error.
+    pub fn unlimit(&self, id: usize) -> Result<()> {
+        self.network.unlimit(id)
+    }
+
+    /// Makes the round trips between a running host and all others take this much longer, on all links
+    /// and across reboots. Zero ends that. The distances of two hosts add up.
+    ///
+    /// # Errors
+    /// If the kernel reports an error.
+    pub fn set_distance(&mut self, id: usize, round_trip: Duration) -> Result<()> {
+        self.network.set_distance(id, round_trip)
     }
 
     /// Isolates a host from all others on both links, by silently dropping packets.

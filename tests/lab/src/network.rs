@@ -3,7 +3,8 @@
 //! Each link is a bridge, to which each host is connected by a cable (a veth pair). Packets are
 //! dropped where they enter the bridge, or where they leave it if they are multicast: silently, as
 //! in a switch, without an error on either end. All losses are in one table of packet rules, which
-//! is always replaced as a whole.
+//! is always replaced as a whole. The cables of a distant host end in bridges of their own, which a
+//! relay connects to those of the links.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -13,6 +14,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::host::Host;
 use super::namespaces::{Namespaces, command, run};
+use super::relay::{Relay, create_device};
 use crate::wait::eventually_ok;
 
 /// How long the kernel may take to remove the cables of a host that was powered off.
@@ -20,6 +22,9 @@ const UNPLUG_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Number of networks to which every host is connected.
 pub const LINKS: usize = 2;
+
+/// A bridge that passes everything on at once.
+const BRIDGE: &str = "bridge stp_state 0 forward_delay 0 mcast_snooping 0";
 
 /// Carrier changes reach the other end of a cable within milliseconds.
 const CARRIER_DEADLINE: Duration = Duration::from_secs(5);
@@ -46,6 +51,19 @@ pub struct Limit {
     pub queue_ms: u32,
 }
 
+impl Limit {
+    /// A slow link, with a queue of 300 ms.
+    #[must_use]
+    pub fn slow(at: Limited, kbit: u32) -> Self {
+        Self {
+            at,
+            kbit,
+            burst_kb: 16,
+            queue_ms: 300,
+        }
+    }
+}
+
 /// Address of a host on a link.
 #[must_use]
 pub fn address(id: usize, link: usize) -> String {
@@ -59,6 +77,8 @@ pub(super) struct Network {
     count: usize,
     /// Packet loss in percent, by sender, receiver and link.
     losses: BTreeMap<(usize, usize, usize), u8>,
+    /// What delays the packets of each distant host.
+    relays: BTreeMap<usize, Relay>,
 }
 
 impl Network {
@@ -66,8 +86,7 @@ impl Network {
         let hub = Namespaces::new(|| Ok(()))?;
         let mut script = String::new();
         for link in 0..LINKS {
-            let options = "stp_state 0 forward_delay 0 mcast_snooping 0";
-            writeln!(script, "link add br{link} type bridge {options}")?;
+            writeln!(script, "link add br{link} type {BRIDGE}")?;
             writeln!(script, "link set br{link} up")?;
         }
         ip(&hub, &script)?;
@@ -75,6 +94,7 @@ impl Network {
             hub,
             count,
             losses: BTreeMap::new(),
+            relays: BTreeMap::new(),
         })
     }
 
@@ -88,7 +108,11 @@ impl Network {
                 outside,
                 "link add {port} type veth peer name eth{link} netns {pid}"
             )?;
-            writeln!(outside, "link set {port} master br{link} up")?;
+            let bridge = match self.relays.contains_key(&id) {
+                true => format!("far{id}-{link}"),
+                false => format!("br{link}"),
+            };
+            writeln!(outside, "link set {port} master {bridge} up")?;
             writeln!(inside, "address add {}/24 dev eth{link}", address(id, link))?;
             writeln!(inside, "link set eth{link} up")?;
         }
@@ -144,6 +168,48 @@ impl Network {
             }
         }
         Ok(())
+    }
+
+    /// Undoes [`Self::limit`] at the switch.
+    pub(super) fn unlimit(&self, id: usize) -> Result<()> {
+        let line = |link| format!("qdisc replace dev {} root noqueue\n", port(id, link));
+        self.hub.inside_net(|| {
+            let mut tc = command("tc");
+            tc.args(["-batch", "-"]);
+            run(tc, &(0..LINKS).map(line).collect::<String>())
+        })
+    }
+
+    /// Adds this to each round trip of a running host, in place of what was added before.
+    pub(super) fn set_distance(&mut self, id: usize, round_trip: Duration) -> Result<()> {
+        if let Some(_relay) = self.relays.remove(&id) {
+            let back = |link| {
+                let port = port(id, link);
+                format!(
+                    "link set {port} master br{link}\nlink delete far{id}-{link}\n\
+                     link delete in{id}-{link}\nlink delete out{id}-{link}\n"
+                )
+            };
+            ip(&self.hub, &(0..LINKS).map(back).collect::<String>())?;
+        }
+        if round_trip.is_zero() {
+            return Ok(());
+        }
+        let (mut devices, mut script) = (Vec::new(), String::new());
+        for link in 0..LINKS {
+            let far = format!("far{id}-{link}");
+            writeln!(script, "link add {far} up type {BRIDGE}")?;
+            for (side, bridge) in [("in", &far), ("out", &format!("br{link}"))] {
+                let name = format!("{side}{id}-{link}");
+                let create = || create_device(&name, libc::IFF_TAP);
+                devices.push(self.hub.inside_net(create)?);
+                writeln!(script, "link set {name} master {bridge} up")?;
+            }
+            writeln!(script, "link set {} master {far}", port(id, link))?;
+        }
+        let relay = Relay::start(devices, round_trip / 2, |from, _| Some(from ^ 1));
+        self.relays.insert(id, relay);
+        ip(&self.hub, &script)
     }
 
     /// Drops a percentage of the packets from each sender to its receiver, on one link or on all.

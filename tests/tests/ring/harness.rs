@@ -7,11 +7,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use tests::expect::await_true;
+use anyhow::Context as _;
+use tests::expect::{await_ok, await_true};
 use tests::lab::corosync::{Corosync, Settings, await_quorate};
-use tests::lab::{Host, Lab, Program, available, needs};
+use tests::lab::{Host, LINKS, Lab, Limit, Limited, Program, available, needs};
 use tests::or_skip;
 use tests::ring::is_complaint;
+use tests::wait::now;
 
 /// Environment variable that marks the process to be killed.
 const OWNER: &str = "PMXCFS_TEST_OWNER";
@@ -120,6 +122,48 @@ fn packet_loss_matches_requested_rate() {
     lab.lose(1, 2, Some(0), 25).unwrap();
     let count = send(&lab, 250);
     assert!(count < 350, "{count} of 400 arrived");
+}
+
+#[test]
+fn distant_host_has_long_round_trips_until_it_is_near_again() {
+    let mut lab = or_skip!(lab(2));
+    let round_trip = Duration::from_millis(300);
+    let time = |lab: &Lab, link| {
+        let begun = now();
+        reaches(lab, 1, 2, link).then(|| begun.elapsed())
+    };
+    for _ in 0..2 {
+        lab.set_distance(2, round_trip).unwrap();
+        lab.limit(2, Limit::slow(Limited::Switch, 500)).unwrap();
+        for link in 0..LINKS {
+            let taken = await_ok(REACH_DEADLINE, "an answer", || {
+                time(&lab, link).context("none")
+            });
+            assert!(taken >= round_trip, "{taken:?}");
+        }
+        lab.unlimit(2).unwrap();
+    }
+    lab.set_distance(2, Duration::ZERO).unwrap();
+    await_true(REACH_DEADLINE, "a short round trip", || {
+        time(&lab, 0).is_some_and(|taken| taken < round_trip)
+    });
+}
+
+#[test]
+fn syncs_wait_for_as_long_as_the_disk_is_slow() {
+    or_skip!(available(&needs::HOSTS));
+    let lab = Lab::with_slow_disks(1).unwrap();
+    let host = lab.host(1);
+    let sync = |args| host.start("sync", Path::new("sync"), args).unwrap();
+    let (short, begun) = (Duration::from_millis(300), now());
+    host.set_sync_time(Duration::MAX).unwrap();
+    let waiting = [sync(&["/run"]), sync(&["--data", "/etc/hosts"])];
+    assert!(sync(&["/etc/pve"]).wait(REACH_DEADLINE).unwrap().success());
+    host.set_sync_time(short).unwrap();
+    for program in waiting {
+        assert!(program.wait(REACH_DEADLINE).unwrap().success());
+        assert!(begun.elapsed() >= short);
+    }
 }
 
 #[test]

@@ -63,12 +63,7 @@ impl Situation {
     /// A slow network with a queue of 300 ms.
     #[must_use]
     pub fn slow(at: Limited, kbit: u32) -> Self {
-        let limit = Limit {
-            at,
-            kbit,
-            burst_kb: 16,
-            queue_ms: 300,
-        };
+        let limit = Limit::slow(at, kbit);
         Self { limit, streams: 0 }
     }
 
