@@ -14,8 +14,8 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, statfs};
 use crate::wait::eventually_ok;
 use crate::{Host, Program, Requirement, require};
 
-/// Time limit for the mount to respond after the start, even on a busy machine.
-pub const MOUNT_DEADLINE: Duration = Duration::from_secs(30);
+/// Time limit for the mount to respond after the start, even on a slow disk: that of systemd.
+pub const MOUNT_DEADLINE: Duration = Duration::from_secs(90);
 /// Time limit for a clean exit.
 pub const STOP_DEADLINE: Duration = Duration::from_secs(15);
 /// Mountpoint on a host.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use clap::Parser;
 
-use tests::guarantees::{CLIENT_OPTION, Plan, Report, run, run_clients, run_offline};
+use tests::guarantees::{CLIENT_OPTION, Plan, Report, run, run_clients, run_graded, run_offline};
 use tests::lab::agent::run_if_asked;
 use tests::lab::daemon::peer_binary;
 use tests::lab::shape::Shape;
@@ -37,15 +37,21 @@ struct Arguments {
     /// Change nodes away from their cluster instead: local mode, forced quorum, repair and the like
     #[arg(long)]
     offline: bool,
+    /// Make disks, links and daemons slow to some degree instead, also on a majority
+    #[arg(long, conflicts_with = "offline")]
+    graded: bool,
+    /// Run each round of graded faults on the daemon in `PMXCFS_PEER_BIN` too, and report where ours does worse
+    #[arg(long, conflicts_with_all = ["offline", "peers"])]
+    compare: bool,
     /// Cause only these faults
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     only: Vec<String>,
     /// Run the daemon in `PMXCFS_PEER_BIN` on these nodes
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     peers: Vec<usize>,
-    /// Token timeout in milliseconds
-    #[arg(long, default_value_t = 1000, value_name = "MS")]
-    token: u64,
+    /// Token timeout in milliseconds [default: 1000; with graded faults 3000, as in a real cluster]
+    #[arg(long, value_name = "MS")]
+    token: Option<u64>,
     /// Milliseconds from one burst of calls to the next
     #[arg(long, default_value_t = 200, value_name = "MS")]
     beat: u64,
@@ -73,9 +79,17 @@ fn main() -> ExitCode {
 fn check(arguments: &Arguments) -> Result<bool> {
     require(&needs::MOUNTS)?;
     let (plans, left) = (plans(arguments)?, &AtomicI64::new(arguments.faults));
-    let run = if arguments.offline { run_offline } else { run };
+    let other = arguments
+        .compare
+        .then(|| peer_binary().context("--compare needs a daemon"));
+    let other = other.transpose()?;
+    let run = &|plan: &Plan| match (plan.is_graded, arguments.offline) {
+        (true, _) => run_graded(plan, other.as_deref(), left, log),
+        (_, true) => run_offline(plan, left, log),
+        _ => run(plan, left, log),
+    };
     let results: Vec<_> = thread::scope(|scope| {
-        let start = |plan| scope.spawn(move || run(plan, left, log));
+        let start = |plan| scope.spawn(move || run(plan));
         let running: Vec<_> = plans.iter().map(start).collect();
         running.into_iter().map(|it| it.join()).collect()
     });
@@ -103,10 +117,15 @@ fn plans(arguments: &Arguments) -> Result<Vec<Plan>> {
         )),
     };
     let clients = std::env::current_exe()?;
+    let is_graded = arguments.graded || arguments.compare;
+    let token = arguments
+        .token
+        .unwrap_or(if is_graded { 3000 } else { 1000 });
     let plan = |(shape, index): (&Shape, u64)| Plan {
         shape: *shape,
         peer: peer.clone(),
-        token: Duration::from_millis(arguments.token),
+        token: Duration::from_millis(token),
+        is_graded,
         beat: Duration::from_millis(arguments.beat),
         seed: arguments.seed.wrapping_add(index),
         only: arguments.only.clone(),

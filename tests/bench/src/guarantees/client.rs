@@ -12,8 +12,10 @@ use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
 use super::call::{Answer, Call, Object, Request, Source, Span};
-use super::mount::Mount;
+use super::figures::Save;
+use super::mount::{DIRECTORY, Mount};
 use super::stalls;
+use crate::files;
 use crate::lab::daemon::MOUNT_POINT;
 use crate::lab::{Host, Program};
 use crate::rng::Rng;
@@ -43,6 +45,8 @@ pub(super) struct Orders {
     pub(super) beat: Duration,
     /// Whether some changes are followed by `fsync`.
     pub(super) syncs: bool,
+    /// Whether one more client makes a [`Save`] in each burst.
+    pub(super) saves: bool,
     /// How many client processes were started before in this round.
     pub(super) started: u32,
 }
@@ -92,6 +96,22 @@ impl Orders {
         Ok(calls)
     }
 
+    /// All saves of the round.
+    pub(super) fn saves(&self) -> Vec<Save> {
+        let read = |number| fs::read_to_string(self.saves_of(number)).unwrap_or_default();
+        let text: String = (0..self.started)
+            .map(|number| read(number) + "\n")
+            .collect();
+        let saves = text
+            .lines()
+            .filter_map(|line| serde_json::from_str(line).ok());
+        saves.collect()
+    }
+
+    fn saves_of(&self, process: u32) -> PathBuf {
+        self.dir.join(format!("saves-{process}"))
+    }
+
     /// When the ring stalled for the clients of a node.
     pub(super) fn stalls(&self, node: usize) -> Result<Vec<Span>> {
         Ok(serde_json::from_slice(&fs::read(self.stalls_of(node))?)?)
@@ -127,13 +147,39 @@ pub fn run_clients(node: usize, orders: &Path) -> Result<()> {
     let (results, stalls) = in_background(
         [node],
         |node, end| stalls::of_ring(node, || end.is_reached()),
-        || in_parallel(0..CLIENTS, |index| run(orders, node, index)),
+        || {
+            in_parallel(0..CLIENTS + u32::from(orders.saves), |index| match index {
+                CLIENTS => save(orders, node),
+                _ => run(orders, node, index),
+            })
+        },
     );
     fs::write(
         orders.stalls_of(node),
         serde_json::to_vec(&stalls.concat())?,
     )?;
     results.into_iter().collect()
+}
+
+fn save(orders: &Orders, node: usize) -> Result<()> {
+    let mut record = File::create(orders.saves_of(orders.started))?;
+    let path = Path::new(MOUNT_POINT).join(format!("{DIRECTORY}/saved-{node}"));
+    let temporary = path.with_extension("tmp.1");
+    while !orders.dir.join(STOP).exists() {
+        let begun = machine_clock();
+        let result =
+            files::replace(&temporary, b"saved").and_then(|()| fs::rename(&temporary, &path));
+        let save = Save {
+            node,
+            time: begun..=machine_clock(),
+            errno: result
+                .err()
+                .map(|error| error.raw_os_error().unwrap_or_default()),
+        };
+        record.write_all((serde_json::to_string(&save)? + "\n").as_bytes())?;
+        rest(orders.until_burst());
+    }
+    Ok(())
 }
 
 fn run(orders: &Orders, node: usize, index: u32) -> Result<()> {

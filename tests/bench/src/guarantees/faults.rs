@@ -51,6 +51,83 @@ pub(super) enum Kind {
     FrozenDisk,
     /// Only direct notes are hit, so the nodes stay healthy.
     Direct(direct::Fault),
+    Graded(Graded),
+}
+
+/// Slow hardware, and what happens on it. Times are in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Graded {
+    /// Each sync takes this long.
+    SlowDisk(u64),
+    /// The switch passes this many kbit/s to them.
+    SlowLink(u32),
+    /// Their round trips take this long.
+    FarLink(u64),
+    /// Their pmxcfs runs for this long, and then not for 2.5 s.
+    SlowCpu(u64),
+    /// It writes this many.
+    LargeFiles(u32),
+    /// Clients just go on.
+    Steady,
+    /// Its pmxcfs restarts.
+    Rejoin,
+    /// The same without its database.
+    BlankJoiner,
+    /// The pmxcfs of the first node is suspended for this long, and then that of the second.
+    PausesInTurn(u64),
+    /// The same, but the first resumes only halfway through the pause of the second.
+    PausesOverlap(u64),
+    /// Syncs take this long on the first node, and then on the second.
+    DisksInTurn(u64),
+    ShutDown,
+    PowerLoss,
+}
+
+impl Graded {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::SlowDisk(_) => "slow-disk",
+            Self::SlowLink(_) => "slow-link",
+            Self::FarLink(_) => "far-link",
+            Self::SlowCpu(_) => "slow-cpu",
+            Self::LargeFiles(_) => "large-files",
+            Self::Steady => "steady",
+            Self::Rejoin => "rejoin",
+            Self::BlankJoiner => "blank-joiner",
+            Self::PausesInTurn(_) => "pauses-in-turn",
+            Self::PausesOverlap(_) => "pauses-overlap",
+            Self::DisksInTurn(_) => "disks-in-turn",
+            Self::ShutDown => "shut-down",
+            Self::PowerLoss => "power-loss",
+        }
+    }
+
+    /// Whether a node leaves the ring.
+    pub(super) fn ends_node(self) -> bool {
+        matches!(self, Self::ShutDown | Self::PowerLoss)
+    }
+
+    /// Whether a pmxcfs ends.
+    pub(super) fn ends_daemon(self) -> bool {
+        self.ends_node() || matches!(self, Self::Rejoin | Self::BlankJoiner)
+    }
+}
+
+impl fmt::Display for Graded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = self.name();
+        match self {
+            Self::SlowDisk(time)
+            | Self::FarLink(time)
+            | Self::SlowCpu(time)
+            | Self::PausesInTurn(time)
+            | Self::PausesOverlap(time)
+            | Self::DisksInTurn(time) => write!(f, "{name} ({time} ms)"),
+            Self::SlowLink(kbit) => write!(f, "{name} ({kbit} kbit/s)"),
+            Self::LargeFiles(count) => write!(f, "{name} ({count})"),
+            _ => f.write_str(name),
+        }
+    }
 }
 
 /// Each kind with its name. One that is listed twice occurs twice as often.
@@ -92,6 +169,9 @@ const LONG: Duration = BOUND.saturating_add(Duration::from_secs(5));
 
 impl Kind {
     pub(super) fn name(self) -> &'static str {
+        if let Self::Graded(graded) = self {
+            return graded.name();
+        }
         let found = KINDS.iter().find(|(kind, _)| *kind == self);
         found.map_or("", |(_, name)| name)
     }
@@ -152,6 +232,7 @@ impl Fault {
             Kind::PausePmxcfs | Kind::Stutter(_) | Kind::LowMemory | Kind::FrozenDisk => {
                 &self.nodes
             }
+            Kind::Graded(graded) if !graded.ends_node() => &self.nodes,
             Kind::HangAndRestart => &self.nodes[..1],
             _ => &[],
         }
@@ -160,8 +241,13 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, seconds) = (self.kind.name(), self.lasts.as_secs_f64());
-        write!(f, "{name} of {:?} for {seconds:.1} s", self.nodes)?;
+        match self.kind {
+            Kind::Graded(graded) => write!(f, "{graded} of {:?}", self.nodes)?,
+            kind => write!(f, "{} of {:?}", kind.name(), self.nodes)?,
+        }
+        if !self.lasts.is_zero() {
+            write!(f, " for {:.1} s", self.lasts.as_secs_f64())?;
+        }
         match self.outlasts_failover {
             true => write!(f, " and a failover"),
             false => Ok(()),
@@ -171,7 +257,7 @@ impl fmt::Display for Fault {
 
 /// Deals out the items in random order, each once before any comes again.
 pub(super) struct Deck<T> {
-    all: Vec<T>,
+    pub(super) all: Vec<T>,
     left: Vec<T>,
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
@@ -19,6 +20,8 @@ use crate::wait::{eventually, eventually_ok};
 
 pub(super) const DATABASE_DIR: &str = "/var/lib/pve-cluster";
 const RING_DIR: &str = "/var/lib/corosync";
+/// `TimeoutStopSec` of the daemon's unit.
+const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running cluster.
 pub(super) struct Nodes {
@@ -36,7 +39,10 @@ pub(super) struct Nodes {
 
 impl Nodes {
     pub(super) fn start(plan: &Plan) -> Result<Self> {
-        let lab = Lab::new(plan.shape.running())?;
+        let lab = match plan.is_graded {
+            true => Lab::with_slow_disks(plan.shape.running())?,
+            false => Lab::new(plan.shape.running())?,
+        };
         let mut settings = plan.shape.settings();
         settings.token = plan.token;
         let (mut disks, mut binaries, mut peers) = (Vec::new(), Vec::new(), Vec::new());
@@ -122,6 +128,15 @@ impl Nodes {
             ensure!(status.success(), "pmxcfs on n{id} exited with {status}");
         }
         Ok(())
+    }
+
+    /// Stops pmxcfs as systemd does, which kills it if that takes too long.
+    pub(super) fn stop_as_unit(&mut self, id: usize) -> Result<()> {
+        let daemon = self.cluster.pmxcfs(id)?;
+        daemon.signal(Signal::SIGTERM)?;
+        let has_ended = || daemon.check_running().is_err();
+        drop(eventually(UNIT_STOP_TIMEOUT, "its end", has_ended));
+        self.kill_pmxcfs(id)
     }
 
     /// Kills both daemons of these nodes, so that none can react to the end of another.

@@ -18,6 +18,8 @@ pub struct Plan {
     pub beat: Duration,
     /// Determines the faults.
     pub seed: u64,
+    /// Whether the faults are graded ones, for which the hosts and clients are prepared.
+    pub is_graded: bool,
     /// Names of the faults to choose from; all if empty.
     pub only: Vec<String>,
     /// Whether the cluster continues after a violation, to count them.

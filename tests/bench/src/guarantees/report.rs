@@ -10,6 +10,8 @@ use super::waits::Wait;
 pub struct Report {
     /// Faults by name.
     pub faults: BTreeMap<&'static str, u64>,
+    /// Rounds with graded faults of which something is to be said.
+    pub rounds: BTreeMap<String, u64>,
     /// Calls by outcome.
     pub calls: BTreeMap<String, u64>,
     /// The longest system call on a healthy node, by the name of the fault.
@@ -29,6 +31,7 @@ impl Report {
             }
         }
         add(&mut self.faults, other.faults);
+        add(&mut self.rounds, other.rounds);
         add(&mut self.calls, other.calls);
         add(&mut self.violations, other.violations);
         self.failures.extend(other.failures);
@@ -47,6 +50,9 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         section(f, "faults", &self.faults)?;
         section(f, "calls", &self.calls)?;
+        for (what, count) in &self.rounds {
+            writeln!(f, "{count:>8} rounds {what}")?;
+        }
         if !self.waits.is_empty() {
             writeln!(
                 f,

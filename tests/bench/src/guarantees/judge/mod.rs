@@ -139,6 +139,23 @@ impl History {
         found
     }
 
+    /// The objects whose acknowledged changes do not add up, for a daemon that promises nothing about reads. Those
+    /// that the checker cannot decide quickly are left out.
+    pub(super) fn lost(&self) -> Vec<Object> {
+        let away = self.times_away();
+        let is_lost = |object: &Object| {
+            let mut events = self.events(*object, &away);
+            let counts = |call: &Call| flaw(call).is_none() && self.is_final_or_change(call);
+            events.retain(|event| event.call().is_none_or(counts));
+            is_linearizable(&events, 10 * FIRST_LIMIT) == Some(false)
+        };
+        Object::ALL.into_iter().filter(is_lost).collect()
+    }
+
+    fn is_final_or_change(&self, call: &Call) -> bool {
+        call.may_change() || call.begun > self.quiet
+    }
+
     /// What is wrong with the changes of an object, the reads of a node, and the last reads of all.
     fn violation(&self, events: &[Event], node: usize) -> Option<(Kind, Vec<Event>)> {
         let part = |kind, limit| {
@@ -148,7 +165,7 @@ impl History {
                 };
                 let is_old = event.from < call.begun;
                 let needs = if is_old { Kind::Invented } else { Kind::Old };
-                call.may_change() || call.begun > self.quiet || call.node == node && kind >= needs
+                self.is_final_or_change(call) || call.node == node && kind >= needs
             };
             let part: Vec<_> = events.iter().filter(counts).cloned().collect();
             match is_linearizable(&part, limit) {

@@ -1,5 +1,7 @@
 //! A round: clients work on new objects, faults begin and end, and all nodes are in sync again.
 
+mod graded;
+
 use std::fs::{self, File};
 use std::time::Duration;
 
@@ -8,6 +10,7 @@ use anyhow::{Result, ensure};
 use super::call::{Answer, Call, Object, Request, Source};
 use super::client::Orders;
 use super::faults::{Fault, Kind};
+use super::figures::Save;
 use super::judge::{Down, History, SYNCED_AFTER};
 use super::mount::{DIRECTORY, Mount};
 use super::nodes::Nodes;
@@ -17,7 +20,7 @@ use super::waits::{BOUND, Expected, first_change, first_delay};
 use crate::files;
 use crate::lab::cluster::SYNC_DEADLINE;
 use crate::lab::compare::equal_trees;
-use crate::lab::{Frozen, Program, Stutter};
+use crate::lab::{Frozen, Program, Stutter, conflicts};
 use crate::rng::Rng;
 use crate::threads::in_background;
 use crate::wait::{eventually_ok, machine_clock, rest};
@@ -31,6 +34,11 @@ const LIFE_MS: u64 = 700;
 pub(super) struct Outcome {
     pub(super) history: History,
     pub(super) expected: Expected,
+    pub(super) saves: Vec<Save>,
+    /// Whether a node that was running has lost the majority of the ring.
+    pub(super) has_ring_broken: bool,
+    /// Number of files that describe or hold conflicts.
+    pub(super) conflicts: usize,
 }
 
 /// A round in progress.
@@ -65,6 +73,7 @@ pub(super) fn run(
         seed: plan.seed.wrapping_mul(1 << 32) ^ u64::from(number) << 8,
         beat: plan.beat,
         syncs: faults.iter().all(|it| it.kind != Kind::PowerCutIdle),
+        saves: plan.is_graded,
         started: 0,
     };
     let mut round = Round {
@@ -133,7 +142,11 @@ impl Round<'_> {
         self.await_equal()?;
         self.history.quiet = machine_clock();
         self.collect()?;
+        let conflicts = fs::read_dir(self.nodes.cluster.path(1, conflicts::DIRECTORY));
         Ok(Outcome {
+            saves: self.orders.saves(),
+            has_ring_broken: !excluded.is_empty(),
+            conflicts: conflicts.map_or(0, Iterator::count),
             expected: self.expected(faults, &excluded, last_begun)?,
             history: std::mem::take(&mut self.history),
         })
@@ -227,6 +240,9 @@ impl Round<'_> {
     fn begin(&mut self, fault: &Fault, is_alone: bool) -> Result<()> {
         self.note(&format!("begins: {fault}"));
         let (ids, begun) = (&fault.nodes, machine_clock());
+        if let Kind::Graded(graded) = fault.kind {
+            return self.begin_graded(graded, ids);
+        }
         if let Kind::Direct(direct) = fault.kind {
             let lab = &self.nodes.cluster.lab;
             return ids.iter().try_for_each(|id| direct.begin(lab.host(*id)));
@@ -315,6 +331,7 @@ impl Round<'_> {
     /// Lets a fault take its course.
     fn last(&mut self, fault: &Fault) -> Result<()> {
         match fault.kind {
+            Kind::Graded(graded) => self.last_graded(graded, fault)?,
             Kind::RestartLoop => self.restart_in_loop(fault)?,
             Kind::HangAndRestart => {
                 self.start(&fault.nodes[1..])?;
@@ -362,7 +379,8 @@ impl Round<'_> {
     /// Waits until a node accepts changes, and lets its clients make some.
     fn await_progress(&mut self, id: usize) -> Result<()> {
         let path = self.nodes.cluster.path(id, DIRECTORY).join("progress");
-        eventually_ok(SYNC_DEADLINE, &format!("a change on n{id}"), || {
+        let deadline = SYNC_DEADLINE * (1 + u32::from(self.plan.is_graded));
+        eventually_ok(deadline, &format!("a change on n{id}"), || {
             fs::create_dir_all(&path)?;
             Ok(fs::remove_dir(&path)?)
         })?;
@@ -377,6 +395,9 @@ impl Round<'_> {
         self.nodes.cluster.lab.heal()?;
         self.frozen.clear();
         self.stutters.clear();
+        if self.plan.is_graded {
+            self.end_graded()?;
+        }
         for (kind, ids) in faults.iter().map(|fault| (fault.kind, &fault.nodes)) {
             for id in ids {
                 self.paused(kind, *id)?
@@ -435,6 +456,7 @@ impl Drop for Round<'_> {
     /// After an error, clients may wait for a daemon, and cannot be killed before it has answered.
     fn drop(&mut self) {
         self.frozen.clear();
+        self.stutters.clear();
         for id in self.nodes.all() {
             if self.clients[id - 1].is_some() {
                 drop(self.nodes.kill_pmxcfs(id));

@@ -1,0 +1,225 @@
+//! What users get from a cluster in a round of graded faults, and where that is worse than with another daemon.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use libc::ENOENT;
+use nix::errno::Errno;
+use serde::{Deserialize, Serialize};
+
+use super::call::{Answer, Call, Object, Span};
+use super::faults::{Fault, Graded, Kind};
+use super::judge::History;
+use super::waits::BOUND;
+
+/// Two runs of one daemon differ by up to this much on a busy machine.
+const NOISE: Duration = Duration::from_secs(2);
+/// Members sync a new term twice before they commit in it: their promise, then the term.
+const SYNCS_OF_A_TERM: u32 = 2;
+
+/// An attempt to replace a file that no other client uses, without `fsync`, as the services of Proxmox VE do.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Save {
+    pub(super) node: usize,
+    pub(super) time: Span,
+    pub(super) errno: Option<i32>,
+}
+
+/// The figures of a round.
+#[derive(Debug, Default)]
+pub(super) struct Figures {
+    /// Locks, names and VMIDs that were granted twice, or whose grant was lost.
+    pub(super) double_grants: usize,
+    /// Files that have lost an acknowledged change.
+    pub(super) lost_changes: usize,
+    /// The changes that have failed, a line for each.
+    pub(super) errors: Vec<String>,
+    /// The longest time without a successful save, by node.
+    pub(super) gaps: BTreeMap<usize, Duration>,
+    /// From the end of the faults until all nodes were in sync.
+    pub(super) to_sync: Duration,
+}
+
+/// How a time compares with that of the other daemon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Verdict {
+    NoWorse,
+    /// It is longer, by no more than the guarantees need.
+    Waits,
+    Worse,
+}
+
+impl Figures {
+    /// All but the counts that need the checker.
+    pub(super) fn of(history: &History, saves: &[Save]) -> Self {
+        let saved = |node| {
+            let own = saves.iter().filter(move |save| save.node == node);
+            own.filter(|save| save.errno.is_none())
+                .map(|save| *save.time.end())
+        };
+        // No daemon can help errors from its end until it has joined again.
+        let outages = Vec::from_iter(history.down.iter().map(|down| {
+            let back = saved(down.node).filter(|at| at > down.span.end()).min();
+            (
+                down.node,
+                *down.span.start()..=back.unwrap_or(Duration::MAX),
+            )
+        }));
+        let counts = |node, time: Span| {
+            let overlaps = |out: &Span| time.start() <= out.end() && out.start() <= time.end();
+            !outages.iter().any(|(of, out)| *of == node && overlaps(out))
+        };
+        let has_failed = |call: &&Call| match call.answer {
+            // The call has lost a race.
+            Answer::Failed(ENOENT) => false,
+            Answer::Failed(_) | Answer::Unknown(_) => call.request.is_change(),
+            _ => false,
+        };
+        let calls = history.calls.iter().filter(has_failed);
+        let calls = calls.filter(|call| counts(call.node, call.begun..=call.ended));
+        let failed_saves = saves.iter().filter_map(|save| {
+            let errno = save
+                .errno
+                .filter(|_| counts(save.node, save.time.clone()))?;
+            let (begun, took) = (*save.time.start(), *save.time.end() - *save.time.start());
+            let (begun, took, errno) = (
+                begun.as_secs_f64(),
+                took.as_secs_f64(),
+                Errno::from_raw(errno),
+            );
+            Some(format!(
+                "{begun:.4} +{took:.4} n{} save: {errno:?}",
+                save.node
+            ))
+        });
+        let begun = saves.iter().map(|save| *save.time.start()).min();
+        let gap = |node| {
+            let mut times = Vec::from_iter(saved(node).chain(begun).chain([history.whole]));
+            times.sort();
+            let gaps = times.windows(2).map(|pair| pair[1] - pair[0]);
+            (node, gaps.max().unwrap_or_default())
+        };
+        Self {
+            errors: failed_saves.chain(calls.map(Call::to_string)).collect(),
+            gaps: (1..=history.nodes as usize).map(gap).collect(),
+            to_sync: history.whole.saturating_sub(history.healed),
+            ..Self::default()
+        }
+    }
+
+    /// Notes that the acknowledged changes of an object do not add up.
+    pub(super) fn count_loss(&mut self, object: Object) {
+        match object.is_file() {
+            true => self.lost_changes += 1,
+            false => self.double_grants += 1,
+        }
+    }
+
+    /// Compares each figure with that of the other daemon under the same faults.
+    pub(super) fn compare(&self, other: &Self, faults: &[Fault]) -> [(&'static str, Verdict); 5] {
+        let needed = needed_wait(faults);
+        let count = |own: usize, other| match own > other {
+            true => Verdict::Worse,
+            false => Verdict::NoWorse,
+        };
+        let time = |(own, other): (&Duration, &Duration)| match own.saturating_sub(*other + NOISE) {
+            Duration::ZERO => Verdict::NoWorse,
+            longer if longer <= needed => Verdict::Waits,
+            _ => Verdict::Worse,
+        };
+        let gaps = self.gaps.values().zip(other.gaps.values()).map(time);
+        [
+            (
+                "double grants",
+                count(self.double_grants, other.double_grants),
+            ),
+            ("lost changes", count(self.lost_changes, other.lost_changes)),
+            ("errors", count(self.errors.len(), other.errors.len())),
+            (
+                "time without a save",
+                gaps.max().unwrap_or(Verdict::NoWorse),
+            ),
+            ("time to get in sync", time((&self.to_sync, &other.to_sync))),
+        ]
+    }
+}
+
+/// How long the guarantees may make a node wait under these faults: for a member that falls behind, and for the disks
+/// if the members change.
+fn needed_wait(faults: &[Fault]) -> Duration {
+    let (mut sync_time, mut syncs) = (Duration::ZERO, 0);
+    for fault in faults {
+        match fault.kind {
+            Kind::Graded(Graded::SlowDisk(time)) => {
+                sync_time = sync_time.max(Duration::from_millis(time));
+            }
+            Kind::Graded(event) if event.ends_daemon() => syncs = SYNCS_OF_A_TERM,
+            _ => {}
+        }
+    }
+    BOUND + sync_time * syncs
+}
+
+impl fmt::Display for Figures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (grants, lost, errors) = (self.double_grants, self.lost_changes, self.errors.len());
+        write!(
+            f,
+            "{grants} double grants, {lost} lost, {errors} errors; no save for"
+        )?;
+        for (node, gap) in &self.gaps {
+            write!(f, " n{node} {:.1}", gap.as_secs_f64())?;
+        }
+        write!(f, " s; in sync after {:.1} s", self.to_sync.as_secs_f64())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::guarantees::judge::Down;
+
+    const fn at(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    /// The figures of a node whose daemon is down from 10 to 12 s, and whose saves at these times succeed or fail.
+    fn figures(saves: &[(u64, bool)]) -> Figures {
+        let (node, span, dead) = (1, at(10)..=at(12), at(11));
+        let history = History {
+            nodes: 1,
+            down: vec![Down { node, span, dead }],
+            healed: at(20),
+            whole: at(21),
+            ..History::default()
+        };
+        let save = |&(time, succeeds): &(u64, bool)| Save {
+            node,
+            time: at(time)..=at(time),
+            errno: (!succeeds).then_some(libc::EIO),
+        };
+        Figures::of(&history, &Vec::from_iter(saves.iter().map(save)))
+    }
+
+    #[test]
+    fn errors_count_unless_the_daemon_is_on_its_way_back() {
+        let found = figures(&[
+            (8, false),
+            (9, true),
+            (11, false),
+            (14, false),
+            (15, true),
+            (16, false),
+        ]);
+        assert_eq!((found.errors.len(), found.gaps[&1]), (2, at(6)));
+    }
+
+    #[test]
+    fn longer_gap_is_worse_beyond_what_the_guarantees_need() {
+        let other = figures(&[(9, true), (13, true), (17, true)]);
+        let verdict = |back| figures(&[(9, true), (back, true)]).compare(&other, &[])[3].1;
+        let expected = [Verdict::NoWorse, Verdict::Waits, Verdict::Worse];
+        assert_eq!([15, 20, 21].map(verdict), expected);
+    }
+}
