@@ -6,6 +6,11 @@
 //! Other programs use these modules through `pmxcfs`, which exports them. What is hidden from the
 //! documentation is public for that crate only.
 
+#![allow(
+    rustdoc::private_intra_doc_links,
+    reason = "the hidden modules are read with their private items"
+)]
+
 pub mod confwatch;
 pub mod dcdb;
 pub mod dfsm;

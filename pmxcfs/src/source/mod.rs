@@ -7,7 +7,7 @@
 //! | `zip` | zip archives |
 //! | `layout` | where in an archive the tree or the database is |
 //!
-//! Invariant: a backup is read to its end, and an archive as GNU tar would extract it. If a part is missing, [`Source::damage`] says so; if the
+//! Invariant: a backup is read to its end, and an archive as GNU tar would extract it. If a part is missing, `Source::damage` says so; if the
 //! content may be wrong, opening fails.
 
 mod layout;

@@ -32,7 +32,7 @@ struct Shared {
 struct Log {
     /// All events with their nodes, in the order of their arrival.
     events: Vec<(usize, Event)>,
-    /// How many of them [`Clients::next`] has returned.
+    /// How many of them `next` has returned.
     taken: usize,
     views: BTreeMap<usize, Vec<u32>>,
     failures: BTreeMap<usize, String>,
@@ -132,7 +132,7 @@ impl Clients {
         Some(next)
     }
 
-    /// Makes [`Clients::next`] return the events from a mark on again.
+    /// Makes `next` return the events from a mark on again.
     pub fn rewind(&self, mark: usize) {
         self.shared.log().taken = mark;
     }

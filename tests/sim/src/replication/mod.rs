@@ -6,7 +6,7 @@
 //! one, faults occur and no invariant may be violated. In the second one there are no faults, and
 //! the cluster has to recover within a limit of virtual time.
 //!
-//! Invariant: the seed determines everything, see [`crate::sim`].
+//! Invariant: the seed determines everything, see [the crate](crate).
 
 pub mod check;
 pub mod disk;

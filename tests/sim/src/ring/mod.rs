@@ -25,7 +25,7 @@
 //! | `replicas` | the state machine of pmxcfs on top |
 //! | `journal` | the event log |
 //!
-//! Invariant: the seed determines everything, see [`crate::sim`].
+//! Invariant: the seed determines everything, see [the crate](crate).
 
 mod check;
 mod cluster;
