@@ -1,6 +1,9 @@
 //! The threads that wait for the disk, so that no other one does.
 
-use std::sync::mpsc::Receiver;
+use std::{
+    sync::mpsc::{Receiver, SendError, channel},
+    thread,
+};
 
 use bytes::Bytes;
 
@@ -33,23 +36,46 @@ pub(super) fn store(shared: &Shared, mut storage: Box<dyn Storage>, jobs: &Recei
     }
 }
 
-/// Body of the thread that syncs, and writes the host's `corosync.conf`.
+/// Body of the thread that syncs. It passes the other jobs on, so that neither kind waits for the syncs
+/// of the other.
 pub(super) fn sync(shared: &Shared, sync_jobs: &Receiver<SyncJob>) {
-    for job in sync_jobs {
-        match job {
-            SyncJob::Sync => {
-                let result = shared.syncer.sync();
-                shared.drive(|core, now| core.committer.handle_synced(now, result));
+    thread::scope(|scope| {
+        let [syncs, others] = ["sync-database", "sync-conf"].map(|name| {
+            let (sender, jobs) = channel();
+            let body = move || jobs.into_iter().for_each(|job| run(shared, job));
+            let thread = thread::Builder::new().name(name.to_owned());
+            if let Err(error) = thread.spawn_scoped(scope, body) {
+                tracing::warn!("cannot start the thread '{name}': {error}");
             }
-            SyncJob::Conf { content, reload } => {
-                if shared.sockets.make_way(&content) {
-                    let state = &mut shared.lock_core().sockets;
-                    *state = SocketState::Outdated.min(*state);
-                }
-                update_host_conf(shared, &content, reload);
+            sender
+        });
+        for job in sync_jobs {
+            let worker = if matches!(job, SyncJob::Sync) {
+                &syncs
+            } else {
+                &others
+            };
+            if let Err(SendError(job)) = worker.send(job) {
+                run(shared, job);
             }
-            SyncJob::OpenSockets => open_sockets(shared),
         }
+    });
+}
+
+fn run(shared: &Shared, job: SyncJob) {
+    match job {
+        SyncJob::Sync => {
+            let result = shared.syncer.sync();
+            shared.drive(|core, now| core.committer.handle_synced(now, result));
+        }
+        SyncJob::Conf { content, reload } => {
+            if shared.sockets.make_way(&content) {
+                let state = &mut shared.lock_core().sockets;
+                *state = SocketState::Outdated.min(*state);
+            }
+            update_host_conf(shared, &content, reload);
+        }
+        SyncJob::OpenSockets => open_sockets(shared),
     }
 }
 
