@@ -1,7 +1,7 @@
 //! Backup copies of the database, made before something overwrites it.
 
 use std::{
-    fs::{self, DirBuilder},
+    fs::{self, DirBuilder, File},
     io,
     os::unix::{ffi::OsStrExt as _, fs::DirBuilderExt as _},
     path::{Path, PathBuf},
@@ -14,8 +14,10 @@ use rusqlite::{
 
 use super::{
     Store, StoreError,
-    files::{remove, rename, sidecar, sync_name, write_database},
+    files::{fill_database, remove, rename, sidecar, sync_both, sync_name, write_database},
+    wal_vfs,
 };
+use crate::files::directory_of;
 
 impl Store {
     /// Copies the database to a directory. With a number in `keep`, the copy is `config-NOW-auto.db`, and
@@ -34,12 +36,65 @@ impl Store {
         now: u64,
         keep: Option<usize>,
     ) -> Result<PathBuf, StoreError> {
-        make_folder(folder)?;
+        self.begin_backup(folder, now, keep)?.finish()
+    }
+
+    /// The part of [`Store::backup`] that needs the store. It syncs nothing.
+    pub(super) fn begin_backup(
+        &self,
+        folder: &Path,
+        now: u64,
+        keep: Option<usize>,
+    ) -> Result<PartialBackup, StoreError> {
+        create_folder(folder)?;
+        if keep.is_some() {
+            // Left by a daemon that was killed.
+            let suffix = format!("{AUTOMATIC}{PARTIAL}");
+            for time in copies(folder, &suffix)? {
+                remove(&folder.join(format!("{PREFIX}{time}{suffix}")))?;
+            }
+        }
         let suffix = if keep.is_some() { AUTOMATIC } else { SUFFIX };
-        let (now, copy) = free_name(folder, now, suffix);
-        write_whole(&copy, |partial| write_copy(&self.conn, partial))?;
-        keep.map_or(Ok(()), |keep| prune(folder, suffix, now, keep))?;
-        Ok(copy)
+        let (time, target) = free_name(folder, now, suffix);
+        let partial = sidecar(&target, PARTIAL);
+        let file = fill_database(&partial, || vacuum_into(&self.conn, &partial));
+        if file.is_err() {
+            remove(&partial)?;
+        }
+        Ok(PartialBackup {
+            file: file?,
+            target,
+            time,
+            keep,
+        })
+    }
+}
+
+/// A complete copy of the database that is neither synced nor named yet.
+#[derive(Debug)]
+pub(super) struct PartialBackup {
+    file: File,
+    target: PathBuf,
+    time: u64,
+    keep: Option<usize>,
+}
+
+impl PartialBackup {
+    /// Makes it durable under its name, which it returns.
+    pub(super) fn finish(self) -> Result<PathBuf, StoreError> {
+        let folder = directory_of(&self.target);
+        write_whole(&self.target, |partial| {
+            let sync = || self.file.sync_all();
+            // The directory may be new.
+            sync_both(
+                || sync().map_err(StoreError::io("sync", partial)),
+                || sync_name(folder),
+            )
+        })?;
+        if let Some(keep) = self.keep {
+            prune(folder, AUTOMATIC, self.time, keep)?;
+        }
+        Ok(self.target)
     }
 }
 
@@ -91,11 +146,15 @@ fn free_name(folder: &Path, now: u64, suffix: &str) -> (u64, PathBuf) {
 
 /// Copies what a connection sees to a new database file; durable on return.
 pub(super) fn write_copy(conn: &Connection, target: &Path) -> Result<(), StoreError> {
+    write_database(target, || vacuum_into(conn, target))
+}
+
+fn vacuum_into(conn: &Connection, target: &Path) -> Result<(), StoreError> {
     let name = ToSqlOutput::Borrowed(ValueRef::Text(target.as_os_str().as_bytes()));
-    write_database(target, || {
-        let copied = conn.execute("VACUUM main INTO ?1", [name]).map(drop);
-        copied.map_err(StoreError::sqlite("copy the database to", target))
-    })
+    let copied = wal_vfs::on_new_files(|| conn.execute("VACUUM main INTO ?1", [name]));
+    copied
+        .map(drop)
+        .map_err(StoreError::sqlite("copy the database to", target))
 }
 
 /// Writes a file under a temporary name and renames it once it is complete.
@@ -103,7 +162,7 @@ pub(super) fn write_whole(
     target: &Path,
     write: impl FnOnce(&Path) -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
-    let partial = sidecar(target, ".partial");
+    let partial = sidecar(target, PARTIAL);
     let result = write(&partial).and_then(|()| rename(&partial, target));
     if result.is_err() {
         remove(&partial)?;
@@ -139,9 +198,17 @@ pub(super) fn newest(folder: &Path) -> Result<Vec<PathBuf>, StoreError> {
 }
 
 pub(super) fn make_folder(folder: &Path) -> Result<(), StoreError> {
+    if create_folder(folder)? {
+        sync_name(folder)?;
+    }
+    Ok(())
+}
+
+/// Returns whether the directory is new.
+fn create_folder(folder: &Path) -> Result<bool, StoreError> {
     match DirBuilder::new().mode(0o700).create(folder) {
-        Ok(()) => sync_name(folder),
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
         Err(error) => Err(StoreError::io("create", folder)(error)),
     }
 }
@@ -170,6 +237,7 @@ fn copies(folder: &Path, suffix: &str) -> Result<Vec<u64>, StoreError> {
 const PREFIX: &str = "config-";
 const SUFFIX: &str = ".db";
 const AUTOMATIC: &str = "-auto.db";
+const PARTIAL: &str = ".partial";
 const FULL: &str = ".tar.gz";
 const AUTOMATIC_FULL: &str = "-auto.tar.gz";
 /// Suffix of a compressed SQL dump.

@@ -1,170 +1,333 @@
-//! Keeps `config.db` close to the tree, for those who copy it without its write-ahead log.
+//! Moves the write-ahead log into `config.db` on a separate connection, so that no commit waits for a
+//! slow disk to sync.
 //!
-//! The C daemon moves its log into the database after about 340 small changes. Ours holds ten times as
-//! many, because its pages are smaller, so changes are counted here; and a quiet log is moved by time.
+//! That keeps `config.db` close to the tree, for those who copy it without its log. The C daemon moves
+//! its log after about 340 small changes. Ours holds ten times as many, because its pages are smaller,
+//! so changes are counted here; and a quiet log is moved by time.
+//!
+//! The log can only restart from its beginning after three syncs without a commit: of the log, of the
+//! database, and of the log's new header. So commits give way to a checkpoint for a moment, which is
+//! enough on a fast disk. On a slow one they are appended meanwhile, and the log restarts when it is
+//! large and happens to be quiet. They wait to the end only if the log has no more room to grow.
+//!
+//! Invariant: a checkpoint does not leave the log without a transaction that is still to be moved.
+//! Otherwise SQLite would restart it in the next commit, and sync its header there.
 
 use std::{
-    io,
-    sync::{
-        Arc, Mutex, MutexGuard,
-        mpsc::{RecvTimeoutError, Sender, channel},
-    },
+    error::Error,
+    sync::{Arc, Condvar, Mutex, MutexGuard},
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use corosync_os::locks::Unpoisoned as _;
+use rusqlite::Connection;
 
-use super::Store;
+use super::{LOG_BYTES, Options, SETUP, Store, StoreError, connect, room};
+use crate::clock;
 
 /// The log is moved after this many changes.
 const CHANGES_MAX: usize = 300;
-/// No change is only in the log for longer.
-pub(super) const AGE_MAX: Duration = Duration::from_secs(120);
+
+/// When checkpoints run, and how long commits wait for them.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    /// No change is only in the log for longer.
+    pub(super) age: Duration,
+    /// How long commits give way to a checkpoint.
+    pub(super) pause: Duration,
+    /// Size of the log, in bytes, from which they wait for its end.
+    pub(super) log_max: u64,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            age: Duration::from_secs(120),
+            pause: Duration::from_millis(100),
+            log_max: 32 << 20,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Idle,
+    /// The thread is about to start a checkpoint.
+    Due,
+    /// Commits wait until that time, and whenever the log has that many bytes.
+    Running {
+        until: Instant,
+        log_max: u64,
+    },
+}
 
 /// A store, and the changes that are only in its log.
 #[derive(Debug)]
 pub(super) struct Logged {
     pub(super) store: Store,
+    /// Changes since the last checkpoint began.
     changes: usize,
+    phase: Phase,
+    is_ended: bool,
 }
 
 impl Logged {
-    /// To be called after a commit.
-    pub(super) fn changed(&mut self, count: usize) {
-        self.changes = self.changes.saturating_add(count);
-        if self.changes >= CHANGES_MAX {
-            self.checkpoint();
-        }
-    }
-
-    fn checkpoint(&mut self) {
-        let sql = "PRAGMA wal_checkpoint(PASSIVE)";
-        let is_all = |row: &rusqlite::Row<'_>| Ok(row.get::<_, i64>(1)? == row.get::<_, i64>(2)?);
-        let run = || self.store.conn.query_row(sql, [], is_all);
-        let is_done = self.store.prepare("write to").is_ok()
-            && run().unwrap_or_else(|error| {
-                tracing::debug!("the changes stay in the write-ahead log: {error}");
-                false
-            });
-        // A reader or a full disk has held back a part: the timer tries again.
-        self.changes = usize::from(!is_done);
+    fn usage(&self) -> room::LogUsage {
+        self.store.syncer.index.usage().unwrap_or_default()
     }
 }
 
-/// Shares a store with the thread that moves a quiet log.
+#[derive(Debug)]
+struct Shared {
+    logged: Mutex<Logged>,
+    /// Signals a new phase, and the end.
+    changed: Condvar,
+    limits: Limits,
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, Logged> {
+        self.logged.lock().unpoisoned()
+    }
+}
+
+/// Shares a store with the thread that moves its log.
 #[derive(Debug)]
 pub(super) struct Checkpoints {
-    logged: Arc<Mutex<Logged>>,
-    /// The thread ends when the sender is dropped.
-    timer: Option<(Sender<()>, JoinHandle<()>)>,
+    shared: Arc<Shared>,
+    /// Without it, SQLite moves a full log during a commit.
+    thread: Option<JoinHandle<()>>,
 }
 
 impl Checkpoints {
-    pub(super) fn new(store: Store, age: Duration) -> Self {
-        let logged = Arc::new(Mutex::new(Logged {
+    pub(super) fn new(store: Store, limits: Limits) -> Self {
+        let logged = Logged {
             store,
             // The log of a killed daemon is continued.
             changes: 1,
-        }));
-        let timer = start_timer(Arc::clone(&logged), age).inspect_err(|error| {
+            phase: Phase::Idle,
+            is_ended: false,
+        };
+        let shared = Arc::new(Shared {
+            logged: Mutex::new(logged),
+            changed: Condvar::new(),
+            limits,
+        });
+        let thread = Checkpointer::start(&shared).inspect_err(|error| {
             tracing::error!(
                 "cannot start the thread that moves the log into the database: {error}"
             );
         });
         Self {
-            logged,
-            timer: timer.ok(),
+            shared,
+            thread: thread.ok(),
         }
     }
 
+    /// The store, for anything but a transaction.
     pub(super) fn lock(&self) -> MutexGuard<'_, Logged> {
-        self.logged.lock().unpoisoned()
+        self.shared.lock()
     }
-}
 
-fn start_timer(
-    logged: Arc<Mutex<Logged>>,
-    age: Duration,
-) -> io::Result<(Sender<()>, JoinHandle<()>)> {
-    let (alive, end) = channel();
-    let run = move || {
-        while end.recv_timeout(age) == Err(RecvTimeoutError::Timeout) {
-            let mut logged = logged.lock().unpoisoned();
-            if logged.changes > 0 {
-                logged.checkpoint();
-            }
+    /// Runs a transaction with that many changes.
+    pub(super) fn write(
+        &self,
+        count: usize,
+        write: impl FnOnce(&mut Store) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let mut logged = self.give_way();
+        write(&mut logged.store)?;
+        logged.changes = logged.changes.saturating_add(count);
+        let usage = logged.usage();
+        let is_due = logged.changes >= CHANGES_MAX
+            || usage.unmoved >= LOG_BYTES.into()
+            || usage.bytes >= self.shared.limits.log_max;
+        if is_due && logged.phase == Phase::Idle && self.thread.is_some() {
+            logged.phase = Phase::Due;
+            self.shared.changed.notify_all();
         }
-    };
-    let thread = thread::Builder::new().name("pmxcfs-wal".to_owned());
-    Ok((alive, thread.spawn(run)?))
+        Ok(())
+    }
+
+    /// Locks the store once a transaction may begin.
+    fn give_way(&self) -> MutexGuard<'_, Logged> {
+        let (mut logged, changed) = (self.lock(), &self.shared.changed);
+        loop {
+            logged = match logged.phase {
+                Phase::Idle => return logged,
+                Phase::Running { until, log_max } if logged.usage().bytes < log_max => {
+                    let left = until.saturating_duration_since(clock::monotonic());
+                    if left.is_zero() {
+                        return logged;
+                    }
+                    changed.wait_timeout(logged, left).unpoisoned().0
+                }
+                Phase::Due | Phase::Running { .. } => changed.wait(logged).unpoisoned(),
+            };
+        }
+    }
 }
 
 impl Drop for Checkpoints {
     fn drop(&mut self) {
-        // The store is closed only when the thread has let go of it.
-        if let Some((alive, thread)) = self.timer.take() {
-            drop(alive);
-            if thread.join().is_err() {
-                tracing::error!("the thread that moves the log into the database panicked");
-            }
+        self.lock().is_ended = true;
+        self.shared.changed.notify_all();
+        // SQLite removes the log only if the store has the last connection.
+        if self.thread.take().is_some_and(|it| it.join().is_err()) {
+            tracing::error!("the thread that moves the log into the database panicked");
         }
         if self.lock().store.prepare("close").is_err() {
             // As after a kill, the log stays.
-            std::mem::forget(Arc::clone(&self.logged));
+            std::mem::forget(Arc::clone(&self.shared));
         }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
+/// The thread that moves the log.
+struct Checkpointer {
+    conn: Connection,
+    /// Has a read transaction during a checkpoint, which keeps the log from restarting.
+    reader: Connection,
+    shared: Arc<Shared>,
+}
 
-    use super::*;
-    use crate::{
-        clock,
-        memdb::Tree,
-        store::{DB_FILE, check::look_alone, rows::read_root},
-        test_support::{apply_all, create, stamp},
-    };
-
-    fn open(dir: &Path, age: Duration) -> (Checkpoints, Tree) {
-        let opened = Store::open(dir, 1).unwrap();
-        (Checkpoints::new(opened.store, age), opened.tree)
-    }
-
-    /// Makes a change; returns how many the file alone lacks.
-    fn change(logged: &mut Logged, tree: &mut Tree) -> u64 {
-        let op = create(&tree.root().version.to_string());
-        let changes = apply_all(tree, stamp(0, 0), &[op]);
-        logged.store.commit(&changes).unwrap();
-        logged.changed(1);
-        behind(logged.store.path(), tree)
-    }
-
-    fn behind(path: &Path, tree: &Tree) -> u64 {
-        tree.root().version - look_alone(path, read_root).unwrap().version
-    }
-
-    #[test]
-    fn file_alone_lacks_fewer_changes_than_with_the_c_daemon() {
-        let dir = tempfile::tempdir().unwrap();
-        let (checkpoints, mut tree) = open(dir.path(), Duration::from_secs(3600));
-        let mut logged = checkpoints.lock();
-        let most = (0..2000).map(|_| change(&mut logged, &mut tree)).max();
-        assert!(most < Some(340), "{most:?}");
-    }
-
-    #[test]
-    fn quiet_log_is_moved_by_time() {
-        let dir = tempfile::tempdir().unwrap();
-        let (checkpoints, mut tree) = open(dir.path(), Duration::from_millis(10));
-        let start = clock::monotonic();
-        assert_eq!(change(&mut checkpoints.lock(), &mut tree), 1);
-        while checkpoints.lock().changes > 0 {
-            assert!(clock::monotonic() - start < Duration::from_secs(60));
-            thread::yield_now();
+impl Checkpointer {
+    fn start(shared: &Arc<Shared>) -> Result<JoinHandle<()>, Box<dyn Error>> {
+        let logged = shared.lock();
+        let store = &logged.store;
+        let usage = store.syncer.index.usage();
+        usage.ok_or("the index of the log is not readable")?;
+        let open = || {
+            let conn = connect(&store.path, &Options::default())?;
+            conn.execute_batch(SETUP).map(|()| conn)
+        };
+        store.prepare("open")?;
+        let checkpointer = Self {
+            conn: open()?,
+            reader: open()?,
+            shared: Arc::clone(shared),
+        };
+        let thread = thread::Builder::new().name("pmxcfs-wal".to_owned());
+        let thread = thread.spawn(move || checkpointer.run())?;
+        if let Err(error) = store.conn.pragma_update(None, "wal_autocheckpoint", 0) {
+            tracing::warn!("commits may wait for checkpoints: {error}");
         }
-        assert_eq!(behind(&dir.path().join(DB_FILE), &tree), 0);
+        Ok(thread)
+    }
+
+    fn run(self) {
+        let Shared {
+            changed, limits, ..
+        } = &*self.shared;
+        let mut logged = self.shared.lock();
+        loop {
+            let is_idle = |logged: &mut Logged| logged.phase == Phase::Idle && !logged.is_ended;
+            let waited = changed.wait_timeout_while(logged, limits.age, is_idle);
+            logged = waited.unpoisoned().0;
+            // Closing would move the log too, but that connection's first sync is a double one: SQLite
+            // adds the directory.
+            let is_last = logged.is_ended;
+            if logged.changes > 0 || logged.phase == Phase::Due || is_last {
+                logged = self.checkpoint(logged);
+            }
+            logged.phase = Phase::Idle;
+            changed.notify_all();
+            if is_last {
+                return;
+            }
+        }
+    }
+
+    /// Moves the log; the store is unlocked meanwhile.
+    fn checkpoint<'a>(&'a self, mut logged: MutexGuard<'a, Logged>) -> MutexGuard<'a, Logged> {
+        let (usage, limits) = (logged.usage(), self.shared.limits);
+        logged.changes = usize::from(usage.unmoved > 0);
+        if usage.unmoved == 0 || logged.store.prepare("write to").is_err() {
+            return logged;
+        }
+        if let Err(error) = self.reader.execute_batch("BEGIN; PRAGMA schema_version") {
+            tracing::debug!("the changes stay in the write-ahead log: {error}");
+            self.end_read();
+            return logged;
+        }
+        // Another program may have restarted the log.
+        logged.store.remember_log();
+        let room = usage.bytes + room::spare(&logged.store.syncer.log);
+        let (until, log_max) = (clock::monotonic() + limits.pause, limits.log_max.min(room));
+        (logged.changes, logged.phase) = (0, Phase::Running { until, log_max });
+        drop(logged);
+        self.shared.changed.notify_all();
+
+        let is_done = self.move_log();
+        let is_fast = clock::monotonic() < until;
+
+        let mut logged = self.shared.lock();
+        // A reader or a full disk has held back a part: the timer tries again.
+        logged.changes = logged.changes.max((!is_done).into());
+        if is_fast || usage.bytes >= log_max.min(LOG_BYTES.into()) {
+            self.end_read();
+        }
+        // This restarts the log, or, while the reader is there, continues it.
+        if logged.usage().unmoved == 0
+            && !logged.is_ended
+            && let Err(error) = logged.store.touch_log()
+        {
+            tracing::debug!("the next change restarts the write-ahead log: {error}");
+        }
+        self.end_read();
+        logged
+    }
+
+    /// Returns whether all that the log had at the start is in the database.
+    fn move_log(&self) -> bool {
+        let is_all = |row: &rusqlite::Row<'_>| {
+            let (is_busy, pages, moved): (bool, i64, i64) = row.try_into()?;
+            Ok(!is_busy && pages == moved)
+        };
+        let sql = "PRAGMA wal_checkpoint(PASSIVE)";
+        self.conn
+            .query_row(sql, [], is_all)
+            .unwrap_or_else(|error| {
+                tracing::debug!("the changes stay in the write-ahead log: {error}");
+                false
+            })
+    }
+
+    fn end_read(&self) {
+        if !self.reader.is_autocommit()
+            && let Err(error) = self.reader.execute_batch("ROLLBACK")
+        {
+            tracing::warn!("cannot end a read of the database, so its log grows: {error}");
+        }
+    }
+}
+
+impl Store {
+    /// Adds a transaction that changes nothing to the log. It needs no sync, and does not wait for
+    /// other programs: one that has the database locked is about to write itself.
+    fn touch_log(&mut self) -> Result<(), StoreError> {
+        let timeout = self
+            .conn
+            .pragma_query_value(None, "busy_timeout", |row| row.get::<_, u32>(0))
+            .map_err(StoreError::sqlite("write to", &self.path))?;
+        self.set_busy_timeout(Duration::ZERO);
+        let touched = self.run_transaction("write to", |writer, _| writer.touch().map(Ok));
+        self.set_busy_timeout(Duration::from_millis(timeout.into()));
+        self.remember_log();
+        touched
+    }
+}
+
+#[cfg(test)]
+impl Checkpoints {
+    /// Waits until no checkpoint runs, and, if `is_timed`, until one has moved all changes.
+    pub(super) fn wait_until_idle(&self, is_timed: bool) -> MutexGuard<'_, Logged> {
+        let is_busy = |it: &mut Logged| it.phase != Phase::Idle || (is_timed && it.changes > 0);
+        let timeout = Duration::from_secs(60);
+        let waited = (self.shared.changed).wait_timeout_while(self.lock(), timeout, is_busy);
+        let (logged, result) = waited.unpoisoned();
+        assert!(!result.timed_out(), "no checkpoint has ended");
+        logged
     }
 }

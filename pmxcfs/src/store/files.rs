@@ -5,7 +5,9 @@ use std::{
     fs::{self, File, OpenOptions, Permissions},
     io::{self, Read},
     os::unix::fs::{OpenOptionsExt as _, PermissionsExt},
+    panic::resume_unwind,
     path::{Path, PathBuf},
+    thread,
 };
 
 use nix::sys::statvfs::statvfs;
@@ -69,10 +71,34 @@ pub(super) fn write_database(
     path: &Path,
     fill: impl FnOnce() -> Result<(), StoreError>,
 ) -> Result<(), StoreError> {
+    let file = fill_database(path, fill)?;
+    file.sync_all().map_err(StoreError::io("sync", path))
+}
+
+/// Like [`write_database`], but leaves the sync to the caller.
+pub(super) fn fill_database(
+    path: &Path,
+    fill: impl FnOnce() -> Result<(), StoreError>,
+) -> Result<File, StoreError> {
     // SQLite writes into an existing file if it is empty, and keeps its mode.
     let file = create(path).map_err(StoreError::io("create", path))?;
     fill()?;
-    file.sync_all().map_err(StoreError::io("sync", path))
+    Ok(file)
+}
+
+/// Runs two syncs at once, which takes a slow disk about as long as one.
+pub(super) fn sync_both<E: Send>(
+    first: impl FnOnce() -> Result<(), E>,
+    second: impl Fn() -> Result<(), E> + Sync,
+) -> Result<(), E> {
+    thread::scope(|scope| {
+        let other = thread::Builder::new().spawn_scoped(scope, &second);
+        first()?;
+        match other {
+            Ok(other) => other.join().unwrap_or_else(|panic| resume_unwind(panic)),
+            Err(_) => second(),
+        }
+    })
 }
 
 /// Creates or empties a file that only root can read.

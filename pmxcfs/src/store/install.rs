@@ -156,11 +156,22 @@ pub(super) fn keep(path: &Path, now: u64, way: Way) -> Result<Option<PathBuf>, S
 /// [`StoreError`].
 pub fn write_tree(target: &Path, tree: &Tree) -> Result<(), StoreError> {
     write_database(target, || {
-        fill(target, tree).map_err(StoreError::sqlite("write to", target))
+        let filled = fill(target, tree).map(drop);
+        filled.map_err(StoreError::sqlite("write to", target))
     })
 }
 
-fn fill(target: &Path, tree: &Tree) -> rusqlite::Result<()> {
+/// Like [`write_tree`], for the database that is opened next. It is in WAL mode already, since
+/// switching to that takes four syncs.
+pub(super) fn write_first(target: &Path, tree: &Tree) -> Result<(), StoreError> {
+    write_database(target, || {
+        fill(target, tree)
+            .and_then(|conn| conn.pragma_update(None, "journal_mode", "WAL"))
+            .map_err(StoreError::sqlite("write to", target))
+    })
+}
+
+fn fill(target: &Path, tree: &Tree) -> rusqlite::Result<Connection> {
     let conn = Connection::open(target)?;
     conn.pragma_update(None, "page_size", NEW_PAGE_SIZE)?;
     // After a failure the file is discarded as a whole.
@@ -175,5 +186,6 @@ fn fill(target: &Path, tree: &Tree) -> rusqlite::Result<()> {
         writer.put(entry)?;
     }
     writer.put_root(tree.root(), KIND_FILE)?;
-    conn.execute_batch("COMMIT")
+    conn.execute_batch("COMMIT")?;
+    Ok(conn)
 }

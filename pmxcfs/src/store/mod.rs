@@ -34,13 +34,13 @@ mod room;
 mod rows;
 mod schema;
 mod sqlite_storage;
+mod syncer;
 mod unsynced;
 mod wal_vfs;
 mod write;
 
 use std::{
     collections::BTreeSet,
-    fs::File,
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -63,6 +63,7 @@ pub use lock::{InstanceLock, LockError};
 pub use offline::{StoredRows, backup_folder, backups, copy, scratch, stored_rows};
 pub use rows::StoredRow;
 pub use sqlite_storage::SqliteStorage;
+pub use syncer::Syncer;
 
 use crate::dcdb::{LedgerEdit, LedgerRow};
 use crate::memdb::{Change, Content, Inode, LoadIssue, Op, Root, Stamp, Tree, TreeEntry};
@@ -120,6 +121,8 @@ pub struct Store {
     sparse: BTreeSet<Inode>,
     syncer: Syncer,
     copies_on_write: bool,
+    /// SQLite's `data_version` when this store created the log; `None` after the first transaction.
+    new_log: Option<i64>,
     /// Declared after the connection so that it is dropped later. `None` if it could not open the
     /// database.
     recorder: Option<Recorder>,
@@ -156,6 +159,7 @@ impl Store {
                 kept.display()
             );
         }
+        let had_log = sidecar(&path, "-wal").exists();
         let conn = connect(&path, &options).map_err(StoreError::sqlite("open", &path))?;
         configure(&conn, &path, report.is_new)?;
         let opened = begin(&conn, &report, now).map_err(StoreError::sqlite("open", &path))?;
@@ -167,8 +171,8 @@ impl Store {
             conn.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()))
                 .map_err(StoreError::sqlite("open", &path))?;
         }
-        let log = sidecar(&path, "-wal");
-        let file = File::open(&log).map_err(StoreError::io("open", &log))?;
+        let syncer = Syncer::open(&path)?;
+        let is_log_new = !had_log && syncer.log.metadata().is_ok_and(|log| log.len() == 0);
         let version = report.tree.root().version;
         if !fresh && report.last_version.is_some_and(|last| last > version) {
             tracing::warn!("the database was replaced by an older one, of version {version}");
@@ -182,17 +186,13 @@ impl Store {
                  {version}"
             );
         }
-        let recorder = warn_on_error(&path, Recorder::begin(&path, &file, version));
+        let recorder = warn_on_error(&path, Recorder::begin(&path, &syncer.log, version));
         let store = Self {
+            new_log: is_log_new.then(|| data_version(&conn)).flatten(),
             conn,
             sparse: sparse_inodes(&report.tree),
-            copies_on_write: room::copies_on_write(&file),
-            syncer: Syncer {
-                log: Arc::new(file),
-                index: Arc::new(room::LogIndex::open(&path)),
-                path: Arc::from(log),
-                unsynced: Arc::default(),
-            },
+            copies_on_write: room::copies_on_write(&syncer.log),
+            syncer,
             recorder,
             path,
         };
@@ -252,8 +252,16 @@ impl Store {
     /// Updates the record next to the database.
     pub(super) fn remember(&mut self, version: u64) {
         if let Some(recorder) = &mut self.recorder {
+            recorder.set_version(version);
+        }
+        self.remember_log();
+    }
+
+    /// The same, if the tree has not changed.
+    fn remember_log(&mut self) {
+        if let Some(recorder) = &mut self.recorder {
             // After a failure, the next log gets a record again.
-            warn_on_error(&self.path, recorder.follow(&self.syncer.log, version));
+            warn_on_error(&self.path, recorder.follow(&self.syncer.log));
         }
     }
 
@@ -282,12 +290,7 @@ impl Store {
     /// # Errors
     /// [`StoreError::Sqlite`].
     pub fn probe(&mut self) -> Result<(), StoreError> {
-        self.transaction("write to", |writer, _| {
-            // SQLite writes no page for an update that changes nothing.
-            let flip = "UPDATE tree SET mtime = ~mtime WHERE inode = 0";
-            writer.conn.execute(flip, [])?;
-            writer.conn.execute(flip, []).map(|_| Ok(()))
-        })
+        self.transaction("write to", |writer, _| writer.touch().map(Ok))
     }
 
     /// Creates `corosync.conf` with that content in a new database, in one transaction.
@@ -378,6 +381,17 @@ impl Store {
     ) -> Result<(), StoreError> {
         let synced = self.syncer.unsynced.check();
         synced.map_err(StoreError::io("sync", &self.path))?;
+        self.run_transaction(action, body)?;
+        self.syncer.unsynced.committed();
+        Ok(())
+    }
+
+    /// Like [`Store::transaction`], for one that may be lost in a power failure.
+    fn run_transaction(
+        &mut self,
+        action: &'static str,
+        body: impl FnOnce(&mut RowWriter<'_>, &Path) -> rusqlite::Result<Result<(), StoreError>>,
+    ) -> Result<(), StoreError> {
         self.prepare(action)?;
         let run = |sql: &str| self.conn.prepare_cached(sql)?.execute([]).map(|_| ());
         run("BEGIN IMMEDIATE").map_err(StoreError::sqlite(action, &self.path))?;
@@ -385,11 +399,18 @@ impl Store {
             conn: &self.conn,
             sparse: self.sparse.clone(),
         };
-        let done = match body(&mut writer, &self.path) {
+        // The version changes if another program has written to the log since.
+        let is_log_new =
+            (self.new_log.take()).is_some_and(|it| Some(it) == data_version(&self.conn));
+        let write = || match body(&mut writer, &self.path) {
             Ok(Ok(())) => wal_vfs::in_one_piece(|| run("COMMIT"))
                 .map_err(StoreError::sqlite(action, &self.path)),
             Ok(Err(error)) => Err(error),
             Err(error) => Err(StoreError::sqlite(action, &self.path)(error)),
+        };
+        let done = match is_log_new {
+            true => wal_vfs::on_new_files(write),
+            false => write(),
         };
         let sparse = writer.sparse;
         if let Err(error) = done {
@@ -403,49 +424,7 @@ impl Store {
             return Err(error);
         }
         self.sparse = sparse;
-        self.syncer.unsynced.committed();
         Ok(())
-    }
-}
-
-/// Waits until committed changes are on disk.
-#[derive(Clone, Debug)]
-pub struct Syncer {
-    /// A separate descriptor of the write-ahead log. One of the database itself would not do:
-    /// closing it drops the locks that SQLite holds there.
-    log: Arc<File>,
-    index: Arc<room::LogIndex>,
-    path: Arc<Path>,
-    unsynced: Arc<unsynced::Unsynced>,
-}
-
-impl Syncer {
-    /// Makes everything that was committed before the call survive a power failure.
-    ///
-    /// Committed changes are in the log, or have been moved to the database, which SQLite syncs
-    /// before it reuses the log.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`] if the disk fails to store them. What was not yet durable may be lost in
-    /// the next crash, even if a later call succeeds.
-    pub fn sync(&self) -> Result<(), StoreError> {
-        self.unsynced
-            .sync(|| self.log.sync_data())
-            .map_err(StoreError::io("sync", &self.path))
-    }
-
-    /// Checks whether the next transaction could store a file of that length, as far as that is
-    /// known.
-    ///
-    /// # Errors
-    /// [`StoreError::Io`] if the file system of the database has no space for it.
-    pub fn check_room(&self, len: u64) -> Result<(), StoreError> {
-        if self.index.has_room(&self.log, len) {
-            return Ok(());
-        }
-        Err(StoreError::io("find space for a change in", &self.path)(
-            io::ErrorKind::StorageFull.into(),
-        ))
     }
 }
 
@@ -465,7 +444,7 @@ impl Report {
         install::set_aside(&sidecar(path, "-journal"))?;
         let mut tree = self.tree.clone();
         tree.touch(now);
-        backup::write_whole(path, |partial| write_tree(partial, &tree))?;
+        backup::write_whole(path, |partial| install::write_first(partial, &tree))?;
         self.stored_root = Some(tree.root());
         self.is_new = false;
         Ok(())
@@ -538,6 +517,11 @@ fn begin(conn: &Connection, report: &Report, now: u32) -> rusqlite::Result<bool>
     RowWriter { conn, sparse }.put_root(root, KIND_FILE)?;
     conn.execute_batch("COMMIT")?;
     Ok(true)
+}
+
+fn data_version(conn: &Connection) -> Option<i64> {
+    let version = conn.pragma_query_value(None, "data_version", |row| row.get(0));
+    version.ok()
 }
 
 fn stored_root(conn: &Connection) -> rusqlite::Result<Option<Root>> {

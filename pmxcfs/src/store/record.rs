@@ -149,9 +149,12 @@ impl Recorder {
         Ok(())
     }
 
-    /// To be called after each commit: writes a new record if that commit restarted the log.
-    pub(super) fn follow(&mut self, log: &File, version: u64) -> io::Result<()> {
+    pub(super) fn set_version(&mut self, version: u64) {
         self.version = version;
+    }
+
+    /// To be called after each commit: writes a new record if the log was restarted.
+    pub(super) fn follow(&mut self, log: &File) -> io::Result<()> {
         let salt = log_salt(log)?;
         if salt == self.record.salt {
             return Ok(());

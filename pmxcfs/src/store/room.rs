@@ -10,7 +10,7 @@ use std::{fs::File, os::unix::fs::FileExt, path::Path};
 
 use nix::sys::statfs::{EXT4_SUPER_MAGIC, Statfs, TMPFS_MAGIC, XFS_SUPER_MAGIC, fstatfs};
 
-use super::files::sidecar;
+use super::{files::sidecar, raw::pages::word};
 
 /// With this much free space, in bytes, nothing else is checked.
 const PLENTY: u64 = 16 << 20;
@@ -28,6 +28,15 @@ const OTHER_PAGES: u64 = 4;
 
 const LOG_HEADER: u64 = 32;
 const FRAME_HEADER: u64 = 24;
+
+/// How much of the log is in use, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LogUsage {
+    pub(super) bytes: u64,
+    /// Those that are not yet in the database.
+    pub(super) unmoved: u64,
+    page_size: u64,
+}
 
 /// The index of the log.
 ///
@@ -54,26 +63,36 @@ impl LogIndex {
     }
 
     fn fits(&self, log: &File, len: u64, free: u64, is_in_place: bool) -> Option<bool> {
-        let page = match u16::from_ne_bytes(self.read(14)?) {
-            1 => 65_536,
-            size => u64::from(size),
-        };
-        let used = u64::from(u32::from_ne_bytes(self.read(16)?));
-        let moved = u64::from(u32::from_ne_bytes(self.read(96)?));
+        let usage = self.usage()?;
+        let page = usage.page_size;
         // Once all of it is in the database, the log restarts from the beginning.
-        let used = if used == moved { 0 } else { used };
-        let end = LOG_HEADER + used * (page + FRAME_HEADER);
+        let end = LOG_HEADER + if usage.unmoved == 0 { 0 } else { usage.bytes };
         let left = log.metadata().ok()?.len().saturating_sub(end);
         let left = if is_in_place { left } else { 0 };
         let pages = len.div_ceil(page.checked_sub(4).filter(|size| *size > 0)?) + OTHER_PAGES;
         Some(pages * (page + FRAME_HEADER) <= free + left)
     }
 
-    fn read<const N: usize>(&self, at: u64) -> Option<[u8; N]> {
-        let mut bytes = [0; N];
-        self.0.as_ref()?.read_exact_at(&mut bytes, at).ok()?;
-        Some(bytes)
+    pub(super) fn usage(&self) -> Option<LogUsage> {
+        let mut header = [0; 100];
+        self.0.as_ref()?.read_exact_at(&mut header, 0).ok()?;
+        let page_size = match u16::from_ne_bytes(word(&header, 14)) {
+            1 => 65_536,
+            size => u64::from(size),
+        };
+        let frames = |at| u64::from(u32::from_ne_bytes(word(&header, at)));
+        let [bytes, moved] = [16, 96].map(|at| frames(at) * (page_size + FRAME_HEADER));
+        Some(LogUsage {
+            bytes,
+            unmoved: bytes.saturating_sub(moved),
+            page_size,
+        })
     }
+}
+
+/// Bytes by which the log can grow before its disk runs short.
+pub(super) fn spare(log: &File) -> u64 {
+    fstatfs(log).map_or(0, |disk| usable(&disk).saturating_sub(PLENTY))
 }
 
 /// Whether a file system is known to need no space for overwriting a file. btrfs and ZFS do.

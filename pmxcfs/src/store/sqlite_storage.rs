@@ -1,10 +1,11 @@
 //! Makes [`Store`] the storage of the replicated database.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, thread, time::Duration};
 
 use super::{
     Store, StoreError, Syncer,
-    checkpoint::{AGE_MAX, Checkpoints},
+    backup::PartialBackup,
+    checkpoint::{Checkpoints, Limits},
     unsynced::{SYNC_AFTER, SyncThread},
 };
 use crate::{
@@ -19,9 +20,9 @@ const BACKUPS_KEPT: usize = 10;
 /// A [`Store`] whose commits are synced within five seconds, and the directory for its backups.
 #[derive(Debug)]
 pub struct SqliteStorage {
-    /// Declared first, so that it syncs before the store is closed.
-    _syncing: Option<SyncThread>,
-    logged: Checkpoints,
+    pub(super) logged: Checkpoints,
+    /// Declared later, so that its last sync runs while the store is closed.
+    syncing: Option<SyncThread>,
     syncer: Syncer,
     backups: PathBuf,
 }
@@ -30,29 +31,45 @@ impl SqliteStorage {
     /// Wraps an open database; backups go to the directory `backups`.
     #[must_use]
     pub fn new(store: Store, backups: PathBuf) -> Self {
-        let Syncer { log, unsynced, .. } = store.syncer();
-        let syncing = SyncThread::start(unsynced, SYNC_AFTER, move || log.sync_data());
+        Self::with_limits(store, backups, Limits::default())
+    }
+
+    pub(super) fn with_limits(store: Store, backups: PathBuf, limits: Limits) -> Self {
+        let syncer = store.syncer();
+        let unsynced = Arc::clone(&syncer.unsynced);
+        let syncing = SyncThread::start(unsynced, SYNC_AFTER, move || syncer.sync_log());
         let syncing = syncing.inspect_err(|error| {
             tracing::error!("cannot start the thread that syncs the database: {error}");
         });
         Self {
-            _syncing: syncing.ok(),
+            syncing: syncing.ok(),
             syncer: store.syncer(),
-            logged: Checkpoints::new(store, AGE_MAX),
+            logged: Checkpoints::new(store, limits),
             backups,
         }
     }
 
-    /// Runs a transaction with that many changes.
-    fn write(
-        &self,
-        count: usize,
-        write: impl FnOnce(&mut Store) -> Result<(), StoreError>,
-    ) -> Result<(), StorageError> {
-        let mut logged = self.logged.lock();
-        write(&mut logged.store)?;
-        logged.changed(count);
-        Ok(())
+    fn begin_backup(&self) -> Result<PartialBackup, StoreError> {
+        // Copies must not pile up in front of a slow disk.
+        self.syncer.wait_for_backup();
+        let store = &self.logged.lock().store;
+        store.prepare("copy")?;
+        store.begin_backup(&self.backups, clock::unix_seconds(), Some(BACKUPS_KEPT))
+    }
+}
+
+fn finish_backup(backup: PartialBackup) -> Result<(), StoreError> {
+    let copy = backup.finish()?;
+    tracing::info!("kept a copy of the database as '{}'", copy.display());
+    Ok(())
+}
+
+impl Drop for SqliteStorage {
+    fn drop(&mut self) {
+        if let Some(syncing) = &self.syncing {
+            syncing.end();
+        }
+        self.syncer.wait_for_backup();
     }
 }
 
@@ -101,7 +118,8 @@ impl Storage for SqliteStorage {
         changes: &[Change],
         edits: &[LedgerEdit],
     ) -> Result<(), StorageError> {
-        self.write(changes.len(), |store| store.commit_with(changes, edits))
+        let commit = |store: &mut Store| store.commit_with(changes, edits);
+        Ok(self.logged.write(changes.len(), commit)?)
     }
 
     fn replace_with(
@@ -110,7 +128,8 @@ impl Storage for SqliteStorage {
         new: &Tree,
         edits: &[LedgerEdit],
     ) -> Result<(), StorageError> {
-        self.write(usize::MAX, |store| store.replace_with(old, new, edits))
+        let replace = |store: &mut Store| store.replace_with(old, new, edits);
+        Ok(self.logged.write(usize::MAX, replace)?)
     }
 
     fn ledger(&self) -> Result<Vec<LedgerRow>, StorageError> {
@@ -122,16 +141,24 @@ impl Storage for SqliteStorage {
     }
 
     fn backup(&mut self) -> Result<(), StorageError> {
-        let logged = self.logged.lock();
-        logged.store.prepare("copy")?;
-        let copy = logged
-            .store
-            .backup(&self.backups, clock::unix_seconds(), Some(BACKUPS_KEPT))?;
-        tracing::info!("kept a copy of the database as '{}'", copy.display());
+        Ok(finish_backup(self.begin_backup()?)?)
+    }
+
+    fn start_backup(&mut self) -> Result<(), StorageError> {
+        let backup = self.begin_backup()?;
+        let finish = move || {
+            if let Err(error) = finish_backup(backup) {
+                tracing::error!("cannot keep a copy of the database: {}", error.chain());
+            }
+        };
+        let thread = thread::Builder::new().name("pmxcfs-backup".to_owned());
+        let started = thread.spawn(finish);
+        let thread = started.map_err(StoreError::io("keep a copy in", &self.backups))?;
+        self.syncer.set_backup(thread);
         Ok(())
     }
 
     fn probe(&mut self) -> Result<(), StorageError> {
-        Ok(self.logged.lock().store.probe()?)
+        Ok(self.logged.write(0, Store::probe)?)
     }
 }

@@ -108,12 +108,17 @@ impl SyncThread {
         let thread = Some(thread.spawn(run)?);
         Ok(Self { unsynced, thread })
     }
+
+    /// Starts the last sync, without waiting for it.
+    pub(super) fn end(&self) {
+        self.unsynced.lock().is_ended = true;
+        self.unsynced.changed.notify_one();
+    }
 }
 
 impl Drop for SyncThread {
     fn drop(&mut self) {
-        self.unsynced.lock().is_ended = true;
-        self.unsynced.changed.notify_one();
+        self.end();
         if self
             .thread
             .take()

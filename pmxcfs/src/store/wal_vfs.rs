@@ -8,6 +8,8 @@
 //! SQLite documents the format of the log, but not that each page comes in two writes, its header
 //! first. So the library's version is pinned, and a test of the store checks these writes.
 //!
+//! The layer also leaves out syncs that protect nothing: see [`on_new_files`].
+//!
 //! Invariants:
 //! * data that ends a transaction is never left in the buffer, and any other operation on the file
 //!   sees all previous writes;
@@ -36,6 +38,9 @@ use libsqlite3_sys::{
     sqlite3_vfs_find, sqlite3_vfs_register,
 };
 
+/// Bytes of the header of the log.
+const LOG_HEADER: i64 = 32;
+
 /// Bytes in front of each page in the log.
 const FRAME_HEADER: usize = 24;
 
@@ -51,6 +56,19 @@ static COMMITS: AtomicU64 = AtomicU64::new(0);
 thread_local! {
     /// The commit that this thread is running.
     static COMMIT: Cell<u64> = const { Cell::new(0) };
+    /// Whether this thread is in [`on_new_files`].
+    static ARE_FILES_NEW: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs `write` without the syncs that only protect what a file held before:
+/// * that of the log's header, which keeps frames of the previous log from being applied after a power
+///   failure. So the log must never have had any;
+/// * those of a database that is opened meanwhile, and of its journal. The caller syncs or discards it.
+pub(super) fn on_new_files<T>(write: impl FnOnce() -> T) -> T {
+    ARE_FILES_NEW.set(true);
+    let result = write();
+    ARE_FILES_NEW.set(false);
+    result
 }
 
 /// Runs a commit and writes what it appends to the log with one call.
@@ -175,14 +193,15 @@ fn register() -> bool {
     }
 }
 
-/// An open log; the file of the default VFS follows in the same memory.
+/// An open log, or a file of [`on_new_files`]; the file of the default VFS follows in the same memory.
 #[repr(C)]
 struct LogFile {
     head: sqlite3_file,
     gathered: *mut Gathered,
+    is_log: bool,
 }
 
-/// Opens a file: a log through this layer, anything else with the default VFS.
+/// Opens a file: a log or a new file through this layer, anything else with the default VFS.
 ///
 /// # Safety
 /// Called by SQLite, with a VFS that `register` made and memory of its `szOsFile`.
@@ -194,13 +213,14 @@ unsafe extern "C" fn open(
     out_flags: *mut c_int,
 ) -> c_int {
     // SAFETY: as the function's contract says; `below` lies within the memory of `file`, and is
-    // aligned because `LogFile` consists of pointers.
+    // aligned because `LogFile` is aligned like a pointer.
     unsafe {
         let default: *mut sqlite3_vfs = (*layer).pAppData.cast();
         let Some(open_below) = (*default).xOpen else {
             return SQLITE_IOERR;
         };
-        if flags & SQLITE_OPEN_WAL == 0 {
+        let is_log = flags & SQLITE_OPEN_WAL != 0;
+        if !is_log && !ARE_FILES_NEW.get() {
             return open_below(default, name, file, flags, out_flags);
         }
         let log: *mut LogFile = file.cast();
@@ -208,6 +228,7 @@ unsafe extern "C" fn open(
         let opened = open_below(default, name, below(file), flags, out_flags);
         if opened == SQLITE_OK {
             (*log).gathered = Box::into_raw(Box::default());
+            (*log).is_log = is_log;
             (*log).head.pMethods = &raw const METHODS;
         }
         opened
@@ -271,12 +292,26 @@ macro_rules! after_flush {
 
 after_flush!(read, xRead, to: *mut c_void, len: c_int, at: i64);
 after_flush!(truncate, xTruncate, size: i64);
-after_flush!(sync, xSync, flags: c_int);
+after_flush!(flush_and_sync, xSync, flags: c_int);
 after_flush!(file_size, xFileSize, size: *mut i64);
 after_flush!(lock, xLock, level: c_int);
 after_flush!(unlock, xUnlock, level: c_int);
 after_flush!(check_reserved, xCheckReservedLock, result: *mut c_int);
 after_flush!(control, xFileControl, op: c_int, argument: *mut c_void);
+
+/// # Safety
+/// Called by SQLite, with a log that `open` opened.
+unsafe extern "C" fn sync(file: *mut sqlite3_file, flags: c_int) -> c_int {
+    // SAFETY: as the function's contract says.
+    unsafe {
+        let log = file.cast::<LogFile>();
+        let has_frames = (*log).is_log && (*(*log).gathered).end != LOG_HEADER;
+        if ARE_FILES_NEW.get() && !has_frames {
+            return flush(file);
+        }
+        flush_and_sync(file, flags)
+    }
+}
 
 /// # Safety
 /// Called by SQLite, with a log that `open` opened.
@@ -322,7 +357,7 @@ unsafe extern "C" fn characteristics(file: *mut sqlite3_file) -> c_int {
     unsafe { call_below!(file, xDeviceCharacteristics) }
 }
 
-/// SQLite uses shared memory and mappings of the database file only, never of a log.
+/// SQLite needs shared memory only for a database in WAL mode, which a new one is not.
 static METHODS: sqlite3_io_methods = sqlite3_io_methods {
     iVersion: 1,
     xClose: Some(close),

@@ -98,6 +98,14 @@ impl RowWriter<'_> {
         Ok(())
     }
 
+    /// Writes the version row again, unchanged.
+    pub(super) fn touch(&mut self) -> rusqlite::Result<()> {
+        // SQLite writes no page for an update that changes nothing.
+        let flip = "UPDATE tree SET mtime = ~mtime WHERE inode = 0";
+        self.conn.execute(flip, [])?;
+        self.conn.execute(flip, []).map(drop)
+    }
+
     /// Deletes a row, if it exists.
     pub(super) fn delete(&mut self, inode: Inode) -> rusqlite::Result<()> {
         let key = inode.0.cast_signed();

@@ -150,6 +150,15 @@ pub trait Storage: Send {
     /// If the backup could not be written.
     fn backup(&mut self) -> Result<(), StorageError>;
 
+    /// Like [`Storage::backup`], but later transactions need not wait until the backup is durable. The
+    /// next [`Syncer::sync`] does; if the backup fails by then, that is only logged.
+    ///
+    /// # Errors
+    /// If the backup could not be written.
+    fn start_backup(&mut self) -> Result<(), StorageError> {
+        self.backup()
+    }
+
     /// Tests whether writing works again after a failure.
     ///
     /// # Errors

@@ -165,7 +165,7 @@ fn oversized_transfer_changes_nothing() {
 }
 
 /// Runs `body` with a file system of that size, in a separate mount namespace.
-fn on_tmpfs(size: &str, body: impl FnOnce(&Path) + Send) {
+pub(super) fn on_tmpfs(size: &str, body: impl FnOnce(&Path) + Send) {
     let dir = tempfile::tempdir().unwrap();
     let run = || {
         if unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FS).is_err() {

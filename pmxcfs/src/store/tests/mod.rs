@@ -2,6 +2,8 @@
 
 mod faults;
 mod random;
+mod slow_disk;
+mod syncs;
 mod verdicts;
 
 use std::{

@@ -50,11 +50,14 @@ impl Job {
         if self.probes {
             storage.probe()?;
         }
-        if self.keeps_copy {
-            storage.backup()?;
-        }
         if self.old.generation() != self.new.generation() {
+            if self.keeps_copy {
+                storage.backup()?;
+            }
             return storage.replace_with(&self.old, &self.new, &self.edits);
+        }
+        if self.keeps_copy {
+            storage.start_backup()?;
         }
         let root = self.new.root();
         let change = |upsert, delete| Change {
