@@ -72,6 +72,17 @@ class Libraries:
             for key, item in crate["index"].items()
             if key in crate["paths"] and item["crate_id"] == 0
         }
+        # Of each trait implementation that is written in a library: the trait and the type.
+        self.headers = {
+            name: [
+                (item["id"], [impl["trait"], impl["for"]])
+                for item in crate["index"].values()
+                if (impl := item["inner"].get("impl"))
+                and impl["trait"]
+                and not (impl["blanket_impl"] or impl["is_synthetic"])
+            ]
+            for name, crate in crates.items()
+        }
 
     def item(self, crate: str, key: int | None) -> Json | None:
         found: Json | None = self.crates[crate]["index"].get(str(key))
@@ -106,6 +117,9 @@ class Libraries:
         elif kind in ("struct", "enum"):
             yield from self.shape(crate, item, path)
             yield from self.impls(crate, inner["impls"], path)
+            if crate in INNER:
+                outer = path.split("::")[0]
+                yield from self.impls(outer, self.outer_impls(outer, item), path)
         elif kind == "trait":
             members = [self.crates[crate]["index"][str(key)] for key in inner["items"]]
             given = [it for it in members if it["inner"].get("function", {}).get("has_body")]
@@ -136,6 +150,19 @@ class Libraries:
         for part in parts:
             describe = self.shape if kind == "enum" else self.describe
             yield from describe(crate, part, f"{path}::{part['name']}")
+
+    def outer_impls(self, crate: str, item: Json) -> list[int]:
+        """The trait implementations of a library that mention a type of an inner library."""
+
+        def mentions(node: Any) -> bool:
+            if isinstance(node, list):
+                return any(map(mentions, node))
+            if not isinstance(node, dict):
+                return False
+            found = self.resolve(crate, node["id"]) if "path" in node else None
+            return (found is not None and found[1] is item) or mentions(list(node.values()))
+
+        return [key for key, header in self.headers[crate] if mentions(header)]
 
     def impls(self, crate: str, keys: list[int], path: str) -> Iterator[str]:
         for impl in (it["inner"]["impl"] for key in keys if (it := self.item(crate, key))):
