@@ -25,6 +25,7 @@ mod recipes;
 mod replacement;
 mod returning;
 mod sick;
+mod slow;
 mod stack;
 mod support;
 mod undo;

@@ -1,4 +1,4 @@
-//! The HA manager while a node dies, a daemon restarts or hangs, and Corosync is replaced.
+//! The HA manager while a node dies, a daemon restarts or hangs, a disk is slow, and Corosync is replaced.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -257,6 +257,28 @@ fn hung_daemon_costs_no_other_lock_with_qdevice() {
     if is_runnable(&needs::CLUSTER) && available(&[Requirement::Qdevice]) {
         others_keep_their_locks(Shape::QDevice);
     }
+}
+
+#[test]
+fn node_with_a_slow_disk_keeps_its_lock_when_another_shuts_down() {
+    or_skip!(is_runnable(&needs::CLUSTER));
+    let (shape, nodes) = (Shape::Whole(3), [1, 2]);
+    let mut settings = shape.settings();
+    settings.use_default_timers();
+    let (lab, binaries) = (Lab::with_slow_disks(3).unwrap(), vec![binary().unwrap(); 3]);
+    let (mut cluster, _) = shape.start(lab, &settings, &binaries).unwrap();
+    cluster.lab.hosts().iter().for_each(install);
+    let managed = Managed::start(&mut cluster, &nodes);
+    assert_eq!(managed.await_running(&nodes, ROUNDS), nodes);
+
+    let slow = managed.cluster.lab.host(2);
+    slow.set_sync_time(Duration::from_secs(4)).unwrap();
+    managed.cluster.pmxcfs[2].take().unwrap().stop().unwrap();
+    managed.cluster.corosync[2].take().unwrap().stop().unwrap();
+    in_parallel(nodes, |id| {
+        managed.assert_renews(id, &format!("ha_agent_n{id}_lock"), HANGS);
+    });
+    managed.assert_calm(&nodes);
 }
 
 #[test]
