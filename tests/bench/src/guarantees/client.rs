@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::call::{Answer, Call, Object, Request, Source, Span};
 use super::figures::Save;
-use super::mount::{DIRECTORY, Mount};
+use super::mount::Mount;
 use super::stalls;
 use crate::files;
 use crate::lab::daemon::MOUNT_POINT;
@@ -163,7 +163,8 @@ pub fn run_clients(node: usize, orders: &Path) -> Result<()> {
 
 fn save(orders: &Orders, node: usize) -> Result<()> {
     let mut record = File::create(orders.saves_of(orders.started))?;
-    let path = Path::new(MOUNT_POINT).join(format!("{DIRECTORY}/saved-{node}"));
+    // Like `lrm_status`. The kernel queues the changes of one directory, so the other clients would hold it up.
+    let path = Path::new(MOUNT_POINT).join(format!("nodes/n{node}/saved"));
     let temporary = path.with_extension("tmp.1");
     while !orders.dir.join(STOP).exists() {
         let begun = machine_clock();

@@ -15,6 +15,8 @@ use crate::wait::machine_clock;
 
 /// Directory of the objects that may be anywhere.
 pub(super) const DIRECTORY: &str = "checked";
+/// Directory of the large files.
+pub(super) const LARGE_DIRECTORY: &str = "large";
 
 /// What the system calls of one call have shown besides its answer.
 struct Seen {

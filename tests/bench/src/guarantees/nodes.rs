@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 
 use super::faults::Kind;
-use super::mount::DIRECTORY;
+use super::mount::{DIRECTORY, LARGE_DIRECTORY};
 use super::plan::Plan;
 use crate::lab::cluster::{Cluster, SYNC_DEADLINE};
 use crate::lab::conflicts;
@@ -204,7 +204,13 @@ impl Nodes {
             .all()
             .into_iter()
             .map(|id| format!("nodes/n{id}/qemu-server"));
-        for dir in guests.chain([DIRECTORY, "priv/lock", conflicts::DIRECTORY].map(str::to_owned)) {
+        let others = [
+            DIRECTORY,
+            LARGE_DIRECTORY,
+            "priv/lock",
+            conflicts::DIRECTORY,
+        ];
+        for dir in guests.chain(others.map(str::to_owned)) {
             let dir = self.cluster.path(1, dir);
             fs::create_dir_all(&dir)?;
             for entry in fs::read_dir(dir)? {

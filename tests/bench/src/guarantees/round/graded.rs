@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use super::Round;
 use crate::files;
 use crate::guarantees::faults::{Fault, Graded};
-use crate::guarantees::mount::DIRECTORY;
+use crate::guarantees::mount::LARGE_DIRECTORY;
 use crate::guarantees::nodes::DATABASE_DIR;
 use crate::lab::{Limit, Limited};
 use crate::wait::{machine_clock, rest};
@@ -96,7 +96,7 @@ impl Round<'_> {
             let path = self
                 .nodes
                 .cluster
-                .path(id, format!("{DIRECTORY}/large-{number}"));
+                .path(id, format!("{LARGE_DIRECTORY}/{number}"));
             files::unshared(|| files::replace(&path, &vec![b'x'; LARGE_FILE_BYTES]))
                 .with_context(|| format!("cannot write a large file on n{id}"))?;
         }
