@@ -41,7 +41,7 @@ use crate::{
     files::sidecar,
     fs::{Fs, FsConfig},
     fuse::{self, MountConfig},
-    history::{History, Limits},
+    history::{self, History, Limits},
     memdb::Tree,
     metrics::{self, METRICS},
     rrd,
@@ -208,10 +208,12 @@ fn start_history(cli: &Cli, node: &str, database: &Database) -> Option<History> 
         size: u64::from(cli.history_size) << 20,
         age: u64::from(cli.history_days) * 86_400,
     };
+    let path = cli.database_dir.join(store::DB_FILE);
+    history::remove_old_socket(&path);
     if limits.size == 0 {
         return None;
     }
-    History::start(&cli.database_dir.join(store::DB_FILE), limits)
+    History::start(&path, limits)
         .inspect(|history| history.answer_as(node, &cli.mountpoint, &database.backend()))
         .and_then(|history| match database {
             Database::Cluster(_) => history.share().map(|()| history),

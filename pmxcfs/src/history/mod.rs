@@ -12,7 +12,7 @@
 //! | `chain` | the edges that led to a tree |
 //! | `timeline`, `moments` | what each path had in each version, and which version there was at a time |
 //! | `exchange` | fetches the edges that other nodes have |
-//! | `peers`, `input` | the connection to them, and requests of readers |
+//! | `peers`, `input`, `socket` | the connection to them, and requests of readers |
 //! | `forget` | requests to remove a path from the history of all nodes |
 //!
 //! Invariant: only the thread of [`History`] waits for the disk. If that is full or too slow, the
@@ -33,6 +33,7 @@ mod queue;
 mod record;
 mod recorder;
 mod segments;
+mod socket;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -163,6 +164,11 @@ pub fn versions(database: &Path, path: &[u8]) -> io::Result<Vec<Record>> {
 /// did not answer.
 pub(crate) fn fetch(database: &Path) -> io::Result<Vec<u32>> {
     peers::request(&directory(database))
+}
+
+/// Removes the socket that version 0.1.1 kept in the history. The caller holds the lock of the database.
+pub(crate) fn remove_old_socket(database: &Path) {
+    socket::remove_old(&directory(database));
 }
 
 /// Like [`versions`], for the whole log.

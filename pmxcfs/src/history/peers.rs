@@ -2,14 +2,10 @@
 //! readers wait for a fetch.
 
 use std::{
-    fs::{self, Permissions},
     io::{self, Read as _, Write as _},
     os::{
         fd::AsFd as _,
-        unix::{
-            fs::PermissionsExt as _,
-            net::{UnixListener, UnixStream},
-        },
+        unix::net::{UnixListener, UnixStream},
     },
     path::{Path, PathBuf},
     sync::Arc,
@@ -21,6 +17,7 @@ use super::{
     exchange::{EdgeStore, Exchange, Message, Output},
     input::Input,
     queue::Queue,
+    socket,
 };
 use crate::{
     clock,
@@ -32,9 +29,7 @@ use crate::{
 };
 
 const GROUP: &str = "pmxcfs_history_v1";
-/// In the directory of the log, which only root can enter.
-const SOCKET: &str = "fetch.sock";
-/// After this time, joining the group is tried again.
+/// After this time, joining the group and listening are tried again.
 const RETRY: Duration = Duration::from_millis(500);
 /// How long a reader waits for a fetch.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -109,7 +104,7 @@ impl Peers {
 /// Has the daemon fetch, and returns the nodes that did not answer.
 pub(super) fn request(dir: &Path) -> io::Result<Vec<u32>> {
     // There is no daemon, or it is standalone.
-    let Ok(mut daemon) = UnixStream::connect(dir.join(SOCKET)) else {
+    let Some(mut daemon) = socket::connect(dir)? else {
         return Ok(Vec::new());
     };
     daemon.set_read_timeout(Some(FETCH_TIMEOUT))?;
@@ -122,12 +117,12 @@ pub(super) fn request(dir: &Path) -> io::Result<Vec<u32>> {
 /// Starts the thread that receives. It does not wait for the log to be written, so the
 /// messaging daemon queues nothing for it.
 pub(super) fn start(dir: &Path, queue: Arc<Queue>) -> io::Result<()> {
-    let socket = dir.join(SOCKET);
-    let listener = listen(&socket)
-        .inspect_err(|error| tracing::warn!("cannot listen on '{}': {error}", socket.display()));
+    let listener = socket::listen(dir).inspect_err(|error| {
+        tracing::warn!("cannot listen for 'pmxcfs history': {error}; retrying");
+    });
     let mut receiver = Receiver {
         listener: listener.ok(),
-        socket,
+        dir: dir.to_path_buf(),
         queue,
         group: None,
     };
@@ -135,17 +130,8 @@ pub(super) fn start(dir: &Path, queue: Arc<Queue>) -> io::Result<()> {
     thread.spawn(move || receiver.run()).map(drop)
 }
 
-fn listen(socket: &Path) -> io::Result<UnixListener> {
-    // It is left from the last daemon, or not there.
-    fs::remove_file(socket).unwrap_or_default();
-    let listener = UnixListener::bind(socket)?;
-    fs::set_permissions(socket, Permissions::from_mode(0o600))?;
-    listener.set_nonblocking(true)?;
-    Ok(listener)
-}
-
 struct Receiver {
-    socket: PathBuf,
+    dir: PathBuf,
     listener: Option<UnixListener>,
     queue: Arc<Queue>,
     /// With the ID of this node.
@@ -165,17 +151,18 @@ impl Receiver {
             let fds: Vec<_> = group
                 .chain(self.listener.iter().map(|it| it.as_fd()))
                 .collect();
-            let ready = wait_ready(&fds, self.group.is_none().then_some(RETRY));
+            let is_incomplete = self.group.is_none() || self.listener.is_none();
+            let ready = wait_ready(&fds, is_incomplete.then_some(RETRY));
             if self.group.is_some() && (!self.receive() || ready[0] == Ready::HungUp) {
                 self.group = None;
                 self.queue.push(Input::Others([].into()));
             }
-            while let Some(Ok((reader, _))) = self.listener.as_ref().map(UnixListener::accept) {
+            while let Some(reader) = self.listener.as_ref().and_then(socket::accept) {
                 self.queue.push(Input::Reader(reader));
             }
-            // Users may delete the history at any time.
-            if !self.socket.exists() {
-                self.listener = listen(&self.socket).ok();
+            // The last daemon holds the name until its process has ended.
+            if self.listener.is_none() {
+                self.listener = socket::listen(&self.dir).ok();
             }
         }
     }
