@@ -27,6 +27,17 @@ fn command_with_closed_output_keeps_exit_code() {
     }
 }
 
+#[test]
+fn keygen_writes_only_key_to_standard_output() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = Command::new(PVECM);
+    let output = command.args(["keygen", "-"]).current_dir(&dir).output();
+    let output = output.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(output.stdout.len(), 256);
+    assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
+}
+
 /// A missing permission is reported first, whatever else is wrong.
 #[test]
 fn command_requires_root() {

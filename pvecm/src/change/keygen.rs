@@ -2,7 +2,7 @@
 
 use clap::Args;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use crate::host::terminal::output::show;
 /// `keygen`.
 #[derive(Args, Debug)]
 pub struct Keygen {
-    /// File for the key; must not exist
+    /// File for the key, which must not exist; or - for standard output
     pub filename: PathBuf,
     /// Print the steps without changing anything
     #[arg(long)]
@@ -29,6 +29,9 @@ pub const KEY_SIZE: usize = 256;
 /// # Errors
 /// If the file exists or cannot be written.
 pub fn run(args: &Keygen) -> CommandResult {
+    if args.filename.as_os_str() == "-" {
+        return print(args.dry_run);
+    }
     if args.dry_run {
         if args.filename.symlink_metadata().is_ok() {
             return Err(exists(&args.filename));
@@ -45,6 +48,29 @@ pub fn run(args: &Keygen) -> CommandResult {
     ))
 }
 
+/// Writes a new key to standard output, and nothing else.
+fn print(is_dry: bool) -> CommandResult {
+    if is_dry {
+        return show_plan(&["write a new key to standard output".to_owned()]);
+    }
+    let mut output = io::stdout().lock();
+    if output.is_terminal() {
+        return Err(CommandError::refused(
+            "cannot write a key to the terminal; name a file, or pipe it into a program",
+        ));
+    }
+    let written = output.write_all(&new_key()?).and_then(|()| output.flush());
+    written.map_err(|error| CommandError::failed(format!("cannot write the key: {error}")))
+}
+
+fn new_key() -> CommandResult<[u8; KEY_SIZE]> {
+    let mut key = [0; KEY_SIZE];
+    let source = Path::new("/dev/urandom");
+    let read = File::open(source).and_then(|mut file| file.read_exact(&mut key));
+    read.map_err(|error| files::failed("read", source, &error))?;
+    Ok(key)
+}
+
 /// Writes a new key to `path`.
 ///
 /// # Errors
@@ -53,10 +79,7 @@ pub fn write(path: &Path) -> CommandResult {
     if let Some(directory) = path.parent() {
         files::make_directory(directory)?;
     }
-    let mut key = [0; KEY_SIZE];
-    let source = Path::new("/dev/urandom");
-    let read = File::open(source).and_then(|mut file| file.read_exact(&mut key));
-    read.map_err(|error| files::failed("read", source, &error))?;
+    let key = new_key()?;
     let open = OpenOptions::new()
         .write(true)
         .create_new(true)
