@@ -137,10 +137,15 @@ need_group() {
             ;;
         # Programs that make backups.
         archives)
+            need_package 7z p7zip-full
             need_package bsdtar libarchive-tools
             need_package bzip2 bzip2
+            need_package compress ncompress
             need_package cpio cpio
             need_package git git
+            need_package lzip lzip
+            need_package lzop lzop
+            need_package python3 python3
             need_package sqlite3 sqlite3
             need_package unzip unzip
             need_package xz xz-utils

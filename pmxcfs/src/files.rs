@@ -18,6 +18,11 @@ pub(crate) fn sidecar(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
+/// Whether a name on the command line means standard input or output. `./-` is a file.
+pub(crate) fn is_standard_stream(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
 /// Free space of a file system.
 pub(crate) fn free_bytes(disk: Statvfs) -> u64 {
     disk.blocks_available().saturating_mul(disk.fragment_size())

@@ -43,6 +43,7 @@ pub mod rrd;
 pub mod service;
 pub mod source;
 pub mod store;
+mod sweeper;
 #[cfg(test)]
 #[path = "../core/src/test_support.rs"]
 #[allow(dead_code, reason = "the tests of the core use the rest")]

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, path::PathBuf};
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, error::ErrorKind};
 use corosync_os::cli::{JSON, json_option, nearest, with_both_spellings};
 
-use super::commands::{Command, Listing};
+use super::commands::{Command, Listing, Reading};
 
 /// Exit code for invalid options.
 pub const EXIT_USAGE: u8 = 1;
@@ -62,7 +62,7 @@ check' and 'pmxcfs repair'.";
     after_long_help = AFTER_HELP,
     disable_help_subcommand = true,
     args_conflicts_with_subcommands = true,
-    mut_subcommands = |command| with_both_spellings(with_json(command))
+    mut_subcommands = |command| with_both_spellings(with_json(Reading::add_to(command)))
 )]
 pub struct Cli {
     /// Log debug messages; the file .debug in the mounted tree switches them at run time
@@ -142,6 +142,9 @@ pub struct Cli {
 
     #[arg(skip)]
     is_json: bool,
+
+    #[arg(skip)]
+    pub(crate) reading: Reading,
 
     /// A database command to run instead of the daemon.
     #[command(subcommand)]
@@ -227,6 +230,9 @@ fn read(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap:
     let matches = Cli::command().try_get_matches_from(args)?;
     let mut cli = Cli::from_arg_matches(&matches)?;
     cli.is_json = is_json(&matches);
+    if let Some((_, matches)) = matches.subcommand() {
+        cli.reading = Reading::from_matches(matches);
+    }
     if let Some(Command::History { database, .. }) = &mut cli.command
         && let Some(matches) = matches.subcommand_matches("history")
     {

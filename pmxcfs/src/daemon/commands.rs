@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Arg, ArgAction, ArgMatches, Args, Subcommand, ValueEnum, value_parser};
 
 /// A command on a database, run instead of the daemon.
 #[derive(Clone, Debug, Subcommand)]
@@ -13,8 +13,8 @@ pub enum Command {
     /// Check a database or backup by the rules of the daemon
     ///
     /// Changes nothing, and works while the daemon runs. Exit code 0: good; 2: the daemon starts with
-    /// it, but something should be repaired; 3: the daemon rejects it, or the backup is not whole;
-    /// 255: the check failed.
+    /// it, but something should be repaired; 3: the daemon rejects it, or the file is not a whole
+    /// backup of /etc/pve; 255: the check failed.
     Check {
         /// The database.
         #[command(flatten)]
@@ -33,7 +33,8 @@ pub enum Command {
     ///
     /// Works while the daemon runs. The file is compressed if its name ends in .gz.
     Backup {
-        /// File to create, or its directory [default: backup/config-SECONDS.db next to the database]
+        /// File to create, its directory, or - for standard output [default: backup/config-SECONDS.db
+        /// next to the database]
         file: Option<PathBuf>,
         /// Write a tar archive that has the key and configuration of Corosync too; implied by a name
         /// that ends in .tar, .tar.gz or .tgz
@@ -49,14 +50,15 @@ pub enum Command {
     /// Replace a database with a backup
     ///
     /// Takes a database file with the -wal file next to it, a directory that has them, an SQL dump, or a
-    /// tar or zip archive of /etc/pve or of the database; also compressed with gzip, zstd, xz or bzip2. The
-    /// backup must be whole, and the replaced files are kept. Stop the daemon first. A member of a
+    /// tar or zip archive of /etc/pve or of the database; also compressed. The backup must be whole.
+    /// If an archive has several, or only some files, the command lists them, and --from chooses.
+    /// The replaced files are kept. Stop the daemon first. A member of a
     /// running cluster gets the cluster's files again when it starts; 'pmxcfs replace' sets the whole
     /// cluster back.
     Restore {
         /// The backup, or - for standard input
         file: PathBuf,
-        /// Accept files whose mode in an archive protects them more than their place in the tree
+        /// Accept files of an archive that would become readable by more users
         #[arg(long)]
         any_mode: bool,
         /// The database.
@@ -69,7 +71,7 @@ pub enum Command {
     /// again. The host needs the name and address of a node; the backup of any node will do. Refuses a
     /// host that has guests or is a member of a cluster.
     RestoreHost {
-        /// A backup made by 'pmxcfs backup --full', or by the daily timer
+        /// A backup made by 'pmxcfs backup --full' or the daily timer, or - for standard input
         file: PathBuf,
     },
     /// List a directory of a database
@@ -126,9 +128,10 @@ pub enum Command {
     /// Files that are there already are replaced, others stay. All or nothing is imported, and a copy
     /// of the database is kept. Stop the daemon first; while it runs, unpack into the mount.
     Import {
-        /// Any backup that 'pmxcfs restore' takes, or - for standard input
+        /// Any backup that 'pmxcfs restore' takes, or an archive with a part of /etc/pve; - for standard
+        /// input
         file: PathBuf,
-        /// Accept files whose mode in the archive protects them more than their place in the tree
+        /// Accept files of an archive that would become readable by more users
         #[arg(long)]
         any_mode: bool,
         /// The database.
@@ -195,7 +198,7 @@ pub struct WatchOptions {
 /// Arguments of [`Command::Replace`].
 #[derive(Args, Clone, Debug)]
 pub struct Replace {
-    /// Any backup that 'pmxcfs restore' takes
+    /// Any backup that 'pmxcfs restore' takes, or - for standard input
     pub file: PathBuf,
     /// Replace only this file or directory
     pub path: Option<OsString>,
@@ -211,7 +214,7 @@ pub struct Replace {
     /// Replace corosync.conf too, under the next config_version
     #[arg(long)]
     pub with_corosync_conf: bool,
-    /// Accept files whose mode in an archive protects them more than their place in the tree
+    /// Accept files of an archive that would become readable by more users
     #[arg(long)]
     pub any_mode: bool,
     /// The mounted tree.
@@ -364,7 +367,7 @@ pub struct RestoreTo {
 /// Option that selects a database other than the one of this node.
 #[derive(Args, Clone, Debug)]
 pub struct Named {
-    /// Database file or its directory; to read from, any backup [default:
+    /// Database file or its directory; to read from, any backup, or - for standard input [default:
     /// /var/lib/pve-cluster/config.db]
     #[arg(long, value_name = "FILE")]
     database: Option<PathBuf>,
@@ -385,9 +388,45 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    fn arguments() -> Vec<clap::Arg> {
+    fn arguments() -> Vec<Arg> {
         let command = Self::augment_args(clap::Command::new("history"));
         command.get_arguments().cloned().collect()
+    }
+}
+
+/// Options of the commands that read a backup; the variants of [`Command`] cannot get new fields.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reading {
+    /// The place in an archive.
+    pub(crate) from: Option<OsString>,
+    /// `--any-mode` of `restore-host`.
+    pub(crate) any_mode: bool,
+}
+
+impl Reading {
+    pub(super) fn add_to(command: clap::Command) -> clap::Command {
+        let from = Arg::new("from").long("from").value_name("PLACE");
+        let from = from.value_parser(value_parser!(OsString)).help(
+            "Take this database, directory or inner archive of an archive; '.' is its top directory",
+        );
+        let any_mode = Arg::new("any_mode").long("any-mode");
+        let any_mode = any_mode
+            .action(ArgAction::SetTrue)
+            .help("Accept files of an archive that would become readable by more users");
+        match command.get_name() {
+            "restore-host" => command.arg(from).arg(any_mode),
+            "backup" | "cat" | "check" | "export" | "import" | "ls" | "replace" | "restore" => {
+                command.arg(from)
+            }
+            _ => command,
+        }
+    }
+
+    pub(super) fn from_matches(matches: &ArgMatches) -> Self {
+        Self {
+            from: matches.try_get_one("from").ok().flatten().cloned(),
+            any_mode: matches!(matches.try_get_one("any_mode"), Ok(Some(true))),
+        }
     }
 }
 
@@ -402,7 +441,8 @@ impl Named {
 /// Like [`Named`], but the database can also be given as an argument.
 #[derive(Args, Clone, Debug)]
 pub struct Target {
-    /// Database file, or its directory [default: /var/lib/pve-cluster/config.db]
+    /// Database file or its directory; to check, any backup, or - for standard input [default:
+    /// /var/lib/pve-cluster/config.db]
     #[arg(conflicts_with = "database")]
     file: Option<PathBuf>,
     #[command(flatten)]

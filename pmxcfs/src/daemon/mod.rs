@@ -9,6 +9,7 @@ mod start;
 mod syslog;
 mod texts;
 
+pub(crate) use commands::Reading;
 pub use commands::{
     Command, ConflictAction, HistoryAction, Mountpoint, Named, Replace, RestoreTo, Side,
     WatchOptions,

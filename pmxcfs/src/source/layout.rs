@@ -1,4 +1,4 @@
-//! Finds the tree, or a database, among the members of an archive.
+//! The tree that a directory of an archive makes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,150 +7,24 @@ use std::{
 };
 
 use super::{
-    members::{Body, Member, Members},
-    stream::invalid,
+    members::{Body, Member, Members, below},
+    stream::{has_schema, invalid},
 };
 use crate::{
     memdb::{
         Content, Inode, MAX_FILE_SIZE, Name, Root, Tree, TreeEntry, VIRTUAL_NAMES, components,
-        inside, join, printable, split, through_links,
+        inside, printable, split, through_links,
     },
     store::DB_FILE,
 };
 
-/// Names that only the root of a mount has.
-const OF_MOUNT: [&[u8]; 3] = [b".members", b".version", b".vmlist"];
-/// Names that the root of a tree usually has, and the directories of a host do not.
-const OF_TREE: [&[u8]; 6] = [
-    b"datacenter.cfg",
-    b"nodes",
-    b"priv",
-    b"qemu-server",
-    b"storage.cfg",
-    b"user.cfg",
-];
-/// Those that the directory of a node has too.
-const OF_NODE: [&[u8]; 2] = [b"priv", b"qemu-server"];
 /// As in the mount.
 const NAME_MAX: usize = 1024;
-
-/// What to take from an archive, and the directory that has it.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Layout {
-    Tree(Vec<u8>),
-    Database(Vec<u8>),
-}
-
-pub(super) fn layout(members: &Members) -> io::Result<Layout> {
-    let members = &without_litter(members);
-    let mounts = directories(members, |_, name| OF_MOUNT.contains(&name));
-    let trees = directories(members, |_, name| OF_TREE.contains(&name));
-    if mounts.contains(&b""[..]) || trees.contains(&b""[..]) {
-        return Ok(Layout::Tree(Vec::new()));
-    }
-    let is_at_top = |path: &Vec<u8>| !path.is_empty() && !path.contains(&b'/') && path != b"pve";
-    let is_export =
-        members.values().all(|member| member.has_group_of_mount) && members.keys().any(is_at_top);
-    let copies = copies(members);
-    if is_export && mounts.is_empty() && copies.is_empty() {
-        return Ok(Layout::Tree(Vec::new()));
-    }
-    let holds_all = |dir: &[u8]| {
-        let is_on_way = |path: &Vec<u8>| inside(path, dir).or(inside(dir, path)).is_some();
-        members.keys().all(is_on_way)
-    };
-    let mut roots = directories(members, |dir, _| is_usual(dir));
-    roots.extend(mounts);
-    let top = trees.iter().min_by_key(|dir| dir.len()).copied();
-    roots.extend(trees.iter().filter(|dir| split(dir).1 == b"pve"));
-    roots.extend(top.filter(|dir| holds_all(dir)));
-    if roots.is_empty() {
-        roots = copies;
-    }
-    let root = outermost(roots, "copies of /etc/pve")?;
-    let databases = members.keys().map(|path| split(path));
-    let databases = databases.filter(|(_, name)| *name == DB_FILE.as_bytes());
-    let databases: BTreeSet<_> = databases.map(|(dir, _)| dir).collect();
-    Ok(match root {
-        // Next to a database, files that were named one by one are most likely a part of it.
-        Some(root) if databases.is_empty() || members.contains_key(root) => {
-            Layout::Tree(root.to_vec())
-        }
-        _ => match outermost(databases, "databases")? {
-            Some(dir) => Layout::Database(dir.to_vec()),
-            None => Layout::Tree(Vec::new()),
-        },
-    })
-}
-
-/// Whether the content of a directory shows that it is a copy of `/etc/pve`, and not of a part of it.
-pub(super) fn is_whole_tree(members: &Members, root: &[u8]) -> bool {
-    let members = &without_litter(members);
-    let is_telling = |name: &[u8]| {
-        OF_MOUNT.contains(&name) || OF_TREE.contains(&name) && !OF_NODE.contains(&name)
-    };
-    // An export has no member for the root, and no links.
-    let is_export = members.values().all(|member| member.has_group_of_mount)
-        && root.is_empty()
-        && !members.contains_key(root)
-        && directories(members, |_, name| name == b"qemu-server").is_empty();
-    is_usual(root) || is_export || directories(members, |_, name| is_telling(name)).contains(root)
-}
-
-fn is_usual(dir: &[u8]) -> bool {
-    dir == b"etc/pve" || dir.ends_with(b"/etc/pve")
-}
-
-/// The directories that have `nodes`, and another of the usual names.
-fn copies(members: &Members) -> BTreeSet<&[u8]> {
-    let others = directories(members, |_, name| {
-        name != b"nodes" && OF_TREE.contains(&name)
-    });
-    &directories(members, |_, name| name == b"nodes") & &others
-}
-
-/// What macOS adds to an archive does not show where its root is.
-fn without_litter(members: &Members) -> Members {
-    let is_litter =
-        |name: &[u8]| name.starts_with(b"._") || matches!(name, b"__MACOSX" | b".DS_Store");
-    let mut members = members.clone();
-    members.retain(|path, _| !components(path).any(is_litter));
-    members
-}
-
-/// The directories for which, with the name of one of their entries, `is_wanted` holds.
-fn directories(members: &Members, is_wanted: impl Fn(&[u8], &[u8]) -> bool) -> BTreeSet<&[u8]> {
-    let mut found = BTreeSet::new();
-    for path in members.keys() {
-        let mut rest = &path[..];
-        while !rest.is_empty() {
-            let (dir, name) = split(rest);
-            found.extend(is_wanted(dir, name).then_some(dir));
-            rest = dir;
-        }
-    }
-    found
-}
-
-/// The directory that all others are in.
-fn outermost<'a>(dirs: BTreeSet<&'a [u8]>, what: &str) -> io::Result<Option<&'a [u8]>> {
-    let Some(first) = dirs.first().copied() else {
-        return Ok(None);
-    };
-    match dirs.into_iter().find(|dir| inside(dir, first).is_none()) {
-        None => Ok(Some(first)),
-        Some(other) => Err(invalid(format!(
-            "it holds several {what}, in '{}' and '{}'; unpack it, and use one of them",
-            printable(first),
-            printable(other)
-        ))),
-    }
-}
 
 /// The members in `root`, by their paths in the tree: without virtual files, and with the links of
 /// the mount resolved. These lead to `node`, unless the archive shows where they led.
 pub(super) fn files(members: &Members, root: &[u8], node: Option<&str>) -> io::Result<Members> {
-    let below = members.iter();
+    let below = below(members, root);
     let below =
         below.filter_map(|(path, member)| Some((inside(path, root)?.to_vec(), member.clone())));
     let is_virtual = |path: &[u8]| {
@@ -161,7 +35,8 @@ pub(super) fn files(members: &Members, root: &[u8], node: Option<&str>) -> io::R
     let node = origin(&linked, &files).or(node.map(|node| node.as_bytes().to_vec()));
     for (path, member) in linked {
         let resolved = through_links(&path, node.as_deref().unwrap_or_default());
-        if resolved == path || matches!(member.body, Body::Link(_)) {
+        let is_link = member.body == Body::Omitted && !path.contains(&b'/');
+        if resolved == path || is_link || matches!(member.body, Body::Link(_)) {
             continue;
         }
         if node.is_none() {
@@ -171,6 +46,15 @@ pub(super) fn files(members: &Members, root: &[u8], node: Option<&str>) -> io::R
         files.entry(resolved).or_insert(member);
     }
     Ok(files)
+}
+
+/// Whether a member is a database, or a part of one, that was put next to the files. It has all secrets.
+pub(super) fn is_stray_database(path: &[u8], member: &Member) -> bool {
+    let (dir, name) = split(path);
+    let name = name.strip_prefix(b".").unwrap_or(name);
+    let is_database = member.body.is_file() && name.starts_with(DB_FILE.as_bytes())
+        || matches!(&member.body, Body::File(data) if has_schema(data));
+    is_database && !member.access.is_shared() && !components(dir).any(|name| name == b"priv")
 }
 
 /// The node on which an archive was made.
@@ -218,7 +102,7 @@ pub(super) fn tree(files: &Members) -> io::Result<Tree> {
             Body::Directory => Content::Directory,
             Body::File(data) => Content::File(data.clone()),
             Body::Large(_) => return refuse(&format!("has more than {MAX_FILE_SIZE} bytes")),
-            Body::Link(_) | Body::Special => return refuse("is neither a file nor a directory"),
+            _ => return refuse("is neither a file nor a directory"),
         };
         if path.contains(&0) || components(path).any(|name| name.len() > NAME_MAX) {
             return refuse("has a name that no file in /etc/pve can have");
@@ -258,9 +142,4 @@ pub(super) fn tree(files: &Members) -> io::Result<Tree> {
             Err(invalid(format!("its files make no valid tree: {issues}")))
         }
     }
-}
-
-/// The member `name` of a directory.
-pub(super) fn member<'a>(members: &'a Members, dir: &[u8], name: &str) -> Option<&'a Member> {
-    members.get(&join(dir, name.as_bytes()))
 }

@@ -3,20 +3,24 @@
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
-    io::{self, Read},
-    path::{Path, PathBuf},
+    fs::File,
+    io::{self, Cursor, Read},
+    path::PathBuf,
 };
 
 use bytes::Bytes;
-use tar::{Archive, Entry, EntryType};
+use tar::{Archive, Entry, EntryType, Header};
 
 use super::{
     pax::{Extended, number},
-    stream::{Stream, UNPACKED_MAX, has_data, invalid},
+    scratch::Scratch,
+    stream::{BLOCK, Format, Stream, UNPACKED_MAX, format, has_data, invalid},
 };
 use crate::{
-    memdb::{MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, components, printable, split},
-    store::{error::too_large, files::write_new},
+    memdb::{
+        MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, components, inside, join, printable, split,
+    },
+    store::{DB_FILE, error::too_large, files::write_new},
 };
 
 /// Most bytes of names and files that are kept in memory: a full tree, with room for its names.
@@ -33,35 +37,71 @@ const CONTINUED: EntryType = EntryType::__Nonexhaustive(b'M');
 const OLD_EXTENDED: EntryType = EntryType::__Nonexhaustive(b'X');
 const VOLUME_LABEL: EntryType = EntryType::__Nonexhaustive(b'V');
 
-/// Files of a database that are needed to read it.
-pub(super) const DATABASE_FILES: [&str; 4] = [
-    "config.db",
-    "config.db-wal",
-    "config.db-journal",
-    ".config.db-state",
-];
+/// The group of all files in the mount, and its ID in Debian.
+const GROUP: &[u8] = b"www-data";
+pub(super) const GROUP_ID: u64 = 33;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Body {
     Directory,
     File(Bytes),
-    /// A file that no tree can hold; where it was saved, if it is one of a database.
+    /// A file that no tree can hold; where it was saved, if it may be or hold a database.
     Large(Option<PathBuf>),
     /// A symbolic link, with its target.
     Link(Vec<u8>),
     Special,
+    /// A file that an incremental archive lists, but does not contain.
+    Omitted,
+}
+
+impl Body {
+    pub(super) fn is_file(&self) -> bool {
+        matches!(self, Self::File(_) | Self::Large(_))
+    }
+
+    pub(super) fn content(&self) -> io::Result<Option<Stream>> {
+        Ok(match self {
+            Self::File(data) => Some(Box::new(Cursor::new(data.clone()))),
+            Self::Large(Some(saved)) => Some(Box::new(File::open(saved)?)),
+            _ => None,
+        })
+    }
+}
+
+/// Who can read a member.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Access {
+    pub(crate) mode: u32,
+    pub(super) has_group_of_mount: bool,
+}
+
+impl Access {
+    /// Whether the web server could read it where it was packed, as it can outside of `priv`.
+    pub(crate) fn is_shared(self) -> bool {
+        self.has_group_of_mount && self.mode & 0o040 != 0
+    }
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Member {
     pub(super) body: Body,
-    pub(super) mode: u32,
+    pub(super) access: Access,
     pub(super) mtime: u32,
-    /// Whether it has the group that `pmxcfs export` gives to all members.
-    pub(super) has_group_of_mount: bool,
+    /// Whether `pmxcfs export` has written it.
+    pub(super) is_exported: bool,
 }
 
 pub(super) type Members = BTreeMap<Vec<u8>, Member>;
+
+/// A directory and all members in it.
+pub(super) fn below<'a>(
+    members: &'a Members,
+    dir: &[u8],
+) -> impl Iterator<Item = (&'a Vec<u8>, &'a Member)> {
+    let from = members.range(dir.to_vec()..);
+    let alike = from.take_while(move |(path, _)| path.starts_with(dir));
+    alike.filter(move |(path, _)| inside(path, dir).is_some())
+}
 
 /// Keeps the headers that the library reads.
 struct Watched<'a> {
@@ -86,24 +126,19 @@ impl Read for Watched<'_> {
     }
 }
 
-/// The members of any archive, within the limits.
+/// The members of any archive. Archives within each other share the limits.
 pub(super) struct Collector<'a> {
     pub(super) members: Members,
-    pub(super) count: u64,
-    memory: u64,
-    /// Bytes of sparse files.
+    count: u64,
+    pub(super) memory: u64,
+    /// Bytes of sparse files, and of large files that were saved.
     holes: u64,
-    /// Files that an incremental archive lists, but does not contain.
-    unchanged: usize,
-    scratch: &'a mut dyn FnMut() -> io::Result<PathBuf>,
+    saved: u64,
+    pub(super) scratch: &'a mut Scratch,
 }
 
-/// Returns the members, and why they are not all, if so. Large files of a database are saved in the
-/// directory that `scratch` returns.
-pub(super) fn read(
-    stream: Stream,
-    scratch: &mut dyn FnMut() -> io::Result<PathBuf>,
-) -> io::Result<(Members, Option<String>)> {
+/// Collects the members of a tar archive. Returns why they are not all, if so.
+pub(super) fn read(stream: Stream, reader: &mut Collector<'_>) -> io::Result<Option<String>> {
     let (is_in_member, headers) = (Cell::new(false), RefCell::default());
     let mut archive = Archive::new(Watched {
         stream,
@@ -111,7 +146,6 @@ pub(super) fn read(
         headers: &headers,
         is_at_end: false,
     });
-    let mut reader = Collector::new(scratch);
     let read = archive.entries()?.try_for_each(|entry| {
         let mut entry = entry?;
         if entry.size() > UNPACKED_MAX {
@@ -125,19 +159,21 @@ pub(super) fn read(
     });
     let mut rest = archive.into_inner();
     if rest.is_at_end {
-        let damage = "the archive is cut short".to_owned();
-        return Ok((reader.members, Some(damage)));
+        return Ok(Some("the archive is cut short".to_owned()));
     }
     read?;
     // This also makes a decoder verify its checksum.
-    let damage = if has_data(&mut rest.stream)? {
-        Some("data follows the end of the archive: it is damaged, or several in one".to_owned())
-    } else {
-        let count = reader.unchanged;
-        (count > 0)
-            .then(|| format!("it is an incremental archive, without {count} unchanged files"))
-    };
-    Ok((reader.members, damage))
+    let damage = "data follows the end of the archive: it is damaged, or several in one";
+    Ok(has_data(&mut rest.stream)?.then(|| damage.to_owned()))
+}
+
+/// Exports have no mark, but their headers are unlike those of other programs: the checksum has seven
+/// digits. GNU tar, libarchive, Python and Go write six, and git has another format and group.
+fn is_exported(header: &Header) -> bool {
+    header
+        .as_gnu()
+        .is_some_and(|it| it.cksum[6].is_ascii_digit())
+        && header.groupname_bytes() == Some(GROUP)
 }
 
 /// Refuses a member that GNU tar would read differently. Returns whether it is a file or directory at all.
@@ -174,15 +210,21 @@ fn check(entry: &mut Entry<'_, impl Read>, extended: &Extended) -> io::Result<bo
 }
 
 impl<'a> Collector<'a> {
-    pub(super) fn new(scratch: &'a mut dyn FnMut() -> io::Result<PathBuf>) -> Self {
+    pub(super) fn new(scratch: &'a mut Scratch) -> Self {
         Self {
             members: Members::new(),
             count: 0,
             memory: 0,
             holes: 0,
-            unchanged: 0,
+            saved: 0,
             scratch,
         }
+    }
+
+    /// The members of the archive that was read last.
+    pub(super) fn take(&mut self) -> Members {
+        self.count = 0;
+        std::mem::take(&mut self.members)
     }
 
     /// Counts a member, with the target of its link.
@@ -206,13 +248,13 @@ impl<'a> Collector<'a> {
         let target = entry.link_name_bytes().unwrap_or_default();
         let target = extended.get("linkpath").unwrap_or(&target).to_vec();
         self.begin(&path, &target)?;
-        self.note_unchanged(extended.get("GNU.dumpdir").unwrap_or_default());
+        self.note_unchanged(&path, extended.get("GNU.dumpdir").unwrap_or_default())?;
         let body = match entry.header().entry_type() {
             EntryType::Directory => Body::Directory,
             LISTED_DIRECTORY => {
                 let mut list = Vec::new();
                 entry.take(HEADERS_MAX).read_to_end(&mut list)?;
-                self.note_unchanged(&list);
+                self.note_unchanged(&path, &list)?;
                 Body::Directory
             }
             // The oldest format has no type for them.
@@ -228,19 +270,37 @@ impl<'a> Collector<'a> {
             _ => Body::Special,
         };
         let header = entry.header();
+        let has_group_of_mount = match header.groupname_bytes().unwrap_or_default() {
+            [] => header.gid().is_ok_and(|id| id == GROUP_ID),
+            name => name == GROUP,
+        };
         let member = Member {
             body,
-            mode: header.mode()?,
+            access: Access {
+                mode: header.mode()?,
+                has_group_of_mount,
+            },
             mtime: u32::try_from(header.mtime()?).unwrap_or(u32::MAX),
-            has_group_of_mount: header.groupname_bytes() == Some(b"www-data"),
+            is_exported: is_exported(header),
         };
         self.members.insert(path, member);
         Ok(())
     }
 
-    fn note_unchanged(&mut self, list: &[u8]) {
+    /// `list`: the entries of a directory, each after a letter that says whether the archive has it.
+    fn note_unchanged(&mut self, dir: &[u8], list: &[u8]) -> io::Result<()> {
         let names = list.split(|byte| *byte == 0);
-        self.unchanged += names.filter(|name| name.starts_with(b"N")).count();
+        for name in names.filter_map(|name| name.strip_prefix(b"N")) {
+            let path = plain(&join(dir, name))?;
+            self.begin(&path, &[])?;
+            self.members.entry(path).or_insert(Member {
+                body: Body::Omitted,
+                access: Access::default(),
+                mtime: 0,
+                is_exported: false,
+            });
+        }
+        Ok(())
     }
 
     fn member_file(
@@ -265,22 +325,32 @@ impl<'a> Collector<'a> {
 
     pub(super) fn file(
         &mut self,
-        mut entry: &mut dyn Read,
+        entry: &mut dyn Read,
         size: u64,
         path: &[u8],
     ) -> io::Result<Body> {
-        let is_of_database = |name: &&str| name.as_bytes() == split(path).1;
         let (body, read) = if size <= MAX_FILE_SIZE.into() {
             self.reserve(size)?;
             let mut data = Vec::with_capacity(usize::try_from(size).unwrap_or(0));
             let read = entry.read_to_end(&mut data)?;
             (Body::File(data.into()), read as u64)
-        } else if DATABASE_FILES.iter().any(is_of_database) {
-            let copy = Path::join(&(self.scratch)()?, self.count.to_string());
-            let read = write_new(&copy, &mut entry)?;
-            (Body::Large(Some(copy)), read)
         } else {
-            return Ok(Body::Large(None));
+            let mut start = Vec::new();
+            entry.take(BLOCK as u64).read_to_end(&mut start)?;
+            let name = split(path).1;
+            let is_of_database = name.starts_with(DB_FILE.as_bytes())
+                || name.ends_with(b"-wal")
+                || name.ends_with(b"-journal");
+            if !is_of_database && format(&start) == Format::Unknown {
+                return Ok(Body::Large(None));
+            }
+            self.saved += size;
+            if self.saved > UNPACKED_MAX {
+                return Err(too_large("it holds", UNPACKED_MAX));
+            }
+            let copy = self.scratch.new_file()?;
+            let read = write_new(&copy, &mut start.chain(entry))?;
+            (Body::Large(Some(copy)), read)
         };
         if read < size {
             return Err(io::ErrorKind::UnexpectedEof.into());

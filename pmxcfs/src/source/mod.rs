@@ -2,48 +2,68 @@
 //!
 //! | module | task |
 //! |---|---|
-//! | `stream` | formats by their content; decompression |
+//! | `stream`, `program` | formats by their content; decompression |
 //! | `members`, `pax` | tar archives |
 //! | `zip` | zip archives |
-//! | `layout` | where in an archive the tree or the database is |
+//! | `unpack`, `scratch` | a stream as a database or as members; temporary files |
+//! | `evidence` | which directories of an archive are `/etc/pve`, and whether they are all of it |
+//! | `search`, `inventory` | the candidates in an archive, and in those within it; what each has |
+//! | `choice` | the rule that takes one of them, or none |
+//! | `layout` | the tree that a directory makes |
 //!
-//! Invariant: a backup is read to its end, and an archive as GNU tar would extract it. If a part is missing, `Source::damage` says so; if the
-//! content may be wrong, opening fails.
+//! Invariants: a backup is read to its end, and an archive as GNU tar would extract it. If a part is
+//! missing, `Source::damage` says so; if the content may be wrong, opening fails. Files of an archive
+//! become a tree only on evidence that they were one, or if the user names their directory.
 
+mod choice;
+mod evidence;
+mod inventory;
 mod layout;
 mod members;
 mod pax;
+mod program;
+mod scratch;
+mod search;
 mod stream;
+mod unpack;
 mod zip;
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
-    io::{self, BufReader},
-    os::unix::fs::DirBuilderExt as _,
+    fs::File,
+    io::{self, BufRead as _, Cursor, IsTerminal as _},
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
 
-use self::{
-    layout::Layout,
-    members::{Body, DATABASE_FILES, Members},
-    stream::{Format, Stream, UNPACKED_MAX, decompress, invalid, limited, recognize},
+pub(crate) use self::{
+    choice::{Need, Undecided},
+    members::Access,
 };
-use crate::files::sidecar;
-use crate::memdb::{inside, printable};
-use crate::store::{
-    DB_FILE, StoreError, dump,
-    error::too_large,
-    files::{new_scratch, write_new},
-    write_tree,
+use self::{
+    inventory::Inventory,
+    members::{Body, Collector, Members},
+    scratch::Scratch,
+    search::{Form, HostFiles},
+    stream::{Format, Stream, invalid, recognize},
+    unpack::{Archive, DATABASE_MAX, Unpacked},
+};
+use crate::{
+    files::{is_standard_stream, sidecar},
+    memdb::{Tree, inside, printable},
+    store::{DB_FILE, StoreError, error::too_large, write_tree},
 };
 
-/// Most bytes of a database that is unpacked, or that has to be searched for rows.
-const DATABASE_MAX: u64 = 512 << 20;
-/// How often a backup may have been compressed.
-const LAYERS_MAX: usize = 3;
+/// What a command asks of a backup.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Request<'a> {
+    /// Where `local` and the other links of the mount lead, unless an archive shows that.
+    pub(crate) node: Option<&'a str>,
+    /// The place in an archive that the user has named.
+    pub(crate) place: Option<&'a [u8]>,
+    pub(crate) need: Need,
+}
 
 /// A backup, opened as a database file.
 #[derive(Debug)]
@@ -52,56 +72,33 @@ pub struct Source {
     pub database: PathBuf,
     /// Why the backup is not whole; the database has what could be read.
     pub(crate) damage: Option<String>,
+    /// What was taken from an archive, and where it is there.
+    taken: Option<String>,
+    /// What else an archive has, one line each.
+    pub(crate) notes: Vec<String>,
     /// Which part of an archive was taken, if it has others.
     pub(crate) part: Option<String>,
-    /// Whether nothing in an archive shows that its files are those of `/etc/pve` itself.
-    pub(crate) is_root_guessed: bool,
-    /// The modes that an archive gives to paths of the tree.
-    pub(crate) modes: BTreeMap<Vec<u8>, u32>,
+    /// Who can read the paths of the tree in an archive.
+    pub(crate) access: BTreeMap<Vec<u8>, Access>,
     /// The files of an archive below `etc`, with their modes.
-    pub(crate) host_files: BTreeMap<Vec<u8>, (Bytes, u32)>,
+    pub(crate) host_files: HostFiles,
     scratch: Scratch,
 }
 
-/// A private directory that is created when it is needed, and removed with its content.
-#[derive(Debug, Default)]
-struct Scratch {
-    wanted: Option<PathBuf>,
-    made: Option<PathBuf>,
-}
-
-impl Scratch {
-    fn dir(&mut self) -> io::Result<PathBuf> {
-        let dir = match (self.made.take(), self.wanted.take()) {
-            (Some(dir), _) => dir,
-            (None, Some(dir)) => fs::DirBuilder::new()
-                .mode(0o700)
-                .create(&dir)
-                .map(|()| dir)?,
-            (None, None) => new_scratch()?.keep(),
-        };
-        Ok(self.made.insert(dir).clone())
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        if let Some(dir) = &self.made
-            && let Err(error) = fs::remove_dir_all(dir)
-        {
-            tracing::warn!("cannot remove '{}': {error}", dir.display());
-        }
-    }
-}
-
 impl Source {
-    /// Opens a backup: a database with its log and journal, a directory that contains one, a dump or a
-    /// tar archive. Anything but a plain database is unpacked into a new directory `scratch`.
+    /// Opens a backup: a database with its log and journal, a directory that contains one, a dump, or an
+    /// archive that has one of these or files of `/etc/pve`. Anything but a plain database is unpacked
+    /// into a new directory `scratch`.
     ///
     /// # Errors
     /// [`StoreError`], also for a backup that is not whole.
     pub fn open(path: &Path, scratch: &Path) -> Result<Self, StoreError> {
-        let mut source = Self::load(path, None, Some(scratch))?;
+        let request = Request {
+            node: None,
+            place: None,
+            need: Need::Part,
+        };
+        let mut source = Self::load(path, request, Scratch::at(scratch))?;
         match source.damage.take() {
             Some(damage) => Err(StoreError::io("read", path)(invalid(damage))),
             None => Ok(source),
@@ -109,14 +106,23 @@ impl Source {
     }
 
     /// Like [`Source::open`], but also for `-`, the standard input, and for a backup that is not whole.
-    /// `node`: where `local` and the other links of the mount lead, unless an archive shows that.
+    pub(crate) fn select(path: &Path, request: Request<'_>) -> Result<Self, StoreError> {
+        Self::load(path, request, Scratch::default())
+    }
+
+    /// Like [`Source::select`], for a backup in the backup directory of `node`.
     pub(crate) fn read(path: &Path, node: &str) -> Result<Self, StoreError> {
-        Self::load(path, Some(node), None)
+        let request = Request {
+            node: Some(node),
+            place: None,
+            need: Need::Part,
+        };
+        Self::select(path, request)
     }
 
     /// Whether the database is a temporary file, made from the backup.
     pub(crate) fn is_unpacked(&self) -> bool {
-        self.scratch.made.is_some()
+        self.scratch.is_used()
     }
 
     /// Whether a file is a dump, an archive or compressed.
@@ -125,149 +131,140 @@ impl Source {
         found.is_ok_and(|(format, _)| !matches!(format, Format::Database | Format::Unknown))
     }
 
-    fn load(path: &Path, node: Option<&str>, scratch: Option<&Path>) -> Result<Self, StoreError> {
-        let path = match path.is_dir() {
+    /// Whether a file is an archive or compressed, so that its name says little about what it holds.
+    pub(crate) fn is_archive(content: &Bytes) -> bool {
+        let found = recognize(Box::new(Cursor::new(content.clone())));
+        found.is_ok_and(|it| matches!(it.0, Format::Tar | Format::Zip | Format::Compressed(_)))
+    }
+
+    /// What was found in the backup at `path`, whose content is `tree`.
+    pub(crate) fn finding(&self, path: &Path, tree: &Tree) -> String {
+        let whole = || match is_standard_stream(path) {
+            true => "the database on standard input".to_owned(),
+            false => format!("the database at '{}'", path.display()),
+        };
+        let taken = self.taken.clone().unwrap_or_else(whole);
+        format!("found {taken}: {}", Inventory::of_tree(tree))
+    }
+
+    fn load(path: &Path, request: Request<'_>, scratch: Scratch) -> Result<Self, StoreError> {
+        let path = match path.is_dir() && !is_standard_stream(path) {
             true => &path.join(DB_FILE),
             false => path,
         };
         let mut source = Self {
             database: path.to_path_buf(),
             damage: None,
+            taken: None,
+            notes: Vec::new(),
             part: None,
-            is_root_guessed: false,
-            modes: BTreeMap::new(),
-            host_files: BTreeMap::new(),
-            scratch: Scratch {
-                wanted: scratch.map(Path::to_path_buf),
-                made: None,
-            },
+            access: BTreeMap::new(),
+            host_files: HostFiles::new(),
+            scratch,
         };
-        let read = source.unpack(path, node);
+        let read = source.unpack(path, request);
+        let read = read.map_err(|error| match error.kind() {
+            kind @ (io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => io::Error::new(
+                kind,
+                "no space is left to unpack it; free some in /tmp, or set TMPDIR to another directory",
+            ),
+            _ => error,
+        });
         read.map_err(StoreError::io("read", path))?;
         Ok(source)
     }
 
-    fn unpack(&mut self, path: &Path, node: Option<&str>) -> io::Result<()> {
-        let (stream, size): (Stream, _) = if path == Path::new("-") {
-            (Box::new(io::stdin()), None)
-        } else {
-            let file = File::open(path)?;
-            let meta = file.metadata()?;
-            (Box::new(file), meta.is_file().then_some(meta.len()))
+    fn unpack(&mut self, path: &Path, request: Request<'_>) -> io::Result<()> {
+        let mut collector = Collector::new(&mut self.scratch);
+        let unpacked = match open(path)? {
+            None => None,
+            Some((format, stream)) => Some(unpack::unpack(format, stream, &mut collector)?),
         };
-        let (format, stream) = recognize(stream)?;
-        match (format, size) {
-            (Format::Unknown, Some(size)) if size > DATABASE_MAX => {
-                return Err(too_large("it is not a database, and has", DATABASE_MAX));
+        match unpacked {
+            Some(Unpacked::Archive(archive)) => {
+                let candidates = search::candidates(&archive, request, &mut collector)?;
+                let choice = choice::choose(candidates, &archive, request);
+                self.take(choice.map_err(io::Error::other)?, &archive)
             }
-            (Format::Database | Format::Unknown, Some(_)) => return Ok(()),
-            _ => {}
+            _ if request.place.is_some() => Err(invalid(
+                "it is not a tar or zip archive; leave out --from".to_owned(),
+            )),
+            Some(Unpacked::Database(database, damage)) => {
+                if let Some(log) = packed_log(path)? {
+                    unpack::beside(&database, "-wal", log, &mut self.scratch)?;
+                }
+                (self.database, self.damage) = (database, damage);
+                Ok(())
+            }
+            None => Ok(()),
         }
-        self.database = self.scratch.dir()?.join(DB_FILE);
-        let stream = limited(Box::new(BufReader::new(stream)), UNPACKED_MAX);
-        match unwrap(format, stream)? {
-            (Format::Dump, stream) => self.damage = dump::load(stream, &self.database)?,
-            (Format::Tar, stream) => {
-                let members;
-                (members, self.damage) = members::read(stream, &mut || self.scratch.dir())?;
-                self.unpack_archive(members, node)?;
-            }
-            (Format::Zip, mut stream) => {
-                // Its list of members is at its end.
-                let copy = self.database.with_file_name("zip");
-                write_new(&copy, &mut stream)?;
-                let members = zip::read(File::open(copy)?, &mut || self.scratch.dir())?;
-                self.unpack_archive(members, node)?;
-            }
-            (Format::Other(what), _) => {
-                return Err(invalid(format!(
-                    "it is {what}; unpack it first: tar, zip, gzip, zstd, xz and bzip2 are read"
-                )));
-            }
-            (Format::Database, stream) => {
-                write_new(&self.database, &mut limited(stream, DATABASE_MAX))?;
-                self.unpack_log(path)?;
-            }
-            _ => {
-                let text = "it is neither a database, an SQL dump nor a tar or zip archive";
-                return Err(invalid(text.to_owned()));
-            }
-        }
-        Ok(())
     }
 
-    /// After `gzip config.db*`, the latest changes are in `config.db-wal.gz`.
-    fn unpack_log(&self, path: &Path) -> io::Result<()> {
-        let Some(extension) = path.extension() else {
-            return Ok(());
-        };
-        let mut log = sidecar(&path.with_extension(""), "-wal.").into_os_string();
-        log.push(extension);
-        let file = match File::open(log) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            file => file?,
-        };
-        let (format, stream) = recognize(Box::new(file))?;
-        let mut stream = limited(unwrap(format, stream)?.1, DATABASE_MAX);
-        write_new(&sidecar(&self.database, "-wal"), &mut stream).map(drop)
-    }
-
-    fn unpack_archive(&mut self, members: Members, node: Option<&str>) -> io::Result<()> {
-        let dir = match layout::layout(&members)? {
-            Layout::Database(dir) => {
-                self.unpack_database(&members, &dir)?;
-                dir
-            }
-            Layout::Tree(root) => {
-                self.is_root_guessed = !layout::is_whole_tree(&members, &root);
-                let files = layout::files(&members, &root, node)?;
-                let tree = layout::tree(&files)?;
-                let written = write_tree(&self.database, &tree);
+    fn take(&mut self, choice: choice::Choice, archive: &Archive) -> io::Result<()> {
+        let taken = choice.taken;
+        self.taken = Some(taken.name());
+        self.part = part(&archive.members, taken.directory());
+        (self.damage, self.host_files) = (taken.damage, taken.host_files);
+        self.notes = choice.notes;
+        match taken.form {
+            Form::Database { file, .. } => self.database = file,
+            Form::Files { files, .. } => {
+                self.database = self.scratch.new_database()?;
+                let written = write_tree(&self.database, &layout::tree(&files)?);
                 written.map_err(|error| io::Error::other(error.chain()))?;
-                self.modes = files
-                    .into_iter()
-                    .map(|(path, it)| (path, it.mode))
-                    .collect();
-                root
+                let files = files.into_iter();
+                self.access = files.map(|(path, member)| (path, member.access)).collect();
             }
-        };
-        let mut others = 0;
-        for (path, member) in members {
-            if inside(&path, &dir).is_some() || member.body == Body::Directory {
-                continue;
-            }
-            others += 1;
-            if let (true, Body::File(data)) = (path.starts_with(b"etc/"), member.body) {
-                self.host_files.insert(path, (data, member.mode));
-            }
-        }
-        self.part = (others > 0).then(|| {
-            let dir = printable(&dir);
-            format!("the files are those in '{dir}'; the archive has {others} others")
-        });
-        Ok(())
-    }
-
-    fn unpack_database(&self, members: &Members, dir: &[u8]) -> io::Result<()> {
-        for name in DATABASE_FILES {
-            let target = self.database.with_file_name(name);
-            match layout::member(members, dir, name).map(|member| &member.body) {
-                None => {}
-                Some(Body::File(data)) => drop(write_new(&target, &mut &data[..])?),
-                Some(Body::Large(Some(saved))) => fs::rename(saved, target)?,
-                Some(_) => return Err(invalid(format!("its '{name}' is not a file"))),
-            }
+            Form::Unreadable(why) => return Err(invalid(why)),
         }
         Ok(())
     }
 }
 
-/// Removes all compression from a stream.
-fn unwrap(mut format: Format, mut stream: Stream) -> io::Result<(Format, Stream)> {
-    for _ in 0..LAYERS_MAX {
-        if let Format::Compressed(compression) = format {
-            (format, stream) = recognize(decompress(stream, compression))?;
+/// The content of a backup, unless it is a database that can be read in its place.
+fn open(path: &Path) -> io::Result<Option<(Format, Stream)>> {
+    if is_standard_stream(path) {
+        if io::stdin().is_terminal() {
+            let text = "standard input is a terminal; name a file, or pipe the backup in";
+            return Err(invalid(text.to_owned()));
         }
+        if io::stdin().lock().fill_buf()?.is_empty() {
+            let text = "standard input is empty; the program that was to write it may have failed";
+            return Err(invalid(text.to_owned()));
+        }
+        return recognize(Box::new(io::stdin())).map(Some);
     }
-    Ok((format, stream))
+    let file = File::open(path)?;
+    let meta = file.metadata()?;
+    let (format, stream) = recognize(Box::new(file))?;
+    match format {
+        _ if !meta.is_file() => Ok(Some((format, stream))),
+        Format::Unknown if zip::has_prefix(File::open(path)?) => Ok(Some((Format::Zip, stream))),
+        Format::Unknown if meta.len() > DATABASE_MAX => {
+            Err(too_large("it is not a database, and has", DATABASE_MAX))
+        }
+        Format::Database | Format::Unknown => Ok(None),
+        _ => Ok(Some((format, stream))),
+    }
+}
+
+/// After `gzip config.db*`, the latest changes are in `config.db-wal.gz`.
+fn packed_log(path: &Path) -> io::Result<Option<Stream>> {
+    let Some(extension) = path.extension() else {
+        return Ok(None);
+    };
+    let mut log = sidecar(&path.with_extension(""), "-wal.").into_os_string();
+    log.push(extension);
+    match File::open(log) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        file => Ok(Some(Box::new(file?))),
+    }
+}
+
+fn part(members: &Members, dir: &[u8]) -> Option<String> {
+    let others = members
+        .iter()
+        .filter(|(path, member)| inside(path, dir).is_none() && member.body != Body::Directory);
+    let (dir, others) = (printable(dir), others.count());
+    (others > 0).then(|| format!("the files are those in '{dir}'; the archive has {others} others"))
 }

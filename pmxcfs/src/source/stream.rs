@@ -10,6 +10,10 @@ use ruzstd::decoding::{
     errors::{FrameDecoderError, ReadFrameHeaderError},
 };
 
+use super::{
+    program::{PROGRAMS, Program},
+    scratch::Scratch,
+};
 use crate::store::{dump::BYTE_ORDER_MARK, error::too_large, raw::pages::MAGIC};
 
 /// Most bytes that are read of a backup, after decompression: a full tree in hexadecimal, with room
@@ -23,20 +27,16 @@ pub(super) const BLOCK: usize = 512;
 const ZSTD_WINDOW_MAX: u64 = 1 << 31;
 /// Most blocks of 128 KiB that are held for the window.
 const ZSTD_BLOCKS_MAX: u64 = 4096;
+/// A database has the statement that created its table in its first page, which is at most this large.
+pub(super) const SCHEMA_WITHIN: usize = 1 << 16;
 /// Formats that are not read, by their first bytes.
-const OTHER_FORMATS: [(&[u8], &str); 12] = [
-    (b"\x04\x22\x4d\x18", "compressed with lz4"),
-    (b"\x02\x21\x4c\x18", "compressed with lz4"),
-    (b"LZIP", "compressed with lzip"),
-    (b"\x89LZO", "compressed with lzop"),
-    (b"\x5d\0\0", "compressed with lzma"),
-    (b"\x1f\x9d", "compressed with compress"),
+const OTHER_FORMATS: [(&[u8], &str); 6] = [
     (b"7z\xbc\xaf\x27\x1c", "a 7z archive"),
     (b"Rar!\x1a\x07", "a RAR archive"),
     (b"07070", "a cpio archive"),
     (b"\xc7\x71", "a cpio archive"),
     (b"age-encryption.org/", "encrypted with age"),
-    (b"-----BEGIN PGP", "encrypted with PGP"),
+    (b"-----BEGIN PGP MESSAGE", "encrypted with PGP"),
 ];
 
 pub(super) type Stream = Box<dyn Read>;
@@ -60,6 +60,7 @@ pub(super) enum Compression {
     Zstd,
     Xz,
     Bzip2,
+    Program(&'static Program),
 }
 
 /// The format of a stream, and the whole stream.
@@ -69,7 +70,7 @@ pub(super) fn recognize(mut stream: Stream) -> io::Result<(Format, Stream)> {
     Ok((format(&start), Box::new(Cursor::new(start).chain(stream))))
 }
 
-fn format(start: &[u8]) -> Format {
+pub(super) fn format(start: &[u8]) -> Format {
     let text = start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(start);
     let text = text.trim_ascii_start().to_ascii_uppercase();
     let words = [&b"PRAGMA "[..], b"BEGIN", b"CREATE TABLE", b"--", b"/*"];
@@ -87,9 +88,23 @@ fn format(start: &[u8]) -> Format {
         _ if words.iter().any(|word| text.starts_with(word)) => Format::Dump,
         _ => {
             let other = OTHER_FORMATS.iter().find(|it| start.starts_with(it.0));
-            other.map_or(Format::Unknown, |it| Format::Other(it.1))
+            let program = PROGRAMS.iter().find(|it| start.starts_with(it.magic));
+            match (other, program) {
+                (Some(other), _) => Format::Other(other.1),
+                (_, Some(program)) => Format::Compressed(Compression::Program(program)),
+                _ => Format::Unknown,
+            }
         }
     }
+}
+
+/// Whether a file that starts like this is a database of pmxcfs or a dump of one, and not another program's.
+pub(super) fn has_schema(content: &[u8]) -> bool {
+    let start = content.get(..SCHEMA_WITHIN).unwrap_or(content);
+    let has = |text: &[u8]| start.windows(text.len()).any(|it| it == text);
+    let head = start.get(..BLOCK).unwrap_or(start);
+    matches!(format(head), Format::Database | Format::Dump)
+        && [&b"CREATE TABLE"[..], b"tree", b"inode INTEGER"].map(has) == [true; 3]
 }
 
 fn is_tar(start: &[u8]) -> bool {
@@ -105,7 +120,11 @@ fn is_tar(start: &[u8]) -> bool {
 }
 
 /// The checksum is verified when the end of the stream is read.
-pub(super) fn decompress(stream: Stream, compression: Compression) -> Stream {
+pub(super) fn decompress(
+    stream: Stream,
+    compression: Compression,
+    scratch: &mut Scratch,
+) -> io::Result<Stream> {
     let stream = BufReader::new(stream);
     let decoder: Stream = match compression {
         Compression::Gzip => Box::new(Parts {
@@ -123,8 +142,9 @@ pub(super) fn decompress(stream: Stream, compression: Compression) -> Stream {
             stream,
             frame: FrameDecoder::new(),
         }),
+        Compression::Program(program) => Box::new(program.run(stream, scratch)?),
     };
-    limited(Box::new(Explained(decoder)), UNPACKED_MAX)
+    Ok(limited(Box::new(Explained(decoder)), UNPACKED_MAX))
 }
 
 /// Compressed parts that follow each other.

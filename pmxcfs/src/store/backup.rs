@@ -166,6 +166,8 @@ pub(super) fn write_whole(
     let result = write(&partial).and_then(|()| rename(&partial, target));
     if result.is_err() {
         remove(&partial)?;
+        // On a full disk, SQLite leaves this too.
+        remove(&sidecar(&partial, "-journal"))?;
     }
     result
 }

@@ -15,7 +15,10 @@ use tempfile::TempDir;
 
 use super::StoreError;
 pub(super) use crate::files::sidecar;
-use crate::files::{directory_of, free_bytes};
+use crate::{
+    files::{directory_of, free_bytes},
+    sweeper,
+};
 
 /// Only root may read them.
 pub(super) const FILE_MODE: u32 = 0o600;
@@ -126,7 +129,8 @@ pub(crate) fn new_scratch() -> io::Result<TempDir> {
         .prefix("pmxcfs-")
         .permissions(Permissions::from_mode(0o700));
     let [first, others @ ..] = &places;
-    others.iter().fold(builder.tempdir_in(first), |made, dir| {
+    let made = others.iter().fold(builder.tempdir_in(first), |made, dir| {
         made.or_else(|_| builder.tempdir_in(dir))
-    })
+    });
+    made.inspect(|dir| sweeper::add(dir.path()))
 }

@@ -16,6 +16,7 @@ use crate::{
     address::group_id,
     clock,
     dcdb::guard,
+    files::is_standard_stream,
     fs::{dir_mode, file_mode},
     memdb::{Inode, Op, Stamp, Tree, TreeEntry, is_lock_path, join, printable},
     store::{self, Store},
@@ -26,19 +27,16 @@ const GROUP: &str = "www-data";
 const USUAL_GROUP_ID: u32 = 33;
 
 pub(super) fn export(database: &Database, file: &Path, out: &mut dyn Write) -> Result<()> {
-    let content = database.content()?;
+    let failed = || format!("cannot export '{}'", database.path.display());
+    let content = database.content().with_context(failed)?;
+    content.check_secrets(true, |_| true).with_context(failed)?;
     content.warn(database);
     let tree = &content.tree;
     if tree.entries().is_empty() && content.source.is_unpacked() {
-        bail!(
-            "cannot export '{}': it holds no entries",
-            database.path.display()
-        );
+        bail!("{}: it holds no entries", failed());
     }
-    if file == Path::new("-") {
-        write(tree, out)?;
-    } else {
-        output::create(file, |archive| write(tree, archive))?;
+    output::create(file, out, |archive| write(tree, archive))?;
+    if !is_standard_stream(file) {
         let entries = tree.entry_count() - 1;
         writeln!(out, "exported {entries} entries to '{}'", file.display())?;
     }
@@ -97,17 +95,18 @@ fn append(
 
 pub(super) fn import(
     database: &Database,
-    file: &Path,
+    backup: &Database,
     any_mode: bool,
     out: &mut dyn Write,
 ) -> Result<()> {
     let _lock = database.lock_anywhere("import into")?;
-    let from = file.display();
+    let from = backup.path.display();
     let failed = || format!("cannot import '{from}'");
-    let content = Database::new(Some(file))
-        .whole_content()
+    let content = backup.whole_content().with_context(failed)?;
+    content
+        .check_secrets(any_mode, |_| true)
         .with_context(failed)?;
-    content.check_modes(|_| !any_mode).with_context(failed)?;
+    content.print_findings(backup, out)?;
     if database.path.file_name() != Some(OsStr::new(store::DB_FILE)) {
         bail!(
             "cannot import into '{}': it must be named config.db",
@@ -144,9 +143,6 @@ pub(super) fn import(
         storage.commit(&changes)?;
         storage.syncer().sync()?;
         writeln!(out, "the database as it was is in '{}'", kept.display())?;
-    }
-    if let Some(part) = &content.source.part {
-        writeln!(out, "{part}")?;
     }
     let (count, path) = (content.tree.entries().len(), database.path.display());
     Ok(writeln!(out, "imported {count} entries into '{path}'")?)
@@ -230,19 +226,37 @@ mod tests {
         let database = || Database::new(Some(&dir.path().join("config.db")));
         let (slow, quick) = (dir.path().join("slow.tar"), dir.path().join("quick.tar"));
         mkfifo(&slow, Mode::S_IRWXU).unwrap();
-        fs::write(&quick, tar(&[("quick", "2")])).unwrap();
+        fs::write(&quick, tar(&[("etc/pve/quick", "2")])).unwrap();
         thread::scope(|scope| {
-            let first = scope.spawn(|| import(&database(), &slow, false, &mut Vec::new()));
+            let first = scope.spawn(|| {
+                import(
+                    &database(),
+                    &Database::new(Some(&slow)),
+                    false,
+                    &mut Vec::new(),
+                )
+            });
             // This waits for the first import to read.
             let mut pipe = OpenOptions::new().write(true).open(&slow).unwrap();
-            let second = import(&database(), &quick, false, &mut Vec::new());
-            pipe.write_all(&tar(&[("slow", "1")])).unwrap();
+            let second = import(
+                &database(),
+                &Database::new(Some(&quick)),
+                false,
+                &mut Vec::new(),
+            );
+            pipe.write_all(&tar(&[("etc/pve/slow", "1")])).unwrap();
             drop(pipe);
             first.join().unwrap().unwrap();
             let error = second.unwrap_err().to_string();
             assert!(error.contains("is using it"), "{error}");
         });
-        import(&database(), &quick, false, &mut Vec::new()).unwrap();
+        import(
+            &database(),
+            &Database::new(Some(&quick)),
+            false,
+            &mut Vec::new(),
+        )
+        .unwrap();
         for path in ["slow", "quick"] {
             assert!(content(&database(), path).is_some(), "{path}");
         }
@@ -263,7 +277,13 @@ mod tests {
         let of_host = [("etc/pve/", ""), ("etc/pve/datacenter.cfg", "host")];
         for (files, wanted) in [(&in_tree[..], "real"), (&of_host, "host")] {
             fs::write(&archive, tar(files)).unwrap();
-            import(&database, &archive, false, &mut Vec::new()).unwrap();
+            import(
+                &database,
+                &Database::new(Some(&archive)),
+                false,
+                &mut Vec::new(),
+            )
+            .unwrap();
             assert_eq!(content(&database, "datacenter.cfg").unwrap(), wanted);
             assert_eq!(
                 content(&database, "etc/pve/datacenter.cfg").unwrap(),

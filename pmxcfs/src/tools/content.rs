@@ -1,15 +1,15 @@
 //! The tree in a database or in any backup, and whether it is whole.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeSet, io::Write, os::unix::ffi::OsStrExt as _};
 
 use anyhow::{Result, anyhow, bail};
 use corosync_os::text::ShellCommand;
 
-use super::{Database, repair};
+use super::{Database, repair, secrets};
 use crate::{
-    fs::{dir_mode, file_mode},
-    memdb::{Inode, Tree, printable},
-    source::Source,
+    files::is_standard_stream,
+    memdb::{Inode, Tree},
+    source::{Request, Source, Undecided},
     store::{self, Note, Report, StoreError},
 };
 
@@ -26,14 +26,44 @@ pub(super) struct Content {
 }
 
 impl Database {
-    pub(super) fn source(&self) -> Result<Source> {
-        if self.path != Path::new("-") && !self.path.exists() {
-            bail!(
-                "cannot read '{}': there is no such file",
-                self.path.display()
-            );
+    /// Why there is nothing to read, if so.
+    pub(super) fn absence(&self) -> Option<String> {
+        if is_standard_stream(&self.path) || self.path.exists() {
+            return None;
         }
-        Ok(Source::read(&self.path, &self.node)?)
+        let dir = self.dir();
+        let is_copy = ["nodes", "storage.cfg", "etc/pve"].map(|name| dir.join(name).exists());
+        let tar = ShellCommand::new("tar -cf pve.tar -C").arg(dir).words(".");
+        Some(
+            match self.path.ends_with(store::DB_FILE) && is_copy.contains(&true) {
+                true => format!(
+                    "there is no such file; to use the files of that directory, pack them with {tar}"
+                ),
+                false => "there is no such file".to_owned(),
+            },
+        )
+    }
+
+    /// The error is an [`Undecided`] if an archive has no backup that the command can take.
+    pub(super) fn source(&self) -> Result<Source> {
+        if let Some(absence) = self.absence() {
+            bail!("cannot read '{}': {absence}", self.path.display());
+        }
+        let request = Request {
+            node: Some(&self.node),
+            place: self.place.as_ref().map(|place| place.as_bytes()),
+            need: self.need,
+        };
+        Source::select(&self.path, request).map_err(|error| {
+            let undecided = match &error {
+                StoreError::Io { source, .. } => source.get_ref(),
+                _ => None,
+            };
+            match undecided.and_then(|cause| cause.downcast_ref::<Undecided>()) {
+                Some(undecided) => undecided.clone().into(),
+                None => error.into(),
+            }
+        })
     }
 
     pub(super) fn check_source(&self, source: &Source) -> Result<Report, StoreError> {
@@ -46,6 +76,10 @@ impl Database {
     /// The next step for a backup that is not whole.
     pub(super) fn salvage_advice(&self) -> String {
         let export = ShellCommand::new("pmxcfs export --database").arg(&self.path);
+        let export = match &self.place {
+            Some(place) => export.words("--from").arg(place),
+            None => export,
+        };
         let export = export.words("rest.tar");
         format!("use another backup, or save what can be read with {export}")
     }
@@ -105,6 +139,9 @@ impl Content {
     /// Tells the user if the tree is not simply the content of the file.
     pub(super) fn warn(&self, database: &Database) {
         let path = database.path.display();
+        for note in &self.source.notes {
+            eprintln!("'{path}': {note}");
+        }
         if self.is_rejected {
             eprintln!("'{path}' is damaged: shown as 'pmxcfs repair' would leave it");
         } else if let Some(loss) = &self.loss {
@@ -120,26 +157,29 @@ impl Content {
         })
     }
 
+    /// What was found in `backup` and where, and what else is in it; one line each.
+    pub(super) fn findings(&self, backup: &Database) -> Vec<String> {
+        let found = self.source.finding(&backup.path, &self.tree);
+        [found]
+            .into_iter()
+            .chain(self.source.notes.clone())
+            .collect()
+    }
+
+    pub(super) fn print_findings(&self, backup: &Database, out: &mut dyn Write) -> Result<()> {
+        Ok(writeln!(out, "{}", self.findings(backup).join("\n"))?)
+    }
+
     /// Rejects files that would become more accessible than in the archive: in the tree, the path
     /// determines the mode.
-    pub(super) fn check_modes(&self, is_taken: impl Fn(&[u8]) -> bool) -> Result<()> {
-        let is_exposed = |(path, mode): &(&Vec<u8>, &u32)| {
-            let given = match self.tree.find(path).is_some_and(|entry| entry.is_dir()) {
-                true => dir_mode(path, true),
-                false => file_mode(path, true),
-            };
-            is_taken(path) && u32::from(given) & !**mode & 0o044 != 0
-        };
-        let mut exposed = self.source.modes.iter().filter(is_exposed);
-        let Some((path, mode)) = exposed.next() else {
-            return Ok(());
-        };
-        bail!(
-            "'{}' (mode {:04o}) and {} more would become readable by the group www-data; put them \
-             into a 'priv' directory, or add --any-mode",
-            printable(path),
-            mode & 0o7777,
-            exposed.count()
-        )
+    pub(super) fn check_secrets(
+        &self,
+        any_mode: bool,
+        is_taken: impl Fn(&[u8]) -> bool,
+    ) -> Result<()> {
+        match secrets::exposure(&self.source, &self.tree, is_taken) {
+            Some(exposure) if exposure.is_certain || !any_mode => bail!(exposure.text),
+            _ => Ok(()),
+        }
     }
 }

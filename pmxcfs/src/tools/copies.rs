@@ -8,8 +8,8 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-use super::{Database, host, output, repair};
-use crate::{clock, confwatch, store};
+use super::{Database, host, output, repair, secrets};
+use crate::{clock, confwatch, files::is_standard_stream, store};
 
 /// What a backup has.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -19,30 +19,38 @@ pub(super) enum Extent {
     Full(Option<usize>),
 }
 
+impl Extent {
+    pub(super) fn new(is_full: bool, keep: Option<u16>) -> Self {
+        match is_full {
+            true => Self::Full(keep.map(usize::from)),
+            false => Self::Database,
+        }
+    }
+}
+
 pub(super) fn backup(
     database: &Database,
     file: Option<&Path>,
     extent: Extent,
     out: &mut dyn Write,
 ) -> Result<()> {
-    if !database.path.exists() {
-        bail!(
-            "cannot back up '{}': there is no such file",
-            database.path.display()
-        );
+    if let Some(absence) = database.absence() {
+        bail!("cannot back up '{}': {absence}", database.path.display());
     }
     let place = match file {
         Some(file) => file.to_path_buf(),
         None => store::backup_folder(&database.path)?,
     };
     let now = clock::unix_seconds();
-    let target = match (place.is_dir(), extent) {
+    let is_stream = is_standard_stream(&place);
+    let mut write = |target: &Path, is_full| write(database, target, is_full, out);
+    let target = match (place.is_dir() && !is_stream, extent) {
         (true, Extent::Full(keep)) => {
-            store::add_full_backup(&place, now, keep, |target| write(database, target, true))?
+            store::add_full_backup(&place, now, keep, |target| write(target, true))?
         }
         (true, Extent::Database) => {
             let target = store::new_backup(&place, now);
-            write(database, &target, false).map(|()| target)?
+            write(&target, false).map(|()| target)?
         }
         (false, Extent::Full(Some(_))) => bail!(
             "--keep needs a directory, and '{}' is not one",
@@ -53,35 +61,46 @@ pub(super) fn backup(
             let is_archive = [".tar", ".tar.gz", ".tgz"]
                 .iter()
                 .any(|end| name.ends_with(end.as_bytes()));
-            write(database, &place, is_archive || extent != Extent::Database).map(|()| place)?
+            write(&place, is_archive || extent != Extent::Database).map(|()| place)?
         }
     };
-    Ok(writeln!(out, "{}", target.display())?)
+    if !is_stream {
+        writeln!(out, "{}", target.display())?;
+    }
+    Ok(())
 }
 
-fn write(database: &Database, target: &Path, is_full: bool) -> Result<()> {
+fn write(database: &Database, target: &Path, is_full: bool, out: &mut dyn Write) -> Result<()> {
     let (from, to) = (database.path.display(), target.display());
-    if target.exists() {
+    if target.exists() && !is_standard_stream(target) {
         bail!("cannot back up to '{to}': the file exists");
     }
     let failed = || format!("cannot back up '{from}' to '{to}'");
-    let source = database.source()?;
+    let source = database.source().with_context(failed)?;
     if let Some(damage) = &source.damage {
         bail!("{}: {damage}; {}", failed(), database.salvage_advice());
     }
-    let scratch = (output::is_compressed(target)? || is_full).then(store::new_scratch);
-    let scratch = scratch.transpose().with_context(failed)?;
-    let copy = scratch.as_ref().map(|dir| dir.path().join(store::DB_FILE));
-    let copy = copy.as_deref().unwrap_or(target);
+    let is_plain = output::is_plain(target)? && !is_full;
+    let scratch = match is_plain {
+        true => output::scratch_beside(target)?,
+        false => store::new_scratch().with_context(failed)?,
+    };
+    let copy = &scratch.path().join(store::DB_FILE);
     store::copy(&source.database, copy).with_context(failed)?;
-    if is_full {
-        output::create(target, |out| host::write_archive(copy, &database.node, out))?;
-    } else if scratch.is_some() {
-        output::create(target, |out| {
-            Ok(io::copy(&mut File::open(copy)?, out).map(drop)?)
-        })?;
+    let report = store::check(copy).ok();
+    let exposure = report.as_ref();
+    let exposure = exposure.and_then(|report| secrets::exposure(&source, &report.tree, |_| true));
+    if let Some(exposure) = exposure.filter(|it| it.is_certain) {
+        bail!("{}: {}", failed(), exposure.text);
     }
-    let Ok(report) = store::check(copy) else {
+    match is_plain {
+        true => output::rename(copy, target)?,
+        false => output::create(target, out, |out| match is_full {
+            true => host::write_archive(copy, &database.node, out),
+            false => Ok(io::copy(&mut File::open(copy)?, out).map(drop)?),
+        })?,
+    }
+    let Some(report) = report else {
         bail!("'{to}' was written, but has the same damage as '{from}': run 'pmxcfs check'");
     };
     eprintln!("{} entries", report.tree.entry_count() - 1);
@@ -90,21 +109,19 @@ fn write(database: &Database, target: &Path, is_full: bool) -> Result<()> {
 
 pub(super) fn restore(
     database: &Database,
-    file: &Path,
+    backup: &Database,
     any_mode: bool,
     out: &mut dyn Write,
 ) -> Result<()> {
-    let (path, from) = (database.path.display(), file.display());
+    let (path, from) = (database.path.display(), backup.path.display());
     let _lock = database.lock("restore")?;
     let failed = || format!("cannot restore '{from}'");
-    let content = Database::new(Some(file))
-        .whole_content()
+    let content = backup.whole_content().with_context(failed)?;
+    content
+        .check_secrets(any_mode, |_| true)
         .with_context(failed)?;
-    content.check_modes(|_| !any_mode).with_context(failed)?;
+    content.print_findings(backup, out)?;
     let kept = repair::put(database, &content.source.database)?;
-    if let Some(part) = &content.source.part {
-        writeln!(out, "{part}")?;
-    }
     if let Some(kept) = kept {
         writeln!(out, "the files as they were are in '{}'", kept.display())?;
     }

@@ -79,12 +79,14 @@ fn append(
     archive.append_data(&mut header, path.strip_prefix("/").unwrap_or(path), data)
 }
 
-pub(super) fn restore(file: &Path, out: &mut dyn Write) -> Result<()> {
-    let failed = || format!("cannot restore this host from '{}'", file.display());
+pub(super) fn restore(backup: &Database, any_mode: bool, out: &mut dyn Write) -> Result<()> {
+    let failed = || format!("cannot restore this host from '{}'", backup.path.display());
     let database = Database::new(None);
-    let content = Database::new(Some(file))
-        .whole_content()
+    let content = backup.whole_content().with_context(failed)?;
+    content
+        .check_secrets(any_mode, |_| true)
         .with_context(failed)?;
+    content.print_findings(backup, out)?;
     let is_member = check(&content, &database).with_context(failed)?;
     let units: &[&str] = match is_member {
         true => &["pve-cluster", "corosync"],
@@ -123,7 +125,6 @@ fn check(content: &Content, database: &Database) -> Result<bool> {
     if !geteuid().is_root() {
         bail!("only root can: use sudo");
     }
-    content.check_modes(|_| true)?;
     let saved = |path: &str| {
         let file = content.source.host_files.get(&path.as_bytes()[1..]);
         file.map(|(data, _)| data.clone())

@@ -5,11 +5,11 @@ use std::{collections::BTreeMap, ffi::OsStr, fmt, io::Write, path::Path};
 use anyhow::{Context as _, Result, bail};
 use serde_json::{Value, json};
 
-use super::{Database, EXIT_ODD, EXIT_REFUSED, paths::tree_path, time::utc};
+use super::{Database, EXIT_ODD, EXIT_REFUSED, paths::tree_path, secrets, time::utc};
 use crate::{
     fs::{dir_mode, file_mode},
     memdb::{Inode, RowRef, Tree, TreeEntry, join, printable},
-    source::Source,
+    source::{Source, Undecided},
     store::{self, Refusal, Report, StoreError},
 };
 
@@ -19,6 +19,8 @@ pub(super) struct Verdict {
     pub(super) code: u8,
     /// What was checked, if that is only a part of a backup.
     part: Option<String>,
+    /// What a backup has and where, and what else is in it.
+    findings: Vec<String>,
     errors: Vec<String>,
     warnings: Vec<String>,
     /// The last lines of the text.
@@ -32,6 +34,7 @@ impl Verdict {
         json!({
             "usable": self.code != EXIT_REFUSED,
             "part": self.part,
+            "findings": self.findings,
             "errors": self.errors,
             "warnings": self.warnings,
             "summary": self.summary,
@@ -44,8 +47,8 @@ impl Verdict {
 
 pub(super) fn check(database: &Database, out: &mut dyn Write) -> Result<u8> {
     let verdict = verdict(database)?;
-    if let Some(part) = &verdict.part {
-        writeln!(out, "{part}")?;
+    for finding in &verdict.findings {
+        writeln!(out, "{finding}")?;
     }
     for error in &verdict.errors {
         writeln!(out, "error: {error}")?;
@@ -59,10 +62,21 @@ pub(super) fn check(database: &Database, out: &mut dyn Write) -> Result<u8> {
 
 pub(super) fn verdict(database: &Database) -> Result<Verdict> {
     let path = database.path.display();
-    if database.path != Path::new("-") && !database.path.exists() {
-        bail!("cannot check '{path}': there is no such file");
+    if let Some(absence) = database.absence() {
+        bail!("cannot check '{path}': {absence}");
     }
-    let source = database.source()?;
+    let source = match database.source().map_err(anyhow::Error::downcast) {
+        Ok(source) => source,
+        Err(Err(error)) => return Err(error),
+        Err(Ok(Undecided { reason, advice })) => {
+            return Ok(Verdict {
+                code: EXIT_REFUSED,
+                errors: vec![reason],
+                summary: format!("'{path}': cannot be restored as it is\n{advice}"),
+                ..Verdict::default()
+            });
+        }
+    };
     if let Some(damage) = &source.damage {
         return Ok(Verdict {
             code: EXIT_REFUSED,
@@ -75,7 +89,7 @@ pub(super) fn verdict(database: &Database) -> Result<Verdict> {
         Ok(report) if report.tree.entries().is_empty() && source.is_unpacked() => {
             bail!("cannot check '{path}': it holds no entries")
         }
-        Ok(report) => accepted(database, &report),
+        Ok(report) => accepted(database, &source, &report),
         Err(StoreError::Refused(refusal)) => refused(database, &source, &refusal),
         Err(error) => bail!("cannot check '{path}': {}", error.chain()),
     };
@@ -83,7 +97,7 @@ pub(super) fn verdict(database: &Database) -> Result<Verdict> {
     Ok(Verdict { part, ..verdict })
 }
 
-fn accepted(database: &Database, report: &Report) -> Verdict {
+fn accepted(database: &Database, source: &Source, report: &Report) -> Verdict {
     let tree = &report.tree;
     let issues = report.issues.iter().map(|issue| {
         match tree.path_of(issue.row.parent).filter(|it| !it.is_empty()) {
@@ -91,20 +105,35 @@ fn accepted(database: &Database, report: &Report) -> Verdict {
             None => issue.to_string(),
         }
     });
-    let warnings: Vec<_> = issues
+    let mut warnings: Vec<_> = issues
         .chain(report.notes.iter().map(ToString::to_string))
         .collect();
     let (entries, guests) = (tree.entry_count() - 1, tree.guests().iter().count());
     let (path, version) = (database.path.display(), tree.root().version);
-    let (code, verdict) = match warnings.is_empty() {
-        true => (0, "good"),
-        false => (
+    let mut errors = Vec::new();
+    let (code, verdict) = match secrets::exposure(source, tree, |_| true) {
+        Some(exposure) if exposure.is_certain => {
+            errors.push(exposure.text);
+            (EXIT_REFUSED, "cannot be restored as it is")
+        }
+        Some(exposure) => {
+            warnings.push(exposure.text);
+            (EXIT_ODD, "can be restored only with --any-mode")
+        }
+        None if warnings.is_empty() => (0, "good"),
+        None => (
             EXIT_ODD,
             "the daemon starts with it; 'pmxcfs repair' removes the warnings",
         ),
     };
+    // The summary says all about a database that was named.
+    let found = source
+        .is_unpacked()
+        .then(|| source.finding(&database.path, tree));
     Verdict {
         code,
+        findings: found.into_iter().chain(source.notes.clone()).collect(),
+        errors,
         warnings,
         summary: format!(
             "'{path}': {verdict}; version {version}, {entries} entries, {guests} guests"

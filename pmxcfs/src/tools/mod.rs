@@ -17,12 +17,14 @@ mod paths;
 mod repair;
 mod replace;
 mod rollback;
+mod secrets;
 mod shown;
+mod streams;
 mod time;
 mod watch;
 
 use std::{
-    ffi::OsStr,
+    ffi::{OsStr, OsString},
     io::{self, Write as _},
     path::{Path, PathBuf},
     time::Duration,
@@ -36,12 +38,14 @@ pub use self::{conflicts::count as count_conflicts, history::PathHistory, watch:
 use crate::{
     address::node_name,
     daemon::{
-        Command,
+        Command, Reading,
         cli::{self, Cli, EXIT_FAILURE},
     },
     files,
     memdb::Tree,
+    source::Need,
     store::{self, DB_FILE, InstanceLock, LockError, Report, StoreError},
+    sweeper::Sweeper,
 };
 
 /// Default database of a node.
@@ -59,12 +63,15 @@ struct Database {
     is_own: bool,
     /// Name of this node.
     node: String,
+    /// If it is an archive: the place in it that the user has named, and what the command needs.
+    place: Option<OsString>,
+    need: Need,
 }
 
 impl Database {
     fn new(named: Option<&Path>) -> Self {
         let path = match named {
-            Some(path) if path.is_dir() => path.join(DB_FILE),
+            Some(path) if path.is_dir() && !files::is_standard_stream(path) => path.join(DB_FILE),
             Some(path) => path.to_path_buf(),
             None => OWN_DATABASE.into(),
         };
@@ -72,6 +79,17 @@ impl Database {
             is_own: path == Path::new(OWN_DATABASE),
             path,
             node: node_name().unwrap_or_else(|_| "localhost".to_owned()),
+            place: None,
+            need: Need::Anything,
+        }
+    }
+
+    /// A database or backup to read from.
+    fn backup(named: Option<&Path>, reading: &Reading, need: Need) -> Self {
+        Self {
+            place: reading.from.clone(),
+            need,
+            ..Self::new(named)
         }
     }
 
@@ -119,13 +137,13 @@ pub(crate) fn readable_tree(path: &Path) -> Result<Tree> {
 /// Runs a command; returns the exit code of the program.
 #[must_use]
 pub fn run(command: &Command) -> u8 {
-    run_as(command, false)
+    run_as(command, &Reading::default(), false)
 }
 
 /// Like [`run`], for the command of a command line, if it has one, in the format that it asks for.
 #[must_use]
 pub fn run_line(cli: &Cli) -> Option<u8> {
-    Some(run_as(cli.command.as_ref()?, cli.is_json()))
+    Some(run_as(cli.command.as_ref()?, &cli.reading, cli.is_json()))
 }
 
 /// Runs a command line, given without the program name, in this process. Returns what it prints.
@@ -139,7 +157,7 @@ pub fn output_of(words: &[&OsStr]) -> Result<String> {
     let cli = cli::parse(line.map(OsStr::to_owned)).map_err(|stop| anyhow!(stop.text))?;
     let command = cli.command.ok_or_else(|| anyhow!("no command"))?;
     let mut out = Vec::new();
-    execute(&command, &mut out)?;
+    execute(&command, &cli.reading, &mut out)?;
     Ok(String::from_utf8_lossy(&out).into_owned())
 }
 
@@ -147,7 +165,7 @@ pub fn output_of(words: &[&OsStr]) -> Result<String> {
 /// code tells the result.
 struct Output {
     stdout: io::StdoutLock<'static>,
-    /// Whether the command only ends with its reader.
+    /// Whether the command ends with its reader.
     needs_reader: bool,
 }
 
@@ -174,15 +192,19 @@ impl io::Write for Output {
     }
 }
 
-fn run_as(command: &Command, is_json: bool) -> u8 {
+fn run_as(command: &Command, reading: &Reading, is_json: bool) -> u8 {
+    let _sweeper = Sweeper::start();
+    // A backup that was not read to its end is none.
+    let is_backup = streams::is_output(command);
     let mut out = Output {
         stdout: io::stdout().lock(),
-        needs_reader: matches!(command, Command::Watch(_)),
+        needs_reader: is_backup || matches!(command, Command::Watch(_)),
     };
-    let done = shown::execute(command, is_json, &mut out);
+    let done = streams::check(command);
+    let done = done.and_then(|()| shown::execute(command, reading, is_json, &mut out));
     match done.and_then(|code| Ok(out.flush().map(|()| code)?)) {
         Ok(code) => code,
-        Err(error) if is_broken_pipe(&error) => 0,
+        Err(error) if is_broken_pipe(&error) && !is_backup => 0,
         Err(error) => {
             // If standard error cannot be written, there is no other place to report it.
             text::write(&mut io::stderr(), &format!("pmxcfs: {error:#}\n")).ok();
@@ -191,9 +213,12 @@ fn run_as(command: &Command, is_json: bool) -> u8 {
     }
 }
 
-fn execute(command: &Command, out: &mut dyn io::Write) -> Result<u8> {
+fn execute(command: &Command, reading: &Reading, out: &mut dyn io::Write) -> Result<u8> {
+    let backup = |named, need| Database::backup(named, reading, need);
     let done = match command {
-        Command::Check { target } => return inspect::check(&Database::new(target.path()), out),
+        Command::Check { target } => {
+            return inspect::check(&backup(target.path(), Need::Whole), out);
+        }
         Command::Repair { target } => repair::run(&Database::new(target.path()), out),
         Command::Backup {
             file,
@@ -201,35 +226,33 @@ fn execute(command: &Command, out: &mut dyn io::Write) -> Result<u8> {
             keep,
             database,
         } => {
-            let extent = match full {
-                true => Extent::Full(keep.map(usize::from)),
-                false => Extent::Database,
-            };
-            copies::backup(
-                &Database::new(database.path()),
-                file.as_deref(),
-                extent,
-                out,
-            )
+            let extent = Extent::new(*full, *keep);
+            let database = backup(database.path(), Need::Whole);
+            copies::backup(&database, file.as_deref(), extent, out)
         }
-        Command::RestoreHost { file } => host::restore(file, out),
+        Command::RestoreHost { file } => {
+            host::restore(&backup(Some(file), Need::Whole), reading.any_mode, out)
+        }
         Command::Restore {
             file,
             any_mode,
             database,
-        } => copies::restore(&Database::new(database.path()), file, *any_mode, out),
+        } => {
+            let backup = backup(Some(file), Need::Whole);
+            copies::restore(&Database::new(database.path()), &backup, *any_mode, out)
+        }
         Command::Ls {
             path,
             recursive,
             database,
         } => {
-            let database = Database::new(database.path());
+            let database = backup(database.path(), Need::Anything);
             inspect::list(&database, path, *recursive, &mut |entry| {
                 Ok(writeln!(out, "{entry}")?)
             })
         }
         Command::Cat { path, database } => {
-            inspect::print(&Database::new(database.path()), path, out)
+            inspect::print(&backup(database.path(), Need::Anything), path, out)
         }
         Command::History {
             path,
@@ -237,7 +260,7 @@ fn execute(command: &Command, out: &mut dyn io::Write) -> Result<u8> {
             action,
         } => history::run(path.as_deref(), database, action.as_ref(), out),
         Command::Export { file, database } => {
-            archive::export(&Database::new(database.path()), file, out)
+            archive::export(&backup(database.path(), Need::Part), file, out)
         }
         Command::Import {
             file,
@@ -245,7 +268,7 @@ fn execute(command: &Command, out: &mut dyn io::Write) -> Result<u8> {
             database,
         } => {
             let database = Database::new(database.path());
-            archive::import(&database, file, *any_mode, out)
+            archive::import(&database, &backup(Some(file), Need::Part), *any_mode, out)
         }
         Command::Conflicts {
             json,
@@ -256,7 +279,7 @@ fn execute(command: &Command, out: &mut dyn io::Write) -> Result<u8> {
             None => conflicts::list(&mount.mountpoint, database.as_deref(), *json, out),
             Some(action) => conflicts::run(action, out),
         },
-        Command::Replace(args) => replace::run(args, out),
+        Command::Replace(args) => replace::run(args, reading, out),
         Command::Watch(options) => watch::run(options, out),
     };
     done.map(|()| 0)

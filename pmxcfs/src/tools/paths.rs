@@ -28,7 +28,8 @@ pub(super) fn tree_path(typed: &OsStr, node: &str, exists: impl Fn(&[u8]) -> boo
     }
 }
 
-fn in_mount(path: &Path) -> Option<&Path> {
+/// The path in the tree for an absolute one, if that leads into a mount.
+pub(super) fn in_mount(path: &Path) -> Option<&Path> {
     path.strip_prefix(USUAL).ok().or_else(|| {
         let is_root = |dir: &&Path| is_mounted(dir) && dir.join(".members").exists();
         path.strip_prefix(path.ancestors().find(is_root)?).ok()

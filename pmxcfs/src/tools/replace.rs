@@ -1,7 +1,7 @@
 //! `pmxcfs replace`: makes the mounted tree equal to a database, by ordinary changes.
 
 use std::{
-    io::Write,
+    io::{self, Write},
     path::{Path, PathBuf},
 };
 
@@ -16,27 +16,29 @@ use super::{
 };
 use crate::{
     clock,
-    daemon::Replace,
+    daemon::{Reading, Replace},
     memdb::{Tree, inside, printable, split},
     merge::record::Version,
+    source::Need,
     store,
 };
 
 /// When this lock is taken, the daemon of each node keeps a copy of its database.
 const BACKUP_LOCK: &[u8] = b"priv/lock/pmxcfs-backup";
 
-pub(super) fn run(args: &Replace, out: &mut dyn Write) -> Result<()> {
+pub(super) fn run(args: &Replace, reading: &Reading, out: &mut dyn Write) -> Result<()> {
     let failed = || format!("cannot replace the tree with '{}'", args.file.display());
     let mount = Mount::open(&args.mount.mountpoint).with_context(failed)?;
-    let backup = Database::new(Some(&args.file));
+    let typed = args.path.as_deref().unwrap_or_default();
+    let need = match !args.keep_newer && tree_path(typed, "", |_| false).is_empty() {
+        true => Need::Whole,
+        false => Need::Part,
+    };
+    let backup = Database::backup(Some(&args.file), reading, need);
     // What a damaged backup lacks would be deleted on all nodes.
     let content = backup.whole_content().with_context(failed)?;
     let exists = |path: &[u8]| content.tree.lookup(path).is_some();
-    let path = &tree_path(
-        args.path.as_deref().unwrap_or_default(),
-        &backup.node,
-        exists,
-    );
+    let path = &tree_path(typed, &backup.node, exists);
     if !exists(path) {
         bail!(
             "{}: it has no '{}'; 'pmxcfs ls' lists its files",
@@ -44,23 +46,21 @@ pub(super) fn run(args: &Replace, out: &mut dyn Write) -> Result<()> {
             printable(path)
         );
     }
-    if content.source.is_root_guessed && path.is_empty() {
-        bail!(
-            "{}: cannot tell which of its directories is /etc/pve, since none has 'nodes' or \
-             'storage.cfg'; 'pmxcfs ls -r' shows how it is read; name the PATH to replace, or pack the \
-             files as 'etc/pve'",
-            failed()
-        );
-    }
-    let is_checked = |file: &[u8]| !args.any_mode && inside(file, path).is_some();
-    content.check_modes(is_checked).with_context(failed)?;
+    let is_taken = |file: &[u8]| inside(file, path).is_some();
+    content
+        .check_secrets(args.any_mode, is_taken)
+        .with_context(failed)?;
     let scope = Scope {
         path,
         deletes: !args.keep_newer,
         with_conf: args.with_corosync_conf,
     };
     let mut plan = Plan::new(&mount, &stored(&content.tree), &scope)?;
-    plan.notes.extend(content.source.part.clone());
+    match content.source.is_unpacked() {
+        true => plan.notes.extend(content.findings(&backup)),
+        // Scripts take all of standard output for the changes.
+        false => content.print_findings(&backup, &mut io::stderr())?,
+    }
     if !plan.show(args.dry_run, out)? {
         return Ok(());
     }

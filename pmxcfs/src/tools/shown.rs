@@ -7,10 +7,18 @@ use corosync_os::cli::colour;
 use serde_json::{Value, json};
 
 use super::{Database, inspect};
-use crate::daemon::{Command, ConflictAction, HistoryAction};
+use crate::{
+    daemon::{Command, ConflictAction, HistoryAction, Reading},
+    source::Need,
+};
 
 /// Runs a command; returns its exit code. Lists of changes and conflicts print their JSON themselves.
-pub(super) fn execute(command: &Command, is_json: bool, out: &mut dyn Write) -> Result<u8> {
+pub(super) fn execute(
+    command: &Command,
+    reading: &Reading,
+    is_json: bool,
+    out: &mut dyn Write,
+) -> Result<u8> {
     let is_diff = matches!(
         command,
         Command::History {
@@ -24,14 +32,14 @@ pub(super) fn execute(command: &Command, is_json: bool, out: &mut dyn Write) -> 
     let mut text = Vec::new();
     let (code, document) = match command {
         _ if is_diff && !is_json && colour::is_wanted() => {
-            let done = super::execute(command, &mut text);
+            let done = super::execute(command, reading, &mut text);
             let painted = colour::painted(&String::from_utf8_lossy(&text), colour::of_diff);
             out.write_all(painted.as_bytes())?;
             return done;
         }
-        _ if !is_json => return super::execute(command, out),
+        _ if !is_json => return super::execute(command, reading, out),
         _ if is_diff => {
-            let code = super::execute(command, &mut text)?;
+            let code = super::execute(command, reading, &mut text)?;
             (code, json!({"diff": String::from_utf8_lossy(&text)}))
         }
         Command::Cat { .. }
@@ -39,13 +47,13 @@ pub(super) fn execute(command: &Command, is_json: bool, out: &mut dyn Write) -> 
             action: Some(HistoryAction::Show { .. }),
             ..
         } => {
-            let code = super::execute(command, &mut text)?;
+            let code = super::execute(command, reading, &mut text)?;
             let content = String::from_utf8(text).ok();
             let content = content.context("the file is not UTF-8 text: print it without --json")?;
             (code, json!({"content": content}))
         }
         Command::Check { target } => {
-            let checked = inspect::verdict(&Database::new(target.path()))?;
+            let checked = inspect::verdict(&Database::backup(target.path(), reading, Need::Whole))?;
             (checked.code, checked.document())
         }
         Command::Ls {
@@ -54,14 +62,14 @@ pub(super) fn execute(command: &Command, is_json: bool, out: &mut dyn Write) -> 
             database,
         } => {
             let mut entries = Vec::new();
-            let database = Database::new(database.path());
+            let database = Database::backup(database.path(), reading, Need::Anything);
             inspect::list(&database, path, *recursive, &mut |entry| {
                 entries.push(entry.document());
                 Ok(())
             })?;
             (0, Value::Array(entries))
         }
-        _ => return super::execute(command, out),
+        _ => return super::execute(command, reading, out),
     };
     writeln!(out, "{document:#}")?;
     Ok(code)

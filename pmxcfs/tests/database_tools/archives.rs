@@ -21,11 +21,11 @@ fn replace_finds_the_root_or_refuses() {
         "tar -C mnt/priv -cf a.tar .",
     ] {
         let output = shell(daemon.dir.path(), &format!("{script}; {replace}"));
-        failed(script, &output, "cannot tell which of its directories");
+        failed(script, &output, "neither a database nor files of /etc/pve");
     }
     assert_eq!(files(&daemon.database()), wanted);
     let said = daemon.sh(&format!(
-        "tar -C mnt -cf a.tar storage.cfg; {replace} --dry-run"
+        "tar -C mnt -cf a.tar storage.cfg; {replace} --dry-run --from ."
     ));
     for line in [
         "\nwarning: this deletes the cluster's keys: priv/pve-root-ca.key\n",

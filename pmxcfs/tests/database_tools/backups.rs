@@ -24,7 +24,7 @@ pub fn files(database: &Path) -> Files {
 }
 
 /// A node with 40 guests. Its directory has `etc/pve`, `etc/hosts` and `db`, as a host does.
-fn node() -> Daemon {
+pub fn node() -> Daemon {
     let daemon = Daemon::start();
     daemon.sh(
         "mkdir -p mnt/priv mnt/$(readlink mnt/local)/{qemu-server,lxc,openvz} mnt/nodes/other/lxc

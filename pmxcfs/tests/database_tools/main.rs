@@ -10,8 +10,10 @@ mod backups;
 #[path = "../common/mod.rs"]
 mod common;
 mod conflicts;
+mod evidence;
 mod history;
 mod shown;
+mod streams;
 mod undo;
 
 use std::{

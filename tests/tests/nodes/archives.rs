@@ -20,7 +20,7 @@ const FILL: &str = r#"mkdir -p priv nodes/n2/{qemu-server,lxc} $(readlink local)
     echo 3 >$'new\nline'; { echo a; head -c 70000 /dev/zero; echo b; head -c 9000 /dev/zero; } >holes"#;
 
 /// Commands that write an archive of the directory `$pve`.
-const READ: [&str; 27] = [
+const READ: &[&str] = &[
     "tar -c --format=gnu $pve",
     "tar -c --format=oldgnu $pve",
     "tar -c --format=posix $pve",
@@ -38,6 +38,21 @@ const READ: [&str; 27] = [
     "tar -cjf /dev/stdout $pve | cat",
     "tar -cJf /dev/stdout $pve | cat",
     "tar -c $pve | zstd --long=30",
+    "tar -c --zstd $pve",
+    "tar -c --lzip $pve",
+    "tar -c --lzma $pve",
+    "tar -c --lzop $pve",
+    "tar -c $pve | xz --format=lzma",
+    "tar -cZ $pve",
+    "tar -cP $pve",
+    "tar -cG $pve",
+    "tar -c -g $(mktemp -up .) --exclude .rrd --exclude .debug $pve",
+    "tar -c --numeric-owner --owner=:3000000 --sort=name --mtime=@-1 $pve",
+    "tar -c --format=posix --pax-option comment=x,delete=atime --mtime=@9000000000 $pve",
+    "tar -c --record-size=1M $pve | gzip",
+    "tar -cf t --exclude nodes $pve; tar -cf u $pve/nodes; tar -Af t u; cat t",
+    "tar -cf t $pve; tar --delete -f t ${pve#/}/empty; cat t",
+    "tar -cM -L 9999 -f t $pve; cat t",
     "bsdtar -cf - $pve",
     "bsdtar -cf - --format=pax $pve",
     "bsdtar -cf - --format=gnutar $pve",
@@ -47,10 +62,17 @@ const READ: [&str; 27] = [
     "bsdtar -cJf - $pve",
     "zip -qr - $pve -x '*\n*' | cat",
     "rm -f t.zip; zip -qry0 t.zip $pve -x '*\n*'; cat t.zip",
+    "rm -f t.zip; zip -qrDX9 t.zip $pve -x '*\n*'; cat t.zip",
+    "rm -f t.zip; zip -qr -fz t.zip $pve -x '*\n*'; cat t.zip",
+    "rm -f t.zip; zip -qr -fd t.zip $pve -x '*\n*'; cat t.zip",
+    "rm -f t.zip; zip -qr -Z bzip2 t.zip $pve -x '*\n*'; cat t.zip",
+    "rm -f t.zip; zip -qr t.zip $pve -x '*\n*'; echo note | zip -qz t.zip; cat t.zip",
+    "(echo '#!/bin/sh'; zip -qr - $pve -x '*\n*') | cat >t.zip; zip -qA t.zip; cat t.zip",
+    "rm -f t.zip; 7z a -bso0 -snl -mm=Deflate64 '-xr!*line' '-xr!*x' -spf2 t.zip $pve; cat t.zip",
     "bsdtar -cf - --format=zip --exclude '*\n*' $pve",
 ];
 
-const REFUSED: [(&str, &str); 7] = [
+const REFUSED: &[(&str, &str)] = &[
     (
         "rm -f s; tar --xattrs -g s -cf t $pve; touch $pve/empty; tar --xattrs -g s -c $pve",
         "incremental",
@@ -68,7 +90,7 @@ const REFUSED: [(&str, &str); 7] = [
         "global header",
     ),
     ("bsdtar -cf - --format=newc $pve", "a cpio archive"),
-    ("tar -c $pve | xz --format=lzma", "compressed with lzma"),
+    ("tar -c --lzop $pve | head -c -9", "damaged or cut short"),
     ("zip -qr -P secret - $pve", "is encrypted"),
 ];
 
@@ -93,19 +115,22 @@ fn compare(host: &Host, pve: &str) {
         host.run(&format!("set -e; {make}"));
         Source::open(&host.path("/root/archive"), &dir.path().join("scratch"))
     };
-    for script in READ {
+    for &script in READ {
         let found = stored(&read(script).expect(script).database);
         host.run(match script {
             // It warns of absolute paths with exit code 1.
-            _ if script.contains("zip") => "unzip -q /root/archive -d /root/out || test $? = 1",
+            _ if script.split([' ', '=', '.']).any(|word| word == "zip") => {
+                "unzip -q /root/archive -d /root/out || test $? = 1"
+            }
+            _ if script.contains("=lzma") => "xz -dc /root/archive | tar -xC /root/out",
             _ if script.contains("zstd") => "zstd -dc --long=30 /root/archive | tar -xC /root/out",
-            _ => "tar -xf /root/archive -C /root/out",
+            _ => "tar -xmf /root/archive -C /root/out",
         });
         let wanted = extracted(&host.path(format!("/root/out/{pve}")));
-        assert!(wanted.len() >= 9, "{script}");
+        assert!(wanted.len() >= 8, "{script}");
         assert!(found == wanted, "{pve}: {script}: {:?}", found.keys());
     }
-    for (script, reason) in REFUSED {
+    for &(script, reason) in REFUSED {
         let error = anyhow::Error::from(read(script).expect_err(script));
         assert_contains(&format!("{script}: {error:#}"), reason);
     }

@@ -146,7 +146,8 @@ fn import_adds_only_its_file() {
         write(&cluster, 1, "f", "before");
         stop(&mut cluster, 3);
         write(&cluster, 1, "f", name);
-        let import = format!("printf text > /run/{name}; tar -cC /run {name} | pmxcfs import -");
+        let import =
+            format!("printf text > /run/{name}; tar -cC /run {name} | pmxcfs import --from . -");
         sh(&cluster, 3, &import);
         let mut expected = contents(&cluster, 1);
         expected.push((name.to_owned(), b"text".to_vec()));

@@ -103,6 +103,7 @@ fn try_repair(dir: &Path) -> Result<String, (anyhow::Error, String)> {
         path: dir.join(DB_FILE),
         is_own: false,
         node: "n1".to_owned(),
+        ..Database::new(None)
     };
     let mut out = Vec::new();
     let done = run(&database, &mut out);

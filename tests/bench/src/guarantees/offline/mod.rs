@@ -262,7 +262,7 @@ impl Round<'_> {
             self.change(Side::Cluster)?;
         }
         self.sh(&format!(
-            "tar -cC /run --transform 's,.*,{path},' imported | pmxcfs import -"
+            "tar -cC /run --transform 's,.*,etc/pve/{path},' imported | pmxcfs import -"
         ))
     }
 

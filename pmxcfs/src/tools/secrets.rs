@@ -1,0 +1,131 @@
+//! Keeps the secrets of an archive from the web server, which can read all files outside of `priv`.
+
+use bytes::Bytes;
+
+use crate::{
+    fs::{dir_mode, file_mode, is_private},
+    memdb::{Tree, TreeEntry, components, printable, split},
+    source::{Access, Source},
+};
+
+/// Files of `priv`, and of the host, that have passwords or keys.
+const NAMES: [&str; 10] = [
+    "authkey",
+    "authkey.key",
+    "ceph.client.admin.keyring",
+    "ceph.mon.keyring",
+    "gshadow",
+    "pve-root-ca.key",
+    "shadow",
+    "shadow.cfg",
+    "tfa.cfg",
+    "token.cfg",
+];
+/// Those of storages and realms, which have the names of these.
+const ENDINGS: [&str; 3] = [".enc", ".pw", ".secret"];
+
+/// Files that would get more readers than they had.
+pub(super) struct Exposure {
+    /// Whether one is known to be a secret, so that `--any-mode` does not apply.
+    pub(super) is_certain: bool,
+    pub(super) text: String,
+}
+
+/// Looks at the paths of `tree`, the content of `source`, for which `is_taken` holds.
+pub(super) fn exposure(
+    source: &Source,
+    tree: &Tree,
+    is_taken: impl Fn(&[u8]) -> bool,
+) -> Option<Exposure> {
+    let files = source.access.iter().filter(|(path, _)| is_taken(path));
+    let files = files.filter_map(|(path, access)| Some((&path[..], *access, &**tree.find(path)?)));
+    let files: Vec<_> = files.filter(|(path, ..)| !is_private(path)).collect();
+    let mut secrets = files.iter().filter(|(path, access, entry)| {
+        !entry.is_dir() && !access.is_shared() && has_name_of_secret(path)
+    });
+    if let Some((path, ..)) = secrets.next() {
+        let text = format!(
+            "the secret '{}'{} would be outside of 'priv', where the group www-data can read it; move it \
+             into 'priv' or leave it out, and pack the files again",
+            printable(path),
+            and_more(secrets.count())
+        );
+        let is_certain = true;
+        return Some(Exposure { is_certain, text });
+    }
+    let suspects = files.iter();
+    let mut suspects =
+        suspects.filter_map(|(path, access, entry)| Some((path, suspicion(path, *access, entry)?)));
+    let (path, why) = suspects.next()?;
+    let text = format!(
+        "'{}' ({why}){} would become readable by the group www-data; put them into a 'priv' \
+         directory, or add --any-mode",
+        printable(path),
+        and_more(suspects.count())
+    );
+    let is_certain = false;
+    Some(Exposure { is_certain, text })
+}
+
+fn and_more(count: usize) -> String {
+    match count {
+        0 => String::new(),
+        _ => format!(" and {count} more"),
+    }
+}
+
+/// The names in a path, also in one of Windows that was taken for a single name.
+fn names(path: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
+    path.split(|byte| matches!(byte, b'/' | b'\\'))
+}
+
+fn has_name_of_secret(path: &[u8]) -> bool {
+    let name = names(path)
+        .next_back()
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    // Copies have a suffix: 'shadow.cfg.bak', 'shadow-', 'authkey~'.
+    let is_copy = |secret: &&str| match name.strip_prefix(secret.as_bytes()) {
+        Some([] | [b'-' | b'~']) => true,
+        Some([b'.' | b'-' | b'_', ..]) => secret.contains('.'),
+        _ => false,
+    };
+    NAMES.iter().any(is_copy)
+}
+
+/// Why a file outside of `priv` may be a secret.
+fn suspicion(path: &[u8], access: Access, entry: &TreeEntry) -> Option<String> {
+    let given = match entry.is_dir() {
+        true => dir_mode(path, true),
+        false => file_mode(path, true),
+    };
+    if u32::from(given) & !access.mode & 0o044 != 0 {
+        return Some(format!("mode {:04o}", access.mode & 0o7777));
+    }
+    let why = if entry.is_dir() || access.is_shared() {
+        return None;
+    } else if names(path).any(|name| name.eq_ignore_ascii_case(b"priv")) {
+        "from another 'priv'"
+    } else if ENDINGS.iter().any(|end| path.ends_with(end.as_bytes())) {
+        "named like a password"
+    } else if has_private_key(&entry.data()) && !is_key_of_web_server(path) {
+        "a private key"
+    } else if Source::is_archive(&entry.data()) {
+        "an archive"
+    } else {
+        return None;
+    };
+    Some(why.to_owned())
+}
+
+fn has_private_key(content: &Bytes) -> bool {
+    let mut lines = content.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    lines.any(|line| line.starts_with(b"-----BEGIN") && line.ends_with(b"PRIVATE KEY-----"))
+}
+
+/// Proxmox VE keeps these outside of `priv`: the key for its forms, and those of each node for TLS.
+fn is_key_of_web_server(path: &[u8]) -> bool {
+    let (dir, name) = split(path);
+    let is_of_node = dir.starts_with(b"nodes/") && components(dir).count() == 2;
+    path == b"pve-www.key" || is_of_node && name.starts_with(b"pve")
+}
