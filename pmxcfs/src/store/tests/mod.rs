@@ -437,3 +437,16 @@ fn probe_writes_but_changes_nothing() {
     assert!(log.metadata().unwrap().len() > before);
     assert_eq!(store.reload().unwrap().root(), root);
 }
+
+/// The tests of the core merge these two, but read them without the store.
+#[test]
+fn released_databases_open_with_their_ledger() {
+    for name in ["cluster.db", "returning.db"] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(DB_FILE);
+        fs::copy(vector(name), &path).unwrap();
+        assert!(!readable_ledger(&path).is_empty(), "{name}");
+        let tree = Store::open(dir.path(), NOW).unwrap().tree;
+        assert!(tree.file(b"motd").is_some(), "{name}");
+    }
+}
