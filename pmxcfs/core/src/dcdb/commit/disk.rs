@@ -126,6 +126,7 @@ pub(super) struct Disk {
     has_failed: bool,
     /// Whether the one that is under way has been reported as slow.
     is_slow: bool,
+    watched_at: Option<Instant>,
     retry_at: Option<Instant>,
 }
 
@@ -153,6 +154,7 @@ impl Disk {
             trouble: None,
             has_failed: false,
             is_slow: false,
+            watched_at: None,
             retry_at: None,
         }
     }
@@ -202,6 +204,20 @@ impl Disk {
 
     pub(super) fn is_slow(&self) -> bool {
         self.is_slow
+    }
+
+    /// A process that runs looks at its disk once a tick. The rest of a longer gap is its own pause, in which its
+    /// jobs could not run either.
+    fn discount_pause(&mut self, now: Instant) {
+        let last = self.watched_at.replace(now);
+        let pause = last.map_or(Duration::ZERO, |at| {
+            now.saturating_duration_since(at + TICK)
+        });
+        let job = self.running.as_mut().map(|job| &mut job.since);
+        let sync = self.syncing.as_mut().map(|(_, since)| since);
+        for since in job.into_iter().chain(sync) {
+            *since += pause;
+        }
     }
 
     /// Whether a job or a sync has exceeded its limit by so much.
@@ -369,6 +385,7 @@ impl Committer {
 
     /// Notices a disk that is slow or hangs.
     pub(super) fn watch_disk(&mut self, now: Now) {
+        self.disk.discount_pause(now.at);
         let is_slow = self.disk.is_late_by(now.at, Duration::ZERO);
         match (std::mem::replace(&mut self.disk.is_slow, is_slow), is_slow) {
             (false, true) => {

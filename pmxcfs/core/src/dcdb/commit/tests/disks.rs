@@ -69,6 +69,16 @@ fn majority_goes_on_without_hanging_disk() {
 }
 
 #[test]
+fn pause_of_the_daemon_is_not_blamed_on_its_disk() {
+    let mut c = Cluster::new(3);
+    c.node(3).disk = None;
+    c.mkdir(1, "a").wait(0);
+    c.pause(3).wait(200);
+    c.resume(3).expect(1, "");
+    c.expect(2, "1000: n3 Warning");
+}
+
+#[test]
 fn member_leaves_if_others_wait_for_its_disk() {
     let mut c = Cluster::new(2);
     c.node(2).disk = FULL;
