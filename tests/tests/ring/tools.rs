@@ -31,6 +31,8 @@ fn counters(text: &str) -> BTreeSet<String> {
     let own = [
         "stats.knet.handle.dropped.",
         "stats.srp.token_retx ",
+        "stats.srp.back_offs ",
+        "stats.srp.backing_off ",
         "stats.schedmiss.",
     ];
     let keys = text.lines().filter_map(|line| line.split(" = ").next());

@@ -48,6 +48,25 @@ pub struct Status {
     pub dropped: BTreeMap<String, u64>,
 }
 
+impl Status {
+    /// Whether the daemon stays alone at present, because it has tried in vain to form a ring.
+    #[must_use]
+    pub fn is_backing_off(&self) -> bool {
+        self.counters
+            .get("backing_off")
+            .is_some_and(|flag| *flag != 0)
+    }
+
+    /// How often it has done so since its start.
+    #[must_use]
+    pub fn back_offs(&self) -> u64 {
+        self.counters.get("back_offs").copied().unwrap_or(0)
+    }
+}
+
+/// What [`Status::is_backing_off`] means.
+pub const BACKING_OFF: &str = "backing off: no ring formed for a long time, so this node stays alone for a moment to let the others form one";
+
 /// The membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Ring {

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 
-use super::{Link, Node, Status, Votes};
+use super::{BACKING_OFF, Link, Node, Status, Votes};
 
 /// Counters that indicate problems, with an explanation.
-const TROUBLE: [(&str, &str); 5] = [
+const TROUBLE: [(&str, &str); 6] = [
     ("operational_token_lost", "tokens lost"),
     ("consensus_timeouts", "consensus timeouts"),
+    ("back_offs", "back-offs"),
     ("mcast_retx", "messages retransmitted"),
     ("token_retx", "tokens retransmitted"),
     ("rx_msg_dropped", "ring messages dropped"),
@@ -84,6 +85,9 @@ impl fmt::Display for Status {
         let count = self.ring.members.len();
         let plural = if count == 1 { "" } else { "s" };
         writeln!(f, "Ring:    {} with {count} member{plural}", self.ring.id)?;
+        if self.is_backing_off() {
+            writeln!(f, "         {BACKING_OFF}")?;
+        }
         let setting = |name| self.settings.get(name).copied().unwrap_or_default();
         writeln!(
             f,
@@ -272,6 +276,17 @@ NODE  NAME  VOTES  STATE          LINK 0           LINK 1
 3     n3    1      not reachable  down (10.0.0.3)  down (10.0.0.3)
 ";
         assert_eq!(text, expected);
+    }
+
+    #[test]
+    fn back_off_is_shown() {
+        let mut status = status(false, &[1]);
+        status
+            .counters
+            .extend([("backing_off".to_owned(), 1), ("back_offs".to_owned(), 2)]);
+        let text = status.to_string();
+        assert!(text.contains("1 member\n         backing off: "), "{text}");
+        assert!(text.contains("Ring statistics: 2 back-offs, "), "{text}");
     }
 
     #[test]

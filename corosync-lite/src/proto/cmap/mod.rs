@@ -114,6 +114,10 @@ pub trait View {
     fn traffic(&self) -> Traffic;
     /// Counters of all components.
     fn statistics(&self) -> Statistics;
+    /// Further keys of the statistics map.
+    fn more_statistics(&self) -> Vec<(&'static str, Raw)> {
+        Vec::new()
+    }
 }
 
 /// The map service of one node.
@@ -404,7 +408,10 @@ impl Cmap {
 
     fn count(&mut self, now: Instant, view: &dyn View) {
         self.statistics_at = Some(now);
-        self.map.load_statistics(view.statistics().values(now));
+        let mut values = view.statistics().values(now);
+        let more = view.more_statistics().into_iter();
+        values.extend(more.map(|(key, value)| (key.to_owned(), value)));
+        self.map.load_statistics(values);
     }
 
     /// Updates the counters that the request reads, if they are outdated.

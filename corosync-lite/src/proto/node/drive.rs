@@ -9,7 +9,7 @@ use super::log::Log;
 use super::request::Service;
 use super::send_queues::Outgoing;
 use super::surface::{Flow, Output};
-use super::{Node, number};
+use super::{Node, log_text, number};
 use crate::proto::quorum::Part;
 use crate::proto::srp::{self, Lane, Phase};
 use crate::proto::sync;
@@ -151,6 +151,9 @@ impl Node {
                     self.handle_ring_event(now, event);
                 }
             }
+        }
+        if let Some(news) = self.srp.take_back_off_news() {
+            self.log_line(log_text::of_back_off(&news));
         }
         has_news
     }

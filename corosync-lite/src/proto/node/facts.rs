@@ -119,6 +119,16 @@ impl View for Facts<'_> {
             dropped: self.transport.dropped(),
         }
     }
+
+    fn more_statistics(&self) -> Vec<(&'static str, Raw)> {
+        vec![
+            ("stats.srp.back_offs", Raw::u64(self.srp.back_offs())),
+            (
+                "stats.srp.backing_off",
+                Raw::u8(self.srp.is_backing_off().into()),
+            ),
+        ]
+    }
 }
 
 impl Facts<'_> {

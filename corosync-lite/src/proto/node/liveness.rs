@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use super::log::Level;
 use super::{Node, settings};
 use crate::proto::knet::Contact;
-use crate::proto::srp::{Phase, Timeouts};
+use crate::proto::srp::{Phase, Rules, Timeouts};
 use crate::wire::NodeId;
 
 /// How much longer the majority waits than a member needs to step down. The two sides send their first
@@ -118,6 +118,12 @@ impl Node {
     /// `consensus` alone, and look like Corosync to the others. Simulations of mixed rings use this.
     pub fn keep_corosync_timers(&mut self) {
         self.liveness.is_off = true;
+    }
+
+    /// Makes a node that is not started yet follow the membership rules of another daemon, in a simulation.
+    #[doc(hidden)]
+    pub fn follow(&mut self, rules: Rules) {
+        self.srp.follow(rules);
     }
 
     /// The firewall of this host has dropped an outgoing datagram, and the host has recently rejected an

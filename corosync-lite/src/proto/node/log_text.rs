@@ -6,6 +6,7 @@ use crate::config::Note;
 use crate::proto::cpg::Log as CpgLog;
 use crate::proto::knet::KeyStep;
 use crate::proto::quorum::{Log as QuorumLog, Status};
+use crate::proto::srp::BackOffNews;
 use crate::proto::{cfg, cmap};
 use crate::wire::NodeId;
 
@@ -132,6 +133,26 @@ pub(super) fn of_loss(node: NodeId, link: u8, percent: Option<u8>) -> Line {
             Level::Info,
             format!("node {node} link {link} has stopped losing pings"),
         ),
+    }
+}
+
+pub(super) fn of_back_off(news: &BackOffNews) -> Line {
+    match news {
+        BackOffNews::Began {
+            nodes,
+            tried_for,
+            pause,
+        } => (
+            Level::Warn,
+            format!(
+                "backing off: no ring has formed with nodes {} in {} s, so this node stays alone for {} s \
+                 to let them form one. Check the links, their MTU and the load of all nodes",
+                list(nodes),
+                tried_for.as_secs(),
+                pause.as_secs()
+            ),
+        ),
+        BackOffNews::Ended => (Level::Info, "looking for the other nodes again".to_owned()),
     }
 }
 

@@ -1,4 +1,5 @@
 //! Agreement on a membership: join messages, `proc` and `failed` lists, consensus, other rings.
+//! The rules for nodes that are not members are in `outsiders.rs`.
 //!
 //! Invariants: `proc` contains this node while gathering. `consensus` contains only nodes whose
 //! join message matched this node's lists, and `dissent` those whose last one did not. The commit
@@ -9,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::timer::Timer;
-use super::{Destination, Discard, GatherReason, Srp, State, Timeouts};
+use super::{Destination, Discard, GatherReason, Rules, Srp, State, Timeouts};
 use crate::wire::srp::{
     CommitEntry, CommitToken, Header, Mcast, MembJoin, MergeDetect, NODES_MAX, NodeId, RingId,
     SeqNo,
@@ -17,9 +18,6 @@ use crate::wire::srp::{
 
 /// Higher ring sequence numbers are rejected, so that there is always a next one.
 pub const RING_SEQ_LIMIT: u64 = 1 << 62;
-
-/// How many token timeouts a node is kept out because a member cannot reach it.
-const UNREACHABLE_TOKENS: u32 = 20;
 
 /// Number of nodes up to which join messages are repeated at the configured interval.
 const JOINS_NODES: u32 = 16;
@@ -29,49 +27,30 @@ const GATHER_USUAL: Duration = Duration::from_millis(500);
 /// How long the links between all pairs of nodes may take to come up in a repaired network.
 const HEAL_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// What is known about a node that is not a member.
-#[derive(Debug, Default)]
-struct FormerMember {
-    /// Minimum ring sequence number that the node can have: above any ring shared with it, and not
-    /// below what it has sent since. (On its way to a new ring, a node still sends the number of
-    /// the last one. If that were ignored too, two nodes could chase each other forever.)
-    ring_seq_min: u64,
-    /// First and last time that it sent a lower number.
-    heard: Option<(Instant, Instant)>,
-}
-
 /// This node's proposal for a membership, and what it knows about those of the others.
 #[derive(Debug, Default)]
 pub(super) struct Membership {
     pub(super) proc: BTreeSet<NodeId>,
     pub(super) failed: BTreeSet<NodeId>,
     /// Nodes whose join message matched this node's proposal, with its ring sequence number.
-    consensus: BTreeMap<NodeId, u64>,
-    /// Ring sequence numbers in join messages since the last ring, and nodes readmitted since.
-    shown: BTreeMap<NodeId, u64>,
-    readmitted: BTreeSet<NodeId>,
+    pub(super) consensus: BTreeMap<NodeId, u64>,
     /// Nodes whose last proposal was different.
     dissent: BTreeSet<NodeId>,
-    /// Failed nodes that a member cannot reach, with that member and the time it has to notice when
-    /// it can.
-    unreachable: BTreeMap<NodeId, (NodeId, Instant)>,
     /// When the last ring was left.
     gathering_since: Option<Instant>,
     pub(super) failed_to_receive: bool,
-    /// Nodes that are not members, at most as many as a ring may have.
-    former_members: BTreeMap<NodeId, FormerMember>,
     /// Until then join messages are dropped, because they were queued during a pause.
     pub(super) joins_ignored_until: Option<Instant>,
 }
 
 impl Membership {
     /// The proposed nodes that have not failed, in ascending order.
-    fn agreed_on(&self) -> Vec<NodeId> {
+    pub(super) fn agreed_on(&self) -> Vec<NodeId> {
         self.proc.difference(&self.failed).copied().collect()
     }
 
     /// Whether all these nodes currently agree.
-    fn agree(&self, nodes: &[NodeId]) -> bool {
+    pub(super) fn agree(&self, nodes: &[NodeId]) -> bool {
         let agrees = |node| self.consensus.contains_key(node) && !self.dissent.contains(node);
         nodes.iter().all(agrees)
     }
@@ -82,22 +61,12 @@ impl Membership {
         nodes.iter().copied().filter(is_silent).collect()
     }
 
-    fn gathering_for(&self, now: Instant) -> Duration {
+    pub(super) fn gathering_for(&self, now: Instant) -> Duration {
         now.saturating_duration_since(self.gathering_since.unwrap_or(now))
     }
 
-    /// A ring of `members` replaces the one with `old_ring_seq`, which the nodes in `left` were in.
-    pub(super) fn install(
-        &mut self,
-        members: &BTreeSet<NodeId>,
-        left: &[NodeId],
-        old_ring_seq: u64,
-    ) {
-        for node in left {
-            self.remember(*node, old_ring_seq);
-        }
-        self.former_members
-            .retain(|node, _| !members.contains(node));
+    /// A ring of `members` is installed.
+    pub(super) fn install(&mut self, members: &BTreeSet<NodeId>) {
         self.proc.clone_from(members);
         self.failed.clear();
     }
@@ -116,43 +85,6 @@ impl Membership {
         let is_all = proc.is_superset(&self.proc) && failed.is_superset(&self.failed);
         self.consensus.get(&from) == Some(&ring_seq) && is_all && is_more
     }
-
-    /// Whether a node that is not a member sends a ring sequence number that it is known to have
-    /// left behind, which means that the datagram is late or replayed. A node that has lost its
-    /// stored state sends the same; it is believed if it persists for `timeout`.
-    fn is_stale_ring(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        ring_seq: u64,
-        timeout: Duration,
-    ) -> bool {
-        let Some(former) = self.former_members.get_mut(&from) else {
-            return false;
-        };
-        let (since, last) = match former.heard {
-            Some((since, last)) if now.saturating_duration_since(last) < timeout => (since, now),
-            _ => (now, now),
-        };
-        let is_stale = ring_seq < former.ring_seq_min;
-        if is_stale && now.saturating_duration_since(since) < timeout {
-            former.heard = Some((since, last));
-            return true;
-        }
-        former.ring_seq_min = ring_seq;
-        former.heard = None;
-        false
-    }
-
-    /// Records that a node has left the ring with this sequence number.
-    fn remember(&mut self, node: NodeId, shared_ring_seq: u64) {
-        if self.former_members.len() >= NODES_MAX && !self.former_members.contains_key(&node) {
-            self.former_members.pop_first();
-        }
-        let former = self.former_members.entry(node).or_default();
-        former.ring_seq_min = shared_ring_seq.saturating_add(1);
-        former.heard = None;
-    }
 }
 
 impl Srp {
@@ -160,11 +92,10 @@ impl Srp {
     pub(super) fn enter_gather(&mut self, now: Instant, reason: GatherReason) {
         self.timers.stop_protocol();
         if matches!(self.state, State::Operational | State::Stopped) {
-            self.membership.shown.clear();
-            self.membership.readmitted.clear();
-            self.membership.unreachable.clear();
+            self.outsiders.begin_attempt();
             self.membership.gathering_since = Some(now);
         }
+        self.back_off_if_due(now);
         self.rotation.hold.end();
         self.membership.proc.insert(self.node);
         self.membership.consensus = BTreeMap::from([(self.node, self.ring.seq)]);
@@ -249,13 +180,19 @@ impl Srp {
         if join.ring_seq >= RING_SEQ_LIMIT {
             return Err(Discard::Implausible);
         }
+        if self.rules == Rules::Corosync {
+            return self.handle_join_as_corosync(now, join, &proc, &failed);
+        }
+        if self.is_backing_off() {
+            return Err(Discard::Foreign);
+        }
         let is_overtaken = join.ring_seq < self.ring.seq;
         match self.state {
             State::Operational => {
                 let is_stale = if self.installed_members.contains(&from) {
                     is_overtaken
                 } else {
-                    self.membership
+                    self.outsiders
                         .is_stale_ring(now, from, join.ring_seq, self.config.token)
                 };
                 let is_ignored = failed.contains(&self.node) && !self.heeds_exclusion_by(from);
@@ -263,7 +200,10 @@ impl Srp {
                     return Err(Discard::Stale);
                 }
             }
-            State::Gather => self.readmit(now, join),
+            State::Gather => {
+                self.outsiders.note_withdrawn_reports(from, &failed);
+                self.readmit(now, join);
+            }
             State::Commit | State::Recovery(_) => {
                 let is_refusal = matches!(self.state, State::Commit)
                     && self
@@ -291,59 +231,6 @@ impl Srp {
     fn heeds_exclusion_by(&self, node: NodeId) -> bool {
         self.installed_members.contains(&node)
             && matches!(self.own_timeouts, Timeouts::StepsDown(_))
-    }
-
-    /// Takes a node out of `failed` if it has formed its own ring since and has no failed nodes
-    /// itself, as it has then started over. If the remaining nodes ignored that, parts of a cluster
-    /// with staggered timeouts could exclude each other forever. Each node is readmitted only once
-    /// per attempt to form a ring, so a node that cannot receive does not prevent the others from
-    /// forming theirs.
-    fn readmit(&mut self, now: Instant, join: &MembJoin) {
-        let from = join.system_from;
-        if self.membership.shown.len() >= NODES_MAX && !self.membership.shown.contains_key(&from) {
-            return;
-        }
-        let before = self.membership.shown.insert(from, join.ring_seq);
-        let has_restarted =
-            before.is_some_and(|before| before < join.ring_seq) && join.failed.is_empty();
-        if has_restarted
-            && self.membership.failed.contains(&from)
-            && self.membership.readmitted.insert(from)
-        {
-            self.membership.failed.remove(&from);
-            self.membership.unreachable.remove(&from);
-            self.enter_gather(now, GatherReason::JoinNews);
-        }
-    }
-
-    /// Whether a member cannot reach this node, although we can. The three cannot form a ring, and
-    /// repeated attempts would interrupt the existing one each time. The member will notice when it
-    /// can reach the node.
-    fn is_unreachable(&self, now: Instant, node: NodeId) -> bool {
-        let reporter = self.membership.unreachable.get(&node);
-        reporter.is_some_and(|(reporter, until)| {
-            self.installed_members.contains(reporter) && now < *until
-        })
-    }
-
-    /// Records the nodes that a member has failed, if it did so quickly enough that its transport must
-    /// have reported them, or if this node has their agreement. Nodes that were merely slow to agree
-    /// may be readmitted at once.
-    fn note_unreachable(&mut self, now: Instant, reporter: NodeId, failed: &BTreeSet<NodeId>) {
-        let is_quick = self.membership.gathering_for(now) < self.config.consensus / 2;
-        let until = now + self.config.token * UNREACHABLE_TOKENS;
-        for node in failed.difference(&self.membership.failed) {
-            if is_quick || self.membership.consensus.contains_key(node) {
-                let entry = self.membership.unreachable.entry(*node);
-                entry.or_insert((reporter, until));
-            }
-        }
-    }
-
-    /// The transport has lost a node, or the node has restarted: earlier reports that it is
-    /// unreachable no longer apply.
-    pub(crate) fn forget_unreachable(&mut self, node: NodeId) {
-        self.membership.unreachable.remove(&node);
     }
 
     /// The transport has lost a node, or the node has restarted. If its daemon exited (`is_gone`), it
@@ -421,13 +308,16 @@ impl Srp {
             }
         } else if self.membership.failed.contains(&from) {
             return Err(Discard::Stale);
-        } else if self.adopt(now, from, proc, failed)? {
+        } else if self.adopt(now, join, proc, failed)? {
             self.enter_gather(now, GatherReason::JoinNews);
         } else if matches!(self.state, State::Operational) {
             // The leave message of a node that was not a member needs no action.
             return Err(Discard::Stale);
         }
-        if *proc != self.membership.proc || *failed != self.membership.failed {
+        if self.is_dispute_lasting(now, from, failed) {
+            self.membership.failed.insert(from);
+            self.enter_gather(now, GatherReason::JoinNews);
+        } else if *proc != self.membership.proc || *failed != self.membership.failed {
             self.membership.dissent.insert(from);
         } else if !join.is_leave() {
             self.membership.dissent.remove(&from);
@@ -441,17 +331,18 @@ impl Srp {
     fn adopt(
         &mut self,
         now: Instant,
-        from: NodeId,
+        join: &MembJoin,
         proc: &BTreeSet<NodeId>,
         failed: &BTreeSet<NodeId>,
     ) -> Result<bool, Discard> {
+        let from = join.system_from;
         let mut all: BTreeSet<NodeId> = self.membership.proc.union(proc).copied().collect();
         all.insert(self.node);
         let believed: BTreeSet<NodeId> = if !self.installed_members.contains(&from) {
-            // Not even its opinion of this node: it may not have heard yet that this node has
-            // started over, and if many nodes answered each such proposal in kind, they would never
-            // agree. If it still disagrees at the consensus timeout, it is failed then.
-            BTreeSet::new()
+            match self.believes_outsider(join, failed) {
+                true => failed.clone(),
+                false => BTreeSet::new(),
+            }
         } else if failed.contains(&self.node) {
             // If a member fails this node, this node fails it.
             BTreeSet::from([from])
@@ -477,9 +368,12 @@ impl Srp {
     /// a node is not failed, though, as nodes of different rings detect a silent node
     /// independently.
     fn check_consensus(&mut self, now: Instant) {
-        if !matches!(self.state, State::Gather) {
-            return;
+        if matches!(self.state, State::Gather) {
+            self.commit_if_agreed(now);
         }
+    }
+
+    pub(super) fn commit_if_agreed(&mut self, now: Instant) {
         let agreed_on = self.membership.agreed_on();
         if !self.membership.agree(&agreed_on) {
             return;
@@ -572,16 +466,19 @@ impl Srp {
             return Err(Discard::Implausible);
         }
         let reason = match self.state {
+            _ if self.is_backing_off() => return Err(Discard::Foreign),
             State::Operational => operational,
             State::Gather => gather,
             _ => return Err(Discard::Foreign),
         };
-        let is_stale = if self.installed_members.contains(&from) {
+        let is_stale = if self.rules == Rules::Corosync {
+            false
+        } else if self.installed_members.contains(&from) {
             ring.seq <= self.installed.seq
         } else {
             matches!(self.state, State::Operational)
                 && self
-                    .membership
+                    .outsiders
                     .is_stale_ring(now, from, ring.seq, self.config.token)
         };
         if matches!(self.state, State::Operational) && self.is_unreachable(now, from) {
@@ -611,6 +508,9 @@ impl Srp {
 
     /// A node has become reachable. A token that was sent to it before has been lost.
     pub fn handle_reachable(&mut self, now: Instant, node: NodeId) {
+        if self.rules == Rules::Corosync {
+            return;
+        }
         let is_passed_on = self.has_token_path() && !self.timers.is_running(Timer::Hold);
         if node == self.successor && is_passed_on {
             self.resend_token(now);

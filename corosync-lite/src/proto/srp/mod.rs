@@ -23,6 +23,7 @@
 //! - Every queue is bounded: the message window by slots, out-of-order messages by bytes, the send
 //!   queues by frames, and node lists by the protocol's limit.
 
+mod back_off;
 mod config;
 mod congestion;
 mod hold;
@@ -30,8 +31,10 @@ mod holding;
 mod long_path;
 mod membership;
 mod ordering;
+mod outsiders;
 mod random;
 mod recovery;
+mod rules;
 mod stats;
 mod timeouts;
 mod timer;
@@ -42,15 +45,19 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+pub(crate) use self::back_off::BackOffNews;
 pub use self::config::{Config, DATAGRAM_LEN_MAX, Delivery};
 pub use self::congestion::Path;
 pub use self::membership::RING_SEQ_LIMIT;
+pub use self::rules::Rules;
 pub use self::stats::{Discard, GatherReason, Stats};
 pub(crate) use self::timeouts::Timeouts;
 use crate::wire::srp::{MCAST_HEADER_LEN, Message, NodeId, RingId, SeqNo};
+use back_off::BackOff;
 use congestion::Congestion;
 use membership::Membership;
 use ordering::SortQueue;
+use outsiders::Outsiders;
 use random::Random;
 use recovery::Recovery;
 use timer::{Timer, TimerTable};
@@ -214,6 +221,9 @@ pub struct Srp {
     /// The next node after this one in `ring_order`.
     successor: NodeId,
     membership: Membership,
+    outsiders: Outsiders,
+    back_off: BackOff,
+    rules: Rules,
     /// What this node announces about its timers, and what the members have announced.
     own_timeouts: Timeouts,
     timeouts: BTreeMap<NodeId, Timeouts>,
@@ -254,6 +264,9 @@ impl Srp {
             ring_order: Vec::new(),
             successor: node,
             membership: Membership::default(),
+            outsiders: Outsiders::default(),
+            back_off: BackOff::default(),
+            rules: Rules::Own,
             own_timeouts: Timeouts::Unannounced,
             timeouts: BTreeMap::new(),
             regular: SortQueue::default(),
@@ -342,6 +355,7 @@ impl Srp {
         while let Some((timer, due)) = self.timers.take_due(now) {
             match timer {
                 Timer::Pause => self.check_pause(now, due),
+                Timer::BackOff => self.back_off.end(),
                 Timer::Token | Timer::Heartbeat => self.token_lost(now),
                 Timer::TokenWarning => {
                     self.stats.tokens_late += 1;
@@ -575,6 +589,9 @@ impl Srp {
     }
 
     fn transmit(&mut self, to: Destination, datagram: Bytes) {
+        if self.is_backing_off() && to != Destination::Node(self.node) {
+            return;
+        }
         self.outputs
             .push_back(Output::Transmit(Transmit { to, datagram }));
     }

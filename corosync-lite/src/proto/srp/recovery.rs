@@ -265,7 +265,9 @@ impl Srp {
         self.deliver_up_to(limit);
         let members: BTreeSet<NodeId> = self.ring_order.iter().copied().collect();
         let left: Vec<NodeId> = self.installed_members.difference(&trans).copied().collect();
-        self.membership.install(&members, &left, self.installed.seq);
+        self.membership.install(&members);
+        self.outsiders.install(&members, &left, self.installed.seq);
+        self.back_off.install(members.len());
         let joined = members.difference(&trans).copied().collect();
         let ring = self.ring;
         self.event(Event::Transitional {

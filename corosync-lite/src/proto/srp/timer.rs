@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 pub(super) enum Timer {
     /// Detects that this process was suspended.
     Pause,
+    /// Look for the other nodes again after backing off.
+    BackOff,
     /// The token is lost.
     Token,
     /// The token is late enough for a warning.
@@ -30,7 +32,7 @@ pub(super) enum Timer {
     Merge,
 }
 
-const COUNT: usize = 10;
+const COUNT: usize = 11;
 
 /// Deadlines of the running timers.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +40,7 @@ pub(super) struct TimerTable([Option<Instant>; COUNT]);
 
 const ALL: [Timer; COUNT] = [
     Timer::Pause,
+    Timer::BackOff,
     Timer::Token,
     Timer::TokenWarning,
     Timer::Heartbeat,
@@ -66,9 +69,9 @@ impl TimerTable {
         self.0[timer as usize] = None;
     }
 
-    /// Stops all timers except the pause detection.
+    /// Stops all timers except those that outlast a state: the pause detection and the back-off.
     pub(super) fn stop_protocol(&mut self) {
-        for timer in &ALL[1..] {
+        for timer in &ALL[2..] {
             self.stop(*timer);
         }
     }

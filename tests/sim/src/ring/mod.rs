@@ -20,6 +20,7 @@
 //! | `faults` | fault injection |
 //! | `phases` | the phases of a history, and the final checks |
 //! | `trial` | a single fault, with the times of its consequences |
+//! | `outages` | outages that hit a merge, and the time until the ring is whole |
 //! | `scenario` | a ring that a test controls step by step |
 //! | `check` | the invariants: extended virtual synchrony, views, quorum |
 //! | `replicas` | the state machine of pmxcfs on top |
@@ -34,6 +35,7 @@ mod journal;
 mod member;
 mod network;
 pub mod options;
+mod outages;
 mod outputs;
 mod phases;
 mod replicas;

@@ -192,8 +192,10 @@ pub struct Options {
     pub token_ms: u64,
     /// Additional lines of the `totem` section.
     pub totem: String,
-    /// Nodes that notice lost members by the timers of Corosync.
+    /// Nodes that have the timers and the membership rules of Corosync.
     pub corosync: Vec<u32>,
+    /// Nodes that take no side in a dispute with an outsider, as corosync-lite up to version 0.1.1.
+    pub neutral: Vec<u32>,
     /// The quorum rules.
     pub votes: Votes,
     /// Network quality when no fault affects it.
@@ -273,6 +275,7 @@ impl Options {
             corosync: (1..=nodes)
                 .filter(|id| seed % 7 == 3 && id % 2 == 0)
                 .collect(),
+            neutral: Vec::new(),
             votes: draw_votes(rng, nodes),
             conditions: draw_conditions(rng).without_replay_if(forgets),
             narrow: None,

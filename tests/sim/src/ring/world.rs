@@ -7,6 +7,7 @@ use std::{
 
 use corosync_lite::{
     proto::node::{Credentials, Node, Request, SendFailure, Service, SocketId},
+    proto::srp::Rules,
     service::ClientId,
 };
 use corosync_os::clock;
@@ -161,6 +162,9 @@ impl World {
             Ok(mut node) => {
                 if self.options.corosync.contains(&id) {
                     node.keep_corosync_timers();
+                    node.follow(Rules::Corosync);
+                } else if self.options.neutral.contains(&id) {
+                    node.follow(Rules::Neutral);
                 }
                 member.node = Some(node);
                 member.lives += 1;

@@ -120,9 +120,10 @@ fn node_fails_members_that_fail_it() {
 #[test]
 fn commit_waits_for_dissenting_node() {
     let (mut srp, now) = alone(Config::default());
+    let other = join(2, &[1, 2, 3], &[1], 0);
     let join = |from, failed| join(from, &[1, 2, 3], failed, 0);
     srp.handle_datagram(now, &join(2, &[])).unwrap();
-    srp.handle_datagram(now, &join(2, &[3])).unwrap();
+    srp.handle_datagram(now, &other).unwrap();
     srp.handle_datagram(now, &join(3, &[])).unwrap();
     assert_eq!(srp.phase(), Phase::Gather);
     // Without further messages from it this node starts over, and fails it only if it then stays

@@ -4,6 +4,7 @@ mod checker;
 mod hostile;
 mod membership;
 mod order;
+mod outsiders;
 mod replay;
 mod sim;
 mod simulated;

@@ -50,7 +50,7 @@ impl Scenario {
         Self::mixed(cluster, &[])
     }
 
-    /// As [`Self::formed`]; the nodes in `corosync` keep the timers of Corosync.
+    /// As [`Self::formed`]; the nodes in `corosync` have the timers and rules of Corosync.
     #[must_use]
     pub fn mixed(cluster: &Cluster, corosync: &[u32]) -> Self {
         let mut scenario = Self::start(cluster, corosync);

@@ -8,6 +8,7 @@ mod lossy;
 mod membership;
 mod messages;
 mod order;
+mod outages;
 mod overlap;
 mod running;
 mod steady;

@@ -1,5 +1,5 @@
 //! One quorate partition at a time: for how long a node is quorate after the others went on without it,
-//! in rings of corosync-lite and next to members that keep Corosync's timers.
+//! in rings of corosync-lite and next to members that have Corosync's timers and rules.
 
 use std::time::Duration;
 

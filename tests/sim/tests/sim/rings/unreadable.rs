@@ -35,9 +35,11 @@ fn node_that_cannot_read_its_peers_stays_out() {
             let sender = net.join(1);
             tamper(&mut net, offset);
             net.mcast(sender, &payload(1000, 1));
-            let took = net.wait("exclusion", |net| net.is_ring(&[1, 2]) && net.is_ring(&[3]));
+            // Corosync tries again and again to take in a node that hears one of its members.
+            let took = net.wait("exclusion", |net| {
+                net.is_ring(&[1, 2]) && net.is_ring(&[3]) && net.observed(3).logged(why) == 2
+            });
             assert!(took < 20 * SECOND, "{why}, {corosync:?}: {took:?}");
-            assert!(net.observed(3).logged(why) > 0);
             let ring = net.node(1).ring();
             net.run(40 * SECOND);
             assert_eq!(net.node(1).ring(), ring);
