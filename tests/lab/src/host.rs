@@ -214,6 +214,9 @@ impl Host {
     }
 
     /// Runs `work` on a thread that has the network and the files of the host.
+    ///
+    /// # Errors
+    /// If the host is off, or `work` fails.
     pub fn inside<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         self.namespaces()?.inside(work)
     }

@@ -17,6 +17,7 @@ mod names;
 mod pacemaker;
 mod qdevice;
 mod reload;
+mod rules;
 mod slow;
 mod support;
 mod tools;

@@ -11,6 +11,7 @@ mod complaints;
 pub mod history;
 pub mod load;
 mod measure;
+pub mod outages;
 pub mod protocol;
 
 use std::collections::{BTreeMap, BTreeSet};

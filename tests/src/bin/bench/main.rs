@@ -4,6 +4,7 @@
 mod conf_verdicts;
 mod ring;
 mod ring_load;
+mod ring_outages;
 mod slow;
 mod watch;
 mod wear;
@@ -73,6 +74,7 @@ struct Arguments {
 enum Other {
     Ring(ring::Arguments),
     RingLoad(ring_load::Arguments),
+    RingOutages(ring_outages::Arguments),
     Slow(slow::Arguments),
     Watch(watch::Arguments),
     Wear(wear::Arguments),
@@ -93,6 +95,7 @@ fn main() -> Result<()> {
         None => compare(arguments),
         Some(Other::Ring(arguments)) => ring::measure(arguments),
         Some(Other::RingLoad(arguments)) => ring_load::load(&arguments),
+        Some(Other::RingOutages(arguments)) => ring_outages::run(&arguments),
         Some(Other::Slow(arguments)) => slow::measure(arguments),
         Some(Other::Watch(arguments)) => watch::measure(&arguments),
         Some(Other::Wear(arguments)) => wear::compare(arguments),
