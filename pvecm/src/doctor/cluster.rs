@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use corosync_client::status::{Link, Node};
+use corosync_client::status::{BACKING_OFF, Link, Node, Status};
 use corosync_os::text::ShellCommand;
 
 use super::facts::{Facts, Interface, Messaging, Storage};
@@ -73,7 +73,7 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
     let Some(messaging) = messaging(facts) else {
         return Vec::new();
     };
-    let mut findings = Vec::new();
+    let mut findings = Vec::from_iter(back_off(&facts.node, &messaging.status));
     for node in others(messaging).filter(|node| !node.member) {
         let name = display_name(node);
         let check = Check::new(CHECK, &name);
@@ -119,6 +119,24 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
         findings.push(Check::new(CHECK, &facts.node).ok(what));
     }
     findings
+}
+
+/// Checks whether the daemon has had to stay away from the others.
+fn back_off(node: &str, status: &Status) -> Option<Finding> {
+    let check = Check::new("members", node);
+    let remedy = "see 'journalctl -u corosync -u corosync-lite' on all nodes; check the links, their MTU and \
+                  the load of the nodes";
+    if status.is_backing_off() {
+        return Some(check.fail(BACKING_OFF, remedy));
+    }
+    let times = match status.back_offs() {
+        0 => return None,
+        1 => "once".to_owned(),
+        count => format!("{count} times"),
+    };
+    let what =
+        format!("has backed off {times} since the start of the daemon, because no ring formed");
+    Some(check.warn(what, remedy))
 }
 
 /// Advice about different keys. A node with another key looks offline, except for these packets.

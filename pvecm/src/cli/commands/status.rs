@@ -163,8 +163,10 @@ impl View {
                         || it.kind == Kind::Mount && (has_words || it.node != host.name.as_str())
                 });
                 let notes = notes.map(|it| format!("{}; {}", it.note.what, it.note.remedy));
+                let back_off = Vec::from_iter(state::back_off(state));
                 if has_words {
                     view.words = summary::summarize(state, nodes, Some(&found.conf)).block();
+                    view.words += &summary::labelled("Ring:", &back_off);
                     view.words += &summary::labelled("Files:", &Vec::from_iter(notes));
                     view.words += &summary::labelled(
                         "Nodes:",
@@ -173,7 +175,7 @@ impl View {
                     view.words +=
                         &summary::labelled("Health:", std::slice::from_ref(&health.sentence));
                 } else {
-                    view.complaints.extend(notes);
+                    view.complaints.extend(back_off.into_iter().chain(notes));
                 }
             }
             (Format::Text, Err(_)) => {}

@@ -55,6 +55,20 @@ fn differing_members_are_found() {
 }
 
 #[test]
+fn back_off_is_found() {
+    let with = |counter: &'static str| {
+        after(|facts| {
+            _ = messaging(facts)
+                .status
+                .counters
+                .insert(counter.to_owned(), 1)
+        })
+    };
+    with("backing_off").assert_one("FAIL members ... backing off: no ring formed ... journalctl");
+    with("back_offs").assert_one("warn members ... has backed off once");
+}
+
+#[test]
 fn link_problems_are_found() {
     let found = after(|facts| link(facts).up = false);
     found.assert_one(

@@ -26,8 +26,8 @@ pub use corosync_client::service::votequorum::{Info, flags};
 use corosync_client::status::Node;
 pub(crate) use print::mixed_membership;
 pub use print::{Form, blocks, complaints, date, flag_names, header, membership};
-pub(crate) use query::force_expected;
 pub use query::{NoState, Peer, query, query_peers, set_expected};
+pub(crate) use query::{back_off, force_expected};
 
 #[doc(hidden)]
 pub use crate::released::in_state::*;

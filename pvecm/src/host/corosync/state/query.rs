@@ -103,6 +103,12 @@ pub fn query() -> Result<(State, Vec<Node>), NoState> {
     Ok((state, status.nodes))
 }
 
+/// Says so if this node is alone because its daemon is backing off.
+pub(crate) fn back_off(state: &State) -> Option<String> {
+    let is_backing_off = || status::ask().is_ok_and(|status| status.is_backing_off());
+    (state.members.len() == 1 && is_backing_off()).then(|| status::BACKING_OFF.to_owned())
+}
+
 impl State {
     /// Reads the state from a report.
     ///
