@@ -323,8 +323,10 @@ pub enum HistoryAction {
     },
     /// Delete all earlier versions of a file or directory, on all nodes
     ///
-    /// For a secret that must not be kept: delete the file first. Names the backups that still have it,
-    /// and fails if a node does not answer. A node that is offline forgets the path when it returns.
+    /// For a secret that must not be kept: delete the file first. Its temporary files, the copies of
+    /// editors and its resolved conflicts are deleted too. Other files and backups with the same content
+    /// are named. Fails if there are such files, if the path has no versions, or if a node has not confirmed.
+    /// A node that is offline forgets the path when it returns.
     Forget {
         /// File or directory
         path: OsString,

@@ -242,6 +242,12 @@ impl Log {
         self.loose.iter().chain(of_edges)
     }
 
+    /// The paths that the cluster was asked to forget.
+    pub(crate) fn forgotten(&self) -> Vec<Bytes> {
+        let requests = self.edges.iter().filter(|edge| edge.reach == Reach::Forget);
+        requests.map(|edge| edge.path.clone()).collect()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.entries().next().is_none()
     }

@@ -1,7 +1,7 @@
 //! The records of the log, and how they are found in damaged files.
 //!
-//! Each record has a mark, its length and a CRC-32 in front of it. After a damaged record, reading
-//! continues at the next mark with a record that is whole.
+//! Each record starts with a mark, its length and a CRC-32. After a damaged record, reading resumes at
+//! the next mark that starts an intact one.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
@@ -24,6 +24,9 @@ const CREATED: u8 = 8;
 const OF_EDGE: u8 = 16;
 /// The path of a gap starts with this byte. No file has it, so older readers ignore the record.
 const GAP: &[u8] = b"\0";
+/// A gap that is "moved" to one of these stands for a version that was forgotten. No file has such a path.
+const ERASED: &[u8] = b"\0";
+const ERASED_CREATION: &[u8] = b"\0new";
 /// Most bytes of a record besides the content of the file: two paths, each as long as a tree of
 /// usual depth allows.
 const HEAD_MAX: usize = 1 << 20;
@@ -92,7 +95,7 @@ pub(crate) enum Kind {
 pub(crate) struct Entry {
     pub(crate) record: Record,
     pub(crate) kind: Kind,
-    /// The last version of the tree that is known to have it; of a gap, the last one that was left out.
+    /// The last version of the tree that is known to have this content. For a gap: the last one left out.
     pub(crate) until: u64,
 }
 
@@ -111,6 +114,26 @@ impl Entry {
         self.record.author = None;
         (self.kind, self.record.event) = (Kind::Gap, Event::Removed { to: None });
         self
+    }
+
+    /// Replaces a version with a gap that says it was forgotten.
+    pub(super) fn erase(&mut self) {
+        let mark = match self.kind {
+            Kind::Creation => ERASED_CREATION,
+            Kind::Version | Kind::Gap => ERASED,
+        };
+        let to = Some(Bytes::from_static(mark));
+        (self.kind, self.record.event) = (Kind::Gap, Event::Removed { to });
+    }
+
+    /// Whether it stands for a version that was forgotten.
+    pub(crate) fn is_erased(&self) -> bool {
+        matches!(&self.record.event, Event::Removed { to: Some(to) } if to.starts_with(ERASED))
+    }
+
+    /// Whether it stands for a forgotten version before which the path had no file.
+    pub(super) fn is_erased_creation(&self) -> bool {
+        matches!(&self.record.event, Event::Removed { to: Some(to) } if to == ERASED_CREATION)
     }
 
     pub(crate) fn is_removal(&self) -> bool {

@@ -395,7 +395,14 @@ impl Timeline {
         let is_seen = |from, to| self.blind_between(from, to).is_none() && !line.omits(from, to);
         let last = line.versions().rfind(|it| it.record.version <= version);
         let next = line.versions().find(|it| it.record.version > version);
+        let upcoming = line.facts.iter().find(|it| it.record.version > version);
+        let is_created_later = upcoming.is_some_and(|next| {
+            next.is_erased_creation()
+                && self.blind_between(version, next.record.version).is_none()
+                && !line.omits(version, version)
+        });
         match (last, next) {
+            _ if is_created_later => State::Absent,
             (_, None) if is_seen(version, u64::MAX) => state_of(line.today.as_ref()),
             (Some(last), _) if is_seen(last.until, version) => state_of(Some(last)),
             (_, Some(next)) if is_seen(version, next.record.version) => match next.kind {

@@ -1,6 +1,7 @@
 //! The thread of the history: the only one that waits for its disk.
 
 use std::{
+    collections::BTreeMap,
     io,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
@@ -9,33 +10,36 @@ use std::{
 
 use super::{
     changes::{Between, Published},
-    edge::{Edge, Log, Reach},
+    edge::{Edge, Log, Reach, path_in},
     exchange::{Catalog, EdgeStore, Exchange, Room},
-    forget::{Answerer, Eraser, Unsent},
+    forget::{self, Answer, Answerer, Eraser, Outcome, Remains, Request},
+    keeper::saved,
     peers::Peers,
     queue::Queue,
+    record::Entry,
     recorder::{Recorder, Round},
     segments::{self, Limits, Segments},
 };
 use crate::{clock, memdb::Tree, memory::Peak, reports::Reports};
 
-/// After this time, what could not be done is tried again.
+/// Interval at which unfinished work is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
 pub(super) struct Writer {
     database: PathBuf,
     queue: Arc<Queue>,
     answerer: Arc<OnceLock<Answerer>>,
-    unsent: Unsent,
+    /// The requests to forget that this daemon has carried out, with the answers that are still to be sent.
+    requests: BTreeMap<Request, Option<Answer>>,
     disk: Disk,
     exchange: Exchange,
     peers: Peers,
     lost: Reports,
-    /// Of the trees that this thread holds, often for longer than the mount does.
+    /// The size of the trees that this thread holds, often for longer than the mount does.
     trees: Peak,
 }
 
-/// The log, and what continues it.
+/// The log, and the recorder that appends to it.
 struct Disk {
     dir: PathBuf,
     limits: Limits,
@@ -58,7 +62,7 @@ impl Writer {
             database: database.to_path_buf(),
             queue: Arc::clone(queue),
             answerer: Arc::clone(answerer),
-            unsent: Unsent::new(),
+            requests: BTreeMap::new(),
             disk: Disk {
                 segments: Segments::new(dir.clone(), limits),
                 dir,
@@ -86,7 +90,8 @@ impl Writer {
             } else {
                 0
             });
-            let is_busy = !self.unsent.is_empty() || self.exchange.is_busy();
+            let has_unsent = self.requests.values().any(Option::is_some);
+            let is_busy = has_unsent || self.exchange.is_busy();
             let Some((steps, inputs)) = self.queue.take(is_busy.then_some(RETRY)) else {
                 break;
             };
@@ -103,7 +108,7 @@ impl Writer {
                 self.trees.observe(held);
                 self.trees.observe(recorder.tree.total_bytes());
             }
-            if has_news || !self.unsent.is_empty() {
+            if has_news || has_unsent {
                 self.forget();
             }
             let is_member = self.answerer.get().is_some_and(Answerer::is_writable);
@@ -142,22 +147,20 @@ impl Writer {
         }
     }
 
-    /// Carries out the open requests of the tree, whose changes are recorded.
+    /// Carries out the requests in the last recorded tree, and answers them.
     fn forget(&mut self) {
         let (Some(answerer), Some(recorder)) = (self.answerer.get(), &self.disk.recorder) else {
             return;
         };
-        let mut earlier = std::mem::take(&mut self.unsent);
-        for (path, version, answer) in answerer.requests(&recorder.tree) {
-            let text = earlier.remove(&answer).unwrap_or_else(|| {
+        let mut earlier = std::mem::take(&mut self.requests);
+        for request in forget::requests(&recorder.tree) {
+            let unsent = earlier.remove(&request).unwrap_or_else(|| {
                 self.exchange.interrupt();
-                let removed = self.disk.erase(&path, u64::MAX);
-                let removed = removed.and_then(|()| self.disk.bar(path.clone(), version));
-                answerer.answer(&path, &self.database, removed)
+                self.disk.carry_out(&request, answerer, &self.database)
             });
-            if !answerer.send(&answer, &text) {
-                self.unsent.insert(answer, text);
-            }
+            let unsent = unsent
+                .filter(|answer| answerer.is_awaited(&request) && !answerer.send(&request, answer));
+            self.requests.insert(request, unsent);
         }
     }
 }
@@ -206,28 +209,82 @@ impl Disk {
         Ok(())
     }
 
-    /// Removes the versions of a path that were gone in this version of the tree.
-    fn erase(&mut self, path: &[u8], version: u64) -> io::Result<()> {
+    /// Carries out a request to forget a path. Returns the answer, unless the tree has one.
+    ///
+    /// An answered request is carried out again. This node may have answered it with an older version of
+    /// the daemon, or away from the cluster, and may have fetched the versions back since.
+    fn carry_out(
+        &mut self,
+        request: &Request,
+        answerer: &Answerer,
+        database: &Path,
+    ) -> Option<Answer> {
+        if !answerer.is_awaited(request) {
+            if let Err(error) = self.erase(&request.path, request.version) {
+                tracing::warn!("cannot remove a forgotten file from the history: {error}");
+            }
+            // The other nodes have noted it too.
+            self.bar(request).unwrap_or_default();
+            return None;
+        }
+        let log = self.whole_log();
+        let present = self.present_files();
+        let entries: Vec<_> = log.iter().flat_map(Log::entries).collect();
+        // Offline changes have versions of their own, which may be above that of the request.
+        let all = entries.iter().copied().chain(&present);
+        let eraser = Eraser::new(all, &request.path, u64::MAX);
+        let remains = Remains::new(&eraser);
+        let mut answer = Answer {
+            records: entries.iter().filter(|entry| eraser.takes(entry)).count(),
+            findings: remains.find(&entries, &present),
+            ..Answer::new(Outcome::Done)
+        };
+        let erased = log.and_then(|_| self.segments.rewrite(|log| eraser.erase_all(log)));
+        if let Err(error) = erased.and_then(|()| self.bar(request)) {
+            answer.outcome = Outcome::Failed(error.to_string());
+        }
+        answer.backups = answerer.backups_with(&remains, database);
+        Some(answer)
+    }
+
+    /// A record for each file of the tree.
+    fn present_files(&self) -> Vec<Entry> {
+        let Some(Recorder { tree, .. }) = &self.recorder else {
+            return Vec::new();
+        };
+        let files = tree.entries().values().filter(|entry| !entry.is_dir());
+        let records =
+            files.filter_map(|file| Some(saved(&path_in(tree, file)?, file, tree.root().version)));
+        records.collect()
+    }
+
+    /// Reads the log in order to rewrite it, after all that is pending was written.
+    fn whole_log(&mut self) -> io::Result<Log> {
         if let Some(recorder) = &mut self.recorder {
             recorder.keeper.forget_contents();
             let round = recorder.close();
             // If it fails, the next edge says that changes are missing.
             self.write(&round).unwrap_or_default();
         }
-        let eraser = Eraser::new(segments::read(&self.dir)?.entries(), path, version);
+        segments::read(&self.dir)
+    }
+
+    /// Removes the versions of a path, and of its copies, that were gone in this version of the tree.
+    fn erase(&mut self, path: &[u8], version: u64) -> io::Result<()> {
+        let eraser = Eraser::new(self.whole_log()?.entries(), path, version);
         self.segments.rewrite(|log| eraser.erase_all(log))
     }
 
-    /// Notes that the versions of a path before this one must not come back from another node.
-    fn bar(&mut self, path: bytes::Bytes, version: u64) -> io::Result<()> {
+    /// Notes that the versions before a request must not come back from another node.
+    fn bar(&mut self, request: &Request) -> io::Result<()> {
         let recorder = self.recorder.as_ref();
         let Some(recorder) = recorder.filter(|it| it.tree.root().writer != 0) else {
             return Ok(());
         };
         let (mark, now) = (recorder.mark, clock::unix_seconds_u32());
         let edge = Edge {
-            path,
-            since: version,
+            path: request.path.clone(),
+            since: request.version,
             ..Edge::at(Reach::Forget, recorder.tree.root().version, mark, now)
         };
         self.append([&edge].into_iter())?;

@@ -73,6 +73,11 @@ fn is_exempt(path: &[u8]) -> bool {
             .any(|dir| inside(path, dir).is_some())
 }
 
+/// Whether going back can change the content of a file.
+pub(super) fn is_restored(path: &[u8]) -> bool {
+    !is_status(path) && (path == CONF || !is_exempt(path))
+}
+
 /// Whether a path that is never replaced comes back if it is missing: the directory of the locks, and
 /// the status file that every node must have.
 pub(super) fn is_needed(path: &[u8]) -> bool {

@@ -17,6 +17,7 @@ mod disk;
 mod ending;
 mod failed_disk;
 mod faults;
+mod forget;
 mod guarantees;
 mod mixed;
 mod once;

@@ -144,8 +144,14 @@ impl Record {
     }
 }
 
+/// The path that a description names.
+pub fn path_in(description: &[u8]) -> Option<Vec<u8>> {
+    let mut lines = str::from_utf8(description).ok()?.lines();
+    lines.find_map(|line| unescape(line.strip_prefix("path: ")?))
+}
+
 /// The ID of the conflict that keeps this version of a path.
-pub(super) fn id_of(path: &[u8], kept: &Version) -> String {
+pub fn id_of(path: &[u8], kept: &Version) -> String {
     let digest = Sha256::new()
         .chain_update(path)
         .chain_update([0])

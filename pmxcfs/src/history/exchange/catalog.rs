@@ -9,7 +9,7 @@ use crate::{
     history::{
         chain::Chain,
         edge::{Edge, Log, Reach, hash},
-        forget::Eraser,
+        forget::{Eraser, Forgotten},
         record::{Entry, Event, Kind},
     },
     memdb::Tree,
@@ -33,7 +33,7 @@ pub(in crate::history) struct Catalog {
     keys: Vec<(Key, usize)>,
     /// The keys of the whole log, whatever tree they are of.
     pub(super) known: BTreeSet<Key>,
-    pub(super) forgotten: Vec<(Bytes, u64)>,
+    pub(super) forgotten: Forgotten,
     pub(super) start: u64,
 }
 
@@ -50,10 +50,11 @@ impl Catalog {
         // Those that were fetched may lead to the tree once more of them are here.
         let fetched = others.filter(|(_, edge)| edge.is_copy);
         let fetched = fetched.flat_map(|(_, edge)| keys(edge));
-        let barred = edges.iter().filter(|edge| edge.reach == Reach::Forget);
+        let mut forgotten = Forgotten::default();
+        forgotten.learn(&edges);
         Self {
             known: own.iter().map(|it| it.0).chain(fetched).collect(),
-            forgotten: barred.map(|it| (it.path.clone(), it.since)).collect(),
+            forgotten,
             keys: own,
             start: chain.floor.0,
             edges,
@@ -92,7 +93,8 @@ impl Catalog {
         let edges: BTreeSet<_> = edges.filter(|it| it.0 < want.below).collect();
         let entries = || self.edges.iter().flat_map(|edge| &edge.entries);
         let forgotten = want.forgotten.iter();
-        let unknown = forgotten.filter(|it| !edges.is_empty() && !self.forgotten.contains(it));
+        let unknown =
+            forgotten.filter(|it| !edges.is_empty() && !self.forgotten.paths.contains(it));
         let erasers: Vec<_> = unknown
             .map(|it| Eraser::new(entries(), &it.0, it.1))
             .collect();

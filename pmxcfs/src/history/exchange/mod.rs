@@ -24,7 +24,7 @@ pub(super) use self::{
 };
 use super::{
     edge::{Edge, Log, Reach},
-    forget::Eraser,
+    forget::Forgotten,
 };
 
 /// Seconds that a node has to answer, and for which the catalog is kept after its last use.
@@ -75,7 +75,7 @@ struct Fetch {
     horizon: Horizon,
     windows: Vec<(u64, u64)>,
     known: BTreeSet<catalog::Key>,
-    forgotten: Vec<(Bytes, u64)>,
+    forgotten: Forgotten,
     bytes_left: u64,
     /// Nodes whose offer is missing, and those that did not answer a request.
     awaited: BTreeSet<u32>,
@@ -220,16 +220,8 @@ impl Exchange {
             return;
         };
         let (mut edges, mut fresh, mut size) = (copies(edges), Vec::new(), Vec::new());
-        let barred = edges.iter().filter(|edge| edge.reach == Reach::Forget);
-        fetch
-            .forgotten
-            .extend(barred.map(|it| (it.path.clone(), it.since)));
-        for (path, version) in &fetch.forgotten {
-            let eraser = Eraser::new(edges.iter().flat_map(|it| &it.entries), path, *version);
-            edges
-                .iter_mut()
-                .for_each(|it| eraser.erase(&mut it.entries));
-        }
+        fetch.forgotten.learn(&edges);
+        fetch.forgotten.erase(&mut edges);
         // An edge makes its note needless.
         edges.sort_by_key(|edge| edge.reach == Reach::Note);
         for edge in edges {
@@ -260,7 +252,7 @@ impl Exchange {
             window,
             keys: keys.collect(),
             below,
-            forgotten: fetch.forgotten.clone(),
+            forgotten: fetch.forgotten.paths.clone(),
         };
         (fetch.asking, fetch.deadline) = (Some((window, node, below)), now + TIMEOUT);
         self.number = self.number.wrapping_add(1);

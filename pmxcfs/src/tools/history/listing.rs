@@ -75,6 +75,7 @@ pub(super) fn changes<'a>(past: &'a Past, dir: &[u8]) -> Vec<&'a Listed> {
         .filter(|(path, line)| !is_of_editor(path, line));
     // A move is listed at its new place.
     let is_shown = |it: &&Listed| match &it.entry.record.event {
+        _ if it.entry.is_erased() => false,
         // An undo begins with the first change that is shown, and must not begin after this one.
         _ if is_status(&it.entry.record.path) => is_needed(&it.entry.record.path) && is_removal(it),
         Event::Removed { to: Some(to) } => {

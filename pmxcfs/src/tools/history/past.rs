@@ -20,6 +20,8 @@ pub(super) struct Past {
     pub(super) tree: Tree,
     /// Whether lists have the versions that are not the cluster's.
     pub(super) lists_all: bool,
+    /// The paths that the cluster was asked to forget.
+    pub(super) forgotten: Vec<Bytes>,
     node: String,
     /// Names of the nodes by ID.
     nodes: BTreeMap<u32, String>,
@@ -68,6 +70,7 @@ impl Past {
             timeline,
             tree,
             lists_all: false,
+            forgotten: log.forgotten(),
             node: database.node.clone(),
             nodes,
             users: RefCell::default(),
@@ -97,6 +100,11 @@ impl Past {
         let range = (Bound::Included(&start[..]), Bound::Unbounded);
         let lines = self.timeline.lines.range::<[u8], _>(range);
         lines.take_while(move |(path, _)| path.starts_with(&start))
+    }
+
+    /// The names of the nodes in the last known `corosync.conf`.
+    pub(super) fn members(&self) -> impl Iterator<Item = &str> {
+        self.nodes.range(1..).map(|(_, name)| name.as_str())
     }
 
     pub(super) fn is_listed(&self, it: &Listed) -> bool {
@@ -137,6 +145,7 @@ impl Past {
         let command = record.author.map(|author| printable(author.command()));
         let moved = |word, path: &Bytes| format!("moved {word} '{}'", printable(path));
         let (size, what) = match &record.event {
+            _ if entry.is_erased() => (None, Some("forgotten".to_owned())),
             _ if entry.kind == Kind::Gap => {
                 (None, Some("versions from here on were not kept".to_owned()))
             }

@@ -21,10 +21,10 @@ use crate::{
     daemon::RestoreTo,
     history::{Kind, Origin, State, Unplaced},
     memdb::{GuestPath, inside, printable, split},
-    merge::{paths::is_status, record::Version},
+    merge::record::Version,
     tools::{
         mount::{Mount, confirm},
-        rollback::{Files, Plan, Scope, is_needed},
+        rollback::{Files, Plan, Scope, is_needed, is_restored},
         time::{self, utc},
     },
 };
@@ -233,7 +233,7 @@ impl<'a> Then<'a> {
                         _ => "its state at that time is unknown",
                     };
                     then.unknown
-                        .extend((is_inside && !is_status(path)).then_some((name, why)));
+                        .extend((is_inside && is_restored(name)).then_some((name, why)));
                     let Some(today) = today else { continue };
                     // What is known to have had its name comes first.
                     then.files.entry(name.to_vec()).or_insert(today);

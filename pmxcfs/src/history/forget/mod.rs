@@ -1,0 +1,147 @@
+//! Removes a file and its copies from the history of all nodes.
+//!
+//! A request is a file in the tree, so it also reaches a node that returns later, and daemons without a
+//! history ignore it. Each node answers with a file next to it. It also records an edge that keeps other
+//! nodes from handing the path back.
+//!
+//! | module | task |
+//! |---|---|
+//! | `names` | recognizes the copies that editors make |
+//! | `eraser` | finds the records of a path and of its copies, and removes them |
+//! | `remains` | finds the other files that have the same content |
+//! | `answer` | what a node reports |
+
+mod answer;
+mod eraser;
+mod names;
+mod remains;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    ffi::OsStr,
+    io::{self, Write as _},
+    os::unix::ffi::OsStrExt as _,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::Weak,
+};
+
+use bytes::Bytes;
+
+pub(crate) use self::{
+    answer::{Answer, Finding, Outcome},
+    names::is_covered,
+};
+pub(super) use self::{
+    eraser::{Eraser, Forgotten},
+    remains::Remains,
+};
+use super::edge::FORGET_DIR;
+use crate::{
+    dcdb::Backend,
+    memdb::{Tree, join, printable},
+    source::Source,
+    store,
+};
+
+/// Holds each request as `ID`, with the path and a zero byte in it, and the answers as `ID.NODE`.
+pub(crate) const DIR: &[u8] = FORGET_DIR;
+/// End of the ID of a request whose sender can read a detailed answer. Version 0.1.1 cannot.
+pub(crate) const DETAILED: &[u8] = b"-2";
+
+/// A request in the tree.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Request {
+    /// Path of the request itself.
+    file: Vec<u8>,
+    /// The path to forget.
+    pub(super) path: Bytes,
+    /// Version of the tree in which the request was written.
+    pub(super) version: u64,
+}
+
+/// The node that answers requests.
+pub(super) struct Answerer {
+    pub(super) backend: Weak<dyn Backend>,
+    pub(super) node: String,
+    pub(super) mountpoint: PathBuf,
+}
+
+impl std::fmt::Debug for Answerer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Answerer").finish_non_exhaustive()
+    }
+}
+
+/// The requests in a tree, answered or not.
+pub(super) fn requests(tree: &Tree) -> Vec<Request> {
+    let names = tree.find(DIR).and_then(|dir| tree.children(dir.inode));
+    let request = |name: &[u8]| {
+        let file = join(DIR, name);
+        Some(Request {
+            path: Bytes::copy_from_slice(tree.file(&file)?.strip_suffix(b"\0")?),
+            version: tree.find(&file)?.version,
+            file,
+        })
+    };
+    let names = names.into_iter().flatten();
+    names.filter_map(|(name, _)| request(name)).collect()
+}
+
+impl Answerer {
+    fn answer_path(&self, request: &Request) -> Vec<u8> {
+        [&request.file[..], b".", self.node.as_bytes()].concat()
+    }
+
+    /// Whether the newest tree still has the request, and no answer of this node.
+    pub(super) fn is_awaited(&self, request: &Request) -> bool {
+        self.backend.upgrade().is_some_and(|backend| {
+            let newest = backend.snapshot();
+            let answer = newest.file(&self.answer_path(request));
+            newest.find(&request.file).is_some() && answer.is_none_or(|text| text.is_empty())
+        })
+    }
+
+    /// The backups of a database that have the path, or its content under another name.
+    pub(super) fn backups_with(&self, remains: &Remains<'_>, database: &Path) -> Vec<String> {
+        // A backup that cannot be read may hold anything.
+        let may_hold = |backup: &PathBuf| {
+            let source = Source::read(backup, &self.node);
+            let report = source.and_then(|source| store::check(&source.database));
+            report.map_or(true, |report| remains.is_in(&report.tree))
+        };
+        let backups = store::backups(database).unwrap_or_default().into_iter();
+        let name = |backup: PathBuf| printable(backup.as_os_str().as_bytes());
+        backups.filter(may_hold).map(name).collect()
+    }
+
+    /// Writes an answer; returns whether that worked.
+    ///
+    /// The kernel learns of this node's changes only if they come through the mount. Another process
+    /// makes the calls: a daemon that is killed while it waits for its own mount could never exit.
+    pub(super) fn send(&self, request: &Request, answer: &Answer) -> bool {
+        let text = match request.file.ends_with(DETAILED) {
+            true => answer.detailed(),
+            false => answer.brief(),
+        };
+        let path = self.answer_path(request);
+        let mut target = OsStr::new("of=").to_owned();
+        target.push(self.mountpoint.join(OsStr::from_bytes(&path)));
+        let write = || -> io::Result<bool> {
+            let mut dd = Command::new("dd");
+            dd.arg(target).stdin(Stdio::piped()).stderr(Stdio::null());
+            let mut dd = dd.spawn()?;
+            let input = dd.stdin.take();
+            let written = input.map(|mut input| input.write_all(text.as_bytes()));
+            let status = dd.wait()?;
+            written.transpose().map(|_| status.success())
+        };
+        self.is_writable() && write().unwrap_or(false)
+    }
+
+    pub(super) fn is_writable(&self) -> bool {
+        let backend = self.backend.upgrade();
+        backend.is_some_and(|backend| backend.writable().is_ok())
+    }
+}

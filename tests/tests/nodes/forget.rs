@@ -1,0 +1,343 @@
+//! `pmxcfs history forget` succeeds only if no node's history has the secret any more.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use rand_core::{RngCore as _, SeedableRng as _};
+use rand_pcg::Pcg64Mcg;
+use tests::expect::{assert_contains, await_true};
+use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
+use tests::lab::daemon::{binary, peer_binary};
+use tests::or_skip;
+
+use crate::support::{NODES, in_local_mode, merged, sh, stop, three_nodes};
+
+/// Returns when the node has recorded all changes. A temporary file that lives that long gets a record.
+const RECORDED: &str = "flock -s /var/lib/pve-cluster/history true";
+
+fn in_tree(cluster: &Cluster, id: usize, script: &str) -> String {
+    println!("n{id}: {script}");
+    sh(cluster, id, &format!("cd /etc/pve; {script}"))
+}
+
+/// Whether the command has succeeded, and what it said.
+fn forget(cluster: &Cluster, id: usize, path: &str) -> (bool, String) {
+    let pmxcfs = binary().unwrap();
+    let script = format!("'{}' history forget --yes '{path}'", pmxcfs.display());
+    let output = cluster.lab.host(id).sh(&script).unwrap();
+    println!("n{id}: forget {path}:\n{}", output.text());
+    (output.status.success(), output.text())
+}
+
+fn has_bytes(cluster: &Cluster, id: usize, secret: &str) -> bool {
+    let search = format!("{RECORDED}; grep -rl {secret} /var/lib/pve-cluster/history || true");
+    !sh(cluster, id, &search).is_empty()
+}
+
+/// Searches the files of the history, also after each node has fetched what the others have.
+#[track_caller]
+fn assert_gone(cluster: &Cluster, nodes: &[usize], secret: &str) {
+    for step in ["true", "pmxcfs history"] {
+        for id in nodes {
+            sh(cluster, *id, step);
+            assert!(!has_bytes(cluster, *id, secret), "n{id}, after '{step}'");
+        }
+    }
+}
+
+fn await_absence(cluster: &Cluster, off: usize) {
+    for id in NODES.into_iter().filter(|id| *id != off) {
+        cluster.await_online(id, 2).unwrap();
+        cluster.await_writable(id, true).unwrap();
+    }
+}
+
+/// Edits a file in local mode on one node and in the cluster on the next. Returns that one.
+fn cause_conflict(cluster: &mut Cluster, id: usize, offline: &str, online: &str) -> usize {
+    in_local_mode(cluster, id, |cluster| drop(in_tree(cluster, id, offline)));
+    await_absence(cluster, id);
+    let other = id % 3 + 1;
+    in_tree(cluster, other, online);
+    assert_eq!(merged(cluster).len(), 1);
+    other
+}
+
+/// So many saves that most versions of the file are left out, some under their temporary names.
+fn many_saves(file: &str, text: &str) -> String {
+    format!(
+        "for n in {{1..24}}; do sed -i \"s/^n:.*/n: {text}$n/\" {file}; done
+         for n in 1 2; do sed -i -e '1e {RECORDED}' -e \"s/^n:.*/n: {text}x$n/\" {file}; done
+         sed -i 's/^n:.*/n: {text}/' {file}"
+    )
+}
+
+#[test]
+fn secret_of_resolved_conflict_or_temporary_file_is_forgotten() {
+    let mut cluster = or_skip!(three_nodes());
+    in_tree(&cluster, 1, "mkdir priv; echo old >priv/nas.key");
+    let edits = ["echo hunter2 >priv/nas.key", "echo new >priv/nas.key"];
+    cause_conflict(&mut cluster, 3, edits[0], edits[1]);
+    let (is_done, said) = forget(&cluster, 1, "priv/nas.key");
+    assert!(!is_done && said.contains("the open conflict"), "{said}");
+    in_tree(&cluster, 2, "pmxcfs conflicts take cluster --all");
+
+    let (is_done, said) = forget(&cluster, 1, "nas.key");
+    assert!(!is_done && !said.contains("forgotten"), "{said}");
+    assert_contains(&said, "did you mean 'priv/nas.key'?");
+    assert!(has_bytes(&cluster, 1, "hunter2"));
+    assert!(forget(&cluster, 1, "priv/nas.key").0);
+    assert_gone(&cluster, &NODES, "hunter2");
+
+    let saves = many_saves("token", "a");
+    let script = format!("printf 'hunter3\\nn: 0\\n' >token; {saves}; rm token");
+    in_tree(&cluster, 2, &script);
+    assert!(forget(&cluster, 3, "token").0);
+    assert_gone(&cluster, &NODES, "hunter3");
+    in_tree(&cluster, 1, "test ! -e priv/forget");
+    cluster.stop().unwrap();
+}
+
+#[test]
+fn request_in_local_mode_reaches_all_nodes_later() {
+    let mut cluster = or_skip!(three_nodes());
+    let script = "mkdir priv; echo hunter2 >leak; rm leak; pmxcfs history";
+    in_tree(&cluster, 3, script);
+    in_local_mode(&mut cluster, 3, |cluster| {
+        let (is_done, said) = forget(cluster, 3, "leak");
+        assert!(!is_done, "{said}");
+        assert_contains(&said, "may still be in the history of n1, n2");
+        assert!(!has_bytes(cluster, 3, "hunter2"));
+    });
+    assert_eq!(merged(&mut cluster), []);
+    await_true(SYNC_DEADLINE, "all nodes have forgotten", || {
+        NODES.iter().all(|id| !has_bytes(&cluster, *id, "hunter2"))
+    });
+    assert_gone(&cluster, &NODES, "hunter2");
+    assert!(forget(&cluster, 3, "leak").0);
+
+    // Only one node has ever had this one.
+    in_local_mode(&mut cluster, 3, |cluster| {
+        in_tree(cluster, 3, "echo hunter3 >offline; rm offline");
+    });
+    merged(&mut cluster);
+    assert!(has_bytes(&cluster, 3, "hunter3") && forget(&cluster, 1, "offline").0);
+    assert_gone(&cluster, &NODES, "hunter3");
+
+    // A node finds a copy when it returns, and the next run of the command names it.
+    in_tree(&cluster, 1, "echo hunter4 >late");
+    in_local_mode(&mut cluster, 3, |cluster| {
+        in_tree(cluster, 3, "cp late copy; rm copy");
+    });
+    await_absence(&cluster, 3);
+    in_tree(&cluster, 1, "rm late");
+    assert!(!forget(&cluster, 1, "late").0);
+    merged(&mut cluster);
+    await_true(SYNC_DEADLINE, "the answer of n3", || {
+        !in_tree(&cluster, 1, "cat priv/forget/*.n3 || true").is_empty()
+    });
+    let (is_done, said) = forget(&cluster, 1, "late");
+    assert!(!is_done && said.contains("'copy' has or had"), "{said}");
+    assert!(forget(&cluster, 1, "copy").0);
+    assert_gone(&cluster, &NODES, "hunter4");
+    cluster.stop().unwrap();
+}
+
+#[test]
+fn copies_on_released_node_are_admitted_and_do_not_spread() {
+    let peer = or_skip!(peer_binary());
+    let help = Command::new(&peer)
+        .args(["history", "forget", "-h"])
+        .output();
+    if !help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--yes")) {
+        return eprintln!("skipped: the other daemon cannot forget");
+    }
+    let mut cluster = or_skip!(three_nodes());
+    stop(&mut cluster, 3);
+    cluster.binaries[2].clone_from(&peer);
+    merged(&mut cluster);
+    let saves = many_saves("token", "a");
+    let script = format!("printf 'hunter2\\nn: 0\\n' >token; {saves}; rm token");
+    in_tree(&cluster, 3, &script);
+    let (is_done, said) = forget(&cluster, 1, "token");
+    assert_eq!(is_done, !has_bytes(&cluster, 3, "hunter2"), "{said}");
+    assert!(is_done || said.contains("n3: forgotten under this name only"));
+    assert_gone(&cluster, &[1, 2], "hunter2");
+
+    // The released command understands the answers of the other nodes.
+    let script = format!(
+        "echo hunter3 >plain; rm plain; '{}' history forget --yes plain",
+        peer.display()
+    );
+    let said = in_tree(&cluster, 3, &script);
+    assert_eq!(said, "n1: forgotten\nn2: forgotten\nn3: forgotten\n");
+
+    stop(&mut cluster, 3);
+    cluster.binaries[2] = binary().unwrap();
+    merged(&mut cluster);
+    assert!(is_done || forget(&cluster, 1, "token").0);
+    assert_gone(&cluster, &NODES, "hunter2");
+    cluster.stop().unwrap();
+}
+
+struct Campaign {
+    cluster: Cluster,
+    random: Pcg64Mcg,
+    off: Option<usize>,
+    /// The file with the secret, and the copies that a user has made of it.
+    file: String,
+    copies: BTreeSet<String>,
+}
+
+impl Campaign {
+    fn below(&mut self, limit: usize) -> usize {
+        self.random.next_u32() as usize % limit
+    }
+
+    fn member(&mut self) -> usize {
+        let online = NODES.into_iter().filter(|id| self.off != Some(*id));
+        let members: Vec<_> = online.collect();
+        members[self.below(members.len())]
+    }
+
+    fn run(&mut self, script: &str) -> String {
+        let id = self.member();
+        in_tree(&self.cluster, id, script)
+    }
+
+    fn copy(&mut self, suffix: &str) -> String {
+        let copy = format!("{}{suffix}", self.file);
+        self.copies.insert(copy.clone());
+        copy
+    }
+
+    /// Something that an administrator may do with the file, which exists before and after.
+    fn operate(&mut self) {
+        let (file, text) = (self.file.clone(), format!("{:x}", self.random.next_u32()));
+        let (dir, name) = file.rsplit_once('/').unwrap();
+        let edit = format!("'s/^n:.*/n: {text}/'");
+        let wait = ["true", RECORDED][self.below(2)];
+        let through = |new: &str| format!("sed {edit} {file} >{new}; {wait}; mv {new} {file}");
+        let script = match self.below(14) {
+            0 => format!("old=$(sed {edit} {file}); echo \"$old\" >{file}"),
+            1 => format!("sed -i {edit} {file}"),
+            2 => many_saves(&file, &text),
+            3 => format!("perl -i -pe {edit} {file}"),
+            4 => through(&format!("{file}.tmp.$$")),
+            5 => through(&self.copy(".new")),
+            6 => format!("new=$(mktemp -p {dir}); {}", through("$new")),
+            // As Vim does it.
+            7 => format!(
+                "(echo b0VIM; cat {file}) >{dir}/.{name}.swp; mv {file} {file}~; {wait}
+                 sed {edit} {file}~ >{file}; rm {file}~ {dir}/.{name}.swp"
+            ),
+            8 => format!("cp {file} {0}; {wait}; rm {0}", self.copy(".bak")),
+            9 => format!("sed -i.old {edit} {file}; rm {}", self.copy(".old")),
+            10 => format!("mv {file} {0}; {wait}; mv {0} {file}", self.copy(".off")),
+            11 => format!("echo {text} >unrelated; pmxcfs history >/dev/null"),
+            12 => return self.switch_node(),
+            _ => {
+                self.bring_back();
+                let (id, side) = (self.member(), ["cluster", "offline"][self.below(2)]);
+                let offline = format!("sed -i 's/^n:.*/n: off{text}/' {file}");
+                let online = format!("sed -i {edit} {file}");
+                cause_conflict(&mut self.cluster, id, &offline, &online);
+                format!("pmxcfs conflicts take {side} --all --yes")
+            }
+        };
+        self.run(&script);
+    }
+
+    fn switch_node(&mut self) {
+        if self.off.is_some() {
+            return self.bring_back();
+        }
+        let id = self.member();
+        println!("n{id} is stopped");
+        stop(&mut self.cluster, id);
+        await_absence(&self.cluster, id);
+        self.off = Some(id);
+    }
+
+    fn bring_back(&mut self) {
+        if self.off.take().is_some() {
+            merged(&mut self.cluster);
+        }
+    }
+
+    /// Forgets a path as a user would: again once all nodes are back, and then each file that is named.
+    /// Returns how many files that were.
+    fn forget_all(&mut self) -> usize {
+        let (mut waiting, mut done) = (vec![self.file.clone()], BTreeSet::new());
+        while let Some(path) = waiting.pop() {
+            let id = self.member();
+            let (is_done, said) = forget(&self.cluster, id, &path);
+            let named = said.lines().filter(|line| line.contains(" has or had "));
+            let named: Vec<_> = named.filter_map(|line| line.split('\'').nth(1)).collect();
+            assert_eq!(is_done, named.is_empty() && self.off.is_none(), "{said}");
+            if self.off.is_some() {
+                self.bring_back();
+                waiting.push(path);
+            }
+            for copy in named {
+                assert!(self.copies.contains(copy), "no user has made '{copy}'");
+                waiting.extend(done.insert(copy.to_owned()).then(|| copy.to_owned()));
+            }
+        }
+        done.len()
+    }
+
+    fn round(&mut self, number: usize) -> usize {
+        let secret = format!("{:016x}{:016x}", self.random.next_u64(), number);
+        let dir = [".", "priv", "nodes/n1/priv"][self.below(3)];
+        self.file = format!("{dir}/key{number}");
+        self.copies.clear();
+        let start = "echo $RANDOM >before; pmxcfs history before | tail -n 1";
+        let start = self.run(start);
+        let file = self.file.clone();
+        self.run(&format!("printf 'secret: {secret}\\nn: 0\\n' >{file}"));
+        (0..8).for_each(|_| self.operate());
+        self.run(&format!("rm {file}"));
+        let id = self.member();
+        assert!(has_bytes(&self.cluster, id, &secret));
+
+        let in_tree = |copy: &String| copy.trim_start_matches("./").to_owned();
+        self.copies = self.copies.iter().map(in_tree).collect();
+        let named = self.forget_all();
+        assert_gone(&self.cluster, &NODES, &secret);
+        // The rest of the history is as good as before.
+        let version: u64 = start.split_whitespace().next().unwrap().parse().unwrap();
+        let version = version + 1;
+        self.run(&format!(
+            "pmxcfs history restore . --before {version} --dry-run"
+        ));
+        named
+    }
+}
+
+fn run_campaign(rounds: usize) {
+    let cluster = or_skip!(three_nodes());
+    in_tree(&cluster, 1, "mkdir -p priv nodes/n1/priv");
+    let seed = std::env::var("PMXCFS_TEST_SEED").map_or(1, |text| text.parse().unwrap());
+    println!("PMXCFS_TEST_SEED={seed}");
+    let mut campaign = Campaign {
+        cluster,
+        random: Pcg64Mcg::seed_from_u64(seed),
+        off: None,
+        file: String::new(),
+        copies: BTreeSet::new(),
+    };
+    let named: usize = (0..rounds).map(|number| campaign.round(number)).sum();
+    println!("{rounds} secrets are gone from all nodes; {named} copies of users were named");
+    campaign.cluster.stop().unwrap();
+}
+
+#[test]
+fn randomly_planted_secrets_leave_all_nodes() {
+    run_campaign(2);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn many_randomly_planted_secrets_leave_all_nodes() {
+    run_campaign(25);
+}
