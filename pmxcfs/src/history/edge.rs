@@ -1,7 +1,7 @@
 //! Edges: the records of one step from one state of the tree to the next.
 //!
-//! A state is named by its [`Mark`], which is the same on every node. So edges from any number of logs
-//! join up by themselves, a missing one shows, and those of another tree lead nowhere.
+//! A state is identified by its [`Mark`], which is the same on every node. So edges from different logs fit
+//! together, a missing edge leaves a visible break, and the edges of another tree connect to nothing.
 
 use bytes::{BufMut as _, Bytes};
 use sha2::{Digest as _, Sha256};
@@ -20,6 +20,10 @@ pub(crate) const FORGET_DIR: &[u8] = b"priv/forget";
 pub(super) const ENTRIES_MAX: usize = 1 << 17;
 /// Clocks that differ by no more than this many seconds agree.
 const CLOCK_ERROR: u32 = 2;
+
+pub(super) fn clocks_agree(one: u32, other: u32) -> bool {
+    one.abs_diff(other) <= CLOCK_ERROR
+}
 
 /// The sum of the weights of all entries of a tree.
 pub(super) type Mark = u64;
@@ -41,7 +45,7 @@ pub(super) fn path_in(tree: &Tree, entry: &TreeEntry) -> Option<Bytes> {
     Some(path.into())
 }
 
-/// Status files weigh nothing, so an idle cluster needs no edges.
+/// The share of an entry in the [`Mark`]. Status files have none, so an idle cluster needs no edges.
 pub(super) fn weight(path: &[u8], entry: &TreeEntry) -> u64 {
     if is_status(path) {
         return 0;
@@ -111,6 +115,7 @@ pub(super) struct Edge {
     /// Whether it came from another node.
     pub(super) is_copy: bool,
     pub(super) author: Option<Author>,
+    /// The forgotten path; in a note, the ID of its [witness](Edge::witness).
     pub(super) path: Bytes,
     pub(super) entries: Vec<Entry>,
 }
@@ -137,7 +142,21 @@ impl Edge {
     }
 
     pub(super) fn clocks_differ(&self) -> bool {
-        self.time.abs_diff(self.seen) > CLOCK_ERROR
+        !clocks_agree(self.time, self.seen)
+    }
+
+    /// The node whose clock read `time`, if a record shows it.
+    pub(super) fn writer(&self) -> Option<u32> {
+        let mut records = self.entries.iter().map(|entry| &entry.record);
+        let last = records.find(|last| (last.version, last.time) == (self.version, self.time));
+        let is_change = matches!(self.reach, Reach::Changes | Reach::Old);
+        Some(last?.node).filter(|node| is_change && *node != 0)
+    }
+
+    /// The node whose clock read `seen`, if this is a note that names it.
+    pub(super) fn witness(&self) -> Option<u32> {
+        let node = u32::from_le_bytes(self.path[..].try_into().ok()?);
+        (self.reach == Reach::Note).then_some(node)
     }
 
     /// Appends its records and its own frame to `out`.

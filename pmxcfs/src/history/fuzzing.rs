@@ -25,8 +25,8 @@ pub(super) struct Memory {
 }
 
 impl EdgeStore for Memory {
-    fn catalog(&mut self) -> Catalog {
-        Catalog::new(&self.log, &self.tree)
+    fn catalog(&mut self, node: u32) -> Catalog {
+        Catalog::new(&self.log, &self.tree, node)
     }
 
     fn room(&self) -> Room {
@@ -78,13 +78,15 @@ fn node() -> Memory {
 
 /// Asks for all that the commands ask for.
 fn examine(log: &Log, tree: &Tree) {
-    let timeline = Timeline::new(log, tree);
+    let timeline = Timeline::of_node(log, tree, Some(1));
     for Entry { record, .. } in log.entries() {
         let then = timeline.version_at(record.time).ok();
+        let then = then.or(timeline.version_by(record.time, &[record.version]).ok());
         for version in then.into_iter().chain([record.version]) {
             timeline.doubt(version);
             for line in timeline.lines.values() {
                 timeline.state(line, version);
+                timeline.lacks_versions(line);
             }
         }
     }
@@ -98,7 +100,7 @@ pub(crate) fn segment(content: Bytes) -> (Vec<Kind>, usize) {
     assert_eq!(log, again);
     let tree = node().tree;
     examine(&log, &tree);
-    Catalog::new(&log, &tree);
+    Catalog::new(&log, &tree, 1);
     (log.entries().map(|it| it.kind).collect(), log.edges.len())
 }
 

@@ -7,7 +7,8 @@ use crate::group::corosync::side::SideSender;
 
 #[derive(Debug)]
 pub(super) enum Input {
-    Joined(SideSender),
+    /// This node has joined the group, under this ID.
+    Joined(u32, SideSender),
     /// The other nodes in the group.
     Others(BTreeSet<u32>),
     /// With the ID of its sender, and its length.
@@ -26,7 +27,7 @@ impl Input {
     }
 
     pub(super) fn is_membership(&self) -> bool {
-        matches!(self, Self::Joined(_) | Self::Others(_))
+        matches!(self, Self::Joined(..) | Self::Others(_))
     }
 
     pub(super) fn size(&self) -> usize {

@@ -1,11 +1,16 @@
-//! Finds the version that the tree had at a time. Versions give the order; times only label them.
+//! Finds the version that the tree had at a time. Free of I/O.
+//!
+//! Versions give the order of changes; times only label them. Several clocks read the time of a change: that
+//! of its writer, and that of each node that recorded it. If they differ, the majority decides. Without a
+//! majority, the change may have happened at any time between the readings, but not before an earlier change or
+//! after a later one whose time a majority confirms.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     chain::{Chain, Hole},
-    edge::{Log, Reach},
-    record::Kind,
+    edge::{Edge, Log, Reach, clocks_agree},
+    record::{Entry, Kind},
 };
 
 /// Why a time names no version.
@@ -15,53 +20,169 @@ pub(crate) enum Unplaced {
     TooEarly(Option<u32>),
     /// The changes between these two versions are unknown.
     InHole(u64, u64),
-    /// By some clocks the changes from one version to the other came before it, by others after it.
+    /// The clocks disagree on whether the changes from one version to the other came before it.
     Disputed(u64, u64),
     /// The tree of that time was replaced by an older one.
     Replaced,
 }
 
+/// When a version was made, at the earliest and at the latest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Span {
+    earliest: u32,
+    latest: u32,
+}
+
+impl Span {
+    fn around(times: impl Iterator<Item = u32> + Clone) -> Option<Self> {
+        let (earliest, latest) = times.clone().min().zip(times.max())?;
+        Some(Self { earliest, latest })
+    }
+
+    /// Narrows the time of a version to what the confirmed times before and after it allow.
+    fn within(self, version: u64, confirmed: &BTreeMap<u64, Self>) -> Self {
+        let before = confirmed.range(..version).next_back();
+        let earliest = before.map_or(0, |(_, span)| span.earliest);
+        let after = confirmed.range(version..).next();
+        // Times that fall mean that all clocks were set back.
+        let Some(latest) = after
+            .map(|(_, span)| span.latest)
+            .filter(|latest| earliest <= *latest)
+        else {
+            return self;
+        };
+        let fits = |time: u32| clocks_agree(time, time.clamp(earliest, latest));
+        Self {
+            earliest: if fits(self.earliest) {
+                self.earliest
+            } else {
+                earliest
+            },
+            latest: if fits(self.latest) {
+                self.latest
+            } else {
+                latest
+            },
+        }
+    }
+}
+
+/// What the clocks read when one version was made.
+#[derive(Debug, Default)]
+struct Readings {
+    /// The times that the edges give to the version; usually the writer's.
+    labels: Vec<u32>,
+    by_node: BTreeMap<u32, u32>,
+    /// Readings whose node is unknown.
+    unnamed: Vec<u32>,
+}
+
+impl Readings {
+    /// `own`: the ID of the node whose log this is.
+    fn add(&mut self, edge: &Edge, own: Option<u32>) {
+        self.labels.push(edge.time);
+        if let Some(writer) = edge.writer() {
+            self.by_node.insert(writer, edge.time);
+        }
+        let is_recorded_here = edge.reach == Reach::Changes && !edge.is_copy;
+        match edge.witness().or(own.filter(|_| is_recorded_here)) {
+            Some(node) => drop(self.by_node.entry(node).or_insert(edge.seen)),
+            None => self.unnamed.push(edge.seen),
+        }
+    }
+
+    /// One for each clock. A reading of an unknown node counts only if it cannot be a repetition.
+    fn votes(&self) -> Vec<u32> {
+        let mut votes: Vec<u32> = self.by_node.values().copied().collect();
+        for time in self.labels.iter().chain(&self.unnamed) {
+            if !votes.iter().any(|vote| clocks_agree(*vote, *time)) {
+                votes.push(*time);
+            }
+        }
+        votes
+    }
+
+    /// The time of the version, and whether a majority of two clocks or more confirms it.
+    fn verdict(&self) -> Option<(Span, bool)> {
+        let votes = self.votes();
+        let near = |centre: u32| {
+            let votes = votes.iter().copied();
+            votes.filter(move |vote| clocks_agree(*vote, centre))
+        };
+        let largest = near(*votes.iter().max_by_key(|vote| near(**vote).count())?);
+        let (count, labels) = (largest.clone().count(), self.labels.iter().copied());
+        if 2 * count <= votes.len() {
+            return Some((Span::around(labels.chain(votes.iter().copied()))?, false));
+        }
+        // Lists show the writer's time, so that one counts if it is right.
+        let right = labels.filter(|label| largest.clone().any(|vote| clocks_agree(vote, *label)));
+        let span = Span::around(right).or_else(|| Span::around(largest.clone()))?;
+        Some((span, count > 1))
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Moments {
-    /// The earliest and the latest time that a clock gave to each version.
-    times: BTreeMap<u64, (u32, u32)>,
+    /// The versions whose time is known.
+    times: BTreeMap<u64, Span>,
+    /// Those at which the history begins, or resumes after a hole.
+    starts: BTreeSet<u64>,
     /// From when to when there was a tree that is not part of the chain.
     detours: Vec<(u32, u32)>,
 }
 
 impl Moments {
-    pub(super) fn new(log: &Log, chain: &Chain<'_>, in_cluster: bool) -> Self {
-        let mut moments = Self::default();
-        let has_old = chain.edges().any(|it| it.reach == Reach::Old);
+    /// `own`: the ID of the node whose log this is.
+    pub(super) fn new(log: &Log, chain: &Chain<'_>, in_cluster: bool, own: Option<u32>) -> Self {
+        let (mut moments, mut readings) = (Self::default(), BTreeMap::<u64, Readings>::new());
+        let has_old = chain.edges().any(|edge| edge.reach == Reach::Old);
         let (mut begin, mut starts) = (None, BTreeMap::new());
         for edge in chain.edges() {
+            let is_reading = edge.clocks_differ() || edge.witness().is_some();
             match edge.reach {
                 Reach::Start => {
                     let latest = starts.entry(edge.after).or_insert(edge.time);
                     *latest = edge.time.max(*latest);
                     if edge.after == chain.floor.1 && !has_old {
-                        begin = Some(begin.map_or(edge.time, |it: u32| it.min(edge.time)));
+                        begin = Some(begin.map_or(edge.time, |first: u32| first.min(edge.time)));
                     }
                 }
-                Reach::Note | Reach::Old if edge.since == edge.version && !edge.clocks_differ() => {
-                }
+                Reach::Note | Reach::Old if edge.since == edge.version && !is_reading => {}
                 Reach::Forget | Reach::Aside => {}
-                _ => {
-                    moments.add(edge.version, edge.time);
-                    if edge.clocks_differ() {
-                        moments.add(edge.version, edge.seen);
-                    }
-                    for gap in edge.entries.iter().filter(|it| it.kind == Kind::Gap) {
-                        moments.add(gap.record.version, gap.record.time);
-                    }
-                }
+                _ => readings.entry(edge.version).or_default().add(edge, own),
             }
         }
         if let Some(begin) = begin {
-            moments.add(chain.floor.0, begin);
+            readings
+                .entry(chain.floor.0)
+                .or_default()
+                .labels
+                .push(begin);
+            moments.starts.insert(chain.floor.0);
+        }
+        let ends = chain.holes.iter().map(|hole| hole.until);
+        moments.starts.extend(ends);
+        let mut confirmed = BTreeMap::new();
+        for (version, readings) in readings {
+            if let Some((span, is_confirmed)) = readings.verdict() {
+                moments.times.insert(version, span);
+                confirmed.extend(is_confirmed.then_some((version, span)));
+            }
+        }
+        let gaps = chain.entries().filter(|entry| entry.kind == Kind::Gap);
+        for Entry { record, .. } in gaps.filter(|gap| !gap.is_erased()) {
+            let (earliest, latest) = (record.time, record.time);
+            let time = moments.times.entry(record.version);
+            time.or_insert(Span { earliest, latest });
+        }
+        for (version, span) in &mut moments.times {
+            if !confirmed.contains_key(version) && !moments.starts.contains(version) {
+                *span = span.within(*version, &confirmed);
+            }
         }
         for (at, edge) in log.edges.iter().enumerate() {
-            let is_offline = in_cluster && edge.entries.last().is_none_or(|it| it.record.node == 0);
+            let last = edge.entries.last();
+            let is_offline = in_cluster && last.is_none_or(|entry| entry.record.node == 0);
             if edge.reach == Reach::Changes && !chain.edges.contains(&at) && !is_offline {
                 let end = starts.get(&edge.before);
                 moments.detours.extend(end.map(|end| (edge.time, *end)));
@@ -70,33 +191,40 @@ impl Moments {
         moments
     }
 
-    fn add(&mut self, version: u64, time: u32) {
-        let (earliest, latest) = self.times.entry(version).or_insert((time, time));
-        (*earliest, *latest) = (time.min(*earliest), time.max(*latest));
-    }
-
     pub(super) fn last(&self) -> Option<u64> {
         self.times.keys().next_back().copied()
     }
 
+    /// Keeps only the times that tell when these changes were made.
+    pub(super) fn of(&self, changes: impl Iterator<Item = u64>) -> Self {
+        let versions = changes.chain(self.starts.iter().copied());
+        // Several changes can share an edge, which has the time of the last one.
+        let times = versions.filter_map(|version| self.times.range(version..).next());
+        Self {
+            times: times.map(|(version, span)| (*version, *span)).collect(),
+            starts: self.starts.clone(),
+            detours: self.detours.clone(),
+        }
+    }
+
     /// The version at the end of a second.
     pub(super) fn at(&self, time: u32, holes: &[Hole]) -> Result<u64, Unplaced> {
-        let next = self.times.iter().find(|(_, it)| it.1 > time);
+        let next = self.times.iter().find(|(_, span)| span.latest > time);
         let next = next.map_or(u64::MAX, |(version, _)| *version);
-        if let Some((last, _)) = self.times.range(next..).rfind(|(_, it)| it.0 <= time) {
+        let mut later = self.times.range(next..);
+        if let Some((last, _)) = later.rfind(|(_, span)| span.earliest <= time) {
             return Err(Unplaced::Disputed(next, *last));
         }
         let Some((version, _)) = self.times.range(..next).next_back() else {
             let first = self.times.values().next();
-            return Err(Unplaced::TooEarly(first.map(|it| it.1)));
+            return Err(Unplaced::TooEarly(first.map(|span| span.latest)));
         };
-        if let Some(hole) = holes
-            .iter()
-            .find(|it| it.since < next && *version < it.until)
-        {
+        let is_around = |hole: &&Hole| hole.since < next && *version < hole.until;
+        if let Some(hole) = holes.iter().find(is_around) {
             return Err(Unplaced::InHole(hole.since, hole.until));
         }
-        match self.detours.iter().any(|it| (it.0..it.1).contains(&time)) {
+        let mut detours = self.detours.iter();
+        match detours.any(|(start, end)| (*start..*end).contains(&time)) {
             true => Err(Unplaced::Replaced),
             false => Ok(*version),
         }

@@ -56,7 +56,7 @@ impl Peers {
     ) {
         for input in inputs {
             match input {
-                Input::Joined(sender) => self.sender = Some(sender),
+                Input::Joined(node, sender) => (exchange.node, self.sender) = (node, Some(sender)),
                 Input::Others(others) => exchange.set_others(others),
                 Input::Message(from, message, _) => {
                     let store = is_member.then_some(&mut *store as _);
@@ -145,7 +145,7 @@ impl Receiver {
                 && let Ok((node, sender, receiver)) = side::join(GROUP)
             {
                 self.group = Some((node, receiver));
-                self.queue.push(Input::Joined(sender));
+                self.queue.push(Input::Joined(node, sender));
             }
             let group = self.group.iter().map(|it| it.1.as_fd());
             let fds: Vec<_> = group

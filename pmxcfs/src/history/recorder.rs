@@ -110,6 +110,12 @@ impl Recorder {
                 continue;
             }
             let has_version = edge.entries.iter().any(|it| it.kind != Kind::Gap);
+            // A status file must not lend its time to the changes before it: its clock is not checked.
+            let is_status = edge.before == edge.after;
+            let ends_before = |open: &mut Edge| is_status && open.before != open.after;
+            self.round
+                .edges
+                .extend(self.round.open.take_if(ends_before));
             if let Some(open) = self.round.open.take() {
                 (edge.since, edge.before) = (open.since, open.before);
                 edge.entries = joined(open.entries, edge.entries);

@@ -69,7 +69,7 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    /// Sorts the records, and makes one of those that describe the same version.
+    /// Sorts the records, and merges those that describe the same version.
     fn settle(&mut self, path: &[u8], in_cluster: bool) {
         let mut all = std::mem::take(&mut self.listed);
         // The record of a change itself comes first: it has the time of the change.
@@ -131,6 +131,12 @@ impl Line {
         self.facts.iter().filter(|it| it.kind != Kind::Gap)
     }
 
+    /// The records that changed its content, oldest first. A file whose time was set is recorded again.
+    pub(crate) fn changes(&self) -> impl Iterator<Item = &Entry> {
+        let same = |one: &Entry, next: &Entry| next.kind != Kind::Gap && is_same(one, next);
+        self.facts.chunk_by(same).filter_map(<[_]>::first)
+    }
+
     /// Whether the path is in the tree, or was in its past.
     pub(crate) fn is_own(&self) -> bool {
         self.today.is_some() || !self.facts.is_empty()
@@ -172,8 +178,8 @@ fn absorb(kept: &mut Listed, twin: Listed, in_cluster: bool) {
     }
 }
 
-/// Whether a line of the list would add nothing to the one before it. Only some nodes save a file again
-/// whose time was set, so the author of that change does not count.
+/// Whether a line of the list would add nothing to the one before it. The author is ignored: when the time
+/// of a file is set, only some nodes record it again.
 fn repeats(last: &Listed, next: &Listed) -> bool {
     let record = &next.entry.record;
     let is_saved = matches!(record.event, Event::Written { from: None, .. });
@@ -192,12 +198,19 @@ pub(crate) struct Timeline {
     /// Whether the log has all changes up to the tree.
     pub(crate) is_current: bool,
     pub(crate) in_cluster: bool,
+    /// The version from which on changes were recorded one by one.
+    first_change: u64,
     holes: Vec<Hole>,
     moments: Moments,
 }
 
 impl Timeline {
     pub(crate) fn new(log: &Log, tree: &Tree) -> Self {
+        Self::of_node(log, tree, None)
+    }
+
+    /// `node`: the ID of the node whose log this is, so that its clock has exactly one vote.
+    pub(crate) fn of_node(log: &Log, tree: &Tree, node: Option<u32>) -> Self {
         let chain = Chain::new(log, tree);
         let in_cluster = tree.find(CONF).is_some() && tree.root().writer != 0;
         let old = chain.edges().filter(|edge| edge.reach == Reach::Old);
@@ -206,6 +219,7 @@ impl Timeline {
             .map(|it| it.version)
             .collect();
         let start = old.first().map_or(u64::MAX, |first| first - 1);
+        let changes = chain.edges().filter(|edge| edge.reach == Reach::Changes);
         let mut timeline = Self {
             lines: BTreeMap::new(),
             start: match old.last() {
@@ -214,8 +228,9 @@ impl Timeline {
             },
             is_current: chain.is_current,
             in_cluster,
+            first_change: changes.map(|edge| edge.since).fold(start, u64::min),
             holes: chain.holes.clone(),
-            moments: Moments::new(log, &chain, in_cluster),
+            moments: Moments::new(log, &chain, in_cluster, node),
         };
         timeline.add_records(log, &chain, tree);
         let notes = chain.edges().filter(|edge| edge.reach == Reach::Note);
@@ -309,8 +324,8 @@ impl Timeline {
         &mut line.listed[at]
     }
 
-    /// Earlier releases did not note that they had missed changes. A version whose change has no record
-    /// shows it. `changes`: those that have one.
+    /// Version 0.1.0 did not note that it had missed changes. A file whose version has no record of its
+    /// change reveals such a hole. `changes`: the versions that have one.
     fn find_old_holes(&mut self, changes: &BTreeSet<u64>, floor: u64) {
         let mut holes = BTreeSet::new();
         for (_, line) in self.lines.iter().filter(|(path, _)| !is_status(path)) {
@@ -358,7 +373,7 @@ impl Timeline {
         holes.min_by_key(|hole| hole.since)
     }
 
-    /// If files of that version may be unknown altogether, the versions between which they got lost.
+    /// If that version may have had files of which the history knows nothing: the stretch that is missing.
     pub(crate) fn doubt(&self, version: u64) -> Option<(u64, u64)> {
         let hole = self.hole_at(version);
         let hole = hole.or(self.blind_between(version, u64::MAX));
@@ -366,13 +381,48 @@ impl Timeline {
         before_start.or(hole.map(|hole| (hole.since, hole.until)))
     }
 
-    /// The last stretch whose changes are unknown.
-    pub(crate) fn last_hole(&self) -> Option<(u64, u64)> {
-        self.holes.iter().map(|it| (it.since, it.until)).max()
+    /// Whether a file may have had versions within a hole.
+    fn hides_versions(&self, hole: &Hole, line: &Line) -> bool {
+        if !hole.is_blind {
+            // The files that differ between its ends are known. Others were not changed.
+            let is_inside =
+                |version| version > hole.since.saturating_add(1) && version <= hole.until;
+            let mut files = line.facts.iter().filter(|entry| !entry.is_directory());
+            return files.any(|entry| is_inside(entry.record.version));
+        }
+        let outlasts =
+            |entry: &Entry| entry.record.version <= hole.since && hole.until <= entry.until;
+        let was_absent = self.state(line, hole.until) == State::Absent
+            && matches!(self.state(line, hole.since), State::Absent | State::Unknown);
+        !was_absent && !line.versions().any(outlasts)
+    }
+
+    /// The last stretch of versions in which changes of a file may be missing.
+    pub(crate) fn lacks_versions(&self, line: &Line) -> Option<(u64, u64)> {
+        let holes = self.holes.iter();
+        let hiding = holes.filter(|hole| self.hides_versions(hole, line));
+        hiding.map(|hole| (hole.since, hole.until)).max()
+    }
+
+    /// The same for the files of a directory, in a list that begins with version `first`. A hole before the
+    /// first recorded change only means that the history begins later.
+    pub(crate) fn lacks_changes(&self, files: &[&Line], first: u64) -> Option<(u64, u64)> {
+        let holes = self.holes.iter();
+        let within = holes.filter(|hole| hole.since >= self.first_change && hole.until >= first);
+        let hiding = within.filter(|hole| {
+            hole.is_blind || files.iter().any(|line| self.hides_versions(hole, line))
+        });
+        hiding.map(|hole| (hole.since, hole.until)).max()
     }
 
     pub(crate) fn version_at(&self, time: u32) -> Result<u64, Unplaced> {
         self.moments.at(time, &self.holes)
+    }
+
+    /// Like [`Timeline::version_at`], by the times of these changes only.
+    pub(crate) fn version_by(&self, time: u32, changes: &[u64]) -> Result<u64, Unplaced> {
+        let moments = self.moments.of(changes.iter().copied());
+        moments.at(time, &self.holes)
     }
 
     /// Whether no change after this version is known.

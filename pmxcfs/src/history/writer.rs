@@ -293,9 +293,9 @@ impl Disk {
 }
 
 impl EdgeStore for Disk {
-    fn catalog(&mut self) -> Catalog {
-        let recorder = self.recorder.as_ref();
-        recorder.map_or_else(Catalog::default, |it| Catalog::new(&self.log(), &it.tree))
+    fn catalog(&mut self, node: u32) -> Catalog {
+        let catalog = |recorder: &Recorder| Catalog::new(&self.log(), &recorder.tree, node);
+        self.recorder.as_ref().map(catalog).unwrap_or_default()
     }
 
     fn room(&self) -> Room {

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rand_core::{RngCore as _, SeedableRng as _};
 use rand_pcg::Pcg64Mcg;
-use tests::expect::{assert_contains, await_true};
+use tests::expect::{assert_contains, await_ok, await_true};
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
 use tests::lab::compare::{Entry, read_tree};
-use tests::lab::daemon::binary;
+use tests::lab::daemon::{binary, peer_binary};
 use tests::or_skip;
 
 use crate::support::{NODES, in_local_mode, sh, stop, three_nodes};
@@ -186,6 +186,122 @@ fn node_that_was_off_or_is_new_undoes_as_the_others_do() {
     cluster.stop().unwrap();
 }
 
+fn restart_with_clock(cluster: &mut Cluster, id: usize, error: i32) {
+    stop(cluster, id);
+    cluster.set_clock(id, error).unwrap();
+    cluster.start_node(id).unwrap();
+    cluster.await_writable(id, true).unwrap();
+}
+
+#[test]
+fn wrong_clock_is_outvoted_or_ignored() {
+    const YEAR: i32 = 365 * 86_400;
+    let mut cluster = or_skip!(filled());
+    // A node that has no history does not vote.
+    stop(&mut cluster, 3);
+    cluster.start_pmxcfs(3, &["--history-size", "0"]).unwrap();
+    restart_with_clock(&mut cluster, 2, YEAR);
+    sh(&cluster, 2, "echo idle >/etc/pve/nodes/n2/lrm_status");
+    restart_with_clock(&mut cluster, 2, 0);
+    let undo_mistake = |cluster: &Cluster, path: &str, id| {
+        sh(cluster, 1, "echo $RANDOM >/etc/pve/priv/authkey.key");
+        let good = by_time(cluster, 1);
+        sh(cluster, 1, "echo mistake >/etc/pve/priv/authkey.key");
+        let restore = format!("history restore /etc/pve/{path} {}", good.option);
+        let script = format!("'{}' {restore}", binary().unwrap().display());
+        let output = cluster.lab.host(id).sh(&script).unwrap();
+        anyhow::ensure!(output.status.success(), "{}", output.text());
+        assert_eq!(files(cluster, id), good.files);
+        Ok(())
+    };
+    for id in [1, 2] {
+        undo_mistake(&cluster, "", id).unwrap();
+    }
+
+    stop(&mut cluster, 3);
+    start(&mut cluster, 3);
+    restart_with_clock(&mut cluster, 2, YEAR);
+    sh(&cluster, 2, "sed -i s/^/outvoted/ /etc/pve/storage.cfg");
+    for id in NODES {
+        // The dispute is announced a moment after the change.
+        await_ok(SYNC_DEADLINE, "two votes", || {
+            undo_mistake(&cluster, "", id)
+        });
+    }
+
+    // One clock against another matters only to the files that were changed then.
+    stop(&mut cluster, 3);
+    await_absence(&cluster, 3);
+    sh(&cluster, 2, "echo disputed >/etc/pve/storage.cfg");
+    restart_with_clock(&mut cluster, 2, 0);
+    let doubtful = by_time(&cluster, 1);
+    sh(&cluster, 1, "echo later >/etc/pve/priv/authkey.key");
+    let said = go_back(&cluster, 1, &doubtful).unwrap_err();
+    assert_contains(&said, "the clocks disagree");
+    undo_mistake(&cluster, "priv", 1).unwrap();
+    // It came before a change on which the clocks agree.
+    await_ok(SYNC_DEADLINE, "two equal readings", || {
+        sh(&cluster, 2, "echo $RANDOM >/etc/pve/storage.cfg");
+        undo_mistake(&cluster, "", 1)
+    });
+    cluster.stop().unwrap();
+}
+
+#[test]
+fn missing_versions_are_mentioned_where_they_matter() {
+    let mut cluster = or_skip!(filled());
+    // As with the C daemon, which is used if there is one, no node has a history.
+    let peer = peer_binary().filter(|peer| {
+        let help = std::process::Command::new(peer).arg("--help").output();
+        !String::from_utf8_lossy(&help.unwrap().stdout).contains("history")
+    });
+    for id in NODES {
+        stop(&mut cluster, id);
+        sh(&cluster, id, "rm -r /var/lib/pve-cluster/history");
+        cluster.binaries[id - 1] = peer.clone().unwrap_or(binary().unwrap());
+        let options = peer.is_none().then_some(&["--history-size", "0"][..]);
+        cluster.start_pmxcfs(id, options.unwrap_or(&[])).unwrap();
+        cluster.await_in_sync().unwrap();
+    }
+    let switch = |cluster: &mut Cluster, id: usize, file: &str| {
+        stop(cluster, id);
+        await_absence(cluster, id);
+        let writes = format!("for n in 1 2 3; do echo $RANDOM >/etc/pve/{file}; done");
+        sh(cluster, id % 3 + 1, &writes);
+        cluster.binaries[id - 1] = binary().unwrap();
+        start(cluster, id);
+        sh(cluster, id, "echo $RANDOM >/etc/pve/motd");
+    };
+    let has_notice = |cluster: &Cluster, path: &str| {
+        let list = sh(cluster, 1, &format!("pmxcfs history {path} 2>&1"));
+        list.contains("may lack changes")
+    };
+    let lists = [
+        "",
+        "nodes",
+        "priv",
+        "motd",
+        "priv/authkey.key",
+        "storage.cfg",
+    ];
+    let with_notice = |cluster: &Cluster| {
+        Vec::from_iter(lists.into_iter().filter(|path| has_notice(cluster, path)))
+    };
+    switch(&mut cluster, 1, "storage.cfg");
+    assert_eq!(with_notice(&cluster), ["storage.cfg"]);
+
+    // The only node with a history is restarted.
+    switch(&mut cluster, 1, "priv/authkey.key");
+    let wanted = ["", "priv", "priv/authkey.key", "storage.cfg"];
+    assert_eq!(with_notice(&cluster), wanted);
+    switch(&mut cluster, 2, "motd");
+    switch(&mut cluster, 3, "motd");
+    let later = "for n in {1..11}; do echo $n >/etc/pve/f$n; unlink /etc/pve/f$n; done";
+    sh(&cluster, 1, later);
+    assert_eq!(with_notice(&cluster), wanted[1..]);
+    cluster.stop().unwrap();
+}
+
 struct Campaign {
     cluster: Cluster,
     random: Pcg64Mcg,
@@ -259,9 +375,9 @@ impl Campaign {
             return await_absence(&self.cluster, id);
         };
         let error = [0, 0, -300, 3600][self.below(4)];
+        // The clock of n1 stays right, and two wrong ones never agree, or they would outvote it.
+        let error = error * [0, 1, 2][id - 1];
         println!("n{id} starts, its clock is off by {error} s");
-        // The clock of n1 stays right, or nothing could tell the time.
-        let error = if id == 1 { 0 } else { error };
         self.cluster.set_clock(id, error).unwrap();
         start(&mut self.cluster, id);
     }

@@ -1,4 +1,5 @@
-//! What a node can give to others: the past of its tree, with a key for each thing that an edge tells.
+//! The edges that a node offers to others: the past of its tree. Each fact in an edge has a key, so that
+//! nodes can compare what they know even if they have recorded it in different edges.
 
 use std::collections::BTreeSet;
 
@@ -38,10 +39,18 @@ pub(in crate::history) struct Catalog {
 }
 
 impl Catalog {
-    pub(in crate::history) fn new(log: &Log, tree: &Tree) -> Self {
+    /// `node`: the ID of this node.
+    pub(in crate::history) fn new(log: &Log, tree: &Tree, node: u32) -> Self {
         let chain = Chain::new(log, tree);
         let mut edges: Vec<_> = chain.edges().cloned().collect();
         edges.extend(chain.edges().filter_map(note));
+        // Where any two clocks differ, all nodes tell what theirs has read.
+        let disputed = chain.edges().filter(|edge| is_disputed(edge));
+        let disputed: BTreeSet<u64> = disputed.map(|edge| edge.version).collect();
+        let witnessed = chain
+            .edges()
+            .filter(|edge| disputed.contains(&edge.version));
+        edges.extend(witnessed.filter_map(|edge| reading(edge, node)));
         let with_index = |(at, edge)| keys(edge).into_iter().map(move |key| (key, at));
         let mut own: Vec<_> = edges.iter().enumerate().flat_map(with_index).collect();
         own.sort_unstable();
@@ -127,10 +136,23 @@ pub(super) fn note(edge: &Edge) -> Option<Edge> {
     let mut last = last.filter(|it| it.record.version == edge.version);
     let author = last.find_map(|it| it.record.author);
     let is_change = matches!(edge.reach, Reach::Changes | Reach::Old);
-    let is_disputed = edge.clocks_differ() && edge.before != edge.after;
-    (is_change && (author.is_some() || is_disputed)).then(|| Edge {
+    (is_change && (author.is_some() || is_disputed(edge))).then(|| Edge {
         author,
         seen: edge.seen,
+        ..Edge::at(Reach::Note, edge.version, edge.after, edge.time)
+    })
+}
+
+/// Whether two clocks differ on a change that is more than one of a status file.
+pub(super) fn is_disputed(edge: &Edge) -> bool {
+    edge.clocks_differ() && (edge.before != edge.after || edge.reach == Reach::Note)
+}
+
+/// A note with the time at which this node has recorded an edge.
+pub(super) fn reading(edge: &Edge, node: u32) -> Option<Edge> {
+    (edge.reach == Reach::Changes && !edge.is_copy).then(|| Edge {
+        seen: edge.seen,
+        path: Bytes::copy_from_slice(&node.to_le_bytes()),
         ..Edge::at(Reach::Note, edge.version, edge.after, edge.time)
     })
 }
@@ -168,13 +190,12 @@ pub(super) fn keys(edge: &Edge) -> Vec<Key> {
         Reach::Aside => return Vec::new(),
         Reach::Changes if edge.before == edge.after && records.is_empty() => return records,
         Reach::Note => {
-            let facts = [edge.author.is_some(), edge.clocks_differ()]
-                .into_iter()
-                .zip(0..);
-            let facts = facts.filter(|(is_there, _)| *is_there);
-            return facts
-                .map(|(_, fact)| key(b"", version, [reach, time, fact]))
-                .collect();
+            let facts = [
+                edge.author.map(|_| key(b"", version, [reach, time, 0])),
+                (edge.clocks_differ()).then(|| key(b"", version, [reach, time, 1])),
+                (edge.witness()).map(|_| key(&edge.path, version, [reach, time, 2])),
+            ];
+            return facts.into_iter().flatten().collect();
         }
         Reach::Old => {
             let Some(record) = records.first() else {

@@ -43,7 +43,7 @@ pub(in crate::history) enum Body {
     Want(Want),
     /// Edges, and the version below which there are more; 0 if there are none.
     Give(Bytes, u64),
-    /// To all: who made the sender's last changes.
+    /// To all: who made the sender's last changes, and when it saw those of a node with another time.
     Notes(Bytes),
 }
 

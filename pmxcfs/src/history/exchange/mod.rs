@@ -2,7 +2,7 @@
 //!
 //! A node fetches when it returns, and whenever its history is read: it sends the sums of its keys, window
 //! by window, and asks each node that has other sums for the edges with other keys, one small answer at a
-//! time. No change causes a message, except that its author is announced afterwards, in a batch.
+//! time. Changes cause no messages, except that their authors and disputed times are announced in batches.
 //!
 //! Invariants: only members with quorum take part, and they give only the past of their present tree. A lost
 //! message costs versions, but never makes a wrong one: the chain shows what is missing.
@@ -17,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 
-use self::catalog::{keys, note, windows};
+use self::catalog::{is_disputed, keys, note, reading, windows};
 pub(super) use self::{
     catalog::Catalog,
     message::{Body, Horizon, Message, Want},
@@ -29,13 +29,14 @@ use super::{
 
 /// Seconds that a node has to answer, and for which the catalog is kept after its last use.
 const TIMEOUT: u64 = 5;
-/// Most authors that are announced in one second, and that wait for it. The others can be fetched.
+/// Most notes that are announced in one second, and most that wait for their turn. The others can be fetched.
 const NOTES_MAX: usize = 128;
 const BACKLOG_MAX: usize = 1 << 14;
 
 /// The log of this node.
 pub(super) trait EdgeStore {
-    fn catalog(&mut self) -> Catalog;
+    /// `node`: the ID of this node.
+    fn catalog(&mut self, node: u32) -> Catalog;
     fn room(&self) -> Room;
     fn store(&mut self, edges: &[Edge]) -> io::Result<()>;
 }
@@ -91,6 +92,8 @@ struct Fetch {
 
 #[derive(Debug, Default)]
 pub(super) struct Exchange {
+    /// The ID of this node.
+    pub(super) node: u32,
     /// The other nodes in the group.
     others: BTreeSet<u32>,
     is_due: bool,
@@ -105,13 +108,13 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    /// Whether time must pass for it.
+    /// Whether [`Exchange::advance`] must be called even if nothing arrives.
     pub(super) fn is_busy(&self) -> bool {
         let has_work = self.is_due && !self.others.is_empty() || !self.notes.is_empty();
         has_work || self.has_log()
     }
 
-    /// Whether it keeps what it has read of the log.
+    /// Whether it holds a copy of the log in memory.
     pub(super) fn has_log(&self) -> bool {
         self.fetch.is_some() || self.catalog.is_some()
     }
@@ -140,7 +143,7 @@ impl Exchange {
         self.is_awaited = true;
     }
 
-    /// The log has lost records, which must be neither given nor taken.
+    /// Drops all that was read from the log: records were erased, and must be neither given nor taken.
     pub(super) fn interrupt(&mut self) {
         self.catalog = None;
         self.is_awaited |= self.fetch.take().is_some();
@@ -149,12 +152,18 @@ impl Exchange {
     /// This node has recorded these edges.
     pub(super) fn announce(&mut self, edges: &[Edge]) {
         let notes = edges.iter().filter_map(note);
-        let notes = notes.filter(|note| note.author.is_some() && !self.others.is_empty());
-        let room = BACKLOG_MAX.saturating_sub(self.notes.len());
-        self.notes.extend(notes.take(room).collect::<Vec<_>>());
+        let authors = notes.filter(|note| note.author.is_some());
+        // A node whose clock agrees with the writer's offers its reading only if it knows of a dispute.
+        let disputed = edges.iter().filter(|edge| is_disputed(edge));
+        let notes = authors.chain(disputed.filter_map(|edge| reading(edge, self.node)));
+        let room = match self.others.is_empty() {
+            true => 0,
+            false => BACKLOG_MAX.saturating_sub(self.notes.len()),
+        };
+        self.notes.extend(notes.take(room));
     }
 
-    /// Sends the next authors.
+    /// Sends the next batch of notes.
     pub(super) fn send_notes(&mut self) {
         let mut out = Vec::new();
         for note in self.notes.drain(..self.notes.len().min(NOTES_MAX)) {
@@ -300,7 +309,7 @@ impl Exchange {
     }
 
     fn begin(&mut self, store: &mut dyn EdgeStore, now: u64) {
-        let (catalog, room) = (store.catalog(), store.room());
+        let (catalog, room) = (store.catalog(self.node), store.room());
         let horizon = Horizon {
             start: catalog.start,
             oldest: room.oldest,
@@ -325,7 +334,8 @@ impl Exchange {
     }
 
     fn catalog(&mut self, store: &mut dyn EdgeStore, now: u64) -> &Catalog {
-        let (catalog, used) = self.catalog.get_or_insert_with(|| (store.catalog(), now));
+        let read = || (store.catalog(self.node), now);
+        let (catalog, used) = self.catalog.get_or_insert_with(read);
         *used = now;
         catalog
     }

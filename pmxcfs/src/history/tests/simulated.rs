@@ -11,6 +11,7 @@ use crate::history::{
     edge::{Log, path_in},
     exchange::{Exchange, Message, Output},
     fuzzing::Memory,
+    moments::Unplaced,
     recorder::Recorder,
     timeline::{Origin, State, Timeline},
 };
@@ -243,6 +244,7 @@ impl World {
         let (online, now) = (self.online(), self.now);
         let id = |at: usize| u32::try_from(at + 1).unwrap();
         for at in &online {
+            self.nodes[*at].exchange.node = id(*at);
             let others = online.iter().filter(|it| *it != at);
             self.nodes[*at].record(now);
             self.nodes[*at]
@@ -271,7 +273,7 @@ impl World {
         }
         let mut log = Log::default();
         log.read(self.nodes[reader].disk.log.encode().into());
-        Timeline::new(&log, &self.tree)
+        Timeline::of_node(&log, &self.tree, Some(id(reader)))
     }
 
     fn check(&mut self, at: usize) {
@@ -367,6 +369,46 @@ fn records_that_only_other_nodes_link_to_the_tree_reach_all() {
     let mut world = World::new(4_005_163_363_028);
     (0..120).for_each(|_| world.step());
     world.finish();
+}
+
+/// A wrong clock is noticed whether its node writes, only records, or reads the history.
+#[test]
+fn two_clocks_outvote_one() {
+    for (seed, behind) in [(1, 50_000), (2, 7)] {
+        let mut world = World::new(seed);
+        world.nodes[2].behind = behind;
+        let mut points = Vec::new();
+        for round in 0..12 {
+            world.now += 5;
+            let (name, now) = (format!("f{}", round % 2), world.now);
+            world.apply(round % 3, &put(&name, round.to_string()));
+            world.nodes.iter_mut().for_each(|node| node.record(now));
+            points.push((now, world.tree.root().version));
+        }
+        // This world announces nothing, so each node learns of the disputes by a fetch.
+        (0..3).for_each(|reader| drop(world.fetch(reader)));
+        for reader in 0..3 {
+            let timeline = world.fetch(reader);
+            for (time, version) in &points {
+                assert_eq!(timeline.version_at(time + 1), Ok(*version), "{reader}");
+            }
+        }
+    }
+}
+
+#[test]
+fn one_clock_does_not_outvote_another() {
+    let mut world = World::new(1);
+    (world.nodes[1].recorder, world.nodes[2].behind) = (None, 300);
+    for writer in [0, 2] {
+        world.now += 1000;
+        world.apply(writer, &put("f0", writer.to_string()));
+        let version = world.tree.root().version;
+        for reader in [0, 2, 0] {
+            let found = world.fetch(reader).version_at(world.now - 100);
+            assert_eq!(found, Err(Unplaced::Disputed(version, version)));
+        }
+    }
 }
 
 #[test]

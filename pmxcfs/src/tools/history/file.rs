@@ -1,6 +1,10 @@
 //! The versions of one file.
 
-use std::{collections::BTreeMap, io::Write, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Write,
+    path::Path,
+};
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
@@ -107,7 +111,16 @@ impl<'a> Versions<'a> {
             self.past.row(number, it, place, it.is_current)
         };
         let rows: Vec<Row> = self.numbered().into_iter().map(row).collect();
-        self.past.print(&rows, out)
+        let timeline = &self.past.timeline;
+        let paths = self
+            .versions
+            .iter()
+            .map(|version| &version.listed.entry.record.path);
+        let lines = BTreeSet::from_iter(paths)
+            .into_iter()
+            .filter_map(|path| timeline.lines.get(path));
+        let hole = lines.filter_map(|line| timeline.lacks_versions(line)).max();
+        Past::print(&rows, hole, out)
     }
 
     fn find(&self, number: &str) -> Result<&Version<'a>> {

@@ -50,8 +50,8 @@ fn is_removal(it: &Listed) -> bool {
     it.entry.is_removal()
 }
 
-/// Whether a version had a temporary name, which the node that wrote it has left out. Another one may
-/// record it, without a program.
+/// Whether a record is that of a temporary file which was renamed at once. Its writer leaves such a file out,
+/// but another node may record it, without an author.
 pub(super) fn is_temporary(line: &Line, record: &Record) -> bool {
     let at = line
         .listed
@@ -122,7 +122,14 @@ pub(super) fn below(past: &Past, dir: &[u8], out: &mut dyn Write) -> Result<()> 
         .into_iter()
         .map(|it| row(past, it))
         .collect();
-    past.print(&rows, out)
+    Past::print(&rows, hole(past, dir, 0), out)
+}
+
+/// Where a list of the changes in a directory, from version `first` on, may be incomplete.
+fn hole(past: &Past, dir: &[u8], first: u64) -> Option<(u64, u64)> {
+    let shown = past.below(dir).filter(|(path, _)| !is_status(path));
+    let lines: Vec<_> = shown.map(|(_, line)| line).collect();
+    past.timeline.lacks_changes(&lines, first)
 }
 
 /// The last runs of changes, oldest first.
@@ -140,10 +147,12 @@ pub(super) fn runs(past: &Past) -> Vec<Vec<&Listed>> {
     runs
 }
 
-/// The last changes; a mass of them is folded, so that its start is in view.
+/// The last changes. A long run is folded, so that its start stays on the screen.
 pub(super) fn recent(past: &Past, out: &mut dyn Write) -> Result<()> {
-    let mut rows = Vec::new();
-    for run in runs(past) {
+    let (mut rows, runs) = (Vec::new(), runs(past));
+    let first = runs.iter().flatten().next().filter(|_| runs.len() == RUNS);
+    let first = first.map_or(0, |listed| listed.entry.record.version);
+    for run in runs {
         let hidden = run.len().saturating_sub(2 * ENDS);
         if hidden <= 1 {
             rows.extend(run.iter().map(|it| row(past, it)));
@@ -155,5 +164,5 @@ pub(super) fn recent(past: &Past, out: &mut dyn Write) -> Result<()> {
         rows.push(folded);
         rows.extend(run[ENDS + hidden..].iter().map(|it| row(past, it)));
     }
-    past.print(&rows, out)
+    Past::print(&rows, hole(past, b"", first), out)
 }

@@ -5,6 +5,7 @@ mod file;
 mod forget;
 mod listing;
 mod past;
+mod point;
 mod restore;
 
 use std::{ffi::OsStr, io::Write};

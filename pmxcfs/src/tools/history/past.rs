@@ -9,9 +9,9 @@ use nix::unistd::{Uid, User};
 use serde_json::{Value, json};
 
 use crate::{
-    confwatch,
     history::{self, Event, Kind, Line, Listed, Origin, Timeline},
     memdb::{Tree, printable},
+    merge::paths::CONF,
     tools::{Database, inspect, paths::tree_path, time::utc},
 };
 
@@ -46,10 +46,13 @@ impl Past {
             }
             Ok(tree) => tree,
         };
-        let mut timeline = Timeline::new(&log, &tree);
+        let conf = tree.file(CONF).unwrap_or_default();
+        let mut named = nodes_in(&conf).into_iter();
+        let own = named.find_map(|(id, name)| (name == database.node).then_some(id));
+        let mut timeline = Timeline::of_node(&log, &tree, own);
         if !timeline.is_current {
             // A change is in the database a moment before the daemon begins to record it.
-            timeline = Timeline::new(&read()?, &tree);
+            timeline = Timeline::of_node(&read()?, &tree, own);
         }
         let mut nodes = node_names(&timeline);
         // Which member made a change outside the cluster is unknown.
@@ -196,8 +199,8 @@ impl Past {
             .clone()
     }
 
-    /// Prints rows below their heading, and says if the log lacks changes.
-    pub(super) fn print(&self, rows: &[Row], out: &mut dyn Write) -> Result<()> {
+    /// Prints rows below their heading. `hole`: the versions between which rows may be missing.
+    pub(super) fn print(rows: &[Row], hole: Option<(u64, u64)>, out: &mut dyn Write) -> Result<()> {
         let head = ["version", "time", "node", "user", "command", "size", ""].map(str::to_owned);
         let rows = || std::iter::once(&head).chain(rows);
         let width = |column: usize| rows().map(|row| row[column].chars().count()).max();
@@ -210,8 +213,8 @@ impl Past {
             writeln!(out, "{}", line.trim_end())?;
         }
         out.flush()?;
-        if let Some((since, until)) = self.timeline.last_hole() {
-            eprintln!("the history lacks changes between versions {since} and {until}");
+        if let Some((since, until)) = hole {
+            eprintln!("this list may lack changes between versions {since} and {until}");
         }
         Ok(())
     }
@@ -219,11 +222,15 @@ impl Past {
 
 /// The names in the last known `corosync.conf`.
 fn node_names(timeline: &Timeline) -> BTreeMap<u32, String> {
-    let line = timeline.lines.get(confwatch::TREE_NAME.as_bytes());
+    let line = timeline.lines.get(CONF);
     let listed = line.into_iter().flat_map(|line| &line.listed);
     let any = || listed.rev().find_map(|it| it.entry.record.event.content());
     let conf = line.and_then(Line::last_content).or_else(any);
-    let Some(Ok(conf)) = conf.map(|conf| Document::parse(conf)) else {
+    conf.map(|conf| nodes_in(conf)).unwrap_or_default()
+}
+
+fn nodes_in(conf: &[u8]) -> BTreeMap<u32, String> {
+    let Ok(conf) = Document::parse(conf) else {
         return BTreeMap::new();
     };
     let lists = conf.root().named("nodelist");

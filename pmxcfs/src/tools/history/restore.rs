@@ -10,26 +10,24 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use corosync_os::text::ShellCommand;
-use jiff::{Timestamp, tz::TimeZone};
 
 use super::{
     listing::{is_of_editor, is_temporary},
     past::Past,
+    point::{self, ELSEWHERE},
 };
 use crate::{
-    clock,
     daemon::RestoreTo,
-    history::{Kind, Origin, State, Unplaced},
+    history::State,
     memdb::{GuestPath, inside, printable, split},
     merge::record::Version,
     tools::{
         mount::{Mount, confirm},
         rollback::{Files, Plan, Scope, is_needed, is_restored},
-        time::{self, utc},
     },
 };
 
-/// To be called before the history is read: until it is writable, a node may have a tree of its own.
+/// Call this before reading the history: until a node is writable, its tree may not be the cluster's.
 pub(super) fn check_member(to: &RestoreTo, mountpoint: &Path) -> Result<()> {
     let is_change = !to.dry_run && (to.at.is_some() || to.before.is_some());
     match Mount::open(mountpoint) {
@@ -50,8 +48,8 @@ pub(super) fn run(
         true => format!("cannot restore '{}'", mountpoint.display()),
         false => format!("cannot restore '{}'", printable(path)),
     };
-    let version =
-        version(past, to).with_context(|| format!("{}, so nothing was changed", failed()))?;
+    let version = point::version(past, path, to)
+        .with_context(|| format!("{}, so nothing was changed", failed()))?;
     let mount = Mount::open(mountpoint).with_context(failed)?;
     // As with a version of it, a guest is found wherever it is.
     let path = &mount.guest_elsewhere(path)?.unwrap_or(path.to_vec());
@@ -110,54 +108,6 @@ pub(super) fn run(
         ),
         None => Ok(()),
     }
-}
-
-const ELSEWHERE: &str = "start the nodes that are offline, or use a backup with 'pmxcfs replace'";
-const REPLACED: &str = "a tree that was replaced since; 'pmxcfs history restore FILE VERSION' takes \
-    single files from it, and 'pmxcfs replace' a backup";
-
-/// The version of the tree to go back to.
-fn version(past: &Past, to: &RestoreTo) -> Result<u64> {
-    if let Some(version) = to.before {
-        return before(past, version);
-    }
-    let now = Timestamp::from_second(clock::unix_seconds_u32().into())?;
-    let text = to.at.as_deref().unwrap_or_default();
-    let time = time::parse(text, &now.to_zoned_datetime(TimeZone::system()))?;
-    let shown = utc(time);
-    match past.timeline.version_at(time) {
-        Ok(version) => Ok(version),
-        Err(Unplaced::TooEarly(None)) => bail!("there is no history of this tree; {ELSEWHERE}"),
-        Err(Unplaced::TooEarly(Some(first))) => bail!(
-            "the history of this tree begins at {}, after {shown}; name a version with --before, \
-             {ELSEWHERE}",
-            utc(first)
-        ),
-        Err(Unplaced::InHole(since, until)) => bail!(
-            "the history lacks the changes around {shown}, between versions {since} and {until}; \
-             {ELSEWHERE}"
-        ),
-        Err(Unplaced::Disputed(first, last)) => bail!(
-            "the clocks disagree on which of the versions from {first} to {last} came before {shown}; \
-             choose one in 'pmxcfs history', and name it with --before"
-        ),
-        Err(Unplaced::Replaced) => bail!("at {shown} there was {REPLACED}"),
-    }
-}
-
-fn before(past: &Past, version: u64) -> Result<u64> {
-    let all = past.timeline.lines.values().flat_map(|line| &line.listed);
-    let all = || all.clone().filter(|it| it.entry.kind != Kind::Gap);
-    let named = all().filter(|it| it.entry.record.version == version);
-    if named.map(|it| it.origin).min() == Some(Origin::Other) && version > past.timeline.start {
-        bail!("version {version} is of {REPLACED}");
-    }
-    let own = all().filter(|it| it.origin == Origin::Own);
-    let last = own.map(|it| it.entry.record.version).max().unwrap_or(0);
-    if version > last.max(past.tree.root().version) {
-        bail!("there is no change with version {version} or later; 'pmxcfs history' lists them");
-    }
-    Ok(version.saturating_sub(1))
 }
 
 /// The tree in a version. Where the history does not know better, it is as it is today.
