@@ -6,8 +6,8 @@ import { ask, element, message, moment, pathOf, prose, table } from './element.j
 
 /**
  * @typedef {{id: string, secret: boolean, path?: string, change?: string, node?: string,
- *   time?: number, reason?: string, error?: string}} Conflict
- * @typedef {Conflict & {text: string, digest: string}} Compared
+ *   time?: number, timed?: boolean, reason?: string, error?: string}} Conflict
+ * @typedef {Conflict & {text: string, merge: string | null, digest: string}} Compared
  */
 
 /** What the last resolution has done, for the list that follows it. */
@@ -64,14 +64,25 @@ export function conflictNotice(path) {
   return notice;
 }
 
+/**
+ * Of a deletion, only the time at which its node returned is known.
+ * @param {number} time
+ * @param {boolean | undefined} timed
+ */
+function when(time, timed) {
+  return timed ? moment(time) : `before ${moment(time)}`;
+}
+
 /** @param {Conflict[]} all */
 function list(all) {
   const about =
     'When a node returns with changes that collide with those of the cluster, the cluster’s version ' +
-    'stands. The offline change is kept here until you take one side.';
-  const rows = all.map(({ id, secret, path, change, node, time, reason, error }) => [
+    'stands. The offline change is kept here until you resolve the conflict.';
+  const rows = all.map(({ id, secret, path, change, node, time, timed, reason, error }) => [
     [pathOf(path ?? id), element('p', { class: 'hint' }, reason ?? `unreadable: ${error}`)],
-    time ? [`${change} on ${node}`, element('p', { class: 'hint' }, moment(time))] : [],
+    time === undefined
+      ? []
+      : [`${change} on ${node}`, element('p', { class: 'hint' }, when(time, timed))],
     secret
       ? prose(`Secret: run 'pmxcfs conflicts show ${id}'`)
       : [
@@ -96,7 +107,7 @@ function list(all) {
  * @param {Compared} conflict
  * @param {(failed: string) => void} again
  */
-function comparison({ id, path = id, node, time, reason, text, digest }, again) {
+function comparison({ id, path = id, node, time, timed, reason, text, merge, digest }, again) {
   /** @type {(side: string, verb: string, result: string) => HTMLElement} */
   const button = (side, verb, result) => {
     const take = async () => {
@@ -135,16 +146,44 @@ function comparison({ id, path = id, node, time, reason, text, digest }, again) 
       ' is changed on all nodes as shown. What it has now, with all later edits, stays in the history.',
     ),
   );
-  return [
+  const isReadable = time !== undefined;
+  const sections = [
     element(
       'section',
       { class: 'panel stack' },
       element('h2', {}, pathOf(path)),
-      time ? element('p', {}, `Changed on ${node}, ${moment(time)}: ${reason}`) : null,
+      isReadable ? element('p', {}, `Changed on ${node}, ${when(time, timed)}: ${reason}`) : null,
       text.includes('\n@@ ') ? legend : null,
       // Its first line says the same as the heading.
-      diffOf(time ? text.slice(text.indexOf('\n') + 1) : text),
+      diffOf(isReadable ? text.slice(text.indexOf('\n') + 1) : text),
       actions,
     ),
   ];
+  if (!merge) return sections;
+  const take = button('merged', 'Merge both versions', ' gets the edits of both sides, as shown.');
+  return [...sections, proposal(merge, take)];
+}
+
+/**
+ * @param {string} diff What a merge would change in the cluster.
+ * @param {HTMLElement} take
+ */
+function proposal(diff, take) {
+  const about =
+    'The two sides have edited different lines, so the file can have both edits. ' +
+    'Check that they make sense together.';
+  return element(
+    'section',
+    { class: 'panel stack', 'aria-label': 'Proposed merge' },
+    element('h2', {}, 'Proposed merge'),
+    element('p', {}, about),
+    element(
+      'p',
+      { class: 'log legend' },
+      element('del', {}, 'in the cluster'),
+      element('ins', {}, 'after the merge'),
+    ),
+    diffOf(diff),
+    element('div', { class: 'actions' }, take),
+  );
 }

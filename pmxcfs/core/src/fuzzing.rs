@@ -204,6 +204,8 @@ fn conflict_record() -> merge::record::Record {
         reason: "d".to_owned(),
         node: "n1".to_owned(),
         time: STAMP.mtime,
+        is_timed: true,
+        base: Some(merge::record::base_digest(b"old")),
         cluster: Some("e".to_owned()),
     }
 }

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, path::PathBuf};
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, error::ErrorKind};
 use corosync_os::cli::{JSON, json_option, nearest, with_both_spellings};
 
-use super::commands::{Command, Listing, Reading};
+use super::commands::{Command, Listing, MergeConflicts, Reading};
 
 /// Exit code for invalid options.
 pub const EXIT_USAGE: u8 = 1;
@@ -62,7 +62,7 @@ check' and 'pmxcfs repair'.";
     after_long_help = AFTER_HELP,
     disable_help_subcommand = true,
     args_conflicts_with_subcommands = true,
-    mut_subcommands = |command| with_both_spellings(with_json(Reading::add_to(command)))
+    mut_subcommands = |command| MergeConflicts::add_to(with_both_spellings(with_json(Reading::add_to(command))))
 )]
 pub struct Cli {
     /// Log debug messages; the file .debug in the mounted tree switches them at run time
@@ -145,6 +145,9 @@ pub struct Cli {
 
     #[arg(skip)]
     pub(crate) reading: Reading,
+
+    #[arg(skip)]
+    merge: Option<MergeConflicts>,
 
     /// A database command to run instead of the daemon.
     #[command(subcommand)]
@@ -233,6 +236,9 @@ fn read(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap:
     if let Some((_, matches)) = matches.subcommand() {
         cli.reading = Reading::from_matches(matches);
     }
+    let conflicts = matches.subcommand_matches("conflicts");
+    let merge = conflicts.and_then(|matches| matches.subcommand_matches("merge"));
+    cli.merge = merge.map(MergeConflicts::from_arg_matches).transpose()?;
     if let Some(Command::History { database, .. }) = &mut cli.command
         && let Some(matches) = matches.subcommand_matches("history")
     {
@@ -245,6 +251,11 @@ impl Cli {
     /// Whether the command is to print JSON.
     pub(crate) fn is_json(&self) -> bool {
         self.is_json
+    }
+
+    /// The arguments of `conflicts merge`, if that is the command.
+    pub(crate) fn merge(&self) -> Option<&MergeConflicts> {
+        self.merge.as_ref()
     }
 
     /// Path of the PID file.

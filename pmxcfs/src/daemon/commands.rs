@@ -141,7 +141,7 @@ pub enum Command {
     /// List offline changes that were not merged, compare and resolve them
     ///
     /// When a node that was changed away from the cluster returns, its changes are merged. One that
-    /// collides with the cluster's is not applied, and is kept as a conflict until you take one side.
+    /// collides with the cluster's is not applied, and is kept as a conflict until you resolve it.
     /// All nodes have the same conflicts.
     #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
     Conflicts {
@@ -257,6 +257,38 @@ pub enum ConflictAction {
         #[command(flatten)]
         mount: Mountpoint,
     },
+}
+
+/// Combine both sides of a conflict, if they have edited different lines
+///
+/// Shows the result as a unified diff against the cluster's version, and asks before it is written. The
+/// history must have the version that both sides have edited. Check that the lines make sense together.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct MergeConflicts {
+    /// ID in the list, or path of a file or directory in the tree
+    #[arg(value_name = "ID|PATH", required = true)]
+    pub(crate) conflicts: Vec<OsString>,
+    /// Print the changes without making them
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) mount: Mountpoint,
+    /// Database whose history is searched, or its directory [default: /var/lib/pve-cluster/config.db]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) database: Option<PathBuf>,
+}
+
+impl MergeConflicts {
+    /// Adds the subcommand to `conflicts`. [`ConflictAction`] is public, and cannot get a new variant.
+    pub(crate) fn add_to(command: clap::Command) -> clap::Command {
+        match command.get_name() {
+            "conflicts" => command.subcommand(Self::augment_args(clap::Command::new("merge"))),
+            _ => command,
+        }
+    }
 }
 
 /// A side of a conflict.

@@ -9,11 +9,11 @@ mod start;
 mod syslog;
 mod texts;
 
-pub(crate) use commands::Reading;
 pub use commands::{
     Command, ConflictAction, HistoryAction, Mountpoint, Named, Replace, RestoreTo, Side,
     WatchOptions,
 };
+pub(crate) use commands::{MergeConflicts, Reading};
 pub use start::run;
 pub use texts::Texts;
 

@@ -34,7 +34,11 @@ use anyhow::{Result, anyhow};
 use corosync_os::{cli::Waiting, text};
 
 use self::copies::Extent;
-pub use self::{conflicts::count as count_conflicts, history::PathHistory, watch::run_with_input};
+pub use self::{
+    conflicts::{Comparison, Conflicts, Resolution, count as count_conflicts},
+    history::PathHistory,
+    watch::run_with_input,
+};
 use crate::{
     address::node_name,
     daemon::{
@@ -137,13 +141,23 @@ pub(crate) fn readable_tree(path: &Path) -> Result<Tree> {
 /// Runs a command; returns the exit code of the program.
 #[must_use]
 pub fn run(command: &Command) -> u8 {
-    run_as(command, &Reading::default(), false)
+    run_with(command, |out| {
+        shown::execute(command, &Reading::default(), false, out)
+    })
 }
 
 /// Like [`run`], for the command of a command line, if it has one, in the format that it asks for.
 #[must_use]
 pub fn run_line(cli: &Cli) -> Option<u8> {
-    Some(run_as(cli.command.as_ref()?, &cli.reading, cli.is_json()))
+    let command = cli.command.as_ref()?;
+    Some(run_with(command, |out| execute_line(cli, command, out)))
+}
+
+fn execute_line(cli: &Cli, command: &Command, out: &mut dyn io::Write) -> Result<u8> {
+    match cli.merge() {
+        Some(args) => conflicts::proposal::run(args, out).map(|()| 0),
+        None => shown::execute(command, &cli.reading, cli.is_json(), out),
+    }
 }
 
 /// Runs a command line, given without the program name, in this process. Returns what it prints.
@@ -155,9 +169,12 @@ pub fn output_of(words: &[&OsStr]) -> Result<String> {
         .into_iter()
         .chain(words.iter().copied());
     let cli = cli::parse(line.map(OsStr::to_owned)).map_err(|stop| anyhow!(stop.text))?;
-    let command = cli.command.ok_or_else(|| anyhow!("no command"))?;
+    let command = cli.command.as_ref().ok_or_else(|| anyhow!("no command"))?;
     let mut out = Vec::new();
-    execute(&command, &cli.reading, &mut out)?;
+    match cli.merge() {
+        Some(args) => conflicts::proposal::run(args, &mut out)?,
+        None => drop(execute(command, &cli.reading, &mut out)?),
+    }
     Ok(String::from_utf8_lossy(&out).into_owned())
 }
 
@@ -192,7 +209,7 @@ impl io::Write for Output {
     }
 }
 
-fn run_as(command: &Command, reading: &Reading, is_json: bool) -> u8 {
+fn run_with(command: &Command, execute: impl FnOnce(&mut Output) -> Result<u8>) -> u8 {
     let _sweeper = Sweeper::start();
     // A backup that was not read to its end is none.
     let is_backup = streams::is_output(command);
@@ -200,8 +217,7 @@ fn run_as(command: &Command, reading: &Reading, is_json: bool) -> u8 {
         stdout: io::stdout().lock(),
         needs_reader: is_backup || matches!(command, Command::Watch(_)),
     };
-    let done = streams::check(command);
-    let done = done.and_then(|()| shown::execute(command, reading, is_json, &mut out));
+    let done = streams::check(command).and_then(|()| execute(&mut out));
     match done.and_then(|code| Ok(out.flush().map(|()| code)?)) {
         Ok(code) => code,
         Err(error) if is_broken_pipe(&error) && !is_backup => 0,

@@ -206,6 +206,54 @@ fn guest_that_has_moved_since_its_deletion_keeps_its_firewall() {
     assert_eq!(get(&daemon, "firewall/100.fw"), None);
 }
 
+/// Gives a file its common version, and then those of both sides. Returns the ID of the conflict.
+fn edit_both(daemon: &Daemon, path: &str, [base, cluster, offline]: [&str; 3]) -> String {
+    put(daemon, path, base);
+    put(daemon, path, cluster);
+    let id = conflict(daemon, "write", path, offline);
+    let base = hex(&Sha256::digest(base)[..8]);
+    daemon.in_mount(&format!("echo 'base: {base}' >>priv/conflicts/{id}"));
+    daemon.await_history();
+    id
+}
+
+#[test]
+fn merge_is_shown_and_applied_only_on_request() {
+    let daemon = start(&[]);
+    let database = daemon.database();
+    let merge = |words: &str| format!("conflicts merge --database {} {words}", database.display());
+    edit_both(&daemon, "f", ["a\nb\n", "A\nb\n", "a\nB\n"]);
+    let shown = succeeds(&daemon, &merge("f --dry-run"));
+    assert!(shown.ends_with(" A\n-b\n+B\n"), "{shown}");
+    fails(&daemon, &merge("f"), "--yes");
+
+    edit_both(&daemon, "same", ["a\n", "b\n", "c\n"]);
+    fails(&daemon, &merge("f same --yes"), "changed the same lines");
+    put(&daemon, "released", "A\nb\n");
+    conflict(&daemon, "write", "released", "a\nB\n");
+    fails(&daemon, &merge("released --yes"), "have edited is unknown");
+    edit_both(&daemon, "firewall/100.fw", ["a\nb\n", "A\nb\n", "a\nB\n"]);
+    conflict(&daemon, "write", GUEST, "another guest\n");
+    fails(&daemon, &merge("firewall --yes"), "conflict of guest 100");
+    assert_eq!(get(&daemon, "f").unwrap(), "A\nb\n");
+
+    // A later edit in the cluster is kept as well.
+    put(&daemon, "f", "first\nA\nb\n");
+    succeeds(&daemon, &merge("f --yes"));
+    assert_eq!(get(&daemon, "f").unwrap(), "first\nA\nB\n");
+    fails(&daemon, &merge("f --yes"), "no conflict 'f'");
+
+    let renamed = |version, token| conf(version, token).replace("10.0.0.1\n", "10.0.0.1\n x: y\n");
+    let texts = [conf(1, 3000), conf(5, 5000), renamed(2, 3000)];
+    edit_both(
+        &daemon,
+        "corosync.conf",
+        texts.each_ref().map(String::as_str),
+    );
+    succeeds(&daemon, &merge("corosync.conf --yes"));
+    assert_eq!(get(&daemon, "corosync.conf").unwrap(), renamed(6, 5000));
+}
+
 /// Paths and contents of a mount, by way of its database.
 fn content(daemon: &Daemon) -> BTreeMap<String, Option<String>> {
     let listing = good(&daemon.database(), &["ls", "-r"]);

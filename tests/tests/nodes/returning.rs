@@ -244,3 +244,30 @@ fn local_edits_of_other_implementation_are_merged() {
         has_everywhere(&cluster, &name, "text");
     }
 }
+
+#[test]
+fn conflict_has_time_of_edit_and_can_be_merged() {
+    let mut cluster = or_skip!(three_nodes());
+    let edit = |cluster: &Cluster, id, script| sh(cluster, id, &format!("cd /etc/pve; {script}"));
+    edit(&cluster, 1, "printf 'a: 1\\nb: 1\\n' | tee gone >f");
+    in_local_mode(&mut cluster, 3, |cluster| {
+        edit(
+            cluster,
+            3,
+            "sed -i s/b:.*/b:3/ f; touch -d 2020-02-02T00:00Z f; rm gone",
+        );
+    });
+    cluster.await_online(1, 2).unwrap();
+    cluster.await_writable(1, true).unwrap();
+    edit(&cluster, 1, "sed -i s/a:.*/a:2/ f gone");
+    assert_eq!(merged(&mut cluster).len(), 2);
+
+    let shown = edit(&cluster, 2, "pmxcfs conflicts show");
+    assert_contains(&shown, ", 2020-02-02 00:00:00Z on n3: write 'f'");
+    assert_contains(&shown, ", before 20");
+    assert_eq!(shown.matches("pmxcfs conflicts merge").count(), 1);
+    edit(&cluster, 2, "pmxcfs conflicts merge f --yes");
+    has_everywhere(&cluster, "f", "a:2\nb:3\n");
+    assert_eq!(merged(&mut cluster).len(), 1);
+    cluster.stop().unwrap();
+}

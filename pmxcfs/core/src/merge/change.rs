@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes};
 use sha2::{Digest as _, Sha256};
 
-use super::record::Version;
+use super::record::{self, Version};
 use crate::memdb::{Digest, Op, TreeEntry};
 
 /// First byte of a row without an origin, and of one with it.
@@ -61,13 +61,15 @@ pub(super) struct OfflineChange {
     pub path: Bytes,
     /// For a guest that was moved: where the cluster has it.
     pub from: Option<Bytes>,
-    /// What the cluster must have, at `from` or else at `path`, for the change to apply.
+    /// What the cluster must have, at `from` or else at `path`, for the change to apply. In a conflict: what both
+    /// sides have started from, if that is known.
     pub expected: State,
     /// What the change leaves at `path`.
     pub wanted: Version,
     pub phase: Phase,
-    /// When it was found, seconds since 1970.
+    /// When it was made if `is_timed`, or else when it was found; seconds since 1970.
     pub time: u32,
+    pub is_timed: bool,
     /// A quorate cluster made it, so other nodes may be submitting it too.
     pub is_takeover: bool,
     /// It is part of the deletion of a node's whole directory.
@@ -84,6 +86,7 @@ impl OfflineChange {
             wanted: Version::Absent,
             phase: Phase::Pending,
             time,
+            is_timed: false,
             is_takeover: false,
             is_with_node: false,
             origin: None,
@@ -94,6 +97,17 @@ impl OfflineChange {
         Self {
             phase: Phase::Conflict(reason.into()),
             ..self.clone()
+        }
+    }
+
+    /// The [`record::base_digest`] of the content that was edited, if that is known.
+    pub(super) fn base(&self) -> Option<String> {
+        match (&self.expected, &self.wanted) {
+            // A takeover expects the content that it overrules.
+            (State::File(digest), Version::File(_)) if !self.is_takeover => {
+                Some(record::abridged(digest))
+            }
+            _ => None,
         }
     }
 
@@ -108,7 +122,8 @@ impl OfflineChange {
 
     pub(super) fn encode(&self) -> Bytes {
         let mut row = vec![self.origin.map_or(FORMAT, |_| WITH_ORIGIN)];
-        row.put_u8(u8::from(self.is_takeover) | u8::from(self.is_with_node) << 1);
+        let flags = [self.is_takeover, self.is_with_node, self.is_timed].map(u8::from);
+        row.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2);
         row.put_u32_le(self.time);
         put_bytes(&mut row, &self.path);
         put_bytes(&mut row, self.from.as_deref().unwrap_or_default());
@@ -206,6 +221,7 @@ impl OfflineChange {
             wanted,
             phase,
             time,
+            is_timed: flags & 4 != 0,
             is_takeover: flags & 1 != 0,
             is_with_node: flags & 2 != 0,
             origin,

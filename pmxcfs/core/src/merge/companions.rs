@@ -135,6 +135,8 @@ mod tests {
                 reason: format!("{WAITS}101"),
                 node: String::new(),
                 time: 0,
+                is_timed: false,
+                base: None,
                 cluster: None,
             };
             let found = has_other_changes(&record, cluster.as_bytes());

@@ -122,6 +122,8 @@ mod tests {
             reason: "why".to_owned(),
             node: "n1".to_owned(),
             time: 1,
+            is_timed: false,
+            base: None,
             cluster: None,
         };
         let size = record.description().len() as u64;

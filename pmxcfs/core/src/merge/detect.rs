@@ -294,7 +294,9 @@ impl<'a> Search<'a> {
             expected: State::new(old),
             wanted: Version::new(new),
             phase: Phase::Pending,
-            time: self.now,
+            // A deletion leaves no entry that would have its time.
+            time: new.map_or(self.now, |entry| entry.mtime),
+            is_timed: new.is_some(),
             is_takeover: self.is_takeover(),
             is_with_node: new.is_none() && node_dir(path).is_some_and(is_gone),
             origin: self.trees.origin(path),
@@ -346,7 +348,8 @@ impl<'a> Search<'a> {
         if !trees.is_unchanged(place, theirs) {
             if !self.is_takeover() {
                 let reason = from.as_deref().map_or(CHANGED.to_owned(), vmid_taken);
-                return self.conflict(path, Some(own), &reason);
+                let change = self.change(path, trees.common(path), Some(own));
+                return self.found.push(change.as_conflict(reason));
             }
             self.conflict(place, Some(theirs), OVERRULED);
         }

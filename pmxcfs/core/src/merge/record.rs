@@ -73,8 +73,11 @@ pub struct Record {
     pub reason: String,
     /// The node that found the conflict.
     pub node: String,
-    /// When that node returned, seconds since 1970.
+    /// When the change was made if `is_timed`, or else when that node returned; seconds since 1970.
     pub time: u32,
+    pub is_timed: bool,
+    /// The [`base_digest`] of the content that both sides have edited, if that is known.
+    pub base: Option<String>,
     /// The fingerprint of what the cluster had when the conflict was listed. Earlier versions have none.
     pub cluster: Option<String>,
 }
@@ -87,10 +90,14 @@ impl Record {
 
     /// The text of the file `ID`.
     pub fn description(&self) -> String {
-        let cluster = self
-            .cluster
-            .as_ref()
-            .map(|it| format!("cluster: {}\n", escape(it.as_bytes())));
+        let optional = [
+            ("cluster", self.cluster.as_deref()),
+            ("timed", self.is_timed.then_some("yes")),
+            ("base", self.base.as_deref()),
+        ];
+        let line = |(key, value): (_, Option<&str>)| {
+            Some(format!("{key}: {}\n", escape(value?.as_bytes())))
+        };
         format!(
             "{FIRST_LINE}\npath: {}\nchange: {}\nreason: {}\nnode: {}\ntime: {}\n{}",
             escape(&self.path),
@@ -98,7 +105,7 @@ impl Record {
             escape(self.reason.as_bytes()),
             escape(self.node.as_bytes()),
             self.time,
-            cluster.unwrap_or_default()
+            String::from_iter(optional.into_iter().filter_map(line))
         )
     }
 
@@ -131,6 +138,8 @@ impl Record {
             reason: string("reason")?,
             node: string("node")?,
             time: string("time")?.parse().or(Err("it has no valid 'time'"))?,
+            is_timed: string("timed").is_ok(),
+            base: string("base").ok(),
             cluster: string("cluster").ok(),
         };
         let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && !name.contains(&0);
@@ -160,9 +169,17 @@ pub fn id_of(path: &[u8], kept: &Version) -> String {
     short(digest)
 }
 
+/// Identifies the content that both sides of a conflict have edited.
+pub fn base_digest(data: &[u8]) -> String {
+    short(Sha256::new_with_prefix(data))
+}
+
 fn short(digest: Sha256) -> String {
-    let mut first = [0; ID_LEN / 2];
-    first.copy_from_slice(&digest.finalize()[..ID_LEN / 2]);
+    abridged(&digest.finalize().into())
+}
+
+pub(super) fn abridged(digest: &[u8; 32]) -> String {
+    let first: [u8; ID_LEN / 2] = std::array::from_fn(|at| digest[at]);
     format!("{:016x}", u64::from_be_bytes(first))
 }
 

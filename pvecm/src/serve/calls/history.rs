@@ -1,6 +1,5 @@
 //! Lists, compares and restores earlier versions of the files in `/etc/pve`, except those of secrets.
 
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use pmxcfs::tools::PathHistory;
@@ -9,6 +8,7 @@ use serde_json::{Value, json};
 use super::super::answer::ApiError;
 use super::super::auth::Caller;
 use super::super::params::Params;
+use super::failed;
 use super::files::{self, PATH_MAX};
 use crate::host::{Host, pve};
 
@@ -128,10 +128,6 @@ fn go_back(host: &Host, path: &str, before: u64, options: &[&str]) -> Result<Str
 fn read(host: &Host, path: &str) -> Result<PathHistory, ApiError> {
     files::check_path(path)?;
     PathHistory::read(&host.paths.database("config.db"), path).map_err(failed(500))
-}
-
-fn failed<E: Display>(status: u16) -> impl Fn(E) -> ApiError {
-    move |error| ApiError::new(status, format!("{error:#}"))
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ mod own;
 mod tasks;
 
 use std::ffi::OsStr;
+use std::fmt::Display;
 
 use serde_json::{Value, json};
 
@@ -118,7 +119,11 @@ fn pmxcfs(host: &Host, words: &[&str], status: u16) -> Result<String, ApiError> 
     let mount = host.paths.pve("");
     let mut words: Vec<&OsStr> = words.iter().map(OsStr::new).collect();
     words.extend([OsStr::new("--mountpoint"), mount.as_os_str()]);
-    pmxcfs::tools::output_of(&words).map_err(|error| ApiError::new(status, format!("{error:#}")))
+    pmxcfs::tools::output_of(&words).map_err(failed(status))
+}
+
+fn failed<E: Display>(status: u16) -> impl Fn(E) -> ApiError {
+    move |error| ApiError::new(status, format!("{error:#}"))
 }
 
 fn nothing(params: Params) -> Result<Value, ApiError> {

@@ -297,7 +297,7 @@ async function recover([address]) {
       [method, path, params],
     );
   await open(page, address);
-  await heading(page, 'lab: 3 open conflicts');
+  await heading(page, 'lab: 4 open conflicts');
   await link('Compare and resolve');
   await page.getByText('Secret: run').waitFor();
   await fitsPhone(page, 'conflicts');
@@ -310,8 +310,16 @@ async function recover([address]) {
       throw new Error(`the conflict of a secret gives ${JSON.stringify(refused)}`);
   }
 
+  await link('Compare settings');
+  const proposal = page.getByRole('region', { name: 'Proposed merge' });
+  await proposal.getByRole('insertion').getByText('b: 3').waitFor();
+  await fitsPhone(page, 'merge');
+  await confirm('Merge both versions');
+  await page.getByText('merged both sides').waitFor();
+
   await link('Compare issue');
   await page.getByRole('deletion').getByText('cluster', { exact: true }).waitFor();
+  if (await proposal.count()) throw new Error('edits of the same line are offered for a merge');
   const { digest } = await api('get', '/pvecm/files', { path: 'issue' });
   await api('put', '/pvecm/files', { path: 'issue', content: 'later\n', digest });
   await confirm('Take the offline version');

@@ -71,14 +71,16 @@ fn install(directory: &Path) -> bool {
     status.is_ok_and(|status| status.success())
 }
 
-/// Changes three files on both sides of local mode, and removes a directory.
+/// Changes four files on both sides of local mode, and removes a directory.
 fn cause_conflicts(nodes: &PveLab) {
     let write = |id, text: &str| {
         for name in ["motd", "issue", "priv/token"] {
             fs::write(nodes.path(id, name), format!("{text}\n")).unwrap();
         }
     };
+    let settings = |id, text: &str| fs::write(nodes.path(id, "settings"), text).unwrap();
     write(1, "base");
+    settings(1, "a: 1\nb: 1\n");
     nodes.host(1).run(
         "cd /etc/pve && mkdir -p site/sub && echo a >site/a && echo b >site/sub/b && echo secret >site/tls.key",
     );
@@ -86,8 +88,10 @@ fn cause_conflicts(nodes: &PveLab) {
         .host(3)
         .run("systemctl stop pve-cluster corosync && pmxcfs -l");
     write(3, "offline");
+    settings(3, "a: 1\nb: 3\n");
     nodes.await_online(&[1, 2]).unwrap();
     write(1, "cluster");
+    settings(1, "a: 2\nb: 1\n");
     nodes
         .host(3)
         .run("kill $(cat /run/pve-cluster.pid) && systemctl start corosync pve-cluster");
@@ -112,8 +116,8 @@ fn page_creates_cluster_and_removes_node() {
     step("conflicts", || {
         cause_conflicts(&nodes);
         browser.run(&nodes, 1, "recover", &[1]);
-        let files = "cd /etc/pve && cat motd issue site/a site/sub/b site/tls.key";
-        let wanted = "offline\nlater\na\nb\nsecret\n";
+        let files = "cd /etc/pve && cat settings motd issue site/a site/sub/b site/tls.key";
+        let wanted = "a: 2\nb: 3\noffline\nlater\na\nb\nsecret\n";
         assert_eq!(nodes.host(2).run(files), wanted);
         // The page leaves secrets to the command line.
         nodes

@@ -546,6 +546,8 @@ fn record(change: &OfflineChange, tree: &Tree, node: &Context) -> Record {
         reason,
         node: node.name.clone(),
         time: change.time,
+        is_timed: change.is_timed,
+        base: change.base(),
         cluster: Some(Version::new(theirs.map(|entry| &**entry)).fingerprint()),
     }
 }

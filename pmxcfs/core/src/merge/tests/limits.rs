@@ -288,6 +288,8 @@ fn record_with_invalid_path_is_rejected() {
             reason: "why".to_owned(),
             node: "n1".to_owned(),
             time: 1,
+            is_timed: false,
+            base: None,
             cluster: None,
         };
         let parsed = Record::parse(&record.id(), record.description().as_bytes(), None);

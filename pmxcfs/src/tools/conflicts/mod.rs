@@ -1,5 +1,9 @@
 //! `pmxcfs conflicts`: lists, compares and resolves the offline changes that were not merged.
 
+mod api;
+pub(super) mod proposal;
+mod three_way;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::OsString,
@@ -13,6 +17,8 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use bytes::Bytes;
 use corosync_os::text;
 
+pub use self::api::{Comparison, Conflicts, Resolution};
+use self::proposal::{Bases, Proposal};
 use super::{
     Database, diff,
     inspect::tree,
@@ -35,6 +41,7 @@ use crate::{
 const ORPHAN_AGE: u64 = 3600;
 
 /// An open conflict.
+#[derive(Clone)]
 struct Conflict {
     id: String,
     /// What it says, or why it cannot be read.
@@ -140,8 +147,8 @@ pub(super) fn list(
             "{id:a$}  {time:b$}  {node:c$}  {change:d$}  {path:e$}  {reason}"
         )?;
     }
-    let advice = "'pmxcfs conflicts show ID' compares; 'pmxcfs conflicts take cluster ID' or 'take offline \
-                  ID' resolves\n";
+    let advice = "'pmxcfs conflicts show ID' compares; 'pmxcfs conflicts take cluster ID', 'take offline \
+                  ID' or 'merge ID' resolves\n";
     Ok(text::write(&mut io::stderr(), advice)?)
 }
 
@@ -149,10 +156,16 @@ pub(super) fn run(action: &ConflictAction, out: &mut dyn Write) -> Result<()> {
     match action {
         ConflictAction::Show { conflicts, mount } => {
             let mount = Mount::open(&mount.mountpoint).context("cannot show conflicts")?;
-            let selected = select(read_mount(&mount)?, conflicts, |_| Ok(true))?;
-            selected
-                .iter()
-                .try_for_each(|conflict| conflict.show(&mount, out))
+            let (open, database) = (read_mount(&mount)?, Database::new(None));
+            let bases = Bases::new(&database.path);
+            for conflict in select(open.clone(), conflicts, |_| Ok(true))? {
+                let id = &conflict.id;
+                let offer = Proposal::new(&conflict, &open, &bases, &mount).map(|_| {
+                    format!("the sides have edited different lines: 'pmxcfs conflicts merge {id}' combines them")
+                });
+                conflict.show(&mount, offer.ok().as_deref(), out)?;
+            }
+            Ok(())
         }
         ConflictAction::Take {
             side,
@@ -164,15 +177,25 @@ pub(super) fn run(action: &ConflictAction, out: &mut dyn Write) -> Result<()> {
             let mount = Mount::open(&mount.mountpoint)
                 .and_then(|mount| mount.check_writable().map(|()| mount))
                 .context("cannot resolve conflicts")?;
-            let follows =
-                |record: &Record| Ok(*side == Side::Offline || may_discard(record, &mount)?);
-            let mut selected = select(read_mount(&mount)?, conflicts, follows)?;
-            if *side == Side::Offline {
-                prepare_offline(&mut selected, &mount, *yes)?;
-            }
-            take(&selected, *side, &mount, out)
+            resolve_sides(conflicts, *side, *yes, &mount, out)
         }
     }
+}
+
+/// Takes one side of the named conflicts, and of those that wait for them.
+fn resolve_sides(
+    names: &[OsString],
+    side: Side,
+    is_confirmed: bool,
+    mount: &Mount<'_>,
+    out: &mut dyn Write,
+) -> Result<()> {
+    let follows = |record: &Record| Ok(side == Side::Offline || may_discard(record, mount)?);
+    let mut selected = select(read_mount(mount)?, names, follows)?;
+    if side == Side::Offline {
+        prepare_offline(&mut selected, mount, is_confirmed)?;
+    }
+    take(&selected, side, mount, out)
 }
 
 /// The conflicts with these IDs, or at or below these paths; all if there are none. A guest brings
@@ -376,7 +399,12 @@ impl Conflict {
         match &self.record {
             Ok(record) => [
                 id,
-                utc(record.time),
+                // An upper bound: the node returned then.
+                format!(
+                    "{}{}",
+                    if record.is_timed { "" } else { "<" },
+                    utc(record.time)
+                ),
                 printable(record.node.as_bytes()),
                 record.kept.verb().to_owned(),
                 printable(&record.path),
@@ -400,7 +428,7 @@ impl Conflict {
         let id = &self.id;
         match &self.record {
             Ok(record) => format!(
-                r#"{{"id":"{id}","path":"{}","change":"{}","node":"{}","time":{},"reason":"{}"}}"#,
+                r#"{{"id":"{id}","path":"{}","change":"{}","node":"{}","time":{},"timed":{},"reason":"{}"}}"#,
                 match str::from_utf8(&record.path) {
                     Ok(path) => escape(path.as_bytes()),
                     Err(_) => escape(printable(&record.path).as_bytes()),
@@ -408,14 +436,17 @@ impl Conflict {
                 record.kept.verb(),
                 escape(record.node.as_bytes()),
                 record.time,
+                record.is_timed,
                 escape(record.reason.as_bytes())
             ),
             Err(why) => format!(r#"{{"id":"{id}","error":"{}"}}"#, escape(why.as_bytes())),
         }
     }
 
-    fn show(&self, mount: &Mount<'_>, out: &mut dyn Write) -> Result<()> {
+    /// `offer`: a line about a possible merge.
+    fn show(&self, mount: &Mount<'_>, offer: Option<&str>, out: &mut dyn Write) -> Result<()> {
         let [id, time, node, change, path, reason] = self.row();
+        let time = time.replace('<', "before ");
         let Ok(record) = &self.record else {
             return Ok(writeln!(out, "conflict {id}: {reason}")?);
         };
@@ -424,6 +455,9 @@ impl Conflict {
             "conflict {id}, {time} on {node}: {change} '{path}': {reason}"
         )?;
         write!(out, "{}", self.edit_warning(mount)?.unwrap_or_default())?;
+        if let Some(offer) = offer {
+            writeln!(out, "{offer}")?;
+        }
         let moved = mount.guest_elsewhere(&record.path)?;
         let place = moved.as_deref().unwrap_or(&record.path);
         let (cluster, offline) = (mount.read(place)?, &record.kept);
@@ -480,12 +514,17 @@ impl Conflict {
             }
             (Err(_), Side::Cluster) => "removed".to_owned(),
         };
+        self.remove(mount)?;
+        Ok(line)
+    }
+
+    fn remove(&self, mount: &Mount<'_>) -> Result<()> {
         for suffix in ["", DATA_SUFFIX] {
             mount.put(
                 format!("{DIR}/{}{suffix}", self.id).as_bytes(),
                 &Version::Absent,
             )?;
         }
-        Ok(line)
+        Ok(())
     }
 }
