@@ -6,7 +6,8 @@ import { ask, element, message, moment, pathOf, prose, table } from './element.j
 
 /**
  * @typedef {{path: string, version: string | null, time: number, node: string, user: string,
- *   command: string, size: number | null, current: boolean, note: string}} Change
+ *   command: string, task_user: string | null, size: number | null, current: boolean,
+ *   note: string}} Change
  */
 
 /**
@@ -123,7 +124,8 @@ function planOf(text) {
 }
 
 /** @param {Change} change */
-function cells({ path, note, version, time, command, node }) {
+function cells({ path, note, version, time, command, task_user, node }) {
+  const author = task_user ? `${command} by ${task_user}` : command;
   return [
     [
       element('a', { href: historyLink(path) }, pathOf(path)),
@@ -132,7 +134,7 @@ function cells({ path, note, version, time, command, node }) {
     [element('span', { class: 'version' }, version ?? '–')],
     [
       moment(time),
-      element('p', { class: 'hint' }, command === '-' ? node : `${command} on ${node}`),
+      element('p', { class: 'hint' }, command === '-' ? node : `${author} on ${node}`),
     ],
   ];
 }

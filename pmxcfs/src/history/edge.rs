@@ -11,7 +11,7 @@ use crate::{
     dcdb::Author,
     memdb::{Tree, TreeEntry, inside, is_lock_path},
     merge::paths::is_status,
-    wire::{DecodeError, Reader, length_field, until_nul},
+    wire::{DecodeError, Reader, length_field},
 };
 
 /// Holds the requests to forget a path.
@@ -174,7 +174,7 @@ impl Edge {
             out.put_u32_le(self.seen);
             if let Some(author) = &self.author {
                 out.put_u32_le(author.uid);
-                put_field(out, author.command());
+                put_field(out, author.stored());
             }
             put_field(out, &self.path);
             out.put_u32_le(length_field(self.entries.len()));
@@ -200,7 +200,7 @@ impl Edge {
             is_copy: flags & 1 != 0,
             author: match flags & 2 {
                 0 => None,
-                _ => Some(Author::new(reader.u32()?, &until_nul(&field(&mut reader)?))),
+                _ => Some(Author::from_stored(reader.u32()?, &field(&mut reader)?)),
             },
             path: field(&mut reader)?,
             entries: Vec::new(),

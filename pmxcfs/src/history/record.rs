@@ -8,7 +8,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use crate::{
     dcdb::Author,
     memdb::{MAX_FILE_SIZE, TreeEntry},
-    wire::{DecodeError, Reader, length_field, size_of_field, until_nul},
+    wire::{DecodeError, Reader, length_field, size_of_field},
 };
 
 /// First bytes of each frame. The next one says what it holds.
@@ -212,7 +212,7 @@ impl Record {
         out.put_u32_le(self.node);
         if let Some(author) = &self.author {
             out.put_u32_le(author.uid);
-            put_field(out, author.command());
+            put_field(out, author.stored());
         }
         match kind {
             Kind::Gap => put_field(out, &[GAP, &self.path].concat()),
@@ -235,7 +235,7 @@ impl Record {
         let (version, time, node) = (reader.u64()?, reader.u32()?, reader.u32()?);
         let author = match flags & AUTHOR {
             0 => None,
-            _ => Some(Author::new(reader.u32()?, &until_nul(&field(&mut reader)?))),
+            _ => Some(Author::from_stored(reader.u32()?, &field(&mut reader)?)),
         };
         let path = field(&mut reader)?;
         let moved = match flags & MOVED {

@@ -85,6 +85,28 @@ fn history_lists_compares_and_restores() {
 }
 
 #[test]
+fn task_of_proxmox_ve_is_listed_with_type_and_user() {
+    let daemon = Daemon::start();
+    // Proxmox VE sets its titles the same way.
+    daemon.in_mount(
+        r#"for title in 'task UPID:n1:0000A1B2:00C3D4E5:6745A1B2:qmclone:100:alice@pve!ci:' \
+                        'pvedaemon worker' 'task UPID:n1:broken'; do
+             perl -e '$0 = shift; open F, ">>f"; print F "x"; close F' "$title"
+           done"#,
+    );
+    let wanted = [
+        "alice@pve!ci qmclone 1",
+        "root pvedaemon worker 2",
+        "root task UPID:n1:br 3 current",
+    ];
+    assert_eq!(rest(&list(&daemon, "f")), wanted);
+    let json = good(&daemon.database(), &["history", "f", "--json"]);
+    let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+    assert_eq!(json[0]["user"], "root");
+    assert_eq!(json[0]["task_user"], "alice@pve!ci");
+}
+
+#[test]
 fn history_survives_replaced_database() {
     let mut daemon = Daemon::start();
     let (database, backup) = (daemon.database(), daemon.path("backup.db"));

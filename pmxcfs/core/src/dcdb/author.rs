@@ -1,6 +1,11 @@
 //! Who makes a change: the process whose request a thread is serving.
 
-use std::{cell::Cell, fmt, fs::File, io::Read as _};
+use std::{
+    cell::Cell,
+    fmt,
+    fs::{self, File},
+    io::Read as _,
+};
 
 use crate::memdb::Op;
 
@@ -41,25 +46,64 @@ impl Caller {
 
 /// Longest name of a program that the kernel keeps.
 const COMMAND_MAX: usize = 15;
+/// Most bytes of a command and the user of its task together.
+const TEXT_MAX: usize = 60;
+/// Proxmox VE gives the process of a task this title, followed by the rest of its ID.
+const TASK: &[u8] = b"task UPID:";
+/// The title of the process that serves Proxmox VE's API, which is too long for the kernel.
+const API_WORKER: &[u8] = b"pvedaemon worker";
 
 /// User and program that made a change.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Author {
     /// The user.
     pub uid: u32,
-    /// Name of the program, filled up with zeros.
-    command: [u8; COMMAND_MAX],
+    /// The command; for a task, a zero and its user follow. Padded with zeros.
+    text: [u8; TEXT_MAX],
 }
 
 impl Author {
     /// An author; the name of the program is cut to 15 bytes, as the kernel does.
     #[must_use]
     pub fn new(uid: u32, command: &[u8]) -> Self {
-        let mut kept = [0; COMMAND_MAX];
-        for (to, from) in kept.iter_mut().zip(command) {
-            *to = *from;
+        Self::from_stored(uid, &command[..command.len().min(COMMAND_MAX)])
+    }
+
+    /// The inverse of [`Author::stored`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn from_stored(uid: u32, stored: &[u8]) -> Self {
+        let text = std::array::from_fn(|at| stored.get(at).copied().unwrap_or(0));
+        Self { uid, text }
+    }
+
+    /// Command and task user in one text. Earlier versions read it up to the zero between them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stored(&self) -> &[u8] {
+        let last = self.text.iter().rposition(|byte| *byte != 0);
+        &self.text[..last.map_or(0, |last| last + 1)]
+    }
+
+    /// The author for a process, which waits for its request and therefore still exists.
+    fn of_process(Caller { uid, pid }: Caller) -> Self {
+        let mut buffer = [0; COMMAND_MAX + 1];
+        let read =
+            File::open(format!("/proc/{pid}/comm")).and_then(|mut file| file.read(&mut buffer));
+        // Without a name, the user is still known.
+        let name = buffer[..read.unwrap_or(0)].trim_ascii_end();
+        // Reading a title locks the memory of the process, so only that of a task is read.
+        let title = || fs::read(format!("/proc/{pid}/cmdline")).ok();
+        match name
+            .starts_with(TASK)
+            .then(title)
+            .flatten()
+            .and_then(|title| task(&title))
+        {
+            Some(task) => Self::from_stored(uid, &task),
+            None if name == &API_WORKER[..COMMAND_MAX] => Self::from_stored(uid, API_WORKER),
+            None => Self::new(uid, name),
         }
-        Self { uid, command: kept }
     }
 
     /// The author of an operation that this thread is about to propose. Unknown for operations that
@@ -69,31 +113,42 @@ impl Author {
         match op {
             Op::Mkdir { .. } | Op::Create { .. } | Op::Mtime { .. } | Op::Unlock { .. } => None,
             Op::Write { .. } | Op::Rename { .. } | Op::Delete { .. } => {
-                let Caller { uid, pid } = Caller::current()?;
-                Some(Self::new(uid, command(pid, &mut [0; COMMAND_MAX + 1])))
+                Caller::current().map(Self::of_process)
             }
         }
     }
 
-    /// Name of the program; empty if unknown.
+    /// Name of the program, or type of the task of Proxmox VE; empty if unknown.
     #[must_use]
     pub fn command(&self) -> &[u8] {
-        let end = self.command.iter().position(|byte| *byte == 0);
-        &self.command[..end.unwrap_or(COMMAND_MAX)]
+        let mut parts = self.text.split(|byte| *byte == 0);
+        parts.next().unwrap_or_default()
+    }
+
+    /// The user of Proxmox VE who started the task, such as `alice@pve`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn task_user(&self) -> Option<&[u8]> {
+        self.stored().split(|byte| *byte == 0).nth(1)
     }
 }
 
 impl fmt::Debug for Author {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", self.uid, self.command().escape_ascii())
+        write!(f, "{} ({})", self.uid, self.stored().escape_ascii())
     }
 }
 
-/// Name of the program that a process runs. The process waits for its request, so it still exists.
-fn command(pid: u32, buffer: &mut [u8; COMMAND_MAX + 1]) -> &[u8] {
-    let read = File::open(format!("/proc/{pid}/comm")).and_then(|mut file| file.read(buffer));
-    // Without a name, the user is still known.
-    buffer[..read.unwrap_or(0)].trim_ascii_end()
+/// Type and user of a task, as they are stored. Its title is `task UPID:NODE:PID:TICK:TIME:TYPE:ID:USER:`.
+fn task(title: &[u8]) -> Option<Vec<u8>> {
+    let fields: Vec<_> = title
+        .strip_prefix(TASK)?
+        .split(|byte| *byte == b':')
+        .collect();
+    let [_, _, _, _, kind, _, user, _, ..] = fields[..] else {
+        return None;
+    };
+    Some([kind, b"\0", user].concat())
 }
 
 #[cfg(test)]

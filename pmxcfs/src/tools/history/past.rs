@@ -118,7 +118,8 @@ impl Past {
     pub(super) fn object(&self, number: String, it: &Listed) -> Value {
         let (entry, record) = (&it.entry, &it.entry.record);
         let size = record.event.content().filter(|_| !entry.is_directory());
-        let [version, _, node, user, command, _, note] = self.row(number, it, None, it.is_current);
+        let [version, _, node, shown, command, _, note] = self.row(number, it, None, it.is_current);
+        let user = record.author.map_or(shown, |author| self.user(author.uid));
         json!({
             "path": String::from_utf8_lossy(&record.path),
             "version": (entry.kind != Kind::Gap).then_some(version),
@@ -127,6 +128,7 @@ impl Past {
             "node": node,
             "user": user,
             "command": command,
+            "task_user": record.author.and_then(|author| author.task_user().map(printable)),
             "size": size.map(|data| data.len()),
             "current": it.is_current,
             "note": note,
@@ -144,7 +146,10 @@ impl Past {
         let entry = &listed.entry;
         let record = &entry.record;
         let node = self.nodes.get(&record.node).cloned();
-        let user = record.author.map(|author| self.user(author.uid));
+        let user = record.author.map(|author| match author.task_user() {
+            Some(user) => printable(user),
+            None => self.user(author.uid),
+        });
         let command = record.author.map(|author| printable(author.command()));
         let moved = |word, path: &Bytes| format!("moved {word} '{}'", printable(path));
         let (size, what) = match &record.event {
