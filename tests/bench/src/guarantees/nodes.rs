@@ -21,7 +21,7 @@ use crate::wait::{eventually, eventually_ok};
 pub(super) const DATABASE_DIR: &str = "/var/lib/pve-cluster";
 const RING_DIR: &str = "/var/lib/corosync";
 /// `TimeoutStopSec` of the daemon's unit.
-const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A running cluster.
 pub(super) struct Nodes {
