@@ -154,6 +154,7 @@ pub fn merge(rows: Vec<Bytes>) -> impl Debug {
         now: STAMP.mtime,
         nonce: 1,
         past: Vec::new(),
+        lost_receipts: None,
     };
     let most = 100 * (rows.len() + 1);
     let (mut queue, mut tree) = (MergeQueue::load((0..).zip(rows)), tree());
@@ -191,6 +192,7 @@ pub fn merge_seeds() -> Vec<Bytes> {
         scope: Scope::All,
         sessions: &[merge::Stretch::new(1, own.root().version)],
         past: &[],
+        lost_receipts: None,
         caution: None,
     };
     let rows = MergeQueue::default().add(&trees, STAMP.mtime).into_iter();

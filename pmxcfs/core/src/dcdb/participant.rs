@@ -19,7 +19,7 @@ use super::{
 use crate::{
     dfsm::{App, Delivery, Evaluation, Opening, Violation},
     memdb::{Change, Digest, Tree},
-    merge::{Context, MergeQueue, Step},
+    merge::{Context, MergeQueue, Step, paths::RECEIPTS},
     wire::{
         MemberId,
         control::Control,
@@ -576,6 +576,7 @@ impl App for Participant {
             .set_quorate(self.admission == Admission::Applied || is_safe);
         let start = self.version();
         let before = (kind == Kind::Minority).then(|| self.tree().clone());
+        let receipts = self.tree().find(RECEIPTS).cloned();
         let (route, count) = std::mem::take(&mut self.announced);
         let route = (message.0 != subtype::UNLOCK_REQUEST).then_some(route);
         // Changes from before the session were dropped, and no caller's is sent too early.
@@ -587,6 +588,9 @@ impl App for Participant {
             match before {
                 Some(before) => self.standing.change_offline(id, &before, is_accepted),
                 None => self.standing.change(id, start),
+            }
+            if let Some(receipts) = receipts {
+                self.standing.check_receipts(&receipts, self.replica.tree());
             }
             if let Some(session) = &mut self.session {
                 session.applied(version, from, count);

@@ -148,11 +148,13 @@ impl Batch {
         self.rivals(tree).all.iter().any(|rival| !rival.is_closed)
     }
 
-    /// Tells what a tree that these sessions have made knows of a change.
+    /// Tells what a tree that these sessions have made knows of a change. It may have `lost` the receipts up to
+    /// that version.
     pub(super) fn past(
         &self,
         tree: &Tree,
         sessions: &[Stretch],
+        lost: Option<u64>,
     ) -> impl Fn(&OfflineChange) -> Past {
         let (own, rivals) = (&self.receipt, self.rivals(tree));
         let lineage = Receipt::of_sessions(sessions);
@@ -179,7 +181,7 @@ impl Batch {
             } else if all.any(may_have_had)
                 || has_seen(&lineage)
                 || lineage.may_have_renumbered(own, key)
-                || rivals.forgotten >= Some(origin.fork)
+                || rivals.forgotten.max(lost) >= Some(origin.fork)
             {
                 Past::Unknown
             } else {
@@ -275,8 +277,15 @@ impl Batch {
     }
 
     /// The operations that put a receipt in place of the last one; none if the tree needs none.
-    pub(super) fn record(&self, tree: &Tree, mut receipt: Receipt) -> Vec<(Op, Option<u64>)> {
+    pub(super) fn record(
+        &self,
+        tree: &Tree,
+        node: &Context,
+        mut receipt: Receipt,
+    ) -> Vec<(Op, Option<u64>)> {
         let mut receipts = Receipts::of(tree);
+        // For members of earlier releases, whose lineage does not tell them.
+        receipts.forgotten = receipts.forgotten.max(node.lost_receipts);
         let is_final = |it: &Receipt| receipt.is_closed && it.is_closed && it.includes(&receipt);
         if receipts
             .all

@@ -23,6 +23,7 @@ use bytes::Bytes;
 
 pub(crate) use self::detect::{earliest_fork, estimate_fork};
 pub(crate) use self::queue::MergeQueue;
+pub(crate) use self::receipts::lost_receipts;
 use crate::memdb::{Op, Tree};
 
 /// Two trees with a common past.
@@ -44,6 +45,8 @@ pub(crate) struct Divergence<'a> {
     pub sessions: &'a [Stretch],
     /// All known sessions that made `own`.
     pub past: &'a [Stretch],
+    /// `own` may have lost the receipts up to this version.
+    pub lost_receipts: Option<u64>,
     /// Which of the changes the cluster may have had already.
     pub caution: Option<Caution>,
 }
@@ -151,6 +154,8 @@ pub(crate) struct Context {
     pub nonce: u64,
     /// The sessions that made its current tree, oldest first.
     pub past: Vec<Stretch>,
+    /// That tree may have lost the receipts up to this version.
+    pub lost_receipts: Option<u64>,
 }
 
 /// Rows to put (`Some`) or delete (`None`), in one transaction.

@@ -8,7 +8,7 @@ use crate::memdb::{GuestPath, Tree, components, is_lock_path, split};
 pub const CONF: &[u8] = b"corosync.conf";
 
 /// The receipts of merges.
-pub(super) const RECEIPTS: &[u8] = b"priv/.merged";
+pub(crate) const RECEIPTS: &[u8] = b"priv/.merged";
 
 /// Whether a path is a lock, or the directory of locks.
 pub fn is_lock(path: &[u8]) -> bool {

@@ -13,7 +13,7 @@ use super::{
     paths::{RECEIPTS, ancestors},
     record::{escape, unescape},
 };
-use crate::memdb::{GuestPath, Op, Tree};
+use crate::memdb::{GuestPath, Op, Tree, TreeEntry};
 
 /// The oldest receipts are forgotten when the file would be longer.
 const BYTES_MAX: usize = 64 << 10;
@@ -199,6 +199,20 @@ impl Receipt {
     }
 }
 
+/// The version of the newest receipt that a change has lost, given their file `before` it: it has deleted the file,
+/// or put another one in its place. A merge loses none, and shows that by a receipt that is newer than the old file.
+pub(crate) fn lost_receipts(before: &TreeEntry, after: &Tree) -> Option<u64> {
+    let keeps = |file: &TreeEntry| {
+        file.version == before.version
+            || file.data() == before.data()
+            || (Receipts::parse(file).all.last()).is_some_and(|last| last.version >= before.version)
+    };
+    match after.find(RECEIPTS) {
+        Some(file) if keeps(file) => None,
+        _ => Receipts::parse(before).newest(),
+    }
+}
+
 /// The receipts in a tree, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Receipts {
@@ -209,9 +223,11 @@ pub(super) struct Receipts {
 
 impl Receipts {
     pub(super) fn of(tree: &Tree) -> Self {
-        let Some(entry) = tree.find(RECEIPTS) else {
-            return Self::default();
-        };
+        let entry = tree.find(RECEIPTS);
+        entry.map(|entry| Self::parse(entry)).unwrap_or_default()
+    }
+
+    fn parse(entry: &TreeEntry) -> Self {
         let mut receipts = Self::default();
         for line in String::from_utf8_lossy(&entry.data()).lines() {
             let Some(receipt) = Receipt::parse(line) else {
@@ -225,6 +241,12 @@ impl Receipts {
             receipts.all.push(receipt);
         }
         receipts
+    }
+
+    /// The version of the tree on which the newest one was written.
+    fn newest(&self) -> Option<u64> {
+        let versions = self.all.iter().map(|receipt| receipt.version);
+        versions.max().max(self.forgotten)
     }
 
     /// The text of the file, without the oldest receipts if it would be too long.

@@ -34,6 +34,8 @@ pub(crate) struct Lineage {
     /// Sessions whose last changes are not proven, each with the version that those follow. A majority's session is
     /// listed once the tree has gone on offline.
     pub(crate) unproven: BTreeMap<u64, u64>,
+    /// The receipts of merges up to this version were deleted from the tree, or overwritten.
+    pub(crate) lost_receipts: Option<u64>,
 }
 
 /// The versions that one session made: from its start to that of the next span.
@@ -139,15 +141,18 @@ impl Lineage {
             out.put_u64_le(span.term);
         });
         put_list(&mut out, &self.nodes, |out, node| out.put_u32_le(*node));
-        if self.repaired != 0 || !self.unproven.is_empty() {
+        let has_unproven = !self.unproven.is_empty() || self.lost_receipts.is_some();
+        if self.repaired != 0 || has_unproven {
             out.put_u64_le(self.repaired);
         }
-        if !self.unproven.is_empty() {
+        if has_unproven {
             put_list(&mut out, &self.unproven, |out, (session, version)| {
                 out.put_u64_le(*session);
                 out.put_u64_le(*version);
             });
         }
+        self.lost_receipts
+            .inspect(|version| out.put_u64_le(*version));
         out.freeze()
     }
 
@@ -190,6 +195,7 @@ impl Lineage {
             nodes: list(reader, Reader::u32)?,
             repaired: reader.u64().unwrap_or(0),
             unproven: list(reader, |it| Ok((it.u64()?, it.u64()?))).unwrap_or_default(),
+            lost_receipts: reader.u64().ok(),
         })
     }
 }
@@ -315,6 +321,7 @@ mod tests {
                 nodes: vec![15],
                 repaired: 0,
                 unproven: BTreeMap::new(),
+                lost_receipts: None,
             },
             committed: Some(17),
             newest: Some(19),
@@ -331,17 +338,25 @@ mod tests {
                       03 0b00000000000000 01000000 0c00000000000000 0d00000000000000 \
                       0e00000000000000 01000000 0f000000";
         assert_eq!(text, fields.replace(' ', ""));
-        for (repaired, unproven, rest) in [
-            (18, None, "1200000000000000"),
+        for (repaired, unproven, lost_receipts, rest) in [
+            (18, None, None, "1200000000000000"),
+            (
+                0,
+                None,
+                Some(24),
+                "0000000000000000 00000000 1800000000000000",
+            ),
             (
                 0,
                 Some((12, 23)),
+                None,
                 "0000000000000000 01000000 0c00000000000000 1700000000000000",
             ),
         ] {
             let lineage = Lineage {
                 repaired,
                 unproven: unproven.into_iter().collect(),
+                lost_receipts,
                 ..sample().lineage
             };
             let bytes = lineage.encode();

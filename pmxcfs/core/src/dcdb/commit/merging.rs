@@ -126,6 +126,7 @@ impl Committer {
             now: now.unix,
             nonce: self.dfsm.app().nonce(),
             past: self.dfsm.app().standing().past(self.tree()),
+            lost_receipts: self.dfsm.app().standing().lineage().lost_receipts,
         };
         let app = self.dfsm.app_mut();
         let version = app.version();

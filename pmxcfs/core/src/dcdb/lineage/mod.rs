@@ -18,8 +18,8 @@ use self::{
 };
 use crate::{
     confwatch::TREE_NAME,
-    memdb::Tree,
-    merge::{Divergence, MergeQueue, Rows, Scope, Stretch, Uncertainty},
+    memdb::{Tree, TreeEntry},
+    merge::{Divergence, MergeQueue, Rows, Scope, Stretch, Uncertainty, lost_receipts},
     wire::lineage::{Lineage, Offline, OfflineKind, Span, Trust},
 };
 
@@ -184,6 +184,9 @@ impl Standing {
         };
         // The leader may have withdrawn changes since its claim.
         lineage.spans.retain(|span| span.start <= version);
+        // An earlier release does not pass it on.
+        let lost = own.lost_receipts.filter(|_| own.cluster == lineage.cluster);
+        lineage.lost_receipts = lineage.lost_receipts.or(lost).map(|lost| lost.min(version));
         if lineage.offline != own.offline {
             self.base = None;
         }
@@ -269,6 +272,13 @@ impl Standing {
             start,
             term: 0,
         });
+    }
+
+    /// A change has made `tree`, which had this file of receipts before. The tree cannot show that they are gone, so
+    /// the lineage does.
+    pub(super) fn check_receipts(&mut self, before: &TreeEntry, tree: &Tree) {
+        let lost = &mut self.lineage.lost_receipts;
+        *lost = lost_receipts(before, tree).max(*lost);
     }
 
     /// The tree `before` was changed in a session without a majority. `is_accepted`: whether the writer is known
@@ -407,6 +417,7 @@ impl Standing {
                 scope: Scope::All,
                 sessions: &self.lineage.stretches(fork, tree.root().version),
                 past: &self.past(tree),
+                lost_receipts: self.lineage.lost_receipts,
                 caution: None,
             };
             aside.rows = queue.add(&divergence, now);
@@ -468,6 +479,7 @@ impl Standing {
                 scope,
                 sessions: &plan.sessions,
                 past: &self.past(old),
+                lost_receipts: self.lineage.lost_receipts,
                 caution: plan.caution,
             };
             rows.extend(queue.add(&divergence, now));

@@ -23,7 +23,7 @@ impl MergeQueue {
     pub(crate) fn add(&mut self, trees: &Divergence<'_>, now: u32) -> Rows {
         self.interrupted();
         let mut rows = self.give_up_vanished(trees.own);
-        rows.extend(self.give_up_repeated(trees.own, trees.past));
+        rows.extend(self.give_up_repeated(trees));
         rows.extend(self.add_undone(trees.own, trees.past, now));
         let mut batch = self.batch.clone().unwrap_or(Batch::new(self.next_row));
         // Other members may not have these changes.
@@ -70,12 +70,13 @@ impl MergeQueue {
         rows
     }
 
-    /// Turns into conflicts the waiting changes that this tree may have had, and undone. The next tree would not show
+    /// Turns into conflicts the waiting changes that the old tree may have had, and undone. The next tree would not show
     /// that. What this one still has of them is found again.
-    fn give_up_repeated(&mut self, tree: &Tree, sessions: &[Stretch]) -> Rows {
-        let Some(past) = self.batch.as_ref().map(|batch| batch.past(tree, sessions)) else {
+    fn give_up_repeated(&mut self, trees: &Divergence<'_>) -> Rows {
+        let (tree, Some(batch)) = (trees.own, &self.batch) else {
             return Rows::new();
         };
+        let past = batch.past(tree, trees.past, trees.lost_receipts);
         let repeated = self.changes.iter().filter(|(_, change)| {
             let entry = tree.find(change.from.as_ref().unwrap_or(&change.path));
             let version = entry.map_or(0, |it| it.version);

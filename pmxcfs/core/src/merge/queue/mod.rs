@@ -242,7 +242,10 @@ impl MergeQueue {
     /// Writes a receipt, and continues when the tree has it. If a rival comes first, the step is planned again.
     fn record(&mut self, recording: Recording, tree: &Tree, node: &Context) -> Option<Step> {
         let batch = self.batch.as_ref()?;
-        let (ops, rows) = (batch.record(tree, recording.receipt.clone()), batch.rows());
+        let (ops, rows) = (
+            batch.record(tree, node, recording.receipt.clone()),
+            batch.rows(),
+        );
         if !ops.is_empty() && recording.rivals != batch.rivals(tree) {
             recording
                 .ops
@@ -366,7 +369,9 @@ impl MergeQueue {
         node: &Context,
     ) -> Vec<Past> {
         match &self.batch {
-            Some(batch) => changes.map(batch.past(tree, &node.past)).collect(),
+            Some(batch) => changes
+                .map(batch.past(tree, &node.past, node.lost_receipts))
+                .collect(),
             None => changes.map(|_| Past::New).collect(),
         }
     }

@@ -135,6 +135,7 @@ impl World {
             scope,
             sessions: &sessions,
             past: &[&self.before[..], &sessions].concat(),
+            lost_receipts: None,
             caution: self.caution,
         };
         let rows = self.queue.add(&trees, 1000);
@@ -158,6 +159,7 @@ impl World {
             now: 1000,
             nonce: u64::from(self.node) << 48 | self.copy << 32,
             past: self.past.clone(),
+            lost_receipts: None,
         };
         self.queue.next(&self.cluster, &node)
     }

@@ -7,6 +7,7 @@ mod disks;
 mod dropouts;
 mod members;
 mod offline;
+mod receipts;
 mod released;
 mod returns;
 mod sick;
