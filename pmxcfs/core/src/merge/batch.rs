@@ -24,6 +24,8 @@ use crate::memdb::{Op, Tree, TreeEntry};
 /// First bytes of its two rows. The steps are saved often, and the rest can be long.
 const CONTENT: u8 = b'M';
 const STEPS: u8 = b'S';
+/// Separates the files from the marks, which earlier releases take for more files. No set has a number twice.
+const BEFORE_MARKS: [u32; 2] = [0, 0];
 
 /// What the cluster knows of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +46,8 @@ pub(super) struct Batch {
     receipt: Receipt,
     /// The keys of the files that this node had, or has listed as undone.
     pub(super) files: BTreeSet<u32>,
+    /// What tells the guests that this node had from others under their VMIDs, if a change may name one.
+    pub(super) marks: BTreeSet<u32>,
     /// Its steps, each with the version of the tree on which it was planned.
     steps: BTreeMap<u64, u64>,
     /// How many members it waits for, because they bring the same changes.
@@ -306,7 +310,12 @@ impl Batch {
 
     pub(super) fn content_row(&self) -> (u64, Option<Bytes>) {
         let mut row = [&[CONTENT], self.receipt.line().as_bytes()].concat();
-        self.files.iter().for_each(|key| row.put_u32_le(*key));
+        let marks = BEFORE_MARKS.iter().chain(&self.marks);
+        let numbers = self
+            .files
+            .iter()
+            .chain(marks.filter(|_| !self.marks.is_empty()));
+        numbers.for_each(|number| row.put_u32_le(*number));
         (self.row, Some(seal(row)))
     }
 
@@ -329,12 +338,16 @@ impl Batch {
         let batch = rows.keys().find_map(|&row| {
             let (content, steps) = (body(row, CONTENT)?, body(row.checked_add(1)?, STEPS)?);
             let mut parts = content.splitn(2, |byte| *byte == b'\n');
-            let (line, files) = (parts.next()?, parts.next()?.as_chunks().0);
+            let (line, numbers) = (parts.next()?, parts.next()?.as_chunks().0);
+            let numbers = Vec::from_iter(numbers.iter().copied().map(u32::from_le_bytes));
+            let end = numbers.windows(2).rposition(|pair| pair == BEFORE_MARKS);
+            let (files, marks) = numbers.split_at(end.unwrap_or(numbers.len()));
             let (steps, earlier) = steps.as_chunks().0.as_chunks::<2>();
             Some(Self {
                 row,
                 receipt: Receipt::parse(str::from_utf8(line).ok()?)?,
-                files: files.iter().copied().map(u32::from_le_bytes).collect(),
+                files: files.iter().copied().collect(),
+                marks: marks.iter().skip(BEFORE_MARKS.len()).copied().collect(),
                 earlier: earlier.first().copied().map_or(0, u64::from_le_bytes),
                 steps: steps
                     .iter()

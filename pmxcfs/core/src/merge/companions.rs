@@ -1,10 +1,10 @@
-//! The files that name a guest by its VMID. They wait while that guest is a conflict: the cluster may
-//! have given the VMID to another one.
+//! The files that name a guest by its VMID. Their changes are conflicts if the cluster may have given the VMID to
+//! another guest: if the guest is a conflict, or the cluster's is not one that the node had.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::record::Record;
-use crate::memdb::{VMID_MIN, components, split};
+use super::{detect::listed, record::Record};
+use crate::memdb::{GuestPath, Tree, TreeEntry, VMID_MIN, components, split};
 
 /// The files in which lines about guests stand among others.
 const SHARED: [&[u8]; 6] = [
@@ -16,8 +16,61 @@ const SHARED: [&[u8]; 6] = [
     b"ha/rules.cfg",
 ];
 
-/// Start of the reason of such a conflict; the VMIDs follow.
+/// Starts of the reasons of such conflicts; the VMIDs follow.
 const WAITS: &str = "it waits for the conflict of guest ";
+const REASSIGNED: &str = "the cluster may have another guest under the VMID ";
+
+/// The VMIDs that a change must not name.
+#[derive(Debug, Default)]
+pub(super) struct Disputed {
+    /// The node's guest is a conflict.
+    pub(super) listed: BTreeSet<u32>,
+    /// See [`reassigned`].
+    pub(super) reassigned: BTreeSet<u32>,
+}
+
+/// Whether a word is a UUID or a MAC address. Those last as long as their guest, and a clone gets new ones.
+fn is_identifier(word: &[u8]) -> bool {
+    let has = |len, separator: u8, count| {
+        let others = word.iter().filter(|byte| !byte.is_ascii_hexdigit());
+        word.len() == len && others.eq([&separator].repeat(count))
+    };
+    has(36, b'-', 4) || has(17, b':', 5)
+}
+
+/// The marks of a guest's configuration, none of them 0. Two files are of one guest if they have a mark in common: the
+/// content, an identifier, or an inode from before the fork. Proxmox VE replaces the inode with each edit.
+fn marks(id: u32, entry: &TreeEntry, fork: u64) -> Vec<u32> {
+    let (data, inode) = (entry.data(), entry.inode.0.to_le_bytes());
+    let words = data.split(|byte| b",= \n".contains(byte));
+    let mut parts = Vec::from_iter(words.filter(|word| is_identifier(word)));
+    parts.push(&data);
+    parts.extend((entry.inode.0 <= fork).then_some(&inode[..]));
+    let mark = |part: &[u8]| crc32fast::hash(&[&id.to_le_bytes(), part].concat()).max(1);
+    parts.into_iter().map(mark).collect()
+}
+
+/// The guests whose files are newer than a version, each with its marks.
+fn guests_after(tree: &Tree, version: u64, fork: u64) -> impl Iterator<Item = (u32, Vec<u32>)> {
+    let is_candidate =
+        move |entry: &TreeEntry| entry.version > version && entry.name.ends_with(b".conf");
+    listed(tree, is_candidate).filter_map(move |(path, entry)| {
+        let id = GuestPath::parse(&path)?.id;
+        Some((id, marks(id, entry, fork)))
+    })
+}
+
+/// The marks of all guests of a tree.
+pub(super) fn marks_of(tree: &Tree, fork: u64) -> impl Iterator<Item = u32> {
+    guests_after(tree, 0, fork).flat_map(|(_, marks)| marks)
+}
+
+/// The VMIDs under which the cluster has got a guest since the fork that has none of the node's marks.
+pub(super) fn reassigned(cluster: &Tree, fork: u64, own: &BTreeSet<u32>) -> BTreeSet<u32> {
+    let guests = guests_after(cluster, fork, fork);
+    let others = guests.filter(|(_, marks)| !marks.iter().any(|mark| own.contains(mark)));
+    others.map(|(id, _)| id).collect()
+}
 
 /// The VMID of `firewall/VMID.fw`.
 fn owner(path: &[u8]) -> Option<u32> {
@@ -57,13 +110,8 @@ pub(super) fn follows_guests(path: &[u8]) -> bool {
     top == b"firewall" || SHARED.iter().any(|it| components(it).next() == Some(top))
 }
 
-/// Why the change of a file from `old` to `new` has to wait, if it names one of these guests.
-pub(super) fn reason(
-    path: &[u8],
-    old: &[u8],
-    new: &[u8],
-    guests: &BTreeSet<u32>,
-) -> Option<String> {
+/// Why the change of a file from `old` to `new` is a conflict, if it names a disputed VMID.
+pub(super) fn reason(path: &[u8], old: &[u8], new: &[u8], disputed: &Disputed) -> Option<String> {
     let mut named = BTreeSet::from_iter(owner(path));
     if SHARED.contains(&path) {
         let (old, new) = (entries(old), entries(new));
@@ -72,8 +120,11 @@ pub(super) fn reason(
                 .flat_map(|entry| numbers(entry)),
         );
     }
-    let named: Vec<String> = named.intersection(guests).map(u32::to_string).collect();
-    (!named.is_empty()).then(|| format!("{WAITS}{}", named.join(", ")))
+    let reason = |start, guests| {
+        let named: Vec<String> = named.intersection(guests).map(u32::to_string).collect();
+        (!named.is_empty()).then(|| format!("{start}{}", named.join(", ")))
+    };
+    reason(WAITS, &disputed.listed).or_else(|| reason(REASSIGNED, &disputed.reassigned))
 }
 
 /// The guests with which a conflict is resolved.

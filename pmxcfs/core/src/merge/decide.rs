@@ -1,9 +1,8 @@
 //! Decides what to do with one change, given the cluster's current tree.
 
-use std::collections::BTreeSet;
-
 use super::batch::Past;
 use super::change::{OfflineChange, Phase, State, write};
+use super::companions::Disputed;
 use super::detect::{CHANGED, DELETED, vmid_taken};
 use super::paths::{CONF, ancestors, guest_elsewhere, is_status, node_dir};
 use super::record::{self, Version};
@@ -40,18 +39,18 @@ impl Verdict {
         }
     }
 
-    /// Holds back a change that names one of these guests, which are conflicts.
+    /// Holds back a change that names a disputed VMID.
     pub(super) fn with_guests(
         self,
         change: &OfflineChange,
         tree: &Tree,
-        guests: &BTreeSet<u32>,
+        disputed: &Disputed,
     ) -> Self {
         let (Phase::Pending, Self::Submit(..)) = (&change.phase, &self) else {
             return self;
         };
         let old = tree.file(&change.path).unwrap_or_default();
-        let reason = companions::reason(&change.path, &old, change.wanted.data(), guests);
+        let reason = companions::reason(&change.path, &old, change.wanted.data(), disputed);
         reason.map_or(self, Self::Conflict)
     }
 }

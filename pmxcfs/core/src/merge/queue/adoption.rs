@@ -11,6 +11,7 @@ use crate::{
         Divergence, Rows, Stretch,
         batch::{Batch, Past},
         change::{OfflineChange, Phase},
+        companions::{is_companion, marks_of},
         decide::REPEATED,
         detect::{self, UNDONE},
         receipts::{Receipt, key_of},
@@ -32,6 +33,9 @@ impl MergeQueue {
         let mut found = detect::changes(trees, batch.receipt(), now);
         batch.add_names(trees, &found);
         self.drop_echoes(&mut found, trees.own);
+        if found.iter().any(|change| is_companion(&change.path)) {
+            batch.marks.extend(marks_of(trees.own, trees.fork));
+        }
 
         // Without changes too: an earlier copy of the tree may have some that were undone.
         let may_undo = trees.has_all_writes() && trees.fork < trees.own.root().version;

@@ -16,7 +16,7 @@ use self::chunk::{CHUNK, CHUNK_BYTES, Chunk, Planned, guest_of};
 use self::turn::Turn;
 use super::batch::{Batch, Past};
 use super::change::{OfflineChange, Phase, State};
-use super::companions::is_companion;
+use super::companions::{Disputed, is_companion, reassigned};
 use super::conflicts::{self, ConflictPlanner, Need};
 use super::decide::{UNCERTAIN, Verdict, decide};
 use super::paths::{CONF, RECEIPTS, guest_elsewhere};
@@ -319,12 +319,7 @@ impl MergeQueue {
         let mut rows = self.give_up_vanished(tree);
         let (mut chunk, mut updated) = (Chunk::default(), Vec::new());
         let next = self.changes.iter().take(CHUNK);
-        let mut disputed = BTreeSet::new();
-        if next.clone().any(|(_, change)| is_companion(&change.path)) {
-            let conflicts = self.conflicts.iter().map(|(_, change)| change);
-            let open = conflicts.filter(|it| !it.is_takeover && !is_moot(it, tree));
-            disputed.extend(open.filter_map(guest_of));
-        }
+        let mut disputed = self.disputed(next.clone().map(|(_, change)| change), tree);
         let pasts = self.pasts(next.clone().map(|(_, change)| change), tree, node);
         for ((&row, change), past) in next.zip(pasts) {
             if !chunk.admits(change) {
@@ -350,7 +345,7 @@ impl MergeQueue {
                     continue;
                 }
             };
-            disputed.extend(guest_of(change));
+            disputed.listed.extend(guest_of(change));
             updated.push((row, change.as_conflict(reason)));
         }
         rows.extend(self.update(updated));
@@ -359,6 +354,30 @@ impl MergeQueue {
             rows.extend(self.announce(chunk.ops, tree, node));
         }
         (!rows.is_empty()).then_some(Step::Save(rows))
+    }
+
+    /// The VMIDs that these changes must not name.
+    fn disputed<'a>(
+        &self,
+        changes: impl Iterator<Item = &'a OfflineChange>,
+        tree: &Tree,
+    ) -> Disputed {
+        let companions = changes.filter(|change| is_companion(&change.path));
+        let origins = Vec::from_iter(companions.map(|change| change.origin));
+        if origins.is_empty() {
+            return Disputed::default();
+        }
+        let conflicts = self.conflicts.iter().map(|(_, change)| change);
+        let open = conflicts.filter(|it| !it.is_takeover && !is_moot(it, tree));
+        let fork = origins.iter().flatten().map(|origin| origin.fork).min();
+        let others = |(fork, batch): (u64, &Batch)| reassigned(tree, fork, &batch.marks);
+        Disputed {
+            listed: open.filter_map(guest_of).collect(),
+            reassigned: fork
+                .zip(self.batch.as_ref())
+                .map(others)
+                .unwrap_or_default(),
+        }
     }
 
     /// What the cluster knows of each of these changes.

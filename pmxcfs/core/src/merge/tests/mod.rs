@@ -3,6 +3,7 @@
 mod limits;
 mod once;
 mod random;
+mod reassigned;
 mod table;
 
 use std::collections::BTreeMap;
