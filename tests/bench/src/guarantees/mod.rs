@@ -75,7 +75,7 @@ pub fn run(plan: &Plan, left: &AtomicI64, log: impl Fn(&str) + Sync) -> Result<R
     }
 }
 
-/// Like [`run`], with nodes that are changed away from the cluster. Every acknowledged change must be
+/// Like [`run()`], with nodes that are changed away from the cluster. Every acknowledged change must be
 /// in the final tree, be superseded by a change that saw it, or be a listed conflict.
 ///
 /// # Errors
