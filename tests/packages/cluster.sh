@@ -82,11 +82,13 @@ for unit in corosync-lite pve-cluster pvecm-serve; do
     await 30 "quorum" n1 "$mounted && $quorate"
     echo "   $unit is running again"
 done
-log "a frozen pmxcfs is restarted"
-main_pid="systemctl show --property=MainPID --value pve-cluster"
-check "pmxcfs is frozen" n1 "$main_pid >/tmp/pid && kill -STOP \"\$(cat /tmp/pid)\""
-await 120 "pmxcfs is running again" n1 "systemctl is-active pve-cluster && ! $main_pid | grep -q -x -f /tmp/pid"
-await 30 "quorum" n1 "$mounted && $quorate"
+log "frozen daemons are restarted"
+for unit in corosync-lite pve-cluster; do
+    main_pid="systemctl show --property=MainPID --value $unit"
+    check "$unit is frozen" n1 "$main_pid >/tmp/pid && kill -STOP \"\$(cat /tmp/pid)\""
+    await 120 "$unit is running again" n1 "systemctl is-active $unit && ! $main_pid | grep -q -x -f /tmp/pid"
+    await 30 "quorum" n1 "$mounted && $quorate"
+done
 check "n1 writes" n1 'echo again >/etc/pve/y'
 await 10 "n2 has it" n2 'test "$(cat /etc/pve/y)" = again'
 

@@ -1,6 +1,7 @@
 //! `corosync-lite` as a daemon: compatibility with the Corosync tools, startup and shutdown.
 
 use std::fs;
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -70,6 +71,33 @@ fn corosync_tools_work_with_one_node() {
     assert!(!host.path("/run/corosync.pid").exists());
     let left = fs::read_dir(host.path("/dev/shm")).unwrap().count();
     assert_eq!(left, 0, "files of clients stay behind");
+}
+
+#[test]
+fn watchdog_is_fed_with_limit_above_ring_timers() {
+    let lab = or_skip!(lab(1));
+    let host = lab.host(1);
+    let mut settings = Settings::new(1);
+    settings.install(host).unwrap();
+    let socket = UnixDatagram::bind(host.disk("etc/corosync/notify")).unwrap();
+    socket.set_read_timeout(Some(FORM_DEADLINE)).unwrap();
+    let daemon = binary().display().to_string();
+    let args = ["NOTIFY_SOCKET=/etc/corosync/notify", &daemon, "-f"];
+    let _daemon = host.start("watched", Path::new("env"), &args).unwrap();
+    let await_message = |wanted: &str| {
+        await_true(FORM_DEADLINE, wanted, || {
+            let mut text = [0; 256];
+            let length = socket.recv(&mut text).unwrap();
+            text[..length].starts_with(wanted.as_bytes())
+        });
+    };
+    await_message("READY=1");
+    await_message("WATCHDOG_USEC=20000000\nWATCHDOG=1");
+    settings.config_version += 1;
+    settings.token = Duration::from_secs(30);
+    settings.install(host).unwrap();
+    host.run("corosync-cfgtool -R");
+    await_message("WATCHDOG_USEC=69000000\nWATCHDOG=1");
 }
 
 #[test]
