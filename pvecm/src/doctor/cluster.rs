@@ -9,9 +9,8 @@ use corosync_os::text::ShellCommand;
 use super::facts::{Facts, Interface, Messaging, Storage};
 use super::{Check, Finding, Level};
 use crate::cluster::value::listed;
-use crate::host::corosync::state::display_name;
 use crate::host::corosync::state::summary::{self, DOWNS_MANY, LATENCY_BAD_MS, LATENCY_WARN_MS};
-use crate::host::services::START_MESSAGING;
+use crate::host::corosync::state::{display_name, revival};
 
 /// Maximum overhead of a packet in bytes: headers of IP, UDP and knet, and encryption.
 const OVERHEAD_MAX: u32 = 250;
@@ -31,8 +30,9 @@ pub(super) fn quorum(facts: &Facts) -> Vec<Finding> {
         }
         Err(why) if facts.conf().is_some() => {
             let remedy = format!(
-                "{START_MESSAGING}, and see 'journalctl -u corosync -u corosync-lite' if that fails; if its \
-                 configuration version is not that of the others, 'pvecm catch-up' fetches theirs"
+                "{}, and see 'journalctl -u corosync -u corosync-lite' if that fails; if its \
+                 configuration version is not that of the others, 'pvecm catch-up' fetches theirs",
+                revival(why)
             );
             return vec![check.fail(why.clone(), remedy)];
         }

@@ -144,7 +144,7 @@ fn look_at_mount(paths: &Paths) -> Mount {
         Err(error) if is_dead(&error) => return Mount::Dead(error.to_string()),
         _ => {}
     }
-    match pve::state(paths) {
+    match pve::asked_state(paths) {
         Mounted::Writable => Mount::Writable,
         Mounted::ReadOnly => Mount::ReadOnly,
         Mounted::Unmounted => {
@@ -346,7 +346,7 @@ pub fn interfaces() -> Vec<Interface> {
 }
 
 fn messaging() -> Result<Messaging, String> {
-    let mut status = corosync_client::status::ask().map_err(|error| error.to_string())?;
+    let mut status = corosync_client::status::ask().map_err(|error| state::described(&error))?;
     let others = status.nodes.iter().map(|node| node.id);
     let others: Vec<u32> = others.filter(|id| *id != status.node).collect();
     let state = State::read(&status).ok();

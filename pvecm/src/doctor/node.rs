@@ -48,7 +48,7 @@ pub(super) fn mount(facts: &Facts) -> Vec<Finding> {
             format!("'umount -l /etc/pve', {RESTART_FILE_SYSTEM}"),
         ),
         Mount::Hanging => check.fail(
-            "the mount does not answer",
+            "the mount does not answer: its daemon is running, but hangs",
             "see 'journalctl -u pve-cluster', then 'systemctl restart pve-cluster'",
         ),
     };

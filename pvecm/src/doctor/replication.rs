@@ -1,8 +1,9 @@
 //! Checks how the cluster file system replicates.
 
-use super::facts::Facts;
+use super::facts::{Facts, Mount};
 use super::{Check, Finding};
 use crate::host::health::{Health, Kind, Problem, Seen, judge};
+use crate::host::pve::Response;
 
 impl Facts {
     /// The verdict, as all other views have it.
@@ -18,7 +19,11 @@ impl Facts {
         judge(Seen {
             node: &self.node,
             conf: self.conf().as_ref(),
-            is_mounted: self.is_served(),
+            mount: match self.mount {
+                Mount::ReadOnly | Mount::Writable => Response::Answers,
+                Mount::Absent(_) | Mount::Dead(_) => Response::Stopped,
+                Mount::Hanging => Response::Hangs,
+            },
             ring,
             replication: &self.replication,
             disk: self.disk.clone().ok(),

@@ -37,6 +37,21 @@ pub fn state(paths: &Paths) -> State {
     }
 }
 
+/// Like [`state`], but waits for the daemon: the kernel answers that from its cache, also while the
+/// daemon hangs.
+pub(crate) fn asked_state(paths: &Paths) -> State {
+    nix::sys::statvfs::statvfs(&paths.pve("")).ok();
+    state(paths)
+}
+
+/// What became of a request to the mount that had a time limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Response {
+    Answers,
+    Stopped,
+    Hangs,
+}
+
 /// Whether the cluster file system is writable as part of a quorate cluster.
 pub(crate) fn is_quorate(paths: &Paths) -> bool {
     state(paths) == State::Writable && members(paths).is_ok_and(|members| members.is_quorate())

@@ -20,6 +20,9 @@ pub(crate) const RESTART_FILE_SYSTEM: &str =
     "'systemctl reset-failed pve-cluster', then 'systemctl restart pve-cluster'";
 pub(crate) const START_MESSAGING: &str =
     "'systemctl reset-failed corosync', then 'systemctl start corosync'";
+/// For a daemon that hangs: starting a service that runs does nothing.
+pub(crate) const RESTART_MESSAGING: &str =
+    "'systemctl reset-failed corosync', then 'systemctl restart corosync'";
 
 /// Services that use the node's certificate and name.
 const API: [&str; 3] = [

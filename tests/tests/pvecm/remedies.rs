@@ -28,7 +28,11 @@ const PROGRAMS: [&str; 9] = [
 ];
 
 /// Faults: a script that causes each one, and part of the expected finding.
-const FAULTS: [(&str, &str); 10] = [
+const FAULTS: [(&str, &str); 11] = [
+    (
+        "kill -STOP $(cat /run/corosync.pid)",
+        "it is running, but hangs",
+    ),
     (
         "kill -STOP $(cat /run/pve-cluster.pid)",
         "mount /etc/pve: the mount does not answer",

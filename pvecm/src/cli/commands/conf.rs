@@ -8,7 +8,7 @@ use corosync_os::text::ShellCommand;
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
-use crate::host::pve::{self, State};
+use crate::host::pve::{self, Response, State};
 use crate::host::{Paths, files, wait};
 
 /// A mount that does not respond for this long counts as hung.
@@ -19,8 +19,14 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct ActiveConf {
     /// The configuration.
     pub(super) conf: ClusterConf,
-    /// Whether the cluster file system is mounted.
-    pub(super) mounted: bool,
+    pub(super) mount: Response,
+}
+
+impl ActiveConf {
+    /// Whether the cluster file system is mounted and responds.
+    pub(super) fn is_mounted(&self) -> bool {
+        self.mount == Response::Answers
+    }
 }
 
 /// Reads the configuration from `/etc/pve`, or Corosync's own copy without the mount.
@@ -28,8 +34,8 @@ pub(super) struct ActiveConf {
 /// # Errors
 /// If this node is not in a cluster.
 pub(super) fn read(paths: &Paths) -> CommandResult<ActiveConf> {
-    let mounted = is_mounted(paths);
-    let path = if mounted {
+    let mount = ask_mount(paths);
+    let path = if mount == Response::Answers {
         paths.cluster_conf()
     } else {
         paths.local_conf()
@@ -40,33 +46,35 @@ pub(super) fn read(paths: &Paths) -> CommandResult<ActiveConf> {
     };
     let text = text.unwrap_or_else(|| Err(hangs(paths)))?;
     let Some(text) = text else {
-        let mut failure = no_configuration(&path);
-        if !mounted {
-            failure = failure.context(not_mounted(paths));
-        }
-        return Err(failure);
+        return Err(match mount {
+            Response::Answers => no_configuration(&path),
+            Response::Stopped => no_configuration(&path).context(not_mounted(paths)),
+            Response::Hangs => hangs(paths),
+        });
     };
     let conf = ClusterConf::parse(&text);
     let conf =
         conf.map_err(|error| CommandError::failed(format!("'{}': {error}", path.display())))?;
-    Ok(ActiveConf { conf, mounted })
+    Ok(ActiveConf { conf, mount })
 }
 
 /// Whether this node is not in a cluster, and the cluster file system responds.
 pub(super) fn is_alone(paths: &Paths) -> bool {
     let conf = paths.cluster_conf();
     let read = || wait::with_timeout(TIMEOUT, move || files::read(&conf));
-    is_mounted(paths) && matches!(read(), Some(Ok(None)))
+    ask_mount(paths) == Response::Answers && matches!(read(), Some(Ok(None)))
 }
 
-/// Whether the cluster file system is mounted and responds.
-fn is_mounted(paths: &Paths) -> bool {
+fn ask_mount(paths: &Paths) -> Response {
     let paths = paths.clone();
-    let state = wait::with_timeout(TIMEOUT, move || pve::state(&paths));
-    matches!(state, Some(State::ReadOnly | State::Writable))
+    match wait::with_timeout(TIMEOUT, move || pve::asked_state(&paths)) {
+        Some(State::ReadOnly | State::Writable) => Response::Answers,
+        Some(State::Unmounted) => Response::Stopped,
+        None => Response::Hangs,
+    }
 }
 
-fn hangs(paths: &Paths) -> CommandError {
+pub(super) fn hangs(paths: &Paths) -> CommandError {
     CommandError::failed(format!(
         "'{}' does not answer: see 'journalctl -u pve-cluster', and restart it with 'systemctl \
          restart pve-cluster'",

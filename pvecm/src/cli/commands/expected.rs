@@ -25,7 +25,7 @@ pub fn run(host: &Host, args: &Expected) -> CommandResult {
     need_root()?;
     pve::need_mount(&host.paths)?;
     let found = conf::read(&host.paths)?;
-    if !found.mounted {
+    if !found.is_mounted() {
         return Err(CommandError::failed(format!(
             "'{}' does not answer: see 'journalctl -u pve-cluster'",
             host.paths.at("etc/pve").display()

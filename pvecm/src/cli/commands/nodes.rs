@@ -32,7 +32,7 @@ pub fn run(host: &Host, args: Show) -> CommandResult {
         }
         Format::Json => show_as_is(&format!("{:#}\n", document(&state, &nodes)))?,
     }
-    if found.mounted {
+    if found.is_mounted() {
         Ok(())
     } else {
         Err(CommandError::quiet(code::FAILED))

@@ -14,6 +14,7 @@ use crate::error::{CommandError, CommandResult, code};
 use crate::host::corosync::running;
 use crate::host::corosync::state::{self, NoState, State, summary};
 use crate::host::health::{Health, Kind, Level, Seen, free_space, judge};
+use crate::host::pve::Response;
 use crate::host::replication::{Daemon, LEAVE_LOCAL_MODE, LOCAL_MODE, Replication};
 use crate::host::services::START_FILE_SYSTEM;
 use crate::host::terminal::output::{Format, notice, show_as_is, show_coloured, waiting};
@@ -36,11 +37,13 @@ pub fn run(host: &Host, args: Status) -> CommandResult {
     let asking = waiting("/etc/pve and Corosync");
     let view = View::new(host, args.output_format, is_terminal)?;
     drop(asking);
-    if view.is_unmounted {
-        notice(&format!(
+    match view.mount {
+        Response::Answers => {}
+        Response::Stopped => notice(&format!(
             "{}, so this is the state known to Corosync: run {START_FILE_SYSTEM}",
             conf::not_mounted(&host.paths)
-        ));
+        )),
+        Response::Hangs => notice(conf::hangs(&host.paths).text()),
     }
     show_in(args.output_format, &view.text, view.level)?;
     for complaint in &view.complaints {
@@ -118,7 +121,7 @@ struct View {
     complaints: Vec<String>,
     words: String,
     level: Level,
-    is_unmounted: bool,
+    mount: Response,
     /// Carries the exit code.
     outcome: CommandResult,
 }
@@ -131,7 +134,7 @@ impl View {
                 false => error,
             }
         })?;
-        let replication = Replication::read(&host.paths, found.mounted);
+        let replication = Replication::read(&host.paths, found.is_mounted());
         let header = state::header(&found.conf);
         let mut asked = state::query();
         if let Ok((state, nodes)) = &mut asked {
@@ -143,7 +146,7 @@ impl View {
             complaints: Vec::new(),
             words: String::new(),
             level: health.level,
-            is_unmounted: !found.mounted,
+            mount: found.mount,
             outcome: Ok(()),
         };
         match (format, &asked) {
@@ -190,7 +193,7 @@ impl View {
                 Err(CommandError::failed(in_local_mode(&error)))
             }
             Err(error) => Err(error.into()),
-            Ok(_) if !found.mounted => Err(CommandError::quiet(code::FAILED)),
+            Ok(_) if !found.is_mounted() => Err(CommandError::quiet(code::FAILED)),
             Ok((state, _)) if state.quorate => Ok(()),
             // The same exit code as quorumtool; nothing was changed.
             Ok(_) => Err(CommandError::quiet(code::REFUSED)),
@@ -209,7 +212,7 @@ fn health(
     judge(Seen {
         node: host.name.as_str(),
         conf: Some(&found.conf),
-        is_mounted: found.mounted,
+        mount: found.mount,
         ring: ring
             .as_ref()
             .map(|it| (&it.0, &*it.1))
@@ -258,7 +261,7 @@ fn document(
             "transport": setting("transport").unwrap_or("knet"),
             "secure_auth": setting("secauth") == Some("on"),
         },
-        "mounted": found.mounted,
+        "mounted": found.is_mounted(),
         "replication": replication,
     });
     value["replication"]["notes"] = json!(replication.notes());

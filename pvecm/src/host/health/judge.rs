@@ -5,9 +5,10 @@ use serde::Serialize;
 
 use super::disk::{Disk, MAKE_ROOM};
 use crate::cluster::conf::ClusterConf;
-use crate::host::corosync::state::{State, summary};
+use crate::host::corosync::state::{State, hangs, revival, summary};
+use crate::host::pve::Response;
 use crate::host::replication::{Daemon, Note, Replication};
-use crate::host::services::{RESTART_FILE_SYSTEM, START_MESSAGING};
+use crate::host::services::RESTART_FILE_SYSTEM;
 
 /// What the verdict rests on.
 #[derive(Clone, Copy, Debug)]
@@ -16,8 +17,7 @@ pub(crate) struct Seen<'a> {
     pub node: &'a str,
     /// None on a standalone node.
     pub conf: Option<&'a ClusterConf>,
-    /// Whether `/etc/pve` answers.
-    pub is_mounted: bool,
+    pub mount: Response,
     /// The quorum and all nodes, or why Corosync does not tell.
     pub ring: Result<(&'a State, &'a [Node]), &'a str>,
     pub replication: &'a Replication,
@@ -136,13 +136,18 @@ fn of_this_node(seen: Seen<'_>) -> Vec<Problem> {
         let (node, note) = (seen.node.to_owned(), Note::new(true, title, what, remedy));
         problems.push(Problem { kind, node, note });
     };
-    if !seen.is_mounted {
-        let what = format!("/etc/pve is not mounted on {}", seen.node);
-        fail(Kind::Mount, "Not mounted", &what, RESTART_FILE_SYSTEM);
+    let trouble = match seen.mount {
+        Response::Answers => None,
+        Response::Stopped => Some(("Not mounted", "is not mounted")),
+        Response::Hangs => Some(("Mount hangs", "hangs")),
+    };
+    if let Some((title, state)) = trouble {
+        let what = format!("/etc/pve {state} on {}", seen.node);
+        fail(Kind::Mount, title, &what, RESTART_FILE_SYSTEM);
     }
     match seen.ring {
         _ if seen.conf.is_none() || seen.replication.is_local() => {}
-        Err(why) => fail(Kind::Messaging, "No messaging", why, START_MESSAGING),
+        Err(why) => fail(Kind::Messaging, "No messaging", why, revival(why)),
         Ok((state, nodes)) if !state.quorate => {
             let is_isolated = nodes.len() > 1 && state.members.len() == 1;
             let title = if is_isolated { ISOLATED } else { "Read-only" };
@@ -303,6 +308,7 @@ fn headline(seen: Seen<'_>, problems: &[Problem]) -> (String, String) {
     let sentence = match kind {
         Kind::Replication if note.is_failure => format!("{node}: {}", title.to_lowercase()),
         Kind::Replication => format!("{cluster}: {}", title.to_lowercase()),
+        Kind::Messaging if seen.ring.is_err_and(hangs) => format!("Corosync hangs on {node}"),
         Kind::Messaging => format!("Corosync does not answer on {node}"),
         Kind::Mount => note.what.split(": ").next().unwrap_or_default().to_owned(),
         Kind::Quorum if title == ISOLATED => format!("{node} is isolated and read-only"),

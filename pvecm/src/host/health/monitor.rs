@@ -12,10 +12,11 @@ use crate::cluster::conf::ClusterConf;
 use crate::host::corosync::conf_file;
 use crate::host::corosync::state::{self, State};
 use crate::host::keys::cert::list::{Shown, list};
+use crate::host::pve::Response;
 use crate::host::replication::Replication;
 use crate::host::{Host, pve, unix_time};
 
-/// A mount that does not answer for this long counts as missing.
+/// A mount that does not answer for this long counts as hung.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What is read from the mount.
@@ -69,7 +70,11 @@ impl Monitor {
         let health = judge(Seen {
             node: self.host.name.as_str(),
             conf: conf.as_ref(),
-            is_mounted: mounted.is_some(),
+            mount: match (&mounted, &self.reading) {
+                (Some(_), _) => Response::Answers,
+                (None, None) => Response::Stopped,
+                (None, Some(_)) => Response::Hangs,
+            },
             ring: ring
                 .as_ref()
                 .map(|it| (&it.0, &*it.1))

@@ -41,7 +41,7 @@ impl Cluster {
             node: "n1",
             disk: self.disk,
             conf: Some(&conf(1..=3, "")),
-            is_mounted: true,
+            mount: crate::host::pve::Response::Answers,
             ring: Ok((&self.state, &self.nodes)),
             replication: &self.replication,
         });

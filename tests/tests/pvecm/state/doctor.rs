@@ -213,6 +213,31 @@ fn without_its_parts(mut cluster: Cluster) {
 }
 
 #[test]
+fn hanging_daemons_differ_from_stopped_ones() {
+    or_skip!(can_run_clusters());
+    let cluster = Cluster::with_settings(&settings(1, "corosync-lite")).unwrap();
+    let host = cluster.lab.host(1);
+    for (daemon, sentence, remedy) in [
+        (cluster.pmxcfs(1), "/etc/pve hangs on n1", "pve-cluster"),
+        (cluster.corosync(1), "Corosync hangs on n1", "corosync"),
+    ] {
+        let daemon = daemon.unwrap();
+        // Now the kernel can answer some questions itself.
+        host.run("ls -l /etc/pve");
+        daemon.freeze().unwrap();
+        let remedy = format!("'systemctl restart {remedy}'");
+        let report = document(host, "doctor");
+        assert_eq!(report["health"]["sentence"], sentence);
+        let findings = report["findings"].as_array().unwrap().iter();
+        let mut findings = findings.map(Value::to_string);
+        let fits = |it: String| it.contains("is running, but hangs") && it.contains(&remedy);
+        assert!(findings.any(fits), "{report:#}");
+        assert_contains(&pvecm(host, "status").1, &remedy);
+        daemon.thaw().unwrap();
+    }
+}
+
+#[test]
 fn doctor_checks_standalone_node() {
     or_skip!(can_run());
     let lab = Lab::new(1).unwrap();

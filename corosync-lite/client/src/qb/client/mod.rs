@@ -6,9 +6,8 @@
 //! being read.
 
 use std::io::{self, Read as _, Write as _};
-use std::os::fd::{AsFd, BorrowedFd};
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixStream};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd};
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +15,7 @@ use std::time::{Duration, Instant};
 use corosync_os::clock;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::socket::{setsockopt, sockopt};
+use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr, setsockopt, sockopt};
 
 use super::datagram::{Datagrams, EventSocket};
 use super::ring::{Ring, RingError};
@@ -133,7 +132,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub fn connect(service: &str, timeout: Duration) -> Result<Self, ClientError> {
-        let mut stream = connect(service)?;
+        let mut stream = connect(service, timeout)?;
         setsockopt(&stream, sockopt::PassCred, &true).map_err(io::Error::from)?;
         stream.set_read_timeout(Some(timeout))?;
         let hello = Hello {
@@ -396,13 +395,22 @@ impl AsFd for Listener {
     }
 }
 
-fn connect(service: &str) -> Result<UnixStream, ClientError> {
-    UnixStream::connect_addr(&SocketAddr::from_abstract_name(abstract_name(service))?).map_err(
-        |error| match error.kind() {
-            io::ErrorKind::ConnectionRefused => ClientError::NotRunning(service.to_owned()),
-            _ => error.into(),
-        },
-    )
+fn connect(service: &str, timeout: Duration) -> Result<UnixStream, ClientError> {
+    let (family, kind) = (AddressFamily::Unix, SockType::Stream);
+    let socket = socket::socket(family, kind, SockFlag::SOCK_CLOEXEC, None);
+    let stream = UnixStream::from(socket.map_err(io::Error::from)?);
+    // Once the backlog of a daemon that hangs is full, nothing else ends the wait.
+    stream.set_write_timeout(Some(timeout))?;
+    let address = UnixAddr::new_abstract(&abstract_name(service)).map_err(io::Error::from)?;
+    loop {
+        return match socket::connect(stream.as_raw_fd(), &address) {
+            Ok(()) => Ok(stream),
+            Err(Errno::EINTR) => continue,
+            Err(Errno::ECONNREFUSED) => Err(ClientError::NotRunning(service.to_owned())),
+            Err(Errno::EAGAIN) => Err(ClientError::TimedOut(timeout)),
+            Err(error) => Err(io::Error::from(error).into()),
+        };
+    }
 }
 
 /// Waits for `events`, or the end of a connection; gives what happened.

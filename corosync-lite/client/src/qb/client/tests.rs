@@ -176,3 +176,17 @@ fn send_returns_while_daemon_hangs() {
     drop(done);
     thread.join().unwrap();
 }
+
+#[test]
+fn full_backlog_ends_in_timeout() {
+    let service = format!("hanging-{}", std::process::id());
+    let (family, kind) = (AddressFamily::Unix, SockType::Stream);
+    let server = socket::socket(family, kind, SockFlag::SOCK_CLOEXEC, None).unwrap();
+    let address = UnixAddr::new_abstract(&abstract_name(&service)).unwrap();
+    socket::bind(server.as_raw_fd(), &address).unwrap();
+    socket::listen(&server, socket::Backlog::new(1).unwrap()).unwrap();
+    for _ in 0..4 {
+        let error = Client::connect(&service, Duration::from_millis(10)).err();
+        assert!(matches!(error, Some(ClientError::TimedOut(_))), "{error:?}");
+    }
+}

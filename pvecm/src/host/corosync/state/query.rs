@@ -14,7 +14,7 @@ use corosync_client::status::{self, Node};
 use super::{Member, State, Votes};
 use crate::error::CommandError;
 use crate::host::network::name_of;
-use crate::host::services::START_MESSAGING;
+use crate::host::services::{RESTART_MESSAGING, START_MESSAGING};
 
 /// Time limit for a response.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ pub enum NoState {
         error: Error,
     },
     /// A service did not respond, or its response is malformed.
-    #[error("no response from the service {0}")]
+    #[error("no response from the service {}", described(.0))]
     Call(Error),
     /// There is no quorum provider.
     #[error(
@@ -63,15 +63,40 @@ impl From<Error> for NoState {
 
 impl From<NoState> for CommandError {
     fn from(error: NoState) -> Self {
+        let text = error.to_string();
         let is_off = matches!(&error, NoState::Connect { error, .. }
             if matches!(error.cause, Cause::Connection(ClientError::NotRunning(_))));
-        let remedy = match is_off {
-            true => format!(
-                "\nRun {START_MESSAGING}, and see 'journalctl -u corosync -u corosync-lite' if that fails."
-            ),
-            false => String::new(),
-        };
-        Self::failed(format!("{error}{remedy}"))
+        if !is_off && !hangs(&text) {
+            return Self::failed(text);
+        }
+        Self::failed(format!(
+            "{text}\nRun {}, and see 'journalctl -u corosync -u corosync-lite' if that fails.",
+            revival(&text)
+        ))
+    }
+}
+
+/// Ends the text of an error if the daemon has its socket open, but does not serve it.
+const HANGS: &str = "; it is running, but hangs";
+
+/// The text of a failed request, which tells a daemon that hangs from one that is stopped.
+pub(crate) fn described(error: &Error) -> String {
+    match error.cause {
+        Cause::Connection(ClientError::TimedOut(_)) => format!("{error}{HANGS}"),
+        _ => error.to_string(),
+    }
+}
+
+/// Whether the text of a [`NoState`], or from [`described`], is that of a daemon that hangs.
+pub(crate) fn hangs(why: &str) -> bool {
+    why.ends_with(HANGS)
+}
+
+/// The commands that bring back a daemon that has failed with this text.
+pub(crate) fn revival(why: &str) -> &'static str {
+    match hangs(why) {
+        true => RESTART_MESSAGING,
+        false => START_MESSAGING,
     }
 }
 
