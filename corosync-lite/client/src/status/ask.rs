@@ -21,6 +21,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const DROPPED: &str = "stats.knet.handle.dropped.";
 /// Numbers of links are below this one.
 const LINKS: u8 = 8;
+/// More pings than this are not answered late: their timeout is a few intervals.
+const HELD_MAX: usize = 16;
+/// A latency that is good enough for any cluster, in microseconds.
+const NEGLIGIBLE_US: u64 = 2000;
 
 /// Asks the daemon of this host for everything.
 ///
@@ -143,10 +147,14 @@ fn ask_links(service: &mut Cfg, keys: &Keys) -> Result<(u32, LinksOfNodes), Erro
         let links = enabled.map(|(number, link): (u8, _)| {
             let statistic =
                 |name: &str| keys.number(&format!("stats.knet.node{nodeid}.link{number}.{name}"));
+            let interval = keys.number(&format!(
+                "runtime.config.totem.interface.{number}.knet_ping_interval"
+            ));
             let latency = usual_latency(
                 statistic("latency_ave").unwrap_or(0),
                 statistic("latency_max").unwrap_or(0),
                 statistic("latency_samples").unwrap_or(0),
+                interval.map_or(u64::MAX, |ms| ms.saturating_mul(1000)),
             );
             let link = Link {
                 up: link.connected,
@@ -168,17 +176,25 @@ fn ask_links(service: &mut Cfg, keys: &Keys) -> Result<(u32, LinksOfNodes), Erro
     Ok((own, all))
 }
 
-/// The average without the slowest answer: it would count for minutes, even if a node was only busy
-/// for a moment. `None` if nothing was measured.
-fn usual_latency(average: u64, slowest: u64, count: u64) -> Option<u64> {
-    let others = average
-        .saturating_mul(count)
-        .saturating_sub(slowest)
-        .checked_div(count.saturating_sub(1));
+/// The average without the longest hold-up: it would count for minutes, even if a node was only busy for
+/// a moment, or pings waited for ARP. `None` if nothing else was measured. Times are in microseconds.
+fn usual_latency(average: u64, slowest: u64, count: u64, interval: u64) -> Option<u64> {
+    let total = average.saturating_mul(count);
     // The link may have come up after the slowest answer.
-    let is_known = slowest >= average && others.is_some_and(|others| others > 0);
-    let usual = others.filter(|_| is_known).unwrap_or(average);
-    (average != 0).then_some(usual)
+    if slowest <= average || total <= slowest {
+        return (average != 0).then_some(average);
+    }
+    // Each ping that was sent during the hold-up has waited for its rest.
+    let next = |wait: &u64| wait.checked_sub(interval).filter(|rest| *rest > 0);
+    let waits: Vec<u64> = std::iter::successors(Some(slowest), next)
+        .take(HELD_MAX)
+        .collect();
+    let rest = total.saturating_sub(waits.iter().copied().fold(0, u64::saturating_add));
+    match rest.checked_div(count.saturating_sub(waits.len() as u64)) {
+        // The hold-up explains the whole average, which is then only an upper limit.
+        None | Some(0) => (average <= NEGLIGIBLE_US).then_some(average),
+        usual => usual,
+    }
 }
 
 /// The address of a node on its first link.
@@ -300,6 +316,12 @@ mod tests {
     #[test]
     fn single_slow_answer_is_left_out() {
         // 400 ms once, otherwise 0.2 ms.
+        let usual_latency =
+            |average, slowest, count| usual_latency(average, slowest, count, 900_000);
+        // Two pings have waited for ARP, for 1.6 and 0.7 s.
+        assert_eq!(usual_latency(23_196, 1_600_000, 100), Some(200));
+        assert_eq!(usual_latency(22_000, 1_600_000, 100), None);
+        assert_eq!(usual_latency(1000, 1_600_000, 2048), Some(1000));
         assert_eq!(usual_latency(5531, 400_000, 75), Some(200));
         assert_eq!(usual_latency(12_000, 13_000, 75), Some(11_986));
         // Measured before the link last came up.

@@ -95,6 +95,9 @@ pub(super) struct Link {
     downs: u64,
     latency: Option<Duration>,
     samples: u32,
+    /// When the first pong arrived since the link was last down. Pings from before then may have waited
+    /// for ARP, or for the peer to start.
+    open_since: Option<Instant>,
     last_pong: Option<Instant>,
     /// Time of the last pong, even if the link went down since, or of the link's creation.
     heard: Instant,
@@ -147,6 +150,7 @@ impl Link {
             downs: 0,
             latency: None,
             samples: 0,
+            open_since: None,
             last_pong: None,
             heard: now,
             last_ping: None,
@@ -182,9 +186,14 @@ impl Link {
         self.is_up() && self.pmtud.is_valid()
     }
 
-    /// Average round-trip time.
+    /// Average round-trip time, or a first estimate.
     pub(super) fn latency(&self) -> Option<Duration> {
         self.latency
+    }
+
+    /// Average round-trip time of the pings that found the path open.
+    pub(super) fn measured_latency(&self) -> Option<Duration> {
+        self.latency.filter(|_| self.samples > 0)
     }
 
     /// Whether the link is down and has been silent for the time that takes a link down.
@@ -365,7 +374,13 @@ impl Link {
         if latency > self.config.ping_timeout {
             return Err(Discard::Late);
         }
-        self.measure(latency);
+        match self.open_since {
+            Some(since) if sent >= since => self.measure(latency),
+            // The first measurement replaces this estimate.
+            _ if self.samples == 0 => self.latency = Some(latency),
+            _ => {}
+        }
+        self.open_since.get_or_insert(now);
         self.count_missed(sent);
         self.last_pong = Some(now);
         self.heard = now;
@@ -459,6 +474,7 @@ impl Link {
         self.doubted_until = None;
         self.latency = None;
         self.samples = 0;
+        self.open_since = None;
         self.outstanding.clear();
         self.pmtud.link_down();
         up_since.is_some()
@@ -616,6 +632,23 @@ mod tests {
         run(&mut link, &mut now, 40_000 * MS, Some(MS));
         link.take_down(now);
         assert_eq!(link.pongs_needed(), 3);
+    }
+
+    #[test]
+    fn pings_that_waited_for_arp_are_not_measured() {
+        let (mut link, start) = (link(), base());
+        for number in 0..3 {
+            link.pinged(start + 500 * MS * number.into(), [number; 16], true);
+        }
+        let mut now = start + 1400 * MS;
+        for number in 0..3 {
+            link.handle_pong(now, [number; 16]).unwrap();
+        }
+        assert!(link.is_up());
+        assert_eq!(link.measured_latency(), None);
+        run(&mut link, &mut now, 2000 * MS, Some(MS / 5));
+        assert_eq!(link.measured_latency(), Some(MS / 5));
+        assert_eq!(link.latencies.longest, Some(MS / 5));
     }
 
     #[test]

@@ -306,7 +306,7 @@ impl Knet {
                 remote: link.remote,
                 up: link.is_up(),
                 usable: link.is_usable(),
-                latency: link.latency(),
+                latency: link.measured_latency(),
                 mtu: link.pmtud.mtu(),
                 data_room: data_room(&self.outbox.seal, link),
                 ups: link.ups(),
