@@ -330,6 +330,8 @@ impl<G: Group> Runner<G> {
                     ring: members,
                 };
                 committer.handle_quorum(now, quorum);
+                // A node may have joined because its name has a new address.
+                core.sockets = SocketState::Outdated.min(core.sockets);
             }
             GroupEvent::NodeList(nodes) => {
                 committer.handle_nodes(now, nodes);

@@ -2,9 +2,13 @@
 //!
 //! No port suits both firewalls of Proxmox VE: between the addresses of a link, `pve-firewall` opens 5404
 //! and 5405, and `proxmox-firewall` 5405 to 5412. So there are two, unless Corosync needs one of them.
+//!
+//! Notes go to the address at which Corosync reaches a node. Behind NAT, that is not the one which the node
+//! knows and announces.
 
 use std::{
     cmp::Reverse,
+    collections::BTreeMap,
     io,
     net::{IpAddr, SocketAddr, UdpSocket},
     os::fd::{AsFd, BorrowedFd},
@@ -47,6 +51,8 @@ pub(super) struct Sockets {
     epoll: Epoll,
     wake: Arc<EventFd>,
     open: Mutex<Vec<(Endpoint, UdpSocket)>>,
+    /// By node, and by the own address of the link.
+    peers: Mutex<BTreeMap<(u32, IpAddr), IpAddr>>,
 }
 
 impl Sockets {
@@ -57,6 +63,7 @@ impl Sockets {
             epoll,
             wake: Arc::clone(wake),
             open: Mutex::default(),
+            peers: Mutex::default(),
         })
     }
 
@@ -105,11 +112,18 @@ impl Sockets {
         open.len() < count
     }
 
+    pub(super) fn set_peers(&self, addresses: BTreeMap<(u32, IpAddr), IpAddr>) {
+        *self.peers.lock().unpoisoned() = addresses;
+    }
+
     pub(super) fn send(&self, datagram: &Datagram) {
+        let link = (datagram.node, datagram.from.address.ip());
+        let known = self.peers.lock().unpoisoned().get(&link).copied();
+        let to = known.map_or(datagram.to, |ip| SocketAddr::new(ip, datagram.to.port()));
         if let Some((_, socket)) = self.lock().iter().find(|(it, _)| *it == datagram.from)
-            && let Err(error) = socket.send_to(&datagram.bytes, datagram.to)
+            && let Err(error) = socket.send_to(&datagram.bytes, to)
         {
-            tracing::debug!("a direct note to {} was not sent: {error}", datagram.to);
+            tracing::debug!("a direct note to {to} was not sent: {error}");
         }
     }
 

@@ -14,7 +14,10 @@ use super::{
 use crate::{
     confwatch::{self, Outcome, Reload},
     dcdb::{Storage, commit::Job},
-    group::{GroupError, corosync::link_addresses},
+    group::{
+        GroupError,
+        corosync::{link_addresses, peer_addresses},
+    },
 };
 
 /// Work for the thread that syncs.
@@ -83,14 +86,17 @@ fn open_sockets(shared: &Shared) {
     if shared.lock_core().sockets != SocketState::Outdated {
         return;
     }
-    let addresses = match link_addresses() {
-        Ok(addresses) => addresses,
+    let nodes = shared.status.node_ids();
+    let found = link_addresses().and_then(|own| Ok((own, peer_addresses(&nodes)?)));
+    let (addresses, peers) = match found {
+        Ok(found) => found,
         Err(GroupError::Busy { .. } | GroupError::Unavailable { .. }) => return,
         Err(error) => {
             tracing::debug!("the addresses of this node are unknown: {error}");
-            Vec::new()
+            Default::default()
         }
     };
+    shared.sockets.set_peers(peers);
     let conf = std::fs::read(&shared.options.host_conf).unwrap_or_default();
     let wanted = sockets::endpoints(&addresses, &conf);
     shared.drive(|core, _| {

@@ -1,16 +1,18 @@
 //! Direct notes find a way through the firewalls of Proxmox VE and around a failed link. Without one, the
 //! ring takes over.
 
+use std::fmt::Write as _;
 use std::fs;
 
 use anyhow::ensure;
 use tests::expect::await_ok;
 use tests::lab::cluster::{Cluster, SYNC_DEADLINE};
-use tests::lab::corosync::Settings;
+use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::direct::{Fault, await_reports};
+use tests::lab::{Host, Lab, address, available, daemon, needs};
 use tests::or_skip;
 
-use crate::support::{has_everywhere, log, three_nodes, three_nodes_with, write};
+use crate::support::{NODES, has_everywhere, log, three_nodes, three_nodes_with, write};
 
 /// Waits until a node gives this reason for confirming changes in the ring.
 fn await_reason(cluster: &Cluster, id: usize, reason: Option<&str>) {
@@ -85,4 +87,47 @@ fn notes_outlast_a_change_of_the_cluster_key() {
     cluster.start_node(3).unwrap();
     cluster.await_in_sync().unwrap();
     await_reports(cluster.lab.host(3), "").unwrap();
+}
+
+/// Each host knows the others only by public addresses, which the router in front of it translates.
+fn put_behind_nat(host: &Host) {
+    let id = host.id();
+    let mut script = "sed -i '/^10\\./d' /etc/hosts".to_owned();
+    for (link, suffix) in [(0, ""), (1, "-1")] {
+        let (public, private) = (host.address(link), format!("192.168.{link}.{id}"));
+        for other in NODES {
+            let known = match other == id {
+                true => private.clone(),
+                false => address(other, link),
+            };
+            write!(script, "\necho {known} n{other}{suffix} >>/etc/hosts").unwrap();
+        }
+        write!(
+            script,
+            "\nip address add {private}/32 dev lo; nft 'table ip nat{link} {{ \
+             chain in {{ type filter hook prerouting priority raw; \
+             ip daddr {public} ip protocol udp ip daddr set {private}; }}; \
+             chain out {{ type filter hook postrouting priority raw; \
+             oifname eth{link} ip saddr {private} ip saddr set {public}; }}; }}'"
+        )
+        .unwrap();
+    }
+    host.run(&format!("set -e; {script}"));
+}
+
+#[test]
+fn notes_reach_nodes_behind_nat() {
+    or_skip!(available(&needs::CLUSTER));
+    let mut settings = Settings::new(3).with_messaging("corosync-lite:corosync");
+    settings.by_name = true;
+    let lab = Lab::new(3).unwrap();
+    lab.hosts().iter().for_each(put_behind_nat);
+    let ring = Corosync::start_cluster(&lab, &settings).unwrap();
+    let cluster = Cluster::over(lab, ring, &vec![daemon::binary().unwrap(); 3]).unwrap();
+    for host in cluster.lab.hosts() {
+        await_reports(host, "iifname eth0").unwrap();
+    }
+    cluster.lab.set_cable(2, 0, false).unwrap();
+    await_reports(cluster.lab.host(2), "iifname eth1").unwrap();
+    await_reason(&cluster, 2, None);
 }

@@ -6,6 +6,7 @@
 //!
 //! Threads: [`CorosyncGroup`] belongs to the cluster thread. Senders run anywhere, see `slots.rs`.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -246,6 +247,26 @@ pub fn reload_config() -> Result<(), GroupError> {
 /// The addresses of this node's links, in the order of their numbers.
 pub(crate) fn link_addresses() -> Result<Vec<IpAddr>, GroupError> {
     Ok(Cfg::connect(RESPONSE_TIMEOUT)?.node_addresses(0)?)
+}
+
+/// The addresses at which Corosync reaches these nodes, by node and by the own address of the link.
+pub(crate) fn peer_addresses(nodes: &[u32]) -> Result<BTreeMap<(u32, IpAddr), IpAddr>, GroupError> {
+    let mut service = Cfg::connect(RESPONSE_TIMEOUT)?;
+    let mut addresses = BTreeMap::new();
+    for node in nodes {
+        let links = match service.node_status(*node) {
+            Ok(status) => status.links,
+            // It has no address yet.
+            Err(error) if error.status().is_some() && !error.is_busy() => continue,
+            Err(error) => return Err(error.into()),
+        };
+        for link in links.iter().filter(|link| link.enabled) {
+            if let (Ok(own), Ok(theirs)) = (link.source.parse(), link.destination.parse()) {
+                addresses.entry((*node, own)).or_insert(theirs);
+            }
+        }
+    }
+    Ok(addresses)
 }
 
 /// Whether the local Corosync runs an older `corosync.conf` than this version, which other nodes run.

@@ -408,7 +408,7 @@ impl Committer {
     /// not going to last, or is reported otherwise.
     #[doc(hidden)]
     pub fn detour(&self, now: Now) -> Option<String> {
-        const FREE: &str = "'ss -ulpn' shows which program has them";
+        const FREE: &str = "'ss -ulpn' there shows whether another program has them";
         let paths = self.direct.exchange.paths.as_ref()?;
         if paths.contact().endpoints.is_empty() {
             return Some(format!(
@@ -435,13 +435,13 @@ impl Committer {
             ),
             (
                 Obstacle::PortsTaken,
-                "UDP ports 5404 and 5412 are taken on",
+                "neither UDP port 5404 nor 5412 is open on",
                 FREE,
             ),
             (
                 Obstacle::Silent,
                 "no response on UDP port 5404 or 5412 from",
-                "allow one of them between the cluster addresses",
+                "to see where the datagrams are lost, run 'tcpdump -ni any udp port 5404' on both nodes",
             ),
         ];
         let mut texts = texts.into_iter();

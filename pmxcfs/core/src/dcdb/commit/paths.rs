@@ -36,7 +36,9 @@ const MEMBERS_MAX: usize = 512;
 pub struct Datagram {
     /// The socket to send it from.
     pub from: Endpoint,
-    /// The endpoint of the other member.
+    /// The node of the other member.
+    pub node: u32,
+    /// The endpoint that it has announced. Behind NAT, only its port is valid here.
     pub to: SocketAddr,
     /// The authenticated note.
     pub bytes: Bytes,
@@ -228,6 +230,7 @@ impl Paths {
         };
         self.outbox.push_back(Datagram {
             from: *own,
+            node: to.node,
             to: *address,
             bytes: envelope.seal(&peer.key),
         });
