@@ -252,7 +252,7 @@ fn link_trouble(subject: &str, number: u8, link: &Link, links: usize) -> Option<
         _ => {
             let downs = link.downs.filter(|downs| *downs >= DOWNS_MANY)?;
             let what =
-                format!("link {number} went down {downs} times since the start of the daemon");
+                format!("link {number} went down {downs} times while the node stayed in the ring");
             let remedy = format!("check cables and switch ports between {from} and {to}");
             Some(check.warn(what, remedy))
         }

@@ -350,6 +350,7 @@ fn messaging() -> Result<Messaging, String> {
     let others = status.nodes.iter().map(|node| node.id);
     let others: Vec<u32> = others.filter(|id| *id != status.node).collect();
     let state = State::read(&status).ok();
+    status.nodes = state::without_departures(&status.nodes);
     if let Some(state) = &state {
         running::mark_running(state, &mut status.nodes);
     }

@@ -168,7 +168,8 @@ impl View {
                 let notes = notes.map(|it| format!("{}; {}", it.note.what, it.note.remedy));
                 let back_off = Vec::from_iter(state::back_off(state));
                 if has_words {
-                    view.words = summary::summarize(state, nodes, Some(&found.conf)).block();
+                    let nodes = state::without_departures(nodes);
+                    view.words = summary::summarize(state, &nodes, Some(&found.conf)).block();
                     view.words += &summary::labelled("Ring:", &back_off);
                     view.words += &summary::labelled("Files:", &Vec::from_iter(notes));
                     view.words += &summary::labelled(
@@ -272,7 +273,8 @@ fn document(
             value["quorum"] = quorum(state);
             value["votes"] = votes(state);
             value["nodes"] = nodes::document(state, nodes);
-            value["words"] = json!(summary::summarize(state, nodes, Some(conf)));
+            let nodes = state::without_departures(nodes);
+            value["words"] = json!(summary::summarize(state, &nodes, Some(conf)));
         }
     }
     value

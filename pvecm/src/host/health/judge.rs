@@ -269,7 +269,7 @@ fn of_links(nodes: &[Node]) -> Vec<Problem> {
     let links = members.flat_map(|node| node.links.iter().map(move |link| (node, link)));
     links
         .filter_map(|(node, (number, link))| {
-            // Each restart of the other node counts as a failure, and the count never drops.
+            // The count never drops, and health is about the present.
             let present = Link {
                 downs: None,
                 ..link.clone()

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
-use tests::expect::{assert_contains, await_ok};
+use tests::expect::{assert_contains, await_ok, await_true};
 use tests::lab::cluster::Cluster;
-use tests::lab::corosync::Settings;
+use tests::lab::corosync::{Corosync, Settings};
 use tests::lab::quorum::QuorumView;
 use tests::lab::{Host, Lab};
 use tests::or_skip;
@@ -234,6 +234,46 @@ fn hanging_daemons_differ_from_stopped_ones() {
         assert!(findings.any(fits), "{report:#}");
         assert_contains(&pvecm(host, "status").1, &remedy);
         daemon.thaw().unwrap();
+    }
+}
+
+#[test]
+fn shutdowns_are_not_blamed_on_cables() {
+    or_skip!(can_run());
+    let lab = Lab::new(3).unwrap();
+    let settings = settings(3, "corosync-lite:corosync");
+    let mut ring = Corosync::start_cluster(&lab, &settings).unwrap();
+    let observers = &lab.hosts()[..2];
+    let await_links = |links: [bool; 2]| {
+        for (host, (link, is_up)) in observers
+            .iter()
+            .flat_map(|it| [(it, (0, links[0])), (it, (1, links[1]))])
+        {
+            let key = format!("corosync-cmapctl -m stats -g stats.knet.node3.link{link}.connected");
+            let wanted = format!("= {}\n", u8::from(is_up));
+            await_true(DEADLINE, &key, || host.run(&key).ends_with(&wanted));
+        }
+    };
+    let blamed = |host: &Host| {
+        let words = document(host, "status")["words"]["links"].to_string();
+        let warnings = found(&document(host, "doctor"), "warn").concat();
+        [words, warnings].map(|text| text.contains("went down"))
+    };
+    for _ in 0..5 {
+        await_links([true, true]);
+        ring.pop().unwrap().stop().unwrap();
+        await_links([false, false]);
+        ring.push(Corosync::start(lab.host(3), &settings).unwrap());
+        ring[2].await_members(lab.host(3), 3).unwrap();
+    }
+    await_links([true, true]);
+    assert!(observers.iter().all(|host| blamed(host) == [false, false]));
+    for is_plugged in [false, true].repeat(5) {
+        lab.set_cable(3, 1, is_plugged).unwrap();
+        await_links([true, is_plugged]);
+    }
+    for host in observers {
+        await_true(DEADLINE, "a warning", || blamed(host) == [true, true]);
     }
 }
 

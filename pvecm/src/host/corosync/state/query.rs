@@ -11,6 +11,7 @@ use corosync_client::qb::client::ClientError;
 use corosync_client::service::{Status, cfg, quorum, votequorum};
 use corosync_client::status::{self, Node};
 
+use super::summary::DOWNS_MANY;
 use super::{Member, State, Votes};
 use crate::error::CommandError;
 use crate::host::network::name_of;
@@ -196,6 +197,31 @@ pub(crate) fn force_expected(votes: u32) -> Result<Result<u32, String>, NoState>
             None => Err(error.into()),
         },
     }
+}
+
+/// A copy of the nodes in which each link counts only the failures that its node has outlasted in the ring.
+/// A link also goes down whenever the node is shut down, and Corosync does not record why a node left.
+pub(crate) fn without_departures(nodes: &[Node]) -> Vec<Node> {
+    let mut nodes = nodes.to_vec();
+    let mut map = None;
+    for node in &mut nodes {
+        if node
+            .links
+            .values()
+            .all(|link| link.downs < Some(DOWNS_MANY))
+        {
+            continue;
+        }
+        let map = map.get_or_insert_with(|| Map::configuration(TIMEOUT).ok());
+        let key = format!("runtime.members.{}.join_count", node.id);
+        let joins = map.as_mut().and_then(|map| map.number(&key).ok()?);
+        let departures = joins.map(|joins| joins.saturating_sub(node.member.into()));
+        for link in node.links.values_mut() {
+            let known = link.downs.zip(departures);
+            link.downs = known.map(|(downs, departures)| downs.saturating_sub(departures));
+        }
+    }
+    nodes
 }
 
 /// What Corosync knows about another node.

@@ -144,7 +144,7 @@ pub(crate) fn link_problem(node: &Node, number: u8, link: &Link) -> Option<Strin
     let Some(latency) = link.latency_ms.filter(|ms| *ms >= LATENCY_WARN_MS) else {
         let downs = link.downs.filter(|downs| *downs >= DOWNS_MANY)?;
         return Some(format!(
-            "link {number} to {to} at {} went down {downs} times since the start of corosync: check cables \
+            "link {number} to {to} at {} went down {downs} times while the node stayed in the ring: check cables \
              and switch ports",
             link.to
         ));
