@@ -6,9 +6,11 @@ use std::fs::{self, File};
 use std::io::Read as _;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::Path;
+use std::process::Command;
 
 use nix::unistd::{Group, User, gethostname};
 
+use crate::config::hazard::{Daemon, Programs, version};
 use crate::config::{AnyNode, Host};
 
 /// Directories of installed daemons.
@@ -20,6 +22,36 @@ pub fn any_node(text: &[u8]) -> AnyNode {
     let mut node = AnyNode::of(text);
     node.is_corosync = !ThisHost.has_corosync_lite();
     node
+}
+
+/// The programs that read `corosync.conf` on this machine: the daemon that runs, or else the only one that
+/// is installed. For Corosync it is the installed release that counts, since that has to start next.
+#[must_use]
+pub fn programs() -> Programs {
+    let running = fs::read_to_string("/run/corosync.pid")
+        .and_then(|pid| fs::read_to_string(format!("/proc/{}/comm", pid.trim())));
+    let daemon = match (
+        running.as_deref().map(str::trim),
+        ThisHost.has_corosync_lite(),
+    ) {
+        (Ok("corosync-lite"), _) => Some(Daemon::Lite),
+        (Ok("corosync"), _) | (_, false) => installed_corosync(),
+        (_, true) => installed_corosync().is_none().then_some(Daemon::Lite),
+    };
+    Programs {
+        daemon,
+        has_proxmox_ve: Some(Path::new("/usr/share/perl5/PVE/Corosync.pm").exists()),
+    }
+}
+
+fn installed_corosync() -> Option<Daemon> {
+    let mut paths = PROGRAMS
+        .iter()
+        .rev()
+        .map(|it| Path::new(it).join("corosync"));
+    let output = paths.find_map(|path| Command::new(path).arg("-v").output().ok())?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    version(text.split_once("version '")?.1).map(Daemon::Corosync)
 }
 
 /// This machine.

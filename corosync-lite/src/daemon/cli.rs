@@ -94,7 +94,7 @@ pub struct Cli {
     #[arg(short, long)]
     pub foreground: bool,
 
-    /// Check the configuration and exit
+    /// Check the configuration and exit; unlike a start, this also rejects SCTP links
     #[arg(short, long)]
     pub test: bool,
 

@@ -9,6 +9,7 @@ use super::cli::{Cli, code};
 use super::lock::{InstanceLock, LockError};
 use super::process::{self, Scheduling};
 use crate::clock;
+use crate::config::hazard::hazards;
 use crate::config::{Config, ConfigError, Host as _, Keys, Problem};
 use crate::host::ThisHost;
 use crate::load::{self, ReadError};
@@ -51,7 +52,13 @@ impl Failure {
 pub fn run(cli: &Cli) -> u8 {
     if cli.test {
         return match load::config(&cli.config, Names::for_test) {
-            Ok(config) => judge(&config),
+            Ok(config) => match config.check_links() {
+                Ok(()) => {
+                    mention_hazards(&cli.config);
+                    judge(&config)
+                }
+                Err(error) => refuse(&ReadError::invalid(&cli.config, error)),
+            },
             Err(error) => refuse(&error),
         };
     }
@@ -111,6 +118,14 @@ fn judge(config: &Config) -> u8 {
             complain(&format!("error: {}\n", failure.text));
             failure.code
         }
+    }
+}
+
+/// Other nodes read the same file, maybe with other programs.
+fn mention_hazards(path: &Path) {
+    let text = load::texts(path).map(|texts| texts.main);
+    for hazard in hazards(&text.unwrap_or_default(), &|path| Some(path.is_dir())) {
+        complain(&format!("warning: {hazard}\n"));
     }
 }
 

@@ -15,6 +15,7 @@
 
 mod drive;
 mod freshness;
+mod readers;
 mod report;
 mod run;
 mod service;
@@ -32,6 +33,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use corosync_client::config::hazard::Programs;
 use corosync_os::locks::Unpoisoned as _;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
@@ -89,12 +91,18 @@ struct Shared {
     status: Arc<StatusService>,
     reloader: Mutex<Reloader>,
     report: OnceLock<PathBuf>,
+    /// Those of this node that read `corosync.conf`.
+    programs: Mutex<Programs>,
     wake: Arc<EventFd>,
 }
 
 impl Shared {
     fn lock_core(&self) -> MutexGuard<'_, Core> {
         self.core.lock().unpoisoned()
+    }
+
+    fn programs(&self) -> Programs {
+        *self.programs.lock().unpoisoned()
     }
 
     /// Makes Corosync reload its configuration later.
@@ -113,8 +121,10 @@ impl Shared {
     fn submit(&self, seen: &Tree, op: Op, mark: Mark, done: Done) {
         // The check may have to resolve names, so it runs without a lock.
         let (name, host) = (&self.options.node_name, &self.options.host_conf);
-        let check =
-            |new: &[u8], old: Option<&[u8]>| confwatch::check_in_force(new, old, name, host);
+        let check = |new: &[u8], old: Option<&[u8]>| {
+            confwatch::check_in_force(new, old, name, host).map_err(|error| error.to_string())?;
+            self.check_readers(new, old)
+        };
         if let Err(ProposeError::InvalidContent(text)) = guard::check_conf(seen, &op, check) {
             tracing::error!("{text}");
             self.status.log(4, "cluster", &text);
@@ -190,6 +200,7 @@ impl ClusterDb {
             status,
             reloader,
             report: OnceLock::new(),
+            programs: Mutex::default(),
             wake,
         });
         // Before connecting to Corosync: a node that was offline has an outdated file.

@@ -9,6 +9,7 @@ use std::{
     path::Path,
 };
 
+use corosync_client::config::hazard::Programs;
 use corosync_os::file::{self, Durability};
 use serde_json::{Value, json};
 
@@ -38,9 +39,10 @@ impl Reporter {
         path: &Path,
         summary: Summary,
         detour: Option<String>,
+        programs: Programs,
         status: &StatusService,
     ) {
-        let state = own_state(&summary).to_string();
+        let state = own_state(&summary, programs).to_string();
         if status
             .value(b"", STATE_KEY)
             .is_none_or(|known| known != state)
@@ -87,6 +89,7 @@ impl Reporter {
                 "left_behind": is_behind,
                 "read_only": state["read_only"].as_str().filter(|_| is_online),
                 "version": state["version"].as_str(),
+                "programs": programs_of(status, &node.name).to_string(),
                 "last_seen": self.left_at.get(&node.id).filter(|_| !is_online),
             })
         };
@@ -94,8 +97,20 @@ impl Reporter {
     }
 }
 
-fn own_state(summary: &Summary) -> Value {
+/// What a node has announced about its programs that read `corosync.conf`. Next to a daemon that announces
+/// nothing, Proxmox VE shows by a key that its statistics service sets.
+pub(super) fn programs_of(status: &Status, node: &str) -> Programs {
+    let announced = status.value(node, STATE_KEY).unwrap_or_default();
+    let state: Value = serde_json::from_slice(&announced).unwrap_or_default();
+    let shown = status
+        .value(node, b"kv/version-info")
+        .map(|_| "proxmox-ve=yes");
+    Programs::parse(state["programs"].as_str().or(shown).unwrap_or_default())
+}
+
+fn own_state(summary: &Summary, programs: Programs) -> Value {
     json!({
+        "programs": programs.to_string(),
         "version": env!("CARGO_PKG_VERSION"),
         "writable": summary.is_writable,
         "in_sync": summary.is_synced && summary.read_only.is_none() && summary.refused.is_none(),

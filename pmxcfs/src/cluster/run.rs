@@ -223,8 +223,13 @@ impl<G: Group> Runner<G> {
         if self.shared.freshness.is_behind() {
             (summary.is_writable, summary.read_only) = (false, Some(BEHIND.into()));
         }
-        self.reporter
-            .update(path, summary, detour, &self.shared.status);
+        self.reporter.update(
+            path,
+            summary,
+            detour,
+            self.shared.programs(),
+            &self.shared.status,
+        );
         self.report_at = now.at + REPORT;
         None
     }
@@ -337,6 +342,7 @@ impl<G: Group> Runner<G> {
                 committer.handle_nodes(now, nodes);
                 core.sockets = SocketState::Outdated;
                 core.queue_sync_job(SyncJob::OpenSockets);
+                core.queue_sync_job(SyncJob::FindPrograms);
             }
             GroupEvent::Disconnected { .. } => {
                 committer.handle_disconnected(now);

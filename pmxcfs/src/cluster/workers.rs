@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use corosync_os::locks::Unpoisoned as _;
 
 use super::{
     Shared,
@@ -29,6 +30,8 @@ pub(super) enum SyncJob {
     },
     /// The links of Corosync may have changed.
     OpenSockets,
+    /// Corosync has started or reloaded, maybe as another release.
+    FindPrograms,
 }
 
 /// Body of the thread that stores.
@@ -79,6 +82,10 @@ fn run(shared: &Shared, job: SyncJob) {
             update_host_conf(shared, &content, reload);
         }
         SyncJob::OpenSockets => open_sockets(shared),
+        SyncJob::FindPrograms => {
+            let found = corosync_client::host::programs();
+            *shared.programs.lock().unpoisoned() = found;
+        }
     }
 }
 
@@ -145,6 +152,9 @@ pub(super) fn update_host_conf(shared: &Shared, content: &[u8], reload: bool) {
                 } else {
                     Reload::IfMissed(version)
                 });
+            }
+            if matches!(outcome, Outcome::Written { .. }) {
+                shared.warn_of_hazards(content);
             }
         }
         Err(error) => tracing::error!("{error}"),

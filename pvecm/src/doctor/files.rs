@@ -24,6 +24,8 @@ const KEY_SIZES: std::ops::RangeInclusive<u64> = 128..=4096;
 const CONFIGURATION: &str = "configuration";
 const LOCAL: &str = "/etc/corosync/corosync.conf";
 const SHARED: &str = "/etc/pve/corosync.conf";
+pub(super) const EDIT: &str =
+    "edit a copy, raise config_version, and move it over '/etc/pve/corosync.conf'";
 
 impl Text {
     /// The content, if it could be read.
@@ -213,20 +215,19 @@ fn content(facts: &Facts, conf: &ClusterConf) -> Vec<Finding> {
     let check = Check::new(CONFIGURATION, subject);
     let addresses = |name: &&str| ((*name).to_owned(), facts.resolve(name));
     let faults = verify(conf, |names| names.iter().map(addresses).collect());
-    let edit = "edit a copy, raise config_version, and move it over '/etc/pve/corosync.conf'";
     let mut findings = Vec::new();
     for error in faults.errors {
-        findings.push(check.fail(error, edit));
+        findings.push(check.fail(error, EDIT));
     }
     let text = conf.text();
     if let Err(error) = config::check_shared(&text, &any_node(&text)) {
-        let advice = error.advice().map(|advice| format!("{advice}: {edit}"));
-        let remedy = advice.unwrap_or_else(|| edit.to_owned());
+        let advice = error.advice().map(|advice| format!("{advice}: {EDIT}"));
+        let remedy = advice.unwrap_or_else(|| EDIT.to_owned());
         findings.push(check.fail(error.to_string(), remedy));
     }
     for warning in faults.warnings {
         let warning = warning.trim_start_matches("warning: ");
-        findings.push(check.warn(warning, edit));
+        findings.push(check.warn(warning, EDIT));
     }
     findings.extend(majority(conf, check));
     let messaging = facts.messaging.as_ref().ok();

@@ -8,6 +8,7 @@
 //! | `certificates` | reading and checking certificates |
 //! | `access` | finding and checking who has access besides root |
 //! | `watches` | asking systemd for the services that reload others, and checking them |
+//! | `hazards` | checking `corosync.conf` against the programs of each node |
 //! | `needed` | finding and reporting missing files of the cluster |
 //! | `moved`, `node`, `cluster`, `files`, `qdevice`, `replication` | the other checks |
 //!
@@ -21,6 +22,7 @@ mod cluster;
 pub mod facts;
 mod files;
 mod gather;
+pub(crate) mod hazards;
 mod moved;
 mod needed;
 mod node;

@@ -67,6 +67,9 @@ pub(crate) struct Daemon {
     pub version: Option<String>,
     /// When it was last connected, in seconds since 1970; none while it is.
     pub last_seen: Option<u64>,
+    /// Those on its node that read `corosync.conf`.
+    #[serde(skip_serializing)]
+    pub programs: String,
 }
 
 /// Something that the admin should know.

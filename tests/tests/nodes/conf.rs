@@ -223,3 +223,61 @@ fn in_force_on(cluster: &Cluster, nodes: &[usize], settings: &Settings) {
         });
     }
 }
+
+/// n1 runs corosync-lite; n2 runs Corosync, and has Proxmox VE.
+#[test]
+fn file_that_stops_a_program_on_any_node_is_rejected() {
+    let mut settings = Settings::new(2).with_messaging("corosync-lite:corosync");
+    or_skip!(available(&needs::CLUSTER));
+    let mut cluster = Cluster::with_settings(&settings).unwrap();
+    let await_programs = |cluster: &Cluster, words: &str| {
+        let path = cluster
+            .lab
+            .host(1)
+            .path("/run/pve-cluster/replication.json");
+        await_true(SYNC_DEADLINE, words, || {
+            let report: serde_json::Value =
+                serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+            let programs = report["nodes"][1]["programs"].as_str().unwrap_or_default();
+            programs.starts_with("corosync=") && programs.ends_with(words)
+        });
+    };
+    let write = |cluster: &Cluster, id, settings: &mut Settings| {
+        settings.config_version += 1;
+        install(cluster, id, settings.render().as_bytes())
+    };
+    let log = |cluster: &Cluster, id| cluster.pmxcfs(id).unwrap().log();
+    let perl = "mount -t tmpfs none /usr/share/perl5 && cd /usr/share/perl5 && mkdir PVE";
+    cluster
+        .lab
+        .host(2)
+        .run(&format!("{perl} && touch PVE/Corosync.pm"));
+    cluster.pmxcfs[1].take().unwrap().stop().unwrap();
+    cluster.start_pmxcfs(2, &[]).unwrap();
+    cluster.await_in_sync().unwrap();
+
+    await_programs(&cluster, "proxmox-ve=yes");
+    settings.totem = vec!["join:60".to_owned()];
+    assert_eq!(
+        files::errno(write(&cluster, 1, &mut settings)),
+        Errno::EINVAL
+    );
+    assert_contains(&log(&cluster, 1), "cannot read the file, which affects n2");
+    settings.totem.clear();
+
+    // Only n2 can tell that it lacks the directory.
+    settings.logging = vec!["logfile: /var/lib/missing/corosync.log".to_owned()];
+    assert_eq!(
+        files::errno(write(&cluster, 2, &mut settings)),
+        Errno::EINVAL
+    );
+    write(&cluster, 1, &mut settings).unwrap();
+    for (id, words) in [
+        (1, "missing', which may affect n2"),
+        (2, "missing', which affects n2"),
+    ] {
+        await_true(SYNC_DEADLINE, words, || log(&cluster, id).contains(words));
+    }
+    // What is active blocks no other change.
+    write(&cluster, 2, &mut settings).unwrap();
+}

@@ -101,6 +101,19 @@ fn watchdog_is_fed_with_limit_above_ring_timers() {
 }
 
 #[test]
+fn sctp_fails_the_test_but_not_the_start() {
+    let lab = or_skip!(lab(1));
+    let host = lab.host(1);
+    Settings::new(1).install(host).unwrap();
+    host.run("sed -i '/linknumber: 1/a knet_transport: sctp' /etc/corosync/corosync.conf");
+    let (code, said) = failing_start(host, &["--test"]);
+    assert_eq!(code, Some(8), "{said}");
+    assert_contains(&said, "does not support SCTP links");
+    let daemon = Corosync::start_program(host, &binary()).unwrap();
+    daemon.await_members(host, 1).unwrap();
+}
+
+#[test]
 fn reload_applies_or_rejects_changes() {
     let lab = or_skip!(lab(1));
     let host = lab.host(1);

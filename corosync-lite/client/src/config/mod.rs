@@ -12,6 +12,7 @@
 //! | `conflict` | quorum options that exclude each other |
 //! | `odd` | lookalike and invisible characters |
 //! | `start` | the complete check, for daemons and for changes to a cluster's configuration |
+//! | [`hazard`] | settings that stop other programs which read the file |
 //! | `warn` | warnings about settings that are valid but probably not intended |
 //! | `plan` | what a new configuration changes in a running daemon |
 //! | `reload` | the plan and log lines for a new file or for a key written at run time |
@@ -25,6 +26,7 @@ mod check;
 mod conflict;
 mod dscp;
 mod error;
+pub mod hazard;
 mod host;
 mod keys;
 mod model;

@@ -80,7 +80,10 @@ fn old_keys(keys: &Keys, totem: &Totem, nodes: &[Node], warnings: &mut Vec<Warni
                 warn(key, "ignored: only transport udp sends to all at once");
             }
             _ if last == "knet_transport" && keys.text(key) == Some("sctp") => {
-                warn(key, "not supported: the link uses udp");
+                warn(
+                    key,
+                    "not supported: the link uses udp, and reaches no node that runs Corosync",
+                );
             }
             _ => {}
         }

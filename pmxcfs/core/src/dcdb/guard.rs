@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::ProposeError;
-use crate::confwatch::{ConfError, TREE_NAME};
+use crate::confwatch::TREE_NAME;
 use crate::memdb::{
     Content, GuestPath, MAX_ENTRIES, MAX_FILE_SIZE, MAX_TOTAL_BYTES, Op, OpError, Stamp, Tree,
     TreeEntry,
@@ -37,10 +37,10 @@ pub fn checked(tree: &Tree, op: Op) -> Result<Op, ProposeError> {
 /// Rejects a cluster configuration that would break the cluster or isolate this node. `check` gets the
 /// new text and the old one.
 #[doc(hidden)]
-pub fn check_conf(
+pub fn check_conf<E: std::fmt::Display>(
     tree: &Tree,
     op: &Op,
-    check: impl Fn(&[u8], Option<&[u8]>) -> Result<(), ConfError>,
+    check: impl Fn(&[u8], Option<&[u8]>) -> Result<(), E>,
 ) -> Result<(), ProposeError> {
     let touches = match op {
         Op::Write { path, .. } => path == TREE_NAME.as_bytes(),

@@ -294,8 +294,15 @@ fn doctor_checks_standalone_node() {
     );
     assert_eq!(code, 1, "{text}");
     // Only a configuration file exists.
-    Settings::new(1).install(host).unwrap();
+    let mut settings = Settings::new(2);
+    settings.totem = vec!["join:60".to_owned()];
+    settings.install(host).unwrap();
     let report = document(host, "doctor");
+    has(
+        &report,
+        "warn",
+        &["configuration", "cannot read the file, which may affect n2"],
+    );
     has(
         &report,
         "fail",
