@@ -156,6 +156,7 @@ check "optional units are enabled" n1 'systemctl enable pmxcfs-watch@shared pvec
 check "packages are removed" n1 'apt-get -q -y remove pvecm pmxcfs corosync-lite'
 check "nothing is mounted, nothing runs" n1 '! findmnt /etc/pve && ! pgrep -x "pmxcfs|corosync-lite|pvecm"'
 check "packages are purged" n1 'apt-get -q -y purge pvecm pmxcfs corosync-lite && ! ls /etc/pam.d/proxmox-ve-auth'
+check "sshd is on its default again" n1 '! grep -E "pvecm|^PermitRootLogin" /etc/ssh/sshd_config'
 check "no link to a unit is left" n1 '! find /etc/systemd -xtype l | grep -E "pve|pmxcfs|corosync"'
 check "data is kept" n1 'sha256sum --check --ignore-missing /root/sums && test -s /var/lib/pve-cluster/config.db \
     && test -s /etc/corosync/authkey'

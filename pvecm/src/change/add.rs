@@ -75,7 +75,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 /// # Errors
 /// If a check or a step fails; this node is then restored to its previous state.
 pub fn run(host: &Host, args: &Add) -> CommandResult {
-    Joining { host, args }.as_task(|it| it.join_standalone(false))
+    Joining::new(host, args, false).first()
 }
 
 /// Joins a cluster that may still have an entry of this node, which is offline.
@@ -83,7 +83,7 @@ pub fn run(host: &Host, args: &Add) -> CommandResult {
 /// # Errors
 /// As for [`run`].
 pub fn again(host: &Host, args: &Add) -> CommandResult {
-    Joining { host, args }.as_task(|it| it.join_standalone(true))
+    Joining::new(host, args, false).again()
 }
 
 /// Like [`again`], for a node that is still in a cluster: it leaves that one through `leave`, but
@@ -93,19 +93,44 @@ pub fn again(host: &Host, args: &Add) -> CommandResult {
 /// If a check fails, nothing was changed. Later changes are rolled back, but the node has left its
 /// old cluster.
 pub fn after_leaving(host: &Host, args: &Add, leave: &dyn Fn() -> CommandResult) -> CommandResult {
-    Joining { host, args }.as_task(|it| it.leave_and_join(leave))
+    Joining::new(host, args, false).after_leaving(leave)
 }
 
+/// A join with all its options.
 #[derive(Clone, Copy)]
-struct Joining<'a> {
+pub(crate) struct Joining<'a> {
     host: &'a Host,
     args: &'a Add,
+    keeps_sshd_config: bool,
 }
 
 /// Work on a member that lets this node log in.
 type Work<'a> = &'a mut dyn FnMut(&mut dyn Peer) -> CommandResult;
 
-impl Joining<'_> {
+impl<'a> Joining<'a> {
+    pub(crate) fn new(host: &'a Host, args: &'a Add, keeps_sshd_config: bool) -> Self {
+        Self {
+            host,
+            args,
+            keeps_sshd_config,
+        }
+    }
+
+    /// See [`run`].
+    pub(crate) fn first(self) -> CommandResult {
+        self.as_task(|it| it.join_standalone(false))
+    }
+
+    /// See [`again`].
+    pub(crate) fn again(self) -> CommandResult {
+        self.as_task(|it| it.join_standalone(true))
+    }
+
+    /// See [`after_leaving`].
+    pub(crate) fn after_leaving(self, leave: &dyn Fn() -> CommandResult) -> CommandResult {
+        self.as_task(|it| it.leave_and_join(leave))
+    }
+
     /// Writes a task log of `work`, except for dry runs.
     fn as_task(self, work: impl FnOnce(Self) -> CommandResult) -> CommandResult {
         need_root()?;
@@ -117,8 +142,8 @@ impl Joining<'_> {
 
     /// For a node that is not in a cluster.
     fn join_standalone(self, again: bool) -> CommandResult {
-        let Self { host, args } = self;
-        let machine = begin_watch(host)?;
+        let Self { host, args, .. } = self;
+        let machine = begin_watch(host)?.keeping_sshd_config(self.keeps_sshd_config);
         let target = JoinTarget::find(args, &Prompt::new(machine.signals()))?;
         let lock = begin_unless(args.dry_run, host)?;
         if let Some(cluster) = join::is_member(host, &target.host, &machine, args.dry_run)? {
@@ -142,8 +167,8 @@ impl Joining<'_> {
 
     /// For a node that is in a cluster until `leave` has run.
     fn leave_and_join(self, leave: &dyn Fn() -> CommandResult) -> CommandResult {
-        let Self { host, args } = self;
-        let machine = begin_watch(host)?;
+        let Self { host, args, .. } = self;
+        let machine = begin_watch(host)?.keeping_sshd_config(self.keeps_sshd_config);
         let target = JoinTarget::find(args, &Prompt::new(machine.signals()))?;
         join::refuse_self(host, &target.host, args.use_ssh, &machine)?;
         let mut plan = self.plan(&machine, true, true)?;
@@ -164,7 +189,7 @@ impl Joining<'_> {
 
     /// Checks this node, either as it is or as it will be after leaving its cluster.
     fn plan(self, machine: &dyn Machine, again: bool, leaves: bool) -> CommandResult<Plan> {
-        let Self { host, args } = self;
+        let Self { host, args, .. } = self;
         let mut links = args.links.given();
         let import = match args.import_guests {
             true => Some(guests::gather(host)?),

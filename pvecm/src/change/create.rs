@@ -61,6 +61,11 @@ pub struct Create {
 /// # Errors
 /// If a check or a step fails; this node is then restored to its previous state.
 pub fn run(host: &Host, args: &Create) -> CommandResult {
+    run_keeping(host, args, false)
+}
+
+/// Like [`run`], with the value of `--keep-sshd-config`.
+pub(crate) fn run_keeping(host: &Host, args: &Create, keeps_sshd_config: bool) -> CommandResult {
     need_root()?;
     if pve::need_mount(&host.paths).is_err() {
         // Advice to start a unit is of no use without one.
@@ -71,13 +76,13 @@ pub fn run(host: &Host, args: &Create) -> CommandResult {
         let text = check(host, args)?;
         need_units()?;
         change::warn_interrupted(host);
-        let machine = &ThisMachine::unwatched();
+        let machine = &ThisMachine::unwatched().keeping_sshd_config(keeps_sshd_config);
         let node = Node { host, machine };
         return print_plan(&Creation { node, text });
     }
     // As in Proxmox VE, everything but this check is logged as a task.
     refuse_second(host)?;
-    let machine = &ThisMachine::watched()?;
+    let machine = &ThisMachine::watched()?.keeping_sshd_config(keeps_sshd_config);
     let node = Node { host, machine };
     task::logged(host, "clustercreate", &name, || {
         check(host, args)?;
@@ -202,13 +207,10 @@ impl<'a> Change<'a> for Creation<'a> {
                 format!("start {FILE_SYSTEM} again"),
                 |it: &mut Self, transaction| it.node.start_file_system(transaction),
             ),
-            Step::new(
-                "prepare root's SSH key on this node, and set 'PermitRootLogin yes'",
-                |it: &mut Self, transaction| {
-                    let Node { host, machine } = it.node;
-                    machine.services().prepare(host, transaction)
-                },
-            ),
+            Step::new(self.node.ssh_preparation(), |it: &mut Self, transaction| {
+                let Node { host, machine } = it.node;
+                machine.services().prepare(host, transaction)
+            }),
             Step::new(key, Self::make_key),
             // On a standalone node, the cluster file system does not write this file.
             Step::new(format!("write '{own}'"), Self::write_own)

@@ -369,6 +369,13 @@ impl<'a> Change<'a> for Separation<'a> {
             ),
             Step::new("create keys and certificates of its own", Self::certify),
         ]);
+        if ssh::sshd::has_own_lines(host) {
+            let what = "'PermitRootLogin yes', which pvecm has added, from the settings of sshd";
+            let step = Step::new(format!("remove {what}"), |it: &mut Self, transaction| {
+                ssh::sshd::remove_own_lines(it.node.host, transaction)
+            });
+            steps.push(step.reports(format!("removing {what}")));
+        }
         if self.leave_plan.conf.has_device() {
             let description = "remove the service and key of the QDevice";
             steps.push(Step::repeatable(description, Self::remove_device).is_final());

@@ -32,13 +32,19 @@ pub struct Readd {
 /// # Errors
 /// If this node is an active member of a cluster, a check fails, or a step fails.
 pub fn run(host: &Host, args: &Readd) -> CommandResult {
+    run_keeping(host, args, false)
+}
+
+/// Like [`run`], with the value of `--keep-sshd-config`.
+pub(crate) fn run_keeping(host: &Host, args: &Readd, keeps_sshd_config: bool) -> CommandResult {
+    let joining = add::Joining::new(host, &args.add, keeps_sshd_config);
     need_root()?;
     // What a killed join has left looks like a membership.
     if !args.add.dry_run {
         drop(super::begin(host)?);
     }
     if !host.paths.has_cluster() {
-        return add::again(host, &args.add);
+        return joining.again();
     }
     refuse_member(host)?;
     let leaving = Leave {
@@ -52,10 +58,12 @@ pub fn run(host: &Host, args: &Readd) -> CommandResult {
         has_left.set(!leaving.dry_run);
         Ok(())
     };
-    add::after_leaving(host, &args.add, &leave).map_err(|failure| match has_left.get() {
-        true => left_already(&failure),
-        false => failure,
-    })
+    joining
+        .after_leaving(&leave)
+        .map_err(|failure| match has_left.get() {
+            true => left_already(&failure),
+            false => failure,
+        })
 }
 
 /// The error of a join after the node has left its old cluster, which is not rolled back.

@@ -64,6 +64,14 @@ impl<'a> Node<'a> {
         transaction.services_with(&control, verb, units, undo)
     }
 
+    /// Describes the step that prepares SSH.
+    pub(super) fn ssh_preparation(self) -> &'static str {
+        match self.machine.services().changes_sshd_config(self.host) {
+            true => "prepare root's SSH key on this node, and set 'PermitRootLogin yes'",
+            false => "prepare root's SSH key on this node",
+        }
+    }
+
     /// Creates or renews this node's certificate and its other files in the cluster.
     pub(super) fn update_files(self) -> CommandResult {
         self.machine

@@ -7,6 +7,7 @@
 //! | `services` | queries to the API services of other nodes |
 //! | `certificates` | reading and checking certificates |
 //! | `access` | finding and checking who has access besides root |
+//! | `root_login` | checking the setting of sshd that this program makes |
 //! | `watches` | asking systemd for the services that reload others, and checking them |
 //! | `hazards` | checking `corosync.conf` against the programs of each node |
 //! | `needed` | finding and reporting missing files of the cluster |
@@ -28,6 +29,7 @@ mod needed;
 mod node;
 mod qdevice;
 mod replication;
+pub(crate) mod root_login;
 mod services;
 #[cfg(test)]
 mod tests;

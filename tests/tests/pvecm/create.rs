@@ -93,3 +93,43 @@ fn create_rejects_addresses_of_other_hosts() {
     let why = "TASK ERROR: link0: cannot use IP '10.77.0.2', not found on local node!\n";
     assert_eq!(last, why);
 }
+
+#[test]
+fn sshd_is_changed_only_on_its_default_and_until_leave() {
+    const DEFAULT: &str = "Include /etc/ssh/sshd_config.d/*.conf\n";
+    let nodes = or_skip!(fresh(&[Lite]));
+    let host = nodes.host(1);
+    let [main, drop_in] =
+        ["sshd_config", "sshd_config.d/hardening.conf"].map(|it| host.path("/etc/ssh").join(it));
+    fs::write(&main, DEFAULT).unwrap();
+    for (own, option, in_force, notice) in [
+        (
+            "PermitRootLogin no\n",
+            "",
+            "no",
+            "hardening.conf, line 1, stays as it is",
+        ),
+        ("", "--keep-sshd-config", "password", ""),
+        ("", "", "yes", "adding 'PermitRootLogin yes'"),
+    ] {
+        fs::write(&drop_in, own).unwrap();
+        let said = host.run(&format!("pvecm create lab {option} 2>&1"));
+        assert_contains(&said, notice);
+        assert_eq!(
+            said.contains("PermitRootLogin"),
+            !notice.is_empty(),
+            "{said}"
+        );
+        let setting = host.run("sshd -T | grep permitrootlogin");
+        assert!(setting.trim_end().ends_with(in_force), "{setting}");
+        let report = host.run("pvecm doctor || true");
+        assert_eq!(
+            report.contains("pvecm has added"),
+            in_force == "yes",
+            "{report}"
+        );
+        nodes.pvecm(1, "leave --yes");
+        let after = [&main, &drop_in].map(|it| fs::read_to_string(it).unwrap());
+        assert_eq!(after, [DEFAULT, own]);
+    }
+}

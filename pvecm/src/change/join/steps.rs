@@ -112,10 +112,7 @@ impl<'a> Change<'a> for Join<'a> {
         let at = listed(plan.own_addresses());
         let key = paths.corosync("authkey");
         let backup = paths.database("backup");
-        let mut steps = vec![Step::new(
-            "prepare root's SSH key on this node, and set 'PermitRootLogin yes'",
-            Self::prepare_ssh,
-        )];
+        let mut steps = vec![Step::new(self.node.ssh_preparation(), Self::prepare_ssh)];
         if plan.replaces_leftover {
             let description = format!("have '{peer}' remove the entry of the interrupted join");
             steps.push(Step::repeatable(description, Self::remove_leftover));

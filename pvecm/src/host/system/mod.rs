@@ -60,6 +60,7 @@ pub trait Machine {
 #[derive(Debug)]
 pub struct ThisMachine {
     signals: Option<Signals>,
+    keeps_sshd_config: bool,
 }
 
 impl ThisMachine {
@@ -70,13 +71,23 @@ impl ThisMachine {
     pub fn watched() -> CommandResult<Self> {
         Signals::block().map(|signals| Self {
             signals: Some(signals),
+            keeps_sshd_config: false,
         })
+    }
+
+    /// Sets whether changes leave the settings of the SSH server alone.
+    pub(crate) fn keeping_sshd_config(mut self, is_kept: bool) -> Self {
+        self.keeps_sshd_config = is_kept;
+        self
     }
 
     /// For a server, which handles signals itself, and for dry runs.
     #[must_use]
     pub fn unwatched() -> Self {
-        Self { signals: None }
+        Self {
+            signals: None,
+            keeps_sshd_config: false,
+        }
     }
 
     /// The signals that interrupt it.

@@ -52,6 +52,11 @@ pub trait Services {
     /// If something cannot be created.
     fn prepare(&self, host: &Host, transaction: &mut Transaction) -> CommandResult;
 
+    /// Whether [`prepare`](Self::prepare) changes the settings of the SSH server.
+    fn changes_sshd_config(&self, _host: &Host) -> bool {
+        false
+    }
+
     /// Creates this node's files in the cluster file system.
     ///
     /// # Errors
@@ -107,8 +112,15 @@ impl Services for ThisMachine {
         for path in ssh::local_files(host) {
             transaction.save(&path)?;
         }
-        ssh::permit_root_login(host, transaction)?;
+        match self.keeps_sshd_config {
+            true => ssh::sshd::name_limits(host)?,
+            false => ssh::permit_root_login(host, transaction).map(drop)?,
+        }
         updatecerts::prepare_local(host)
+    }
+
+    fn changes_sshd_config(&self, host: &Host) -> bool {
+        !self.keeps_sshd_config && ssh::sshd::root_login(host) == Ok(ssh::sshd::RootLogin::Default)
     }
 
     fn cluster_files(&self, host: &Host, options: UpdateOptions) -> CommandResult {

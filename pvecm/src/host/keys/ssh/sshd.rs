@@ -3,21 +3,28 @@
 //! They are in the main file and the files that it includes; Debian's includes a directory at the
 //! top. The first occurrence of a setting counts, in whichever file it is.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 
 use crate::error::CommandResult;
 use crate::host::services::{self, Verb};
+use crate::host::terminal::output::notice;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, files};
 
 /// Name of the setting.
 const KEYWORD: &str = "PermitRootLogin";
+/// What this program adds to the main file.
+const OWN_LINES: &str =
+    "# Added by pvecm, for joins with --use_ssh and a password.\nPermitRootLogin yes\n";
+/// A script for `sed` that removes them; a purge runs it too.
+pub(crate) const REMOVAL: &str = r"/^# Added by pvecm/{N;/\nPermitRootLogin yes$/d}";
 /// Maximum depth of includes, as in OpenSSH.
 const DEPTH_MAX: u32 = 16;
 
-/// A global setting and its location.
+/// A setting and its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Setting {
+pub(crate) struct Setting {
     /// Its file.
     file: PathBuf,
     /// Line number, starting at 0.
@@ -26,46 +33,142 @@ pub(super) struct Setting {
     pub(super) name: String,
     /// Its first value.
     pub(super) value: String,
+    /// Whether it is in a `Match` block, and so applies only to some connections.
+    is_conditional: bool,
 }
 
-/// Permits root to log in, including with a password, which nodes need to join over SSH. Returns
-/// whether something was changed.
+impl fmt::Display for Setting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (file, line) = (self.file.display(), self.line + 1);
+        write!(f, "'{} {}' in {file}, line {line},", self.name, self.value)
+    }
+}
+
+impl Setting {
+    fn is_yes(&self) -> bool {
+        self.value.eq_ignore_ascii_case("yes")
+    }
+
+    /// What does not work with this value of [`KEYWORD`].
+    fn limit(&self) -> Option<&'static str> {
+        Some(match self.value.to_ascii_lowercase().as_str() {
+            _ if self.is_conditional => {
+                "it depends on the 'Match' blocks whether other nodes can log in here"
+            }
+            "yes" => return None,
+            "prohibit-password" | "without-password" => {
+                "a node can join this one with --use_ssh only if its key is authorized here"
+            }
+            _ => {
+                "other nodes cannot run commands here, so 'pvecm qdevice' and migrations to this node fail, \
+                 and 'pvecm leave', 'catch-up' and 'add --use_ssh' need another member"
+            }
+        })
+    }
+}
+
+/// Who has decided how root may log in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RootLogin {
+    /// There is no SSH server.
+    NoServer,
+    /// Nobody has: root logs in with keys only.
+    Default,
+    /// This program, with [`OWN_LINES`]; and the admin's later line that they keep from taking effect.
+    Own { overruled: Option<Setting> },
+    /// The admin, with this line.
+    Admin(Setting),
+}
+
+/// Finds out who has decided how root may log in.
+pub(crate) fn root_login(host: &Host) -> CommandResult<RootLogin> {
+    let path = main_file(host);
+    let Some(text) = files::read(&path)? else {
+        return Ok(RootLogin::NoServer);
+    };
+    let own_line =
+        own_lines(&text).map(|at| text.iter().take(at).filter(|it| **it == b'\n').count() + 1);
+    let is_own = |it: &Setting| it.file == path && Some(it.line) == own_line;
+    let mut all = Vec::new();
+    collect(host, &path, 0, false, &mut all)?;
+    all.retain(|it| it.name.eq_ignore_ascii_case(KEYWORD));
+    // The global line that counts comes first.
+    all.sort_by_key(|it| it.is_conditional);
+    let mut all = all.into_iter();
+    Ok(match all.next() {
+        None => RootLogin::Default,
+        Some(first) if is_own(&first) => RootLogin::Own {
+            overruled: all.next().filter(|it| !it.is_conditional && !it.is_yes()),
+        },
+        Some(first) => RootLogin::Admin(first),
+    })
+}
+
+/// Permits root to log in with a password, which nodes need to join over SSH, unless the admin has
+/// decided that. Says what it changes, or what will not work. Returns whether something was changed.
 ///
 /// # Errors
 /// If a file cannot be read or written, or the server cannot be reloaded.
 pub fn permit_root_login(host: &Host, transaction: &mut Transaction) -> CommandResult<bool> {
-    let Some((path, changed)) = change(host)? else {
+    if root_login(host)? != RootLogin::Default {
+        return name_limits(host).map(|()| false);
+    }
+    let Some(changed) = files::read(&main_file(host))?
+        .as_deref()
+        .and_then(permitted)
+    else {
         return Ok(false);
     };
+    notice(&format!(
+        "adding '{KEYWORD} yes' to {}, so that nodes can join with --use_ssh and a password\n  \
+         (--keep-sshd-config declines this; 'pvecm leave' removes it)",
+        main_file(host).display()
+    ));
+    rewrite(host, transaction, &changed).map(|()| true)
+}
+
+/// Says what does not work under the admin's setting.
+pub(crate) fn name_limits(host: &Host) -> CommandResult {
+    if let RootLogin::Admin(setting) = root_login(host)?
+        && let Some(limit) = setting.limit()
+    {
+        notice(&format!("{setting} stays as it is: {limit}"));
+    }
+    Ok(())
+}
+
+/// Whether the lines of [`permit_root_login`] are there, in force or not.
+pub(crate) fn has_own_lines(host: &Host) -> bool {
+    let text = files::read(&main_file(host)).ok().flatten();
+    text.is_some_and(|text| own_lines(&text).is_some())
+}
+
+/// Undoes [`permit_root_login`]. If the admin has edited the lines, they are the admin's, and stay.
+pub(crate) fn remove_own_lines(host: &Host, transaction: &mut Transaction) -> CommandResult {
+    let mut text = files::read(&main_file(host))?.unwrap_or_default();
+    let Some(at) = own_lines(&text) else {
+        return Ok(());
+    };
+    text.drain(at..at + OWN_LINES.len());
+    rewrite(host, transaction, &text)
+}
+
+/// The offset of [`OWN_LINES`].
+fn own_lines(text: &[u8]) -> Option<usize> {
+    let mut windows = text.windows(OWN_LINES.len());
+    windows.position(|it| it == OWN_LINES.as_bytes())
+}
+
+fn rewrite(host: &Host, transaction: &mut Transaction, text: &[u8]) -> CommandResult {
     let server = services::ssh_server();
     if let Some(unit) = server {
         // Recorded before and after the change: the rollback runs in reverse order, so it reloads
         // the server after the file is restored.
         transaction.services(Verb::Reload, &[unit], Verb::Reload)?;
     }
-    transaction.rewrite(&path, &changed)?;
+    transaction.rewrite(&main_file(host), text)?;
     server.map_or(Ok(()), |unit| {
         services::control(Verb::Reload.word(), &[unit])
-    })?;
-    Ok(true)
-}
-
-/// The file to change and its new content, if root cannot log in.
-fn change(host: &Host) -> CommandResult<Option<(PathBuf, Vec<u8>)>> {
-    let path = main_file(host);
-    let Some(text) = files::read(&path)? else {
-        return Ok(None);
-    };
-    let settings = settings(host)?;
-    let mut known = settings.iter();
-    let in_force = known.find(|it| it.name.eq_ignore_ascii_case(KEYWORD));
-    Ok(match in_force {
-        Some(setting) if setting.value.eq_ignore_ascii_case("yes") => None,
-        Some(setting) if setting.file != path => {
-            let text = files::read(&setting.file)?.unwrap_or_default();
-            Some((setting.file.clone(), with_line(&text, setting.line)))
-        }
-        _ => permitted(&text).map(|changed| (path, changed)),
     })
 }
 
@@ -79,22 +182,27 @@ fn main_file(host: &Host) -> PathBuf {
 /// If a file cannot be read.
 pub(super) fn settings(host: &Host) -> CommandResult<Vec<Setting>> {
     let mut found = Vec::new();
-    collect(host, &main_file(host), 0, &mut found)?;
+    collect(host, &main_file(host), 0, false, &mut found)?;
+    found.retain(|it| !it.is_conditional);
     Ok(found)
 }
 
-fn collect(host: &Host, file: &Path, depth: u32, found: &mut Vec<Setting>) -> CommandResult {
+fn collect(
+    host: &Host,
+    file: &Path,
+    depth: u32,
+    mut is_conditional: bool,
+    found: &mut Vec<Setting>,
+) -> CommandResult {
     let text = files::read(file)?.unwrap_or_default();
     for (number, line) in super::keys::lines(&text).enumerate() {
         let (name, value) = setting(line);
         // Everything from here to the end of the file only applies to some connections.
-        if name.eq_ignore_ascii_case("match") {
-            break;
-        }
+        is_conditional |= name.eq_ignore_ascii_case("match");
         if name.eq_ignore_ascii_case("include") {
             for pattern in words(line).iter().skip(1).take_while(|_| depth < DEPTH_MAX) {
                 for file in matching(host, pattern) {
-                    collect(host, &file, depth + 1, found)?;
+                    collect(host, &file, depth + 1, is_conditional, found)?;
                 }
             }
         } else if !name.is_empty() && !name.starts_with('#') {
@@ -103,6 +211,7 @@ fn collect(host: &Host, file: &Path, depth: u32, found: &mut Vec<Setting>) -> Co
                 line: number,
                 name,
                 value,
+                is_conditional,
             });
         }
     }
@@ -131,41 +240,20 @@ fn matching(host: &Host, pattern: &str) -> Vec<PathBuf> {
     paths.filter(|path| path.is_file()).collect()
 }
 
-/// Replaces a line with the new setting.
-fn with_line(text: &[u8], number: usize) -> Vec<u8> {
-    let new = format!("{KEYWORD} yes");
-    let mut out = Vec::new();
-    for (at, line) in super::keys::lines(text).enumerate() {
-        out.extend(if at == number { new.as_bytes() } else { line });
-        out.push(b'\n');
-    }
-    out
-}
-
-/// The new settings, if a change is necessary.
+/// The main file with [`OWN_LINES`], unless it has the setting. They go after all other global settings,
+/// so that a line which the admin adds above them, or in an included file, takes precedence.
 pub(crate) fn permitted(text: &[u8]) -> Option<Vec<u8>> {
-    let lines: Vec<&[u8]> = super::keys::lines(text).collect();
-    // Everything from here on only applies to some connections.
-    let end = lines
-        .iter()
-        .position(|line| setting(line).0.eq_ignore_ascii_case("match"));
-    let end = end.unwrap_or(lines.len());
-    let global = || lines.iter().take(end).map(|line| setting(line));
-    let in_force = global().find(|(name, _)| name.eq_ignore_ascii_case(KEYWORD));
-    if in_force.is_some_and(|(_, value)| value.eq_ignore_ascii_case("yes")) {
+    let mut lines: Vec<&[u8]> = text.split_inclusive(|byte| *byte == b'\n').collect();
+    let is_named = |line: &[u8], name: &str| setting(line).0.eq_ignore_ascii_case(name);
+    if lines.iter().any(|line| is_named(line, KEYWORD)) {
         return None;
     }
-    let mentioned =
-        global().position(|(name, _)| name.trim_start_matches('#').eq_ignore_ascii_case(KEYWORD));
-    let new = format!("{KEYWORD} yes");
-    let mut changed: Vec<&[u8]> = lines;
-    match mentioned {
-        Some(position) => changed[position] = new.as_bytes(),
-        None => changed.insert(end, new.as_bytes()),
+    let first_match = lines.iter().position(|line| is_named(line, "match"));
+    if first_match.is_none() && text.last().is_some_and(|last| *last != b'\n') {
+        lines.push(b"\n");
     }
-    let mut out = changed.join(&b'\n');
-    out.push(b'\n');
-    Some(out)
+    lines.insert(first_match.unwrap_or(lines.len()), OWN_LINES.as_bytes());
+    Some(lines.concat())
 }
 
 /// Name and first value of a line.
@@ -266,25 +354,73 @@ mod tests {
         assert_eq!(in_force(commented, &files), "sshd_config: yes");
     }
 
+    const DEBIAN: &str =
+        "Include /etc/ssh/sshd_config.d/*.conf\n#PermitRootLogin prohibit-password\n";
+
     #[test]
-    fn active_line_is_changed_in_its_file() {
-        let drop_in = (
-            "sshd_config.d/50-cloud.conf",
-            "Port 22\nPermitRootLogin no # x\nb c\n",
+    fn explicit_setting_is_never_changed() {
+        for (text, limit) in [
+            ("PermitRootLogin no\n", Some("cannot run commands")),
+            (
+                "permitrootlogin=prohibit-password\n",
+                Some("only if its key"),
+            ),
+            ("PermitRootLogin yes\n", None),
+            (
+                "Match Address 10.0.0.0/8\nPermitRootLogin yes\n",
+                Some("depends on"),
+            ),
+        ] {
+            let host = host(&[("sshd_config", DEBIAN), ("sshd_config.d/a.conf", text)]);
+            let RootLogin::Admin(setting) = root_login(&host).unwrap() else {
+                panic!("{text}");
+            };
+            assert_eq!(setting.limit().is_some(), limit.is_some(), "{text}");
+            setting
+                .limit()
+                .unwrap_or_default()
+                .assert_contains(limit.unwrap_or_default());
+            let mut transaction = Transaction::begin(&host.paths.at("journal"), "add").unwrap();
+            assert_eq!(permit_root_login(&host, &mut transaction), Ok(false));
+            assert_eq!(fs::read_to_string(main_file(&host)).unwrap(), DEBIAN);
+            assert_eq!(fs::read_to_string(&setting.file).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn own_lines_yield_to_the_admin_or_name_the_line() {
+        let host = host(&[("sshd_config", DEBIAN)]);
+        assert_eq!(root_login(&host), Ok(RootLogin::Default));
+        let with = |before: &str, after: &str| {
+            host.write(
+                "etc/ssh/sshd_config",
+                format!("{DEBIAN}{before}{OWN_LINES}{after}"),
+            );
+            root_login(&host).unwrap()
+        };
+        assert_eq!(with("", ""), RootLogin::Own { overruled: None });
+        assert!(matches!(
+            with("PermitRootLogin no\n", ""),
+            RootLogin::Admin(_)
+        ));
+        let found = with("", "PermitRootLogin no\n");
+        assert!(matches!(found, RootLogin::Own { overruled: Some(it) } if it.line == 4));
+    }
+
+    #[test]
+    fn purge_script_knows_the_own_lines() {
+        let script = include_str!("../../../../../systemd/packages/pvecm/postrm");
+        script.assert_contains(REMOVAL);
+        let host = host(&[("sshd_config", &format!("{DEBIAN}{OWN_LINES}Match all\n"))]);
+        let status = std::process::Command::new("sed")
+            .args(["-i", REMOVAL])
+            .arg(main_file(&host))
+            .status();
+        assert!(status.unwrap().success());
+        assert_eq!(
+            fs::read_to_string(main_file(&host)).unwrap(),
+            format!("{DEBIAN}Match all\n")
         );
-        let host = host(&[("sshd_config", MAIN), drop_in]);
-        let (path, text) = change(&host).unwrap().unwrap();
-        assert!(path.ends_with(drop_in.0));
-        assert_eq!(text, b"Port 22\nPermitRootLogin yes\nb c\n");
-        fs::write(&path, text).unwrap();
-        assert_eq!(change(&host).unwrap(), None);
-        fs::remove_file(&path).unwrap();
-        assert_eq!(change(&host).unwrap(), None);
-        let commented = "Include sshd_config.d/*.conf\n#PermitRootLogin no\n";
-        host.write("etc/ssh/sshd_config", commented);
-        let (path, text) = change(&host).unwrap().unwrap();
-        assert_eq!(path, main_file(&host));
-        assert_eq!(text, b"Include sshd_config.d/*.conf\nPermitRootLogin yes\n");
     }
 
     #[test]
@@ -318,20 +454,14 @@ mod tests {
     }
 
     #[test]
-    fn first_matching_line_is_changed() {
+    fn own_lines_end_the_global_settings() {
         let after =
             |text: &str| permitted(text.as_bytes()).map(|it| String::from_utf8(it).unwrap());
         let changed = |text| after(text).unwrap();
-        changed("").assert_is("PermitRootLogin yes\n");
-        changed("Port 22\n").assert_is("Port 22\nPermitRootLogin yes\n");
-        changed("Port 22\n#PermitRootLogin prohibit-password\nPermitRootLogin no\n")
-            .assert_is("Port 22\nPermitRootLogin yes\nPermitRootLogin no\n");
-        changed("permitrootlogin=no\n").assert_is("PermitRootLogin yes\n");
-        changed("PermitRootLogin no\nPermitRootLogin yes\n")
-            .assert_is("PermitRootLogin yes\nPermitRootLogin yes\n");
-        changed("Port 22\nMatch User x\nPermitRootLogin yes\n")
-            .assert_is("Port 22\nPermitRootLogin yes\nMatch User x\nPermitRootLogin yes\n");
-        assert_eq!(after("PermitRootLogin yes\n"), None);
-        assert_eq!(after("  permitrootlogin  YES\nPermitRootLogin no"), None);
+        changed("").assert_is(OWN_LINES);
+        changed("Port 22").assert_is(&format!("Port 22\n{OWN_LINES}"));
+        changed("Port 22\nMatch User x\n")
+            .assert_is(&format!("Port 22\n{OWN_LINES}Match User x\n"));
+        assert_eq!(after("  permitrootlogin=no\n"), None);
     }
 }
