@@ -92,9 +92,17 @@ done
 check "n1 writes" n1 'echo again >/etc/pve/y'
 await 10 "n2 has it" n2 'test "$(cat /etc/pve/y)" = again'
 
-log "a stray file uses up the restarts"
-check "it is in the mount point" n2 'systemctl stop pve-cluster && touch /etc/pve/stray && ! systemctl start pve-cluster'
+log "stray files keep no node down"
+check "the bare mountpoint takes no writes" n2 'systemctl stop pve-cluster && ! touch /etc/pve/stray'
+check "a file that gets there is moved aside" n2 'chattr -i /etc/pve && touch /etc/pve/stray && \
+    systemctl start pve-cluster && pvecm doctor | grep "^warn *mount */etc/pve.stray-" && rm -r /etc/pve.stray-*'
+check "the journal has that as a warning" n2 'journalctl --unit pve-cluster --priority warning | grep stray'
+
+log "another mount uses up the restarts"
+check "it is on the mountpoint" n2 'systemctl stop pve-cluster && mount -t tmpfs none /etc/pve && \
+    touch /etc/pve/file && ! systemctl start pve-cluster'
 await 90 "systemd gives up" n2 'journalctl --unit pve-cluster | grep "repeated too quickly"'
+on n2 'umount /etc/pve'
 check "the advice of doctor works when pasted" n2 \
     "pvecm doctor | grep -A 1 '^FAIL *mount' | grep -o \"'[^']*'\" | tr -d \"'\" | sh -ex"
 await 30 "quorum" n2 "$mounted && $quorate"
@@ -155,6 +163,7 @@ on n1 'sha256sum /etc/corosync/* /etc/pve/y >/root/sums; ls -R /var/lib/pve-clus
 check "optional units are enabled" n1 'systemctl enable pmxcfs-watch@shared pvecm-metrics'
 check "packages are removed" n1 'apt-get -q -y remove pvecm pmxcfs corosync-lite'
 check "nothing is mounted, nothing runs" n1 '! findmnt /etc/pve && ! pgrep -x "pmxcfs|corosync-lite|pvecm"'
+check "the mountpoint is gone" n1 'test ! -e /etc/pve'
 check "packages are purged" n1 'apt-get -q -y purge pvecm pmxcfs corosync-lite && ! ls /etc/pam.d/proxmox-ve-auth'
 check "sshd is on its default again" n1 '! grep -E "pvecm|^PermitRootLogin" /etc/ssh/sshd_config'
 check "no link to a unit is left" n1 '! find /etc/systemd -xtype l | grep -E "pve|pmxcfs|corosync"'

@@ -61,6 +61,9 @@ const NETWORK_TIMEOUT: Duration = Duration::from_secs(30);
 /// C daemon, a synchronization waits for it, and a node that cannot renew its lock for 60 s is fenced.
 const HANG_MAX_US: u32 = 20_000_000;
 
+/// Set by the units. The flag outlasts the daemon, and only their packages remove it again.
+const PROTECT_VARIABLE: &str = "PMXCFS_PROTECT_MOUNTPOINT";
+
 /// Name of the [`RestartFlag`].
 const RESTART_FLAG: &str = "cfs-restart-flag";
 
@@ -178,9 +181,31 @@ fn mount(cli: &Cli, file_system: Arc<Fs>) -> Result<(fuse::Session, Arc<EventFd>
             }
         }
     };
-    let session = fuse::mount(&config, file_system, on_unmount)
-        .with_context(|| format!("cannot mount '{}'", cli.mountpoint.display()))?;
+    let session = match prepare_default_mountpoint(&cli.mountpoint) {
+        true => fuse::mount_over(&config, file_system, on_unmount),
+        false => fuse::mount(&config, file_system, on_unmount),
+    };
+    let session =
+        session.with_context(|| format!("cannot mount '{}'", cli.mountpoint.display()))?;
     Ok((session.abort_on_death(), unmounted))
+}
+
+/// Clears the bare `/etc/pve`, so that stray files do not keep the node down. Returns `false` for any other
+/// directory, and for another mount: their files may be there on purpose.
+fn prepare_default_mountpoint(path: &Path) -> bool {
+    if path != Path::new("/etc/pve") || fuse::bare::is_covered(path) {
+        return false;
+    }
+    fuse::bare::move_strays(path, clock::unix_seconds());
+    if std::env::var_os(PROTECT_VARIABLE).is_some_and(|value| value == "1")
+        && let Err(error) = fuse::bare::set_immutable(path, true)
+    {
+        tracing::info!(
+            "cannot make '{}' immutable ({error}): writes while it is not mounted will not fail",
+            path.display()
+        );
+    }
+    true
 }
 
 /// Restores the status keys of the last daemon, if it exited cleanly since the host was booted.

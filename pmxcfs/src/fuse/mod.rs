@@ -1,7 +1,7 @@
 //! The FUSE mount: the only module that uses `fuser`, which speaks the kernel's protocol.
 //!
 //! Owns: the meaning of each request (`adapter`, `reply`), the schedule of the serving threads
-//! (`serve`), the mount itself (`mount`, `abort`), the threads that invalidate the kernel's cache
+//! (`serve`), the mount itself (`mount`, `abort`, `bare`), the threads that invalidate the kernel's cache
 //! (`notify`), and the threads for blocking calls (`blocking`).
 //!
 //! The kernel caches names and attributes for the times in `reply::Lifetimes`, where [`crate::fs`]
@@ -17,6 +17,7 @@
 
 mod abort;
 mod adapter;
+pub(crate) mod bare;
 mod blocking;
 mod descriptors;
 mod holders;
@@ -27,4 +28,5 @@ mod serve;
 mod table;
 
 pub(crate) use mount::abort_killed;
+pub(crate) use mount::mount_over;
 pub use mount::{MountConfig, MountError, Session, clear_stale_mount, mount, mount_without_epoch};

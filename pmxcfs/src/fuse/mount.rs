@@ -152,11 +152,21 @@ pub fn mount(
     fs: Arc<Fs>,
     on_unmount: impl FnOnce() + Send + 'static,
 ) -> Result<Session, MountError> {
+    let path = &config.mountpoint;
+    refuse_nonempty(&path.canonicalize().map_err(MountError::io("find", path))?)?;
+    mount_over(config, fs, on_unmount)
+}
+
+/// Like [`mount`], but hides any files in the directory.
+pub(crate) fn mount_over(
+    config: &MountConfig,
+    fs: Arc<Fs>,
+    on_unmount: impl FnOnce() + Send + 'static,
+) -> Result<Session, MountError> {
     // Canonical, as in the mount table. Resolved before mounting: later, accessing the path would
     // send requests to this process.
     let path = config.mountpoint.canonicalize();
     let path = &path.map_err(MountError::io("find", &config.mountpoint))?;
-    refuse_nonempty(path)?;
     let device = OpenOptions::new().read(true).write(true).open(DEVICE);
     let device = device.map_err(MountError::io("open", Path::new(DEVICE)))?;
     mount_device(path, &device)?;

@@ -8,6 +8,7 @@
 //! | `certificates` | reading and checking certificates |
 //! | `access` | finding and checking who has access besides root |
 //! | `root_login` | checking the setting of sshd that this program makes |
+//! | `strays` | reporting files that were written while nothing was mounted |
 //! | `watches` | asking systemd for the services that reload others, and checking them |
 //! | `hazards` | checking `corosync.conf` against the programs of each node |
 //! | `needed` | finding and reporting missing files of the cluster |
@@ -31,6 +32,7 @@ mod qdevice;
 mod replication;
 pub(crate) mod root_login;
 mod services;
+pub(crate) mod strays;
 #[cfg(test)]
 mod tests;
 pub(crate) mod watches;

@@ -39,8 +39,7 @@ pub(super) fn mount(facts: &Facts) -> Vec<Finding> {
                 "the cluster file system is not mounted, and its mountpoint has {entries} entries"
             ),
             format!(
-                "check them; then 'mv /etc/pve /etc/pve.before', 'mkdir /etc/pve', {START_FILE_SYSTEM}, \
-                 which does not mount over existing files"
+                "{START_FILE_SYSTEM}, which moves them to /etc/pve.stray-TIME; see 'journalctl -u pve-cluster' if that fails"
             ),
         ),
         Mount::Dead(error) => check.fail(

@@ -124,14 +124,34 @@ fn usage_errors_have_reason_and_code() {
     assert_eq!(code(&["/somewhere"]), Some(255));
     assert_eq!(code(&["-l", "--group", "no-such-group"]), Some(255));
 
-    host.run(&format!("touch {MOUNT_POINT}/left-behind.cfg"));
-    let (code, log) = failing_start(host, &["-l"], STOP_DEADLINE);
+    host.run("mkdir /run/other && touch /run/other/left-behind.cfg");
+    let (code, log) = failing_start(host, &["-l", "--mountpoint", "/run/other"], STOP_DEADLINE);
     assert_eq!(code, Some(255));
     assert!(
         log.contains("not empty") && log.contains("left-behind.cfg"),
         "{log}"
     );
-    host.run(&format!("rm {MOUNT_POINT}/left-behind.cfg"));
+}
+
+#[test]
+fn stray_files_are_moved_aside_and_later_writes_fail() {
+    let lab = or_skip!(lab());
+    let host = lab.host(1);
+    // An immutable directory on the machine's disk would outlast the lab.
+    host.run("cp -a /etc /run/etc && mount --bind /run/etc /etc");
+    host.run("mkdir /etc/pve/nodes && echo kept >/etc/pve/nodes/stray.cfg");
+    let can_protect = host.sh("chattr +i /etc/pve").unwrap().status.success();
+    let binary = daemon::binary().unwrap().display().to_string();
+    let args = ["PMXCFS_PROTECT_MOUNTPOINT=1", &binary, "-l", "-f"];
+    for _ in 0..2 {
+        let daemon = host.start("protecting", "env".as_ref(), &args).unwrap();
+        tests::expect::await_log(STOP_DEADLINE, &daemon, "serving '/etc/pve'");
+        host.run("echo new >/etc/pve/file && ! test -e /etc/pve/nodes/stray.cfg");
+        daemon.stop(STOP_DEADLINE).unwrap();
+        assert_eq!(host.run("cat /etc/pve.stray-*/nodes/stray.cfg"), "kept\n");
+        let write = host.sh("touch /etc/pve/late && rm /etc/pve/late").unwrap();
+        assert_eq!(write.status.success(), !can_protect);
+    }
 }
 
 /// The Debian installer sets up hosts like this.

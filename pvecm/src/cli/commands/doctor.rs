@@ -4,7 +4,9 @@ use corosync_os::cli::colour;
 
 use crate::change::need_root;
 use crate::cli::Doctor;
-use crate::doctor::{Report, add_missing_files, examine, gather, hazards, root_login, watches};
+use crate::doctor::{
+    Report, add_missing_files, examine, gather, hazards, root_login, strays, watches,
+};
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::Host;
 use crate::host::terminal::output::{Format, show_as_is, show_coloured, waiting};
@@ -23,6 +25,7 @@ pub fn run(host: &Host, args: Doctor) -> CommandResult {
     add_missing_files(host, &facts, &mut findings);
     findings.extend(hazards::check(&facts));
     findings.extend(root_login::check(host, &facts));
+    findings.extend(strays::check(host));
     findings.extend(watches::check(host));
     drop(checking);
     let report = Report::new(&facts, findings);
