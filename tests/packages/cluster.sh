@@ -82,6 +82,10 @@ for unit in corosync-lite pve-cluster pvecm-serve; do
     await 30 "quorum" n1 "$mounted && $quorate"
     echo "   $unit is running again"
 done
+for unit in pvecm-ssh-keys pvecm-serve; do
+    check "doctor notices that $unit is stopped" n1 "systemctl stop $unit && \
+        pvecm doctor | grep '^warn *services *$unit.service: it is not running' && systemctl start $unit"
+done
 log "frozen daemons are restarted"
 for unit in corosync-lite pve-cluster; do
     main_pid="systemctl show --property=MainPID --value $unit"

@@ -9,6 +9,7 @@
 //! | `access` | finding and checking who has access besides root |
 //! | `root_login` | checking the setting of sshd that this program makes |
 //! | `strays` | reporting files that were written while nothing was mounted |
+//! | `units` | asking systemd for the services of `pvecm`, and checking them |
 //! | `watches` | asking systemd for the services that reload others, and checking them |
 //! | `hazards` | checking `corosync.conf` against the programs of each node |
 //! | `needed` | finding and reporting missing files of the cluster |
@@ -35,6 +36,7 @@ mod services;
 pub(crate) mod strays;
 #[cfg(test)]
 mod tests;
+pub(crate) mod units;
 pub(crate) mod watches;
 
 use std::fmt;

@@ -5,7 +5,7 @@ use corosync_os::cli::colour;
 use crate::change::need_root;
 use crate::cli::Doctor;
 use crate::doctor::{
-    Report, add_missing_files, examine, gather, hazards, root_login, strays, watches,
+    Report, add_missing_files, examine, gather, hazards, root_login, strays, units, watches,
 };
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::Host;
@@ -26,6 +26,7 @@ pub fn run(host: &Host, args: Doctor) -> CommandResult {
     findings.extend(hazards::check(&facts));
     findings.extend(root_login::check(host, &facts));
     findings.extend(strays::check(host));
+    findings.extend(units::check(host, &facts));
     findings.extend(watches::check(host));
     drop(checking);
     let report = Report::new(&facts, findings);
