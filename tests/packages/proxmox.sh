@@ -221,6 +221,7 @@ await 120 "it runs again" n1 "systemctl is-active pve-cluster && ! $main_pid | g
 await 60 "quorum" n1 "$mounted && $quorate"
 await 60 "quorum" n2 "$quorate"
 check "the Debian host leaves, with the help of pvecm-rs" n2 'pvecm leave --yes'
+check "nothing has failed there" n2 'test -z "$(systemctl --failed --quiet --plain)"'
 await 30 "nothing is left of it" n1 "$quorate && test ! -e /etc/pve/nodes/n2"
 
 log "back to the original"

@@ -98,6 +98,9 @@ pub(crate) fn separated(host: &Host, args: &Leave) -> CommandResult<bool> {
         );
     }
     separated?;
+    // The other nodes have stopped its daemon, which systemd counts as a failure. This in turn fails if the
+    // unit is not loaded any more.
+    drop(machine.services().control("reset-failed", &[MESSAGING]));
     // Restarted services run commands that need the lock.
     drop(lock);
     for failure in reload_api(&machine) {
