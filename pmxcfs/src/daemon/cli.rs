@@ -197,6 +197,16 @@ pub struct Stop {
 /// # Errors
 /// [`Stop`] for `--help`, `--version` and invalid arguments.
 pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, Stop> {
+    let mut args: Vec<_> = args.into_iter().collect();
+    match args.get(1).and_then(|word| word.to_str()) {
+        Some("help") => {
+            args.remove(1);
+            args.push("--help".into());
+        }
+        // Before its options are rejected.
+        Some(word) if OF_PVECM.split(' ').any(|name| name == word) => return Err(of_pvecm(word)),
+        _ => {}
+    }
     let cli = read(args).map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Stop {
             code: 0,
@@ -227,6 +237,24 @@ pub fn parse(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, 
         });
     }
     Ok(cli)
+}
+
+/// The commands that only `pvecm` has.
+const OF_PVECM: &str = "add addnode apiver catch-up certs create delnode doctor expected join-info keygen \
+    leave link metrics mtunnel nextid node nodes qdevice quorum readd renumber serve ssh-keys status token undo \
+    updatecerts wait-quorum";
+
+fn of_pvecm(word: &str) -> Stop {
+    let other = match word {
+        "undo" => "'pmxcfs history restore' undoes changes of files.\n",
+        _ => "",
+    };
+    Stop {
+        code: EXIT_FAILURE,
+        text: format!(
+            "too many arguments\nDid you mean 'pvecm {word}' (on Proxmox VE, 'pvecm-rs')?\n{other}"
+        ),
+    }
 }
 
 fn read(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap::Error> {
@@ -352,13 +380,16 @@ mod tests {
 
     #[test]
     fn usage_errors_have_upstream_exit_codes() {
-        let stop = |word| args(&[word]).unwrap_err();
+        let stop = |line: &str| args(&Vec::from_iter(line.split(' '))).unwrap_err();
         for (word, code) in [("--x", 1), ("/mnt", 255), ("--help", 0)] {
             assert_eq!(stop(word).code, code, "{word}");
         }
         let unknown = "option parsing failed: Unknown option --x";
         assert!(stop("--x").text.starts_with(unknown));
         assert_eq!(stop("/mnt").text, "too many arguments\n");
+        assert_eq!(stop("help history"), stop("history --help"));
+        assert_eq!(stop("help"), stop("--help"));
+        assert!(stop("undo").text.contains("'pmxcfs history restore'"));
         assert!(stop("--version").text.starts_with("pmxcfs "));
     }
 }

@@ -133,6 +133,26 @@ fn commands_may_be_shortened() {
 }
 
 #[test]
+fn each_program_names_the_commands_of_the_other() {
+    use clap::CommandFactory as _;
+    use pmxcfs::daemon::cli;
+    let (ours, theirs) = (Cli::command(), cli::Cli::command());
+    let names = |of: &clap::Command, not_of: &clap::Command| -> Vec<String> {
+        let names = of.get_subcommands().map(|it| it.get_name().to_owned());
+        names
+            .filter(|name| not_of.find_subcommand(name).is_none())
+            .collect()
+    };
+    for name in names(&theirs, &ours) {
+        refused(&name).assert_contains(&format!("'pmxcfs {name}'"));
+    }
+    for name in names(&ours, &theirs) {
+        let stop = cli::parse(["pmxcfs", &name, "--json"].map(Into::into)).unwrap_err();
+        stop.text.assert_contains(&format!("'pvecm {name}'"));
+    }
+}
+
+#[test]
 fn usage_errors_look_as_in_proxmox() {
     let all = "400 Parameter verification failed.\n";
     let text = refused("addnode n_1");

@@ -107,7 +107,13 @@ pub(super) fn list(all: &Command) -> String {
 /// The error for a word that is not a command.
 pub(super) fn unknown(all: &Command, word: &str) -> String {
     let names = TASKS.iter().flat_map(|(_, names)| names.split(' '));
+    let of_pmxcfs = pmxcfs::daemon::cli::Cli::command();
     let rest = match nearest(word, names.chain(["help"])) {
+        _ if of_pmxcfs.find_subcommand(word).is_some() => {
+            format!(
+                "Did you mean 'pmxcfs {word}'? That program has the commands for files and backups.\n"
+            )
+        }
         Some(name) => format!("Did you mean 'pvecm {name}'? 'pvecm help' lists all commands.\n"),
         None => list(all),
     };
