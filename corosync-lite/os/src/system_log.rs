@@ -2,7 +2,10 @@
 
 use std::fmt::Write as _;
 use std::io;
+use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixDatagram;
+
+use nix::sys::stat::fstat;
 
 use crate::text::one_line;
 
@@ -51,6 +54,17 @@ impl SystemLog {
         let sent = sent.or_else(|_| self.socket.send_to(&for_syslog(self.name, entry), SYSLOG));
         sent.map(drop)
     }
+}
+
+/// Whether systemd has connected standard error to the journal.
+#[must_use]
+pub fn stderr_is_journal() -> bool {
+    let Ok(stream) = std::env::var("JOURNAL_STREAM") else {
+        return false;
+    };
+    let stat = fstat(io::stderr().as_fd());
+    stat.is_ok_and(|stat| stream == format!("{}:{}", stat.st_dev, stat.st_ino))
+        && std::fs::exists(JOURNAL).unwrap_or(false)
 }
 
 fn for_syslog(name: &str, entry: &Entry) -> Vec<u8> {

@@ -5,22 +5,19 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::fd::AsFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use jiff::tz::TimeZone;
-use nix::sys::stat::fstat;
 
 use super::settings::{DEBUG, Rules, Settings, Timestamp};
-use super::system_log::{Entry, SystemLog};
+use super::system_log::{Entry, SystemLog, stderr_is_journal};
 use crate::text::one_line;
 
-const JOURNAL: &str = "/run/systemd/journal/socket";
 /// The daemon's name in the system log.
 const NAME: &str = "corosync-lite";
 
@@ -134,16 +131,6 @@ impl Sinks {
     }
 }
 
-/// Under systemd, standard error goes to the journal too, which would duplicate each line.
-fn stderr_is_journal() -> bool {
-    let Ok(stream) = std::env::var("JOURNAL_STREAM") else {
-        return false;
-    };
-    let stat = fstat(io::stderr().as_fd());
-    stat.is_ok_and(|stat| stream == format!("{}:{}", stat.st_dev, stat.st_ino))
-        && fs::exists(JOURNAL).unwrap_or(false)
-}
-
 fn message(line: &Line) -> String {
     let mut text = format!("[{:<6}] {}", line.subsystem, line.text);
     for (name, value) in &line.fields {
@@ -211,6 +198,8 @@ fn entry(line: &Line, rules: &Rules) -> Entry {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn line(text: &str) -> Line {

@@ -6,13 +6,13 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use corosync_os::text::log_fields;
+use corosync_os::{system_log::stderr_is_journal, text::log_fields};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{
     Layer as _, Registry, filter::Targets, fmt, layer::SubscriberExt as _, reload,
 };
 
-use super::syslog::Syslog;
+use super::syslog::{JournalLines, Syslog};
 
 /// Turns debug messages on and off while the daemon runs.
 #[derive(Debug)]
@@ -59,7 +59,9 @@ pub fn start(foreground: bool, debug: bool) -> io::Result<LogControl> {
         .fmt_fields(log_fields())
         .with_writer(io::stderr)
         .with_ansi(is_terminal);
-    let stderr = if is_terminal || !foreground {
+    let stderr = if stderr_is_journal() {
+        layer.event_format(JournalLines).boxed()
+    } else if is_terminal || !foreground {
         layer.without_time().boxed()
     } else {
         layer.boxed()

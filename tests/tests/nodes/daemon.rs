@@ -141,8 +141,8 @@ fn stray_files_are_moved_aside_and_later_writes_fail() {
     host.run("cp -a /etc /run/etc && mount --bind /run/etc /etc");
     host.run("mkdir /etc/pve/nodes && echo kept >/etc/pve/nodes/stray.cfg");
     let can_protect = host.sh("chattr +i /etc/pve").unwrap().status.success();
-    let binary = daemon::binary().unwrap().display().to_string();
-    let args = ["PMXCFS_PROTECT_MOUNTPOINT=1", &binary, "-l", "-f"];
+    let program = binary().unwrap().display().to_string();
+    let args = ["PMXCFS_PROTECT_MOUNTPOINT=1", &program, "-l", "-f"];
     for _ in 0..2 {
         let daemon = host.start("protecting", "env".as_ref(), &args).unwrap();
         tests::expect::await_log(STOP_DEADLINE, &daemon, "serving '/etc/pve'");
@@ -152,6 +152,24 @@ fn stray_files_are_moved_aside_and_later_writes_fail() {
         let write = host.sh("touch /etc/pve/late && rm /etc/pve/late").unwrap();
         assert_eq!(write.status.success(), !can_protect);
     }
+}
+
+#[test]
+fn lines_for_the_journal_have_priority_and_no_time() {
+    let lab = or_skip!(lab());
+    let script = format!(
+        "mkdir -p /run/systemd/journal && touch /run/systemd/journal/socket /run/stream && \
+         JOURNAL_STREAM=$(stat -c %d:%i /run/stream) {} -f -l --group no-such-group 2>/run/stream; \
+         cat /run/stream",
+        binary().unwrap().display()
+    );
+    let log = lab.host(1).run(&script);
+    let last = log.lines().find(|line| line.contains("no-such-group"));
+    let text = last.and_then(|line| line.strip_prefix("<3>"));
+    assert!(
+        text.is_some_and(|it| it.starts_with(char::is_lowercase)),
+        "{log}"
+    );
 }
 
 /// The Debian installer sets up hosts like this.
