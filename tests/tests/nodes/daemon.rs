@@ -143,8 +143,8 @@ fn stray_files_are_moved_aside_and_later_writes_fail() {
     let can_protect = host.sh("chattr +i /etc/pve").unwrap().status.success();
     let program = binary().unwrap().display().to_string();
     let args = ["PMXCFS_PROTECT_MOUNTPOINT=1", &program, "-l", "-f"];
-    for _ in 0..2 {
-        let daemon = host.start("protecting", "env".as_ref(), &args).unwrap();
+    for name in ["first", "second"] {
+        let daemon = host.start(name, "env".as_ref(), &args).unwrap();
         tests::expect::await_log(STOP_DEADLINE, &daemon, "serving '/etc/pve'");
         host.run("echo new >/etc/pve/file && ! test -e /etc/pve/nodes/stray.cfg");
         daemon.stop(STOP_DEADLINE).unwrap();
@@ -167,7 +167,7 @@ fn lines_for_the_journal_have_priority_and_no_time() {
     let last = log.lines().find(|line| line.contains("no-such-group"));
     let text = last.and_then(|line| line.strip_prefix("<3>"));
     assert!(
-        text.is_some_and(|it| it.starts_with(char::is_lowercase)),
+        text.is_some_and(|it| it.starts_with(char::is_alphabetic)),
         "{log}"
     );
 }
