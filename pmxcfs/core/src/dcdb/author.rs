@@ -160,7 +160,7 @@ mod tests {
         let delete = crate::test_support::delete("f");
         assert_eq!(Author::of(&delete), None);
         let (uid, pid) = (7, std::process::id());
-        let name = std::fs::read("/proc/self/comm").unwrap();
+        let name = fs::read("/proc/self/comm").unwrap();
         let author = Caller::serve(Some(Caller { uid, pid }), || Author::of(&delete)).unwrap();
         assert_eq!((author.uid, author.command()), (7, name.trim_ascii_end()));
         assert_eq!(Caller::current(), None);

@@ -143,8 +143,10 @@ fn copies_of_users_are_named_and_kept() {
 #[test]
 fn erased_copy_is_not_taken_back() {
     let copy = written("draft", 1, SECRET);
-    let mut log = Log::default();
-    log.edges = vec![edge(vec![copy.clone(), moved("draft", 2, "d/key")])];
+    let mut log = Log {
+        edges: vec![edge(vec![copy.clone(), moved("draft", 2, "d/key")])],
+        ..Log::default()
+    };
     Eraser::new(log.entries(), b"d/key", 9).erase_all(&mut log);
     log.edges.push(Edge {
         path: "d/key".into(),
