@@ -120,7 +120,7 @@ fn sshd_is_changed_only_on_its_default_and_until_leave() {
             !notice.is_empty(),
             "{said}"
         );
-        let setting = host.run("sshd -T | grep permitrootlogin");
+        let setting = host.run("mkdir -p /run/sshd && sshd -T | grep permitrootlogin");
         assert!(setting.trim_end().ends_with(in_force), "{setting}");
         let report = host.run("pvecm doctor || true");
         assert_eq!(
