@@ -68,7 +68,7 @@ esac
 # Cluster tests mostly wait for tokens, timeouts and locks, so they run in parallel lanes. The output of
 # each lane is shown when it has finished.
 . tests/lanes.sh
-export PMXCFS_LAB_SHARED=1 TEST_PROGRAMS="$logs/programs" COMPILER="$logs/compiler"
+export PMXCFS_LAB_SHARED=1 TEST_PROGRAMS="$logs/programs"
 
 if [ "$*" = --quick ]; then
     # The two longest simulations would take a quarter of the time.
@@ -100,44 +100,39 @@ if [ "$*" = --long ]; then
     exit
 fi
 
-# The suites that wait start first, and the rest is compiled meanwhile.
-timed "build: daemons and cluster suites" \
-    build --bin corosync-lite --bin pmxcfs --bin pvecm --test nodes --test pvecm --test ring
+# Everything is built first: next to the compiler, the tests of real daemons would run into their time limits.
+timed "build: programs and suites" build --bins --test '*'
+timed "build: unit tests" cargo test --no-run --locked --workspace --lib --bin pages
 lane pvecm <<'END'
-tests/program.sh pvecm --test-threads=4 --skip page:: --skip remedies:: --skip five::
+tests/program.sh pvecm --test-threads=3 --skip page:: --skip remedies:: --skip five::
 END
 lane nodes <<'END'
 tests/program.sh nodes cluster:: $NOT_APART
 COROSYNC_BIN=corosync-lite tests/program.sh nodes cluster:: $NOT_APART
 # On a mixed ring, each test meets both messaging daemons.
-COROSYNC_BIN=corosync-lite:corosync tests/program.sh nodes --test-threads=3 $NOT_APART
-# The largest cluster starts when the compiler has left the cores.
-flock "$COMPILER" tests/program.sh pvecm five::
+COROSYNC_BIN=corosync-lite:corosync tests/program.sh nodes $NOT_APART
+tests/program.sh pvecm five::
 END
-lane ring <<'END'
+lane simulations <<'END'
+# These have no time limits, and get the CPU time that the other lanes leave. Linux shares that by session.
+echo 15 2>/dev/null >/proc/self/autogroup || :
+nice tests/program.sh sim
+nice tests/program.sh fuzz
+END
+cat >"$logs/first.commands" <<'END'
 # The tests of the messaging daemons leave them their real-time priority.
 PMXCFS_LAB_SHARED= tests/program.sh ring --test-threads=3
 tests/program.sh pvecm page:: remedies::
 tests/program.sh nodes $APART
-END
-
-exec 9>"$COMPILER"
-flock 9
-timed "build: other suites" build --bins --test '*'
-lane simulations <<'END'
-nice tests/program.sh sim
-nice tests/program.sh fuzz
-END
-# All suites that are not named above.
-while read -r name _; do
-    grep -qE "program.sh $name( |$)" "$logs"/*.commands || echo "tests/program.sh $name"
-done <"$TEST_PROGRAMS" >"$logs/rest"
-lane others <"$logs/rest"
-timed "build: unit tests" cargo test --no-run --locked --workspace --lib --bin pages
-flock --unlock 9
-exec 9>&-
-lane units <<'END'
 tests/units.sh
 END
+{
+    cat "$logs/first.commands"
+    # All suites that are not named above.
+    while read -r name _; do
+        grep -qE "program.sh $name( |$)" "$logs"/*.commands || echo "tests/program.sh $name"
+    done <"$TEST_PROGRAMS"
+} >"$logs/rest"
+lane others <"$logs/rest"
 
 await_lanes
