@@ -112,6 +112,7 @@ fn verdicts_agree_with_starts_of_corosync() {
 }
 
 /// Of the recorded slips that daemons start with, `PVE::Corosync` of release 9.1.6 was seen to die of these.
+/// With the empty model it survives, but takes the brace for the value, and so loses the section `totem`.
 const FATAL_IN_PERL: &[&str] = &[
     "section totem twice",
     "no blank before a brace",
@@ -119,6 +120,7 @@ const FATAL_IN_PERL: &[&str] = &[
     "no-break space instead of a blank",
     "interface: 0",
     "cluster_name: a cluster",
+    "two_node beside a device of an empty model",
     "auto_tie_breaker_node: 1 2",
 ];
 
