@@ -3,6 +3,8 @@
 # development profile without optimization, which takes longer than it then saves. A profile would apply to
 # the libraries as well, and Cargo would build them a second time.
 case " $* " in
-*" -C opt-level=1 "*" --test "*) exec "$@" -C opt-level=0 ;;
+# The model checker is generic, and so is compiled with this suite.
+*" --crate-name sim "*) exec "$@" ;;
+*" -C opt-level="[12]" "*" --test "*) exec "$@" -C opt-level=0 ;;
 *) exec "$@" ;;
 esac
