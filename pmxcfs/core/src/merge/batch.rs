@@ -14,8 +14,7 @@ use bytes::{BufMut, Bytes};
 use super::{
     Context, Divergence, Stretch,
     change::{OfflineChange, seal, unseal},
-    detect::listed,
-    paths::is_status,
+    paths::{is_status, listed},
     receipts::{Receipt, Receipts, key_of},
     record::{self, Version},
 };

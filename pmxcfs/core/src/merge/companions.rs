@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{detect::listed, record::Record};
+use super::{paths::listed, record::Record};
 use crate::memdb::{GuestPath, Tree, TreeEntry, VMID_MIN, components, split};
 
 /// The files in which lines about guests stand among others.

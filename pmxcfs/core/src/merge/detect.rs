@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::change::{OfflineChange, Origin, Phase, State};
 use super::companions::follows_guests;
-use super::paths::{CONF, guest_elsewhere, is_lock, is_status, node_dir};
+use super::paths::{CONF, guest_elsewhere, is_status, listed, node_dir};
 use super::receipts::{Receipt, key_of};
 use super::record::{self, Version};
 use super::{Caution, Divergence, Scope, Stretch};
@@ -119,17 +119,6 @@ pub(super) fn reverted(trees: &Divergence<'_>, now: u32) -> Vec<OfflineChange> {
         ..search.change(&path, None, Some(own))
     })
     .collect()
-}
-
-/// The selected entries of a tree with their paths, except locks.
-pub(super) fn listed(
-    tree: &Tree,
-    is_selected: impl Fn(&TreeEntry) -> bool,
-) -> impl Iterator<Item = (Bytes, &TreeEntry)> {
-    let selected = tree.entries().values().filter(move |e| is_selected(e));
-    selected
-        .filter_map(|entry| Some((Bytes::from(tree.path_of(entry.inode)?), &**entry)))
-        .filter(|(path, _)| !is_lock(path))
 }
 
 /// A new directory needs no change if something is created in it.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::memdb::{GuestPath, Tree, components, is_lock_path, split};
+use crate::memdb::{GuestPath, Tree, TreeEntry, components, is_lock_path, split};
 
 /// The cluster configuration.
 pub const CONF: &[u8] = b"corosync.conf";
@@ -47,4 +47,15 @@ pub(super) fn guest_elsewhere(tree: &Tree, path: &[u8]) -> Option<Bytes> {
     let guest = tree.guests().get(id)?;
     let found = format!("nodes/{}/{}/{id}.conf", guest.node, guest.kind.folder());
     (found.as_bytes() != path).then(|| found.into())
+}
+
+/// The selected entries of a tree with their paths, except locks.
+pub(super) fn listed(
+    tree: &Tree,
+    is_selected: impl Fn(&TreeEntry) -> bool,
+) -> impl Iterator<Item = (Bytes, &TreeEntry)> {
+    let selected = tree.entries().values().filter(move |e| is_selected(e));
+    selected
+        .filter_map(|entry| Some((Bytes::from(tree.path_of(entry.inode)?), &**entry)))
+        .filter(|(path, _)| !is_lock(path))
 }
