@@ -102,8 +102,11 @@ pub(crate) fn judge(seen: Seen<'_>) -> Health {
         problems.extend(of_device(seen, state));
         problems.extend(of_links(nodes));
     }
-    // Notes that are not failures, such as conflicts, can wait longest.
+    // A Corosync that hangs is the cause of what the file system reports. Notes that are not failures, such as
+    // conflicts, can wait longest.
+    let is_hung = seen.ring.is_err_and(hangs);
     problems.sort_by_key(|it| match (it.note.is_failure, it.kind) {
+        (true, Kind::Messaging) if is_hung => (-1, it.kind),
         (true, kind) => (0, kind),
         (false, Kind::Replication) => (3, it.kind),
         (false, Kind::Node) => (1, it.kind),
