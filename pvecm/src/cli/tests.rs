@@ -143,7 +143,11 @@ fn each_program_names_the_commands_of_the_other() {
             .filter(|name| not_of.find_subcommand(name).is_none())
             .collect()
     };
-    for name in names(&theirs, &ours) {
+    // 'pvecm cat' has always been short for 'pvecm catch-up'.
+    for name in names(&theirs, &ours)
+        .into_iter()
+        .filter(|name| name != "cat")
+    {
         refused(&name).assert_contains(&format!("'pmxcfs {name}'"));
     }
     for name in names(&ours, &theirs) {
