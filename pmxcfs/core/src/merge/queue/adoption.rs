@@ -14,6 +14,7 @@ use crate::{
         companions::{is_companion, marks_of},
         decide::REPEATED,
         detect::{self, UNDONE},
+        paths::listed,
         receipts::{Receipt, key_of},
         record::{self, DIR, Version},
     },
@@ -60,7 +61,7 @@ impl MergeQueue {
         }
         rows.extend(self.enqueue(found));
         if needs_receipt {
-            let files = detect::listed(trees.own, |entry| !entry.is_dir());
+            let files = listed(trees.own, |entry| !entry.is_dir());
             batch.files.extend(files.map(|(path, _)| key_of(&path)));
             for change in self.changes.values() {
                 match change.wanted {
