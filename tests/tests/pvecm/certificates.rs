@@ -139,13 +139,15 @@ fn code(output: &Output) -> i32 {
     output.status.code().unwrap()
 }
 
-/// Runs `updatecerts` on all nodes at the same time.
+/// Runs `updatecerts` on all nodes at the same time. Their RSA keys share the processors of this machine, and can
+/// take longer than the start of a service may, after which `--silent` gives up with exit code 0.
 fn update_all(cluster: &Cluster) {
     let start = Barrier::new(NODES.len());
     in_parallel(cluster.lab.hosts(), |host| {
         start.wait();
-        let output = updatecerts(host, "--silent");
+        let output = updatecerts(host, "--silent --timeout 600");
         assert_eq!(code(&output), 0, "{}: {output:?}", host.name());
+        assert!(!output.stderr.contains("got timeout"), "{output:?}");
         assert_eq!(output.stdout, "", "{output:?}");
     });
 }
