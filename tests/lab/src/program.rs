@@ -47,7 +47,12 @@ impl Programs {
 
     /// Kills those that are running.
     pub fn kill(&self) {
-        for process in self.all().iter().filter_map(Weak::upgrade) {
+        let all = Vec::from_iter(self.all().iter().filter_map(Weak::upgrade));
+        // A program that waits for a mount ends only after its daemon, which may have started later.
+        for process in &all {
+            process.signal(Signal::SIGKILL);
+        }
+        for process in &all {
             process.end();
         }
     }
