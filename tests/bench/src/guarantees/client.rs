@@ -145,7 +145,8 @@ impl Orders {
 pub fn run_clients(node: usize, orders: &Path) -> Result<()> {
     let orders: &Orders = &serde_json::from_slice(&fs::read(orders)?)?;
     let (results, stalls) = in_background(
-        [node],
+        // Next to saves, time is compared instead of judged, and the probes would keep the ring busy.
+        (!orders.saves).then_some(node),
         |node, end| stalls::of_ring(node, || end.is_reached()),
         || {
             in_parallel(0..CLIENTS + u32::from(orders.saves), |index| match index {

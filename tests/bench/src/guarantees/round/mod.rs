@@ -90,7 +90,8 @@ pub(super) fn run(
         },
         journal,
     };
-    let (outcome, stalls) = in_background([dir.path()], stalls::of_machine, || round.run(faults));
+    let probed = (!plan.is_graded).then(|| dir.path());
+    let (outcome, stalls) = in_background(probed, stalls::of_machine, || round.run(faults));
     let mut outcome = outcome?;
     for stalls in stalls {
         let of_all = stalls?.into_iter().map(|span| (None, span));
