@@ -45,8 +45,12 @@ pub(super) enum Event {
         /// `None` if no caller waits for it.
         route: Option<Route>,
     },
-    /// The tree is another one; with a warning if the old one must be kept.
-    Replaced(Box<Tree>, Option<String>),
+    /// The tree is another one. See [`SetAside`] for the other fields.
+    Replaced {
+        tree: Box<Tree>,
+        warning: Option<String>,
+        is_continued: bool,
+    },
     /// The cluster configuration may have changed, by this process or not.
     Conf {
         reload: bool,
@@ -332,7 +336,11 @@ impl Participant {
             let edits = aside.rows.into_iter().map(ledger::unmerged_edit);
             self.events.push_back(Event::Ledger(edits.collect()));
         }
-        self.events.push_back(Event::Replaced(tree, aside.warning));
+        self.events.push_back(Event::Replaced {
+            tree,
+            warning: aside.warning,
+            is_continued: aside.is_continued,
+        });
     }
 
     /// Prepares the session that follows an election. `synced`: who has the leader's tree.

@@ -12,6 +12,7 @@
 //!
 //! While the ring is whole and the tree stays with a running daemon, a history is *ordered*. The same rules then
 //! hold however slow the members are, except that a change may have fewer copies, and nothing becomes a conflict.
+//! No call fails for want of an answer either, unless it has waited for a minute or its daemon has just started.
 //!
 //! In every history:
 //!
@@ -22,10 +23,13 @@
 //! - what `fsync` has acknowledged is on the disks of a majority;
 //! - synchronized members that processed the same messages have equal trees.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use pmxcfs::memdb::{Tree, TreeEntry};
+use pmxcfs::{
+    dcdb::commit::PROPOSE_LIMIT,
+    memdb::{Tree, TreeEntry},
+};
 
 use super::{
     disk::{Disk, mentions},
@@ -121,6 +125,7 @@ pub struct Checker {
     has_legacy: bool,
     is_strict: bool,
     is_ordered: bool,
+    forbids_errors: bool,
     failure: Option<Failure>,
     synced: BTreeMap<(u64, u64), (Node, Tree)>,
     committed: BTreeMap<u64, Tree>,
@@ -180,7 +185,24 @@ impl Checker {
 
     /// From here on, the history is ordered.
     pub(super) fn keep_order(&mut self) {
-        self.is_ordered = true;
+        (self.is_ordered, self.forbids_errors) = (true, true);
+    }
+
+    /// The ring is about to be broken.
+    pub(super) fn allow_errors(&mut self) {
+        self.forbids_errors = false;
+    }
+
+    /// Checks a call whose outcome is unknown after it has waited for so long; `None` if its daemon was joining.
+    pub(super) fn unanswered(&mut self, node: Node, waited_ms: Option<u64>) {
+        self.counts.late += 1;
+        if let Some(waited) = waited_ms.map(Duration::from_millis)
+            && self.forbids_errors
+            && waited < PROPOSE_LIMIT
+        {
+            let text = format!("node {} answers EBUSY after {waited:?}", node + 1);
+            self.fail("slowness fails no call", text);
+        }
     }
 
     pub(super) fn is_ordered(&self) -> bool {

@@ -156,6 +156,7 @@ impl World {
         self.heal();
         self.settle("the healed cluster recovers")?;
         self.write_everywhere()?;
+        self.env.check.allow_errors();
         self.meet_again()?;
         self.compare()?;
         self.verify()

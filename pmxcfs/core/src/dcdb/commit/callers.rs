@@ -248,23 +248,51 @@ impl Committer {
         }
     }
 
-    /// The outcome of everything that was sent is unknown.
-    pub(super) fn abort_sent(&mut self) {
+    /// The outcome of all calls that are not parked is unknown.
+    pub(super) fn abort_all(&mut self) {
         self.abort_delivered();
+        self.fail_syncing(&ProposeError::Busy);
+        self.abort_sent();
+    }
+
+    /// The outcome of the changes that have not come back is unknown.
+    pub(super) fn abort_sent(&mut self) {
         for (proposal, _) in std::mem::take(&mut self.callers.sent).into_values() {
             self.reply(proposal.who, Err(ProposeError::Busy));
         }
     }
 
-    /// The outcome of everything that waits for other members is unknown.
+    /// The outcome of the changes that wait for other members is unknown.
     pub(super) fn abort_delivered(&mut self) {
-        let delivered = std::mem::take(&mut self.callers.delivered);
-        for waiting in delivered
-            .into_iter()
-            .chain(std::mem::take(&mut self.callers.syncing))
-        {
+        for waiting in std::mem::take(&mut self.callers.delivered) {
             self.reply(waiting.who, Err(ProposeError::Busy));
         }
+    }
+
+    /// The tree is replaced by one of this version. Callers go on waiting if it has their changes. For `fsync` it
+    /// is enough that it `lacks_nothing` that was shown here.
+    pub(super) fn outlast_tree(&mut self, version: u64, is_continued: bool, lacks_nothing: bool) {
+        if !is_continued {
+            self.abort_delivered();
+        }
+        if !lacks_nothing {
+            self.fail_syncing(&ProposeError::Busy);
+        }
+        self.abort_sent();
+        let callers = &mut self.callers;
+        for caller in callers.delivered.iter_mut().chain(&mut callers.syncing) {
+            caller.version = version;
+        }
+    }
+
+    /// This member was excluded from a majority whose order it has followed. The others have applied the changes
+    /// that were delivered here and ignore the rest, so callers can wait for its return.
+    pub(super) fn keep_callers(&mut self) {
+        self.callers.held = None;
+        for (proposal, _) in self.callers.sent.values_mut() {
+            proposal.rounds = 0;
+        }
+        self.callers.send_again(u64::MAX);
     }
 
     /// The changes after this version were rolled back, on the only member.
@@ -278,7 +306,7 @@ impl Committer {
         }
     }
 
-    /// The disk could not be synced.
+    /// What callers have asked to be durable may not be.
     pub(super) fn fail_syncing(&mut self, error: &ProposeError) {
         for failed in std::mem::take(&mut self.callers.syncing) {
             self.reply(failed.who, Err(error.clone()));

@@ -126,6 +126,7 @@ impl Committer {
     pub fn handle_disconnected(&mut self, now: Now) {
         self.handle_quorum(now, QuorumState::default());
         self.start_over(now.at);
+        self.abort_all();
     }
 
     /// Whether the shell should join the group now.
@@ -154,7 +155,6 @@ impl Committer {
             exclusions: self.group.exclusions,
             ..GroupMembership::new(join_at)
         };
-        self.abort_sent();
     }
 
     pub(super) fn leave(&mut self, now: Now, reason: &str) {
@@ -166,6 +166,7 @@ impl Committer {
         let last = last.or_else(|| self.dfsm.has_timed_out().then(away));
         self.outputs.push_back(Output::Leave(last));
         self.start_over(now.at + pause.unwrap_or(REJOIN_PAUSE));
+        self.abort_all();
     }
 
     /// Another member has gone on without this one. Its callers and readers wait until it is back.
@@ -182,6 +183,12 @@ impl Committer {
         let is_ready = self.is_ready;
         self.start_over(now.at + pause);
         self.is_ready = is_ready;
+        // A merge looks at the new tree before it goes on.
+        if self.dfsm.app().standing().is_left_behind() && !self.merging.is_active() {
+            self.keep_callers();
+        } else {
+            self.abort_all();
+        }
     }
 
     /// This member is about to leave, because its database is not of this cluster.

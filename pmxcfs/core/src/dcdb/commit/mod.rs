@@ -213,6 +213,7 @@ impl Committer {
         if !self.quorum.is_quorate {
             self.is_ready = false;
             self.abort_delivered();
+            self.fail_syncing(&ProposeError::Busy);
             if was_quorate {
                 self.callers.lose_quorum(now.at);
             }
@@ -294,7 +295,7 @@ impl Committer {
     /// Rejects changes from now on, answers all callers, and has the last state stored.
     pub fn stop(&mut self) {
         self.is_stopping = true;
-        self.abort_sent();
+        self.abort_all();
         self.disk.finish(self.dfsm.app().standing().committed());
     }
 
@@ -549,8 +550,13 @@ impl Committer {
                     self.delivered(now, count, delivery.result, version);
                 }
             }
-            Event::Replaced(tree, warning) => {
-                self.abort_sent();
+            Event::Replaced {
+                tree,
+                warning,
+                is_continued,
+            } => {
+                let lacks_nothing = warning.is_none() && self.dfsm.app().merge_queue().is_empty();
+                self.outlast_tree(tree.root().version, is_continued, lacks_nothing);
                 self.merging
                     .interrupt(self.dfsm.app_mut().merge_queue_mut());
                 self.disk.replaced();
@@ -682,6 +688,10 @@ impl Committer {
         } else {
             OfflineKind::Forced
         };
+        if self.publisher.generation() != self.tree().generation() {
+            // The majority that gave this member its tree has ended before it committed that.
+            self.abort_delivered();
+        }
         let is_awaited = self.callers.last_version() > Some(self.publisher.version());
         let shown = is_awaited.then(|| self.publisher.tree().clone());
         self.drive(now, |dfsm| {

@@ -61,6 +61,8 @@ pub(super) struct SetAside {
     pub(super) rows: Rows,
     /// The warning with which a copy of the database is kept, if one is.
     pub(super) warning: Option<String>,
+    /// Whether the new tree is known to continue the old one, with all of its changes.
+    pub(super) is_continued: bool,
 }
 
 impl Standing {
@@ -259,6 +261,10 @@ impl Standing {
         self.is_left_behind = true;
     }
 
+    pub(super) fn is_left_behind(&self) -> bool {
+        self.is_left_behind
+    }
+
     /// A minority accepts no more changes.
     pub(super) fn close_offline(&mut self) {
         self.accepted = None;
@@ -454,7 +460,9 @@ impl Standing {
         };
         let mut plan = returning::plan(own, new, leader);
         // The lineages cannot show that a member which was too slow to report has followed a degraded session.
-        if std::mem::take(&mut self.is_left_behind) && leader.is_live && plan.kept == version {
+        let is_continued =
+            std::mem::take(&mut self.is_left_behind) && leader.is_live && plan.kept == version;
+        if is_continued {
             plan = MergePlan::nothing(version);
         }
         let verified = leader.lineage().filter(|it| it.trust == Trust::Verified);
@@ -494,7 +502,11 @@ impl Standing {
         };
         self.watermarks.assert_order(new.root().version);
         let warning = plan.warning(is_doubtful, queue.len().saturating_sub(waiting));
-        SetAside { rows, warning }
+        SetAside {
+            rows,
+            warning,
+            is_continued,
+        }
     }
 }
 

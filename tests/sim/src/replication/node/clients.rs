@@ -19,6 +19,8 @@ use crate::replication::{
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) client: usize,
+    /// When it began, unless the daemon had yet to join the cluster.
+    pub(super) begun_ms: Option<u64>,
     /// How many traced changes had been acknowledged when it began.
     pub(super) before: usize,
     pub(super) token: Option<Bytes>,
@@ -33,6 +35,7 @@ impl Daemon {
     pub fn serve(&mut self, env: &mut Env, client: usize, operation: Operation) -> bool {
         let mut call = Call {
             client,
+            begun_ms: self.has_joined.then_some(env.now_ms),
             before: env.check.traced(),
             token: None,
             undoing: None,

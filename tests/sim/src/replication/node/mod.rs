@@ -116,6 +116,8 @@ pub struct Daemon {
     quorate: bool,
     /// Whether it has lacked quorum at some point of this run, and so when an answer was decided.
     was_cut_off: bool,
+    /// Whether it has acknowledged a change since it started.
+    has_joined: bool,
     tick_ms: u64,
     has_input: bool,
     /// How many traced changes were acknowledged when it last got quorum, until it shows that.
@@ -212,6 +214,7 @@ impl Daemon {
             status: Dfsm::new(status, member),
             disk,
             disk_hangs: false,
+            has_joined: false,
             sync_ms: 0,
             synced_ms: None,
             paused: false,

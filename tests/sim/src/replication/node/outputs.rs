@@ -139,8 +139,12 @@ impl Daemon {
             Err(_) => Answer::Refused,
         };
         self.answers.push((call.client, answer));
+        self.has_joined |= answer == Answer::Done && call.synced.is_none();
+        if answer == Answer::Unknown {
+            let waited_ms = call.begun_ms.map(|begun| env.now_ms - begun);
+            env.check.unanswered(self.node, waited_ms);
+        }
         let counts = &mut env.check.counts;
-        counts.late += u64::from(answer == Answer::Unknown);
         counts.refused += u64::from(*result == Err(ProposeError::NoQuorum));
         if is_offline && answer == Answer::Done {
             counts.offline += 1;

@@ -300,7 +300,7 @@ impl Liveness {
         for (member, suspect) in &mut self.watch.suspects {
             suspect.due.take_if(|_| !watched.contains_key(member));
         }
-        let mut given_up = Vec::new();
+        let (mut given_up, mut excluded) = (Vec::new(), None);
         for (member, due) in watched {
             let suspect = self.watch.charge(now, member, due, time);
             if suspect.silent >= SILENCE {
@@ -316,11 +316,15 @@ impl Liveness {
                 }
                 None | Some(Lease::Revoked(_)) => {}
                 Some(_) if self.may_exclude(facts, member, due) => {
-                    let among = checksum(facts.members());
-                    self.send(Control::Exclude { member, among });
+                    excluded.get_or_insert(member);
                 }
                 Some(_) => given_up.extend(is_given_up.then_some(member)),
             }
+        }
+        // One at a time, since the majority may need the second one once the first is gone.
+        if let Some(member) = excluded {
+            let among = checksum(facts.members());
+            self.send(Control::Exclude { member, among });
         }
         let others = facts.members().filter(|member| !given_up.contains(member));
         if !given_up.is_empty() && !facts.is_majority(others) && self.may_degrade(facts) {

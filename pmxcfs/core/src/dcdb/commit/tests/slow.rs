@@ -113,6 +113,43 @@ fn member_that_is_excluded_after_a_degraded_session_brings_no_conflict() {
 }
 
 #[test]
+fn calls_that_are_under_way_outlast_an_exclusion() {
+    // Whether the change is ordered before the synchronization, and whether the others change the tree.
+    for (is_early, is_replaced) in [(true, true), (true, false), (false, true), (false, false)] {
+        let (mut c, all) = (Cluster::new(5), [1, 2, 3, 4, 5]);
+        c.mkdir(1, "before").wait(1);
+        if !is_early {
+            c.pause(3).form(&all[..4], &all).form(&[5], &[5]).wait(0);
+        }
+        // Node 3 sends the change, and is paused before it reads anything.
+        let queue = c.node(3).paused.take();
+        let (now, mut sent) = (c.now, Vec::new());
+        c.mkdir(3, "lock").ask(3, Request::Sync);
+        c.node(3).core.advance(now, &mut |message| {
+            sent.push(message.clone());
+            Ok(())
+        });
+        c.node(3).paused = Some(queue.unwrap_or_default());
+        for (message, id) in sent.iter().flat_map(|message| all.map(|id| (message, id))) {
+            if c.node(id).members.contains(&member(3)) {
+                let event = Missed::Message(member(3), message.clone());
+                c.node(id).receive(now, event);
+            }
+        }
+        c.form(&all[..4], &all).form(&[5], &[5]).wait(5);
+        assert_eq!(c.node(1).core.members().count(), 3);
+        assert_eq!(c.node(1).shows("lock"), is_early);
+        if is_replaced {
+            c.mkdir(1, "after").wait(1);
+        }
+        let events = c.resume(3).wait(5);
+        assert!(events.contains("n3 leaves"), "{events}");
+        assert_eq!(events.matches("n3 done").count(), 2, "{events}");
+        assert!(c.node(1).shows("lock") && c.node(3).shows("lock"));
+    }
+}
+
+#[test]
 fn slow_syncs_delay_only_fsync() {
     let mut c = Cluster::new(3);
     c.mkdir(1, "a").wait(1);
@@ -183,6 +220,15 @@ fn blank_member_waits_for_a_leader_that_seems_silent() {
     c.refuses_updates = false;
     let events = c.resume(1).resume(2).wait(2);
     assert!(events.contains("n3 EEXIST"), "{events}");
+}
+
+#[test]
+fn fsync_on_a_joining_member_waits_for_the_tree() {
+    let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
+    c.form(&[1, 2], &all).form(&[3], &all).mkdir(1, "a").wait(1);
+    c.restart(3, |_, _| {});
+    let events = c.form(&all, &all).ask(3, Request::Sync).wait(1);
+    assert!(events.contains("n3 done"), "{events}");
 }
 
 #[test]
