@@ -15,6 +15,7 @@ use crate::{
         direct::{Contact, DirectNote, Endpoint, Envelope, Key, Report, Secret},
         lineage::{Claim, Lineage, Span},
         note::{Note, Progress},
+        piece::Piece,
     },
 };
 
@@ -66,6 +67,9 @@ pub fn notes(input: Bytes) -> impl Debug {
     if let Ok(direct) = direct {
         assert_eq!(Envelope::open(&direct.seal(&key), &key), Some(direct));
     }
+    if let Ok(Some(piece)) = Piece::decode(input.clone()) {
+        assert_eq!(Piece::of(1, &piece.encode(1)), Some(piece));
+    }
     let note = Note::decode(input);
     if let Ok(note) = &note {
         assert_eq!(Note::decode(note.encode()).as_ref(), Ok(note));
@@ -104,7 +108,7 @@ pub fn note_seeds() -> Vec<Bytes> {
     let controls = [
         Control::Hello {
             lease: LeaseState::Lost,
-            knows_degraded: true,
+            is_current: true,
         },
         Control::Away,
         Control::Probe {

@@ -18,11 +18,11 @@ pub(crate) enum LeaseState {
 /// A note that concerns the members of the group, whatever their trees are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Control {
-    /// The sender has seen the membership change, and understands these notes. Version 0.1.1 knows no degraded
-    /// sessions.
+    /// The sender has seen the membership change, and understands these notes.
     Hello {
         lease: LeaseState,
-        knows_degraded: bool,
+        /// Whether it knows degraded sessions and pieces, which version 0.1.1 does not.
+        is_current: bool,
     },
     /// Shows its sender that it has read all earlier messages. If it `resumes`, the sender holds a lease
     /// from here on. All other members answer a roll call with a probe of their own.
@@ -49,10 +49,9 @@ impl Control {
             out.put_u32_le(member.pid);
         };
         match self {
-            Self::Hello {
-                lease,
-                knows_degraded,
-            } => out.put_slice(&[4, *lease as u8, (*knows_degraded).into()]),
+            Self::Hello { lease, is_current } => {
+                out.put_slice(&[4, *lease as u8, (*is_current).into()])
+            }
             Self::Away => out.put_u8(12),
             Self::Probe {
                 count,
@@ -88,7 +87,7 @@ impl Control {
                     // Waiting for a member is always safe.
                     _ => LeaseState::Held,
                 },
-                knows_degraded: reader.u8().is_ok_and(|flags| flags & 1 == 1),
+                is_current: reader.u8().is_ok_and(|flags| flags & 1 == 1),
             },
             5 => Self::Probe {
                 count: reader.u64()?,

@@ -10,6 +10,7 @@
 //! | [`index`] | state blob and update entries of the configuration tree |
 //! | `lineage` | where a tree comes from, and the claim that carries it |
 //! | `note` | confirmations and other messages that only this implementation reads |
+//! | `piece` | long messages in pieces, which only this implementation reads too |
 //! | `direct` | confirmations that go from one member to another, outside the ring |
 //! | [`kv`] | key and value of the status group |
 //! | [`clusterlog`] | one entry of the cluster log |
@@ -31,6 +32,7 @@ pub mod kv;
 pub(crate) mod lineage;
 #[doc(hidden)]
 pub mod note;
+pub(crate) mod piece;
 pub mod ring;
 
 use std::fmt;

@@ -15,7 +15,7 @@ use super::{
 };
 
 /// Real epochs name a node, and no node has ID 0.
-const EPOCH: Epoch = Epoch {
+pub(super) const EPOCH: Epoch = Epoch {
     counter: 0,
     time: 0,
     node_id: 0,
@@ -365,12 +365,9 @@ mod tests {
 
     #[test]
     fn hello_of_version_0_1_1_is_one_byte_shorter() {
-        let hello = |knows_degraded| {
+        let hello = |is_current| {
             let lease = LeaseState::Lost;
-            Note::Control(Control::Hello {
-                lease,
-                knows_degraded,
-            })
+            Note::Control(Control::Hello { lease, is_current })
         };
         assert_eq!(hello(true).encode(), [4, 2, 1][..]);
         assert_eq!(Note::decode(hello(true).encode()), Ok(hello(true)));

@@ -356,6 +356,11 @@ impl Options {
         (node as u64 + self.seed % 11) % (self.nodes as u64) < self.legacy as u64
     }
 
+    /// Returns whether most writes and updates are sent in pieces.
+    pub(super) fn has_pieces(&self) -> bool {
+        self.seed >= FIRST_SLOW && self.seed % 4 == 1
+    }
+
     /// Returns whether a fault can occur.
     #[must_use]
     pub fn has(&self, fault: Fault) -> bool {

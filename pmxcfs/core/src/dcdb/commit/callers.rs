@@ -22,6 +22,7 @@ use crate::{
     wire::{
         fuse_msg::FuseMessage,
         note::{Mark, Route},
+        piece::Lane,
     },
 };
 
@@ -87,8 +88,8 @@ pub(super) struct Callers {
     pub(super) held: Option<(u64, Instant)>,
     /// When a change of this node was last answered.
     answered_at: Option<Instant>,
-    /// When an entry of the leader's tree last arrived, for this member or another.
-    updated_at: Option<Instant>,
+    /// When an entry of the leader's tree last arrived, for this member or another, or a piece of a large file.
+    moved_at: Option<Instant>,
     /// Whether the last answer came so shortly before the loss of quorum that the others may not have synced it.
     may_be_unsynced: bool,
 }
@@ -136,8 +137,8 @@ impl Callers {
         self.may_be_unsynced = self.answered_at.is_some_and(|at| now < at + SYNCED_AFTER);
     }
 
-    pub(super) fn updated(&mut self, now: Instant) {
-        self.updated_at = Some(now);
+    pub(super) fn moved(&mut self, now: Instant) {
+        self.moved_at = Some(now);
     }
 
     /// A synchronization begins.
@@ -359,8 +360,8 @@ impl Committer {
         let callers = &mut self.callers;
         let mut expired = Vec::new();
         // On a slow link, a call waits for as long as those before it, or the leader's tree, get on.
-        let (answered_at, updated_at) = (callers.answered_at, callers.updated_at);
-        let moved_at = answered_at.max(updated_at);
+        let arrived_at = callers.moved_at;
+        let moved_at = arrived_at.max(callers.answered_at);
         let mut waits = |who, deadline: Instant, moved_at: Option<Instant>| {
             let waits = now.at < deadline || moved_at.is_some_and(|at| now.at < at + PROPOSE_LIMIT);
             expired.extend((!waits).then_some(who));
@@ -374,7 +375,7 @@ impl Committer {
             .retain(|caller| waits(caller.who, caller.deadline, moved_at));
         callers
             .syncing
-            .retain(|caller| waits(caller.who, caller.deadline, updated_at));
+            .retain(|caller| waits(caller.who, caller.deadline, arrived_at));
         callers
             .parked
             .retain(|parked| waits(parked.who, parked.deadline, moved_at));
@@ -492,19 +493,14 @@ impl Committer {
                     continue;
                 }
             };
-            let (count, bytes) =
-                self.dfsm
-                    .make_normal(now.unix, message.subtype(), message.encode());
-            let route = if proposal.mark.allows_direct() {
-                self.route(now)
-            } else {
-                Route::Ring
-            };
-            match send(&proposal.mark.put_on(route, bytes)) {
-                Ok(()) => {
-                    self.direct.count(route);
+            match self.send_change(now, &message, proposal.mark, send) {
+                Ok(Some(count)) => {
                     self.group.busy.end();
                     self.callers.sent.insert(count, (proposal, now.at));
+                }
+                Ok(None) => {
+                    self.group.busy.end();
+                    return self.callers.parked.push_front(proposal);
                 }
                 Err(McastError::Backpressure) => {
                     self.group.was_refused(now.at);
@@ -522,6 +518,34 @@ impl Committer {
         if !self.group.has_unsent() {
             self.group.busy.end();
         }
+    }
+
+    /// Sends a change and returns its sequence number, or sends only the next piece of its data.
+    fn send_change(
+        &mut self,
+        now: Now,
+        message: &FuseMessage,
+        mark: Mark,
+        send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
+    ) -> Result<Option<u64>, McastError> {
+        if let FuseMessage::Write { data, .. } = message
+            && let Some(piece) = self.next_piece(Lane::Change, data)
+        {
+            send(&piece)?;
+            self.pieces.sent_piece(now.at, Lane::Change);
+            return Ok(None);
+        }
+        let (subtype, payload) = (message.subtype(), message.encode());
+        let (count, bytes) = self.dfsm.make_normal(now.unix, subtype, payload);
+        let route = if mark.allows_direct() {
+            self.route(now)
+        } else {
+            Route::Ring
+        };
+        send(&self.pieces.rest_of(Lane::Change, mark.put_on(route, bytes)))?;
+        self.pieces.sent_rest(Lane::Change);
+        self.direct.count(route);
+        Ok(Some(count))
     }
 
     /// Whether a caller's condition has failed by a change that the caller cannot see yet.
@@ -549,6 +573,7 @@ impl Committer {
             && self.publisher.generation() == self.tree().generation()
             && self.group.may_send(now.at)
             && !self.group.has_unsent()
+            && !self.pieces.is_under_way(now.at, Lane::Change)
             && (matches!(who, Who::Merge(..)) || !self.merging.is_active())
     }
 

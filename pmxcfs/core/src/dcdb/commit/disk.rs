@@ -418,7 +418,7 @@ impl Committer {
     fn blocks_others(&self, now: Now) -> bool {
         let patience = if self.disk.has_failed {
             LAG_TIMEOUT
-        } else if self.disk.is_slow && !self.liveness.can_degrade(self.facts()) {
+        } else if self.disk.is_slow && !self.liveness.all_are_current(self.facts()) {
             SLOW_DISK
         } else {
             return false;

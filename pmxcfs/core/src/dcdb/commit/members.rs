@@ -101,6 +101,7 @@ impl Committer {
             members.iter().any(on_node) && !joined.iter().any(on_node)
         };
         self.dfsm.app_mut().retain_continuous(stays);
+        self.pieces.forget();
         self.admit(is_alone);
         self.drive(now, |dfsm| {
             dfsm.handle_membership(now.steady, members, !joined.is_empty());
@@ -111,11 +112,8 @@ impl Committer {
     pub(super) fn handle_control(&mut self, now: Now, from: MemberId, control: Control) {
         let own = self.dfsm.own();
         match control {
-            Control::Hello {
-                lease,
-                knows_degraded,
-            } => {
-                self.liveness.greet(from, knows_degraded);
+            Control::Hello { lease, is_current } => {
+                self.liveness.greet(from, is_current);
                 if from == own {
                     return;
                 }

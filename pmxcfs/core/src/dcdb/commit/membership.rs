@@ -18,7 +18,9 @@ use crate::{
         retry::{self, Busy},
     },
     memdb::is_lock_path,
-    wire::{MemberId, control::Control, dfsm::Message, fuse_msg::FuseMessage, note::Note},
+    wire::{
+        MemberId, control::Control, dfsm::Message, fuse_msg::FuseMessage, note::Note, piece::Lane,
+    },
 };
 
 /// Pause between leaving the group because of a fault and rejoining it: a node that fails repeatedly
@@ -150,6 +152,7 @@ impl Committer {
         (self.entry, self.is_ready) = (None, false);
         self.liveness.start_over();
         self.direct.end_session();
+        self.pieces.forget();
         self.group = GroupMembership {
             retry_at: self.group.retry_at,
             exclusions: self.group.exclusions,
@@ -299,17 +302,31 @@ impl Committer {
         while self.group.updates.pace.may_send(now.at)
             && self.group.may_send(now.at)
             && Some(now.at) >= self.group.updates.retry_at
-            && let Some(queued) = self.group.updates.queue.pop_front()
+            && !self.pieces.is_under_way(now.at, Lane::Update)
+            && let Some(update) = self.group.updates.queue.pop_front()
         {
-            let is_done = self.hand_over(now, &queued, self.group.updates.busy, send);
+            let piece = self.next_piece(Lane::Update, &update.message);
+            let is_piece = piece.is_some();
+            let rest = || self.pieces.rest_of(Lane::Update, update.message.clone());
+            let next = Outgoing {
+                message: piece.unwrap_or_else(rest),
+                or_leave: update.or_leave,
+            };
+            let is_done = self.hand_over(now, &next, self.group.updates.busy, send);
             let updates = &mut self.group.updates;
-            if is_done {
-                updates.busy.end();
-                updates.pace.sent(now.at, queued.message.len());
-            } else {
-                updates.queue.push_front(queued);
+            if !is_done {
+                updates.queue.push_front(update);
                 updates.busy.refused(now.at);
                 updates.retry_at = Some(now.at + retry::PAUSE);
+                return;
+            }
+            updates.busy.end();
+            if !is_piece {
+                updates.pace.sent(now.at, next.message.len());
+                self.pieces.sent_rest(Lane::Update);
+            } else if self.group.is_joined {
+                updates.queue.push_front(update);
+                self.pieces.sent_piece(now.at, Lane::Update);
             }
         }
     }

@@ -14,7 +14,7 @@
 //! | `liveness` | which members keep up, and what readers on this node wait for |
 //! | `members` | how those decisions and changes of membership are carried out |
 //! | `membership` | when this process joins and leaves the group, and which message it sends next |
-//! | `pace` | how fast a leader sends its tree |
+//! | `pace`, `pieces` | how fast a leader sends its tree; how a long message is split and put together |
 //! | `publisher` | which tree readers see |
 //! | `merging` | the steps by which offline changes reach the cluster |
 //!
@@ -41,6 +41,7 @@ mod merging;
 mod notes;
 mod pace;
 mod paths;
+mod pieces;
 mod publisher;
 #[cfg(test)]
 mod tests;
@@ -57,7 +58,7 @@ use bytes::Bytes;
 
 use self::{
     callers::Callers, direct::Direct, disk::Disk, liveness::Liveness, membership::GroupMembership,
-    merging::Merging, notes::ProgressSender, publisher::Publisher,
+    merging::Merging, notes::ProgressSender, pieces::Pieces, publisher::Publisher,
 };
 pub use self::{
     disk::Job,
@@ -135,6 +136,7 @@ pub struct Committer {
     notes: ProgressSender,
     direct: Direct,
     liveness: Liveness,
+    pieces: Pieces,
     merging: Merging,
     entry: Option<SessionEntry>,
     quorum: QuorumState,
@@ -167,6 +169,7 @@ impl Committer {
             notes: ProgressSender::default(),
             direct: Direct::default(),
             liveness: Liveness::default(),
+            pieces: Pieces::default(),
             merging: Merging::default(),
             entry: None,
             quorum: QuorumState::default(),
@@ -264,18 +267,22 @@ impl Committer {
 
     /// A message of the group.
     pub fn handle_message(&mut self, now: Now, from: MemberId, message: &Bytes) {
-        if self.group.is_joined && !self.liveness.is_excluded(from) {
-            self.liveness.heard(from, message.len());
-            if Message::is_update(message) {
-                self.callers.updated(now.at);
-                if from == self.dfsm.own() {
-                    self.group.updates.pace.returned(now.at);
-                }
-            }
-            self.admit(self.is_alone_and_inactive());
-            self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, message));
-            self.admit(false);
+        if !self.group.is_joined || self.liveness.is_excluded(from) {
+            return;
         }
+        self.liveness.heard(from, message.len());
+        let Some(message) = self.assemble(now, from, message) else {
+            return;
+        };
+        if Message::is_update(&message) {
+            self.callers.moved(now.at);
+            if from == self.dfsm.own() {
+                self.group.updates.pace.returned(now.at);
+            }
+        }
+        self.admit(self.is_alone_and_inactive());
+        self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, &message));
+        self.admit(false);
     }
 
     fn admit(&mut self, is_postponed: bool) {
@@ -515,6 +522,9 @@ impl Committer {
         input(&mut self.dfsm);
         if self.mode() != Mode::Synced {
             self.entry = None;
+        }
+        if !self.takes_pieces() {
+            self.pieces.forget();
         }
         while let Some(event) = self.dfsm.app_mut().poll_event() {
             self.follow(now, event);

@@ -1,4 +1,4 @@
-//! The pace at which a leader sends its tree.
+//! The pace at which a leader sends its tree, and any member the pieces of a long message.
 //!
 //! The messaging daemon sends the messages of a process in order. If it were handed the whole tree, the leader's
 //! answers and changes would wait behind that, for minutes on a slow link. So the entries go in batches: the
@@ -6,8 +6,9 @@
 
 use std::time::{Duration, Instant};
 
-/// The bytes in a batch: at first, and on a fast ring. A single entry can be larger.
-const BATCH: [usize; 2] = [32 << 10, 1 << 20];
+/// The bytes in a batch: on a slow ring, and on a fast one. Its last message can exceed that.
+const BATCH: [usize; 2] = [8 << 10, 1 << 20];
+const FIRST_BATCH: usize = 32 << 10;
 
 /// Batches grow while they take less than this longer than the fastest one, which shows the ring's round trip.
 const DELAY: Duration = Duration::from_millis(100);
@@ -28,7 +29,7 @@ pub(super) struct Pace {
 impl Default for Pace {
     fn default() -> Self {
         Self {
-            limit: BATCH[0],
+            limit: FIRST_BATCH,
             bytes: 0,
             under_way: 0,
             began: None,
@@ -38,6 +39,11 @@ impl Default for Pace {
 }
 
 impl Pace {
+    /// The bytes in the next batch.
+    pub(super) fn limit(&self) -> usize {
+        self.limit
+    }
+
     pub(super) fn may_send(&mut self, now: Instant) -> bool {
         if self.began.is_some_and(|began| now >= began + LOST) {
             *self = Self::default();

@@ -202,6 +202,9 @@ impl Daemon {
             let (rows, seed) = (disk.ledger().unwrap_or_default(), env.rng.below(u64::MAX));
             let mut committer = Committer::new(now, &name, tree.clone(), &rows, seed);
             shown.iter().for_each(|it| committer.begin_with(it));
+            if env.options.has_pieces() {
+                committer.use_tiny_pieces();
+            }
             Engine::Current(committer.into())
         };
         let published = shown.unwrap_or_else(|| tree.clone());

@@ -38,16 +38,9 @@ impl Degraded {
 }
 
 impl Liveness {
-    /// Whether all members would follow a note that degrades the session.
-    pub(crate) fn can_degrade(&self, facts: Facts<'_>) -> bool {
-        facts
-            .members()
-            .all(|member| self.roster.knows_degraded(member))
-    }
-
     /// Until the last update is delivered, a member's queue lacks the tree on which the changes build.
     pub(super) fn may_degrade(&self, facts: Facts<'_>) -> bool {
-        !facts.is_minority() && facts.dfsm.are_all_synced() && self.can_degrade(facts)
+        !facts.is_minority() && facts.dfsm.are_all_synced() && self.all_are_current(facts)
     }
 
     /// The session was degraded, at this version.

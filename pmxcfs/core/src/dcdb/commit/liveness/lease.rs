@@ -181,7 +181,7 @@ impl Liveness {
     pub(crate) fn say_hello(&mut self, now: Instant, is_ready: bool) {
         self.send(Control::Hello {
             lease: self.lease.state(now, is_ready),
-            knows_degraded: true,
+            is_current: true,
         });
     }
 

@@ -48,7 +48,7 @@ pub(super) struct Roster {
     /// As the messaging daemon lists them.
     listed: Vec<MemberId>,
     excluded: BTreeSet<MemberId>,
-    /// By node, the last process that has said hello, and whether it knows degraded sessions.
+    /// By node, the last process that has said hello, and whether it runs 0.1.2 or later.
     greeted: BTreeMap<u32, (MemberId, bool)>,
     /// Members that have sent nothing since they joined.
     unheard: BTreeSet<MemberId>,
@@ -68,7 +68,7 @@ impl Roster {
         greeted.is_some_and(|(process, _)| *process == member)
     }
 
-    pub(super) fn knows_degraded(&self, member: MemberId) -> bool {
+    fn is_current(&self, member: MemberId) -> bool {
         self.greeted.get(&member.node) == Some(&(member, true))
     }
 
@@ -176,6 +176,11 @@ impl Liveness {
         self.roster.has_greeted(member)
     }
 
+    /// Whether all members know degraded sessions and pieces, which came with version 0.1.2.
+    pub(crate) fn all_are_current(&self, facts: Facts<'_>) -> bool {
+        facts.members().all(|member| self.roster.is_current(member))
+    }
+
     /// Whether the member holds a lease that no other one has revoked.
     pub(crate) fn keeps_up(&self, member: MemberId) -> bool {
         self.roster.lease(member).is_none()
@@ -226,10 +231,8 @@ impl Liveness {
     }
 
     /// A member has said hello.
-    pub(crate) fn greet(&mut self, from: MemberId, knows_degraded: bool) {
-        self.roster
-            .greeted
-            .insert(from.node, (from, knows_degraded));
+    pub(crate) fn greet(&mut self, from: MemberId, is_current: bool) {
+        self.roster.greeted.insert(from.node, (from, is_current));
     }
 
     #[cfg(test)]

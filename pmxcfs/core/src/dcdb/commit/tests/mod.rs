@@ -7,6 +7,7 @@ mod disks;
 mod dropouts;
 mod members;
 mod offline;
+mod pieces;
 mod receipts;
 mod released;
 mod returns;
@@ -145,6 +146,8 @@ struct Cluster {
     /// Whether they are too busy for the entries of the leader's tree.
     refuses_updates: bool,
     messages: usize,
+    /// The length of the longest message.
+    longest: usize,
     /// The node to which no datagram gets through.
     blocked: Option<u32>,
     datagrams: usize,
@@ -197,6 +200,7 @@ impl Cluster {
             is_dropping: false,
             refuses_updates: false,
             messages: 0,
+            longest: 0,
             blocked: None,
             datagrams: 0,
             latency: Duration::ZERO,
@@ -307,6 +311,8 @@ impl Cluster {
             }
         }
         self.messages += sent.len();
+        let lengths = sent.iter().map(|(_, message)| message.len());
+        self.longest = lengths.fold(self.longest, usize::max);
         for (from, message) in sent.iter().filter(|_| !self.is_dropping) {
             for node in self.nodes.iter_mut().filter(|it| it.members.contains(from)) {
                 node.receive(now, Missed::Message(*from, message.clone()));

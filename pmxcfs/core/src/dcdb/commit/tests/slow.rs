@@ -306,7 +306,7 @@ fn call_waits_for_as_long_as_the_updates_arrive() {
         assert_none_of(&c.wait(30), &["EBUSY"]);
         // The messaging daemon has taken one of them.
         let (now, core) = (c.now.at, &mut c.node(1).core);
-        core.callers.updated(now);
+        core.callers.moved(now);
         core.group.updates.busy.end();
     }
     c.refuses_updates = false;

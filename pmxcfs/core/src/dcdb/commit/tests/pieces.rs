@@ -1,0 +1,99 @@
+//! Long messages go in pieces, between which everything else goes on.
+
+use super::*;
+
+const LARGE: usize = 500_000;
+
+fn write_large(byte: u8) -> Op {
+    Op::Write {
+        path: "large".into(),
+        offset: 0,
+        data: vec![byte; LARGE].into(),
+        truncate: true,
+    }
+}
+
+fn with_file(count: u32) -> Cluster {
+    let mut c = Cluster::new(count);
+    c.create(1, "large").wait(1);
+    c
+}
+
+#[track_caller]
+fn assert_all_have(c: &Cluster, byte: u8) {
+    let expected = Some(Bytes::from(vec![byte; LARGE]));
+    let has_it = |node: &Node| node.core.tree().file(b"large") == expected;
+    assert!(c.nodes.iter().all(has_it));
+}
+
+#[test]
+fn changes_of_other_members_pass_a_large_file() {
+    let mut c = with_file(3);
+    let events = c.change(1, write_large(1)).mkdir(2, "small").wait(0);
+    assert_eq!(events, "0: n2 done, n1 done");
+    assert_all_have(&c, 1);
+    assert!(c.longest < LARGE * 2 / 3, "{}", c.longest);
+}
+
+#[test]
+fn large_entry_reaches_a_returning_member_in_pieces() {
+    let (mut c, all) = (with_file(3), [1, 2, 3]);
+    c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
+    c.change(1, write_large(1)).wait(1);
+    c.form(&all, &all).wait(1);
+    assert_all_have(&c, 1);
+    assert!(c.longest < LARGE * 2 / 3, "{}", c.longest);
+}
+
+#[test]
+fn large_file_is_written_once_whenever_the_members_change() {
+    for steps in 0..8 {
+        for ring in [&[1, 2][..], &[1]] {
+            let (mut c, all, mut events) = (with_file(3), [1, 2, 3], Vec::new());
+            let version = c.node(1).core.tree().root().version;
+            c.change(1, write_large(1));
+            for _ in 0..steps {
+                c.step(&mut events);
+            }
+            for id in 1..=3 {
+                c.form(&[id], &all);
+            }
+            events.push(c.form(ring, &all).wait(1));
+            events.push(c.form(&all, &all).wait(5));
+            let events = events.concat();
+            assert!(events.contains("n1 done"), "{steps}, {ring:?}: {events}");
+            assert_all_have(&c, 1);
+            assert_eq!(c.node(3).core.tree().root().version, version + 1);
+        }
+    }
+}
+
+#[test]
+fn piece_that_corosync_drops_is_sent_again() {
+    let mut c = with_file(2);
+    c.change(1, write_large(1)).step(&mut Vec::new());
+    c.is_dropping = true;
+    c.step(&mut Vec::new());
+    c.is_dropping = false;
+    assert!(c.wait(25).contains("n1 done"));
+    assert_all_have(&c, 1);
+}
+
+#[test]
+fn equal_files_in_a_row_both_arrive() {
+    let mut c = with_file(2);
+    let events = c
+        .change(1, write_large(1))
+        .change(1, write_large(1))
+        .wait(0);
+    assert_eq!(events.matches("n1 done").count(), 2, "{events}");
+}
+
+#[test]
+fn version_0_1_1_gets_whole_messages() {
+    let mut c = with_file(2);
+    c.node(1).core.liveness.greet(member(2), false);
+    c.change(1, write_large(1)).wait(0);
+    assert_all_have(&c, 1);
+    assert!(c.longest > LARGE);
+}
