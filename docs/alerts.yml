@@ -15,7 +15,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} sees a problem ({{ $labels.kind }}) with {{ $labels.node }}"
       - alert: ClusterNodeSilent
-        expr: up{job="pvecm"} == 0
+        # Not for a node that the others see asleep. Its own last metrics tell which instance it is.
+        expr: >
+          up{job="pvecm"} == 0 unless on (instance)
+          (last_over_time(pvecm_node_local[30d]) and on (job, node) pvecm_node_asleep == 1)
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -62,3 +62,19 @@ tests:
         exp_alerts:
           - exp_labels: {instance: n1, severity: warning}
             exp_annotations: {summary: "n1 has made no backup for two days"}
+  # n3 stops. The others see it asleep for 15 minutes, and then not: they have lost quorum, or it is back.
+  - interval: 1m
+    input_series:
+      - series: 'up{instance="10.0.0.13:9106", job="pvecm"}'
+        values: 1+0x4 0+0x25
+      - series: 'pvecm_node_local{instance="10.0.0.13:9106", job="pvecm", node="n3"}'
+        values: 1+0x4 stale
+      - series: 'pvecm_node_asleep{instance="10.0.0.11:9106", job="pvecm", node="n3"}'
+        values: 0+0x4 1+0x14 0+0x10
+    alert_rule_test:
+      - {alertname: ClusterNodeSilent, eval_time: 19m}
+      - alertname: ClusterNodeSilent
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {instance: "10.0.0.13:9106", severity: warning, job: pvecm}
+            exp_annotations: {summary: "10.0.0.13:9106 sends no metrics"}

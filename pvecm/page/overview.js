@@ -143,13 +143,12 @@ function nodeRow(page, state, node) {
     { class: 'small', 'aria-label': `Remove ${name}`, click: () => removeNode(page, name) },
     'Remove…',
   );
+  const isAsleep = state.health?.asleep.includes(node.node_id) ?? false;
+  const daemon = state.health?.nodes.find(({ id }) => id === node.node_id);
   /** @type {[string, import('./element.js').Child[]][]} */
   const cells = [
-    [
-      'State',
-      [badge(node.online ? { level: 'ok', text: 'Online' } : { level: 'fail', text: 'Offline' })],
-    ],
-    ['Files', filesOf(state.health?.nodes.find(({ id }) => id === node.node_id))],
+    ['State', [badge(nodeMark(node, isAsleep))]],
+    ['Files', filesOf(daemon, isAsleep)],
     ['ID', [node.node_id]],
     [
       'Votes',
@@ -159,7 +158,7 @@ function nodeRow(page, state, node) {
       ],
     ],
     ['Address', [node.address ?? '–']],
-    ['Links', node.local ? ['–'] : linkMarks(state, node)],
+    ['Links', node.local || isAsleep ? ['–'] : linkMarks(state, node)],
   ];
   return element(
     'tr',
@@ -173,10 +172,21 @@ function nodeRow(page, state, node) {
 }
 
 /**
+ * @param {ClusterNode} node
+ * @param {boolean} isAsleep
+ * @returns {{level: 'ok' | 'fail' | 'unknown', text: string}}
+ */
+function nodeMark({ online }, isAsleep) {
+  if (isAsleep) return { level: 'unknown', text: 'Asleep' };
+  return online ? { level: 'ok', text: 'Online' } : { level: 'fail', text: 'Offline' };
+}
+
+/**
  * The state of /etc/pve on a node, with its version or when it was last seen.
  * @param {import('./state.js').Daemon | undefined} daemon
+ * @param {boolean} isAsleep
  */
-function filesOf(daemon) {
+function filesOf(daemon, isAsleep) {
   if (!daemon) return ['–'];
   const { version, last_seen: seen } = daemon;
   const time = new Date((seen ?? 0) * 1000).toLocaleString([], {
@@ -185,17 +195,19 @@ function filesOf(daemon) {
   });
   const detail = seen ? `last seen ${time}` : version && `version ${version}`;
   return [
-    badge(daemonMark(daemon)),
+    badge(daemonMark(daemon, isAsleep)),
     detail ? element('div', {}, element('small', {}, detail)) : '',
   ];
 }
 
 /**
  * @param {import('./state.js').Daemon} daemon
- * @returns {{level: 'ok' | 'warn' | 'fail', text: string}}
+ * @param {boolean} isAsleep
+ * @returns {{level: 'ok' | 'warn' | 'fail' | 'unknown', text: string}}
  */
-function daemonMark({ mounted, writable, in_sync: isInSync }) {
-  if (!mounted) return { level: 'fail', text: 'Not connected' };
+function daemonMark({ mounted, writable, in_sync: isInSync, marks }, isAsleep) {
+  if (!mounted && marks.includes('only-votes')) return { level: 'unknown', text: 'Only votes' };
+  if (!mounted) return { level: isAsleep ? 'unknown' : 'fail', text: 'Not connected' };
   if (writable === false) return { level: 'fail', text: 'Read-only' };
   if (isInSync === false) return { level: 'warn', text: 'Not in sync' };
   return { level: 'ok', text: isInSync ? 'In sync' : 'Mounted' };

@@ -11,9 +11,9 @@ import { ApiError, get, Unreachable } from './api.js';
  * @typedef {{expected: number, total: number, needed: number}} Votes
  * @typedef {{kind: string, node: string, what: string, remedy: string}} Problem
  * @typedef {{id: number, mounted: boolean, writable: boolean | null, in_sync: boolean | null,
- *   version: string | null, last_seen: number | null}} Daemon
+ *   version: string | null, last_seen: number | null, marks: string[]}} Daemon
  * @typedef {{level: 'ok' | 'warn' | 'fail', title: string, sentence: string, problems: Problem[],
- *   nodes: Daemon[]}} Health
+ *   nodes: Daemon[], asleep: number[]}} Health
  * @typedef {object} State
  * @property {string} node Name of this node.
  * @property {string | null} cluster Name of its cluster.

@@ -18,6 +18,7 @@ pub mod keygen;
 pub mod leave;
 pub mod leftovers;
 pub mod link;
+pub(crate) mod mark;
 pub mod node;
 pub mod probation;
 pub mod qdevice;

@@ -117,7 +117,7 @@ pub enum Command {
     Serve(Serve),
     /// List or change the links of the running cluster.
     Link(LinkChange),
-    /// Change the address or name of this node in the running cluster.
+    /// Change the address or name of this node, or mark a node as one that sleeps.
     Node(NodeChange),
     /// Give the cluster an external vote, from a server with corosync-qnetd.
     ///

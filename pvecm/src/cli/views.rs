@@ -7,12 +7,17 @@ use corosync_os::cli::with_both_spellings;
 use super::{Cli, Show, commands};
 use crate::change::add::{Add, Joining};
 use crate::change::create::{self, Create};
+use crate::change::mark::{self, Marked, Marking};
 use crate::change::readd::{self, Readd};
 use crate::error::CommandResult;
 use crate::host::Host;
 use crate::host::terminal::output::Format;
 
 const KEEP_SSHD_CONFIG: &str = "keep-sshd-config";
+const MARK: &str = "Mark a node as one that sleeps, or only votes";
+const MARK_EFFECT: &str = "\
+While the cluster has quorum, 'status', 'doctor', 'watch', the metrics and the web page then do not report that \
+the node is off, or that it does not run pve-cluster. Its votes count as before. Run it on any member.";
 
 /// What a command line asks for.
 #[derive(Debug)]
@@ -26,6 +31,11 @@ pub(super) enum Request {
     Create(Box<Create>),
     Add(Box<Add>),
     Readd(Box<Readd>),
+    /// `node mark`; `node unmark` has no marks.
+    Mark {
+        args: Marking,
+        dry_run: bool,
+    },
 }
 
 /// Adds these requests to the definition of a command, and `--json` where it has `--output-format`.
@@ -35,6 +45,13 @@ pub(super) fn complete(command: Command) -> Command {
             let list = Show::augment_args(Command::new("list")).display_order(0);
             command
                 .subcommand(list.about("List the links, with the address and state of each node"))
+        }
+        "node" => {
+            let mark = Marking::augment_args(Command::new("mark")).about(MARK);
+            let unmark = Marked::augment_args(Command::new("unmark"));
+            command
+                .subcommand(mark.long_about(format!("{MARK}.\n\n{MARK_EFFECT}")))
+                .subcommand(unmark.about("Remove the marks of a node"))
         }
         "metrics" => {
             let about = command.get_about().cloned().unwrap_or_default();
@@ -60,6 +77,19 @@ impl Request {
                     return format(list).map(Self::Links);
                 }
             }
+            Some(("node", node)) => {
+                if let Some((action @ ("mark" | "unmark"), given)) = node.subcommand() {
+                    let args = match action {
+                        "mark" => Marking::from_arg_matches(given)?,
+                        _ => Marking {
+                            marked: Marked::from_arg_matches(given)?,
+                            marks: Vec::new(),
+                        },
+                    };
+                    let dry_run = given.get_flag("dry_run");
+                    return Ok(Self::Mark { args, dry_run });
+                }
+            }
             Some(("metrics", metrics)) if format(metrics)? == Format::Json => {
                 return Ok(Self::MetricsAsJson);
             }
@@ -81,6 +111,7 @@ impl Request {
         match self {
             Self::Command(cli) => super::run(cli),
             Self::Links(format) => commands::links::run(&Host::this()?, *format),
+            Self::Mark { args, dry_run } => mark::run(&Host::this()?, args, *dry_run),
             Self::MetricsAsJson => commands::metrics::as_json(&Host::this()?),
             Self::Create(args) => create::run_keeping(&Host::this()?, args, true),
             Self::Add(args) => Joining::new(&Host::this()?, args, true).first(),

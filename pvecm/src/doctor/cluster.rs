@@ -11,6 +11,7 @@ use super::{Check, Finding, Level};
 use crate::cluster::value::listed;
 use crate::host::corosync::state::summary::{self, DOWNS_MANY, LATENCY_BAD_MS, LATENCY_WARN_MS};
 use crate::host::corosync::state::{display_name, revival};
+use crate::host::marks::Mark;
 
 /// Maximum overhead of a packet in bytes: headers of IP, UDP and knet, and encryption.
 const OVERHEAD_MAX: u32 = 250;
@@ -74,10 +75,14 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
         return Vec::new();
     };
     let mut findings = Vec::from_iter(back_off(&facts.node, &messaging.status));
+    let health = facts.health();
     for node in others(messaging).filter(|node| !node.member) {
         let name = display_name(node);
         let check = Check::new(CHECK, &name);
-        findings.push(if node.reachable == Some(true) {
+        findings.push(if health.asleep.contains(&node.id) {
+            let spare = summary::to_spare(health.spare_votes.unwrap_or(0).into());
+            check.ok(format!("is off, and marked as a node that sleeps: {spare}"))
+        } else if node.reachable == Some(true) {
             check.fail("is reachable, but not in the ring",
                 "on that node: 'journalctl -u corosync -u corosync-lite'; compare authkey and corosync.conf with \
                  those of this node",
@@ -357,9 +362,15 @@ fn is_in(address: IpAddr, interface: &Interface) -> bool {
 pub(super) fn clocks(facts: &Facts) -> Vec<Finding> {
     const CHECK: &str = "time";
     let mut findings = Vec::new();
+    let asleep = facts.health().asleep;
+    let needs_no_service = |name: &str| {
+        let mut daemons = facts.replication.nodes.iter().filter(|it| it.name == name);
+        daemons.any(|it| asleep.contains(&it.id) || it.marks.contains(&Mark::OnlyVotes))
+    };
     for (node, seen) in &facts.services {
         let seen = match seen {
             Ok(seen) => seen,
+            Err(_) if needs_no_service(node) => continue,
             Err(why) => {
                 let what = format!("its clock is unknown: {why}");
                 findings.push(Check::new(CHECK, node).unknown(what));

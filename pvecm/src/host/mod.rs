@@ -8,6 +8,7 @@
 //! | [`keys`] | certificates, SSH keys, join tokens |
 //! | [`clusterconf`], [`pve`] | the cluster configuration; the cluster file system's state |
 //! | [`replication`] | local mode, conflicts, and what limits the guarantees |
+//! | `marks` | nodes that sleep, or only vote |
 //! | [`database`], [`vmid`] | backups of the database; free and reserved VMIDs |
 //! | [`undo`] | reversible changes, and their rollback |
 //! | [`corosync`] | the running Corosync: ring, quorum, QDevice |
@@ -27,6 +28,7 @@ pub mod files;
 pub(crate) mod health;
 pub mod keys;
 pub mod lock;
+pub(crate) mod marks;
 pub mod name;
 pub mod network;
 pub(crate) mod parallel;

@@ -1,11 +1,13 @@
 //! How the cluster file system replicates: what its daemon reports, and the open conflicts.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
 use corosync_os::text::one_line;
 use serde::{Deserialize, Serialize};
 
+use super::marks::{self, Mark};
 use super::{Paths, pve, wait};
 
 /// Written by the daemon; that of Proxmox VE does not write it.
@@ -70,6 +72,9 @@ pub(crate) struct Daemon {
     /// Those on its node that read `corosync.conf`.
     #[serde(skip_serializing)]
     pub programs: String,
+    /// What the admin expects of its node.
+    #[serde(skip_deserializing)]
+    pub marks: BTreeSet<Mark>,
 }
 
 /// Something that the admin should know.
@@ -95,7 +100,7 @@ impl Note {
 }
 
 impl Replication {
-    /// Reads the daemon's report, and the conflicts if the file system is mounted.
+    /// Reads the daemon's report, and the conflicts and marks if the file system is mounted.
     pub(crate) fn read(paths: &Paths, is_mounted: bool) -> Self {
         let text = fs::read(paths.at(FILE)).unwrap_or_default();
         let is_running = |it: &Self| paths.at(format!("proc/{}", it.pid)).exists();
@@ -104,10 +109,13 @@ impl Replication {
         let paths = paths.clone();
         let read = move || {
             let conflicts = pmxcfs::tools::count_conflicts(&paths.pve(""));
-            (conflicts.ok(), pve::members(&paths).unwrap_or_default())
+            let members = pve::members(&paths).unwrap_or_default();
+            let of_node = |name: &String| (name.clone(), marks::read(&paths, name));
+            let marks: Vec<_> = members.nodelist.keys().map(of_node).collect();
+            (conflicts.ok(), members, marks)
         };
         let found = is_mounted.then(|| wait::with_timeout(TIMEOUT, read));
-        let (conflicts, members) = found.flatten().unwrap_or_default();
+        let (conflicts, members, marks) = found.flatten().unwrap_or_default();
         report.conflicts = conflicts;
         if report.nodes.is_empty() {
             let daemon = |(name, member): (String, pve::Member)| Daemon {
@@ -118,7 +126,24 @@ impl Replication {
             };
             report.nodes = members.nodelist.into_iter().map(daemon).collect();
         }
+        for (name, marks) in marks {
+            if let Some(daemon) = report.nodes.iter_mut().find(|it| it.name == name) {
+                daemon.marks = marks;
+            }
+        }
         report
+    }
+
+    /// Whether the admin has given a node this mark.
+    pub(crate) fn is_marked(&self, id: u32, mark: Mark) -> bool {
+        let mut nodes = self.nodes.iter();
+        nodes.any(|it| it.id == id && it.marks.contains(&mark))
+    }
+
+    /// Whether daemons are missing, but only those of marked nodes.
+    fn misses_only_marked(&self) -> bool {
+        let mut missing = self.nodes.iter().filter(|it| !it.mounted).peekable();
+        missing.peek().is_some() && missing.all(|it| !it.marks.is_empty())
     }
 
     pub(crate) fn is_local(&self) -> bool {
@@ -172,7 +197,7 @@ impl Replication {
             let remedy = "'pmxcfs conflicts' lists them; take one side of each";
             add(false, &title, &what, remedy);
         }
-        if self.offline && !self.is_local() {
+        if self.offline && !self.is_local() && !self.misses_only_marked() {
             let what = "changes are made without a majority of the nodes, and are merged when those return";
             let remedy = "start pve-cluster on the other nodes, or remove those that are gone";
             add(false, "No majority", what, remedy);

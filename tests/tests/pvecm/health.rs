@@ -14,7 +14,7 @@ use tests::lab::services::PveLab;
 use tests::or_skip;
 
 use crate::joining::{PASSWORD, serve};
-use crate::support::{await_text, cluster, step};
+use crate::support::{await_text, cluster, fails_with, step};
 
 /// A fault of node 3: what causes it there, what ends it, and the kind and text of the problem.
 const FAULTS: [[&str; 4]; 5] = [
@@ -156,6 +156,52 @@ fn await_end(nodes: &PveLab, [kind, text]: [&str; 2]) {
     await_problem(nodes, 1, [kind, text], false);
     await_alert(nodes, &format!("resolved {kind} n3: {text}"));
     nodes.host(1).run(": >/run/alerts");
+}
+
+/// Marks node 3, which has this problem, and checks that no view of node 1 blames it until the mark is removed.
+fn await_excused(nodes: &PveLab, mark: &str, [kind, text]: [&str; 2], spare: u8) {
+    let conf = fs::read(nodes.path(1, "corosync.conf")).unwrap();
+    nodes.pvecm(2, &format!("node mark n3 {mark} --dry-run"));
+    assert!(!nodes.path(1, "nodes/n3/marks").exists());
+    nodes.pvecm(2, &format!("node mark n3 {mark}"));
+    let status = await_problem(nodes, 1, [kind, text], false);
+    assert_eq!(status["health"]["nodes"][2]["marks"][0], mark);
+    assert_eq!(status["health"]["spare_votes"], spare);
+    assert!(
+        !status["words"].to_string().contains("is down"),
+        "{status:#}"
+    );
+    let doctor = json(nodes, 1, "pvecm doctor --output-format json").unwrap();
+    for finding in doctor["findings"].as_array().unwrap() {
+        let is_of_n3 = finding["subject"].as_str().unwrap().starts_with("n3");
+        // Links can be slow on a busy machine.
+        let is_excused = finding["level"] == "ok" || finding["check"] == "links";
+        assert!(!is_of_n3 || is_excused, "{doctor:#}");
+    }
+    let metrics = nodes.pvecm(1, "metrics");
+    assert_contains(&metrics, &format!("\npvecm_votes_spare {spare}\n"));
+    assert_contains(&metrics, "\npvecm_node_local{node=\"n1\"} 1\n");
+    let asleep = u8::from(mark == "sleeps");
+    assert_contains(&metrics, &format!("asleep{{node=\"n3\"}} {asleep}\n"));
+    assert_eq!(fs::read(nodes.path(1, "corosync.conf")).unwrap(), conf);
+    nodes.pvecm(2, "node unmark n3");
+    await_problem(nodes, 1, [kind, text], true);
+}
+
+#[test]
+fn marks_excuse_an_absence() {
+    let mut nodes = or_skip!(cluster(&[Lite, Corosync, Lite], 1));
+    fails_with(&nodes, 1, "node mark n4 sleeps", 2, "nodes are n1, n2, n3");
+    fails_with(&nodes, 1, "node mark n3 naps", 64, "only-votes");
+    nodes.host(3).run("systemctl stop pve-cluster");
+    let stopped = ["mount", "pve-cluster is not running on n3"];
+    await_problem(&nodes, 1, stopped, true);
+    await_excused(&nodes, "only-votes", stopped, 1);
+    nodes.power_off(3);
+    let offline = ["node", "n3 is offline"];
+    await_problem(&nodes, 1, offline, true);
+    nodes.await_online(&[1, 2]).unwrap();
+    await_excused(&nodes, "sleeps", offline, 0);
 }
 
 #[test]

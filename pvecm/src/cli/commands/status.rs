@@ -18,7 +18,7 @@ use crate::host::pve::Response;
 use crate::host::replication::{Daemon, LEAVE_LOCAL_MODE, LOCAL_MODE, Replication};
 use crate::host::services::START_FILE_SYSTEM;
 use crate::host::terminal::output::{Format, notice, show_as_is, show_coloured, waiting};
-use crate::host::{Host, unix_time, wait};
+use crate::host::{Host, marks, unix_time, wait};
 
 /// Polling interval of `--watch`.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -96,7 +96,7 @@ fn stressed(line: &str, level: Level) -> colour::Part {
     let style = match (label, value, level) {
         ("Quorate", "Yes", _) | ("Health", _, Level::Ok) => colour::GOOD,
         ("Quorate", ..) | ("Health", _, Level::Fail) => colour::BAD,
-        ("Missing nodes", "none", _) => return None,
+        ("Missing nodes", "none", _) | ("Missing nodes", _, Level::Ok) => return None,
         ("Missing nodes" | "Links" | "Files" | "Health", ..) => colour::WARN,
         _ => return None,
     };
@@ -168,8 +168,7 @@ impl View {
                 let notes = notes.map(|it| format!("{}; {}", it.note.what, it.note.remedy));
                 let back_off = Vec::from_iter(state::back_off(state));
                 if has_words {
-                    let nodes = state::without_departures(nodes);
-                    view.words = summary::summarize(state, &nodes, Some(&found.conf)).block();
+                    view.words = summarize(state, nodes, &found, &health).block();
                     view.words += &summary::labelled("Ring:", &back_off);
                     view.words += &summary::labelled("Files:", &Vec::from_iter(notes));
                     view.words += &summary::labelled(
@@ -184,8 +183,7 @@ impl View {
             }
             (Format::Text, Err(_)) => {}
             (Format::Json, _) => {
-                let mut document = document(&found, &asked, &replication);
-                document["health"] = json!(health);
+                let document = document(&found, &asked, &replication, &health);
                 view.text = format!("{document:#}\n");
             }
         }
@@ -223,6 +221,20 @@ fn health(
     })
 }
 
+/// The summary, which does not blame links for nodes that were shut down or sleep.
+fn summarize(
+    state: &State,
+    nodes: &[Node],
+    found: &ActiveConf,
+    health: &Health,
+) -> summary::Summary {
+    let mut nodes = state::without_departures(nodes);
+    for node in nodes.iter_mut().filter(|it| health.asleep.contains(&it.id)) {
+        node.links.clear();
+    }
+    summary::summarize(state, &nodes, Some(&found.conf))
+}
+
 /// A line on the file system of a node.
 fn described(daemon: &Daemon) -> String {
     let word =
@@ -234,6 +246,8 @@ fn described(daemon: &Daemon) -> String {
         word(daemon.in_sync, "in sync", "not in sync"),
         daemon.version.as_ref().map(|it| format!("version {it}")),
         last_seen.map(|it| format!("last seen {it}")),
+        (!daemon.marks.is_empty())
+            .then(|| format!("marked: {}", marks::words(&daemon.marks).join(" and "))),
     ];
     let words: Vec<String> = words.into_iter().flatten().collect();
     format!("{}: {}", daemon.name, words.join(", "))
@@ -252,6 +266,7 @@ fn document(
     found: &ActiveConf,
     asked: &Result<(State, Vec<Node>), NoState>,
     replication: &Replication,
+    health: &Health,
 ) -> Value {
     let conf = &found.conf;
     let setting = |key| conf.setting("totem", key);
@@ -264,6 +279,7 @@ fn document(
         },
         "mounted": found.is_mounted(),
         "replication": replication,
+        "health": health,
     });
     value["replication"]["notes"] = json!(replication.notes());
     match asked {
@@ -273,8 +289,7 @@ fn document(
             value["quorum"] = quorum(state);
             value["votes"] = votes(state);
             value["nodes"] = nodes::document(state, nodes);
-            let nodes = state::without_departures(nodes);
-            value["words"] = json!(summary::summarize(state, &nodes, Some(conf)));
+            value["words"] = json!(summarize(state, nodes, found, health));
         }
     }
     value

@@ -4,8 +4,9 @@ use corosync_client::status::{Link, Node};
 use serde::Serialize;
 
 use super::disk::{Disk, MAKE_ROOM};
-use crate::cluster::conf::ClusterConf;
-use crate::host::corosync::state::{State, hangs, revival, summary};
+use crate::cluster::conf::{ClusterConf, NodeEntry};
+use crate::host::corosync::state::{State, flags, hangs, revival, summary};
+use crate::host::marks::Mark;
 use crate::host::pve::Response;
 use crate::host::replication::{Daemon, Note, Replication};
 use crate::host::services::RESTART_FILE_SYSTEM;
@@ -84,6 +85,10 @@ pub(crate) struct Health {
     pub problems: Vec<Problem>,
     /// The file system of each node.
     pub nodes: Vec<Daemon>,
+    /// IDs of the nodes that are off as expected.
+    pub asleep: Vec<u32>,
+    /// The votes that can be lost; none without quorum.
+    pub spare_votes: Option<u32>,
 }
 
 pub(crate) fn judge(seen: Seen<'_>) -> Health {
@@ -97,8 +102,16 @@ pub(crate) fn judge(seen: Seen<'_>) -> Health {
         .collect();
     problems.extend(of_this_node(seen));
     problems.extend(of_disk(seen));
-    if let (Some(_), Ok((state, nodes))) = (seen.conf, seen.ring) {
-        problems.extend(of_nodes(seen, state, nodes));
+    let (mut asleep, mut spare_votes) = (Vec::new(), None);
+    if let (Some(conf), Ok((state, nodes))) = (seen.conf, seen.ring) {
+        let (sleeping, offline): (Vec<&Node>, _) = summary::offline(state, nodes, seen.conf)
+            .into_iter()
+            .partition(|node| is_safe(state, conf) && sleeps(seen, node));
+        asleep = sleeping;
+        spare_votes = state
+            .quorate
+            .then(|| summary::spare_votes(state, seen.conf));
+        problems.extend(of_nodes(seen, state, &offline));
         problems.extend(of_device(seen, state));
         problems.extend(of_links(nodes));
     }
@@ -112,7 +125,10 @@ pub(crate) fn judge(seen: Seen<'_>) -> Health {
         (false, Kind::Node) => (1, it.kind),
         (false, kind) => (2, kind),
     });
-    let (title, sentence) = headline(seen, &problems);
+    let (title, mut sentence) = headline(seen, &problems);
+    if let (true, Some(spare)) = (problems.is_empty(), spare_votes) {
+        sentence = with_absences(seen, &asleep, spare).unwrap_or(sentence);
+    }
     Health {
         level: problems
             .first()
@@ -124,7 +140,50 @@ pub(crate) fn judge(seen: Seen<'_>) -> Health {
         sentence,
         problems,
         nodes: seen.replication.nodes.clone(),
+        asleep: asleep.iter().map(|node| node.id).collect(),
+        spare_votes,
     }
+}
+
+/// Whether the quorum is the configured one. A forced one excuses no node.
+fn is_safe(state: &State, conf: &ClusterConf) -> bool {
+    let is_majority = 2 * u64::from(state.votes.total) > NodeEntry::votes_of(&conf.nodes());
+    state.quorate && (is_majority || state.votes.flags & flags::TWO_NODE != 0)
+}
+
+/// A node whose Corosync answers is awake, and belongs in the ring.
+fn sleeps(seen: Seen<'_>, node: &Node) -> bool {
+    seen.replication.is_marked(node.id, Mark::Sleeps) && node.reachable != Some(true)
+}
+
+/// The sentence for a healthy cluster in which something is absent as expected.
+fn with_absences(seen: Seen<'_>, asleep: &[&Node], spare: u32) -> Option<String> {
+    let absence = |daemon: &Daemon| {
+        let what = match asleep.iter().any(|node| node.id == daemon.id) {
+            true => "sleeps",
+            false if !daemon.mounted && daemon.marks.contains(&Mark::OnlyVotes) => "only votes",
+            false => return None,
+        };
+        Some(format!("{} {what}", daemon.name))
+    };
+    let absences: Vec<String> = seen.replication.nodes.iter().filter_map(absence).collect();
+    let copies = match seen.replication.offline {
+        true => ", and changes reach no majority of the nodes",
+        false => "",
+    };
+    (!absences.is_empty()).then(|| {
+        format!(
+            "{} is healthy while {}: {}{copies}",
+            name_of_cluster(seen),
+            absences.join(" and "),
+            summary::to_spare(spare.into())
+        )
+    })
+}
+
+fn name_of_cluster(seen: Seen<'_>) -> &str {
+    let name = seen.conf.and_then(ClusterConf::cluster_name);
+    name.unwrap_or("the cluster")
 }
 
 fn warning(kind: Kind, node: &str, title: &str, what: String, remedy: &str) -> Problem {
@@ -191,25 +250,25 @@ pub(super) fn name_of(node: &Node) -> String {
         .unwrap_or_else(|| format!("node {}", node.id))
 }
 
-fn of_nodes(seen: Seen<'_>, state: &State, nodes: &[Node]) -> Vec<Problem> {
-    let offline = summary::offline(state, nodes, seen.conf)
-        .into_iter()
-        .map(|node| {
-            let name = name_of(node);
-            let what = format!("{name} is offline");
-            warning(
-                Kind::Node,
-                &name,
-                "Offline",
-                what,
-                "start it, or repair its links",
-            )
-        });
+fn of_nodes(seen: Seen<'_>, state: &State, offline: &[&Node]) -> Vec<Problem> {
+    let offline = offline.iter().map(|node| {
+        let name = name_of(node);
+        let what = format!("{name} is offline");
+        warning(
+            Kind::Node,
+            &name,
+            "Offline",
+            what,
+            "start it, or repair its links",
+        )
+    });
     // Without quorum, all are read-only for that reason.
     let is_member = |it: &&Daemon| state.has_member(it.id);
+    let is_expected = |it: &&Daemon| it.mounted || !it.marks.contains(&Mark::OnlyVotes);
     let daemons = seen.replication.nodes.iter().filter(|_| state.quorate);
     let of_daemons = daemons
         .filter(is_member)
+        .filter(|it| is_expected(it) || it.id == state.node)
         .filter_map(|it| of_daemon(it, it.id == state.node));
     offline.chain(of_daemons).collect()
 }
@@ -288,10 +347,7 @@ fn of_links(nodes: &[Node]) -> Vec<Problem> {
 /// Title and sentence of the verdict.
 fn headline(seen: Seen<'_>, problems: &[Problem]) -> (String, String) {
     let node = seen.node;
-    let cluster = seen
-        .conf
-        .and_then(ClusterConf::cluster_name)
-        .unwrap_or("the cluster");
+    let cluster = name_of_cluster(seen);
     let Some(Problem { kind, note, .. }) = problems.first() else {
         let (title, sentence) = match seen.conf.map(|conf| conf.nodes().len()) {
             None => ("Standalone", format!("{node} is not in a cluster")),

@@ -17,7 +17,7 @@ use crate::host::{Paths, database, unix_time};
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// All metrics, without their prefix `pvecm_`.
-pub(super) const GAUGES: [(&str, &str); 21] = [
+pub(super) const GAUGES: [(&str, &str); 24] = [
     (
         "health",
         "0 if all is well, 1 with a warning, 2 if this node does not work as a member",
@@ -25,7 +25,13 @@ pub(super) const GAUGES: [(&str, &str); 21] = [
     ("problem", "1 for each problem"),
     ("quorate", "Whether this node has quorum"),
     ("votes", "Votes that are expected, present and needed"),
+    (
+        "votes_spare",
+        "Votes that can be lost without losing quorum",
+    ),
     ("nodes_expected", "Nodes in the configuration"),
+    ("node_local", "1 for the name of this node"),
+    ("node_asleep", "Whether a node is off as its mark allows"),
     ("node_online", "Whether a node is in the ring"),
     ("node_mounted", "Whether pmxcfs on a node is connected"),
     ("node_writable", "Whether a node accepts changes"),
@@ -169,10 +175,16 @@ fn of_ring(samples: &mut Samples, look: &Look) {
     ] {
         samples.add("votes", &[("kind", kind)], count);
     }
+    if let Some(spare) = look.health.spare_votes {
+        samples.add("votes_spare", &[], spare);
+    }
     let silent: Vec<u32> = summary::without_device_vote(state, Some(conf)).collect();
     for node in nodes {
         let name = name_of(node);
         samples.flag("node_online", &name, Some(node.member));
+        samples.flag("node_local", &name, (node.id == state.node).then_some(true));
+        let is_asleep = look.health.asleep.contains(&node.id);
+        samples.flag("node_asleep", &name, Some(is_asleep));
         let has_vote = (conf.has_device() && node.member).then(|| !silent.contains(&node.id));
         samples.flag("qdevice_vote", &name, has_vote);
         for (number, link) in &node.links {

@@ -4,6 +4,7 @@ use super::metrics::GAUGES;
 use super::*;
 use crate::host::corosync::state::tests::{nodes, state};
 use crate::host::corosync::state::{State, flags, summary};
+use crate::host::marks::Mark;
 use crate::host::replication::{Daemon, Replication};
 use crate::test_support::{AssertText as _, conf};
 
@@ -59,6 +60,54 @@ fn missing_nodes_are_one_problem_each() {
         let expected = (level, sentence.to_owned(), count);
         assert_eq!(cluster(members).verdict(), expected);
     }
+}
+
+fn marked(members: &[u32], mark: Mark) -> Cluster {
+    let mut it = cluster(members);
+    it.replication.nodes[2].marks = [mark].into();
+    it
+}
+
+#[test]
+fn sleep_is_healthy_while_quorum_is_safe() {
+    let healthy = |sentence: &str| (Level::Ok, sentence.to_owned(), 0);
+    let awake = marked(&[1, 2, 3], Mark::Sleeps);
+    assert_eq!(awake.verdict(), healthy("All 3 nodes of lab online"));
+    let mut it = marked(&[1, 2], Mark::Sleeps);
+    let sentence = "lab is healthy while n3 sleeps: no vote to spare";
+    assert_eq!(it.verdict(), healthy(sentence));
+
+    it.nodes[2].reachable = Some(true);
+    assert_eq!(it.verdict().1, "lab continues without n3");
+    let mut awake = marked(&[1, 2, 3], Mark::Sleeps);
+    awake.replication.nodes[2].mounted = false;
+    assert_eq!(awake.verdict().1, "pve-cluster is not running on n3");
+    let mut alone = marked(&[1], Mark::Sleeps);
+    assert_eq!(alone.verdict(), cluster(&[1]).verdict());
+    alone.state.quorate = true;
+    assert_eq!(alone.verdict().1, "lab continues without n2, n3");
+}
+
+#[test]
+fn node_that_only_votes_must_vote() {
+    let mut it = marked(&[1, 2, 3], Mark::OnlyVotes);
+    it.replication.nodes[2].mounted = false;
+    let sentence = "lab is healthy while n3 only votes: 1 vote can be lost";
+    assert_eq!(it.verdict(), (Level::Ok, sentence.to_owned(), 0));
+    let off = marked(&[1, 2], Mark::OnlyVotes);
+    assert_eq!(off.verdict().1, "lab continues without n3");
+}
+
+#[test]
+fn expected_minority_is_named_but_healthy() {
+    let mut it = marked(&[1, 2], Mark::Sleeps);
+    it.replication.offline = true;
+    it.replication.nodes[1].mounted = false;
+    assert_eq!(it.verdict().2, 2);
+    it.replication.nodes[1].marks = [Mark::OnlyVotes].into();
+    let (level, sentence, _) = it.verdict();
+    assert_eq!(level, Level::Ok);
+    sentence.assert_ends_with("no vote to spare, and changes reach no majority of the nodes");
 }
 
 #[test]

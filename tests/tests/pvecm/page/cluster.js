@@ -2,6 +2,8 @@
 // addresses of the nodes. Environment: PLAYWRIGHT, PASSWORD, PICTURES for those of the manual, and
 // VIEWS for a directory that gets one of each view, at both sizes.
 
+import { execFileSync } from 'node:child_process';
+
 const { PLAYWRIGHT = '', PASSWORD = '', PICTURES, VIEWS } = process.env;
 const { chromium } = await import(PLAYWRIGHT);
 const [part, ...addresses] = process.argv.slice(2);
@@ -382,6 +384,11 @@ async function remove([member]) {
   const page = await newPage();
   await open(page, member);
   await heading(page, 'lab continues without n3');
+  execFileSync('pvecm', ['node', 'mark', 'n3', 'sleeps']);
+  await heading(page, 'lab is healthy while n3 sleeps: no vote to spare');
+  await page.getByRole('row', { name: 'n3' }).getByText('Asleep').waitFor();
+  if (await page.locator('.badge.fail').count()) throw new Error('a node that sleeps is blamed');
+  await fitsPhone(page, 'asleep');
   await button(page, 'Remove n3');
   await page.getByRole('dialog').getByRole('checkbox').press('Enter');
   await button(page, 'Remove n3');

@@ -284,8 +284,8 @@ fn steps_to_quorum(state: &State, nodes: &[Node], missing: &[&Node]) -> Vec<Stri
     lines
 }
 
-/// How many further failures the cluster survives.
-fn spare(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -> Option<String> {
+/// The votes that can be lost without losing quorum.
+pub(crate) fn spare_votes(state: &State, conf: Option<&ClusterConf>) -> u32 {
     let counted = &state.votes;
     // The vote of a QDevice is of no use if the node that lacks it is the one that is left.
     let present = match without_device_vote(state, conf).next() {
@@ -297,20 +297,34 @@ fn spare(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -> Option<St
             .fold(0, u32::saturating_add),
         None => counted.total,
     };
-    let spare = present.saturating_sub(counted.needed);
+    present.saturating_sub(counted.needed)
+}
+
+/// That number in a few words.
+pub(crate) fn to_spare(count: u64) -> String {
+    match count {
+        0 => "no vote to spare".to_owned(),
+        1 => "1 vote can be lost".to_owned(),
+        count => format!("{count} votes can be lost"),
+    }
+}
+
+/// How many further failures the cluster survives.
+fn spare(state: &State, nodes: &[Node], conf: Option<&ClusterConf>) -> Option<String> {
+    let spare = spare_votes(state, conf);
+    let words = to_spare(spare.into());
     if nodes.len() <= 1 {
         None
-    } else if counted.flags & flags::TWO_NODE != 0 {
+    } else if state.votes.flags & flags::TWO_NODE != 0 {
         Some(
             "two_node is set: either node may fail; if only the links fail, both continue (split-brain)"
                 .to_owned(),
         )
     } else if spare == 0 {
-        Some("no vote to spare: if one more is lost, /etc/pve becomes read-only".to_owned())
-    } else {
         Some(format!(
-            "{} can be lost without losing quorum",
-            votes(spare)
+            "{words}: if one more is lost, /etc/pve becomes read-only"
         ))
+    } else {
+        Some(format!("{words} without losing quorum"))
     }
 }
