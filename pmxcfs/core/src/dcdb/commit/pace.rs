@@ -6,12 +6,15 @@
 
 use std::time::{Duration, Instant};
 
-/// The bytes in a batch: on a slow ring, and on a fast one. Its last message can exceed that.
-const BATCH: [usize; 2] = [8 << 10, 1 << 20];
-const FIRST_BATCH: usize = 32 << 10;
+/// The bytes in a batch: at first and on a slow ring, and on a fast one. Its last message can exceed that.
+const BATCH: [usize; 2] = [4 << 10, 1 << 20];
 
-/// Batches grow while they take less than this longer than the fastest one, which shows the ring's round trip.
-const DELAY: Duration = Duration::from_millis(100);
+/// Batches grow while they take less than this longer than the ring's round trip, or than half of that longer.
+///
+/// A member gets its own message as soon as it is sent, so the queue that a batch causes only delays the next one,
+/// and the one after that is four times as large. It must still fit into the queue of a switch: Corosync would send it
+/// again and again as a whole.
+const DELAY: Duration = Duration::from_millis(50);
 
 /// The next batch is sent after this time in any case, because an overloaded Corosync drops messages.
 const LOST: Duration = Duration::from_secs(20);
@@ -23,17 +26,18 @@ pub(super) struct Pace {
     bytes: usize,
     under_way: usize,
     began: Option<Instant>,
-    fastest: Duration,
+    /// The shortest time that a batch has taken since the last one of the smallest size.
+    round_trip: Duration,
 }
 
 impl Default for Pace {
     fn default() -> Self {
         Self {
-            limit: FIRST_BATCH,
+            limit: BATCH[0],
             bytes: 0,
             under_way: 0,
             began: None,
-            fastest: Duration::MAX,
+            round_trip: Duration::MAX,
         }
     }
 }
@@ -64,8 +68,10 @@ impl Pace {
             return;
         };
         let took = now.saturating_duration_since(began);
-        self.fastest = self.fastest.min(took);
-        let limit = if took < self.fastest + DELAY {
+        if self.limit == BATCH[0] || took < self.round_trip {
+            self.round_trip = took;
+        }
+        let limit = if took - self.round_trip < DELAY.max(self.round_trip / 2) {
             2 * self.limit
         } else {
             self.limit / 2
@@ -78,29 +84,40 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// The longest time that a batch takes, and the size of the last, after a while on such a link.
-    fn settled(bytes_per_ms: u32, round_trip_ms: u64) -> (Duration, usize) {
+    /// The sizes of the first batches on such a link. Each waits for the token, which is queued behind the last
+    /// one; the first finds it here.
+    fn batches(bytes_per_ms: u32, round_trip_ms: u64) -> Vec<u32> {
         let (mut pace, mut now) = (Pace::default(), corosync_os::clock::now());
-        let (mut longest, mut count) = (Duration::ZERO, 0);
-        for _ in 0..20 {
-            count = 0;
+        let mut token_at = now;
+        let batch = |_| {
+            let mut kib = 0;
             while pace.may_send(now) {
                 pace.sent(now, 1024);
-                count += 1;
+                kib += 1;
             }
-            let took = Duration::from_millis(round_trip_ms)
-                + Duration::from_millis(1024) * count / bytes_per_ms;
-            (now, longest) = (now + took, longest.max(took));
-            (0..count).for_each(|_| pace.returned(now));
-        }
-        (longest, 1024 * count as usize)
+            now = token_at;
+            token_at += Duration::from_millis(round_trip_ms)
+                + Duration::from_millis(1024) * kib / bytes_per_ms;
+            (0..kib).for_each(|_| pace.returned(now));
+            kib
+        };
+        (0..30).map(batch).collect()
     }
 
     #[test]
-    fn batches_are_short_on_a_slow_link_and_large_on_a_far_one() {
-        // 0.5 Mbit/s, and 1 Gbit/s.
-        assert!(settled(62, 1).0 < Duration::from_millis(1100));
-        assert_eq!(settled(125_000, 200).1, BATCH[1]);
+    fn batch_fits_into_a_queue_of_300_ms() {
+        for bytes_per_ms in [62, 125, 250, 1250] {
+            for round_trip_ms in [1, 50] {
+                let sizes = batches(bytes_per_ms, round_trip_ms);
+                let fits = |kib: &u32| kib * 1024 <= 300 * bytes_per_ms;
+                assert!(sizes.iter().all(fits), "{bytes_per_ms}: {sizes:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn batches_grow_on_a_far_link() {
+        assert_eq!(batches(125_000, 200).last(), Some(&1024));
     }
 
     #[test]

@@ -154,7 +154,7 @@ impl Committer {
     /// Makes messages of a few bytes count as long, for the simulator.
     #[doc(hidden)]
     pub fn use_tiny_pieces(&mut self) {
-        self.pieces.halvings = 10;
+        self.pieces.halvings = 9;
     }
 
     /// The piece that has to be sent before a message that ends with `tail`, if any.

@@ -47,7 +47,7 @@ fn large_entry_reaches_a_returning_member_in_pieces() {
 
 #[test]
 fn large_file_is_written_once_whenever_the_members_change() {
-    for steps in 0..8 {
+    for steps in 0..12 {
         for ring in [&[1, 2][..], &[1]] {
             let (mut c, all, mut events) = (with_file(3), [1, 2, 3], Vec::new());
             let version = c.node(1).core.tree().root().version;
