@@ -16,8 +16,6 @@ use crate::wait::{eventually, rest};
 
 /// Number of log lines shown after a failure.
 const TAIL: usize = 40;
-/// How long a stuttering program is suspended at a time.
-const STUTTER: Duration = Duration::from_millis(2500);
 
 /// A running program and the log of its output. Dropping it kills it; if the test is failing, the
 /// end of its log is printed.
@@ -85,6 +83,11 @@ pub fn in_time<T>(
 /// Keeps a program stuttering until it is dropped.
 #[derive(Debug)]
 pub struct Stutter(Option<(Sender<()>, JoinHandle<()>)>);
+
+impl Stutter {
+    /// For how long the program does not run, each time.
+    pub const PAUSE: Duration = Duration::from_millis(2500);
+}
 
 impl Drop for Stutter {
     fn drop(&mut self) {
@@ -222,7 +225,7 @@ impl Program {
         let (process, (going_on, ended)) = (Arc::clone(&self.process), channel());
         let thread = thread::spawn(move || {
             while process.signal(Signal::SIGSTOP) {
-                let goes_on = ended.recv_timeout(STUTTER) == Err(RecvTimeoutError::Timeout);
+                let goes_on = ended.recv_timeout(Stutter::PAUSE) == Err(RecvTimeoutError::Timeout);
                 if !(process.signal(Signal::SIGCONT) && goes_on) {
                     break;
                 }

@@ -1,6 +1,6 @@
 //! What users get from a cluster in a round of graded faults, and where that is worse than with another daemon.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -12,11 +12,14 @@ use super::call::{Answer, Call, Object, Span};
 use super::faults::{Fault, Graded, Kind};
 use super::judge::History;
 use super::waits::BOUND;
+use crate::lab::{Stutter, shape::Shape};
 
 /// Two runs of one daemon differ by up to this much on a busy machine.
 const NOISE: Duration = Duration::from_secs(2);
 /// Members sync a new term twice before they commit in it: their promise, then the term.
 const SYNCS_OF_A_TERM: u32 = 2;
+/// A save creates a file, writes it and renames it.
+const CHANGES_OF_A_SAVE: u32 = 3;
 
 /// An attempt to replace a file that no other client uses, without `fsync`, as the services of Proxmox VE do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -117,18 +120,25 @@ impl Figures {
     }
 
     /// Compares each figure with that of the other daemon under the same faults.
-    pub(super) fn compare(&self, other: &Self, faults: &[Fault]) -> [(&'static str, Verdict); 5] {
-        let needed = needed_wait(faults);
+    pub(super) fn compare(
+        &self,
+        other: &Self,
+        shape: Shape,
+        faults: &[Fault],
+    ) -> [(&'static str, Verdict); 5] {
+        let needed = |node| needed_wait(shape, faults, node);
         let count = |own: usize, other| match own > other {
             true => Verdict::Worse,
             false => Verdict::NoWorse,
         };
-        let time = |(own, other): (&Duration, &Duration)| match own.saturating_sub(*other + NOISE) {
+        let time = |own: Duration, other, needed| match own.saturating_sub(other + NOISE) {
             Duration::ZERO => Verdict::NoWorse,
             longer if longer <= needed => Verdict::Waits,
             _ => Verdict::Worse,
         };
-        let gaps = self.gaps.values().zip(other.gaps.values()).map(time);
+        let gaps = self.gaps.iter().zip(other.gaps.values());
+        let gaps = gaps.map(|((node, own), other)| time(*own, *other, needed(Some(*node))));
+        let to_sync = time(self.to_sync, other.to_sync, needed(None));
         [
             (
                 "double grants",
@@ -140,25 +150,47 @@ impl Figures {
                 "time without a save",
                 gaps.max().unwrap_or(Verdict::NoWorse),
             ),
-            ("time to get in sync", time((&self.to_sync, &other.to_sync))),
+            ("time to get in sync", to_sync),
         ]
     }
 }
 
-/// How long the guarantees may make a node wait under these faults: for a member that falls behind, and for the disks
-/// if the members change.
-fn needed_wait(faults: &[Fault]) -> Duration {
-    let (mut sync_time, mut syncs) = (Duration::ZERO, 0);
+/// How long the guarantees may delay the saves of a node under these faults, or else the end of the round. This is the
+/// table "Waits that the guarantees need" of the manual.
+fn needed_wait(shape: Shape, faults: &[Fault], node: Option<usize>) -> Duration {
+    let (mut sync_time, mut syncs, mut runs) = (Duration::ZERO, 0, None);
+    let (mut stuttering, mut missing) = (BTreeSet::<usize>::new(), BTreeSet::new());
+    let mut has_slow_ring = false;
     for fault in faults {
-        match fault.kind {
-            Kind::Graded(Graded::SlowDisk(time)) => {
-                sync_time = sync_time.max(Duration::from_millis(time));
+        let Kind::Graded(graded) = fault.kind else {
+            continue;
+        };
+        match graded {
+            Graded::SlowDisk(time) => sync_time = sync_time.max(Duration::from_millis(time)),
+            Graded::SlowCpu(time) => {
+                stuttering.extend(&fault.nodes);
+                if node.is_some_and(|node| fault.nodes.contains(&node)) {
+                    runs = Some(Duration::from_millis(time));
+                }
             }
-            Kind::Graded(event) if event.ends_daemon() => syncs = SYNCS_OF_A_TERM,
+            Graded::SlowLink(_) | Graded::FarLink(_) => has_slow_ring = true,
+            Graded::PausesInTurn(_) | Graded::PausesOverlap(_) => missing.extend(&fault.nodes),
+            event if event.ends_daemon() => {
+                missing.extend(&fault.nodes);
+                syncs = SYNCS_OF_A_TERM;
+            }
             _ => {}
         }
     }
-    BOUND + sync_time * syncs
+    let prompt = shape.running() - stuttering.union(&missing).count();
+    let needs_stutterer = !stuttering.is_empty() && prompt < shape.majority() && node.is_some();
+    let wait =
+        BOUND + sync_time * syncs + Stutter::PAUSE * CHANGES_OF_A_SAVE * u32::from(needs_stutterer);
+    // A daemon that has to wait for others counts only the time in which it runs.
+    match runs.filter(|_| needs_stutterer || has_slow_ring || !missing.is_empty()) {
+        Some(runs) => wait.mul_f64(1.0 + Stutter::PAUSE.div_duration_f64(runs)),
+        None => wait,
+    }
 }
 
 impl fmt::Display for Figures {
@@ -218,8 +250,21 @@ mod tests {
     #[test]
     fn longer_gap_is_worse_beyond_what_the_guarantees_need() {
         let other = figures(&[(9, true), (13, true), (17, true)]);
-        let verdict = |back| figures(&[(9, true), (back, true)]).compare(&other, &[])[3].1;
+        let verdict =
+            |back| figures(&[(9, true), (back, true)]).compare(&other, Shape::Whole(3), &[])[3].1;
         let expected = [Verdict::NoWorse, Verdict::Waits, Verdict::Worse];
         assert_eq!([15, 20, 21].map(verdict), expected);
+    }
+
+    #[test]
+    fn node_that_stutters_excuses_a_wait_only_if_the_majority_needs_it() {
+        let stutter = [Fault {
+            kind: Kind::Graded(Graded::SlowCpu(500)),
+            nodes: vec![1],
+            lasts: Duration::ZERO,
+            outlasts_failover: false,
+        }];
+        let wait = |(nodes, node)| needed_wait(Shape::Whole(nodes), &stutter, Some(node)).as_secs();
+        assert_eq!([(3, 2), (3, 1), (2, 2), (2, 1)].map(wait), [5, 5, 12, 75]);
     }
 }

@@ -127,7 +127,7 @@ fn compare(
     if other.double_grants + other.lost_changes > 0 {
         run.count_round("in which the other daemon lost a change or a grant");
     }
-    for (figure, verdict) in own.compare(&other, faults) {
+    for (figure, verdict) in own.compare(&other, run.plan.shape, faults) {
         match verdict {
             Verdict::NoWorse => {}
             Verdict::Waits => run.count_round(&format!("with a wait for a guarantee: {figure}")),
