@@ -243,7 +243,7 @@ const PARTIAL: &str = ".partial";
 const FULL: &str = ".tar.gz";
 const AUTOMATIC_FULL: &str = "-auto.tar.gz";
 /// Suffix of a compressed SQL dump.
-const DUMP: &str = ".sql.gz";
+pub(super) const DUMP: &str = ".sql.gz";
 /// Directories with the files of a replaced database.
 pub(super) const REPLACED: &str = "replaced-";
 /// Backup directory, next to the database.

@@ -156,11 +156,25 @@ pub fn check_on(path: &Path, host_conf: Option<&Path>) -> Result<Report, StoreEr
         Some(evidence) if exists => Err(refuse(path, vec![Problem::Emptied(evidence)])),
         // Moving the database away is the documented way to start afresh.
         Some(Evidence::HostConf(_)) | None => Ok(report),
+        Some(_) if is_joining(path, host_conf)? => Ok(report),
         Some(evidence) => {
             report.notes.push(Note::Missing(evidence));
             Ok(report)
         }
     }
+}
+
+/// Whether a join has just removed the database. Both `pvecm`s stop the daemon, write the host's
+/// configuration, and dump the database last.
+fn is_joining(path: &Path, host_conf: Option<&Path>) -> Result<bool, StoreError> {
+    let changed = |file: &Path| file.metadata().and_then(|found| found.modified()).ok();
+    let backups = backup::newest(&path.with_file_name(backup::FOLDER))?;
+    let dump = backups
+        .iter()
+        .find(|file| file.to_string_lossy().ends_with(backup::DUMP));
+    let dumped = dump.and_then(|dump| changed(dump));
+    let configured = host_conf.and_then(changed);
+    Ok(configured.is_some() && dumped >= configured.max(changed(&record::path_of(path))))
 }
 
 /// Evidence that this node had a database with content.

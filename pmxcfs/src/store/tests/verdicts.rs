@@ -156,6 +156,35 @@ fn emptied_database_is_rejected() {
 }
 
 #[test]
+fn database_that_a_join_has_removed_is_not_missed() {
+    let (dir, opened) = filled(&sample());
+    opened.store.close().unwrap();
+    let conf = dir.path().join("corosync.conf");
+    let notes_without_database = || {
+        fs::remove_file(dir.path().join(DB_FILE)).unwrap();
+        let options = Options {
+            host_conf: Some(conf.clone()),
+            ..Options::default()
+        };
+        let opened = Store::open_with(dir.path(), NOW, options).unwrap();
+        opened.store.close().unwrap();
+        opened.notes
+    };
+    fs::write(&conf, "").unwrap();
+    let dump = dir.path().join("backup/config-17.sql.gz");
+    fs::create_dir_all(dir.path().join("backup")).unwrap();
+    fs::write(&dump, "x").unwrap();
+    assert_eq!(notes_without_database(), []);
+
+    // Long after the join.
+    for file in [&conf, &dump] {
+        let file = fs::File::open(file).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+    assert!(matches!(notes_without_database()[..], [Note::Missing(_)]));
+}
+
+#[test]
 fn misnamed_version_row_is_rejected() {
     let dir = changed_by("UPDATE tree SET name = 'x'");
     assert!(matches!(refused(&dir)[..], [Problem::VersionRowName(_)]));
