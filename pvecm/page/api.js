@@ -106,7 +106,7 @@ async function call(method, path, params) {
 export async function login(password) {
   const made = await send('POST', '/access/ticket', { username: USER, password });
   csrfToken = made.CSRFPreventionToken;
-  setCookie(made.ticket, LIFETIME);
+  setCookie(made.ticket);
 }
 
 /**
@@ -132,7 +132,7 @@ export async function resume() {
 /** Forgets the login. */
 export function logout() {
   csrfToken = '';
-  setCookie('', 0);
+  setCookie('');
 }
 
 /** @returns {string} */
@@ -155,11 +155,11 @@ function age(stamp = '') {
 }
 
 /**
- * @param {string} value
- * @param {number} lifetime
+ * Like Proxmox VE's interface, which shares it, this lets the cookie end with the browser.
+ * @param {string} value Empty to remove it.
  */
-function setCookie(value, lifetime) {
-  const flags = `Path=/; Secure; SameSite=Strict; Max-Age=${lifetime}`;
+function setCookie(value) {
+  const flags = `Path=/; Secure; SameSite=Strict${value ? '' : '; Max-Age=0'}`;
   // biome-ignore lint/suspicious/noDocumentCookie: the Cookie Store API is missing in older browsers
   document.cookie = `${COOKIE}=${encodeURIComponent(value)}; ${flags}`;
 }

@@ -87,7 +87,8 @@ export function optionsView() {
     const values = Object.entries({ 'next-id': range, migration });
     const empty = values.filter(([, value]) => !value).map(([key]) => key);
     const params = Object.fromEntries(values.filter(([, value]) => value));
-    if (empty.length > 0) params.delete = empty.join(',');
+    // The old spelling would apply again without `migration`.
+    params.delete = [...empty, 'migration_unsecure'].join(',');
     try {
       await put('/cluster/options', params);
       shown = sent;

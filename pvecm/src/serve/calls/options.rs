@@ -20,6 +20,8 @@ const MAC_PREFIX: &str = "BC:24:11";
 const VALUE_MAX: usize = 64 * 1024;
 /// This option is stored as comments.
 const DESCRIPTION: &str = "description";
+/// The old spelling of `migration: insecure`.
+const UNSECURE: &str = "migration_unsecure";
 
 /// Type of a value.
 #[derive(Clone, Copy)]
@@ -72,7 +74,7 @@ const KEYS: &[(&str, Kind)] = &[
     ("mac_prefix", Kind::Text),
     ("max_workers", Kind::Count),
     ("migration", Kind::Object(TRANSFER)),
-    ("migration_unsecure", Kind::Bool),
+    (UNSECURE, Kind::Bool),
     ("next-id", Kind::Object(&["lower", "upper"])),
     (
         "notify",
@@ -245,6 +247,22 @@ impl Config {
         config
     }
 
+    /// `migration`, with the type that the older `migration_unsecure` gives it if it has none.
+    fn migration(&self) -> Option<String> {
+        let written = self.values.get("migration");
+        let Some(old) = self.values.get(UNSECURE) else {
+            return written.cloned();
+        };
+        let written = written.map_or("", String::as_str);
+        if properties(written, TRANSFER).is_ok_and(|parts| parts.contains_key("type")) {
+            return Some(written.to_owned());
+        }
+        Some(match ["1", "on", "yes", "true"].contains(&old.as_str()) {
+            true => format!("insecure,{written}"),
+            false => format!("secure,{written}"),
+        })
+    }
+
     fn text(&self) -> String {
         let comments = self.description.lines();
         let comments = comments.map(|line| format!("#{}\n", encode(line)));
@@ -266,7 +284,12 @@ impl Config {
         let mut shown = Map::new();
         shown.insert(DESCRIPTION.to_owned(), self.description.as_str().into());
         shown.insert("mac_prefix".to_owned(), MAC_PREFIX.into());
-        for (key, value) in &self.values {
+        let mut values = self.values.clone();
+        values.extend(
+            self.migration()
+                .map(|value| ("migration".to_owned(), value)),
+        );
+        for (key, value) in &values {
             let value = match kind(key) {
                 None => continue,
                 Some(Kind::Object(keys)) => match properties(value, keys) {
@@ -343,6 +366,18 @@ mod tests {
         written.assert_contains("\nother: kept\n");
         written.assert_lacks("crs");
         assert_eq!(Config::default().text(), "\n");
+    }
+
+    #[test]
+    fn old_option_gives_migration_its_type() {
+        let shown = |text| Config::parse(text).shown()["migration"].clone();
+        assert_eq!(shown("migration_unsecure: 1"), json!({"type": "insecure"}));
+        assert_eq!(
+            shown("migration_unsecure: 1\nmigration: network=10.0.0.0/8"),
+            json!({"type": "insecure", "network": "10.0.0.0/8"})
+        );
+        let both = shown("migration_unsecure: 1\nmigration: secure");
+        assert_eq!(both, json!({"type": "secure"}));
     }
 
     #[test]

@@ -217,6 +217,8 @@ async function edit(page) {
   await page.getByRole('insertion').getByText('keyboard: de').waitFor();
   await text.fill(`${opened}keyboard: de\nlanguage: de\n`);
   // The text remains when the login expires.
+  const cookies = await context.cookies();
+  if (cookies.some((it) => it.expires !== -1)) throw new Error('the login outlasts the browser');
   await context.clearCookies();
   await page.evaluate(() => document.dispatchEvent(new Event('visibilitychange')));
   await accept(page);
