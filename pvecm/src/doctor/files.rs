@@ -9,7 +9,7 @@ use corosync_client::config;
 use corosync_client::host::any_node;
 use corosync_os::text::ShellCommand;
 
-use super::facts::{Facts, Interface, Text};
+use super::facts::{Facts, Interface, Mode, Text};
 use super::{Check, Finding};
 use crate::cluster::conf::{ClusterConf, NodeEntry, verify};
 use crate::cluster::value::{NodeName, listed};
@@ -22,6 +22,7 @@ const LOCK_SLACK: Duration = Duration::from_secs(60);
 const KEY_SIZES: std::ops::RangeInclusive<u64> = 128..=4096;
 
 const CONFIGURATION: &str = "configuration";
+const AUTHKEY: &str = "/etc/corosync/authkey";
 const LOCAL: &str = "/etc/corosync/corosync.conf";
 const SHARED: &str = "/etc/pve/corosync.conf";
 pub(super) const EDIT: &str =
@@ -338,7 +339,7 @@ fn set_address(facts: &Facts, conf: &ClusterConf, link: u8, lost: Option<IpAddr>
 
 /// Checks the cluster's key.
 pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
-    let check = Check::new("key", "/etc/corosync/authkey");
+    let check = Check::new("key", AUTHKEY);
     let Some(conf) = facts.conf() else {
         return Vec::new();
     };
@@ -370,6 +371,20 @@ pub(super) fn authkey(facts: &Facts) -> Vec<Finding> {
             vec![check.warn(what, "'chmod 0400 /etc/corosync/authkey'")]
         }
         Some(key) => vec![check.ok(format!("mode {:04o}", key.mode))],
+    }
+}
+
+/// Proxmox VE's own join leaves the key readable for all. That is worth changing, but no fault of this node.
+pub(crate) fn excuse_key_of_proxmox_ve(facts: &Facts, findings: &mut [Finding]) {
+    let is_usual = |key: &Mode| key.mode == 0o644 && key.uid == 0 && KEY_SIZES.contains(&key.size);
+    if !facts.authkey.as_ref().is_some_and(is_usual) {
+        return;
+    }
+    for finding in findings.iter_mut().filter(|it| it.subject == AUTHKEY) {
+        *finding = Check::new("key", AUTHKEY).warn(
+            "mode 0644, as a join with Proxmox VE's tools leaves it: all local users can read it",
+            "'chmod 0400 /etc/corosync/authkey'",
+        );
     }
 }
 
@@ -458,7 +473,10 @@ pub(super) fn locks(facts: &Facts) -> Vec<Finding> {
         return Vec::new();
     };
     let is_old = |age: Duration| age > LOCK_LIFETIME + LOCK_SLACK;
-    let old = files.locks.iter().filter(|lock| is_old(lock.age));
+    // An expired lock of HA is how its manager knows that a node is fenced; it stays until the node is back.
+    let is_of_ha = |name: &str| name == "ha_manager_lock" || name.starts_with("ha_agent_");
+    let old = files.locks.iter();
+    let old = old.filter(|lock| is_old(lock.age) && !is_of_ha(&lock.name));
     let mut findings: Vec<Finding> = old
         .map(|lock| {
             let subject = format!("/etc/pve/priv/lock/{}", lock.name);

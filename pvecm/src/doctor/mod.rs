@@ -11,6 +11,7 @@
 //! | `strays` | reporting files that were written while nothing was mounted |
 //! | `units` | asking systemd for the services of `pvecm`, and checking them |
 //! | `watches` | asking systemd for the services that reload others, and checking them |
+//! | `ha` | checking what HA makes of members without Proxmox VE |
 //! | `hazards` | checking `corosync.conf` against the programs of each node |
 //! | `needed` | finding and reporting missing files of the cluster |
 //! | `moved`, `node`, `cluster`, `files`, `qdevice`, `replication` | the other checks |
@@ -25,6 +26,7 @@ mod cluster;
 pub mod facts;
 mod files;
 mod gather;
+pub(crate) mod ha;
 pub(crate) mod hazards;
 mod moved;
 mod needed;
@@ -47,6 +49,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 pub use facts::Facts;
+pub(crate) use files::excuse_key_of_proxmox_ve;
 pub use gather::{gather, interfaces};
 pub(crate) use needed::add_missing_files;
 

@@ -5,7 +5,8 @@ use corosync_os::cli::colour;
 use crate::change::need_root;
 use crate::cli::Doctor;
 use crate::doctor::{
-    Report, add_missing_files, examine, gather, hazards, root_login, strays, units, watches,
+    Report, add_missing_files, examine, excuse_key_of_proxmox_ve, gather, ha, hazards, root_login,
+    strays, units, watches,
 };
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::Host;
@@ -23,6 +24,10 @@ pub fn run(host: &Host, args: Doctor) -> CommandResult {
     let facts = gather(host);
     let mut findings = examine(&facts);
     add_missing_files(host, &facts, &mut findings);
+    if host.has_proxmox_ve() {
+        excuse_key_of_proxmox_ve(&facts, &mut findings);
+    }
+    findings.extend(ha::check(host, &facts));
     findings.extend(hazards::check(&facts));
     findings.extend(root_login::check(host, &facts));
     findings.extend(strays::check(host));

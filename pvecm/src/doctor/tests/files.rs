@@ -164,6 +164,26 @@ fn leftovers_of_others_are_found() {
 }
 
 #[test]
+fn lock_of_a_fenced_node_is_no_finding() {
+    let found = after(|facts| {
+        let lock = &mut files(facts).locks[0];
+        (lock.name, lock.age) = ("ha_agent_n2_lock".to_owned(), Duration::from_secs(300));
+    });
+    found.assert_none();
+}
+
+#[test]
+fn key_as_proxmox_ve_leaves_it_is_no_failure() {
+    for (mode, is_healthy) in [(0o644, true), (0o666, false)] {
+        let mut facts = healthy();
+        facts.authkey = file(mode, 256);
+        let mut found = examine(&facts);
+        excuse_key_of_proxmox_ve(&facts, &mut found);
+        assert_eq!(Report::new(&facts, found).is_healthy(), is_healthy);
+    }
+}
+
+#[test]
 fn guests_under_old_name_are_found() {
     let alone = |name: &'static str| {
         move |facts: &mut Facts| {
