@@ -12,7 +12,7 @@ use crate::cluster::value::{Fingerprint, Links};
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::token::JoinToken;
 use crate::host::keys::updatecerts;
-use crate::host::network::API_PORT;
+use crate::host::network::{API_PORT, PAGE_PORT};
 use crate::host::remote::api::{Credentials, Session, authenticate};
 use crate::host::remote::client::{Client, Target, Trust};
 use crate::host::remote::connection::ssh_program;
@@ -335,6 +335,10 @@ fn over_https(
     let trust = target.fingerprint.map_or(Trust::System, Trust::Pinned);
     let trust = authenticate(&client, trust, &prompt, &|line| machine.report(line))?;
     let mut session = Session::login(client, trust, &credentials, &prompt)?;
+    if matches!(credentials, Credentials::Token(_)) && session.ignores_token() {
+        let page = Client::new(Target::new(&target.host, PAGE_PORT), &interrupted)?;
+        session = session.moved_to(page)?;
+    }
     machine.report("Login succeeded.");
     work(&mut session)
 }

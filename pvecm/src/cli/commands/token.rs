@@ -10,8 +10,9 @@ use crate::cli::{Token, TokenAction};
 use crate::error::{CommandError, CommandResult};
 use crate::host::keys::cert::fingerprint;
 use crate::host::keys::token::{JoinToken, Tokens};
+use crate::host::network::PAGE_PORT;
 use crate::host::terminal::output::{Format, notice, show, show_as_is};
-use crate::host::{Host, pve, unix_time};
+use crate::host::{Host, pve, services, unix_time};
 
 /// Creates, lists or revokes tokens.
 ///
@@ -35,6 +36,12 @@ fn make(host: &Host, tokens: &Tokens, args: &Token) -> CommandResult {
         return Err(CommandError::refused(
             "this node is not in a cluster: create one with 'pvecm create'",
         ));
+    }
+    if host.has_proxmox_ve() && services::has_ended("pvecm-rs-page.service") {
+        return Err(CommandError::refused(format!(
+            "Proxmox VE's API does not know join tokens: run 'systemctl start pvecm-rs-page', which takes them \
+             on TCP port {PAGE_PORT}, and then this again; or join with root's password"
+        )));
     }
     let address = host.address()?.to_string();
     let fingerprint = fingerprint(host, host.name.as_str())?;

@@ -34,6 +34,8 @@ use crate::error::{CommandError, CommandResult};
 
 /// Port of the API on each node.
 pub const API_PORT: u16 = 8006;
+/// Port of this program's API on a node of Proxmox VE, whose own has the usual one.
+pub(crate) const PAGE_PORT: u16 = 8016;
 
 /// Addresses of this node's interfaces.
 ///

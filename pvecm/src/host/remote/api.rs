@@ -12,6 +12,7 @@ use super::peer::{ClusterNode, Facts, NotAdmitted, Peer, Request, VmidOwner};
 use crate::cluster::value::{LINK_MAX, NodeName};
 use crate::cluster::version::{PROGRAM, Version};
 use crate::error::{CommandError, CommandResult};
+use crate::host::network::PAGE_PORT;
 use crate::host::remote::info::Admitted;
 use crate::host::terminal::secret::{Prompt, Secret};
 use crate::host::unix_time;
@@ -172,6 +173,26 @@ impl<'a> Session<'a> {
             name: "Authorization",
             value: token.clone(),
         }];
+    }
+
+    /// Whether the member has not even looked at the join token, which means that it is Proxmox VE.
+    pub(crate) fn ignores_token(&self) -> bool {
+        let reply = self.call(Method::GET, "/cluster/config/apiversion", &[]);
+        reply.is_ok_and(|reply| reply.status == 401 && reply.reason == "No ticket")
+    }
+
+    /// Continues with this program's API, which a node of Proxmox VE serves on another port.
+    pub(crate) fn moved_to(self, client: Client<'a>) -> CommandResult<Self> {
+        match client.verify_certificate(self.trust) {
+            Ok(()) => Ok(Self { client, ..self }),
+            Err(CallError::Interrupted) => Err(crate::host::stop::interrupted()),
+            Err(error) => Err(CommandError::refused(format!(
+                "'{}' runs Proxmox VE, which takes join tokens only on TCP port {PAGE_PORT}: {error}; run \
+                 'systemctl start pvecm-rs-page' there and allow the port in its firewall, or join with \
+                 root's password",
+                client.target().host()
+            ))),
+        }
     }
 
     fn ticket(&self, form: &[(String, String)]) -> CommandResult<Value> {

@@ -316,3 +316,17 @@ fn taken_vmid_names_its_owner() {
         assert_eq!(taken[&100], VmidOwner::Unknown(whose.to_owned()));
     }
 }
+
+#[test]
+fn token_goes_to_the_page_of_a_member_that_ignores_it() {
+    let (proxy, page) = (
+        Member::start(|_| Some(no("401 No ticket"))),
+        Member::start(|_| None),
+    );
+    assert!(!token_session(&page, TOKEN).ignores_token());
+    assert!(token_session(&proxy, TOKEN).ignores_token());
+    let moved = |port| token_session(&page, TOKEN).moved_to(client(port));
+    moved(page.port).unwrap().facts().unwrap();
+    // It has another certificate.
+    moved(proxy.port).assert_fails("'systemctl start pvecm-rs-page' there");
+}
