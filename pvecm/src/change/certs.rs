@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use serde_json::json;
 
 use super::need_root;
+use super::proxmox_ve::following_certificate;
 use super::step::{self, Change, Node, Step, print_plan};
 use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
@@ -178,7 +179,7 @@ impl<'a> Change<'a> for Rollover<'a> {
             // The service of each other node does that automatically.
             steps.push(Step::repeatable(
                 "issue a certificate of the new CA for this node, unless it has one",
-                |it: &mut Self| it.node.update_files(),
+                |it: &mut Self| following_certificate(it.node, || it.node.update_files()),
             ));
         }
         steps

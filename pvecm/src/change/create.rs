@@ -8,6 +8,7 @@ use clap::Args;
 use corosync_client::config::IpVersion;
 use corosync_os::text::ShellCommand;
 
+use super::proxmox_ve::{Firewall, following_certificate};
 use super::step::{Change, Node, Step, print_plan, run_on_node};
 use crate::change::{self, need_root, task};
 use crate::cluster::conf::{self, ClusterConf, FirstNode};
@@ -91,7 +92,10 @@ pub(crate) fn run_keeping(host: &Host, args: &Create, keeps_sshd_config: bool) -
         // Another command may have created one since.
         let text = check(host, args)?;
         let command = ShellCommand::new("pvecm create").arg(&name);
-        run_on_node(node, command.as_str(), &mut Creation { node, text })
+        let _firewall = Firewall::hold(host)?;
+        following_certificate(node, || {
+            run_on_node(node, command.as_str(), &mut Creation { node, text })
+        })
     })
 }
 

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use corosync_os::text::ShellCommand;
 
+use super::proxmox_ve::{self, Firewall};
 use super::step::{Change, Node, Step, print_plan, run_on_node};
 use crate::change::qdevice::DepartingNode;
 use crate::change::{self, ha, need_root};
@@ -25,7 +26,7 @@ use crate::host::keys::{cert, ssh};
 use crate::host::name::BESIDE;
 use crate::host::pve::{self, State};
 use crate::host::services::{FILE_SYSTEM, MESSAGING};
-use crate::host::system::{Machine, ThisMachine, reload_api};
+use crate::host::system::{Machine, ThisMachine};
 use crate::host::terminal::output::{notice, progress};
 use crate::host::terminal::question::confirm;
 use crate::host::undo::transaction::Transaction;
@@ -44,6 +45,8 @@ pub struct Leave {
 
 /// Directory for backups.
 const BACKUP: &str = "/var/lib/pve-cluster/backup";
+/// The lock of the key that signs tickets.
+const AUTHKEY_LOCK: &str = "priv/lock/authkey";
 /// Directories of guests in a node's directory.
 const GUESTS: [&str; 3] = ["lxc", "openvz", "qemu-server"];
 
@@ -90,8 +93,10 @@ pub(crate) fn separated(host: &Host, args: &Leave) -> CommandResult<bool> {
     }
     let machine = ThisMachine::watched()?;
     let lock = change::begin(host)?;
+    let firewall = Firewall::hold(host)?;
     let mut separation = Separation::new(host, &machine, leave_plan);
     let separated = run_on_node(separation.node, "pvecm leave", &mut separation);
+    drop(firewall);
     if separated.is_err() && separation.is_out {
         notice(
             "the other nodes do not expect this one any more: run 'pvecm leave' again, it does the rest",
@@ -103,9 +108,7 @@ pub(crate) fn separated(host: &Host, args: &Leave) -> CommandResult<bool> {
     drop(machine.services().control("reset-failed", &[MESSAGING]));
     // Restarted services run commands that need the lock.
     drop(lock);
-    for failure in reload_api(&machine) {
-        notice(&format!("warning: {failure}"));
-    }
+    proxmox_ve::reload(separation.node);
     progress(&format!(
         "this node is no longer in a cluster; its old database is in '{}'",
         separation.backup.display()
@@ -153,7 +156,7 @@ impl LeavePlan {
         let quorate = pve::state(&host.paths) == State::Writable;
         // Without quorum, nothing can be taken out of HA here.
         if quorate && !others.is_empty() {
-            ha::refuse_managed(host, &[&host.name], "or migrate it, and run this again")?;
+            refuse_managed(host)?;
         }
         Ok(Self {
             others,
@@ -218,6 +221,14 @@ impl LeavePlan {
         self.conf.nodes().iter().all(|node| node.name == own)
     }
 
+    /// Removes from the tree what Proxmox VE would do with the other nodes.
+    fn forget_jobs(&self, host: &Host) -> CommandResult {
+        // The nodes that have quorum may have started this node's HA guests.
+        let kept = if self.quorate { &self.guests[..] } else { &[] };
+        ha::forget(host, kept)?;
+        files::remove(&host.paths.pve("replication.cfg")).map(drop)
+    }
+
     /// The node that is asked first to remove this one, if any can.
     fn helper(&self) -> Option<&NodeEntry> {
         self.others.first().filter(|_| self.quorate)
@@ -270,6 +281,10 @@ impl LeavePlan {
         }
         Ok(false)
     }
+}
+
+fn refuse_managed(host: &Host) -> CommandResult {
+    ha::refuse_managed(host, &[&host.name], "or migrate it, and run this again")
 }
 
 /// Has another node remove this one. On Proxmox VE this program has another name; if it is not there,
@@ -330,10 +345,13 @@ impl<'a> Separation<'a> {
 impl<'a> Change<'a> for Separation<'a> {
     fn steps(&self) -> Vec<Step<'a, Self>> {
         let host = self.node.host;
-        let mut steps = Vec::new();
+        let ha = ha::Services::running(host);
+        let mut steps = Vec::from_iter(ha.stop(self.node));
         if let Some(helper) = self.leave_plan.helper() {
             let description = format!("have '{}' run {}", helper.name, removal(host));
             steps.push(Step::repeatable(description, |it: &mut Self| {
+                // HA may have brought a guest since the plan was made.
+                refuse_managed(it.node.host)?;
                 it.is_out = it.leave_plan.leave(it.node.host, it.node.machine)?;
                 Ok(())
             }));
@@ -358,12 +376,14 @@ impl<'a> Change<'a> for Separation<'a> {
                 Self::remove_files,
             ),
             Step::new(
-                "remove corosync.conf, other nodes' directories and keys from the tree",
+                "remove corosync.conf, other nodes' directories and keys from the tree, and the cluster's HA \
+                 resources and replication jobs",
                 |it: &mut Self, transaction| {
                     let Node { host, machine } = it.node;
-                    machine
-                        .services()
-                        .in_local_mode(host, &mut || forget_cluster(host, machine, transaction))
+                    machine.services().in_local_mode(host, &mut || {
+                        it.leave_plan.forget_jobs(host)?;
+                        forget_cluster(host, machine, transaction)
+                    })
                 },
             ),
             Step::new(
@@ -383,6 +403,7 @@ impl<'a> Change<'a> for Separation<'a> {
             let description = "remove the service and key of the QDevice";
             steps.push(Step::repeatable(description, Self::remove_device).is_final());
         }
+        steps.extend(ha.start(self.node));
         steps
     }
 }
@@ -410,6 +431,10 @@ impl Separation<'_> {
 
     fn certify(&mut self, transaction: &mut Transaction) -> CommandResult {
         let Node { host, machine } = self.node;
+        if host.has_proxmox_ve() {
+            // If it stays, the update below says so.
+            drop(fs::remove_dir(host.paths.pve(AUTHKEY_LOCK)));
+        }
         self.node.save_own_files(transaction)?;
         for file in ssh::local_files(host) {
             transaction.save(&file)?;
@@ -471,6 +496,10 @@ fn forget_cluster(
     transaction: &mut Transaction,
 ) -> CommandResult {
     files::remove(&host.paths.cluster_conf())?;
+    if host.has_proxmox_ve() {
+        // `pvestatd` would take it to replace the key, and could not release it once local mode has ended.
+        files::make_directory(&host.paths.pve(AUTHKEY_LOCK))?;
+    }
     cert::forget(host)?;
     let nodes = host.paths.pve("nodes");
     for entry in files::names(&nodes)? {

@@ -21,6 +21,7 @@ pub mod link;
 pub(crate) mod mark;
 pub mod node;
 pub mod probation;
+pub(crate) mod proxmox_ve;
 pub mod qdevice;
 pub mod readd;
 pub mod renumber;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::diff::version_change;
+use super::proxmox_ve::{self, Firewall};
 use super::step::{self, Change, Node, Step, print_plan};
 use crate::change::{self, need_root};
 use crate::cluster::conf::ClusterConf;
@@ -19,7 +20,7 @@ use crate::host::corosync::conf_file;
 use crate::host::files::{self, PUBLIC};
 use crate::host::pve::{self, State};
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
-use crate::host::system::{ThisMachine, online_nodes, poll_for, reload_api};
+use crate::host::system::{ThisMachine, online_nodes, poll_for};
 use crate::host::terminal::output::waiting;
 use crate::host::{Host, clusterconf};
 
@@ -62,6 +63,7 @@ struct Renumbered<'a> {
     new: ClusterConf,
     /// Whether the node is back in its cluster already.
     is_back: bool,
+    firewall: Option<Firewall>,
 }
 
 impl<'a> Renumbered<'a> {
@@ -84,6 +86,7 @@ impl<'a> Renumbered<'a> {
             old,
             new,
             is_back,
+            firewall: None,
         })
     }
 
@@ -131,11 +134,12 @@ impl<'a> Renumbered<'a> {
             );
         } else {
             machine.report("this node has moved; it has quorum again when the same command has run on most nodes");
+            if host.has_proxmox_ve() {
+                machine.report("then run it here again, for a certificate with the new address");
+            }
         }
-        // They renew the certificate once there is quorum.
-        for failure in reload_api(machine) {
-            machine.report(&format!("warning: {failure}"));
-        }
+        // pvecm-serve renews the certificate once there is quorum.
+        proxmox_ve::reload(self.node);
         let device = self.new.device().and_then(|it| it.host.parse().ok());
         if let Some(server) = device.and_then(|it| self.moves.moved(it)) {
             machine.report(&format!(
@@ -163,6 +167,8 @@ impl<'a> Change<'a> for Renumbered<'a> {
         }
         let start = |it: &mut Self| {
             it.control(Verb::Start)?;
+            // The ring needs rules for the new addresses.
+            it.firewall = None;
             services::start_device(&it.new, &|verb, units| {
                 it.node.machine.services().control(verb, units)
             });
@@ -171,6 +177,7 @@ impl<'a> Change<'a> for Renumbered<'a> {
         vec![
             hosts.is_final(),
             Step::repeatable("stop pve-cluster and corosync", |it: &mut Self| {
+                it.firewall = Some(Firewall::hold(it.node.host)?);
                 it.control(Verb::Stop)
             }),
             Step::repeatable(write.clone(), Self::write_conf).reports(write),

@@ -5,9 +5,12 @@ use std::time::Duration;
 use clap::Args;
 
 use super::need_root;
+use super::proxmox_ve::following_certificate;
+use super::step::Node;
 use crate::error::CommandResult;
 use crate::host::Host;
 use crate::host::keys::updatecerts::{Stop, UpdateOptions, update_node};
+use crate::host::system::ThisMachine;
 use crate::host::terminal::output::notice;
 
 /// `updatecerts`.
@@ -44,7 +47,8 @@ pub fn run(host: &Host, args: &Updatecerts) -> CommandResult {
         dry_run: args.dry_run,
         timeout: Duration::from_secs(args.timeout),
     };
-    match update_node(host, options) {
+    let machine = ThisMachine::unwatched();
+    match following_certificate(Node::new(host, &machine), || update_node(host, options)) {
         Err(Stop::Late(failure)) if args.silent => {
             notice(&failure.to_string());
             Ok(())

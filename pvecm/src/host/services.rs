@@ -145,6 +145,14 @@ pub(crate) fn api_names(has_proxmox_ve: bool) -> &'static str {
 /// Reloads the services that use the node's certificate and name, through `control`. Returns what
 /// failed; not every node has all of these services.
 pub fn reload_api(control: &dyn Fn(&str, &[&str]) -> CommandResult) -> Vec<CommandError> {
+    reload(&API, control)
+}
+
+/// Reloads those of these services that run; returns what failed.
+pub(crate) fn reload(
+    units: &[&str],
+    control: &dyn Fn(&str, &[&str]) -> CommandResult,
+) -> Vec<CommandError> {
     let reload = |unit: &&str| {
         // This command may have been started by one of them, so it must not wait.
         let failure = control("try-reload-or-restart", &["--no-block", unit]).err()?;
@@ -152,7 +160,7 @@ pub fn reload_api(control: &dyn Fn(&str, &[&str]) -> CommandResult) -> Vec<Comma
         let is_there = !text.contains("not found") && !text.contains("not loaded");
         is_there.then_some(failure)
     };
-    API.iter().filter_map(reload).collect()
+    units.iter().filter_map(reload).collect()
 }
 
 /// A command line prefix that keeps a program running when the service or session that started it

@@ -11,8 +11,8 @@ use corosync_os::text::ShellCommand;
 
 use super::guests::{self, Guest};
 use super::{Plan, member, unfinished};
-use crate::change::qdevice;
 use crate::change::step::{Change, FailedChange, Node, Step, run_with};
+use crate::change::{ha, proxmox_ve, qdevice};
 use crate::cluster::conf::ClusterConf;
 use crate::cluster::value::listed;
 use crate::error::{CommandError, CommandResult, code};
@@ -24,7 +24,7 @@ use crate::host::remote::info::Admitted;
 use crate::host::remote::peer::{Facts, NotAdmitted, Peer};
 use crate::host::services::{self, FILE_SYSTEM, MESSAGING, Verb};
 use crate::host::stop::interrupted;
-use crate::host::system::{Machine, reload_api};
+use crate::host::system::Machine;
 use crate::host::terminal::output::waiting;
 use crate::host::undo::transaction::Transaction;
 use crate::host::undo::{journal, rollback};
@@ -113,6 +113,8 @@ impl<'a> Change<'a> for Join<'a> {
         let key = paths.corosync("authkey");
         let backup = paths.database("backup");
         let mut steps = vec![Step::new(self.node.ssh_preparation(), Self::prepare_ssh)];
+        let ha = ha::Services::running(self.node.host);
+        steps.extend(ha.stop(self.node));
         if plan.replaces_leftover {
             let description = format!("have '{peer}' remove the entry of the interrupted join");
             steps.push(Step::repeatable(description, Self::remove_leftover));
@@ -165,6 +167,7 @@ impl<'a> Change<'a> for Join<'a> {
         }
         let prune = Step::repeatable("delete old backups of the database", Self::prune);
         steps.push(prune.is_final());
+        steps.extend(ha.start(self.node));
         steps
     }
 }
@@ -622,7 +625,5 @@ pub fn finish(host: &Host, machine: &dyn Machine) {
         "successfully added node '{}' to cluster.",
         host.name
     ));
-    for failure in reload_api(machine) {
-        machine.report(&format!("warning: {failure}"));
-    }
+    proxmox_ve::reload(Node { host, machine });
 }

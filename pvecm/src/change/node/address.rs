@@ -7,9 +7,10 @@ use std::net::IpAddr;
 
 use corosync_os::text::ShellCommand;
 
-use super::{Ring, named, reload, restart};
+use super::{Ring, named, restart};
 use crate::change::leftovers::mentions;
 use crate::change::link::{NewAddress, moved, refuse_taken};
+use crate::change::proxmox_ve::{self, Firewall};
 use crate::change::rollout::Rollout;
 use crate::change::step::{self, Change, Node, Step};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
@@ -190,13 +191,14 @@ impl Move<'_> {
     fn restart(&mut self) -> CommandResult {
         let name = self.node.host.name.as_str();
         let tells = |members: &pve::Members| members.address(name) == Some(self.new);
+        let _firewall = Firewall::hold(self.node.host)?;
         restart(self.node, &tells)
     }
 
     fn finish(&mut self) -> CommandResult {
         let Node { host, machine } = self.node;
         let name = host.name.as_str();
-        reload(machine);
+        proxmox_ve::reload(self.node);
         let places = self.places()?;
         machine.report(&match places.iter().any(|place| place.is_at(self.new)) {
             true => format!("node '{name}' is at '{}'", self.new),

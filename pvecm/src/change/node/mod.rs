@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `address` | `node set-address` |
 //! | `rename` | `node rename` |
+//! | `references` | settings that have the old name |
 //!
 //! Both run on the node itself, after its administrator has changed the address or name of the
 //! system, which is only checked here. The shared configuration follows in steps that can be rolled
 //! back or repeated, so an interrupted command can simply be run again.
 
 mod address;
+mod references;
 mod rename;
 #[cfg(test)]
 mod tests;
@@ -28,7 +30,7 @@ use crate::cluster::value::NodeName;
 use crate::error::{CommandError, CommandResult};
 use crate::host::network::hosts;
 use crate::host::services::{FILE_SYSTEM, Verb};
-use crate::host::system::{Machine, ThisMachine, online_nodes, poll_for, reload_api};
+use crate::host::system::{Machine, ThisMachine, online_nodes, poll_for};
 use crate::host::terminal::output::waiting;
 use crate::host::{Host, clusterconf, files, pve};
 
@@ -66,7 +68,8 @@ pub enum NodeAction {
     /// First rename the machine ('hostnamectl set-hostname NEW'), and change the name in this node's line in
     /// /etc/hosts (or the DNS). The command then moves the guests and all other files to the new directory,
     /// creates certificate and keys, changes the configuration, and removes what is left of the old name.
-    /// Running guests are not affected. A failure rolls the changes back. Can be repeated.
+    /// On Proxmox VE, the services and the lists of nodes in its settings follow. Running guests are not
+    /// affected. A failure rolls the changes back. Can be repeated.
     Rename {
         /// Name of this node in the cluster
         old: NodeName,
@@ -197,12 +200,6 @@ fn restart(node: Node<'_>, is_it: &dyn Fn(&pve::Members) -> bool) -> CommandResu
             TIMEOUT.as_secs()
         ))
     })
-}
-
-/// Makes the API services reload names and certificates.
-fn reload(machine: &dyn Machine) {
-    // The change is complete, even if a service cannot reload.
-    drop(reload_api(machine));
 }
 
 /// Checks that this node has an address and its name resolves to it.

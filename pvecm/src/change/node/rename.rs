@@ -6,6 +6,9 @@
 //! last; then the old name is unknown. An error or signal before that moves everything back,
 //! including what an earlier run has moved. After that, only the remains of the old name are left
 //! to remove.
+//!
+//! Proxmox VE's HA services stay stopped after an error: they could only start under the new name, and a
+//! manager on a node that the cluster does not know keeps its lock and does nothing.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -14,9 +17,10 @@ use std::path::{Path, PathBuf};
 
 use corosync_os::text::ShellCommand;
 
-use super::{Ring, named, reload, restart};
+use super::{Ring, named, references, restart};
 use crate::change::ha;
 use crate::change::leftovers::Leftovers;
+use crate::change::proxmox_ve::Firewall;
 use crate::change::rollout::{await_applied, pending};
 use crate::change::step::{self, Change, Node, Step};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
@@ -26,9 +30,9 @@ use crate::host::files::{self, failed};
 use crate::host::keys::updatecerts::own_files;
 use crate::host::lock::ClusterLock;
 use crate::host::network::hosts;
-use crate::host::services::FILE_SYSTEM;
+use crate::host::services::{FILE_SYSTEM, Verb};
 use crate::host::system::Machine;
-use crate::host::{clusterconf, pve};
+use crate::host::{Host, clusterconf, pve};
 
 /// Files that are created again under the new name instead of moved.
 const MADE_ANEW: [&str; 4] = [
@@ -51,6 +55,10 @@ pub(super) struct Rename<'a> {
     /// Whether the cluster file system uses another name and must restart.
     restarts: bool,
     lock: Option<ClusterLock>,
+    ha: ha::Services,
+    /// Whether `ha` may be stopped.
+    is_ha_stopped: bool,
+    firewall: Option<Firewall>,
     /// What became of the moved files after an error; nothing if they were not moved back.
     back: Option<String>,
 }
@@ -90,6 +98,9 @@ impl<'a> Rename<'a> {
             entry,
             restarts: served != new.as_str(),
             lock: None,
+            ha: ha::Services::running_or_enabled(host),
+            is_ha_stopped: false,
+            firewall: None,
             back: None,
         };
         if !host.paths.has_cluster() {
@@ -97,6 +108,10 @@ impl<'a> Rename<'a> {
                 return Err(CommandError::refused(format!(
                     "this node is not in a cluster, and its database has no files of a node '{old}'"
                 )));
+            }
+            // Elsewhere, such settings are only left in the database of another machine.
+            if host.has_proxmox_ve() {
+                refuse_bound(host, old, new)?;
             }
             return Ok(found(Entry::None));
         }
@@ -127,7 +142,7 @@ impl<'a> Rename<'a> {
             return Ok(found(Entry::New));
         }
         refuse_own_name(own, old)?;
-        ha::refuse_managed(host, &[old, new], "run this again, and then add it again")?;
+        refuse_bound(host, old, new)?;
         let mut renamed = conf.clone();
         let changed = renamed.rename_node(old.as_str(), new);
         changed.map_err(CommandError::refused)?;
@@ -140,9 +155,16 @@ impl<'a> Rename<'a> {
     /// Runs the steps.
     pub(super) fn run(mut self, lock: Option<ClusterLock>) -> CommandResult {
         self.lock = lock;
+        self.firewall = Some(Firewall::hold(self.node.host)?);
         let Err(undone) = step::run(self.node, "pvecm node rename", &mut self, None) else {
             return Ok(());
         };
+        if self.is_ha_stopped {
+            self.node.machine.report(
+                "the HA services of this node stay stopped until the command has succeeded, or the node has \
+                 its old name back and is rebooted",
+            );
+        }
         let failure = match undone.is_incomplete() {
             true => undone.context(self.node.host, "the rename failed"),
             false => undone.failure,
@@ -162,6 +184,12 @@ impl<'a> Change<'a> for Rename<'a> {
     fn steps(&self) -> Vec<Step<'a, Self>> {
         let Self { old, new, .. } = self;
         let mut steps = Vec::new();
+        if !self.ha.is_empty() {
+            steps.push(Step::repeatable(
+                self.ha.describe(Verb::Stop),
+                Self::stop_ha,
+            ));
+        }
         if self.restarts {
             let description = format!("restart {FILE_SYSTEM}, which serves as '{new}' then");
             steps.push(Step::repeatable(description, |it: &mut Self| {
@@ -200,13 +228,39 @@ impl<'a> Change<'a> for Rename<'a> {
             steps.push(Step::repeatable(description, |it: &mut Self| it.announce()).is_final());
         }
         let description =
+            format!("have the services, and the lists of nodes in /etc/pve, use '{new}'");
+        steps.push(Step::repeatable(description, Self::follow).is_final());
+        let description =
             format!("remove what is left of '{old}', and keep a copy of its directory");
         steps.push(Step::repeatable(description, Self::finish).is_final());
+        steps.extend(self.ha.start(self.node));
         steps
     }
 }
 
 impl Rename<'_> {
+    fn stop_ha(&mut self) -> CommandResult {
+        self.is_ha_stopped = true;
+        self.ha.control(self.node, Verb::Stop)?;
+        match self.entry {
+            Entry::New => Ok(()),
+            // HA may have brought a guest since the checks.
+            _ => refuse_bound(self.node.host, &self.old, &self.new),
+        }
+    }
+
+    fn follow(&mut self) -> CommandResult {
+        let Node { host, machine } = self.node;
+        let followed = references::follow(host, self.old.as_str(), self.new.as_str());
+        if let Some(firewall) = self.firewall.take() {
+            firewall.release_renamed(self.node);
+        }
+        for file in followed? {
+            machine.report(&format!("'{file}' has the new name"));
+        }
+        Ok(())
+    }
+
     /// Writes the configuration with the new name, and waits until all nodes have applied it.
     fn write_conf(&mut self) -> CommandResult {
         let Node { host, machine } = self.node;
@@ -236,7 +290,6 @@ impl Rename<'_> {
         for line in leftovers.purge(host)? {
             machine.report(&line);
         }
-        reload(machine);
         machine.report(&format!("node '{old}' is called '{new}' now"));
         for line in Leftovers::find(host, old)?.lines() {
             machine.report(&line);
@@ -246,9 +299,11 @@ impl Rename<'_> {
                 "on the other nodes: replace '{old}' with '{new}' in /etc/hosts"
             ));
         }
-        machine.report(
-            "services of this node that started under the old name have to start again, a reboot does that",
-        );
+        if !host.has_proxmox_ve() {
+            machine.report(
+                "services of this node that started under the old name have to start again, a reboot does that",
+            );
+        }
         Ok(())
     }
 
@@ -312,6 +367,12 @@ impl Rename<'_> {
             )
         });
     }
+}
+
+/// Rejects a rename that HA or another part of Proxmox VE cannot follow.
+fn refuse_bound(host: &Host, old: &NodeName, new: &NodeName) -> CommandResult {
+    ha::refuse_managed(host, &[old, new], "run this again, and then add it again")?;
+    references::refuse_bound(host, old)
 }
 
 /// Rejects a machine that does not have the new name yet.

@@ -214,7 +214,8 @@ fn rename_changes_configuration_and_moves_files() {
     assert_guests_moved(&fake);
     assert_eq!(fake.host.read("etc/pve/nodes/m1/host.fw"), "[OPTIONS]\n");
     assert_eq!(fake.host.read("etc/pve/nodes/m1/pve-ssl.pem"), "new\n");
-    fake.assert_said("named in storage.cfg:3: nodes n1,n2");
+    let storage = fake.host.read("etc/pve/storage.cfg");
+    assert_eq!(storage, "nfs: x\n\tserver 10.0.0.1\n\tnodes m1,n2\n");
     run(&fake, RENAME).unwrap();
     assert_eq!(done(&fake), ["files", "restart", "reload"]);
 }
@@ -387,4 +388,69 @@ fn rename_checks_before_changing() {
     fake.ring.id = 2;
     assert_refused(&fake, RENAME, "is another one");
     assert_refused(&fake, "rename n7 m1", "n7 is not a known host");
+}
+
+#[test]
+fn services_of_proxmox_ve_follow_a_rename() {
+    let fake = machine("m1", "10.0.0.1");
+    fake.install_proxmox_ve();
+    run(&fake, RENAME).unwrap();
+
+    let calls = fake.calls.take();
+    assert_eq!(calls[0], "stop pve-ha-lrm pve-ha-crm");
+    assert_eq!(calls[calls.len() - 1], "start pve-ha-lrm pve-ha-crm");
+    for unit in [
+        "pve-firewall",
+        "pvestatd",
+        "pvescheduler",
+        "spiceproxy",
+        "pvecm-rs-catch-up",
+    ] {
+        let reload = format!("try-reload-or-restart --no-block {unit}.service");
+        assert!(calls.contains(&reload), "{unit}: {calls:?}");
+    }
+}
+
+#[test]
+fn failed_rename_does_not_start_ha_under_an_unknown_name() {
+    let fake = machine("m1", "10.0.0.1");
+    fake.install_proxmox_ve();
+    fake.break_at(Break::Fails(2));
+    run(&fake, RENAME).unwrap_err();
+    assert_eq!(
+        done(&fake),
+        ["stop pve-ha-lrm pve-ha-crm", "restart", "files"]
+    );
+    fake.assert_said("HA services of this node stay stopped");
+}
+
+#[test]
+fn rename_is_refused_where_proxmox_ve_cannot_follow() {
+    for (file, text, words) in [
+        (
+            "etc/pve/replication.cfg",
+            "local: 200-0\n\ttarget n1\n",
+            "replication jobs",
+        ),
+        ("etc/pve/sdn/zones.cfg", "simple: a\n\tnodes n2,n1\n", "SDN"),
+        ("var/lib/ceph/osd/ceph-0/whoami", "0", "Ceph"),
+        (
+            "etc/pve/nodes/n1/host.fw",
+            "[OPTIONS]\nnftables: 1\n",
+            "nftables",
+        ),
+        (
+            "etc/pve/nodes/n1/qemu-server/100.conf",
+            "lock: backup\n",
+            "old name: 100;",
+        ),
+    ] {
+        let fake = machine("m1", "10.0.0.1");
+        fake.host.write(
+            "etc/pve/.vmlist",
+            r#"{"ids":{"100":{"node":"n1","type":"qemu"}}}"#,
+        );
+        fake.host.write(file, text);
+        assert_refused(&fake, RENAME, words);
+    }
 }

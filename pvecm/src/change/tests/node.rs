@@ -3,6 +3,7 @@
 use super::{Break, Fake, WAYS, at_each_point};
 use crate::change::create::Creation;
 use crate::change::leave::{LeavePlan, Separation};
+use crate::change::proxmox_ve::following_certificate;
 use crate::change::step::{plan, run_on_node};
 use crate::error::CommandResult;
 use crate::test_support::{conf, text};
@@ -65,6 +66,53 @@ fn node_does_not_leave_with_guests_that_ha_would_start_again() {
     assert_eq!(refusal("vm: 100\n\nvm: 200\n", true), Some(true));
     assert_eq!(refusal("vm: 200\n", true), None);
     assert_eq!(refusal("vm: 100\n", false), None);
+}
+
+#[test]
+fn leave_stops_ha_first_and_keeps_only_own_resources() {
+    let node = member();
+    node.install_proxmox_ve();
+    let guests = r#"{"ids":{"100":{"node":"n1","type":"qemu"},"200":{"node":"n2","type":"qemu"}}}"#;
+    let own = "vm: 100\n\tstate started\n\n";
+    node.host.write("etc/pve/.vmlist", guests);
+    node.host.write(
+        "etc/pve/ha/resources.cfg",
+        format!("{own}vm: 200\n\tstate stopped\n"),
+    );
+    let of_cluster = ["etc/pve/ha/manager_status", "etc/pve/replication.cfg"];
+    for file in of_cluster {
+        node.host.write(file, "n2");
+    }
+    // A holder cannot release it across a restart of the file system.
+    let lock = node.host.paths.pve("priv/lock/authkey");
+    std::fs::create_dir_all(&lock).unwrap();
+    leave(&node).unwrap();
+
+    assert_eq!(node.host.read("etc/pve/ha/resources.cfg"), own);
+    assert!(
+        of_cluster
+            .iter()
+            .all(|file| !node.host.paths.at(file).exists())
+    );
+    assert!(!lock.exists());
+    let calls = node.calls.take();
+    assert_eq!(calls[0], "stop pve-ha-lrm pve-ha-crm");
+    assert_eq!(calls[calls.len() - 1], "start pve-ha-lrm pve-ha-crm");
+}
+
+#[test]
+fn proxy_of_proxmox_ve_is_reloaded_for_a_new_certificate_only() {
+    let node = single();
+    node.install_proxmox_ve();
+    for is_new in [true, false] {
+        following_certificate(node.node(), || node.node().update_files()).unwrap();
+        let reloads = node
+            .calls
+            .take()
+            .iter()
+            .any(|call| call.ends_with("pveproxy.service"));
+        assert_eq!(reloads, is_new);
+    }
 }
 
 /// A dry run, and the same list when it is run.

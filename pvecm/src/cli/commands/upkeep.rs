@@ -3,13 +3,17 @@
 
 use std::time::{Duration, Instant};
 
+use crate::change::proxmox_ve::following_certificate;
+use crate::change::step::Node;
 use crate::change::{catch_up, need_root, node_lock};
 use crate::error::{CommandError, CommandResult};
 use crate::host::corosync::{ring, state};
 use crate::host::keys::cert::authkey;
+use crate::host::keys::cert::rollover::{self, Phase};
 use crate::host::keys::updatecerts::{self, UpdateOptions};
 use crate::host::pve::{self, State};
 use crate::host::replication::Replication;
+use crate::host::system::ThisMachine;
 use crate::host::terminal::output::notice;
 use crate::host::undo::journal;
 use crate::host::wait::{now, pause};
@@ -35,11 +39,12 @@ pub(super) struct Upkeep {
     last_failure: Option<CommandError>,
 }
 
-/// `catch-up --watch`: only looks for a missed `corosync.conf`, until the process is ended.
+/// `catch-up --watch`: looks for a missed `corosync.conf`, until the process is ended. On Proxmox VE it also
+/// follows a rollover of the CA.
 pub(crate) fn keep_up(host: Host) -> CommandResult {
     need_root()?;
     let mut upkeep = Upkeep {
-        renew_at: None,
+        renew_at: host.has_proxmox_ve().then(now),
         ..Upkeep::new(host)
     };
     loop {
@@ -96,17 +101,33 @@ impl Upkeep {
             return Ok(());
         }
         self.renew_at = Some(now() + RETRY);
-        if authkey::rotate(&self.host, unix_time())? {
-            tracing::info!("the key of login tickets is a new one");
-        }
         let options = UpdateOptions {
             silent: true,
             ..UpdateOptions::default()
         };
+        if self.host.has_proxmox_ve() {
+            return self.follow_rollover(options);
+        }
+        if authkey::rotate(&self.host, unix_time())? {
+            tracing::info!("the key of login tickets is a new one");
+        }
         if updatecerts::cluster_files(&self.host, options)?.new_certificate {
             tracing::info!("this node has a new certificate");
         }
         (self.renew_at, self.last_failure) = (Some(now() + RENEWAL), None);
+        Ok(())
+    }
+
+    /// Proxmox VE renews its keys and certificates itself, but only those of the CA that signs.
+    fn follow_rollover(&self, options: UpdateOptions) -> CommandResult {
+        let (host, machine) = (&self.host, &ThisMachine::unwatched());
+        if rollover::phase(host) != Phase::Switched {
+            return Ok(());
+        }
+        let update = || updatecerts::cluster_files(host, options);
+        if following_certificate(Node { host, machine }, update)?.new_certificate {
+            notice("this node has a certificate of the new CA");
+        }
         Ok(())
     }
 

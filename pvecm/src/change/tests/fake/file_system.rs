@@ -23,6 +23,7 @@ impl Fake {
                 ("pve-cluster.service", "start" | "restart") => self.mount(),
                 ("pve-cluster.service", "stop") => self.unmount(),
                 ("corosync.service", verb) => self.ring.runs.set(verb != "stop"),
+                ("pve-ha-lrm" | "pve-ha-crm", "start" | "stop") => {}
                 other => panic!("{other:?}"),
             }
         }

@@ -127,6 +127,18 @@ impl Fake {
         }
     }
 
+    /// Makes it a node of Proxmox VE on which HA and the firewall run.
+    pub fn install_proxmox_ve(&self) {
+        for file in [
+            "usr/bin/pveproxy",
+            "run/pve-ha-lrm.pid",
+            "run/pve-ha-crm.pid",
+            "run/lock/pvefw.lck",
+        ] {
+            self.host.write(file, "");
+        }
+    }
+
     pub fn node(&self) -> Node<'_> {
         Node::new(&self.host, self)
     }

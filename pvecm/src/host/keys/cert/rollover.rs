@@ -162,7 +162,8 @@ pub fn step(
         Step::Switch => (
             Phase::Switched,
             "the new CA signs: each node gets a new certificate within an hour, or immediately \
-             with 'pvecm updatecerts' on that node; when all have one, run 'pvecm certs rollover \
+             with 'pvecm updatecerts' on that node; on Proxmox VE without pmxcfs-pve, run '/usr/bin/pvecm \
+             updatecerts --force' and 'systemctl reload pveproxy'; when all have one, run 'pvecm certs rollover \
              finish'",
         ),
         Step::Finish => (Phase::None, "the old CA is no longer trusted"),

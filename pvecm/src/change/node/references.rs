@@ -1,0 +1,176 @@
+//! The settings of Proxmox VE that name a node, when it is renamed.
+
+use std::fs;
+
+use crate::cluster::value::{NodeName, listed};
+use crate::error::{CommandError, CommandResult};
+use crate::host::files::{self, PUBLIC};
+use crate::host::lock::ClusterLock;
+use crate::host::{Host, pve};
+
+/// Files whose lists of nodes follow the name, each with the lock under which Proxmox VE edits it.
+const FILES: [(&str, &str); 7] = [
+    ("storage.cfg", "file-storage_cfg"),
+    ("jobs.cfg", "file-jobs_cfg"),
+    ("ha/groups.cfg", "domain-ha"),
+    ("ha/rules.cfg", "domain-ha"),
+    ("mapping/directory.cfg", "file-mapping_directory_cfg"),
+    ("mapping/pci.cfg", "file-mapping_pci_cfg"),
+    ("mapping/usb.cfg", "file-mapping_usb_cfg"),
+];
+
+/// Puts the new name in place of the old one; returns the files that had it.
+pub(super) fn follow(host: &Host, old: &str, new: &str) -> CommandResult<Vec<&'static str>> {
+    let mut changed = Vec::new();
+    for (file, lock) in FILES {
+        let edited = || {
+            let text = files::read(&host.paths.pve(file))?.unwrap_or_default();
+            let renamed = renamed(&text, old, new);
+            CommandResult::Ok((renamed != text).then_some(renamed))
+        };
+        if edited()?.is_none() {
+            continue;
+        }
+        let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), lock)?;
+        if let Some(text) = edited()? {
+            files::replace(&host.paths.pve(file), &text, PUBLIC)?;
+            changed.push(file);
+        }
+    }
+    Ok(changed)
+}
+
+/// Renames the node in properties like `nodes n1:2,n2`, `node n1` and `map node=n1,path=/x`.
+fn renamed(text: &[u8], old: &str, new: &str) -> Vec<u8> {
+    let of_line = |line: &str| {
+        let (key, value) = property(line)?;
+        let prefix = match key {
+            "node" | "nodes" => "",
+            "map" => "node=",
+            _ => return None,
+        };
+        let of_item = |item: &str| {
+            let rest = item
+                .strip_prefix(prefix)
+                .and_then(|it| it.strip_prefix(old));
+            match rest {
+                Some(rest) if rest.is_empty() || rest.starts_with(':') => {
+                    format!("{prefix}{new}{rest}")
+                }
+                _ => item.to_owned(),
+            }
+        };
+        let items: Vec<String> = value.split(',').map(of_item).collect();
+        let (head, tail) = line.rsplit_once(value)?;
+        Some(format!("{head}{}{tail}", items.join(",")).into_bytes())
+    };
+    let lines = text.split_inclusive(|byte| *byte == b'\n');
+    let lines = lines.map(|line| {
+        let edited = str::from_utf8(line).ok().and_then(of_line);
+        edited.unwrap_or_else(|| line.to_vec())
+    });
+    lines.flatten().collect()
+}
+
+/// Key and value of an indented line.
+fn property(line: &str) -> Option<(&str, &str)> {
+    let (key, value) = line.trim().split_once([' ', '\t'])?;
+    line.starts_with([' ', '\t']).then_some((key, value.trim()))
+}
+
+/// Rejects a rename while something has the old name that cannot follow.
+pub(super) fn refuse_bound(host: &Host, old: &NodeName) -> CommandResult {
+    let read = |file: &str| {
+        let text = files::read(&host.paths.pve(file))?.unwrap_or_default();
+        CommandResult::Ok(String::from_utf8_lossy(&text).into_owned())
+    };
+    let is_old = |(key, value): (&str, &str)| {
+        ["source", "target", "node", "nodes", "exitnodes"].contains(&key)
+            && value.split(',').any(|name| name == old.as_str())
+    };
+    let names_old = |file| CommandResult::Ok(read(file)?.lines().filter_map(property).any(is_old));
+    let mut reasons = Vec::new();
+    if names_old("replication.cfg")? {
+        reasons.push(format!(
+            "replication jobs from or to '{old}' keep their state under that name: remove them ('pvesr \
+             list', 'pvesr delete ID')"
+        ));
+    }
+    for file in ["sdn/zones.cfg", "sdn/controllers.cfg"] {
+        if names_old(file)? {
+            reasons.push(format!(
+                "'{file}' names '{old}', and SDN has to apply a change itself: take the node out there"
+            ));
+        }
+    }
+    let has_daemon = |kind: &&str| {
+        let daemons = fs::read_dir(host.paths.at("var/lib/ceph").join(kind));
+        daemons.is_ok_and(|mut daemons| daemons.next().is_some())
+    };
+    if ["mon", "mgr", "mds", "osd"].iter().any(has_daemon) {
+        reasons.push(
+            "Ceph knows the daemons and disks of this node by its name: remove them from it"
+                .to_owned(),
+        );
+    }
+    let mut guests = pve::guests(&host.paths)?;
+    guests.retain(|_, guest| guest.node == old.as_str());
+    let options = read(&format!("nodes/{old}/host.fw"))?;
+    if !guests.is_empty() && options.lines().any(|line| line.trim() == "nftables: 1") {
+        reasons.push(
+            "the firewall with 'nftables: 1' would drop the rules of the guests for a while: migrate them, \
+             or turn that option off"
+                .to_owned(),
+        );
+    }
+    let mut busy = Vec::new();
+    for id in guests.keys() {
+        for kind in ["qemu-server", "lxc"] {
+            if is_busy(&read(&format!("nodes/{old}/{kind}/{id}.conf"))?) {
+                busy.push(id);
+            }
+        }
+    }
+    if !busy.is_empty() {
+        reasons.push(format!(
+            "guests are locked by tasks that would look for them under the old name: {}; wait for those",
+            listed(busy)
+        ));
+    }
+    match reasons.is_empty() {
+        true => Ok(()),
+        false => Err(CommandError::refused(format!(
+            "this node cannot be renamed yet:\n* {}",
+            reasons.join("\n* ")
+        ))),
+    }
+}
+
+/// Whether a guest's configuration has the lock of a task; the sections are snapshots.
+fn is_busy(conf: &str) -> bool {
+    let current = conf.lines().take_while(|line| !line.starts_with('['));
+    let mut locks = current.filter_map(|line| line.strip_prefix("lock:"));
+    locks.any(|lock| lock.trim() != "suspended")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lists_of_nodes_are_renamed() {
+        for (line, wanted) in [
+            ("\tnodes n2,n1\n", "\tnodes n2,m1\n"),
+            ("\tnodes n1:2,n11:1", "\tnodes m1:2,n11:1"),
+            ("  node n1 \r\n", "  node m1 \r\n"),
+            (
+                "\tmap id=n1,node=n1,path=n1\n",
+                "\tmap id=n1,node=m1,path=n1\n",
+            ),
+        ] {
+            assert_eq!(renamed(line.as_bytes(), "n1", "m1"), wanted.as_bytes());
+        }
+        let others = b"dir: n1\n\tserver n1\n\tcomment nodes n1 \xff\nnodes n1\n\tnodes\n";
+        assert_eq!(renamed(others, "n1", "m1"), others);
+    }
+}

@@ -1,0 +1,105 @@
+//! Brings the services of Proxmox VE along with a change of their node.
+//!
+//! | service | keeps from its start | is |
+//! |---|---|---|
+//! | `pvedaemon`, `pveproxy`, `spiceproxy` | name, certificate, keys of logins | reloaded |
+//! | `pvestatd`, `pvescheduler` | name | reloaded |
+//! | `pve-firewall` | name, network | [held](Firewall), and reloaded |
+//! | `pve-ha-lrm`, `pve-ha-crm` | name, locks, the watchdog | [stopped first](super::ha::Services) |
+//!
+//! A reload executes a daemon again, and leaves its tasks and the guests running.
+
+use std::fs;
+use std::time::Duration;
+
+use super::step::Node;
+use crate::error::{CommandError, CommandResult};
+use crate::host::lock::NodeLock;
+use crate::host::system::reload_api;
+use crate::host::terminal::output::waiting;
+use crate::host::{Host, wait};
+
+/// The daemons to reload, besides those of the API.
+const DAEMONS: [&str; 4] = [
+    "pve-firewall.service",
+    "pvestatd.service",
+    "pvescheduler.service",
+    "spiceproxy.service",
+];
+/// Services that keep only the name, and cannot reload.
+const NAMED: [&str; 3] = [
+    "proxmox-firewall.service",
+    "pvecm-rs-catch-up.service",
+    "pvecm-rs-page.service",
+];
+/// `pve-firewall` notices a reload once it has stopped waiting for its lock, after 10 s.
+const FIREWALL_RELOAD: Duration = Duration::from_secs(30);
+
+/// Reloads the services that keep the node's name, address or keys; reports what fails.
+pub(super) fn reload(node: Node<'_>) {
+    warn(node, reload_api(node.machine));
+    reload_these(node, &DAEMONS);
+}
+
+fn reload_these(node: Node<'_>, units: &[&str]) {
+    if node.host.has_proxmox_ve() {
+        let control = |verb: &str, units: &[&str]| node.machine.services().control(verb, units);
+        warn(node, crate::host::services::reload(units, &control));
+    }
+}
+
+fn warn(node: Node<'_>, failures: Vec<CommandError>) {
+    for failure in failures {
+        node.machine.report(&format!("warning: {failure}"));
+    }
+}
+
+/// Runs `work`, and reloads the API if the node has another certificate afterwards. Other nodes compare
+/// the one that `pveproxy` shows with the file, and it reads that only when it starts.
+pub(crate) fn following_certificate<T>(node: Node<'_>, work: impl FnOnce() -> T) -> T {
+    let Node { host, machine } = node;
+    if !host.has_proxmox_ve() {
+        return work();
+    }
+    let path = host.paths.node(host.name.as_str(), "pve-ssl.pem");
+    let before = fs::read(&path).ok();
+    let done = work();
+    if fs::read(&path).ok() != before {
+        warn(node, reload_api(machine));
+    }
+    done
+}
+
+/// Keeps the rules of `pve-firewall` as they are, by holding the lock of its updates. It would remove all
+/// rules while `/etc/pve` is not mounted, and those of guests that are under another name of the node.
+#[derive(Debug)]
+pub(super) struct Firewall {
+    _lock: Option<NodeLock>,
+}
+
+impl Firewall {
+    pub(super) fn hold(host: &Host) -> CommandResult<Self> {
+        let path = host.paths.at("run/lock/pvefw.lck");
+        let lock = path.exists().then(|| NodeLock::take(&path));
+        lock.transpose().map(|lock| Self { _lock: lock })
+    }
+
+    /// Has all services take the node's new name. The rules are held until the firewall's daemon has it.
+    pub(super) fn release_renamed(self, node: Node<'_>) {
+        let old = firewall_image(node.host);
+        reload(node);
+        reload_these(node, &NAMED);
+        if old.is_none() {
+            return;
+        }
+        let _waiting = waiting("pve-firewall to reload");
+        let is_new = || (firewall_image(node.host) != old).then_some(());
+        wait::until(node.machine.time_limit(FIREWALL_RELOAD), is_new);
+    }
+}
+
+/// Where the kernel has loaded the firewall's daemon. A reload changes that, but not its PID.
+fn firewall_image(host: &Host) -> Option<Vec<u8>> {
+    let pid = fs::read_to_string(host.paths.at("run/pve-firewall.pid")).ok()?;
+    fs::read(host.paths.at(format!("proc/{}/auxv", pid.trim()))).ok()
+}
