@@ -279,16 +279,17 @@ mod tests {
 
     #[test]
     fn truncated_memory_is_detected() {
-        let file = file(16_384);
-        let (cut, whole) = (map(&file, 16_384), map(&file, 4096));
-        cut.write(0, &[1; 16_384]);
-        file.set_len(4096).unwrap();
+        let page = page_size();
+        let file = file(4 * page as u64);
+        let (cut, whole) = (map(&file, 4 * page), map(&file, page));
+        cut.write(0, &vec![1; 4 * page]);
+        file.set_len(page as u64).unwrap();
         let mut bytes = [7; 12];
-        cut.read(8188, &mut bytes);
+        cut.read(2 * page - 4, &mut bytes);
         assert_eq!(bytes, [0; 12]);
         assert!(cut.is_lost() && !whole.is_lost());
-        cut.word(12_288).store(1, Ordering::Relaxed);
-        assert_eq!(cut.word(12_288).load(Ordering::Relaxed), 1);
+        cut.word(3 * page).store(1, Ordering::Relaxed);
+        assert_eq!(cut.word(3 * page).load(Ordering::Relaxed), 1);
         file.read_exact_at(&mut bytes, 0).unwrap();
         assert_eq!(bytes, [1; 12]);
     }

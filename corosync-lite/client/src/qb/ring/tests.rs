@@ -24,6 +24,11 @@ fn pair(max: u32) -> Pair {
     }
 }
 
+/// Length of libqb's data file for messages of 1 MiB: 1,052,672 bytes with pages of 4 KiB.
+fn data_len() -> usize {
+    (1 << 20) + page_size()
+}
+
 fn head(ring: &Ring, offset: usize, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     ring.memory().0.read(offset, &mut bytes);
@@ -53,6 +58,10 @@ fn ring_memory_matches_libqb() {
             "hdr0" => {
                 let write_index = u32::from_le_bytes(expected[..4].try_into().unwrap());
                 act(pair, name, write_index);
+                // The capture is from a host with pages of 4 KiB.
+                if page_size() != 4096 {
+                    expected[8..].copy_from_slice(&words_of(data_len()).unwrap().to_le_bytes());
+                }
                 assert_eq!(head(&pair.writer, 0, 12), expected, "{name}");
             }
             // Only the longer file has the last four bytes.
@@ -99,7 +108,7 @@ fn ring_paths_and_sizes_match_libqb() {
     let pair = pair(1 << 20);
     let (header, data) = paths(&pair.base);
     assert_eq!(std::fs::metadata(&header).unwrap().len(), 8252);
-    assert_eq!(std::fs::metadata(&data).unwrap().len(), 1_052_672);
+    assert_eq!(std::fs::metadata(&data).unwrap().len(), data_len() as u64);
     assert!(head(&pair.writer, 12, 4096).starts_with(header.as_os_str().as_encoded_bytes()));
     assert!(head(&pair.writer, 4108, 4096).starts_with(data.as_os_str().as_encoded_bytes()));
     assert_eq!(pair.writer.attached(), 2);
@@ -108,15 +117,16 @@ fn ring_paths_and_sizes_match_libqb() {
 #[test]
 fn longest_message_matches_libqb() {
     let mut pair = pair(1 << 20);
-    assert!(!pair.writer.put(&[&vec![1; 1_052_661]]).unwrap());
-    assert!(pair.writer.put(&[&vec![1; 1_052_660]]).unwrap());
+    let longest = data_len() - 12;
+    assert!(!pair.writer.put(&[&vec![1; longest + 1]]).unwrap());
+    assert!(pair.writer.put(&[&vec![1; longest]]).unwrap());
     assert!(!pair.writer.put(&[b"x"]).unwrap());
     assert_eq!(
         take(&mut pair.reader).map(|message| message.len()),
-        Some(1_052_660)
+        Some(longest)
     );
-    assert!(pair.writer.put(&[&vec![2; 1_052_660]]).unwrap());
-    assert_eq!(take(&mut pair.reader), Some(vec![2; 1_052_660]));
+    assert!(pair.writer.put(&[&vec![2; longest]]).unwrap());
+    assert_eq!(take(&mut pair.reader), Some(vec![2; longest]));
 }
 
 #[test]
