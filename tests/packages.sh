@@ -3,14 +3,15 @@
 #
 # tests/packages.sh [--no-build] [--debug] [--release NAME] [--from COMMIT] [--part PART] [--shell]
 #   --no-build      use the existing packages in target/debian
-#   --debug         build them without optimization
+#   --debug         build them, and the release, in the development profile
 #   --release NAME  Debian release: bookworm (12, the default) or trixie (13)
 #   --from COMMIT   release from which hosts are upgraded; default: the last one
 #   --part PART     run only 'cluster' (two hosts, from installation to removal), 'beside' (Corosync and
 #                   corosync-lite on one host), 'page' (all commands of docs/first-cluster.md),
 #                   'proxmox' (all commands of docs/proxmox.md, with stand-ins for the packages of Proxmox
-#                   VE), 'access' (SSH logins from the released version to the purge) or 'plain'
-#                   (installation without packages)
+#                   VE), 'access' (SSH logins from the released version to the purge), 'guest' (what
+#                   changes on a host, and what a purge leaves), 'demo' (the demo, then the installation)
+#                   or 'plain' (installation without packages)
 #   --shell         open a shell on the first host at the end
 #
 # PACKAGES_DIR     directory of the hosts and of the Debian base systems, which are kept for the next
@@ -26,11 +27,16 @@ dir=${PACKAGES_DIR:-/var/tmp/pmxcfs-packages}
 target=${CARGO_TARGET_DIR:-target}
 
 # The commit from which hosts are upgraded, and the version that they get.
-released=4d33f5ed
+released=9658c4a3
 # shellcheck disable=SC2034 # the parts use it
 own_version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 
-build=1 debug="" shell="" release=bookworm parts="cluster beside page proxmox access plain"
+usage() {
+    sed -n '2,/^set/s/^# \{0,1\}//p' "$0" >&2
+    exit 64
+}
+
+build=1 debug="" shell="" release=bookworm parts="cluster beside page proxmox access guest demo plain"
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--no-build "*) build="" ;;
@@ -38,9 +44,10 @@ while [ $# -gt 0 ]; do
         "--shell "*) shell=1 ;;
         "--release bookworm" | "--release trixie") release=$2; shift ;;
         "--from "?*) released=$2; shift ;;
-        "--part cluster" | "--part beside" | "--part page" | "--part proxmox" | "--part access" | "--part plain")
+        "--part "?*)
+            [ -e "tests/packages/$2.sh" ] || usage
             parts=$2; shift ;;
-        *) sed -n '2,/^set/s/^# \{0,1\}//p' "$0" >&2; exit 64 ;;
+        *) usage ;;
     esac
     shift
 done
@@ -63,6 +70,7 @@ prepare() {
     fi
     if [ -n "$build" ]; then
         systemd/packages/build.sh $debug
+        case $parts in *demo*) cargo build --locked --workspace --bin lab ;; esac
     fi
     (cd "$target/debian" && sha256sum --quiet --check SHA256SUMS)
     case "$parts" in
@@ -77,7 +85,7 @@ prepare() {
         # Its packer is the same.
         mkdir "$dir/source/target"
         [ ! -e "$target/tools" ] || cp -r "$target/tools" "$dir/source/target"
-        CARGO_TARGET_DIR=$dir/source/target "$dir/source/systemd/packages/build.sh"
+        CARGO_TARGET_DIR=$dir/source/target "$dir/source/systemd/packages/build.sh" $debug
         mv "$dir/source/target/debian" "$dir/$released"
         rm -rf "$dir/source"
     fi
@@ -109,7 +117,7 @@ prepare() {
     chroot "$base" apt-get -q -y --no-install-recommends --download-only install pvecm \
         >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
     chroot "$base" apt-get -q -y --no-install-recommends --download-only install chrony corosync curl faketime \
-        python3 rrdcached >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
+        nftables python3 rrdcached >>"$dir/apt.log" || { cat "$dir/apt.log"; exit 1; }
     umount "$base/packages"
 }
 
@@ -128,6 +136,8 @@ fi
 # Host N has the address ${network}N.
 network=10.0.0.1
 password=correct-horse
+# The daemon's helper 'fuse-abort' needs it, and systemd does not mount it in a container.
+connections=/sys/fs/fuse/connections
 
 log() { echo "== $*"; }
 fail() {
@@ -217,7 +227,7 @@ boot() { # NAME
             echo 0 >"$group/cgroup.procs"
         done
         exec systemd-nspawn --quiet --register=no --keep-unit --machine="$1" --directory="$dir/$1/root" \
-            --network-bridge=hosts --bind=/dev/fuse --bind-ro="$dir/$archive:/packages" \
+            --network-bridge=hosts --bind=/dev/fuse --bind=$connections --bind-ro="$dir/$archive:/packages" \
             --capability=CAP_IPC_LOCK,CAP_SYS_NICE --resolv-conf=off --timezone=off --console=pipe --boot
     ) </dev/null >"$dir/$1/console" 2>&1 &
     nspawn=$!
@@ -296,6 +306,7 @@ join() { # HOST MEMBER [COMMAND]
     check "$1 joins" "$1" "${3:-pvecm add} --token-file /root/token"
 }
 
+mountpoint -q $connections || mount -t fusectl none $connections
 ip link set lo up
 ip link add hosts type bridge
 ip link set hosts up

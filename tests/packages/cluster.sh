@@ -13,6 +13,7 @@ check "packages install" n1 "$install"
 await 20 "the mount" n1 "$mounted"
 check "the file system is mounted, standalone and writable" n1 \
     "systemctl is-active pve-cluster && $quorate && echo x >/etc/pve/x"
+await 20 "the helper that aborts the mount of a killed daemon" n1 'pgrep -f "fuse-abor[t]$"'
 check "the API service runs" n1 'systemctl is-active pvecm-serve'
 await 20 "port 8006" n1 'ss --listening --tcp --numeric | grep -q :8006'
 check "units are enabled" n1 'systemctl is-enabled corosync-lite pve-cluster pvecm-serve pve-guests'
@@ -90,7 +91,13 @@ log "frozen daemons are restarted"
 for unit in corosync-lite pve-cluster; do
     main_pid="systemctl show --property=MainPID --value $unit"
     check "$unit is frozen" n1 "$main_pid >/tmp/pid && kill -STOP \"\$(cat /tmp/pid)\""
+    begin=$(date +%s)
+    if [ $unit = corosync-lite ]; then
+        check "doctor says that it hangs" n1 'pvecm doctor >/tmp/said; grep "^FAIL *quorum .*hangs" /tmp/said'
+    fi
     await 120 "$unit is running again" n1 "systemctl is-active $unit && ! $main_pid | grep -q -x -f /tmp/pid"
+    check "its watchdog has restarted it, within $(($(date +%s) - begin)) s" n1 \
+        "journalctl --unit $unit | grep 'Watchdog timeout'"
     await 30 "quorum" n1 "$mounted && $quorate"
 done
 check "n1 writes" n1 'echo again >/etc/pve/y'
@@ -168,7 +175,9 @@ check "optional units are enabled" n1 'systemctl enable pmxcfs-watch@shared pvec
 check "packages are removed" n1 'apt-get -q -y remove pvecm pmxcfs corosync-lite'
 check "nothing is mounted, nothing runs" n1 '! findmnt /etc/pve && ! pgrep -x "pmxcfs|corosync-lite|pvecm"'
 check "the mountpoint is gone" n1 'test ! -e /etc/pve'
-check "packages are purged" n1 'apt-get -q -y purge pvecm pmxcfs corosync-lite && ! ls /etc/pam.d/proxmox-ve-auth'
+check "packages are purged" n1 'apt-get -q -y purge pvecm pmxcfs corosync-lite >/tmp/said && \
+    ! ls /etc/pam.d/proxmox-ve-auth'
+check "a member keeps its SSH key, and says so" n1 'test -s /root/.ssh/id_rsa && grep "has not left" /tmp/said'
 check "sshd is on its default again" n1 '! grep -E "pvecm|^PermitRootLogin" /etc/ssh/sshd_config'
 check "no link to a unit is left" n1 '! find /etc/systemd -xtype l | grep -E "pve|pmxcfs|corosync"'
 check "data is kept" n1 'sha256sum --check --ignore-missing /root/sums && test -s /var/lib/pve-cluster/config.db \
