@@ -13,6 +13,7 @@
 set -eu
 cd "$(dirname "$0")/.."
 . tests/setup.sh
+. tests/kernels/machine.sh
 dir=${KERNELS_DIR:-/var/tmp/pmxcfs-kernels}
 
 kernels="6.1 6.12" parts="mount guarantees memory power zfs"
@@ -51,21 +52,8 @@ prepare() {
         exit 1
     fi
     root=$dir/$release
-    if [ ! -d "$root" ]; then
-        (cd "$dir" && apt-get download "linux-image-$release")
-        dpkg-deb --extract "$dir/linux-image-${release}_"*.deb "$root.new"
-        [ -e "$root.new/lib" ] || ln -s usr/lib "$root.new/lib"
-        depmod --basedir "$root.new" "$release"
-        mv "$root.new" "$root"
-        rm "$dir/linux-image-${release}_"*.deb
-    fi
-    rm -rf "$root/start"
-    mkdir "$root/start"
-    cp /bin/busybox tests/kernels/init "$root/start"
-    modprobe --dirname "$root" --set-version "$release" --show-depends --all virtio_pci 9pnet_virtio 9p overlay |
-        awk '$1 == "insmod" && !seen[$2]++ { printf "%02d %s\n", ++count, $2 }' |
-        while read -r order module; do xzcat --force "$module" >"$root/start/$order.ko"; done
-    (cd "$root/start" && find . | cpio --quiet --create --format newc) >"$root/initrd"
+    unpack_kernel "linux-image-$release"
+    make_initrd /bin/busybox
 }
 
 # Boots, runs tests/kernels/guest.sh with these arguments, and cuts the power when that has its verdict.
@@ -73,21 +61,8 @@ boot() {
     log=$root/$(echo "$part ${2:-}" | tr -cd a-z).log
     echo "--- Linux $release: $* ($log)"
     echo "cd '$PWD' && exec tests/kernels/guest.sh '$dir' $*" >"$root/job"
-    : >"$log"
     # shellcheck disable=SC2086 # several options
-    qemu-system-x86_64 -nodefaults -nic none -display none -no-reboot -accel tcg -cpu max -smp 2 -m 4G \
-        -serial "file:$log" -kernel "$root/boot/vmlinuz-$release" -initrd "$root/initrd" \
-        -append "console=ttyS0 quiet panic=-1 mitigations=off kernel_root=$root" \
-        -virtfs local,path=/,mount_tag=host,security_model=none,readonly=on,multidevs=remap $drives &
-    machine=$!
-    tail -n +1 --pid "$machine" --follow "$log" | {
-        grep -aqE '^verdict: ' || :
-        kill -KILL "$machine" 2>/dev/null || :
-    }
-    wait "$machine" 2>/dev/null || :
-    machine=""
-    grep -aE '^(test result|checked|verdict)' "$log" || :
-    grep -aq '^verdict: passed' "$log" || failed="$failed $log"
+    run_machine / ttyS0 qemu-system-x86_64 -cpu max $drives
 }
 
 # Each boot checks what the one before was told is durable, on each of these file systems.
@@ -105,9 +80,6 @@ cut_power() {
     done
 }
 
-machine="" failed=""
-trap '[ -z "$machine" ] || kill -KILL "$machine"' EXIT
-trap 'exit 1' HUP INT TERM
 for kernel in $kernels; do
     prepare "$kernel"
     for part in $parts; do
@@ -124,8 +96,4 @@ for kernel in $kernels; do
         esac
     done
 done
-if [ -n "$failed" ]; then
-    echo "failed; see:$failed" >&2
-    exit 1
-fi
-echo "all passed"
+conclude

@@ -83,6 +83,7 @@ groups_for() {
         demo) echo hosts ;;
         demo-corosync) echo hosts corosync ;;
         packages) echo pvecm debs ;;
+        arm64) echo pvecm debs hosts ssh emulation ;;
         units | fuzz) echo pvecm ;;
         serve | command) echo pvecm mounts ssh ;;
         mount) echo mounts archives ssh writers ;;
@@ -188,6 +189,13 @@ need_group() {
             need_package sponge moreutils
             need_package vim vim-tiny
             ;;
+        emulation)
+            need_package cpio cpio
+            need_package depmod kmod
+            need_package jq jq
+            need_package mmdebstrap mmdebstrap
+            need_package qemu-system-aarch64 qemu-system-arm
+            ;;
         scripts)
             need_package jq jq
             need_package shellcheck shellcheck
@@ -203,4 +211,37 @@ install_missing() {
         need_group "$group"
     done
     install_packages
+}
+
+arm64_triple=aarch64-unknown-linux-gnu
+
+# Lets this machine compile programs for arm64, and run them with qemu-aarch64. Call 'install_missing' first.
+prepare_arm64() {
+    missing=""
+    need_package aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu
+    need_package /usr/aarch64-linux-gnu/include/stdio.h libc6-dev-arm64-cross
+    need_package /usr/lib/aarch64-linux-gnu/libssl.so libssl-dev:arm64
+    need_package qemu-aarch64 qemu-user
+    if [ ! -d "$(rustc --print target-libdir --target $arm64_triple)" ]; then
+        case $(dpkg-query --search "$(realpath "$(command -v rustc)")" 2>/dev/null) in
+            rustc-web:*) missing="$missing libstd-rust-web-dev:arm64" ;;
+            rustc:*) missing="$missing libstd-rust-dev:arm64" ;;
+            *)
+                echo "this needs Rust's standard library for arm64; run: rustup target add $arm64_triple" >&2
+                exit 1
+                ;;
+        esac
+    fi
+    if [ -n "$missing" ] && ! dpkg --print-foreign-architectures | grep -qx arm64; then
+        if [ "$(id -u)" != 0 ]; then
+            echo "run this script as root, or first: sudo dpkg --add-architecture arm64 && sudo apt update" >&2
+            exit 1
+        fi
+        echo "adding the architecture arm64 to dpkg, for the libraries"
+        dpkg --add-architecture arm64
+    fi
+    install_packages
+    export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
+    export PKG_CONFIG_ALLOW_CROSS_aarch64_unknown_linux_gnu=1
+    export PKG_CONFIG_LIBDIR_aarch64_unknown_linux_gnu=/usr/lib/aarch64-linux-gnu/pkgconfig
 }

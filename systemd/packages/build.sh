@@ -1,21 +1,25 @@
 #!/bin/sh
 # Builds the Debian packages of the three programs and puts them into target/debian, and the package
 # for nodes of Proxmox VE into target/debian/proxmox-ve.
-# systemd/packages/build.sh [--deb-version VERSION] [--no-build] [--debug]
+# systemd/packages/build.sh [--deb-version VERSION] [--arch ARCH] [--no-build] [--debug]
+#   --arch         arm64 on an amd64 machine; the packages go into target/debian-arm64
 #   --deb-version  instead of that of the workspace with the time of the last commit
 #   --no-build     pack the programs that are in target/release already
-#   --debug        for tests: the programs of target/debug, hardly compressed
+#   --debug        for tests: the programs of target/debug, not compressed
 set -eu
 cd "$(dirname "$0")/../.."
 . tests/setup.sh
 
-version="" build=1 profile=release folder=release level=6
+version="" build=1 profile=release folder=release compression=xz
+own_arch=$(dpkg --print-architecture)
+arch=$own_arch
 while [ $# -gt 0 ]; do
     case "$1 ${2:-}" in
         "--deb-version "?*) version=$2; shift ;;
+        "--arch $own_arch" | "--arch arm64") arch=$2; shift ;;
         "--no-build "*) build="" ;;
-        "--debug "*) profile=dev folder=debug level=0 ;;
-        *) sed -n '2,7s/^# //p' "$0" >&2; exit 64 ;;
+        "--debug "*) profile=dev folder=debug compression=none ;;
+        *) sed -n '2,8s/^# //p' "$0" >&2; exit 64 ;;
     esac
     shift
 done
@@ -32,6 +36,12 @@ if ! dpkg --validate-version "$version"; then
     exit 64
 fi
 target=${CARGO_TARGET_DIR:-target}
+packages=$target/debian triple="" emulator=""
+if [ "$arch" != "$own_arch" ]; then
+    prepare_arm64
+    packages=$packages-$arch triple=$arm64_triple emulator=qemu-aarch64
+    folder=$triple/$folder
+fi
 if [ -n "$build" ] && [ ! -e "$target/$folder/pvecm" ]; then
     echo "The first build takes about ten minutes on two cores; later ones only compile what has changed."
 fi
@@ -44,12 +54,16 @@ if [ "$("$target/tools/bin/cargo-deb" --version 2>/dev/null)" != "$cargo_deb" ];
     rm -r "$target/tools/build"
 fi
 if [ -n "$build" ]; then
-    cargo build --profile $profile --locked \
-        --package corosync-lite --package pmxcfs --package pvecm --package pages
+    case $profile in
+        # As the tests select them, or everything would be compiled again with other features.
+        dev) set -- --workspace --bin corosync-lite --bin pmxcfs --bin pvecm --bin pages ;;
+        *) set -- --package corosync-lite --package pmxcfs --package pvecm --package pages ;;
+    esac
+    cargo build --profile $profile --locked ${triple:+--target "$triple"} "$@"
 fi
 manual=$target/$folder/manual
 rm -rf "$manual"
-"$target/$folder/pages" "$manual"
+$emulator "$target/$folder/pages" "$manual"
 gzip --best --no-name "$manual"/man/* "$manual"/*/man/*
 
 work=$(mktemp -d)
@@ -76,16 +90,17 @@ add_rest() { # NAME TREE
 pack() { # DIRECTORY NAME OPTION...
     to=$1 name=$2; shift 2
     "$target/tools/bin/cargo-deb" "$@" --no-build --locked --strip --profile $profile --fast \
-        --compress-system --deb-version "$version" --output "$work/$name.deb" >/dev/null
+        ${triple:+--target "$triple"} --compress-system --compress-type gzip \
+        --deb-version "$version" --output "$work/$name.deb" >/dev/null
     dpkg-deb --raw-extract "$work/$name.deb" "$work/$name"
     add_rest "$name" "$work/$name"
     mkdir -p "$to"
     rm -f "$to/$name"_*.deb
-    dpkg-deb --root-owner-group -Zxz -z$level --build "$work/$name" "$to"
+    dpkg-deb --root-owner-group -Z$compression --build "$work/$name" "$to"
 }
 umask 022
 for package in corosync-lite pmxcfs pvecm; do
-    pack "$target/debian" "$package" --package "$package"
+    pack "$packages" "$package" --package "$package"
 done
-pack "$target/debian/proxmox-ve" pmxcfs-pve --package pmxcfs --variant pve
-(cd "$target/debian" && sha256sum -- *.deb proxmox-ve/*.deb >SHA256SUMS)
+pack "$packages/proxmox-ve" pmxcfs-pve --package pmxcfs --variant pve
+(cd "$packages" && sha256sum -- *.deb proxmox-ve/*.deb >SHA256SUMS)

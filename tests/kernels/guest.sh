@@ -1,5 +1,5 @@
 #!/bin/sh
-# guest.sh DIR PART [ARGUMENTS]: one part of tests/kernels.sh, in its machine. Ends with a verdict.
+# guest.sh DIR PART [ARGUMENTS]: one part of tests/kernels.sh or tests/arm64.sh, in its machine. Ends with a verdict.
 set -eu
 # Set on the kernel's command line, and so only in that machine.
 root=${kernel_root:?this runs only in the machine of tests/kernels.sh}
@@ -28,6 +28,14 @@ case $part in
         others=$("$bin/nodes" --list --format terse | sed -n '/^crash::/d; s/^\([a-z_]*::\).*/--skip \1/p' | uniq)
         # shellcheck disable=SC2086 # two words per module
         "$bin/nodes" --color never $others --skip kills_lose "$@" || status=1
+        [ $status = 0 ]
+        ;;
+    arm64)
+        echo "checked on $(uname -rm), with pages of $(getconf PAGESIZE) bytes"
+        status=0
+        "$bin/corosync_client" --color never qb:: "$@" || status=1
+        "$bin/debian" --color never group_corosync:: "$@" || status=1
+        (cd pmxcfs && "$bin/mount" --color never --skip tools:: "$@") || status=1
         [ $status = 0 ]
         ;;
     guarantees)
