@@ -92,6 +92,8 @@ pub(super) struct Callers {
     moved_at: Option<Instant>,
     /// Whether the last answer came so shortly before the loss of quorum that the others may not have synced it.
     may_be_unsynced: bool,
+    /// Whether the changes in `sent` wait for this member to return from an exclusion.
+    awaits_return: bool,
 }
 
 impl Callers {
@@ -128,6 +130,7 @@ impl Callers {
 
     /// No member will apply the changes that were sent with a lower number than this.
     pub(super) fn send_again(&mut self, below: u64) {
+        self.awaits_return = false;
         let later = self.sent.split_off(&below);
         let lost = std::mem::replace(&mut self.sent, later);
         self.park_first(lost.into_values().map(|(proposal, _)| proposal).collect());
@@ -145,8 +148,23 @@ impl Callers {
     pub(super) fn end_session(&mut self) {
         self.held = None;
         for (proposal, _) in self.sent.values_mut() {
-            proposal.rounds = proposal.rounds.saturating_add(1);
+            proposal.rounds = proposal
+                .rounds
+                .saturating_add(u8::from(!self.awaits_return));
         }
+    }
+
+    /// This member was excluded from a majority whose order it has followed. The tree with which it returns shows
+    /// what has become of the changes that were under way.
+    pub(super) fn await_return(&mut self) {
+        (self.held, self.awaits_return) = (None, true);
+        for (proposal, _) in self.sent.values_mut() {
+            proposal.rounds = 0;
+        }
+    }
+
+    pub(super) fn awaits_return(&self) -> bool {
+        self.awaits_return
     }
 
     /// The version for which the first caller waits.
@@ -258,6 +276,7 @@ impl Committer {
 
     /// The outcome of the changes that have not come back is unknown.
     pub(super) fn abort_sent(&mut self) {
+        self.callers.awaits_return = false;
         for (proposal, _) in std::mem::take(&mut self.callers.sent).into_values() {
             self.reply(proposal.who, Err(ProposeError::Busy));
         }
@@ -273,7 +292,10 @@ impl Committer {
     /// The tree is replaced by one of this version. Callers go on waiting if it has their changes. For `fsync` it
     /// is enough that it `lacks_nothing` that was shown here.
     pub(super) fn outlast_tree(&mut self, version: u64, is_continued: bool, lacks_nothing: bool) {
-        if !is_continued {
+        if is_continued && self.callers.awaits_return {
+            // The others have applied what was delivered here, and nothing else.
+            self.callers.send_again(u64::MAX);
+        } else {
             self.abort_delivered();
         }
         if !lacks_nothing {
@@ -284,16 +306,6 @@ impl Committer {
         for caller in callers.delivered.iter_mut().chain(&mut callers.syncing) {
             caller.version = version;
         }
-    }
-
-    /// This member was excluded from a majority whose order it has followed. The others have applied the changes
-    /// that were delivered here and ignore the rest, so callers can wait for its return.
-    pub(super) fn keep_callers(&mut self) {
-        self.callers.held = None;
-        for (proposal, _) in self.callers.sent.values_mut() {
-            proposal.rounds = 0;
-        }
-        self.callers.send_again(u64::MAX);
     }
 
     /// The changes after this version were rolled back, on the only member.

@@ -7,9 +7,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{
-    Committer, Now, Output, Participant, QuorumState, Severity, backoff::Backoff, pace::Pace,
-};
+use super::{Committer, Now, Output, Participant, QuorumState, Severity, backoff::Backoff};
 use crate::{
     dcdb::ProposeError,
     dfsm::{Action, Dfsm, Mode},
@@ -44,7 +42,6 @@ struct Outgoing {
 #[derive(Debug, Default)]
 pub(super) struct Updates {
     queue: VecDeque<Outgoing>,
-    pub(super) pace: Pace,
     pub(super) busy: Busy,
     retry_at: Option<Instant>,
 }
@@ -188,7 +185,7 @@ impl Committer {
         self.is_ready = is_ready;
         // A merge looks at the new tree before it goes on.
         if self.dfsm.app().standing().is_left_behind() && !self.merging.is_active() {
-            self.keep_callers();
+            self.callers.await_return();
         } else {
             self.abort_all();
         }
@@ -299,7 +296,7 @@ impl Committer {
         now: Now,
         send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
     ) {
-        while self.group.updates.pace.may_send(now.at)
+        while self.pieces.pace(Lane::Update).may_send(now.at)
             && self.group.may_send(now.at)
             && Some(now.at) >= self.group.updates.retry_at
             && !self.pieces.is_under_way(now.at, Lane::Update)
@@ -322,7 +319,9 @@ impl Committer {
             }
             updates.busy.end();
             if !is_piece {
-                updates.pace.sent(now.at, next.message.len());
+                self.pieces
+                    .pace(Lane::Update)
+                    .sent(now.at, next.message.len());
                 self.pieces.sent_rest(Lane::Update);
             } else if self.group.is_joined {
                 updates.queue.push_front(update);

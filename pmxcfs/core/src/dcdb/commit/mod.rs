@@ -83,7 +83,7 @@ use crate::{
     group::{McastError, NodeList},
     memdb::Tree,
     merge::MergeQueue,
-    wire::{MemberId, dfsm::Message, fuse_msg::FuseMessage, lineage::OfflineKind},
+    wire::{MemberId, dfsm::Message, fuse_msg::FuseMessage, lineage::OfflineKind, piece::Lane},
 };
 
 /// How long it may take to order and confirm a change, if nothing else moves meanwhile.
@@ -277,7 +277,7 @@ impl Committer {
         if Message::is_update(&message) {
             self.callers.moved(now.at);
             if from == self.dfsm.own() {
-                self.group.updates.pace.returned(now.at);
+                self.pieces.pace(Lane::Update).returned(now.at);
             }
         }
         self.admit(self.is_alone_and_inactive());
@@ -570,7 +570,7 @@ impl Committer {
                 self.merging
                     .interrupt(self.dfsm.app_mut().merge_queue_mut());
                 self.disk.replaced();
-                self.publisher.replaced(*tree);
+                self.publisher.replaced(*tree, is_continued);
                 if let Some(text) = warning {
                     self.disk.keep_copy();
                     self.log(Severity::Warning, text);
@@ -582,7 +582,8 @@ impl Committer {
             }
             Event::Ledger(edits) => drop(self.disk.edit(edits)),
             Event::Dropped { keeps_tree: true } => self.callers.send_again(u64::MAX),
-            Event::Dropped { keeps_tree: false } => self.abort_sent(),
+            Event::Dropped { .. } if self.callers.awaits_return() => {}
+            Event::Dropped { .. } => self.abort_sent(),
             Event::Ended => {
                 // No member waits for them any more.
                 self.group.updates = membership::Updates::default();

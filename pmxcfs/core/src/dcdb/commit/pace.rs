@@ -9,12 +9,9 @@ use std::time::{Duration, Instant};
 /// The bytes in a batch: at first and on a slow ring, and on a fast one. Its last message can exceed that.
 const BATCH: [usize; 2] = [4 << 10, 1 << 20];
 
-/// Batches grow while they take less than this longer than the ring's round trip, or than half of that longer.
-///
-/// A member gets its own message as soon as it is sent, so the queue that a batch causes only delays the next one,
-/// and the one after that is four times as large. It must still fit into the queue of a switch: Corosync would send it
-/// again and again as a whole.
-const DELAY: Duration = Duration::from_millis(50);
+/// A batch is what the ring has been seen to carry in this time, or in two round trips if that is longer. It must fit
+/// into the queue of a switch: Corosync sends it again and again as a whole if a datagram is dropped.
+const HORIZON: Duration = Duration::from_millis(200);
 
 /// The next batch is sent after this time in any case, because an overloaded Corosync drops messages.
 const LOST: Duration = Duration::from_secs(20);
@@ -26,7 +23,9 @@ pub(super) struct Pace {
     bytes: usize,
     under_way: usize,
     began: Option<Instant>,
-    /// The shortest time that a batch has taken since the last one of the smallest size.
+    /// When the batch before it came back, its bytes, and whether it was full.
+    previous: Option<(Instant, usize, bool)>,
+    /// The shortest time from one return to the next.
     round_trip: Duration,
 }
 
@@ -37,15 +36,21 @@ impl Default for Pace {
             bytes: 0,
             under_way: 0,
             began: None,
+            previous: None,
             round_trip: Duration::MAX,
         }
     }
 }
 
 impl Pace {
-    /// The bytes in the next batch.
+    /// The bytes in a batch.
     pub(super) fn limit(&self) -> usize {
         self.limit
+    }
+
+    /// How many more this one takes.
+    pub(super) fn room(&self) -> usize {
+        self.limit.saturating_sub(self.bytes)
     }
 
     pub(super) fn may_send(&mut self, now: Instant) -> bool {
@@ -64,18 +69,24 @@ impl Pace {
     /// One of the messages has come back.
     pub(super) fn returned(&mut self, now: Instant) {
         self.under_way = self.under_way.saturating_sub(1);
-        let Some(began) = self.began.take_if(|_| self.under_way == 0) else {
+        if self.began.take_if(|_| self.under_way == 0).is_none() {
             return;
-        };
-        let took = now.saturating_duration_since(began);
-        if self.limit == BATCH[0] || took < self.round_trip {
-            self.round_trip = took;
         }
-        let limit = if took - self.round_trip < DELAY.max(self.round_trip / 2) {
-            2 * self.limit
-        } else {
-            self.limit / 2
-        };
+        // Slowly, because a switch lets the first kilobytes pass at full speed.
+        let mut limit = self.limit.max(self.bytes.min(self.limit) * 3 / 2);
+        // A member gets its own message as soon as it has the token. So what has certainly arrived by then is the
+        // batch before, behind which the token was queued.
+        let this = (now, self.bytes, self.room() == 0);
+        if let Some((at, bytes, was_full)) = self.previous.replace(this) {
+            let took = now.saturating_duration_since(at);
+            self.round_trip = self.round_trip.min(took);
+            let horizon = HORIZON.max(2 * self.round_trip);
+            let carried = bytes as u128 * horizon.as_micros() / took.as_micros().max(1);
+            // The end of a file shows nothing about the link, unless it was slow.
+            if was_full || took > horizon {
+                limit = limit.min(carried.try_into().unwrap_or(usize::MAX));
+            }
+        }
         (self.limit, self.bytes) = (limit.clamp(BATCH[0], BATCH[1]), 0);
     }
 }
@@ -85,31 +96,36 @@ mod tests {
     use super::*;
 
     /// The sizes of the first batches on such a link. Each waits for the token, which is queued behind the last
-    /// one; the first finds it here.
-    fn batches(bytes_per_ms: u32, round_trip_ms: u64) -> Vec<u32> {
+    /// one; the first finds it here. The switch lets 16 KiB pass at once, and the sender pauses before every eighth.
+    fn batches(bytes_per_ms: u32, round_trip_ms: u64, pause: Duration) -> Vec<u32> {
         let (mut pace, mut now) = (Pace::default(), corosync_os::clock::now());
-        let mut token_at = now;
-        let batch = |_| {
-            let mut kib = 0;
+        let (mut token_at, mut burst_kib) = (now, 16_u32);
+        let batch = |number: u32| {
+            if number % 8 == 7 && !pause.is_zero() {
+                now += pause;
+                (token_at, burst_kib) = (now, 16);
+            }
+            let mut kib = 0_u32;
             while pace.may_send(now) {
                 pace.sent(now, 1024);
                 kib += 1;
             }
             now = token_at;
             token_at += Duration::from_millis(round_trip_ms)
-                + Duration::from_millis(1024) * kib / bytes_per_ms;
+                + Duration::from_millis(1024) * kib.saturating_sub(burst_kib) / bytes_per_ms;
+            burst_kib = burst_kib.saturating_sub(kib);
             (0..kib).for_each(|_| pace.returned(now));
             kib
         };
-        (0..30).map(batch).collect()
+        (0..40).map(batch).collect()
     }
 
     #[test]
-    fn batch_fits_into_a_queue_of_300_ms() {
+    fn batch_fits_into_the_queue_of_a_switch() {
         for bytes_per_ms in [62, 125, 250, 1250] {
-            for round_trip_ms in [1, 50] {
-                let sizes = batches(bytes_per_ms, round_trip_ms);
-                let fits = |kib: &u32| kib * 1024 <= 300 * bytes_per_ms;
+            for (round_trip_ms, pause_secs) in [(1, 0), (100, 0), (1, 2)] {
+                let sizes = batches(bytes_per_ms, round_trip_ms, Duration::from_secs(pause_secs));
+                let fits = |kib: &u32| kib * 1024 <= 300 * bytes_per_ms + (8 << 10);
                 assert!(sizes.iter().all(fits), "{bytes_per_ms}: {sizes:?}");
             }
         }
@@ -117,7 +133,12 @@ mod tests {
 
     #[test]
     fn batches_grow_on_a_far_link() {
-        assert_eq!(batches(125_000, 200).last(), Some(&1024));
+        for round_trip_ms in [1, 100, 600] {
+            assert_eq!(
+                batches(125_000, round_trip_ms, Duration::ZERO).last(),
+                Some(&1024)
+            );
+        }
     }
 
     #[test]

@@ -8,11 +8,14 @@
 //! Invariant: all members assemble the same messages, because each forgets all pieces when a synchronization
 //! begins. A message that is cut off in this way is lost to all of them, and is sent again like any other lost one.
 
-use std::{collections::BTreeMap, time::Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 
-use super::{Committer, Now, Participant, Severity, pace::Pace};
+use super::{Committer, Now, Participant, Session, Severity, pace::Pace};
 use crate::{
     dfsm::{App as _, Mode},
     wire::{
@@ -21,11 +24,17 @@ use crate::{
     },
 };
 
-/// A longer tail is sent in pieces.
-const WHOLE_MAX: usize = 32 << 10;
+/// A longer tail is sent in pieces, unless it is an update that fits into a batch.
+const WHOLE_MAX: usize = 16 << 10;
 
 /// More than any message with a file of the largest size has.
 const TAIL_MAX: usize = 2 << 20;
+
+/// An overloaded Corosync drops messages, so a piece is sent again after this time, which doubles with each attempt.
+const LATE: Duration = Duration::from_secs(2);
+
+/// A change that so many synchronizations have cut off is sent whole, since it might never get through otherwise.
+const INTERRUPTIONS_MAX: u32 = 3;
 
 /// A tail that this member sends.
 #[derive(Debug)]
@@ -34,7 +43,11 @@ struct Transfer {
     tail: Bytes,
     /// How much of it has come back.
     returned: usize,
-    pace: Pace,
+    /// The length of the next piece.
+    next_len: usize,
+    /// How often that was sent, and when it counts as lost.
+    attempts: u32,
+    lost_at: Option<Instant>,
 }
 
 /// What has arrived of a tail.
@@ -48,38 +61,59 @@ struct Arrived {
 pub(super) struct Pieces {
     sending: BTreeMap<Lane, Transfer>,
     arrived: BTreeMap<(MemberId, Lane), Arrived>,
+    paces: BTreeMap<Lane, Pace>,
     last_number: u32,
+    /// How often the first of the waiting changes was cut off.
+    interruptions: u32,
     /// All sizes are halved so many times.
     halvings: u32,
 }
 
 impl Pieces {
     pub(super) fn forget(&mut self) {
+        self.interruptions += u32::from(self.sending.contains_key(&Lane::Change));
         self.sending.clear();
         self.arrived.clear();
+        self.paces.clear();
+    }
+
+    /// For updates, it also counts those that are sent whole.
+    pub(super) fn pace(&mut self, lane: Lane) -> &mut Pace {
+        self.paces.entry(lane).or_default()
     }
 
     /// Whether a piece has yet to come back.
     pub(super) fn is_under_way(&mut self, now: Instant, lane: Lane) -> bool {
-        let transfer = self.sending.get_mut(&lane);
-        transfer.is_some_and(|transfer| !transfer.pace.may_send(now))
+        let Some(transfer) = self.sending.get_mut(&lane) else {
+            return false;
+        };
+        if transfer.lost_at.take_if(|at| *at <= now).is_some() {
+            self.paces.remove(&lane);
+        }
+        transfer.lost_at.is_some()
     }
 
-    /// The next piece of this tail; `None` once all of it has come back.
+    fn is_long(&mut self, lane: Lane, tail: &Bytes) -> bool {
+        let whole_max = match lane {
+            Lane::Change if self.interruptions >= INTERRUPTIONS_MAX => return false,
+            Lane::Change => WHOLE_MAX,
+            Lane::Update => WHOLE_MAX.max(self.pace(lane).limit()),
+        };
+        (whole_max >> self.halvings) < tail.len() && tail.len() <= TAIL_MAX
+    }
+
+    /// The next piece of this tail; `None` if it needs none, or all of it has come back.
     fn next(&mut self, lane: Lane, tail: &Bytes) -> Option<Piece> {
         let begun = self.sending.remove(&lane);
-        let begun = begun.filter(|transfer| transfer.tail == tail);
-        let transfer = begun.unwrap_or_else(|| {
-            self.last_number = self.last_number.wrapping_add(1);
-            Transfer {
-                number: self.last_number,
-                tail: tail.clone(),
-                returned: 0,
-                pace: Pace::default(),
-            }
-        });
+        let mut transfer = match begun.filter(|transfer| transfer.tail == tail) {
+            Some(transfer) => transfer,
+            None if self.is_long(lane, tail) => self.begin(lane, tail),
+            None => return None,
+        };
         let (number, offset) = (transfer.number, transfer.returned);
-        let len = (transfer.pace.limit() >> self.halvings).min(tail.len() - offset);
+        let room = (self.pace(lane).room() >> self.halvings).max(1);
+        let len = room.min(tail.len() - offset);
+        transfer.next_len = len;
         self.sending.insert(lane, transfer);
         (len > 0).then(|| Piece {
             lane,
@@ -90,11 +124,31 @@ impl Pieces {
         })
     }
 
+    fn begin(&mut self, lane: Lane, tail: &Bytes) -> Transfer {
+        if lane == Lane::Change {
+            // The network may have changed since the last one.
+            self.paces.remove(&lane);
+        }
+        self.last_number = self.last_number.wrapping_add(1);
+        Transfer {
+            number: self.last_number,
+            tail: tail.clone(),
+            returned: 0,
+            next_len: 0,
+            attempts: 0,
+            lost_at: None,
+        }
+    }
+
     /// The messaging daemon has taken the piece from [`Committer::next_piece`].
     pub(super) fn sent_piece(&mut self, now: Instant, lane: Lane) {
-        if let Some(transfer) = self.sending.get_mut(&lane) {
-            transfer.pace.sent(now, transfer.pace.limit());
-        }
+        let Some(transfer) = self.sending.get_mut(&lane) else {
+            return;
+        };
+        transfer.lost_at = Some(now + LATE * (1 << transfer.attempts.min(4)));
+        transfer.attempts += 1;
+        let len = transfer.next_len << self.halvings;
+        self.pace(lane).sent(now, len);
     }
 
     /// What has to be sent of a message: its head if its tail has gone ahead, otherwise all of it.
@@ -117,6 +171,9 @@ impl Pieces {
 
     /// The messaging daemon has taken that.
     pub(super) fn sent_rest(&mut self, lane: Lane) {
+        if lane == Lane::Change {
+            self.interruptions = 0;
+        }
         self.sending.remove(&lane);
     }
 
@@ -138,7 +195,8 @@ impl Pieces {
             && transfer.number == number
         {
             transfer.returned = arrived.tail.len();
-            transfer.pace.returned(now);
+            (transfer.attempts, transfer.lost_at) = (0, None);
+            self.pace(piece.lane).returned(now);
         }
     }
 
@@ -159,9 +217,8 @@ impl Committer {
 
     /// The piece that has to be sent before a message that ends with `tail`, if any.
     pub(super) fn next_piece(&mut self, lane: Lane, tail: &Bytes) -> Option<Bytes> {
-        let is_long = (WHOLE_MAX >> self.pieces.halvings) < tail.len() && tail.len() <= TAIL_MAX;
-        let has_peers = self.session().is_some_and(|session| !session.is_alone());
-        if !(is_long && has_peers && self.liveness.all_are_current(self.facts())) {
+        let has_peers = |session: &Session| !session.is_alone() && session.legacy().is_empty();
+        if !(self.session().is_some_and(has_peers) && self.liveness.all_are_current(self.facts())) {
             return None;
         }
         Some(self.pieces.next(lane, tail)?.encode(Participant::PROTOCOL))

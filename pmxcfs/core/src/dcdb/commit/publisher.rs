@@ -86,13 +86,18 @@ impl Publisher {
         });
     }
 
-    pub(super) fn replaced(&mut self, tree: Tree) {
+    /// If the new tree continues the old one, the last changes of that are published first. The mount learns from
+    /// them which of its callers' writes the tree has.
+    pub(super) fn replaced(&mut self, tree: Tree, is_continued: bool) {
         self.unconfirmed_until = 0;
-        self.pending = VecDeque::from([Pending {
+        if !is_continued {
+            self.pending.clear();
+        }
+        self.pending.push_back(Pending {
             tree,
             change: None,
             conf: None,
-        }]);
+        });
     }
 
     pub(super) fn conf_changed(&mut self, reload: bool) {
@@ -111,6 +116,7 @@ impl Publisher {
         let mut changes = Vec::new();
         while let Some(first) = self.pending.front()
             && first.tree.root().version <= version
+            && (first.change.is_some() || changes.is_empty())
             && let Some(Pending { tree, change, conf }) = self.pending.pop_front()
         {
             if let Some((reload, content)) = conf.zip(tree.file(TREE_NAME.as_bytes())) {
@@ -139,7 +145,7 @@ impl Committer {
     /// database is committed or replaced.
     pub fn begin_with(&mut self, shown: &Tree) {
         self.publisher = Publisher::new(shown);
-        self.publisher.replaced(self.tree().clone());
+        self.publisher.replaced(self.tree().clone(), false);
         self.dfsm.app_mut().restore_shown(shown);
     }
 

@@ -61,7 +61,7 @@ pub(super) struct SetAside {
     pub(super) rows: Rows,
     /// The warning with which a copy of the database is kept, if one is.
     pub(super) warning: Option<String>,
-    /// Whether the new tree is known to continue the old one, with all of its changes.
+    /// Whether the new tree is known to continue the old one: later sessions have begun with exactly that.
     pub(super) is_continued: bool,
 }
 
@@ -460,9 +460,11 @@ impl Standing {
         };
         let mut plan = returning::plan(own, new, leader);
         // The lineages cannot show that a member which was too slow to report has followed a degraded session.
-        let is_continued =
+        let has_followed =
             std::mem::take(&mut self.is_left_behind) && leader.is_live && plan.kept == version;
-        if is_continued {
+        // A member that Corosync has not told of the synchronization applies more changes before it.
+        let is_continued = has_followed && plan.ends_alike;
+        if has_followed {
             plan = MergePlan::nothing(version);
         }
         let verified = leader.lineage().filter(|it| it.trust == Trust::Verified);

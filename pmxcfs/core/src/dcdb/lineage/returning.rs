@@ -60,6 +60,8 @@ pub(in crate::dcdb) struct MergePlan {
     pub(in crate::dcdb) caution: Option<Caution>,
     /// The new tree is known to have all changes of the old one up to this version.
     pub(in crate::dcdb) kept: u64,
+    /// Whether it has exactly those: their last common session has ended at the same version in both.
+    pub(in crate::dcdb) ends_alike: bool,
     /// Whether the lineages show that every change which a caller may know of is kept.
     is_lossless: bool,
     /// Whether the old tree is known to have such changes, or may have, that the new one lacks.
@@ -190,6 +192,7 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         sessions: sessions(old, case, merge),
         caution: caution(case, lineage.last_online(version), leader, estimate),
         kept,
+        ends_alike: known.is_some_and(|fork| fork.other_end == version),
     }
 }
 
@@ -379,6 +382,7 @@ impl MergePlan {
             sessions: Vec::new(),
             caution: None,
             kept: version,
+            ends_alike: false,
             is_lossless: true,
             is_ahead: false,
         }

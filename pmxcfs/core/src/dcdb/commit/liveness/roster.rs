@@ -72,6 +72,13 @@ impl Roster {
         self.greeted.get(&member.node) == Some(&(member, true))
     }
 
+    /// After a reboot, an older daemon may have the same process ID.
+    fn doubt_versions(&mut self, may_be_new: impl Fn(&MemberId) -> bool) {
+        for (process, is_current) in self.greeted.values_mut() {
+            *is_current &= !may_be_new(process);
+        }
+    }
+
     pub(super) fn is_silent(&self, member: MemberId) -> bool {
         self.silent.contains_key(&member)
     }
@@ -129,6 +136,7 @@ impl Roster {
 
     /// This process is out of the group, and misses what happens there.
     pub(super) fn start_over(&mut self) {
+        self.doubt_versions(|_| true);
         *self = Self {
             greeted: std::mem::take(&mut self.greeted),
             ..Self::default()
@@ -219,6 +227,7 @@ impl Liveness {
         roster.silent.retain(|member, _| stays(member));
         roster.unheard.retain(stays);
         roster.unheard.extend(joined);
+        roster.doubt_versions(|member| joined.contains(member));
         for member in joined {
             roster.away.remove(&member.node);
         }

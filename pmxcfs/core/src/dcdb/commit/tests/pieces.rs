@@ -47,7 +47,7 @@ fn large_entry_reaches_a_returning_member_in_pieces() {
 
 #[test]
 fn large_file_is_written_once_whenever_the_members_change() {
-    for steps in 0..12 {
+    for steps in 0..15 {
         for ring in [&[1, 2][..], &[1]] {
             let (mut c, all, mut events) = (with_file(3), [1, 2, 3], Vec::new());
             let version = c.node(1).core.tree().root().version;
@@ -75,7 +75,7 @@ fn piece_that_corosync_drops_is_sent_again() {
     c.is_dropping = true;
     c.step(&mut Vec::new());
     c.is_dropping = false;
-    assert!(c.wait(25).contains("n1 done"));
+    assert!(c.wait(3).contains("n1 done"));
     assert_all_have(&c, 1);
 }
 
@@ -87,6 +87,56 @@ fn equal_files_in_a_row_both_arrive() {
         .change(1, write_large(1))
         .wait(0);
     assert_eq!(events.matches("n1 done").count(), 2, "{events}");
+}
+
+#[test]
+fn large_file_gets_through_although_a_member_keeps_rejoining() {
+    let (mut c, all, mut events) = (with_file(3), [1, 2, 3], Vec::new());
+    c.change(1, write_large(1));
+    // Each session ends after the first pieces.
+    for ring in [&all[..2], &all].repeat(3) {
+        c.form(&[3], &all).form(ring, &all);
+        for _ in 0..10 {
+            c.step(&mut events);
+        }
+    }
+    assert!(c.node(2).core.tree().file(b"large") != Some(Bytes::new()));
+    assert!(c.longest > LARGE);
+}
+
+#[test]
+fn entries_that_fit_into_a_batch_are_sent_whole() {
+    let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
+    c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
+    for number in 0..100 {
+        let (path, data) = (Bytes::from(format!("f{number}")), vec![1; 40_000].into());
+        c.change(1, Op::Create { path: path.clone() });
+        let (offset, truncate) = (0, true);
+        c.change(
+            1,
+            Op::Write {
+                path,
+                offset,
+                data,
+                truncate,
+            },
+        )
+        .wait(0);
+    }
+    c.form(&all, &all);
+    let steps = (0..1000).take_while(|_| c.step(&mut Vec::new())).count();
+    assert!(steps < 60 && c.node(3).shows("f99"), "{steps}");
+}
+
+#[test]
+fn daemon_with_the_process_id_of_an_earlier_one_must_say_hello_itself() {
+    let mut c = with_file(2);
+    c.form(&[1], &[1, 2]).form(&[2], &[1, 2]).wait(0);
+    c.restart(2, |_, _| {});
+    c.node(2).is_old = true;
+    c.form(&[1, 2], &[1, 2]).wait(1);
+    c.change(1, write_large(1)).wait(0);
+    assert!(c.longest > LARGE);
 }
 
 #[test]

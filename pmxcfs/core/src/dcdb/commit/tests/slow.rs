@@ -112,6 +112,50 @@ fn member_that_is_excluded_after_a_degraded_session_brings_no_conflict() {
     assert!(!c.node(1).shows("priv"));
 }
 
+/// Node 3 of five sends a change and asks for `fsync`, and is paused before it reads anything.
+fn mkdir_and_pause(c: &mut Cluster, path: &'static str) {
+    let queue = c.node(3).paused.take();
+    let (now, mut sent) = (c.now, Vec::new());
+    c.mkdir(3, path).ask(3, Request::Sync);
+    c.node(3).core.advance(now, &mut |message| {
+        sent.push(message.clone());
+        Ok(())
+    });
+    c.node(3).paused = Some(queue.unwrap_or_default());
+    for (message, id) in sent
+        .iter()
+        .flat_map(|message| [1, 2, 3, 4, 5].map(|id| (message, id)))
+    {
+        if c.node(id).members.contains(&member(3)) {
+            let event = Missed::Message(member(3), message.clone());
+            c.node(id).receive(now, event);
+        }
+    }
+}
+
+#[test]
+fn change_that_one_member_has_applied_is_not_sent_again_after_an_exclusion() {
+    let (mut c, all) = (Cluster::new(5), [1, 2, 3, 4, 5]);
+    c.mkdir(1, "before").wait(1);
+    // Node 1 is not told that node 5 has left and rejoined.
+    let (now, members) = (c.now, Vec::from(all.map(member)));
+    for id in 2..=5 {
+        if id == 3 {
+            c.pause(3);
+        }
+        let event = Missed::Members(members.clone(), vec![member(5)]);
+        c.node(id).receive(now, event);
+    }
+    mkdir_and_pause(&mut c, "lock");
+    c.wait(5);
+    assert!(c.node(2).shows("lock"));
+    let events = c.resume(3).wait(5);
+    assert!(
+        events.contains("n3 EBUSY") && !events.contains("EEXIST"),
+        "{events}"
+    );
+}
+
 #[test]
 fn calls_that_are_under_way_outlast_an_exclusion() {
     // Whether the change is ordered before the synchronization, and whether the others change the tree.
@@ -121,21 +165,7 @@ fn calls_that_are_under_way_outlast_an_exclusion() {
         if !is_early {
             c.pause(3).form(&all[..4], &all).form(&[5], &[5]).wait(0);
         }
-        // Node 3 sends the change, and is paused before it reads anything.
-        let queue = c.node(3).paused.take();
-        let (now, mut sent) = (c.now, Vec::new());
-        c.mkdir(3, "lock").ask(3, Request::Sync);
-        c.node(3).core.advance(now, &mut |message| {
-            sent.push(message.clone());
-            Ok(())
-        });
-        c.node(3).paused = Some(queue.unwrap_or_default());
-        for (message, id) in sent.iter().flat_map(|message| all.map(|id| (message, id))) {
-            if c.node(id).members.contains(&member(3)) {
-                let event = Missed::Message(member(3), message.clone());
-                c.node(id).receive(now, event);
-            }
-        }
+        mkdir_and_pause(&mut c, "lock");
         c.form(&all[..4], &all).form(&[5], &[5]).wait(5);
         assert_eq!(c.node(1).core.members().count(), 3);
         assert_eq!(c.node(1).shows("lock"), is_early);
