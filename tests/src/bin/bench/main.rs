@@ -51,6 +51,9 @@ struct Arguments {
     /// Nodes of a cluster that is started
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=64))]
     nodes: u8,
+    /// Add this many milliseconds to the round trips of its last node
+    #[arg(long, value_name = "MS", conflicts_with_all = ["sizes", "faults"])]
+    far: Option<u16>,
     /// Measure time and packets of an update as Proxmox VE makes it instead, in clusters of these sizes
     #[arg(long, value_name = "N,...", value_delimiter = ',')]
     #[arg(value_parser = clap::value_parser!(u8).range(2..=64))]
@@ -125,8 +128,15 @@ fn measure(arguments: Arguments) -> Result<()> {
         .targets
         .iter()
         .map(|spec| {
-            Target::prepare(spec, arguments.nodes.into())
-                .with_context(|| format!("target {}", spec.name))
+            let context = || format!("target {}", spec.name);
+            let mut target = Target::prepare(spec, arguments.nodes.into()).with_context(context)?;
+            if let Some(millis) = arguments.far {
+                let round_trip = Duration::from_millis(millis.into());
+                target
+                    .move_last_node_away(round_trip)
+                    .with_context(context)?;
+            }
+            Ok(target)
         })
         .collect::<Result<_>>()?;
     let kinds = if arguments.only.is_empty() {

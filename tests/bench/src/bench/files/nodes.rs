@@ -1,8 +1,9 @@
 //! The daemons that a benchmark starts.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 
 use crate::lab::Lab;
 use crate::lab::cluster::Cluster;
@@ -30,6 +31,15 @@ impl Nodes {
         settings.use_default_timers();
         let programs = vec![program.to_owned(); count];
         Ok(Self::Cluster(Cluster::start_with(&settings, &programs)?))
+    }
+
+    /// Adds this to the round trips of a cluster's last node.
+    pub(super) fn move_last_away(&mut self, round_trip: Duration) -> Result<()> {
+        let Self::Cluster(cluster) = self else {
+            bail!("a standalone node has no network");
+        };
+        let last = cluster.lab.hosts().len();
+        cluster.lab.set_distance(last, round_trip)
     }
 
     /// The mounted directory of the first node.

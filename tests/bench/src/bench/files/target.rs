@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::time::Duration;
 
 use anyhow::{Context, Error, Result, bail};
 
@@ -89,7 +90,7 @@ pub struct Target {
     work: PathBuf,
     pid: Option<u32>,
     /// Serve the directory; they end with the target.
-    _nodes: Option<Nodes>,
+    nodes: Option<Nodes>,
     /// Measured instead of a directory.
     etcd: Option<Etcd>,
 }
@@ -114,7 +115,7 @@ impl Target {
                     name: spec.name.clone(),
                     work: PathBuf::new(),
                     pid: Some(etcd.pid()),
-                    _nodes: None,
+                    nodes: None,
                     etcd: Some(etcd),
                 });
             }
@@ -125,7 +126,7 @@ impl Target {
             name: spec.name.clone(),
             work,
             pid,
-            _nodes: nodes,
+            nodes,
             etcd: None,
         };
         target.fill()?;
@@ -144,6 +145,17 @@ impl Target {
             fs::write(self.work.join(format!("list/{i}")), b"")?;
         }
         Ok(())
+    }
+
+    /// Adds this to the round trips of the last node of its cluster.
+    ///
+    /// # Errors
+    /// If it is no cluster of `pmxcfs` that the benchmark has started.
+    pub fn move_last_node_away(&mut self, round_trip: Duration) -> Result<()> {
+        let nodes = self.nodes.as_mut();
+        nodes
+            .context("not a cluster of pmxcfs; use NAME=PROGRAM:MESSAGING")?
+            .move_last_away(round_trip)
     }
 
     /// Name given on the command line.
