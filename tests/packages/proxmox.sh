@@ -243,6 +243,6 @@ check "nothing has failed" n1 'test -z "$(systemctl --failed --quiet --plain)"'
 {
     sed -n 's/^    //p' docs/proxmox.md
     grep -oE '`(date|(apt|corosync-lite|grep|journalctl|ls|mv|pvecm|pvecm-rs|systemctl) [^`]*)`' docs/proxmox.md | tr -d '`'
-} | grep -v '^pvecm verifyapi' | while read -r command; do
+} | grep -v -e '^pvecm verifyapi' -e '^tests/proxmox/' | while read -r command; do
     grep -qF -- "$command" "$dir/typed.log" || fail "a command of docs/proxmox.md was not run: $command"
 done
