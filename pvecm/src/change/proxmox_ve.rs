@@ -17,7 +17,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::lock::NodeLock;
 use crate::host::system::reload_api;
 use crate::host::terminal::output::waiting;
-use crate::host::{Host, wait};
+use crate::host::{Host, services, wait};
 
 /// The daemons to reload, besides those of the API.
 const DAEMONS: [&str; 4] = [
@@ -26,6 +26,17 @@ const DAEMONS: [&str; 4] = [
     "pvescheduler.service",
     "spiceproxy.service",
 ];
+/// The PID files in `/run` of all daemons that are reloaded.
+const PID_FILES: [&str; 6] = [
+    "pvedaemon",
+    "pveproxy/pveproxy",
+    "pve-firewall",
+    "pvestatd",
+    "pvescheduler",
+    "pveproxy/spiceproxy",
+];
+/// How long they may take to load on a busy node.
+const LOADING: Duration = Duration::from_secs(120);
 /// Services that keep only the name, and cannot reload.
 const NAMED: [&str; 3] = [
     "proxmox-firewall.service",
@@ -37,14 +48,33 @@ const FIREWALL_RELOAD: Duration = Duration::from_secs(30);
 
 /// Reloads the services that keep the node's name, address or keys; reports what fails.
 pub(super) fn reload(node: Node<'_>) {
+    await_earlier_reloads(node);
     warn(node, reload_api(node.machine));
     reload_these(node, &DAEMONS);
+}
+
+/// A reload is a SIGHUP, which kills a daemon that is still loading after the last one.
+fn await_earlier_reloads(node: Node<'_>) {
+    let paths = &node.host.paths;
+    let is_loading = |daemon: &&str| {
+        let pid = fs::read_to_string(paths.at(format!("run/{daemon}.pid"))).ok()?;
+        let status = fs::read_to_string(paths.at(format!("proc/{}/status", pid.trim()))).ok()?;
+        let caught = status
+            .lines()
+            .find_map(|line| line.strip_prefix("SigCgt:"))?;
+        let catches_sighup = u64::from_str_radix(caught.trim(), 16).ok()? & 1 == 1;
+        let unit = daemon.trim_start_matches("pveproxy/");
+        Some(!catches_sighup || services::is_in(unit, &["reloading"]))
+    };
+    let _waiting = waiting("the services of Proxmox VE to finish an earlier reload");
+    let are_ready = || (!PID_FILES.iter().filter_map(is_loading).any(|it| it)).then_some(());
+    wait::until(node.machine.time_limit(LOADING), are_ready);
 }
 
 fn reload_these(node: Node<'_>, units: &[&str]) {
     if node.host.has_proxmox_ve() {
         let control = |verb: &str, units: &[&str]| node.machine.services().control(verb, units);
-        warn(node, crate::host::services::reload(units, &control));
+        warn(node, services::reload(units, &control));
     }
 }
 
@@ -65,6 +95,7 @@ pub(crate) fn following_certificate<T>(node: Node<'_>, work: impl FnOnce() -> T)
     let before = fs::read(&path).ok();
     let done = work();
     if fs::read(&path).ok() != before {
+        await_earlier_reloads(node);
         warn(node, reload_api(machine));
     }
     done

@@ -118,7 +118,7 @@ pub fn ssh_server() -> Option<&'static str> {
     units.find(|unit| is_in(unit, &["active", "reloading"]))
 }
 
-fn is_in(unit: &str, states: &[&str]) -> bool {
+pub(crate) fn is_in(unit: &str, states: &[&str]) -> bool {
     // The exit code is the same for a service that is just starting.
     let state = systemctl("show", &["--property=ActiveState", unit]).output();
     let state = state.unwrap_or_default();
