@@ -81,6 +81,8 @@ pub fn gather(host: &Host) -> Facts {
         request_limit: None,
     };
     read_files(paths, &mut facts);
+    // A file that was written while the others were read is not from the future.
+    facts.now = unix_time();
     if facts.files.is_some() {
         let host = host.clone();
         facts.access = wait::with_timeout(TIMEOUT, move || access::gather(&host)).flatten();
