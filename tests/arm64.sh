@@ -127,7 +127,10 @@ part_cluster() {
     native=${ARM64_NATIVE:-$target/debug}
     on_node_3 mixed-pmxcfs "$dir/bin/pmxcfs" "$native/pmxcfs"
     on_node_3 mixed-corosync-lite "$dir/bin/corosync-lite" "$native/corosync-lite"
-    on_node_3 mixed-corosync "-L $system $system/usr/sbin/corosync" "$native/corosync-lite"
+    # QEMU prefers any file below this directory to the host's, so it must not have Debian's /etc/corosync.
+    mkdir -p "$dir/libraries"
+    ln -sf "$system/usr" "$system/lib" "$dir/libraries"
+    on_node_3 mixed-corosync "-L $dir/libraries $system/usr/sbin/corosync" "$native/corosync-lite"
     [ $# -gt 0 ] || set -- --faults 6 --only cut,kill-pmxcfs,kill-messaging,kill-all
     for messaging in corosync-lite corosync; do
         logged "cluster-$messaging" env PMXCFS_LAB_SHARED=1 PMXCFS_BIN="$dir/bin/mixed-pmxcfs" \
