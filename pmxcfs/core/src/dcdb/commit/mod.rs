@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `callers` | when a change is sent, and when its caller is answered |
 //! | `disk` | what is stored next, and whether the disk keeps up |
+//! | `entry` | when this member begins to count in a session, or to accept offline changes |
 //! | `direct` | what a writer and the other members tell each other outside the ring, and when they give that up |
 //! | `paths` | over which link and port they do so |
 //! | `notes` | what this member tells all others about its progress, in the ring |
@@ -33,6 +34,7 @@ mod backoff;
 mod callers;
 mod direct;
 mod disk;
+mod entry;
 mod interface;
 mod liveness;
 mod members;
@@ -83,7 +85,7 @@ use crate::{
     group::{McastError, NodeList},
     memdb::Tree,
     merge::MergeQueue,
-    wire::{MemberId, dfsm::Message, fuse_msg::FuseMessage, lineage::OfflineKind, piece::Lane},
+    wire::{MemberId, dfsm::Message, fuse_msg::FuseMessage, piece::Lane},
 };
 
 /// How long it may take to order and confirm a change, if nothing else moves meanwhile.
@@ -564,18 +566,7 @@ impl Committer {
                 tree,
                 warning,
                 is_continued,
-            } => {
-                let lacks_nothing = warning.is_none() && self.dfsm.app().merge_queue().is_empty();
-                self.outlast_tree(tree.root().version, is_continued, lacks_nothing);
-                self.merging
-                    .interrupt(self.dfsm.app_mut().merge_queue_mut());
-                self.disk.replaced();
-                self.publisher.replaced(*tree, is_continued);
-                if let Some(text) = warning {
-                    self.disk.keep_copy();
-                    self.log(Severity::Warning, text);
-                }
-            }
+            } => self.replace_tree(*tree, warning, is_continued),
             Event::Conf { reload } => self.publisher.conf_changed(reload),
             Event::GrantUnlock { path, checksum } => {
                 self.send_aside(now, &FuseMessage::Unlock { checksum, path });
@@ -612,106 +603,16 @@ impl Committer {
         }
     }
 
-    fn begin(&mut self, now: Now, version: u64) {
-        let Some(kind) = self.session().map(|session| session.kind) else {
-            return;
-        };
-        if !self.session().is_some_and(Session::is_alone) {
-            self.refused = None;
-        }
-        if kind == Kind::Mixed {
-            self.dfsm.app_mut().establish(kind);
-        }
-        let state = self
-            .disk
-            .begin_session(self.dfsm.app().standing().lineage());
-        if let Kind::Majority(_) = kind {
-            self.disk.want_synced(state);
-        }
-        let grace_ends = if self.is_degraded() {
-            now.at
-        } else {
-            now.at + GRACE.saturating_sub(self.liveness.waited(now.at))
-        };
-        self.entry = Some(SessionEntry {
-            promise: state,
-            start: version,
-            active_from: (kind == Kind::Mixed).then_some(state),
-            grace_ends,
-        });
-        self.notes.begin(version);
-        self.merging.wake();
-    }
-
-    /// Lets what this member stores count, as soon as it may.
-    fn activate(&mut self, now: Now) {
-        self.note_progress();
-        let (
-            Some(session),
-            Some(
-                entry @ SessionEntry {
-                    active_from: None, ..
-                },
-            ),
-        ) = (self.session(), self.entry)
-        else {
-            return;
-        };
-        let kind = session.kind;
-        if kind == Kind::Minority {
-            let has_copy = |node: &u32| session.members().any(|member| member.node == *node);
-            let is_whole = self.quorum.ring.iter().all(has_copy);
-            let is_expecting = Some(now.at) < self.liveness.expected_back();
-            let has_waited = now.at >= entry.grace_ends && (!is_expecting || self.is_degraded());
-            if !self.quorum.is_quorate || !(is_whole || has_waited) {
-                return;
-            }
-            self.open_offline(now, is_whole);
-        } else if session.is_promised() && self.disk.synced().sequence >= entry.promise {
-            self.dfsm.app_mut().establish(kind);
-            self.liveness.handle_established();
-        } else {
-            return;
-        }
-        let active_from = self
-            .disk
-            .begin_session(self.dfsm.app().standing().lineage());
-        if kind == Kind::Minority {
-            self.disk.want_synced(active_from);
-        }
-        let start = entry.start.min(self.dfsm.app().version());
-        self.entry = Some(SessionEntry {
-            active_from: Some(active_from),
-            start,
-            ..entry
-        });
-    }
-
-    /// Accepts changes without a majority of the copies.
-    fn open_offline(&mut self, now: Now, is_whole: bool) {
-        if is_whole {
-            // No host is left that could disagree.
-            self.refused = None;
-        }
-        // Members that do not keep up witness nothing.
-        let kind = if is_whole && !self.quorum.is_forced && !self.is_degraded() {
-            OfflineKind::Witnessed
-        } else {
-            OfflineKind::Forced
-        };
-        if self.publisher.generation() != self.tree().generation() {
-            // The majority that gave this member its tree has ended before it committed that.
-            self.abort_delivered();
-        }
-        let is_awaited = self.callers.last_version() > Some(self.publisher.version());
-        let shown = is_awaited.then(|| self.publisher.tree().clone());
-        self.drive(now, |dfsm| {
-            dfsm.app_mut()
-                .open_offline(kind, now.steady, shown.as_ref())
-        });
-        if !is_whole && !self.is_degraded() {
-            let text = "pmxcfs runs on too few nodes: changes are accepted here, and merged when the \
-                        other nodes are back";
+    /// See [`Event::Replaced`].
+    fn replace_tree(&mut self, tree: Tree, warning: Option<String>, is_continued: bool) {
+        let lacks_nothing = warning.is_none() && self.dfsm.app().merge_queue().is_empty();
+        self.outlast_tree(tree.root().version, is_continued, lacks_nothing);
+        self.merging
+            .interrupt(self.dfsm.app_mut().merge_queue_mut());
+        self.disk.replaced();
+        self.publisher.replaced(tree, is_continued);
+        if let Some(text) = warning {
+            self.disk.keep_copy();
             self.log(Severity::Warning, text);
         }
     }
