@@ -19,6 +19,7 @@ use crate::{
     dcdb::{LedgerEdit, StorageError, lineage::Standing},
     group::NodeInfo,
     memdb::{Op, Stamp},
+    wire::lineage::OfflineKind,
 };
 
 /// What the messaging daemon has for a process.
