@@ -12,7 +12,8 @@
 //!
 //! While the ring is whole and the tree stays with a running daemon, a history is *ordered*. The same rules then
 //! hold however slow the members are, except that a change may have fewer copies, and nothing becomes a conflict.
-//! No call fails for want of an answer either, unless it has waited for a minute or its daemon has just started.
+//! No call fails for want of an answer either, unless it has waited for a minute, its daemon has just started, or
+//! that returns from an exclusion while another member is missing.
 //!
 //! In every history:
 //!
@@ -193,7 +194,7 @@ impl Checker {
         self.forbids_errors = false;
     }
 
-    /// Checks a call whose outcome is unknown after it has waited for so long; `None` if its daemon was joining.
+    /// Checks a call whose outcome is unknown after it has waited for so long; `None` if its daemon may not know it.
     pub(super) fn unanswered(&mut self, node: Node, waited_ms: Option<u64>) {
         self.counts.late += 1;
         if let Some(waited) = waited_ms.map(Duration::from_millis)
