@@ -89,6 +89,13 @@ pub(super) fn verdict(database: &Database) -> Result<Verdict> {
         Ok(report) if report.tree.entries().is_empty() && source.is_unpacked() => {
             bail!("cannot check '{path}': it holds no entries")
         }
+        // A backup that has failed leaves an empty file, which SQLite takes for a new database.
+        Ok(report) if report.tree.entries().is_empty() && !database.is_of_a_daemon() => Verdict {
+            code: EXIT_REFUSED,
+            errors: vec!["it holds no entries".to_owned()],
+            summary: format!("'{path}': cannot be restored; use another backup"),
+            ..Verdict::default()
+        },
         Ok(report) => accepted(database, &source, &report),
         Err(StoreError::Refused(refusal)) => refused(database, &source, &refusal),
         Err(error) => bail!("cannot check '{path}': {}", error.chain()),

@@ -102,11 +102,19 @@ impl Database {
         store::check_on(&self.path, host_conf)
     }
 
+    fn is_in_directory_of_a_daemon(&self) -> bool {
+        self.is_own || self.dir().join(InstanceLock::FILE).exists() || store::is_served(self.dir())
+    }
+
+    /// Whether a daemon starts with this file. Any other is a backup.
+    fn is_of_a_daemon(&self) -> bool {
+        self.path.ends_with(DB_FILE) && self.is_in_directory_of_a_daemon()
+    }
+
     /// Locks the database, so that no daemon uses it. `action` is a verb for the error message.
     fn lock(&self, action: &str) -> Result<Option<InstanceLock>> {
         // No lock file is created for a copy elsewhere: no daemon serves it.
-        let has_lock = self.dir().join(InstanceLock::FILE).exists() || store::is_served(self.dir());
-        if !self.is_own && !has_lock {
+        if !self.is_in_directory_of_a_daemon() {
             return Ok(None);
         }
         self.lock_anywhere(action).map(Some)

@@ -52,6 +52,16 @@ fn import_is_refused(daemon: &Daemon, options: &str, reason: &str) {
 }
 
 #[test]
+fn empty_file_is_no_backup() {
+    let daemon = node();
+    pack(&daemon, "true");
+    refused(&daemon, "", "it holds no entries");
+    import_is_refused(&daemon, "", "it holds no entries");
+    // A new node has no files either.
+    Daemon::start().sh("$pmxcfs check db/config.db");
+}
+
+#[test]
 fn archives_without_a_tree_are_refused() {
     let daemon = node();
     let sorted = "mkdir w/{vms,storage}; cp mnt/qemu-server/* w/vms";
