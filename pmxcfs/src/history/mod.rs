@@ -3,6 +3,7 @@
 //! | module | task |
 //! |---|---|
 //! | `queue` | published trees that are not recorded yet |
+//! | `behind` | lets readers wait for them |
 //! | `writer` | the thread that records them |
 //! | `changes` | what happened to files, by one change or between two trees |
 //! | `keeper` | which versions are kept |
@@ -19,6 +20,7 @@
 //! history has gaps, and no change of a file fails or waits. Nothing is synced: what a power failure
 //! takes from the log is in the database, unless it was replaced in the last seconds.
 
+mod behind;
 mod chain;
 mod changes;
 mod edge;
@@ -45,7 +47,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, OnceLock,
-        mpsc::{Receiver, RecvTimeoutError, channel, sync_channel},
+        mpsc::{Receiver, RecvTimeoutError, channel},
     },
     thread,
     time::Duration,
@@ -63,6 +65,7 @@ pub use self::{
     segments::Limits,
 };
 use crate::{
+    clock,
     dcdb::{Backend, Observer, Step},
     memdb::Tree,
 };
@@ -174,13 +177,11 @@ pub(crate) fn remove_old_socket(database: &Path) {
 /// Like [`versions`], for the whole log.
 pub(crate) fn read(database: &Path) -> io::Result<Log> {
     let dir = directory(database);
-    let lock = match File::open(&dir) {
+    let opened = match File::open(&dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Log::default()),
         opened => opened?,
     };
-    let (done, wait) = sync_channel(1);
-    thread::spawn(move || drop(done.try_send(lock.lock_shared())));
     // After that time, the versions until then are shown.
-    wait.recv_timeout(READ_TIMEOUT).unwrap_or(Ok(()))?;
+    behind::wait(&opened, clock::monotonic() + READ_TIMEOUT)?;
     segments::read(&dir)
 }

@@ -9,6 +9,7 @@ use std::{
 use corosync_os::locks::Unpoisoned as _;
 
 use super::{
+    behind,
     changes::{Between, Made, Published},
     input::Input,
 };
@@ -71,16 +72,16 @@ impl State {
 pub(super) struct Queue {
     state: Mutex<State>,
     changed: Condvar,
-    /// Locked while the log is behind, so that readers can wait for it.
-    lock: File,
+    /// The directory of the log.
+    dir: File,
 }
 
 impl Queue {
-    pub(super) fn new(lock: File) -> Self {
+    pub(super) fn new(dir: File) -> Self {
         Self {
             state: Mutex::default(),
             changed: Condvar::new(),
-            lock,
+            dir,
         }
     }
 
@@ -136,8 +137,7 @@ impl Queue {
     pub(super) fn recorded(&self) {
         let mut state = self.lock();
         if state.steps.is_empty() && std::mem::take(&mut state.is_behind) {
-            // The lock ends with the process, too.
-            self.lock.unlock().unwrap_or_default();
+            behind::announce(&self.dir, false);
         }
     }
 
@@ -173,8 +173,7 @@ impl Observer for Queue {
         state.add(old, new, between);
         if !state.is_behind {
             state.is_behind = true;
-            // If a reader has it, it began before this change.
-            self.lock.try_lock().unwrap_or_default();
+            behind::announce(&self.dir, true);
         }
         if was_idle || state.is_urgent() && !was_urgent {
             self.changed.notify_one();

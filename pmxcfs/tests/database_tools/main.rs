@@ -91,7 +91,7 @@ impl Daemon {
         let (dir, mount) = (self.path("db"), self.path("mnt"));
         let (dir, at) = (dir.display(), mount.display());
         let script = format!(
-            "history() {{ flock -s {dir}/history true; $pmxcfs history \"$@\" --database {dir}; }}
+            "history() {{ $pmxcfs history \"$@\" --database {dir}; }}
              restore() {{ history restore \"$@\" --mountpoint {at}; }}
              {script}"
         );
@@ -115,9 +115,8 @@ impl Daemon {
     /// Waits until the daemon has recorded all versions: `pmxcfs history` and the end of the daemon
     /// wait for a slow disk only briefly.
     fn await_history(&self) {
-        if let Ok(directory) = fs::File::open(self.path("db/history")) {
-            directory.lock_shared().unwrap();
-        }
+        // Like any reader, it waits for the daemon. Some tests have damaged the log.
+        pmxcfs::history::versions(&self.database(), b"").unwrap_or_default();
     }
 
     fn stop(&mut self) {

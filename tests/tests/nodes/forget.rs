@@ -13,7 +13,12 @@ use tests::or_skip;
 use crate::support::{NODES, in_local_mode, merged, sh, stop, three_nodes};
 
 /// Returns when the node has recorded all changes. A temporary file that lives that long gets a record.
-const RECORDED: &str = "flock -s /var/lib/pve-cluster/history true";
+/// Until then the daemon locks the directory: with a record lock, but version 0.1.1 with `flock`.
+const RECORDED: &str = concat!(
+    "log=/var/lib/pve-cluster/history; flock -s $log true; ",
+    r#"id=$(printf %02x:%02x:%d $(stat -c "%Hd %Ld %i" $log)); "#,
+    r#"while grep -q "OFDLCK.* $id " /proc/locks; do sleep 0.02; done"#,
+);
 
 fn in_tree(cluster: &Cluster, id: usize, script: &str) -> String {
     println!("n{id}: {script}");

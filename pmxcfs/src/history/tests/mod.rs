@@ -22,12 +22,12 @@ const SIZE: usize = 1 << 20;
 const QUEUED: usize = queue::BYTES_MAX / SIZE;
 
 /// Writes files, each of which a daemon publishes with its creation.
-fn write(observer: &dyn Observer, count: usize) {
+fn write_files(observer: &dyn Observer, count: usize, size: usize) {
     let mut old = Arc::new(Tree::new());
 
     for number in 0..count {
         let mut tree = (*old).clone();
-        let applied = new_file(&format!("f{number}"), "x".repeat(SIZE)).map(|op| Applied {
+        let applied = new_file(&format!("f{number}"), "x".repeat(size)).map(|op| Applied {
             change: tree.apply(&op, stamp(0, 1)).change.unwrap(),
             own: true,
             author: None,
@@ -39,6 +39,19 @@ fn write(observer: &dyn Observer, count: usize) {
 }
 
 #[test]
+fn reader_sees_a_change_that_was_made_while_another_reader_waited() {
+    let dir = tempfile::tempdir().unwrap();
+    let database = dir.path().join("config.db");
+    let history = History::start(&database, LIMITS).unwrap();
+    // As a command of version 0.1.1 does.
+    let other_reader = File::open(directory(&database)).unwrap();
+    other_reader.lock_shared().unwrap();
+    write_files(&*history.observer(), 1, 1);
+    drop(other_reader);
+    assert_eq!(versions(&database, b"f0").unwrap().len(), 1);
+}
+
+#[test]
 fn writers_do_not_wait_for_hanging_log() {
     let dir = tempfile::tempdir().unwrap();
     let database = dir.path().join("config.db");
@@ -47,7 +60,7 @@ fn writers_do_not_wait_for_hanging_log() {
     fs::create_dir(directory(&database)).unwrap();
     mkfifo(&hanging, Mode::S_IRWXU).unwrap();
     let history = History::start(&database, LIMITS).unwrap();
-    write(&*history.observer(), QUEUED + 1);
+    write_files(&*history.observer(), QUEUED + 1, SIZE);
 
     let disk = File::options().write(true).open(&hanging).unwrap();
     fs::remove_file(&hanging).unwrap();
