@@ -125,7 +125,9 @@ pub(crate) fn exchange(messages: impl Iterator<Item = Bytes>) -> Vec<bool> {
     let (mut node, mut exchange) = (node(), Exchange::default());
     exchange.set_others([2].into());
     let mut effects = Vec::new();
-    for (bytes, now) in messages.zip(0..) {
+    let start = crate::clock::monotonic();
+    for (bytes, seconds) in messages.zip(0..) {
+        let now = start + std::time::Duration::from_secs(seconds);
         exchange.advance(Some(&mut node), now);
         let Ok(message) = Message::decode(bytes) else {
             continue;
@@ -155,13 +157,16 @@ pub(crate) fn exchange_seeds() -> Vec<Vec<u8>> {
         below: u64::MAX,
         keys: vec![1],
         forgotten: vec![("other".into(), 9)],
+        room: Some(8),
         ..Want::default()
     };
     let messages = [
         (1, Body::Offer(vec![0])),
-        (2, Body::Give(edges.clone(), 3)),
+        (2, Body::Part(edges.slice(..8))),
+        (2, Body::Give(edges.slice(8..), 3)),
         (1, Body::Ask(Horizon::default(), vec![(0, 1), (4, 1)])),
         (2, Body::Want(want)),
+        (2, Body::More(1 << 10)),
         (0, Body::Notes(edges)),
     ];
     let encode = |(number, body)| {

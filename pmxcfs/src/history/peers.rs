@@ -60,7 +60,7 @@ impl Peers {
                 Input::Others(others) => exchange.set_others(others),
                 Input::Message(from, message, _) => {
                     let store = is_member.then_some(&mut *store as _);
-                    exchange.receive(from, message, store, clock::steady_seconds());
+                    exchange.receive(from, message, store, clock::monotonic());
                 }
                 Input::Reader(reader) if self.waiting.len() < READERS_MAX => {
                     self.waiting.push(reader);
@@ -69,7 +69,7 @@ impl Peers {
                 Input::Reader(_) => {}
             }
         }
-        exchange.advance(is_member.then_some(store), clock::steady_seconds());
+        exchange.advance(is_member.then_some(store), clock::monotonic());
         self.carry_out(exchange);
     }
 

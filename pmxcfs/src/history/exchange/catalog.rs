@@ -22,7 +22,7 @@ pub(super) type Key = (u64, u64);
 
 /// A window has at least so many keys, and there are at most so many windows.
 const WINDOW: usize = 1024;
-/// An answer ends after so many bytes: changes wait while the ring carries it.
+/// An answer ends after so many bytes. Version 0.1.1 gets it as one message, behind which changes wait.
 const GIVE_MAX: usize = 64 << 10;
 /// A larger edge is not given. Only a jump can be that large.
 const EDGE_MAX: usize = MESSAGE_MAX - 2 * GIVE_MAX;

@@ -32,6 +32,8 @@ pub(in crate::history) struct Want {
     pub(in crate::history) below: u64,
     /// Paths whose versions before these were forgotten.
     pub(in crate::history) forgotten: Vec<(Bytes, u64)>,
+    /// Most bytes of edges in the first message of the answer. Version 0.1.1 neither sends nor reads this.
+    pub(in crate::history) room: Option<usize>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +43,10 @@ pub(in crate::history) enum Body {
     /// The first versions of the windows in which the sender has other keys.
     Offer(Vec<u64>),
     Want(Want),
+    /// The next bytes of edges that exceed the room. [`Body::Give`] has the last ones.
+    Part(Bytes),
+    /// Asks for the bytes after a part, with the room for them, and under the number of the request.
+    More(usize),
     /// Edges, and the version below which there are more; 0 if there are none.
     Give(Bytes, u64),
     /// To all: who made the sender's last changes, and when it saw those of a node with another time.
@@ -89,6 +95,9 @@ impl Message {
                     put_field(out, path);
                     out.put_u64_le(*version);
                 });
+                if let Some(room) = want.room {
+                    out.put_u32_le(length_field(room));
+                }
             }
             Body::Give(edges, below) => {
                 out.put_u8(3);
@@ -98,6 +107,14 @@ impl Message {
             Body::Notes(edges) => {
                 out.put_u8(4);
                 out.put_slice(edges);
+            }
+            Body::Part(bytes) => {
+                out.put_u8(5);
+                out.put_slice(bytes);
+            }
+            Body::More(room) => {
+                out.put_u8(6);
+                out.put_u32_le(length_field(*room));
             }
         }
         out
@@ -126,12 +143,15 @@ impl Message {
                 below: reader.u64()?,
                 keys: list(&mut reader, Reader::u64)?,
                 forgotten: list(&mut reader, |it| Ok((field(it)?, it.u64()?)))?,
+                room: reader.u32().ok().map(size_of_field),
             }),
             3 => {
                 let below = reader.u64()?;
                 Body::Give(reader.rest(), below)
             }
             4 => Body::Notes(reader.rest()),
+            5 => Body::Part(reader.rest()),
+            6 => Body::More(size_of_field(reader.u32()?)),
             other => return Err(DecodeError::UnknownSubtype(other.into())),
         };
         Ok(Self { to, number, body })

@@ -1,35 +1,46 @@
 //! Fetches the edges that other nodes have. Free of I/O.
 //!
 //! A node fetches when it returns, and whenever its history is read: it sends the sums of its keys, window
-//! by window, and asks each node that has other sums for the edges with other keys, one small answer at a
-//! time. Changes cause no messages, except that their authors and disputed times are announced in batches.
+//! by window, and asks each node that has other sums for the edges with other keys. It asks for a little at a
+//! time, at the [`Pace`] of the ring, because changes wait while the ring carries an answer.
+//!
+//! Changes cause no messages, except that their authors and disputed times are announced in batches.
 //!
 //! Invariants: only members with quorum take part, and they give only the past of their present tree. A lost
 //! message costs versions, but never makes a wrong one: the chain shows what is missing.
 
 mod catalog;
 mod message;
+#[cfg(test)]
+mod tests;
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     io,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 
-use self::catalog::{is_disputed, keys, note, reading, windows};
 pub(super) use self::{
     catalog::Catalog,
     message::{Body, Horizon, Message, Want},
+};
+use self::{
+    catalog::{is_disputed, keys, note, reading, windows},
+    message::MESSAGE_MAX,
 };
 use super::{
     edge::{Edge, Log, Reach},
     forget::Forgotten,
 };
+use crate::dcdb::commit::Pace;
 
-/// Seconds that a node has to answer, and for which the catalog is kept after its last use.
-const TIMEOUT: u64 = 5;
-/// Most notes that are announced in one second, and most that wait for their turn. The others can be fetched.
+/// How long a node has to answer, and how long the catalog and the rest of an answer are kept after their last use.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The time between two batches of notes.
+const NOTES_INTERVAL: Duration = Duration::from_secs(1);
+/// Most notes in a batch, and most that wait for their turn. The others can be fetched.
 const NOTES_MAX: usize = 128;
 const BACKLOG_MAX: usize = 1 << 14;
 
@@ -85,9 +96,22 @@ struct Fetch {
     offers: BTreeSet<((u64, u64), u32)>,
     /// The request that is not answered yet, with the version below which it asks.
     asking: Option<((u64, u64), u32, u64)>,
+    /// The parts of its answer that have arrived.
+    parts: Vec<u8>,
+    pace: Pace,
     /// Number of the first message.
     first: u32,
-    deadline: u64,
+    deadline: Instant,
+}
+
+/// What is left of an answer, until its node asks for more.
+#[derive(Debug)]
+struct Unsent {
+    /// That of the request.
+    number: u32,
+    edges: Bytes,
+    below: u64,
+    since: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -101,9 +125,11 @@ pub(super) struct Exchange {
     fetch: Option<Fetch>,
     number: u32,
     /// With the time of its last use.
-    catalog: Option<(Catalog, u64)>,
+    catalog: Option<(Catalog, Instant)>,
+    /// By the node that has asked.
+    unsent: BTreeMap<u32, Unsent>,
     notes: VecDeque<Edge>,
-    announced: u64,
+    announce_at: Option<Instant>,
     outputs: Vec<Output>,
 }
 
@@ -111,7 +137,7 @@ impl Exchange {
     /// Whether [`Exchange::advance`] must be called even if nothing arrives.
     pub(super) fn is_busy(&self) -> bool {
         let has_work = self.is_due && !self.others.is_empty() || !self.notes.is_empty();
-        has_work || self.has_log()
+        has_work || self.has_log() || !self.unsent.is_empty()
     }
 
     /// Whether it holds a copy of the log in memory.
@@ -146,6 +172,7 @@ impl Exchange {
     /// Drops all that was read from the log: records were erased, and must be neither given nor taken.
     pub(super) fn interrupt(&mut self) {
         self.catalog = None;
+        self.unsent.clear();
         self.is_awaited |= self.fetch.take().is_some();
     }
 
@@ -174,13 +201,13 @@ impl Exchange {
         }
     }
 
-    /// Handles a message of another node; `now` in seconds. `store` is `None` without quorum.
+    /// Handles a message of another node. `store` is `None` without quorum.
     pub(super) fn receive(
         &mut self,
         from: u32,
         message: Message,
         store: Option<&mut dyn EdgeStore>,
-        now: u64,
+        now: Instant,
     ) {
         let number = message.number;
         match (message.body, store) {
@@ -198,7 +225,25 @@ impl Exchange {
             (Body::Want(want), store) => {
                 let given = store.map(|store| self.catalog(store, now).give(&want));
                 let (edges, below) = given.unwrap_or_default();
-                self.send(from, number, Body::Give(edges, below));
+                let answer = Unsent {
+                    number,
+                    edges,
+                    below,
+                    since: now,
+                };
+                self.give(from, answer, want.room.unwrap_or(usize::MAX));
+            }
+            (Body::More(room), _) => {
+                if let Some(rest) = self
+                    .unsent
+                    .remove(&from)
+                    .filter(|rest| rest.number == number)
+                {
+                    self.give(from, Unsent { since: now, ..rest }, room);
+                }
+            }
+            (Body::Part(bytes), Some(_)) if number == self.number => {
+                self.take_part(from, &bytes, now)
             }
             (Body::Offer(firsts), _) => {
                 if let Some(fetch) = self.fetch.as_mut().filter(|it| it.first == number)
@@ -210,7 +255,7 @@ impl Exchange {
                 }
             }
             (Body::Give(edges, below), Some(store)) if number == self.number => {
-                self.take(from, edges, below, store, now);
+                self.take(from, &edges, below, store, now);
             }
             (Body::Notes(edges), Some(store)) => {
                 let mut notes = copies(edges);
@@ -219,16 +264,48 @@ impl Exchange {
                 // What the log cannot take is fetched when it is needed.
                 store.store(&notes).unwrap_or_default();
             }
-            (Body::Give(..) | Body::Notes(_), _) => {}
+            (Body::Part(_) | Body::Give(..) | Body::Notes(_), _) => {}
         }
     }
 
-    fn take(&mut self, from: u32, edges: Bytes, below: u64, store: &mut dyn EdgeStore, now: u64) {
+    /// Sends as much of an answer as there is room for.
+    fn give(&mut self, to: u32, mut answer: Unsent, room: usize) {
+        if answer.edges.len() <= room {
+            return self.send(to, answer.number, Body::Give(answer.edges, answer.below));
+        }
+        self.send(to, answer.number, Body::Part(answer.edges.split_to(room)));
+        self.unsent.insert(to, answer);
+    }
+
+    fn take_part(&mut self, from: u32, bytes: &[u8], now: Instant) {
+        let Some(fetch) = &mut self.fetch else { return };
+        let is_asked = fetch.asking.is_some_and(|(_, node, _)| node == from);
+        if !is_asked || bytes.is_empty() || fetch.parts.len() + bytes.len() > MESSAGE_MAX {
+            return;
+        }
+        fetch.parts.extend_from_slice(bytes);
+        fetch.pace.received(now, bytes.len());
+        fetch.deadline = now + TIMEOUT;
+        let room = fetch.pace.limit();
+        self.send(from, self.number, Body::More(room));
+    }
+
+    fn take(
+        &mut self,
+        from: u32,
+        last_part: &[u8],
+        below: u64,
+        store: &mut dyn EdgeStore,
+        now: Instant,
+    ) {
         let Some(fetch) = &mut self.fetch else { return };
         let Some((window, _, asked)) = fetch.asking.take_if(|it| it.1 == from) else {
             return;
         };
-        let (mut edges, mut fresh, mut size) = (copies(edges), Vec::new(), Vec::new());
+        fetch.pace.received(now, last_part.len());
+        let mut encoded = std::mem::take(&mut fetch.parts);
+        encoded.extend_from_slice(last_part);
+        let (mut edges, mut fresh, mut size) = (copies(encoded.into()), Vec::new(), Vec::new());
         fetch.forgotten.learn(&edges);
         fetch.forgotten.erase(&mut edges);
         // An edge makes its note needless.
@@ -252,7 +329,7 @@ impl Exchange {
         }
     }
 
-    fn want(&mut self, window: (u64, u64), node: u32, below: u64, now: u64) {
+    fn want(&mut self, window: (u64, u64), node: u32, below: u64, now: Instant) {
         let Some(fetch) = &mut self.fetch else { return };
         let keys = fetch.known.range((window.0, 0)..=(window.1, u64::MAX));
         let keys = keys.take_while(|key| key.0 < below).map(|key| key.1);
@@ -262,16 +339,18 @@ impl Exchange {
             keys: keys.collect(),
             below,
             forgotten: fetch.forgotten.paths.clone(),
+            room: Some(fetch.pace.limit()),
         };
+        fetch.parts.clear();
         (fetch.asking, fetch.deadline) = (Some((window, node, below)), now + TIMEOUT);
         self.number = self.number.wrapping_add(1);
         self.send(node, self.number, Body::Want(want));
     }
 
     /// Does what is due.
-    pub(super) fn advance(&mut self, mut store: Option<&mut dyn EdgeStore>, now: u64) {
-        if now != self.announced && !self.notes.is_empty() {
-            self.announced = now;
+    pub(super) fn advance(&mut self, mut store: Option<&mut dyn EdgeStore>, now: Instant) {
+        if Some(now) >= self.announce_at && !self.notes.is_empty() {
+            self.announce_at = Some(now + NOTES_INTERVAL);
             self.send_notes();
         }
         self.continue_fetch(now);
@@ -285,9 +364,10 @@ impl Exchange {
             }
         }
         self.catalog.take_if(|(_, used)| *used + TIMEOUT < now);
+        self.unsent.retain(|_, rest| now <= rest.since + TIMEOUT);
     }
 
-    fn continue_fetch(&mut self, now: u64) {
+    fn continue_fetch(&mut self, now: Instant) {
         let Some(fetch) = &mut self.fetch else { return };
         if fetch.deadline < now {
             match fetch.asking.take() {
@@ -308,7 +388,7 @@ impl Exchange {
         }
     }
 
-    fn begin(&mut self, store: &mut dyn EdgeStore, now: u64) {
+    fn begin(&mut self, store: &mut dyn EdgeStore, now: Instant) {
         let (catalog, room) = (store.catalog(self.node), store.room());
         let horizon = Horizon {
             start: catalog.start,
@@ -328,12 +408,14 @@ impl Exchange {
             silent: BTreeSet::new(),
             offers: BTreeSet::new(),
             asking: None,
+            parts: Vec::new(),
+            pace: Pace::default(),
             first: self.number,
             deadline: now + TIMEOUT,
         });
     }
 
-    fn catalog(&mut self, store: &mut dyn EdgeStore, now: u64) -> &Catalog {
+    fn catalog(&mut self, store: &mut dyn EdgeStore, now: Instant) -> &Catalog {
         let read = || (store.catalog(self.node), now);
         let (catalog, used) = self.catalog.get_or_insert_with(read);
         *used = now;

@@ -252,10 +252,10 @@ impl World {
                 .set_others(others.map(|it| id(*it)).collect());
         }
         self.nodes[reader].exchange.fetch_now();
-        let mut has_ended = false;
+        let (mut has_ended, instant) = (false, crate::clock::monotonic());
         while !has_ended {
             let Node { exchange, disk, .. } = &mut self.nodes[reader];
-            exchange.advance(Some(disk), now.into());
+            exchange.advance(Some(disk), instant);
             for from in &online {
                 for output in self.nodes[*from].exchange.take_outputs() {
                     let Output::Send(message) = output else {
@@ -266,7 +266,7 @@ impl World {
                     for to in online.iter().filter(is_for) {
                         let Node { exchange, disk, .. } = &mut self.nodes[*to];
                         let message = Message::decode(message.encode().into()).unwrap();
-                        exchange.receive(id(*from), message, Some(disk), now.into());
+                        exchange.receive(id(*from), message, Some(disk), instant);
                     }
                 }
             }

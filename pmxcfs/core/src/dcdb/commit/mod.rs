@@ -66,6 +66,7 @@ pub use self::{
     disk::Job,
     interface::{Now, Output, Publication, QuorumState, Request, Severity, Summary, Ticket},
     liveness::Reads,
+    pace::Pace,
     paths::Datagram,
 };
 use super::{

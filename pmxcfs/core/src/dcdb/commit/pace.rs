@@ -16,8 +16,10 @@ const HORIZON: Duration = Duration::from_millis(200);
 /// The next batch is sent after this time in any case, because an overloaded Corosync drops messages.
 const LOST: Duration = Duration::from_secs(20);
 
+/// How much may be under way at a time. Public for the exchange of the history, which shares the ring.
+#[doc(hidden)]
 #[derive(Debug)]
-pub(super) struct Pace {
+pub struct Pace {
     limit: usize,
     /// The bytes of the last batch, and how many of its messages have yet to come back.
     bytes: usize,
@@ -44,7 +46,8 @@ impl Default for Pace {
 
 impl Pace {
     /// The bytes in a batch.
-    pub(super) fn limit(&self) -> usize {
+    #[must_use]
+    pub fn limit(&self) -> usize {
         self.limit
     }
 
@@ -64,6 +67,12 @@ impl Pace {
         self.began.get_or_insert(now);
         self.bytes += len;
         self.under_way += 1;
+    }
+
+    /// A batch of this length, for which this member has asked, has arrived.
+    pub fn received(&mut self, now: Instant, len: usize) {
+        self.sent(now, len);
+        self.returned(now);
     }
 
     /// One of the messages has come back.

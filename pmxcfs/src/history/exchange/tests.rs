@@ -1,0 +1,119 @@
+//! Long answers, between this version and 0.1.1.
+
+use std::sync::Arc;
+
+use super::*;
+use crate::{
+    clock,
+    history::{
+        changes::{Between, Made, Published},
+        fuzzing::Memory,
+        recorder::Recorder,
+    },
+    test_support::{create, put, stamp},
+};
+
+const LARGE: usize = 500_000;
+
+/// Node 1 has recorded a large file. Node 2 has the same tree, and no log.
+struct Pair {
+    nodes: [(Exchange, Memory); 2],
+    now: Instant,
+    /// The length of the longest message so far.
+    longest: usize,
+    silent: Option<Vec<u32>>,
+}
+
+impl Pair {
+    fn new() -> Self {
+        let mut giver = Memory::default();
+        let mut recorder = Recorder::new(&giver.log, Arc::default(), 1000);
+        let mut tree = (*giver.tree).clone();
+        let made = [create("large"), put("large", "x".repeat(LARGE))].map(|op| Made {
+            change: tree.apply(&op, stamp(1, 1001)).change.unwrap(),
+            author: None,
+            seen: 1001,
+        });
+        let (new, between) = (Arc::new(tree), Between::Changes(made.into()));
+        let old = std::mem::replace(&mut giver.tree, Arc::clone(&new));
+        recorder.follow(Published { old, new, between }, 0, 1001);
+        giver.log.edges = recorder.close().edges;
+        let mut taker = Memory {
+            tree: Arc::clone(&giver.tree),
+            ..Memory::default()
+        };
+        taker.log.edges = Recorder::new(&taker.log, Arc::clone(&taker.tree), 1002)
+            .close()
+            .edges;
+        let mut nodes = [giver, taker].map(|log| (Exchange::default(), log));
+        nodes[1].0.set_others([1].into());
+        Self {
+            nodes,
+            now: clock::monotonic(),
+            longest: 0,
+            silent: None,
+        }
+    }
+
+    /// Carries one request and its answer over a link of 0.5 Mbit/s. `edit` sees each message.
+    fn step(&mut self, edit: impl Fn(&mut Body)) {
+        let (exchange, log) = &mut self.nodes[1];
+        exchange.advance(Some(log), self.now);
+        self.now += Duration::from_millis(2);
+        for (from, id) in [(1, 2), (0, 1)] {
+            for output in self.nodes[from].0.take_outputs() {
+                match output {
+                    Output::Send(mut message) => {
+                        edit(&mut message.body);
+                        let encoded = message.encode();
+                        self.longest = self.longest.max(encoded.len());
+                        self.now += Duration::from_micros(16 * encoded.len() as u64);
+                        let message = Message::decode(encoded.into()).unwrap();
+                        let (exchange, log) = &mut self.nodes[1 - from];
+                        exchange.receive(id, message, Some(log), self.now);
+                    }
+                    Output::Ended(silent) => self.silent = Some(silent),
+                    Output::Begun => {}
+                }
+            }
+        }
+    }
+
+    /// Returns whether the file has arrived, and the nodes that did not answer.
+    fn finish(&mut self, edit: impl Fn(&mut Body)) -> (bool, Vec<u32>) {
+        while self.silent.is_none() {
+            self.step(&edit);
+        }
+        let records = self.nodes[1].1.log.entries();
+        let mut contents = records.filter_map(|entry| entry.record.event.content());
+        let has_file = contents.any(|data| data.len() == LARGE);
+        (has_file, self.silent.take().unwrap())
+    }
+}
+
+#[test]
+fn large_version_arrives_in_parts_that_a_slow_link_carries_in_a_moment() {
+    let mut pair = Pair::new();
+    assert_eq!(pair.finish(|_| {}), (true, Vec::new()));
+    assert!(pair.longest < 16 << 10, "{}", pair.longest);
+}
+
+#[test]
+fn version_0_1_1_gets_and_gives_whole_answers() {
+    let mut pair = Pair::new();
+    let without_room = |body: &mut Body| match body {
+        Body::Want(want) => want.room = None,
+        Body::Part(_) | Body::More(_) => panic!("it does not know this message"),
+        _ => {}
+    };
+    assert_eq!(pair.finish(without_room), (true, Vec::new()));
+}
+
+#[test]
+fn rest_of_an_answer_is_not_given_after_records_were_erased() {
+    let mut pair = Pair::new();
+    (0..5).for_each(|_| pair.step(|_| {}));
+    assert!(!pair.nodes[0].0.unsent.is_empty());
+    pair.nodes[0].0.interrupt();
+    assert_eq!(pair.finish(|_| {}), (false, vec![1]));
+}
