@@ -62,6 +62,28 @@ impl Proposal {
             error
         }
     }
+
+    /// Whether the two changes have the same results in either order: neither names a path of the other, or one above it.
+    fn commutes_with(&self, other: &Self) -> bool {
+        let is_within = |path: &[u8], dir: &[u8]| {
+            path.strip_prefix(dir)
+                .is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
+        };
+        let is_apart = |own| {
+            other
+                .paths()
+                .all(|theirs| !is_within(own, theirs) && !is_within(theirs, own))
+        };
+        self.paths().all(is_apart)
+    }
+
+    fn paths(&self) -> impl Iterator<Item = &[u8]> {
+        let target = match &self.op {
+            Op::Rename { to, .. } => Some(&to[..]),
+            _ => None,
+        };
+        [&self.op.path()[..]].into_iter().chain(target)
+    }
 }
 
 /// A caller that waits for a version to be confirmed, or to be durable.
@@ -487,7 +509,7 @@ impl Committer {
         now: Now,
         send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
     ) {
-        while let Some(proposal) = self.callers.parked.pop_front() {
+        while let Some(proposal) = self.take_parked(now) {
             if !self.merging.is_current(proposal.who) {
                 continue;
             }
@@ -532,7 +554,25 @@ impl Committer {
         }
     }
 
-    /// Sends a change and returns its sequence number, or sends only the next piece of its data.
+    /// The change to send next. While a large file is under way, that is the first short one that may pass it: a
+    /// save takes several changes, and each would wait for a whole file.
+    fn take_parked(&mut self, now: Now) -> Option<Proposal> {
+        if !self.pieces.is_under_way(now.at, Lane::Change) {
+            return self.callers.parked.pop_front();
+        }
+        let parked = &self.callers.parked;
+        let may_pass = |(at, proposal): (usize, &Proposal)| {
+            matches!(proposal.who, Who::Caller(_))
+                && !matches!(&proposal.op, Op::Write { data, .. } if !self.pieces.is_short(data))
+                && parked
+                    .range(..at)
+                    .all(|earlier| proposal.commutes_with(earlier))
+        };
+        let at = parked.iter().enumerate().position(may_pass)?;
+        self.callers.parked.remove(at)
+    }
+
+    /// Sends a change and returns its sequence number, or sends at most the next piece of its data.
     fn send_change(
         &mut self,
         now: Now,
@@ -540,12 +580,19 @@ impl Committer {
         mark: Mark,
         send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
     ) -> Result<Option<u64>, McastError> {
-        if let FuseMessage::Write { data, .. } = message
-            && let Some(piece) = self.next_piece(Lane::Change, data)
-        {
-            send(&piece)?;
-            self.pieces.sent_piece(now.at, Lane::Change);
-            return Ok(None);
+        let long_data = match message {
+            FuseMessage::Write { data, .. } if !self.pieces.is_short(data) => Some(data),
+            _ => None,
+        };
+        if let Some(data) = long_data {
+            if self.pieces.is_under_way(now.at, Lane::Change) {
+                return Ok(None);
+            }
+            if let Some(piece) = self.next_piece(Lane::Change, data) {
+                send(&piece)?;
+                self.pieces.sent_piece(now.at, Lane::Change);
+                return Ok(None);
+            }
         }
         let (subtype, payload) = (message.subtype(), message.encode());
         let (count, bytes) = self.dfsm.make_normal(now.unix, subtype, payload);
@@ -554,8 +601,13 @@ impl Committer {
         } else {
             Route::Ring
         };
-        send(&self.pieces.rest_of(Lane::Change, mark.put_on(route, bytes)))?;
-        self.pieces.sent_rest(Lane::Change);
+        let bytes = mark.put_on(route, bytes);
+        if long_data.is_some() {
+            send(&self.pieces.rest_of(Lane::Change, bytes))?;
+            self.pieces.sent_rest(Lane::Change);
+        } else {
+            send(&bytes)?;
+        }
         self.direct.count(route);
         Ok(Some(count))
     }
@@ -585,7 +637,6 @@ impl Committer {
             && self.publisher.generation() == self.tree().generation()
             && self.group.may_send(now.at)
             && !self.group.has_unsent()
-            && !self.pieces.is_under_way(now.at, Lane::Change)
             && (matches!(who, Who::Merge(..)) || !self.merging.is_active())
     }
 

@@ -31,7 +31,7 @@ const WHOLE_MAX: usize = 16 << 10;
 const TAIL_MAX: usize = 2 << 20;
 
 /// An overloaded Corosync drops messages, so a piece is sent again after this time, which doubles with each attempt.
-const LATE: Duration = Duration::from_secs(2);
+const RESEND_AFTER: Duration = Duration::from_secs(2);
 
 /// A change that so many synchronizations have cut off is sent whole, since it might never get through otherwise.
 const INTERRUPTIONS_MAX: u32 = 3;
@@ -93,6 +93,11 @@ impl Pieces {
         transfer.lost_at.is_some()
     }
 
+    /// Whether a write with this data is always sent whole.
+    pub(super) fn is_short(&self, data: &[u8]) -> bool {
+        data.len() <= WHOLE_MAX >> self.halvings
+    }
+
     fn is_long(&mut self, lane: Lane, tail: &Bytes) -> bool {
         let whole_max = match lane {
             Lane::Change if self.interruptions >= INTERRUPTIONS_MAX => return false,
@@ -145,7 +150,7 @@ impl Pieces {
         let Some(transfer) = self.sending.get_mut(&lane) else {
             return;
         };
-        transfer.lost_at = Some(now + LATE * (1 << transfer.attempts.min(4)));
+        transfer.lost_at = Some(now + RESEND_AFTER * (1 << transfer.attempts.min(4)));
         transfer.attempts += 1;
         let len = transfer.next_len << self.halvings;
         self.pace(lane).sent(now, len);

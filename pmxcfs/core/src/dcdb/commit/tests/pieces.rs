@@ -36,6 +36,33 @@ fn changes_of_other_members_pass_a_large_file() {
 }
 
 #[test]
+fn short_change_passes_a_large_file_of_its_own_node() {
+    let mut c = with_file(3);
+    c.change(1, write_large(1)).mkdir(1, "large.d");
+    while !c.node(2).shows("large.d") {
+        assert!(c.step(&mut Vec::new()));
+    }
+    assert_eq!(c.node(2).core.tree().file(b"large"), Some(Bytes::new()));
+    c.wait(0);
+    assert_all_have(&c, 1);
+}
+
+#[test]
+fn changes_of_one_file_keep_their_order() {
+    let mut c = with_file(2);
+    let rename = |from: &'static str, to: &'static str| Op::Rename {
+        from: from.into(),
+        to: to.into(),
+    };
+    c.change(1, write_large(1))
+        .change(1, rename("large", "moved"))
+        .change(1, rename("moved", "last"))
+        .wait(0);
+    let last = c.node(2).core.tree().file(b"last");
+    assert_eq!(last.map(|data| data.len()), Some(LARGE));
+}
+
+#[test]
 fn large_entry_reaches_a_returning_member_in_pieces() {
     let (mut c, all) = (with_file(3), [1, 2, 3]);
     c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
