@@ -459,11 +459,11 @@ impl Standing {
             proven: self.watermarks.proven,
         };
         let mut plan = returning::plan(own, new, leader);
+        let is_contained = std::mem::take(&mut self.is_left_behind) && plan.kept == version;
         // The lineages cannot show that a member which was too slow to report has followed a degraded session.
-        let has_followed =
-            std::mem::take(&mut self.is_left_behind) && leader.is_live && plan.kept == version;
+        let has_followed = is_contained && leader.is_live;
         // A member that Corosync has not told of the synchronization applies more changes before it.
-        let is_continued = has_followed && plan.ends_alike;
+        let is_continued = is_contained && leader.has_stayed() && plan.ends_alike;
         if has_followed {
             plan = MergePlan::nothing(version);
         }

@@ -32,6 +32,12 @@ impl Leader {
     pub(super) fn lineage(&self) -> Option<&Lineage> {
         self.claim.as_ref().map(|claim| &claim.lineage)
     }
+
+    /// Whether it has been in the group ever since it had the tree of a majority, whatever has become of the others.
+    pub(super) fn has_stayed(&self) -> bool {
+        let has_stayed = |claim: &Claim| !claim.continuous_members.is_empty();
+        self.claim.as_ref().is_some_and(has_stayed)
+    }
 }
 
 /// The tree that a member gives up.
@@ -192,8 +198,14 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
         sessions: sessions(old, case, merge),
         caution: caution(case, lineage.last_online(version), leader, estimate),
         kept,
-        ends_alike: known.is_some_and(|fork| fork.other_end == version),
+        ends_alike: known.is_some_and(|fork| fork.other_end == version) && builds_on(new, own),
     }
+}
+
+/// Whether `new` has no entry that contradicts `old`. A dropout has other changes under the same versions.
+fn builds_on(new: &Tree, old: &Tree) -> bool {
+    let mut entries = new.entries().values();
+    entries.all(|entry| entry.version > old.root().version || old.get(entry.inode) == Some(entry))
 }
 
 /// Which changes the cluster may have had and undone. `estimate`: see [`estimate_fork`].

@@ -118,8 +118,6 @@ pub struct Daemon {
     was_cut_off: bool,
     /// Whether it has acknowledged a change since it started.
     has_joined: bool,
-    /// Whether it has left the group since then.
-    has_left: bool,
     tick_ms: u64,
     has_input: bool,
     /// How many traced changes were acknowledged when it last got quorum, until it shows that.
@@ -220,7 +218,6 @@ impl Daemon {
             disk,
             disk_hangs: false,
             has_joined: false,
-            has_left: false,
             sync_ms: 0,
             synced_ms: None,
             paused: false,

@@ -107,7 +107,6 @@ impl Daemon {
             }
             Output::Leave(last) => {
                 env.check.counts.leaves += 1;
-                self.has_left = true;
                 if let Some(message) = last {
                     // Only for the log of the others.
                     env.net.send(Group::Config, self.member, &message).ok();
@@ -143,10 +142,7 @@ impl Daemon {
         self.has_joined |= answer == Answer::Done && call.synced.is_none();
         if answer == Answer::Unknown {
             let waited_ms = call.begun_ms.map(|begun| env.now_ms - begun);
-            // If another member is excluded as this one returns, no running majority vouches for the tree.
-            let may_doubt = self.has_left && self.members().len() < env.options.nodes;
-            env.check
-                .unanswered(self.node, waited_ms.filter(|_| !may_doubt));
+            env.check.unanswered(self.node, waited_ms);
         }
         let counts = &mut env.check.counts;
         counts.refused += u64::from(*result == Err(ProposeError::NoQuorum));
