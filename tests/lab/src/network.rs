@@ -180,14 +180,17 @@ impl Network {
         })
     }
 
-    /// Adds this to each round trip of a running host, in place of what was added before.
+    /// Adds this to each round trip of a host, in place of what was added before. Unless it is zero, the host must run.
     pub(super) fn set_distance(&mut self, id: usize, round_trip: Duration) -> Result<()> {
         if let Some(_relay) = self.relays.remove(&id) {
+            let ports = self.ports()?;
             let back = |link| {
-                let port = port(id, link);
+                // A host without power has no ports.
+                let port = ports.iter().find(|name| **name == port(id, link));
+                let reconnect = port.map(|port| format!("link set {port} master br{link}\n"));
                 format!(
-                    "link set {port} master br{link}\nlink delete far{id}-{link}\n\
-                     link delete in{id}-{link}\nlink delete out{id}-{link}\n"
+                    "{}link delete far{id}-{link}\nlink delete in{id}-{link}\nlink delete out{id}-{link}\n",
+                    reconnect.unwrap_or_default()
                 )
             };
             ip(&self.hub, &(0..LINKS).map(back).collect::<String>())?;
