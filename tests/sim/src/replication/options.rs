@@ -275,6 +275,16 @@ impl Options {
         }
     }
 
+    /// What the command `sim` needs to run this history again.
+    pub(super) fn arguments(&self) -> String {
+        let is_forced_slow = self.is_whole && !Self::draw(self.seed).is_whole;
+        format!(
+            "{}{}",
+            if is_forced_slow { "--slow " } else { "" },
+            self.seed
+        )
+    }
+
     /// Turns a history into one of small clusters whose nodes are changed while they are away, and
     /// come back from old copies. One in twenty has hundreds of sessions.
     #[must_use]

@@ -131,7 +131,7 @@ impl World {
             (Vec::new(), Vec::new())
         };
         Report {
-            arguments: self.env.options.seed.to_string(),
+            arguments: self.env.options.arguments(),
             options: self.env.options,
             steps: self.steps,
             hash: self.env.trace.hash(),

@@ -134,6 +134,11 @@ fn slow_members_keep_the_order() {
     assert!(counts.offline > 200 && counts.replaced > 50, "{counts:?}");
 }
 
+#[test]
+fn member_that_stored_a_term_first_does_not_overrule_the_one_that_went_on() {
+    run_all(|_| Options::draw(40_000_101_115).slow(), 1);
+}
+
 /// The C daemon fails no call on such a cluster either.
 #[test]
 fn slowness_alone_fails_no_call() {

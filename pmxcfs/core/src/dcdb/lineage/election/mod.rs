@@ -81,7 +81,7 @@ fn fork_of(claim: &Claim, other: &Claim) -> Option<u64> {
 }
 
 /// Whether a member made forced changes to the tree of a session, before it learned that this had the term of
-/// the `other` tree.
+/// the `other` tree. That one has no offline changes, or its first ones are those of a degraded session of both.
 fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
     let (own, theirs) = (&claim.lineage, &other.lineage);
     let Some(offline) = own.offline.filter(|it| it.kind == OfflineKind::Forced) else {
@@ -89,11 +89,12 @@ fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
     };
     let span = theirs.spans.iter().find(|span| span.term >= theirs.term);
     let start = span.map_or(other.version, |span| span.start);
+    let fork = fork_of(claim, other);
     (has_term(claim) || own.term == 0)
         && has_term(other)
-        && theirs.offline.is_none()
+        && theirs.offline.is_none_or(|it| fork > Some(it.base))
         && (own.term + 1..=own.promised).contains(&theirs.term)
-        && fork_of(claim, other) >= Some(start.max(offline.base))
+        && fork >= Some(start.max(offline.base))
 }
 
 /// Which members decide an election. All must reach the same result, so the oldest one sets the rules.

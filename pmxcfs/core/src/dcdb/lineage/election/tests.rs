@@ -133,6 +133,16 @@ fn offline_changes_lead_the_term_that_their_node_has_promised() {
         (it.lineage.term, it.lineage.trust) = (0, Trust::Unverified { until: 0 });
     });
     assert_eq!(winner([excluded(20), without_term]), Some(1));
+
+    // It has stored the term just before the session was degraded, and was stopped during that one.
+    let stopped = |degraded| {
+        with(offline(OfflineKind::Forced, 6, 20), |it| {
+            (it.version, it.maybe_confirmed, it.committed) = (30, 30, Some(30));
+            it.lineage.spans = spans(&[(5, 3), (6, 20), (degraded, 20)]);
+        })
+    };
+    assert_eq!(winner([stopped(10), forced(6)]), Some(1));
+    assert_eq!(winner([stopped(20), forced(6)]), Some(0));
 }
 
 #[test]
