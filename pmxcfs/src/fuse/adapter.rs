@@ -69,6 +69,10 @@ impl Adapter {
     /// Handles a request, which must not wait for other nodes, and then stores and answers the
     /// changes that are waiting for it.
     fn serve(&self, request: impl FnOnce()) {
+        let request = || {
+            self.fs.catch_up();
+            request();
+        };
         self.schedule(request, true);
     }
 
@@ -86,9 +90,6 @@ impl Adapter {
         let commit_submitted = || self.fs.commit_submitted();
         let request = || {
             let start = clock::monotonic();
-            if has_reply {
-                self.fs.catch_up();
-            }
             request();
             METRICS.requests.record(clock::monotonic() - start);
         };
@@ -458,12 +459,12 @@ impl Filesystem for Adapter {
         let from_pages = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let append = flags.0 & libc::O_APPEND != 0 && !from_pages;
         let pid = request.pid();
-        self.serve(
-            || match self.fs.write(handle.0, offset, data, append, pid) {
-                Ok(written) => reply.written(written),
-                Err(error) => reply.error(reply::errno(&error)),
-            },
-        );
+        let request = || match self.fs.write(handle.0, offset, data, append, pid) {
+            Ok(written) => reply.written(written),
+            Err(error) => reply.error(reply::errno(&error)),
+        };
+        // It only fills the buffer of its handle, so a node without its lease need not ask the others for each block.
+        self.schedule(request, true);
     }
 
     fn flush(
