@@ -20,6 +20,10 @@ const NOISE: Duration = Duration::from_secs(2);
 const SYNCS_OF_A_TERM: u32 = 2;
 /// A save creates a file, writes it and renames it.
 const CHANGES_OF_A_SAVE: u32 = 3;
+/// Without its cache, the kernel asks about each component of the three paths of a save, and then for its changes.
+const REQUESTS_OF_A_SAVE: u32 = 24;
+/// A read barrier waits for the one before it, for its own probe, and until what came before that is committed.
+const ROUND_TRIPS_OF_A_BARRIER: u32 = 3;
 
 /// An attempt to replace a file that no other client uses, without `fsync`, as the services of Proxmox VE do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,6 +46,8 @@ pub(super) struct Figures {
     pub(super) gaps: BTreeMap<usize, Duration>,
     /// From the end of the faults until all nodes were in sync.
     pub(super) to_sync: Duration,
+    /// The nodes that had to ask the others before each read.
+    pub(super) without_lease: Vec<usize>,
 }
 
 /// How a time compares with that of the other daemon.
@@ -126,7 +132,10 @@ impl Figures {
         shape: Shape,
         faults: &[Fault],
     ) -> [(&'static str, Verdict); 5] {
-        let needed = |node| needed_wait(shape, faults, node);
+        let needed = |node: Option<usize>| {
+            let lacks_lease = node.is_some_and(|node| self.without_lease.contains(&node));
+            needed_wait(shape, faults, node) + barriers_of_a_save(faults) * u32::from(lacks_lease)
+        };
         let count = |own: usize, other| match own > other {
             true => Verdict::Worse,
             false => Verdict::NoWorse,
@@ -193,6 +202,16 @@ fn needed_wait(shape: Shape, faults: &[Fault], node: Option<usize>) -> Duration 
     }
 }
 
+/// How long a save may wait for read barriers on a node without its lease. The token passes all far nodes.
+fn barriers_of_a_save(faults: &[Fault]) -> Duration {
+    let distance = |fault: &Fault| match fault.kind {
+        Kind::Graded(Graded::FarLink(time)) => time * fault.nodes.len() as u64,
+        _ => 0,
+    };
+    let round_trip = Duration::from_millis(faults.iter().map(distance).sum());
+    round_trip * ROUND_TRIPS_OF_A_BARRIER * REQUESTS_OF_A_SAVE
+}
+
 impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (grants, lost, errors) = (self.double_grants, self.lost_changes, self.errors.len());
@@ -254,6 +273,23 @@ mod tests {
             |back| figures(&[(9, true), (back, true)]).compare(&other, Shape::Whole(3), &[])[3].1;
         let expected = [Verdict::NoWorse, Verdict::Waits, Verdict::Worse];
         assert_eq!([15, 20, 21].map(verdict), expected);
+    }
+
+    #[test]
+    fn far_link_excuses_a_wait_only_on_a_node_without_its_lease() {
+        let far = [Fault {
+            kind: Kind::Graded(Graded::FarLink(100)),
+            nodes: vec![2],
+            lasts: Duration::ZERO,
+            outlasts_failover: false,
+        }];
+        let other = figures(&[(9, true), (13, true), (17, true)]);
+        let verdict = |node| {
+            let mut own = figures(&[(9, true), (21, true)]);
+            own.without_lease = vec![node];
+            own.compare(&other, Shape::Whole(3), &far)[3].1
+        };
+        assert_eq!([1, 2].map(verdict), [Verdict::Waits, Verdict::Worse]);
     }
 
     #[test]

@@ -104,6 +104,16 @@ impl Nodes {
         self.all().into_iter().filter(is_excluded).collect()
     }
 
+    /// The nodes whose read lease is revoked, according to their logs.
+    pub(super) fn without_lease(&self) -> Vec<usize> {
+        let lacks_lease = |id: &usize| {
+            let daemon = self.cluster.pmxcfs[id - 1].as_ref();
+            let log = daemon.map(|it| it.program().log()).unwrap_or_default();
+            log.rfind("checks with them before each read") > log.rfind("this node keeps up again")
+        };
+        self.all().into_iter().filter(lacks_lease).collect()
+    }
+
     /// Kills pmxcfs if it runs.
     pub(super) fn kill_pmxcfs(&mut self, id: usize) -> Result<()> {
         let Some(daemon) = self.cluster.pmxcfs[id - 1].take() else {

@@ -74,6 +74,7 @@ fn figures_of_other(other: &mut Run<'_>, faults: &[Fault]) -> Result<Option<Figu
 fn judge(run: &mut Run<'_>, outcome: &Outcome) -> Result<Figures> {
     let (history, calls) = (&outcome.history, &outcome.history.calls);
     let mut figures = Figures::of(history, &outcome.saves);
+    figures.without_lease.clone_from(&outcome.without_lease);
     if outcome.has_ring_broken {
         run.say("the ring has broken");
         run.count_round("in which the ring broke");

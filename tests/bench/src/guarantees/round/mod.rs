@@ -37,6 +37,8 @@ pub(super) struct Outcome {
     pub(super) saves: Vec<Save>,
     /// Whether a node that was running has lost the majority of the ring.
     pub(super) has_ring_broken: bool,
+    /// The nodes that were seen without their read lease, which may be due to an earlier round.
+    pub(super) without_lease: Vec<usize>,
     /// Number of files that describe or hold conflicts.
     pub(super) conflicts: usize,
 }
@@ -109,6 +111,7 @@ impl Round<'_> {
         let logged = self.nodes.messaging_logs();
         rest(self.plan.beat);
         let mut last_begun = Duration::ZERO;
+        let mut without_lease = self.nodes.without_lease();
         for fault in faults {
             if fault.kind == Kind::PowerCutIdle {
                 rest(3 * self.plan.beat);
@@ -120,6 +123,7 @@ impl Round<'_> {
                 .in_rush(|| self.begin(fault, faults.len() == 1))?;
             last_begun = machine_clock();
             self.last(fault)?;
+            without_lease.extend(self.nodes.without_lease());
         }
         let begun = self.history.away.first().map(|(_, span)| *span.start());
         self.end(faults)?;
@@ -146,6 +150,7 @@ impl Round<'_> {
         let conflicts = fs::read_dir(self.nodes.cluster.path(1, conflicts::DIRECTORY));
         Ok(Outcome {
             saves: self.orders.saves(),
+            without_lease,
             has_ring_broken: !excluded.is_empty(),
             conflicts: conflicts.map_or(0, Iterator::count),
             expected: self.expected(faults, &excluded, last_begun)?,
