@@ -203,6 +203,7 @@ impl Committer {
     /// waiting for it.
     pub fn handle_pause(&mut self) {
         self.liveness.handle_pause();
+        self.pieces.handle_pause();
     }
 
     /// Whether readers may be shown an older tree than callers on other nodes were promised.

@@ -13,6 +13,9 @@ const BATCH: [usize; 2] = [4 << 10, 1 << 20];
 /// into the queue of a switch: Corosync sends it again and again as a whole if a datagram is dropped.
 const HORIZON: Duration = Duration::from_millis(200);
 
+/// A batch grows to this size even if the ring cannot be measured. The queue of a slow switch takes that much.
+const UNMEASURED_MAX: usize = 24 << 10;
+
 /// The next batch is sent after this time in any case, because an overloaded Corosync drops messages.
 const LOST: Duration = Duration::from_secs(20);
 
@@ -75,6 +78,11 @@ impl Pace {
         self.returned(now);
     }
 
+    /// This process has not run for a while, which says nothing about the ring.
+    pub(super) fn paused(&mut self) {
+        self.previous = None;
+    }
+
     /// One of the messages has come back.
     pub(super) fn returned(&mut self, now: Instant) {
         self.under_way = self.under_way.saturating_sub(1);
@@ -95,6 +103,8 @@ impl Pace {
             if was_full || took > horizon {
                 limit = limit.min(carried.try_into().unwrap_or(usize::MAX));
             }
+        } else {
+            limit = limit.min(self.limit.max(UNMEASURED_MAX));
         }
         (self.limit, self.bytes) = (limit.clamp(BATCH[0], BATCH[1]), 0);
     }
@@ -147,6 +157,24 @@ mod tests {
                 batches(125_000, round_trip_ms, Duration::ZERO).last(),
                 Some(&1024)
             );
+        }
+    }
+
+    #[test]
+    fn pauses_of_the_sender_are_not_taken_for_a_slow_link() {
+        // How many batches it sends each time that it runs.
+        for (per_run, expected) in [(1, UNMEASURED_MAX), (2, BATCH[1])] {
+            let (mut pace, mut now) = (Pace::default(), corosync_os::clock::now());
+            for number in 0..60 {
+                pace.sent(now, pace.room());
+                now += Duration::from_millis(2);
+                if number % per_run == 0 {
+                    now += Duration::from_millis(2500);
+                    pace.paused();
+                }
+                pace.returned(now);
+            }
+            assert_eq!(pace.limit(), expected);
         }
     }
 

@@ -77,6 +77,10 @@ impl Pieces {
         self.paces.clear();
     }
 
+    pub(super) fn handle_pause(&mut self) {
+        self.paces.values_mut().for_each(Pace::paused);
+    }
+
     /// For updates, it also counts those that are sent whole.
     pub(super) fn pace(&mut self, lane: Lane) -> &mut Pace {
         self.paces.entry(lane).or_default()
