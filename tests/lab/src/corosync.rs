@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::daemon::built;
+use crate::priority::is_shared;
 use crate::quorum::QuorumView;
 use crate::wait::{eventually, eventually_ok};
 use crate::{Host, LINKS, Lab, Program, Requirement, address, messaging_prefix, require};
@@ -19,6 +20,10 @@ use crate::{Host, LINKS, Lab, Program, Requirement, address, messaging_prefix, r
 pub const FORM_DEADLINE: Duration = Duration::from_secs(60);
 /// Corosync leaves the ring and exits immediately; this allows for a busy machine.
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
+
+/// After each message, Corosync sends the token round 30 more times before it holds it. Without any delay on the links,
+/// that takes more CPU time than all other programs of a test.
+const FEW_IDLE_ROTATIONS: &str = "seqno_unchanged_const: 3";
 
 /// Debian's daemon.
 const INSTALLED: &str = "corosync";
@@ -141,11 +146,14 @@ impl Settings {
     #[must_use]
     pub fn render(&self) -> String {
         let lines = |lines: &[String]| lines.iter().map(|it| format!("  {it}\n")).collect();
-        let [logging, quorum, totem]: [String; 3] = [
+        let [logging, quorum, mut totem]: [String; 3] = [
             lines(&self.logging),
             lines(&self.quorum),
             lines(&self.totem),
         ];
+        if is_shared() && self.messaging != "corosync-lite" {
+            totem += &format!("  {FEW_IDLE_ROTATIONS}\n");
+        }
         let nodes: String = self.nodes.iter().map(|id| self.render_node(*id)).collect();
         let interface = |link| format!("  interface {{\n    linknumber: {link}\n  }}\n");
         let interfaces: String = (0..self.links).map(interface).collect();

@@ -12,8 +12,9 @@ const ORDINARY: [&str; 4] = ["nice", "-n-8", "setpriv", "--bounding-set=-sys_nic
 
 /// The words before the command line of a messaging daemon; none unless the machine is shared.
 pub fn messaging_prefix() -> &'static [&'static str] {
-    match std::env::var_os(SHARED) {
-        Some(value) if !value.is_empty() => &ORDINARY,
-        _ => &[],
-    }
+    if is_shared() { &ORDINARY } else { &[] }
+}
+
+pub(crate) fn is_shared() -> bool {
+    std::env::var_os(SHARED).is_some_and(|value| !value.is_empty())
 }
