@@ -527,14 +527,17 @@ impl Committer {
                     continue;
                 }
             };
+            let is_passing = self.pieces.is_under_way(now.at, Lane::Change);
             match self.send_change(now, &message, proposal.mark, send) {
                 Ok(Some(count)) => {
                     self.group.busy.end();
                     self.callers.sent.insert(count, (proposal, now.at));
                 }
+                // Its message has turned out to be long.
+                Ok(None) if is_passing => return self.callers.parked.push_front(proposal),
                 Ok(None) => {
                     self.group.busy.end();
-                    return self.callers.parked.push_front(proposal);
+                    self.callers.parked.push_front(proposal);
                 }
                 Err(McastError::Backpressure) => {
                     self.group.was_refused(now.at);
