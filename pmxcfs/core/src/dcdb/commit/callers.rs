@@ -509,14 +509,14 @@ impl Committer {
         now: Now,
         send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>,
     ) {
-        while let Some(proposal) = self.take_parked(now) {
+        while let Some((at, proposal)) = self.take_parked(now) {
             if !self.merging.is_current(proposal.who) {
                 continue;
             }
             let refusal = match self.accepts() {
                 Ok(()) if self.group.busy.is_hopeless(now.at) => Err(ProposeError::Busy),
                 Ok(()) if !self.may_send(now, proposal.who) || self.is_overtaken(&proposal) => {
-                    return self.callers.parked.push_front(proposal);
+                    return self.callers.parked.insert(at, proposal);
                 }
                 accepted => accepted,
             };
@@ -534,14 +534,14 @@ impl Committer {
                     self.callers.sent.insert(count, (proposal, now.at));
                 }
                 // Its message has turned out to be long.
-                Ok(None) if is_passing => return self.callers.parked.push_front(proposal),
+                Ok(None) if is_passing => return self.callers.parked.insert(at, proposal),
                 Ok(None) => {
                     self.group.busy.end();
-                    self.callers.parked.push_front(proposal);
+                    self.callers.parked.insert(at, proposal);
                 }
                 Err(McastError::Backpressure) => {
                     self.group.was_refused(now.at);
-                    return self.callers.parked.push_front(proposal);
+                    return self.callers.parked.insert(at, proposal);
                 }
                 Err(error) => {
                     self.log(
@@ -557,11 +557,13 @@ impl Committer {
         }
     }
 
-    /// The change to send next. While a large file is under way, that is the first short one that may pass it: a
-    /// save takes several changes, and each would wait for a whole file.
-    fn take_parked(&mut self, now: Now) -> Option<Proposal> {
+    /// The change to send next, and the place to which it returns if it has to wait.
+    ///
+    /// While a large file is under way, that is the first short one that may pass it: a save takes several changes,
+    /// and each would wait for a whole file.
+    fn take_parked(&mut self, now: Now) -> Option<(usize, Proposal)> {
         if !self.pieces.is_under_way(now.at, Lane::Change) {
-            return self.callers.parked.pop_front();
+            return Some((0, self.callers.parked.pop_front()?));
         }
         let parked = &self.callers.parked;
         let may_pass = |(at, proposal): (usize, &Proposal)| {
@@ -572,7 +574,7 @@ impl Committer {
                     .all(|earlier| proposal.commutes_with(earlier))
         };
         let at = parked.iter().enumerate().position(may_pass)?;
-        self.callers.parked.remove(at)
+        Some((at, self.callers.parked.remove(at)?))
     }
 
     /// Sends a change and returns its sequence number, or sends at most the next piece of its data.

@@ -48,6 +48,16 @@ fn short_change_passes_a_large_file_of_its_own_node() {
 }
 
 #[test]
+fn caller_does_not_hold_up_the_merge_of_a_large_file() {
+    let (mut c, all) = (with_file(3), [1, 2, 3]);
+    c.form(&[1], &[1, 2]).form(&[2, 3], &[2, 3]).wait(0);
+    c.change(1, write_large(1)).mkdir(2, "other").wait(6);
+    let events = c.form(&all, &all).mkdir(1, "small").wait(1);
+    assert!(events.contains("n1 done"), "{events}");
+    assert_all_have(&c, 1);
+}
+
+#[test]
 fn changes_of_one_file_keep_their_order() {
     let mut c = with_file(2);
     let rename = |from: &'static str, to: &'static str| Op::Rename {
