@@ -221,6 +221,7 @@ prepare_arm64() {
     need_package aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu
     need_package /usr/aarch64-linux-gnu/include/stdio.h libc6-dev-arm64-cross
     need_package /usr/lib/aarch64-linux-gnu/libssl.so libssl-dev:arm64
+    need_package /lib/aarch64-linux-gnu/libpam.so.0 libpam0g:arm64
     need_package qemu-aarch64 qemu-user
     if [ ! -d "$(rustc --print target-libdir --target $arm64_triple)" ]; then
         case $(dpkg-query --search "$(realpath "$(command -v rustc)")" 2>/dev/null) in
