@@ -312,7 +312,10 @@ impl Participant {
 
     /// No more notes count, and none are sent.
     fn end_session(&mut self) {
-        self.session = None;
+        let begun = self.session.take().filter(|_| self.elected.is_none());
+        if let Some(session) = begun.filter(|it| self.standing.unproven_session() == Some(it.id)) {
+            self.candidacy.set_reports(session.id, session.reports());
+        }
         self.election = None;
         self.elected = None;
         self.standing.close_offline();
@@ -332,6 +335,7 @@ impl Participant {
     }
 
     fn report_replaced(&mut self, tree: Box<Tree>, aside: SetAside) {
+        self.candidacy.forget_reports();
         if !aside.rows.is_empty() {
             let edits = aside.rows.into_iter().map(ledger::unmerged_edit);
             self.events.push_back(Event::Ledger(edits.collect()));
@@ -366,6 +370,9 @@ impl Participant {
         };
         self.standing
             .begin(elected, version, term_of(session.kind), peers);
+        if session.is_degraded() {
+            self.standing.degrade(session.id, version);
+        }
         let nodes = session
             .members()
             .filter(|_| !is_minority || session.is_degraded());

@@ -374,14 +374,17 @@ impl Session {
         applied.min().unwrap_or(0)
     }
 
-    /// In the session of a minority, the highest version that all other members have reported. They have the
-    /// same changes up to it, even if the ring breaks.
+    /// In the session of a minority, the other nodes with the version that each has reported. They have the same
+    /// changes up to it, even if the ring breaks.
+    pub(super) fn reports(&self) -> impl Iterator<Item = (u32, u64)> {
+        let is_wanted = |id: &MemberId| self.kind == Kind::Minority && *id != self.own;
+        let others = self.peers.iter().filter(move |(id, _)| is_wanted(id));
+        others.map(|(id, it)| (id.node, it.noted.stored.max(self.start)))
+    }
+
+    /// The highest version that all of them have reported.
     pub(super) fn reported(&self) -> Option<u64> {
-        if self.kind != Kind::Minority {
-            return None;
-        }
-        let others = self.peers.iter().filter(|(id, _)| **id != self.own);
-        others.map(|(_, it)| it.noted.stored.max(self.start)).min()
+        self.reports().map(|(_, version)| version).min()
     }
 
     /// The highest version that may be shown to readers.

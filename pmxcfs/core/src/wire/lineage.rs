@@ -113,6 +113,9 @@ pub(crate) struct Claim {
     /// The changes up to this version are known to be in the order of the ring; 0 if that is not recorded. It
     /// follows `recent`.
     pub(crate) proven: u64,
+    /// If the tree ends with unproven changes of a minority's session: the other nodes of that session, each with the
+    /// version that it has reported to this member. It follows `proven`, unless it is empty.
+    pub(crate) reports: Vec<(u32, u64)>,
 }
 
 impl Lineage {
@@ -230,6 +233,12 @@ impl Claim {
                     out.put_u32_le(*sum);
                 });
                 out.put_u64_le(self.proven);
+                if !self.reports.is_empty() {
+                    put_list(&mut out, &self.reports, |out, (node, version)| {
+                        out.put_u32_le(*node);
+                        out.put_u64_le(*version);
+                    });
+                }
             }
         }
         out.freeze()
@@ -260,6 +269,10 @@ impl Claim {
             proven: match reader.remaining() {
                 0 => 0,
                 _ => reader.u64()?,
+            },
+            reports: match reader.remaining() {
+                0 => Vec::new(),
+                _ => list(reader, |reader| Ok((reader.u32()?, reader.u64()?)))?,
             },
         })
     }
@@ -327,6 +340,7 @@ mod tests {
             newest: Some(19),
             recent: Some(vec![(20, 21)]),
             proven: 22,
+            reports: vec![(23, 24)],
         }
     }
 
@@ -376,9 +390,9 @@ mod tests {
         for len in 0..bytes.len() {
             let claim = Claim::decode(bytes.slice(..len)).ok();
             let expected = match bytes.len() - len {
-                8 | 24 => Some((Some(17), Some(19))),
-                28 => Some((Some(17), None)),
-                36 => Some((None, None)),
+                16 | 24 | 40 => Some((Some(17), Some(19))),
+                44 => Some((Some(17), None)),
+                52 => Some((None, None)),
                 _ => None,
             };
             assert_eq!(claim.map(|it| (it.committed, it.newest)), expected, "{len}");

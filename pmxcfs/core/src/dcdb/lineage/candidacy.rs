@@ -1,5 +1,7 @@
 //! This member's part in an election: its claim, the state that it presents, and the outcome.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::{
@@ -32,6 +34,8 @@ pub(in crate::dcdb) struct Candidacy {
     votes: Votes,
     /// See [`Claim::continuous_members`].
     continuous_members: Vec<u32>,
+    /// A session that has ended, and its [`Claim::reports`].
+    reports: Option<(u64, Vec<(u32, u64)>)>,
 }
 
 /// The outcome of an election, until this member has the leader's tree.
@@ -75,6 +79,20 @@ impl Candidacy {
 
     pub(in crate::dcdb) fn retain_continuous(&mut self, stays: impl FnMut(&u32) -> bool) {
         self.continuous_members.retain(stays);
+    }
+
+    /// The session of a minority has ended before all members had reported its last changes.
+    pub(in crate::dcdb) fn set_reports(
+        &mut self,
+        session: u64,
+        reports: impl Iterator<Item = (u32, u64)>,
+    ) {
+        self.reports = Some((session, reports.collect()));
+    }
+
+    /// They say nothing about another tree.
+    pub(in crate::dcdb) fn forget_reports(&mut self) {
+        self.reports = None;
     }
 
     /// Whether a majority has been in the group with this member ever since they had the tree of a majority. No node
@@ -140,6 +158,10 @@ impl Candidacy {
                 Vec::new()
             }),
             proven: standing.watermarks.proven,
+            reports: match &self.reports {
+                Some((id, reports)) if standing.unproven_session() == Some(*id) => reports.clone(),
+                _ => Vec::new(),
+            },
         }
     }
 }
@@ -222,6 +244,27 @@ impl Election {
         members
     }
 
+    /// The leader's claim, with the changes proven that all members of its last session turn out to have.
+    ///
+    /// Slow members do not get to report the last changes of a node that leaves. But the claim of each shows that it
+    /// has the leader's tree, and the node that left has reported for itself.
+    fn with_proofs(&self, leader: &Claim) -> Claim {
+        let last = |it: &Claim| it.lineage.spans.last().map(|span| span.session);
+        let key = |it: &Claim| (last(it), it.version, it.sum);
+        let equals = || self.claims().filter(|(_, it)| key(it) == key(leader));
+        let has_tree: BTreeSet<u32> = equals().map(|(at, _)| self.node(at)).collect();
+        let reached = |(node, version): &(u32, u64)| match has_tree.contains(node) {
+            true => leader.version,
+            false => *version,
+        };
+        let proven = equals().filter_map(|(_, it)| it.reports.iter().map(reached).min());
+        let mut claim = leader.clone();
+        if let (Some(session), Some(proven)) = (last(leader), proven.max()) {
+            claim.lineage.prove(session, proven, leader.version);
+        }
+        claim
+    }
+
     /// The outcome for the member `own`. `synced`: who has the leader's tree.
     pub(in crate::dcdb) fn conclude(&self, leader: usize, synced: &[bool], own: usize) -> Elected {
         let claims = || self.claims().map(|(_, claim)| claim);
@@ -250,7 +293,7 @@ impl Election {
             session,
             term: promised.saturating_add(1),
             leader: Leader {
-                claim: claim.cloned(),
+                claim: claim.map(|it| self.with_proofs(it)),
                 is_live: claim.is_some_and(|it| self.is_live(it)),
                 is_takeover: self.claim(leader).is_none()
                     && self.claim(own).is_some_and(is_takeover),

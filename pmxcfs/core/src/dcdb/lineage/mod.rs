@@ -99,6 +99,12 @@ impl Standing {
         }
     }
 
+    /// The session that has made the last changes, if some of them are not proven.
+    pub(super) fn unproven_session(&self) -> Option<u64> {
+        let last = self.lineage.spans.last()?.session;
+        self.lineage.unproven.contains_key(&last).then_some(last)
+    }
+
     pub(super) fn has_local_changes(&self) -> bool {
         let offline = self.lineage.offline;
         self.before_local.is_some()
@@ -213,6 +219,17 @@ impl Standing {
         }
         self.lineage = lineage;
         self.watermarks.assert_order(version);
+    }
+
+    /// A degraded session begins at this version. It is recorded even if it makes no change, since it may answer
+    /// earlier ones: the record tells a returning member that the others have had those.
+    pub(super) fn degrade(&mut self, session: u64, start: u64) {
+        let term = 0;
+        self.lineage.enter(Span {
+            session,
+            start,
+            term,
+        });
     }
 
     /// The tree becomes that of a majority: it has no offline changes, and needs no doubt. A majority

@@ -350,7 +350,8 @@ fn doubt_dropout(
     // After these versions, the leader may lack changes that callers were told of.
     let starts = [
         // A minority has answered what the session before it left open.
-        Some(base).filter(|base| (base + 1..=last_online).contains(&fork.version)),
+        Some(base)
+            .filter(|base| !fork.is_degrading && (base + 1..=last_online).contains(&fork.version)),
         // Another member of a minority may have answered changes that are not proven.
         fork.disputed_after,
         // A term proves the tree with which it begins, but only to those that have had that term.

@@ -35,6 +35,8 @@ pub(super) struct Fork {
     pub(super) other_unproven_after: Option<u64>,
     /// The same for this tree, if that is before the fork and another member of a minority may have answered them.
     pub(super) disputed_after: Option<u64>,
+    /// Whether a degraded session has begun there in both trees. Its name shows that they were equal then.
+    pub(super) is_degrading: bool,
 }
 
 impl Lineage {
@@ -46,10 +48,12 @@ impl Lineage {
         {
             return;
         }
-        // Sessions without changes must not push out the others. The first one has the next term, and
-        // a member that is away may have changes of the last.
-        if let [.., first, _, _] = self.spans[..]
-            && first.start == span.start
+        // Sessions without changes must not push out the others. The first with a term has the next term,
+        // and a member that is away may have changes of the last.
+        if let [earlier @ .., _, _] = &self.spans[..]
+            && (earlier.iter().rev())
+                .take_while(|it| it.start == span.start)
+                .any(|it| it.term > 0)
         {
             self.spans.remove(self.spans.len() - 2);
         }
@@ -86,6 +90,15 @@ impl Lineage {
         let open = spans.map(|(span, end)| (span.session, proven.max(span.start), end));
         for (session, after, _) in Vec::from_iter(open.filter(|(_, after, end)| after < end)) {
             self.unproven.entry(session).or_insert(after);
+        }
+    }
+
+    /// Notes that all members of a session have its changes up to `proven`. It has ended at `end`.
+    pub(super) fn prove(&mut self, session: u64, proven: u64, end: u64) {
+        if proven >= end {
+            self.unproven.remove(&session);
+        } else if let Some(after) = self.unproven.get_mut(&session) {
+            *after = proven.max(*after);
         }
     }
 
@@ -167,6 +180,7 @@ impl Lineage {
             unproven_after: has_other_term.then_some(last.start),
             other_unproven_after: other_open,
             disputed_after: disputed.filter(|it| *it < version),
+            is_degrading: last.term == 0 && own > 0 && last.start == version,
         })
     }
 
@@ -189,6 +203,7 @@ impl Lineage {
             unproven_after: None,
             other_unproven_after: None,
             disputed_after: None,
+            is_degrading: false,
         })
     }
 }

@@ -112,6 +112,26 @@ fn member_that_is_excluded_after_a_degraded_session_brings_no_conflict() {
     assert!(!c.node(1).shows("priv"));
 }
 
+#[test]
+fn member_that_leaves_before_the_slow_ones_have_reported_brings_no_conflict() {
+    // The first write waits until the session is degraded, and the second one is made in that.
+    for writes in [2, 1] {
+        let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
+        c.create(1, "f").wait(1);
+        c.pause(1).pause(2);
+        for text in ["first", "second"].into_iter().take(writes) {
+            assert!(c.change(3, put("f", text)).wait(5).contains("n3 done"));
+        }
+        c.restart(3, |_, _| {});
+        c.form(&[1, 2], &all).wait(1);
+        c.resume(1).resume(2).wait(5);
+        c.change(1, put("f", "new")).wait(1);
+        c.form(&all, &all).wait(5);
+        assert_eq!(c.node(3).core.tree().file(b"f"), Some("new".into()));
+        assert!(!c.node(1).shows("priv"), "{writes}");
+    }
+}
+
 /// Node 3 of five sends a change and asks for `fsync`, and is paused before it reads anything.
 fn mkdir_and_pause(c: &mut Cluster, path: &'static str) {
     let queue = c.node(3).paused.take();
