@@ -77,13 +77,24 @@ impl<'a> Run<'a> {
         let title = Vec::from_iter(faults.iter().map(ToString::to_string)).join(", then ");
         let round =
             |nodes: &mut _, journal: &mut _| round::run(plan, nodes, number, faults, journal);
-        self.round(&names(faults), &title, round)
+        let limit = ROUND + round::time_for_large_files(faults);
+        self.round_within(limit, &names(faults), &title, round)
     }
 
     /// Does a round with faults of these names. If the cluster does not get through it, that is a
     /// violation, and the result is `None`.
     pub(super) fn round<T>(
         &mut self,
+        faults: &[&'static str],
+        title: &str,
+        work: impl FnOnce(&mut Nodes, &mut Vec<String>) -> Result<T>,
+    ) -> Result<Option<T>> {
+        self.round_within(ROUND, faults, title, work)
+    }
+
+    fn round_within<T>(
+        &mut self,
+        limit: Duration,
         faults: &[&'static str],
         title: &str,
         work: impl FnOnce(&mut Nodes, &mut Vec<String>) -> Result<T>,
@@ -96,7 +107,7 @@ impl<'a> Run<'a> {
         let hosts = self.nodes.cluster.lab.hosts();
         let programs: Vec<_> = hosts.iter().map(Host::programs).collect();
         let work = || work(&mut self.nodes, &mut self.journal);
-        let result = in_time(ROUND, &programs, work);
+        let result = in_time(limit, &programs, work);
         if let Some(id) = std::mem::take(&mut self.nodes.survivors).first() {
             let proof = || format!("  pmxcfs on n{id} ended only after 'umount --force'\n");
             self.fail("daemon survives its kill", proof, &[])?;

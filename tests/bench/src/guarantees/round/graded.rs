@@ -6,15 +6,29 @@ use anyhow::{Context as _, Result};
 
 use super::Round;
 use crate::files;
-use crate::guarantees::faults::{Fault, Graded};
+use crate::guarantees::faults::{Fault, Graded, Kind};
 use crate::guarantees::mount::LARGE_DIRECTORY;
 use crate::guarantees::nodes::DATABASE_DIR;
-use crate::lab::{Limit, Limited};
+use crate::lab::{Limit, Limited, Stutter};
 use crate::wait::{machine_clock, rest};
 
 const LARGE_FILE_BYTES: usize = 500_000;
 /// How long clients work on slow hardware before a node ends.
 const BEFORE_THE_END: Duration = Duration::from_secs(6);
+
+/// What a daemon sends at a time if it is paused too often to measure the ring.
+const UNMEASURED_BYTES: usize = 24 << 10;
+
+/// How long the large files of a round may take if a daemon with `slow-cpu` sends one piece each time that it runs.
+pub(in crate::guarantees) fn time_for_large_files(faults: &[Fault]) -> Duration {
+    let stutters = |fault: &Fault| matches!(fault.kind, Kind::Graded(Graded::SlowCpu(_)));
+    let files = |fault: &Fault| match fault.kind {
+        Kind::Graded(Graded::LargeFiles(count)) if faults.iter().any(stutters) => count,
+        _ => 0,
+    };
+    let pieces = u32::try_from(LARGE_FILE_BYTES.div_ceil(UNMEASURED_BYTES)).unwrap_or(u32::MAX);
+    Stutter::PAUSE * pieces * faults.iter().map(files).sum::<u32>()
+}
 
 impl Round<'_> {
     pub(super) fn begin_graded(&mut self, graded: Graded, ids: &[usize]) -> Result<()> {
