@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, ExitStatus};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
@@ -63,14 +64,27 @@ pub fn in_time<T>(
     programs: &[Programs],
     work: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
+    in_time_by_steps(limit, programs, &AtomicU64::new(0), work)
+}
+
+/// Like [`in_time`], for work that counts its `steps`. It gets as much time again as long as it takes another one.
+pub fn in_time_by_steps<T>(
+    limit: Duration,
+    programs: &[Programs],
+    steps: &AtomicU64,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
     let (working, watched) = channel::<()>();
     thread::scope(|scope| {
         let watch = scope.spawn(move || {
-            let hangs = watched.recv_timeout(limit) == Err(RecvTimeoutError::Timeout);
-            if hangs {
-                programs.iter().for_each(Programs::kill);
+            let mut taken = steps.load(Ordering::Relaxed);
+            while watched.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+                if std::mem::replace(&mut taken, steps.load(Ordering::Relaxed)) == taken {
+                    programs.iter().for_each(Programs::kill);
+                    return true;
+                }
             }
-            hangs
+            false
         });
         let result = work();
         drop(working);

@@ -2,6 +2,8 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -35,6 +37,8 @@ pub(super) struct Nodes {
     pub(super) peers: Vec<usize>,
     /// The nodes whose pmxcfs did not end when it was killed.
     pub(super) survivors: Vec<usize>,
+    /// How many large files were written. A daemon that hardly runs takes minutes for each.
+    pub(super) large_files: Arc<AtomicU64>,
 }
 
 impl Nodes {
@@ -75,6 +79,7 @@ impl Nodes {
             memory,
             peers,
             survivors: Vec::new(),
+            large_files: Arc::default(),
         })
     }
 

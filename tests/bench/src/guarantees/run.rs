@@ -1,6 +1,7 @@
 //! A cluster that goes through rounds, and the record of its violations.
 
 use std::fs;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
@@ -13,9 +14,9 @@ use super::nodes::Nodes;
 use super::plan::Plan;
 use super::report::Report;
 use super::{judge, round};
-use crate::lab::{Host, in_time};
+use crate::lab::{Host, in_time_by_steps};
 
-/// Maximum time of a round. Usually, something else times out before.
+/// Maximum time of a round, unless it is still writing large files. Usually, something else times out before.
 const ROUND: Duration = Duration::from_secs(300);
 
 /// A cluster and its results so far.
@@ -77,24 +78,13 @@ impl<'a> Run<'a> {
         let title = Vec::from_iter(faults.iter().map(ToString::to_string)).join(", then ");
         let round =
             |nodes: &mut _, journal: &mut _| round::run(plan, nodes, number, faults, journal);
-        let limit = ROUND + round::time_for_large_files(faults);
-        self.round_within(limit, &names(faults), &title, round)
+        self.round(&names(faults), &title, round)
     }
 
     /// Does a round with faults of these names. If the cluster does not get through it, that is a
     /// violation, and the result is `None`.
     pub(super) fn round<T>(
         &mut self,
-        faults: &[&'static str],
-        title: &str,
-        work: impl FnOnce(&mut Nodes, &mut Vec<String>) -> Result<T>,
-    ) -> Result<Option<T>> {
-        self.round_within(ROUND, faults, title, work)
-    }
-
-    fn round_within<T>(
-        &mut self,
-        limit: Duration,
         faults: &[&'static str],
         title: &str,
         work: impl FnOnce(&mut Nodes, &mut Vec<String>) -> Result<T>,
@@ -106,8 +96,9 @@ impl<'a> Run<'a> {
         self.journal.clear();
         let hosts = self.nodes.cluster.lab.hosts();
         let programs: Vec<_> = hosts.iter().map(Host::programs).collect();
+        let steps = Arc::clone(&self.nodes.large_files);
         let work = || work(&mut self.nodes, &mut self.journal);
-        let result = in_time(limit, &programs, work);
+        let result = in_time_by_steps(ROUND, &programs, &steps, work);
         if let Some(id) = std::mem::take(&mut self.nodes.survivors).first() {
             let proof = || format!("  pmxcfs on n{id} ended only after 'umount --force'\n");
             self.fail("daemon survives its kill", proof, &[])?;

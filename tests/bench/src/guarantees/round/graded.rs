@@ -1,34 +1,21 @@
 //! How the graded faults of a round begin, take their course, and end.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
 use super::Round;
 use crate::files;
-use crate::guarantees::faults::{Fault, Graded, Kind};
+use crate::guarantees::faults::{Fault, Graded};
 use crate::guarantees::mount::LARGE_DIRECTORY;
 use crate::guarantees::nodes::DATABASE_DIR;
-use crate::lab::{Limit, Limited, Stutter};
+use crate::lab::{Limit, Limited};
 use crate::wait::{machine_clock, rest};
 
 const LARGE_FILE_BYTES: usize = 500_000;
 /// How long clients work on slow hardware before a node ends.
 const BEFORE_THE_END: Duration = Duration::from_secs(6);
-
-/// What a daemon sends at a time if it is paused too often to measure the ring.
-const UNMEASURED_BYTES: usize = 24 << 10;
-
-/// How long the large files of a round may take if a daemon with `slow-cpu` sends one piece each time that it runs.
-pub(in crate::guarantees) fn time_for_large_files(faults: &[Fault]) -> Duration {
-    let stutters = |fault: &Fault| matches!(fault.kind, Kind::Graded(Graded::SlowCpu(_)));
-    let files = |fault: &Fault| match fault.kind {
-        Kind::Graded(Graded::LargeFiles(count)) if faults.iter().any(stutters) => count,
-        _ => 0,
-    };
-    let pieces = u32::try_from(LARGE_FILE_BYTES.div_ceil(UNMEASURED_BYTES)).unwrap_or(u32::MAX);
-    Stutter::PAUSE * pieces * faults.iter().map(files).sum::<u32>()
-}
 
 impl Round<'_> {
     pub(super) fn begin_graded(&mut self, graded: Graded, ids: &[usize]) -> Result<()> {
@@ -113,6 +100,7 @@ impl Round<'_> {
                 .path(id, format!("{LARGE_DIRECTORY}/{number}"));
             files::unshared(|| files::replace(&path, &vec![b'x'; LARGE_FILE_BYTES]))
                 .with_context(|| format!("cannot write a large file on n{id}"))?;
+            self.nodes.large_files.fetch_add(1, Ordering::Relaxed);
         }
         self.note("large files are written");
         Ok(())

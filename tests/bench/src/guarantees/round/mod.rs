@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-pub(super) use self::graded::time_for_large_files;
 use super::call::{Answer, Call, Object, Request, Source};
 use super::client::Orders;
 use super::faults::{Fault, Kind};
