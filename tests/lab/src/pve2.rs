@@ -12,6 +12,7 @@ use crate::Host;
 const GET_GUESTS: i32 = 3;
 const SET_STATUS: i32 = 4;
 const GET_FILE: i32 = 6;
+const GET_SAMPLES: i32 = 10;
 /// Size of the field for a status key.
 const KEY_LEN: usize = 256;
 /// Longer than any pause of a daemon.
@@ -56,6 +57,11 @@ impl Service {
     /// The content of a file.
     pub fn file(&mut self, path: &str) -> io::Result<Vec<u8>> {
         self.ask(GET_FILE, &format!("{path}\0"))
+    }
+
+    /// The newest statistics of all nodes, guests and storages.
+    pub fn samples(&mut self) -> io::Result<Vec<u8>> {
+        self.ask(GET_SAMPLES, "")
     }
 
     /// Sets a status key of this node.

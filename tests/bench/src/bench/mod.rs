@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | [`files`] | `bench` | file operations on mounted directories |
 //! | [`sizes`] | `bench --sizes` | time and packets of an update, by number of nodes |
+//! | [`reads`] | `bench --reads` | what the services of Proxmox VE do between their changes |
 //! | [`waits`] | `bench --faults` | the longest wait on a healthy node while another is sick |
 //! | [`wear`] | `bench wear` | bytes that pmxcfs writes to disk |
 //! | [`ring`] | `bench ring` | latency, throughput, CPU time and memory of messaging daemons |
@@ -16,6 +17,7 @@ pub mod clusters;
 pub mod failover;
 pub mod files;
 pub mod lossy;
+pub mod reads;
 mod report;
 pub mod ring;
 pub mod sizes;

@@ -21,7 +21,7 @@ use nix::sys::signal::{SigSet, Signal};
 
 use tests::bench::files::{Op, Plan, Target, TargetSpec, run};
 use tests::bench::wear::{STATISTICS_OPTION, run_statistics};
-use tests::bench::{STREAM_OPTION, run_stream, sizes, waits};
+use tests::bench::{STREAM_OPTION, reads, run_stream, sizes, waits};
 use tests::lab::agent::run_if_asked;
 use tests::print;
 use tests::ring::{CLIENT_OPTION, run_client};
@@ -59,12 +59,18 @@ struct Arguments {
     #[arg(value_parser = clap::value_parser!(u8).range(2..=64))]
     #[arg(conflicts_with_all = ["ops", "seconds", "only", "nodes"])]
     sizes: Vec<u8>,
+    /// Add this many microseconds to the round trip between any two nodes of --sizes
+    #[arg(long, value_name = "US", requires = "sizes")]
+    round_trip: Option<u32>,
     /// Also draw the results of --sizes, as SVG
     #[arg(long, value_name = "FILE", requires = "sizes")]
     chart: Option<PathBuf>,
     /// Measure the longest wait on a healthy node instead, while another node is sick
     #[arg(long, conflicts_with_all = ["ops", "seconds", "only", "nodes", "sizes"])]
     faults: bool,
+    /// Measure what the services of Proxmox VE do between their changes instead
+    #[arg(long, conflicts_with_all = ["ops", "seconds", "only", "nodes", "far", "sizes", "faults"])]
+    reads: bool,
     /// NAME=PROGRAM starts this pmxcfs on a standalone node, NAME=PROGRAM:MESSAGING starts a cluster
     /// on 'corosync', 'corosync-lite' or the program at a path. NAME=DIR or NAME=DIR:PID is a
     /// mounted directory, with the PID of the daemon that serves it. A PROGRAM named 'etcd' is
@@ -111,11 +117,15 @@ fn compare(arguments: Arguments) -> Result<()> {
     if arguments.faults {
         return print(&waits::measure(&arguments.targets, log)?, arguments.json);
     }
+    if arguments.reads {
+        return print(&reads::measure(&arguments.targets)?, arguments.json);
+    }
     if arguments.sizes.is_empty() {
         return measure(arguments);
     }
     let sizes: Vec<_> = arguments.sizes.into_iter().map(usize::from).collect();
-    let costs = sizes::measure(&arguments.targets, &sizes, log)?;
+    let round_trip = Duration::from_micros(arguments.round_trip.unwrap_or(0).into());
+    let costs = sizes::measure(&arguments.targets, &sizes, round_trip, log)?;
     print(&costs, arguments.json)?;
     arguments.chart.map_or(Ok(()), |path| {
         fs::write(&path, costs.chart()).with_context(|| format!("cannot write {}", path.display()))

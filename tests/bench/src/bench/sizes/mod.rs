@@ -14,7 +14,7 @@ use super::update::Updater;
 use super::{millis, percentile};
 use crate::lab::cluster::{Cluster, SYNC_DEADLINE};
 use crate::lab::corosync::Settings;
-use crate::lab::process::traffic;
+use crate::lab::process::{cpu_time, traffic};
 use crate::wait::{eventually_ok, now};
 
 /// Updates that are not measured, while the daemons finish their start.
@@ -28,6 +28,8 @@ struct Cost {
     ms: f64,
     /// Mean number of packets that all hosts send.
     packets: f64,
+    /// Mean CPU time of all `pmxcfs` together, in milliseconds.
+    cpu_ms: f64,
 }
 
 /// The results.
@@ -38,11 +40,16 @@ pub struct Costs {
     sizes: Vec<(usize, Vec<Cost>)>,
 }
 
-/// Measures each target at each size, and tells `log` each result.
+/// Measures each target at each size, and tells `log` each result. `round_trip` is added between any two nodes.
 ///
 /// # Errors
 /// If a target is no cluster of `pmxcfs`, does not start, or fails an update.
-pub fn measure(targets: &[TargetSpec], sizes: &[usize], log: impl Fn(&str)) -> Result<Costs> {
+pub fn measure(
+    targets: &[TargetSpec],
+    sizes: &[usize],
+    round_trip: Duration,
+    log: impl Fn(&str),
+) -> Result<Costs> {
     let mut costs = Costs {
         targets: targets.iter().map(|it| it.name.clone()).collect(),
         sizes: Vec::new(),
@@ -50,7 +57,7 @@ pub fn measure(targets: &[TargetSpec], sizes: &[usize], log: impl Fn(&str)) -> R
     for &nodes in sizes {
         let one = |target: &TargetSpec| {
             let name = format!("{}, {nodes} nodes", target.name);
-            let cost = cost(target, nodes).with_context(|| name.clone())?;
+            let cost = cost(target, nodes, round_trip).with_context(|| name.clone())?;
             log(&format!("{name}: {cost}"));
             Ok(cost)
         };
@@ -60,11 +67,15 @@ pub fn measure(targets: &[TargetSpec], sizes: &[usize], log: impl Fn(&str)) -> R
     Ok(costs)
 }
 
-fn cost(target: &TargetSpec, nodes: usize) -> Result<Cost> {
+fn cost(target: &TargetSpec, nodes: usize, round_trip: Duration) -> Result<Cost> {
     let (program, messaging) = target.cluster()?;
     let mut settings = Settings::new(nodes).with_messaging(messaging);
     settings.use_default_timers();
-    let cluster = Cluster::start_with(&settings, &vec![program.to_owned(); nodes])?;
+    let mut cluster = Cluster::start_with(&settings, &vec![program.to_owned(); nodes])?;
+    for id in 1..=nodes {
+        // The distances of two hosts add up.
+        cluster.lab.set_distance(id, round_trip / 2)?;
+    }
     let mut updater = Updater::new(&cluster.path(1, ""))?;
     let mut update_for = |time| -> Result<Vec<Duration>> {
         let (start, mut took) = (now(), Vec::new());
@@ -74,15 +85,19 @@ fn cost(target: &TargetSpec, nodes: usize) -> Result<Cost> {
         Ok(took)
     };
     update_for(WARM_UP)?;
-    let before = packets(&cluster)?;
+    let before = (packets(&cluster)?, cpu(&cluster)?);
     let mut took = update_for(MEASURED)?;
-    let sent = packets(&cluster)? - before;
+    let (sent, used) = (
+        packets(&cluster)? - before.0,
+        cpu(&cluster)?.saturating_sub(before.1),
+    );
     for root in cluster.roots() {
         eventually_ok(SYNC_DEADLINE, "the last update", || updater.check(&root))?;
     }
     Ok(Cost {
         ms: millis(percentile(&mut took, 50)),
         packets: sent as f64 / took.len() as f64,
+        cpu_ms: millis(used) / took.len() as f64,
     })
 }
 
@@ -92,9 +107,20 @@ fn packets(cluster: &Cluster) -> Result<u64> {
     hosts.map(|host| Ok(traffic(host.pid()?)?.0)).sum()
 }
 
+/// CPU time that all `pmxcfs` have used so far.
+fn cpu(cluster: &Cluster) -> Result<Duration> {
+    let ids = 1..=cluster.lab.hosts().len();
+    ids.map(|id| cpu_time(cluster.pmxcfs(id)?.pid())).sum()
+}
+
 impl fmt::Display for Cost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.1} ms, {:.0} packets", self.ms, self.packets)
+        let Self {
+            ms,
+            packets,
+            cpu_ms,
+        } = self;
+        write!(f, "{ms:.1} ms, {packets:.0} packets, {cpu_ms:.1} ms CPU")
     }
 }
 
@@ -110,7 +136,8 @@ impl fmt::Display for Costs {
             write!(f, "\n| {nodes} | {first} |")?;
             for cost in others {
                 let (time, packets) = (cost.ms / first.ms, cost.packets / first.packets);
-                write!(f, " {cost} ({time:.2}, {packets:.2}) |")?;
+                let cpu = cost.cpu_ms / first.cpu_ms;
+                write!(f, " {cost} ({time:.2}, {packets:.2}, {cpu:.2}) |")?;
             }
         }
         Ok(())
@@ -123,7 +150,11 @@ mod tests {
 
     #[test]
     fn table_and_chart_show_all_costs() {
-        let cost = |ms, packets| Cost { ms, packets };
+        let cost = |ms, packets| Cost {
+            ms,
+            packets,
+            cpu_ms: ms / 2.0,
+        };
         let costs = Costs {
             targets: vec!["c".to_owned(), "a&b".to_owned()],
             sizes: vec![
@@ -131,7 +162,7 @@ mod tests {
                 (8, vec![cost(16.0, 100.0), cost(4.0, 250.0)]),
             ],
         };
-        let last = "| 8 | 16.0 ms, 100 packets | 4.0 ms, 250 packets (0.25, 2.50) |";
+        let last = "| 8 | 16.0 ms, 100 packets, 8.0 ms CPU | 4.0 ms, 250 packets, 2.0 ms CPU (0.25, 2.50, 0.25) |";
         assert_eq!(costs.to_string().lines().last(), Some(last));
         let chart = costs.chart();
         assert!(chart.contains(r#"points="38,205 380,70""#), "{chart}");
