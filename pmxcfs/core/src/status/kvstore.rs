@@ -99,7 +99,16 @@ impl KvStore {
             if let Some(archive) = &self.archive {
                 archive.push(key.clone(), data.clone());
             }
-            self.rrd.insert(key, RrdLine { time: now, data });
+            let text = data.strip_suffix(b"\n").unwrap_or(&data);
+            let has_break = key.contains(&b'\n') || text.contains(&b'\n');
+            self.rrd.insert(
+                key,
+                RrdLine {
+                    time: now,
+                    data,
+                    has_break,
+                },
+            );
             return Ok(Stored::Quietly);
         }
         match owner {
@@ -163,13 +172,24 @@ impl KvStore {
     pub fn dump_rrd(&mut self, now: u32) -> Vec<u8> {
         self.rrd
             .retain(|_, line| now.saturating_sub(line.time) <= RRD_AGE_MAX);
-        let mut out = Vec::new();
+        let lines = self.rrd.iter();
+        let mut out = Vec::with_capacity(
+            lines
+                .map(|(key, line)| key.len() + line.data.len() + 2)
+                .sum(),
+        );
         for (key, line) in &self.rrd {
-            // A break within the name of a guest would start a line that nobody has sent.
             let ends_line = line.data.ends_with(b"\n");
             let data = line.data.strip_suffix(b"\n").unwrap_or(&line.data);
-            let text = key.iter().chain(b":").chain(data);
-            out.extend(text.map(|&byte| if byte == b'\n' { b' ' } else { byte }));
+            let start = out.len();
+            out.extend_from_slice(key);
+            out.push(b':');
+            out.extend_from_slice(data);
+            // A break within the name of a guest would start a line that nobody has sent.
+            if line.has_break {
+                let breaks = out.iter_mut().skip(start).filter(|byte| **byte == b'\n');
+                breaks.for_each(|byte| *byte = b' ');
+            }
             out.extend(ends_line.then_some(b'\n'));
             out.push(b'\n');
         }
@@ -249,6 +269,8 @@ struct PeerTable {
 struct RrdLine {
     time: u32,
     data: Bytes,
+    /// Whether the key or the data has a line break before its end.
+    has_break: bool,
 }
 
 /// Copies a text of at most `max` bytes that ends in NUL, up to its first NUL.
