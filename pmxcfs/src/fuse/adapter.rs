@@ -220,6 +220,11 @@ impl Filesystem for Adapter {
         config
             .set_max_write(MAX_FILE_SIZE)
             .map_err(|nearest| io::Error::other(format!("at most {nearest} bytes per write")))?;
+        // The kernel counts releases and its reads of pages alike. A release can wait for the cluster, and no
+        // read must wait behind it.
+        config
+            .set_max_background(u16::MAX)
+            .map_err(|nearest| io::Error::other(format!("at most {nearest} requests at once")))?;
         Ok(())
     }
 

@@ -201,6 +201,37 @@ fn blocked_writers_do_not_delay_readers() {
 }
 
 #[test]
+fn waiting_releases_do_not_delay_readers() {
+    const RELEASES: usize = 20;
+    let mounted = Mounted::new();
+    let large = vec![b'x'; 1 << 20];
+    mounted.backend.remote_write("large", &large);
+    for number in 0..RELEASES {
+        mounted.backend.remote_write(&number.to_string(), b"old");
+    }
+    mounted.backend.block();
+    // What is written through a mapping after the close is published by the release, for which nobody waits.
+    let script = "import ctypes, mmap, os
+libc = ctypes.CDLL(None); libc.mmap.restype = ctypes.c_void_p
+maps = []
+for name in filter(str.isdigit, os.listdir()):
+    file = os.open(name, os.O_RDWR)
+    maps.append(libc.mmap(None, 3, mmap.PROT_READ | mmap.PROT_WRITE, mmap.MAP_SHARED, file, 0))
+    os.close(file)
+for at in maps: ctypes.memmove(at, b'new', 3)";
+    thread::scope(|scope| {
+        scope.spawn(|| mounted.sh(&format!("python3 -c \"{script}\"")));
+        mounted.backend.wait_blocked(RELEASES);
+        assert_eq!(mounted.read("large"), large);
+        mounted.backend.unblock();
+    });
+    eventually("the last release", || {
+        let has_it = |number: usize| mounted.backend.content(&number.to_string()).unwrap() == "new";
+        (0..RELEASES).all(has_it)
+    });
+}
+
+#[test]
 fn slow_disk_does_not_stop_readers() {
     let mounted = Mounted::new();
     mounted.sh("echo x > f");
