@@ -9,7 +9,10 @@ use super::{
     known::{Known, Retired},
     perm::{dir_mode, file_mode},
 };
-use crate::memdb::{Content, Inode, Tree, TreeEntry, join};
+use crate::memdb::{Content, Inode, Tree, TreeEntry, is_lock_path, join};
+
+/// An empty directory of this age in seconds is likely to stay, such as `firewall` on most clusters.
+const SETTLED_AFTER: u32 = 600;
 
 /// Result of a lookup in a snapshot.
 pub(super) enum Found<'a> {
@@ -49,14 +52,24 @@ impl Fs {
         let lasts = match known.node(attr.ino) {
             Node::Virtual(_) => true,
             Node::Entry(_) if self.is_standalone => true,
-            // Only empty directories are removed or renamed, and locks are all the time. The name of a
-            // file could only be taken back under the lock of its directory.
-            Node::Entry(inode) => tree.children(inode).is_some_and(|it| !it.is_empty()),
+            // The name of a file could only be taken back under the lock of its directory.
+            Node::Entry(inode) => self.is_settled_directory(&tree, inode),
         };
         if lasts {
             known.name(attr.ino);
         }
         Ok(Some((attr, lasts)))
+    }
+
+    /// Whether an entry is a directory that does not come and go. A call that finds a cached name gone is repeated
+    /// only once. Only empty directories are removed or renamed, and locks are all the time.
+    fn is_settled_directory(&self, tree: &Tree, inode: Inode) -> bool {
+        let is_old =
+            |entry: &Arc<TreeEntry>| (self.clock)().saturating_sub(entry.mtime) >= SETTLED_AFTER;
+        let is_lock = || tree.path_of(inode).is_none_or(|path| is_lock_path(&path));
+        tree.children(inode).is_some_and(|children| {
+            !children.is_empty() || tree.get(inode).is_some_and(is_old) && !is_lock()
+        })
     }
 
     pub(super) fn lookup_in(

@@ -94,10 +94,27 @@ fn name_that_exists_again_is_not_dropped() {
 }
 
 #[test]
+fn name_of_old_empty_directory_is_cached_unless_it_is_a_lock() {
+    let (backend, fs) = setup();
+    let priv_dir = mkdir(&fs, ROOT_INO, "priv").unwrap();
+    let locks = mkdir(&fs, priv_dir, "lock").unwrap();
+    for path in ["firewall", "priv/lock/held"] {
+        backend.remote(op::mkdir(path));
+        backend.remote(op::touch(path, NOW - 600));
+    }
+    assert!(name_lasts(&fs, "firewall"));
+    let (_, lasts) = fs.lookup_name(locks, b"held", THREAD).unwrap().unwrap();
+    assert!(!lasts);
+    backend.remote(op::touch("firewall", NOW - 599));
+    assert!(!name_lasts(&fs, "firewall"));
+}
+
+#[test]
 fn removed_directory_is_stale_if_its_name_was_cached() {
     let (backend, fs) = setup();
-    let kernel = Notified::attached_to(&fs);
     let [empty, full] = ["empty", "full"].map(|name| mkdir(&fs, ROOT_INO, name).unwrap());
+    backend.remote(op::touch("empty", NOW));
+    let kernel = Notified::attached_to(&fs);
     backend.remote_write("full/f", b"");
     assert!(name_lasts(&fs, "full") && !name_lasts(&fs, "empty"));
     for path in ["full/f", "full", "empty"] {
