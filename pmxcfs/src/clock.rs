@@ -44,11 +44,13 @@ static UNIX_AT_BOOT: OnceLock<u64> = OnceLock::new();
 /// other nodes.
 #[must_use]
 pub fn steady_seconds() -> u64 {
-    let since_boot = clock_gettime(ClockId::CLOCK_BOOTTIME)
-        .ok()
-        .and_then(|since| u64::try_from(since.tv_sec()).ok())
-        .unwrap_or_default();
+    let since_boot = since_boot().as_secs();
     UNIX_AT_BOOT.get_or_init(|| unix_seconds().saturating_sub(since_boot)) + since_boot
+}
+
+/// The clock by which `/proc` shows when a process has started.
+pub(crate) fn since_boot() -> Duration {
+    clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::ZERO, Duration::from)
 }
 
 /// A monotonic point in time.

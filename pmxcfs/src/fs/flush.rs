@@ -1,7 +1,11 @@
 //! Publishes the edits of a handle as one operation. Except for [`Fs::flush_then`], this blocks
 //! until the change is ordered.
 
-use std::{ops::ControlFlow, sync::Arc, time::Instant};
+use std::{
+    ops::ControlFlow,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 
@@ -192,6 +196,13 @@ impl Fs {
         let state = file.file.state();
         let position = state.handles.get(&handle).map_or(0, |it| it.position);
         (position, state.others_like(handle, file.flags).collect())
+    }
+
+    /// When a handle was opened, since the boot.
+    pub(crate) fn opened_at(&self, handle: u64) -> Duration {
+        self.open
+            .file(handle)
+            .map_or(Duration::ZERO, |file| file.opened_at)
     }
 
     /// The number by which the kernel knows the file of a handle, and the handle that was opened last

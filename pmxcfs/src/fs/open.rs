@@ -417,6 +417,8 @@ pub(super) struct FileHandle {
     pub(super) pid: u32,
     /// Open flags that the descriptor shows.
     pub(super) flags: i32,
+    /// When it was opened, since the boot.
+    pub(super) opened_at: std::time::Duration,
 }
 
 /// All open files and handles.
@@ -469,6 +471,7 @@ impl OpenFiles {
             reads_pages: !is_direct && flags & libc::O_ACCMODE != libc::O_WRONLY,
             pid,
             flags,
+            opened_at: crate::clock::since_boot(),
         };
         self.insert(id, Handle::File(handle.clone()));
         handle

@@ -24,6 +24,7 @@ use std::{
     io::{self, ErrorKind, Read},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use super::table;
@@ -34,6 +35,12 @@ const INFO_BYTES: usize = 256;
 
 /// How often a search is made if the file is opened for writing meanwhile, which looks like a copy.
 const SEARCHES_MAX: usize = 16;
+
+/// Of so many children, each is searched. Of more, only those that can have inherited the descriptor.
+const CHILDREN_MAX: usize = 64;
+
+/// The unit of times in `/proc`.
+const TICK: Duration = Duration::from_millis(10);
 
 /// Finds copies of descriptors of one mount.
 #[derive(Debug)]
@@ -52,6 +59,8 @@ struct Wanted<'a> {
     device: &'a str,
     /// Where its last write ended.
     position: u64,
+    /// When it was opened, since the boot.
+    opened_at: Duration,
     others: &'a [Lookalike],
 }
 
@@ -82,6 +91,7 @@ impl Copies {
                 known_as,
                 device: &self.device,
                 position,
+                opened_at: fs.opened_at(handle),
                 others: &others,
             };
             match remains(&wanted, pid) {
@@ -138,7 +148,7 @@ fn remains(wanted: &Wanted<'_>, pid: u32) -> io::Result<bool> {
     let involved = [pid, probe.opener, probe.writer];
     Ok(is_in(&involved)?
         || is_in(&ancestors(pid, probe.opener)?)?
-        || probe.emptied && is_in(&descendants(&involved)?)?)
+        || probe.emptied && is_in(&descendants(&involved, wanted.opened_at)?)?)
 }
 
 /// Whether a process has a descriptor that the other handles do not explain.
@@ -181,18 +191,41 @@ fn ancestors(pid: u32, opener: u32) -> io::Result<Vec<u32>> {
     Ok(all)
 }
 
-fn descendants(pids: &[u32]) -> io::Result<Vec<u32>> {
-    let (mut found, mut open) = (BTreeSet::new(), pids.to_vec());
+/// The descendants that may have a descriptor which was opened at that time.
+fn descendants(pids: &[u32], opened_at: Duration) -> io::Result<Vec<u32>> {
+    let mut open = Vec::from_iter(BTreeSet::from_iter(pids.iter().copied()));
+    let mut found = BTreeSet::new();
     while let Some(pid) = open.pop() {
         for task in list(&of(pid, "task"))? {
             let children = unless_gone(fs::read_to_string(task.join("children")))?;
             let children = children
                 .split_whitespace()
                 .filter_map(|pid| pid.parse().ok());
-            open.extend(children.filter(|child| found.insert(*child)));
+            let mut children: Vec<u32> = children.collect();
+            if children.len() > CHILDREN_MAX {
+                children.retain(|child| started_at(*child).is_none_or(|at| at + TICK > opened_at));
+            }
+            open.extend(children.into_iter().filter(|child| found.insert(*child)));
         }
     }
     Ok(found.into_iter().collect())
+}
+
+/// When a process has started, since the boot and rounded down.
+fn started_at(pid: u32) -> Option<Duration> {
+    let mut stat = [0; 512];
+    let len = File::open(of(pid, "stat"))
+        .and_then(|mut file| file.read(&mut stat))
+        .ok()?;
+    // The name of the process, in parentheses, can contain anything.
+    let fields = stat[..len].rsplit(|byte| *byte == b')').next()?;
+    let ticks: u64 = str::from_utf8(fields)
+        .ok()?
+        .split_whitespace()
+        .nth(19)?
+        .parse()
+        .ok()?;
+    Some(TICK.mul_f64(ticks as f64))
 }
 
 /// The positions of the descriptors of a process that look like one of the probed open file.
@@ -311,9 +344,14 @@ fn status(pid: u32, key: &str) -> io::Result<Option<u32>> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt;
+    use std::{
+        io::{BufRead as _, BufReader, Write as _},
+        os::unix::fs::MetadataExt,
+        process::{Command, Stdio},
+    };
 
     use super::*;
+    use crate::clock;
 
     fn remains(wanted: &Wanted<'_>, pid: u32) -> bool {
         super::remains(wanted, pid).unwrap()
@@ -339,6 +377,7 @@ mod tests {
             known_as: probe.ino,
             device: &device,
             position: 0,
+            opened_at: Duration::ZERO,
             others: &[],
         };
         let device = "0:0";
@@ -371,6 +410,32 @@ mod tests {
     }
 
     #[test]
+    fn of_many_children_only_the_later_ones_count() {
+        let script = "read first; for i in $(seq $first); do sleep 600 & done; echo; read go; \
+                      sleep 600 & echo $!; read end; kill $(jobs -p)";
+        for (earlier, expected) in [(3, 4), (CHILDREN_MAX + 1, 1)] {
+            let mut shell = Command::new("bash");
+            shell
+                .args(["-c", script])
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped());
+            let mut shell = shell.spawn().unwrap();
+            let mut lines = BufReader::new(shell.stdout.take().unwrap()).lines();
+            let mut input = shell.stdin.take().unwrap();
+            writeln!(input, "{earlier}").unwrap();
+            lines.next().unwrap().unwrap();
+            clock::pause(TICK);
+            let opened_at = clock::since_boot();
+            writeln!(input).unwrap();
+            let later: u32 = lines.next().unwrap().unwrap().parse().unwrap();
+            let found = descendants(&[shell.id()], opened_at).unwrap();
+            drop(input);
+            shell.wait().unwrap();
+            assert_eq!((found.len(), found.contains(&later)), (expected, true));
+        }
+    }
+
+    #[test]
     fn descriptors_differ_by_open_flags() {
         let probe = FlushProbe {
             ino: 5,
@@ -385,6 +450,7 @@ mod tests {
             known_as: 7,
             device: "",
             position: 0,
+            opened_at: Duration::ZERO,
             others: &[],
         };
         for (info, same) in [
