@@ -25,7 +25,7 @@ fn whole_file(kind: libc::c_int) -> libc::flock {
     }
 }
 
-/// Says whether the log in this directory is behind. That ends with the process, too.
+/// Tells readers whether the log in this directory is behind the tree. The lock is released if the daemon ends.
 pub(super) fn announce(dir: &File, is_behind: bool) {
     let kind = if is_behind {
         libc::F_RDLCK

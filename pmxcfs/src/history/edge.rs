@@ -16,7 +16,7 @@ use crate::{
 
 /// Holds the requests to forget a path.
 pub(crate) const FORGET_DIR: &[u8] = b"priv/forget";
-/// Most records of an edge: its frame has eight bytes for each.
+/// The maximum number of records in an edge. Its frame has eight bytes for each.
 pub(super) const ENTRIES_MAX: usize = 1 << 17;
 /// Clocks that differ by no more than this many seconds agree.
 const CLOCK_ERROR: u32 = 2;
@@ -45,7 +45,7 @@ pub(super) fn path_in(tree: &Tree, entry: &TreeEntry) -> Option<Bytes> {
     Some(path.into())
 }
 
-/// The share of an entry in the [`Mark`]. Status files have none, so an idle cluster needs no edges.
+/// What an entry adds to the [`Mark`]. Status files add nothing, so an idle cluster records no edges.
 pub(super) fn weight(path: &[u8], entry: &TreeEntry) -> u64 {
     if is_status(path) {
         return 0;
@@ -65,7 +65,7 @@ pub(super) fn hash(bytes: &[u8], numbers: &[u64]) -> u64 {
     u64::from_le_bytes(std::array::from_fn(|at| digest[at]))
 }
 
-/// What an edge says. The numbers are stored.
+/// How much an edge knows about the way from one state to the next. The numbers are stored in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Reach {
     /// Every change between the two states has a record.
@@ -121,7 +121,7 @@ pub(super) struct Edge {
 }
 
 impl Edge {
-    /// An edge that stays in one state.
+    /// An edge that begins and ends in the same state, such as a note.
     pub(super) fn at(reach: Reach, version: u64, mark: Mark, time: u32) -> Self {
         Self {
             reach,
@@ -184,7 +184,7 @@ impl Edge {
         });
     }
 
-    /// Takes its records from the end of `parts`.
+    /// Decodes the frame of an edge. Its records precede it in the log, so they are taken from the end of `parts`.
     fn decode(bytes: Bytes, parts: &mut Vec<Entry>) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let reach = Reach::ALL.get(usize::from(reader.u8()?));

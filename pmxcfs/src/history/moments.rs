@@ -44,7 +44,7 @@ impl Span {
         let before = confirmed.range(..version).next_back();
         let earliest = before.map_or(0, |(_, span)| span.earliest);
         let after = confirmed.range(version..).next();
-        // Times that fall mean that all clocks were set back.
+        // If a later change has an earlier time, all clocks were set back in between.
         let Some(latest) = after
             .map(|(_, span)| span.latest)
             .filter(|latest| earliest <= *latest)
@@ -91,7 +91,8 @@ impl Readings {
         }
     }
 
-    /// One for each clock. A reading of an unknown node counts only if it cannot be a repetition.
+    /// The readings that vote on the time, one for each clock. A reading from an unknown node counts only if it
+    /// cannot be the same as one from a known node.
     fn votes(&self) -> Vec<u32> {
         let mut votes: Vec<u32> = self.by_node.values().copied().collect();
         for time in self.labels.iter().chain(&self.unnamed) {
@@ -125,7 +126,7 @@ impl Readings {
 pub(super) struct Moments {
     /// The versions whose time is known.
     times: BTreeMap<u64, Span>,
-    /// Those at which the history begins, or resumes after a hole.
+    /// The versions at which the history begins, or resumes after a hole.
     starts: BTreeSet<u64>,
     /// From when to when there was a tree that is not part of the chain.
     detours: Vec<(u32, u32)>,

@@ -33,7 +33,7 @@ const GROUP: &str = "pmxcfs_history_v1";
 const RETRY: Duration = Duration::from_millis(500);
 /// How long a reader waits for a fetch.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
-/// Most readers that wait for the next fetch; others go on without one.
+/// The maximum number of readers that wait for the next fetch. Further ones read the log as it is.
 const READERS_MAX: usize = 64;
 
 /// The side of the history's thread: it sends, and answers readers.
@@ -92,7 +92,7 @@ impl Peers {
                 Output::Ended(silent) => {
                     let silent: Vec<_> = silent.into_iter().flat_map(u32::to_le_bytes).collect();
                     for mut reader in self.served.drain(..) {
-                        // It may have gone.
+                        // The reader may have given up already.
                         reader.write_all(&silent).unwrap_or_default();
                     }
                 }
@@ -134,7 +134,7 @@ struct Receiver {
     dir: PathBuf,
     listener: Option<UnixListener>,
     queue: Arc<Queue>,
-    /// With the ID of this node.
+    /// The connection to the group, with the ID of this node.
     group: Option<(u32, SideReceiver)>,
 }
 

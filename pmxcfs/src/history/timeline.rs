@@ -64,7 +64,7 @@ pub(crate) struct Line {
     pub(crate) listed: Vec<Listed>,
     /// Its records in the past of the tree, by version.
     facts: Vec<Entry>,
-    /// What the tree has.
+    /// The entry in the present tree, if there is one.
     today: Option<Entry>,
 }
 
@@ -87,7 +87,7 @@ impl Line {
                 None => merged.push(it),
             }
         }
-        // What is not of this tree must not come between two of its versions.
+        // Records of other trees are sorted apart, so that none comes between two versions of this one.
         merged.sort_by_key(|it| it.origin);
         let mut kept: Vec<Listed> = Vec::new();
         for it in merged {

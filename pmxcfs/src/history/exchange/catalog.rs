@@ -20,17 +20,17 @@ use crate::{
 /// A version of the tree, and a hash.
 pub(super) type Key = (u64, u64);
 
-/// A window has at least so many keys, and there are at most so many windows.
+/// The minimum number of keys in a window, and the maximum number of windows.
 const WINDOW: usize = 1024;
-/// An answer ends after so many bytes. Version 0.1.1 gets it as one message, behind which changes wait.
+/// The size at which an answer ends. Version 0.1.1 gets it as one message, and changes wait behind that.
 const GIVE_MAX: usize = 64 << 10;
-/// A larger edge is not given. Only a jump can be that large.
+/// A larger edge is not sent to other nodes. Only a jump can be that large.
 const EDGE_MAX: usize = MESSAGE_MAX - 2 * GIVE_MAX;
 
 #[derive(Debug, Default)]
 pub(in crate::history) struct Catalog {
     edges: Vec<Edge>,
-    /// The keys of these, in order, each with the index of its edge.
+    /// The keys of the offered edges, sorted, each with the index of its edge.
     keys: Vec<(Key, usize)>,
     /// The keys of the whole log, whatever tree they are of.
     pub(super) known: BTreeSet<Key>,
@@ -44,7 +44,7 @@ impl Catalog {
         let chain = Chain::new(log, tree);
         let mut edges: Vec<_> = chain.edges().cloned().collect();
         edges.extend(chain.edges().filter_map(note));
-        // Where any two clocks differ, all nodes tell what theirs has read.
+        // If two clocks disagree about a change, every node offers the time that its own clock read.
         let disputed = chain.edges().filter(|edge| is_disputed(edge));
         let disputed: BTreeSet<u64> = disputed.map(|edge| edge.version).collect();
         let witnessed = chain
@@ -56,7 +56,7 @@ impl Catalog {
         own.sort_unstable();
         let is_other = |(at, _): &(usize, &Edge)| !chain.edges.contains(at);
         let others = log.edges.iter().enumerate().filter(is_other);
-        // Those that were fetched may lead to the tree once more of them are here.
+        // Fetched edges are offered too: they may connect to the tree once the missing ones arrive.
         let fetched = others.filter(|(_, edge)| edge.is_copy);
         let fetched = fetched.flat_map(|(_, edge)| keys(edge));
         let mut forgotten = Forgotten::default();
@@ -92,7 +92,7 @@ impl Catalog {
         windows(firsts.chain([0]).collect())
     }
 
-    /// The newest edges that have other keys, and the version below which there are more.
+    /// The newest edges with keys that the asking node lacks, and the version below which there are more.
     pub(super) fn give(&self, want: &Want) -> (Bytes, u64) {
         let known: BTreeSet<_> = want.keys.iter().collect();
         let keys = self.keys_in(want.window, want.horizon);

@@ -40,7 +40,7 @@ use crate::dcdb::commit::Pace;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The time between two batches of notes.
 const NOTES_INTERVAL: Duration = Duration::from_secs(1);
-/// Most notes in a batch, and most that wait for their turn. The others can be fetched.
+/// The maximum number of notes in a batch, and of notes that wait for a later one. Other nodes can fetch the rest.
 const NOTES_MAX: usize = 128;
 const BACKLOG_MAX: usize = 1 << 14;
 
@@ -75,9 +75,9 @@ impl Room {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Output {
     Send(Message),
-    /// A fetch begins. It has all that the other nodes have recorded so far.
+    /// A fetch has begun. It will get all that the other nodes have recorded so far.
     Begun,
-    /// It has ended; these nodes did not answer.
+    /// The fetch has ended. These nodes did not answer.
     Ended(Vec<u32>),
 }
 
@@ -107,7 +107,7 @@ struct Fetch {
 /// What is left of an answer, until its node asks for more.
 #[derive(Debug)]
 struct Unsent {
-    /// That of the request.
+    /// The number of the request.
     number: u32,
     edges: Bytes,
     below: u64,
@@ -124,9 +124,9 @@ pub(super) struct Exchange {
     is_awaited: bool,
     fetch: Option<Fetch>,
     number: u32,
-    /// With the time of its last use.
+    /// The catalog of this node's log, with the time of its last use.
     catalog: Option<(Catalog, Instant)>,
-    /// By the node that has asked.
+    /// The unsent rest of each answer, by the node that has asked.
     unsent: BTreeMap<u32, Unsent>,
     notes: VecDeque<Edge>,
     announce_at: Option<Instant>,
@@ -308,7 +308,7 @@ impl Exchange {
         let (mut edges, mut fresh, mut size) = (copies(encoded.into()), Vec::new(), Vec::new());
         fetch.forgotten.learn(&edges);
         fetch.forgotten.erase(&mut edges);
-        // An edge makes its note needless.
+        // Notes go last, since one is not needed if its edge has arrived too.
         edges.sort_by_key(|edge| edge.reach == Reach::Note);
         for edge in edges {
             if !keys(&edge).iter().all(|key| fetch.known.contains(key)) {

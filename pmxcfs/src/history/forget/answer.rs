@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 const DONE: &str = "done";
 /// First line of a detailed answer.
 const DONE_WITH_COPIES: &str = "done 2";
-/// Most findings in an answer, which must fit into a file.
+/// The maximum number of findings in an answer, which must fit into a file.
 const FINDINGS_MAX: usize = 200;
 
 /// How far a node got.
@@ -86,8 +86,9 @@ impl Answer {
         lines.map(|line| line + "\n").collect()
     }
 
-    /// For the command of version 0.1.1, which takes any first line but [`DONE`] for an error, and all
-    /// others for backups. It must not report success while another file has the content.
+    /// The answer in the form that the command of version 0.1.1 reads. That command takes any first line but [`DONE`]
+    /// for an error, and all further lines for backups. It must not report success while another file has the
+    /// content.
     pub(super) fn brief(&self) -> String {
         let first = match (&self.outcome, self.findings.keys().next()) {
             (Outcome::Failed(error), _) => error.clone(),

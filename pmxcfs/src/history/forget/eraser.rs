@@ -31,7 +31,7 @@ pub(in crate::history) struct Eraser {
     path: Vec<u8>,
     /// Only versions that were gone in this version of the tree are removed.
     version: u64,
-    /// All that the path and its copies have held.
+    /// Every content that the path or one of its copies has had.
     pub(super) contents: BTreeSet<Bytes>,
     /// Temporary files and the files of conflicts, which held nothing else.
     copies: BTreeSet<Bytes>,

@@ -1,7 +1,7 @@
 //! The callers of this node: their changes are parked, sent, delivered, and answered when confirmed.
 //!
-//! Changes are sent only in sync: the other members would apply them in a different order. A change
-//! that another member may have applied fails with `EBUSY`, whatever the reason.
+//! A change is sent only while this member is in sync; otherwise the members would apply it in different orders. If
+//! another member may have applied a change, its caller gets `EBUSY` (outcome unknown), whatever went wrong here.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -29,14 +29,15 @@ use crate::{
 /// A change that is not delivered after this time may be lost.
 const LATE: Duration = Duration::from_secs(2);
 
-/// Members sync by themselves within 5 s, and a loss of quorum is noticed within as many.
+/// An answered change may not be on the other members' disks for this long: they sync within 5 s, and it takes as
+/// long again to notice that quorum is lost.
 const SYNCED_AFTER: Duration = Duration::from_secs(10);
 
 /// Who waits for an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Who {
     Caller(Ticket),
-    /// The merge: number of its step, and position in it.
+    /// A change of the merge: the number of the merge step, and the position of the change in that step.
     Merge(u64, usize),
 }
 
@@ -48,8 +49,9 @@ pub(super) struct Proposal {
     /// Generation of the tree in which the caller saw the file, if the change depends on that.
     pub(super) generation: Option<u64>,
     pub(super) deadline: Instant,
-    /// How many synchronizations began while it was under way. It was delivered after the first one
-    /// began, and to its members only; those may have finished it before a second one cut this node off.
+    /// How many synchronizations have begun while the change was under way. After one, the change cannot have been
+    /// applied without this node. After two it can: the other members may have finished the first synchronization
+    /// before the second one cut this node off.
     pub(super) rounds: u8,
 }
 
@@ -99,18 +101,19 @@ struct Awaiting {
 #[derive(Debug, Default)]
 pub(super) struct Callers {
     parked: VecDeque<Proposal>,
-    /// By sequence number, with the time of sending. Messages of one process arrive in the order in
-    /// which they were sent, so a delivery shows that all earlier ones are lost: an overloaded Corosync
-    /// drops messages that it has accepted.
+    /// The changes that were sent and have not come back, by sequence number, with the time of sending. An overloaded
+    /// Corosync drops messages that it has accepted. It does keep their order, so when a message comes back, all
+    /// earlier ones that are still here are lost.
     sent: BTreeMap<u64, (Proposal, Instant)>,
-    /// By ascending version.
+    /// The changes that were applied here and wait to be confirmed, oldest first.
     delivered: VecDeque<Awaiting>,
     syncing: Vec<Awaiting>,
     /// The version for which the first caller waits, and when it was committed.
     pub(super) held: Option<(u64, Instant)>,
     /// When a change of this node was last answered.
     answered_at: Option<Instant>,
-    /// When an entry of the leader's tree last arrived, for this member or another, or a piece of a large file.
+    /// When a long transfer last made progress: an entry of the leader's tree arrived, or a piece of a large file. No
+    /// call times out while that goes on.
     moved_at: Option<Instant>,
     /// Whether the last answer came so shortly before the loss of quorum that the others may not have synced it.
     may_be_unsynced: bool,
@@ -150,7 +153,7 @@ impl Callers {
             .insert(at.unwrap_or(self.parked.len()), proposal);
     }
 
-    /// No member will apply the changes that were sent with a lower number than this.
+    /// Parks the sent changes with a sequence number below this one again. No member will apply them.
     pub(super) fn send_again(&mut self, below: u64) {
         self.awaits_return = false;
         let later = self.sent.split_off(&below);
@@ -176,8 +179,8 @@ impl Callers {
         }
     }
 
-    /// This member was excluded from a majority whose order it has followed. The tree with which it returns shows
-    /// what has become of the changes that were under way.
+    /// Keeps the callers waiting after this member was excluded. It has followed the majority's order until now, so
+    /// the tree that it gets on its return shows which of their changes were applied.
     pub(super) fn await_return(&mut self) {
         (self.held, self.awaits_return) = (None, true);
         for (proposal, _) in self.sent.values_mut() {
@@ -221,7 +224,7 @@ impl Callers {
         first.map(|it| it.since)
     }
 
-    /// `version`: that of the working tree.
+    /// Checks the invariants. `version` is that of the working tree.
     pub(super) fn validate(&self, version: u64) -> Result<(), &'static str> {
         let versions = self.delivered.iter().map(|caller| caller.version);
         ensure!(
@@ -249,10 +252,11 @@ impl Committer {
         }
     }
 
-    /// The same for a change with any mark, made for the tree of the generation `seen`.
+    /// Like [`Self::handle_request`], for a change with a mark. `seen` is the generation of the tree that the caller
+    /// saw.
     #[doc(hidden)]
     pub fn handle_change(&mut self, now: Now, ticket: Ticket, op: Op, mark: Mark, seen: u64) {
-        // What is written depends on the file that the caller saw.
+        // A write is based on the content that the caller saw, so it must not go to another tree.
         let is_dependent = matches!(op, Op::Write { .. }) && mark != Mark::Append;
         let generation = is_dependent.then_some(seen);
         self.callers.parked.push_back(Proposal {
@@ -289,14 +293,14 @@ impl Committer {
         }
     }
 
-    /// The outcome of all calls that are not parked is unknown.
+    /// Answers all calls that have left the queue with "outcome unknown".
     pub(super) fn abort_all(&mut self) {
         self.abort_delivered();
         self.fail_syncing(&ProposeError::Busy);
         self.abort_sent();
     }
 
-    /// The outcome of the changes that have not come back is unknown.
+    /// Answers the changes that have not come back with "outcome unknown".
     pub(super) fn abort_sent(&mut self) {
         self.callers.awaits_return = false;
         for (proposal, _) in std::mem::take(&mut self.callers.sent).into_values() {
@@ -304,15 +308,16 @@ impl Committer {
         }
     }
 
-    /// The outcome of the changes that wait for other members is unknown.
+    /// Answers the changes that wait for confirmation with "outcome unknown".
     pub(super) fn abort_delivered(&mut self) {
         for waiting in std::mem::take(&mut self.callers.delivered) {
             self.reply(waiting.who, Err(ProposeError::Busy));
         }
     }
 
-    /// The tree is replaced by one of this version. Callers go on waiting if it has their changes. For `fsync` it
-    /// is enough that it `lacks_nothing` that was shown here.
+    /// Decides what becomes of the waiting callers when the leader's tree, at `version`, replaces this member's. They
+    /// go on waiting if the new tree continues the old one, and so has their changes. For an `fsync` it is enough
+    /// that the new tree `lacks_nothing` that readers saw here.
     pub(super) fn outlast_tree(&mut self, version: u64, is_continued: bool, lacks_nothing: bool) {
         if is_continued && self.callers.awaits_return {
             // The others have applied what was delivered here, and nothing else.
@@ -330,7 +335,7 @@ impl Committer {
         }
     }
 
-    /// The changes after this version were rolled back, on the only member.
+    /// Fails the changes after this version, which were rolled back. That happens only in a session of one member.
     pub(super) fn fail_after(&mut self, version: u64, error: &ProposeError) {
         let kept = self
             .callers
@@ -341,7 +346,7 @@ impl Committer {
         }
     }
 
-    /// What callers have asked to be durable may not be.
+    /// Fails all callers that wait for `fsync`.
     pub(super) fn fail_syncing(&mut self, error: &ProposeError) {
         for failed in std::mem::take(&mut self.callers.syncing) {
             self.reply(failed.who, Err(error.clone()));
@@ -393,7 +398,7 @@ impl Committer {
     pub(super) fn look_for_lost(&mut self, now: Now) {
         let callers = &mut self.callers;
         let mut expired = Vec::new();
-        // On a slow link, a call waits for as long as those before it, or the leader's tree, get on.
+        // On a slow link, a call keeps waiting as long as earlier calls or a transfer make progress.
         let arrived_at = callers.moved_at;
         let moved_at = arrived_at.max(callers.answered_at);
         let mut waits = |who, deadline: Instant, moved_at: Option<Instant>| {
@@ -533,7 +538,7 @@ impl Committer {
                     self.group.busy.end();
                     self.callers.sent.insert(count, (proposal, now.at));
                 }
-                // Its message has turned out to be long.
+                // It was to pass a large file, but the checks have made it a long write itself.
                 Ok(None) if is_passing => return self.callers.parked.insert(at, proposal),
                 Ok(None) => {
                     self.group.busy.end();
@@ -617,7 +622,8 @@ impl Committer {
         Ok(Some(count))
     }
 
-    /// Whether a caller's condition has failed by a change that the caller cannot see yet.
+    /// Whether a conditional write would fail because of a change that readers cannot see yet. It then waits until
+    /// they can, so that its caller finds the newer file when it tries again.
     fn is_overtaken(&self, proposal: &Proposal) -> bool {
         let holds = |tree: &Tree| {
             let version = tree.find(proposal.op.path()).map_or(0, |it| it.version);
@@ -633,7 +639,7 @@ impl Committer {
     fn may_send(&mut self, now: Now, who: Who) -> bool {
         let is_active = self.is_active();
         if !is_active && !self.group.has_unsent() {
-            // It is not Corosync that the change waits for.
+            // The change waits for the session, so this time does not count as Corosync being busy.
             self.group.busy.end();
         }
         // Until a tree that was taken over is published, callers would not find the files that an
@@ -653,7 +659,7 @@ impl Committer {
         {
             return Err(ProposeError::Outdated);
         }
-        // Members that know no marks get what the mark means for this tree.
+        // Older members ignore marks, so the operation is rewritten to what its mark means for this tree.
         let op = self
             .dfsm
             .app()

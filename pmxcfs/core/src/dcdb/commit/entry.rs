@@ -35,7 +35,7 @@ impl Committer {
         self.merging.wake();
     }
 
-    /// Lets what this member stores count, as soon as it may.
+    /// Makes this member count in its session, once its promise is on disk or the wait for missing members is over.
     pub(super) fn activate(&mut self, now: Now) {
         self.note_progress();
         let (
@@ -82,10 +82,11 @@ impl Committer {
     /// Accepts changes without a majority of the copies.
     fn open_offline(&mut self, now: Now, is_whole: bool) {
         if is_whole {
-            // No host is left that could disagree.
+            // All hosts are in the ring, so none is left that could refuse this one.
             self.refused = None;
         }
-        // Members that do not keep up witness nothing.
+        // Changes count as witnessed only if no other partition can have quorum. A degraded session does not show
+        // that.
         let kind = if is_whole && !self.quorum.is_forced && !self.is_degraded() {
             OfflineKind::Witnessed
         } else {

@@ -67,7 +67,8 @@ impl Committer {
         }
     }
 
-    /// Every member logs it, but only the one that has decided it writes to the cluster log.
+    /// Logs a warning on every member. Only the member that made the decision (`is_own`) writes it to the cluster
+    /// log.
     fn log_once(&mut self, is_own: bool, text: String) {
         let severity = if is_own {
             Severity::Warning
@@ -124,7 +125,7 @@ impl Committer {
                 }
                 self.liveness.set_lease(from, lease);
             }
-            // Even if the others ignore it: its sender does not wait for this member.
+            // This member leaves even if the others ignore the note, because its sender has stopped waiting.
             Control::Exclude { member, .. } if member == own => self.leave_excluded(now, from),
             Control::Exclude { member, among } => {
                 if self.facts().is_among(member, among) {
@@ -176,7 +177,8 @@ impl Committer {
         self.activate(now);
     }
 
-    /// So many bytes of a long message have arrived. Its sender can say nothing else until it has sent all.
+    /// `len` bytes of a long message have arrived. That is a sign of life: its sender cannot answer until it has sent
+    /// the rest.
     #[doc(hidden)]
     pub fn handle_unfinished(&mut self, from: MemberId, len: usize) {
         self.liveness.handle_unfinished(from, len);

@@ -24,7 +24,8 @@ use crate::{
     },
 };
 
-/// A longer tail is sent in pieces, unless it is an update that fits into a batch.
+/// The *tail* of a message is the file data at its end. A longer one than this is sent in pieces, unless it is an
+/// update that fits into a batch.
 const WHOLE_MAX: usize = 16 << 10;
 
 /// More than any message with a file of the largest size has.
@@ -45,7 +46,7 @@ struct Transfer {
     returned: usize,
     /// The length of the next piece.
     next_len: usize,
-    /// How often that was sent, and when it counts as lost.
+    /// How often that piece was sent, and when it counts as lost.
     attempts: u32,
     lost_at: Option<Instant>,
 }
@@ -65,7 +66,7 @@ pub(super) struct Pieces {
     last_number: u32,
     /// How often the first of the waiting changes was cut off.
     interruptions: u32,
-    /// All sizes are halved so many times.
+    /// All size limits are halved this many times, so that the simulator's small files go in pieces too.
     halvings: u32,
 }
 
@@ -178,7 +179,7 @@ impl Pieces {
         head.encode(Participant::PROTOCOL)
     }
 
-    /// The messaging daemon has taken that.
+    /// The messaging daemon has taken the message from [`Self::rest_of`].
     pub(super) fn sent_rest(&mut self, lane: Lane) {
         if lane == Lane::Change {
             self.interruptions = 0;

@@ -81,7 +81,7 @@ impl Candidacy {
         self.continuous_members.retain(stays);
     }
 
-    /// The session of a minority has ended before all members had reported its last changes.
+    /// Keeps how far the other members have reported, for a minority's session that has ended with unproven changes.
     pub(in crate::dcdb) fn set_reports(
         &mut self,
         session: u64,
@@ -90,7 +90,7 @@ impl Candidacy {
         self.reports = Some((session, reports.collect()));
     }
 
-    /// They say nothing about another tree.
+    /// Forgets the reports, because this member's tree is replaced and they were about the old one.
     pub(in crate::dcdb) fn forget_reports(&mut self) {
         self.reports = None;
     }

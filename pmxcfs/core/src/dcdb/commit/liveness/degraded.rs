@@ -16,8 +16,8 @@ use crate::{
     wire::MemberId,
 };
 
-/// How long a session stays degraded at least: at first, and when members keep falling silent. Each attempt to
-/// restore it makes callers wait for them again.
+/// The minimum time for which a session stays degraded: at first, and at most. It doubles while members keep falling
+/// silent, because after each restore the callers have to wait for them again.
 const DEGRADED_FOR: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(32)];
 
 #[derive(Debug, Default)]
@@ -31,14 +31,16 @@ pub(super) struct Degraded {
 }
 
 impl Degraded {
-    /// By how much a limit grows that has run out in each of those sessions.
+    /// The factor for time limits. It doubles with each degraded session, so that hardware which always needs longer
+    /// gets through.
     pub(super) fn factor(&self) -> u32 {
         1 << self.count.min(4)
     }
 }
 
 impl Liveness {
-    /// Until the last update is delivered, a member's queue lacks the tree on which the changes build.
+    /// Whether the session may be degraded. Not before the leader's last update is delivered: a silent member would
+    /// find changes in its queue without the tree on which they build.
     pub(super) fn may_degrade(&self, facts: Facts<'_>) -> bool {
         !facts.is_minority() && facts.dfsm.are_all_synced() && self.all_are_current(facts)
     }
@@ -73,8 +75,8 @@ impl Liveness {
         }
     }
 
-    /// Whether `fsync` waits for this member, in a session without a majority. Slow syncs of one that answers are
-    /// what the caller has asked for.
+    /// Whether `fsync` waits for a member in a session without a majority. It does if the member answers, however
+    /// slow its disk is: the caller has asked for that wait.
     pub(crate) fn must_sync(&self, session: &Session, member: MemberId) -> bool {
         self.is_awaited(member) || session.is_degraded() && !self.roster.is_silent(member)
     }

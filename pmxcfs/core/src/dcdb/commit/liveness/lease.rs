@@ -17,13 +17,14 @@ use crate::{
     wire::control::{Control, LeaseState},
 };
 
-/// By then the kernel has dropped what it cached under a lease.
+/// This long after a lease was lost, the kernel has dropped all that it cached under the lease.
 const CACHES_EMPTY: Duration = Duration::from_millis(1500);
 
 /// How long a member must keep up to get its lease back: at first, and after many relapses.
 const PROBATION: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(320)];
 
-/// A member on probation looks at the clock this often, and starts over if it is this much too late.
+/// A member on probation wakes up this often. If it wakes up late by as much again, it has been paused, and the
+/// probation starts over.
 const PULSE: Duration = Duration::from_millis(100);
 const LAPSE: Duration = Duration::from_millis(400);
 
@@ -56,7 +57,7 @@ struct Return {
 #[derive(Debug, Default)]
 pub(super) struct OwnLease {
     is_held: bool,
-    /// While it is lost for being slow.
+    /// Set while this member has lost its lease for being slow.
     probation: Option<Probation>,
     relapses: Backoff,
     /// The number of the probe that asks for the lease.
@@ -68,7 +69,7 @@ pub(super) struct OwnLease {
     sent_at: Option<Instant>,
     /// Whether a roll call waits for the next probe.
     owes_answer: bool,
-    /// The barrier for which readers wait, and the one without which the lease does not count.
+    /// `wanted` is the barrier for which readers wait. `required` must be passed before the lease counts.
     wanted: u64,
     required: u64,
     /// Probes that have returned in this session, and that readers have yet to pass.
@@ -90,13 +91,14 @@ impl OwnLease {
         self.probation.is_some()
     }
 
-    /// This node is read-only until it has arrived again, so nobody needs to wait for it.
+    /// Gives up the lease. The node is read-only until it has the cluster's tree again, so no caller needs to wait
+    /// for it.
     pub(super) fn give_up(&mut self) {
         (self.is_held, self.resuming) = (false, None);
         self.require_barrier();
     }
 
-    /// Versions of the last session say nothing about the next one.
+    /// Forgets the probes that have returned. Their versions mean nothing in the next session.
     pub(super) fn end_session(&mut self) {
         self.returns.clear();
         // A hello may have followed the probe.
@@ -177,7 +179,7 @@ impl Liveness {
         self.lease.passed >= barrier
     }
 
-    /// `is_ready`: whether this node reports quorum.
+    /// Tells the other members whether this one holds a lease. `is_ready`: whether this node reports quorum.
     pub(crate) fn say_hello(&mut self, now: Instant, is_ready: bool) {
         self.send(Control::Hello {
             lease: self.lease.state(now, is_ready),

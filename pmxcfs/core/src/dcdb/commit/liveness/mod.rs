@@ -38,7 +38,7 @@ pub(super) fn spacing(members: usize) -> Duration {
     Duration::from_micros(12_500) * u32::try_from(members.clamp(4, 20)).unwrap_or(20)
 }
 
-/// What the other parts of the member know.
+/// A read-only view of the rest of the member, on which [`Liveness`] bases its decisions.
 #[derive(Clone, Copy)]
 pub(super) struct Facts<'a> {
     pub(super) dfsm: &'a Dfsm<Participant>,
@@ -99,11 +99,11 @@ pub(super) enum Decision {
 pub(super) enum Finding {
     /// Another member must give up its lease; `is_own`: at the request of this one.
     Slow { member: MemberId, is_own: bool },
-    /// It has its lease again.
+    /// That member has its lease again.
     KeepsUp(MemberId),
     /// This member has lost its lease, until it has kept up for so long.
     OnProbation(Duration),
-    /// It has.
+    /// This member has kept up for long enough, and takes its lease back.
     ProbationServed,
 }
 
@@ -113,7 +113,7 @@ pub(super) struct Liveness {
     watch: Watch,
     degraded: Degraded,
     lease: OwnLease,
-    /// In this ring.
+    /// For how long this member has been unable to commit, in the current ring.
     stall: Stall,
     decisions: VecDeque<Decision>,
 }
@@ -152,7 +152,8 @@ impl Liveness {
         self.lease.start_over();
     }
 
-    /// `published`: the version that readers see; `is_unpublished`: whether a later one waits.
+    /// Tracks whether this member is stalled. `published`: the version that readers see; `is_unpublished`: whether a
+    /// later one waits.
     pub(super) fn note_stall(
         &mut self,
         now: Instant,
@@ -170,7 +171,7 @@ impl Liveness {
         self.stall.since()
     }
 
-    /// For how long it has been so, recent stalls included.
+    /// For how long this member has been unable to commit, recent stalls included.
     pub(super) fn waited(&self, now: Instant) -> Duration {
         self.stall.waited(now)
     }

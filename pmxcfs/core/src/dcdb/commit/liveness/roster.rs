@@ -22,12 +22,12 @@ use crate::wire::{
 /// How long a member that has announced its return is waited for.
 const AWAY: Duration = Duration::from_secs(20);
 
-/// The lease of a member that does not simply hold one.
+/// The state of a member that has no lease, or is about to lose it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lease {
-    /// It is still waited for.
+    /// It was asked to give up its lease. Callers wait for it until the lease expires.
     Revoked(Revocation),
-    /// It was too slow.
+    /// Its lease has expired because it was too slow.
     Expired,
     /// It is read-only until it has the cluster's tree.
     Arriving,
@@ -36,16 +36,16 @@ pub(super) enum Lease {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Revocation {
     pub(super) id: u64,
-    /// For how long this member has seen the ring work since.
+    /// The time since the revocation. Only time in which this member has seen the ring work counts.
     pub(super) age: Duration,
-    /// Whether this member has asked for it, and so sees it through.
+    /// Whether this member has revoked the lease, and so has to send `Expire`.
     pub(super) is_own: bool,
     is_answered: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Roster {
-    /// As the messaging daemon lists them.
+    /// The members as the messaging daemon lists them, excluded ones included.
     listed: Vec<MemberId>,
     excluded: BTreeSet<MemberId>,
     /// By node, the last process that has said hello, and whether it runs 0.1.2 or later.
@@ -53,7 +53,7 @@ pub(super) struct Roster {
     /// Members that have sent nothing since they joined.
     unheard: BTreeSet<MemberId>,
     leases: BTreeMap<MemberId, Lease>,
-    /// The silent members, and for how long they have been so at least. For ever, once they are excluded.
+    /// For each silent member, the least time for which it has been silent; `Duration::MAX` once it is excluded.
     silent: BTreeMap<MemberId, Duration>,
     /// By node, the last process that was excluded, and how often since it last took a lease.
     exclusions: BTreeMap<u32, (MemberId, u32)>,
@@ -72,7 +72,7 @@ impl Roster {
         self.greeted.get(&member.node) == Some(&(member, true))
     }
 
-    /// After a reboot, an older daemon may have the same process ID.
+    /// Forgets which version these members run. After a reboot, an older daemon may have the same process ID.
     fn doubt_versions(&mut self, may_be_new: impl Fn(&MemberId) -> bool) {
         for (process, is_current) in self.greeted.values_mut() {
             *is_current &= !may_be_new(process);
@@ -194,7 +194,7 @@ impl Liveness {
         self.roster.lease(member).is_none()
     }
 
-    /// Whether all that take part do.
+    /// Whether all members that are not excluded [keep up](Self::keeps_up).
     pub(crate) fn all_keep_up(&self) -> bool {
         let mut others = self.roster.leases.keys();
         others.all(|member| self.is_excluded(*member))
@@ -205,9 +205,9 @@ impl Liveness {
         matches!(self.roster.lease(member), None | Some(Lease::Revoked(_)))
     }
 
-    /// Whether the changes that wait for a synchronization must keep waiting, if only these members are left.
-    /// Applied here alone, they would be undone when a peer returns. A legacy member may have applied them,
-    /// unless it has not even begun to synchronize.
+    /// Whether changes that were under way must be held back, now that only these members are left. If this member
+    /// applied them alone, a returning peer's tree would undo them. They are not held back if a legacy member may
+    /// have applied them, which it can have once it has begun to synchronize.
     pub(crate) fn is_left_alone(&self, facts: Facts<'_>, members: &[MemberId]) -> bool {
         let has_dropped_them =
             |member| self.has_greeted(member) || self.roster.unheard.contains(&member);
@@ -249,7 +249,7 @@ impl Liveness {
         self.roster.greeted.clear();
     }
 
-    /// Any member may have been away. Returns them all.
+    /// Forgets all leases, because any member may have left and come back unnoticed. Returns the members.
     pub(crate) fn forget_leases(&mut self) -> Vec<MemberId> {
         self.roster.leases.clear();
         self.roster.listed.clone()

@@ -10,7 +10,7 @@ use crate::dcdb::commit::GRACE;
 /// Shorter stalls are part of every synchronization.
 const NOTABLE: Duration = Duration::from_millis(250);
 
-/// Delays are forgiven at this fraction of the time that passes.
+/// A past delay shrinks by one second for every this many that pass.
 const FORGIVEN: u32 = 10;
 
 /// What is left of a delay after so much time.
@@ -41,13 +41,13 @@ impl Stall {
         self.earlier.map_or(Duration::ZERO, left) + (now - since)
     }
 
-    /// This member accepts changes without a majority, so it has waited for long enough.
+    /// Counts the wait for missing members as used up, since this member accepts changes without a majority already.
     pub(super) fn exhaust(&mut self, now: Instant) {
         self.earlier = Some((GRACE, self.since().unwrap_or(now)));
     }
 
-    /// `waits_at`: the published version, if something waits. A new one ends the stall of a member whose
-    /// session `is_active`.
+    /// Begins or ends a stall. `waits_at` is the published version if something waits. If the session `is_active`, a
+    /// newer version is progress and ends the stall.
     pub(super) fn update(&mut self, now: Instant, waits_at: Option<u64>, is_active: bool) {
         let goes_on =
             |(_, then): &(Instant, u64)| waits_at.is_some_and(|it| it == *then || !is_active);

@@ -40,8 +40,8 @@ const PATIENCE: Duration = Duration::from_millis(750);
 /// after 2 s, and its kernel caches for 1 s.
 const LEASE: Duration = Duration::from_secs(3);
 
-/// How much more than their spacing counts of the time between two probes. The rest shows that the ring or
-/// this process has stalled.
+/// The time between two probes counts against a member up to their spacing plus this. If it was longer, the ring or
+/// this process has stalled, which is not that member's fault.
 const JITTER: Duration = Duration::from_millis(150);
 
 /// A probe that takes longer than this shows that the ring is congested. An answer may then be queued behind
@@ -51,10 +51,11 @@ const SLOW_PROBE: Duration = Duration::from_millis(250);
 /// A member that still answers when it has owed a step of a synchronization for this long is not going to take it.
 const STUCK: Duration = Duration::from_secs(10);
 
-/// While the answers of more members than this come in one by one, the synchronization is slow as a whole.
+/// If more members than this owe a step of a synchronization, and their answers keep coming, the whole
+/// synchronization is slow and no member is blamed.
 const FEW: usize = 4;
 
-/// A member that sends this much is not late: its note is queued behind that.
+/// A member that has sent this many bytes is not late: its note is queued behind them.
 const BUSY_BYTES: usize = 64 << 10;
 
 /// What a member has yet to do.
@@ -130,7 +131,7 @@ impl Watch {
         overdue.map(|(member, _)| member.node)
     }
 
-    /// Counts `time` against a member, as far as it has done nothing since the last probe.
+    /// Counts `time` against a member, unless it has made progress since the last probe.
     fn charge(&mut self, now: Instant, member: MemberId, due: Due, time: Duration) -> Suspect {
         let suspect = self.suspects.entry(member).or_default();
         let before = suspect.due.replace(due);
@@ -160,7 +161,8 @@ impl Watch {
 }
 
 impl Liveness {
-    /// So many bytes of a long message have arrived. Its sender can say nothing else until it has sent all.
+    /// `len` bytes of a long message have arrived. That is a sign of life: its sender cannot answer until it has sent
+    /// the rest.
     pub(crate) fn handle_unfinished(&mut self, from: MemberId, len: usize) {
         let Some(suspect) = self.watch.suspects.get_mut(&from) else {
             return;
@@ -214,8 +216,9 @@ impl Liveness {
         }
     }
 
-    /// Whether the synchronization ends by itself, however long that takes. It may not if a member runs a daemon
-    /// that can miss its start, or answers roll calls and still does not take its step.
+    /// Whether the synchronization will end by itself, however long that takes. It may be stuck instead if a member
+    /// runs an older daemon, which can miss its start, or if a member answers roll calls and still does not take its
+    /// step.
     pub(crate) fn is_merely_slow(&self, facts: Facts<'_>) -> bool {
         let is_stuck = |suspect: &Suspect| {
             matches!(suspect.due, Some(Due::Step(_))) && suspect.owing >= STUCK + suspect.silent
@@ -234,8 +237,8 @@ impl Liveness {
         self.roster.is_revoking() || self.watch.suspects.values().any(is_late)
     }
 
-    /// The other members that owe this one something: those for which it waits, and in a roll call all that know
-    /// of it.
+    /// The members that owe this one something: those for which it waits, and during a roll call all that know roll
+    /// calls.
     fn watched(&self, facts: Facts<'_>) -> BTreeMap<MemberId, Due> {
         let mut watched = self.awaited(facts);
         if self.is_calling_roll() {
@@ -349,7 +352,7 @@ impl Liveness {
         }
     }
 
-    /// How much counts against the lease of a member, and whether a majority should stop waiting for its disk.
+    /// Returns how late a member counts as for its lease, and whether the majority should stop waiting for its disk.
     fn weigh(&self, member: MemberId, due: Due, suspect: &Suspect) -> (Duration, bool) {
         let limit = match due {
             Due::Step(_) | Due::Answer => return (suspect.silent, false),
@@ -365,8 +368,8 @@ impl Liveness {
         (late.max(suspect.silent), is_given_up)
     }
 
-    /// An excluded member misses changes, so the others must be certain that it has none that they lack, and must
-    /// not need it. Otherwise they wait, as the C daemon does.
+    /// Whether a member may be excluded. It would miss changes, so the others must be certain that it has none that
+    /// they lack, and must be a majority without it. Otherwise they wait, as the C daemon does.
     fn may_exclude(&self, facts: Facts<'_>, member: MemberId, due: Due) -> bool {
         let holds_up_round = match facts.dfsm.mode() {
             Mode::StartSync => true,
