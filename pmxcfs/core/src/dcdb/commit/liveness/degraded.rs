@@ -65,7 +65,15 @@ impl Liveness {
         };
         // If the silent daemon is killed, callers are not delayed a second time.
         self.stall.exhaust(now);
-        let mark = std::mem::replace(&mut self.degraded.mark, facts.dfsm.app().version());
+        // Until this member's disk counts, its callers make no change that a member which has fallen silent since
+        // would lack. The notes that it left in the queue would pass for those of one that keeps up.
+        let counts = session.holders(1).any(|member| member == facts.own());
+        let next = if counts {
+            facts.dfsm.app().version()
+        } else {
+            u64::MAX
+        };
+        let mark = std::mem::replace(&mut self.degraded.mark, next);
         let caught_up = session.holders(mark);
         if facts.is_majority(caught_up.filter(|member| !self.roster.is_silent(*member)))
             && facts.is_active()

@@ -68,6 +68,18 @@ fn restored_session_has_the_next_term_and_no_offline_changes() {
 }
 
 #[test]
+fn old_notes_of_a_paused_member_do_not_restore_the_session() {
+    let mut c = Cluster::new(2);
+    c.pause(1).mkdir(2, "a").wait(6);
+    // Node 1 resumes on a slow disk, and its callers wait for that before they change anything.
+    c.node(1).syncs_left = 0;
+    c.pause(2).resume(1).run(Duration::from_millis(1500));
+    c.node(1).syncs_left = u32::MAX;
+    c.mkdir(1, "b").wait(2);
+    assert!(c.node(1).core.is_degraded());
+}
+
+#[test]
 fn changes_of_a_degraded_session_are_merged_if_the_others_never_read_them() {
     let mut c = Cluster::new(3);
     c.mkdir(1, "common").wait(1);
