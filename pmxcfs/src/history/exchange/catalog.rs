@@ -56,7 +56,7 @@ impl Catalog {
         own.sort_unstable();
         let is_other = |(at, _): &(usize, &Edge)| !chain.edges.contains(at);
         let others = log.edges.iter().enumerate().filter(is_other);
-        // Fetched edges are offered too: they may connect to the tree once the missing ones arrive.
+        // Fetched edges count as known, since they may connect to the tree once the missing ones arrive.
         let fetched = others.filter(|(_, edge)| edge.is_copy);
         let fetched = fetched.flat_map(|(_, edge)| keys(edge));
         let mut forgotten = Forgotten::default();
