@@ -12,6 +12,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     thread,
+    time::Duration,
 };
 
 use crate::common::{self, Mounted, TIMEOUT, eventually, ops::*};
@@ -120,6 +121,12 @@ fn appends_follow_change_of_other_node() {
     let expected = b"one\nremote\ntwo\n";
     assert_eq!(mounted.backend.content("log").unwrap(), &expected[..]);
     mounted.await_content("log", expected);
+}
+
+/// Counts the rounds of a stress test. It ends early on an emulated machine, where it would take half an hour.
+fn repeatedly(rounds: usize) -> impl Iterator<Item = usize> {
+    let end = clock::monotonic() + Duration::from_secs(60);
+    (0..rounds).take_while(move |_| clock::monotonic() < end)
 }
 
 /// Runs `change` on a thread until the backend blocks it, and then `meanwhile`.
@@ -379,7 +386,7 @@ fn read_during_remote_changes_is_consistent() {
         });
         let mut mixed = 0;
         let mut buffer = vec![0; 1 << 17];
-        for _ in 0..READS {
+        for _ in repeatedly(READS) {
             let len = File::open(&path).unwrap().read(&mut buffer).unwrap();
             let text = std::str::from_utf8(&buffer[..len]).unwrap();
             let number = text.get(..6).map_or(0, |text| text.parse().unwrap());

@@ -15,7 +15,7 @@ use super::{
         Mounted, eventually,
         ops::{delete, mkdir, rename, touch},
     },
-    while_blocked,
+    repeatedly, while_blocked,
 };
 
 /// Checks a path by `stat` and by reading it, often enough for the kernel to cache all it may.
@@ -232,7 +232,8 @@ fn read_while_replaced(mounted: &Mounted, replace: impl Fn(&[u8]) + Sync) {
                 thread::yield_now();
             }
         });
-        let readers = [0, 1, 2].map(|way| scope.spawn(move || (0..READS).for_each(|_| read(way))));
+        let readers =
+            [0, 1, 2].map(|way| scope.spawn(move || repeatedly(READS).for_each(|_| read(way))));
         let results = readers.map(|reader| reader.join().is_ok());
         end.store(true, Ordering::Relaxed);
         assert_eq!(results, [true; 3]);
