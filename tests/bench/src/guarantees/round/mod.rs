@@ -130,6 +130,8 @@ impl Round<'_> {
         self.nodes.await_whole()?;
         self.history.whole = machine_clock();
         self.note("all nodes are in sync");
+        // A daemon that was paused to the end learns only now that its lease is gone.
+        without_lease.extend(self.nodes.without_lease());
         // While some links are up and others are not, the ring may go on without any of its nodes. That
         // also happens after a fault, since a link that has failed often returns later.
         let excluded = self.nodes.excluded_since(&logged);
