@@ -192,6 +192,10 @@ fn needed_wait(shape: Shape, faults: &[Fault], node: Option<usize>) -> Duration 
         }
     }
     let prompt = shape.running() - stuttering.union(&missing).count();
+    if prompt < shape.majority() && !missing.is_empty() {
+        // A degraded session is recorded on disk, behind the sync that may be under way.
+        syncs = SYNCS_OF_A_TERM;
+    }
     let needs_stutterer = !stuttering.is_empty() && prompt < shape.majority() && node.is_some();
     let wait =
         BOUND + sync_time * syncs + Stutter::PAUSE * CHANGES_OF_A_SAVE * u32::from(needs_stutterer);
