@@ -5,7 +5,6 @@ use std::fs::{self, File};
 use std::hint::black_box;
 use std::io::ErrorKind;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
@@ -13,7 +12,6 @@ use serde::Serialize;
 
 use super::files::TargetSpec;
 use super::percentile;
-use crate::files;
 use crate::lab::cluster::Cluster;
 use crate::lab::corosync::Settings;
 use crate::lab::pve2::Service;
@@ -22,7 +20,6 @@ use crate::wait::now;
 const NODES: usize = 3;
 const ROUNDS: usize = 9;
 const GUESTS: usize = 2000;
-const CHILDREN: usize = 1500;
 
 /// A sample of a running guest.
 const SAMPLE: &str = "8640000:guest:running:0:1732616626:4:0.0123456789012345:8589934592:4294967296:\
@@ -34,18 +31,16 @@ enum Work {
     Missing,
     Stat,
     Samples,
-    Emptying,
 }
 
 impl Work {
-    const ALL: [Self; 4] = [Self::Missing, Self::Stat, Self::Samples, Self::Emptying];
+    const ALL: [Self; 3] = [Self::Missing, Self::Stat, Self::Samples];
 
     fn name(self) -> &'static str {
         match self {
             Self::Missing => "open a missing file",
             Self::Stat => "stat one file",
             Self::Samples => "samples of 2000 guests",
-            Self::Emptying => "empty a file, with 1500 children",
         }
     }
 
@@ -53,7 +48,6 @@ impl Work {
         match self {
             Self::Missing | Self::Stat => 2000,
             Self::Samples => 50,
-            Self::Emptying => 1,
         }
     }
 }
@@ -92,9 +86,6 @@ impl Node {
     }
 
     fn time(&mut self, work: Work) -> Result<Duration> {
-        if work == Work::Emptying {
-            files::rewrite(&self.file, b"dir: local\n")?;
-        }
         let start = now();
         match work {
             Work::Missing => {
@@ -106,33 +97,8 @@ impl Node {
                 let len = self.service.samples()?.len();
                 ensure!(len > GUESTS * SAMPLE.len(), "samples are missing");
             }
-            Work::Emptying => files::rewrite(&self.file, b"")?,
         }
         Ok(start.elapsed())
-    }
-}
-
-/// Children of this process that do nothing.
-struct Idlers(Vec<Child>);
-
-impl Idlers {
-    fn start(count: usize) -> Result<Self> {
-        let mut idlers = Self(Vec::new());
-        // Like the jobs of a shell, they have its output open for writing.
-        let mut sleep = Command::new("sleep");
-        sleep.arg("600").stdout(Stdio::null()).stderr(Stdio::null());
-        for _ in 0..count {
-            idlers.0.push(sleep.spawn()?);
-        }
-        Ok(idlers)
-    }
-}
-
-impl Drop for Idlers {
-    fn drop(&mut self) {
-        for child in &mut self.0 {
-            drop(child.kill().and_then(|()| child.wait()));
-        }
     }
 }
 
@@ -153,7 +119,6 @@ pub fn measure(targets: &[TargetSpec]) -> Result<Times> {
     let mut nodes = targets.iter().map(start).collect::<Result<Vec<_>>>()?;
     let mut rows = Vec::new();
     for work in Work::ALL {
-        let _idlers = Idlers::start(if work == Work::Emptying { CHILDREN } else { 0 })?;
         let mut took = vec![Vec::new(); nodes.len()];
         for _ in 0..ROUNDS {
             for (node, took) in nodes.iter_mut().zip(&mut took) {
