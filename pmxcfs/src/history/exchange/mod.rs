@@ -2,7 +2,8 @@
 //!
 //! A node fetches when it returns, and whenever its history is read: it sends the sums of its keys, window
 //! by window, and asks each node that has other sums for the edges with other keys. It asks for a little at a
-//! time, at the [`Pace`] of the ring, because changes wait while the ring carries an answer.
+//! time, at the [`Pace`] of the ring, because changes wait while the ring carries an answer. For the same reason, a
+//! fetch that no reader waits for rests most of the time.
 //!
 //! Changes cause no messages, except that their authors and disputed times are announced in batches.
 //!
@@ -38,6 +39,10 @@ use crate::dcdb::commit::Pace;
 
 /// How long a node has to answer, and how long the catalog and the rest of an answer are kept after their last use.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// A fetch in the background works for this long, and then rests. On a slow link it fills the ring, and a save needs many
+/// round trips.
+const SPELL: Duration = Duration::from_millis(500);
+const REST: Duration = Duration::from_secs(2);
 /// The time between two batches of notes.
 const NOTES_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of notes in a batch, and of notes that wait for a later one. Other nodes can fetch the rest.
@@ -99,6 +104,10 @@ struct Fetch {
     /// The parts of its answer that have arrived.
     parts: Vec<u8>,
     pace: Pace,
+    /// When the next rest begins; never, if a reader waits.
+    rest_at: Option<Instant>,
+    /// The message that waits for the end of a rest.
+    postponed: Option<(Instant, Body)>,
     /// Number of the first message.
     first: u32,
     deadline: Instant,
@@ -167,6 +176,9 @@ impl Exchange {
     /// Fetches for a reader, who is not kept waiting if that is impossible.
     pub(super) fn fetch_now(&mut self) {
         self.is_awaited = true;
+        if let Some(fetch) = &mut self.fetch {
+            fetch.rest_at = None;
+        }
     }
 
     /// Drops all that was read from the log: records were erased, and must be neither given nor taken.
@@ -285,9 +297,23 @@ impl Exchange {
         }
         fetch.parts.extend_from_slice(bytes);
         fetch.pace.received(now, bytes.len());
-        fetch.deadline = now + TIMEOUT;
         let room = fetch.pace.limit();
-        self.send(from, self.number, Body::More(room));
+        self.request(Body::More(room), now);
+    }
+
+    /// Sends a message to the node that is being asked, at once or after a rest.
+    fn request(&mut self, body: Body, now: Instant) {
+        let Some(fetch) = &mut self.fetch else { return };
+        let Some((_, node, _)) = fetch.asking else {
+            return;
+        };
+        if fetch.rest_at.is_some_and(|at| at <= now) {
+            fetch.postponed = Some((now + REST, body));
+            fetch.pace.paused();
+        } else {
+            fetch.deadline = now + TIMEOUT;
+            self.send(node, self.number, body);
+        }
     }
 
     fn take(
@@ -342,9 +368,9 @@ impl Exchange {
             room: Some(fetch.pace.limit()),
         };
         fetch.parts.clear();
-        (fetch.asking, fetch.deadline) = (Some((window, node, below)), now + TIMEOUT);
+        fetch.asking = Some((window, node, below));
         self.number = self.number.wrapping_add(1);
-        self.send(node, self.number, Body::Want(want));
+        self.request(Body::Want(want), now);
     }
 
     /// Does what is due.
@@ -356,19 +382,28 @@ impl Exchange {
         self.continue_fetch(now);
         let store = store.as_mut().filter(|_| !self.others.is_empty());
         if self.fetch.is_none() && (self.is_awaited || self.is_due && store.is_some()) {
-            self.is_awaited = false;
+            let rest_at = (!std::mem::take(&mut self.is_awaited)).then_some(now + SPELL);
             self.outputs.push(Output::Begun);
             match store {
-                Some(store) => self.begin(*store, now),
+                Some(store) => self.begin(*store, rest_at, now),
                 None => self.outputs.push(Output::Ended(Vec::new())),
             }
         }
         self.catalog.take_if(|(_, used)| *used + TIMEOUT < now);
-        self.unsent.retain(|_, rest| now <= rest.since + TIMEOUT);
+        self.unsent
+            .retain(|_, rest| now <= rest.since + REST + TIMEOUT);
     }
 
     fn continue_fetch(&mut self, now: Instant) {
         let Some(fetch) = &mut self.fetch else { return };
+        let is_over = |(end, _): &mut (Instant, Body)| *end <= now || fetch.rest_at.is_none();
+        if let Some((_, body)) = fetch.postponed.take_if(is_over) {
+            fetch.rest_at = fetch.rest_at.map(|_| now + SPELL);
+            return self.request(body, now);
+        }
+        if fetch.postponed.is_some() {
+            return;
+        }
         if fetch.deadline < now {
             match fetch.asking.take() {
                 Some((_, node, _)) => drop(fetch.silent.insert(node)),
@@ -388,7 +423,7 @@ impl Exchange {
         }
     }
 
-    fn begin(&mut self, store: &mut dyn EdgeStore, now: Instant) {
+    fn begin(&mut self, store: &mut dyn EdgeStore, rest_at: Option<Instant>, now: Instant) {
         let (catalog, room) = (store.catalog(self.node), store.room());
         let horizon = Horizon {
             start: catalog.start,
@@ -410,6 +445,8 @@ impl Exchange {
             asking: None,
             parts: Vec::new(),
             pace: Pace::default(),
+            rest_at,
+            postponed: None,
             first: self.number,
             deadline: now + TIMEOUT,
         });

@@ -21,6 +21,8 @@ struct Pair {
     now: Instant,
     /// The length of the longest message so far.
     longest: usize,
+    /// For how long the link has carried messages.
+    busy: Duration,
     silent: Option<Vec<u32>>,
 }
 
@@ -51,6 +53,7 @@ impl Pair {
             nodes,
             now: clock::monotonic(),
             longest: 0,
+            busy: Duration::ZERO,
             silent: None,
         }
     }
@@ -67,7 +70,8 @@ impl Pair {
                         edit(&mut message.body);
                         let encoded = message.encode();
                         self.longest = self.longest.max(encoded.len());
-                        self.now += Duration::from_micros(16 * encoded.len() as u64);
+                        let time = Duration::from_micros(16 * encoded.len() as u64);
+                        (self.now, self.busy) = (self.now + time, self.busy + time);
                         let message = Message::decode(encoded.into()).unwrap();
                         let (exchange, log) = &mut self.nodes[1 - from];
                         exchange.receive(id, message, Some(log), self.now);
@@ -96,6 +100,25 @@ fn large_version_arrives_in_parts_that_a_slow_link_carries_in_a_moment() {
     let mut pair = Pair::new();
     assert_eq!(pair.finish(|_| {}), (true, Vec::new()));
     assert!(pair.longest < 16 << 10, "{}", pair.longest);
+}
+
+#[test]
+fn fetch_leaves_the_link_to_changes_unless_a_reader_waits() {
+    let share = |reader_after: Option<usize>| {
+        let mut pair = Pair::new();
+        let begun = pair.now;
+        if let Some(steps) = reader_after {
+            (0..steps).for_each(|_| pair.step(|_| {}));
+            pair.nodes[1].0.fetch_now();
+        }
+        assert_eq!(pair.finish(|_| {}), (true, Vec::new()));
+        pair.busy.div_duration_f64(pair.now - begun)
+    };
+    let shares = [None, Some(0), Some(50)].map(share);
+    assert!(
+        shares[0] < 0.3 && shares[1] > 0.9 && shares[2] > 0.9,
+        "{shares:?}"
+    );
 }
 
 #[test]
