@@ -39,7 +39,7 @@ const SEARCHES_MAX: usize = 16;
 /// Of so many children, each is searched. Of more, only those that can have inherited the descriptor.
 const CHILDREN_MAX: usize = 64;
 
-/// The unit of times in `/proc`.
+/// The unit of times in `/proc`: `USER_HZ` is 100 on amd64 and arm64, whatever the kernel's own tick.
 const TICK: Duration = Duration::from_millis(10);
 
 /// Finds copies of descriptors of one mount.

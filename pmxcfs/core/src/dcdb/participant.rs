@@ -371,7 +371,8 @@ impl Participant {
         self.standing
             .begin(elected, version, term_of(session.kind), peers);
         if session.is_degraded() {
-            self.standing.degrade(session.id, version);
+            // It may make no change, but answer earlier ones. The record tells a returning member that the others had those.
+            self.standing.enter(session.id, version);
         }
         let nodes = session
             .members()

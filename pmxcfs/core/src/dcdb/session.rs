@@ -443,6 +443,11 @@ impl Session {
             .map(|(member, _)| *member)
     }
 
+    /// Whether the member's disk counts as a copy: it has promised the term, and stored something since.
+    pub(super) fn is_counted(&self, member: MemberId) -> bool {
+        self.holders(1).any(|holder| holder == member)
+    }
+
     /// The members whose disks are waited for: to establish the term, to commit `version`, or to make
     /// `wanted` durable. Each with a number that grows as its disk or the majority gets on.
     pub(super) fn storing(

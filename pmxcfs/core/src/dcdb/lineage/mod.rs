@@ -221,9 +221,8 @@ impl Standing {
         self.watermarks.assert_order(version);
     }
 
-    /// A degraded session begins at this version. It is recorded even if it makes no change, since it may answer
-    /// earlier ones: the record tells a returning member that the others have had those.
-    pub(super) fn degrade(&mut self, session: u64, start: u64) {
+    /// Records that a session without a term begins at this version.
+    pub(super) fn enter(&mut self, session: u64, start: u64) {
         let term = 0;
         self.lineage.enter(Span {
             session,
@@ -290,11 +289,7 @@ impl Standing {
     /// The tree was changed in this session, after the version `start`.
     pub(super) fn change(&mut self, session: u64, start: u64) {
         self.is_left_behind = false;
-        self.lineage.enter(Span {
-            session,
-            start,
-            term: 0,
-        });
+        self.enter(session, start);
     }
 
     /// A change has made `tree`, which had this file of receipts before. The tree cannot show that they are gone, so

@@ -24,8 +24,9 @@ const DEGRADED_FOR: [Duration; 2] = [Duration::from_millis(500), Duration::from_
 pub(super) struct Degraded {
     pauses: Backoff,
     restore_at: Option<Instant>,
-    /// The version that a majority must have stored to count as having caught up.
-    mark: u64,
+    /// The version that a majority must have stored to count as having caught up; none while this member's
+    /// own disk does not count.
+    mark: Option<u64>,
     /// How many sessions were degraded since a majority's was last established.
     count: u32,
 }
@@ -49,7 +50,7 @@ impl Liveness {
     pub(crate) fn handle_degraded(&mut self, now: Instant, version: u64) {
         let degraded = &mut self.degraded;
         degraded.restore_at = Some(now + degraded.pauses.next(now, DEGRADED_FOR));
-        (degraded.mark, degraded.count) = (version, degraded.count.saturating_add(1));
+        (degraded.mark, degraded.count) = (Some(version), degraded.count.saturating_add(1));
     }
 
     /// A majority has stored the term of the session.
@@ -67,13 +68,12 @@ impl Liveness {
         self.stall.exhaust(now);
         // Until this member's disk counts, its callers make no change that a member which has fallen silent since
         // would lack. The notes that it left in the queue would pass for those of one that keeps up.
-        let counts = session.holders(1).any(|member| member == facts.own());
-        let next = if counts {
-            facts.dfsm.app().version()
-        } else {
-            u64::MAX
+        let next = session
+            .is_counted(facts.own())
+            .then(|| facts.dfsm.app().version());
+        let Some(mark) = std::mem::replace(&mut self.degraded.mark, next) else {
+            return;
         };
-        let mark = std::mem::replace(&mut self.degraded.mark, next);
         let caught_up = session.holders(mark);
         if facts.is_majority(caught_up.filter(|member| !self.roster.is_silent(*member)))
             && facts.is_active()
