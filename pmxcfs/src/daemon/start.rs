@@ -45,7 +45,7 @@ use crate::{
     memdb::Tree,
     metrics::{self, METRICS},
     rrd,
-    service::{self, Service},
+    service::{self, Listening, Service},
     store::{self, InstanceLock, SqliteStorage, Store},
     watch::{self, Notifier},
     wire::MemberId,
@@ -125,8 +125,11 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
     let history = start_history(cli, &name, &database);
     let notifier = Notifier::new().context("cannot prepare for watchers")?;
     database.observe(&file_system, history.as_ref(), &notifier);
-    let (session, unmounted) = mount(cli, Arc::clone(&file_system))?;
-    let service = serve_clients(gid, Arc::clone(&status), file_system);
+    // A program that has waited for the mount expects the service too, and the other way round.
+    let options = service::Options::new(gid.as_raw());
+    let clients = Listening::beside(options, Arc::clone(&status), Arc::clone(&file_system));
+    let (session, unmounted) = mount(cli, file_system)?;
+    let service = serve_clients(clients);
     serve_watchers(cli, gid, notifier, &database);
     metrics::serve(&cli.runtime_dir.join(metrics::SOCKET), cli.metrics);
     drop(flag);
@@ -249,9 +252,9 @@ fn start_history(cli: &Cli, node: &str, database: &Database) -> Option<History> 
 }
 
 /// Starts the service for local clients. Files are served without it, too.
-fn serve_clients(gid: Gid, status: Arc<StatusService>, file_system: Arc<Fs>) -> Option<Service> {
-    let options = service::Options::new(gid.as_raw());
-    Service::start_beside(options, status, file_system)
+fn serve_clients(clients: io::Result<Listening>) -> Option<Service> {
+    clients
+        .and_then(Listening::serve)
         .inspect_err(|error| tracing::error!("cannot serve local clients: {error}"))
         .ok()
 }

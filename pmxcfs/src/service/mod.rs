@@ -20,6 +20,7 @@ mod serve;
 mod statistics;
 
 pub(crate) use answer::{Answers, Caller};
+pub(crate) use serve::Listening;
 pub use serve::{Options, SHARED_MEMORY, Service};
 
 /// Most data that a client can receive: all of them have a buffer of 1 MiB, header included.

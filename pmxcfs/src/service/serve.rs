@@ -77,48 +77,7 @@ impl Service {
             backend.catch_up();
             backend.snapshot()
         };
-        Self::serve(options, status, Box::new(tree))
-    }
-
-    /// Like [`Self::start`], but answers from the tree that a mount shows, so that both agree.
-    pub(crate) fn start_beside(
-        options: Options,
-        status: Arc<StatusService>,
-        fs: Arc<Fs>,
-    ) -> io::Result<Self> {
-        let tree = move || {
-            fs.catch_up();
-            fs.snapshot()
-        };
-        Self::serve(options, status, Box::new(tree))
-    }
-
-    fn serve(options: Options, status: Arc<StatusService>, tree: Source) -> io::Result<Self> {
-        let server = Server::new(qb::Options {
-            directory: options.directory.clone(),
-            sends_events: false,
-            ..qb::Options::default()
-        })?;
-        let stop = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
-        let mut serving = Serving {
-            options,
-            server,
-            answers: Answers::new(status, tree),
-            arrivals: VecDeque::new(),
-            readers: 0,
-            callers: BTreeMap::new(),
-            listen_at: Some(clock::monotonic()),
-            is_taken: false,
-        };
-        serving.listen();
-        let stopped = Arc::clone(&stop);
-        let thread = thread::Builder::new()
-            .name("pve2".into())
-            .spawn(move || serving.run(&stopped))?;
-        Ok(Self {
-            stop,
-            thread: Mutex::new(Some(thread)),
-        })
+        Listening::new(options, status, Box::new(tree))?.serve()
     }
 
     /// Closes all connections; returns when the name is free.
@@ -137,6 +96,56 @@ impl Service {
 impl fmt::Debug for Service {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Service").finish_non_exhaustive()
+    }
+}
+
+/// A service that answers nobody yet. Clients can connect, and wait.
+pub(crate) struct Listening(Serving);
+
+impl Listening {
+    /// Its answers come from the tree that a mount shows, so that both agree.
+    pub(crate) fn beside(
+        options: Options,
+        status: Arc<StatusService>,
+        fs: Arc<Fs>,
+    ) -> io::Result<Self> {
+        let tree = move || {
+            fs.catch_up();
+            fs.snapshot()
+        };
+        Self::new(options, status, Box::new(tree))
+    }
+
+    fn new(options: Options, status: Arc<StatusService>, tree: Source) -> io::Result<Self> {
+        let server = Server::new(qb::Options {
+            directory: options.directory.clone(),
+            sends_events: false,
+            ..qb::Options::default()
+        })?;
+        let mut serving = Serving {
+            options,
+            server,
+            answers: Answers::new(status, tree),
+            arrivals: VecDeque::new(),
+            readers: 0,
+            callers: BTreeMap::new(),
+            listen_at: Some(clock::monotonic()),
+            is_taken: false,
+        };
+        serving.listen();
+        Ok(Self(serving))
+    }
+
+    pub(crate) fn serve(self) -> io::Result<Service> {
+        let stop = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
+        let stopped = Arc::clone(&stop);
+        let thread = thread::Builder::new()
+            .name("pve2".into())
+            .spawn(move || self.0.run(&stopped))?;
+        Ok(Service {
+            stop,
+            thread: Mutex::new(Some(thread)),
+        })
     }
 }
 

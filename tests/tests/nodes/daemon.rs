@@ -15,9 +15,10 @@ use tests::lab::compare::read_database;
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::{MOUNT_DEADLINE, MOUNT_POINT, Pmxcfs, STOP_DEADLINE, binary};
 use tests::lab::process::Usage;
+use tests::lab::pve2::Service;
 use tests::lab::{Host, Lab, available, needs};
 use tests::or_skip;
-use tests::wait::now;
+use tests::wait::{measure_until, now};
 
 /// How long a second instance waits for the first one to exit.
 const TAKEOVER_WAIT: Duration = Duration::from_secs(10);
@@ -44,6 +45,25 @@ fn await_pid(host: &Host) -> String {
 
 fn has_wal(host: &Host) -> bool {
     fs::exists(host.database().with_extension("db-wal")).unwrap()
+}
+
+#[test]
+fn client_that_has_waited_for_the_mount_finds_the_service() {
+    let lab = or_skip!(lab());
+    let host = lab.host(1);
+    let pid = host.pid().unwrap();
+    let lists = |table: &str, entry: &str| {
+        let text = fs::read_to_string(format!("/proc/{pid}/{table}")).unwrap();
+        text.contains(entry)
+    };
+    for _ in 0..5 {
+        let daemon = Pmxcfs::spawn(host, &binary().unwrap(), &["-l"]).unwrap();
+        let is_mounted = || lists("mountinfo", &format!(" {MOUNT_POINT} "));
+        measure_until(MOUNT_DEADLINE, "the mount", is_mounted).unwrap();
+        assert!(lists("net/unix", "@pve2"));
+        Service::on(host).unwrap().guests().unwrap();
+        daemon.stop().unwrap();
+    }
 }
 
 #[test]
