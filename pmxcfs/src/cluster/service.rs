@@ -162,7 +162,12 @@ impl StatusService {
     /// Text of `.rrd`.
     #[must_use]
     pub fn rrd_text(&self) -> Vec<u8> {
-        self.lock().app_mut().rrd_text(age_clock())
+        self.shared_rrd_text().into()
+    }
+
+    /// The same, without a copy.
+    pub(crate) fn shared_rrd_text(&self) -> Bytes {
+        self.lock().app_mut().shared_rrd_text(age_clock())
     }
 
     /// The newest log entries in the form of `.clusterlog`: `max` of them, 0 for the default number,

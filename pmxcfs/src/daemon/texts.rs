@@ -34,7 +34,7 @@ impl StatusSource for Texts {
     }
 
     fn rrd(&self) -> Bytes {
-        self.status.rrd_text().into()
+        self.status.shared_rrd_text()
     }
 
     fn cluster_log(&self) -> Bytes {

@@ -100,7 +100,7 @@ impl Answers {
                 self.status.clusterlog_text(max, user)
             }
             Request::RrdDump => {
-                return Ok(statistics::fit(self.status.rrd_text(), ANSWER_MAX).into());
+                return Ok(statistics::fit(self.status.shared_rrd_text(), ANSWER_MAX));
             }
             Request::Properties { vmid, names } => self.properties(&tree, vmid, names)?,
             Request::VerifyToken { line } => {

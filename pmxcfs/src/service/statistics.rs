@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
+
 /// What may be missing in the lines of guests, in the order in which it is left out.
 ///
 /// Without these lines the web interface knows no guest's state, and HA takes all for stopped. Their
@@ -19,14 +21,14 @@ enum Cut {
 
 /// Shortens the lines of guests if `dump` exceeds `limit`: from about 5,000 guests, it is more than
 /// clients can receive.
-pub(super) fn fit(dump: Vec<u8>, limit: usize) -> Vec<u8> {
+pub(super) fn fit(dump: Bytes, limit: usize) -> Bytes {
     [Cut::Pressure, Cut::Digits, Cut::Transfer]
         .into_iter()
         .fold(dump, |dump, cut| {
             if dump.len() <= limit {
                 dump
             } else {
-                shortened(&dump, cut)
+                shortened(&dump, cut).into()
             }
         })
 }
@@ -88,7 +90,7 @@ mod tests {
 
     const NODE: &str = "pve-node-9.0/n1:86400::1732616626:0.01:8:0.0123456789:0:123456789012\n";
 
-    fn dump(guests: u32) -> Vec<u8> {
+    fn dump(guests: u32) -> Bytes {
         let mut text = NODE.to_owned();
         for vmid in 10_000..10_000 + guests {
             writeln!(
@@ -99,7 +101,7 @@ mod tests {
             )
             .unwrap();
         }
-        text.into_bytes()
+        text.into()
     }
 
     #[test]
@@ -112,7 +114,7 @@ mod tests {
     fn long_dumps_drop_least_important_data() {
         let whole = dump(1);
         let expect = |limit, line: &str| {
-            let text = String::from_utf8(fit(whole.clone(), limit)).unwrap();
+            let text = String::from_utf8(fit(whole.clone(), limit).into()).unwrap();
             assert_eq!(
                 text,
                 format!("{NODE}pve-vm-9.0/10000:8640000:123456789:running:0:{line}\n")

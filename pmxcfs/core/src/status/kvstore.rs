@@ -73,6 +73,8 @@ pub struct KvStore {
     /// By node name. Kept after the node has left.
     addresses: BTreeMap<String, Bytes>,
     rrd: BTreeMap<Bytes, RrdLine>,
+    /// Their text and the time of the oldest one, until a line changes. A node sends its lines in one burst every 10 s.
+    dump: Option<(Bytes, u32)>,
     /// Where RRD lines are archived, if they are.
     pub(super) archive: Option<Samples>,
 }
@@ -99,16 +101,8 @@ impl KvStore {
             if let Some(archive) = &self.archive {
                 archive.push(key.clone(), data.clone());
             }
-            let text = data.strip_suffix(b"\n").unwrap_or(&data);
-            let has_break = key.contains(&b'\n') || text.contains(&b'\n');
-            self.rrd.insert(
-                key,
-                RrdLine {
-                    time: now,
-                    data,
-                    has_break,
-                },
-            );
+            self.rrd.insert(key, RrdLine { time: now, data });
+            self.dump = None;
             return Ok(Stored::Quietly);
         }
         match owner {
@@ -170,8 +164,23 @@ impl KvStore {
 
     /// Drops old RRD lines and returns the others, one `KEY:DATA` per line.
     pub fn dump_rrd(&mut self, now: u32) -> Vec<u8> {
-        self.rrd
-            .retain(|_, line| now.saturating_sub(line.time) <= RRD_AGE_MAX);
+        self.shared_dump(now).into()
+    }
+
+    /// The same, without a copy.
+    pub(super) fn shared_dump(&mut self, now: u32) -> Bytes {
+        let is_recent = |time| now.saturating_sub(time) <= RRD_AGE_MAX;
+        if let Some((text, _)) = self.dump.as_ref().filter(|(_, oldest)| is_recent(*oldest)) {
+            return text.clone();
+        }
+        self.rrd.retain(|_, line| is_recent(line.time));
+        let oldest = self.rrd.values().map(|line| line.time).min();
+        let text = Bytes::from(self.join_lines());
+        self.dump = oldest.map(|oldest| (text.clone(), oldest));
+        text
+    }
+
+    fn join_lines(&self) -> Vec<u8> {
         let lines = self.rrd.iter();
         let mut out = Vec::with_capacity(
             lines
@@ -186,7 +195,7 @@ impl KvStore {
             out.push(b':');
             out.extend_from_slice(data);
             // A break within the name of a guest would start a line that nobody has sent.
-            if line.has_break {
+            if out[start..].contains(&b'\n') {
                 let breaks = out.iter_mut().skip(start).filter(|byte| **byte == b'\n');
                 breaks.for_each(|byte| *byte = b' ');
             }
@@ -269,8 +278,6 @@ struct PeerTable {
 struct RrdLine {
     time: u32,
     data: Bytes,
-    /// Whether the key or the data has a line break before its end.
-    has_break: bool,
 }
 
 /// Copies a text of at most `max` bytes that ends in NUL, up to its first NUL.
@@ -294,6 +301,16 @@ mod tests {
         let mut store = KvStore::default();
         store.set(1, OWN, b"rrd/a\nb", b"1:c\nd:2\0").unwrap();
         assert_eq!(store.dump_rrd(1), b"a b:1:c d:2\n");
+    }
+
+    #[test]
+    fn dump_is_shared_until_a_line_changes() {
+        let mut store = KvStore::default();
+        store.set(1, OWN, b"rrd/a", b"1\0").unwrap();
+        let first = store.shared_dump(1);
+        assert_eq!(store.shared_dump(2).as_ptr(), first.as_ptr());
+        store.set(2, PEER, b"rrd/a", b"2\0").unwrap();
+        assert_eq!(store.shared_dump(2), "a:2\n");
     }
 
     fn versions(table: &KeyTable) -> Vec<(&[u8], u32)> {

@@ -343,6 +343,12 @@ impl Status {
         self.kv.dump_rrd(now)
     }
 
+    /// The same, without a copy.
+    #[doc(hidden)]
+    pub fn shared_rrd_text(&mut self, now: u32) -> Bytes {
+        self.kv.shared_dump(now)
+    }
+
     fn note(&mut self, stored: Stored) {
         if stored == Stored::NewAddress {
             self.bump_clinfo();
