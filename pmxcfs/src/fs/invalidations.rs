@@ -39,6 +39,12 @@ pub struct InodeBatch {
     pub all_attributes: bool,
 }
 
+impl InodeBatch {
+    fn is_empty(&self) -> bool {
+        self.inodes.is_empty() && self.since.is_none() && !self.all_attributes
+    }
+}
+
 /// Names to invalidate.
 #[derive(Debug, Default)]
 pub struct NameBatch {
@@ -46,6 +52,12 @@ pub struct NameBatch {
     pub names: BTreeSet<(u64, Name)>,
     /// If set, every name, or at least those that differ from that tree.
     pub since: Option<Arc<Tree>>,
+}
+
+impl NameBatch {
+    fn is_empty(&self) -> bool {
+        self.names.is_empty() && self.since.is_none()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -68,13 +80,16 @@ impl InvalidationQueue {
     pub fn inode(&self, ino: u64, stale: Invalidation, old: &Arc<Tree>) {
         let mut state = self.lock();
         let batch = &mut state.inodes;
+        // Otherwise the thread was woken for the first one.
+        if batch.is_empty() {
+            self.changed.notify_all();
+        }
         if batch.inodes.len() < LIMIT || batch.inodes.contains_key(&ino) {
             let noted = batch.inodes.entry(ino).or_insert(stale);
             *noted = stale.max(*noted);
         } else if batch.since.is_none() {
             batch.since = Some(Arc::clone(old));
         }
-        self.changed.notify_all();
     }
 
     /// A name was added, removed, or now belongs to another entry; `old` is the tree before the
@@ -82,12 +97,14 @@ impl InvalidationQueue {
     pub fn name(&self, dir: u64, name: Name, old: &Arc<Tree>) {
         let mut state = self.lock();
         let batch = &mut state.names;
+        if batch.is_empty() {
+            self.changed.notify_all();
+        }
         if batch.names.len() < LIMIT {
             batch.names.insert((dir, name));
         } else if batch.since.is_none() {
             batch.since = Some(Arc::clone(old));
         }
-        self.changed.notify_all();
     }
 
     /// Anything may have changed since `old`.
@@ -106,19 +123,12 @@ impl InvalidationQueue {
 
     /// Waits for inodes to invalidate; `None` once closed.
     pub fn next_inodes(&self) -> Option<InodeBatch> {
-        self.next(|state| {
-            let batch = &state.inodes;
-            let pending = !batch.inodes.is_empty() || batch.since.is_some() || batch.all_attributes;
-            pending.then(|| std::mem::take(&mut state.inodes))
-        })
+        self.next(|state| (!state.inodes.is_empty()).then(|| std::mem::take(&mut state.inodes)))
     }
 
     /// Waits for names to invalidate; `None` once closed.
     pub fn next_names(&self) -> Option<NameBatch> {
-        self.next(|state| {
-            let pending = !state.names.names.is_empty() || state.names.since.is_some();
-            pending.then(|| std::mem::take(&mut state.names))
-        })
+        self.next(|state| (!state.names.is_empty()).then(|| std::mem::take(&mut state.names)))
     }
 
     /// Waits for that long, or until the queue is closed.

@@ -29,6 +29,8 @@ struct State {
     queue: VecDeque<Job>,
     idle: usize,
     threads: usize,
+    /// Whether a thread has waited for the end of all calls. Until then, none needs to be woken.
+    is_awaited: bool,
 }
 
 #[derive(Default)]
@@ -79,7 +81,8 @@ impl Blocking {
 
     /// Waits until no call is in progress; returns false on timeout.
     pub(super) fn wait_idle(&self, timeout: Duration) -> bool {
-        let state = self.0.lock();
+        let mut state = self.0.lock();
+        state.is_awaited = true;
         let waited = self
             .0
             .ended
@@ -156,7 +159,7 @@ impl Shared {
 
     fn call_ended(&self, mut state: MutexGuard<'_, State>) {
         state.calls -= 1;
-        if state.calls == 0 {
+        if state.calls == 0 && state.is_awaited {
             self.ended.notify_all();
         }
     }
