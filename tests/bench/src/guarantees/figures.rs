@@ -146,7 +146,15 @@ impl Figures {
             _ => Verdict::Worse,
         };
         let gaps = self.gaps.iter().zip(other.gaps.values());
-        let gaps = gaps.map(|((node, own), other)| time(*own, *other, needed(Some(*node))));
+        // If the majority needs a node that is receiving the tree, all wait as long as that node does with any daemon.
+        let is_joining = |fault: &&Fault| fault.kind == Kind::Graded(Graded::BlankJoiner);
+        let joiner = faults.iter().find(is_joining);
+        let joiner = joiner.filter(|_| shape.running() == shape.majority());
+        let transfer = joiner.map_or(Duration::ZERO, |fault| other.gaps[&fault.nodes[0]]);
+        let gaps = gaps.map(|((node, own), other)| {
+            let needed = needed(Some(*node)) + transfer.saturating_sub(*other);
+            time(*own, *other, needed)
+        });
         let to_sync = time(self.to_sync, other.to_sync, needed(None));
         [
             (
@@ -294,6 +302,24 @@ mod tests {
             own.compare(&other, Shape::Whole(3), &far)[3].1
         };
         assert_eq!([1, 2].map(verdict), [Verdict::Waits, Verdict::Worse]);
+    }
+
+    #[test]
+    fn blank_joiner_excuses_a_wait_only_if_the_majority_needs_it() {
+        let joiner = [Fault {
+            kind: Kind::Graded(Graded::BlankJoiner),
+            nodes: vec![2],
+            lasts: Duration::ZERO,
+            outlasts_failover: false,
+        }];
+        let with_gaps = |first| Figures {
+            gaps: [(1, at(first)), (2, at(10))].into(),
+            ..Figures::default()
+        };
+        let verdict =
+            |(nodes, gap)| with_gaps(gap).compare(&with_gaps(1), Shape::Whole(nodes), &joiner)[3].1;
+        let expected = [Verdict::Waits, Verdict::Worse, Verdict::Worse];
+        assert_eq!([(2, 17), (2, 18), (3, 17)].map(verdict), expected);
     }
 
     #[test]
