@@ -77,6 +77,8 @@ part_packages() {
 }
 
 part_units() {
+    # Each of these two simulations encrypts for more than ten minutes under emulation.
+    set -- --skip keys_agree_after_any_history --skip keys_change_while_messages_flow "$@"
     for crate in $crates; do
         logged "$crate" env CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER=qemu-aarch64 \
             cargo test --locked --target $arm64_triple --lib --package features --package "$crate" -- "$@"
@@ -103,7 +105,7 @@ part_mount() {
     unpack_kernel "linux-image-$release:arm64"
     make_initrd "$system/bin/busybox"
     echo "--- Linux $release ($log)"
-    echo "cd '$PWD' && exec tests/kernels/guest.sh '$dir' arm64 $*" >"$root/job"
+    echo "cd '$PWD' && PMXCFS_STRESS_SECONDS=30 exec tests/kernels/guest.sh '$dir' arm64 $*" >"$root/job"
     # The machine sees the arm64 system, with the sources and the programs under their paths of this one.
     mkdir -p "$system$PWD" "$system$dir"
     # The cheapest processor to emulate is also that of a Raspberry Pi 5, which has pages of 16 KiB.

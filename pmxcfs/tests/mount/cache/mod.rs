@@ -123,10 +123,11 @@ fn appends_follow_change_of_other_node() {
     mounted.await_content("log", expected);
 }
 
-/// Counts the rounds of a stress test. It ends early on an emulated machine, where it would take half an hour.
+/// Counts the rounds of a stress test. `tests/arm64.sh` sets a time limit, since it would take half an hour there.
 fn repeatedly(rounds: usize) -> impl Iterator<Item = usize> {
-    let end = clock::monotonic() + Duration::from_secs(60);
-    (0..rounds).take_while(move |_| clock::monotonic() < end)
+    let limit = std::env::var("PMXCFS_STRESS_SECONDS").ok();
+    let end = limit.map(|secs| clock::monotonic() + Duration::from_secs(secs.parse().unwrap()));
+    (0..rounds).take_while(move |_| end.is_none_or(|end| clock::monotonic() < end))
 }
 
 /// Runs `change` on a thread until the backend blocks it, and then `meanwhile`.
