@@ -136,10 +136,16 @@ impl Settings {
         self
     }
 
-    /// Sets the timers that a new cluster has.
+    /// Sets the timers that Corosync has by default.
     pub fn use_default_timers(&mut self) {
         self.token = Duration::from_secs(3);
         self.token_coefficient = 650;
+    }
+
+    /// Sets the timers that `pvecm create` writes.
+    pub fn use_timers_of_a_new_cluster(&mut self) {
+        self.use_default_timers();
+        self.token_coefficient = 125;
     }
 
     /// Renders the configuration file.

@@ -118,7 +118,7 @@ fn measure(
     log: &mut impl FnMut(&str),
 ) -> Result<()> {
     let mut settings = Settings::new(nodes);
-    settings.use_default_timers();
+    settings.use_timers_of_a_new_cluster();
     settings.messaging = side.binary.to_str().context("no UTF-8")?.to_owned();
     let lab = Lab::new(nodes)?;
     let start = now();

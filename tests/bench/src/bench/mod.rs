@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | [`files`] | `bench` | file operations on mounted directories |
 //! | [`sizes`] | `bench --sizes` | time and packets of an update, by number of nodes |
-//! | [`reads`] | `bench --reads` | what the services of Proxmox VE do between their changes |
+//! | [`services`] | `bench --services` | what services and scripts do on a node |
 //! | [`waits`] | `bench --faults` | the longest wait on a healthy node while another is sick |
 //! | [`wear`] | `bench wear` | bytes that pmxcfs writes to disk |
 //! | [`ring`] | `bench ring` | latency, throughput, CPU time and memory of messaging daemons |
@@ -16,10 +16,11 @@
 pub mod clusters;
 pub mod failover;
 pub mod files;
+mod floor;
 pub mod lossy;
-pub mod reads;
 mod report;
 pub mod ring;
+pub mod services;
 pub mod sizes;
 pub mod slow;
 mod stream;
@@ -29,12 +30,29 @@ pub mod wear;
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use lab::Lab;
+use lab::cluster::Cluster;
+use lab::corosync::Settings;
 
 pub use lab::statistics::{millis, percentile};
 pub use report::{Report, Row};
 pub use stream::{STREAM_OPTION, run_stream};
+
+/// Starts a cluster with the timers of a real one: with the short ones of the tests, a large ring does not form.
+fn start_cluster(program: &Path, messaging: &str, nodes: usize) -> Result<Cluster> {
+    let mut settings = Settings::new(nodes).with_messaging(messaging);
+    settings.use_timers_of_a_new_cluster();
+    Cluster::start_with(&settings, &vec![program.to_owned(); nodes])
+}
+
+/// Adds `round_trip` between any two hosts.
+fn spread(lab: &mut Lab, round_trip: Duration) -> Result<()> {
+    // The distances of two hosts add up.
+    (1..=lab.hosts().len()).try_for_each(|id| lab.set_distance(id, round_trip / 2))
+}
 
 /// One of the two daemons to compare.
 #[derive(Clone, Debug)]

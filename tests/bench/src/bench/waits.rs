@@ -100,7 +100,7 @@ pub fn measure(targets: &[TargetSpec], log: impl Fn(&str) + Sync) -> Result<Wait
 fn wait(target: &TargetSpec, shape: Shape, fault: Fault) -> Result<Wait> {
     let (program, messaging) = target.cluster()?;
     let mut settings = shape.settings().with_messaging(messaging);
-    settings.use_default_timers();
+    settings.use_timers_of_a_new_cluster();
     let lab = Lab::new(shape.running())?;
     let disk = Disk::new(lab.host(shape.running()), &["/var/lib/pve-cluster"])?;
     let binaries = vec![program.to_owned(); shape.running()];

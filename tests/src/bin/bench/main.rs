@@ -21,7 +21,7 @@ use nix::sys::signal::{SigSet, Signal};
 
 use tests::bench::files::{Op, Plan, Target, TargetSpec, run};
 use tests::bench::wear::{STATISTICS_OPTION, run_statistics};
-use tests::bench::{STREAM_OPTION, reads, run_stream, sizes, waits};
+use tests::bench::{STREAM_OPTION, run_stream, services, sizes, waits};
 use tests::lab::agent::run_if_asked;
 use tests::print;
 use tests::ring::{CLIENT_OPTION, run_client};
@@ -68,9 +68,9 @@ struct Arguments {
     /// Measure the longest wait on a healthy node instead, while another node is sick
     #[arg(long, conflicts_with_all = ["ops", "seconds", "only", "nodes", "sizes"])]
     faults: bool,
-    /// Measure what the services of Proxmox VE do between their changes instead
+    /// Measure what services and scripts do on a node instead
     #[arg(long, conflicts_with_all = ["ops", "seconds", "only", "nodes", "far", "sizes", "faults"])]
-    reads: bool,
+    services: bool,
     /// NAME=PROGRAM starts this pmxcfs on a standalone node, NAME=PROGRAM:MESSAGING starts a cluster
     /// on 'corosync', 'corosync-lite' or the program at a path. NAME=DIR or NAME=DIR:PID is a
     /// mounted directory, with the PID of the daemon that serves it. A PROGRAM named 'etcd' is
@@ -117,8 +117,8 @@ fn compare(arguments: Arguments) -> Result<()> {
     if arguments.faults {
         return print(&waits::measure(&arguments.targets, log)?, arguments.json);
     }
-    if arguments.reads {
-        return print(&reads::measure(&arguments.targets)?, arguments.json);
+    if arguments.services {
+        return print(&services::measure(&arguments.targets)?, arguments.json);
     }
     if arguments.sizes.is_empty() {
         return measure(arguments);

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+pub(super) use nodes::Nodes;
 pub use op::Op;
 pub use report::Report;
 pub use target::{Source, Target, TargetSpec};

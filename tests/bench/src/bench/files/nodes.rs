@@ -5,32 +5,32 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use crate::lab::Lab;
+use crate::bench::start_cluster;
 use crate::lab::cluster::Cluster;
-use crate::lab::corosync::Settings;
 use crate::lab::daemon::{MOUNT_POINT, Pmxcfs};
+use crate::lab::{Host, Lab};
 
 /// Test hosts with a running `pmxcfs` on each. Fields are dropped in order: daemons stop before
 /// their host.
 #[derive(Debug)]
-pub(super) enum Nodes {
-    Standalone { pmxcfs: Pmxcfs, _lab: Lab },
+pub(in crate::bench) enum Nodes {
+    Standalone { pmxcfs: Pmxcfs, lab: Lab },
     Cluster(Cluster),
 }
 
 impl Nodes {
     /// Starts a cluster of `count` nodes on these messaging daemons, or a standalone node.
-    pub(super) fn start(program: &Path, messaging: Option<&str>, count: usize) -> Result<Self> {
+    pub(in crate::bench) fn start(
+        program: &Path,
+        messaging: Option<&str>,
+        count: usize,
+    ) -> Result<Self> {
         let Some(messaging) = messaging else {
             let lab = Lab::new(1)?;
             let pmxcfs = Pmxcfs::start_binary(lab.host(1), program, &["-l"])?;
-            return Ok(Self::Standalone { pmxcfs, _lab: lab });
+            return Ok(Self::Standalone { pmxcfs, lab });
         };
-        let mut settings = Settings::new(count).with_messaging(messaging);
-        // With the short timers of the tests, a large ring does not form.
-        settings.use_default_timers();
-        let programs = vec![program.to_owned(); count];
-        Ok(Self::Cluster(Cluster::start_with(&settings, &programs)?))
+        Ok(Self::Cluster(start_cluster(program, messaging, count)?))
     }
 
     /// Adds this to the round trips of a cluster's last node.
@@ -42,12 +42,17 @@ impl Nodes {
         cluster.lab.set_distance(last, round_trip)
     }
 
-    /// The mounted directory of the first node.
-    pub(super) fn dir(&self) -> PathBuf {
+    /// The host of the first node.
+    pub(in crate::bench) fn host(&self) -> &Host {
         match self {
-            Self::Standalone { pmxcfs, .. } => pmxcfs.root().to_owned(),
-            Self::Cluster(cluster) => cluster.lab.host(1).path(MOUNT_POINT),
+            Self::Standalone { lab, .. } => lab.host(1),
+            Self::Cluster(cluster) => cluster.lab.host(1),
         }
+    }
+
+    /// Its mounted directory.
+    pub(in crate::bench) fn dir(&self) -> PathBuf {
+        self.host().path(MOUNT_POINT)
     }
 
     /// The process ID of the first node's `pmxcfs`.

@@ -11,9 +11,8 @@ use serde::Serialize;
 
 use super::files::TargetSpec;
 use super::update::Updater;
-use super::{millis, percentile};
+use super::{floor, millis, percentile, spread, start_cluster};
 use crate::lab::cluster::{Cluster, SYNC_DEADLINE};
-use crate::lab::corosync::Settings;
 use crate::lab::process::{cpu_time, traffic};
 use crate::wait::{eventually_ok, now};
 
@@ -38,6 +37,8 @@ pub struct Costs {
     targets: Vec<String>,
     /// Each number of nodes, with the cost on each target.
     sizes: Vec<(usize, Vec<Cost>)>,
+    /// For each number of nodes, the milliseconds of the bare round trips.
+    floors: Vec<f64>,
 }
 
 /// Measures each target at each size, and tells `log` each result. `round_trip` is added between any two nodes.
@@ -53,6 +54,7 @@ pub fn measure(
     let mut costs = Costs {
         targets: targets.iter().map(|it| it.name.clone()).collect(),
         sizes: Vec::new(),
+        floors: Vec::new(),
     };
     for &nodes in sizes {
         let one = |target: &TargetSpec| {
@@ -63,19 +65,15 @@ pub fn measure(
         };
         let row: Result<_> = targets.iter().map(one).collect();
         costs.sizes.push((nodes, row?));
+        costs.floors.push(millis(floor::update(nodes, round_trip)?));
     }
     Ok(costs)
 }
 
 fn cost(target: &TargetSpec, nodes: usize, round_trip: Duration) -> Result<Cost> {
     let (program, messaging) = target.cluster()?;
-    let mut settings = Settings::new(nodes).with_messaging(messaging);
-    settings.use_default_timers();
-    let mut cluster = Cluster::start_with(&settings, &vec![program.to_owned(); nodes])?;
-    for id in 1..=nodes {
-        // The distances of two hosts add up.
-        cluster.lab.set_distance(id, round_trip / 2)?;
-    }
+    let mut cluster = start_cluster(program, messaging, nodes)?;
+    spread(&mut cluster.lab, round_trip)?;
     let mut updater = Updater::new(&cluster.path(1, ""))?;
     let mut update_for = |time| -> Result<Vec<Duration>> {
         let (start, mut took) = (now(), Vec::new());
@@ -127,13 +125,13 @@ impl fmt::Display for Cost {
 impl fmt::Display for Costs {
     /// Writes a Markdown table, with the multiples of the first target's costs.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "| nodes | {} |", self.targets.join(" | "))?;
-        write!(f, "|---|{}", "---|".repeat(self.targets.len()))?;
-        for (nodes, costs) in &self.sizes {
+        writeln!(f, "| nodes | floor | {} |", self.targets.join(" | "))?;
+        write!(f, "|---|---|{}", "---|".repeat(self.targets.len()))?;
+        for ((nodes, costs), floor) in self.sizes.iter().zip(&self.floors) {
             let Some((first, others)) = costs.split_first() else {
                 continue;
             };
-            write!(f, "\n| {nodes} | {first} |")?;
+            write!(f, "\n| {nodes} | {floor:.1} ms | {first} |")?;
             for cost in others {
                 let (time, packets) = (cost.ms / first.ms, cost.packets / first.packets);
                 let cpu = cost.cpu_ms / first.cpu_ms;
@@ -161,8 +159,9 @@ mod tests {
                 (3, vec![cost(4.0, 50.0), cost(2.0, 100.0)]),
                 (8, vec![cost(16.0, 100.0), cost(4.0, 250.0)]),
             ],
+            floors: vec![1.0, 3.0],
         };
-        let last = "| 8 | 16.0 ms, 100 packets, 8.0 ms CPU | 4.0 ms, 250 packets, 2.0 ms CPU (0.25, 2.50, 0.25) |";
+        let last = "| 8 | 3.0 ms | 16.0 ms, 100 packets, 8.0 ms CPU | 4.0 ms, 250 packets, 2.0 ms CPU (0.25, 2.50, 0.25) |";
         assert_eq!(costs.to_string().lines().last(), Some(last));
         let chart = costs.chart();
         assert!(chart.contains(r#"points="38,205 380,70""#), "{chart}");
