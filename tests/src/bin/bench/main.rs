@@ -59,8 +59,8 @@ struct Arguments {
     #[arg(value_parser = clap::value_parser!(u8).range(2..=64))]
     #[arg(conflicts_with_all = ["ops", "seconds", "only", "nodes"])]
     sizes: Vec<u8>,
-    /// Add this many microseconds to the round trip between any two nodes of --sizes
-    #[arg(long, value_name = "US", requires = "sizes")]
+    /// Add this many microseconds to the round trip between any two nodes
+    #[arg(long, value_name = "US", conflicts_with_all = ["faults", "services"])]
     round_trip: Option<u32>,
     /// Also draw the results of --sizes, as SVG
     #[arg(long, value_name = "FILE", requires = "sizes")]
@@ -120,11 +120,11 @@ fn compare(arguments: Arguments) -> Result<()> {
     if arguments.services {
         return print(&services::measure(&arguments.targets)?, arguments.json);
     }
+    let round_trip = Duration::from_micros(arguments.round_trip.unwrap_or(0).into());
     if arguments.sizes.is_empty() {
-        return measure(arguments);
+        return measure(arguments, round_trip);
     }
     let sizes: Vec<_> = arguments.sizes.into_iter().map(usize::from).collect();
-    let round_trip = Duration::from_micros(arguments.round_trip.unwrap_or(0).into());
     let costs = sizes::measure(&arguments.targets, &sizes, round_trip, log)?;
     print(&costs, arguments.json)?;
     arguments.chart.map_or(Ok(()), |path| {
@@ -132,7 +132,7 @@ fn compare(arguments: Arguments) -> Result<()> {
     })
 }
 
-fn measure(arguments: Arguments) -> Result<()> {
+fn measure(arguments: Arguments, round_trip: Duration) -> Result<()> {
     let stop = stop_on_signal()?;
     let targets: Vec<_> = arguments
         .targets
@@ -140,11 +140,9 @@ fn measure(arguments: Arguments) -> Result<()> {
         .map(|spec| {
             let context = || format!("target {}", spec.name);
             let mut target = Target::prepare(spec, arguments.nodes.into()).with_context(context)?;
-            if let Some(millis) = arguments.far {
-                let round_trip = Duration::from_millis(millis.into());
-                target
-                    .move_last_node_away(round_trip)
-                    .with_context(context)?;
+            let far = Duration::from_millis(arguments.far.unwrap_or(0).into());
+            if !(round_trip + far).is_zero() {
+                target.spread(round_trip, far).with_context(context)?;
             }
             Ok(target)
         })

@@ -1,9 +1,8 @@
 //! The daemons that a benchmark starts.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 
 use crate::bench::start_cluster;
 use crate::lab::cluster::Cluster;
@@ -31,15 +30,6 @@ impl Nodes {
             return Ok(Self::Standalone { pmxcfs, lab });
         };
         Ok(Self::Cluster(start_cluster(program, messaging, count)?))
-    }
-
-    /// Adds this to the round trips of a cluster's last node.
-    pub(super) fn move_last_away(&mut self, round_trip: Duration) -> Result<()> {
-        let Self::Cluster(cluster) = self else {
-            bail!("a standalone node has no network");
-        };
-        let last = cluster.lab.hosts().len();
-        cluster.lab.set_distance(last, round_trip)
     }
 
     /// The host of the first node.

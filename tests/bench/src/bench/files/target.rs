@@ -147,15 +147,17 @@ impl Target {
         Ok(())
     }
 
-    /// Adds this to the round trips of the last node of its cluster.
+    /// Adds `round_trip` between any two nodes of its cluster, and `far` to the round trips of the last one.
     ///
     /// # Errors
     /// If it is no cluster of `pmxcfs` that the benchmark has started.
-    pub fn move_last_node_away(&mut self, round_trip: Duration) -> Result<()> {
-        let nodes = self.nodes.as_mut();
-        nodes
-            .context("not a cluster of pmxcfs; use NAME=PROGRAM:MESSAGING")?
-            .move_last_away(round_trip)
+    pub fn spread(&mut self, round_trip: Duration, far: Duration) -> Result<()> {
+        let Some(Nodes::Cluster(cluster)) = &mut self.nodes else {
+            bail!("not a cluster of pmxcfs; use NAME=PROGRAM:MESSAGING");
+        };
+        crate::bench::spread(&mut cluster.lab, round_trip)?;
+        let last = cluster.lab.hosts().len();
+        cluster.lab.set_distance(last, round_trip / 2 + far)
     }
 
     /// Name given on the command line.
