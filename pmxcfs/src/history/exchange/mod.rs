@@ -43,6 +43,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// round trips.
 const SPELL: Duration = Duration::from_millis(500);
 const REST: Duration = Duration::from_secs(2);
+/// It asks for no more than this at once. It can take minutes, and a link that was fast may be congested by then.
+const BACKGROUND_ROOM: usize = 16 << 10;
 /// The time between two batches of notes.
 const NOTES_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of notes in a batch, and of notes that wait for a later one. Other nodes can fetch the rest.
@@ -111,6 +113,16 @@ struct Fetch {
     /// Number of the first message.
     first: u32,
     deadline: Instant,
+}
+
+impl Fetch {
+    /// How many bytes the next part may have.
+    fn room(&self) -> usize {
+        match self.rest_at {
+            Some(_) => self.pace.limit().min(BACKGROUND_ROOM),
+            None => self.pace.limit(),
+        }
+    }
 }
 
 /// What is left of an answer, until its node asks for more.
@@ -297,7 +309,7 @@ impl Exchange {
         }
         fetch.parts.extend_from_slice(bytes);
         fetch.pace.received(now, bytes.len());
-        let room = fetch.pace.limit();
+        let room = fetch.room();
         self.request(Body::More(room), now);
     }
 
@@ -365,7 +377,7 @@ impl Exchange {
             keys: keys.collect(),
             below,
             forgotten: fetch.forgotten.paths.clone(),
-            room: Some(fetch.pace.limit()),
+            room: Some(fetch.room()),
         };
         fetch.parts.clear();
         fetch.asking = Some((window, node, below));

@@ -19,6 +19,8 @@ const LARGE: usize = 500_000;
 struct Pair {
     nodes: [(Exchange, Memory); 2],
     now: Instant,
+    /// How long the link takes for a byte; at first that is 0.5 Mbit/s.
+    per_byte: Duration,
     /// The length of the longest message so far.
     longest: usize,
     /// For how long the link has carried messages.
@@ -52,13 +54,14 @@ impl Pair {
         Self {
             nodes,
             now: clock::monotonic(),
+            per_byte: Duration::from_micros(16),
             longest: 0,
             busy: Duration::ZERO,
             silent: None,
         }
     }
 
-    /// Carries one request and its answer over a link of 0.5 Mbit/s. `edit` sees each message.
+    /// Carries one request and its answer over the link. `edit` sees each message.
     fn step(&mut self, edit: impl Fn(&mut Body)) {
         let (exchange, log) = &mut self.nodes[1];
         exchange.advance(Some(log), self.now);
@@ -70,7 +73,7 @@ impl Pair {
                         edit(&mut message.body);
                         let encoded = message.encode();
                         self.longest = self.longest.max(encoded.len());
-                        let time = Duration::from_micros(16 * encoded.len() as u64);
+                        let time = self.per_byte * u32::try_from(encoded.len()).unwrap();
                         (self.now, self.busy) = (self.now + time, self.busy + time);
                         let message = Message::decode(encoded.into()).unwrap();
                         let (exchange, log) = &mut self.nodes[1 - from];
@@ -100,6 +103,19 @@ fn large_version_arrives_in_parts_that_a_slow_link_carries_in_a_moment() {
     let mut pair = Pair::new();
     assert_eq!(pair.finish(|_| {}), (true, Vec::new()));
     assert!(pair.longest < 16 << 10, "{}", pair.longest);
+}
+
+#[test]
+fn parts_grow_on_a_fast_link_only_for_a_reader() {
+    for has_reader in [false, true] {
+        let mut pair = Pair::new();
+        pair.per_byte = Duration::ZERO;
+        if has_reader {
+            pair.nodes[1].0.fetch_now();
+        }
+        assert_eq!(pair.finish(|_| {}), (true, Vec::new()));
+        assert_eq!(pair.longest > 17 << 10, has_reader, "{}", pair.longest);
+    }
 }
 
 #[test]
