@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::call::{Answer, Call, Object, Span};
 use super::faults::{Fault, Graded, Kind};
+use super::graded::LARGE_FILE_BYTES;
 use super::judge::History;
 use super::waits::BOUND;
 use crate::lab::{Stutter, shape::Shape};
@@ -24,6 +25,9 @@ const CHANGES_OF_A_SAVE: u32 = 3;
 const REQUESTS_OF_A_SAVE: u32 = 24;
 /// A read barrier waits for the one before it, for its own probe, and until what came before that is committed.
 const ROUND_TRIPS_OF_A_BARRIER: u32 = 3;
+/// A daemon that runs for no longer than this may never see a batch return, and sends so many bytes in each run.
+const UNMEASURED_RUNS_MS: u64 = 100;
+const UNMEASURED_BATCH: u32 = 24 << 10;
 
 /// An attempt to replace a file that no other client uses, without `fsync`, as the services of Proxmox VE do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -134,7 +138,11 @@ impl Figures {
     ) -> [(&'static str, Verdict); 5] {
         let needed = |node: Option<usize>| {
             let lacks_lease = node.is_some_and(|node| self.without_lease.contains(&node));
-            needed_wait(shape, faults, node) + barriers_of_a_save(faults) * u32::from(lacks_lease)
+            needed_wait(shape, faults, node)
+                + barriers_of_a_save(faults) * u32::from(lacks_lease)
+                + node.map_or(Duration::ZERO, |node| {
+                    unmeasured_transfer(shape, faults, node)
+                })
         };
         let count = |own: usize, other| match own > other {
             true => Verdict::Worse,
@@ -212,6 +220,25 @@ fn needed_wait(shape: Shape, faults: &[Fault], node: Option<usize>) -> Duration 
         Some(runs) => wait.mul_f64(1.0 + Stutter::PAUSE.div_duration_f64(runs)),
         None => wait,
     }
+}
+
+/// How long a node may wait for a tree whose sender stutters, and never runs long enough to measure a slow ring.
+fn unmeasured_transfer(shape: Shape, faults: &[Fault], node: usize) -> Duration {
+    let (mut bytes, mut waits, mut cycle, mut has_slow_ring) = (0, false, Duration::ZERO, false);
+    for fault in faults {
+        match fault.kind {
+            Kind::Graded(Graded::LargeFiles(count)) => bytes = count * LARGE_FILE_BYTES,
+            Kind::Graded(Graded::BlankJoiner) => {
+                waits = fault.nodes == [node] || shape.running() == shape.majority();
+            }
+            Kind::Graded(Graded::SlowCpu(runs)) if runs <= UNMEASURED_RUNS_MS => {
+                cycle = Stutter::PAUSE + Duration::from_millis(runs);
+            }
+            Kind::Graded(Graded::SlowLink(_) | Graded::FarLink(_)) => has_slow_ring = true,
+            _ => {}
+        }
+    }
+    cycle * (bytes / UNMEASURED_BATCH) * u32::from(waits && has_slow_ring)
 }
 
 /// How long a save may wait for read barriers on a node without its lease. The token passes all far nodes.
@@ -320,6 +347,27 @@ mod tests {
             |(nodes, gap)| with_gaps(gap).compare(&with_gaps(1), Shape::Whole(nodes), &joiner)[3].1;
         let expected = [Verdict::Waits, Verdict::Worse, Verdict::Worse];
         assert_eq!([(2, 17), (2, 18), (3, 17)].map(verdict), expected);
+    }
+
+    #[test]
+    fn sender_that_stutters_excuses_a_wait_for_the_tree_on_a_slow_ring() {
+        let fault = |(graded, node)| Fault {
+            kind: Kind::Graded(graded),
+            nodes: vec![node],
+            lasts: Duration::ZERO,
+            outlasts_failover: false,
+        };
+        let faults = [
+            (Graded::SlowLink(2000), 1),
+            (Graded::SlowCpu(20), 2),
+            (Graded::LargeFiles(1), 3),
+            (Graded::BlankJoiner, 1),
+        ]
+        .map(fault);
+        let wait = |(first, node): (usize, _)| {
+            unmeasured_transfer(Shape::Whole(3), &faults[first..], node).as_secs()
+        };
+        assert_eq!([(0, 1), (0, 3), (1, 1)].map(wait), [50, 0, 0]);
     }
 
     #[test]

@@ -17,6 +17,7 @@ const ROUND_TRIP_MS: [u64; 4] = [10, 25, 50, 100];
 const RUNS_MS: [u64; 4] = [20, 100, 500, 2500];
 /// The slowest link carries one large file in 8 s. Faster ones get more of them, up to this many.
 const LARGE_FILES_MAX: u32 = 4;
+pub(super) const LARGE_FILE_BYTES: u32 = 500_000;
 
 /// Makes a fault of some grade.
 type Grade = fn(&mut Rng) -> Graded;

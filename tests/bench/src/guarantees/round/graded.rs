@@ -8,12 +8,12 @@ use anyhow::{Context as _, Result};
 use super::Round;
 use crate::files;
 use crate::guarantees::faults::{Fault, Graded};
+use crate::guarantees::graded::LARGE_FILE_BYTES;
 use crate::guarantees::mount::LARGE_DIRECTORY;
 use crate::guarantees::nodes::DATABASE_DIR;
 use crate::lab::{Limit, Limited};
 use crate::wait::{machine_clock, rest};
 
-const LARGE_FILE_BYTES: usize = 500_000;
 /// How long clients work on slow hardware before a node ends.
 const BEFORE_THE_END: Duration = Duration::from_secs(6);
 
@@ -98,7 +98,7 @@ impl Round<'_> {
                 .nodes
                 .cluster
                 .path(id, format!("{LARGE_DIRECTORY}/{number}"));
-            files::unshared(|| files::replace(&path, &vec![b'x'; LARGE_FILE_BYTES]))
+            files::unshared(|| files::replace(&path, &vec![b'x'; LARGE_FILE_BYTES as usize]))
                 .with_context(|| format!("cannot write a large file on n{id}"))?;
             self.nodes.large_files.fetch_add(1, Ordering::Relaxed);
         }
