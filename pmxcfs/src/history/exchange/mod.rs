@@ -321,7 +321,7 @@ impl Exchange {
         };
         if fetch.rest_at.is_some_and(|at| at <= now) {
             fetch.postponed = Some((now + REST, body));
-            fetch.pace.paused();
+            fetch.pace = Pace::default();
         } else {
             fetch.deadline = now + TIMEOUT;
             self.send(node, self.number, body);

@@ -78,8 +78,8 @@ impl Pace {
         self.returned(now);
     }
 
-    /// This process has rested or not run for a while, which says nothing about the ring.
-    pub fn paused(&mut self) {
+    /// This process has not run for a while, which says nothing about the ring.
+    pub(super) fn paused(&mut self) {
         self.previous = None;
     }
 
