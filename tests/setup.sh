@@ -83,7 +83,7 @@ groups_for() {
         demo) echo hosts ;;
         demo-corosync) echo hosts corosync ;;
         packages) echo pvecm debs ;;
-        arm64) echo pvecm debs hosts corosync ssh emulation ;;
+        arm64) echo pvecm archives debs hosts corosync ssh emulation ;;
         units | fuzz) echo pvecm ;;
         serve | command) echo pvecm mounts ssh ;;
         mount) echo mounts archives ssh writers ;;
