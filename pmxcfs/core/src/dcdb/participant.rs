@@ -217,6 +217,10 @@ impl Participant {
         self.admission = admission;
     }
 
+    pub(super) fn set_slow(&mut self, is_slow: bool) {
+        self.candidacy.set_slow(is_slow);
+    }
+
     pub(super) fn set_votes(&mut self, config_version: u64, votes: Votes) {
         self.candidacy.set_votes(config_version, votes);
     }
@@ -493,14 +497,15 @@ impl App for Participant {
 
     fn evaluate(
         &mut self,
-        now: u64,
+        _now: u64,
         states: &[(MemberId, Bytes)],
         own: usize,
     ) -> Result<Evaluation, Violation> {
         let Some(election) = self.election.take() else {
             return Err(Violation("states without an election".into()));
         };
-        let evaluation = self.replica.evaluate(now, states, own)?;
+        let sender = |leader, synced: &[bool]| election.sender(leader, synced);
+        let evaluation = self.replica.compare(states, own, sender)?;
         let Some((leader, index)) = self.replica.leader() else {
             return Err(Violation("a synchronization without a leader".into()));
         };

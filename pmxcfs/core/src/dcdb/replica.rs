@@ -201,6 +201,46 @@ impl Replica {
         }
     }
 
+    /// Evaluates the states of all members. `sender` is told the leader and who has its tree, and chooses which of them
+    /// sends the updates.
+    pub(super) fn compare(
+        &mut self,
+        states: &[(MemberId, Bytes)],
+        own: usize,
+        sender: impl FnOnce(usize, &[bool]) -> usize,
+    ) -> Result<Evaluation, Violation> {
+        let decode = |(member, blob): &(MemberId, Bytes)| {
+            MemdbIndex::decode(blob.clone())
+                .map_err(|error| Violation(format!("state of {member}: {error}")))
+        };
+        let indices: Vec<MemdbIndex> = states.iter().map(decode).collect::<Result<_, _>>()?;
+        let best = leader_of(&indices);
+        let (Some((leader, blob)), Some(index)) = (states.get(best), indices.get(best)) else {
+            return Err(Violation("a synchronization without members".into()));
+        };
+        let synced: Vec<bool> = states.iter().map(|(_, state)| state == blob).collect();
+        let updates = (sender(best, &synced) == own).then(|| {
+            let mut inodes = BTreeSet::new();
+            for other in &indices {
+                missing(index, other, &mut inodes);
+            }
+            inodes
+                .into_iter()
+                .filter_map(|inode| self.update_for(Inode(inode)))
+                .collect()
+        });
+        self.round = Some(Round {
+            leader: *leader,
+            blob: blob.clone(),
+            index: index.clone(),
+        });
+        Ok(Evaluation {
+            synced,
+            updates,
+            messages: Vec::new(),
+        })
+    }
+
     /// The leader of the last evaluation, and its state.
     pub(super) fn leader(&self) -> Option<(MemberId, &MemdbIndex)> {
         let round = self.round.as_ref()?;
@@ -384,36 +424,7 @@ impl App for Replica {
         states: &[(MemberId, Bytes)],
         own: usize,
     ) -> Result<Evaluation, Violation> {
-        let decode = |(member, blob): &(MemberId, Bytes)| {
-            MemdbIndex::decode(blob.clone())
-                .map_err(|error| Violation(format!("state of {member}: {error}")))
-        };
-        let indices: Vec<MemdbIndex> = states.iter().map(decode).collect::<Result<_, _>>()?;
-        let best = leader_of(&indices);
-        let (Some((leader, blob)), Some(index)) = (states.get(best), indices.get(best)) else {
-            return Err(Violation("a synchronization without members".into()));
-        };
-        let synced = states.iter().map(|(_, state)| state == blob).collect();
-        let updates = (best == own).then(|| {
-            let mut inodes = BTreeSet::new();
-            for other in &indices {
-                missing(index, other, &mut inodes);
-            }
-            inodes
-                .into_iter()
-                .filter_map(|inode| self.update_for(Inode(inode)))
-                .collect()
-        });
-        self.round = Some(Round {
-            leader: *leader,
-            blob: blob.clone(),
-            index: index.clone(),
-        });
-        Ok(Evaluation {
-            synced,
-            updates,
-            messages: Vec::new(),
-        })
+        self.compare(states, own, |leader, _| leader)
     }
 
     fn commit(&mut self, now: u64, updates: Vec<Bytes>) -> Result<(), Violation> {

@@ -114,8 +114,11 @@ pub(crate) struct Claim {
     /// follows `recent`.
     pub(crate) proven: u64,
     /// If the tree ends with unproven changes of a minority's session: the other nodes of that session, each with the
-    /// version that it has reported to this member. It follows `proven`, unless it is empty.
+    /// version that it has reported to this member. It follows `proven`.
     pub(crate) reports: Vec<(u32, u64)>,
+    /// Whether this member has lost its lease for being slow. It follows `reports`. A member whose claim ends before it
+    /// expects the updates from the leader.
+    pub(crate) is_slow: Option<bool>,
 }
 
 impl Lineage {
@@ -233,12 +236,11 @@ impl Claim {
                     out.put_u32_le(*sum);
                 });
                 out.put_u64_le(self.proven);
-                if !self.reports.is_empty() {
-                    put_list(&mut out, &self.reports, |out, (node, version)| {
-                        out.put_u32_le(*node);
-                        out.put_u64_le(*version);
-                    });
-                }
+                put_list(&mut out, &self.reports, |out, (node, version)| {
+                    out.put_u32_le(*node);
+                    out.put_u64_le(*version);
+                });
+                out.extend(self.is_slow.map(u8::from));
             }
         }
         out.freeze()
@@ -273,6 +275,10 @@ impl Claim {
             reports: match reader.remaining() {
                 0 => Vec::new(),
                 _ => list(reader, |reader| Ok((reader.u32()?, reader.u64()?)))?,
+            },
+            is_slow: match reader.remaining() {
+                0 => None,
+                _ => Some(reader.u8()? != 0),
             },
         })
     }
@@ -341,6 +347,7 @@ mod tests {
             recent: Some(vec![(20, 21)]),
             proven: 22,
             reports: vec![(23, 24)],
+            is_slow: Some(true),
         }
     }
 
@@ -390,9 +397,9 @@ mod tests {
         for len in 0..bytes.len() {
             let claim = Claim::decode(bytes.slice(..len)).ok();
             let expected = match bytes.len() - len {
-                16 | 24 | 40 => Some((Some(17), Some(19))),
-                44 => Some((Some(17), None)),
-                52 => Some((None, None)),
+                1 | 17 | 25 | 41 => Some((Some(17), Some(19))),
+                45 => Some((Some(17), None)),
+                53 => Some((None, None)),
                 _ => None,
             };
             assert_eq!(claim.map(|it| (it.committed, it.newest)), expected, "{len}");

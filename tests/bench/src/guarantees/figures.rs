@@ -222,10 +222,15 @@ fn needed_wait(shape: Shape, faults: &[Fault], node: Option<usize>) -> Duration 
     }
 }
 
-/// How long a node may wait for a tree whose sender stutters, and never runs long enough to measure a slow ring.
+/// How long a node may wait for a tree whose sender stutters, and never runs long enough to measure a slow ring. A holder of the
+/// tree that keeps up sends it instead.
 fn unmeasured_transfer(shape: Shape, faults: &[Fault], node: usize) -> Duration {
     let (mut bytes, mut waits, mut cycle, mut has_slow_ring) = (0, false, Duration::ZERO, false);
+    let mut prompt_holders = BTreeSet::from_iter(1..=shape.running());
     for fault in faults {
+        if let Kind::Graded(Graded::BlankJoiner | Graded::SlowCpu(_)) = fault.kind {
+            prompt_holders.retain(|id| !fault.nodes.contains(id));
+        }
         match fault.kind {
             Kind::Graded(Graded::LargeFiles(count)) => bytes = count * LARGE_FILE_BYTES,
             Kind::Graded(Graded::BlankJoiner) => {
@@ -238,7 +243,9 @@ fn unmeasured_transfer(shape: Shape, faults: &[Fault], node: usize) -> Duration 
             _ => {}
         }
     }
-    cycle * (bytes / UNMEASURED_BATCH) * u32::from(waits && has_slow_ring)
+    cycle
+        * (bytes / UNMEASURED_BATCH)
+        * u32::from(waits && has_slow_ring && prompt_holders.is_empty())
 }
 
 /// How long a save may wait for read barriers on a node without its lease. The token passes all far nodes.
@@ -360,14 +367,14 @@ mod tests {
         let faults = [
             (Graded::SlowLink(2000), 1),
             (Graded::SlowCpu(20), 2),
-            (Graded::LargeFiles(1), 3),
+            (Graded::LargeFiles(1), 2),
             (Graded::BlankJoiner, 1),
         ]
         .map(fault);
-        let wait = |(first, node): (usize, _)| {
-            unmeasured_transfer(Shape::Whole(3), &faults[first..], node).as_secs()
+        let wait = |(first, nodes): (usize, _)| {
+            unmeasured_transfer(Shape::Whole(nodes), &faults[first..], 1).as_secs()
         };
-        assert_eq!([(0, 1), (0, 3), (1, 1)].map(wait), [50, 0, 0]);
+        assert_eq!([(0, 2), (0, 3), (1, 2)].map(wait), [50, 0, 0]);
     }
 
     #[test]

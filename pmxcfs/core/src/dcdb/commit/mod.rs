@@ -283,6 +283,10 @@ impl Committer {
                 self.pieces.pace(Lane::Update).returned(now.at);
             }
         }
+        // For the claim that the message may ask for.
+        self.dfsm
+            .app_mut()
+            .set_slow(self.liveness.is_on_probation());
         self.admit(self.is_alone_and_inactive());
         self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, &message));
         self.admit(false);

@@ -36,6 +36,8 @@ pub(in crate::dcdb) struct Candidacy {
     continuous_members: Vec<u32>,
     /// A session that has ended, and its [`Claim::reports`].
     reports: Option<(u64, Vec<(u32, u64)>)>,
+    /// See [`Claim::is_slow`].
+    is_slow: bool,
 }
 
 /// The outcome of an election, until this member has the leader's tree.
@@ -70,6 +72,10 @@ impl Candidacy {
 
     pub(in crate::dcdb) fn set_votes(&mut self, config_version: u64, votes: Votes) {
         (self.config_version, self.votes) = (config_version, votes);
+    }
+
+    pub(in crate::dcdb) fn set_slow(&mut self, is_slow: bool) {
+        self.is_slow = is_slow;
     }
 
     /// These nodes have the tree of a majority together with this one; none if it has no such tree.
@@ -162,6 +168,7 @@ impl Candidacy {
                 Some((id, reports)) if standing.unproven_session() == Some(*id) => reports.clone(),
                 _ => Vec::new(),
             },
+            is_slow: Some(self.is_slow),
         }
     }
 }
@@ -222,6 +229,17 @@ impl Election {
         let mut index = MemdbIndex::decode(blob).map_err(|error| Violation(error.to_string()))?;
         (index.version, index.mtime) = (0, 0);
         Ok(index.encode())
+    }
+
+    /// The member that sends the updates: the `leader`, unless it is slow and one that keeps up has the same tree.
+    pub(in crate::dcdb) fn sender(&self, leader: usize, synced: &[bool]) -> usize {
+        let is_slow = |at| self.claim(at).and_then(|claim| claim.is_slow);
+        let mut members = 0..self.members.len();
+        if is_slow(leader) != Some(true) || members.clone().any(|at| is_slow(at).is_none()) {
+            return leader;
+        }
+        let prompt = |at: &usize| synced.get(*at) == Some(&true) && is_slow(*at) == Some(false);
+        members.find(prompt).unwrap_or(leader)
     }
 
     /// Whether the member `own` has lost its node's identity, and shares no entry with the leader.

@@ -359,6 +359,25 @@ fn session_is_not_degraded_next_to_version_0_1_1() {
 }
 
 #[test]
+fn slow_leader_leaves_the_updates_to_a_member_that_keeps_up() {
+    for (pause, sender) in [(0, 1), (5, 3)] {
+        let mut c = Cluster::new(3);
+        c.mkdir(3, "a").wait(1);
+        c.pause(1).mkdir(3, "b").wait(pause);
+        c.resume(1).wait(1);
+        blank(&mut c, 2);
+        c.form(&[1, 3], &[1, 2, 3]).wait(1);
+        c.refuses_updates = true;
+        c.form(&[1, 2, 3], &[1, 2, 3]).wait(1);
+        let sends = |id: &u32| c.node(*id).core.unsent() > 0;
+        assert_eq!(Vec::from_iter((1..=3).filter(sends)), [sender]);
+        c.refuses_updates = false;
+        c.wait(1);
+        assert!(c.node(2).shows("b"));
+    }
+}
+
+#[test]
 fn call_waits_for_as_long_as_the_updates_arrive() {
     let mut c = Cluster::new(2);
     c.form(&[1], &[1, 2]).form(&[2], &[2]).mkdir(1, "a").wait(5);

@@ -309,3 +309,16 @@ fn other_cluster_is_refused() {
     let reborn = with(other(), |it| it.conf = 0);
     assert_eq!(foreign(election([reborn, claim(5, 20)], None)), [None; 3]);
 }
+
+#[test]
+fn slow_leader_sends_the_updates_if_a_member_expects_them_from_it() {
+    let sender = |third| {
+        let member = |(node, is_slow)| {
+            let claim = with(claim(1, 9), |claim| claim.is_slow = is_slow);
+            (MemberId { node, pid: 1 }, Candidate::Claim(claim.into()))
+        };
+        let members = [(1, Some(true)), (2, Some(false)), (3, third)].map(member);
+        Election::new(members.into()).sender(0, &[true, true, false])
+    };
+    assert_eq!([Some(false), None].map(sender), [1, 0]);
+}
