@@ -99,7 +99,7 @@ impl fmt::Debug for Service {
     }
 }
 
-/// A service that answers nobody yet. Clients can connect, and wait.
+/// A service that does not answer yet. Clients can connect, and wait.
 pub(crate) struct Listening(Serving);
 
 impl Listening {

@@ -201,7 +201,7 @@ impl Replica {
         }
     }
 
-    /// Evaluates the states of all members. `sender` is told the leader and who has its tree, and chooses which of them
+    /// Evaluates the states of all members. `sender` gets the leader and the members with its tree, and chooses which of them
     /// sends the updates.
     pub(super) fn compare(
         &mut self,
