@@ -15,9 +15,8 @@ use fuser::{
 };
 use nix::mount::{MsFlags, mount};
 
-use super::{percentile, spread};
+use super::{percentile, spread, time_calls};
 use crate::lab::Lab;
-use crate::wait::now;
 
 /// An update is five changes. The others store each of them, and then show it.
 const ROUND_TRIPS_OF_AN_UPDATE: usize = 10;
@@ -40,8 +39,7 @@ pub(super) fn update(nodes: usize, round_trip: Duration) -> Result<Duration> {
     };
     let writer = bind(1)?;
     let others: Vec<UdpSocket> = (2..=nodes).map(bind).collect::<Result<_>>()?;
-    let update = |_| {
-        let start = now();
+    let update = || {
         for _ in 0..ROUND_TRIPS_OF_AN_UPDATE {
             for other in &others {
                 writer.send_to(&[0; 64], other.local_addr()?)?;
@@ -50,14 +48,13 @@ pub(super) fn update(nodes: usize, round_trip: Duration) -> Result<Duration> {
                 writer.recv(&mut [0; 64])?;
             }
         }
-        Ok(start.elapsed())
+        Ok(())
     };
     thread::scope(|scope| {
         for socket in &others {
             scope.spawn(|| echo(socket));
         }
-        let mut took: Vec<Duration> = (0..UPDATES).map(update).collect::<Result<_>>()?;
-        Ok(percentile(&mut took, 50))
+        Ok(percentile(&mut time_calls(UPDATES, update)?, 50))
     })
 }
 

@@ -54,6 +54,16 @@ fn spread(lab: &mut Lab, round_trip: Duration) -> Result<()> {
     (1..=lab.hosts().len()).try_for_each(|id| lab.set_distance(id, round_trip / 2))
 }
 
+/// Makes a call so many times, and returns how long each took.
+fn time_calls(count: usize, mut call: impl FnMut() -> Result<()>) -> Result<Vec<Duration>> {
+    let time = |_| {
+        let start = lab::wait::now();
+        call()?;
+        Ok(start.elapsed())
+    };
+    (0..count).map(time).collect()
+}
+
 /// One of the two daemons to compare.
 #[derive(Clone, Debug)]
 pub struct Side {

@@ -13,11 +13,11 @@ use serde::Serialize;
 
 use super::files::{Nodes, Source, TargetSpec};
 use super::floor::EmptyMount;
-use super::percentile;
+use super::{percentile, time_calls};
 use crate::files;
 use crate::lab::cluster::{Cluster, SYNC_DEADLINE};
 use crate::lab::pve2::Service;
-use crate::wait::{eventually_ok, now};
+use crate::wait::eventually_ok;
 
 const NODES: usize = 3;
 const ROUNDS: usize = 9;
@@ -167,15 +167,6 @@ impl Node {
         let time = |line: &str| Ok(Duration::from_nanos(line.parse()?));
         output.lines().map(time).collect()
     }
-}
-
-fn time_calls(count: usize, mut call: impl FnMut() -> Result<()>) -> Result<Vec<Duration>> {
-    let time = |_| {
-        let start = now();
-        call()?;
-        Ok(start.elapsed())
-    };
-    (0..count).map(time).collect()
 }
 
 fn time_stat(file: &Path) -> Result<Vec<Duration>> {
