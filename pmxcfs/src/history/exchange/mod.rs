@@ -106,21 +106,33 @@ struct Fetch {
     /// The parts of its answer that have arrived.
     parts: Vec<u8>,
     pace: Pace,
-    /// When the next rest begins; never, if a reader waits.
-    rest_at: Option<Instant>,
-    /// The message that waits for the end of a rest.
-    postponed: Option<(Instant, Body)>,
+    phase: Phase,
     /// Number of the first message.
     first: u32,
     deadline: Instant,
 }
 
+/// A fetch for which no reader waits leaves the link to the changes for most of the time.
+#[derive(Debug)]
+enum Phase {
+    /// A reader waits, so there is no rest.
+    Urgent,
+    Working {
+        until: Instant,
+    },
+    Resting {
+        until: Instant,
+        /// The message that is sent then.
+        next: Body,
+    },
+}
+
 impl Fetch {
     /// How many bytes the next part may have.
     fn room(&self) -> usize {
-        match self.rest_at {
-            Some(_) => self.pace.limit().min(BACKGROUND_ROOM),
-            None => self.pace.limit(),
+        match self.phase {
+            Phase::Urgent => self.pace.limit(),
+            _ => self.pace.limit().min(BACKGROUND_ROOM),
         }
     }
 }
@@ -188,9 +200,6 @@ impl Exchange {
     /// Fetches for a reader, who is not kept waiting if that is impossible.
     pub(super) fn fetch_now(&mut self) {
         self.is_awaited = true;
-        if let Some(fetch) = &mut self.fetch {
-            fetch.rest_at = None;
-        }
     }
 
     /// Drops all that was read from the log: records were erased, and must be neither given nor taken.
@@ -319,8 +328,11 @@ impl Exchange {
         let Some((_, node, _)) = fetch.asking else {
             return;
         };
-        if fetch.rest_at.is_some_and(|at| at <= now) {
-            fetch.postponed = Some((now + REST, body));
+        if matches!(fetch.phase, Phase::Working { until } if until <= now) {
+            fetch.phase = Phase::Resting {
+                until: now + REST,
+                next: body,
+            };
             fetch.pace = Pace::default();
         } else {
             fetch.deadline = now + TIMEOUT;
@@ -394,10 +406,11 @@ impl Exchange {
         self.continue_fetch(now);
         let store = store.as_mut().filter(|_| !self.others.is_empty());
         if self.fetch.is_none() && (self.is_awaited || self.is_due && store.is_some()) {
-            let rest_at = (!std::mem::take(&mut self.is_awaited)).then_some(now + SPELL);
+            let phase = self.next_phase(now);
+            self.is_awaited = false;
             self.outputs.push(Output::Begun);
             match store {
-                Some(store) => self.begin(*store, rest_at, now),
+                Some(store) => self.begin(*store, phase, now),
                 None => self.outputs.push(Output::Ended(Vec::new())),
             }
         }
@@ -406,14 +419,23 @@ impl Exchange {
             .retain(|_, rest| now <= rest.since + REST + TIMEOUT);
     }
 
-    fn continue_fetch(&mut self, now: Instant) {
-        let Some(fetch) = &mut self.fetch else { return };
-        let is_over = |(end, _): &mut (Instant, Body)| *end <= now || fetch.rest_at.is_none();
-        if let Some((_, body)) = fetch.postponed.take_if(is_over) {
-            fetch.rest_at = fetch.rest_at.map(|_| now + SPELL);
-            return self.request(body, now);
+    fn next_phase(&self, now: Instant) -> Phase {
+        match self.is_awaited {
+            true => Phase::Urgent,
+            false => Phase::Working { until: now + SPELL },
         }
-        if fetch.postponed.is_some() {
+    }
+
+    fn continue_fetch(&mut self, now: Instant) {
+        let phase = self.next_phase(now);
+        let Some(fetch) = &mut self.fetch else { return };
+        let is_over = matches!(fetch.phase, Phase::Resting { until, .. } if until <= now);
+        if (is_over || self.is_awaited)
+            && let Phase::Resting { next, .. } = std::mem::replace(&mut fetch.phase, phase)
+        {
+            return self.request(next, now);
+        }
+        if let Phase::Resting { .. } = fetch.phase {
             return;
         }
         if fetch.deadline < now {
@@ -435,7 +457,7 @@ impl Exchange {
         }
     }
 
-    fn begin(&mut self, store: &mut dyn EdgeStore, rest_at: Option<Instant>, now: Instant) {
+    fn begin(&mut self, store: &mut dyn EdgeStore, phase: Phase, now: Instant) {
         let (catalog, room) = (store.catalog(self.node), store.room());
         let horizon = Horizon {
             start: catalog.start,
@@ -457,8 +479,7 @@ impl Exchange {
             asking: None,
             parts: Vec::new(),
             pace: Pace::default(),
-            rest_at,
-            postponed: None,
+            phase,
             first: self.number,
             deadline: now + TIMEOUT,
         });
