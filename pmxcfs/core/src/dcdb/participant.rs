@@ -225,7 +225,7 @@ impl Participant {
         self.candidacy.set_votes(config_version, votes);
     }
 
-    /// The members change; `stays` tells whether a node has been in the group without a break.
+    /// The members change. `stays`: whether a node has been in the group without a break.
     pub(super) fn retain_continuous(&mut self, stays: impl FnMut(&u32) -> bool) {
         self.candidacy.retain_continuous(stays);
     }
@@ -375,7 +375,7 @@ impl Participant {
         self.standing
             .begin(elected, version, term_of(session.kind), peers);
         if session.is_degraded() {
-            // It may make no change, but answer earlier ones. The record tells a returning member that the others had those.
+            // It may make no change, but answer earlier ones. From the record, a returning member sees that the others had those.
             self.standing.enter(session.id, version);
         }
         let nodes = session

@@ -127,6 +127,7 @@ pub struct Checker {
     is_strict: bool,
     is_ordered: bool,
     forbids_errors: bool,
+    allows_conflicts: bool,
     failure: Option<Failure>,
     synced: BTreeMap<(u64, u64), (Node, Tree)>,
     committed: BTreeMap<u64, Tree>,
@@ -187,6 +188,11 @@ impl Checker {
     /// From here on, the history is ordered.
     pub(super) fn keep_order(&mut self) {
         (self.is_ordered, self.forbids_errors) = (true, true);
+    }
+
+    /// A daemon is killed amid offline changes. It cannot tell afterwards that the others have had its last ones.
+    pub(super) fn allow_conflicts(&mut self) {
+        self.allows_conflicts = true;
     }
 
     /// The ring is about to be broken.
@@ -442,7 +448,7 @@ impl Checker {
             }
             self.counts.superseded += 1;
         }
-        if self.is_ordered && tree.find(b"priv/conflicts").is_some() {
+        if self.is_ordered && !self.allows_conflicts && tree.find(b"priv/conflicts").is_some() {
             return Err(Failure::new(
                 "slowness makes no conflict",
                 "the final tree lists one",

@@ -142,6 +142,9 @@ impl World {
         // A paused daemon has yet to read what has happened since.
         if self.daemons.iter().all(has_tree) && !self.env.net.has_events(node) {
             let is_blank = self.env.rng.chance(400);
+            if !is_blank && self.daemons[node].is_amid_offline_changes() {
+                self.env.check.allow_conflicts();
+            }
             self.crash(
                 if is_blank {
                     Fault::LostDatabase

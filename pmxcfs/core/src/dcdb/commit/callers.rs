@@ -50,8 +50,8 @@ pub(super) struct Proposal {
     pub(super) generation: Option<u64>,
     pub(super) deadline: Instant,
     /// How many synchronizations have begun while the change was under way. After one, the change cannot have been
-    /// applied without this node. After two it can: the other members may have finished the first synchronization
-    /// before the second one cut this node off.
+    /// applied without this node. After two it can: a legacy member may have finished the first synchronization, and
+    /// applied the change, before the second one cut this node off.
     pub(super) rounds: u8,
 }
 
@@ -176,6 +176,14 @@ impl Callers {
             proposal.rounds = proposal
                 .rounds
                 .saturating_add(u8::from(!self.awaits_return));
+        }
+    }
+
+    /// The last synchronization had no legacy member, so nobody has applied a change that was waiting for its end.
+    pub(super) fn forget_round(&mut self) {
+        let sent = self.sent.values_mut().map(|(proposal, _)| proposal);
+        for proposal in sent.chain(&mut self.parked).filter(|it| it.rounds == 1) {
+            proposal.rounds = 0;
         }
     }
 
@@ -329,13 +337,12 @@ impl Committer {
             self.fail_syncing(&ProposeError::Busy);
         }
         self.abort_sent();
-        let callers = &mut self.callers;
-        for caller in callers.delivered.iter_mut().chain(&mut callers.syncing) {
+        for caller in &mut self.callers.syncing {
             caller.version = version;
         }
     }
 
-    /// Fails the changes after this version, which were rolled back. That happens only in a session of one member.
+    /// Fails the changes after this version that wait for confirmation.
     pub(super) fn fail_after(&mut self, version: u64, error: &ProposeError) {
         let kept = self
             .callers

@@ -1,7 +1,7 @@
 //! How this member enters a session: it stores its promise, or waits for missing members, before its changes count.
 
 use super::{Committer, GRACE, Kind, Now, Session, SessionEntry, Severity};
-use crate::wire::lineage::OfflineKind;
+use crate::{dcdb::ProposeError, wire::lineage::OfflineKind};
 
 impl Committer {
     pub(super) fn begin(&mut self, now: Now, version: u64) {
@@ -92,11 +92,14 @@ impl Committer {
         } else {
             OfflineKind::Forced
         };
-        if self.publisher.generation() != self.tree().generation() {
-            // The majority that gave this member its tree has ended before it committed that.
-            self.abort_delivered();
+        let is_adopted = self.publisher.generation() != self.tree().generation();
+        if is_adopted {
+            // The majority that gave this member its tree has ended before it committed that. This member has no
+            // earlier state of that tree, from which it could merge the last changes.
+            self.fail_after(self.dfsm.app().known_committed(), &ProposeError::Busy);
         }
-        let is_awaited = self.callers.last_version() > Some(self.publisher.version());
+        let is_awaited =
+            !is_adopted && self.callers.last_version() > Some(self.publisher.version());
         let shown = is_awaited.then(|| self.publisher.tree().clone());
         self.drive(now, |dfsm| {
             dfsm.app_mut()

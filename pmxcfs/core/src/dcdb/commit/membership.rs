@@ -163,10 +163,14 @@ impl Committer {
         let (pause, last) = self.group.refusal.take().unzip();
         // The others must not take this daemon for stopped, and go on with an older tree.
         let away = || Dfsm::<Participant>::make_note(Note::Control(Control::Away).encode());
-        let last = last.or_else(|| self.dfsm.has_timed_out().then(away));
+        let has_timed_out = self.dfsm.has_timed_out();
+        let last = last.or_else(|| has_timed_out.then(away));
         self.outputs.push_back(Output::Leave(last));
         self.start_over(now.at + pause.unwrap_or(REJOIN_PAUSE));
-        self.abort_all();
+        // Nothing is wrong with this member's tree then. If the next session begins with it, the callers are answered.
+        if !has_timed_out || self.merging.is_active() {
+            self.abort_all();
+        }
     }
 
     /// Another member has gone on without this one. Its callers and readers wait until it is back.

@@ -112,6 +112,9 @@ const GRACE: Duration = Duration::from_secs(4);
 const BUSY_TICK: Duration = Duration::from_millis(20);
 const TICK: Duration = Duration::from_secs(1);
 
+/// A tick that is this late shows that the process has not run. One that merely stutters is not as late.
+const LONG_PAUSE: Duration = Duration::from_secs(3);
+
 /// Creating this directory makes every member keep a copy of its database.
 const BACKUP_REQUEST: &[u8] = b"priv/lock/pmxcfs-backup";
 
@@ -316,8 +319,10 @@ impl Committer {
     /// Takes every step that is possible. `send` sends a message to the group.
     pub fn advance(&mut self, now: Now, send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>) {
         if now.at >= self.tick_at {
+            // After a pause of this process, the states for which it waits may be in its queue.
+            let was_paused = now.at >= self.tick_at + LONG_PAUSE;
             self.tick_at = now.at + TICK;
-            if self.liveness.is_merely_slow(self.facts()) {
+            if was_paused || self.liveness.is_merely_slow(self.facts()) {
                 self.dfsm.wait_longer(now.steady);
             }
             self.drive(now, |dfsm| dfsm.handle_tick(now.steady));
@@ -432,6 +437,13 @@ impl Committer {
             && self.disk.is_idle()
             && self.publisher.is_empty()
             && !self.merging.is_active()
+    }
+
+    /// Whether the tree has changes that no majority has stored yet. For the simulator.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_offline_changes(&self) -> bool {
+        self.dfsm.app().standing().lineage().offline.is_some()
     }
 
     /// Whether the mount is writable.

@@ -313,6 +313,9 @@ impl Election {
             leader: Leader {
                 claim: claim.map(|it| self.with_proofs(it)),
                 is_live: claim.is_some_and(|it| self.is_live(it)),
+                has_stayed: self
+                    .claims()
+                    .any(|(at, it)| has_tree(&at) && !it.continuous_members.is_empty()),
                 is_takeover: self.claim(leader).is_none()
                     && self.claim(own).is_some_and(is_takeover),
                 earlier_mergers: self.earlier_mergers(own),

@@ -473,9 +473,13 @@ impl Standing {
         let mut plan = returning::plan(own, new, leader);
         let is_contained = std::mem::take(&mut self.is_left_behind) && plan.kept == version;
         // The lineages cannot show that a member which was too slow to report has followed a degraded session.
-        let has_followed = is_contained && leader.is_live;
+        // A majority that has gone on since includes a node that was with this member, and had its changes.
+        let has_later_term = leader
+            .lineage()
+            .is_some_and(|it| it.term > self.lineage.term);
+        let has_followed = is_contained && (leader.is_live || has_later_term);
         // A member that Corosync has not told of the synchronization applies more changes before it.
-        let is_continued = is_contained && leader.has_stayed() && plan.ends_alike;
+        let is_continued = is_contained && leader.has_stayed && plan.ends_alike;
         if has_followed {
             plan = MergePlan::nothing(version);
         }

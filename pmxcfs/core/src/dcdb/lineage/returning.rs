@@ -20,6 +20,9 @@ pub(in crate::dcdb) struct Leader {
     pub(in crate::dcdb) claim: Option<Claim>,
     /// Whether it is that of a running majority.
     pub(in crate::dcdb) is_live: bool,
+    /// Whether a member with that tree has been in the group ever since it was a majority's, whatever has become of
+    /// the others.
+    pub(in crate::dcdb) has_stayed: bool,
     /// Whether a legacy member overrules the running majority to which this member belongs.
     pub(in crate::dcdb) is_takeover: bool,
     /// How many members give up the same tree, and merge before this one.
@@ -31,12 +34,6 @@ pub(in crate::dcdb) struct Leader {
 impl Leader {
     pub(super) fn lineage(&self) -> Option<&Lineage> {
         self.claim.as_ref().map(|claim| &claim.lineage)
-    }
-
-    /// Whether it has been in the group ever since it had the tree of a majority, whatever has become of the others.
-    pub(super) fn has_stayed(&self) -> bool {
-        let has_stayed = |claim: &Claim| !claim.continuous_members.is_empty();
-        self.claim.as_ref().is_some_and(has_stayed)
     }
 }
 
@@ -351,7 +348,7 @@ fn doubt_dropout(
     let starts = [
         // A minority has answered what the session before it left open.
         Some(base)
-            .filter(|base| !fork.is_degrading && (base + 1..=last_online).contains(&fork.version)),
+            .filter(|base| !fork.is_at_start && (base + 1..=last_online).contains(&fork.version)),
         // Another member of a minority may have answered changes that are not proven.
         fork.disputed_after,
         // A term proves the tree with which it begins, but only to those that have had that term.

@@ -35,8 +35,11 @@ pub(super) struct Fork {
     pub(super) other_unproven_after: Option<u64>,
     /// The same for this tree, if that is before the fork and another member of a minority may have answered them.
     pub(super) disputed_after: Option<u64>,
-    /// Whether a degraded session has begun there in both trees. Its name shows that they were equal then.
-    pub(super) is_degrading: bool,
+    /// Whether the last common session had no majority, or was degraded.
+    pub(super) is_offline: bool,
+    /// Whether the last common session has begun there. Both trees were equal then: a synchronization has compared
+    /// them, or the name of a degraded session shows it.
+    pub(super) is_at_start: bool,
 }
 
 impl Lineage {
@@ -180,7 +183,8 @@ impl Lineage {
             unproven_after: has_other_term.then_some(last.start),
             other_unproven_after: other_open,
             disputed_after: disputed.filter(|it| *it < version),
-            is_degrading: last.term == 0 && own > 0 && last.start == version,
+            is_offline: last.term == 0 && own > 0,
+            is_at_start: own > 0 && last.start == version,
         })
     }
 
@@ -203,7 +207,8 @@ impl Lineage {
             unproven_after: None,
             other_unproven_after: None,
             disputed_after: None,
-            is_degrading: false,
+            is_offline: false,
+            is_at_start: false,
         })
     }
 }

@@ -284,6 +284,11 @@ impl Daemon {
         }
     }
 
+    /// Whether it has offline changes, and is still busy with them or with its session.
+    pub(super) fn is_amid_offline_changes(&self) -> bool {
+        matches!(&self.config, Engine::Current(it) if it.has_offline_changes() && !it.is_idle())
+    }
+
     pub(super) fn members(&self) -> Vec<MemberId> {
         match &self.config {
             Engine::Current(committer) => committer.members().collect(),

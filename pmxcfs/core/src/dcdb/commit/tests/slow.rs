@@ -144,11 +144,113 @@ fn member_that_leaves_before_the_slow_ones_have_reported_brings_no_conflict() {
     }
 }
 
+#[test]
+fn member_that_returns_from_an_exclusion_as_the_majority_breaks_up_brings_no_conflict() {
+    let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
+    c.create(1, "f").wait(1);
+    c.pause(1).pause(2).change(3, put("f", "old")).wait(5);
+    c.change(3, put("f", "degraded")).wait(1);
+    c.restart(3, |_, _| {});
+    c.form(&[1, 2], &all).wait(1);
+    c.resume(2).wait(0);
+    c.form(&all, &all).wait(8);
+    assert!(c.change(3, put("f", "new")).wait(1).contains("n3 done"));
+    // Node 1 reads of its exclusion, and node 2 is gone before it has joined again.
+    c.resume(1).wait(0);
+    c.form(&[2], &[2]).form(&[1, 3], &[1, 3]).wait(5);
+    assert_eq!(c.node(1).core.tree().file(b"f"), Some("new".into()));
+    assert!(!c.node(3).shows("priv"));
+}
+
+#[test]
+fn slow_member_leads_if_it_has_all_that_a_restarted_one_has_answered() {
+    let mut c = Cluster::new(2);
+    c.mkdir(1, "common").create(1, "common/f").wait(1);
+    c.pause(1).mkdir(2, "a").wait(6);
+    // Node 2 sends one more change, and is killed before it reads that.
+    c.mkdir(2, "b");
+    let (now, mut sent) = (c.now, Vec::new());
+    c.node(2).core.advance(now, &mut |message| {
+        sent.push(Missed::Message(member(2), message.clone()));
+        Ok(())
+    });
+    c.node(1).paused.get_or_insert_default().extend(sent);
+    c.restart(2, |_, _| {});
+    c.form(&[1], &[1, 2]).wait(0);
+    c.form(&[1, 2], &[1, 2]).wait(1);
+    c.node(1).disk = None;
+    let events = c.resume(1).wait(1);
+    c.node(1).disk = Some(Ok(()));
+    assert_none_of(&(events + &c.wait(5)), &["n1 copy"]);
+    assert!(c.nodes.iter().all(|it| it.shows("a") && it.shows("b")));
+}
+
+#[test]
+fn member_that_restarts_before_it_has_stored_its_term_brings_no_conflict() {
+    let mut c = Cluster::new(2);
+    c.mkdir(1, "common").create(1, "f").wait(1);
+    // Node 2 is left alone with an open change, and answers it.
+    c.pause(1).change(2, put("f", "open")).wait(1);
+    blank(&mut c, 1);
+    assert!(c.form(&[2], &[1, 2]).wait(5).contains("n2 done"));
+    c.node(2).syncs_left = 0;
+    c.form(&[1, 2], &[1, 2]).wait(1);
+    c.restart(1, |_, _| {});
+    c.node(2).syncs_left = u32::MAX;
+    c.form(&[2], &[1, 2]).change(2, put("f", "new")).wait(5);
+    c.form(&[1, 2], &[1, 2]).wait(5);
+    assert_eq!(c.node(1).core.tree().file(b"f"), Some("new".into()));
+    assert!(!c.node(1).shows("priv"));
+}
+
+#[test]
+fn own_pause_does_not_count_as_waiting_for_a_state() {
+    let mut c = Cluster::new(2);
+    c.form(&[1], &[1, 2]).wait(0);
+    c.pause(2).form(&[1, 2], &[1, 2]).wait(0);
+    c.node(1).core.liveness.forget_hellos();
+    c.pause(1).wait(20);
+    assert_none_of(&c.resume(1).wait(10), &["leaves"]);
+    assert!(c.wait(10).contains("n1 leaves"));
+}
+
+#[test]
+fn call_outlasts_a_synchronization_that_times_out() {
+    let mut c = Cluster::new(3);
+    c.mkdir(1, "common").create(1, "common/f").wait(1);
+    c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
+    c.node(1).core.liveness.forget_hellos();
+    // Node 3 may be a C daemon that has missed the start.
+    c.pause(2).mkdir(1, "a").wait(0);
+    c.pause(3).form(&[1, 2, 3], &[1, 2, 3]);
+    let events = c.wait(16);
+    assert!(events.contains("n1 leaves"), "{events}");
+    let events = events + &c.resume(2).resume(3).wait(10);
+    assert!(events.contains("n1 done"), "{events}");
+}
+
+#[test]
+fn change_that_outlasts_two_synchronizations_gets_its_own_error() {
+    let (mut c, all) = (Cluster::new(5), [1, 2, 3, 4, 5]);
+    c.mkdir(1, "dir").wait(1);
+    c.pause(3).create(1, "dir/f").wait(1);
+    c.form(&all[..4], &all).form(&[5], &[5]).wait(0);
+    c.form(&all, &all).wait(0);
+    let (from, to) = ("dir".into(), "other".into());
+    send_and_pause(&mut c, |c| c.change(3, Op::Rename { from, to }));
+    let events = c.resume(3).wait(5);
+    assert!(events.contains("n3 ENOTEMPTY"), "{events}");
+}
+
 /// Node 3 of five sends a change and asks for `fsync`, and is paused before it reads anything.
 fn mkdir_and_pause(c: &mut Cluster, path: &'static str) {
+    send_and_pause(c, |c| c.mkdir(3, path).ask(3, Request::Sync));
+}
+
+fn send_and_pause(c: &mut Cluster, ask: impl FnOnce(&mut Cluster) -> &mut Cluster) {
     let queue = c.node(3).paused.take();
     let (now, mut sent) = (c.now, Vec::new());
-    c.mkdir(3, path).ask(3, Request::Sync);
+    ask(c);
     c.node(3).core.advance(now, &mut |message| {
         sent.push(message.clone());
         Ok(())
@@ -209,6 +311,42 @@ fn calls_that_are_under_way_outlast_an_exclusion() {
         assert_eq!(events.matches("n3 done").count(), 2, "{events}");
         assert!(c.node(1).shows("lock") && c.node(3).shows("lock"));
     }
+}
+
+/// Node 3 of five is excluded before it has read its own change, and the others make another one.
+fn exclude_with_change_under_way() -> Cluster {
+    let (mut c, all) = (Cluster::new(5), [1, 2, 3, 4, 5]);
+    c.mkdir(1, "before").wait(1);
+    send_and_pause(&mut c, |c| c.mkdir(3, "lock"));
+    c.form(&all[..4], &all).form(&[5], &[5]).wait(1);
+    c.form(&all, &all).wait(5);
+    assert!(c.mkdir(1, "after").wait(1).contains("n1 done"));
+    c
+}
+
+#[test]
+fn call_outlasts_an_exclusion_if_any_member_with_the_leaders_tree_has_stayed() {
+    let (mut c, all) = (exclude_with_change_under_way(), [1, 2, 3, 4, 5]);
+    // Node 1 leads, although it has restarted, since no majority has stayed in the group.
+    for id in [1, 4, 5] {
+        c.restart(id, |_, _| {});
+    }
+    c.form(&[2, 3], &all).wait(0);
+    c.form(&all, &all).wait(0);
+    c.pause(2).resume(3).wait(1);
+    let events = c.resume(2).wait(5);
+    assert!(events.contains("n3 done"), "{events}");
+}
+
+#[test]
+fn call_outlasts_an_exclusion_that_a_degraded_session_follows() {
+    let mut c = exclude_with_change_under_way();
+    for id in [1, 2, 4] {
+        c.node(id).disk = None;
+    }
+    let events = c.resume(3).wait(30);
+    assert!(c.node(3).core.is_degraded(), "{events}");
+    assert!(events.contains("n3 done"), "{events}");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::{
     collections::BTreeMap,
 };
 
-use super::recent::has_branched_off;
+use super::{recent::has_branched_off, spans::Fork};
 use crate::{
     dcdb::update::is_blank,
     wire::{
@@ -72,6 +72,12 @@ fn has_term(claim: &Claim) -> bool {
     is_known && lineage.term > 0 && !claim.is_blank
 }
 
+/// Whether a member is known to have shown an offline change to its readers.
+fn has_shown_offline(claim: &Claim) -> bool {
+    let offline = claim.lineage.offline;
+    offline.is_some_and(|offline| claim.committed > Some(offline.base))
+}
+
 /// The last version that two trees have in common, if their lineages show it.
 fn fork_of(claim: &Claim, other: &Claim) -> Option<u64> {
     let fork = claim
@@ -95,6 +101,17 @@ fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
         && theirs.offline.is_none_or(|it| fork > Some(it.base))
         && (own.term + 1..=own.promised).contains(&theirs.term)
         && fork >= Some(start.max(offline.base))
+}
+
+/// Whether a tree with offline changes is known to have all those of the `other` one, which has been in a
+/// minority's session with it.
+fn extends(claim: &Claim, other: &Claim) -> bool {
+    let (own, theirs) = (&claim.lineage, &other.lineage);
+    let fork = own.fork(claim.version, theirs, other.version);
+    let is_whole = |fork: Fork| {
+        fork.is_offline && fork.version == other.version && fork.disputed_after.is_none()
+    };
+    own.term == theirs.term && claim.version > other.version && fork.is_some_and(is_whole)
 }
 
 /// Which members decide an election. All must reach the same result, so the oldest one sets the rules.
@@ -437,7 +454,10 @@ impl Election {
             let is_unproven = (1..claim.lineage.last_online(claim.version)).contains(&claim.proven);
             is_rival && is_unproven && self.proven(other) > Some(claim.proven)
         };
-        let is_shown = claim.committed > Some(offline.base);
+        // Slowness alone must not cost a member the lead, if it has all that another one has shown, and more.
+        let is_shown = has_shown_offline(claim)
+            || self.claims().all(|(_, it)| it.is_slow.is_some())
+                && (self.claims()).any(|(_, it)| has_shown_offline(it) && extends(claim, it));
         match offline.kind {
             _ if self.votes.can_spare_one() && self.claims().any(is_outproven) => Tier::Merged,
             OfflineKind::Witnessed => Tier::Witnessed,
