@@ -52,6 +52,10 @@ pub(super) struct Roster {
     greeted: BTreeMap<u32, (MemberId, bool)>,
     /// Members that have sent nothing since they joined.
     unheard: BTreeSet<MemberId>,
+    /// By node, the process that was listed last.
+    processes: BTreeMap<u32, MemberId>,
+    /// Those of the unheard members that have replaced another process of their node.
+    restarted: BTreeSet<MemberId>,
     leases: BTreeMap<MemberId, Lease>,
     /// For each silent member, the least time for which it has been silent; `Duration::MAX` once it is excluded.
     silent: BTreeMap<MemberId, Duration>,
@@ -66,6 +70,12 @@ impl Roster {
     pub(super) fn has_greeted(&self, member: MemberId) -> bool {
         let greeted = self.greeted.get(&member.node);
         greeted.is_some_and(|(process, _)| *process == member)
+    }
+
+    /// Whether the member is known to expect a synchronization. A C daemon does not if Corosync has left out a change
+    /// of membership, but no process misses its own first join.
+    pub(super) fn expects_synchronization(&self, member: MemberId) -> bool {
+        self.has_greeted(member) || self.restarted.contains(&member)
     }
 
     fn is_current(&self, member: MemberId) -> bool {
@@ -128,6 +138,7 @@ impl Roster {
 
     pub(super) fn heard(&mut self, from: MemberId) {
         self.unheard.remove(&from);
+        self.restarted.remove(&from);
         self.silent.remove(&from);
         if let Some(Lease::Revoked(revocation)) = self.leases.get_mut(&from) {
             revocation.is_answered = true;
@@ -227,6 +238,13 @@ impl Liveness {
         roster.silent.retain(|member, _| stays(member));
         roster.unheard.retain(stays);
         roster.unheard.extend(joined);
+        roster.restarted.retain(stays);
+        for member in members {
+            let last = roster.processes.insert(member.node, *member);
+            if joined.contains(member) && last.is_some_and(|last| last != *member) {
+                roster.restarted.insert(*member);
+            }
+        }
         roster.doubt_versions(|member| joined.contains(member));
         for member in joined {
             roster.away.remove(&member.node);

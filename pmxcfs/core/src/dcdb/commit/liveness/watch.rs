@@ -48,7 +48,7 @@ const JITTER: Duration = Duration::from_millis(150);
 /// a long message for many rounds of the token, so only the spacing counts, and all limits grow with the round trip.
 const SLOW_PROBE: Duration = Duration::from_millis(250);
 
-/// A member that still answers when it has owed a step of a synchronization for this long is not going to take it.
+/// A member that answers promptly for this long while it owes a step of a synchronization is not going to take it.
 const STUCK: Duration = Duration::from_secs(10);
 
 /// If more members than this owe a step of a synchronization, and their answers keep coming, the whole
@@ -79,6 +79,8 @@ struct Suspect {
     /// For how long it has sent nothing, as of that probe.
     silent: Duration,
     has_spoken: bool,
+    /// How much of `owing` has passed since its last pause. After one, its answers may be those to old roll calls.
+    answering: Duration,
     /// How much it has sent while it has been owing.
     bytes: usize,
     /// How much of its latest long message had arrived.
@@ -141,10 +143,14 @@ impl Watch {
             _ => Duration::ZERO,
         };
         if before != Some(due) || suspect.bytes >= BUSY_BYTES && !matches!(due, Due::Disk(..)) {
-            (suspect.owing, suspect.bytes) = (Duration::ZERO, 0);
+            (suspect.owing, suspect.answering, suspect.bytes) = (Duration::ZERO, Duration::ZERO, 0);
             return *suspect;
         }
         suspect.owing += time;
+        suspect.answering = match suspect.silent < PATIENCE {
+            true => suspect.answering + time,
+            false => Duration::ZERO,
+        };
         if let Due::Show(_) = due {
             let (late, at) = self.lateness.entry(member).or_insert((Duration::ZERO, now));
             *late = unforgiven(*late, now.saturating_duration_since(*at)) + time;
@@ -221,10 +227,10 @@ impl Liveness {
     /// step.
     pub(crate) fn is_merely_slow(&self, facts: Facts<'_>) -> bool {
         let is_stuck = |suspect: &Suspect| {
-            matches!(suspect.due, Some(Due::Step(_))) && suspect.owing >= STUCK + suspect.silent
+            matches!(suspect.due, Some(Due::Step(_))) && suspect.answering >= STUCK
         };
         facts.is_member()
-            && facts.members().all(|member| self.has_greeted(member))
+            && (facts.members()).all(|member| self.roster.expects_synchronization(member))
             && !self.watch.suspects.values().any(is_stuck)
     }
 
@@ -389,6 +395,23 @@ impl Liveness {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn member_that_stutters_is_not_stuck() {
+        let (mut watch, now) = (Watch::default(), corosync_os::clock::now());
+        let (member, time) = (MemberId { node: 1, pid: 1 }, Duration::from_millis(100));
+        let mut answering = |every: u32| {
+            let charge = |probe: u32| {
+                if probe.is_multiple_of(every) {
+                    watch.heard(member, 40);
+                }
+                watch.charge(now, member, Due::Step(2), time).answering
+            };
+            (0..200).map(charge).max()
+        };
+        assert!(answering(25) < Some(STUCK));
+        assert!(answering(2) >= Some(STUCK));
+    }
 
     #[test]
     fn member_that_answers_is_not_silent_however_long_it_owes() {

@@ -230,6 +230,16 @@ fn call_outlasts_a_synchronization_that_times_out() {
 }
 
 #[test]
+fn new_process_that_hangs_before_its_hello_makes_nobody_leave() {
+    let mut c = Cluster::new(2);
+    let (now, new) = (c.now, MemberId { node: 2, pid: 2 });
+    c.pause(2);
+    let core = &mut c.node(1).core;
+    core.handle_membership(now, &[member(1), new], &[new]);
+    assert_none_of(&c.wait(40), &["leaves"]);
+}
+
+#[test]
 fn change_that_outlasts_two_synchronizations_gets_its_own_error() {
     let (mut c, all) = (Cluster::new(5), [1, 2, 3, 4, 5]);
     c.mkdir(1, "dir").wait(1);
