@@ -21,6 +21,7 @@ pub(super) const UNDONE: &str =
 const DAMAGED: &str = "it was missing after a repair: deleted, or lost to the damage";
 const MISSED: &str = "the node lacks it: deleted, or missed as the node lost its connection";
 const DOUBTFUL: &str = "it may be an offline change, or an outdated version";
+const TAKEN_BACK: &str = "it may take back a change that the node had in common with the cluster";
 const LOST: &str = "the cluster lacks it after a repair: deleted, or lost to the damage";
 const OVERRULED: &str = "a node that was away overwrote the cluster's version with it";
 const RESTORED: &str = "a node that was away deleted it, and the cluster restored it";
@@ -112,7 +113,10 @@ pub(super) fn reverted(trees: &Divergence<'_>, now: u32) -> Vec<OfflineChange> {
         !entry.is_dir() && trees.is_own_change(entry)
     })
     .filter(|(path, own)| {
-        !is_status(path) && !record::is_part(path) && trees.is_unchanged(path, own)
+        !is_status(path)
+            && !record::is_part(path)
+            && trees.is_unchanged(path, own)
+            && !trees.may_take_back(path, own)
     })
     .map(|(path, own)| OfflineChange {
         phase: Phase::Reverted,
@@ -207,6 +211,23 @@ impl Divergence<'_> {
     /// Whether an entry has the content that its path had at the fork.
     fn is_unchanged(&self, path: &[u8], entry: &TreeEntry) -> bool {
         self.common(path).is_some_and(|old| is_alike(old, entry))
+    }
+
+    /// Whether a file that was written after the fork only seems unchanged. A base from before the fork lacks the
+    /// changes in between, and the cluster may have one that this write has undone.
+    fn may_take_back(&self, path: &[u8], own: &TreeEntry) -> bool {
+        let differs = || {
+            let place = guest_elsewhere(self.cluster, path);
+            let theirs = find(self.cluster, place.as_deref().unwrap_or(path));
+            theirs.is_none_or(|theirs| !is_alike(own, theirs))
+        };
+        self.scope == Scope::All
+            && self
+                .base
+                .is_some_and(|base| base.root().version < self.fork)
+            && !own.is_dir()
+            && self.is_unchanged(path, own)
+            && differs()
     }
 
     /// Whether the path, or the guest, of a local entry that the cluster lacks existed at the fork.
@@ -306,6 +327,9 @@ impl<'a> Search<'a> {
         let trees = self.trees;
         if !own.is_dir() && is_status(path) {
             return;
+        }
+        if trees.may_take_back(path, own) {
+            return self.conflict(path, Some(own), TAKEN_BACK);
         }
         if trees.is_unchanged(path, own) {
             if self.is_takeover() {

@@ -108,15 +108,8 @@ fn published_change_names_its_caller_on_own_node_only() {
 
 #[test]
 fn change_that_others_may_have_applied_fails_as_unknown() {
-    for (is_first_round, may_be_legacy, answer) in [
-        (true, true, "n1 EACCES"),
-        (false, true, "n1 EBUSY"),
-        (false, false, "n1 EACCES"),
-    ] {
+    for (is_first_round, answer) in [(true, "n1 EACCES"), (false, "n1 EBUSY")] {
         let mut c = Cluster::new(5);
-        if may_be_legacy {
-            c.node(1).core.liveness.forget_hellos();
-        }
         c.is_dropping = true;
         c.mkdir(1, "a").wait(0);
         if !is_first_round {

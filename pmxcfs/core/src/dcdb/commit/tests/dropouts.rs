@@ -1,7 +1,7 @@
 //! Rings that break while nodes write, so that one version names different changes.
 
 use super::*;
-use crate::test_support::{apply_all, create, delete, new_file, stamp};
+use crate::test_support::{apply_all, create, delete, new_file, put, stamp};
 
 /// Node 1 misses the acknowledged directory `kept`, and is delivered its own changes when the ring breaks. Then
 /// all daemons restart.
@@ -262,4 +262,25 @@ fn dropout_that_leads_erases_nothing_that_it_has_missed() {
     c.form(&[1, 3], &[1, 3]).wait(2);
     let (shown, conflicts) = c.meet(["kept"]);
     assert!(shown == [true] || conflicts.contains(&"kept".into()));
+}
+
+#[test]
+fn offline_change_that_takes_back_an_open_one_is_not_lost() {
+    for open in [put("file", "open"), delete("file")] {
+        let mut c = Cluster::new(3);
+        c.make(1, [create("base")]).make(1, new_file("file", "old"));
+        c.pause(2).pause(3).change(1, open.clone()).wait(0);
+        // Nodes 2 and 3 get the open change, and nothing after it.
+        let queues = [2, 3].map(|id| (id, c.node(id).paused.replace(Vec::new())));
+        assert!(c.wait(5).contains("n1 done"));
+        let [again, write] = new_file("file", "old");
+        c.make(1, (open == delete("file")).then_some(again));
+        c.make(1, [write]).force(&[1]);
+        for (id, queue) in queues {
+            c.node(id).paused = queue;
+            c.resume(id);
+        }
+        c.form(&[2, 3], &[2, 3]).make(2, [create("later")]);
+        assert_eq!(c.meet([]).1, ["file"], "{open:?}");
+    }
 }
