@@ -238,6 +238,11 @@ impl Participant {
             .continuous_members
     }
 
+    /// See [`Candidacy::is_upgrading`].
+    pub(super) fn is_upgrading(&self) -> bool {
+        self.candidacy.is_upgrading(&self.standing)
+    }
+
     /// See [`Candidacy::has_running_tree`].
     pub(super) fn has_running_tree(&self) -> bool {
         self.candidacy.has_running_tree()

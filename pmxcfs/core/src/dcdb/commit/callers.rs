@@ -50,8 +50,8 @@ pub(super) struct Proposal {
     pub(super) generation: Option<u64>,
     pub(super) deadline: Instant,
     /// How many synchronizations have begun while the change was under way. After one, the change cannot have been
-    /// applied without this node. After two it can: a legacy member may have finished the first synchronization, and
-    /// applied the change, before the second one cut this node off.
+    /// applied without this node. After two it can: a member may have missed the first synchronization, or a legacy
+    /// member may have finished it, before the second one cut this node off.
     pub(super) rounds: u8,
 }
 
@@ -179,11 +179,17 @@ impl Callers {
         }
     }
 
-    /// The last synchronization had no legacy member, so nobody has applied a change that was waiting for its end.
-    pub(super) fn forget_round(&mut self) {
-        let sent = self.sent.values_mut().map(|(proposal, _)| proposal);
-        for proposal in sent.chain(&mut self.parked).filter(|it| it.rounds == 1) {
+    /// A majority has stored a new term on a tree without the parked changes. So no earlier attempt can take effect.
+    pub(super) fn forget_attempts(&mut self) {
+        for proposal in &mut self.parked {
             proposal.rounds = 0;
+        }
+    }
+
+    /// This member leaves in a synchronization, after which others may apply the changes that were sent.
+    pub(super) fn leave_round(&mut self) {
+        for (proposal, _) in self.sent.values_mut() {
+            proposal.rounds = u8::MAX;
         }
     }
 

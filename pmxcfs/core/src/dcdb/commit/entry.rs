@@ -62,6 +62,10 @@ impl Committer {
         } else if session.is_promised() && self.disk.synced().sequence >= entry.promise {
             self.dfsm.app_mut().establish(kind);
             self.liveness.handle_established();
+            // A legacy daemon that returns goes by the version, not the term.
+            if !self.dfsm.app().is_upgrading() {
+                self.callers.forget_attempts();
+            }
         } else {
             return;
         }

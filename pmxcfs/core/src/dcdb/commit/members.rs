@@ -102,21 +102,12 @@ impl Committer {
             members.iter().any(on_node) && !joined.iter().any(on_node)
         };
         self.dfsm.app_mut().retain_continuous(stays);
-        self.forget_round();
         self.pieces.forget();
         self.admit(is_alone);
         self.drive(now, |dfsm| {
             dfsm.handle_membership(now.steady, members, !joined.is_empty());
         });
         self.admit(false);
-    }
-
-    /// To be called before a session ends, while the members are still the old ones.
-    fn forget_round(&mut self) {
-        let own = self.dfsm.own();
-        if (self.members()).all(|member| member == own || self.liveness.has_greeted(member)) {
-            self.callers.forget_round();
-        }
     }
 
     pub(super) fn handle_control(&mut self, now: Now, from: MemberId, control: Control) {
@@ -166,7 +157,6 @@ impl Committer {
             return;
         }
         self.settle(now);
-        self.forget_round();
         self.drive(now, |dfsm| dfsm.app_mut().switch_session());
         let is_own = from == self.dfsm.own();
         if !degrades {

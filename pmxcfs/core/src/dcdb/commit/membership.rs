@@ -168,7 +168,9 @@ impl Committer {
         self.outputs.push_back(Output::Leave(last));
         self.start_over(now.at + pause.unwrap_or(REJOIN_PAUSE));
         // Nothing is wrong with this member's tree then. If the next session begins with it, the callers are answered.
-        if !has_timed_out || self.merging.is_active() {
+        if has_timed_out && !self.merging.is_active() {
+            self.callers.leave_round();
+        } else {
             self.abort_all();
         }
     }

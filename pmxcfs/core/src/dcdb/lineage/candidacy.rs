@@ -133,17 +133,17 @@ impl Candidacy {
         }
     }
 
+    /// Whether some node has not been in a majority's session yet, and so may run a legacy daemon.
+    pub(in crate::dcdb) fn is_upgrading(&self, standing: &Standing) -> bool {
+        let (lineage, mut nodes) = (&standing.lineage, self.votes.0.keys());
+        lineage.term == 0 || nodes.any(|node| !lineage.nodes.contains(node))
+    }
+
     pub(in crate::dcdb) fn claim(&mut self, tree: &Tree, standing: &Standing) -> Claim {
         // The steps of SplitMix64: the nonces of two processes never fall into line.
         self.nonce = self.nonce.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let root = tree.root();
         let times = tree.entries().values().map(|entry| entry.mtime);
-        let is_upgrading = standing.lineage.term == 0
-            || self
-                .votes
-                .0
-                .keys()
-                .any(|node| !standing.lineage.nodes.contains(node));
         Claim {
             nonce: self.nonce,
             version: root.version,
@@ -158,7 +158,7 @@ impl Candidacy {
             lineage: standing.lineage.clone(),
             committed: Some(standing.known_committed(tree)),
             newest: Some(times.fold(root.mtime, u32::max)),
-            recent: Some(if is_upgrading {
+            recent: Some(if self.is_upgrading(standing) {
                 recent_entries(standing.base.as_ref().unwrap_or(tree))
             } else {
                 Vec::new()

@@ -477,7 +477,8 @@ impl Standing {
         let has_later_term = leader
             .lineage()
             .is_some_and(|it| it.term > self.lineage.term);
-        let has_followed = is_contained && (leader.is_live || has_later_term);
+        let has_followed =
+            is_contained && (leader.is_live || has_later_term) && returning::builds_on(new, old);
         // A member that Corosync has not told of the synchronization applies more changes before it.
         let is_continued = is_contained && leader.has_stayed && plan.ends_alike;
         if has_followed {

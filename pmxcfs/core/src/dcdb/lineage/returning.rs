@@ -200,7 +200,7 @@ pub(in crate::dcdb) fn plan(old: LocalTree<'_>, new: &Tree, leader: &Leader) -> 
 }
 
 /// Whether `new` has no entry that contradicts `old`. A dropout has other changes under the same versions.
-fn builds_on(new: &Tree, old: &Tree) -> bool {
+pub(super) fn builds_on(new: &Tree, old: &Tree) -> bool {
     let mut entries = new.entries().values();
     entries.all(|entry| entry.version > old.root().version || old.get(entry.inode) == Some(entry))
 }

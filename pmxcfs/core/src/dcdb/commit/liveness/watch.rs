@@ -51,6 +51,9 @@ const SLOW_PROBE: Duration = Duration::from_millis(250);
 /// A member that answers promptly for this long while it owes a step of a synchronization is not going to take it.
 const STUCK: Duration = Duration::from_secs(10);
 
+/// The same for one that answers late. An overloaded Corosync may have dropped its step.
+const STUCK_IF_SLOW: Duration = Duration::from_secs(50);
+
 /// If more members than this owe a step of a synchronization, and their answers keep coming, the whole
 /// synchronization is slow and no member is blamed.
 const FEW: usize = 4;
@@ -226,12 +229,15 @@ impl Liveness {
     /// runs an older daemon, which can miss its start, or if a member answers roll calls and still does not take its
     /// step.
     pub(crate) fn is_merely_slow(&self, facts: Facts<'_>) -> bool {
-        let is_stuck = |suspect: &Suspect| {
-            matches!(suspect.due, Some(Due::Step(_))) && suspect.answering >= STUCK
+        let is_stuck = |(member, suspect): (&MemberId, &Suspect)| {
+            // A legacy daemon answers no roll call, so its silence does not show that it hangs.
+            let hangs = suspect.silent * u32::from(self.has_greeted(*member));
+            matches!(suspect.due, Some(Due::Step(_)))
+                && (suspect.answering >= STUCK || suspect.owing >= STUCK_IF_SLOW + hangs)
         };
         facts.is_member()
             && (facts.members()).all(|member| self.roster.expects_synchronization(member))
-            && !self.watch.suspects.values().any(is_stuck)
+            && !self.watch.suspects.iter().any(is_stuck)
     }
 
     /// Whether this member has been waiting for another one for so long that it checks on all.

@@ -236,7 +236,23 @@ fn new_process_that_hangs_before_its_hello_makes_nobody_leave() {
     c.pause(2);
     let core = &mut c.node(1).core;
     core.handle_membership(now, &[member(1), new], &[new]);
-    assert_none_of(&c.wait(40), &["leaves"]);
+    assert_none_of(&c.wait(55), &["leaves"]);
+    // An overloaded Corosync may have dropped its first message.
+    assert!(c.wait(30).contains("n1 leaves"));
+}
+
+#[test]
+fn change_that_outlasts_a_timeout_fails_as_unknown() {
+    let mut c = Cluster::new(3);
+    c.form(&[1, 2], &[1, 2]).form(&[3], &[3]).wait(1);
+    c.node(1).core.liveness.forget_hellos();
+    c.is_dropping = true;
+    c.mkdir(1, "a").wait(0);
+    c.is_dropping = false;
+    let events = c.pause(2).pause(3).form(&[1, 2, 3], &[1, 2, 3]).wait(16);
+    assert!(events.contains("n1 leaves"), "{events}");
+    let events = events + &c.form(&[1], &[1]).form(&[2, 3], &[2, 3]).wait(10);
+    assert!(events.contains("n1 EBUSY"), "{events}");
 }
 
 #[test]
