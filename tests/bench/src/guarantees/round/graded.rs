@@ -41,7 +41,9 @@ impl Round<'_> {
         let (first, second) = (fault.nodes[0], fault.nodes[fault.nodes.len() - 1]);
         let cluster = &self.nodes.cluster;
         match graded {
-            Graded::LargeFiles(count) => self.write_large_files(first, count)?,
+            Graded::LargeFiles(count) => {
+                self.unwritten = self.write_large_files(first, count).err()
+            }
             Graded::Rejoin | Graded::BlankJoiner => {
                 self.rejoin(first, graded == Graded::BlankJoiner, fault.lasts)?;
             }

@@ -47,6 +47,8 @@ pub(super) struct Outcome {
 pub(super) struct Round<'a> {
     frozen: Vec<Frozen>,
     stutters: Vec<Stutter>,
+    /// Why a large file could not be written. Like any error, that is allowed if the ring has broken.
+    unwritten: Option<anyhow::Error>,
     plan: &'a Plan,
     nodes: &'a mut Nodes,
     orders: Orders,
@@ -79,6 +81,7 @@ pub(super) fn run(
         started: 0,
     };
     let mut round = Round {
+        unwritten: None,
         frozen: Vec::new(),
         stutters: Vec::new(),
         plan,
@@ -135,6 +138,9 @@ impl Round<'_> {
         // While some links are up and others are not, the ring may go on without any of its nodes. That
         // also happens after a fault, since a link that has failed often returns later.
         let excluded = self.nodes.excluded_since(&logged);
+        if let Some(error) = self.unwritten.take().filter(|_| excluded.is_empty()) {
+            return Err(error);
+        }
         for id in &excluded {
             self.note(&format!("n{id} was excluded from the ring"));
             let away = begun.map(|begun| (*id, begun..=self.history.healed));
