@@ -321,6 +321,10 @@ impl Committer {
         if now.at >= self.tick_at {
             // After a pause of this process, the states for which it waits may be in its queue.
             let was_paused = now.at >= self.tick_at + LONG_PAUSE;
+            if now.at >= self.tick_at + TICK {
+                // Likewise the changes for which its callers wait, behind a backlog.
+                self.callers.moved(now.at);
+            }
             self.tick_at = now.at + TICK;
             if was_paused || self.liveness.is_merely_slow(self.facts()) {
                 self.dfsm.wait_longer(now.steady);

@@ -256,6 +256,18 @@ fn change_that_outlasts_a_timeout_fails_as_unknown() {
 }
 
 #[test]
+fn call_does_not_time_out_while_its_daemon_is_paused() {
+    let mut c = Cluster::new(5);
+    send_and_pause(&mut c, |c| c.mkdir(3, "a"));
+    c.wait(70);
+    // It has a backlog, and does not get to its own change at once.
+    let backlog = c.node(3).paused.take();
+    assert_none_of(&c.wait(0), &["EBUSY"]);
+    c.node(3).paused = backlog;
+    assert!(c.resume(3).wait(5).contains("n3 done"));
+}
+
+#[test]
 fn change_that_outlasts_two_synchronizations_gets_its_own_error() {
     let (mut c, all) = (Cluster::new(5), [1, 2, 3, 4, 5]);
     c.mkdir(1, "dir").wait(1);
