@@ -254,6 +254,12 @@ impl Divergence<'_> {
         self.scope == Scope::All && (after + 1..=end.min(self.fork)).contains(&version)
     }
 
+    /// Whether the cluster is known to have had exactly the local tree.
+    fn ends_in_common(&self) -> bool {
+        let is_known = self.scope == Scope::All && self.doubt.above == u64::MAX;
+        is_known && self.own.root().version <= self.fork
+    }
+
     /// Whether the local tree had, and then lost, an entry of the cluster whose path it lacks.
     fn has_deleted(&self, path: &[u8], theirs: &TreeEntry) -> bool {
         let is_old = theirs.version <= self.fork
@@ -400,7 +406,8 @@ impl<'a> Search<'a> {
     fn deleted(&mut self, path: &Bytes, theirs: &TreeEntry) {
         let trees = self.trees;
         let is_there = trees.own.find(path).is_some() || guest_elsewhere(trees.own, path).is_some();
-        if is_there {
+        // A base from before the fork would make a deletion that both trees have had look like that of a later file.
+        if is_there || trees.ends_in_common() && theirs.version > trees.fork {
             return;
         }
         if !trees.has_deleted(path, theirs) {

@@ -145,6 +145,27 @@ fn member_that_leaves_before_the_slow_ones_have_reported_brings_no_conflict() {
 }
 
 #[test]
+fn deletion_that_the_slow_members_have_had_is_no_conflict_when_they_create_the_file_again() {
+    for is_open in [true, false] {
+        let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
+        c.create(1, "common").create(1, "f").wait(1);
+        let mut ops = [Op::Delete { path: "f".into() }, put("common", "text")];
+        ops.rotate_left(usize::from(!is_open));
+        c.pause(1).pause(2);
+        for op in ops {
+            assert!(c.change(3, op).wait(5).contains("n3 done"));
+        }
+        c.restart(3, |_, _| {});
+        c.form(&[1, 2], &all).wait(1);
+        c.resume(1).resume(2).wait(5);
+        c.create(1, "f").change(1, put("f", "new")).wait(1);
+        c.form(&all, &all).wait(5);
+        assert_eq!(c.node(3).core.tree().file(b"f"), Some("new".into()));
+        assert!(!c.node(1).shows("priv"), "{is_open}");
+    }
+}
+
+#[test]
 fn member_that_returns_from_an_exclusion_as_the_majority_breaks_up_brings_no_conflict() {
     let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
     c.create(1, "f").wait(1);
