@@ -79,6 +79,8 @@ part_packages() {
 part_units() {
     # Each of these two simulations encrypts for more than ten minutes under emulation.
     set -- --skip keys_agree_after_any_history --skip keys_change_while_messages_flow "$@"
+    # qemu-aarch64 lacks the socket option IP_MULTICAST_IF, so this one runs in the part 'mount'.
+    set -- --skip multicast_groups_use_interface_of_link "$@"
     for crate in $crates; do
         logged "$crate" env CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER=qemu-aarch64 \
             cargo test --locked --target $arm64_triple --lib --package features --package "$crate" -- "$@"
@@ -88,7 +90,7 @@ part_units() {
 part_mount() {
     make_system
     build test --no-run --workspace --test mount --test debian
-    build test --no-run --lib --package features --package corosync-client
+    build test --no-run --lib --package features --package corosync-client --package corosync-lite
     # The tests of the rings compile a client of libqb. The machine has no compiler, so its 'cc' copies this one.
     aarch64-linux-gnu-gcc -o "$dir/bin/qb_client" corosync-lite/client/tests/qb_client.c \
         -idirafter "$system/usr/include" "$system/usr/lib/aarch64-linux-gnu/libqb.so" -Wl,--allow-shlib-undefined

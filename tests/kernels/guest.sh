@@ -34,6 +34,8 @@ case $part in
         echo "checked on $(uname -rm), with pages of $(getconf PAGESIZE) bytes"
         status=0
         "$bin/corosync_client" --color never qb:: "$@" || status=1
+        ip link set lo up
+        "$bin/corosync_lite" --color never net::bind:: "$@" || status=1
         "$bin/debian" --color never group_corosync:: "$@" || status=1
         (cd pmxcfs && "$bin/mount" --color never --skip tools:: "$@") || status=1
         [ $status = 0 ]
