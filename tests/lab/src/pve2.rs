@@ -15,8 +15,8 @@ const GET_FILE: i32 = 6;
 const GET_SAMPLES: i32 = 10;
 /// Size of the field for a status key.
 const KEY_LEN: usize = 256;
-/// Longer than any pause of a daemon.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
+/// Longer than any round of faults. A late response would pass for that to the next request.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// A connection to the daemon of a host. Without a response, calls fail with `ENOTCONN`.
 #[derive(Debug)]
