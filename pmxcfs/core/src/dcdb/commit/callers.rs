@@ -112,8 +112,8 @@ pub(super) struct Callers {
     pub(super) held: Option<(u64, Instant)>,
     /// When a change of this node was last answered.
     answered_at: Option<Instant>,
-    /// When a long transfer last made progress: an entry of the leader's tree arrived, or a piece of a large file. Or
-    /// when this process last resumed after a pause. No call times out while that goes on.
+    /// When something slow last made progress: the leader's tree, a large file, a member for whose state all wait, or
+    /// this process after a pause. No call times out while that goes on.
     moved_at: Option<Instant>,
     /// Whether the last answer came so shortly before the loss of quorum that the others may not have synced it.
     may_be_unsynced: bool,

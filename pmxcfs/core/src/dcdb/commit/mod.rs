@@ -277,6 +277,13 @@ impl Committer {
             return;
         }
         self.liveness.heard(from, message.len());
+        if self.mode() == Mode::StartSync
+            && from != self.dfsm.own()
+            && self.dfsm.awaited().1.contains(&from)
+        {
+            // It is working through its backlog, towards the synchronization.
+            self.callers.moved(now.at);
+        }
         let Some(message) = self.assemble(now, from, message) else {
             return;
         };

@@ -289,6 +289,35 @@ fn call_does_not_time_out_while_its_daemon_is_paused() {
 }
 
 #[test]
+fn call_waits_for_a_slow_synchronization_while_its_last_member_is_heard() {
+    let mut c = Cluster::new(3);
+    c.pause(3).mkdir(2, "a").wait(5);
+    c.form(&[1], &[1]).form(&[2, 3], &[2, 3]).mkdir(2, "b");
+    let mut events = c.wait(40);
+    // Node 3 gets through the start of its backlog, and answers a roll call.
+    let mut backlog = c.node(3).paused.take().unwrap();
+    let is_change = |it: &Missed| matches!(it, Missed::Members(..));
+    let rest = backlog.split_off(backlog.iter().position(is_change).unwrap());
+    let now = c.now;
+    for event in backlog {
+        c.node(3).receive(now, event);
+    }
+    let mut sent = Vec::new();
+    c.node(3).core.advance(now, &mut |message| {
+        sent.push(message.clone());
+        Ok(())
+    });
+    c.node(3).paused = Some(rest);
+    for (message, id) in sent.iter().flat_map(|it| [(it, 2), (it, 3)]) {
+        let event = Missed::Message(member(3), message.clone());
+        c.node(id).receive(now, event);
+    }
+    events += &c.wait(40);
+    events += &c.resume(3).wait(10);
+    assert!(events.contains("n2 done"), "{events}");
+}
+
+#[test]
 fn change_that_outlasts_two_synchronizations_gets_its_own_error() {
     let (mut c, all) = (Cluster::new(5), [1, 2, 3, 4, 5]);
     c.mkdir(1, "dir").wait(1);
