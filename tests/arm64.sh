@@ -79,6 +79,8 @@ part_packages() {
 part_units() {
     # Each of these two simulations encrypts for more than ten minutes under emulation.
     set -- --skip keys_agree_after_any_history --skip keys_change_while_messages_flow "$@"
+    # All histories of the ring's simulation would take longer still.
+    export SRP_SEEDS="${SRP_SEEDS:-5}"
     # qemu-aarch64 lacks the socket option IP_MULTICAST_IF, so this one runs in the part 'mount'.
     set -- --skip multicast_groups_use_interface_of_link "$@"
     for crate in $crates; do
