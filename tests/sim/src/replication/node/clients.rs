@@ -28,6 +28,8 @@ pub(super) struct Call {
     pub(super) undoing: Option<Drawn>,
     /// For `fsync`: the tree that was published when it began.
     pub(super) synced: Option<Tree>,
+    /// Whether its answer was decided before the daemon took in that it had lost quorum.
+    pub(super) is_settled: bool,
 }
 
 impl Daemon {
@@ -40,6 +42,7 @@ impl Daemon {
             token: None,
             undoing: None,
             synced: None,
+            is_settled: false,
         };
         let generation = self.published.generation();
         let is_checked = !matches!(operation, Operation::Unchecked(_));

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use pmxcfs::{
     dcdb::{
         Storage as _,
-        commit::{Committer, Job, Now, Summary, Ticket},
+        commit::{Committer, Job, Now, Output, Summary, Ticket},
     },
     dfsm::{Dfsm, Mode},
     group::{self, NodeList},
@@ -108,6 +108,8 @@ pub struct Daemon {
     /// Answers to clients.
     pub answers: Vec<(usize, Answer)>,
     config: Engine,
+    /// Outputs that were taken early, and are carried out with those of the next step.
+    settled: Vec<Output>,
     status_group: Membership,
     /// Stands for the start of the simulation.
     origin: Instant,
@@ -232,6 +234,7 @@ impl Daemon {
             connected: false,
             connect_ms: env.now_ms,
             quorate: false,
+            settled: Vec::new(),
             was_cut_off: true,
             tick_ms: env.now_ms,
             has_input: false,
@@ -432,13 +435,16 @@ impl Daemon {
             if quorum.is_quorate && !self.quorate {
                 self.returning = Some(env.check.traced());
             }
-            self.quorate = quorum.is_quorate;
+            let was_quorate = std::mem::replace(&mut self.quorate, quorum.is_quorate);
             self.was_cut_off |= !self.quorate;
             quorum.is_quorate |= self.defect == Some(Defect::IgnoreQuorum);
             let now = self.now(env);
             match &mut self.config {
                 Engine::Current(committer) => committer.handle_quorum(now, quorum),
                 Engine::Legacy(legacy) => legacy.dfsm.app_mut().set_quorate(quorum.is_quorate),
+            }
+            if was_quorate && !self.quorate {
+                self.take_settled();
             }
         }
         let groups = if env.rng.chance(500) {

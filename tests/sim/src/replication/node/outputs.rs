@@ -45,7 +45,8 @@ impl Daemon {
                 .send_datagram(self.node, datagram, loss, &mut env.rng);
         }
         let summary = committer.summary();
-        let outputs: Vec<Output> = std::iter::from_fn(|| committer.poll()).collect();
+        let mut outputs = std::mem::take(&mut self.settled);
+        outputs.extend(std::iter::from_fn(|| committer.poll()));
         self.is_refused = summary.refused.is_some();
         let was_offline = std::mem::replace(&mut self.is_offline, summary.is_offline);
         if self.is_offline && !was_offline {
@@ -121,6 +122,22 @@ impl Daemon {
         }
     }
 
+    /// Notes the answers that were due when the news of a lost quorum came. A majority has those changes, and
+    /// the checks of what was acknowledged apply to them. Any later success is a violation.
+    pub(super) fn take_settled(&mut self) {
+        let Engine::Current(committer) = &mut self.config else {
+            return;
+        };
+        while let Some(output) = committer.poll() {
+            if let Output::Answer(ticket, _) = &output
+                && let Some(call) = self.calls.get_mut(ticket)
+            {
+                call.is_settled = true;
+            }
+            self.settled.push(output);
+        }
+    }
+
     pub(super) fn answer(
         &mut self,
         env: &mut Env,
@@ -159,7 +176,7 @@ impl Daemon {
                 env.check.synced(self.node, &tree)
             }
             (Answer::Done, None, token) => {
-                if !self.quorate {
+                if !self.quorate && !call.is_settled {
                     env.check.fail(
                         "no change without quorum",
                         format!("node {}", self.node + 1),
