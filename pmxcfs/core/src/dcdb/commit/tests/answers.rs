@@ -125,13 +125,9 @@ fn change_that_others_may_have_applied_fails_as_unknown() {
 fn change_that_loss_of_quorum_overtakes_fails_as_unknown() {
     let mut c = Cluster::new(5);
     c.form(&[1, 2], &[1, 2, 3]).wait(6);
-    let (now, core) = (c.now, &mut c.mkdir(1, "a").node(1).core);
-    let mut sent = Bytes::new();
-    core.advance(now, &mut |message| {
-        sent = message.clone();
-        Ok(())
-    });
-    core.handle_quorum(now, QuorumState::default());
+    let (now, node) = (c.now, c.mkdir(1, "a").node(1));
+    let sent = node.step_unheard(now).pop().expect("the change is sent");
+    node.core.handle_quorum(now, QuorumState::default());
     for id in [1, 2] {
         c.node(id).core.handle_message(now, member(1), &sent);
     }
@@ -144,12 +140,8 @@ fn change_that_loss_of_quorum_overtakes_fails_as_unknown() {
 #[test]
 fn change_that_is_overtaken_after_join_is_applied_once() {
     let mut c = Cluster::new(3);
-    let (now, core) = (c.now, &mut c.mkdir(1, "a").mkdir(1, "b").node(1).core);
-    let mut sent = Vec::new();
-    core.advance(now, &mut |message| {
-        sent.push(message.clone());
-        Ok(())
-    });
+    let (now, node) = (c.now, c.mkdir(1, "a").mkdir(1, "b").node(1));
+    let (sent, core) = (node.step_unheard(now), &mut node.core);
     let members = [1, 2, 3].map(member);
     core.handle_membership(now, &members[..2], &[]);
     core.handle_message(now, member(1), &sent[0]);

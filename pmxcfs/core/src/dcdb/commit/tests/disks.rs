@@ -153,12 +153,9 @@ fn requested_copy_gets_more_time_but_no_second_attempt() {
 #[test]
 fn only_member_retries_its_failed_disk_after_it_has_rolled_a_change_back() {
     let mut c = Cluster::new(1);
-    let (now, mut sent) = (c.now, Vec::new());
-    let node = c.mkdir(1, "a").node(1);
-    node.core.advance(now, &mut |message| {
-        sent.push(Missed::Message(member(1), message.clone()));
-        Ok(())
-    });
+    let (now, node) = (c.now, c.mkdir(1, "a").node(1));
+    let sent = node.step_unheard(now).into_iter();
+    let sent = sent.map(|message| Missed::Message(member(1), message));
     node.disk = FULL;
     node.core.disk.edit(Vec::new());
     c.expect(0, "0: n1 ro, n1 Error");

@@ -47,11 +47,7 @@ fn offline_changes_of_a_dropout_delete_nothing_that_it_has_missed() {
 fn split_while_writing(c: &mut Cluster, is_one_whole: bool) {
     let now = c.now;
     for (id, path) in [(1, "one"), (2, "two")] {
-        let mut sent = Vec::new();
-        c.create(id, path).node(id).core.advance(now, &mut |it| {
-            sent.push(it.clone());
-            Ok(())
-        });
+        let sent = c.create(id, path).node(id).step_unheard(now);
         for to in [1, 2]
             .into_iter()
             .filter(|to| *to == id || (*to < id && is_one_whole))

@@ -56,6 +56,16 @@ struct Node {
 }
 
 impl Node {
+    /// Lets it take one step, and returns the messages that it sends instead of delivering them.
+    fn step_unheard(&mut self, now: Now) -> Vec<Bytes> {
+        let mut sent = Vec::new();
+        self.core.advance(now, &mut |message| {
+            sent.push(message.clone());
+            Ok(())
+        });
+        sent
+    }
+
     /// One of `count` nodes, whose daemon starts with this database.
     fn new(now: Now, id: u32, count: u32, tree: Tree, rows: &[LedgerRow]) -> Self {
         let seed = u64::from(count * id) + (now.steady << 8);

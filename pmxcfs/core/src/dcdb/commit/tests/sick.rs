@@ -119,12 +119,9 @@ fn peer_that_restarts_in_a_loop_does_not_restart_the_wait() {
 fn change_that_was_under_way_outlasts_a_moment_alone() {
     let (mut c, all) = (Cluster::new(3), [1, 2, 3]);
     c.mkdir(1, "a").wait(4);
-    let (now, mut sent) = (c.now, Vec::new());
-    let node = c.mkdir(1, "b").node(1);
-    node.core.advance(now, &mut |message| {
-        sent.push(Missed::Message(member(1), message.clone()));
-        Ok(())
-    });
+    let (now, node) = (c.now, c.mkdir(1, "b").node(1));
+    let sent = node.step_unheard(now).into_iter();
+    let sent = sent.map(|message| Missed::Message(member(1), message));
     // The ring puts the change after the death of the second node, and then the third one dies.
     (node.reaches, node.members) = (vec![1, 3], vec![member(1), member(3)]);
     node.receive(now, Missed::Members(node.members.clone(), Vec::new()));

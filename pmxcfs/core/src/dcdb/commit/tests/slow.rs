@@ -190,11 +190,9 @@ fn slow_member_leads_if_it_has_all_that_a_restarted_one_has_answered() {
     c.pause(1).mkdir(2, "a").wait(6);
     // Node 2 sends one more change, and is killed before it reads that.
     c.mkdir(2, "b");
-    let (now, mut sent) = (c.now, Vec::new());
-    c.node(2).core.advance(now, &mut |message| {
-        sent.push(Missed::Message(member(2), message.clone()));
-        Ok(())
-    });
+    let now = c.now;
+    let sent = c.node(2).step_unheard(now).into_iter();
+    let sent = sent.map(|message| Missed::Message(member(2), message));
     c.node(1).paused.get_or_insert_default().extend(sent);
     c.restart(2, |_, _| {});
     c.form(&[1], &[1, 2]).wait(0);
@@ -302,11 +300,7 @@ fn call_waits_for_a_slow_synchronization_while_its_last_member_is_heard() {
     for event in backlog {
         c.node(3).receive(now, event);
     }
-    let mut sent = Vec::new();
-    c.node(3).core.advance(now, &mut |message| {
-        sent.push(message.clone());
-        Ok(())
-    });
+    let sent = c.node(3).step_unheard(now);
     c.node(3).paused = Some(rest);
     for (message, id) in sent.iter().flat_map(|it| [(it, 2), (it, 3)]) {
         let event = Missed::Message(member(3), message.clone());
@@ -337,12 +331,8 @@ fn mkdir_and_pause(c: &mut Cluster, path: &'static str) {
 
 fn send_and_pause(c: &mut Cluster, ask: impl FnOnce(&mut Cluster) -> &mut Cluster) {
     let queue = c.node(3).paused.take();
-    let (now, mut sent) = (c.now, Vec::new());
-    ask(c);
-    c.node(3).core.advance(now, &mut |message| {
-        sent.push(message.clone());
-        Ok(())
-    });
+    let now = c.now;
+    let sent = ask(c).node(3).step_unheard(now);
     c.node(3).paused = Some(queue.unwrap_or_default());
     for (message, id) in sent
         .iter()
