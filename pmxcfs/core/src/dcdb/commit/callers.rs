@@ -41,6 +41,18 @@ pub(super) enum Who {
     Merge(u64, usize),
 }
 
+/// Whether other members may have applied a change without this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// They cannot: no synchronization has begun while it was under way.
+    Known,
+    /// One has begun. They still cannot, unless a second one follows.
+    Interrupted,
+    /// They may: a member has missed the first synchronization, or a legacy member has finished it, before this
+    /// node was cut off.
+    Unknown,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Proposal {
     pub(super) who: Who,
@@ -49,16 +61,13 @@ pub(super) struct Proposal {
     /// Generation of the tree in which the caller saw the file, if the change depends on that.
     pub(super) generation: Option<u64>,
     pub(super) deadline: Instant,
-    /// How many synchronizations have begun while the change was under way. After one, the change cannot have been
-    /// applied without this node. After two it can: a member may have missed the first synchronization, or a legacy
-    /// member may have finished it, before the second one cut this node off.
-    pub(super) rounds: u8,
+    pub(super) fate: Fate,
 }
 
 impl Proposal {
     /// The error for a change that this node will not apply.
     fn failure(&self, error: ProposeError) -> ProposeError {
-        if self.rounds > 1 {
+        if self.fate == Fate::Unknown {
             ProposeError::Busy
         } else {
             error
@@ -172,24 +181,28 @@ impl Callers {
     /// A synchronization begins.
     pub(super) fn end_session(&mut self) {
         self.held = None;
+        if self.awaits_return {
+            return;
+        }
         for (proposal, _) in self.sent.values_mut() {
-            proposal.rounds = proposal
-                .rounds
-                .saturating_add(u8::from(!self.awaits_return));
+            proposal.fate = match proposal.fate {
+                Fate::Known => Fate::Interrupted,
+                Fate::Interrupted | Fate::Unknown => Fate::Unknown,
+            };
         }
     }
 
     /// A majority has stored a new term on a tree without the parked changes. So no earlier attempt can take effect.
     pub(super) fn forget_attempts(&mut self) {
         for proposal in &mut self.parked {
-            proposal.rounds = 0;
+            proposal.fate = Fate::Known;
         }
     }
 
     /// This member leaves in a synchronization, after which others may apply the changes that were sent.
     pub(super) fn leave_round(&mut self) {
         for (proposal, _) in self.sent.values_mut() {
-            proposal.rounds = u8::MAX;
+            proposal.fate = Fate::Unknown;
         }
     }
 
@@ -198,7 +211,7 @@ impl Callers {
     pub(super) fn await_return(&mut self) {
         (self.held, self.awaits_return) = (None, true);
         for (proposal, _) in self.sent.values_mut() {
-            proposal.rounds = 0;
+            proposal.fate = Fate::Known;
         }
     }
 
@@ -279,7 +292,7 @@ impl Committer {
             mark,
             generation,
             deadline: now.at + PROPOSE_LIMIT,
-            rounds: 0,
+            fate: Fate::Known,
         });
     }
 

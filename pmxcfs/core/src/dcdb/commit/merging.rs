@@ -2,7 +2,7 @@
 
 use super::{
     Committer, Now, PROPOSE_LIMIT, Severity,
-    callers::{Proposal, Who},
+    callers::{Fate, Proposal, Who},
 };
 use crate::{
     dcdb::{ProposeError, lineage::ledger},
@@ -146,7 +146,7 @@ impl Committer {
                     mark: condition.map_or(Mark::None, Mark::if_version),
                     generation: None,
                     deadline: now.at + PROPOSE_LIMIT,
-                    rounds: 0,
+                    fate: Fate::Known,
                 };
                 let outcomes = ops.iter().map(|_| None).collect();
                 self.callers

@@ -212,7 +212,7 @@ impl Committer {
         self.outputs.pop_front()
     }
 
-    /// Quorum or the ring has changed.
+    /// Quorum or the ring has changed. Callers whose changes are confirmed by now still succeed.
     pub fn handle_quorum(&mut self, now: Now, quorum: QuorumState) {
         self.settle(now);
         let was_quorate = self.quorum.is_quorate;
@@ -326,22 +326,7 @@ impl Committer {
     /// Takes every step that is possible. `send` sends a message to the group.
     pub fn advance(&mut self, now: Now, send: &mut dyn FnMut(&Bytes) -> Result<(), McastError>) {
         if now.at >= self.tick_at {
-            // After a pause of this process, the states for which it waits may be in its queue.
-            let was_paused = now.at >= self.tick_at + LONG_PAUSE;
-            if now.at >= self.tick_at + TICK {
-                // Likewise the changes for which its callers wait, behind a backlog.
-                self.callers.moved(now.at);
-            }
-            self.tick_at = now.at + TICK;
-            if was_paused || self.liveness.is_merely_slow(self.facts()) {
-                self.dfsm.wait_longer(now.steady);
-            }
-            self.drive(now, |dfsm| dfsm.handle_tick(now.steady));
-            self.consult(|liveness, facts| liveness.restore_if_due(now.at, facts));
-            self.resync_if_votes_changed(now);
-            self.look_for_lost(now);
-            let app = self.dfsm.app();
-            self.merging.look_again(app.version(), app.merge_queue());
+            self.tick(now);
         }
         // First what the input has made possible: each of these steps can enable the next.
         self.watch_disk(now);
@@ -359,6 +344,26 @@ impl Committer {
         self.send_updates(now, send);
         // Last, so that one transaction has all that the steps above have changed.
         self.store(now);
+    }
+
+    /// Runs the timers that count in seconds.
+    fn tick(&mut self, now: Now) {
+        // After a pause of this process, the states for which it waits may be in its queue.
+        let was_paused = now.at >= self.tick_at + LONG_PAUSE;
+        if now.at >= self.tick_at + TICK {
+            // Likewise the changes for which its callers wait, behind a backlog.
+            self.callers.moved(now.at);
+        }
+        self.tick_at = now.at + TICK;
+        if was_paused || self.liveness.is_merely_slow(self.facts()) {
+            self.dfsm.wait_longer(now.steady);
+        }
+        self.drive(now, |dfsm| dfsm.handle_tick(now.steady));
+        self.consult(|liveness, facts| liveness.restore_if_due(now.at, facts));
+        self.resync_if_votes_changed(now);
+        self.look_for_lost(now);
+        let app = self.dfsm.app();
+        self.merging.look_again(app.version(), app.merge_queue());
     }
 
     /// Checks the invariants that hold after each [`Self::advance`]. For the tests and the simulator.
