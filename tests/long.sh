@@ -33,7 +33,8 @@ lane stack <<END
 tests/program.sh nodes stack:: --skip $cost
 END
 if [ -n "${PMXCFS_PVE_PERL:-}" ]; then
-    cargo build --locked --release --package pmxcfs
+    # The packages as systemd/packages/build.sh selects them, so that one build serves both.
+    cargo build --locked --release --package corosync-lite --package pmxcfs --package pvecm --package pages --bin pmxcfs
 fi
 lane cost <<END
 PMXCFS_BIN=\$BIN/release/pmxcfs tests/program.sh nodes --ignored $cost
