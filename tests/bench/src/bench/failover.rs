@@ -74,19 +74,20 @@ pub struct Case {
 /// The cases of the benchmark.
 #[must_use]
 pub fn cases() -> Vec<Case> {
-    let (usual, seconds) = ((3000, 650), Duration::from_secs);
+    // The timers that `pvecm create` sets.
+    let (usual, seconds) = ((3000, 125), Duration::from_secs);
     let all = [
         ("cut", 3, usual, Fault::Cut),
         ("cut", 8, usual, Fault::Cut),
-        ("cut, pvecm timers", 3, (3000, 125), Fault::Cut),
-        ("cut, pvecm timers", 8, (3000, 125), Fault::Cut),
-        ("cut, token 8 s", 3, (8000, 650), Fault::Cut),
+        ("cut, default timers", 3, (3000, 650), Fault::Cut),
+        ("cut, default timers", 8, (3000, 650), Fault::Cut),
+        ("cut, token 8 s", 3, (8000, 125), Fault::Cut),
         ("killed", 3, usual, Fault::Killed),
         ("filtered", 3, usual, Fault::Filtered),
         (
             "reject, token 20 s",
             3,
-            (20_000, 650),
+            (20_000, 125),
             Fault::Rejects(seconds(4)),
         ),
         (
@@ -99,11 +100,11 @@ pub fn cases() -> Vec<Case> {
     let with_device = [
         ("device, split", 2, usual, Fault::Split),
         ("device, cut", 2, usual, Fault::Cut),
-        ("device, split, token 20 s", 2, (20_000, 650), Fault::Split),
+        ("device, split, token 20 s", 2, (20_000, 125), Fault::Split),
     ];
     let with_pacemaker = [
         ("pacemaker", 3, usual, Fault::Cut),
-        ("pacemaker, token 10 s", 3, (10_000, 650), Fault::Cut),
+        ("pacemaker, token 10 s", 3, (10_000, 125), Fault::Cut),
     ];
     let case = |(name, nodes, timers, fault), tenant| Case {
         name,

@@ -32,7 +32,7 @@ pub struct Arguments {
     /// Measure only rows whose name contains one of these texts
     #[arg(long, value_name = "TEXT,...", value_delimiter = ',')]
     only: Vec<String>,
-    /// Measure whole clusters with pmxcfs and default timers instead, with the second daemon only
+    /// Measure whole clusters with pmxcfs and the timers of a new cluster instead, with the second daemon only
     #[arg(long, conflicts_with_all = ["quick", "rounds", "minutes", "token", "only"])]
     clusters: bool,
     /// Measure failover and overlapping quorums instead, in pure and mixed rings
