@@ -9,9 +9,9 @@
 //! gets `disk` stores everything queued in one transaction and answers all callers; the others
 //! leave their changes to it and return. A single caller does all of this without a thread switch.
 //!
-//! Invariant: while `disk` is free, the queue only holds changes that were submitted but not yet
-//! settled: a thread that releases `disk` checks the queue afterwards, and a thread that finds it
-//! locked has queued its change before.
+//! Invariant: while `disk` is free, the queue only holds changes whose submitter has yet to try to store them. No
+//! change is left behind: a thread checks the queue after it releases `disk`, and a thread that finds `disk` locked has
+//! queued its change before.
 //!
 //! Lock order: `disk` before `working`.
 

@@ -1,7 +1,7 @@
 //! Lets readers wait while the log is behind the tree.
 //!
-//! The daemon holds a record lock on the directory of the history for that time. Readers only test for it. If they
-//! waited by taking the lock, the daemon could find it taken, and the next reader would miss a change.
+//! While the log is behind, the daemon holds a record lock on the history's directory. Readers only test for the lock.
+//! If they waited by taking it, the daemon could fail to get it, and the next reader would miss a change.
 
 use std::{
     fs::File,

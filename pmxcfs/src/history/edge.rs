@@ -50,7 +50,8 @@ pub(super) fn weight(path: &[u8], entry: &TreeEntry) -> u64 {
     if is_status(path) {
         return 0;
     }
-    // Marks outlive a forgotten secret, and must not confirm a guess of it.
+    // Only 16 bits of the checksum: marks stay in the log after a secret is forgotten, and must not
+    // confirm a guess of it.
     let content = crc32fast::hash(&entry.data()) & 0xffff;
     let stamp = [entry.writer, entry.mtime, content].map(u64::from);
     hash(path, &[entry.version, stamp[0], stamp[1], stamp[2]])
@@ -79,10 +80,11 @@ pub(super) enum Reach {
     Start = 3,
     /// Adds the author, or the time by another clock, to the change that led to this state.
     Note = 4,
-    /// A record of an earlier release, from before this state. It is the record of a change if `since` is
-    /// lower than `version`, and otherwise that of a version which was being replaced.
+    /// A record that an earlier release wrote before this state. If `since` is lower than `version`, it records a
+    /// change; otherwise it records a version that was about to be replaced.
     Old = 5,
-    /// Versions of `path` that were gone in this state must not be kept.
+    /// A request to forget `path`: its versions that were already replaced or removed in version
+    /// `since` must not be kept.
     Forget = 6,
     /// Records that belong to no known state.
     Aside = 7,
@@ -224,7 +226,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Adds a file of the log. What is left of a damaged edge is put aside.
+    /// Adds the content of a log file. The surviving records of a damaged edge go into edges of the kind `Aside`.
     pub(crate) fn read(&mut self, content: Bytes) {
         let mut parts = Vec::new();
         for frame in Frames::new(content).chain([Frame::Damage]) {

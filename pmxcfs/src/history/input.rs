@@ -11,7 +11,7 @@ pub(super) enum Input {
     Joined(u32, SideSender),
     /// The other nodes in the group.
     Others(BTreeSet<u32>),
-    /// With the ID of its sender, and its length.
+    /// A message of another node, with the ID of that node and the encoded length.
     Message(u32, Message, usize),
     /// A reader waits for a fetch.
     Reader(UnixStream),

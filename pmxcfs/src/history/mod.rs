@@ -81,7 +81,7 @@ fn directory(database: &Path) -> PathBuf {
     database.with_file_name("history")
 }
 
-/// Records changes. Ends when this is dropped.
+/// Records changes on a separate thread, which stops when this is dropped.
 #[derive(Debug)]
 pub struct History {
     dir: PathBuf,
@@ -116,8 +116,8 @@ impl History {
         })
     }
 
-    /// Begins with the tree of `backend`, carries out `pmxcfs history forget` from now on, and answers it
-    /// as `node`.
+    /// Starts recording at the current tree of `backend`. From now on, requests of `pmxcfs history forget` are carried
+    /// out, and answered in the name of `node`.
     pub(crate) fn answer_as(&self, node: &str, mountpoint: &Path, backend: &Arc<dyn Backend>) {
         self.answerer.get_or_init(|| Answerer {
             backend: Arc::downgrade(backend),
@@ -181,7 +181,7 @@ pub(crate) fn read(database: &Path) -> io::Result<Log> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Log::default()),
         opened => opened?,
     };
-    // After that time, the versions until then are shown.
+    // If the wait times out, the reader gets what is recorded so far.
     behind::wait(&opened, clock::monotonic() + READ_TIMEOUT)?;
     segments::read(&dir)
 }

@@ -16,11 +16,11 @@ use super::{
 /// Why a time names no version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unplaced {
-    /// The history begins later: at this time, if it has begun.
+    /// The time is before the start of the history. Has the time of that start, unless the history is empty.
     TooEarly(Option<u32>),
     /// The changes between these two versions are unknown.
     InHole(u64, u64),
-    /// The clocks disagree on whether the changes from one version to the other came before it.
+    /// The clocks disagree on whether the changes in this range of versions came before the requested time.
     Disputed(u64, u64),
     /// The tree of that time was replaced by an older one.
     Replaced,
@@ -103,7 +103,8 @@ impl Readings {
         votes
     }
 
-    /// The time of the version, and whether a majority of two clocks or more confirms it.
+    /// The time of the version, and whether it is confirmed: a majority of the clocks agree on it, and
+    /// they are at least two.
     fn verdict(&self) -> Option<(Span, bool)> {
         let votes = self.votes();
         let near = |centre: u32| {
@@ -115,7 +116,7 @@ impl Readings {
         if 2 * count <= votes.len() {
             return Some((Span::around(labels.chain(votes.iter().copied()))?, false));
         }
-        // Lists show the writer's time, so that one counts if it is right.
+        // Lists show the writer's time, so prefer it if it agrees with the majority.
         let right = labels.filter(|label| largest.clone().any(|vote| clocks_agree(vote, *label)));
         let span = Span::around(right).or_else(|| Span::around(largest.clone()))?;
         Some((span, count > 1))
@@ -128,7 +129,7 @@ pub(super) struct Moments {
     times: BTreeMap<u64, Span>,
     /// The versions at which the history begins, or resumes after a hole.
     starts: BTreeSet<u64>,
-    /// From when to when there was a tree that is not part of the chain.
+    /// The periods in which this node had a tree that is not part of the chain.
     detours: Vec<(u32, u32)>,
 }
 

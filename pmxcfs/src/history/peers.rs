@@ -36,7 +36,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of readers that wait for the next fetch. Further ones read the log as it is.
 const READERS_MAX: usize = 64;
 
-/// The side of the history's thread: it sends, and answers readers.
+/// The part that runs on the history's thread: it sends messages, and answers readers.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     sender: Option<SideSender>,
@@ -114,8 +114,8 @@ pub(super) fn request(dir: &Path) -> io::Result<Vec<u32>> {
     Ok(nodes.iter().copied().map(u32::from_le_bytes).collect())
 }
 
-/// Starts the thread that receives. It does not wait for the log to be written, so the
-/// messaging daemon queues nothing for it.
+/// Starts the receiving thread. It never waits for the log to be written, so messages do not pile up in the
+/// messaging daemon.
 pub(super) fn start(dir: &Path, queue: Arc<Queue>) -> io::Result<()> {
     let listener = socket::listen(dir).inspect_err(|error| {
         tracing::warn!("cannot listen for 'pmxcfs history': {error}; retrying");
@@ -160,7 +160,7 @@ impl Receiver {
             while let Some(reader) = self.listener.as_ref().and_then(socket::accept) {
                 self.queue.push(Input::Reader(reader));
             }
-            // The last daemon holds the name until its process has ended.
+            // Retry: the previous daemon holds the socket's name until its process has exited.
             if self.listener.is_none() {
                 self.listener = socket::listen(&self.dir).ok();
             }

@@ -19,13 +19,14 @@ use crate::{
     memdb::Tree,
 };
 
-/// Limits of the queue: changes, and bytes of file content that only they may hold. Beyond them, only the
-/// last tree is kept.
+/// Limits of the queue: the number of changes, and the bytes of file content that they keep in memory. Beyond either
+/// limit, only the last tree is kept.
 const CHANGES_MAX: usize = 1 << 17;
 pub(super) const BYTES_MAX: usize = 32 << 20;
-/// Most trees of other nodes that wait.
+/// The maximum number of queued steps; each tree adopted from another node adds one. Further ones are
+/// merged into the last.
 const STEPS_MAX: usize = 16;
-/// Beyond this part of the limits, the thread starts at once.
+/// Once the queue exceeds a limit divided by this, the thread starts at once instead of waiting for more changes.
 const EARLY: usize = 64;
 /// Most inputs that wait. The exchange copes with lost ones.
 const INPUTS_MAX: usize = 1024;

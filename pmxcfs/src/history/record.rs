@@ -14,7 +14,7 @@ use crate::{
 /// First bytes of each frame. The next one says what it holds.
 const MARK: [u8; 3] = *b"\xf1hv";
 const RECORD: u8 = b'1';
-/// Older readers skip these frames as damage.
+/// The frame of an edge. Older readers skip it as damage.
 pub(super) const EDGE: u8 = b'2';
 const REMOVED: u8 = 1;
 const MOVED: u8 = 2;
@@ -22,7 +22,7 @@ const AUTHOR: u8 = 4;
 const CREATED: u8 = 8;
 /// The record is part of the edge that follows it.
 const OF_EDGE: u8 = 16;
-/// The path of a gap starts with this byte. No file has it, so older readers ignore the record.
+/// The path of a gap starts with this byte. No file's path does, so older readers ignore the record.
 const GAP: &[u8] = b"\0";
 /// A gap that is "moved" to one of these stands for a version that was forgotten. No file has such a path.
 const ERASED: &[u8] = b"\0";
@@ -30,8 +30,8 @@ const ERASED_CREATION: &[u8] = b"\0new";
 /// Most bytes of a record besides the content of the file: two paths, each as long as a tree of
 /// usual depth allows.
 const HEAD_MAX: usize = 1 << 20;
-/// How many bytes of records that turn out to be damaged are checked in one file. Content that looks
-/// like records must not keep a reader busy.
+/// Reading a file stops after this many bytes of frames with a wrong checksum. File content that looks like records
+/// must not keep a reader busy.
 const DAMAGED_MAX: usize = 256 << 20;
 
 /// What happened to a file.

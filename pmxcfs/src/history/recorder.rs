@@ -23,7 +23,8 @@ const OMITTED_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Round {
     pub(super) edges: Vec<Edge>,
-    /// Changes since the last one that has a record. A later edge includes and replaces it.
+    /// The edge for the changes since the last one that has a record. It is provisional: a later edge includes
+    /// and replaces it.
     pub(super) open: Option<Edge>,
     /// How many records were dropped.
     pub(super) lost: u64,
@@ -103,14 +104,15 @@ impl Recorder {
         self.keeper.change(edge, &changes, made, steady);
     }
 
-    /// Joins each edge that has no version with the next one.
+    /// Collects the keeper's edges. An edge that records no version of a file is joined with the next one.
     fn gather(&mut self, steady: u64) {
         for mut edge in self.keeper.take_edges(steady) {
             if edge.before == edge.after && edge.entries.is_empty() {
                 continue;
             }
             let has_version = edge.entries.iter().any(|it| it.kind != Kind::Gap);
-            // A status file must not lend its time to the changes before it: its clock is not checked.
+            // A joined edge has the time of its last change. So end the open edge before a change of a status file,
+            // whose time is not checked against other clocks.
             let is_status = edge.before == edge.after;
             let ends_before = |open: &mut Edge| is_status && open.before != open.after;
             self.round
@@ -144,7 +146,7 @@ impl Recorder {
         let (since, root) = (old.root().version, new.root());
         let is_later = is_later || descends(&old, new);
         let (mut entries, mut room, lost) = (Vec::new(), TRANSFER_MAX, self.round.lost);
-        // What is replaced comes first: the rest is in the tree.
+        // The replaced versions get the room first, since the new ones are still in the tree.
         let replaced = changes.iter().filter_map(|it| {
             let before = it.before.as_ref().filter(|it| !it.is_dir())?;
             Some(saved(&it.path, before, since))
@@ -191,7 +193,8 @@ impl Recorder {
         self.take_round()
     }
 
-    /// What followed the edge `last` may not be in the log.
+    /// Continues after a failed write. What followed the edge `last` may be missing from the log, so
+    /// the next edge is a gap.
     pub(super) fn resume(&mut self, last: Option<&Edge>, now: u32) {
         let mut edge = Edge::at(Reach::Start, self.tree.root().version, self.mark, now);
         if let Some(last) = last {

@@ -1,7 +1,8 @@
 //! The socket on which a command asks the daemon of a database to fetch history.
 //!
-//! It is abstract: a socket file next to the database makes backup programs fail, and a command knows
-//! the database, but not the run-time directory. Such a socket has no mode, so each end checks the other.
+//! The socket is in the abstract namespace: a socket file next to the database makes backup programs fail, and a
+//! command knows the database but not the run-time directory. An abstract socket has no permissions, so each end checks
+//! the user of the other.
 
 use std::{
     fs, io,
@@ -25,7 +26,7 @@ use crate::files::directory_of;
 /// Where version 0.1.1 listens, in the directory of the log.
 const OLD: &str = "fetch.sock";
 
-/// Users may delete `log` at any time, so the name is that of the directory above it.
+/// Users may delete the directory `log` at any time, so the socket is named after the device and inode of its parent.
 fn address(log: &Path) -> io::Result<SocketAddr> {
     let dir = fs::metadata(directory_of(log))?;
     SocketAddr::from_abstract_name(format!("pmxcfs-history-{}-{}", dir.dev(), dir.ino()))

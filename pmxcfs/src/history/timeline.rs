@@ -31,11 +31,11 @@ pub(crate) enum State<'a> {
 /// How a record is related to the present tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Origin {
-    /// It is part of its past.
+    /// The record is part of the tree's past.
     Own,
-    /// No known changes lead from it to this tree.
+    /// No known changes lead from the record to this tree.
     Other,
-    /// It is not the cluster's, and only this node has it.
+    /// The record is not part of the cluster's history, and only this node has it.
     Local,
 }
 
@@ -106,7 +106,7 @@ impl Line {
         self.facts = own.map(|it| it.entry.clone()).collect();
         kept.sort_by_key(Listed::order);
         for it in kept {
-            // The only version in that gap was saved after all.
+            // Drop a gap whose only version was saved after all.
             let version = it.entry.record.version;
             self.listed.pop_if(|last| {
                 last.entry.kind == Kind::Gap && last.entry.record.version == version
@@ -157,7 +157,8 @@ fn is_same(one: &Entry, other: &Entry) -> bool {
 
 fn absorb(kept: &mut Listed, twin: Listed, in_cluster: bool) {
     let (entry, other) = (&mut kept.entry, twin.entry);
-    // Other nodes get only the records in the past of the tree, and must have the same list.
+    // In a cluster, take no author from a record of another origin. Other nodes do not get such records, and
+    // must show the same list.
     if twin.origin == kept.origin || !in_cluster {
         entry.record.author = entry.record.author.or(other.record.author);
     }
@@ -260,7 +261,8 @@ impl Timeline {
         for entry in log.loose.iter().filter(|it| !it.record.path.is_empty()) {
             let record = &entry.record;
             if record.author.is_some() {
-                // Within a moment, they wrote new files in the order of their names.
+                // A lower version means another database only after a pause: those releases recorded files that were
+                // new at the same moment in the order of their names.
                 let is_later = record.time.saturating_sub(last.1) > PAUSE_MIN;
                 era += usize::from(record.version < last.0 && is_later);
                 last = (record.version, record.time);
@@ -348,7 +350,7 @@ impl Timeline {
                 until,
                 is_blind: false,
             }));
-        // They did not note where a gap ends, either.
+        // Version 0.1.0 did not record where a gap ends either, so extend each gap to the file's next version.
         for line in self.lines.values_mut() {
             let mut next = floor.saturating_add(1);
             for entry in line.facts.iter_mut().rev() {
@@ -373,7 +375,7 @@ impl Timeline {
         holes.min_by_key(|hole| hole.since)
     }
 
-    /// If that version may have had files of which the history knows nothing: the stretch that is missing.
+    /// The missing range of versions, if the tree at `version` may have had files of which the history knows nothing.
     pub(crate) fn doubt(&self, version: u64) -> Option<(u64, u64)> {
         let hole = self.hole_at(version);
         let hole = hole.or(self.blind_between(version, u64::MAX));
@@ -404,8 +406,8 @@ impl Timeline {
         hiding.map(|hole| (hole.since, hole.until)).max()
     }
 
-    /// The same for the files of a directory, in a list that begins with version `first`. A hole before the
-    /// first recorded change only means that the history begins later.
+    /// Like `lacks_versions`, for the files of a directory, in a list that begins with version `first`. A hole before
+    /// the first recorded change only means that the history begins later.
     pub(crate) fn lacks_changes(&self, files: &[&Line], first: u64) -> Option<(u64, u64)> {
         let holes = self.holes.iter();
         let within = holes.filter(|hole| hole.since >= self.first_change && hole.until >= first);

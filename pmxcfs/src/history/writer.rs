@@ -44,7 +44,7 @@ struct Disk {
     dir: PathBuf,
     limits: Limits,
     segments: Segments,
-    /// Known from the first published tree on.
+    /// `None` until the first tree is published.
     recorder: Option<Recorder>,
     /// The last closed edge that was written, without its records.
     last: Option<Edge>,
@@ -223,14 +223,14 @@ impl Disk {
             if let Err(error) = self.erase(&request.path, request.version) {
                 tracing::warn!("cannot remove a forgotten file from the history: {error}");
             }
-            // The other nodes have noted it too.
+            // A failure is ignored, since the other nodes have recorded the request too.
             self.bar(request).unwrap_or_default();
             return None;
         }
         let log = self.whole_log();
         let present = self.present_files();
         let entries: Vec<_> = log.iter().flat_map(Log::entries).collect();
-        // Offline changes have versions of their own, which may be above that of the request.
+        // Erase all versions: offline changes are numbered separately, and may be above the version of the request.
         let all = entries.iter().copied().chain(&present);
         let eraser = Eraser::new(all, &request.path, u64::MAX);
         let remains = Remains::new(&eraser);
@@ -269,7 +269,7 @@ impl Disk {
         segments::read(&self.dir)
     }
 
-    /// Removes the versions of a path, and of its copies, that were gone in this version of the tree.
+    /// Removes the versions of a path, and of its copies, that were replaced or removed by this version of the tree.
     fn erase(&mut self, path: &[u8], version: u64) -> io::Result<()> {
         let eraser = Eraser::new(self.whole_log()?.entries(), path, version);
         self.segments.rewrite(|log| eraser.erase_all(log))

@@ -37,7 +37,8 @@ impl Caller {
         result
     }
 
-    /// Makes a callback serve the process that this thread is serving, wherever it runs.
+    /// Wraps a callback so that the changes it proposes are attributed to the current caller, on
+    /// whichever thread it runs.
     pub fn keep<T>(callback: impl FnOnce(T) + Send) -> impl FnOnce(T) + Send {
         let caller = Self::current();
         move |result| Self::serve(caller, || callback(result))
@@ -77,7 +78,7 @@ impl Author {
         Self { uid, text }
     }
 
-    /// Command and task user in one text. Earlier versions read it up to the zero between them.
+    /// The command and the task's user, separated by a zero byte. Earlier releases read only up to that byte.
     #[doc(hidden)]
     #[must_use]
     pub fn stored(&self) -> &[u8] {
@@ -85,14 +86,14 @@ impl Author {
         &self.text[..last.map_or(0, |last| last + 1)]
     }
 
-    /// The author for a process, which waits for its request and therefore still exists.
+    /// Looks the caller up in `/proc`. The process is waiting for its request, so it still exists.
     fn of_process(Caller { uid, pid }: Caller) -> Self {
         let mut buffer = [0; COMMAND_MAX + 1];
         let read =
             File::open(format!("/proc/{pid}/comm")).and_then(|mut file| file.read(&mut buffer));
         // Without a name, the user is still known.
         let name = buffer[..read.unwrap_or(0)].trim_ascii_end();
-        // Reading a title locks the memory of the process, so only that of a task is read.
+        // Reading `cmdline` locks the memory of the process, so it is read only for a task.
         let title = || fs::read(format!("/proc/{pid}/cmdline")).ok();
         match name
             .starts_with(TASK)

@@ -165,8 +165,8 @@ pub trait Backend: Send + Sync + 'static {
         done(self.propose(op));
     }
 
-    /// Like [`Backend::submit`], for a write that depends on the content of the file in the tree `seen`:
-    /// [`ProposeError::Outdated`] if that of another member has replaced the tree since.
+    /// Like [`Backend::submit`], for a write that depends on the content of the file in the tree `seen`. Fails with
+    /// [`ProposeError::Outdated`] if another member's tree has replaced `seen` since.
     fn submit_for(&self, _seen: &Tree, op: Op, done: Done) {
         self.submit(op, done);
     }
@@ -183,8 +183,8 @@ pub trait Backend: Send + Sync + 'static {
         self.submit_for(seen, op, done);
     }
 
-    /// Returns at once while this node holds a read lease. Otherwise waits until it has caught up, or
-    /// for 2 s, after which it is read-only. To be called before a read is answered.
+    /// Returns at once while this node holds a read lease. Otherwise waits until the node has caught up; if that takes
+    /// too long, gives up and leaves the node read-only. To be called before a read is answered.
     fn catch_up(&self) {}
 
     /// Whether the kernel may cache an answer that is given now.
@@ -199,7 +199,7 @@ pub trait Backend: Send + Sync + 'static {
         self.settle();
     }
 
-    // Both are optional, so their defaults cannot call each other.
+    // An implementation may omit both this and `commit_submitted`, so this default must not call back.
     #[doc(hidden)]
     #[deprecated = "renamed to `commit_submitted`"]
     fn settle(&self) {}

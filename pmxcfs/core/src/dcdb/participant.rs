@@ -42,16 +42,16 @@ pub(super) enum Event {
         own: Option<u64>,
         delivery: Delivery,
         version: u64,
-        /// `None` if no caller waits for it.
+        /// How the members report the change to its writer; `None` if no caller waits for the message.
         route: Option<Route>,
     },
-    /// The tree is another one. See [`SetAside`] for the other fields.
+    /// The working tree was replaced. See [`SetAside`] for the other fields.
     Replaced {
         tree: Box<Tree>,
         warning: Option<String>,
         is_continued: bool,
     },
-    /// The cluster configuration may have changed, by this process or not.
+    /// The cluster configuration may have changed. `reload`: whether this node requests the reload.
     Conf {
         reload: bool,
     },
@@ -73,14 +73,14 @@ pub(super) enum Event {
         from: MemberId,
         degrades: bool,
     },
-    /// That has begun a new session, at this version.
+    /// A switch has begun a new session, at this version.
     Switched(u64),
-    /// This member must leave, since its database is not of this cluster. With a tie, that is not
-    /// known of which member.
+    /// This member must leave, because its database is from another cluster. `is_tie`: both clusters have equal votes
+    /// here, so it is unknown which side is the foreign one.
     Refused {
         is_tie: bool,
     },
-    /// Another member has left for that reason.
+    /// Another member has left because its database is from another cluster.
     Foreign(MemberId),
     Control(MemberId, Control),
     /// A member of the session takes direct notes.
@@ -94,8 +94,8 @@ pub(super) enum Event {
 pub(super) enum Admission {
     Applied,
     NoQuorum,
-    /// This member is alone, and still waits for the others to come back. Their tree would replace a change
-    /// that was under way when they left, so it is sent again later.
+    /// This member is alone, and still waits for the others to come back. If it applied a change that was under way
+    /// when they left, their tree would undo it. So the change is sent again later.
     Postponed,
 }
 
@@ -112,7 +112,7 @@ pub(super) struct Participant {
     /// Seconds since 1970.
     unix: u32,
     is_alone: bool,
-    /// Of the message that is delivered next.
+    /// The route and sequence number of the message that is delivered next.
     announced: (Route, u64),
     election: Option<Election>,
     elected: Option<Elected>,
@@ -248,7 +248,7 @@ impl Participant {
         self.candidacy.has_running_tree()
     }
 
-    /// That member has excluded this one.
+    /// `member` has excluded this process from a synchronization.
     pub(super) fn excluded_by(&mut self, member: MemberId) {
         if self.candidacy.runs_with(member.node) {
             self.standing.leave_behind();
@@ -261,7 +261,7 @@ impl Participant {
         let Some(session) = self.session.as_ref().filter(|_| self.elected.is_none()) else {
             return;
         };
-        // A member that has dropped out of the ring may have other changes, and then must get another session.
+        // The ID depends on the tree, so that a dropout with other changes ends up in a different session.
         let id = ledger::name_after(session.id, self.replica.tree());
         let Some(successor) = session.successor(id) else {
             return;
@@ -319,7 +319,7 @@ impl Participant {
         self.replica.reset(tree, now);
     }
 
-    /// No more notes count, and none are sent.
+    /// Ends the session. Until the next one begins, this member neither counts nor sends notes about progress.
     fn end_session(&mut self) {
         let begun = self.session.take().filter(|_| self.elected.is_none());
         if let Some(session) = begun.filter(|it| self.standing.unproven_session() == Some(it.id)) {
@@ -380,7 +380,8 @@ impl Participant {
         self.standing
             .begin(elected, version, term_of(session.kind), peers);
         if session.is_degraded() {
-            // It may make no change, but answer earlier ones. From the record, a returning member sees that the others had those.
+            // Record the session even if it makes no change: it may answer the callers of earlier changes, and the
+            // record shows a returning member that the others had those changes.
             self.standing.enter(session.id, version);
         }
         let nodes = session
@@ -391,8 +392,8 @@ impl Participant {
         self.events.push_back(event(version));
     }
 
-    /// Records how far the changes are known to be in the order of the ring. A note can overtake the changes that
-    /// wait for the end of a synchronization.
+    /// Records how far the changes are proven. That is capped at the tree's version, because a note can overtake
+    /// changes that are queued until a synchronization ends.
     fn mark_proven(&mut self) {
         let version = self.version();
         let Some(session) = self.session.as_ref().filter(|_| self.elected.is_none()) else {
@@ -403,7 +404,7 @@ impl Participant {
         } else if let Some(reported) = session.reported()
             && self.standing.mark_reported(session.id, reported, version)
         {
-            // No other transaction may follow.
+            // Store the proof now, since there may be no later transaction to carry it.
             self.events.push_back(Event::Ledger(Vec::new()));
         }
     }
@@ -551,7 +552,7 @@ impl App for Participant {
     }
 
     fn note(&mut self, from: MemberId, note: Bytes) {
-        // What a later version adds is of no concern to this one.
+        // Notes that cannot be decoded are ignored: they may be from a later release.
         match (Note::decode(note), &mut self.session) {
             (Ok(Note::Refused), _) => self.events.push_back(Event::Foreign(from)),
             (Ok(Note::Control(it)), _) => self.events.push_back(Event::Control(from, it)),
@@ -594,8 +595,8 @@ impl App for Participant {
             .session
             .as_ref()
             .map_or((0, Kind::Minority), |it| (it.id, it.kind));
-        // Whether a majority has a change shows in its notes. The loss of quorum may overtake a change
-        // that the others commit.
+        // A majority's or a degraded session applies a change even without quorum, because the loss of quorum may be
+        // reported before a change that the others commit. The members' notes decide whether it is committed.
         let is_degraded = self.session.as_ref().is_some_and(Session::is_degraded);
         let is_safe = (matches!(kind, Kind::Majority(_)) || is_degraded) && self.drops_waiting();
         self.replica
@@ -605,7 +606,8 @@ impl App for Participant {
         let receipts = self.tree().find(RECEIPTS).cloned();
         let (route, count) = std::mem::take(&mut self.announced);
         let route = (message.0 != subtype::UNLOCK_REQUEST).then_some(route);
-        // Changes from before the session were dropped, and no caller's is sent too early.
+        // Whether the writer is known to accept offline changes. Messages from before the session were dropped, and a
+        // member sends a caller's change only once it accepts them. An unlock is sent without that wait.
         let is_accepted =
             is_degraded || self.drops_waiting() && from != self.own && message.0 != subtype::UNLOCK;
         let delivery = self.replica.deliver(now, from, own, message);

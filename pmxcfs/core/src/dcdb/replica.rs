@@ -201,8 +201,8 @@ impl Replica {
         }
     }
 
-    /// Evaluates the states of all members. `sender` gets the leader and the members with its tree, and chooses which of them
-    /// sends the updates.
+    /// Evaluates the states of all members. `sender` chooses the member that sends the updates, given the leader's
+    /// index and which members have the leader's tree.
     pub(super) fn compare(
         &mut self,
         states: &[(MemberId, Bytes)],
@@ -259,7 +259,8 @@ impl Replica {
             .push_back(Effect::Applied { change, own: None });
     }
 
-    /// The operation as its mark wants it; `None` if its condition does not hold.
+    /// Applies a mark to an operation: an append gets the end of the file as its offset. `None` if the mark's condition
+    /// on the version does not hold.
     pub(super) fn marked(&self, mut op: Op, mark: Mark) -> Option<Op> {
         let entry = || self.tree.find(op.path());
         match mark {

@@ -1,7 +1,7 @@
 //! Decides when a change is confirmed.
 //!
-//! A session lasts from one synchronization to the next, or until it is degraded or restored. Its members tell each other how far they
-//! have come, in versions of the tree:
+//! A session lasts from one synchronization to the next, or until it is degraded or restored. Its members tell each
+//! other how far they have come, in versions of the tree:
 //!
 //! | a version is | when |
 //! |---|---|
@@ -9,8 +9,8 @@
 //! | confirmed, and its caller answered | it is committed, and every member that holds a read lease shows it |
 //! | durable, and `fsync` answered | a majority has it on disk |
 //!
-//! A note in the ring proves by its place that its sender has this member's changes. A direct report
-//! proves it by a digest.
+//! A member must know that the sender of a report has the same changes as itself. A note in the ring shows that by its
+//! place in the order of delivery, and a direct report by a digest of the changes.
 //!
 //! A member that drops out of the ring can miss changes and apply later ones in their place, before it
 //! learns of that. A version is *proven* once a poll that names it has been delivered: its sender was still
@@ -39,10 +39,11 @@ use crate::wire::{
 pub(super) enum Kind {
     /// Members that confirm changes are a majority; with the term of the session.
     Majority(u64),
-    /// A majority only with legacy members, which confirm nothing. They are taken to have what was
-    /// sent before a note that came back.
+    /// The members are a majority only if legacy members are counted. Legacy members confirm nothing, so they are
+    /// assumed to have a change once a note sent after it has been delivered.
     Mixed,
-    /// No majority, or none that keeps up. With quorum all the same, its changes are offline changes.
+    /// The members are no majority, or too few of them keep up. If they have quorum anyway, their changes are
+    /// offline changes.
     Minority,
 }
 
@@ -51,7 +52,7 @@ pub(super) enum Kind {
 pub(super) enum Owed {
     /// The promise for the term, which takes a sync.
     Promise,
-    /// A change, which takes none.
+    /// A change, which needs no sync.
     Change,
     /// The sync that a caller has asked for.
     Sync,
@@ -64,18 +65,18 @@ impl<F: Fn(MemberId) -> bool + Copy> HasLease for F {}
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Peer {
-    /// According to its notes in the ring.
+    /// The peer's progress according to its notes in the ring.
     noted: Progress,
-    /// The most that it has reported directly, about changes that this member has too.
+    /// The peer's furthest direct report whose digest matches this member's changes.
     reported: Report,
     /// A report about a version that this member has yet to reach.
     early: Option<Report>,
-    /// The version that it must have seen before callers wait for it again.
+    /// Set while the peer is skipped: the version that it must show before callers wait for it again.
     skipped: Option<u64>,
 }
 
 impl Peer {
-    /// By either route.
+    /// The furthest progress that the peer has reported, in the ring or directly.
     fn progress(&self) -> Progress {
         let (noted, reported) = (self.noted, self.reported);
         Progress {
@@ -107,7 +108,7 @@ impl Peer {
 pub(super) struct Session {
     pub(super) id: u64,
     pub(super) kind: Kind,
-    /// If it is degraded, the term of the majority's session that it follows.
+    /// For a degraded session, the term of the majority's session before it.
     degraded_from: Option<u64>,
     /// Whether its members record proven versions.
     know_proofs: bool,
@@ -116,18 +117,18 @@ pub(super) struct Session {
     /// The members that confirm changes, this one included.
     peers: BTreeMap<MemberId, Peer>,
     legacy: Vec<MemberId>,
-    /// What legacy members are taken to have.
+    /// The version that legacy members are assumed to have stored.
     presumed: u64,
-    /// The last progress of this member that has come back.
+    /// The progress in this member's last note that the ring has delivered back to it.
     pub(super) returned: Progress,
-    /// The version of the tree with which it began.
+    /// The version of the tree at the start of the session.
     start: u64,
     chain: Chain,
     /// The highest version that may be shown to readers.
     committed: u64,
     /// The highest version that a writer has called committed.
     told: u64,
-    /// The highest proven version, if notes in the ring wait for that.
+    /// The highest proven version; `None` if notes in the ring count without a proof.
     proven: Option<u64>,
 }
 
@@ -145,7 +146,7 @@ impl Session {
         } else {
             Kind::Minority
         };
-        // If a commit needs all members, none has other changes.
+        // Proofs guard against dropouts. If a commit needs every member, no member can have other changes in its place.
         let is_spare = |spare| votes.is_majority(nodes().filter(|node| *node != spare));
         let needs_proofs = members.know_proofs && legacy.is_empty() && nodes().any(is_spare);
         Self {
@@ -167,8 +168,8 @@ impl Session {
         }
     }
 
-    /// The session of the same members that follows without a synchronization: a degraded one after a majority's,
-    /// and a majority's with the next term after a degraded one. No other session has a successor.
+    /// The next session of the same members, begun without a synchronization. A majority's session is followed by a
+    /// degraded one, and a degraded one by a majority's with the next term. No other session has a successor.
     pub(super) fn successor(&self, id: u64) -> Option<Self> {
         let members = Members {
             confirming: self.peers.keys().copied().collect(),
@@ -250,8 +251,8 @@ impl Session {
         self.chain.near(version)
     }
 
-    /// The progress of this member counts before its note comes back. `noted`: as far as it may say so in
-    /// the ring.
+    /// Records this member's own progress, which counts without waiting for its note to be delivered. `noted`: the part
+    /// of `progress` that it may report in the ring.
     pub(super) fn set_own(&mut self, progress: Progress, noted: Progress) {
         let Some(peer) = self.peers.get_mut(&self.own) else {
             return;
@@ -275,13 +276,14 @@ impl Session {
         }
     }
 
-    /// A writer has found this version committed, with this member's digest.
+    /// A writer has announced that this version is committed, after checking this member's digest.
     pub(super) fn handle_commit(&mut self, version: u64) {
         self.told = self.told.max(version.min(self.chain.last().version));
         self.committed = self.committed.max(self.told);
     }
 
-    /// The other members, each with the version that it may be told is committed, if it does not show that.
+    /// The members that do not show a committed version yet, each with the version to announce to it as committed. That
+    /// is never above the version that the member has reported directly.
     pub(super) fn unaware(&self) -> impl Iterator<Item = (MemberId, u64)> {
         self.peers.iter().filter_map(|(member, peer)| {
             let version = self.committed.min(peer.reported.applied.version);
@@ -374,15 +376,15 @@ impl Session {
         applied.min().unwrap_or(0)
     }
 
-    /// In the session of a minority, the other nodes with the version that each has reported. They have the same
-    /// changes up to it, even if the ring breaks.
+    /// In a minority's session, the other nodes, each with the version that it has reported. Up to that version the
+    /// node has the same changes as this one, even if the ring breaks.
     pub(super) fn reports(&self) -> impl Iterator<Item = (u32, u64)> {
         let is_wanted = |id: &MemberId| self.kind == Kind::Minority && *id != self.own;
         let others = self.peers.iter().filter(move |(id, _)| is_wanted(id));
         others.map(|(id, it)| (id.node, it.noted.stored.max(self.start)))
     }
 
-    /// The highest version that all of them have reported.
+    /// In a minority's session, the highest version that all other nodes have reported.
     pub(super) fn reported(&self) -> Option<u64> {
         self.reports().map(|(_, version)| version).min()
     }
@@ -448,8 +450,8 @@ impl Session {
         self.holders(1).any(|holder| holder == member)
     }
 
-    /// The members whose disks are waited for: to establish the term, to commit `version`, or to make
-    /// `wanted` durable. Each with a number that grows as its disk or the majority gets on.
+    /// The members whose disks are needed to establish the term, to commit `version`, or to make `wanted` durable. Each
+    /// comes with what it owes, and with a counter that grows whenever its disk or the majority makes progress.
     pub(super) fn storing(
         &self,
         version: u64,
@@ -496,8 +498,8 @@ impl Session {
         skipped.map(|(member, _)| member.node)
     }
 
-    /// Whether this member and any other one are a majority. It then learns of a commit from the
-    /// note of the writer, and can report `stored` and `shown` at once.
+    /// Whether this member forms a majority with each single other member. The writer's note then suffices to commit a
+    /// change here, so this member can report `stored` and `shown` in one note.
     pub(super) fn commits_in_pairs(&self) -> bool {
         let pair = |other: &MemberId| self.votes.is_majority([self.own.node, other.node]);
         matches!(self.kind, Kind::Majority(_))

@@ -87,7 +87,8 @@ pub trait Storage: Send {
     /// Sets how long to wait while another process has the database locked; default:
     /// [`BusyTimeout::Usual`].
     ///
-    /// Must be implemented: the default only serves those who implement its former name.
+    /// Must be implemented. The default exists only for implementations that still define
+    /// `set_patience`, its former name.
     fn set_busy_timeout(&mut self, timeout: BusyTimeout) {
         #[expect(deprecated)]
         self.set_patience(timeout);
@@ -150,8 +151,8 @@ pub trait Storage: Send {
     /// If the backup could not be written.
     fn backup(&mut self) -> Result<(), StorageError>;
 
-    /// Like [`Storage::backup`], but later transactions need not wait until the backup is durable. The
-    /// next [`Syncer::sync`] does; if the backup fails by then, that is only logged.
+    /// Like [`Storage::backup`], but later transactions need not wait until the backup is durable. The next
+    /// [`Syncer::sync`] waits for it; a failure at that stage is only logged.
     ///
     /// # Errors
     /// If the backup could not be written.

@@ -22,7 +22,8 @@ pub(super) type Key = (u64, u64);
 
 /// The minimum number of keys in a window, and the maximum number of windows.
 const WINDOW: usize = 1024;
-/// The size at which an answer ends. Version 0.1.1 gets it as one message, and changes wait behind that.
+/// An answer is cut off once it has this size. Version 0.1.1 gets it as one message, and changes wait
+/// behind that message.
 const GIVE_MAX: usize = 64 << 10;
 /// A larger edge is not sent to other nodes. Only a jump can be that large.
 const EDGE_MAX: usize = MESSAGE_MAX - 2 * GIVE_MAX;
@@ -130,7 +131,8 @@ pub(super) fn windows(firsts: BTreeSet<u64>) -> Vec<(u64, u64)> {
     firsts.iter().copied().zip(lasts).collect()
 }
 
-/// What only the node that recorded an edge knows about its last change. It travels without the content.
+/// A note with what only the recording node knows about the last change of an edge: its author, or a disputed time. The
+/// note carries no file content.
 pub(super) fn note(edge: &Edge) -> Option<Edge> {
     let last = edge.entries.iter().filter(|it| is_shared(it));
     let mut last = last.filter(|it| it.record.version == edge.version);
@@ -143,7 +145,8 @@ pub(super) fn note(edge: &Edge) -> Option<Edge> {
     })
 }
 
-/// Whether two clocks differ on a change that is more than one of a status file.
+/// Whether the writer's clock and the recording node's disagree on the time of an edge. Edges that change only status
+/// files do not count.
 pub(super) fn is_disputed(edge: &Edge) -> bool {
     edge.clocks_differ() && (edge.before != edge.after || edge.reach == Reach::Note)
 }
@@ -157,7 +160,8 @@ pub(super) fn reading(edge: &Edge, node: u32) -> Option<Edge> {
     })
 }
 
-/// Each node keeps its own samples of a status file.
+/// Whether a record counts when nodes compare their logs. Each node keeps its own samples of a status file, so only the
+/// creation and removal of such a file count.
 fn is_shared(entry: &Entry) -> bool {
     !is_status(&entry.record.path) || entry.is_removal() || entry.kind == Kind::Creation
 }

@@ -30,7 +30,7 @@ pub(in crate::history) struct Want {
     pub(in crate::history) keys: Vec<u64>,
     /// Only edges below this version.
     pub(in crate::history) below: u64,
-    /// Paths whose versions before these were forgotten.
+    /// The paths that the sender has forgotten, each with the version of the tree before which its records are erased.
     pub(in crate::history) forgotten: Vec<(Bytes, u64)>,
     /// Most bytes of edges in the first message of the answer. Version 0.1.1 neither sends nor reads this.
     pub(in crate::history) room: Option<usize>,
@@ -43,13 +43,14 @@ pub(in crate::history) enum Body {
     /// The first versions of the windows in which the sender has other keys.
     Offer(Vec<u64>),
     Want(Want),
-    /// The next bytes of edges that exceed the room. [`Body::Give`] has the last ones.
+    /// The next part of an answer that is larger than the requested room. [`Body::Give`] carries the last part.
     Part(Bytes),
-    /// Asks for the bytes after a part, with the room for them, and under the number of the request.
+    /// Asks for the next part, of at most this many bytes. The message repeats the number of the request.
     More(usize),
     /// Edges, and the version below which there are more; 0 if there are none.
     Give(Bytes, u64),
-    /// To all: who made the sender's last changes, and when it saw those of a node with another time.
+    /// To all: the authors of the sender's last changes, and the sender's own time for changes on which the
+    /// clocks disagree.
     Notes(Bytes),
 }
 
@@ -57,7 +58,7 @@ pub(in crate::history) enum Body {
 pub(in crate::history) struct Message {
     /// ID of a node; 0 for all.
     pub(in crate::history) to: u32,
-    /// An answer repeats that of its request.
+    /// Identifies a request; the answer has the same number.
     pub(in crate::history) number: u32,
     pub(in crate::history) body: Body,
 }

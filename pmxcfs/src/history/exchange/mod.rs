@@ -1,14 +1,14 @@
 //! Fetches the edges that other nodes have. Free of I/O.
 //!
-//! A node fetches when it returns, and whenever its history is read: it sends the sums of its keys, window
-//! by window, and asks each node that has other sums for the edges with other keys. It asks for a little at a
-//! time, at the [`Pace`] of the ring, because changes wait while the ring carries an answer. For the same reason, a
-//! fetch that no reader waits for rests most of the time.
+//! A node fetches when it returns, and whenever its history is read. It divides the versions into windows, and sends
+//! the sum of its keys in each. If another node's sum differs, it asks that node for the edges whose keys it lacks. It
+//! asks for a little at a time, at the [`Pace`] of the ring, because changes wait while the ring carries an answer. For
+//! the same reason, a fetch that no reader waits for rests most of the time.
 //!
 //! Changes cause no messages, except that their authors and disputed times are announced in batches.
 //!
-//! Invariants: only members with quorum take part, and they give only the past of their present tree. A lost
-//! message costs versions, but never makes a wrong one: the chain shows what is missing.
+//! Invariants: only members with quorum take part, and they send only edges that led to their present tree. A lost
+//! message can leave versions missing, which the chain shows, but never produces a wrong version.
 
 mod catalog;
 mod message;
@@ -39,11 +39,12 @@ use crate::dcdb::commit::Pace;
 
 /// How long a node has to answer, and how long the catalog and the rest of an answer are kept after their last use.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A fetch in the background works for this long, and then rests. On a slow link it fills the ring, and a save needs many
-/// round trips.
+/// A background fetch works for `SPELL`, and then pauses for `REST`. On a slow link it fills the ring, which delays
+/// each of the many round trips of a save.
 const SPELL: Duration = Duration::from_millis(500);
 const REST: Duration = Duration::from_secs(2);
-/// It asks for no more than this at once. It can take minutes, and a link that was fast may be congested by then.
+/// The most bytes that a background fetch asks for at once. Such a fetch can take minutes, and a link that was fast may
+/// become congested in that time.
 const BACKGROUND_ROOM: usize = 16 << 10;
 /// The time between two batches of notes.
 const NOTES_INTERVAL: Duration = Duration::from_secs(1);
@@ -68,7 +69,7 @@ pub(super) struct Room {
 }
 
 impl Room {
-    /// A log that is nearly full does not go further back: it would fetch again what it has just deleted.
+    /// A nearly full log takes no edges from before its start, since it would fetch again what it has just deleted.
     pub(super) fn new(limit: u64, size: u64, oldest: u64) -> Self {
         let free = (limit / 4 * 3).saturating_sub(size);
         let oldest = u32::try_from(oldest).ok().filter(|_| free > 0);
@@ -137,7 +138,7 @@ impl Fetch {
     }
 }
 
-/// What is left of an answer, until its node asks for more.
+/// The rest of an answer, kept until the asking node requests more.
 #[derive(Debug)]
 struct Unsent {
     /// The number of the request.
@@ -197,12 +198,13 @@ impl Exchange {
         self.is_due = true;
     }
 
-    /// Fetches for a reader, who is not kept waiting if that is impossible.
+    /// Fetches for a waiting reader. If no fetch is possible, the reader is answered at once.
     pub(super) fn fetch_now(&mut self) {
         self.is_awaited = true;
     }
 
-    /// Drops all that was read from the log: records were erased, and must be neither given nor taken.
+    /// Drops all that was read from the log, and restarts a running fetch. Records were erased, and must be neither
+    /// sent to other nodes nor taken back from them.
     pub(super) fn interrupt(&mut self) {
         self.catalog = None;
         self.unsent.clear();

@@ -1,7 +1,8 @@
 //! Finds the records of a path and of its copies, and removes them. Free of I/O.
 //!
-//! The records of the path disappear. Those of a copy become marked gaps: without a gap, the version
-//! before it would seem to have lasted, and the mark keeps other nodes from handing the content back.
+//! The records of the path are deleted. The records of a copy become gaps that are marked as erased. Without the gap,
+//! the copy's previous version would seem to have lasted longer; without the mark, the content could be fetched back
+//! from other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,7 @@ struct Move<'a> {
 #[derive(Debug)]
 pub(in crate::history) struct Eraser {
     path: Vec<u8>,
-    /// Only versions that were gone in this version of the tree are removed.
+    /// Only versions of a file that were replaced or removed by this version of the tree are erased.
     version: u64,
     /// Every content that the path or one of its copies has had.
     pub(super) contents: BTreeSet<Bytes>,
@@ -158,7 +159,7 @@ impl Eraser {
     }
 }
 
-/// All renames. Either of the two records of one may be missing: a busy file's versions are left out.
+/// All renames. A rename has two records, and either may be missing because the log leaves out versions of busy files.
 fn moves<'a>(entries: &[&'a Entry]) -> Vec<Move<'a>> {
     let mut by_path = BTreeMap::<_, BTreeMap<_, &Entry>>::new();
     for entry in entries {
@@ -197,7 +198,8 @@ pub(in crate::history) struct Forgotten {
     pub(in crate::history) paths: Vec<(Bytes, u64)>,
     /// Path, version and writer of each copy that was erased.
     erased: BTreeSet<(Bytes, u64, u32)>,
-    /// Moves to a forgotten path. Edges arrive newest first, so these come before what was moved.
+    /// Renames onto a forgotten path. Edges arrive newest first, so a rename is kept until the records of the
+    /// renamed file arrive.
     moves: Vec<Entry>,
 }
 
@@ -231,7 +233,7 @@ impl Forgotten {
                 eraser.erase(&mut edge.entries);
             }
         }
-        // A copy that outlived the last request was recorded again when it was replaced.
+        // A copy that still existed at the last request was recorded again when it was replaced. That record stays.
         let last = self.paths.iter().map(|(_, version)| *version).max();
         for entry in edges.iter_mut().flat_map(|edge| &mut edge.entries) {
             let has_content = entry.record.event.content().is_some();

@@ -1,8 +1,8 @@
 //! Removes a file and its copies from the history of all nodes.
 //!
-//! A request is a file in the tree, so it also reaches a node that returns later, and daemons without a
-//! history ignore it. Each node answers with a file next to it. It also records an edge that keeps other
-//! nodes from handing the path back.
+//! A request is a file in the tree, so it also reaches a node that returns later, and daemons without a history ignore
+//! it. Each node answers with a file next to the request, and records an edge that keeps it from fetching the path back
+//! from other nodes.
 //!
 //! | module | task |
 //! |---|---|
@@ -45,9 +45,10 @@ use crate::{
     store,
 };
 
-/// Holds each request as `ID`, with the path and a zero byte in it, and the answers as `ID.NODE`.
+/// The directory of the requests. A request is a file `ID` that contains the path and a zero byte; each node
+/// answers in `ID.NODE`.
 pub(crate) const DIR: &[u8] = FORGET_DIR;
-/// End of the ID of a request whose sender can read a detailed answer. Version 0.1.1 cannot.
+/// Suffix of a request's ID if its sender can read a detailed answer, which version 0.1.1 cannot.
 pub(crate) const DETAILED: &[u8] = b"-2";
 
 /// A request in the tree.
@@ -118,8 +119,8 @@ impl Answerer {
 
     /// Writes an answer; returns whether that worked.
     ///
-    /// The kernel learns of this node's changes only if they come through the mount. Another process
-    /// makes the calls: a daemon that is killed while it waits for its own mount could never exit.
+    /// The answer is written through the mount, because the kernel learns of this node's changes only that way. A child
+    /// process writes it: a daemon that is killed while it waits for its own mount could never exit.
     pub(super) fn send(&self, request: &Request, answer: &Answer) -> bool {
         let text = match request.file.ends_with(DETAILED) {
             true => answer.detailed(),

@@ -1,4 +1,4 @@
-//! What the name of a file says about whose copy it is.
+//! Recognizes temporary and backup copies of a file by their names.
 
 use crate::{
     memdb::{GuestPath, inside, join, split},
@@ -14,7 +14,7 @@ pub(crate) fn is_covered(path: &[u8], wanted: &[u8]) -> bool {
     inside(path, wanted).is_some() || guest(wanted).is_some_and(|same| guest(path) == Some(same))
 }
 
-/// The file of which `path` is a working copy, if only editors and Proxmox VE use such names.
+/// The file of which `path` is a working copy. Only names that nothing but editors and Proxmox VE use are recognized.
 pub(super) fn original(path: &[u8]) -> Option<Vec<u8>> {
     let (dir, name) = split(path);
     let dot = name.iter().rposition(|byte| *byte == b'.');
@@ -49,7 +49,7 @@ pub(super) fn is_scratch(path: &[u8]) -> bool {
         || is_temporary(name)
 }
 
-/// The description and the content of the conflict to which a file belongs.
+/// The paths of the two files of the conflict to which `path` belongs: its description and its content.
 pub(super) fn conflict_files(path: &[u8]) -> Option<[Vec<u8>; 2]> {
     let id = conflict_id(path)?;
     let description = join(DIR.as_bytes(), id);

@@ -1,6 +1,6 @@
 //! Finds the files that still have a forgotten content. Free of I/O.
 //!
-//! They are only named: a user made them, and may need their other versions.
+//! Such files are reported, not erased: a user made them, and may need their other versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::{
     merge::record::path_in,
 };
 
-/// A shorter content turns up in other files by chance.
+/// The minimum size of a content that is searched for inside other files. A shorter one would match by chance.
 const EMBEDDED_MIN: usize = 8;
 
 type Lines<'a> = BTreeSet<&'a [u8]>;
@@ -36,7 +36,7 @@ pub(in crate::history) struct Remains<'a> {
     eraser: &'a Eraser,
     /// The lines of all forgotten versions.
     lines: Lines<'a>,
-    /// The lines of each version, by the longest of them.
+    /// The lines of each forgotten version, indexed by that version's longest line.
     versions: BTreeMap<&'a [u8], Vec<Lines<'a>>>,
 }
 
@@ -57,7 +57,8 @@ impl<'a> Remains<'a> {
         }
     }
 
-    /// Equality is not enough: a copy may have been edited, or made of a version that was left out.
+    /// Compares a file with the forgotten contents. Similar files count too: a copy may have been edited, or made of a
+    /// version that the log left out.
     fn compare(&self, path: &[u8], data: &Bytes) -> Option<Finding> {
         if self.eraser.contents.contains(data) {
             return Some(Finding::Copy);
@@ -69,7 +70,7 @@ impl<'a> Remains<'a> {
             .collect();
         let candidates = shared.iter().filter_map(|line| self.versions.get(*line));
         let has_version = candidates.flatten().any(|version| version.is_subset(&own));
-        // All guests have many lines in common.
+        // Guest configurations are exempt, since they all have many lines in common.
         let is_mostly_shared =
             2 * bytes_in(shared) > bytes_in(&own) && GuestPath::parse(path).is_none();
         (has_version || is_mostly_shared).then_some(Finding::Similar)
@@ -104,7 +105,7 @@ impl<'a> Remains<'a> {
         let left = log.iter().copied().filter(|entry| !eraser.takes(entry));
         for (path, data) in contents(left) {
             if let Some(finding) = self.compare(path, data) {
-                // One request for the file removes all its working copies.
+                // Report the original file, since one request for it removes all its working copies.
                 let owner = original(path).or_else(|| owners.get(&path[..]).cloned());
                 add(owner.as_deref().unwrap_or(path), finding);
             }

@@ -20,8 +20,8 @@ use crate::{
     },
 };
 
-/// A version and its number in the list. If a database was replaced by an older one, the tree uses
-/// numbers a second time: they get a suffix.
+/// A version and its number in the list. After a database was replaced by an older one, the tree reuses version
+/// numbers, so repeated numbers get a suffix.
 struct Version<'a> {
     number: String,
     listed: &'a Listed,
@@ -76,7 +76,7 @@ impl<'a> Versions<'a> {
             listed,
         };
         let mut versions: Vec<_> = found.into_iter().map(unnumbered).collect();
-        // The cluster's versions have the same numbers on all nodes.
+        // Number the cluster's versions first, so that they have the same numbers on all nodes.
         let mut in_turn: Vec<_> = versions.iter_mut().collect();
         in_turn.sort_by_key(|it| past.timeline.in_cluster && it.listed.origin != Origin::Own);
         let mut uses: BTreeMap<u64, u32> = BTreeMap::new();
@@ -97,7 +97,8 @@ impl<'a> Versions<'a> {
         })
     }
 
-    /// The versions of the list. A file that the cluster never had has those of this node.
+    /// The versions to list, with their numbers. If the cluster never had the file, this node's local versions
+    /// are listed instead.
     pub(super) fn numbered(&self) -> Vec<(String, &'a Listed)> {
         let is_listed = |it: &&Version<'_>| self.past.is_listed(it.listed);
         let has_any = self.versions.iter().any(|it| is_listed(&it));
@@ -144,7 +145,8 @@ impl<'a> Versions<'a> {
     pub(super) fn diff(&self, number: Option<&str>, out: &mut dyn Write) -> Result<()> {
         let at = self.versions.iter().position(|it| it.listed.is_current);
         let current = at.map(|at| &self.versions[at]);
-        // Editors move a file away before they write the new one, and a move changes no text.
+        // Skip removals and versions with the current text: editors move a file away before they write the new one, and
+        // a move changes no text.
         let differs = |it: &&Version<'_>| {
             let is_listed = self.past.is_listed(it.listed) || current.is_none();
             is_listed

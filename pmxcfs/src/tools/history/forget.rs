@@ -21,7 +21,8 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The mount does not report changes of other nodes, so it is polled at this interval.
 const INTERVAL: Duration = Duration::from_millis(50);
-/// For so many seconds, the answer of a node that has returned waits for the user to run the command again.
+/// How long an answer is kept, in seconds. A node that returns answers late, and the user sees that answer only by
+/// running the command again.
 const KEPT_FOR: i64 = 30 * 86_400;
 
 /// Whether a request reaches a node.
@@ -134,8 +135,8 @@ pub(super) fn run(
     Ok(())
 }
 
-/// Removes the requests that are finished, or have the same content as a new one. Returns the answers to the
-/// latter, if there are such requests.
+/// Removes the requests that are finished, and those for the same path as the new request, whose `content` is given.
+/// Returns the answers to the latter; `None` if there was no such request.
 fn replace_requests(
     mount: &Mount<'_>,
     requests: &[Vec<u8>],
@@ -156,8 +157,8 @@ fn replace_requests(
     Ok(replaced)
 }
 
-/// Drops from an earlier answer what has been dealt with. The rest cannot be found a second time, because the
-/// content to look for is gone.
+/// Drops the findings of an earlier answer that have been dealt with. The others must be carried over: the nodes cannot
+/// find them again, because the content to look for is erased.
 fn still_true(past: &Past, mut answer: Answer) -> Answer {
     let forgotten = past.forgotten.iter();
     let gone = forgotten.filter(|path| !past.timeline.lines.contains_key(*path));
@@ -266,7 +267,7 @@ fn requests(mount: &Mount<'_>) -> Result<Vec<Vec<u8>>> {
     Ok(files)
 }
 
-/// Whether a request that its own command has left behind can be removed.
+/// Whether a request that an earlier run of the command has left behind can be removed.
 fn is_finished(mount: &Mount<'_>, request: &[u8], nodes: &BTreeMap<String, Presence>) -> bool {
     let limit = clock::unix_seconds().cast_signed() - KEPT_FOR;
     let is_final = |node: &String| {
@@ -291,7 +292,8 @@ fn answer(mount: &Mount<'_>, request: &[u8], node: &str) -> Option<Answer> {
     )))
 }
 
-/// Removes a request, and then its answers: without them, it would be carried out again.
+/// Removes a request, and then its answers. In the other order, the nodes would see it unanswered and
+/// carry it out again.
 fn remove(mount: &Mount<'_>, request: &[u8]) -> Result<()> {
     mount.put(request, &Version::Absent)?;
     for path in mount.list(DIR)? {
@@ -299,7 +301,7 @@ fn remove(mount: &Mount<'_>, request: &[u8]) -> Result<()> {
             mount.put(&path, &Version::Absent)?;
         }
     }
-    // It stays if it has other requests.
+    // This fails, as intended, if the directory has other requests.
     drop(std::fs::remove_dir(mount.at(DIR)));
     Ok(())
 }

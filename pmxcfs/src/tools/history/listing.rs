@@ -16,15 +16,15 @@ use crate::{
     tools::rollback::is_needed,
 };
 
-/// Changes of one program belong together unless it pauses for longer, in seconds.
+/// Changes by one program form a run, unless it pauses for more than this many seconds.
 const PAUSE_MAX: u32 = 2;
-/// How many such runs are recent.
+/// How many runs the list of recent changes shows.
 const RUNS: usize = 20;
 /// How many changes are shown of the start and of the end of a long run.
 const ENDS: usize = 3;
 
-/// Whether a file was only ever one that an editor keeps while it saves another. The name alone does
-/// not tell: the program that wrote it must have removed it too.
+/// Whether a file has only ever been an editor's temporary file. The name alone does not prove that: the program that
+/// wrote the file must also have removed it.
 pub(super) fn is_of_editor(path: &[u8], line: &Line) -> bool {
     let name = split(path).1;
     let is_swap = name.starts_with(b".") && (name.ends_with(b".swp") || name.ends_with(b".swx"));
@@ -37,7 +37,7 @@ pub(super) fn is_of_editor(path: &[u8], line: &Line) -> bool {
             record.node == last.node
                 && match record.author.zip(last.author) {
                     Some((writer, remover)) => writer == remover,
-                    // Programs are not known for empty files, and on other nodes.
+                    // The author is unknown for empty files and for changes on other nodes, so go by the time.
                     None => last.time.abs_diff(record.time) <= PAUSE_MAX,
                 }
         })
@@ -76,7 +76,8 @@ pub(super) fn changes<'a>(past: &'a Past, dir: &[u8]) -> Vec<&'a Listed> {
     // A move is listed at its new place.
     let is_shown = |it: &&Listed| match &it.entry.record.event {
         _ if it.entry.is_erased() => false,
-        // An undo begins with the first change that is shown, and must not begin after this one.
+        // Status files are hidden, except for the removal of one that a restore brings back. Users undo from the first
+        // change that is shown, which must not be later than that removal.
         _ if is_status(&it.entry.record.path) => is_needed(&it.entry.record.path) && is_removal(it),
         Event::Removed { to: Some(to) } => {
             let line = past.timeline.lines.get(to);
@@ -102,7 +103,7 @@ fn row(past: &Past, it: &Listed) -> Row {
     past.row(record.version.to_string(), it, Some(&record.path), false)
 }
 
-/// With the number that the list of its file has.
+/// A change as a JSON object, with the version number that it has in the list of its file.
 pub(super) fn object(past: &Past, it: &Listed) -> Value {
     let record = &it.entry.record;
     let line = past.timeline.lines.get(&record.path);

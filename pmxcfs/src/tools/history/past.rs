@@ -34,7 +34,7 @@ pub(super) type Row = [String; 7];
 impl Past {
     pub(super) fn read(database: &Database) -> Result<Self> {
         let fetched = history::fetch(&database.path);
-        // Before the log, which then has all its changes.
+        // Read the tree before the log, so that the log has all of the tree's changes.
         let tree = inspect::tree(database);
         let read = || history::read(&database.path).context("cannot read the history");
         let log = read()?;
@@ -135,7 +135,7 @@ impl Past {
         })
     }
 
-    /// `path` starts the note.
+    /// Formats a line of a list. `path`, if given, is put at the start of the note column.
     pub(super) fn row(
         &self,
         number: String,

@@ -54,8 +54,9 @@ pub(super) fn version(past: &Past, path: &[u8], to: &RestoreTo) -> Result<u64> {
     }
 }
 
-/// A disputed time does not matter if the change is not one that the restore would undo. Such changes are
-/// ignored step by step, because the more times there are, the better they exclude the holes of the history.
+/// The version at `time`. A disputed time does not matter if the restore would not undo that change. So after a dispute
+/// this tries again with the changes that any restore could undo, and then with those in `path`. It narrows step by
+/// step, because more known times rule out more holes of the history.
 fn at(past: &Past, path: &[u8], time: u32) -> Result<u64, Unplaced> {
     let mut found = past.timeline.version_at(time);
     for scope in [&[], path] {
@@ -83,7 +84,7 @@ fn changes(past: &Past, scope: &[u8]) -> Vec<u64> {
     });
     let changes = lines.flat_map(|(_, line)| {
         let mut is_passing = false;
-        // The removal of a temporary name follows its only version.
+        // Skip the only version of a temporary file, and the removal that follows it.
         line.changes().filter(move |entry| {
             let was_passing = is_passing;
             is_passing = timeline.in_cluster && is_temporary(line, &entry.record);

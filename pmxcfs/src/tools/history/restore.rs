@@ -51,7 +51,7 @@ pub(super) fn run(
     let version = point::version(past, path, to)
         .with_context(|| format!("{}, so nothing was changed", failed()))?;
     let mount = Mount::open(mountpoint).with_context(failed)?;
-    // As with a version of it, a guest is found wherever it is.
+    // A guest is restored on whichever node it is now, as when a single version is restored.
     let path = &mount.guest_elsewhere(path)?.unwrap_or(path.to_vec());
     if !past.is_directory(path) && !past.timeline.lines.contains_key(&path[..]) {
         bail!("{}: no such file, and no version of it is kept", failed());
@@ -110,13 +110,13 @@ pub(super) fn run(
     }
 }
 
-/// The tree in a version. Where the history does not know better, it is as it is today.
+/// The tree as it was in an earlier version. A path whose state then is unknown keeps its present state.
 #[derive(Default)]
 struct Then<'a> {
     files: Files,
     /// Paths in the chosen directory that stay as they are, and why.
     unknown: Vec<(&'a [u8], &'static str)>,
-    /// Those that an editor had for a while.
+    /// Editors' temporary files in the chosen directory, which are not restored.
     temporary: Vec<&'a [u8]>,
 }
 
@@ -173,7 +173,7 @@ impl<'a> Then<'a> {
                 (State::Present(record), _) => {
                     Version::File(record.event.content().cloned().unwrap_or_default())
                 }
-                // It changes all the time, and any version will do.
+                // A required status file changes all the time, so any version of it will do.
                 (_, None) if is_needed(path) && timeline.doubt(version).is_none() => {
                     Version::File(line.last_content().cloned().unwrap_or_default())
                 }
@@ -185,7 +185,7 @@ impl<'a> Then<'a> {
                     then.unknown
                         .extend((is_inside && is_restored(name)).then_some((name, why)));
                     let Some(today) = today else { continue };
-                    // What is known to have had its name comes first.
+                    // An entry that is known to have had this name in that version takes precedence.
                     then.files.entry(name.to_vec()).or_insert(today);
                     continue;
                 }

@@ -44,12 +44,12 @@ pub(super) enum Who {
 /// Whether other members may have applied a change without this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// They cannot: no synchronization has begun while it was under way.
+    /// No other member can have applied it: no synchronization has begun while it was under way.
     Known,
-    /// One has begun. They still cannot, unless a second one follows.
+    /// One synchronization has begun. No other member can have applied it, unless a second one follows.
     Interrupted,
-    /// They may: a member has missed the first synchronization, or a legacy member has finished it, before this
-    /// node was cut off.
+    /// Other members may have applied it: one has missed the first synchronization, or a legacy member has finished
+    /// that synchronization, before this node was cut off.
     Unknown,
 }
 
@@ -74,7 +74,8 @@ impl Proposal {
         }
     }
 
-    /// Whether the two changes have the same results in either order: neither names a path of the other, or one above it.
+    /// Whether the two changes have the same results in either order: no path of one equals a path of the other, or is
+    /// a directory above it.
     fn commutes_with(&self, other: &Self) -> bool {
         let is_within = |path: &[u8], dir: &[u8]| {
             path.strip_prefix(dir)
@@ -199,7 +200,8 @@ impl Callers {
         }
     }
 
-    /// This member leaves in a synchronization, after which others may apply the changes that were sent.
+    /// This member leaves during a synchronization. The others may still apply its sent changes, so
+    /// their fate is unknown.
     pub(super) fn leave_round(&mut self) {
         for (proposal, _) in self.sent.values_mut() {
             proposal.fate = Fate::Unknown;
@@ -297,7 +299,8 @@ impl Committer {
     }
 
     pub(super) fn await_durable(&mut self, now: Now, who: Who, version: u64) {
-        // A tree that is about to be published has what the cluster kept of the old one.
+        // If the tree was replaced, `version` refers to the old one. Wait for all of the new tree, which has what the
+        // cluster kept of the old.
         let is_current = self.publisher.generation() == self.tree().generation();
         let version = if is_current {
             version
@@ -564,7 +567,7 @@ impl Committer {
                     self.group.busy.end();
                     self.callers.sent.insert(count, (proposal, now.at));
                 }
-                // It was to pass a large file, but the checks have made it a long write itself.
+                // The change was picked to overtake a large file, but the checks have rewritten it into a long write.
                 Ok(None) if is_passing => return self.callers.parked.insert(at, proposal),
                 Ok(None) => {
                     self.group.busy.end();
@@ -588,10 +591,10 @@ impl Committer {
         }
     }
 
-    /// The change to send next, and the place to which it returns if it has to wait.
+    /// Takes the change to send next, with its position in the queue, where it is put back if it has to wait.
     ///
-    /// While a large file is under way, that is the first short one that may pass it: a save takes several changes,
-    /// and each would wait for a whole file.
+    /// While a large file is sent in pieces, this picks the first short change that may overtake it. A save takes
+    /// several changes, and each would otherwise wait for a whole file.
     fn take_parked(&mut self, now: Now) -> Option<(usize, Proposal)> {
         if !self.pieces.is_under_way(now.at, Lane::Change) {
             return Some((0, self.callers.parked.pop_front()?));
@@ -668,8 +671,8 @@ impl Committer {
             // The change waits for the session, so this time does not count as Corosync being busy.
             self.group.busy.end();
         }
-        // Until a tree that was taken over is published, callers would not find the files that an
-        // answer mentions.
+        // Changes wait until an adopted tree is published. Otherwise an answer could refer to files that the
+        // caller cannot see yet.
         is_active
             && self.publisher.generation() == self.tree().generation()
             && self.group.may_send(now.at)

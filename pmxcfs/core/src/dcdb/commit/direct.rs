@@ -27,7 +27,8 @@ use crate::wire::{
     note::{Note, Progress, Route},
 };
 
-/// How long a member waits for its disk before it reports a change as merely applied, for each member.
+/// How long a member waits for its disk before it reports a change as merely applied. It is multiplied by the
+/// number of members.
 const DISK_WAIT: Duration = Duration::from_micros(500);
 
 /// After a fallback the ring is used for a time within these limits. It doubles with each fallback, and
@@ -38,10 +39,10 @@ const HALVED_AFTER: u32 = 64;
 /// What another member waits for.
 #[derive(Clone, Copy, Debug, Default)]
 struct Writer {
-    /// The version at its last change, and the one that it wants to be durable.
+    /// The version of the writer's last change, and the version that it wants to be durable.
     version: u64,
     wanted: u64,
-    /// The versions from which on it learns something from `stored`, and from `shown`.
+    /// The lowest versions for which a report of `stored`, and of `shown`, is news to the writer.
     unstored: u64,
     unshown: u64,
     reported: Report,
@@ -82,7 +83,7 @@ struct Exchange {
 
 #[derive(Debug, Default)]
 pub(super) struct Direct {
-    /// With the secret from which those of the sessions are derived.
+    /// This member's endpoints, and the secret from which each session's secret is derived.
     own: Option<Contact>,
     exchange: Exchange,
     pause: Duration,
@@ -110,7 +111,7 @@ impl Direct {
         writers.map(|writer| writer.version).max().unwrap_or(0)
     }
 
-    /// How much of what this member wants to be durable is asked for in the ring.
+    /// The highest version that this member asks for as durable in the ring, rather than directly.
     pub(super) fn wanted_in_ring(&self) -> u64 {
         self.exchange.wanted_in_ring
     }
@@ -275,8 +276,8 @@ impl Committer {
         }
     }
 
-    /// How long a member waits for direct notes: a change takes two round trips after its delivery, and the third
-    /// is a margin. Its first probe waits as long, so that no member is blamed for a lost note.
+    /// How long a member waits for direct notes. A change takes two round trips after its delivery, and the third is a
+    /// margin. The member's first probe is delayed by the same time, so that no member is blamed for a lost note.
     pub(super) fn direct_timeout(&self) -> Duration {
         let paths = self.direct.exchange.paths.as_ref();
         spacing(self.members().count()) + 3 * paths.map_or(Duration::ZERO, Paths::round_trip)
@@ -388,7 +389,8 @@ impl Committer {
             false => self.notes.required,
         };
         self.disk.prove(app.standing().proven());
-        // One at a time: if each poll let all members that lag send another, their backlog would only grow.
+        // Only this member's own poll clears the way for its next one. If any poll did, all members that lag would send
+        // another, and their backlog would only grow.
         if from == self.dfsm.own() {
             self.direct.exchange.polled_at = None;
         }
@@ -404,8 +406,8 @@ impl Committer {
         timers.filter(|at| *at > now.at).min()
     }
 
-    /// Why changes are confirmed in the ring, and after a semicolon what to do about it. `None` if that is
-    /// not going to last, or is reported otherwise.
+    /// Why changes are confirmed in the ring rather than directly, as `CAUSE; FIX`. `None` if the cause is temporary,
+    /// or is reported elsewhere.
     #[doc(hidden)]
     pub fn detour(&self, now: Now) -> Option<String> {
         const FREE: &str = "'ss -ulpn' there shows whether another program has them";

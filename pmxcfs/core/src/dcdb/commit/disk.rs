@@ -24,7 +24,7 @@ const RETRY: Duration = Duration::from_secs(2);
 /// job that copies or replaces the whole database.
 const WHOLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A disk counts as failed if one job or sync takes so much longer still.
+/// A disk counts as failed if one job or sync exceeds its time limit by this much.
 const DEAD_DISK: Duration = Duration::from_secs(120);
 
 /// One transaction.
@@ -95,7 +95,7 @@ pub(super) struct DiskPosition {
 struct Running {
     position: DiskPosition,
     ledger: Ledger,
-    /// How many of the edits it has.
+    /// How many of the pending ledger edits the job includes.
     edits: usize,
     keeps_copy: bool,
     committed: u64,
@@ -124,7 +124,7 @@ pub(super) struct Disk {
     trouble: Option<StorageError>,
     /// Whether the last job or sync has failed.
     has_failed: bool,
-    /// Whether the one that is under way has been reported as slow.
+    /// Whether the running job or sync has been reported as slow.
     is_slow: bool,
     watched_at: Option<Instant>,
     retry_at: Option<Instant>,
@@ -206,8 +206,8 @@ impl Disk {
         self.is_slow
     }
 
-    /// A process that runs looks at its disk once a tick. The rest of a longer gap is its own pause, in which its
-    /// jobs could not run either.
+    /// Keeps a pause of this process from counting against its disk. A running process checks the disk once a tick, so
+    /// the rest of a longer gap was a pause, in which the jobs could not run either.
     fn discount_pause(&mut self, now: Instant) {
         let last = self.watched_at.replace(now);
         let pause = last.map_or(Duration::ZERO, |at| {
@@ -240,7 +240,8 @@ impl Disk {
         self.changed(true);
     }
 
-    /// The seal gets this proven version, unless it is about to.
+    /// Requests a transaction that writes this proven version to the seal, unless the seal has it or a
+    /// transaction is due anyway.
     pub(super) fn prove(&mut self, version: u64) {
         let last = self.running.as_ref().map_or(self.stored, |it| it.position);
         self.wanted += u64::from(last.sequence == self.wanted && last.proven < version);
@@ -290,7 +291,7 @@ impl Disk {
         Ok(())
     }
 
-    /// The daemon stops: the seal gets the last commit.
+    /// The daemon is stopping. Requests a last transaction if the committed version in the seal is outdated.
     pub(super) fn finish(&mut self, committed: u64) {
         if committed > self.committed && self.stored.sequence > 1 {
             self.wanted += 1;
@@ -319,7 +320,8 @@ impl Committer {
             return;
         };
         if let Err(error) = result {
-            // A copy that was merely asked for must not keep the node from storing.
+            // Retry the backup only if the job replaces the tree. One that was merely requested must
+            // not block later jobs.
             let replaces = running.position.generation != self.disk.stored.generation;
             self.disk.keeps_copy |= running.keeps_copy && replaces;
             return self.store_failed(now, error);
@@ -414,7 +416,8 @@ impl Committer {
         }
     }
 
-    /// A member whose disk is slow stays in the order, unless the others know no way to go on while it does.
+    /// Whether this member must leave the group because commits have waited too long for its disk. That applies to a
+    /// failed disk, and to a slow one only if some member is too old to degrade the session.
     fn blocks_others(&self, now: Now) -> bool {
         let patience = if self.disk.has_failed {
             LAG_TIMEOUT
@@ -429,7 +432,8 @@ impl Committer {
             && stalled_since.is_some_and(|since| now.at >= since + patience)
     }
 
-    /// Whether a job would only store changes that need another one when their proof arrives.
+    /// Whether to postpone the next job: it would store only unproven changes, and a second job would be needed when
+    /// their proof arrives.
     fn awaits_proof(&self) -> bool {
         let (disk, active_from) = (&self.disk, self.entry.and_then(|entry| entry.active_from));
         let has_other_work = active_from.is_none_or(|sequence| disk.stored.sequence < sequence)

@@ -35,7 +35,8 @@ impl Committer {
         self.merging.wake();
     }
 
-    /// Makes this member count in its session, once its promise is on disk or the wait for missing members is over.
+    /// Makes this member count in its session. In a majority's session, that is once it and a majority have synced
+    /// their promises; in a minority's, once the wait for missing members is over.
     pub(super) fn activate(&mut self, now: Now) {
         self.note_progress();
         let (
@@ -62,7 +63,8 @@ impl Committer {
         } else if session.is_promised() && self.disk.synced().sequence >= entry.promise {
             self.dfsm.app_mut().establish(kind);
             self.liveness.handle_established();
-            // A legacy daemon that returns goes by the version, not the term.
+            // A returning legacy daemon ignores terms. If its tree wins by version, an earlier attempt can
+            // still take effect.
             if !self.dfsm.app().is_upgrading() {
                 self.callers.forget_attempts();
             }
@@ -98,8 +100,9 @@ impl Committer {
         };
         let is_adopted = self.publisher.generation() != self.tree().generation();
         if is_adopted {
-            // The majority that gave this member its tree has ended before it committed that. This member has no
-            // earlier state of that tree, from which it could merge the last changes.
+            // This member adopted its tree from a majority whose session ended before the tree was committed.
+            // It has no earlier state of that tree to use as a base, so it could not merge the last changes.
+            // Their outcome is unknown.
             self.fail_after(self.dfsm.app().known_committed(), &ProposeError::Busy);
         }
         let is_awaited =

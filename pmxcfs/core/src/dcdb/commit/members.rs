@@ -173,7 +173,7 @@ impl Committer {
         self.log_once(is_own, text.to_owned());
         self.liveness
             .handle_degraded(now.at, self.dfsm.app().version());
-        // Changes that were under way follow the note.
+        // Activate at once: changes that were under way are delivered right after the switch.
         self.activate(now);
     }
 
@@ -208,7 +208,7 @@ impl Committer {
         self.pieces.handle_pause();
     }
 
-    /// Whether readers may be shown an older tree than callers on other nodes were promised.
+    /// Whether this node's tree may lack changes whose callers on other nodes have been answered.
     #[must_use]
     pub fn is_catching_up(&self) -> bool {
         let is_member = self.quorum.is_quorate && self.group.is_joined;

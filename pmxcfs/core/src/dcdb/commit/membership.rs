@@ -25,10 +25,10 @@ use crate::{
 /// must not keep the others busy with synchronization.
 const REJOIN_PAUSE: Duration = Duration::from_secs(5);
 
-/// The same for a node whose database is not from this cluster.
+/// The pause before rejoining for a node whose database is not from this cluster.
 const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 
-/// The same for a member that was excluded: at first, and after many times.
+/// The pause before rejoining for an excluded member: at first, and after many exclusions.
 const EXCLUDED_PAUSE: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(32)];
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub(super) struct GroupMembership {
     outbox: VecDeque<Outgoing>,
     pub(super) updates: Updates,
     pub(super) busy: Busy,
-    /// Nothing is sent before, because the messaging daemon was busy.
+    /// Nothing is sent before this time, because the messaging daemon was busy.
     retry_at: Instant,
     /// The pause and the last message of a member that is about to leave for being refused.
     refusal: Option<(Duration, Bytes)>,
@@ -93,7 +93,7 @@ impl GroupMembership {
 
     pub(super) fn send_control(&mut self, control: Control) {
         let message = Dfsm::<Participant>::make_note(Note::Control(control).encode());
-        // Everything else is repeated.
+        // A hello is sent only once, so the member must leave if that fails. Other control notes are repeated.
         let or_leave = matches!(control, Control::Hello { .. });
         self.outbox.push_back(Outgoing { message, or_leave });
     }
@@ -131,7 +131,7 @@ impl Committer {
     /// Whether the shell should join the group now.
     #[must_use]
     pub fn wants_join(&self, now: Now) -> bool {
-        // The others would wait for its disk again.
+        // Do not join with a failed or hanging disk: the others would have to wait for it again.
         let has_disk = self.disk.trouble().is_none() && !self.disk.is_overdue(now.at);
         let is_idle = self.mode() == Mode::Start && has_disk;
         is_idle && !self.is_stopping && self.group.join_at().is_some_and(|at| at <= now.at)
@@ -161,13 +161,15 @@ impl Committer {
         let text = format!("leaving the configuration group: {reason}");
         self.log(Severity::Detail, text);
         let (pause, last) = self.group.refusal.take().unzip();
-        // The others must not take this daemon for stopped, and go on with an older tree.
+        // After a timeout, announce the return. Otherwise the others would take this daemon for stopped, and might go
+        // on with an older tree.
         let away = || Dfsm::<Participant>::make_note(Note::Control(Control::Away).encode());
         let has_timed_out = self.dfsm.has_timed_out();
         let last = last.or_else(|| has_timed_out.then(away));
         self.outputs.push_back(Output::Leave(last));
         self.start_over(now.at + pause.unwrap_or(REJOIN_PAUSE));
-        // Nothing is wrong with this member's tree then. If the next session begins with it, the callers are answered.
+        // A timeout says nothing against this member's tree, so its callers keep waiting. They are answered if the next
+        // session begins with that tree.
         if has_timed_out && !self.merging.is_active() {
             self.callers.leave_round();
         } else {
@@ -189,7 +191,7 @@ impl Committer {
         let is_ready = self.is_ready;
         self.start_over(now.at + pause);
         self.is_ready = is_ready;
-        // A merge looks at the new tree before it goes on.
+        // The changes of a merge do not wait: the merge must look at the new tree before it continues.
         if self.dfsm.app().standing().is_left_behind() && !self.merging.is_active() {
             self.callers.await_return();
         } else {
@@ -224,7 +226,8 @@ impl Committer {
 
     pub(super) fn take_actions(&mut self, now: Now) {
         let mut leave = None;
-        // A legacy member is presumed to have all that the leader has sent before a note.
+        // Notes must not overtake updates if there are legacy members: those are assumed to have all that the leader
+        // has sent before a note.
         let may_overtake = self.session().is_some_and(|it| it.legacy().is_empty());
         while let Some(action) = self.dfsm.poll_action() {
             match action {
@@ -296,7 +299,7 @@ impl Committer {
         }
     }
 
-    /// Sends updates, if nothing else waits. Their refusal makes no other message wait.
+    /// Sends updates, if nothing else waits. If the messaging daemon is too busy for them, only the updates back off.
     pub(super) fn send_updates(
         &mut self,
         now: Now,

@@ -17,7 +17,7 @@ enum State {
     Ready,
     /// Nothing was possible with the tree of this version.
     Idle(u64),
-    /// Until the database has this state on disk.
+    /// Waits until the database state with this sequence number is synced.
     Saving(u64),
     Submitting(Vec<Option<Outcome>>),
     Syncing(Option<bool>),
@@ -43,7 +43,8 @@ impl Merging {
         }
     }
 
-    /// Changes may have made room for what could not be merged, or it may be this member's turn.
+    /// Wakes an idle merge if the tree has changed, which may have made room for what could not be merged. Also wakes
+    /// one that waits for other members, since its turn may have come.
     pub(super) fn look_again(&mut self, version: u64, queue: &MergeQueue) {
         if queue.is_waiting() || !matches!(self.state, State::Idle(tried) if tried == version) {
             self.wake();
@@ -76,7 +77,7 @@ impl Merging {
                         | ProposeError::Forbidden(_)
                         | ProposeError::InvalidContent(_)),
                     ) => Outcome::Refused(error.to_string()),
-                    // These say nothing about the change, which is looked at again.
+                    // The other errors are no verdict on the change itself, so the merge looks at it again.
                     Err(_) => Outcome::Unknown,
                 };
                 if let Some(place) = outcomes.get_mut(at) {

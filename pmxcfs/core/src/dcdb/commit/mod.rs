@@ -94,14 +94,15 @@ use crate::{
 /// Longer than it takes to detect failed nodes, so that writes of the majority succeed.
 pub const PROPOSE_LIMIT: Duration = Duration::from_secs(60);
 
-/// How long callers wait for this node's disk if a majority has their change without it, and for a member that
-/// knows no leases.
+/// How long callers wait for this node's disk if a majority has stored their change without it. Also how long they wait
+/// for a member of release 0.1.0, which has no leases.
 const LAG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a new session waits for the disk of a member that answers, before it goes on with fewer copies.
 const SLOW_DISK: Duration = Duration::from_secs(12);
 
-/// The same for `fsync`, which has no other purpose than to wait for disks. It ends before [`PROPOSE_LIMIT`].
+/// How long `fsync` waits for the disk of a member that answers. It is long, since waiting for disks is the purpose of
+/// `fsync`, but shorter than [`PROPOSE_LIMIT`].
 const HUNG_DISK: Duration = Duration::from_secs(45);
 
 /// How long a node with quorum waits for the daemons of the other nodes before it accepts changes
@@ -112,7 +113,8 @@ const GRACE: Duration = Duration::from_secs(4);
 const BUSY_TICK: Duration = Duration::from_millis(20);
 const TICK: Duration = Duration::from_secs(1);
 
-/// A tick that is this late shows that the process has not run. One that merely stutters is not as late.
+/// A tick that is this late shows that the process was paused. Shorter delays also occur in a process that
+/// merely stutters.
 const LONG_PAUSE: Duration = Duration::from_secs(3);
 
 /// Creating this directory makes every member keep a copy of its database.
@@ -121,13 +123,14 @@ const BACKUP_REQUEST: &[u8] = b"priv/lock/pmxcfs-backup";
 /// This member's own steps in a session.
 #[derive(Clone, Copy, Debug)]
 struct SessionEntry {
-    /// The state of the disk with its promise.
+    /// The sequence number of the database state that holds this member's promise.
     promise: u64,
-    /// The first state of the disk in which stored changes count.
+    /// The sequence number of the first database state whose changes count in the session; `None` until the
+    /// member is activated.
     active_from: Option<u64>,
-    /// The version of the tree with which it began.
+    /// The version of the tree at the start of the session.
     start: u64,
-    /// End of the wait for members that the ring has and the session lacks.
+    /// When this member stops waiting for nodes that are in the ring but not in the session.
     grace_ends: Instant,
 }
 
@@ -227,7 +230,7 @@ impl Committer {
                 self.callers.lose_quorum(now.at);
             }
         } else if !was_quorate {
-            // The news may have overtaken the end of this session.
+            // Quorum may be reported before the membership change that ends this session, so the tree may be outdated.
             self.handle_pause();
         }
         let is_minority = self.is_minority();
@@ -249,7 +252,7 @@ impl Committer {
         self.resync_if_votes_changed(now);
     }
 
-    /// Starts another session if the votes are not those of this one.
+    /// Starts a new session if the configured votes differ from those of the current one.
     fn resync_if_votes_changed(&mut self, now: Now) {
         let (Some(session), Some(_)) = (self.session(), self.entry) else {
             return;
@@ -281,7 +284,7 @@ impl Committer {
             && from != self.dfsm.own()
             && self.dfsm.awaited().1.contains(&from)
         {
-            // It is working through its backlog, towards the synchronization.
+            // The sender still owes its state, but is working through its backlog, so callers keep waiting.
             self.callers.moved(now.at);
         }
         let Some(message) = self.assemble(now, from, message) else {
@@ -293,7 +296,7 @@ impl Committer {
                 self.pieces.pace(Lane::Update).returned(now.at);
             }
         }
-        // For the claim that the message may ask for.
+        // The message may start a synchronization, and this member's claim must say whether it is slow.
         self.dfsm
             .app_mut()
             .set_slow(self.liveness.is_on_probation());
@@ -348,10 +351,10 @@ impl Committer {
 
     /// Runs the timers that count in seconds.
     fn tick(&mut self, now: Now) {
-        // After a pause of this process, the states for which it waits may be in its queue.
+        // After a pause of this process, the states that it waits for may be unread in its queue.
         let was_paused = now.at >= self.tick_at + LONG_PAUSE;
         if now.at >= self.tick_at + TICK {
-            // Likewise the changes for which its callers wait, behind a backlog.
+            // The callers' changes may be in that backlog too, so restart their timeout.
             self.callers.moved(now.at);
         }
         self.tick_at = now.at + TICK;
@@ -402,8 +405,8 @@ impl Committer {
         }
     }
 
-    /// Whether this node has quorum, and shows the tree of the nodes that give it. Programs take
-    /// quorum as the sign that they may act on what they read.
+    /// Whether this node has quorum and shows the tree of the quorate partition. Both are required, because programs
+    /// take quorum as the sign that they may act on what they read.
     #[must_use]
     pub fn is_quorate(&self) -> bool {
         self.is_ready
@@ -438,7 +441,7 @@ impl Committer {
         timers.fold(next.min(self.tick_at), Instant::min)
     }
 
-    /// Whether something waits that only time will move.
+    /// Whether work is pending that must be retried on a timer, because no input will trigger it.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
         self.callers.has_parked() || self.unsent() > 0 || self.notes.is_deferring()
@@ -519,7 +522,7 @@ impl Committer {
         }
     }
 
-    /// Whether a `corosync.conf` waits to be merged, which the host's file must not give way to.
+    /// Whether a `corosync.conf` waits to be merged. Until it is, the host's file must not be overwritten.
     #[must_use]
     pub fn has_unmerged_conf(&self) -> bool {
         self.dfsm.app().merge_queue().has_conf()
@@ -587,7 +590,7 @@ impl Committer {
                 route,
             } => {
                 if self.session().is_some_and(|it| it.legacy().contains(&from)) {
-                    // Its caller has been answered already.
+                    // A legacy member answers its caller without waiting for a commit, so show the change at once.
                     self.publisher.unconfirmed_until = version;
                 }
                 self.note_delivery(now, from, route, version);
@@ -609,7 +612,7 @@ impl Committer {
             Event::Dropped { .. } if self.callers.awaits_return() => {}
             Event::Dropped { .. } => self.abort_sent(),
             Event::Ended => {
-                // No member waits for them any more.
+                // No member waits for the unsent updates any more.
                 self.group.updates = membership::Updates::default();
                 self.callers.end_session();
                 self.liveness.end_session();

@@ -20,11 +20,11 @@ pub(super) struct ProgressSender {
     /// The last progress that was sent, and when.
     sent: Progress,
     sent_at: Option<Instant>,
-    /// How many notes about it were sent in this session.
+    /// How many progress notes were sent in this session.
     count: u64,
-    /// The members learn in the ring who has stored the changes up to this version.
+    /// Up to this version, this member must report in the ring what it has stored.
     pub(super) required: u64,
-    /// Callers on other nodes wait for the note that this member has seen this version.
+    /// Up to this version, callers on other nodes wait for this member to report in the ring what it shows.
     pub(super) awaited: u64,
     /// The version of this member's last change.
     pub(super) written: u64,
@@ -62,7 +62,7 @@ impl Committer {
         self.progress_of(|position| position.version)
     }
 
-    /// How much of that counts in the ring.
+    /// The progress that this member may report in the ring: only proven versions, if the session needs proofs.
     fn proven_progress(&self) -> Progress {
         match self.proven() {
             Some(_) => self.progress_of(|position| position.proven),
@@ -80,8 +80,8 @@ impl Committer {
             return Progress::default();
         };
         let is_minority = self.is_minority();
-        // A minority answers what the last session left open. If a power cut undid the note of that,
-        // those changes would be dropped although the disk has them.
+        // A minority answers the callers of changes that the last session left uncommitted, so its ledger must be
+        // synced first. If a power cut undid that record, those changes would be dropped although the disk has them.
         let is_safe = |active_from| !is_minority || self.disk.synced().sequence >= active_from;
         let counts = |position: DiskPosition| match entry.active_from {
             Some(active_from) if position.sequence >= active_from && is_safe(active_from) => {
@@ -108,7 +108,8 @@ impl Committer {
         }
     }
 
-    /// A message has led to this version. `route`: how its writer wants to learn of that, if it does.
+    /// A message has led to this version. `route`: how its writer wants the members to report; `None` if it
+    /// needs no reports.
     pub(super) fn note_delivery(
         &mut self,
         now: Now,
@@ -120,7 +121,8 @@ impl Committer {
         match route {
             Some(Route::Ring) => {
                 self.notes.require(version);
-                // No writer polls for an earlier change any more.
+                // Now that the ring is required up to this version, no writer will poll for an earlier change. So the
+                // direct reports that are still owed must be given in the ring too.
                 let owed = self.notes.awaited.max(self.direct.owed());
                 self.notes.awaited = if is_own { owed } else { version };
             }
@@ -151,7 +153,7 @@ impl Committer {
                 .is_none_or(|since| now.at < since + BUSY_TICK);
         let is_lost =
             notes.sent_at.is_some_and(|at| now.at >= at + REPEAT) && session.returned != sent;
-        // One note after the other: while Corosync is busy, the next one replaces many.
+        // Only one note is queued at a time. Notes are cumulative, so while Corosync is busy, one replaces many.
         let is_due = (is_stored && !may_defer)
             || (progress.shown > sent.shown && sent.shown < awaited)
             || (progress.synced > sent.synced && sent.synced < session.wanted())

@@ -6,7 +6,8 @@
 
 use std::time::{Duration, Instant};
 
-/// The bytes in a batch: at first and on a slow ring, and on a fast one. Its last message can exceed that.
+/// The smallest and the largest size of a batch, in bytes. The first batch has the smallest. The last message of a
+/// batch can exceed its size.
 const BATCH: [usize; 2] = [4 << 10, 1 << 20];
 
 /// A batch is what the ring has been seen to carry in this time, or in two round trips if that is longer. It must fit
@@ -54,7 +55,7 @@ impl Pace {
         self.limit
     }
 
-    /// How many more this one takes.
+    /// How many more bytes fit into the current batch.
     pub(super) fn room(&self) -> usize {
         self.limit.saturating_sub(self.bytes)
     }
@@ -89,17 +90,17 @@ impl Pace {
         if self.began.take_if(|_| self.under_way == 0).is_none() {
             return;
         }
-        // Slowly, because a switch lets the first kilobytes pass at full speed.
+        // Grow slowly: a switch lets the first kilobytes pass at full speed, so the link seems faster than it is.
         let mut limit = self.limit.max(self.bytes.min(self.limit) * 3 / 2);
-        // A member gets its own message as soon as it has the token. So what has certainly arrived by then is the
-        // batch before, behind which the token was queued.
+        // A member gets its own message back as soon as it has the token, perhaps before the others have it. So measure
+        // the previous batch: the token was queued behind it, which proves that it has arrived.
         let this = (now, self.bytes, self.room() == 0);
         if let Some((at, bytes, was_full)) = self.previous.replace(this) {
             let took = now.saturating_duration_since(at);
             self.round_trip = self.round_trip.min(took);
             let horizon = HORIZON.max(2 * self.round_trip);
             let carried = bytes as u128 * horizon.as_micros() / took.as_micros().max(1);
-            // The end of a file shows nothing about the link, unless it was slow.
+            // A partial batch, such as the end of a file, says nothing about the link's speed unless it was slow.
             if was_full || took > horizon {
                 limit = limit.min(carried.try_into().unwrap_or(usize::MAX));
             }

@@ -1,8 +1,8 @@
 //! The paths on which this member reaches the others with direct notes.
 //!
-//! In each session, every member announces its endpoints and a key in the ring. It then pings each of the
-//! others on one path after another, until one answers. The other member sends on the path of the last
-//! ping, so when a link fails, it is enough that the writer finds a new one.
+//! In each session, every member announces its endpoints and a key in the ring. It then pings each of the others on one
+//! path after another, until it gets an answer. A member sends its notes on the path on which it was last pinged. So
+//! when a link fails, only the writer has to search for a new path.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,14 +17,15 @@ use crate::wire::{
     direct::{Contact, DirectNote, Endpoint, Envelope, Key, Path},
 };
 
-/// A member counts as unreachable after this time. Before, it may hang or be about to drop out of the ring.
+/// A member counts as unreachable after this time. A shorter silence may mean that it hangs, or is about to
+/// drop out of the ring.
 const UNREACHABLE: Duration = Duration::from_secs(10);
 
-/// After so many pings on each path, they come ever less often.
+/// After this many pings on each path, the pause between pings doubles with each round.
 const ROUNDS: u32 = 3;
 const PING_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// A longer round trip is that of a member that was paused.
+/// A longer round trip is ignored: it shows that a member was paused, not how fast the network is.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(250);
 
 /// More members than Corosync has room for.
@@ -44,7 +45,7 @@ pub struct Datagram {
     pub bytes: Bytes,
 }
 
-/// What keeps direct notes from a member.
+/// Why direct notes cannot reach a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum Obstacle {

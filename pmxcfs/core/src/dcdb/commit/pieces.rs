@@ -82,7 +82,7 @@ impl Pieces {
         self.paces.values_mut().for_each(Pace::paused);
     }
 
-    /// For updates, it also counts those that are sent whole.
+    /// The pace of a lane. For updates, it also counts the messages that are sent whole.
     pub(super) fn pace(&mut self, lane: Lane) -> &mut Pace {
         self.paces.entry(lane).or_default()
     }
@@ -136,7 +136,7 @@ impl Pieces {
 
     fn begin(&mut self, lane: Lane, tail: &Bytes) -> Transfer {
         if lane == Lane::Change {
-            // The network may have changed since the last one.
+            // Measure the pace again: the network may have changed since the last transfer.
             self.paces.remove(&lane);
         }
         self.last_number = self.last_number.wrapping_add(1);
@@ -239,7 +239,8 @@ impl Committer {
         matches!(self.mode(), Mode::Synced | Mode::Update)
     }
 
-    /// The message that counts as delivered in the place of this one, if any.
+    /// The message to deliver: `message` itself if it is no piece, or the whole message if it is a head. `None` for a
+    /// piece of a tail, and for a message that is incomplete.
     pub(super) fn assemble(&mut self, now: Now, from: MemberId, message: &Bytes) -> Option<Bytes> {
         let Some(piece) = Piece::of(Participant::PROTOCOL, message) else {
             return Some(message.clone());
@@ -255,7 +256,8 @@ impl Committer {
         }
         let message = self.pieces.complete(from, &piece);
         if message.is_none() {
-            // Either all members lack it, or this one has dropped out of the ring and is about to learn of that.
+            // Either all members lack a piece, or this member has dropped out of the ring and is about
+            // to learn of that.
             let text = format!(
                 "a long message of {} is incomplete",
                 self.name_of(from.node)

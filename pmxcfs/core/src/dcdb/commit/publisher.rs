@@ -35,7 +35,8 @@ pub(super) struct Publisher {
     shown: (u64, u64),
     /// Changes of legacy members up to this version do not wait for a commit.
     pub(super) unconfirmed_until: u64,
-    /// A change of `corosync.conf` that the host has not got, since an unmerged one stands in its way.
+    /// A published `corosync.conf` that is not written to the host yet, for example because another version
+    /// waits to be merged.
     held_conf: Option<HeldConf>,
     /// Whether the host gets the `corosync.conf` of the working tree as soon as that is known to be committed.
     is_conf_withheld: bool,
@@ -86,8 +87,8 @@ impl Publisher {
         });
     }
 
-    /// If the new tree continues the old one, the last changes of that are published first. The mount learns from
-    /// them which of its callers' writes the tree has.
+    /// The working tree was replaced. If the new tree continues the old one, the old tree's pending changes are
+    /// published first, so that the mount learns which of its callers' writes were applied.
     pub(super) fn replaced(&mut self, tree: Tree, is_continued: bool) {
         self.unconfirmed_until = 0;
         if !is_continued {
@@ -149,8 +150,9 @@ impl Committer {
         self.dfsm.app_mut().restore_shown(shown);
     }
 
-    /// The `corosync.conf` for the host at the start. If the host `has_own`, it gets one that may never have
-    /// been committed only once that is known: a version above the cluster's would stay there for good.
+    /// The `corosync.conf` to write to the host at the start. If the host has a file already (`has_own`), the tree's is
+    /// withheld until it is known to be committed. The host's file is never replaced by an older version, so one above
+    /// the cluster's would stay there permanently.
     #[doc(hidden)]
     pub fn conf_at_start(&mut self, has_own: bool) -> Option<Bytes> {
         let app = self.dfsm.app();
@@ -191,7 +193,8 @@ impl Committer {
                 publisher.is_conf_withheld |= first.conf.take().is_some();
             }
         }
-        // What the daemon has shown since its start counts for a minority only once it reports quorum, or merges.
+        // In a minority's session, the tree that the daemon started with counts as shown only once the node reports
+        // quorum or merges.
         let mut is_seen = !is_minority || self.is_ready || self.merging.is_active();
         while let Some(publication) = publisher.take(version) {
             is_seen = true;
@@ -204,10 +207,12 @@ impl Committer {
             let base = standing.lineage().offline.map(|offline| offline.base);
             let first = base.or(is_minority.then(|| standing.committed()));
             if first.is_some_and(|first| (standing.committed()..shown).contains(&first)) {
-                // The next election goes by this, and no other transaction may follow.
+                // Store the committed version now: the next election depends on it, and there may be no
+                // later transaction.
                 let state = self.disk.edit(Vec::new());
                 if base.is_none() {
-                    // Without it, what the last session left open would be dropped after a power cut.
+                    // Sync it too. Otherwise the changes that the last session left uncommitted would be
+                    // dropped after a power cut.
                     self.disk.want_synced(state);
                 }
             }

@@ -16,10 +16,10 @@ use crate::{
     wire::{DecodeError, Reader, index::UpdateEntry, length_field, size_of_field},
 };
 
-/// A longer record is not made. Only a tree that replaces another one can need it.
+/// The maximum size of a record; a longer one is not written. Only replacing the whole tree can exceed it.
 const LEN_MAX: usize = 32 << 20;
 
-/// Whatever follows this start of a record, it applies to no tree.
+/// Written over the start of a record to cancel it: the record then applies to no tree, whatever follows.
 pub const CANCELLED: [u8; 8] = [0; 8];
 
 /// Orders the trees of one process.

@@ -61,7 +61,7 @@ impl Candidacy {
         }
     }
 
-    /// That of the last claim.
+    /// The nonce of the last claim.
     pub(in crate::dcdb) fn nonce(&self) -> u64 {
         self.nonce
     }
@@ -78,7 +78,7 @@ impl Candidacy {
         self.is_slow = is_slow;
     }
 
-    /// These nodes have the tree of a majority together with this one; none if it has no such tree.
+    /// Sets the nodes that share a majority's tree with this member; empty if this member has no such tree.
     pub(in crate::dcdb) fn set_continuous(&mut self, nodes: Vec<u32>) {
         self.continuous_members = nodes;
     }
@@ -101,8 +101,8 @@ impl Candidacy {
         self.reports = None;
     }
 
-    /// Whether a majority has been in the group with this member ever since they had the tree of a majority. No node
-    /// has a later change then.
+    /// Whether this member holds the running tree: a majority has stayed in the group with it since their last session
+    /// began. No node can have a later change then.
     pub(in crate::dcdb) fn has_running_tree(&self) -> bool {
         self.votes
             .is_majority(self.continuous_members.iter().copied())
@@ -140,7 +140,7 @@ impl Candidacy {
     }
 
     pub(in crate::dcdb) fn claim(&mut self, tree: &Tree, standing: &Standing) -> Claim {
-        // The steps of SplitMix64: the nonces of two processes never fall into line.
+        // The increment of SplitMix64, which keeps the nonces of two processes from coinciding.
         self.nonce = self.nonce.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let root = tree.root();
         let times = tree.entries().values().map(|entry| entry.mtime);
@@ -197,7 +197,8 @@ impl Election {
         Ok(Self::new(members))
     }
 
-    /// The state that the member `own` sends: that of its tree if it has won, else one that loses.
+    /// The state that the member `own` sends: the real one if its tree has won, otherwise one with
+    /// version 0, which loses.
     pub(in crate::dcdb) fn present(
         &self,
         own: usize,
@@ -213,7 +214,7 @@ impl Election {
             && rival.entries.len().min(replica.tree().entries().len()) >= UNRELATED_MIN
             && is_unrelated(replica.tree(), rival)
         {
-            // The tree of another cluster, which a legacy member cannot be kept from presenting.
+            // The legacy member has another cluster's tree, and cannot be kept from presenting it. Outbid its version.
             replica.raise_version(rival.version.saturating_add(1));
         }
         let blob = replica.state(now);
@@ -262,10 +263,11 @@ impl Election {
         members
     }
 
-    /// The leader's claim, with the changes proven that all members of its last session turn out to have.
+    /// The leader's claim, in which the changes that all members of its last session turn out to have are
+    /// marked as proven.
     ///
-    /// Slow members do not get to report the last changes of a node that leaves. But the claim of each shows that it
-    /// has the leader's tree, and the node that left has reported for itself.
+    /// Slow members may not have reported the last changes of a node before it left. A member that claims the leader's
+    /// tree counts as having reported all of it, and the node that left has reported for itself.
     fn with_proofs(&self, leader: &Claim) -> Claim {
         let last = |it: &Claim| it.lineage.spans.last().map(|span| span.session);
         let key = |it: &Claim| (last(it), it.version, it.sum);
@@ -289,7 +291,7 @@ impl Election {
         let session = claims().fold(0u64, |id, it| id.rotate_left(7).wrapping_add(it.nonce));
         let promised = claims().map(|it| it.lineage.promised).max().unwrap_or(0);
 
-        // A legacy leader has the lineage of a member with the same tree.
+        // A legacy leader has no lineage, so use that of a member with the same tree.
         let has_tree = |at: &usize| synced.get(*at) == Some(&true);
         let holders = self.claims().map(|(at, _)| at).filter(has_tree);
         let holder = self.winner().into_iter().chain(holders).find(has_tree);

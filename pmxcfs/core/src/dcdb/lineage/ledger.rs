@@ -79,7 +79,7 @@ impl Seal {
             version: reader.u64()?,
             sum: u128::from_le_bytes(reader.array()?),
             committed: reader.u64()?,
-            // Earlier versions end after the flag. Their base loses every tie.
+            // Seals of earlier releases end after the flag. Their base gets writer and time 0, so it loses every tie.
             base: (reader.u8()? != 0)
                 .then(|| (reader.u32().unwrap_or(0), reader.u32().unwrap_or(0))),
             before_local: match reader.remaining() {
@@ -111,7 +111,7 @@ pub(super) fn name_of(sum: u128, version: u64) -> u64 {
     u64::try_from(sum >> 64).unwrap_or(0) ^ version
 }
 
-/// A number for the session that follows another one with this tree.
+/// The ID of the session that follows `session` without a synchronization, derived from the tree at that point.
 pub(in crate::dcdb) fn name_after(session: u64, tree: &Tree) -> u64 {
     // A step of a congruential generator: sessions without changes must not lead back to an earlier number.
     let mixed = session ^ name_of(sum_of(tree), tree.root().version);

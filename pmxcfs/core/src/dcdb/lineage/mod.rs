@@ -37,9 +37,9 @@ pub(super) struct Standing {
     watermarks: Watermarks,
     /// The tree at the version `maybe_confirmed`, once this member has accepted offline changes.
     shown: Option<Tree>,
-    /// What the changes of a minority are, while it accepts them.
+    /// The kind of offline changes that this member accepts; `None` while it accepts none.
     accepted: Option<OfflineKind>,
-    /// Whether members that have had the same messages went on without this one, and its tree is as it was then.
+    /// Whether the running majority has gone on without this member, whose tree has not changed since.
     is_left_behind: bool,
 }
 
@@ -61,7 +61,7 @@ pub(super) struct SetAside {
     pub(super) rows: Rows,
     /// The warning with which a copy of the database is kept, if one is.
     pub(super) warning: Option<String>,
-    /// Whether the new tree is known to continue the old one: later sessions have begun with exactly that.
+    /// Whether the new tree is known to continue the old one: the next session began with exactly the old tree.
     pub(super) is_continued: bool,
 }
 
@@ -111,8 +111,9 @@ impl Standing {
             || offline.is_some_and(|offline| offline.kind == OfflineKind::Local)
     }
 
-    /// For a tree that starts as a member. If it has served a standalone node, it returns to its cluster
-    /// only with the configuration that it left; with another one it begins a new cluster.
+    /// Prepares the lineage when the daemon starts as a cluster member. A tree that has served a standalone
+    /// node keeps its lineage only if its `corosync.conf` is the one with which it left the cluster. Otherwise
+    /// it begins a new cluster.
     pub(super) fn attach(&mut self, tree: &Tree) {
         let conf = |tree: &Tree| tree.file(TREE_NAME.as_bytes());
         let left = self.before_local.as_ref().or(self.base.as_ref());
@@ -160,8 +161,8 @@ impl Standing {
         }
     }
 
-    /// This member has the leader's tree, at this version, and takes its lineage. `term`: that of a
-    /// majority.
+    /// This member has the leader's tree, at this version, and takes the leader's lineage. `term`: the term of the
+    /// session, if it is a majority's.
     pub(super) fn begin(
         &mut self,
         elected: Elected,
@@ -192,7 +193,7 @@ impl Standing {
         };
         // The leader may have withdrawn changes since its claim.
         lineage.spans.retain(|span| span.start <= version);
-        // An earlier release does not pass it on.
+        // A leader of an earlier release does not pass `lost_receipts` on, so fall back on this member's own record.
         let lost = own.lost_receipts.filter(|_| own.cluster == lineage.cluster);
         lineage.lost_receipts = lineage.lost_receipts.or(lost).map(|lost| lost.min(version));
         if lineage.offline != own.offline {
@@ -203,10 +204,11 @@ impl Standing {
         lineage.is_shared |= peers != MinorityPeers::None;
         if let Some(term) = term {
             if lineage.cluster != elected.cluster {
-                // Until a majority has stored it, no member is refused for its identity.
+                // The new identity counts only once a majority has stored it. With term 0, no member is
+                // refused because of it.
                 lineage.term = 0;
             }
-            // The other members may commit all of this tree.
+            // The other members may commit all of this tree, so its unshown changes can no longer be withdrawn.
             (lineage.promised, self.shown) = (term, None);
             (lineage.cluster, lineage.nodes) = (elected.cluster, elected.nodes);
         }
@@ -231,8 +233,8 @@ impl Standing {
         });
     }
 
-    /// The tree becomes that of a majority: it has no offline changes, and needs no doubt. A majority
-    /// that needs legacy members has no term.
+    /// The tree becomes a majority's: it counts as verified, and its offline changes become ordinary ones. `term` is
+    /// `None` if the majority needs legacy members.
     pub(super) fn establish(&mut self, term: Option<u64>) {
         let lineage = &mut self.lineage;
         lineage.term = term.unwrap_or(lineage.term);
@@ -242,8 +244,8 @@ impl Standing {
         (self.base, self.before_local, self.shown) = (None, None, None);
     }
 
-    /// A minority accepts changes, after this tree. `shown`: the committed tree, if callers wait for changes
-    /// after it.
+    /// A minority begins to accept offline changes on top of `tree`. `shown`: the committed tree, if callers
+    /// wait for later changes.
     pub(super) fn open_offline(
         &mut self,
         kind: OfflineKind,
@@ -257,7 +259,7 @@ impl Standing {
         if let Some(shown) = shown.filter(|_| self.lineage.offline.is_none()) {
             self.lineage.go_offline(kind, shown, &mut self.base);
         }
-        // Another member may have been the first to accept them.
+        // Another member may have made offline changes in this session before this one accepted any.
         let has_changes = self
             .lineage
             .spans
@@ -268,7 +270,7 @@ impl Standing {
         {
             offline.kind = offline.kind.max(kind);
         }
-        // What the last session left open is answered in this one.
+        // This session answers the callers of the changes that the last one left uncommitted.
         self.mark_shown(tree);
     }
 
@@ -292,8 +294,8 @@ impl Standing {
         self.enter(session, start);
     }
 
-    /// A change has made `tree`, which had this file of receipts before. The tree cannot show that they are gone, so
-    /// the lineage does.
+    /// Records in the lineage whether a change has deleted or overwritten receipts, since the tree cannot show that
+    /// later. `before`: the file of receipts before the change; `tree`: the tree after it.
     pub(super) fn check_receipts(&mut self, before: &TreeEntry, tree: &Tree) {
         let lost = &mut self.lineage.lost_receipts;
         *lost = lost_receipts(before, tree).max(*lost);
@@ -313,7 +315,8 @@ impl Standing {
         self.lineage.go_offline(kind, before, &mut self.base);
     }
 
-    /// The tree is changed offline or given up, so what the session of a majority has left unproven stays so.
+    /// Records which changes of a majority's session are unproven. Called when the tree is changed offline or given up,
+    /// after which they can no longer be proven.
     fn leave_unproven(&mut self, tree: &Tree) {
         let (lineage, version) = (&mut self.lineage, tree.root().version);
         let mut proven = self.watermarks.known_committed(version);
@@ -324,8 +327,8 @@ impl Standing {
         lineage.leave_unproven(proven, version);
     }
 
-    /// In this session of a minority, all other members have reported the changes up to `reported`. Returns whether
-    /// that has proven the last one of a tree with this version.
+    /// In this session of a minority, all other members have reported the changes up to `reported`. Returns whether the
+    /// last unproven changes of the tree, which is at `version`, have just become proven.
     pub(super) fn mark_reported(&mut self, session: u64, reported: u64, version: u64) -> bool {
         if reported < version {
             self.lineage.unproven.insert(session, reported);
@@ -356,11 +359,11 @@ impl Standing {
         }
     }
 
-    /// The last daemon was killed when readers saw this tree. If it then made the later changes offline and alone,
-    /// no caller knows of them.
+    /// `shown` is the tree that readers saw when the last daemon was killed. If that daemon made the later changes
+    /// offline and alone, no caller knows of them, so they can still be withdrawn.
     pub(super) fn restore_shown(&mut self, shown: &Tree) {
         let (lineage, version) = (&self.lineage, shown.root().version);
-        // Otherwise it may be a tree that the stored one has replaced.
+        // `shown` must belong to the last session. Otherwise it may be a tree that the stored one has replaced.
         let is_shown_in = |last: &Span| {
             let since = version.min(last.start + 1);
             last.start <= version && (since..=version).contains(&self.watermarks.committed)
@@ -400,8 +403,8 @@ impl Standing {
         earlier
     }
 
-    /// The tree before the changes that no quorum has ordered, if there are any. Those of local mode
-    /// wait to be merged, even if this node has the newest tree.
+    /// Takes back the changes that no quorum has ordered, if there are any, and returns the tree before them. Changes
+    /// of local mode are queued for a merge, even if this node has the newest tree.
     pub(super) fn return_to_base(
         &mut self,
         tree: &Tree,
@@ -440,7 +443,8 @@ impl Standing {
             };
             aside.rows = queue.add(&divergence, now);
             aside.warning = Some(MergePlan::merging(queue.len()));
-            // Alone, this member has claimed all of its tree, but the base may end in uncommitted changes.
+            // While alone, this member has claimed its whole tree as committed, but the base may end in
+            // uncommitted changes.
             self.watermarks.leader_committed = 0;
         }
         Some((self.rewind(base, tree), aside))
@@ -472,8 +476,9 @@ impl Standing {
         };
         let mut plan = returning::plan(own, new, leader);
         let is_contained = std::mem::take(&mut self.is_left_behind) && plan.kept == version;
-        // The lineages cannot show that a member which was too slow to report has followed a degraded session.
-        // A majority that has gone on since includes a node that was with this member, and had its changes.
+        // A member that was too slow to report may have followed a degraded session, which the lineages cannot show.
+        // But any majority that has gone on since includes a node that was with this member and had its changes, so
+        // there is nothing to merge.
         let has_later_term = leader
             .lineage()
             .is_some_and(|it| it.term > self.lineage.term);
@@ -493,7 +498,7 @@ impl Standing {
             true => leader.earlier_mergers,
             false => 0,
         };
-        // Without a receipt, it could not know that an earlier member has merged them.
+        // A member that is not the first to merge needs a receipt to learn that an earlier one has merged the changes.
         let has_receipt = leader.has_receipts && !plan.sessions.is_empty();
         let merges = earlier == 0 || has_receipt || !queue.is_empty();
         if let Some((fork, scope)) = plan.merge.filter(|_| merges) {

@@ -16,12 +16,12 @@ use crate::{
 /// What a member knows about the tree that it takes over.
 #[derive(Clone, Debug, Default)]
 pub(in crate::dcdb) struct Leader {
-    /// `None` if only legacy members have it.
+    /// The claim for that tree; `None` if only legacy members have the tree.
     pub(in crate::dcdb) claim: Option<Claim>,
-    /// Whether it is that of a running majority.
+    /// Whether the tree is that of a running majority.
     pub(in crate::dcdb) is_live: bool,
-    /// Whether a member with that tree has been in the group ever since it was a majority's, whatever has become of
-    /// the others.
+    /// Whether some member with that tree has stayed in the group since the tree was a majority's, even if the rest of
+    /// that majority has left.
     pub(in crate::dcdb) has_stayed: bool,
     /// Whether a legacy member overrules the running majority to which this member belongs.
     pub(in crate::dcdb) is_takeover: bool,
@@ -46,7 +46,7 @@ pub(in crate::dcdb) struct LocalTree<'a> {
     pub(in crate::dcdb) committed: u64,
     /// No caller was told of a later change.
     pub(in crate::dcdb) maybe_confirmed: u64,
-    /// Those up to this version are known to be in the order of the ring; 0 if that is not recorded.
+    /// The changes up to this version are known to be in the order of the ring; 0 if that is not recorded.
     pub(in crate::dcdb) proven: u64,
 }
 
@@ -57,17 +57,18 @@ pub(in crate::dcdb) struct MergePlan {
     pub(in crate::dcdb) merge: Option<(u64, Scope)>,
     /// Which other differences become conflicts.
     pub(in crate::dcdb) doubt: Uncertainty,
-    /// The sessions that made those changes.
+    /// The sessions that made the changes to merge.
     pub(in crate::dcdb) sessions: Vec<Stretch>,
-    /// Why only some of them can be applied.
+    /// Why only some of those changes can be applied.
     pub(in crate::dcdb) caution: Option<Caution>,
     /// The new tree is known to have all changes of the old one up to this version.
     pub(in crate::dcdb) kept: u64,
-    /// Whether it has exactly those: their last common session has ended at the same version in both.
+    /// Whether the new tree builds on exactly the old one: their last common session has ended at the same
+    /// version in both.
     pub(in crate::dcdb) ends_alike: bool,
     /// Whether the lineages show that every change which a caller may know of is kept.
     is_lossless: bool,
-    /// Whether the old tree is known to have such changes, or may have, that the new one lacks.
+    /// Whether the lineages show that the old tree has, or may have, changes that the new one lacks.
     is_ahead: bool,
 }
 
@@ -115,8 +116,8 @@ fn classify(own: LocalTree<'_>, leader: &Leader, fork: Option<Fork>) -> Case {
             Case::Ahead(fork)
         }
         (Trust::Verified, None, Some(fork)) => {
-            // A majority that uses a term again has lost its databases. Else it would have
-            // committed what was answered.
+            // A majority that reuses a term has lost its databases. Any other majority would have kept every change
+            // whose caller was answered.
             let has_forgotten = fork.next_term.is_some_and(|term| term <= lineage.term);
             let may_be_answered = own.maybe_confirmed > fork.version;
             if own.committed > fork.version || (may_be_answered && has_forgotten) {
@@ -220,12 +221,12 @@ fn caution(case: Case, last_online: u64, leader: &Leader, estimate: u64) -> Opti
             u64::MAX,
             "the node was away for too long to know whether the cluster has had this change",
         ),
-        // The base is older than the fork, so it does not show which paths existed then.
+        // This member's base is older than the fork, so it does not show which paths existed at the fork.
         Case::Ahead(fork) if fork.version > last_online && fork.has_other_gone_on => (
             u64::MAX,
             "it may replace a file that the node had in common with the cluster, which has deleted it",
         ),
-        // A dropout has the changes after its gap under lower versions.
+        // A dropout has missed changes, so it has the later ones under lower versions than the cluster.
         Case::Ahead(fork) if may_be_dropout(fork) => (
             fork.session_end,
             "the cluster may have had this change as the node lost its connection, and undone it",
@@ -235,7 +236,7 @@ fn caution(case: Case, last_online: u64, leader: &Leader, estimate: u64) -> Opti
     Some(Caution { until, reason })
 }
 
-/// The names of the changes that are merged.
+/// The sessions and versions that identify the changes to merge, for the receipt.
 fn sessions(own: LocalTree<'_>, case: Case, merge: Option<(u64, Scope)>) -> Vec<Stretch> {
     let version = own.tree.root().version;
     let after = |fork| own.lineage.stretches(fork, version);
@@ -245,7 +246,8 @@ fn sessions(own: LocalTree<'_>, case: Case, merge: Option<(u64, Scope)>) -> Vec<
         Some(Scope::Repaired { until } | Scope::Unverified { until }) => until,
         _ => 0,
     };
-    // The tree as a whole stands for changes that have no name, so only an equal copy is recognized.
+    // Changes without a known session are identified by the digest of the whole tree, so only an identical copy of the
+    // tree is recognized as merged.
     let whole = || {
         let name = name_of(sum_of(own.tree), version) ^ until.rotate_left(32);
         Stretch::new(name, version)
@@ -264,7 +266,7 @@ fn sessions(own: LocalTree<'_>, case: Case, merge: Option<(u64, Scope)>) -> Vec<
     named
 }
 
-/// Which differences between the trees the lineages do not explain. `fork`: if they show it.
+/// Which differences between the trees the lineages do not explain. `fork` is `None` if the lineages show none.
 fn doubt(
     own: LocalTree<'_>,
     new: &Tree,
@@ -317,8 +319,8 @@ fn doubt(
     }
 }
 
-/// Whether the entries of `new` show that it had other changes than `own` under these versions, which are above
-/// those of all common entries.
+/// Whether the entries of `new` show that it had other changes than `own` in `versions`. The range must lie above the
+/// versions of all common entries.
 fn has_other_changes(own: &Tree, new: &Tree, versions: RangeInclusive<u64>) -> bool {
     new.entries().values().any(|entry| {
         let is_unknown = versions.contains(&entry.inode.0) && own.get(entry.inode).is_none();
@@ -326,8 +328,8 @@ fn has_other_changes(own: &Tree, new: &Tree, versions: RangeInclusive<u64>) -> b
     })
 }
 
-/// Changes that were never committed may differ although session and version are the same: one of the nodes may
-/// have dropped out of the ring. `estimate`: see [`estimate_fork`].
+/// Widens `doubt` for the case that one of the two nodes has dropped out of the ring. Their uncommitted changes may
+/// then differ although session and version are the same. `estimate`: see [`estimate_fork`].
 fn doubt_dropout(
     doubt: &mut Uncertainty,
     own: LocalTree<'_>,
@@ -351,7 +353,8 @@ fn doubt_dropout(
             .filter(|base| !fork.is_at_start && (base + 1..=last_online).contains(&fork.version)),
         // Another member of a minority may have answered changes that are not proven.
         fork.disputed_after,
-        // A term proves the tree with which it begins, but only to those that have had that term.
+        // A new term proves the tree with which it begins, but the leader has not taken part in this
+        // member's later term.
         fork.unproven_after
             .filter(|_| fork.version < version)
             .map(not_before_estimate),
@@ -372,8 +375,8 @@ fn doubt_dropout(
     }
 }
 
-/// The version between `fork` and `until` after which only local mode has changed a tree. No other
-/// tree has those changes, however far it has come.
+/// The version between `fork` and `until` after which only local mode has changed the tree. No other tree can have
+/// those later changes, however high its version.
 fn before_local_changes(own: &Tree, fork: u64, until: u64) -> u64 {
     let entries = own.entries().values();
     let ordered = entries.filter(|it| it.version <= until && it.writer != 0);
@@ -384,7 +387,7 @@ impl MergePlan {
     const DOUBTFUL: &str = "this node's tree may hold changes that the cluster does not have; the \
         cluster's tree replaces it, a copy of the old database is kept in the backup directory";
 
-    /// For a tree of this version whose changes the leader's has all.
+    /// The plan for a tree of this version if the leader's tree has all of its changes.
     pub(super) fn nothing(version: u64) -> Self {
         Self {
             merge: None,

@@ -10,7 +10,7 @@ use crate::{
 
 /// How many spans a lineage keeps.
 const SPANS_MAX: usize = 512;
-/// How many the first releases keep. A lineage with fewer has forgotten none.
+/// How many spans the first releases keep. A lineage with fewer cannot have dropped any.
 const SPANS_MIN: usize = 64;
 
 /// The last state that two trees have in common.
@@ -33,12 +33,13 @@ pub(super) struct Fork {
     pub(super) unproven_after: Option<u64>,
     /// The version after which the other tree has unproven changes of that session.
     pub(super) other_unproven_after: Option<u64>,
-    /// The same for this tree, if that is before the fork and another member of a minority may have answered them.
+    /// The version after which this tree has unproven changes of that session, if it is before the fork and another
+    /// member of a minority may have answered their callers.
     pub(super) disputed_after: Option<u64>,
     /// Whether the last common session had no majority, or was degraded.
     pub(super) is_offline: bool,
-    /// Whether the last common session has begun there. Both trees were equal then: a synchronization has compared
-    /// them, or the name of a degraded session shows it.
+    /// Whether the last common session began at the fork. The trees were then known to be equal: a synchronization has
+    /// compared them, or the ID of a degraded session, which is derived from the tree, shows it.
     pub(super) is_at_start: bool,
 }
 
@@ -51,8 +52,9 @@ impl Lineage {
         {
             return;
         }
-        // Sessions without changes must not push out the others. The first with a term has the next term,
-        // and a member that is away may have changes of the last.
+        // A run of sessions without changes must not push older spans out, so drop those in its middle. Keep
+        // the first one with a term, which gives `Fork::next_term`, and the last one, from which an absent
+        // member may have changes.
         if let [earlier @ .., _, _] = &self.spans[..]
             && (earlier.iter().rev())
                 .take_while(|it| it.start == span.start)
@@ -69,7 +71,7 @@ impl Lineage {
             .retain(|session, _| spans.iter().any(|span| span.session == *session));
     }
 
-    /// Notes that offline changes of this kind follow `tree`, which becomes the base of the first.
+    /// Notes that offline changes of this kind follow `tree`. If they are the first, `tree` becomes their base.
     pub(super) fn go_offline(&mut self, kind: OfflineKind, tree: &Tree, base: &mut Option<Tree>) {
         let offline = self.offline.get_or_insert_with(|| {
             *base = Some(tree.clone());
@@ -127,7 +129,7 @@ impl Lineage {
         last.max(self.repaired).min(version)
     }
 
-    /// The sessions that have changed the tree between two versions, as far as no repair has followed.
+    /// The sessions that have changed the tree between two versions, except those from before the last repair.
     pub(super) fn stretches(&self, after: u64, version: u64) -> Vec<Stretch> {
         let spans = self.with_ends(version);
         let later =
@@ -166,7 +168,7 @@ impl Lineage {
         let [own_open, other_open] =
             [self, other].map(|it| it.unproven.get(&last.session).copied());
         let disputed = match last.term {
-            // What all members have reported to either tree, both have.
+            // A change is in both trees if either side knows that all members have reported it.
             0 => own_open.zip(other_open).map(|(own, other)| own.max(other)),
             _ => own_open.filter(|_| self.is_shared),
         };

@@ -24,7 +24,7 @@ const DEGRADED_FOR: [Duration; 2] = [Duration::from_millis(500), Duration::from_
 pub(super) struct Degraded {
     pauses: Backoff,
     restore_at: Option<Instant>,
-    /// The version that a majority must have stored to count as having caught up; none while this member's
+    /// The version that a majority must have stored to count as having caught up; `None` while this member's
     /// own disk does not count.
     mark: Option<u64>,
     /// How many sessions were degraded since a majority's was last established.
@@ -64,10 +64,10 @@ impl Liveness {
         let Some(session) = facts.session().filter(|session| session.is_degraded()) else {
             return;
         };
-        // If the silent daemon is killed, callers are not delayed a second time.
+        // Callers have waited for the silent daemon already. If it is killed now, they must not wait again.
         self.stall.exhaust(now);
-        // Until this member's disk counts, its callers make no change that a member which has fallen silent since
-        // would lack. The notes that it left in the queue would pass for those of one that keeps up.
+        // Set no mark until this member's disk counts. Its callers make no changes before then, so a member that has
+        // fallen silent since would lack nothing, and its old notes would make it seem to keep up.
         let next = session
             .is_counted(facts.own())
             .then(|| facts.dfsm.app().version());

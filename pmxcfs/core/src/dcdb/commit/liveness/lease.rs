@@ -23,8 +23,8 @@ const CACHES_EMPTY: Duration = Duration::from_millis(1500);
 /// How long a member must keep up to get its lease back: at first, and after many relapses.
 const PROBATION: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(320)];
 
-/// A member on probation wakes up this often. If it wakes up late by as much again, it has been paused, and the
-/// probation starts over.
+/// A member on probation wakes up every `PULSE`. If more than `LAPSE` passes between two wakeups, it has been paused,
+/// and the probation starts over.
 const PULSE: Duration = Duration::from_millis(100);
 const LAPSE: Duration = Duration::from_millis(400);
 
@@ -101,7 +101,7 @@ impl OwnLease {
     /// Forgets the probes that have returned. Their versions mean nothing in the next session.
     pub(super) fn end_session(&mut self) {
         self.returns.clear();
-        // A hello may have followed the probe.
+        // A hello sent after the probe may have told the others that this member has no lease, so it must ask again.
         self.resuming = None;
     }
 
@@ -226,7 +226,8 @@ impl Liveness {
             lease.returns.push_back(Return { count, at, version });
         }
         if resumes && lease.resuming.take_if(|it| *it == count).is_some() {
-            // Callers of earlier changes have not waited for this member.
+            // Callers of earlier changes have not waited for this member, so the lease counts only once this probe is
+            // passed as a barrier.
             (lease.is_held, lease.required) = (true, lease.required.max(count));
             lease.wanted = lease.wanted.max(count);
             if lease.probation.take().is_some() {
@@ -239,7 +240,8 @@ impl Liveness {
         self.judge_members(now, facts, sent_at.map_or(REPEAT, |at| now - at));
     }
 
-    /// Passes the barriers for which readers see enough. `has_lapsed`: whether the probation starts over.
+    /// Passes the barriers up to the version `shown`, and tracks the probation. `has_lapsed`: whether the
+    /// probation starts over.
     pub(crate) fn keep_lease(&mut self, now: Instant, shown: u64, has_lapsed: bool) {
         let lease = &mut self.lease;
         while let Some(&Return { count, version, .. }) = lease.returns.front()

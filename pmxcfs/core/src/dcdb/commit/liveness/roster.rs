@@ -1,9 +1,9 @@
 //! Which members take part, and for which of them callers wait.
 //!
-//! A member that holds a *read lease* answers readers without asking anybody, so callers wait until it
-//! shows their changes. A lease ends in two ordered steps: `Revoke` tells the member, and `Expire` tells
-//! all others, once the member has read that or has stopped trusting its lease for lack of news. An
-//! excluded member is out of the group for everybody, although the messaging daemon still lists it.
+//! A member that holds a *read lease* answers readers without asking the others, so callers wait until it shows their
+//! changes. A lease ends in two ordered steps. `Revoke` asks the holder to give it up. `Expire` lets callers stop
+//! waiting, once the holder has either read the revocation or been out of touch for so long that it no longer trusts
+//! its lease. All members treat an excluded member as gone, although the messaging daemon still lists it.
 //!
 //! Invariant: the members that take part depend only on the order of delivery. A member that this one
 //! knows nothing about is waited for.
@@ -72,8 +72,8 @@ impl Roster {
         greeted.is_some_and(|(process, _)| *process == member)
     }
 
-    /// Whether the member is known to expect a synchronization. A C daemon does not if Corosync has left out a change
-    /// of membership, but no process misses its own first join.
+    /// Whether the member is known to expect a synchronization. A C daemon misses one if Corosync has not reported a
+    /// change of membership, but a process that has just started always sees its own join.
     pub(super) fn expects_synchronization(&self, member: MemberId) -> bool {
         self.has_greeted(member) || self.restarted.contains(&member)
     }
@@ -179,7 +179,8 @@ pub(super) fn checksum(members: impl Iterator<Item = MemberId>) -> u32 {
 }
 
 impl Facts<'_> {
-    /// Whether a note about `member` was sent when the members were the same as they are here.
+    /// Whether a note about `member` still applies: `member` is in the group, and the sender's checksum of the members,
+    /// `among`, matches the current ones.
     pub(crate) fn is_among(self, member: MemberId, among: u32) -> bool {
         among == checksum(self.members()) && self.members().any(|other| other == member)
     }
@@ -216,9 +217,9 @@ impl Liveness {
         matches!(self.roster.lease(member), None | Some(Lease::Revoked(_)))
     }
 
-    /// Whether changes that were under way must be held back, now that only these members are left. If this member
-    /// applied them alone, a returning peer's tree would undo them. They are not held back if a legacy member may
-    /// have applied them, which it can have once it has begun to synchronize.
+    /// Whether changes that were under way must be held back, now that only `members` are left. If this member applied
+    /// them alone, a returning peer's tree would undo them. They are not held back if a legacy member has begun to
+    /// synchronize, because it may have applied them.
     pub(crate) fn is_left_alone(&self, facts: Facts<'_>, members: &[MemberId]) -> bool {
         let has_dropped_them =
             |member| self.has_greeted(member) || self.roster.unheard.contains(&member);
@@ -232,7 +233,7 @@ impl Liveness {
         let stays = |member: &MemberId| members.contains(member) && !joined.contains(member);
         let roster = &mut self.roster;
         roster.listed = members.to_vec();
-        // Those that have joined know of no exclusion, so it must be repeated.
+        // New members do not know of earlier exclusions, so all exclusions end and must be repeated.
         roster.excluded.clear();
         roster.leases.retain(|member, _| stays(member));
         roster.silent.retain(|member, _| stays(member));
@@ -273,7 +274,7 @@ impl Liveness {
         self.roster.listed.clone()
     }
 
-    /// Another member has said this about its lease.
+    /// Records the state of its lease that another member has announced in its hello.
     pub(crate) fn set_lease(&mut self, from: MemberId, lease: LeaseState) {
         let lease = match lease {
             LeaseState::Held => return,

@@ -10,7 +10,7 @@ use crate::dcdb::commit::GRACE;
 /// Shorter stalls are part of every synchronization.
 const NOTABLE: Duration = Duration::from_millis(250);
 
-/// A past delay shrinks by one second for every this many that pass.
+/// An earlier delay counts one second less for every `FORGIVEN` seconds that pass.
 const FORGIVEN: u32 = 10;
 
 /// What is left of a delay after so much time.
@@ -22,7 +22,8 @@ pub(super) fn unforgiven(delay: Duration, passed: Duration) -> Duration {
 pub(super) struct Stall {
     /// When it began, and the version that was published then.
     current: Option<(Instant, u64)>,
-    /// Whether this member has been without an active session since then, as opposed to one with slow disks.
+    /// Whether this member has lacked an active session during the stall. A stall caused only by slow disks is not
+    /// added to `earlier`.
     was_inactive: bool,
     /// The length of earlier such stalls, and when the last one ended.
     earlier: Option<(Duration, Instant)>,

@@ -40,8 +40,8 @@ const PATIENCE: Duration = Duration::from_millis(750);
 /// after 2 s, and its kernel caches for 1 s.
 const LEASE: Duration = Duration::from_secs(3);
 
-/// The time between two probes counts against a member up to their spacing plus this. If it was longer, the ring or
-/// this process has stalled, which is not that member's fault.
+/// At most the spacing of the probes plus this margin counts against a member for each probe. A longer gap means that
+/// the ring or this process has stalled, which is not that member's fault.
 const JITTER: Duration = Duration::from_millis(150);
 
 /// A probe that takes longer than this shows that the ring is congested. An answer may then be queued behind
@@ -51,7 +51,7 @@ const SLOW_PROBE: Duration = Duration::from_millis(250);
 /// A member that answers promptly for this long while it owes a step of a synchronization is not going to take it.
 const STUCK: Duration = Duration::from_secs(10);
 
-/// The same for one that answers late. An overloaded Corosync may have dropped its step.
+/// Like `STUCK`, for a member that answers late. An overloaded Corosync may have dropped the message with its step.
 const STUCK_IF_SLOW: Duration = Duration::from_secs(50);
 
 /// If more members than this owe a step of a synchronization, and their answers keep coming, the whole
@@ -76,13 +76,14 @@ enum Due {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Suspect {
-    /// What it had to do when the last probe came back, and for how long it has had to.
+    /// What the member owed when the last probe came back, and for how long it has owed that.
     due: Option<Due>,
     owing: Duration,
     /// For how long it has sent nothing, as of that probe.
     silent: Duration,
     has_spoken: bool,
-    /// How much of `owing` has passed since its last pause. After one, its answers may be those to old roll calls.
+    /// The part of `owing` since the member was last paused. Right after a pause, it may only be
+    /// answering old roll calls.
     answering: Duration,
     /// How much it has sent while it has been owing.
     bytes: usize,
@@ -124,7 +125,7 @@ impl Watch {
         self.lateness.retain(|member, _| stays(member));
     }
 
-    /// The nodes that have held this one up for long, for whatever reason it still waits for them.
+    /// The nodes that have held this member up for `SILENCE` or longer, whatever they owe.
     pub(super) fn overdue_nodes(&self) -> impl Iterator<Item = u32> {
         let is_overdue = |suspect: &Suspect| match suspect.due {
             None => false,
@@ -178,7 +179,7 @@ impl Liveness {
         };
         let before = std::mem::replace(&mut suspect.unfinished, len);
         if len != before {
-            // Fewer bytes are those of the next message.
+            // If the count has dropped, the next message has begun.
             self.heard(from, len.checked_sub(before).unwrap_or(len));
         }
     }
@@ -186,7 +187,7 @@ impl Liveness {
     /// Plans the next probe, if this member has waited for others for longer than `usual`.
     pub(crate) fn plan_watch(&mut self, now: Instant, facts: Facts<'_>, usual: Duration) {
         let is_member = facts.is_member();
-        // A minority waits for time to pass, not for its members.
+        // An inactive minority waits for its grace period to end, not for any of its members.
         let is_inactive =
             is_member && !facts.is_active() && !(facts.entry.is_some() && facts.is_minority());
         let (step, awaited) = facts.dfsm.awaited();
@@ -195,7 +196,8 @@ impl Liveness {
         if std::mem::replace(&mut watch.outstanding, outstanding) != outstanding
             && awaited.len() > FEW
         {
-            // Probes of all members would slow it down further, and exclusions would restart it.
+            // Many members are still answering one by one, so postpone the probes. They would slow the synchronization
+            // down further, and an exclusion would restart it.
             watch.last_return = None;
             watch.probed(now, members);
         }
@@ -283,7 +285,7 @@ impl Liveness {
             if due.contains_key(&facts.own()) {
                 due.clear();
             }
-            // Nor is a member that has yet to get the tree.
+            // A member that still waits for the tree is not to blame either: watch the sender of the updates instead.
             let updater = due.keys().find_map(|member| dfsm.updater_of(*member));
             due.retain(|member, _| dfsm.updater_of(*member).is_none());
             due.extend(updater.map(|member| (member, Due::Step(UPDATE_STEP))));
@@ -374,7 +376,7 @@ impl Liveness {
             Due::Disk(Owed::Promise, _) => HUNG_DISK.min(SLOW_DISK * self.degraded.factor()),
             Due::Disk(Owed::Sync, _) => HUNG_DISK,
         };
-        // The lease runs out at about the same time.
+        // Lateness starts `SILENCE` before the limit, so that the lease expires at about the time of the limit.
         let late = suspect.owing.saturating_sub(limit - SILENCE);
         let is_given_up = suspect.owing >= limit || self.roster.is_silent(member);
         (late.max(suspect.silent), is_given_up)
@@ -393,7 +395,7 @@ impl Liveness {
             && self.roster.has_used_up_its_time(member)
             && facts.dfsm.app().has_running_tree()
             && facts.has_majority_without(member)
-            // Any other daemon would go on waiting for it.
+            // A daemon that has not said hello would ignore the exclusion, and go on waiting.
             && others.all(|other| self.has_greeted(other))
     }
 }

@@ -34,7 +34,7 @@ pub(in crate::dcdb) struct Members {
     /// Those that make claims, and confirm changes.
     pub(in crate::dcdb) confirming: Vec<MemberId>,
     pub(in crate::dcdb) legacy: Vec<MemberId>,
-    /// Whether those that make claims keep which versions are proven.
+    /// Whether the members that make claims record which versions are proven.
     pub(in crate::dcdb) know_proofs: bool,
 }
 
@@ -86,8 +86,9 @@ fn fork_of(claim: &Claim, other: &Claim) -> Option<u64> {
     fork.filter(|it| !it.is_forgotten).map(|it| it.version)
 }
 
-/// Whether a member made forced changes to the tree of a session, before it learned that this had the term of
-/// the `other` tree. That one has no offline changes, or its first ones are those of a degraded session of both.
+/// Whether the member with `claim` promised the term of the `other` tree, but made forced changes before it learned
+/// that the term was established. The `other` tree must have no offline changes, or share its first ones with `claim`
+/// from a degraded session.
 fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
     let (own, theirs) = (&claim.lineage, &other.lineage);
     let Some(offline) = own.offline.filter(|it| it.kind == OfflineKind::Forced) else {
@@ -103,8 +104,8 @@ fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
         && fork >= Some(start.max(offline.base))
 }
 
-/// Whether a tree with offline changes is known to have all those of the `other` one, which has been in a
-/// minority's session with it.
+/// Whether the tree of `claim` is known to have all changes of the `other` tree and more, after both were in the same
+/// minority's session.
 fn extends(claim: &Claim, other: &Claim) -> bool {
     let (own, theirs) = (&claim.lineage, &other.lineage);
     let fork = own.fork(claim.version, theirs, other.version);
@@ -114,7 +115,7 @@ fn extends(claim: &Claim, other: &Claim) -> bool {
     own.term == theirs.term && claim.version > other.version && fork.is_some_and(is_whole)
 }
 
-/// Which members decide an election. All must reach the same result, so the oldest one sets the rules.
+/// The rules of an election. All members must reach the same result, so the oldest release among them sets the rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rules {
     Current,
@@ -127,7 +128,7 @@ enum Rules {
 pub(in crate::dcdb) enum Foreign {
     /// The members of another cluster have more votes here.
     Outvoted,
-    /// They have as many.
+    /// The members of both clusters have equal votes here.
     Tied,
 }
 
@@ -146,7 +147,7 @@ enum Tier {
     /// Its offline changes are merged into another tree.
     Merged,
     Plain,
-    /// Its forced changes may have been stored only.
+    /// Its forced changes are stored, but may never have been shown to readers.
     MaybeShown,
     Forced,
     Witnessed,
@@ -212,7 +213,8 @@ impl Election {
         election
     }
 
-    /// A member that is excluded may have seen the last promise of a session, which the others went on without.
+    /// Credits a tree with a term that its member has missed. An excluded member may have seen the last promise of a
+    /// session and stored the term, while the others went on without it.
     fn complete_terms(&mut self) {
         for at in 0..self.members.len() {
             let missed = |(_, other): &(usize, &Claim)| {
@@ -271,7 +273,8 @@ impl Election {
         };
         let mine = self.claim(at)?;
         let own = cluster_of(mine)?;
-        // With the same configuration it is this cluster, started over by nodes that lost their databases.
+        // Another identity with the same `corosync.conf` is not foreign: its nodes have lost their databases
+        // and started over.
         let others = self.claims().filter(|(_, claim)| claim.conf != mine.conf);
         let others = others.filter_map(|(_, claim)| cluster_of(claim));
         let strongest = others.filter(|other| *other != own).map(weight).max()?;
@@ -282,8 +285,8 @@ impl Election {
         }
     }
 
-    /// Whether a majority has been with this member ever since it had the tree of a majority. No
-    /// other majority can have changed anything then.
+    /// Whether a claim is for the running tree: a majority has stayed with its member since their last session began.
+    /// No other majority can have changed anything then.
     pub(in crate::dcdb) fn is_live(&self, claim: &Claim) -> bool {
         // Corosync may fail to tell a member that it was away. The others have a later promise then, or have
         // made offline changes since the same one.
@@ -323,8 +326,8 @@ impl Election {
         self.has_current_rules() && claim.lineage.term == 0 && self.claims().any(knows)
     }
 
-    /// How many members merge before this one, should its tree lose: those that have the same tree, trust it
-    /// alike, and know more about its changes.
+    /// How many members merge before this one if its tree loses: those with the same tree, trust and offline state that
+    /// know more of its changes to be committed or confirmed. Member order breaks a tie.
     pub(in crate::dcdb) fn earlier_mergers(&self, own: usize) -> usize {
         let Some(mine) = self.claim(own) else {
             return 0;
@@ -367,15 +370,15 @@ impl Election {
         };
         let others = self.claims().filter(|(_, claim)| competes(claim));
         let (at, claim) = others.chain(latest).max_by_key(by_strength)?;
-        // At equal versions, a legacy member goes by the time whatever is decided here.
+        // At equal versions, a legacy member picks the tree with the later time, so this decision must do the same.
         let legacy = self
             .best_legacy()
             .map(|index| (legacy_strength(index), index.mtime));
         (legacy <= Some((self.strength(at, claim), claim.mtime))).then_some(at)
     }
 
-    /// Whether the tree of this member leads, and another one has offline changes that it lacks, and of which
-    /// callers may know.
+    /// Whether this member's tree leads, and lacks offline changes of another member whose callers may
+    /// have been answered.
     pub(in crate::dcdb) fn overrules(&self, at: usize) -> bool {
         let Some(own) = self.claim(at).filter(|_| self.leads(at)) else {
             return false;
@@ -397,8 +400,8 @@ impl Election {
         self.rules == Rules::Current
     }
 
-    /// The proven version of a tree without offline changes, if all trees of its term have one. What follows
-    /// it may be the changes of a member that has dropped out of the ring.
+    /// The proven version of a tree without offline changes, if all trees of its term record one. It ranks above the
+    /// tree's version, because unproven changes may be those of a dropout.
     fn proven(&self, claim: &Claim) -> Option<u64> {
         let mut rivals = self
             .claims()
@@ -436,7 +439,7 @@ impl Election {
             return Tier::Plain;
         };
         let is_ahead = |(_, other): (usize, &Claim)| {
-            // Forced changes that no caller has heard of must not overrule any that one may have.
+            // If no caller has heard of the forced changes, they also lose to changes that are only possibly committed.
             let is_answered = claim.maybe_confirmed > offline.base;
             let committed = other
                 .committed
@@ -448,7 +451,7 @@ impl Election {
                 && other.lineage.offline.is_none()
                 && reached > common.unwrap_or(0).max(offline.base)
         };
-        // It may have dropped out of the ring, and have other changes in place of the proven ones.
+        // The member with `claim` may be a dropout, with other changes in place of those that `other` has proven.
         let is_outproven = |(_, other): (usize, &Claim)| {
             let is_rival = other.lineage.term == claim.lineage.term;
             let is_unproven = (1..claim.lineage.last_online(claim.version)).contains(&claim.proven);
