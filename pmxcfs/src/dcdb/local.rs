@@ -33,7 +33,9 @@ use crate::{
 };
 
 struct Waiting {
+    /// As the caller asked for it, since a retry may meet another tree.
     op: Op,
+    is_append: bool,
     stamp: Stamp,
     change: Change,
     /// Bytes written.
@@ -48,6 +50,14 @@ struct Working {
     tree: Tree,
     locks: LockTable,
     queue: Vec<Waiting>,
+}
+
+/// The operation to apply to this tree. `is_append`: whether a write goes to the end of the file.
+fn prepared(tree: &Tree, mut op: Op, is_append: bool) -> Result<Op, ProposeError> {
+    if let (Op::Write { path, offset, .. }, true) = (&mut op, is_append) {
+        *offset = tree.find(path).map_or(0, |entry| entry.size());
+    }
+    guard::checked(tree, op)
 }
 
 /// A callback and its result.
@@ -107,22 +117,19 @@ impl LocalDb {
     }
 
     /// `is_append`: whether a write goes to the end of the file.
-    fn apply_at(&self, mut op: Op, is_append: bool, own: bool, done: Done) -> Option<Answer> {
+    fn apply_at(&self, op: Op, is_append: bool, own: bool, done: Done) -> Option<Answer> {
         let author = own.then(|| Author::of(&op)).flatten();
         let mut working = Self::lock(&self.working);
-        if let (Op::Write { path, offset, .. }, true) = (&mut op, is_append) {
-            *offset = working.tree.find(path).map_or(0, |entry| entry.size());
-        }
-        let op = match guard::checked(&working.tree, op) {
-            Ok(op) => op,
+        let checked = match prepared(&working.tree, op.clone(), is_append) {
+            Ok(checked) => checked,
             Err(error) => return Some((done, Err(error))),
         };
         let stamp = Stamp {
             writer: 0,
             mtime: clock::unix_seconds_u32(),
         };
-        let outcome = working.tree.apply(&op, stamp);
-        tracing::debug!("{op}: {:?}", outcome.result);
+        let outcome = working.tree.apply(&checked, stamp);
+        tracing::debug!("{checked}: {:?}", outcome.result);
         if let Some(effect) = &outcome.lock {
             working.locks.follow(effect, clock::steady_seconds());
         }
@@ -132,6 +139,7 @@ impl LocalDb {
             (Ok(written), Some(change)) => {
                 working.queue.push(Waiting {
                     op,
+                    is_append,
                     stamp,
                     change,
                     written,
@@ -211,15 +219,15 @@ impl LocalDb {
                 continue;
             }
             let before = tree.clone();
-            let outcome = tree.apply(&waiting.op, waiting.stamp);
-            let stored = match (outcome.result, outcome.change) {
-                (Err(error), _) => Err(ProposeError::from(error)),
-                (Ok(_), None) => Ok(()),
-                (Ok(_), Some(change)) => {
-                    waiting.change = change.clone();
-                    disk.commit(&[change]).map_err(ProposeError::from)
-                }
-            };
+            let stored = prepared(&tree, waiting.op.clone(), waiting.is_append).and_then(|op| {
+                let outcome = tree.apply(&op, waiting.stamp);
+                outcome.result?;
+                let Some(change) = outcome.change else {
+                    return Ok(());
+                };
+                waiting.change = change.clone();
+                Ok(disk.commit(&[change])?)
+            });
             let written = waiting.written;
             match &stored {
                 Ok(()) => self.publish(tree.clone(), std::slice::from_ref(&waiting)),
@@ -320,6 +328,8 @@ mod tests {
     struct Memory {
         rows: Vec<Change>,
         room: Option<usize>,
+        /// So many more transactions find the disk full.
+        refusals: u32,
         slow: Arc<Slow>,
     }
 
@@ -343,7 +353,8 @@ mod tests {
 
         fn commit(&mut self, changes: &[Change]) -> Result<(), StorageError> {
             let mut memory = LocalDb::lock(&self.0);
-            if memory.room.is_some_and(|room| changes.len() > room) {
+            if memory.refusals > 0 || memory.room.is_some_and(|room| changes.len() > room) {
+                memory.refusals = memory.refusals.saturating_sub(1);
                 return Err(StorageError::NoSpace("full".into()));
             }
             memory.room = memory.room.map(|room| room - changes.len());
@@ -461,6 +472,25 @@ mod tests {
             done(answer);
         }
         assert_eq!(*LocalDb::lock(&answers), [true, false]);
+    }
+
+    #[test]
+    fn append_leaves_no_gap_for_an_earlier_one_that_found_no_room() {
+        let (disk, db) = start();
+        db.propose(create("log")).unwrap();
+        for text in ["first", "second"] {
+            let op = Op::Write {
+                path: bytes("log"),
+                offset: 0,
+                data: bytes(text),
+                truncate: false,
+            };
+            db.append(&db.snapshot(), op, Box::new(|_| {}));
+        }
+        // The batch and its first change fail; then another program frees some space.
+        LocalDb::lock(&disk.0).refusals = 2;
+        db.store();
+        assert_eq!(db.snapshot().file(b"log"), Some(bytes("second")));
     }
 
     #[test]
