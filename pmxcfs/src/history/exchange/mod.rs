@@ -208,7 +208,11 @@ impl Exchange {
     pub(super) fn interrupt(&mut self) {
         self.catalog = None;
         self.unsent.clear();
-        self.is_awaited |= self.fetch.take().is_some();
+        match self.fetch.take().map(|fetch| fetch.phase) {
+            Some(Phase::Urgent) => self.fetch_now(),
+            Some(_) => self.fetch_later(),
+            None => {}
+        }
     }
 
     /// This node has recorded these edges.

@@ -156,3 +156,18 @@ fn rest_of_an_answer_is_not_given_after_records_were_erased() {
     pair.nodes[0].0.interrupt();
     assert_eq!(pair.finish(|_| {}), (false, vec![1]));
 }
+
+#[test]
+fn fetch_that_starts_over_is_urgent_only_for_a_reader() {
+    for has_reader in [false, true] {
+        let mut pair = Pair::new();
+        pair.per_byte = Duration::ZERO;
+        if has_reader {
+            pair.nodes[1].0.fetch_now();
+        }
+        (0..2).for_each(|_| pair.step(|_| {}));
+        pair.nodes[1].0.interrupt();
+        assert_eq!(pair.finish(|_| {}), (true, Vec::new()));
+        assert_eq!(pair.longest > 17 << 10, has_reader, "{}", pair.longest);
+    }
+}
