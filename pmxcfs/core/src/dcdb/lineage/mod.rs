@@ -484,7 +484,8 @@ impl Standing {
             .is_some_and(|it| it.term > self.lineage.term);
         let has_followed =
             is_contained && (leader.is_live || has_later_term) && returning::builds_on(new, old);
-        // A member that Corosync has not told of the synchronization applies more changes before it.
+        // The leader's session must have ended with this tree. It may not have: a member that missed the change of
+        // membership applies further changes before it joins the synchronization.
         let is_continued = is_contained && leader.has_stayed && plan.ends_alike;
         if has_followed {
             plan = MergePlan::nothing(version);
@@ -493,7 +494,8 @@ impl Standing {
         let past = verified.map(|it| it.stretches(0, new.root().version));
         let mut rows = queue.drop_contained(&past.unwrap_or_default());
         let waiting = queue.len();
-        // Changes that wait may build on the old tree, or be part of it.
+        // A member whose own merge is under way does not wait for earlier mergers: its queued changes may build on the
+        // old tree, or be part of it.
         let earlier = match queue.is_empty() || queue.is_waiting() {
             true => leader.earlier_mergers,
             false => 0,

@@ -177,7 +177,7 @@ enum Rest {
     /// Changes that must not overrule others.
     Unanswered,
     Nothing,
-    /// Changes that lead unless the others went on too.
+    /// Offline changes that callers were told of. They break a tie with a tree that has none.
     Offline,
 }
 
