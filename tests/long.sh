@@ -33,7 +33,7 @@ lane stack <<END
 tests/program.sh nodes stack:: --skip $cost
 END
 if [ -n "${PMXCFS_PVE_PERL:-}" ]; then
-    # The packages as systemd/packages/build.sh selects them, so that one build serves both.
+    # The packages as systemd/packages/build.sh selects them, so that both builds share the libraries.
     cargo build --locked --release --package corosync-lite --package pmxcfs --package pvecm --package pages --bin pmxcfs
 fi
 lane cost <<END
