@@ -49,8 +49,13 @@ fn identical<'a>(own: &'a Tree, cluster: &Tree) -> impl Iterator<Item = &'a Arc<
 }
 
 /// The changes, in the order in which they can be applied. `merged`: what
-/// merges have brought into the local tree.
-pub(super) fn changes(trees: &Divergence<'_>, merged: &Receipt, now: u32) -> Vec<OfflineChange> {
+/// merges have brought into the local tree. `has_merged_alone`: whether one of them may have gone on after the fork.
+pub(super) fn changes(
+    trees: &Divergence<'_>,
+    merged: &Receipt,
+    has_merged_alone: bool,
+    now: u32,
+) -> Vec<OfflineChange> {
     let mut search = Search::new(trees, now);
     for (path, entry) in listed(trees.own, |entry| trees.is_own_change(entry)) {
         search.written(&path, entry);
@@ -71,7 +76,7 @@ pub(super) fn changes(trees: &Divergence<'_>, merged: &Receipt, now: u32) -> Vec
         }
     }
     if trees.has_all_writes() && (merged.is_abridged || merged.keys().next().is_some()) {
-        search.unproven(merged);
+        search.unproven(merged, has_merged_alone);
     }
     let mut found = search.found;
     if let Some(Caution { until, reason }) = trees.caution {
@@ -442,12 +447,25 @@ impl<'a> Search<'a> {
     }
 
     /// A merge that went on offline has taken such files for applied or listed, but the cluster may never have
-    /// had them.
-    fn unproven(&mut self, merged: &Receipt) {
+    /// had them. That also holds for versions that are proven here: the cluster may descend from the dropout, and a
+    /// new term leaves no record of that. Only an identical entry shows how far the trees agree.
+    fn unproven(&mut self, merged: &Receipt, has_merged_alone: bool) {
         let trees = self.trees;
-        for (path, own) in listed(trees.own, |it| {
-            !it.is_dir() && trees.is_unproven(it.version)
-        }) {
+        let agreed = match has_merged_alone && trees.scope == Scope::All {
+            true => estimate_fork(trees.own, trees.cluster),
+            false => trees.fork,
+        };
+        let may_differ = |entry: &TreeEntry| {
+            // A file that is merely created in both trees has nothing to lose.
+            let is_common = entry.version == entry.inode.0
+                && trees
+                    .cluster
+                    .get(entry.inode)
+                    .is_some_and(|it| it.name == entry.name);
+            trees.is_unproven(entry.version)
+                || (agreed + 1..=trees.fork).contains(&entry.version) && !is_common
+        };
+        for (path, own) in listed(trees.own, |it| !it.is_dir() && may_differ(it)) {
             let theirs = find(trees.cluster, &path);
             if record::is_part(&path) {
                 if theirs.is_none_or(|theirs| theirs.size() < own.size()) {

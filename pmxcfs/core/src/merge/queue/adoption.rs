@@ -15,7 +15,7 @@ use crate::{
         decide::REPEATED,
         detect::{self, UNDONE},
         paths::listed,
-        receipts::{Receipt, key_of},
+        receipts::{Receipt, Receipts, key_of},
         record::{self, DIR, Version},
     },
 };
@@ -31,7 +31,10 @@ impl MergeQueue {
         // Other members may not have these changes.
         batch.earlier = 0;
         let is_resumed = batch.add_tree(trees);
-        let mut found = detect::changes(trees, batch.receipt(), now);
+        let is_later = |receipt: &Receipt| receipt.version >= trees.fork;
+        let has_merged_alone =
+            self.batch.is_some() || Receipts::of(trees.own).all.iter().any(is_later);
+        let mut found = detect::changes(trees, batch.receipt(), has_merged_alone, now);
         batch.add_names(trees, &found);
         self.drop_echoes(&mut found, trees.own);
         if found.iter().any(|change| is_companion(&change.path)) {

@@ -464,6 +464,16 @@ fn rest_of_a_merge_follows_what_it_has_made_in_a_tree_that_is_given_up() {
 /// One submission reaches only this node, as it drops out of the ring. It finishes the merge under forced quorum.
 #[test]
 fn merge_that_a_dropout_has_finished_alone_is_not_lost() {
+    finish_merge_alone(true);
+}
+
+/// The same if the others have missed it, while this node has proven it.
+#[test]
+fn merge_that_the_others_have_missed_as_they_dropped_out_is_not_lost() {
+    finish_merge_alone(false);
+}
+
+fn finish_merge_alone(is_dropout: bool) {
     let mut w = away();
     w.online().put("a", "theirs");
     w.add(Scope::All, true);
@@ -478,7 +488,9 @@ fn merge_that_a_dropout_has_finished_alone_is_not_lost() {
         alone.finish();
         let mut back = World::new(w.cluster.clone());
         (back.own, back.cluster, back.session) = (alone.cluster, cluster, Some(8));
-        back.doubt.unproven = unproven;
+        if is_dropout {
+            back.doubt.unproven = unproven;
+        }
         back.merge(Scope::All, true);
         for path in [GUEST, "priv/token.cfg", "a"] {
             let is_listed = back.conflicts().contains(&format!("write {path} own"));
