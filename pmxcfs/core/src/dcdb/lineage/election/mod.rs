@@ -104,6 +104,20 @@ fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
         && fork >= Some(start.max(offline.base))
 }
 
+/// Whether a majority's session has begun with exactly the `earlier` tree, and made further changes. The offline changes
+/// of that tree have become ordinary ones then, although its member ended before it stored the term.
+fn has_established(claim: &Claim, earlier: &Claim) -> bool {
+    let (own, theirs) = (&claim.lineage, &earlier.lineage);
+    let fork = own.fork(claim.version, theirs, earlier.version);
+    let is_whole =
+        |fork: Fork| fork.is_at_start && !fork.is_offline && fork.version == earlier.version;
+    has_term(claim)
+        && own.offline.is_none()
+        && own.term == theirs.term
+        && claim.version > earlier.version
+        && fork.is_some_and(is_whole)
+}
+
 /// Whether the tree of `claim` is known to have all changes of the `other` tree and more, after both were in the same
 /// minority's session.
 fn extends(claim: &Claim, other: &Claim) -> bool {
@@ -461,7 +475,12 @@ impl Election {
         let is_shown = has_shown_offline(claim)
             || self.claims().all(|(_, it)| it.is_slow.is_some())
                 && (self.claims()).any(|(_, it)| has_shown_offline(it) && extends(claim, it));
+        let is_established = self.claims().all(|(_, it)| it.is_slow.is_some())
+            && self
+                .claims()
+                .any(|(_, other)| has_established(other, claim));
         match offline.kind {
+            _ if is_established => Tier::Plain,
             _ if self.votes.can_spare_one() && self.claims().any(is_outproven) => Tier::Merged,
             OfflineKind::Witnessed => Tier::Witnessed,
             OfflineKind::Tentative | OfflineKind::Local => Tier::Merged,

@@ -106,6 +106,33 @@ fn proven_version_counts_before_version() {
 }
 
 #[test]
+fn offline_changes_do_not_lead_a_tree_that_has_them_all_and_more() {
+    let span = |session, start, term| Span {
+        session,
+        start,
+        term,
+    };
+    let spans = vec![span(1, 3, 5), span(2, 20, 0), span(3, 38, 6)];
+    let member = |claim, is_slow| {
+        with(claim, |it| {
+            (it.lineage.promised, it.lineage.spans) = (6, spans.clone());
+            (it.committed, it.is_slow) = (Some(38), is_slow);
+        })
+    };
+    let elect = |version, is_slow| {
+        let killed = with(offline(OfflineKind::Forced, 5, 20), |it| {
+            (it.version, it.maybe_confirmed) = (version, version);
+        });
+        winner([member(killed, is_slow), member(claim(6, 42), Some(false))])
+    };
+    assert_eq!(elect(38, Some(false)), Some(1));
+    // It has a forced change that the other tree lacks.
+    assert_eq!(elect(39, Some(false)), Some(0));
+    // It runs 0.1.1, and all must decide as that does.
+    assert_eq!(elect(38, None), Some(0));
+}
+
+#[test]
 fn offline_changes_lead_the_term_that_their_node_has_promised() {
     let spans = |list: &[(u64, u64)]| {
         let span = |&(session, start)| Span {
