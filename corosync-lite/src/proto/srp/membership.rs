@@ -378,6 +378,12 @@ impl Srp {
         if !self.membership.agree(&agreed_on) {
             return;
         }
+        if self.timers.is_running(Timer::SendJoin) {
+            // The commit would cancel the delayed message. A Corosync that this node has failed must hear that, or it
+            // may wait for it for ever.
+            self.timers.stop(Timer::SendJoin);
+            self.send_join();
+        }
         if self.membership.failed_to_receive {
             // All others know that this node has failed, so it starts over alone.
             self.membership.failed_to_receive = false;

@@ -173,3 +173,25 @@ fn extended_proposal_ends_commit() {
     assert_eq!(srp.phase(), Phase::Gather);
     assert!(srp.membership.proc.contains(&NodeId(3)));
 }
+
+#[test]
+fn delayed_join_is_sent_before_a_node_goes_on_alone() {
+    let config = Config {
+        send_join: ms(30),
+        ..Config::default()
+    };
+    let consensus = config.consensus;
+    let (mut srp, start) = alone(config);
+    srp.handle_datagram(start, &join(2, &[2], &[], 100))
+        .unwrap();
+    assert!(srp.consensus_timeout(start + consensus));
+    assert_eq!(srp.phase(), Phase::Commit);
+    let fails_it = |output: Output| match output {
+        Output::Transmit(sent) => matches!(
+            Message::decode(&sent.datagram),
+            Ok(Message::MembJoin(join)) if join.failed == [NodeId(2)]
+        ),
+        _ => false,
+    };
+    assert!(drain(&mut srp).into_iter().any(fails_it));
+}
