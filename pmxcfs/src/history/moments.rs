@@ -39,8 +39,9 @@ impl Span {
         Some(Self { earliest, latest })
     }
 
-    /// Narrows the time of a version to what the confirmed times before and after it allow.
-    fn within(self, version: u64, confirmed: &BTreeMap<u64, Self>) -> Self {
+    /// Narrows the time of a version to what the confirmed times before and after it allow. If it comes from
+    /// clocks that are known to be wrong, only those times count.
+    fn within(self, version: u64, confirmed: &BTreeMap<u64, Self>, is_wrong: bool) -> Self {
         let before = confirmed.range(..version).next_back();
         let earliest = before.map_or(0, |(_, span)| span.earliest);
         let after = confirmed.range(version..).next();
@@ -51,7 +52,7 @@ impl Span {
         else {
             return self;
         };
-        let fits = |time: u32| clocks_agree(time, time.clamp(earliest, latest));
+        let fits = |time: u32| !is_wrong && clocks_agree(time, time.clamp(earliest, latest));
         Self {
             earliest: if fits(self.earliest) {
                 self.earliest
@@ -123,6 +124,31 @@ impl Readings {
     }
 }
 
+/// For each node and confirmed version, whether a majority has outvoted the node's clock.
+#[derive(Debug, Default)]
+struct Outvoted(BTreeMap<(u32, u64), bool>);
+
+impl Outvoted {
+    fn add(&mut self, version: u64, readings: &Readings, span: Span) {
+        for (node, time) in &readings.by_node {
+            let nearest = (*time).clamp(span.earliest, span.latest);
+            self.0
+                .insert((*node, version), !clocks_agree(*time, nearest));
+        }
+    }
+
+    /// Whether each clock that has read this version was outvoted at its last or next confirmed reading.
+    fn covers(&self, version: u64, readings: &Readings) -> bool {
+        let is_wrong = |&node: &u32| {
+            let last = self.0.range((node, 0)..(node, version)).next_back();
+            let next = self.0.range((node, version)..=(node, u64::MAX)).next();
+            last.into_iter().chain(next).any(|(_, is_wrong)| *is_wrong)
+        };
+        let nodes = &readings.by_node;
+        readings.votes().len() == nodes.len() && nodes.keys().all(is_wrong)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Moments {
     /// The versions whose time is known.
@@ -164,11 +190,14 @@ impl Moments {
         }
         let ends = chain.holes.iter().map(|hole| hole.until);
         moments.starts.extend(ends);
-        let mut confirmed = BTreeMap::new();
-        for (version, readings) in readings {
+        let (mut confirmed, mut outvoted) = (BTreeMap::new(), Outvoted::default());
+        for (&version, readings) in &readings {
             if let Some((span, is_confirmed)) = readings.verdict() {
                 moments.times.insert(version, span);
-                confirmed.extend(is_confirmed.then_some((version, span)));
+                if is_confirmed {
+                    confirmed.insert(version, span);
+                    outvoted.add(version, readings, span);
+                }
             }
         }
         let gaps = chain.entries().filter(|entry| entry.kind == Kind::Gap);
@@ -179,7 +208,9 @@ impl Moments {
         }
         for (version, span) in &mut moments.times {
             if !confirmed.contains_key(version) && !moments.starts.contains(version) {
-                *span = span.within(*version, &confirmed);
+                let readings = readings.get(version);
+                let is_wrong = readings.is_some_and(|it| outvoted.covers(*version, it));
+                *span = span.within(*version, &confirmed, is_wrong);
             }
         }
         for (at, edge) in log.edges.iter().enumerate() {

@@ -365,6 +365,13 @@ fn file_that_came_and_went_has_the_same_versions_on_all_nodes() {
 }
 
 #[test]
+fn clock_that_was_outvoted_does_not_time_a_change_alone() {
+    let mut world = World::new(1_221_362_104_081);
+    (0..120).for_each(|_| world.step());
+    world.finish();
+}
+
+#[test]
 fn records_that_only_other_nodes_link_to_the_tree_reach_all() {
     let mut world = World::new(4_005_163_363_028);
     (0..120).for_each(|_| world.step());
