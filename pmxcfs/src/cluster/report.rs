@@ -42,7 +42,8 @@ impl Reporter {
         programs: Programs,
         status: &StatusService,
     ) {
-        let state = own_state(&summary, programs).to_string();
+        let own = status.lock().own().node;
+        let state = own_state(&summary, own, programs).to_string();
         if status
             .value(b"", STATE_KEY)
             .is_none_or(|known| known != state)
@@ -79,7 +80,9 @@ impl Reporter {
             let state: Value = serde_json::from_slice(&announced).unwrap_or_default();
             let is_online = self.online.contains(&node.id);
             let flag = |name| state[name].as_bool().filter(|_| is_online);
-            let is_behind = is_online && summary.left_behind.contains(&node.id);
+            // A disk that no caller waits for can hang without the other nodes noticing, so its node says so.
+            let is_behind = is_online && summary.left_behind.contains(&node.id)
+                || flag("left_behind") == Some(true);
             json!({
                 "name": node.name,
                 "id": node.id,
@@ -108,13 +111,14 @@ pub(super) fn programs_of(status: &Status, node: &str) -> Programs {
     Programs::parse(state["programs"].as_str().or(shown).unwrap_or_default())
 }
 
-fn own_state(summary: &Summary, programs: Programs) -> Value {
+fn own_state(summary: &Summary, own: u32, programs: Programs) -> Value {
     json!({
         "programs": programs.to_string(),
         "version": env!("CARGO_PKG_VERSION"),
         "writable": summary.is_writable,
         "in_sync": summary.is_synced && summary.read_only.is_none() && summary.refused.is_none(),
         "read_only": summary.refused.as_ref().or(summary.read_only.as_ref()),
+        "left_behind": summary.left_behind.contains(&own),
     })
 }
 
