@@ -18,10 +18,11 @@ if [ -z "${PMXCFS_PEER_BIN:-}" ]; then
 fi
 echo "mixed clusters run $PMXCFS_PEER_BIN"
 
-# This test measures how long busy daemons are silent, so it needs the cores for itself.
+# These tests judge how long daemons are silent and calls wait, so they need the cores for themselves.
 largest=largest_tree_is_adopted_within_the_limit_of_the_watchdog
-lane_alone largest <<END
+lane_alone timed <<END
 tests/program.sh nodes --ignored $largest
+COROSYNC_BIN=corosync-lite:corosync tests/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 3,5 --faults 20
 END
 lane peers <<'END'
 COROSYNC_BIN=corosync tests/program.sh nodes $NOT_APART
@@ -53,6 +54,5 @@ tests/campaign.sh cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir
 tests/campaign.sh "$BIN/debug/fuzz" --seed $SEED --seconds 3
 tests/campaign.sh "$BIN/debug/sim" --from $((40000000000 + SEED)) --histories 10000 --threads 1
 tests/campaign.sh "$BIN/debug/sim" --rings --from $SEED --histories 2000
-COROSYNC_BIN=corosync-lite:corosync tests/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 3,5 --faults 20
 COROSYNC_BIN=corosync-lite tests/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 2,3 --faults 16 --offline
 END
