@@ -1,5 +1,5 @@
 #!/bin/sh
-# Tests the Debian packages on new hosts with a real systemd. Requires root and takes ten minutes.
+# Tests the Debian packages on new hosts with a real systemd. Requires root and takes up to half an hour after the build.
 #
 # tests/packages.sh [--no-build] [--debug] [--release NAME] [--from COMMIT] [--part PART] [--shell]
 #   --no-build      use the existing packages in target/debian
