@@ -104,29 +104,26 @@ fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
         && fork >= Some(start.max(offline.base))
 }
 
+/// The fork of two trees of one term, if that of `claim` goes on from where the `other` one ends.
+fn continuation(claim: &Claim, other: &Claim) -> Option<Fork> {
+    let (own, theirs) = (&claim.lineage, &other.lineage);
+    let is_further = own.term == theirs.term && claim.version > other.version;
+    let fork = own.fork(claim.version, theirs, other.version);
+    fork.filter(|fork| is_further && fork.version == other.version)
+}
+
 /// Whether a majority's session has begun with exactly the `earlier` tree, and made further changes. The offline changes
 /// of that tree have become ordinary ones then, although its member ended before it stored the term.
 fn has_established(claim: &Claim, earlier: &Claim) -> bool {
-    let (own, theirs) = (&claim.lineage, &earlier.lineage);
-    let fork = own.fork(claim.version, theirs, earlier.version);
-    let is_whole =
-        |fork: Fork| fork.is_at_start && !fork.is_offline && fork.version == earlier.version;
     has_term(claim)
-        && own.offline.is_none()
-        && own.term == theirs.term
-        && claim.version > earlier.version
-        && fork.is_some_and(is_whole)
+        && claim.lineage.offline.is_none()
+        && continuation(claim, earlier).is_some_and(|fork| fork.is_at_start && !fork.is_offline)
 }
 
 /// Whether the tree of `claim` is known to have all changes of the `other` tree and more, after both were in the same
 /// minority's session.
 fn extends(claim: &Claim, other: &Claim) -> bool {
-    let (own, theirs) = (&claim.lineage, &other.lineage);
-    let fork = own.fork(claim.version, theirs, other.version);
-    let is_whole = |fork: Fork| {
-        fork.is_offline && fork.version == other.version && fork.disputed_after.is_none()
-    };
-    own.term == theirs.term && claim.version > other.version && fork.is_some_and(is_whole)
+    continuation(claim, other).is_some_and(|fork| fork.is_offline && fork.disputed_after.is_none())
 }
 
 /// The rules of an election. All members must reach the same result, so the oldest release among them sets the rules.
@@ -447,6 +444,12 @@ impl Election {
         is_unknown && is_earlier()
     }
 
+    /// Whether all members apply the rules that rest on [`continuation`]. Those of 0.1.1 and older do not, and are the
+    /// ones that do not say whether they are slow.
+    fn knows_continuations(&self) -> bool {
+        self.claims().all(|(_, claim)| claim.is_slow.is_some())
+    }
+
     /// Forced changes lead unless another member knows of a committed change that they lack.
     fn tier(&self, claim: &Claim) -> Tier {
         let Some(offline) = claim.lineage.offline else {
@@ -473,9 +476,9 @@ impl Election {
         };
         // Slowness alone must not cost a member the lead, if it has all that another one has shown, and more.
         let is_shown = has_shown_offline(claim)
-            || self.claims().all(|(_, it)| it.is_slow.is_some())
+            || self.knows_continuations()
                 && (self.claims()).any(|(_, it)| has_shown_offline(it) && extends(claim, it));
-        let is_established = self.claims().all(|(_, it)| it.is_slow.is_some())
+        let is_established = self.knows_continuations()
             && self
                 .claims()
                 .any(|(_, other)| has_established(other, claim));
