@@ -37,6 +37,14 @@ pub(super) enum Past {
     Unknown,
 }
 
+/// What the receipts of a tree say about the time since its fork.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SinceFork {
+    pub(super) has_any_merge: bool,
+    /// Whether one of those merges is this batch.
+    pub(super) has_own_merge: bool,
+}
+
 /// What the changes that wait on this node have in common.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Batch {
@@ -65,11 +73,14 @@ impl Batch {
         self.steps.contains_key(&receipt.step)
     }
 
-    /// Takes over what a tree has seen. Returns whether this batch has been merging into it since the fork.
-    pub(super) fn add_tree(&mut self, trees: &Divergence<'_>) -> bool {
+    /// Takes over what a tree has seen. Returns which merges have gone into it since the fork.
+    pub(super) fn add_tree(&mut self, trees: &Divergence<'_>) -> SinceFork {
         let (own, cluster) = (Receipts::of(trees.own).all, Receipts::of(trees.cluster));
         let is_later = |receipt: &Receipt| receipt.version >= trees.fork;
-        let is_resumed = own.iter().any(|it| self.owns(it) && is_later(it));
+        let since_fork = SinceFork {
+            has_any_merge: own.iter().any(is_later),
+            has_own_merge: own.iter().any(|it| self.owns(it) && is_later(it)),
+        };
         // A step that was under way at the fork may have created a file on either side.
         let has_appeared = |path: &Bytes| {
             let mut entries = [trees.own, trees.cluster]
@@ -107,7 +118,7 @@ impl Batch {
         }
         // What these steps did is found again as changes, which must not be repeated in that tree.
         self.steps.retain(|_, version| *version <= trees.fork);
-        is_resumed
+        since_fork
     }
 
     /// Names each changed file by its creation and its last change, if those follow the fork.

@@ -15,7 +15,7 @@ use crate::{
         decide::REPEATED,
         detect::{self, UNDONE},
         paths::listed,
-        receipts::{Receipt, Receipts, key_of},
+        receipts::{Receipt, key_of},
         record::{self, DIR, Version},
     },
 };
@@ -30,10 +30,8 @@ impl MergeQueue {
         let mut batch = self.batch.clone().unwrap_or(Batch::new(self.next_row));
         // Other members may not have these changes.
         batch.earlier = 0;
-        let is_resumed = batch.add_tree(trees);
-        let is_later = |receipt: &Receipt| receipt.version >= trees.fork;
-        let has_merged_alone =
-            self.batch.is_some() || Receipts::of(trees.own).all.iter().any(is_later);
+        let since_fork = batch.add_tree(trees);
+        let has_merged_alone = self.batch.is_some() || since_fork.has_any_merge;
         let mut found = detect::changes(trees, batch.receipt(), has_merged_alone, now);
         batch.add_names(trees, &found);
         self.drop_echoes(&mut found, trees.own);
@@ -51,7 +49,7 @@ impl MergeQueue {
         // What was made on top of the new changes, in local mode, follows them. So does the rest of a merge
         // that has made them.
         let mut later = BTreeSet::from_iter(self.on_top_of(trees.fork));
-        if is_resumed {
+        if since_fork.has_own_merge {
             later.extend(self.unapplied(trees.own));
         }
         for row in later {
