@@ -16,7 +16,7 @@ use crate::dcdb::commit::{Committer, Reads};
 /// time for which the kernel caches, this is the length of a lease.
 const PAUSED: Duration = Duration::from_secs(2);
 
-/// Readers wait for a barrier in steps, so that a pause of the process counts as only one of them.
+/// Readers wait for a read barrier in steps, so that a pause of the process counts as only one of them.
 const STEP: Duration = Duration::from_millis(100);
 
 /// They give up after so many steps: soon if the messaging daemon does not answer, and otherwise only after a

@@ -71,7 +71,7 @@ pub struct ClusterOptions {
     pub alive: fn(),
 }
 
-/// Why a node whose readers have given up on a barrier is read-only.
+/// Why a node whose readers have given up on a read barrier is read-only.
 const BEHIND: &str = "this node does not keep up with the cluster";
 
 struct Shared {

@@ -234,7 +234,7 @@ impl Committer {
         !self.liveness.is_on_probation() && self.reads() == Reads::Direct
     }
 
-    /// Begins a barrier for the readers that wait; returns its number.
+    /// Begins a read barrier for the readers that wait; returns its number.
     pub fn barrier(&mut self) -> u64 {
         self.liveness.barrier()
     }

@@ -1,7 +1,8 @@
 //! The read lease of this member, and what its readers wait for without one.
 //!
-//! A *barrier* is a probe through the ring: when it is back, this member has every change that was
-//! answered before it was sent. The barrier is passed once readers see those changes.
+//! A *read barrier* is a probe through the ring: when it is back, this member has every change that was
+//! answered before it was sent. It is passed once readers see those changes. Every barrier in this crate is one;
+//! that of the messaging daemon, after a membership change, is not visible here.
 //!
 //! Invariant: a member that reports quorum answers a reader only with a lease, or after a barrier that
 //! began after the read did.
