@@ -352,30 +352,22 @@ fn past_is_exact_or_unknown_and_the_same_on_all_nodes() {
 
 #[test]
 fn file_whose_time_was_set_has_the_same_versions_on_all_nodes() {
-    let mut world = World::new(3_873_610_622_174);
-    (0..120).for_each(|_| world.step());
-    world.finish();
+    play(3_873_610_622_174);
 }
 
 #[test]
 fn file_that_came_and_went_has_the_same_versions_on_all_nodes() {
-    let mut world = World::new(3_523_195_822_238);
-    (0..120).for_each(|_| world.step());
-    world.finish();
+    play(3_523_195_822_238);
 }
 
 #[test]
 fn clock_that_was_outvoted_does_not_time_a_change_alone() {
-    let mut world = World::new(1_221_362_104_081);
-    (0..120).for_each(|_| world.step());
-    world.finish();
+    play(1_221_362_104_081);
 }
 
 #[test]
 fn records_that_only_other_nodes_link_to_the_tree_reach_all() {
-    let mut world = World::new(4_005_163_363_028);
-    (0..120).for_each(|_| world.step());
-    world.finish();
+    play(4_005_163_363_028);
 }
 
 /// A wrong clock is noticed whether its node writes, only records, or reads the history.
@@ -419,19 +411,24 @@ fn one_clock_does_not_outvote_another() {
 }
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "takes several minutes"]
 fn past_is_exact_or_unknown_with_new_seeds() {
     let seed: u64 = std::env::var("PMXCFS_TEST_SEED").map_or(1, |it| it.parse().unwrap());
     run(seed * 1000..seed * 1000 + 300);
+}
+
+fn play(seed: u64) -> World {
+    let mut world = World::new(seed);
+    (0..120).for_each(|_| world.step());
+    world.finish();
+    world
 }
 
 fn run(seeds: std::ops::Range<u64>) {
     let [mut asked, mut whole] = [0; 2];
     for seed in seeds {
         println!("seed {seed}");
-        let mut world = World::new(seed);
-        (0..120).for_each(|_| world.step());
-        world.finish();
+        let world = play(seed);
         (asked, whole) = (asked + world.counts[0], whole + world.counts[1]);
     }
     println!("{whole} of {asked} points were known as a whole");
