@@ -128,7 +128,7 @@ pub(crate) enum Note {
         session: u64,
         version: u64,
     },
-    /// That session ends, and its members go on in a degraded one, or else in a majority's.
+    /// That session ends, and its members continue in a degraded one, or else in a majority's.
     Switch {
         session: u64,
         degrades: bool,

@@ -98,7 +98,7 @@ pub const PROPOSE_LIMIT: Duration = Duration::from_secs(60);
 /// for a member of release 0.1.0, which has no leases.
 const LAG_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a new session waits for the disk of a member that answers, before it goes on with fewer copies.
+/// How long a new session waits for the disk of a member that answers, before it continues with fewer copies.
 const SLOW_DISK: Duration = Duration::from_secs(12);
 
 /// How long `fsync` waits for the disk of a member that answers. It is long, since waiting for disks is the purpose of

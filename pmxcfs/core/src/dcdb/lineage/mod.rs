@@ -274,7 +274,7 @@ impl Standing {
         self.mark_shown(tree);
     }
 
-    /// The running majority goes on without this member.
+    /// The running majority continues without this member.
     pub(super) fn leave_behind(&mut self) {
         self.is_left_behind = true;
     }

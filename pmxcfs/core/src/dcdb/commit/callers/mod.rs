@@ -318,7 +318,7 @@ impl Committer {
     }
 
     /// Decides what becomes of the waiting callers when the leader's tree, at `version`, replaces this member's. They
-    /// go on waiting if the new tree continues the old one, and so has their changes. For an `fsync` it is enough
+    /// keep waiting if the new tree continues the old one, and so has their changes. For an `fsync` it is enough
     /// that the new tree `lacks_nothing` that readers saw here.
     pub(super) fn outlast_tree(&mut self, version: u64, is_continued: bool, lacks_nothing: bool) {
         if is_continued && self.callers.awaits_return {

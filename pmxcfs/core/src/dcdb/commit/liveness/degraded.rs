@@ -1,6 +1,6 @@
 //! When a session is degraded, and when it is restored.
 //!
-//! If a member that the majority needs is silent, the others go on in a *degraded* session. It has the same
+//! If a member that the majority needs is silent, the others continue in a *degraded* session. It has the same
 //! members and the same order, but counts as a minority's, so its changes are offline changes. The silent member
 //! finds them in its queue and applies them before any of its own, and nothing is granted twice. Once a majority
 //! has caught up, the session is *restored*: it takes the next term, which makes the changes ordinary ones.

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `roster` | which members take part, and for which of them callers wait |
 //! | `watch` | for how long each member has held this one up |
-//! | `degraded` | when the members go on with fewer copies than a majority, and when they stop doing so |
+//! | `degraded` | when the members continue with fewer copies than a majority, and when they stop doing so |
 //! | `lease` | this member's read lease, and what its readers wait for without one |
 //! | `stall` | for how long this member has been unable to commit |
 

@@ -1,4 +1,4 @@
-//! Finds the members that hold this one up, and decides when to go on without them.
+//! Finds the members that hold this one up, and decides when to continue without them.
 //!
 //! While this member waits, it sends one probe after another through the ring. Time counts against
 //! another member only between two probes that have come back. So a ring that is slow or fails over, or
@@ -36,7 +36,7 @@ use crate::{
 
 const PATIENCE: Duration = Duration::from_millis(750);
 
-/// How long a member may go on relying on a lease that it does not know to be revoked: it notices a pause
+/// How long a member may keep relying on a lease that it does not know to be revoked: it notices a pause
 /// after 2 s, and its kernel caches for 1 s.
 const LEASE: Duration = Duration::from_secs(3);
 
@@ -395,7 +395,7 @@ impl Liveness {
             && self.roster.has_used_up_its_time(member)
             && facts.dfsm.app().has_running_tree()
             && facts.has_majority_without(member)
-            // A daemon that has not said hello would ignore the exclusion, and go on waiting.
+            // A daemon that has not said hello would ignore the exclusion, and keep waiting.
             && others.all(|other| self.has_greeted(other))
     }
 }

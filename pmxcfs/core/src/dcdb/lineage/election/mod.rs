@@ -104,7 +104,7 @@ fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
         && fork >= Some(start.max(offline.base))
 }
 
-/// The fork of two trees of one term, if that of `claim` goes on from where the `other` one ends.
+/// The fork of two trees of one term, if that of `claim` continues from where the `other` one ends.
 fn continuation(claim: &Claim, other: &Claim) -> Option<Fork> {
     let (own, theirs) = (&claim.lineage, &other.lineage);
     let is_further = own.term == theirs.term && claim.version > other.version;
