@@ -461,7 +461,7 @@ impl<'a> Search<'a> {
                 && trees
                     .cluster
                     .get(entry.inode)
-                    .is_some_and(|it| it.name == entry.name);
+                    .is_some_and(|it| it.parent == entry.parent && it.name == entry.name);
             trees.is_unproven(entry.version)
                 || (agreed + 1..=trees.fork).contains(&entry.version) && !is_common
         };

@@ -1,6 +1,9 @@
 //! What becomes of each kind of offline change.
 
-use super::super::estimate_fork;
+use super::super::{
+    detect, estimate_fork,
+    receipts::{Receipt, key_of},
+};
 use super::*;
 
 const GUEST_1: &str = "nodes/n1/qemu-server/100.conf";
@@ -378,6 +381,37 @@ fn takeover_swaps_roles() {
         assert_eq!(conflicts.len(), 7, "{conflicts:?}");
         assert!(conflicts.contains(&format!("delete {GUEST_1}")));
         assert!(conflicts.contains(&"write a away".to_owned()));
+    }
+}
+
+#[test]
+fn merged_file_is_not_taken_for_its_namesake_in_another_directory() {
+    let create = |path: &str| Op::Create { path: bytes(path) };
+    for (theirs, listed) in [("dir/new", 0), ("priv/new", 1)] {
+        let mut w = world();
+        w.offline().run(&create("dir/new"));
+        w.online().run(&create(theirs));
+        let trees = Divergence {
+            own: &w.own,
+            cluster: &w.cluster,
+            fork: w.own.root().version,
+            doubt: Uncertainty::NONE,
+            base: None,
+            scope: Scope::All,
+            sessions: &[],
+            past: &[],
+            lost_receipts: None,
+            caution: None,
+        };
+        let mut merged = Receipt::default();
+        merged.add_file(key_of(b"dir/new"), 1, 1);
+        let found = detect::changes(&trees, &merged, true, 1000);
+        let own = found.iter().filter(|change| change.path == "dir/new");
+        assert_eq!(
+            own.filter(|it| it.is_conflict()).count(),
+            listed,
+            "{theirs}"
+        );
     }
 }
 
