@@ -208,6 +208,11 @@ impl Kind {
         self.is_of_daemon() || matches!(self, Self::FullDisk | Self::FrozenDisk | Self::Direct(_))
     }
 
+    /// Whether its nodes may leave the group until the fault ends.
+    fn removes(self) -> bool {
+        !self.spares_ring() || self == Self::FullDisk || self.is_of_daemon() && !self.suspends()
+    }
+
     fn hits_all(self) -> bool {
         self.stops_all() || self == Self::Split
     }
@@ -237,6 +242,24 @@ impl Fault {
             _ => &[],
         }
     }
+}
+
+/// Whether a synchronization may wait until these faults end. It continues without a suspended pmxcfs only if the other
+/// members are a majority, and the lab has no systemd that would restart it.
+pub(super) fn may_block_sync(faults: &[Fault], shape: Shape) -> bool {
+    let gone = || faults.iter().filter(|fault| fault.kind.removes());
+    let suspended = faults.iter().filter(|fault| fault.kind.suspends());
+    let suspended: usize = suspended.map(|fault| fault.slow().len()).sum();
+    let missing = suspended + gone().map(|fault| fault.nodes.len()).sum::<usize>();
+    // The synchronization after the first fault is over once the others have accepted a change. A node with a full
+    // disk leaves only when they need it.
+    let begins_sync = |(at, fault): (usize, &Fault)| {
+        matches!(fault.kind, Kind::HangAndRestart | Kind::FullDisk)
+            || fault.kind.removes() && (at > 0 || !fault.outlasts_failover)
+    };
+    suspended > 0
+        && shape.running() < shape.majority() + missing
+        && faults.iter().enumerate().any(begins_sync)
 }
 
 impl fmt::Display for Fault {
@@ -334,6 +357,12 @@ impl Sequence {
                 second => faults.push(self.fault(second, Some(kind), &mut free)),
             }
         }
+        if may_block_sync(&faults, self.shape) {
+            faults
+                .iter_mut()
+                .skip(1)
+                .for_each(|it| it.outlasts_failover = false);
+        }
         faults
     }
 
@@ -374,5 +403,45 @@ impl Sequence {
             lasts: self.token * percent / 100 + LONG * u32::from(is_long),
             outlasts_failover,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fault(kind: Kind, nodes: &[usize], outlasts_failover: bool) -> Fault {
+        Fault {
+            kind,
+            nodes: nodes.to_vec(),
+            lasts: Duration::ZERO,
+            outlasts_failover,
+        }
+    }
+
+    #[test]
+    fn only_a_sync_without_a_majority_may_wait_for_a_suspended_daemon() {
+        let blocks = |shape: &str, faults: &[Fault]| may_block_sync(faults, shape.parse().unwrap());
+        let pause = || fault(Kind::PausePmxcfs, &[1], true);
+        let kill = |outlasts| fault(Kind::KillPmxcfs, &[2], outlasts);
+        let hang = || fault(Kind::HangAndRestart, &[2, 4], false);
+        assert!(blocks("3", &[pause(), kill(true)]));
+        assert!(blocks("3", &[kill(false), pause()]));
+        assert!(blocks("3", &[fault(Kind::FullDisk, &[2], true), pause()]));
+        assert!(blocks("5", &[fault(Kind::Mute, &[1, 5], true), hang()]));
+
+        assert!(!blocks("3", &[kill(true), pause()]));
+        assert!(!blocks(
+            "3",
+            &[pause(), fault(Kind::PausePmxcfs, &[2], true)]
+        ));
+        assert!(!blocks(
+            "3",
+            &[kill(false), fault(Kind::StopPmxcfs, &[3], true)]
+        ));
+        assert!(!blocks("3", &[fault(Kind::HangAndRestart, &[1, 2], true)]));
+        assert!(!blocks("2", &[pause()]));
+        assert!(!blocks("5", &[pause(), kill(true)]));
+        assert!(!blocks("5", &[fault(Kind::Mute, &[1], true), hang()]));
     }
 }

@@ -42,7 +42,7 @@ pub(super) struct Expected {
     pub(super) needs_slow_node: bool,
     /// When they have had time to leave the sick nodes behind, and need none of them.
     pub(super) settled: Option<Span>,
-    /// When the ring of a node stalled, or the whole machine.
+    /// When the ring of a node stalled, or the whole machine, and when a guarantee needs a wait.
     pub(super) stalls: Vec<(Option<usize>, Span)>,
 }
 

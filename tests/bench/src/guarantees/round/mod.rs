@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 
 use super::call::{Answer, Call, Object, Request, Source};
 use super::client::Orders;
-use super::faults::{Fault, Kind};
+use super::faults::{Fault, Kind, may_block_sync};
 use super::figures::Save;
 use super::judge::{Down, History, SYNCED_AFTER};
 use super::mount::{DIRECTORY, Mount};
@@ -180,6 +180,11 @@ impl Round<'_> {
         for id in &healthy {
             let of_node = self.orders.stalls(*id)?.into_iter();
             stalls.extend(of_node.map(|span| (Some(*id), span)));
+        }
+        // `fsync` waits for a disk that the majority needs, and other calls queue up behind it.
+        let has_frozen_disk = faults.iter().any(|it| it.kind == Kind::FrozenDisk);
+        if has_frozen_disk && healthy.len() < majority || may_block_sync(faults, self.plan.shape) {
+            stalls.push((None, begun..=self.history.healed));
         }
         // A node that stutters is waited for if it is needed for a majority. One that is silent is not.
         let is_silent = |fault: &Fault| fault.kind == Kind::PausePmxcfs;
