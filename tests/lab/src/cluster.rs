@@ -263,8 +263,7 @@ impl Cluster {
     /// If one does not exit, or exits with an error.
     pub fn stop(mut self) -> Result<()> {
         for daemon in self.pmxcfs.iter_mut().filter_map(Option::take) {
-            let status = daemon.stop()?;
-            ensure!(status.success(), "pmxcfs exited with {status}");
+            daemon.stop_ok()?;
         }
         self.corosync
             .iter_mut()

@@ -126,6 +126,17 @@ impl Pmxcfs {
         }
     }
 
+    /// Like [`Self::stop`], for a daemon that has to exit with code 0. A peer may have to be killed all the same.
+    ///
+    /// # Errors
+    /// If it exits with an error, or the daemon under test does not exit in time.
+    pub fn stop_ok(self) -> Result<()> {
+        let (is_peer, status) = (self.is_peer, self.stop()?);
+        let has_hung = is_peer && status.signal() == Some(Signal::SIGKILL as i32);
+        ensure!(status.success() || has_hung, "pmxcfs exited with {status}");
+        Ok(())
+    }
+
     /// Kills the daemon. As on a real node, the stale mount stays until the next start removes it.
     pub fn kill(self) {
         self.program.kill();

@@ -116,7 +116,7 @@ pub(crate) fn log(cluster: &Cluster, id: usize) -> String {
 /// Stops a node's pmxcfs if it runs.
 pub(crate) fn stop(cluster: &mut Cluster, id: usize) {
     if let Some(daemon) = cluster.pmxcfs[id - 1].take() {
-        assert!(daemon.stop().unwrap().success());
+        daemon.stop_ok().unwrap();
     }
 }
 
