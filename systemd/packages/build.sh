@@ -59,7 +59,8 @@ if [ -n "$build" ]; then
         dev) set -- --workspace --bin corosync-lite --bin pmxcfs --bin pvecm --bin pages ;;
         *) set -- --package corosync-lite --package pmxcfs --package pvecm --package pages ;;
     esac
-    cargo build --profile $profile --locked ${triple:+--target "$triple"} "$@"
+    # No program contains a date, but SQLite and all that uses it would be compiled again after each commit.
+    env -u SOURCE_DATE_EPOCH cargo build --profile $profile --locked ${triple:+--target "$triple"} "$@"
 fi
 manual=$target/$folder/manual
 rm -rf "$manual"
