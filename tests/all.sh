@@ -93,16 +93,16 @@ build() {
 export APART="daemon:: crash:: guarantees:: stack::"
 export NOT_APART="--skip daemon:: --skip crash:: --skip guarantees:: --skip stack::"
 
+# Everything is built first: next to the compiler, the tests of real daemons would run into their time limits.
+timed "build: programs and suites" build --bins --test '*'
+timed "build: unit tests" cargo test --no-run --locked --workspace --lib --bin pages
+
 if [ "$*" = --long ]; then
-    timed "build: programs and suites" build --bins --test '*'
     . tests/long.sh
     await_lanes
     exit
 fi
 
-# Everything is built first: next to the compiler, the tests of real daemons would run into their time limits.
-timed "build: programs and suites" build --bins --test '*'
-timed "build: unit tests" cargo test --no-run --locked --workspace --lib --bin pages
 lane pvecm <<'END'
 tests/program.sh pvecm --test-threads=3 --skip page:: --skip remedies:: --skip five::
 END

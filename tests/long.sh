@@ -17,6 +17,11 @@ if [ -z "${PMXCFS_PEER_BIN:-}" ]; then
     export PMXCFS_PEER_BIN="$BIN/released/target/debug/pmxcfs"
 fi
 echo "mixed clusters run $PMXCFS_PEER_BIN"
+if [ -n "${PMXCFS_PVE_PERL:-}" ]; then
+    # The packages as systemd/packages/build.sh selects them, so that both builds share the libraries.
+    timed "build: release" cargo build --locked --release --bin pmxcfs \
+        --package corosync-lite --package pmxcfs --package pvecm --package pages
+fi
 
 # These tests judge how long daemons are silent and calls wait, so they need the cores for themselves.
 largest=largest_tree_is_adopted_within_the_limit_of_the_watchdog
@@ -33,26 +38,36 @@ cost=idle_node_needs_no_more_memory_than_peer
 lane stack <<END
 tests/program.sh nodes stack:: --skip $cost
 END
-if [ -n "${PMXCFS_PVE_PERL:-}" ]; then
-    # The packages as systemd/packages/build.sh selects them, so that both builds share the libraries.
-    cargo build --locked --release --package corosync-lite --package pmxcfs --package pvecm --package pages --bin pmxcfs
-fi
 lane cost <<END
 PMXCFS_BIN=\$BIN/release/pmxcfs tests/program.sh nodes --ignored $cost
+tests/campaign.sh "\$BIN/debug/fuzz" --seed $SEED --seconds 3
 END
 while read -r name package program; do
     if (cd "$package" && "$program" --list --ignored --skip $cost --skip $largest) | grep ': test$' >/dev/null; then
         echo "tests/program.sh $name --ignored --skip $cost --skip $largest --test-threads=3"
     fi
 done <"$TEST_PROGRAMS" >"$logs/ignored"
-lane ignored_tests <"$logs/ignored"
-# The fuzzer is a workspace of its own, and gets the same versions of the libraries.
-cp Cargo.lock tests/fuzz
-lane campaigns <<'END'
-tests/units.sh --ignored
-tests/campaign.sh cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir "$BIN"
-tests/campaign.sh "$BIN/debug/fuzz" --seed $SEED --seconds 3
-tests/campaign.sh "$BIN/debug/sim" --from $((40000000000 + SEED)) --histories 10000 --threads 1
-tests/campaign.sh "$BIN/debug/sim" --rings --from $SEED --histories 2000
+{
+    grep -v 'program.sh sim ' "$logs/ignored"
+    cat <<'END'
 COROSYNC_BIN=corosync-lite tests/campaign.sh "$BIN/debug/guarantees" --seed $SEED --nodes 2,3 --faults 16 --offline
 END
+} >"$logs/waiting"
+lane clusters <"$logs/waiting"
+# The fuzzer is a workspace of its own, and gets the same versions of the libraries.
+cp Cargo.lock tests/fuzz
+lane simulations <<'END'
+# These have no time limits, and get the CPU time that the other lanes leave. Linux shares that by session.
+echo 15 2>/dev/null >/proc/self/autogroup || :
+tests/campaign.sh nice "$BIN/debug/sim" --from $((40000000000 + SEED)) --histories 10000
+tests/campaign.sh nice "$BIN/debug/sim" --rings --from $SEED --histories 2000
+END
+{
+    cat <<'END'
+echo 15 2>/dev/null >/proc/self/autogroup || :
+nice tests/units.sh --ignored
+tests/campaign.sh nice cargo check --manifest-path tests/fuzz/Cargo.toml --target-dir "$BIN"
+END
+    grep 'program.sh sim ' "$logs/ignored" | sed 's/^/nice /'
+} >"$logs/rest"
+lane others <"$logs/rest"
