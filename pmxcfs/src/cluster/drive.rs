@@ -125,8 +125,7 @@ impl Shared {
         METRICS
             .database_queue
             .set(usize::try_from(core.committer.unstored()).unwrap_or(0));
-        self.set_writable(core.committer.writable());
-        self.status.set_quorate(core.committer.is_quorate());
+        self.show_access(core.committer.writable(), core.committer.is_quorate());
         if core.is_stopping {
             self.changed.notify_all();
         }
@@ -220,16 +219,19 @@ impl Shared {
         self.status.log(priority, "database", text);
     }
 
+    /// Updates the write bits and the quorum in `.members` together, since programs check one and rely on the other.
+    ///
     /// To be called with the core locked, so that the latest state is the one that stays.
-    fn set_writable(&self, now: Result<(), ProposeError>) {
-        let read = self.writable.read().unpoisoned();
-        if *read == now {
-            return;
+    fn show_access(&self, now: Result<(), ProposeError>, is_quorate: bool) {
+        if *self.writable.read().unpoisoned() == now {
+            return self.status.set_quorate(is_quorate);
         }
-        let has_changed = read.is_ok() != now.is_ok();
-        drop(read);
         METRICS.quorate.set(now.is_ok().into());
-        *self.writable.write().unpoisoned() = now;
+        let mut writable = self.writable.write().unpoisoned();
+        self.status.set_quorate(is_quorate);
+        let has_changed = writable.is_ok() != now.is_ok();
+        *writable = now;
+        drop(writable);
         if has_changed {
             self.published.writability_changed();
         }
