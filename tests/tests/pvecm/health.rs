@@ -154,8 +154,11 @@ fn await_beginning(nodes: &PveLab, ticket: &str, [kind, text]: [&str; 2]) {
 fn await_end(nodes: &PveLab, [kind, text]: [&str; 2]) {
     nodes.await_online(&[1, 2, 3]).unwrap();
     await_problem(nodes, 1, [kind, text], false);
-    await_alert(nodes, &format!("resolved {kind} n3: {text}"));
-    nodes.host(1).run(": >/run/alerts");
+    let resolved = format!("resolved {kind} n3: {text}");
+    await_alert(nodes, &resolved);
+    // What follows may be the beginning of the next problem, which is not reported again.
+    let forget = format!("sed -i '0,\\|{resolved}|d' /run/alerts");
+    nodes.host(1).run(&forget);
 }
 
 /// Marks node 3, which has this problem, and checks that no view of node 1 blames it until the mark is removed.

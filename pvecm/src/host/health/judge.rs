@@ -337,7 +337,13 @@ fn of_links(nodes: &[Node]) -> Vec<Problem> {
                 ..link.clone()
             };
             let what = summary::link_problem(node, *number, &present)?;
-            let title = format!("Link {number} {}", if link.up { "poor" } else { "down" });
+            // `watch` reports each title once, and a slow link can begin to lose packets.
+            let state = match (link.up, link.loss_percent) {
+                (false, _) => "down",
+                (true, Some(_)) => "lossy",
+                (true, None) => "poor",
+            };
+            let title = format!("Link {number} {state}");
             let remedy = "'pvecm doctor' says what to check";
             Some(warning(Kind::Link, &name_of(node), &title, what, remedy))
         })

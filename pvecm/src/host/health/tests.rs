@@ -37,15 +37,19 @@ fn cluster(members: &[u32]) -> Cluster {
 }
 
 impl Cluster {
-    fn verdict(&self) -> (Level, String, usize) {
-        let health = judge(Seen {
+    fn health(&self) -> Health {
+        judge(Seen {
             node: "n1",
             disk: self.disk,
             conf: Some(&conf(1..=3, "")),
             mount: crate::host::pve::Response::Answers,
             ring: Ok((&self.state, &self.nodes)),
             replication: &self.replication,
-        });
+        })
+    }
+
+    fn verdict(&self) -> (Level, String, usize) {
+        let health = self.health();
         (health.level, health.sentence, health.problems.len())
     }
 }
@@ -108,6 +112,20 @@ fn expected_minority_is_named_but_healthy() {
     let (level, sentence, _) = it.verdict();
     assert_eq!(level, Level::Ok);
     sentence.assert_ends_with("no vote to spare, and changes reach no majority of the nodes");
+}
+
+#[test]
+fn slow_link_that_begins_to_lose_packets_has_another_problem() {
+    let title = |loss_percent| {
+        let mut it = cluster(&[1, 2, 3]);
+        let link = it.nodes[1].links.get_mut(&1).unwrap();
+        (link.latency_ms, link.loss_percent) = (Some(50.0), loss_percent);
+        it.health().problems.remove(0).note.title
+    };
+    assert_eq!(
+        [title(None), title(Some(30))],
+        ["Link 1 poor", "Link 1 lossy"]
+    );
 }
 
 #[test]
