@@ -111,6 +111,7 @@ pub fn note_seeds() -> Vec<Bytes> {
             is_current: true,
         },
         Control::Away,
+        Control::Disk { has_failed: true },
         Control::Probe {
             count,
             resumes: true,

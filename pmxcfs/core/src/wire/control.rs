@@ -39,6 +39,8 @@ pub(crate) enum Control {
     Exclude { member: MemberId, among: u32 },
     /// The sender leaves to start a synchronization over, and joins again in a few seconds.
     Away,
+    /// The sender's disk has failed, or works again. After a hello, it counts as working.
+    Disk { has_failed: bool },
 }
 
 impl Control {
@@ -53,6 +55,7 @@ impl Control {
                 out.put_slice(&[4, *lease as u8, (*is_current).into()])
             }
             Self::Away => out.put_u8(12),
+            Self::Disk { has_failed } => out.put_slice(&[13, (*has_failed).into()]),
             Self::Probe {
                 count,
                 resumes,
@@ -107,6 +110,9 @@ impl Control {
                 among: reader.u32()?,
             },
             12 => Self::Away,
+            13 => Self::Disk {
+                has_failed: reader.u8()? != 0,
+            },
             kind => return Err(DecodeError::UnknownSubtype(kind.into())),
         })
     }

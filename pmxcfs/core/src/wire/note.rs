@@ -345,6 +345,7 @@ mod tests {
                 degrades: true,
             },
             Note::Control(Control::Away),
+            Note::Control(Control::Disk { has_failed: true }),
             Note::Control(Control::Probe {
                 count: 3,
                 resumes: true,

@@ -171,6 +171,10 @@ impl Disk {
         self.trouble.as_ref()
     }
 
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.stored.sequence == self.wanted && self.syncing.is_none()
     }
@@ -411,13 +415,17 @@ impl Committer {
             }
             _ => {}
         }
+        if self.disk.has_failed {
+            self.consult(|liveness, facts| liveness.weigh_staying(now.at, facts));
+        }
         if self.blocks_others(now) {
             self.leave(now, "the other nodes wait for the disk of this node");
         }
     }
 
     /// Whether this member must leave the group because commits have waited too long for its disk. That applies to a
-    /// failed disk, and to a slow one only if some member is too old to degrade the session.
+    /// failed disk, and to a slow one only if some member is too old to degrade the session. While another daemon
+    /// hangs, leaving would only make the others wait longer.
     fn blocks_others(&self, now: Now) -> bool {
         let patience = if self.disk.has_failed {
             LAG_TIMEOUT
@@ -427,9 +435,9 @@ impl Committer {
             return false;
         };
         let session = self.session().filter(|session| !session.is_alone());
-        let stalled_since = self.liveness.stalled_since();
+        let blocking_since = self.liveness.blocking_since();
         session.is_some_and(|session| session.committed() < self.dfsm.app().version())
-            && stalled_since.is_some_and(|since| now.at >= since + patience)
+            && blocking_since.is_some_and(|since| now.at >= since + patience)
     }
 
     /// Whether to postpone the next job: it would store only unproven changes, and a second job would be needed when

@@ -1,7 +1,7 @@
 //! Carries out what [`Liveness`] decides, and follows the changes of the group's members.
 
 use super::{
-    Committer, Now, Severity,
+    Committer, Now, Session, Severity,
     liveness::{Decision, Facts, Finding, Liveness, Reads},
 };
 use crate::{
@@ -188,7 +188,10 @@ impl Committer {
     pub(super) fn watch_members(&mut self, now: Now) {
         let (published, is_unpublished) = (self.publisher.version(), !self.publisher.is_empty());
         let shown = self.publisher.shown(self.tree().generation());
-        let has_lapsed = self.disk.is_overdue(now.at);
+        let has_failed = self.disk.has_failed();
+        // Without a majority, a member shows only what it has stored itself.
+        let cannot_show = has_failed && self.session().is_some_and(Session::is_degraded);
+        let has_lapsed = self.disk.is_overdue(now.at) || cannot_show;
         let may_send = self.group.is_joined && !self.group.has_unsent();
         let usual_wait = self.direct_timeout();
         self.consult(|liveness, facts| {
@@ -196,6 +199,7 @@ impl Committer {
             liveness.plan_watch(now.at, facts, usual_wait);
             liveness.keep_lease(now.at, shown, has_lapsed);
             if may_send {
+                liveness.report_disk(facts, has_failed);
                 liveness.probe_if_due(now.at, facts);
             }
         });

@@ -84,8 +84,9 @@ impl Liveness {
     }
 
     /// Whether `fsync` waits for a member in a session without a majority. It does if the member answers, however
-    /// slow its disk is: the caller has asked for that wait.
+    /// slow its disk is: the caller has asked for that wait. A disk that has failed is not waited for.
     pub(crate) fn must_sync(&self, session: &Session, member: MemberId) -> bool {
-        self.is_awaited(member) || session.is_degraded() && !self.roster.is_silent(member)
+        let can_sync = !self.roster.is_silent(member) && !self.failed_disks.contains(member);
+        self.is_awaited(member) || session.is_degraded() && can_sync
     }
 }

@@ -7,10 +7,12 @@
 //! | `roster` | which members take part, and for which of them callers wait |
 //! | `watch` | for how long each member has held this one up |
 //! | `degraded` | when the members continue with fewer copies than a majority, and when they stop doing so |
+//! | `failed_disks` | which members cannot store, and when this one stays in the group all the same |
 //! | `lease` | this member's read lease, and what its readers wait for without one |
 //! | `stall` | for how long this member has been unable to commit |
 
 mod degraded;
+mod failed_disks;
 mod lease;
 mod roster;
 mod stall;
@@ -22,7 +24,10 @@ use std::{
 };
 
 pub use self::lease::Reads;
-use self::{degraded::Degraded, lease::OwnLease, roster::Roster, stall::Stall, watch::Watch};
+use self::{
+    degraded::Degraded, failed_disks::FailedDisks, lease::OwnLease, roster::Roster, stall::Stall,
+    watch::Watch,
+};
 use super::{Participant, Session, SessionEntry, callers::Callers};
 use crate::{
     dcdb::session::Kind,
@@ -112,6 +117,7 @@ pub(super) struct Liveness {
     roster: Roster,
     watch: Watch,
     degraded: Degraded,
+    failed_disks: FailedDisks,
     lease: OwnLease,
     /// For how long this member has been unable to commit, in the current ring.
     stall: Stall,
@@ -132,6 +138,7 @@ impl Liveness {
     pub(super) fn heard(&mut self, from: MemberId, len: usize) {
         self.roster.heard(from);
         self.watch.heard(from, len);
+        self.failed_disks.heard(from);
     }
 
     /// The ring has changed, or its quorum.
@@ -150,6 +157,7 @@ impl Liveness {
     pub(super) fn start_over(&mut self) {
         self.roster.start_over();
         self.lease.start_over();
+        self.failed_disks = FailedDisks::default();
     }
 
     /// Tracks whether this member is stalled. `published`: the version that readers see; `is_unpublished`: whether a
@@ -164,11 +172,6 @@ impl Liveness {
         let is_busy = !facts.is_active() || is_unpublished || facts.callers.wanted() > 0;
         let waits_at = (facts.is_member() && is_busy).then_some(published);
         self.stall.update(now, waits_at, facts.is_active());
-    }
-
-    /// Since when this member has been unable to commit.
-    pub(super) fn stalled_since(&self) -> Option<Instant> {
-        self.stall.since()
     }
 
     /// For how long this member has been unable to commit, recent stalls included.

@@ -251,6 +251,7 @@ impl Liveness {
             roster.away.remove(&member.node);
         }
         self.watch.retain(stays);
+        self.failed_disks.retain(stays);
     }
 
     /// Until when a daemon is expected back that may have a newer tree than the members.
@@ -261,6 +262,7 @@ impl Liveness {
     /// A member has said hello.
     pub(crate) fn greet(&mut self, from: MemberId, is_current: bool) {
         self.roster.greeted.insert(from.node, (from, is_current));
+        self.failed_disks.set(from, false);
     }
 
     #[cfg(test)]
@@ -284,7 +286,7 @@ impl Liveness {
         self.roster.leases.insert(from, lease);
     }
 
-    /// A note about probes or leases.
+    /// A note about probes, leases or disks.
     pub(crate) fn handle_control(
         &mut self,
         now: Instant,
@@ -304,6 +306,7 @@ impl Liveness {
             } => {
                 if is_roll_call {
                     self.answer_roll_call(now, facts);
+                    self.failed_disks.roll_called(now, facts, from);
                 }
                 if resumes {
                     self.roster.exclusions.remove(&from.node);
@@ -326,6 +329,7 @@ impl Liveness {
                 }
             }
             Control::Away => drop(self.roster.away.insert(from.node, now + AWAY)),
+            Control::Disk { has_failed } => self.failed_disks.set(from, has_failed),
             // These can start a synchronization, which is not decided here.
             Control::Hello { .. } | Control::Exclude { .. } => {}
         }

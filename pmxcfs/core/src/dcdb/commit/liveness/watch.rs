@@ -12,7 +12,8 @@
 //! | has no lease, is needed for a majority, and is silent or stores nothing for [`SILENCE`] | the session is degraded |
 //! | has no lease, is not needed, and is silent for [`SILENCE`] during a synchronization | it is excluded |
 //!
-//! A member that answers is never excluded, and its syncs get much longer: [`SLOW_DISK`] and [`HUNG_DISK`].
+//! A member that answers is never excluded, and the syncs of a working disk get much longer: [`SLOW_DISK`] and
+//! [`HUNG_DISK`].
 
 use std::{
     collections::BTreeMap,
@@ -34,7 +35,7 @@ use crate::{
     wire::{MemberId, control::Control},
 };
 
-const PATIENCE: Duration = Duration::from_millis(750);
+pub(super) const PATIENCE: Duration = Duration::from_millis(750);
 
 /// How long a member may keep relying on a lease that it does not know to be revoked: it notices a pause
 /// after 2 s, and its kernel caches for 1 s.
@@ -372,6 +373,7 @@ impl Liveness {
             Due::Step(_) | Due::Answer => return (suspect.silent, false),
             Due::Show(_) => return (suspect.owing, false),
             Due::Disk(Owed::Change, _) => SILENCE,
+            Due::Disk(..) if self.failed_disks.contains(member) => SILENCE,
             // Each session that fails in this way gives the next one twice the time.
             Due::Disk(Owed::Promise, _) => HUNG_DISK.min(SLOW_DISK * self.degraded.factor()),
             Due::Disk(Owed::Sync, _) => HUNG_DISK,

@@ -96,6 +96,65 @@ fn member_leaves_if_others_wait_for_its_disk() {
     );
 }
 
+/// Node 3's disk is full, and the daemon of node 2 has just been paused.
+fn full_disk_and_hanging_daemon() -> Cluster {
+    let mut c = Cluster::new(3);
+    c.node(3).disk = FULL;
+    c.mkdir(1, "a").wait(1);
+    c.pause(2);
+    c
+}
+
+#[test]
+fn member_with_failed_disk_stays_while_another_daemon_hangs() {
+    let mut c = full_disk_and_hanging_daemon();
+    let events = c.mkdir(1, "b").wait(4);
+    assert!(events.ends_with("n1 done"), "{events}");
+    // Neither changes nor `fsync` wait for that disk again.
+    for _ in 0..30 {
+        c.mkdir(1, "c").change(1, Op::Delete { path: "c".into() });
+        c.ask(1, Request::Sync);
+        c.expect(1, "0: n1 done, n1 done, n1 done");
+    }
+    c.ask(3, Request::Sync).expect(1, "0: n3 ENOSPC");
+    let events = c.resume(2).wait(10);
+    assert!(!events.contains("n3 leaves"), "{events}");
+    c.node(3).disk = Some(Ok(()));
+    c.wait(10);
+    assert!((1..=3).all(|id| c.node(id).shows("b")));
+}
+
+#[test]
+fn failed_disk_blocks_nobody_once_the_hanging_daemon_is_gone() {
+    let mut c = full_disk_and_hanging_daemon();
+    c.mkdir(1, "b").wait(5);
+    c.form(&[1, 3], &[1, 2, 3]);
+    let events = c.mkdir(1, "c").wait(4);
+    assert!(events.contains("n1 done"), "{events}");
+}
+
+#[test]
+fn fsync_waits_for_a_disk_only_while_it_works() {
+    let mut c = full_disk_and_hanging_daemon();
+    let events = c.ask(1, Request::Sync).wait(4);
+    assert!(events.ends_with("n1 done"), "{events}");
+    (c.node(3).disk, c.node(3).syncs_left) = (Some(Ok(())), 0);
+    c.wait(3);
+    c.mkdir(1, "b").wait(1);
+    assert!(!c.ask(1, Request::Sync).wait(5).contains("n1 done"));
+    c.node(3).syncs_left = u32::MAX;
+    assert!(c.wait(0).contains("n1 done"));
+}
+
+#[test]
+fn members_with_failed_disks_leave_if_all_daemons_answer() {
+    let mut c = Cluster::new(3);
+    (c.node(2).disk, c.node(3).disk) = (FULL, FULL);
+    let events = c.mkdir(1, "a").wait(4);
+    assert!(events.contains("n2 leaves, n3 leaves"), "{events}");
+    assert!(events.ends_with("n1 done"), "{events}");
+}
+
 #[test]
 fn only_member_rolls_back_what_it_cannot_store() {
     let mut c = Cluster::new(1);
