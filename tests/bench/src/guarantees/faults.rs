@@ -187,7 +187,7 @@ impl Kind {
     }
 
     /// Whether pmxcfs is suspended, for all or part of the time.
-    fn suspends(self) -> bool {
+    pub(super) fn suspends(self) -> bool {
         matches!(
             self,
             Self::PausePmxcfs | Self::Stutter(_) | Self::LowMemory | Self::HangAndRestart
@@ -252,10 +252,12 @@ pub(super) fn may_block_sync(faults: &[Fault], shape: Shape) -> bool {
     let suspended: usize = suspended.map(|fault| fault.slow().len()).sum();
     let missing = suspended + gone().map(|fault| fault.nodes.len()).sum::<usize>();
     // The synchronization after the first fault is over once the others have accepted a change. A node with a full
-    // disk leaves only when they need it.
+    // disk stays while a daemon hangs.
     let begins_sync = |(at, fault): (usize, &Fault)| {
-        matches!(fault.kind, Kind::HangAndRestart | Kind::FullDisk)
-            || fault.kind.removes() && (at > 0 || !fault.outlasts_failover)
+        fault.kind == Kind::HangAndRestart
+            || fault.kind.removes()
+                && fault.kind != Kind::FullDisk
+                && (at > 0 || !fault.outlasts_failover)
     };
     suspended > 0
         && shape.running() < shape.majority() + missing
@@ -354,20 +356,14 @@ impl Sequence {
         if self.random.chance(PAIRS) && free.len() > 1 {
             match self.deck.draw(&mut self.random) {
                 second if second.hits_all() => self.deck.left.push(second),
-                second => faults.push(self.fault(second, Some(kind), &mut free)),
+                second => faults.push(self.fault(second, faults.first(), &mut free)),
             }
-        }
-        if may_block_sync(&faults, self.shape) {
-            faults
-                .iter_mut()
-                .skip(1)
-                .for_each(|it| it.outlasts_failover = false);
         }
         faults
     }
 
     /// A fault of some of the `free` nodes, maybe while an `earlier` one lasts.
-    fn fault(&mut self, kind: Kind, earlier: Option<Kind>, free: &mut Vec<usize>) -> Fault {
+    fn fault(&mut self, kind: Kind, earlier: Option<&Fault>, free: &mut Vec<usize>) -> Fault {
         let (running, majority) = (self.shape.running(), self.shape.majority());
         let count = match kind {
             _ if kind.hits_all() => running,
@@ -375,13 +371,22 @@ impl Sequence {
             _ => 1 + self.random.index((running - majority).max(1)),
         };
         let nodes = free.split_off(free.len().saturating_sub(count));
-        let kinds = || earlier.into_iter().chain([kind]);
+        let fault = Fault {
+            kind,
+            nodes,
+            lasts: Duration::ZERO,
+            outlasts_failover: false,
+        };
+        let kinds = || earlier.map(|it| it.kind).into_iter().chain([kind]);
+        let may_wait =
+            |earlier: &Fault| may_block_sync(&[earlier.clone(), fault.clone()], self.shape);
         // Whether the others have to go on. Next to another implementation, a synchronization waits for a
         // suspended pmxcfs until systemd ends it, and the lab has none.
         let is_majority = free.len() >= majority && !matches!(kind, Kind::OneWay | Kind::Lossy);
         let is_clear = match self.has_peers {
             true if earlier.is_none() => is_majority && kind != Kind::HangAndRestart,
             true => is_majority && !kinds().any(Kind::suspends),
+            false if earlier.is_some_and(may_wait) => false,
             false => is_majority || kinds().all(Kind::is_of_daemon),
         };
         let outlasts_failover = is_clear && self.random.chance(500);
@@ -398,10 +403,9 @@ impl Sequence {
             _ => kind.spares_ring() && self.random.chance(500),
         };
         Fault {
-            kind,
-            nodes,
             lasts: self.token * percent / 100 + LONG * u32::from(is_long),
             outlasts_failover,
+            ..fault
         }
     }
 }
@@ -427,7 +431,6 @@ mod tests {
         let hang = || fault(Kind::HangAndRestart, &[2, 4], false);
         assert!(blocks("3", &[pause(), kill(true)]));
         assert!(blocks("3", &[kill(false), pause()]));
-        assert!(blocks("3", &[fault(Kind::FullDisk, &[2], true), pause()]));
         assert!(blocks("5", &[fault(Kind::Mute, &[1, 5], true), hang()]));
 
         assert!(!blocks("3", &[kill(true), pause()]));
@@ -440,6 +443,7 @@ mod tests {
             &[kill(false), fault(Kind::StopPmxcfs, &[3], true)]
         ));
         assert!(!blocks("3", &[fault(Kind::HangAndRestart, &[1, 2], true)]));
+        assert!(!blocks("3", &[fault(Kind::FullDisk, &[2], true), pause()]));
         assert!(!blocks("2", &[pause()]));
         assert!(!blocks("5", &[pause(), kill(true)]));
         assert!(!blocks("5", &[fault(Kind::Mute, &[1], true), hang()]));

@@ -186,6 +186,12 @@ impl Round<'_> {
         if has_frozen_disk && healthy.len() < majority || may_block_sync(faults, self.plan.shape) {
             stalls.push((None, begun..=self.history.healed));
         }
+        // A full disk fails only with a write. That can follow the wait for another node, and costs a second one.
+        let has_full_disk = faults.iter().any(|it| it.kind == Kind::FullDisk);
+        if has_full_disk && healthy.len() < majority && faults.iter().any(|it| it.kind.suspends()) {
+            let first = first_delay(&self.history.calls, &healthy);
+            stalls.extend(first.map(|at| (None, at..=at + BOUND)));
+        }
         // A node that stutters is waited for if it is needed for a majority. One that is silent is not.
         let is_silent = |fault: &Fault| fault.kind == Kind::PausePmxcfs;
         let needs_none = healthy.len() >= majority || faults.iter().all(is_silent);
