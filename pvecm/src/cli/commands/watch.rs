@@ -19,8 +19,8 @@ use crate::host::{Host, unix_time, wait};
 /// Polling interval. Corosync announces changes of quorum, but not those of links.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Problems by kind, node and title.
-type Problems = BTreeMap<(Kind, String, String), Problem>;
+/// Problems by kind, node, title, and whether packets are lost.
+type Problems = BTreeMap<(Kind, String, String, bool), Problem>;
 
 /// Follows the problems. One begins or ends when two polls in a row agree, so that a ring that
 /// merely forms again is not reported.
@@ -35,7 +35,7 @@ impl Follower {
     fn follow(&mut self, problems: &[Problem]) -> Vec<(bool, Problem)> {
         let keyed = |it: &Problem| {
             (
-                (it.kind, it.node.clone(), it.note.title.clone()),
+                (it.kind, it.node.clone(), it.note.title.clone(), it.is_lossy),
                 it.clone(),
             )
         };
@@ -94,7 +94,9 @@ pub(crate) fn run(host: &Host, args: &Watch) -> CommandResult {
 
 fn line(format: Format, (has_begun, problem): &(bool, Problem)) -> String {
     let event = if *has_begun { "problem" } else { "resolved" };
-    let Problem { kind, node, note } = problem;
+    let Problem {
+        kind, node, note, ..
+    } = problem;
     if format == Format::Json {
         let mut value = json!(problem);
         (value["event"], value["time"]) = (event.into(), unix_time().as_secs().into());
@@ -136,14 +138,16 @@ mod tests {
 
     #[test]
     fn problem_counts_after_two_looks() {
-        let problem = |kind, is_failure| Problem {
-            kind,
-            node: "n2".to_owned(),
-            note: Note::new(is_failure, "title", "what", "remedy"),
+        let problem = |kind, is_failure| {
+            Problem::new(kind, "n2", Note::new(is_failure, "title", "what", "remedy"))
         };
         let offline: &[Problem] = &[problem(Kind::Node, false)];
         let blind: &[Problem] = &[problem(Kind::Messaging, true)];
         let link: &[Problem] = &[problem(Kind::Link, false)];
+        let lossy: &[Problem] = &[Problem {
+            is_lossy: true,
+            ..problem(Kind::Link, false)
+        }];
         let mount: &[Problem] = &[problem(Kind::Mount, false)];
         let no_quorum: &[Problem] = &[problem(Kind::Quorum, true)];
         let begins = "problem node n2: what; remedy\n";
@@ -162,6 +166,11 @@ mod tests {
             (&[], "resolved messaging n2: what\nresolved node n2: what\n"),
             (link, ""),
             (link, "problem link n2: what; remedy\n"),
+            (lossy, ""),
+            (
+                lossy,
+                "resolved link n2: what\nproblem link n2: what; remedy\n",
+            ),
             (offline, ""),
             (offline, begins),
             (mount, ""),

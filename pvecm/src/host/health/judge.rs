@@ -72,6 +72,20 @@ pub(crate) struct Problem {
     pub node: String,
     #[serde(flatten)]
     pub note: Note,
+    /// Tells a link that loses packets from one that is only slow, which has the same title.
+    #[serde(skip)]
+    pub is_lossy: bool,
+}
+
+impl Problem {
+    pub(crate) fn new(kind: Kind, node: &str, note: Note) -> Self {
+        Self {
+            kind,
+            node: node.to_owned(),
+            note,
+            is_lossy: false,
+        }
+    }
 }
 
 /// The verdict.
@@ -94,11 +108,7 @@ pub(crate) struct Health {
 pub(crate) fn judge(seen: Seen<'_>) -> Health {
     let notes = seen.replication.notes().into_iter();
     let mut problems: Vec<Problem> = notes
-        .map(|note| Problem {
-            kind: Kind::Replication,
-            node: seen.node.to_owned(),
-            note,
-        })
+        .map(|note| Problem::new(Kind::Replication, seen.node, note))
         .collect();
     problems.extend(of_this_node(seen));
     problems.extend(of_disk(seen));
@@ -187,16 +197,14 @@ fn name_of_cluster(seen: Seen<'_>) -> &str {
 }
 
 fn warning(kind: Kind, node: &str, title: &str, what: String, remedy: &str) -> Problem {
-    let note = Note::new(false, title, &what, remedy);
-    let node = node.to_owned();
-    Problem { kind, node, note }
+    Problem::new(kind, node, Note::new(false, title, &what, remedy))
 }
 
 fn of_this_node(seen: Seen<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut fail = |kind, title, what: &str, remedy: &str| {
-        let (node, note) = (seen.node.to_owned(), Note::new(true, title, what, remedy));
-        problems.push(Problem { kind, node, note });
+        let note = Note::new(true, title, what, remedy);
+        problems.push(Problem::new(kind, seen.node, note));
     };
     let trouble = match seen.mount {
         Response::Answers => None,
@@ -337,15 +345,12 @@ fn of_links(nodes: &[Node]) -> Vec<Problem> {
                 ..link.clone()
             };
             let what = summary::link_problem(node, *number, &present)?;
-            // `watch` reports each title once, and a slow link can begin to lose packets.
-            let state = match (link.up, link.loss_percent) {
-                (false, _) => "down",
-                (true, Some(_)) => "lossy",
-                (true, None) => "poor",
-            };
-            let title = format!("Link {number} {state}");
+            let title = format!("Link {number} {}", if link.up { "poor" } else { "down" });
             let remedy = "'pvecm doctor' says what to check";
-            Some(warning(Kind::Link, &name_of(node), &title, what, remedy))
+            Some(Problem {
+                is_lossy: link.up && link.loss_percent.is_some(),
+                ..warning(Kind::Link, &name_of(node), &title, what, remedy)
+            })
         })
         .collect()
 }

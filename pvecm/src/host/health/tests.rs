@@ -116,16 +116,15 @@ fn expected_minority_is_named_but_healthy() {
 
 #[test]
 fn slow_link_that_begins_to_lose_packets_has_another_problem() {
-    let title = |loss_percent| {
+    let problem = |loss_percent| {
         let mut it = cluster(&[1, 2, 3]);
         let link = it.nodes[1].links.get_mut(&1).unwrap();
         (link.latency_ms, link.loss_percent) = (Some(50.0), loss_percent);
-        it.health().problems.remove(0).note.title
+        let problem = it.health().problems.remove(0);
+        assert_eq!(problem.note.title, "Link 1 poor");
+        problem
     };
-    assert_eq!(
-        [title(None), title(Some(30))],
-        ["Link 1 poor", "Link 1 lossy"]
-    );
+    assert!(!problem(None).is_lossy && problem(Some(30)).is_lossy);
 }
 
 #[test]
