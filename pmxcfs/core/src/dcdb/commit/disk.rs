@@ -415,9 +415,8 @@ impl Committer {
             }
             _ => {}
         }
-        if self.disk.has_failed {
-            self.consult(|liveness, facts| liveness.weigh_staying(now.at, facts));
-        }
+        let has_failed = self.disk.has_failed;
+        self.consult(|liveness, facts| liveness.weigh_staying(now.at, facts, has_failed));
         if self.blocks_others(now) {
             self.leave(now, "the other nodes wait for the disk of this node");
         }

@@ -1,7 +1,7 @@
 //! Carries out what [`Liveness`] decides, and follows the changes of the group's members.
 
 use super::{
-    Committer, Now, Session, Severity,
+    Committer, Now, Severity,
     liveness::{Decision, Facts, Finding, Liveness, Reads},
 };
 use crate::{
@@ -190,7 +190,7 @@ impl Committer {
         let shown = self.publisher.shown(self.tree().generation());
         let has_failed = self.disk.has_failed();
         // Without a majority, a member shows only what it has stored itself.
-        let cannot_show = has_failed && self.session().is_some_and(Session::is_degraded);
+        let cannot_show = has_failed && self.facts().is_minority();
         let has_lapsed = self.disk.is_overdue(now.at) || cannot_show;
         let may_send = self.group.is_joined && !self.group.has_unsent();
         let usual_wait = self.direct_timeout();
@@ -199,7 +199,7 @@ impl Committer {
             liveness.plan_watch(now.at, facts, usual_wait);
             liveness.keep_lease(now.at, shown, has_lapsed);
             if may_send {
-                liveness.report_disk(facts, has_failed);
+                liveness.report_disk(now.at, facts, has_failed);
                 liveness.probe_if_due(now.at, facts);
             }
         });

@@ -93,8 +93,8 @@ impl GroupMembership {
 
     pub(super) fn send_control(&mut self, control: Control) {
         let message = Dfsm::<Participant>::make_note(Note::Control(control).encode());
-        // These are sent only once, so the member must leave if that fails. Other control notes are repeated.
-        let or_leave = matches!(control, Control::Hello { .. } | Control::Disk { .. });
+        // A hello is sent only once, so the member must leave if that fails. Other control notes are repeated.
+        let or_leave = matches!(control, Control::Hello { .. });
         self.outbox.push_back(Outgoing { message, or_leave });
     }
 

@@ -482,7 +482,7 @@ impl Committer {
         });
         // Without quorum no change is under way, and only this node's disk can be asked.
         let is_cut_off = !self.quorum.is_quorate || self.refused.is_some();
-        let needs_own_disk = is_cut_off || session.is_none_or(Session::is_degraded);
+        let needs_own_disk = is_cut_off || session.is_none() || self.facts().is_minority();
         let trouble = self.disk.trouble().cloned().map(ProposeError::from);
         for waiting in std::mem::take(&mut self.callers.syncing) {
             let is_here = own >= Some(waiting.version);

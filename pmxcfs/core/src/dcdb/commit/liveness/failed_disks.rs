@@ -6,20 +6,35 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use super::{Facts, Liveness, Session, watch::PATIENCE};
 use crate::wire::{MemberId, control::Control};
 
+/// A report that has not come back by then is repeated. An overloaded Corosync may have dropped it.
+const REPEAT: Duration = Duration::from_secs(1);
+
+/// The first and the last roll call that a member has not answered.
+#[derive(Clone, Copy, Debug)]
+struct Missed {
+    first: Instant,
+    last: Instant,
+}
+
+impl Missed {
+    fn hangs(self) -> bool {
+        self.last >= self.first + PATIENCE
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct FailedDisks {
-    /// The members that have reported a failed disk.
+    /// The members that have reported a failed disk since their last hello, this one included.
     members: BTreeSet<MemberId>,
-    /// Whether this member has reported one since its last hello.
-    is_reported: bool,
-    /// The first and the last roll call of other members since each member was last heard.
-    missed: BTreeMap<MemberId, [Instant; 2]>,
+    /// When the report of this member was sent that has yet to come back.
+    reported_at: Option<Instant>,
+    missed: BTreeMap<MemberId, Missed>,
     /// Whether this member has to stay, and when it last had to.
     stays: bool,
     stayed_at: Option<Instant>,
@@ -37,17 +52,14 @@ impl FailedDisks {
         };
     }
 
-    /// A hello takes back the report, and it is repeated for the members that have joined.
-    pub(super) fn said_hello(&mut self) {
-        self.is_reported = false;
-    }
-
-    /// Another member calls the roll.
     pub(super) fn roll_called(&mut self, now: Instant, facts: Facts<'_>, from: MemberId) {
-        for member in facts.members() {
-            if member != from && member != facts.own() {
-                self.missed.entry(member).or_insert([now; 2])[1] = now;
-            }
+        let called = |member: &MemberId| *member != from && *member != facts.own();
+        for member in facts.members().filter(called) {
+            // A member may leave the last roll call of a series unanswered, if it has just sent a probe.
+            let series = self.missed.get(&member);
+            let series = series.filter(|it| it.hangs() || now < it.last + PATIENCE);
+            let first = series.map_or(now, |it| it.first);
+            self.missed.insert(member, Missed { first, last: now });
         }
     }
 
@@ -59,28 +71,41 @@ impl FailedDisks {
         self.members.retain(&stays);
         self.missed.retain(|member, _| stays(member));
     }
+
+    /// Whether one of the other members hangs, and another one would have to wait for it in a synchronization.
+    fn would_block_others(&self, facts: Facts<'_>) -> bool {
+        let hangs = |member| self.missed.get(&member).is_some_and(|it| it.hangs());
+        let others = || facts.members().filter(|member| *member != facts.own());
+        others().any(hangs) && !others().all(hangs)
+    }
+
+    /// Whether the session is degraded, and enough disks work to restore it.
+    fn awaits_restore(&self, facts: Facts<'_>) -> bool {
+        facts.session().is_some_and(Session::is_degraded)
+            && facts.is_majority(facts.members().filter(|member| !self.contains(*member)))
+    }
 }
 
 impl Liveness {
     /// Tells the others when the disk of this member fails, and when it works again.
-    pub(crate) fn report_disk(&mut self, facts: Facts<'_>, has_failed: bool) {
-        if self.failed_disks.is_reported != has_failed && facts.members().count() > 1 {
-            self.failed_disks.is_reported = has_failed;
+    pub(crate) fn report_disk(&mut self, now: Instant, facts: Facts<'_>, has_failed: bool) {
+        let disks = &mut self.failed_disks;
+        if disks.contains(facts.own()) == has_failed || facts.members().count() < 2 {
+            disks.reported_at = None;
+        } else if disks.reported_at.is_none_or(|at| now >= at + REPEAT) {
+            disks.reported_at = Some(now);
             self.send(Control::Disk { has_failed });
         }
     }
 
-    /// Notes whether this member has to stay for the sake of the others: while a third one misses its roll calls, and
-    /// then until the session is restored. If it left a degraded session, its last changes would be unproven, and it
-    /// would list them as conflicts.
-    pub(crate) fn weigh_staying(&mut self, now: Instant, facts: Facts<'_>) {
-        let hangs = |member| {
-            let missed = self.failed_disks.missed.get(&member);
-            missed.is_some_and(|[first, last]| *last >= *first + PATIENCE)
-        };
-        let is_degraded = facts.session().is_some_and(Session::is_degraded);
-        let stays = self.failed_disks.stays && is_degraded
-            || facts.members().any(hangs) && self.all_are_current(facts);
+    /// Notes whether this member has to stay with its failed disk: while another one hangs, and then until the session
+    /// is restored. If it left a degraded session, its last changes would be unproven, and it would list them as
+    /// conflicts.
+    pub(crate) fn weigh_staying(&mut self, now: Instant, facts: Facts<'_>, has_failed: bool) {
+        let disks = &self.failed_disks;
+        let stays = has_failed
+            && (disks.would_block_others(facts) && self.all_are_current(facts)
+                || disks.stays && disks.awaits_restore(facts));
         self.failed_disks.stays = stays;
         if stays {
             self.failed_disks.stayed_at = Some(now);
@@ -91,5 +116,11 @@ impl Liveness {
     pub(crate) fn blocking_since(&self) -> Option<Instant> {
         let since = self.stall.since()?;
         self.failed_disks.stayed_at.max(Some(since))
+    }
+
+    /// Whether this other member stays in the group although its disk has failed, as far as this one can tell.
+    pub(super) fn stays_without_disk(&self, member: MemberId) -> bool {
+        let disks = &self.failed_disks;
+        disks.contains(member) && (disks.missed.values()).any(|it| it.hangs())
     }
 }

@@ -182,7 +182,6 @@ impl Liveness {
 
     /// Tells the other members whether this one holds a lease. `is_ready`: whether this node reports quorum.
     pub(crate) fn say_hello(&mut self, now: Instant, is_ready: bool) {
-        self.failed_disks.said_hello();
         self.send(Control::Hello {
             lease: self.lease.state(now, is_ready),
             is_current: true,

@@ -74,7 +74,7 @@ impl<'a> Facts<'a> {
         self.entry.is_some_and(|entry| entry.active_from.is_some())
     }
 
-    fn is_minority(self) -> bool {
+    pub(super) fn is_minority(self) -> bool {
         let is_minority = |session: &Session| session.kind == Kind::Minority;
         self.session().is_some_and(is_minority)
     }

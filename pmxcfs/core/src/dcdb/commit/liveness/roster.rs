@@ -295,6 +295,11 @@ impl Liveness {
         control: Control,
     ) {
         let own = facts.own();
+        if let Control::Probe { is_roll_call, .. } = control
+            && is_roll_call
+        {
+            self.failed_disks.roll_called(now, facts, from);
+        }
         match control {
             Control::Probe { count, resumes, .. } if from == own => {
                 self.probe_returned(now, facts, count, resumes);
@@ -306,7 +311,6 @@ impl Liveness {
             } => {
                 if is_roll_call {
                     self.answer_roll_call(now, facts);
-                    self.failed_disks.roll_called(now, facts, from);
                 }
                 if resumes {
                     self.roster.exclusions.remove(&from.node);

@@ -282,8 +282,9 @@ impl Liveness {
             let must_sync = |member| self.must_sync(session, member);
             let storing = session.storing(to_commit, callers.wanted(), must_sync);
             due.extend(storing.map(|(member, owed, mark)| (member, Due::Disk(owed, mark))));
-            // Disks that are no slower than this one are not to blame.
-            if due.contains_key(&facts.own()) {
+            // Disks that are no slower than this one are not to blame. But with a failed disk, this member has to
+            // find out whether another one hangs.
+            if due.contains_key(&facts.own()) && !self.failed_disks.contains(facts.own()) {
                 due.clear();
             }
             // A member that still waits for the tree is not to blame either: watch the sender of the updates instead.
@@ -373,7 +374,7 @@ impl Liveness {
             Due::Step(_) | Due::Answer => return (suspect.silent, false),
             Due::Show(_) => return (suspect.owing, false),
             Due::Disk(Owed::Change, _) => SILENCE,
-            Due::Disk(..) if self.failed_disks.contains(member) => SILENCE,
+            Due::Disk(..) if self.stays_without_disk(member) => SILENCE,
             // Each session that fails in this way gives the next one twice the time.
             Due::Disk(Owed::Promise, _) => HUNG_DISK.min(SLOW_DISK * self.degraded.factor()),
             Due::Disk(Owed::Sync, _) => HUNG_DISK,

@@ -125,6 +125,33 @@ fn member_with_failed_disk_stays_while_another_daemon_hangs() {
 }
 
 #[test]
+fn member_whose_own_change_fills_its_disk_stays_while_another_daemon_hangs() {
+    let mut c = Cluster::new(3);
+    c.node(3).disk = FULL;
+    c.pause(2).mkdir(3, "a").wait(10);
+    let events = c.mkdir(1, "b").wait(5);
+    assert!(events.contains("n1 done"), "{events}");
+}
+
+#[test]
+fn member_with_failed_disk_leaves_if_that_blocks_nobody() {
+    let mut c = Cluster::new(2);
+    c.node(2).disk = FULL;
+    let events = c.pause(1).mkdir(2, "a").wait(4);
+    assert!(events.contains("3000: n2 leaves"), "{events}");
+}
+
+#[test]
+fn members_with_failed_disks_leave_a_session_that_cannot_be_restored() {
+    let mut c = Cluster::new(5);
+    (3..=5).for_each(|id| c.node(id).disk = FULL);
+    let events = c.pause(2).mkdir(1, "a").wait(5);
+    assert!(events.ends_with("n1 done"), "{events}");
+    let events = c.resume(2).wait(5);
+    assert_eq!(events.matches("leaves").count(), 3, "{events}");
+}
+
+#[test]
 fn failed_disk_blocks_nobody_once_the_hanging_daemon_is_gone() {
     let mut c = full_disk_and_hanging_daemon();
     c.mkdir(1, "b").wait(5);
@@ -136,7 +163,7 @@ fn failed_disk_blocks_nobody_once_the_hanging_daemon_is_gone() {
 #[test]
 fn fsync_waits_for_a_disk_only_while_it_works() {
     let mut c = full_disk_and_hanging_daemon();
-    let events = c.ask(1, Request::Sync).wait(4);
+    let events = c.ask(1, Request::Sync).wait(5);
     assert!(events.ends_with("n1 done"), "{events}");
     (c.node(3).disk, c.node(3).syncs_left) = (Some(Ok(())), 0);
     c.wait(3);
