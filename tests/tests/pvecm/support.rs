@@ -1,6 +1,9 @@
 //! Helpers for the tests in this directory.
 
+use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fs;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tests::expect::await_ok;
@@ -28,13 +31,32 @@ pub(crate) fn fresh(messaging: &[Messaging]) -> Option<PveLab> {
     Some(nodes)
 }
 
-/// Creates an SSH key for root and the key of a future cluster CA on a node. They are shorter than those
-/// that `pvecm` creates, which takes seconds.
+/// Gives a node an SSH key for root and the key of a future cluster CA. They are shorter than those
+/// that `pvecm` creates, which takes seconds, and tests share them. Within a test, no two hosts have the same.
 fn make_keys(nodes: &PveLab, id: usize) {
-    let make = "mkdir -p -m 700 /root/.ssh && \
-                ssh-keygen -q -t rsa -b 2048 -N '' -f /root/.ssh/id_rsa && \
-                mkdir -p /etc/pve/priv && openssl genrsa -out /etc/pve/priv/pve-root-ca.key 2048";
-    nodes.host(id).run(make);
+    const FILES: [&str; 3] = [
+        "/root/.ssh/id_rsa",
+        "/root/.ssh/id_rsa.pub",
+        "/etc/pve/priv/pve-root-ca.key",
+    ];
+    type Keys = [Vec<u8>; 3];
+    static MADE: Mutex<BTreeMap<(usize, usize), Keys>> = Mutex::new(BTreeMap::new());
+    thread_local!(static HOSTS: Cell<usize> = const { Cell::new(0) });
+    let (host, number) = (nodes.host(id), HOSTS.replace(HOSTS.get() + 1));
+    host.run("mkdir -p -m 700 /root/.ssh && mkdir -p /etc/pve/priv");
+    let made = MADE.lock().unwrap().get(&(number, id)).cloned();
+    if let Some(keys) = made {
+        for (file, key) in FILES.iter().zip(keys) {
+            fs::write(host.path(file), key).unwrap();
+        }
+        host.run("chmod 600 /root/.ssh/id_rsa");
+    } else {
+        let make = "ssh-keygen -q -t rsa -b 2048 -N '' -f /root/.ssh/id_rsa && \
+                    openssl genrsa -out /etc/pve/priv/pve-root-ca.key 2048";
+        host.run(make);
+        let keys = FILES.map(|file| fs::read(host.path(file)).unwrap());
+        MADE.lock().unwrap().insert((number, id), keys);
+    }
 }
 
 /// Creates a cluster on one node.
