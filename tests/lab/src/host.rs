@@ -251,6 +251,7 @@ impl Host {
             fs::create_dir_all(self.disk(disk))?;
         }
         let namespaces = Arc::new(Namespaces::new(|| self.set_up())?);
+        namespaces.inside(renew_boot_id)?;
         self.namespaces = Some(Arc::clone(&namespaces));
         Ok(namespaces)
     }
@@ -329,6 +330,13 @@ impl Host {
             )
         })
     }
+}
+
+/// Hides the boot ID of the machine, which outlasts the boots of a host.
+fn renew_boot_id() -> Result<()> {
+    let (random, own) = (Path::new("/proc/sys/kernel/random"), "/run/boot_id");
+    fs::write(own, fs::read(random.join("uuid"))?)?;
+    bind(own.as_ref(), &random.join("boot_id"))
 }
 
 fn bind(source: &Path, at: &Path) -> Result<()> {

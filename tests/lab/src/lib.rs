@@ -15,6 +15,7 @@
 //! | `/etc`, `/var/lib`, `/root` | the machine's, copy-on-write |
 //! | `/etc/corosync`, `/var/lib/corosync`, `/var/lib/pve-cluster` | [`Host::disk`] |
 //! | `/run`, `/dev/shm` | empty after each boot |
+//! | `/proc/sys/kernel/random/boot_id` | new after each boot |
 //! | everything else | the machine's |
 //!
 //! The public modules run daemons on hosts ([`corosync`], [`daemon`], [`tenants`]), combine them
