@@ -3,5 +3,5 @@
 #[cfg(test)]
 mod layers;
 
-pub use ::bench::{bench, guarantees, print, soak};
+pub use ::bench::{bench, guarantees, print, replay, soak};
 pub use ::lab::{self, expect, files, or_skip, ring, rng, sample, threads, wait, writers};

@@ -1,7 +1,9 @@
-//! Programs that run real clusters for long: benchmarks, the soak test and the checker of guarantees.
+//! Programs that run real clusters for long: benchmarks, the soak test, the checker of guarantees and
+//! the replayer.
 
 pub mod bench;
 pub mod guarantees;
+pub mod replay;
 pub mod soak;
 
 use ::lab::{self, files, ring, rng, sample, threads, wait, writers};

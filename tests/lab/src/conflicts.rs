@@ -15,7 +15,7 @@ use crate::wait::eventually_ok;
 /// Directory of the conflicts in the tree.
 pub const DIRECTORY: &str = "priv/conflicts";
 /// Where the daemon reports the state of its replication. Other implementations do not.
-const STATE: &str = "/run/pve-cluster/replication.json";
+pub const STATE: &str = "/run/pve-cluster/replication.json";
 
 /// A change that was not applied.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,6 +3,7 @@
 //! The ring is configured as in real clusters: knet with two links, encryption, and votequorum.
 //! Only the timeouts are shorter, so that a lost node is detected within a second or two.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -80,6 +81,8 @@ pub struct Settings {
     pub config_version: u64,
     /// IDs of the member nodes.
     pub nodes: Vec<usize>,
+    /// Votes of the nodes that do not have one.
+    pub votes: BTreeMap<usize, u32>,
     /// Token timeout, after which a node counts as lost.
     pub token: Duration,
     /// Addition to it for each node after the second, in milliseconds.
@@ -114,6 +117,7 @@ impl Settings {
             cluster_name: "lab".to_owned(),
             config_version: 1,
             nodes: (1..=count).collect(),
+            votes: BTreeMap::new(),
             token: Duration::from_secs(1),
             token_coefficient: 0,
             encrypted: true,
@@ -184,8 +188,9 @@ impl Settings {
     }
 
     fn render_node(&self, id: usize) -> String {
+        let votes = self.votes.get(&id).unwrap_or(&1);
         let mut text =
-            format!("  node {{\n    name: n{id}\n    nodeid: {id}\n    quorum_votes: 1\n");
+            format!("  node {{\n    name: n{id}\n    nodeid: {id}\n    quorum_votes: {votes}\n");
         for link in 0..self.links {
             let place = match link {
                 _ if !self.by_name => address(id, link),

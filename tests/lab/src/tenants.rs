@@ -57,8 +57,18 @@ pub fn has_resource(host: &Host) -> bool {
 /// The section of `corosync.conf` for a quorum device whose server is on this host.
 #[must_use]
 pub fn device_section(server: usize) -> String {
+    device_section_with(server, "")
+}
+
+/// Like [`device_section`], for a device that notices the loss of its server within a few seconds.
+#[must_use]
+pub fn quick_device_section(server: usize) -> String {
+    device_section_with(server, "    timeout: 3000\n    sync_timeout: 4000\n")
+}
+
+fn device_section_with(server: usize, lines: &str) -> String {
     format!(
-        "device {{\n    model: net\n    votes: 1\n    net {{\n      host: {}\n      \
+        "device {{\n    model: net\n    votes: 1\n{lines}    net {{\n      host: {}\n      \
          algorithm: ffsplit\n      tls: off\n    }}\n  }}",
         address(server, 0)
     )

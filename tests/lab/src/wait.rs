@@ -96,6 +96,24 @@ pub fn eventually(
 pub fn eventually_ok<T>(
     deadline: Duration,
     what: &str,
+    attempt: impl FnMut() -> Result<T>,
+) -> Result<T> {
+    poll(POLL, deadline, what, attempt)
+}
+
+/// Like [`eventually_ok`], with the longest pauses, for programs that wait in many labs at once.
+pub fn patiently<T>(
+    deadline: Duration,
+    what: &str,
+    attempt: impl FnMut() -> Result<T>,
+) -> Result<T> {
+    poll(POLL_MAX, deadline, what, attempt)
+}
+
+fn poll<T>(
+    least: Duration,
+    deadline: Duration,
+    what: &str,
     mut attempt: impl FnMut() -> Result<T>,
 ) -> Result<T> {
     let mut start = now();
@@ -108,7 +126,7 @@ pub fn eventually_ok<T>(
             }
             Err(_) if is_interrupted() => bail!("interrupted while waiting for {what}"),
             Err(_) => {
-                let (pause, begun) = ((LEISURE * begun.elapsed()).clamp(POLL, POLL_MAX), now());
+                let (pause, begun) = ((LEISURE * begun.elapsed()).clamp(least, POLL_MAX), now());
                 rest(pause);
                 // Time does not count while this process or the machine is suspended.
                 start += begun.elapsed().saturating_sub(pause);

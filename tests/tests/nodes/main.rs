@@ -24,6 +24,7 @@ mod once;
 mod operations;
 mod recipes;
 mod replacement;
+mod replay;
 mod returning;
 mod sick;
 mod slow;

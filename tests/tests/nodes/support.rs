@@ -15,7 +15,8 @@ use tests::lab::compare::equal_trees;
 use tests::lab::conflicts::{self, Conflict, await_merged};
 use tests::lab::corosync::Settings;
 use tests::lab::daemon::binary;
-use tests::lab::{available, needs};
+use tests::lab::{Requirement, available, needs};
+use tests::replay::{Layout, Options, Stage};
 use tests::writers::{Progress, Writers};
 
 /// The numbers of all nodes.
@@ -30,6 +31,20 @@ pub(crate) fn three_nodes() -> Option<Cluster> {
 /// As [`three_nodes`], with custom Corosync settings.
 pub(crate) fn three_nodes_with(settings: &Settings) -> Option<Cluster> {
     available(&needs::CLUSTER).then(|| Cluster::with_settings(settings).unwrap())
+}
+
+/// A cluster for scripts. Returns `None` if this machine cannot run it.
+pub(crate) fn stage(layout: Layout, has_slow_disks: bool) -> Option<Stage> {
+    let has_device = || layout != Layout::QDevice || available(&[Requirement::Qdevice]);
+    (available(&needs::CLUSTER) && has_device()).then(|| {
+        let options = Options {
+            binary: binary().unwrap(),
+            is_peer: false,
+            token: Settings::new(0).token,
+            has_slow_disks,
+        };
+        Stage::start(layout, &options).unwrap()
+    })
 }
 
 /// Waits until all nodes are in sync and equal.

@@ -2,6 +2,7 @@
 //! The other measurements are subcommands.
 
 mod conf_verdicts;
+mod replay;
 mod ring;
 mod ring_load;
 mod ring_outages;
@@ -81,6 +82,7 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Other {
+    Replay(replay::Arguments),
     Ring(ring::Arguments),
     RingLoad(ring_load::Arguments),
     RingOutages(ring_outages::Arguments),
@@ -102,6 +104,7 @@ fn main() -> Result<()> {
     let mut arguments = Arguments::parse();
     match arguments.other.take() {
         None => compare(arguments),
+        Some(Other::Replay(arguments)) => replay::run(&arguments),
         Some(Other::Ring(arguments)) => ring::measure(arguments),
         Some(Other::RingLoad(arguments)) => ring_load::load(&arguments),
         Some(Other::RingOutages(arguments)) => ring_outages::run(&arguments),

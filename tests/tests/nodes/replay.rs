@@ -1,0 +1,30 @@
+//! The replayer of scripts itself.
+
+use tests::expect::assert_contains;
+use tests::or_skip;
+use tests::replay::Layout;
+
+use crate::support::stage;
+
+#[test]
+fn script_is_played_up_to_its_first_difference() {
+    let mut stage = or_skip!(stage(Layout::Unequal, false));
+    let boot_id = "cat /proc/sys/kernel/random/boot_id";
+    let before = stage.cluster.lab.host(2).run(boot_id);
+    let script = "call 2 mkdir d = ok
+        call 2 create d/f a = ok
+        power-loss 2
+        call 1 append d/f b = ok
+        call 1 create d/f c = EEXIST
+        boot 2
+        stop 1
+        see 2 writable d=/ d/f=ab d/g=-
+        call 1 remove d/f = refused
+        conflicts 2 0";
+    stage.run(script).unwrap();
+    assert_ne!(stage.cluster.lab.host(2).run(boot_id), before);
+
+    let error = stage.run("call 2 remove d = ok\nstop 2").unwrap_err();
+    assert_contains(&error.to_string(), "found: ENOTEMPTY");
+    stage.cluster.pmxcfs(2).unwrap();
+}
