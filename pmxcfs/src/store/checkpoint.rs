@@ -23,7 +23,10 @@ use std::{
 use corosync_os::locks::Unpoisoned as _;
 use rusqlite::Connection;
 
-use super::{LOG_BYTES, Options, SETUP, Store, StoreError, connect, room};
+use super::{
+    LOG_BYTES, Options, SETUP, Store, StoreError, connect, log::Log, rewrite::keep_log_on_close,
+    room,
+};
 use crate::clock;
 
 /// The log is moved after this many changes.
@@ -74,7 +77,7 @@ pub(super) struct Logged {
 
 impl Logged {
     fn usage(&self) -> room::LogUsage {
-        self.store.syncer.index.usage().unwrap_or_default()
+        self.store.syncer.log().index.usage().unwrap_or_default()
     }
 }
 
@@ -130,6 +133,12 @@ impl Checkpoints {
         self.shared.lock()
     }
 
+    /// A function that calls [`Store::try_to_recover`], but does not keep the store open.
+    pub(super) fn recovery(&self) -> impl Fn() -> bool + use<> {
+        let shared = Arc::downgrade(&self.shared);
+        move || (shared.upgrade()).is_some_and(|shared| shared.lock().store.try_to_recover())
+    }
+
     /// Runs a transaction with that many changes.
     pub(super) fn write(
         &self,
@@ -177,7 +186,9 @@ impl Drop for Checkpoints {
         if self.thread.take().is_some_and(|it| it.join().is_err()) {
             tracing::error!("the thread that moves the log into the database panicked");
         }
-        if self.lock().store.prepare("close").is_err() {
+        let store = &mut self.lock().store;
+        store.try_to_recover();
+        if store.prepare("close").is_err() {
             // As after a kill, the log stays.
             std::mem::forget(Arc::clone(&self.shared));
         }
@@ -189,38 +200,45 @@ struct Checkpointer {
     conn: Connection,
     /// Has a read transaction during a checkpoint, which keeps the log from restarting.
     reader: Connection,
-    shared: Arc<Shared>,
+    /// The log that these connections use.
+    log: Arc<Log>,
 }
 
 impl Checkpointer {
-    fn start(shared: &Arc<Shared>) -> Result<JoinHandle<()>, Box<dyn Error>> {
-        let logged = shared.lock();
-        let store = &logged.store;
-        let usage = store.syncer.index.usage();
+    fn connect(store: &Store) -> Result<Self, Box<dyn Error>> {
+        let log = store.syncer.log();
+        let usage = log.index.usage();
         usage.ok_or("the index of the log is not readable")?;
         let open = || {
             let conn = connect(&store.path, &Options::default())?;
+            keep_log_on_close(&conn);
             conn.execute_batch(SETUP).map(|()| conn)
         };
         store.prepare("open")?;
-        let checkpointer = Self {
+        Ok(Self {
             conn: open()?,
             reader: open()?,
-            shared: Arc::clone(shared),
-        };
+            log,
+        })
+    }
+
+    fn start(shared: &Arc<Shared>) -> Result<JoinHandle<()>, Box<dyn Error>> {
+        let logged = shared.lock();
+        let store = &logged.store;
+        let (checkpointer, shared) = (Self::connect(store)?, Arc::clone(shared));
         let thread = thread::Builder::new().name("pmxcfs-wal".to_owned());
-        let thread = thread.spawn(move || checkpointer.run())?;
+        let thread = thread.spawn(move || checkpointer.run(&shared))?;
         if let Err(error) = store.conn.pragma_update(None, "wal_autocheckpoint", 0) {
             tracing::warn!("commits may wait for checkpoints: {error}");
         }
         Ok(thread)
     }
 
-    fn run(self) {
+    fn run(mut self, shared: &Shared) {
         let Shared {
             changed, limits, ..
-        } = &*self.shared;
-        let mut logged = self.shared.lock();
+        } = shared;
+        let mut logged = shared.lock();
         loop {
             let is_idle = |logged: &mut Logged| logged.phase == Phase::Idle && !logged.is_ended;
             let waited = changed.wait_timeout_while(logged, limits.age, is_idle);
@@ -228,20 +246,41 @@ impl Checkpointer {
             // Closing would move the log too, but that connection's first sync is a double one: SQLite
             // adds the directory.
             let is_last = logged.is_ended;
-            if logged.changes > 0 || logged.phase == Phase::Due || is_last {
-                logged = self.checkpoint(logged);
+            let is_due = logged.changes > 0 || logged.phase == Phase::Due || is_last;
+            if self.follow(&logged.store) && is_due {
+                logged = self.checkpoint(shared, logged);
             }
             logged.phase = Phase::Idle;
             changed.notify_all();
             if is_last {
+                if logged.usage().unmoved > 0 {
+                    // SQLite would try again, and not report a failed sync.
+                    keep_log_on_close(&logged.store.conn);
+                }
                 return;
             }
         }
     }
 
+    /// Connects to the new files of a database that was rewritten. Returns whether their log may be moved.
+    fn follow(&mut self, store: &Store) -> bool {
+        let log = store.syncer.log();
+        if !(log.has_failed() || Arc::ptr_eq(&log, &self.log)) {
+            match Self::connect(store) {
+                Ok(new) => *self = new,
+                Err(error) => tracing::debug!("the changes stay in the write-ahead log: {error}"),
+            }
+        }
+        !self.log.has_failed()
+    }
+
     /// Moves the log; the store is unlocked meanwhile.
-    fn checkpoint<'a>(&'a self, mut logged: MutexGuard<'a, Logged>) -> MutexGuard<'a, Logged> {
-        let (usage, limits) = (logged.usage(), self.shared.limits);
+    fn checkpoint<'a>(
+        &self,
+        shared: &'a Shared,
+        mut logged: MutexGuard<'a, Logged>,
+    ) -> MutexGuard<'a, Logged> {
+        let (usage, limits) = (logged.usage(), shared.limits);
         logged.changes = usize::from(usage.unmoved > 0);
         if usage.unmoved == 0 || logged.store.prepare("write to").is_err() {
             return logged;
@@ -253,16 +292,16 @@ impl Checkpointer {
         }
         // Another program may have restarted the log.
         logged.store.remember_log();
-        let room = usage.bytes + room::spare(&logged.store.syncer.log);
+        let room = usage.bytes + room::spare(&self.log.file);
         let (until, log_max) = (clock::monotonic() + limits.pause, limits.log_max.min(room));
         (logged.changes, logged.phase) = (0, Phase::Running { until, log_max });
         drop(logged);
-        self.shared.changed.notify_all();
+        shared.changed.notify_all();
 
         let is_done = self.move_log();
         let is_fast = clock::monotonic() < until;
 
-        let mut logged = self.shared.lock();
+        let mut logged = shared.lock();
         // A reader or a full disk has held back a part: the timer tries again.
         logged.changes = logged.changes.max((!is_done).into());
         if is_fast || usage.bytes >= log_max.min(LOG_BYTES.into()) {
@@ -270,7 +309,7 @@ impl Checkpointer {
         }
         // This restarts the log, or, while the reader is there, continues it.
         if logged.usage().unmoved == 0
-            && !logged.is_ended
+            && !(logged.is_ended || self.log.has_failed())
             && let Err(error) = logged.store.touch_log()
         {
             tracing::debug!("the next change restarts the write-ahead log: {error}");
@@ -289,6 +328,7 @@ impl Checkpointer {
         self.conn
             .query_row(sql, [], is_all)
             .unwrap_or_else(|error| {
+                self.log.observe(&error);
                 tracing::debug!("the changes stay in the write-ahead log: {error}");
                 false
             })

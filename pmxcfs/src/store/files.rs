@@ -2,6 +2,7 @@
 
 use std::{
     env,
+    ffi::OsString,
     fs::{self, File, OpenOptions, Permissions},
     io::{self, Read},
     os::unix::fs::{OpenOptionsExt as _, PermissionsExt},
@@ -29,6 +30,15 @@ const SCRATCH_ROOM: u64 = 1 << 30;
 /// Resolves symbolic links: SQLite keeps its other files next to the real one.
 pub(super) fn resolved(path: &Path) -> PathBuf {
     fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf())
+}
+
+/// A file of ours next to a database. Its name does not start like those of SQLite's files, so it stays when
+/// those are moved away.
+pub(super) fn hidden(database: &Path, suffix: &str) -> PathBuf {
+    let mut name = OsString::from(".");
+    name.push(database.file_name().unwrap_or_default());
+    name.push(suffix);
+    database.with_file_name(name)
 }
 
 /// Makes the database and its log readable only by root.
@@ -105,7 +115,7 @@ pub(super) fn sync_both<E: Send>(
 }
 
 /// Creates or empties a file that only root can read.
-fn create(path: &Path) -> io::Result<File> {
+pub(super) fn create(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true);
     options.mode(FILE_MODE).open(path)

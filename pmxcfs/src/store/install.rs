@@ -6,21 +6,16 @@
 //! whole, and the replaced files are in the backup directory.
 
 use std::{
-    collections::BTreeSet,
     fs::{self, File},
     path::{Path, PathBuf},
 };
 
-use rusqlite::Connection;
-
 use super::{
-    DB_FILE, NEW_PAGE_SIZE, StoreError,
+    DB_FILE, StoreError,
     backup::{FOLDER, REPLACED, make_folder, write_whole},
+    contents::Contents,
     files::{remove, rename, resolved, sidecar, sync_name, write_database},
     record,
-    rows::KIND_FILE,
-    schema,
-    write::RowWriter,
 };
 use crate::memdb::Tree;
 
@@ -86,7 +81,15 @@ pub fn finish_install(path: &Path, now: u64) -> Result<Option<PathBuf>, StoreErr
     Ok(kept)
 }
 
-/// Moves the new database into place; the old one is already backed up.
+/// Replaces a database with a new one that has all of its `contents`, so the old one is not kept.
+pub(super) fn overwrite(path: &Path, contents: &Contents) -> Result<(), StoreError> {
+    write_whole(&sidecar(path, "-next"), |partial| {
+        write_first(partial, contents)
+    })?;
+    exchange(path)
+}
+
+/// Moves the new database into place.
 fn exchange(path: &Path) -> Result<(), StoreError> {
     for suffix in SIDECARS {
         remove(&sidecar(path, suffix))?;
@@ -156,36 +159,18 @@ pub(super) fn keep(path: &Path, now: u64, way: Way) -> Result<Option<PathBuf>, S
 /// [`StoreError`].
 pub fn write_tree(target: &Path, tree: &Tree) -> Result<(), StoreError> {
     write_database(target, || {
-        let filled = fill(target, tree).map(drop);
+        let filled = Contents::new(tree, Vec::new()).fill(target).map(drop);
         filled.map_err(StoreError::sqlite("write to", target))
     })
 }
 
 /// Like [`write_tree`], for the database that is opened next. It is in WAL mode already, since
 /// switching to that takes four syncs.
-pub(super) fn write_first(target: &Path, tree: &Tree) -> Result<(), StoreError> {
+pub(super) fn write_first(target: &Path, contents: &Contents) -> Result<(), StoreError> {
     write_database(target, || {
-        fill(target, tree)
+        contents
+            .fill(target)
             .and_then(|conn| conn.pragma_update(None, "journal_mode", "WAL"))
             .map_err(StoreError::sqlite("write to", target))
     })
-}
-
-fn fill(target: &Path, tree: &Tree) -> rusqlite::Result<Connection> {
-    let conn = Connection::open(target)?;
-    conn.pragma_update(None, "page_size", NEW_PAGE_SIZE)?;
-    // After a failure the file is discarded as a whole.
-    conn.execute_batch("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; BEGIN")?;
-    conn.execute_batch(schema::CREATE_TREE)?;
-    let sparse = BTreeSet::new();
-    let mut writer = RowWriter {
-        conn: &conn,
-        sparse,
-    };
-    for entry in tree.entries().values() {
-        writer.put(entry)?;
-    }
-    writer.put_root(tree.root(), KIND_FILE)?;
-    conn.execute_batch("COMMIT")?;
-    Ok(conn)
 }

@@ -7,6 +7,7 @@
 //! Invariants:
 //! - a database that fails its [checks](check()) is never written;
 //! - a call stores all of its changes or none, and the store stays usable after a failure;
+//! - after a failed sync, nothing is stored until the database has been rewritten from memory;
 //! - the table matches the tree row by row, and other implementations of this file system can open
 //!   it: same schema, same conventions, in WAL mode.
 //!
@@ -19,17 +20,20 @@
 mod backup;
 mod check;
 mod checkpoint;
+mod contents;
 pub(crate) mod dump;
 pub(crate) mod error;
 pub(crate) mod files;
 mod install;
 mod ledger;
 mod lock;
+mod log;
 mod mapping;
 mod offline;
 pub(crate) mod raw;
 mod record;
 mod replace;
+mod rewrite;
 mod room;
 mod rows;
 mod schema;
@@ -67,8 +71,10 @@ pub use syncer::Syncer;
 
 use crate::dcdb::{LedgerEdit, LedgerRow};
 use crate::memdb::{Change, Content, Inode, LoadIssue, Op, Root, Stamp, Tree, TreeEntry};
+use contents::Contents;
 use files::{resolved, sidecar, tighten_modes};
 use install::Way;
+use log::Log;
 use record::Recorder;
 pub(crate) use rows::{KIND_DIRECTORY, KIND_FILE, VERSION_ROW_NAME};
 use write::{Batch, RowWriter};
@@ -119,6 +125,7 @@ pub struct Store {
     path: PathBuf,
     /// Inodes with a row in the table of sparse files.
     sparse: BTreeSet<Inode>,
+    contents: Contents,
     syncer: Syncer,
     copies_on_write: bool,
     /// SQLite's `data_version` when this store created the log; `None` after the first transaction.
@@ -145,6 +152,16 @@ impl Store {
     /// As for [`Store::open`].
     pub fn open_with(dir: &Path, now: u32, options: Options) -> Result<Opened, StoreError> {
         let path = resolved(&dir.join(DB_FILE));
+        let mut opened = Self::open_file(path.clone(), now, &options).inspect_err(|error| {
+            if matches!(error, StoreError::Sqlite { source, .. } if log::is_failed_sync(source)) {
+                log::mark(&path);
+            }
+        })?;
+        opened.store.try_to_recover();
+        Ok(opened)
+    }
+
+    fn open_file(path: PathBuf, now: u32, options: &Options) -> Result<Opened, StoreError> {
         finish_install(&path, now.into())?;
         let mut report = check_on(&path, options.host_conf.as_deref())?;
         let fresh = report.is_new;
@@ -160,7 +177,7 @@ impl Store {
             );
         }
         let had_log = sidecar(&path, "-wal").exists();
-        let conn = connect(&path, &options).map_err(StoreError::sqlite("open", &path))?;
+        let conn = connect(&path, options).map_err(StoreError::sqlite("open", &path))?;
         configure(&conn, &path, report.is_new)?;
         let opened = begin(&conn, &report, now).map_err(StoreError::sqlite("open", &path))?;
         if !opened {
@@ -171,8 +188,8 @@ impl Store {
             conn.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()))
                 .map_err(StoreError::sqlite("open", &path))?;
         }
-        let syncer = Syncer::open(&path)?;
-        let is_log_new = !had_log && syncer.log.metadata().is_ok_and(|log| log.len() == 0);
+        let log = Log::open(&path, Arc::default())?;
+        let is_log_new = !had_log && log.file.metadata().is_ok_and(|log| log.len() == 0);
         let version = report.tree.root().version;
         if !fresh && report.last_version.is_some_and(|last| last > version) {
             tracing::warn!("the database was replaced by an older one, of version {version}");
@@ -186,13 +203,15 @@ impl Store {
                  {version}"
             );
         }
-        let recorder = warn_on_error(&path, Recorder::begin(&path, &syncer.log, version));
+        let recorder = warn_on_error(&path, Recorder::begin(&path, &log.file, version));
         let store = Self {
             new_log: is_log_new.then(|| data_version(&conn)).flatten(),
+            // A cluster member reads the ledger itself, and does not start if that fails.
+            contents: Contents::new(&report.tree, ledger::read(&conn).unwrap_or_default()),
             conn,
             sparse: sparse_inodes(&report.tree),
-            copies_on_write: room::copies_on_write(&syncer.log),
-            syncer,
+            copies_on_write: room::copies_on_write(&log.file),
+            syncer: Syncer::new(log),
             recorder,
             path,
         };
@@ -224,15 +243,15 @@ impl Store {
         if changes.is_empty() && edits.is_empty() {
             return Ok(());
         }
-        let mut version = changes.last().map(|change| change.root.version);
         self.transaction("write to", |writer, _| {
-            match Batch::new(changes) {
-                Some(batch) => batch.write(writer)?,
-                None => version = Some(rows::read_root(writer.conn)?.version),
+            if let Some(batch) = Batch::new(changes) {
+                batch.write(writer)?;
             }
             ledger::write(writer.conn, edits).map(Ok)
         })?;
-        self.remember(version.unwrap_or(0));
+        self.contents.change(changes);
+        self.contents.edit(edits);
+        self.remember(self.contents.root.version);
         Ok(())
     }
 
@@ -261,7 +280,7 @@ impl Store {
     fn remember_log(&mut self) {
         if let Some(recorder) = &mut self.recorder {
             // After a failure, the next log gets a record again.
-            warn_on_error(&self.path, recorder.follow(&self.syncer.log));
+            warn_on_error(&self.path, recorder.follow(&self.syncer.log().file));
         }
     }
 
@@ -352,7 +371,8 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Sqlite`].
-    pub fn close(self) -> Result<(), StoreError> {
+    pub fn close(mut self) -> Result<(), StoreError> {
+        self.recover()?;
         if let Err(error) = self.prepare("close") {
             // As after a kill, the log stays.
             std::mem::forget(self);
@@ -379,8 +399,7 @@ impl Store {
         action: &'static str,
         body: impl FnOnce(&mut RowWriter<'_>, &Path) -> rusqlite::Result<Result<(), StoreError>>,
     ) -> Result<(), StoreError> {
-        let synced = self.syncer.unsynced.check();
-        synced.map_err(StoreError::io("sync", &self.path))?;
+        self.recover()?;
         self.run_transaction(action, body)?;
         self.syncer.unsynced.committed();
         Ok(())
@@ -414,6 +433,9 @@ impl Store {
         };
         let sparse = writer.sparse;
         if let Err(error) = done {
+            if let StoreError::Sqlite { source, .. } = &error {
+                self.syncer.log().observe(source);
+            }
             // SQLite has already rolled back after some errors. If the rollback fails, the next
             // transaction makes up for it, because it overwrites the tail of the log.
             if !self.conn.is_autocommit()
@@ -444,7 +466,8 @@ impl Report {
         install::set_aside(&sidecar(path, "-journal"))?;
         let mut tree = self.tree.clone();
         tree.touch(now);
-        backup::write_whole(path, |partial| install::write_first(partial, &tree))?;
+        let contents = Contents::new(&tree, Vec::new());
+        backup::write_whole(path, |partial| install::write_first(partial, &contents))?;
         self.stored_root = Some(tree.root());
         self.is_new = false;
         Ok(())

@@ -1,5 +1,4 @@
-//! What this node remembers of its database, in a file next to it: `.config.db-state`. The name
-//! does not start like those of SQLite's files, so the record stays when those are moved away.
+//! What this node remembers of its database, in a file next to it: `.config.db-state`.
 //!
 //! It answers two questions that the database cannot:
 //! - did this node have a database, if there is none now, or an empty one?
@@ -14,7 +13,6 @@
 
 use std::{
     collections::BTreeSet,
-    ffi::OsString,
     fmt::Write as _,
     fs::{self, File},
     io::{self, Write as _},
@@ -26,7 +24,7 @@ use corosync_os::file::{self, Durability};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    files::{FILE_MODE, sidecar},
+    files::{FILE_MODE, hidden, sidecar},
     raw::{
         btree::{self, Kind},
         pages::{Pages, log_salt, read_at, word},
@@ -59,10 +57,7 @@ pub(super) struct Record {
 
 /// Path of the record of a database.
 pub(super) fn path_of(database: &Path) -> PathBuf {
-    let mut name = OsString::from(".");
-    name.push(database.file_name().unwrap_or_default());
-    name.push("-state");
-    database.with_file_name(name)
+    hidden(database, "-state")
 }
 
 impl Record {

@@ -52,6 +52,8 @@ impl Store {
             }
             Ok(loads(new).map_err(|problems| refuse(path, problems)))
         })?;
+        self.contents.replace(new);
+        self.contents.edit(edits);
         self.remember(new.root().version);
         Ok(())
     }

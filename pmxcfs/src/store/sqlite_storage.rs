@@ -37,14 +37,17 @@ impl SqliteStorage {
     pub(super) fn with_limits(store: Store, backups: PathBuf, limits: Limits) -> Self {
         let syncer = store.syncer();
         let unsynced = Arc::clone(&syncer.unsynced);
-        let syncing = SyncThread::start(unsynced, SYNC_AFTER, move || syncer.sync_log());
+        let logged = Checkpoints::new(store, limits);
+        let (own, recover) = (syncer.clone(), logged.recovery());
+        let sync = move || own.log().sync().is_ok() || recover();
+        let syncing = SyncThread::start(unsynced, SYNC_AFTER, sync);
         let syncing = syncing.inspect_err(|error| {
             tracing::error!("cannot start the thread that syncs the database: {error}");
         });
         Self {
             syncing: syncing.ok(),
-            syncer: store.syncer(),
-            logged: Checkpoints::new(store, limits),
+            syncer,
+            logged,
             backups,
         }
     }
@@ -52,7 +55,8 @@ impl SqliteStorage {
     fn begin_backup(&self) -> Result<PartialBackup, StoreError> {
         // Copies must not pile up in front of a slow disk.
         self.syncer.wait_for_backup();
-        let store = &self.logged.lock().store;
+        let store = &mut self.logged.lock().store;
+        store.recover()?;
         store.prepare("copy")?;
         store.begin_backup(&self.backups, clock::unix_seconds(), Some(BACKUPS_KEPT))
     }

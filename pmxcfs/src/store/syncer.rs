@@ -1,75 +1,42 @@
 //! Makes commits durable, without the store.
 
 use std::{
-    fs::File,
     io,
-    path::Path,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex},
     thread::JoinHandle,
 };
 
 use corosync_os::locks::Unpoisoned as _;
 
-use super::{
-    StoreError,
-    files::{sidecar, sync_both},
-    room::LogIndex,
-    unsynced::Unsynced,
-};
-use crate::files::directory_of;
+use super::{StoreError, log::Log, unsynced::Unsynced};
 
 /// Waits until committed changes are on disk.
 #[derive(Clone, Debug)]
 pub struct Syncer {
-    /// A separate descriptor of the write-ahead log. One of the database itself would not do:
-    /// closing it drops the locks that SQLite holds there.
-    pub(super) log: Arc<File>,
-    pub(super) index: Arc<LogIndex>,
+    /// The log of the current files of the database.
+    log: Arc<Mutex<Arc<Log>>>,
     pub(super) unsynced: Arc<Unsynced>,
-    path: Arc<Path>,
-    directory: Arc<Directory>,
     /// The thread that makes the last backup durable.
     backup: Arc<Mutex<Option<JoinHandle<()>>>>,
 }
 
-/// The directory of the log. It is synced once, so that the log keeps its name.
-#[derive(Debug)]
-struct Directory {
-    file: File,
-    is_synced: AtomicBool,
-}
-
-impl Directory {
-    fn sync(&self) -> io::Result<()> {
-        match self.file.sync_all() {
-            // Some file systems cannot sync a directory.
-            Err(error) if error.raw_os_error() != Some(libc::EINVAL) => return Err(error),
-            _ => self.is_synced.store(true, Ordering::Release),
-        }
-        Ok(())
-    }
-}
-
 impl Syncer {
-    /// For a database that SQLite has opened.
-    pub(super) fn open(database: &Path) -> Result<Self, StoreError> {
-        let open = |path: &Path| File::open(path).map_err(StoreError::io("open", path));
-        let log = sidecar(database, "-wal");
-        let directory = Directory {
-            file: open(directory_of(database))?,
-            is_synced: AtomicBool::new(false),
-        };
-        Ok(Self {
-            log: Arc::new(open(&log)?),
-            index: Arc::new(LogIndex::open(database)),
-            unsynced: Arc::default(),
-            path: Arc::from(log),
-            directory: Arc::new(directory),
+    pub(super) fn new(log: Log) -> Self {
+        Self {
+            unsynced: Arc::clone(&log.unsynced),
+            log: Arc::new(Mutex::new(Arc::new(log))),
             backup: Arc::default(),
-        })
+        }
+    }
+
+    pub(super) fn log(&self) -> Arc<Log> {
+        Arc::clone(&self.log.lock().unpoisoned())
+    }
+
+    pub(super) fn set_log(&self, log: Log) {
+        // Closing the last descriptor of a deleted file may wait for the disk.
+        let old = std::mem::replace(&mut *self.log.lock().unpoisoned(), Arc::new(log));
+        drop(old);
     }
 
     /// Makes everything that was committed before the call survive a power failure.
@@ -78,20 +45,15 @@ impl Syncer {
     /// before it reuses the log.
     ///
     /// # Errors
-    /// [`StoreError::Io`] if the disk fails to store them. What was not yet durable may be lost in
-    /// the next crash, even if a later call succeeds.
+    /// [`StoreError::Io`] if the disk fails to store them. All later calls fail too, until the store has
+    /// rewritten the database.
     pub fn sync(&self) -> Result<(), StoreError> {
-        let synced = self.unsynced.sync(|| self.sync_log());
+        self.unsynced.begin_sync();
+        let log = self.log();
+        let synced = log.sync();
         // `pmxcfs replace` requests a backup and syncs, before it overwrites anything.
         self.wait_for_backup();
-        synced.map_err(StoreError::io("sync", &self.path))
-    }
-
-    pub(super) fn sync_log(&self) -> io::Result<()> {
-        if self.directory.is_synced.load(Ordering::Acquire) {
-            return self.log.sync_data();
-        }
-        sync_both(|| self.log.sync_data(), || self.directory.sync())
+        synced.map_err(StoreError::io("sync", &log.path))
     }
 
     pub(super) fn set_backup(&self, thread: JoinHandle<()>) {
@@ -112,10 +74,11 @@ impl Syncer {
     /// # Errors
     /// [`StoreError::Io`] if the file system of the database has no space for it.
     pub fn check_room(&self, len: u64) -> Result<(), StoreError> {
-        if self.index.has_room(&self.log, len) {
+        let log = self.log();
+        if log.index.has_room(&log.file, len) {
             return Ok(());
         }
-        Err(StoreError::io("find space for a change in", &self.path)(
+        Err(StoreError::io("find space for a change in", &log.path)(
             io::ErrorKind::StorageFull.into(),
         ))
     }

@@ -18,8 +18,6 @@ pub(super) const SYNC_AFTER: Duration = Duration::from_secs(4);
 struct State {
     /// Time of the first commit after the start of the last sync.
     since: Option<Instant>,
-    /// Why a sync failed for which nobody was waiting.
-    failure: Option<io::Error>,
     /// Whether the thread sleeps until it is woken.
     is_idle: bool,
     is_ended: bool,
@@ -41,17 +39,9 @@ impl Unsynced {
         }
     }
 
-    /// Runs a sync for which a caller waits.
-    pub(super) fn sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        self.check()?;
+    /// A sync begins for which a caller waits.
+    pub(super) fn begin_sync(&self) {
         self.lock().since = None;
-        // The kernel reports an error to only one of two syncs that run at once.
-        sync().and_then(|()| self.check())
-    }
-
-    /// Fails once after a sync of the thread has failed.
-    pub(super) fn check(&self) -> io::Result<()> {
-        self.lock().failure.take().map_or(Ok(()), Err)
     }
 
     /// Waits until a sync is due; false at the end, if none is needed.
@@ -88,19 +78,17 @@ pub(super) struct SyncThread {
 }
 
 impl SyncThread {
+    /// `sync` returns whether it has succeeded; if not, it is repeated after `delay`.
     pub(super) fn start(
         unsynced: Arc<Unsynced>,
         delay: Duration,
-        sync: impl Fn() -> io::Result<()> + Send + 'static,
+        sync: impl Fn() -> bool + Send + 'static,
     ) -> io::Result<Self> {
         let shared = Arc::clone(&unsynced);
         let run = move || {
             while shared.wait(delay) {
-                if let Err(error) = sync() {
-                    tracing::error!(
-                        "cannot sync the database, a power failure would lose its last changes: {error}"
-                    );
-                    shared.lock().failure = Some(error);
+                if !(sync() || shared.lock().is_ended) {
+                    shared.committed();
                 }
             }
         };
@@ -137,12 +125,12 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(60);
 
-    /// A thread whose syncs are reported, and fail with `error`.
-    fn start(delay: Duration, error: Option<i32>) -> (Arc<Unsynced>, SyncThread, Receiver<()>) {
+    /// A thread whose syncs are reported, and have this result.
+    fn start(delay: Duration, succeeds: bool) -> (Arc<Unsynced>, SyncThread, Receiver<()>) {
         let (unsynced, (sender, syncs)) = (Arc::<Unsynced>::default(), channel());
         let sync = move || {
             sender.send(()).unwrap();
-            error.map_or(Ok(()), |error| Err(io::Error::from_raw_os_error(error)))
+            succeeds
         };
         let thread = SyncThread::start(Arc::clone(&unsynced), delay, sync).unwrap();
         (unsynced, thread, syncs)
@@ -151,7 +139,7 @@ mod tests {
     #[test]
     fn later_commits_do_not_put_off_the_sync() {
         let delay = Duration::from_millis(50);
-        let (unsynced, _thread, syncs) = start(delay, None);
+        let (unsynced, _thread, syncs) = start(delay, true);
         let first = clock::monotonic();
         while syncs.recv_timeout(delay / 50).is_err() {
             assert!(clock::monotonic() - first < TIMEOUT);
@@ -163,10 +151,10 @@ mod tests {
     #[test]
     fn end_syncs_only_what_is_unsynced() {
         for (is_synced, expected) in [(false, 1), (true, 0)] {
-            let (unsynced, thread, syncs) = start(TIMEOUT, None);
+            let (unsynced, thread, syncs) = start(TIMEOUT, true);
             unsynced.committed();
             if is_synced {
-                unsynced.sync(|| Ok(())).unwrap();
+                unsynced.begin_sync();
             }
             drop(thread);
             assert_eq!(syncs.iter().count(), expected);
@@ -174,12 +162,10 @@ mod tests {
     }
 
     #[test]
-    fn failure_is_reported_to_the_next_caller() {
-        let (unsynced, thread, _syncs) = start(TIMEOUT, Some(libc::EIO));
+    fn failed_sync_is_repeated_until_the_end() {
+        let (unsynced, thread, syncs) = start(Duration::from_millis(1), false);
         unsynced.committed();
+        assert_eq!(syncs.iter().take(3).count(), 3);
         drop(thread);
-        let error = unsynced.sync(|| Ok(())).unwrap_err();
-        assert_eq!(error.raw_os_error(), Some(libc::EIO));
-        unsynced.check().unwrap();
     }
 }

@@ -1,4 +1,4 @@
-//! A disk that can be full, hang, and lose what was not synced: an image on a loop device.
+//! A disk that can be full, hang, fail to write, and lose what was not synced: an image on a loop device.
 //!
 //! It is mounted only inside its host, so it is released when the host is powered off. Its files are
 //! at [`Host::path`], not at [`Host::disk`].
@@ -24,11 +24,13 @@ use crate::wait::eventually;
 
 /// Where a host has its disk.
 const MOUNTED: &str = "/run/disk";
+/// Where a thin disk has its image until the next power cut: on a file system in memory.
+const POOL: &str = "/run/pool";
 /// Room for a history of files, which leaves 64 MiB free.
 const SIZE: u64 = 128 << 20;
 /// The kernel releases the mounts of a host in the background.
 const RELEASE_DEADLINE: Duration = Duration::from_secs(60);
-/// `EXT4_IOC_SHUTDOWN`, and its flag that writes neither data nor journal.
+/// `EXT4_IOC_SHUTDOWN`, which XFS shares, and its flag that writes neither data nor journal.
 const SHUTDOWN: libc::Ioctl = 0x8004_587d;
 const WITHOUT_FLUSH: u32 = 2;
 /// Keeps a disk frozen until its input ends.
@@ -43,7 +45,7 @@ pub struct Disk {
     format: Format,
 }
 
-/// The file system on a disk. Only ext4 can lose power.
+/// The file system on a disk. btrfs cannot lose power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// ext4.
@@ -99,6 +101,41 @@ impl Disk {
     /// # Errors
     /// If the machine cannot create or mount it.
     pub fn with(host: &Host, dirs: &[&'static str], format: Format) -> Result<Self> {
+        let disk = Self::create(host, dirs, format)?;
+        disk.mount(host)?;
+        Ok(disk)
+    }
+
+    /// Like [`Self::with`], on storage that provides a block when it is first written; see
+    /// [`Self::set_pool_full`]. After a power cut, it is an ordinary disk.
+    ///
+    /// # Errors
+    /// If the machine cannot create or mount it.
+    pub fn thin(host: &Host, dirs: &[&'static str], format: Format) -> Result<Self> {
+        let disk = Self::create(host, dirs, format)?;
+        // Only free blocks are missing, so that the journal of the file system keeps working.
+        host.sh_ok(&format!(
+            "set -e; mkdir {POOL}; mount -t tmpfs pool {POOL}; cp '{}' {POOL}/image
+             fallocate -l $(stat -c %s {POOL}/image) {POOL}/image",
+            disk.image.display()
+        ))?;
+        disk.attach(host, &Path::new(POOL).join("image"))?;
+        host.sh_ok(&format!("fstrim {MOUNTED}"))?;
+        Ok(disk)
+    }
+
+    /// While the pool of a thin disk is full, writes to new blocks fail, although its file system has space.
+    ///
+    /// # Errors
+    /// If the disk is not thin.
+    pub fn set_pool_full(&self, host: &Host, is_full: bool) -> Result<()> {
+        let used = format!("$(df -k --output=used {POOL} | tr -dc 0-9)k");
+        let size = if is_full { &used } else { "1g" };
+        host.sh_ok(&format!("mount -o remount,size={size} {POOL}"))?;
+        Ok(())
+    }
+
+    fn create(host: &Host, dirs: &[&'static str], format: Format) -> Result<Self> {
         let (options, size) = match format {
             Format::Ext4 => (&["-m0", "-b4096"][..], SIZE),
             // The smallest that it accepts.
@@ -111,13 +148,11 @@ impl Disk {
         mkfs.arg("-q").args(options).arg(&image);
         run(mkfs, "")?;
         let dirs = dirs.to_vec();
-        let disk = Self {
+        Ok(Self {
             image,
             dirs,
             format,
-        };
-        disk.mount(host)?;
-        Ok(disk)
+        })
     }
 
     /// Mounts the disk again after a boot.
@@ -128,7 +163,11 @@ impl Disk {
         eventually(RELEASE_DEADLINE, "the release of a disk", || {
             !is_attached(&self.image)
         })?;
-        let (image, dirs) = (self.image.display(), self.dirs.join(" "));
+        self.attach(host, &self.image)
+    }
+
+    fn attach(&self, host: &Host, image: &Path) -> Result<()> {
+        let (image, dirs) = (image.display(), self.dirs.join(" "));
         let options = match self.format {
             Format::Ext4 => "loop,noinit_itable",
             Format::Xfs | Format::Btrfs => "loop",
@@ -193,6 +232,9 @@ impl Disk {
         // SAFETY: the descriptor is open, and the request reads one u32 from the pointer.
         let result = unsafe { libc::ioctl(root.as_raw_fd(), SHUTDOWN, &WITHOUT_FLUSH) };
         Errno::result(result).context("cannot shut the disk down")?;
+        if host.path(POOL).exists() {
+            host.sh_ok(&format!("cp {POOL}/image '{}'", self.image.display()))?;
+        }
         Ok(())
     }
 }

@@ -16,6 +16,7 @@ mod direct;
 mod disk;
 mod ending;
 mod failed_disk;
+mod failed_sync;
 mod faults;
 mod forget;
 mod guarantees;

@@ -1,5 +1,6 @@
 //! Tests of the store, and their shared helpers.
 
+mod failed_syncs;
 mod faults;
 mod random;
 mod slow_disk;

@@ -10,18 +10,18 @@ use crate::{
 
 const NEVER: Duration = Duration::from_secs(3600);
 /// Pauses with which every checkpoint counts as fast, and as slow.
-const FAST: Duration = NEVER;
+pub(super) const FAST: Duration = NEVER;
 const SLOW: Duration = Duration::ZERO;
-const LOG: &str = "config.db-wal";
+pub(super) const LOG: &str = "config.db-wal";
 
-struct Node {
-    storage: SqliteStorage,
-    tree: Tree,
-    syncs: Arc<Syncs>,
+pub(super) struct Node {
+    pub(super) storage: SqliteStorage,
+    pub(super) tree: Tree,
+    pub(super) syncs: Arc<Syncs>,
     dir: PathBuf,
 }
 
-fn limits(pause: Duration) -> Limits {
+pub(super) fn limits(pause: Duration) -> Limits {
     Limits {
         age: NEVER,
         pause,
@@ -30,7 +30,7 @@ fn limits(pause: Duration) -> Limits {
 }
 
 impl Node {
-    fn start(dir: &Path, limits: Limits) -> Self {
+    pub(super) fn start(dir: &Path, limits: Limits) -> Self {
         let syncs = Syncs::watch(dir);
         let mut opened = open(dir);
         run(&mut opened, &[create("f")]);
@@ -44,7 +44,7 @@ impl Node {
     }
 
     /// Commits that many changes of that length, one at a time.
-    fn change(&mut self, count: usize, len: usize) {
+    pub(super) fn change(&mut self, count: usize, len: usize) {
         for _ in 0..count {
             let content = vec![self.tree.root().version.to_le_bytes()[0]; len];
             let change = apply(&mut self.tree, &put("f", content));
@@ -59,7 +59,7 @@ impl Node {
     }
 
     /// How many changes `config.db` alone lacks once no checkpoint runs.
-    fn behind(&self, is_timed: bool) -> u64 {
+    pub(super) fn behind(&self, is_timed: bool) -> u64 {
         let logged = self.storage.logged.wait_until_idle(is_timed);
         let root = look_alone(logged.store.path(), rows::read_root).unwrap();
         self.tree.root().version - root.version
@@ -70,7 +70,7 @@ impl Node {
     }
 
     /// Checks what a kill would leave, and then what a stop leaves.
-    fn stop(self) {
+    pub(super) fn stop(self) {
         drop(self.storage.logged.wait_until_idle(false));
         let killed = crash_copy(&self.dir);
         let record = record::path_of(Path::new(DB_FILE));
@@ -116,7 +116,7 @@ fn slow_disk_restarts_only_large_log() {
     let mut node = Node::start(dir.path(), limits(SLOW));
     let used = |node: &Node| {
         let logged = node.storage.logged.wait_until_idle(false);
-        logged.store.syncer.index.usage().unwrap().bytes
+        logged.store.syncer.log().index.usage().unwrap().bytes
     };
     node.change(299, 1);
     assert!(used(&node) > 299 * 1024);

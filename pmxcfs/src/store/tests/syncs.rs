@@ -1,9 +1,10 @@
-//! Watches and holds the syncs of a directory's files, be they SQLite's or ours: in the test program,
+//! Watches, holds and fails the syncs of a directory's files, be they SQLite's or ours: in the test program,
 //! the functions here replace those of the C library.
 
 #![expect(unsafe_code, reason = "C functions are replaced by name")]
 
 use std::{
+    collections::BTreeSet,
     ffi::{c_int, c_long},
     fs,
     path::{Path, PathBuf},
@@ -19,11 +20,14 @@ static WATCHED: Mutex<Vec<(PathBuf, Weak<Syncs>)>> = Mutex::new(Vec::new());
 struct State {
     /// What was synced, relative to the directory.
     names: Vec<String>,
+    descriptors: BTreeSet<c_int>,
     delay: Duration,
     is_held: bool,
     /// Syncs that are being held.
     waiting: usize,
     has_timed_out: bool,
+    /// Syncs of names that end like this fail.
+    failing: Option<&'static str>,
 }
 
 /// The syncs in a directory. They do not reach the disk.
@@ -44,6 +48,14 @@ impl Syncs {
     /// Makes each sync take that long.
     pub(super) fn delay(&self, delay: Duration) {
         self.lock().delay = delay;
+    }
+
+    /// Runs `body` while the syncs of names with this end fail.
+    pub(super) fn fail<T>(&self, end: &'static str, body: impl FnOnce() -> T) -> T {
+        self.lock().failing = Some(end);
+        let result = body();
+        self.lock().failing = None;
+        result
     }
 
     /// Runs `body` while no sync ends. Fails if it waits for one.
@@ -74,10 +86,19 @@ impl Syncs {
         names
     }
 
-    fn sync(&self, name: &Path) {
+    /// Through how many descriptors files were synced.
+    pub(super) fn descriptors(&self) -> usize {
+        self.lock().descriptors.len()
+    }
+
+    /// Returns whether it succeeds.
+    fn sync(&self, name: &Path, fd: c_int) -> bool {
         let mut state = self.lock();
+        state.descriptors.insert(fd);
         let name = name.to_str().filter(|name| !name.is_empty());
-        state.names.push(name.unwrap_or(".").to_owned());
+        let name = name.unwrap_or(".");
+        let fails = state.failing.is_some_and(|end| name.ends_with(end));
+        state.names.push(name.to_owned());
         state.waiting += 1;
         self.changed.notify_all();
         let waited = (self.changed).wait_timeout_while(state, TIMEOUT, |state| state.is_held);
@@ -88,6 +109,7 @@ impl Syncs {
         }
         let delay = state.delay;
         drop(self.changed.wait_timeout_while(state, delay, |_| true));
+        !fails
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -102,8 +124,11 @@ fn sync(call: c_long, fd: c_int) -> c_int {
         Some((syncs.upgrade()?, name))
     });
     if let Some((syncs, name)) = watched {
-        syncs.sync(name);
-        return 0;
+        if syncs.sync(name, fd) {
+            return 0;
+        }
+        nix::errno::Errno::EIO.set();
+        return -1;
     }
     // SAFETY: both calls take a descriptor and touch no memory.
     let result = unsafe { libc::syscall(call, fd) };
