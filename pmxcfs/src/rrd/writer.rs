@@ -325,9 +325,7 @@ impl Writer {
         let definition = sample.subject.definition(generation);
         library.create(&path, STEP, start, &definition)?;
         // Otherwise a transaction of the database may have to wait for many of these files.
-        File::open(&path)
-            .and_then(|file| file.sync_data())
-            .map_err(|error| error.to_string())
+        sync_or_remove(&path).map_err(|error| error.to_string())
     }
 
     fn reject(&mut self, sample: &Sample, reason: &str) {
@@ -359,6 +357,12 @@ fn last_midnight() -> Result<i64, jiff::Error> {
 
 fn put_back(all: impl IntoIterator<Item = Pending>, queue: &Samples) {
     queue.put_back(all.into_iter().map(|one| (one.key, one.line)));
+}
+
+/// A new file whose sync has failed may lack pages, so the next sample must create it again.
+fn sync_or_remove(path: &str) -> io::Result<()> {
+    let synced = File::open(path)?.sync_data();
+    synced.inspect_err(|_| drop(fs::remove_file(path)))
 }
 
 /// Also true for an empty file, which a power failure can leave.
@@ -414,6 +418,17 @@ mod tests {
 
         let _listener = UnixListener::bind(&socket).unwrap();
         assert!(matches!(writer.route(later), Route::Rrdcached(_)));
+    }
+
+    #[test]
+    fn file_is_missing_after_failed_sync() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = format!("{}/100", dir.path().display());
+        // A device that cannot be synced.
+        std::os::unix::fs::symlink("/dev/null", &path).unwrap();
+        assert!(!is_missing(&path));
+        sync_or_remove(&path).unwrap_err();
+        assert!(is_missing(&path));
     }
 
     #[test]
