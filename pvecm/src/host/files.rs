@@ -27,7 +27,7 @@ pub const CONTENT_MAX: usize = 16 << 20;
 /// The cluster file system sets modes by path and rejects others; `mode` has no effect there.
 ///
 /// # Errors
-/// Names the file. The old content is kept.
+/// Names the file, whose old content is kept; or its directory, if the disk fails to store the rename.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> CommandResult {
     replace_as(path, content, mode, None)
 }
@@ -46,7 +46,7 @@ pub fn replace_as(path: &Path, content: &[u8], mode: u32, owner: Option<Owner>) 
 /// Copies a file of any size; replaces what is at `to` like [`replace`].
 ///
 /// # Errors
-/// Names the file. The old content is kept.
+/// As for [`replace`].
 pub fn copy(from: &Path, to: &Path, mode: u32) -> CommandResult {
     let source = File::open(from).map_err(|error| failed("read", from, &error))?;
     put(to, source, mode, None)
@@ -63,11 +63,10 @@ fn put(path: &Path, mut content: impl Read, mode: u32, owner: Option<Owner>) -> 
             _ => file.sync_all(),
         }
     };
-    // Not `Synced`: a directory that cannot be synced is not an error here.
+    // Not `Synced`: a file system that does not sync directories is no error here.
     file::replace(path, &temporary(path), mode, Durability::Cached, fill)
         .map_err(|error| failed("write", path, &error))?;
-    sync_directory(path);
-    Ok(())
+    sync_directory(path)
 }
 
 /// Reads a file; returns nothing if it does not exist.
@@ -128,10 +127,7 @@ pub fn remove(path: &Path) -> CommandResult {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(failed("remove", path, &error))
         }
-        _ => {
-            sync_directory(path);
-            Ok(())
-        }
+        _ => sync_directory(path),
     }
 }
 
@@ -172,12 +168,19 @@ pub fn names(directory: &Path) -> CommandResult<Vec<OsString>> {
 
 /// Syncs the directory of `path`: a rename is only on disk when its directory is. File systems that
 /// do not support that keep renames in order themselves.
-fn sync_directory(path: &Path) {
-    if let Some(directory) = path.parent()
-        && let Ok(directory) = File::open(directory)
-    {
-        drop(directory.sync_all());
+fn sync_directory(path: &Path) -> CommandResult {
+    let directory = file::directory_of(path);
+    match File::open(directory).and_then(|directory| directory.sync_all()) {
+        Err(error) if is_of_the_disk(&error) => Err(failed("sync", directory, &error)),
+        _ => Ok(()),
     }
+}
+
+fn is_of_the_disk(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(libc::EIO | libc::ENOSPC | libc::EDQUOT | libc::EROFS)
+    )
 }
 
 #[cfg(test)]
