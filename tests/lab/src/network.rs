@@ -98,9 +98,9 @@ impl Network {
         })
     }
 
-    /// Connects a host after its boot. Its old cables have disappeared with its namespaces.
+    /// Connects a host after its boot.
     pub(super) fn attach(&self, id: usize, host: &Namespaces) -> Result<()> {
-        self.await_unplugged(id)?;
+        self.unplug(id)?;
         let (mut outside, mut inside) = (String::new(), "link set lo up\n".to_owned());
         for link in 0..LINKS {
             let (port, pid) = (port(id, link), host.pid());
@@ -121,16 +121,15 @@ impl Network {
         self.apply_losses()
     }
 
-    /// Waits until the previous cables of a host are gone: the kernel destroys namespaces in the
-    /// background.
-    fn await_unplugged(&self, id: usize) -> Result<()> {
+    /// Removes the previous cables of a host. The kernel destroys namespaces in the background, and not
+    /// while one has a TCP connection whose end it cannot deliver.
+    fn unplug(&self, id: usize) -> Result<()> {
         eventually_ok(UNPLUG_DEADLINE, "removal of the old cables", || {
             let ports = self.ports()?;
-            let left = (0..LINKS)
-                .map(|link| port(id, link))
-                .find(|port| ports.contains(port));
-            ensure!(left.is_none(), "{left:?} is still there");
-            Ok(())
+            let own = (0..LINKS).map(|link| port(id, link));
+            let mut left = own.filter(|port| ports.contains(port));
+            // This fails if the kernel is faster.
+            left.try_for_each(|port| ip(&self.hub, &format!("link delete {port}\n")))
         })
     }
 
