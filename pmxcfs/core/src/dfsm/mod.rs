@@ -63,7 +63,7 @@ struct Member {
 }
 
 /// The state machine of one member of a group, with its application `A`.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Dfsm<A> {
     app: A,
     own: MemberId,

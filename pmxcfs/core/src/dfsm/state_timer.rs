@@ -21,7 +21,7 @@ pub(super) enum Verdict {
 }
 
 /// Times the wait for the states of the other members.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct StateTimer {
     since: u64,
     /// When there was last a reason to expect the states.

@@ -62,7 +62,7 @@ impl Writer {
 }
 
 /// The direct notes of one session.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Exchange {
     contacts: BTreeMap<MemberId, Contact>,
     paths: Option<Paths>,
@@ -81,7 +81,7 @@ struct Exchange {
     polled_at: Option<Instant>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Direct {
     /// This member's endpoints, and the secret from which each session's secret is derived.
     own: Option<Contact>,

@@ -91,7 +91,7 @@ pub(super) struct DiskPosition {
     pub(super) proven: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Running {
     position: DiskPosition,
     ledger: Ledger,
@@ -103,7 +103,7 @@ struct Running {
     limit: Duration,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Disk {
     ledger: Ledger,
     /// The state that the database is to have.

@@ -31,7 +31,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 /// The pause before rejoining for an excluded member: at first, and after many exclusions.
 const EXCLUDED_PAUSE: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(32)];
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Outgoing {
     message: Bytes,
     /// Whether the process must leave if it cannot be sent.
@@ -39,14 +39,14 @@ struct Outgoing {
 }
 
 /// The leader's tree. It can take long to send, so all other messages go first.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Updates {
     queue: VecDeque<Outgoing>,
     pub(super) busy: Busy,
     retry_at: Option<Instant>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct GroupMembership {
     pub(super) is_joined: bool,
     join_at: Instant,

@@ -10,7 +10,7 @@ use crate::{
     wire::note::Mark,
 };
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 enum State {
     /// The next step can be asked for.
     #[default]
@@ -23,7 +23,7 @@ enum State {
     Syncing(Option<bool>),
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Merging {
     state: State,
     /// Distinguishes the answers to this step from those to earlier ones.

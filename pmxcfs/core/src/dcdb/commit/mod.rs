@@ -135,7 +135,7 @@ struct SessionEntry {
 }
 
 /// The commit rules of one node.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Committer {
     dfsm: Dfsm<Participant>,
     group: GroupMembership,

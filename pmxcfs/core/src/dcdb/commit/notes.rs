@@ -15,7 +15,7 @@ use crate::wire::{
 /// A note that has not come back after this time is retransmitted.
 pub(super) const REPEAT: Duration = Duration::from_secs(2);
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ProgressSender {
     /// The last progress that was sent, and when.
     sent: Progress,

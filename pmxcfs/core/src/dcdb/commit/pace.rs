@@ -22,7 +22,7 @@ const LOST: Duration = Duration::from_secs(20);
 
 /// How much may be under way at a time. Public for the exchange of the history, which shares the ring.
 #[doc(hidden)]
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Pace {
     limit: usize,
     /// The bytes of the last batch, and how many of its messages have yet to come back.

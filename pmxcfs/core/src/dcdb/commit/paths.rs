@@ -75,7 +75,7 @@ impl Search {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Peer {
     key: Key,
     /// The paths that both members have, the preferred one first: the own end, and the other.
@@ -90,7 +90,7 @@ struct Peer {
     round_trip: Duration,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Paths {
     session: u64,
     own: MemberId,

@@ -38,7 +38,7 @@ const RESEND_AFTER: Duration = Duration::from_secs(2);
 const INTERRUPTIONS_MAX: u32 = 3;
 
 /// A tail that this member sends.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Transfer {
     number: u32,
     tail: Bytes,
@@ -52,13 +52,13 @@ struct Transfer {
 }
 
 /// What has arrived of a tail.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Arrived {
     number: u32,
     tail: Vec<u8>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Pieces {
     sending: BTreeMap<Lane, Transfer>,
     arrived: BTreeMap<(MemberId, Lane), Arrived>,

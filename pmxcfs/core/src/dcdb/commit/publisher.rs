@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// A state of the working tree that is not published yet.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Pending {
     tree: Tree,
     /// `None` if the tree was replaced.
@@ -21,13 +21,13 @@ struct Pending {
 }
 
 /// See [`Output::Conf`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct HeldConf {
     content: Bytes,
     reload: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Publisher {
     pending: VecDeque<Pending>,
     published: Tree,

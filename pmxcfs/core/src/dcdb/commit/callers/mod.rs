@@ -80,7 +80,7 @@ struct Awaiting {
     deadline: Instant,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Callers {
     parked: VecDeque<Proposal>,
     /// The changes that were sent and have not come back, by sequence number, with the time of sending. An overloaded

@@ -20,7 +20,7 @@ use crate::{
 /// silent, because after each restore the callers have to wait for them again.
 const DEGRADED_FOR: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(32)];
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Degraded {
     pauses: Backoff,
     restore_at: Option<Instant>,

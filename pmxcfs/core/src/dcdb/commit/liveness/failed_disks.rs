@@ -28,7 +28,7 @@ impl Missed {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct FailedDisks {
     /// The members that have reported a failed disk since their last hello, this one included.
     members: BTreeSet<MemberId>,

@@ -55,7 +55,7 @@ struct Return {
     version: u64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct OwnLease {
     is_held: bool,
     /// Set while this member has lost its lease for being slow.

@@ -112,7 +112,7 @@ pub(super) enum Finding {
     ProbationServed,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Liveness {
     roster: Roster,
     watch: Watch,

@@ -43,7 +43,7 @@ pub(super) struct Revocation {
     is_answered: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Roster {
     /// The members as the messaging daemon lists them, excluded ones included.
     listed: Vec<MemberId>,

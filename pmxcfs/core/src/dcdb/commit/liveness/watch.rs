@@ -92,7 +92,7 @@ struct Suspect {
     unfinished: usize,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Watch {
     /// Since when this member has been in no session, or in one that is not established.
     inactive_since: Option<Instant>,
