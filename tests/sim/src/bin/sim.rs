@@ -40,6 +40,9 @@ struct Arguments {
     /// Only histories of a whole ring with slow and paused members
     #[arg(long, conflicts_with = "rings")]
     slow: bool,
+    /// What draws the parameters of a history
+    #[arg(long, conflicts_with = "rings", value_enum, default_value_t)]
+    generator: replication::Generator,
     /// Go on after a failure, and print one line for each
     #[arg(long)]
     keep_going: bool,
@@ -93,7 +96,7 @@ fn run(seed: u64, arguments: &Arguments) -> Outcome {
         counts.rings = report.counts;
         (report.steps, report.hash, report.failure_text())
     } else {
-        let drawn = replication::Options::draw(seed);
+        let drawn = replication::Options::draw_with(arguments.generator, seed);
         let world = replication::World::new(if arguments.slow { drawn.slow() } else { drawn });
         let report = if arguments.log { world.loud() } else { world }.run();
         counts.replicas = report.counts;

@@ -21,7 +21,8 @@
 //!   disk, a copy in a backup is enough; if they took it from all, it is gone;
 //! - what was deleted or overwritten [never comes back](super::undone);
 //! - no acknowledged change is overruled by one that no reader has seen;
-//! - what `fsync` has acknowledged is on the disks of a majority;
+//! - what `fsync` has acknowledged in the session of a majority is on the disks of a majority, until a disk loses
+//!   something;
 //! - synchronized members that processed the same messages have equal trees.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -35,8 +36,10 @@ use pmxcfs::{
 use super::{
     disk::{Disk, mentions},
     net::Node,
+    options::Options,
     overruled::Overruled,
     undone::Undone,
+    votes::Votes,
     workload::{JOURNAL, TRACED},
 };
 use crate::report::Failure;
@@ -124,6 +127,9 @@ pub struct Checker {
     overruled: Option<Overruled>,
     /// Whether some members keep to the old protocol.
     has_legacy: bool,
+    /// Whether a fault may have taken something from a disk.
+    is_eroded: bool,
+    votes: Votes,
     is_strict: bool,
     is_ordered: bool,
     forbids_errors: bool,
@@ -151,7 +157,8 @@ fn shows(tree: &Tree, token: &[u8]) -> bool {
 impl Checker {
     /// Creates the checkers for a cluster with these disks.
     #[must_use]
-    pub fn new(disks: &[Disk], has_legacy: bool) -> Self {
+    pub fn new(disks: &[Disk], options: &Options) -> Self {
+        let has_legacy = options.legacy > 0;
         let observed = |disk: &Disk| Observed {
             disk: disk.clone(),
             seen: Tree::new(),
@@ -163,6 +170,7 @@ impl Checker {
             nodes: disks.iter().map(observed).collect(),
             initial: disks.iter().filter_map(|disk| disk.load().ok()).collect(),
             has_legacy,
+            votes: options.votes,
             is_strict: !has_legacy,
             overruled: (disks.len() == 2 && !has_legacy).then(Overruled::default),
             ..Self::default()
@@ -251,8 +259,8 @@ impl Checker {
     /// `known`: how many of the traced changes the disk can still vouch for afterwards.
     fn erode_to(&mut self, node: Node, known: usize, fault: impl FnOnce(&Disk)) {
         self.relax();
-        self.overruled = None;
-        self.undone.forget(node, self.nodes.len());
+        (self.is_eroded, self.overruled) = (true, None);
+        self.undone.forget(node, self.nodes.len(), self.votes);
         let disk = &self.nodes[node].disk;
         let had: Vec<bool> = self.traced.iter().map(|it| disk.has(&it.token)).collect();
         fault(disk);
@@ -369,8 +377,8 @@ impl Checker {
             is_eroded: self.has_legacy,
             is_destroyed: false,
         };
-        let holders = self.nodes.iter().filter(|it| it.disk.has(&traced.token));
-        let holders = holders.count();
+        let has_copy = |disk: &Disk| disk.has(&traced.token);
+        let holders = self.nodes.iter().filter(|it| has_copy(&it.disk)).count();
         let is_stale = |at: &&Node| {
             let other = &self.nodes[**at];
             other.has_lease && !other.is_unaware && !shows(&other.seen, &traced.token)
@@ -385,7 +393,7 @@ impl Checker {
                 ..traced
             });
         }
-        if self.is_strict && 2 * holders <= self.nodes.len() {
+        if self.is_strict && !self.on_majority(has_copy) {
             let text = format!("only {holders} nodes have {}", traced.describe());
             self.fail("stored before acknowledged", text);
         } else if let Some(stale) = members.iter().find(is_stale) {
@@ -400,17 +408,18 @@ impl Checker {
         self.refused.push(token);
     }
 
-    /// Checks an `fsync` that has succeeded on a node with quorum, after it had shown `tree`.
+    fn on_majority(&self, has: impl Fn(&Disk) -> bool) -> bool {
+        let holders = (0..self.nodes.len()).filter(|at| has(&self.nodes[*at].disk));
+        self.votes.is_majority(holders, self.nodes.len())
+    }
+
+    /// Checks an `fsync` that has succeeded in the session of a majority, on a node that had shown `tree`.
     pub fn synced(&mut self, node: Node, tree: &Tree) {
         let mut shown = self.traced.iter().rev().filter(|it| shows(tree, &it.token));
-        let Some(last) = shown.next().filter(|_| self.is_strict) else {
+        let Some(last) = shown.next().filter(|_| !self.has_legacy && !self.is_eroded) else {
             return;
         };
-        let holders = self
-            .nodes
-            .iter()
-            .filter(|it| it.disk.has_synced(&last.token));
-        if 2 * holders.count() <= self.nodes.len() {
+        if !self.on_majority(|disk| disk.has_synced(&last.token)) {
             let text = format!("fsync on node {} without {}", node + 1, last.describe());
             self.fail("durable when synced", text);
         }

@@ -11,13 +11,17 @@ use pmxcfs::{
 
 use super::{
     disk::Disk,
-    net::{Group, Node},
+    net::{Group, Node, node_of},
     node::Daemon,
     options::Fault,
     workload,
     world::World,
 };
 use rng::Rng;
+
+/// When systemd kills a daemon that hangs, and how long the next one takes to start.
+const WATCHDOG_MS: u64 = 20_000;
+const RESTART_MS: u64 = 1500;
 
 /// The end of a fault.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +30,8 @@ enum Repair {
     Toggle(Node, u32),
     Restart(Node),
     Unpause(Node),
+    /// Kills a daemon that is still paused.
+    Watchdog(MemberId),
     /// Pauses a daemon or lets it run, so many more times.
     Stutter(Node, u32),
     StartMessaging(Node),
@@ -86,6 +92,14 @@ impl World {
                 self.daemons[node].paused = self.daemons[node].is_up;
                 let within = if fault == Fault::Hang { 40_000 } else { 8000 };
                 self.later(within, Repair::Unpause(node));
+            }
+            Fault::Watchdog if self.env.options.is_legacy(node) => {}
+            Fault::Watchdog => {
+                let daemon = &mut self.daemons[node];
+                daemon.paused = daemon.is_up;
+                self.repairs
+                    .0
+                    .push((now + WATCHDOG_MS, Repair::Watchdog(daemon.member)));
             }
             Fault::Freeze => {
                 self.daemons[node].paused = self.daemons[node].is_up;
@@ -154,6 +168,25 @@ impl World {
                 node,
             );
         }
+    }
+
+    fn kill_paused(&mut self, member: MemberId) {
+        let node = node_of(member);
+        let daemon = &mut self.daemons[node];
+        if daemon.member != member || !daemon.paused {
+            return;
+        }
+        if daemon.is_amid_offline_changes() {
+            self.env.check.allow_conflicts();
+        }
+        daemon.crash(&mut self.env);
+        let now = self.env.now_ms;
+        self.env
+            .trace
+            .log(now, node, "the watchdog kills it".into());
+        self.repairs
+            .0
+            .push((now + RESTART_MS, Repair::Restart(node)));
     }
 
     fn partition(&mut self) {
@@ -340,6 +373,7 @@ impl World {
             Repair::CrashAll => self.cause(Fault::CrashAll, 0),
             Repair::Restart(node) => self.restart(node),
             Repair::Unpause(node) => self.daemons[node].paused = false,
+            Repair::Watchdog(member) => self.kill_paused(member),
             Repair::Stutter(node, left) => {
                 let pauses = left % 2 == 0 && left > 0;
                 self.daemons[node].paused = pauses && self.daemons[node].is_up;
@@ -382,6 +416,7 @@ impl World {
                 Repair::Toggle(..) | Repair::CrashAll => {}
                 Repair::CutOff(_) => self.env.net.set_only_receiver(None),
                 Repair::Stutter(node, _) => self.do_repair(Repair::Unpause(node)),
+                Repair::Watchdog(member) => self.do_repair(Repair::Unpause(node_of(member))),
                 repair => self.do_repair(repair),
             }
         }

@@ -18,6 +18,7 @@ mod overruled;
 mod slowness;
 pub mod trace;
 pub mod undone;
+mod votes;
 pub mod waits;
 pub mod workload;
 mod world;
@@ -25,7 +26,8 @@ mod world;
 pub(crate) use self::world::{compare, grown};
 
 pub use self::{
-    options::{Defect, FIRST_DIRECT, FIRST_RESUMING, FIRST_SLOW, FIRST_SPLITTING, Fault, Options},
+    options::{Defect, Fault, Generator, Options},
+    votes::Votes,
     world::{Report, World},
 };
 

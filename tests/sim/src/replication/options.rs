@@ -3,7 +3,10 @@
 //! Swarm testing: each history has only some of the faults, so that both rare combinations and long
 //! undisturbed periods occur.
 
+use clap::ValueEnum;
 use rng::Rng;
+
+use super::votes::Votes;
 
 /// A deliberate defect, used to prove that the checkers detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +98,8 @@ pub enum Fault {
     SlowLink,
     /// A daemon restarts while all others have the tree, sometimes with an empty database. Only in [`Options::slow`].
     Rejoin,
+    /// A daemon is paused until the watchdog kills it, and the next one starts.
+    Watchdog,
 }
 
 impl Fault {
@@ -126,29 +131,38 @@ impl Fault {
     ];
 }
 
-/// From this seed on, half of the histories are [`Options::returning`]. Lower seeds are regression
-/// tests, and keep their histories.
-const FIRST_RETURNING: u64 = 6_000_000_000;
-
-/// From this seed on, most histories have [direct notes](Options::direct) and [gaps](Options::gaps).
-pub const FIRST_DIRECT: u64 = 7_000_000_000;
-
-/// From this seed on, some histories are [`Options::splitting`].
-pub const FIRST_SPLITTING: u64 = 10_000_000_000;
-
-/// From this seed on, a daemon that is killed leaves the record of its unconfirmed changes to the next one.
-pub const FIRST_RESUMING: u64 = 20_000_000_000;
-
-/// From this seed on, some histories are [`Options::slow`], and others have slow disks and links too.
-pub const FIRST_SLOW: u64 = 40_000_000_000;
+/// What draws the parameters for a seed. Each has all that the one before has, and more. The older ones remain for
+/// the seeds that have failed with them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Generator {
+    /// Faults of the network, daemons and disks
+    First,
+    /// Nodes that return from old copies
+    Returning,
+    /// Direct notes, and rings that deliver after a gap
+    Direct,
+    /// Broken rings whose parts all go on writing
+    Splitting,
+    /// A killed daemon leaves the record of its unconfirmed changes
+    Resuming,
+    /// Slow disks and links, and messages in pieces
+    Slow,
+    /// Unequal votes, a QDevice and the watchdog
+    #[default]
+    Votes,
+}
 
 /// The parameters of one history.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The seed of all random decisions.
     pub seed: u64,
+    /// What has drawn the parameters.
+    pub generator: Generator,
     /// Number of nodes, 1 to 9.
     pub nodes: usize,
+    /// Their votes.
+    pub votes: Votes,
     /// Number of steps of the first phase.
     pub steps: u64,
     /// The faults that occur.
@@ -194,6 +208,17 @@ impl Options {
     /// Draws the parameters for a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
+        Self::draw_with(Generator::default(), seed)
+    }
+
+    /// Draws them for a scenario that sets its own faults: a history of no special kind, with equal votes.
+    #[must_use]
+    pub fn plain(seed: u64) -> Self {
+        Self::draw_plain(Generator::default(), seed).0
+    }
+
+    /// Also returns the generator of random numbers, and how likely each fault is, per mille.
+    fn draw_plain(generator: Generator, seed: u64) -> (Self, Rng, u64) {
         let mut rng = Rng::new(seed ^ 0x6f70_7469_6f6e_7321);
         let nodes = *rng.pick(&[1, 2, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7, 9]);
         let appetite = *rng.pick(&[0, 150, 300, 300, 600]);
@@ -201,7 +226,9 @@ impl Options {
         let faults: Vec<Fault> = faults.collect();
         let mut options = Self {
             seed,
+            generator,
             nodes,
+            votes: Votes::Equal,
             steps: rng.between(1000, 10_000),
             faults,
             fault_gap: *rng.pick(&[200, 400, 800, 1600]),
@@ -222,26 +249,36 @@ impl Options {
             is_whole: false,
             defect: None,
         };
-        if seed >= FIRST_DIRECT {
+        if generator >= Generator::Direct {
             let loss = *rng.pick(&[0, 0, 0, 10, 200, 1000]);
             options.direct = rng.chance(900).then_some(loss);
             options.gaps = rng.chance(700);
-            if seed >= FIRST_SLOW {
-                if rng.chance(250) {
-                    return options.slow();
-                }
-                let slow = [Fault::SlowDisk, Fault::SlowLink].into_iter();
-                options.faults.extend(slow.filter(|_| rng.chance(appetite)));
-            }
-            if rng.chance(200) {
-                return options.breaking();
-            }
         }
-        if seed >= FIRST_SPLITTING && rng.chance(250) {
-            return options.splitting();
+        (options, rng, appetite)
+    }
+
+    /// Draws the parameters for a seed, as that generator does.
+    #[must_use]
+    pub fn draw_with(generator: Generator, seed: u64) -> Self {
+        let (mut options, mut rng, appetite) = Self::draw_plain(generator, seed);
+        let is_slow = generator >= Generator::Slow && rng.chance(250);
+        if generator >= Generator::Slow && !is_slow {
+            let slow = [Fault::SlowDisk, Fault::SlowLink].into_iter();
+            options.faults.extend(slow.filter(|_| rng.chance(appetite)));
         }
-        if seed >= FIRST_RETURNING && rng.chance(500) {
-            return options.returning();
+        let mut options = match () {
+            () if is_slow => options.slow(),
+            () if generator >= Generator::Direct && rng.chance(200) => options.breaking(),
+            () if generator >= Generator::Splitting && rng.chance(250) => options.splitting(),
+            () if generator >= Generator::Returning && rng.chance(500) => options.returning(),
+            () => options,
+        };
+        if generator >= Generator::Votes {
+            options.votes =
+                *rng.pick(&[Votes::Equal, Votes::Equal, Votes::Unequal, Votes::QDevice]);
+            options
+                .faults
+                .extend(rng.chance(appetite).then_some(Fault::Watchdog));
         }
         options
     }
@@ -277,12 +314,10 @@ impl Options {
 
     /// What the command `sim` needs to run this history again.
     pub(super) fn arguments(&self) -> String {
-        let is_forced_slow = self.is_whole && !Self::draw(self.seed).is_whole;
-        format!(
-            "{}{}",
-            if is_forced_slow { "--slow " } else { "" },
-            self.seed
-        )
+        let is_forced_slow = self.is_whole && !Self::draw_with(self.generator, self.seed).is_whole;
+        let generator = format!("{:?}", self.generator).to_lowercase();
+        let slow = if is_forced_slow { "--slow " } else { "" };
+        format!("--generator {generator} {slow}{}", self.seed)
     }
 
     /// Turns a history into one of small clusters whose nodes are changed while they are away, and
@@ -355,7 +390,7 @@ impl Options {
 
     /// Faults that degrade sessions, for a history that is about something else.
     fn pauses(&self, rng: &mut Rng) -> Vec<Fault> {
-        let has_pauses = self.seed >= FIRST_SLOW && rng.chance(400);
+        let has_pauses = self.generator >= Generator::Slow && rng.chance(400);
         let faults = [Fault::Pause, Fault::DiskHangs].into_iter();
         faults.filter(|_| has_pauses).collect()
     }
@@ -368,7 +403,7 @@ impl Options {
 
     /// Returns whether most writes and updates are sent in pieces.
     pub(super) fn has_pieces(&self) -> bool {
-        self.seed >= FIRST_SLOW && self.seed % 4 == 1
+        self.generator >= Generator::Slow && self.seed % 4 == 1
     }
 
     /// Returns whether a fault can occur.

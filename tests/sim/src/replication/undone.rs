@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use pmxcfs::memdb::{Op, Tree};
 
-use super::{check::Checker, disk::mentions, net::Node, workload::TRACED};
+use super::{check::Checker, disk::mentions, net::Node, votes::Votes, workload::TRACED};
 use crate::{report::Failure, rng::Rng};
 
 /// First letter of the names of these files.
@@ -71,9 +71,10 @@ impl Undone {
     }
 
     /// The disk of one of `nodes` nodes may have lost anything.
-    pub(super) fn forget(&mut self, node: Node, nodes: usize) {
+    pub(super) fn forget(&mut self, node: Node, nodes: usize, votes: Votes) {
         self.changes.retain_mut(|change| {
-            !change.holders.remove(&node) || 2 * change.holders.len() >= nodes
+            !change.holders.remove(&node)
+                || !votes.is_majority((0..nodes).filter(|it| !change.holders.contains(it)), nodes)
         });
     }
 

@@ -61,7 +61,7 @@ pub fn waits(seed: u64, nodes: usize, sickness: Sickness) -> Result<Waits, Failu
         uneven_start: false,
         omits_changes: false,
         direct: (!seed.is_multiple_of(4)).then_some(0),
-        ..Options::draw(seed)
+        ..Options::plain(seed)
     });
     with_seed(seed, || world.measure(sickness)).map_err(|mut failure| {
         failure.text = [vec![failure.text], world.env.trace.lines()]

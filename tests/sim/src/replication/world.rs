@@ -69,9 +69,10 @@ impl World {
             Disk::new(&grown(&skeleton[..known]))
         };
         let disks: Vec<Disk> = (0..options.nodes).map(disk).collect();
-        let check = Checker::new(&disks, options.legacy > 0);
+        let check = Checker::new(&disks, &options);
         let mut net = Net::new(options.nodes, options.safe_delivery, options.split_changes);
         net.set_omits_changes(options.omits_changes);
+        net.set_votes(options.votes);
         net.set_gaps(options.gaps);
         net.set_always_quorate(options.always_quorate);
         let mut env = Env {

@@ -19,7 +19,7 @@ use super::{
     world::{MS, World},
 };
 use crate::replication::{
-    self,
+    self, Generator,
     check::Checker,
     disk::Disk,
     net::{Asked, Event, Group, Net},
@@ -50,14 +50,14 @@ pub(super) struct Replicas {
 impl Replicas {
     pub(super) fn new(options: &Options) -> Self {
         let nodes = usize::try_from(options.nodes).unwrap_or(1);
-        let mut inner = replication::Options::draw(options.seed);
+        let mut inner = replication::Options::draw_with(Generator::First, options.seed);
         inner.nodes = nodes;
         inner.legacy = 0;
         let tree = replication::grown(&workload::skeleton(nodes));
         let disks: Vec<Disk> = (0..nodes).map(|_| Disk::new(&tree)).collect();
         let mut env = Env {
             net: Net::new(nodes, false, false),
-            check: Checker::new(&disks, false),
+            check: Checker::new(&disks, &inner),
             rng: Rng::new(options.seed ^ 0x7265_706c_6963_6173),
             trace: Trace::default(),
             now_ms: 0,

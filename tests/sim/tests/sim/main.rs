@@ -4,11 +4,10 @@
 mod model;
 mod rings;
 
+use clap::ValueEnum as _;
 use sim::histories::{assert_reproducible, on_all_cores, replay};
 use sim::replication::waits::{Sickness, waits};
-use sim::replication::{
-    self, Defect, FIRST_DIRECT, FIRST_RESUMING, FIRST_SLOW, Fault, Options, World, check::Counts,
-};
+use sim::replication::{self, Defect, Fault, Generator, Options, World, check::Counts};
 
 /// Number of histories in a test run, limited to keep it short.
 const HISTORIES: u64 = 1200;
@@ -27,13 +26,13 @@ fn with_faults(seed: u64, nodes: usize, faults: &[Fault]) -> Options {
         fault_gap: 300,
         legacy: 0,
         clients: 2,
-        ..Options::draw(seed)
+        ..Options::plain(seed)
     }
 }
 
 #[test]
 fn histories_keep_rules() {
-    let counts = run_all(|at| Options::draw(FIRST_SLOW + at), HISTORIES);
+    let counts = run_all(Options::draw, HISTORIES);
     // The nodes must have done something.
     assert!(counts.datagrams > HISTORIES * 100, "{counts:?}");
     assert!(counts.acknowledged > HISTORIES * 5, "{counts:?}");
@@ -45,7 +44,10 @@ fn histories_keep_rules() {
 
 #[test]
 fn old_failures_stay_fixed() {
-    replay(include_str!("seeds.txt"), replication::run);
+    replay(include_str!("seeds.txt"), |seed, generator| {
+        let generator = Generator::from_str(generator, false).expect("a generator");
+        World::new(Options::draw_with(generator, seed)).run()
+    });
 }
 
 #[test]
@@ -115,7 +117,7 @@ fn acknowledged_changes_survive_network_faults() {
 /// Among these, some fail without the digest, and one if a majority's direct reports are enough.
 #[test]
 fn direct_notes_commit_one_history_when_ring_breaks() {
-    let counts = run_all(|at| Options::draw(FIRST_DIRECT + at).breaking(), 400);
+    let counts = run_all(|at| Options::plain(7_000_000_000 + at).breaking(), 400);
     assert!(
         counts.strict == 400 && counts.datagrams > 100_000,
         "{counts:?}"
@@ -124,19 +126,22 @@ fn direct_notes_commit_one_history_when_ring_breaks() {
 
 #[test]
 fn parts_of_a_broken_ring_that_all_go_on_lose_nothing() {
-    let counts = run_all(|at| Options::draw(FIRST_RESUMING + at).splitting(), 150);
+    let counts = run_all(|at| Options::plain(at).splitting(), 150);
     assert!(counts.undone > 150 && counts.offline > 150, "{counts:?}");
 }
 
 #[test]
 fn slow_members_keep_the_order() {
-    let counts = run_all(|at| Options::draw(2 * FIRST_SLOW + at).slow(), 200);
+    let counts = run_all(|at| Options::plain(at).slow(), 200);
     assert!(counts.offline > 200 && counts.replaced > 50, "{counts:?}");
 }
 
 #[test]
 fn member_that_stored_a_term_first_does_not_overrule_the_one_that_went_on() {
-    run_all(|_| Options::draw(40_000_101_115).slow(), 1);
+    run_all(
+        |_| Options::draw_with(Generator::Slow, 40_000_101_115).slow(),
+        1,
+    );
 }
 
 /// The C daemon fails no call on such a cluster either.
@@ -150,7 +155,7 @@ fn slowness_alone_fails_no_call() {
             Fault::DiskHangs,
         ],
         fault_gap: 1200,
-        ..Options::draw(3 * FIRST_SLOW + at).slow()
+        ..Options::plain(at).slow()
     };
     let counts = run_all(history, 100);
     assert!(counts.offline > 0, "{counts:?}");
@@ -174,7 +179,7 @@ fn offline_changes_are_merged_or_listed() {
 
 #[test]
 fn returning_nodes_bring_back_only_what_is_new() {
-    let counts = run_all(|at| Options::draw(2_000_000 + at).returning(), 150);
+    let counts = run_all(|at| Options::plain(at).returning(), 150);
     assert!(counts.undone > 150 && counts.offline > 150, "{counts:?}");
 }
 
@@ -219,7 +224,7 @@ fn sick_node_delays_the_others_once_and_for_less_than_5_s() {
 /// Returns the checker that first detects a defect.
 fn noticed(defect: Defect) -> Option<&'static str> {
     let history = |seed| {
-        let mut options = Options::draw(seed);
+        let mut options = Options::plain(seed);
         options.nodes = 3;
         options.steps = 6000;
         options.legacy = 0;

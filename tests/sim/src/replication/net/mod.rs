@@ -23,6 +23,7 @@ use bytes::Bytes;
 use pmxcfs::{dcdb::commit::QuorumState, wire::MemberId};
 
 pub use self::{datagrams::endpoints_of, outside::Asked};
+use super::votes::Votes;
 use rng::Rng;
 
 /// Index of a node; its node ID is one higher.
@@ -157,6 +158,7 @@ pub struct Net {
     omits_changes: bool,
     has_gaps: bool,
     is_always_quorate: bool,
+    votes: Votes,
     only_receiver: Option<Node>,
 }
 
@@ -176,6 +178,7 @@ impl Net {
             omits_changes: false,
             has_gaps: false,
             is_always_quorate: false,
+            votes: Votes::Equal,
             only_receiver: None,
         }
     }
@@ -228,6 +231,26 @@ impl Net {
     /// Sets whether every ring has quorum from its start.
     pub fn set_always_quorate(&mut self, is_always_quorate: bool) {
         self.is_always_quorate = is_always_quorate;
+    }
+
+    /// Sets the votes of the hosts.
+    pub fn set_votes(&mut self, votes: Votes) {
+        self.votes = votes;
+    }
+
+    /// Whether a new ring has enough votes. A QDevice gives its vote to a half, unless the other one has it.
+    fn has_votes(&self, members: &BTreeSet<Node>) -> bool {
+        let has_device =
+            |ring: &Ring| ring.quorate && !ring.is_stalled && ring.members.is_disjoint(members);
+        let mut rings = self
+            .hosts
+            .iter()
+            .filter_map(|host| Some(&self.rings[host.ring?]));
+        self.votes
+            .is_majority(members.iter().copied(), self.hosts.len())
+            || self.votes == Votes::QDevice
+                && 2 * members.len() == self.hosts.len()
+                && !rings.any(has_device)
     }
 
     /// Gives the ring of a host quorum, as lowering its expected votes does.
@@ -489,8 +512,8 @@ impl Net {
         self.recover(&members, rng);
         let old_rings: Vec<Option<usize>> = self.hosts.iter().map(|host| host.ring).collect();
         let id = self.rings.len() as u64;
-        let is_majority = members.len() * 2 > self.hosts.len();
-        let quorate = is_majority || self.is_always_quorate;
+        let has_votes = self.has_votes(&members);
+        let quorate = has_votes || self.is_always_quorate;
         let views = Group::ALL.map(|group| self.joined_in(&members, group));
         let is_unused =
             |at: &Node| old_rings[*at].is_some_and(|ring| self.rings[ring].log.is_empty());
@@ -501,7 +524,8 @@ impl Net {
             members: members.clone(),
             log: Vec::new(),
             quorate,
-            is_forced: quorate && !is_majority,
+            is_forced: quorate
+                && (!has_votes || self.is_always_quorate && self.votes == Votes::QDevice),
             is_stalled: false,
         };
         for at in &members {

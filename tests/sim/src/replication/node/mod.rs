@@ -29,7 +29,7 @@ use super::{
     check::Checker,
     disk::Disk,
     net::{Event, Group, Net, Node, endpoints_of, node_of},
-    options::{Defect, FIRST_RESUMING, Options},
+    options::{Defect, Generator, Options},
     trace::Trace,
 };
 use rng::Rng;
@@ -157,7 +157,7 @@ impl Daemon {
             place(stored) > place(&self.published)
                 && self.disk.load().is_ok_and(|it| it.root() == stored.root())
         };
-        let has_record = env.options.seed >= FIRST_RESUMING
+        let has_record = env.options.generator >= Generator::Resuming
             && !env.options.is_legacy(self.node)
             && self.stored.as_ref().is_some_and(is_ahead);
         let shown = has_record.then(|| self.published.clone());
@@ -396,7 +396,7 @@ impl Daemon {
             let member = self.member;
             self.with_committer(env, |committer, now| {
                 committer.handle_connected(now, member);
-                committer.handle_nodes(now, node_list(env.options.nodes));
+                committer.handle_nodes(now, node_list(&env.options));
                 if env.options.direct.is_some() {
                     let secret = [member.pid.to_le_bytes()[0]; 32];
                     committer.handle_endpoints(secret, endpoints_of(node_of(member)));
@@ -612,17 +612,21 @@ fn time_of(origin: Instant, clock_ahead: u64, env: &Env) -> Now {
     }
 }
 
-fn node_list(nodes: usize) -> NodeList {
+fn node_list(options: &Options) -> NodeList {
     let node = |node: NodeInfo| group::NodeInfo {
         id: node.id,
         name: node.name,
-        votes: 1,
+        votes: options.votes.of([node.id as usize - 1]),
         ring0_addr: None,
     };
     NodeList {
         cluster_name: "sim".into(),
         config_version: 1,
-        nodes: cluster_of(nodes).nodes.into_iter().map(node).collect(),
+        nodes: cluster_of(options.nodes)
+            .nodes
+            .into_iter()
+            .map(node)
+            .collect(),
     }
 }
 

@@ -172,7 +172,7 @@ impl Daemon {
             return;
         };
         match (answer, call.synced, call.token) {
-            (Answer::Done, Some(tree), _) if !self.was_cut_off => {
+            (Answer::Done, Some(tree), _) if !self.was_cut_off && !is_offline => {
                 env.check.synced(self.node, &tree)
             }
             (Answer::Done, None, token) => {
