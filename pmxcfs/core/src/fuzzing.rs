@@ -199,6 +199,7 @@ pub fn merge_seeds() -> Vec<Bytes> {
         past: &[],
         lost_receipts: None,
         caution: None,
+        node: &merge::Returner::default(),
     };
     let rows = MergeQueue::default().add(&trees, STAMP.mtime).into_iter();
     rows.filter_map(|(_, row)| row).collect()

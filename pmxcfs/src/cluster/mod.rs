@@ -13,6 +13,7 @@
 //! The lock `core` is held while the rules run, and never while a disk is waited for or a caller is
 //! answered. The status service has its own lock, taken last.
 
+mod abandoned;
 mod drive;
 mod freshness;
 mod readers;
@@ -37,6 +38,7 @@ use corosync_client::config::hazard::Programs;
 use corosync_os::locks::Unpoisoned as _;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
+pub(crate) use self::abandoned::abandoned_at_boot;
 pub(crate) use self::report::{REPORT_FILE, write_report};
 pub use self::service::StatusService;
 use self::{
@@ -179,6 +181,9 @@ impl ClusterDb {
         let (now, seed) = (drive::now(), getrandom::u64().map_err(io::Error::other)?);
         let mut committer = Committer::new(now, &options.node_name, tree.clone(), &rows, seed);
         let shown = shown.inspect(|it| committer.begin_with(it));
+        if let Some(dir) = runtime_dir {
+            committer.set_abandoned(&abandoned_at_boot(dir, &tree));
+        }
         let on_host = std::fs::read(&options.host_conf).unwrap_or_default();
         let conf = committer.conf_at_start(confwatch::config_version(&on_host).is_some());
         let ((to_store, jobs), (to_sync, sync_jobs)) = (mpsc::channel(), mpsc::channel());

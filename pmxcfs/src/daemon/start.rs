@@ -35,7 +35,9 @@ use super::{
 };
 use crate::{
     address, clock,
-    cluster::{ClusterDb, ClusterOptions, REPORT_FILE, StatusService, write_report},
+    cluster::{
+        ClusterDb, ClusterOptions, REPORT_FILE, StatusService, abandoned_at_boot, write_report,
+    },
     confwatch,
     dcdb::{Backend, LocalDb, Observer, commit::Summary, offline_storage},
     files::sidecar,
@@ -502,6 +504,8 @@ impl Database {
         }
         let report = cli.runtime_dir.join(REPORT_FILE);
         if conf.is_none() || cli.local {
+            // A later daemon must not take the locks that are granted here for abandoned.
+            abandoned_at_boot(&cli.runtime_dir, &tree);
             let storage = offline_storage(&tree, Box::new(storage), getrandom::u64()?)
                 .context("cannot read the lineage of the database")?;
             let mode = if conf.is_some() {

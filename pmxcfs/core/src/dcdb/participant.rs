@@ -1,7 +1,7 @@
 //! This node in the configuration group: connects the state machine with the replica, the session
 //! and the lineage, and reports what happens as events.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     dfsm::{App, Delivery, Evaluation, Opening, Violation},
-    memdb::{Change, Digest, Tree},
+    memdb::{Change, Digest, GuestPath, Tree},
     merge::{Context, MergeQueue, Step, paths::RECEIPTS},
     wire::{
         MemberId,
@@ -26,7 +26,7 @@ use crate::{
         dfsm::Message,
         direct::Contact,
         fuse_msg::subtype,
-        lineage::OfflineKind,
+        lineage::{Activity, OfflineKind},
         note::{Mark, Note, Route},
     },
 };
@@ -66,6 +66,11 @@ pub(super) enum Event {
     },
     /// A synchronization begins.
     Ended,
+    /// An election has ended. See [`Election::mergers`] and [`Election::has_serving_majority`].
+    Elected {
+        mergers: Vec<MemberId>,
+        has_serving_majority: bool,
+    },
     /// This member has the tree of a new session, at this version.
     Began(u64),
     /// A member asks to degrade the session, or else to restore it.
@@ -108,6 +113,8 @@ pub(super) struct Participant {
     session: Option<Session>,
     events: VecDeque<Event>,
     own: MemberId,
+    /// By node ID, the name of its directory in `nodes`.
+    names: BTreeMap<u32, String>,
     admission: Admission,
     /// Seconds since 1970.
     unix: u32,
@@ -135,6 +142,7 @@ impl Participant {
             session: None,
             events: VecDeque::new(),
             own: MemberId { node: 0, pid: 0 },
+            names: BTreeMap::new(),
             admission: Admission::NoQuorum,
             unix: 0,
             is_alone: false,
@@ -203,6 +211,15 @@ impl Participant {
 
     pub(super) fn set_own(&mut self, own: MemberId) {
         self.own = own;
+        self.standing.set_node(own.node);
+    }
+
+    pub(super) fn set_names(&mut self, names: BTreeMap<u32, String>) {
+        self.names = names;
+    }
+
+    pub(super) fn set_abandoned(&mut self, digests: BTreeSet<Digest>) {
+        self.standing.set_abandoned(digests);
     }
 
     pub(super) fn set_time(&mut self, unix: u32) {
@@ -217,8 +234,10 @@ impl Participant {
         self.admission = admission;
     }
 
-    pub(super) fn set_slow(&mut self, is_slow: bool) {
+    /// Sets what the next claim says about this member.
+    pub(super) fn describe(&mut self, is_slow: bool, activity: Activity) {
         self.candidacy.set_slow(is_slow);
+        *self.candidacy.activity_mut() = activity;
     }
 
     pub(super) fn set_votes(&mut self, config_version: u64, votes: Votes) {
@@ -362,6 +381,12 @@ impl Participant {
         let (members, votes) = (election.session_members(), election.votes.clone());
         let session = Session::new(elected.session, elected.term, self.own, members, votes);
         (self.session, self.elected) = (Some(session), Some(elected));
+        let mut mergers = election.mergers();
+        mergers.retain(|_| !self.is_alone);
+        self.events.push_back(Event::Elected {
+            mergers,
+            has_serving_majority: !self.is_alone && election.has_serving_majority(),
+        });
     }
 
     /// This member has the leader's tree.
@@ -473,6 +498,7 @@ impl App for Participant {
         }
         self.end_session();
         self.return_to_base(now);
+        self.candidacy.activity_mut().is_merging |= self.merge_queue.has_changes();
         Some(
             self.candidacy
                 .claim(self.replica.tree(), &self.standing)
@@ -614,7 +640,16 @@ impl App for Participant {
         let version = self.version();
         if version != start {
             match before {
-                Some(before) => self.standing.change_offline(id, &before, is_accepted),
+                Some(before) => {
+                    let (writer, queue) = (self.names.get(&from.node), &self.merge_queue);
+                    let is_owner = |guest: &GuestPath| {
+                        writer.is_some_and(|name| **name == *guest.node)
+                            || own.is_some() && queue.destroys(guest.id)
+                    };
+                    self.standing.change_offline(id, &before, is_accepted);
+                    self.standing
+                        .note_removals((&before, self.replica.tree()), is_owner);
+                }
                 None => self.standing.change(id, start),
             }
             if let Some(receipts) = receipts {

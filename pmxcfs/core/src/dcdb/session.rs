@@ -404,8 +404,13 @@ impl Session {
     /// The highest version whose callers may be answered.
     pub(super) fn confirmed(&self, has_lease: impl HasLease) -> u64 {
         let shown = self.awaited(has_lease).map(|(_, progress)| progress.shown);
+        shown.fold(self.received(), u64::min)
+    }
+
+    /// The highest committed version that legacy members are assumed to have too.
+    pub(super) fn received(&self) -> u64 {
         let presumed = (!self.legacy.is_empty()).then_some(self.presumed);
-        shown.chain(presumed).fold(self.committed(), u64::min)
+        self.committed().min(presumed.unwrap_or(u64::MAX))
     }
 
     /// The highest version that survives a power cut of all nodes.

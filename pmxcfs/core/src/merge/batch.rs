@@ -14,7 +14,7 @@ use bytes::{BufMut, Bytes};
 use super::{
     Context, Divergence, Stretch,
     change::{OfflineChange, seal, unseal},
-    paths::{is_status, listed},
+    paths::{is_lock, is_status, listed},
     receipts::{Receipt, Receipts, key_of},
     record::{self, Version},
 };
@@ -173,7 +173,9 @@ impl Batch {
         let (own, rivals) = (&self.receipt, self.rivals(tree));
         let lineage = Receipt::of_sessions(sessions);
         move |change| {
-            let (Some(origin), key) = (change.origin, key_of(&change.path)) else {
+            // Another node's merge leaves the locks of this one alone.
+            let origin = change.origin.filter(|_| !is_lock(&change.path));
+            let (Some(origin), key) = (origin, key_of(&change.path)) else {
                 return Past::New;
             };
             let has_seen = |other: &Receipt| {

@@ -74,6 +74,8 @@ pub(super) struct OfflineChange {
     pub is_takeover: bool,
     /// It is part of the deletion of a node's whole directory.
     pub is_with_node: bool,
+    /// It deletes a guest, and the node that had the guest by then has made it.
+    pub is_by_owner: bool,
     pub origin: Option<Origin>,
 }
 
@@ -89,6 +91,7 @@ impl OfflineChange {
             is_timed: false,
             is_takeover: false,
             is_with_node: false,
+            is_by_owner: false,
             origin: None,
         }
     }
@@ -122,8 +125,14 @@ impl OfflineChange {
 
     pub(super) fn encode(&self) -> Bytes {
         let mut row = vec![self.origin.map_or(FORMAT, |_| WITH_ORIGIN)];
-        let flags = [self.is_takeover, self.is_with_node, self.is_timed].map(u8::from);
-        row.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2);
+        let flags = [
+            self.is_takeover,
+            self.is_with_node,
+            self.is_timed,
+            self.is_by_owner,
+        ]
+        .map(u8::from);
+        row.put_u8(flags[0] | flags[1] << 1 | flags[2] << 2 | flags[3] << 3);
         row.put_u32_le(self.time);
         put_bytes(&mut row, &self.path);
         put_bytes(&mut row, self.from.as_deref().unwrap_or_default());
@@ -224,6 +233,7 @@ impl OfflineChange {
             is_timed: flags & 4 != 0,
             is_takeover: flags & 1 != 0,
             is_with_node: flags & 2 != 0,
+            is_by_owner: flags & 8 != 0,
             origin,
         })
     }

@@ -4,9 +4,9 @@ use super::batch::Past;
 use super::change::{OfflineChange, Phase, State, write};
 use super::companions::Disputed;
 use super::detect::{CHANGED, DELETED, vmid_taken};
-use super::paths::{CONF, ancestors, guest_elsewhere, is_status, node_dir};
+use super::paths::{CONF, ancestors, guest_elsewhere, is_lock, is_status, node_dir};
 use super::record::{self, Version};
-use super::{Context, companions};
+use super::{Context, companions, locks};
 use crate::confwatch;
 use crate::memdb::{GuestPath, MAX_TOTAL_BYTES, Op, Tree, TreeEntry, printable, split};
 
@@ -72,10 +72,13 @@ pub(super) fn decide(
     node: &Context,
     promised: u64,
 ) -> Verdict {
+    if is_lock(&change.path) {
+        return locks::decide(change, tree, node);
+    }
     match examine(change, tree, node, promised) {
         Ok(None) => Verdict::Done,
         Ok(Some((change, attempt))) => Verdict::Submit(change.into(), attempt),
-        Err(_) if change.wanted == Version::Absent && is_status(&change.path) => Verdict::Done,
+        Err(_) if is_status(&change.path) => Verdict::Done,
         // The cluster has this conflict already, or has resolved it.
         Err(why) if record::is_part(&change.path) && [CHANGED, DELETED].contains(&&*why) => {
             Verdict::Done
@@ -202,7 +205,9 @@ fn check_deletion(
     let path = &change.path;
     let is_vital =
         change.is_with_node || GuestPath::parse(path).is_some() || GuestPath::is_folder(path);
-    if let Some(dir) = node_dir(path).filter(|_| is_vital && !change.is_takeover) {
+    if let Some(dir) =
+        node_dir(path).filter(|_| is_vital && !change.is_takeover && !change.is_by_owner)
+    {
         let owner = printable(split(dir).1);
         let is_owner = |name: &String| name.split('.').next() == Some(&owner);
         // Without a node list, every node may be a member.

@@ -8,7 +8,11 @@ use bytes::Bytes;
 
 use super::change::{OfflineChange, Origin, Phase, State};
 use super::companions::follows_guests;
-use super::paths::{CONF, guest_elsewhere, is_status, listed, node_dir};
+use super::locks::locks;
+use super::paths::{
+    CONF, RECEIPTS, guest_elsewhere, is_lock, is_status, is_temporary, is_volatile, listed,
+    node_dir,
+};
 use super::receipts::{Receipt, key_of};
 use super::record::{self, Version};
 use super::{Caution, Divergence, Scope, Stretch};
@@ -78,29 +82,40 @@ pub(super) fn changes(
     if trees.has_all_writes() && (merged.is_abridged || merged.keys().next().is_some()) {
         search.unproven(merged, has_merged_alone);
     }
+    if trees.has_all_writes() || trees.scope == Scope::Takeover {
+        search.locks();
+    }
     let mut found = search.found;
-    if let Some(Caution { until, reason }) = trees.caution {
+    if let Some(Caution {
+        until,
+        new_after,
+        reason,
+    }) = trees.caution
+    {
         // A conflict that was resolved may open again; one that was lost would be gone for good.
         let is_meant = |it: &OfflineChange| {
-            it.origin.is_none_or(|origin| origin.version <= until) && !record::is_part(&it.path)
+            it.origin.is_none_or(|origin| origin.version <= until)
+                && !record::is_part(&it.path)
+                && !is_lock(&it.path)
         };
         for change in found
             .iter_mut()
             .filter(|it| !it.is_conflict() && is_meant(it))
         {
             let theirs = find(trees.cluster, change.from.as_ref().unwrap_or(&change.path));
-            if theirs.is_none_or(|theirs| theirs.version > trees.fork) {
+            let is_new = theirs.is_none() && trees.is_first_at(&change.path, new_after);
+            if theirs.is_none_or(|theirs| theirs.version > trees.fork) && !is_new {
                 change.phase = Phase::Conflict(reason.to_owned());
             }
         }
-        found.retain(|change| !(change.is_conflict() && is_status(&change.path)));
     }
+    found.retain(|change| !(change.is_conflict() && is_volatile(&change.path)));
     // The files of a conflict are named by their content: the cluster has this one, or resolved it.
     found.retain(|change| !(change.is_conflict() && record::is_part(&change.path)));
     drop_implied_directories(&mut found);
     found.sort_by_cached_key(|change| {
         let (rank, depth) = match &change.wanted {
-            _ if change.path == CONF => (0, 0),
+            _ if change.path == CONF || is_lock(&change.path) => (0, 0),
             _ if change.from.is_some() => (1, 0),
             Version::Absent => (2, components(&change.path).count()),
             _ => (3, 0),
@@ -156,6 +171,17 @@ impl Divergence<'_> {
                 until: self.own.root().version,
             };
         (self.scope == Scope::All || is_offline) && !self.doubt.is_own_damaged
+    }
+
+    /// Whether the local tree is known to have had no file at a path between its base and this version.
+    fn is_first_at(&self, path: &[u8], version: u64) -> bool {
+        let (Some(own), Some(replaced)) = (find(self.own, path), &self.node.replaced) else {
+            return false;
+        };
+        let earlier = [key_of(path), 0]
+            .into_iter()
+            .filter_map(|key| replaced.get(&key));
+        earlier.chain([&own.inode.0]).all(|inode| *inode > version)
     }
 
     /// Where a change comes from.
@@ -309,6 +335,7 @@ impl<'a> Search<'a> {
         new: Option<&TreeEntry>,
     ) -> OfflineChange {
         let is_gone = |dir| self.trees.own.find(dir).is_none();
+        let is_destroyed = |guest: GuestPath| self.trees.node.destroyed.contains(&guest.id);
         OfflineChange {
             path: path.clone(),
             from: None,
@@ -320,6 +347,7 @@ impl<'a> Search<'a> {
             is_timed: new.is_some(),
             is_takeover: self.is_takeover(),
             is_with_node: new.is_none() && node_dir(path).is_some_and(is_gone),
+            is_by_owner: new.is_none() && GuestPath::parse(path).is_some_and(is_destroyed),
             origin: self.trees.origin(path),
         }
     }
@@ -336,7 +364,7 @@ impl<'a> Search<'a> {
     /// A local entry was created, written or renamed.
     fn written(&mut self, path: &Bytes, own: &TreeEntry) {
         let trees = self.trees;
-        if !own.is_dir() && is_status(path) {
+        if !own.is_dir() && (path == RECEIPTS || is_temporary(path) && !trees.node.brings(own)) {
             return;
         }
         if trees.may_take_back(path, own) {
@@ -370,7 +398,7 @@ impl<'a> Search<'a> {
             return self.apply(path, None, Some(own));
         }
         if !trees.is_unchanged(place, theirs) {
-            if !self.is_takeover() {
+            if !(self.is_takeover() || is_status(path) && trees.node.has_newer_status) {
                 let reason = from.as_deref().map_or(CHANGED.to_owned(), vmid_taken);
                 let change = self.change(path, trees.common(path), Some(own));
                 return self.found.push(change.as_conflict(reason));
@@ -383,6 +411,22 @@ impl<'a> Search<'a> {
         } else {
             self.apply(place, Some(theirs), None);
             self.apply(path, None, Some(own));
+        }
+    }
+
+    /// Locks were taken, refreshed or released.
+    fn locks(&mut self) {
+        let trees = self.trees;
+        for (path, own) in locks(trees.own) {
+            if own.version > trees.fork && trees.node.brings(own) {
+                self.apply(&path, None, Some(own));
+            }
+        }
+        for (path, theirs) in locks(trees.cluster) {
+            let is_released = trees.own.find(&path).is_none() && trees.has_deleted(&path, theirs);
+            if is_released && theirs.writer == trees.node.id {
+                self.apply(&path, Some(theirs), None);
+            }
         }
     }
 

@@ -14,17 +14,21 @@ pub mod companions;
 mod conflicts;
 mod decide;
 mod detect;
+mod locks;
 pub mod paths;
 mod queue;
 mod receipts;
 pub mod record;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 
 pub(crate) use self::detect::{earliest_fork, estimate_fork};
+pub(crate) use self::locks::held;
 pub(crate) use self::queue::MergeQueue;
-pub(crate) use self::receipts::lost_receipts;
-use crate::memdb::{Op, Tree};
+pub(crate) use self::receipts::{key_of, lost_receipts};
+use crate::memdb::{Digest, Op, Tree};
 
 /// Two trees with a common past.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +53,25 @@ pub(crate) struct Divergence<'a> {
     pub lost_receipts: Option<u64>,
     /// Which of the changes the cluster may have had already.
     pub caution: Option<Caution>,
+    /// The node that gives up `own`.
+    pub node: &'a Returner,
+}
+
+/// What a node that returns knows beyond the two trees.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Returner {
+    /// Its node ID.
+    pub id: u32,
+    /// The nodes that it meets.
+    pub members: Vec<u32>,
+    /// Whether its status files stand if both sides have changed them.
+    pub has_newer_status: bool,
+    /// The digests of the locks and temporary files that it had when its host booted.
+    pub abandoned: BTreeSet<Digest>,
+    /// The guests that its side has deleted on the node which had them by then.
+    pub destroyed: BTreeSet<u32>,
+    /// See [`Departure::replaced`](crate::wire::lineage::Departure::replaced); `None` if that is not recorded.
+    pub replaced: Option<BTreeMap<u32, u64>>,
 }
 
 /// Changes that are applied only to an entry which the cluster has not touched since the fork.
@@ -56,6 +79,8 @@ pub(crate) struct Divergence<'a> {
 pub(crate) struct Caution {
     /// Those up to this version.
     pub until: u64,
+    /// Not files that are known to be the first at their paths, and to have been made after this version.
+    pub new_after: u64,
     /// Why the others are conflicts.
     pub reason: &'static str,
 }

@@ -23,6 +23,11 @@ pub fn is_status(path: &[u8]) -> bool {
         || (name == b"lrm_status" && split(dir).0 == b"nodes")
 }
 
+/// Whether a change of a path is dropped, rather than listed, if it cannot be applied. Programs renew these soon.
+pub(crate) fn is_volatile(path: &[u8]) -> bool {
+    is_status(path) || is_lock(path)
+}
+
 /// Whether a file is named as those that Proxmox VE writes and then renames.
 pub fn is_temporary(path: &[u8]) -> bool {
     let digits = path.iter().rev().take_while(|b| b.is_ascii_digit()).count();

@@ -21,7 +21,7 @@ const BYTES_MAX: usize = 64 << 10;
 const NAMES_MAX: usize = 2000;
 
 /// Stands for a path in a receipt. A guest keeps its key when it moves.
-pub(super) fn key_of(path: &[u8]) -> u32 {
+pub(crate) fn key_of(path: &[u8]) -> u32 {
     GuestPath::parse(path).map_or_else(|| crc32fast::hash(path), |guest| guest.id)
 }
 

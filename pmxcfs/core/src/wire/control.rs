@@ -41,6 +41,10 @@ pub(crate) enum Control {
     Away,
     /// The sender's disk has failed, or works again. After a hello, it counts as working.
     Disk { has_failed: bool },
+    /// The tree of this version has all that the sender has brought to the last synchronization, or can merge of it.
+    Merged { version: u64 },
+    /// The sender has given up its lease, because its readers wait for its merge.
+    Merging,
 }
 
 impl Control {
@@ -55,7 +59,12 @@ impl Control {
                 out.put_slice(&[4, *lease as u8, (*is_current).into()])
             }
             Self::Away => out.put_u8(12),
+            Self::Merging => out.put_u8(15),
             Self::Disk { has_failed } => out.put_slice(&[13, (*has_failed).into()]),
+            Self::Merged { version } => {
+                out.put_u8(14);
+                out.put_u64_le(*version);
+            }
             Self::Probe {
                 count,
                 resumes,
@@ -113,6 +122,10 @@ impl Control {
             13 => Self::Disk {
                 has_failed: reader.u8()? != 0,
             },
+            14 => Self::Merged {
+                version: reader.u64()?,
+            },
+            15 => Self::Merging,
             kind => return Err(DecodeError::UnknownSubtype(kind.into())),
         })
     }

@@ -2,7 +2,7 @@
 //!
 //! Decoders ignore bytes after the last known field, so that later versions can add fields.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -80,6 +80,29 @@ pub(crate) enum OfflineKind {
     Witnessed,
 }
 
+/// What is known of offline changes beyond their result.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Departure {
+    /// A digest of the tree before the first of them.
+    pub(crate) base: u64,
+    /// Whether one has deleted `corosync.conf`, a node's directory, or another node's guest in place.
+    pub(crate) has_erased: bool,
+    /// The guests that were deleted by the node which had them by then.
+    pub(crate) destroyed: BTreeSet<u32>,
+    /// For each path at which they have made a file and then replaced or removed it: its checksum, and the inode of the
+    /// first such file. The checksum 0 stands for all paths that have found no room.
+    pub(crate) replaced: BTreeMap<u32, u64>,
+}
+
+/// What a member is doing when a synchronization begins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Activity {
+    /// Whether its node has write bits.
+    pub(crate) is_serving: bool,
+    /// Whether it has changes to merge whichever tree leads, or expects a daemon back that may have some.
+    pub(crate) is_merging: bool,
+}
+
 /// What a member says about its tree before a synchronization.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Claim {
@@ -119,6 +142,32 @@ pub(crate) struct Claim {
     /// Whether this member has lost its lease for being slow. It follows `reports`. A member whose claim ends before it
     /// expects the updates from the leader.
     pub(crate) is_slow: Option<bool>,
+    /// It follows `is_slow`. A member whose claim ends before it hands no lead over, and does not say when it has
+    /// merged.
+    pub(crate) activity: Option<Activity>,
+    /// If the tree has offline changes, and that record of them. It follows `activity`.
+    pub(crate) departure: Option<Departure>,
+}
+
+impl Departure {
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
+        out.put_u64_le(self.base);
+        out.put_u8(self.has_erased.into());
+        put_list(out, &self.destroyed, |out, id| out.put_u32_le(*id));
+        put_list(out, &self.replaced, |out, (path, inode)| {
+            out.put_u32_le(*path);
+            out.put_u64_le(*inode);
+        });
+    }
+
+    pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        Ok(Self {
+            base: reader.u64()?,
+            has_erased: reader.u8()? != 0,
+            destroyed: list(reader, Reader::u32)?,
+            replaced: list(reader, |it| Ok((it.u32()?, it.u64()?)))?,
+        })
+    }
 }
 
 impl Lineage {
@@ -241,6 +290,14 @@ impl Claim {
                     out.put_u64_le(*version);
                 });
                 out.extend(self.is_slow.map(u8::from));
+                if let (Some(_), Some(activity)) = (self.is_slow, self.activity) {
+                    out.put_u8(
+                        u8::from(activity.is_serving)
+                            | u8::from(activity.is_merging) << 1
+                            | u8::from(self.departure.is_some()) << 2,
+                    );
+                    self.departure.iter().for_each(|it| it.encode(&mut out));
+                }
             }
         }
         out.freeze()
@@ -248,7 +305,7 @@ impl Claim {
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let reader = &mut Reader::new(bytes);
-        Ok(Self {
+        let mut claim = Self {
             nonce: reader.u64()?,
             version: reader.u64()?,
             mtime: reader.u32()?,
@@ -280,7 +337,18 @@ impl Claim {
                 0 => None,
                 _ => Some(reader.u8()? != 0),
             },
-        })
+            activity: None,
+            departure: None,
+        };
+        if let Ok(flags) = reader.u8() {
+            claim.activity = Some(Activity {
+                is_serving: flags & 1 != 0,
+                is_merging: flags & 2 != 0,
+            });
+            let departure = (flags & 4 != 0).then(|| Departure::decode(reader));
+            claim.departure = departure.transpose()?;
+        }
+        Ok(claim)
     }
 }
 
@@ -348,6 +416,16 @@ mod tests {
             proven: 22,
             reports: vec![(23, 24)],
             is_slow: Some(true),
+            activity: Some(Activity {
+                is_serving: false,
+                is_merging: true,
+            }),
+            departure: Some(Departure {
+                base: 25,
+                has_erased: true,
+                destroyed: [26].into(),
+                replaced: [(27, 28)].into(),
+            }),
         }
     }
 
@@ -397,9 +475,9 @@ mod tests {
         for len in 0..bytes.len() {
             let claim = Claim::decode(bytes.slice(..len)).ok();
             let expected = match bytes.len() - len {
-                1 | 17 | 25 | 41 => Some((Some(17), Some(19))),
-                45 => Some((Some(17), None)),
-                53 => Some((None, None)),
+                34 | 35 | 51 | 59 | 75 => Some((Some(17), Some(19))),
+                79 => Some((Some(17), None)),
+                87 => Some((None, None)),
                 _ => None,
             };
             assert_eq!(claim.map(|it| (it.committed, it.newest)), expected, "{len}");

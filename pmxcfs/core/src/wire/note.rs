@@ -345,6 +345,8 @@ mod tests {
                 degrades: true,
             },
             Note::Control(Control::Away),
+            Note::Control(Control::Merging),
+            Note::Control(Control::Merged { version: 6 }),
             Note::Control(Control::Disk { has_failed: true }),
             Note::Control(Control::Probe {
                 count: 3,

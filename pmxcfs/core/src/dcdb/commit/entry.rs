@@ -32,6 +32,8 @@ impl Committer {
             grace_ends,
         });
         self.notes.begin(version);
+        let nodes = self.dfsm.members().map(|member| member.node);
+        self.liveness.handle_met(nodes);
         self.merging.wake();
     }
 
@@ -54,8 +56,8 @@ impl Committer {
         if kind == Kind::Minority {
             let has_copy = |node: &u32| session.members().any(|member| member.node == *node);
             let is_whole = self.quorum.ring.iter().all(has_copy);
-            let is_expecting = Some(now.at) < self.liveness.expected_back();
-            let has_waited = now.at >= entry.grace_ends && (!is_expecting || self.is_degraded());
+            let has_waited =
+                now.at >= entry.grace_ends && (!self.expects_changes(now) || self.is_degraded());
             if !self.quorum.is_quorate || !(is_whole || has_waited) {
                 return;
             }

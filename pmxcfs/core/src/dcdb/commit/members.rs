@@ -16,6 +16,7 @@ impl Committer {
             callers: &self.callers,
             entry: self.entry,
             is_quorate: self.quorum.is_quorate,
+            is_merging: self.merging.is_unfinished(),
         }
     }
 
@@ -26,6 +27,7 @@ impl Committer {
             callers: &self.callers,
             entry: self.entry,
             is_quorate: self.quorum.is_quorate,
+            is_merging: self.merging.is_unfinished(),
         };
         input(&mut self.liveness, facts);
         while let Some(decision) = self.liveness.poll() {
@@ -86,6 +88,11 @@ impl Committer {
         self.settle(now);
         let is_ready = self.is_ready;
         let is_left_alone = self.liveness.is_left_alone(self.facts(), members);
+        let is_gone = |old: &MemberId| members.iter().all(|member| member.node != old.node);
+        for member in Vec::from_iter(self.members().filter(is_gone)) {
+            let state = (self.awaited_merges.contains(member), is_ready);
+            self.consult(|liveness, facts| liveness.handle_gone(now.at, facts, member, state));
+        }
         self.consult(|liveness, facts| {
             liveness.handle_membership(members, joined);
             if members.len() > 1 && members.contains(&facts.dfsm.own()) {
@@ -125,6 +132,7 @@ impl Committer {
                 }
                 self.liveness.set_lease(from, lease);
             }
+            Control::Merged { version } => self.awaited_merges.finished(from, version),
             // This member leaves even if the others ignore the note, because its sender has stopped waiting.
             Control::Exclude { member, .. } if member == own => self.leave_excluded(now, from),
             Control::Exclude { member, among } => {

@@ -30,9 +30,22 @@ pub(super) struct Merging {
     step: u64,
     /// Whether callers wait, so that their changes follow the merged ones.
     is_active: bool,
+    /// Whether this member has given up a tree whose changes it can still apply or list.
+    is_unfinished: bool,
 }
 
 impl Merging {
+    pub(super) fn new(queue: &MergeQueue) -> Self {
+        Self {
+            is_unfinished: queue.has_changes(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn is_unfinished(&self) -> bool {
+        self.is_unfinished
+    }
+
     pub(super) fn is_active(&self) -> bool {
         self.is_active
     }
@@ -58,6 +71,7 @@ impl Merging {
             self.state = State::Ready;
         }
         queue.interrupted();
+        self.is_unfinished = queue.has_changes();
     }
 
     pub(super) fn is_current(&self, who: Who) -> bool {
@@ -90,7 +104,22 @@ impl Merging {
 }
 
 impl Committer {
+    /// Takes the steps of the merge that are possible, and shows its result once it has finished.
     pub(super) fn merge(&mut self, now: Now) {
+        let app = self.dfsm.app();
+        if app.merge_queue().has_news(app.tree()) {
+            self.merging.wake();
+        }
+        self.take_steps(now);
+        let queue = self.dfsm.app().merge_queue();
+        let is_stuck = matches!(self.merging.state, State::Idle(_)) && !queue.is_waiting();
+        if self.merging.is_unfinished && (is_stuck || !queue.has_changes()) {
+            self.merging.is_unfinished = false;
+            self.publish();
+        }
+    }
+
+    fn take_steps(&mut self, now: Now) {
         if self.dfsm.app().merge_queue().is_empty() && !self.merging.is_active {
             return;
         }

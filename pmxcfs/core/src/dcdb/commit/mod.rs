@@ -18,6 +18,7 @@
 //! | `pace`, `pieces` | how fast a leader sends its tree; how a long message is split and put together |
 //! | `publisher` | which tree readers see |
 //! | `merging` | the steps by which offline changes reach the cluster |
+//! | `readiness` | when this node gets its write bits |
 //!
 //! What counts as committed, confirmed and durable is in `dcdb::session`.
 
@@ -30,6 +31,8 @@ macro_rules! ensure {
     };
 }
 
+#[doc(hidden)]
+pub mod abandoned;
 mod backoff;
 mod callers;
 mod direct;
@@ -45,6 +48,7 @@ mod pace;
 mod paths;
 mod pieces;
 mod publisher;
+mod readiness;
 #[cfg(test)]
 mod tests;
 #[doc(hidden)]
@@ -61,6 +65,7 @@ use bytes::Bytes;
 use self::{
     callers::Callers, direct::Direct, disk::Disk, liveness::Liveness, membership::GroupMembership,
     merging::Merging, notes::ProgressSender, pieces::Pieces, publisher::Publisher,
+    readiness::AwaitedMerges,
 };
 pub use self::{
     disk::Job,
@@ -83,10 +88,10 @@ use super::{
 pub use crate::wire::direct::Endpoint;
 use crate::{
     dfsm::{Dfsm, Mode},
-    group::{McastError, NodeList},
+    group::{McastError, NodeInfo, NodeList},
     memdb::Tree,
     merge::MergeQueue,
-    wire::{MemberId, dfsm::Message, fuse_msg::FuseMessage, piece::Lane},
+    wire::{MemberId, dfsm::Message, fuse_msg::FuseMessage, lineage::Activity, piece::Lane},
 };
 
 /// How long it may take to order and confirm a change, if nothing else moves meanwhile.
@@ -147,6 +152,7 @@ pub struct Committer {
     liveness: Liveness,
     pieces: Pieces,
     merging: Merging,
+    awaited_merges: AwaitedMerges,
     entry: Option<SessionEntry>,
     quorum: QuorumState,
     nodes: NodeList,
@@ -166,6 +172,7 @@ impl Committer {
     pub fn new(now: Now, node_name: &str, tree: Tree, rows: &[LedgerRow], seed: u64) -> Self {
         let (stored, standing) = Ledger::load(tree.clone(), rows);
         let queue = MergeQueue::load(ledger::unmerged(rows));
+        let merging = Merging::new(&queue);
         let replica = Replica::new(tree.clone(), now.steady);
         let participant = Participant::new(replica, standing, queue, seed);
         let own = participant.own();
@@ -179,7 +186,8 @@ impl Committer {
             direct: Direct::default(),
             liveness: Liveness::default(),
             pieces: Pieces::default(),
-            merging: Merging::default(),
+            merging,
+            awaited_merges: AwaitedMerges::default(),
             entry: None,
             quorum: QuorumState::default(),
             nodes: NodeList::default(),
@@ -219,7 +227,7 @@ impl Committer {
     pub fn handle_quorum(&mut self, now: Now, quorum: QuorumState) {
         self.settle(now);
         let was_quorate = self.quorum.is_quorate;
-        self.liveness.handle_quorum(quorum.is_quorate);
+        self.liveness.handle_quorum(quorum.is_quorate, &quorum.ring);
         self.quorum = quorum;
         self.admit(false);
         if !self.quorum.is_quorate {
@@ -247,6 +255,9 @@ impl Committer {
     pub fn handle_nodes(&mut self, now: Now, nodes: NodeList) {
         let votes = Votes(nodes.nodes.iter().map(|it| (it.id, it.votes)).collect());
         self.dfsm.app_mut().set_votes(nodes.config_version, votes);
+        let name = |node: &NodeInfo| node.name.split('.').next().unwrap_or_default().to_owned();
+        let names = nodes.nodes.iter().map(|node| (node.id, name(node)));
+        self.dfsm.app_mut().set_names(names.collect());
         self.nodes = nodes;
         self.notes.has_resynced = false;
         self.resync_if_votes_changed(now);
@@ -296,10 +307,14 @@ impl Committer {
                 self.pieces.pace(Lane::Update).returned(now.at);
             }
         }
-        // The message may start a synchronization, and this member's claim must say whether it is slow.
+        // The message may start a synchronization, and so need this member's claim.
+        let activity = Activity {
+            is_serving: self.is_ready,
+            is_merging: self.expects_changes(now),
+        };
         self.dfsm
             .app_mut()
-            .set_slow(self.liveness.is_on_probation());
+            .describe(self.liveness.is_on_probation(), activity);
         self.admit(self.is_alone_and_inactive());
         self.drive(now, |dfsm| dfsm.handle_message(now.steady, from, &message));
         self.admit(false);
@@ -340,7 +355,7 @@ impl Committer {
         self.exchange_directly(now);
         self.send_progress(now);
         self.watch_members(now);
-        self.update_ready();
+        self.update_ready(now);
         // Notes go before changes, and changes before the leader's updates, which can take long.
         self.flush(now, send);
         self.send_parked(now, send);
@@ -392,17 +407,6 @@ impl Committer {
         self.callers.validate(version)?;
         self.disk.validate()?;
         self.liveness.validate(self.facts())
-    }
-
-    fn update_ready(&mut self) {
-        let is_shown = self
-            .entry
-            .is_some_and(|entry| self.progress().shown >= entry.start);
-        let is_busy = !self.has_current_reads() || self.merging.is_active();
-        if !self.is_ready && is_shown && self.quorum.is_quorate && !is_busy {
-            self.is_ready = true;
-            self.publish();
-        }
     }
 
     /// Whether this node has quorum and shows the tree of the quorate partition. Both are required, because programs
@@ -593,6 +597,9 @@ impl Committer {
                     // A legacy member answers its caller without waiting for a commit, so show the change at once.
                     self.publisher.unconfirmed_until = version;
                 }
+                if self.awaited_merges.contains(from) {
+                    self.callers.moved(now.at);
+                }
                 self.note_delivery(now, from, route, version);
                 if let Some(count) = own {
                     self.delivered(now, count, delivery.result, version);
@@ -622,6 +629,15 @@ impl Committer {
             Event::Polled(from, version) => self.handle_poll(from, version),
             Event::Control(from, control) => self.handle_control(now, from, control),
             Event::Switch { from, degrades } => self.switch_session(now, from, degrades),
+            Event::Elected {
+                mergers,
+                has_serving_majority,
+            } => {
+                self.awaited_merges = AwaitedMerges::new(mergers, self.dfsm.own());
+                if has_serving_majority {
+                    self.liveness.expect_nobody();
+                }
+            }
             Event::Began(version) => {
                 self.begin(now, version);
                 self.outputs.push_back(Output::Synchronized);
@@ -629,6 +645,7 @@ impl Committer {
             Event::Switched(version) => self.begin(now, version),
             Event::Refused { is_tie } => self.refuse(is_tie),
             Event::Foreign(member) => {
+                self.liveness.handle_met([member.node].into_iter());
                 let text = format!(
                     "the host at the address of {} has the database of another cluster, or of a \
                      standalone node; it is refused and changes nothing",
@@ -645,6 +662,9 @@ impl Committer {
         self.outlast_tree(tree.root().version, is_continued, lacks_nothing);
         self.merging
             .interrupt(self.dfsm.app_mut().merge_queue_mut());
+        if self.merging.is_unfinished() && self.is_ready {
+            self.consult(|liveness, _| liveness.handle_merging());
+        }
         self.disk.replaced();
         self.publisher.replaced(tree, is_continued);
         if let Some(text) = warning {

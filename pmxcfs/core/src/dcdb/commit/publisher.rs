@@ -1,4 +1,7 @@
 //! Which tree readers see: the working tree as far as it is committed.
+//!
+//! A member that takes the leader's tree and has changes to merge withholds that tree until they have arrived. Its
+//! readers wait if it has write bits, and otherwise keep the old tree.
 
 use std::collections::VecDeque;
 
@@ -31,6 +34,8 @@ struct HeldConf {
 pub(super) struct Publisher {
     pending: VecDeque<Pending>,
     published: Tree,
+    /// Whether the shell has yet to get `published`.
+    is_withheld: bool,
     /// Generation and version of the tree that all readers see.
     shown: (u64, u64),
     /// Changes of legacy members up to this version do not wait for a commit.
@@ -47,6 +52,7 @@ impl Publisher {
         Self {
             pending: VecDeque::new(),
             published: tree.clone(),
+            is_withheld: false,
             shown: place(tree),
             unconfirmed_until: 0,
             held_conf: None,
@@ -56,6 +62,10 @@ impl Publisher {
 
     pub(super) fn is_empty(&self) -> bool {
         self.pending.is_empty() && self.shown == place(&self.published)
+    }
+
+    pub(super) fn is_withheld(&self) -> bool {
+        self.is_withheld
     }
 
     pub(super) fn tree(&self) -> &Tree {
@@ -147,7 +157,10 @@ impl Committer {
     pub fn begin_with(&mut self, shown: &Tree) {
         self.publisher = Publisher::new(shown);
         self.publisher.replaced(self.tree().clone(), false);
-        self.dfsm.app_mut().restore_shown(shown);
+        // Amid a merge, it may be the tree that this member has given up.
+        if !self.merging.is_unfinished() {
+            self.dfsm.app_mut().restore_shown(shown);
+        }
     }
 
     /// The `corosync.conf` to write to the host at the start. If the host has a file already (`has_own`), the tree's is
@@ -196,10 +209,22 @@ impl Committer {
         // In a minority's session, the tree that the daemon started with counts as shown only once the node reports
         // quorum or merges.
         let mut is_seen = !is_minority || self.is_ready || self.merging.is_active();
+        // A merge needs the disk. Without it the node is read-only, and its readers follow the cluster.
+        let withholds = self.merging.is_unfinished() && self.disk.trouble().is_none();
         while let Some(publication) = publisher.take(version) {
             is_seen = true;
             app.mark_shown(publisher.tree());
-            self.outputs.push_back(Output::Publish(publication.into()));
+            publisher.is_withheld |= withholds && publication.changes.is_none();
+            if !publisher.is_withheld {
+                self.outputs.push_back(Output::Publish(publication.into()));
+            }
+        }
+        if publisher.is_withheld && !withholds {
+            publisher.is_withheld = false;
+            let (tree, changes) = (publisher.tree().clone(), None);
+            self.callers.sync_at_least(publisher.version());
+            self.outputs
+                .push_back(Output::Publish(Publication { tree, changes }.into()));
         }
         if is_seen && publisher.generation() == app.tree().generation() {
             let shown = publisher.version().min(committed);

@@ -19,7 +19,7 @@ use crate::{
     wire::{
         MemberId,
         index::{IndexEntry, MemdbIndex},
-        lineage::Claim,
+        lineage::{Activity, Claim},
     },
 };
 
@@ -38,6 +38,7 @@ pub(in crate::dcdb) struct Candidacy {
     reports: Option<(u64, Vec<(u32, u64)>)>,
     /// See [`Claim::is_slow`].
     is_slow: bool,
+    activity: Activity,
 }
 
 /// The outcome of an election, until this member has the leader's tree.
@@ -76,6 +77,10 @@ impl Candidacy {
 
     pub(in crate::dcdb) fn set_slow(&mut self, is_slow: bool) {
         self.is_slow = is_slow;
+    }
+
+    pub(in crate::dcdb) fn activity_mut(&mut self) -> &mut Activity {
+        &mut self.activity
     }
 
     /// Sets the nodes that share a majority's tree with this member; empty if this member has no such tree.
@@ -169,6 +174,8 @@ impl Candidacy {
                 _ => Vec::new(),
             },
             is_slow: Some(self.is_slow),
+            activity: Some(self.activity),
+            departure: standing.departure().cloned(),
         }
     }
 }
@@ -322,6 +329,8 @@ impl Election {
                     && self.claim(own).is_some_and(is_takeover),
                 earlier_mergers: self.earlier_mergers(own),
                 has_receipts: self.has_current_rules(),
+                has_older_status: self.is_served(own) && !self.is_served(leader),
+                members: self.members.iter().map(|(member, _)| member.node).collect(),
             },
             cluster: named.map_or(session | 1, |it| it.lineage.cluster),
             nodes,

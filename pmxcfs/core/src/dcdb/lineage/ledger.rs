@@ -19,7 +19,7 @@ use crate::{
     wire::{
         DecodeError, Reader,
         index::UpdateEntry,
-        lineage::{Lineage, Offline, Trust},
+        lineage::{Departure, Lineage, Offline, Trust},
     },
 };
 
@@ -30,6 +30,8 @@ const BASE: u8 = 3;
 const UNMERGED: u8 = 4;
 /// By inode, like `BASE`.
 const BEFORE_LOCAL: u8 = 5;
+/// Begins with the name of the tree, since earlier releases leave the row as it is.
+const DEPARTURE: u8 = 6;
 
 /// What a database holds.
 #[derive(Clone, Debug)]
@@ -40,6 +42,7 @@ pub(in crate::dcdb) struct Ledger {
     lineage: Option<Lineage>,
     /// The roots of the trees that the rows of `BASE` and `BEFORE_LOCAL` lead back to.
     bases: [Option<Root>; 2],
+    has_departure: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -170,6 +173,7 @@ impl Ledger {
             tree,
             lineage: None,
             bases: [None; 2],
+            has_departure: value(DEPARTURE).is_some(),
         };
         let mut standing = Standing::default();
         let version = ledger.tree.root().version;
@@ -185,6 +189,7 @@ impl Ledger {
                 standing.before_local = seal
                     .before_local
                     .and_then(|root| base_of(&ledger.tree, root, BEFORE_LOCAL, rows));
+                standing.departure = value(DEPARTURE).and_then(|row| ledger.departure_in(row));
                 standing.mark_committed(seal.committed);
                 standing.watermarks.proven = seal.proven;
                 standing.lineage = lineage.clone();
@@ -198,6 +203,17 @@ impl Ledger {
             _ => standing.lineage.trust = Trust::Unverified { until: 0 },
         }
         (ledger, standing)
+    }
+
+    fn name(&self) -> u64 {
+        name_of(self.sum, self.tree.root().version)
+    }
+
+    /// The record in a row, if that was written with this tree.
+    fn departure_in(&self, row: Bytes) -> Option<Departure> {
+        let reader = &mut Reader::new(row);
+        reader.u64().ok().filter(|name| *name == self.name())?;
+        Departure::decode(reader).ok()
     }
 
     /// Whether the database has a lineage.
@@ -221,6 +237,7 @@ impl Ledger {
             sum: self.sum,
             lineage: Some(standing.lineage.clone()),
             bases: bases_of(standing).map(|(_, base)| base.map(Tree::root)),
+            has_departure: standing.departure().is_some(),
         };
         for (old, new) in differences(&self.tree, tree) {
             for entry in old.iter().chain(&new) {
@@ -241,6 +258,13 @@ impl Ledger {
         }
         if next.lineage != self.lineage {
             edits.push(put(LINEAGE, 0, standing.lineage.encode()));
+        }
+        if let Some(departure) = standing.departure() {
+            let mut row = BytesMut::from(&next.name().to_le_bytes()[..]);
+            departure.encode(&mut row);
+            edits.push(put(DEPARTURE, 0, row.freeze()));
+        } else if self.has_departure {
+            edits.push(LedgerEdit::Clear(DEPARTURE));
         }
         let seal = Seal {
             version: tree.root().version,
@@ -310,9 +334,9 @@ mod tests {
             write(&mut base, path, "old");
         }
         let (mut ledger, mut standing) = Ledger::load(base.clone(), &[]);
-        let (lineage, kept) = (&mut standing.lineage, &mut standing.base);
+        let lineage = &mut standing.lineage;
         (lineage.cluster, lineage.trust, lineage.is_detached) = (7, Trust::Verified, true);
-        lineage.go_offline(OfflineKind::Local, &base, kept);
+        standing.go_offline(OfflineKind::Local, &base);
         let (mut tree, mut rows) = (base.clone(), BTreeMap::new());
         for (path, text) in [("a", "new"), (TREE_NAME, conf)] {
             write(&mut tree, path, text);
@@ -334,6 +358,26 @@ mod tests {
         let standing = Ledger::load(tree, &rows).1;
         assert_eq!(standing.lineage.trust, Trust::Verified);
         assert_eq!(standing.base.unwrap(), base);
+    }
+
+    /// An earlier release goes on with offline changes, and leaves the row alone.
+    #[test]
+    fn departure_counts_only_with_the_tree_that_it_was_written_with() {
+        let (base, mut tree, rows) = changed_offline("new");
+        let (ledger, standing) = Ledger::load(tree.clone(), &rows);
+        assert_eq!(standing.departure(), Some(&Departure::new(&base)));
+        write(&mut tree, "d", "later");
+        let mut rows = rows;
+        for edit in ledger.next(&tree, &standing).1 {
+            if let LedgerEdit::Put(row @ LedgerRow { kind: SEAL, .. }) = edit {
+                rows.insert(0, row);
+            }
+        }
+        let standing = Ledger::load(tree, &rows).1;
+        assert_eq!(
+            (standing.lineage.trust, standing.departure()),
+            (Trust::Verified, None)
+        );
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! Invariant: only the transitions of [`Standing`] change a lineage.
 
 pub(super) mod candidacy;
+mod departure;
 pub(super) mod election;
 pub(super) mod ledger;
 pub(super) mod offline;
@@ -11,6 +12,8 @@ mod returning;
 mod spans;
 mod watermarks;
 
+use std::collections::BTreeSet;
+
 use self::{
     candidacy::Elected,
     returning::{Leader, LocalTree, MergePlan},
@@ -18,9 +21,9 @@ use self::{
 };
 use crate::{
     confwatch::TREE_NAME,
-    memdb::{Tree, TreeEntry},
-    merge::{Divergence, MergeQueue, Rows, Scope, Stretch, Uncertainty, lost_receipts},
-    wire::lineage::{Lineage, Offline, OfflineKind, Span, Trust},
+    memdb::{Digest, GuestPath, Tree, TreeEntry},
+    merge::{Divergence, MergeQueue, Returner, Rows, Scope, Stretch, Uncertainty, lost_receipts},
+    wire::lineage::{Departure, Lineage, Offline, OfflineKind, Span, Trust},
 };
 
 const WITHDRAWN: &str = "this node's tree may hold changes that the cluster does not have; it takes \
@@ -34,6 +37,11 @@ pub(super) struct Standing {
     base: Option<Tree>,
     /// The tree before the changes of local mode, if those follow other offline changes.
     before_local: Option<Tree>,
+    /// The record of the offline changes, unless an earlier release has made some of them.
+    departure: Option<Departure>,
+    /// The ID of this node, and the locks and temporary files that it had when its host booted.
+    node: u32,
+    abandoned: BTreeSet<Digest>,
     watermarks: Watermarks,
     /// The tree at the version `maybe_confirmed`, once this member has accepted offline changes.
     shown: Option<Tree>,
@@ -68,6 +76,32 @@ pub(super) struct SetAside {
 impl Standing {
     pub(super) fn lineage(&self) -> &Lineage {
         &self.lineage
+    }
+
+    pub(super) fn set_node(&mut self, node: u32) {
+        self.node = node;
+    }
+
+    pub(super) fn set_abandoned(&mut self, digests: BTreeSet<Digest>) {
+        self.abandoned = digests;
+    }
+
+    /// The record of the offline changes, if the tree has any.
+    fn departure(&self) -> Option<&Departure> {
+        self.lineage.offline.and(self.departure.as_ref())
+    }
+
+    /// What a merge needs to know of this node, if it takes the tree of that leader.
+    fn returner(&self, leader: &Leader) -> Returner {
+        let destroyed = self.departure().map(|it| it.destroyed.clone());
+        Returner {
+            id: self.node,
+            members: leader.members.clone(),
+            has_newer_status: leader.has_older_status,
+            abandoned: self.abandoned.clone(),
+            destroyed: destroyed.unwrap_or_default(),
+            replaced: self.departure().map(|it| it.replaced.clone()),
+        }
     }
 
     /// The sessions that have made the tree.
@@ -180,6 +214,7 @@ impl Standing {
             Some(claim) => {
                 let answered = claim.maybe_confirmed.min(version);
                 self.watermarks.maybe_confirmed = answered.max(self.watermarks.committed);
+                self.departure = claim.departure;
                 claim.lineage
             }
             None => Lineage {
@@ -199,7 +234,7 @@ impl Standing {
         if lineage.offline != own.offline {
             self.base = None;
         }
-        lineage.promised = lineage.promised.max(own.promised);
+        lineage.promised = lineage.promised.max(own.promised).max(lineage.term);
         lineage.is_mixed |= peers == MinorityPeers::Legacy;
         lineage.is_shared |= peers != MinorityPeers::None;
         if let Some(term) = term {
@@ -257,7 +292,7 @@ impl Standing {
         self.leave_unproven(tree);
         // If the ring broke, the nodes beyond the break may have other changes under the same versions.
         if let Some(shown) = shown.filter(|_| self.lineage.offline.is_none()) {
-            self.lineage.go_offline(kind, shown, &mut self.base);
+            self.go_offline(kind, shown);
         }
         // Another member may have made offline changes in this session before this one accepted any.
         let has_changes = self
@@ -272,6 +307,18 @@ impl Standing {
         }
         // This session answers the callers of the changes that the last one left uncommitted.
         self.mark_shown(tree);
+    }
+
+    /// Notes that offline changes of this kind follow `tree`. If they are the first, `tree` becomes their base.
+    fn go_offline(&mut self, kind: OfflineKind, tree: &Tree) {
+        let offline = self.lineage.offline.get_or_insert_with(|| {
+            (self.base, self.departure) = (Some(tree.clone()), Some(Departure::new(tree)));
+            Offline {
+                kind,
+                base: tree.root().version,
+            }
+        });
+        offline.kind = offline.kind.max(kind);
     }
 
     /// The running majority continues without this member.
@@ -312,7 +359,18 @@ impl Standing {
             OfflineKind::Tentative
         };
         let kind = self.accepted.unwrap_or(least);
-        self.lineage.go_offline(kind, before, &mut self.base);
+        self.go_offline(kind, before);
+    }
+
+    /// Records what an offline change has removed. `is_owner`: whether its writer is entitled to delete that guest.
+    pub(super) fn note_removals(
+        &mut self,
+        trees: (&Tree, &Tree),
+        is_owner: impl Fn(&GuestPath) -> bool,
+    ) {
+        if let (Some(departure), Some(offline)) = (&mut self.departure, self.lineage.offline) {
+            departure.has_erased |= departure.note_removals(offline.base, trees, is_owner);
+        }
     }
 
     /// Records which changes of a majority's session are unproven. Called when the tree is changed offline or given up,
@@ -341,13 +399,24 @@ impl Standing {
     pub(super) fn change_locally(&mut self, session: u64, before: &Tree) {
         self.leave_unproven(before);
         match self.lineage.offline {
-            None => self
-                .lineage
-                .go_offline(OfflineKind::Local, before, &mut self.base),
+            None => self.go_offline(OfflineKind::Local, before),
             Some(offline) if offline.kind == OfflineKind::Local => {}
             Some(_) => drop(self.before_local.get_or_insert_with(|| before.clone())),
         }
         self.change(session, before.root().version);
+    }
+
+    /// Records what a change in local mode has removed. It has no writer, so a guest counts as taken over if it has
+    /// been moved.
+    pub(super) fn note_local_removals(&mut self, trees: (&Tree, &Tree)) {
+        let base = self.before_local.as_ref().or(self.base.as_ref());
+        let was_moved = |guest: &GuestPath| {
+            let earlier = base.and_then(|base| base.guests().get(guest.id));
+            earlier.is_some_and(|it| it.node != guest.node)
+        };
+        if let (Some(departure), Some(offline)) = (&mut self.departure, self.lineage.offline) {
+            departure.note_removals(offline.base, trees, was_moved);
+        }
     }
 
     /// Readers are shown this tree, so its callers may be answered.
@@ -412,6 +481,7 @@ impl Standing {
         now: u32,
     ) -> Option<(Tree, SetAside)> {
         let has_local_changes = self.has_local_changes();
+        let returner = self.returner(&Leader::default());
         let before_local = self.before_local.take();
         let is_unordered = |offline: &Offline| offline.kind <= OfflineKind::Local;
         let unordered = self.base.take_if(|_| {
@@ -440,6 +510,7 @@ impl Standing {
                 past: &self.past(tree),
                 lost_receipts: self.lineage.lost_receipts,
                 caution: None,
+                node: &returner,
             };
             aside.rows = queue.add(&divergence, now);
             aside.warning = Some(MergePlan::merging(queue.len()));
@@ -515,6 +586,7 @@ impl Standing {
                 past: &self.past(old),
                 lost_receipts: self.lineage.lost_receipts,
                 caution: plan.caution,
+                node: &self.returner(leader),
             };
             rows.extend(queue.add(&divergence, now));
             rows.extend(queue.wait_for(earlier, new));

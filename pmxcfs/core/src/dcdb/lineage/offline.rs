@@ -58,6 +58,7 @@ impl Storage for OfflineStorage {
         changes.iter().for_each(|change| tree.redo(change));
         let mut standing = self.standing.clone();
         standing.change_locally(self.session, &self.ledger.tree);
+        standing.note_local_removals((&self.ledger.tree, &tree));
         let (ledger, edits) = self.ledger.next(&tree, &standing);
         self.storage.commit_with(changes, &edits)?;
         (self.ledger, self.standing) = (ledger, standing);

@@ -29,6 +29,10 @@ pub(in crate::dcdb) struct Leader {
     pub(in crate::dcdb) earlier_mergers: usize,
     /// Whether all members that make claims leave receipts of their merges.
     pub(in crate::dcdb) has_receipts: bool,
+    /// Whether this member's tree was being served until now, and the leader's was not.
+    pub(in crate::dcdb) has_older_status: bool,
+    /// The nodes in the session.
+    pub(in crate::dcdb) members: Vec<u32>,
 }
 
 impl Leader {
@@ -212,6 +216,7 @@ fn caution(case: Case, last_online: u64, leader: &Leader, estimate: u64) -> Opti
         let proven = leader.claim.as_ref().filter(|_| fork.next_term.is_none());
         proven.map_or(0, |it| it.proven).max(estimate) < fork.version
     };
+    let mut new_after = u64::MAX;
     let (until, reason) = match case {
         Case::LeftOpen(_) => (
             u64::MAX,
@@ -222,10 +227,13 @@ fn caution(case: Case, last_online: u64, leader: &Leader, estimate: u64) -> Opti
             "the node was away for too long to know whether the cluster has had this change",
         ),
         // This member's base is older than the fork, so it does not show which paths existed at the fork.
-        Case::Ahead(fork) if fork.version > last_online && fork.has_other_gone_on => (
-            u64::MAX,
-            "it may replace a file that the node had in common with the cluster, which has deleted it",
-        ),
+        Case::Ahead(fork) if fork.version > last_online && fork.has_other_gone_on => {
+            new_after = fork.session_end;
+            (
+                u64::MAX,
+                "it may replace a file that the node had in common with the cluster, which has deleted it",
+            )
+        }
         // A dropout has missed changes, so it has the later ones under lower versions than the cluster.
         Case::Ahead(fork) if may_be_dropout(fork) => (
             fork.session_end,
@@ -233,7 +241,11 @@ fn caution(case: Case, last_online: u64, leader: &Leader, estimate: u64) -> Opti
         ),
         _ => return None,
     };
-    Some(Caution { until, reason })
+    Some(Caution {
+        until,
+        new_after,
+        reason,
+    })
 }
 
 /// The sessions and versions that identify the changes to merge, for the receipt.

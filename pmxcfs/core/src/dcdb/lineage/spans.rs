@@ -3,9 +3,8 @@
 //! Invariant: a session and a proven version name the same tree on every node.
 
 use crate::{
-    memdb::Tree,
     merge::Stretch,
-    wire::lineage::{Lineage, Offline, OfflineKind, Span},
+    wire::lineage::{Lineage, Offline, Span},
 };
 
 /// How many spans a lineage keeps.
@@ -69,18 +68,6 @@ impl Lineage {
         let spans = &self.spans;
         self.unproven
             .retain(|session, _| spans.iter().any(|span| span.session == *session));
-    }
-
-    /// Notes that offline changes of this kind follow `tree`. If they are the first, `tree` becomes their base.
-    pub(super) fn go_offline(&mut self, kind: OfflineKind, tree: &Tree, base: &mut Option<Tree>) {
-        let offline = self.offline.get_or_insert_with(|| {
-            *base = Some(tree.clone());
-            Offline {
-                kind,
-                base: tree.root().version,
-            }
-        });
-        offline.kind = offline.kind.max(kind);
     }
 
     /// The spans of a tree with this version, each with its last version.
@@ -218,6 +205,7 @@ impl Lineage {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::lineage::OfflineKind;
 
     fn lineage(spans: impl IntoIterator<Item = (u64, u64)>) -> Lineage {
         let mut lineage = Lineage::default();

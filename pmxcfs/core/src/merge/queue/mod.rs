@@ -19,7 +19,7 @@ use super::change::{OfflineChange, Phase, State};
 use super::companions::{Disputed, is_companion, reassigned};
 use super::conflicts::{self, ConflictPlanner, Need};
 use super::decide::{UNCERTAIN, Verdict, decide};
-use super::paths::{CONF, RECEIPTS, guest_elsewhere};
+use super::paths::{CONF, RECEIPTS, guest_elsewhere, is_volatile};
 use super::receipts::{Receipt, Receipts};
 use super::record::{DIR, Record, Version, is_part};
 use super::{Context, Outcome, Rows, Step, detect};
@@ -133,6 +133,17 @@ impl MergeQueue {
     /// Whether nothing is left to do.
     pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0 && self.batch.is_none()
+    }
+
+    /// Whether changes wait to be applied or listed.
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.changes.is_empty() || !self.conflicts.is_empty()
+    }
+
+    /// Whether the next step may delete this guest, because its owner has.
+    pub(crate) fn destroys(&self, id: u32) -> bool {
+        let mut next = self.changes.values().take(CHUNK);
+        next.any(|change| change.is_by_owner && guest_of(change) == Some(id))
     }
 
     /// Whether a `corosync.conf` waits that this member is about to apply.
@@ -434,7 +445,7 @@ impl MergeQueue {
         let (mut obstacle, next) = (None, self.conflicts.iter().take(CHUNK));
         let pasts = self.pasts(next.clone().map(|(_, change)| change), tree, node);
         for ((row, change), past) in next.zip(pasts) {
-            if past == Past::Merged || is_moot(change, tree) {
+            if past == Past::Merged || is_moot(change, tree) || is_volatile(&change.path) {
                 self.finished.insert(*row, None);
                 continue;
             }

@@ -44,6 +44,12 @@ impl MergeQueue {
         self.batch.as_ref().is_some_and(|batch| batch.earlier > 0)
     }
 
+    /// Whether an earlier member has taken a step since the last [`Self::next`].
+    pub(crate) fn has_news(&self, tree: &Tree) -> bool {
+        self.is_waiting()
+            && tree.find(RECEIPTS).map_or(0, |entry| entry.version) != self.turn.receipts
+    }
+
     /// Ends the wait if the earlier members have finished or stalled.
     pub(super) fn take_turn(&mut self, tree: &Tree) {
         let Some(batch) = self.batch.as_mut().filter(|batch| batch.earlier > 0) else {

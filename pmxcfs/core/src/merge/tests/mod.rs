@@ -5,6 +5,7 @@ mod once;
 mod random;
 mod reassigned;
 mod table;
+mod volatile;
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,9 @@ use bytes::Bytes;
 use super::change::write;
 use super::paths::ancestors;
 use super::record::{self, DATA_SUFFIX, DIR, Record};
-use super::{Context, Divergence, MergeQueue, Outcome, Rows, Scope, Step, Stretch, Uncertainty};
+use super::{
+    Context, Divergence, MergeQueue, Outcome, Returner, Rows, Scope, Step, Stretch, Uncertainty,
+};
 use crate::memdb::{Op, Stamp, Tree};
 
 /// Node ID of the node that returns, n3.
@@ -89,6 +92,7 @@ struct World {
     /// Those before the fork.
     before: Vec<Stretch>,
     node: u32,
+    returner: Returner,
     /// Counts how often the node was restored from an image.
     copy: u64,
     /// The sessions that made the cluster's tree.
@@ -110,6 +114,11 @@ impl World {
             earlier: Vec::new(),
             before: Vec::new(),
             node: OWN,
+            returner: Returner {
+                id: OWN,
+                members: vec![1, 2, OWN],
+                ..Returner::default()
+            },
             copy: 0,
             past: Vec::new(),
         }
@@ -138,6 +147,7 @@ impl World {
             past: &[&self.before[..], &sessions].concat(),
             lost_receipts: None,
             caution: self.caution,
+            node: &self.returner,
         };
         let rows = self.queue.add(&trees, 1000);
         self.save(rows);

@@ -671,6 +671,7 @@ fn conflict_that_the_cluster_may_have_had_is_not_dropped() {
     let part = format!("{DIR}/0123456789abcdef{DATA_SUFFIX}");
     w.offline().put(&part, "kept");
     w.caution = Some(Caution {
+        new_after: u64::MAX,
         until: u64::MAX,
         reason: "unknown",
     });

@@ -195,7 +195,7 @@ fn deletion_of_members_waits() {
 }
 
 #[test]
-fn locks_and_status_files_are_ignored() {
+fn locks_and_status_files_that_cannot_be_merged_leave_no_trace() {
     let mut w = world();
     w.offline().rm("priv/lock/held").mkdir("priv/lock/own");
     w.offline()
@@ -203,6 +203,7 @@ fn locks_and_status_files_are_ignored() {
         .rm("nodes/gone/lrm_status")
         .put("a.tmp.77", "half");
     w.online().put("nodes/n1/lrm_status", "theirs");
+    w.returner.abandoned = crate::merge::held(&w.own);
     w.add(Scope::All, true);
     assert!(w.rows.is_empty());
     w.offline().put("a.tmp.", "without a process ID");
@@ -402,6 +403,7 @@ fn merged_file_is_not_taken_for_its_namesake_in_another_directory() {
             past: &[],
             lost_receipts: None,
             caution: None,
+            node: &w.returner,
         };
         let mut merged = Receipt::default();
         merged.add_file(key_of(b"dir/new"), 1, 1);

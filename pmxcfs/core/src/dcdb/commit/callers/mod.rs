@@ -151,6 +151,18 @@ impl Callers {
         self.moved_at = Some(now);
     }
 
+    /// When something slow last made progress, but not before `since`.
+    pub(super) fn moved_since(&self, since: Instant) -> Instant {
+        self.moved_at.map_or(since, |at| at.max(since))
+    }
+
+    /// What readers have seen here is in the tree only from this version on, so `fsync` must cover that.
+    pub(super) fn sync_at_least(&mut self, version: u64) {
+        for caller in &mut self.syncing {
+            caller.version = caller.version.max(version);
+        }
+    }
+
     /// A synchronization begins.
     pub(super) fn end_session(&mut self) {
         self.held = None;
@@ -450,6 +462,10 @@ impl Committer {
         };
         let has_lease = |member| self.liveness.is_awaited(member);
         let (committed, mut confirmed) = (session.committed(), session.confirmed(has_lease));
+        if self.merging.is_unfinished() {
+            // These are the changes of the merge. Members that merge show nothing before they have finished.
+            confirmed = session.received();
+        }
         if self.disk.trouble().is_none() && !self.disk.is_behind(now.at) {
             confirmed = confirmed.min(self.progress().stored);
         }
@@ -489,8 +505,10 @@ impl Committer {
             let is_slow = trouble.is_some() || now.at >= waiting.since + LAG_TIMEOUT;
             let has_hung = now.at >= waiting.since + HUNG_DISK;
             let durable = if has_hung { by_prompt } else { by_all };
+            // Its caller means the old tree, whose changes have yet to arrive.
+            let is_early = self.publisher.is_withheld() && matches!(waiting.who, Who::Caller(_));
             let result = match &trouble {
-                _ if durable >= waiting.version && (is_here || is_slow) => Ok(0),
+                _ if durable >= waiting.version && (is_here || is_slow) && !is_early => Ok(0),
                 _ if is_cut_off && is_here => {
                     let is_unsure =
                         self.callers.may_be_unsynced || matches!(waiting.who, Who::Merge(..));

@@ -187,7 +187,7 @@ impl Committer {
             && self.publisher.generation() == self.tree().generation()
             && self.group.may_send(now.at)
             && !self.group.has_unsent()
-            && (matches!(who, Who::Merge(..)) || !self.merging.is_active())
+            && (matches!(who, Who::Merge(..)) || !self.lacks_merges(now))
     }
 
     fn message_for(&mut self, proposal: &Proposal) -> Result<FuseMessage, ProposeError> {

@@ -188,6 +188,13 @@ impl Liveness {
         });
     }
 
+    /// This member withholds the tree while it merges, and the others must not wait for that. It comes from another
+    /// partition, so what its kernel has cached is no older than what it has shown until now.
+    pub(crate) fn handle_merging(&mut self) {
+        self.lease.give_up();
+        self.send(Control::Merging);
+    }
+
     pub(super) fn lose_lease(&mut self, now: Instant) {
         let lease = &mut self.lease;
         (lease.is_held, lease.resuming) = (false, None);
@@ -268,7 +275,7 @@ impl Liveness {
         }
         let is_served = lease.probation.is_none_or(|it| now >= it.until);
         let is_member = facts.entry.is_some() && facts.is_quorate;
-        let resumes = is_member && !lease.is_held && is_served;
+        let resumes = is_member && !lease.is_held && is_served && !facts.is_merging;
         let covered = lease.returns.back().map_or(lease.passed, |last| last.count);
         if resumes || is_watch_due || lease.owes_answer || (is_member && covered < lease.wanted) {
             lease.sent += 1;

@@ -5,12 +5,14 @@
 //! | module | keeps |
 //! |---|---|
 //! | `roster` | which members take part, and for which of them callers wait |
+//! | `absent` | which daemons have gone, and are expected back |
 //! | `watch` | for how long each member has held this one up |
 //! | `degraded` | when the members continue with fewer copies than a majority, and when they stop doing so |
 //! | `failed_disks` | which members cannot store, and when this one stays in the group all the same |
 //! | `lease` | this member's read lease, and what its readers wait for without one |
 //! | `stall` | for how long this member has been unable to commit |
 
+mod absent;
 mod degraded;
 mod failed_disks;
 mod lease;
@@ -25,8 +27,8 @@ use std::{
 
 pub use self::lease::Reads;
 use self::{
-    degraded::Degraded, failed_disks::FailedDisks, lease::OwnLease, roster::Roster, stall::Stall,
-    watch::Watch,
+    absent::Absent, degraded::Degraded, failed_disks::FailedDisks, lease::OwnLease, roster::Roster,
+    stall::Stall, watch::Watch,
 };
 use super::{Participant, Session, SessionEntry, callers::Callers};
 use crate::{
@@ -50,6 +52,8 @@ pub(super) struct Facts<'a> {
     pub(super) callers: &'a Callers,
     pub(super) entry: Option<SessionEntry>,
     pub(super) is_quorate: bool,
+    /// Whether readers cannot see the tree of the session before a merge has finished.
+    pub(super) is_merging: bool,
 }
 
 impl<'a> Facts<'a> {
@@ -115,6 +119,7 @@ pub(super) enum Finding {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Liveness {
     roster: Roster,
+    absent: Absent,
     watch: Watch,
     degraded: Degraded,
     failed_disks: FailedDisks,
@@ -142,8 +147,9 @@ impl Liveness {
     }
 
     /// The ring has changed, or its quorum.
-    pub(super) fn handle_quorum(&mut self, is_quorate: bool) {
+    pub(super) fn handle_quorum(&mut self, is_quorate: bool, ring: &[u32]) {
         self.stall = Stall::default();
+        self.absent.handle_ring(ring);
         if !is_quorate {
             self.lease.give_up();
         }
@@ -156,6 +162,7 @@ impl Liveness {
     /// This process is out of the group, and misses what happens there.
     pub(super) fn start_over(&mut self) {
         self.roster.start_over();
+        self.absent.start_over();
         self.lease.start_over();
         self.failed_disks = FailedDisks::default();
     }

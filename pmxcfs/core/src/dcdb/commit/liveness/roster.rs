@@ -19,9 +19,6 @@ use crate::wire::{
     control::{Control, LeaseState},
 };
 
-/// How long a member that has announced its return is waited for.
-const AWAY: Duration = Duration::from_secs(20);
-
 /// The state of a member that has no lease, or is about to lose it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lease {
@@ -29,7 +26,7 @@ pub(super) enum Lease {
     Revoked(Revocation),
     /// Its lease has expired because it was too slow.
     Expired,
-    /// It is read-only until it has the cluster's tree.
+    /// It is read-only until it has the cluster's tree, or its readers wait for its merge.
     Arriving,
 }
 
@@ -61,8 +58,6 @@ pub(super) struct Roster {
     silent: BTreeMap<MemberId, Duration>,
     /// By node, the last process that was excluded, and how often since it last took a lease.
     exclusions: BTreeMap<u32, (MemberId, u32)>,
-    /// The nodes whose daemons have left the group only for a moment, and until when they are expected back.
-    away: BTreeMap<u32, Instant>,
 }
 
 impl Roster {
@@ -247,16 +242,8 @@ impl Liveness {
             }
         }
         roster.doubt_versions(|member| joined.contains(member));
-        for member in joined {
-            roster.away.remove(&member.node);
-        }
         self.watch.retain(stays);
         self.failed_disks.retain(stays);
-    }
-
-    /// Until when a daemon is expected back that may have a newer tree than the members.
-    pub(crate) fn expected_back(&self) -> Option<Instant> {
-        self.roster.away.values().copied().max()
     }
 
     /// A member has said hello.
@@ -332,10 +319,12 @@ impl Liveness {
                     }
                 }
             }
-            Control::Away => drop(self.roster.away.insert(from.node, now + AWAY)),
+            Control::Away => self.absent.expect(now, from.node),
+            Control::Merging if from == own => {}
+            Control::Merging => drop(self.roster.leases.entry(from).or_insert(Lease::Arriving)),
             Control::Disk { has_failed } => self.failed_disks.set(from, has_failed),
-            // These can start a synchronization, which is not decided here.
-            Control::Hello { .. } | Control::Exclude { .. } => {}
+            // These start or end a synchronization, which is not decided here.
+            Control::Hello { .. } | Control::Exclude { .. } | Control::Merged { .. } => {}
         }
     }
 

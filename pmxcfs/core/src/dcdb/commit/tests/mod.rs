@@ -8,6 +8,7 @@ mod dropouts;
 mod members;
 mod offline;
 mod pieces;
+mod readiness;
 mod receipts;
 mod released;
 mod returns;

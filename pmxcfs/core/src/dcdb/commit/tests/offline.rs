@@ -22,11 +22,11 @@ fn too_few_daemons_accept_changes_after_grace_and_merge_them() {
     assert!(c.form(&[1, 2, 3], &[1, 2, 3]).wait(1).contains("n1 copy"));
     // One sync is for the promise. Nothing is submitted before the next one, and callers wait.
     (c.node(1).disk, c.node(1).syncs_left) = (Some(Ok(())), 1);
-    c.expect(2, "1000: n1 copy, n1 rw, n1 Notice");
+    c.expect(2, "1000: n1 copy, n1 Notice");
     c.mkdir(1, "a").expect(1, "");
     assert!(c.node(3).core.tree().find(b"a").is_none());
     c.node(1).syncs_left = u32::MAX;
-    c.expect(1, "0: n1 Notice, n1 EEXIST");
+    c.expect(1, "0: n1 Notice, n1 rw, n1 EEXIST");
 }
 
 #[test]

@@ -5,12 +5,15 @@
 //!
 //! Invariant: the result depends only on what the members have said, so all of them reach it.
 
+mod continuation;
+
 use std::{
     cmp::{Ordering, Reverse},
     collections::BTreeMap,
 };
 
-use super::{recent::has_branched_off, spans::Fork};
+use self::continuation::{continues, tier_in_0_1_2};
+use super::recent::has_branched_off;
 use crate::{
     dcdb::update::is_blank,
     wire::{
@@ -104,34 +107,28 @@ fn has_missed_term(claim: &Claim, other: &Claim) -> bool {
         && fork >= Some(start.max(offline.base))
 }
 
-/// The fork of two trees of one term, if that of `claim` continues from where the `other` one ends.
-fn continuation(claim: &Claim, other: &Claim) -> Option<Fork> {
-    let (own, theirs) = (&claim.lineage, &other.lineage);
-    let is_further = own.term == theirs.term && claim.version > other.version;
-    let fork = own.fork(claim.version, theirs, other.version);
-    fork.filter(|fork| is_further && fork.version == other.version)
-}
-
-/// Whether a majority's session has begun with exactly the `earlier` tree, and made further changes. The offline changes
-/// of that tree have become ordinary ones then, although its member ended before it stored the term.
-fn has_established(claim: &Claim, earlier: &Claim) -> bool {
-    has_term(claim)
-        && claim.lineage.offline.is_none()
-        && continuation(claim, earlier).is_some_and(|fork| fork.is_at_start && !fork.is_offline)
-}
-
-/// Whether the tree of `claim` is known to have all changes of the `other` tree and more, after both were in the same
-/// minority's session.
-fn extends(claim: &Claim, other: &Claim) -> bool {
-    continuation(claim, other).is_some_and(|fork| fork.is_offline && fork.disputed_after.is_none())
-}
-
 /// The rules of an election. All members must reach the same result, so the oldest release among them sets the rules.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rules {
     Current,
+    /// Release 0.1.2 hands no lead over, and has two more rules for the tier instead.
+    WithoutHandover,
+    /// Release 0.1.1 has neither.
+    WithoutContinuations,
     /// The first releases compare the writers' clocks, and take a stored change for an answered one.
     FirstReleases,
+}
+
+impl Rules {
+    /// Each release has added fields to the claim.
+    fn of(claim: &Claim) -> Self {
+        match claim {
+            Claim { recent: None, .. } => Self::FirstReleases,
+            Claim { is_slow: None, .. } => Self::WithoutContinuations,
+            Claim { activity: None, .. } => Self::WithoutHandover,
+            _ => Self::Current,
+        }
+    }
 }
 
 /// Why a member must leave.
@@ -198,6 +195,7 @@ pub(in crate::dcdb) struct Election {
     pub(in crate::dcdb) members: Vec<(MemberId, Candidate)>,
     pub(in crate::dcdb) votes: Votes,
     rules: Rules,
+    winner: Option<usize>,
 }
 
 impl Election {
@@ -206,10 +204,11 @@ impl Election {
             members,
             votes: Votes::default(),
             rules: Rules::Current,
+            winner: None,
         };
-        if election.claims().any(|(_, claim)| claim.recent.is_none()) {
-            election.rules = Rules::FirstReleases;
-        } else {
+        let oldest = election.claims().map(|(_, claim)| Rules::of(claim)).max();
+        election.rules = oldest.unwrap_or(Rules::Current);
+        if election.has_current_rules() {
             election.complete_terms();
         }
         let newest = election
@@ -221,7 +220,32 @@ impl Election {
                 .flat_map(|(_, claim)| claim.votes.clone())
                 .collect(),
         );
+        election.winner = election.best();
+        if election.rules == Rules::Current {
+            election.hand_over();
+        }
         election
+    }
+
+    /// Lets a tree that continues the winner's lead in its place, with its term. A majority that is serving keeps the
+    /// lead: it has not waited for the other tree, and its callers may be building on its own.
+    fn hand_over(&mut self) {
+        while let Some(winner) = self.winner.and_then(|at| self.claim(at)) {
+            let is_kept =
+                self.is_live(winner) && self.best_legacy().is_some() || self.has_serving_majority();
+            let heirs = self.claims().filter(|(_, it)| continues(it, winner));
+            let heir = heirs.max_by_key(|it| self.rank(it)).map(|(at, _)| at);
+            let (term, heir) = (
+                winner.lineage.term,
+                heir.filter(|_| !is_kept && has_term(winner)),
+            );
+            let Some((_, Candidate::Claim(claim))) = heir.and_then(|at| self.members.get_mut(at))
+            else {
+                return;
+            };
+            claim.lineage.term = claim.lineage.term.max(term);
+            self.winner = heir;
+        }
     }
 
     /// Credits a tree with a term that its member has missed. An excluded member may have seen the last promise of a
@@ -244,7 +268,7 @@ impl Election {
         }
     }
 
-    pub(in crate::dcdb) fn claims(&self) -> impl Iterator<Item = (usize, &Claim)> {
+    pub(in crate::dcdb) fn claims(&self) -> impl Iterator<Item = (usize, &Claim)> + Clone {
         (0..self.members.len()).filter_map(|at| Some((at, self.claim(at)?)))
     }
 
@@ -353,15 +377,22 @@ impl Election {
 
     /// The member whose tree is presented; `None` if that of a legacy member is better.
     pub(in crate::dcdb) fn winner(&self) -> Option<usize> {
-        let by_term = |&(at, claim): &(usize, &Claim)| {
-            let rank = Rank {
-                term: claim.lineage.term,
-                tier: self.tier(claim),
-                proven: self.proven(claim),
-                version: claim.version,
-            };
-            (rank, self.clock(claim), Reverse(at))
+        self.winner
+    }
+
+    fn rank(&self, &(at, claim): &(usize, &Claim)) -> impl Ord + use<> {
+        let rank = Rank {
+            term: claim.lineage.term,
+            tier: self.tier(claim),
+            proven: self.proven(claim),
+            version: claim.version,
         };
+        (rank, self.clock(claim), Reverse(at))
+    }
+
+    /// The winner before any handover.
+    fn best(&self) -> Option<usize> {
+        let by_term = |it: &(usize, &Claim)| self.rank(it);
         let live = self.claims().filter(|(_, claim)| self.is_live(claim));
         if let Some((at, _)) = live.max_by_key(by_term) {
             return Some(at);
@@ -401,14 +432,52 @@ impl Election {
         self.has_current_rules() && self.best_legacy().is_none() && self.claims().any(is_overruled)
     }
 
+    fn have_same_tree(&self, one: usize, other: usize) -> bool {
+        let fingerprint = |at| self.claim(at).map(|it| (it.version, it.mtime, it.sum));
+        fingerprint(one) == fingerprint(other)
+    }
+
     /// Whether a member has the winner's tree.
     pub(super) fn leads(&self, at: usize) -> bool {
-        let fingerprint = |at| self.claim(at).map(|it| (it.version, it.mtime, it.sum));
-        self.winner().and_then(fingerprint) == fingerprint(at)
+        match self.winner {
+            Some(winner) => self.have_same_tree(winner, at),
+            None => self.claim(at).is_none(),
+        }
+    }
+
+    /// Whether some node has shown a member's tree with write bits until now. An older daemon does not say, and is
+    /// taken to have.
+    pub(super) fn is_served(&self, at: usize) -> bool {
+        let is_serving = |at| {
+            let activity = self.claim(at).and_then(|claim| claim.activity);
+            activity.is_none_or(|it| it.is_serving)
+        };
+        (0..self.members.len()).any(|other| self.have_same_tree(other, at) && is_serving(other))
+    }
+
+    /// Whether the winner is a majority that has stayed together, and is serving.
+    pub(in crate::dcdb) fn has_serving_majority(&self) -> bool {
+        let is_serving =
+            |at| self.claim(at).is_some_and(|it| self.is_live(it)) && self.is_served(at);
+        self.winner.is_some_and(is_serving)
+    }
+
+    /// The members that may have changes which the winner lacks, and will say when they have merged them.
+    pub(in crate::dcdb) fn mergers(&self) -> Vec<MemberId> {
+        let winner = self.winner.and_then(|at| self.claim(at));
+        let may_merge = |&(at, claim): &(usize, &Claim)| {
+            let is_ahead = || {
+                let common = winner.and_then(|winner| fork_of(claim, winner));
+                !claim.is_blank && !self.leads(at) && common < Some(claim.version)
+            };
+            claim.activity.is_some_and(|it| it.is_merging || is_ahead())
+        };
+        let mergers = self.claims().filter(may_merge);
+        mergers.map(|(at, _)| self.members[at].0).collect()
     }
 
     pub(super) fn has_current_rules(&self) -> bool {
-        self.rules == Rules::Current
+        self.rules != Rules::FirstReleases
     }
 
     /// The proven version of a tree without offline changes, if all trees of its term record one. It ranks above the
@@ -435,19 +504,13 @@ impl Election {
             .is_some_and(|it| it.kind == OfflineKind::Witnessed);
         let is_unknown = lineage.term == 0 && lineage.trust != Trust::Verified && !is_witnessed;
         let is_earlier = || match self.rules {
-            Rules::Current => has_branched_off(claim, majority),
             Rules::FirstReleases => {
                 majority.lineage.offline.is_none()
                     && claim.newest.is_some_and(|time| time < majority.mtime)
             }
+            _ => has_branched_off(claim, majority),
         };
         is_unknown && is_earlier()
-    }
-
-    /// Whether all members apply the rules that rest on [`continuation`]. Those of 0.1.1 and older do not, and are the
-    /// ones that do not say whether they are slow.
-    fn knows_continuations(&self) -> bool {
-        self.claims().all(|(_, claim)| claim.is_slow.is_some())
     }
 
     /// Forced changes lead unless another member knows of a committed change that they lack.
@@ -474,22 +537,19 @@ impl Election {
             let is_unproven = (1..claim.lineage.last_online(claim.version)).contains(&claim.proven);
             is_rival && is_unproven && self.proven(other) > Some(claim.proven)
         };
-        // Slowness alone must not cost a member the lead, if it has all that another one has shown, and more.
-        let is_shown = has_shown_offline(claim)
-            || self.knows_continuations()
-                && (self.claims()).any(|(_, it)| has_shown_offline(it) && extends(claim, it));
-        let is_established = self.knows_continuations()
-            && self
-                .claims()
-                .any(|(_, other)| has_established(other, claim));
-        match offline.kind {
-            _ if is_established => Tier::Plain,
+        let tier = match offline.kind {
             _ if self.votes.can_spare_one() && self.claims().any(is_outproven) => Tier::Merged,
             OfflineKind::Witnessed => Tier::Witnessed,
             OfflineKind::Tentative | OfflineKind::Local => Tier::Merged,
             OfflineKind::Forced if self.claims().any(is_ahead) => Tier::Merged,
-            OfflineKind::Forced if is_shown || !self.has_current_rules() => Tier::Forced,
+            OfflineKind::Forced if has_shown_offline(claim) || !self.has_current_rules() => {
+                Tier::Forced
+            }
             OfflineKind::Forced => Tier::MaybeShown,
+        };
+        match self.rules {
+            Rules::WithoutHandover => tier_in_0_1_2(claim, tier, self.claims().map(|it| it.1)),
+            _ => tier,
         }
     }
 

@@ -1,7 +1,7 @@
 use super::*;
 use crate::wire::{
     index::IndexEntry,
-    lineage::{Lineage, Offline, Span},
+    lineage::{Activity, Departure, Lineage, Offline, Span},
 };
 
 fn claim(term: u64, version: u64) -> Claim {
@@ -119,17 +119,21 @@ fn offline_changes_do_not_lead_a_tree_that_has_them_all_and_more() {
             (it.committed, it.is_slow) = (Some(38), is_slow);
         })
     };
-    let elect = |version, is_slow| {
+    let elect = |version, is_slow, activity| {
         let killed = with(offline(OfflineKind::Forced, 5, 20), |it| {
             (it.version, it.maybe_confirmed) = (version, version);
         });
-        winner([member(killed, is_slow), member(claim(6, 42), Some(false))])
+        let members = [member(killed, is_slow), member(claim(6, 42), Some(false))];
+        winner(members.map(|claim| Claim { activity, ..claim }))
     };
-    assert_eq!(elect(38, Some(false)), Some(1));
-    // It has a forced change that the other tree lacks.
-    assert_eq!(elect(39, Some(false)), Some(0));
+    // By a handover, and by the rule of 0.1.2.
+    for activity in [Some(Activity::default()), None] {
+        assert_eq!(elect(38, Some(false), activity), Some(1));
+        // It has a forced change that the other tree lacks.
+        assert_eq!(elect(39, Some(false), activity), Some(0));
+    }
     // It runs 0.1.1, and all must decide as that does.
-    assert_eq!(elect(38, None), Some(0));
+    assert_eq!(elect(38, None, None), Some(0));
 }
 
 #[test]
@@ -348,4 +352,63 @@ fn slow_leader_sends_the_updates_if_a_member_expects_them_from_it() {
         Election::new(members.into()).sender(0, &[true, true, false])
     };
     assert_eq!([Some(false), None].map(sender), [1, 0]);
+}
+
+/// The claims of a member whose tree has had a later term without changes, and of one that has gone on from it.
+fn idle_and_continuation() -> [Claim; 2] {
+    let span = |session, start, term| Span {
+        session,
+        start,
+        term,
+    };
+    let mut claims = [claim(6, 20), offline(OfflineKind::Forced, 5, 20)];
+    for (claim, last) in claims.iter_mut().zip([span(2, 20, 6), span(3, 20, 0)]) {
+        (claim.is_slow, claim.activity) = (Some(false), Some(Activity::default()));
+        claim.lineage.spans = vec![span(1, 3, 5), last];
+    }
+    claims[1].departure = Some(Departure {
+        base: super::super::ledger::name_of(0, 20),
+        ..Departure::default()
+    });
+    claims
+}
+
+#[test]
+fn continuation_leads_with_the_term_of_the_winner() {
+    let election = election(idle_and_continuation(), None);
+    assert_eq!(election.winner(), Some(1));
+    assert_eq!(election.claim(1).unwrap().lineage.term, 6);
+    assert_eq!(election.mergers(), []);
+}
+
+#[test]
+fn tree_that_is_no_safe_continuation_is_merged() {
+    let changes: [fn(&mut Claim, &mut Claim); 6] = [
+        |idle, _| idle.version += 1,
+        // A dropout has other changes under the same versions.
+        |idle, _| idle.sum = u128::MAX,
+        |_, later| later.departure.as_mut().unwrap().has_erased = true,
+        |_, later| later.departure = None,
+        // No caller was answered.
+        |_, later| later.committed = Some(20),
+        // It runs 0.1.2.
+        |idle, _| idle.activity = None,
+    ];
+    for (at, change) in changes.into_iter().enumerate() {
+        let [mut idle, mut later] = idle_and_continuation();
+        change(&mut idle, &mut later);
+        let election = election([idle, later], None);
+        let mergers = Vec::from_iter(election.mergers().iter().map(|it| it.node));
+        assert_eq!((election.winner(), mergers), (Some(0), vec![2]), "{at}");
+    }
+}
+
+#[test]
+fn majority_keeps_the_lead_once_it_is_serving() {
+    for (is_serving, leader) in [(false, 2), (true, 0)] {
+        let [mut idle, later] = idle_and_continuation();
+        idle.continuous_members = vec![1, 2];
+        idle.activity.as_mut().unwrap().is_serving = is_serving;
+        assert_eq!(winner([idle.clone(), idle, later]), Some(leader));
+    }
 }

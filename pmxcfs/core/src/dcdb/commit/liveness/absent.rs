@@ -1,0 +1,88 @@
+//! Which daemons are expected back, because they may have changes that the members lack.
+//!
+//! A daemon that hangs holds up a synchronization until the watchdog kills it. To go on at that moment would undo
+//! its work, which a C daemon that is merely paused never does. So the members also wait for its successor.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use super::{Facts, Liveness};
+use crate::{dfsm::Mode, wire::MemberId};
+
+/// How long a daemon is expected back.
+const AWAY: Duration = Duration::from_secs(20);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Absent {
+    /// By node, until when its daemon is expected. An entry outlasts that time, so that a daemon which keeps dying is
+    /// waited for only once.
+    until: BTreeMap<u32, Instant>,
+    /// The nodes whose trees this member has seen, and that have stayed in the ring since.
+    met: BTreeSet<u32>,
+    ring: Vec<u32>,
+}
+
+impl Absent {
+    pub(super) fn handle_ring(&mut self, ring: &[u32]) {
+        self.until.retain(|node, _| ring.contains(node));
+        self.met.retain(|node| ring.contains(node));
+        ring.clone_into(&mut self.ring);
+    }
+
+    /// The daemon of that node will be back.
+    pub(super) fn expect(&mut self, now: Instant, node: u32) {
+        self.until.insert(node, now + AWAY);
+    }
+
+    /// This process is out of the group, and misses what happens there.
+    pub(super) fn start_over(&mut self) {
+        self.met.clear();
+    }
+}
+
+impl Liveness {
+    /// This member knows the trees of these nodes.
+    pub(crate) fn handle_met(&mut self, nodes: impl Iterator<Item = u32>) {
+        self.absent.met.extend(nodes);
+    }
+
+    /// A majority that is serving has won the election, and goes on without the absent.
+    pub(crate) fn expect_nobody(&mut self) {
+        self.absent.until.clear();
+    }
+
+    /// A member is gone, and no other process of its node is left. `was_merging`: whether this one has waited for its
+    /// merge; `is_serving`: whether this node has write bits.
+    pub(crate) fn handle_gone(
+        &mut self,
+        now: Instant,
+        facts: Facts<'_>,
+        member: MemberId,
+        (was_merging, is_serving): (bool, bool),
+    ) {
+        let (absent, node) = (&mut self.absent, member.node);
+        let is_unknown = facts.dfsm.mode() != Mode::Synced && !absent.met.contains(&node);
+        if !absent.ring.contains(&node) || !(is_unknown || was_merging && !is_serving) {
+            return;
+        }
+        // A node that is serving waits only for a daemon that has held it up anyway.
+        if self.roster.is_silent(member) || !is_serving && !absent.until.contains_key(&node) {
+            absent.expect(now, node);
+        }
+    }
+
+    /// This node has write bits in its session, and so all that the members have brought.
+    pub(crate) fn handle_serving(&mut self, facts: Facts<'_>) {
+        let is_back = |node: &u32| facts.members().any(|member| member.node == *node);
+        self.absent.until.retain(|node, _| !is_back(node));
+    }
+
+    /// Until when a daemon is expected back that may have changes which the members lack.
+    pub(crate) fn expected_back(&self, facts: Facts<'_>) -> Option<Instant> {
+        let is_away = |node: &u32| facts.members().all(|member| member.node != *node);
+        let away = self.absent.until.iter().filter(|(node, _)| is_away(node));
+        away.map(|(_, until)| *until).max()
+    }
+}

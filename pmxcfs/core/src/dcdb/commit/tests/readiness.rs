@@ -1,0 +1,96 @@
+//! What readers and callers get while offline changes are merged, or a daemon is expected back. The explorer checks the
+//! results; these are the waits and their limits.
+
+use super::*;
+
+const ALL: [u32; 3] = [1, 2, 3];
+
+/// n1 has made `a` offline, and n2 and n3 have made `b`. They are about to meet, and n1 cannot finish its merge.
+fn with_stuck_merge() -> Cluster {
+    let mut c = Cluster::new(3);
+    c.mkdir(1, "base").wait(1);
+    c.form(&[1], &[1, 2]).form(&[2, 3], &[2, 3]).wait(0);
+    c.mkdir(1, "a").mkdir(2, "b").wait(6);
+    // For its promise.
+    c.node(1).syncs_left = 1;
+    c
+}
+
+fn restart(c: &mut Cluster, id: u32) {
+    c.restart(id, |_, _| {});
+}
+
+#[test]
+fn merging_node_keeps_its_old_tree_and_its_callers_wait() {
+    let mut c = with_stuck_merge();
+    c.form(&ALL, &ALL).wait(1);
+    assert!(c.node(1).was_writable && c.node(1).shows("a") && !c.node(1).shows("b"));
+    assert_eq!(c.node(1).core.reads(), Reads::AfterBarrier);
+    c.mkdir(2, "c").expect(1, "0: n2 done");
+    c.mkdir(1, "b").ask(1, Request::Sync).expect(1, "");
+    c.node(1).syncs_left = u32::MAX;
+    let events = c.wait(1);
+    assert!(
+        events.contains("n1 EEXIST") && events.contains("n1 done"),
+        "{events}"
+    );
+    assert!(c.node(1).shows("a") && c.node(1).shows("b"));
+}
+
+#[test]
+fn serving_majority_does_not_wait_for_the_merge_of_a_node_that_arrives() {
+    let mut c = with_stuck_merge();
+    restart(&mut c, 1);
+    c.node(1).syncs_left = 1;
+    c.form(&ALL, &ALL).wait(1);
+    c.mkdir(2, "c").expect(1, "0: n2 done");
+    assert!(!c.node(1).was_writable);
+}
+
+#[test]
+fn node_that_arrives_waits_for_the_merge_of_another_but_not_for_ever() {
+    for is_finished in [true, false] {
+        let mut c = with_stuck_merge();
+        restart(&mut c, 3);
+        c.form(&ALL, &ALL).wait(40);
+        assert!(!c.node(3).was_writable);
+        if is_finished {
+            c.node(1).syncs_left = u32::MAX;
+        }
+        let events = c.wait(if is_finished { 1 } else { 6 });
+        assert!(events.contains("n3 rw"), "{events}");
+        assert_eq!(c.node(3).shows("a"), is_finished);
+    }
+}
+
+#[test]
+fn daemon_that_dies_before_it_has_sent_its_state_is_expected_back_for_20_s() {
+    let mut c = Cluster::new(3);
+    c.mkdir(1, "base").wait(1);
+    c.pause(1);
+    restart(&mut c, 2);
+    restart(&mut c, 3);
+    c.form(&ALL, &ALL).wait(5);
+    c.form(&[2, 3], &ALL).mkdir(2, "a");
+    let events = c.wait(19);
+    assert!(
+        !events.contains("rw") && !events.contains("done"),
+        "{events}"
+    );
+    let events = c.wait(2);
+    assert!(
+        events.contains("n3 rw") && events.contains("n2 done"),
+        "{events}"
+    );
+}
+
+#[test]
+fn daemon_is_not_expected_back_once_its_host_has_left_the_ring() {
+    let mut c = Cluster::new(3);
+    c.pause(1);
+    restart(&mut c, 2);
+    restart(&mut c, 3);
+    c.form(&ALL, &ALL).wait(5);
+    c.form(&[2, 3], &ALL).wait(1);
+    c.form(&[2, 3], &[2, 3]).expect(0, "0: n2 rw, n3 rw");
+}
