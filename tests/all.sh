@@ -32,7 +32,7 @@ one_suite() {
     shift
     require_all "$suite"
     case $suite in
-        sim | fuzz | mount | debian | database_tools) ;;
+        sim | explorer | fuzz | mount | debian | database_tools) ;;
         nodes | ring) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs ;;
         *) cargo build --locked --workspace --bin corosync-lite --bin pmxcfs --bin pvecm ;;
     esac
@@ -117,6 +117,7 @@ lane simulations <<'END'
 # These have no time limits, and get the CPU time that the other lanes leave. Linux shares that by session.
 echo 15 2>/dev/null >/proc/self/autogroup || :
 nice tests/program.sh sim
+nice tests/program.sh explorer
 nice tests/program.sh fuzz
 END
 cat >"$logs/first.commands" <<'END'

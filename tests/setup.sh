@@ -79,7 +79,7 @@ candidate() {
 # The groups of packages that a purpose needs: the demo, a build, a suite, or all tests.
 groups_for() {
     case $1 in
-        compiler | sim) ;;
+        compiler | sim | explorer) ;;
         demo) echo hosts ;;
         demo-corosync) echo hosts corosync ;;
         packages) echo pvecm debs ;;

@@ -1,0 +1,181 @@
+//! Passes the requests of a client to its daemon, and their results to the oracle.
+
+use pmxcfs::{
+    dcdb::{ProposeError, commit::Request, guard, offline_storage},
+    memdb::{Op, OpError, Stamp, Tree},
+};
+
+use super::Cluster;
+use crate::{
+    client::Client,
+    event::Action,
+    objects::Object,
+    oracle::{Verdict, Violation},
+};
+
+/// The stamp of a change in local mode.
+const LOCAL: Stamp = Stamp {
+    writer: 0,
+    mtime: 1_700_000_000,
+};
+
+/// A client at work.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    pub(crate) client: Client,
+    /// The request that is under way, with the oracle's number for its change.
+    pending: Option<(Request, Option<usize>)>,
+}
+
+fn object_of(op: &Op) -> Option<Object> {
+    match op {
+        Op::Rename { to, .. } => Object::at(to),
+        op => Object::at(op.path()),
+    }
+}
+
+impl Cluster {
+    pub(super) fn begin_calls(&mut self, node: usize, action: Action) {
+        self.texts += 1;
+        let text = format!("t{}", self.texts);
+        let other = (node + 1) % self.hosts.len();
+        let client = match action {
+            Action::Status => Client::saving_status(node, text),
+            _ => Client::working(node, other, text, self.hosts[node].has_lock),
+        };
+        let pending = None;
+        self.caller = Some(Caller { client, pending });
+    }
+
+    /// The client's next request, on a node that shows this tree.
+    fn next_request(&mut self, tree: &Tree) -> Option<Request> {
+        let caller = self.caller.as_mut()?;
+        let request = caller.client.request(tree)?;
+        let mut change = None;
+        if let Request::Change(op, _) = &request
+            && let Some(object) = object_of(op)
+        {
+            let mut after = tree.clone();
+            after.apply(op, LOCAL);
+            let value = match op {
+                // Another guest may have the VMID by now.
+                Op::Create { path } => Some(format!("{}=", path.escape_ascii())),
+                _ => object.read(&after),
+            };
+            change = Some(self.oracle.asks(caller.client.node, object, value, tree));
+        }
+        caller.pending = Some((request.clone(), change));
+        Some(request)
+    }
+
+    /// Lets the client make its next request, if it can.
+    pub(super) fn call(&mut self) {
+        let Some(caller) = self.caller.as_ref().filter(|it| it.pending.is_none()) else {
+            return;
+        };
+        let (node, now) = (caller.client.node, self.now());
+        let daemon = self.daemon(node);
+        let daemon = daemon.filter(|it| it.has_write_bits() || caller.client.is_at_lock());
+        let Some(tree) = daemon.map(|it| it.shown.clone()) else {
+            return;
+        };
+        if let (Some(request), Some(daemon)) =
+            (self.next_request(&tree), &mut self.hosts[node].daemon)
+        {
+            daemon.core.handle_request(now, 1, request);
+            daemon.is_woken = true;
+        }
+    }
+
+    /// A daemon has applied a change, which may be the client's.
+    pub(super) fn applied(&mut self, before: &Tree, after: &Tree) {
+        let pending = self.caller.as_ref().and_then(|it| it.pending.as_ref());
+        if let Some((_, Some(change))) = pending {
+            self.oracle.delivers(*change, before, after);
+        }
+    }
+
+    pub(super) fn answered(&mut self, answer: Result<u32, ProposeError>) -> Verdict {
+        let Some(mut caller) = self.caller.take() else {
+            return Ok(());
+        };
+        let Some((request, change)) = caller.pending.take() else {
+            let (rule, text) = ("one answer per call", format!("{answer:?} is another"));
+            return Err(Violation { rule, text });
+        };
+        let (node, was_at_lock) = (caller.client.node, caller.client.is_at_lock());
+        match (&answer, &request) {
+            (Ok(_), Request::Change(op, _)) => self.acknowledged(node, op, change)?,
+            (Ok(_), _) => self.oracle.syncs(node),
+            (Err(ProposeError::Busy), _) => {}
+            (Err(_), _) => change.into_iter().for_each(|it| self.oracle.refuses(it)),
+        }
+        // The mount repeats a write that was meant for a tree which has been replaced.
+        if answer != Err(ProposeError::Outdated)
+            && let Some(call) = caller.client.answered(answer.is_ok())
+        {
+            let result = match &answer {
+                Ok(_) => "ok",
+                Err(ProposeError::Op(OpError::Exists)) => "EEXIST",
+                Err(_) => "refused",
+            };
+            let line = || format!("call {} {call} = {result}", node + 1);
+            self.say(line);
+            self.calls.iter_mut().for_each(|calls| calls.push(line()));
+        }
+        let goes_on = match answer {
+            Ok(_) | Err(ProposeError::Outdated) => true,
+            Err(error) => was_at_lock && matches!(error, ProposeError::Op(_)),
+        };
+        self.caller = (goes_on && !caller.client.is_done()).then_some(caller);
+        Ok(())
+    }
+
+    fn acknowledged(&mut self, node: usize, op: &Op, change: Option<usize>) -> Verdict {
+        if let (Op::Mkdir { .. } | Op::Create { .. }, Some(change), Some(daemon)) =
+            (op, change, self.daemon(node))
+        {
+            // A node with write bits is judged by what it shows.
+            let mut members = self.members(node);
+            members.retain(|it| *it == node || !daemon.has_write_bits());
+            self.oracle.grants(node, change, &members)?;
+        }
+        if object_of(op) == Some(Object::Lock) {
+            self.hosts[node].has_lock = matches!(op, Op::Mkdir { .. });
+        }
+        self.oracle.meet(&self.peers(node));
+        self.oracle
+            .acknowledges(node, change, self.has_majority(node));
+        Ok(())
+    }
+
+    /// Starts the daemon in local mode, works, and stops it.
+    pub(super) fn work_locally(&mut self, node: usize) -> Verdict {
+        let session = rng::Rng::new(self.next_member(node).pid.into()).below(u64::MAX);
+        let mut disk = self.hosts[node].disk.clone();
+        let (mut tree, mut verdict) = (disk.load(), Ok(()));
+        self.hosts[node].runtime.open(&tree);
+        self.begin_calls(node, Action::Work);
+        disk.write(|ledger| {
+            let storage = offline_storage(&tree, Box::new(ledger), session);
+            let mut storage = storage.expect("this disk does not fail");
+            while verdict.is_ok()
+                && let Some(request) = self.next_request(&tree)
+            {
+                let answer = match request {
+                    Request::Change(op, _) => guard::checked(&tree, op).and_then(|op| {
+                        let outcome = tree.apply(&op, LOCAL);
+                        storage.commit(outcome.change.as_slice())?;
+                        Ok(outcome.result?)
+                    }),
+                    _ => Ok(0),
+                };
+                verdict = self.answered(answer);
+            }
+            tree
+        });
+        disk.sync();
+        self.hosts[node].disk = disk;
+        verdict
+    }
+}

@@ -1,0 +1,251 @@
+//! A whole cluster: what each event does to it, and how it comes to rest.
+
+mod calls;
+mod steps;
+
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum as _;
+use pmxcfs::{dcdb::commit::Now, wire::MemberId};
+
+use self::calls::Caller;
+use crate::{
+    daemon::{Daemon, Runtime, node_id},
+    disk::Disk,
+    event::{Action, Event, Sequence, Shape},
+    objects::first_tree,
+    oracle::{Oracle, Verdict, Violation},
+    quorum::Quorum,
+};
+
+/// How long systemd and the new daemon take after the watchdog has killed one.
+const RESTART: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Host {
+    /// `None` while the host is off.
+    pub(crate) quorum: Option<Quorum>,
+    pub(crate) is_cut: bool,
+    pub(crate) daemon: Option<Daemon>,
+    /// When the daemon that the watchdog has killed starts again.
+    restart_at: Option<Duration>,
+    pub(crate) disk: Disk,
+    pub(crate) runtime: Runtime,
+    /// Whether a program on it holds the lock.
+    pub(crate) has_lock: bool,
+}
+
+/// The state of all hosts, and what the oracle knows.
+#[derive(Clone, Debug)]
+pub struct Cluster {
+    pub(crate) shape: Shape,
+    pub(crate) hosts: Vec<Host>,
+    pub(crate) oracle: Oracle,
+    pub(crate) caller: Option<Caller>,
+    origin: Instant,
+    elapsed: Duration,
+    /// When a caller or reader could last have noticed a change.
+    moved_at: Duration,
+    /// The node whose turn it is.
+    next: usize,
+    /// Counts the processes, and the texts that clients write.
+    processes: u32,
+    texts: u32,
+    /// The calls and their results, if they are recorded.
+    pub(crate) calls: Option<Vec<String>>,
+    /// Whether it prints what happens.
+    pub is_loud: bool,
+}
+
+impl Cluster {
+    /// A cluster whose nodes all run, and are in sync.
+    ///
+    /// # Errors
+    /// If it does not get there.
+    pub fn new(shape: Shape) -> Result<Self, Violation> {
+        let host = Host {
+            quorum: None,
+            is_cut: false,
+            daemon: None,
+            restart_at: None,
+            disk: Disk::new(first_tree(shape)),
+            runtime: Runtime::default(),
+            has_lock: false,
+        };
+        let mut cluster = Self {
+            shape,
+            hosts: vec![host; shape.nodes()],
+            oracle: Oracle::new(shape.nodes()),
+            caller: None,
+            origin: corosync_os::clock::now(),
+            elapsed: Duration::ZERO,
+            moved_at: Duration::ZERO,
+            next: 0,
+            processes: 0,
+            texts: 0,
+            calls: None,
+            is_loud: false,
+        };
+        (0..shape.nodes()).for_each(|node| cluster.boot(node));
+        cluster.rest()?;
+        Ok(cluster)
+    }
+
+    /// The time of changes stands still, so that it tells no two trees apart.
+    fn now(&self) -> Now {
+        Now {
+            at: self.origin + self.elapsed,
+            steady: self.elapsed.as_secs(),
+            unix: 1_700_000_000,
+        }
+    }
+
+    fn say(&self, text: impl FnOnce() -> String) {
+        if self.is_loud {
+            println!("{:8.3} {}", self.elapsed.as_secs_f64(), text());
+        }
+    }
+
+    /// The events that can happen next.
+    pub fn events(&self) -> impl Iterator<Item = Event> {
+        let on_node = |node| {
+            Action::value_variants().iter().map(move |&action| Event {
+                action,
+                node,
+                steps: None,
+            })
+        };
+        let all = (0..self.hosts.len()).flat_map(on_node);
+        all.filter(|event| self.allows(*event))
+    }
+
+    fn allows(&self, Event { action, node, .. }: Event) -> bool {
+        let Some(host) = self.hosts.get(node) else {
+            return false;
+        };
+        let is_on = host.quorum.is_some();
+        let is_quorate = host.quorum.is_some_and(|it| it.is_quorate);
+        let is_stalled = host.daemon.as_ref().map(|it| it.is_stalled);
+        let is_stopped = is_on && is_stalled.is_none() && host.restart_at.is_none();
+        match action {
+            Action::Stop | Action::Shutdown if is_stalled == Some(true) => false,
+            Action::Stop | Action::Stall => is_stalled == Some(false),
+            Action::Kill => is_stalled.is_some(),
+            Action::Start => is_stopped,
+            Action::Shutdown | Action::PowerLoss => is_on,
+            Action::Boot => !is_on,
+            Action::Cut => is_on && !host.is_cut,
+            Action::Heal => node == 0 && self.hosts.iter().any(|it| it.is_cut),
+            Action::Force => is_on && !is_quorate,
+            Action::Watchdog => is_stalled == Some(true),
+            // Clients work one at a time: two that race may overwrite each other on any file system.
+            _ if self.caller.is_some() => false,
+            Action::Work | Action::Status => is_quorate && is_stalled == Some(false),
+            Action::Local => is_stopped,
+        }
+    }
+
+    /// Lets an event happen, and takes the steps that follow: as many as it says, or all.
+    ///
+    /// # Errors
+    /// The first guarantee that does not hold, or an event that cannot happen.
+    pub fn play(&mut self, event: Event) -> Verdict {
+        self.begin(event)?;
+        match event.steps {
+            Some(steps) => (0..steps).try_for_each(|_| self.step().map(drop)),
+            None => self.rest(),
+        }
+    }
+
+    /// Plays one event after another.
+    ///
+    /// # Errors
+    /// See [`Self::play`].
+    pub fn play_all(&mut self, events: &Sequence) -> Verdict {
+        events.0.iter().try_for_each(|event| self.play(*event))
+    }
+
+    /// The next event that brings back a node or a link.
+    pub(crate) fn repair(&self) -> Option<Event> {
+        use Action::{Boot, Heal, Start, Watchdog};
+        let mut events = self.events();
+        events.find(|it| matches!(it.action, Boot | Heal | Start | Watchdog))
+    }
+
+    pub(crate) fn begin(&mut self, event: Event) -> Verdict {
+        if !self.allows(event) {
+            let (rule, text) = ("events are possible", format!("'{event}' is not"));
+            return Err(Violation { rule, text });
+        }
+        self.say(|| format!("== {event}"));
+        self.moved_at = self.elapsed;
+        let node = event.node;
+        match event.action {
+            Action::Stop | Action::Kill => self.end_daemon(node, event.action == Action::Stop),
+            Action::Start => self.start_daemon(node),
+            Action::Shutdown => self.switch_off(node, true),
+            Action::PowerLoss => self.switch_off(node, false),
+            Action::Boot => self.boot(node),
+            Action::Cut => self.rewire(|hosts| hosts[node].is_cut = true),
+            Action::Heal => self.rewire(|hosts| hosts.iter_mut().for_each(|it| it.is_cut = false)),
+            Action::Force => self.force(node),
+            Action::Stall => {
+                (self.hosts[node].daemon.iter_mut()).for_each(|it| it.is_stalled = true)
+            }
+            Action::Watchdog => {
+                self.end_daemon(node, false);
+                self.hosts[node].restart_at = Some(self.elapsed + RESTART);
+            }
+            Action::Work | Action::Status => self.begin_calls(node, event.action),
+            Action::Local => self.work_locally(node)?,
+        }
+        Ok(())
+    }
+
+    fn boot(&mut self, node: usize) {
+        let quorum = Quorum::new(self.shape);
+        self.rewire(|hosts| hosts[node].quorum = Some(quorum));
+        self.start_daemon(node);
+    }
+
+    fn switch_off(&mut self, node: usize, is_orderly: bool) {
+        self.end_daemon(node, is_orderly);
+        self.oracle.goes_down(node, !is_orderly);
+        let host = &mut self.hosts[node];
+        if is_orderly {
+            host.disk.sync();
+        }
+        host.disk.lose_power();
+        (host.runtime, host.restart_at, host.has_lock) = (Runtime::default(), None, false);
+        self.rewire(|hosts| hosts[node].quorum = None);
+    }
+
+    fn next_member(&mut self, node: usize) -> MemberId {
+        self.processes += 1;
+        MemberId {
+            node: node_id(node),
+            pid: self.processes,
+        }
+    }
+
+    fn start_daemon(&mut self, node: usize) {
+        let (now, member) = (self.now(), self.next_member(node));
+        let host = &mut self.hosts[node];
+        let daemon = Daemon::start(now, self.shape, member, &host.disk, &mut host.runtime);
+        (host.daemon, host.restart_at) = (Some(daemon), None);
+        self.tell_quorum(node);
+    }
+
+    fn end_daemon(&mut self, node: usize, is_orderly: bool) {
+        let now = self.now();
+        let host = &mut self.hosts[node];
+        if let Some(mut daemon) = host.daemon.take() {
+            if is_orderly {
+                daemon.stop(now, &mut host.disk);
+            }
+            daemon.leave_record(&host.disk, &mut host.runtime);
+        }
+        self.caller.take_if(|caller| caller.client.node == node);
+        self.regroup();
+    }
+}

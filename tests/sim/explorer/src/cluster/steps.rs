@@ -1,0 +1,287 @@
+//! The rings and groups of a cluster, and the turns that its daemons take until it rests.
+
+use std::{net::IpAddr, time::Duration};
+
+use pmxcfs::{dcdb::commit::QuorumState, dfsm::Mode, wire::MemberId};
+
+use super::{Cluster, Host};
+use crate::{
+    daemon::{Daemon, Input, Turn, node_id, node_of},
+    event::Shape,
+    oracle::{Verdict, Violation, violation},
+    quorum::Quorum,
+};
+
+/// A cluster rests when nothing has moved for so long. All disks have synced by then.
+const REST: Duration = Duration::from_secs(6);
+
+/// A node with quorum gets write bits within this time, unless a daemon hangs.
+const RECOVERY: Duration = Duration::from_secs(60);
+
+/// Timers fire this late at most, which spares most turns of a daemon that waits.
+const TIMER_SLACK: Duration = Duration::from_millis(200);
+
+impl Cluster {
+    /// The hosts that a node reaches; none if it is off.
+    pub(crate) fn ring(&self, node: usize) -> Vec<usize> {
+        let reaches = |other: &usize| {
+            let hosts = [&self.hosts[node], &self.hosts[*other]];
+            let is_linked = |it: &&Host| it.quorum.is_some() && (*other == node || !it.is_cut);
+            hosts.iter().all(is_linked)
+        };
+        (0..self.hosts.len()).filter(reaches).collect()
+    }
+
+    fn votes_present(&self, node: usize) -> u32 {
+        let has_device = self.shape == Shape::QDevice && !self.hosts[node].is_cut;
+        self.shape.votes(self.ring(node)) + u32::from(has_device)
+    }
+
+    /// Changes power or cables, and forms the rings that result.
+    pub(super) fn rewire(&mut self, change: impl FnOnce(&mut [Host])) {
+        let nodes = 0..self.hosts.len();
+        let view = |it: &Self, node| (it.ring(node), it.votes_present(node));
+        let before = Vec::from_iter(nodes.clone().map(|node| view(self, node)));
+        change(&mut self.hosts);
+        let known = Vec::from_iter(self.hosts.iter().map(|host| host.quorum));
+        for node in nodes {
+            let (ring, present) = view(self, node);
+            if !ring.is_empty() && (&ring, present) != (&before[node].0, before[node].1) {
+                let hosts = Vec::from_iter(ring.iter().filter_map(|it| known[*it]));
+                self.hosts[node].quorum = Some(Quorum::of_ring(self.shape, &hosts, present));
+                self.tell_quorum(node);
+            }
+        }
+        self.regroup();
+    }
+
+    pub(super) fn force(&mut self, node: usize) {
+        for node in self.ring(node) {
+            self.hosts[node].quorum = Some(Quorum::forced(self.votes_present(node)));
+            self.tell_quorum(node);
+        }
+    }
+
+    pub(super) fn tell_quorum(&mut self, node: usize) {
+        let ring = self.ring(node).into_iter().map(node_id).collect();
+        let host = &mut self.hosts[node];
+        if let (Some(daemon), Some(quorum)) = (&mut host.daemon, host.quorum) {
+            daemon.receive(Input::Quorum(QuorumState {
+                is_quorate: quorum.is_quorate,
+                is_forced: quorum.is_forced(self.shape),
+                ring,
+            }));
+        }
+    }
+
+    pub(crate) fn daemon(&self, node: usize) -> Option<&Daemon> {
+        self.hosts[node].daemon.as_ref()
+    }
+
+    /// Tells each daemon whose group has other members.
+    pub(super) fn regroup(&mut self) {
+        for node in 0..self.hosts.len() {
+            let daemons = self.ring(node).into_iter().filter_map(|it| self.daemon(it));
+            let all: Vec<MemberId> = daemons
+                .filter(|it| it.is_joined)
+                .map(|it| it.member)
+                .collect();
+            let Some(daemon) = &mut self.hosts[node].daemon else {
+                continue;
+            };
+            if !daemon.is_joined {
+                daemon.listed.clear();
+            } else if all != daemon.listed {
+                let is_new = |it: &&MemberId| match daemon.listed.is_empty() {
+                    true => **it == daemon.member,
+                    false => !daemon.listed.contains(it),
+                };
+                let new = all.iter().filter(is_new).copied().collect();
+                daemon.receive(Input::Members(all.clone(), new));
+                daemon.listed = all;
+            }
+        }
+    }
+
+    /// The nodes in the group of a daemon, as it sees that. A daemon that the watchdog has killed counts as paused.
+    pub(super) fn members(&self, node: usize) -> Vec<usize> {
+        let members = self
+            .daemon(node)
+            .into_iter()
+            .flat_map(|it| it.core.members());
+        let restarting = self.ring(node).into_iter();
+        let restarting = restarting.filter(|it| self.hosts[*it].restart_at.is_some());
+        members.map(node_of).chain(restarting).collect()
+    }
+
+    /// Those of them that run and are in sync with it.
+    pub(super) fn peers(&self, node: usize) -> Vec<usize> {
+        let is_synced = |daemon: &Daemon| !daemon.is_stalled && daemon.core.mode() == Mode::Synced;
+        let is_peer = |other: &usize| {
+            let pair = self.daemon(node).zip(self.daemon(*other));
+            pair.is_some_and(|(own, other)| {
+                is_synced(own) && is_synced(other) && own.core.members().eq(other.core.members())
+            })
+        };
+        self.members(node).into_iter().filter(is_peer).collect()
+    }
+
+    pub(super) fn has_majority(&self, node: usize) -> bool {
+        2 * self.shape.votes(self.peers(node)) > self.shape.listed()
+    }
+
+    /// Takes all steps up to the next rest.
+    pub(crate) fn rest(&mut self) -> Verdict {
+        while self.step()? {}
+        for node in 0..self.hosts.len() {
+            self.hosts[node].disk.sync();
+            self.oracle.syncs(node);
+            let peers = self.peers(node);
+            self.oracle.meet(&peers);
+            if let Some(daemon) = self.daemon(node).filter(|it| it.has_write_bits()) {
+                let has_majority = self.has_majority(node);
+                self.oracle
+                    .rests(node, &daemon.shown, &peers, has_majority)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs until a daemon has sent, stored or shown something. Returns false if the cluster rests instead.
+    pub(crate) fn step(&mut self) -> Result<bool, Violation> {
+        loop {
+            self.call();
+            let nodes = self.hosts.len();
+            let mut in_turn = (0..nodes).map(|at| (self.next + at) % nodes);
+            let runnable = in_turn.find(|it| self.daemon(*it).is_some_and(Daemon::is_runnable));
+            match runnable {
+                Some(node) if self.turn(node)? => return Ok(true),
+                Some(_) => {}
+                None if self.wait()? => {}
+                None => return Ok(false),
+            }
+        }
+    }
+
+    /// Lets time pass until the next timer. Returns false if the cluster rests.
+    fn wait(&mut self) -> Result<bool, Violation> {
+        let is_stalled = |node: &usize| self.daemon(*node).is_some_and(|it| it.is_stalled);
+        let is_overdue = |node: &usize| {
+            let is_quorate = self.hosts[*node].quorum.is_some_and(|it| it.is_quorate);
+            let is_calling = self
+                .caller
+                .as_ref()
+                .is_some_and(|it| it.client.node == *node);
+            let is_busy = |it: &Daemon| !it.has_write_bits() || !it.core.is_idle() || is_calling;
+            is_quorate
+                && self.daemon(*node).is_some_and(is_busy)
+                && !self.ring(*node).iter().any(is_stalled)
+        };
+        if self.elapsed >= self.moved_at + REST {
+            let Some(node) = (0..self.hosts.len()).find(is_overdue) else {
+                return Ok(false);
+            };
+            if self.elapsed >= self.moved_at + RECOVERY {
+                violation("heals", node, "has quorum, but does not serve")?;
+            }
+        }
+        let now = self.now();
+        let daemons = self.hosts.iter().filter_map(|host| host.daemon.as_ref());
+        let running = daemons.filter(|daemon| !daemon.is_stalled);
+        let next = running
+            .map(|daemon| daemon.core.deadline(now) - now.at)
+            .min();
+        self.elapsed += next.unwrap_or(Duration::from_secs(1)).max(TIMER_SLACK);
+        for node in 0..self.hosts.len() {
+            if self.hosts[node]
+                .restart_at
+                .is_some_and(|at| at <= self.elapsed)
+            {
+                self.moved_at = self.elapsed;
+                self.start_daemon(node);
+            }
+            (self.hosts[node].daemon.iter_mut()).for_each(|it| it.is_woken = true);
+        }
+        Ok(true)
+    }
+
+    /// Gives a daemon its turn. Returns whether it has sent, stored or shown anything.
+    fn turn(&mut self, node: usize) -> Result<bool, Violation> {
+        let now = self.now();
+        self.next = node + 1;
+        let host = &mut self.hosts[node];
+        let Some(daemon) = &mut host.daemon else {
+            return Ok(false);
+        };
+        let was_joined = daemon.is_joined;
+        let turn = daemon.turn(now, &mut host.disk);
+        if let Err(invariant) = daemon.core.validate() {
+            violation(invariant, node, "breaks it")?;
+        }
+        let (from, listed) = (daemon.member, daemon.listed.clone());
+        let has_regrouped = daemon.is_joined != was_joined;
+        self.transmit(from, &listed, &turn);
+        if has_regrouped {
+            self.regroup();
+        }
+        for text in &turn.log {
+            self.say(|| format!("n{} logs: {text}", node + 1));
+        }
+        for [before, after] in &turn.applied {
+            self.applied(before, after);
+        }
+        let has_shown = self.watch_readers(node, &turn)?;
+        if has_shown || turn.has_acted || turn.answer.is_some() {
+            self.moved_at = self.elapsed;
+        }
+        if let Some(answer) = turn.answer {
+            self.answered(answer)?;
+        }
+        Ok(has_shown || turn.has_acted || !turn.messages.is_empty())
+    }
+
+    fn transmit(&mut self, from: MemberId, members: &[MemberId], turn: &Turn) {
+        for daemon in self.hosts.iter_mut().filter_map(|it| it.daemon.as_mut()) {
+            if !members.contains(&daemon.member) {
+                continue;
+            }
+            for message in &turn.messages {
+                daemon.receive(Input::Message(from, message.clone()));
+            }
+            let address = IpAddr::from(daemon.member.node.to_be_bytes());
+            for datagram in turn.datagrams.iter().filter(|it| it.to.ip() == address) {
+                daemon.receive(Input::Datagram(datagram.bytes.clone()));
+            }
+        }
+    }
+
+    /// Has the oracle judge what readers have seen in a turn. Returns whether that was anything new.
+    fn watch_readers(&mut self, node: usize, turn: &Turn) -> Result<bool, Violation> {
+        let Some(daemon) = &mut self.hosts[node].daemon else {
+            return Ok(false);
+        };
+        let has = daemon.has_write_bits();
+        let had = std::mem::replace(&mut daemon.had_write_bits, has);
+        if had == has && turn.shown.is_empty() {
+            return Ok(false);
+        }
+        let last = daemon.shown.clone();
+        let access = if has { "writable" } else { "read-only" };
+        self.say(|| {
+            format!(
+                "n{} shows version {}, {access}",
+                node + 1,
+                last.root().version
+            )
+        });
+        if had {
+            // The shell publishes first, and then changes the write bits.
+            for tree in &turn.shown {
+                self.oracle.shows(node, tree, &[])?;
+            }
+        } else if has {
+            self.oracle.shows(node, &last, &self.members(node))?;
+        }
+        Ok(true)
+    }
+}

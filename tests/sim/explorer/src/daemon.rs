@@ -1,0 +1,237 @@
+//! A process of the daemon: the commit rules, and a shell that carries out what they decide.
+
+use std::{collections::VecDeque, net::SocketAddr};
+
+use bytes::Bytes;
+use pmxcfs::{
+    dcdb::{
+        ProposeError,
+        commit::{
+            Committer, Datagram, Endpoint, Job, Now, Output, QuorumState, abandoned, unconfirmed,
+        },
+    },
+    group::{NodeInfo, NodeList},
+    memdb::Tree,
+    wire::MemberId,
+};
+
+use crate::{disk::Disk, event::Shape};
+
+/// What a process gets from the network.
+#[derive(Clone, Debug)]
+pub(crate) enum Input {
+    Quorum(QuorumState),
+    /// All members, and the new ones.
+    Members(Vec<MemberId>, Vec<MemberId>),
+    Message(MemberId, Bytes),
+    Datagram(Bytes),
+}
+
+/// What the processes of a host leave in its runtime directory.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Runtime {
+    /// See [`unconfirmed`].
+    pub(crate) unconfirmed: Option<Bytes>,
+    /// See [`abandoned`].
+    pub(crate) abandoned: Option<Vec<u8>>,
+}
+
+impl Runtime {
+    /// A process starts, with this tree.
+    pub(crate) fn open(&mut self, tree: &Tree) -> &[u8] {
+        self.abandoned
+            .get_or_insert_with(|| abandoned::record(tree))
+    }
+}
+
+/// What a turn of a process has led to.
+#[derive(Debug, Default)]
+pub(crate) struct Turn {
+    pub(crate) messages: Vec<Bytes>,
+    pub(crate) datagrams: Vec<Datagram>,
+    /// The trees that readers were shown.
+    pub(crate) shown: Vec<Tree>,
+    /// The working tree before and after each change.
+    pub(crate) applied: Vec<[Tree; 2]>,
+    pub(crate) answer: Option<Result<u32, ProposeError>>,
+    pub(crate) log: Vec<String>,
+    /// Whether it has used the disk, joined the group or left it.
+    pub(crate) has_acted: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Daemon {
+    pub(crate) core: Committer,
+    pub(crate) member: MemberId,
+    pub(crate) inbox: VecDeque<Input>,
+    pub(crate) is_joined: bool,
+    /// The members that it was last told of.
+    pub(crate) listed: Vec<MemberId>,
+    /// The tree that readers see.
+    pub(crate) shown: Tree,
+    pub(crate) is_stalled: bool,
+    pub(crate) had_write_bits: bool,
+    /// Whether it has a reason to run, other than its inbox and its timers.
+    pub(crate) is_woken: bool,
+    job: Option<Box<Job>>,
+    is_syncing: bool,
+}
+
+pub(crate) fn node_id(node: usize) -> u32 {
+    u32::try_from(node + 1).unwrap_or(0)
+}
+
+pub(crate) fn node_of(member: MemberId) -> usize {
+    member.node as usize - 1
+}
+
+fn node_list(shape: Shape) -> NodeList {
+    let node = |node| NodeInfo {
+        id: node_id(node),
+        name: format!("n{}", node + 1),
+        votes: shape.votes([node]),
+        ring0_addr: None,
+    };
+    NodeList {
+        cluster_name: "explorer".into(),
+        config_version: 1,
+        nodes: (0..shape.nodes()).map(node).collect(),
+    }
+}
+
+impl Daemon {
+    pub(crate) fn start(
+        now: Now,
+        shape: Shape,
+        member: MemberId,
+        disk: &Disk,
+        runtime: &mut Runtime,
+    ) -> Self {
+        let mut tree = disk.load();
+        let record = runtime.unconfirmed.as_ref();
+        let shown = record.and_then(|record| unconfirmed::tree(&tree, record));
+        shown.iter().for_each(|it| tree.continue_counters(it));
+        let seed = rng::Rng::new(member.pid.into()).below(u64::MAX);
+        let name = format!("n{}", member.node);
+        let mut core = Committer::new(now, &name, tree.clone(), &disk.ledger(), seed);
+        shown.iter().for_each(|it| core.begin_with(it));
+        core.set_abandoned(runtime.open(&tree));
+        core.handle_connected(now, member);
+        core.handle_nodes(now, node_list(shape));
+        let address = SocketAddr::from((member.node.to_be_bytes(), 5404));
+        let secret = [member.pid.to_le_bytes()[0]; 32];
+        core.handle_endpoints(secret, vec![Endpoint::new(0, address)]);
+        Self {
+            core,
+            member,
+            inbox: VecDeque::new(),
+            is_joined: false,
+            listed: Vec::new(),
+            shown: shown.unwrap_or(tree),
+            is_stalled: false,
+            had_write_bits: false,
+            is_woken: true,
+            job: None,
+            is_syncing: false,
+        }
+    }
+
+    pub(crate) fn receive(&mut self, input: Input) {
+        // A stall ends with the process.
+        if !self.is_stalled {
+            self.inbox.push_back(input);
+        }
+    }
+
+    pub(crate) fn is_runnable(&self) -> bool {
+        let has_work = self.is_woken || self.job.is_some() || self.is_syncing;
+        !self.is_stalled && (has_work || !self.inbox.is_empty())
+    }
+
+    pub(crate) fn has_write_bits(&self) -> bool {
+        !self.is_stalled && self.core.writable().is_ok()
+    }
+
+    /// Finishes what the last turn has asked of the disk, reads the inbox, and takes the steps that follow.
+    pub(crate) fn turn(&mut self, now: Now, disk: &mut Disk) -> Turn {
+        let mut turn = Turn {
+            has_acted: self.job.is_some() || self.is_syncing,
+            ..Turn::default()
+        };
+        self.is_woken = false;
+        if std::mem::take(&mut self.is_syncing) {
+            disk.sync();
+            self.core.handle_synced(now, Ok(()));
+        }
+        if let Some(job) = self.job.take() {
+            disk.run(*job);
+            self.core.handle_stored(now, Ok(()));
+        }
+        for input in self.inbox.drain(..) {
+            match input {
+                Input::Quorum(quorum) => self.core.handle_quorum(now, quorum),
+                Input::Members(all, new) => self.core.handle_membership(now, &all, &new),
+                Input::Message(from, message) => {
+                    let is_change = message.starts_with(&[0, 0]);
+                    let before = is_change.then(|| self.core.tree().clone());
+                    self.core.handle_message(now, from, &message);
+                    turn.applied
+                        .extend(before.map(|it| [it, self.core.tree().clone()]));
+                }
+                Input::Datagram(datagram) => self.core.handle_datagram(&datagram),
+            }
+        }
+        self.core.advance(now, &mut |message| {
+            turn.messages.push(message.clone());
+            Ok(())
+        });
+        turn.datagrams = std::iter::from_fn(|| self.core.poll_datagram()).collect();
+        while let Some(output) = self.core.poll() {
+            self.carry_out(output, &mut turn);
+        }
+        if self.core.wants_join(now) {
+            self.core.handle_join(now, true);
+            (self.is_joined, turn.has_acted) = (true, true);
+        }
+        turn
+    }
+
+    fn carry_out(&mut self, output: Output, turn: &mut Turn) {
+        match output {
+            Output::Publish(publication) => {
+                let tree = publication.tree;
+                self.core
+                    .handle_seen(tree.generation(), tree.root().version);
+                self.shown = tree.clone();
+                turn.shown.push(tree);
+                self.is_woken = true;
+            }
+            Output::Answer(_, answer) => turn.answer = Some(answer),
+            Output::Store(job) => self.job = Some(job),
+            Output::Sync => self.is_syncing = true,
+            Output::Leave(last) => {
+                turn.messages.extend(last);
+                (self.is_joined, turn.has_acted) = (false, true);
+            }
+            Output::Log(_, text) => turn.log.push(text),
+            Output::Conf(..) | Output::Synchronized => {}
+        }
+    }
+
+    /// Ends the process in good order, as far as its database is concerned.
+    pub(crate) fn stop(&mut self, now: Now, disk: &mut Disk) {
+        self.inbox.clear();
+        self.core.stop();
+        self.turn(now, disk);
+        while self.job.is_some() {
+            self.turn(now, disk);
+        }
+        disk.sync();
+    }
+
+    /// The process has ended.
+    pub(crate) fn leave_record(&self, disk: &Disk, runtime: &mut Runtime) {
+        let stored = std::slice::from_ref(&disk.stored.tree);
+        runtime.unconfirmed = unconfirmed::record(&self.shown, stored).map(Bytes::from);
+    }
+}

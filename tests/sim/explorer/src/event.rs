@@ -1,0 +1,152 @@
+//! The clusters that are explored, and what can happen to them.
+
+use std::{fmt, str::FromStr};
+
+use clap::ValueEnum;
+
+/// The nodes of a cluster, and their votes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Shape {
+    /// Two nodes that need each other
+    #[value(name = "2")]
+    Two,
+    /// With `two_node`
+    #[value(name = "2+two_node")]
+    TwoNode,
+    /// With the vote of a QDevice
+    #[value(name = "2+qdevice")]
+    QDevice,
+    /// The first node has two votes
+    #[value(name = "2+unequal")]
+    Unequal,
+    /// Three nodes
+    #[value(name = "3")]
+    Three,
+    /// Four nodes
+    #[value(name = "4")]
+    Four,
+}
+
+impl Shape {
+    pub(crate) fn nodes(self) -> usize {
+        match self {
+            Self::Two | Self::TwoNode | Self::QDevice | Self::Unequal => 2,
+            Self::Three => 3,
+            Self::Four => 4,
+        }
+    }
+
+    pub(crate) fn votes(self, nodes: impl IntoIterator<Item = usize>) -> u32 {
+        let votes = |node| 1 + u32::from(self == Self::Unequal && node == 0);
+        nodes.into_iter().map(votes).sum()
+    }
+
+    /// The votes in the node list.
+    pub(crate) fn listed(self) -> u32 {
+        self.votes(0..self.nodes())
+    }
+}
+
+/// What happens to a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Action {
+    /// Its daemon is stopped.
+    Stop,
+    /// Its daemon is killed.
+    Kill,
+    /// Its daemon is started.
+    Start,
+    /// It is shut down.
+    Shutdown,
+    /// It loses power.
+    PowerLoss,
+    /// It boots.
+    Boot,
+    /// It is cut off from all other hosts.
+    Cut,
+    /// All nodes are connected again.
+    Heal,
+    /// Its partition is given quorum by hand.
+    Force,
+    /// Its daemon hangs.
+    Stall,
+    /// The watchdog kills the daemon that hangs, and a new one starts.
+    Watchdog,
+    /// An administrator works on it.
+    Work,
+    /// It saves its `lrm_status`.
+    Status,
+    /// An administrator works on it in local mode.
+    Local,
+}
+
+/// An action on a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// What happens.
+    pub action: Action,
+    /// Index of the node; 0 for [`Action::Heal`].
+    pub node: usize,
+    /// After how many of its steps the next event interrupts it.
+    pub steps: Option<u32>,
+}
+
+/// Events, written as in `stop 1, start 1 after 7, heal`. There, `heal` interrupts the start after 7 steps.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sequence(pub Vec<Event>);
+
+fn write_name(f: &mut fmt::Formatter<'_>, value: &impl ValueEnum) -> fmt::Result {
+    let value = value.to_possible_value().ok_or(fmt::Error)?;
+    f.write_str(value.get_name())
+}
+
+impl fmt::Display for Shape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_name(f, self)
+    }
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_name(f, &self.action)?;
+        if self.action != Action::Heal {
+            write!(f, " {}", self.node + 1)?;
+        }
+        self.steps.map_or(Ok(()), |it| write!(f, " after {it}"))
+    }
+}
+
+impl fmt::Display for Sequence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let events: Vec<String> = self.0.iter().map(Event::to_string).collect();
+        f.write_str(&events.join(", "))
+    }
+}
+
+impl FromStr for Event {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let wrong = || format!("'{text}' is not an event such as 'stop 1' or 'heal after 7'");
+        let (event, steps) = match text.split_once(" after ") {
+            Some((event, steps)) => (event, Some(steps.parse().map_err(|_| wrong())?)),
+            None => (text, None),
+        };
+        let (action, node) = event.split_once(' ').unwrap_or((event, "1"));
+        let node = node.parse::<usize>().ok().and_then(|it| it.checked_sub(1));
+        Ok(Self {
+            action: Action::from_str(action, false).map_err(|_| wrong())?,
+            node: node.ok_or_else(wrong)?,
+            steps,
+        })
+    }
+}
+
+impl FromStr for Sequence {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let events = text.split(',').map(str::trim).filter(|it| !it.is_empty());
+        events.map(str::parse).collect::<Result<_, _>>().map(Self)
+    }
+}

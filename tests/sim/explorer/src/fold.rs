@@ -1,0 +1,179 @@
+//! Tells which states of a cluster at rest count as equal. They may differ in:
+//!
+//! - which node has which part, if the nodes have equal votes;
+//! - the past that all nodes have in common, except for the lock;
+//! - the time, the random IDs of sessions, and the numbers of terms as long as their order is the same.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use bytes::{Buf as _, Bytes};
+
+use crate::{
+    cluster::{Cluster, Host},
+    daemon::node_of,
+    event::Shape,
+    objects::{Object, conflicts},
+};
+
+/// Kinds of rows in the ledger; see `docs/internals/formats.md`.
+const SEAL: u8 = 1;
+const LINEAGE: u8 = 2;
+
+/// The seal and the lineage of a database.
+#[derive(Default)]
+struct Ledger {
+    /// The tree's, the committed and the proven one, and the base of offline changes.
+    versions: [u64; 4],
+    terms: [u64; 2],
+    /// Flags, trust and the kind of offline changes.
+    state: [u8; 3],
+    /// Session, start and term.
+    spans: Vec<[u64; 3]>,
+    /// Session and version.
+    unproven: Vec<[u64; 2]>,
+}
+
+fn list<const N: usize>(row: &mut Bytes) -> Vec<[u64; N]> {
+    let count = row.try_get_u32_le().unwrap_or(0);
+    let item = |_| [(); N].map(|()| row.get_u64_le());
+    (0..count).map(item).collect()
+}
+
+impl Ledger {
+    fn of(host: &Host) -> Option<Self> {
+        let row = |kind| host.disk.stored.ledger.get(&(kind, 0)).cloned();
+        let (seal, mut row) = (row(SEAL)?, row(LINEAGE)?);
+        let [version, committed, proven] =
+            [0, 24, seal.len() - 8].map(|at| seal.slice(at..).get_u64_le());
+        let [_cluster, promised, term] = [(); 3].map(|()| row.get_u64_le());
+        let (flags, trust, _until) = (row.get_u8(), row.get_u8(), row.get_u64_le());
+        let (kind, base) = (row.get_u8(), row.get_u64_le());
+        let spans = list(&mut row);
+        let nodes = row.get_u32_le() as usize;
+        // The nodes, and the version of the last repair if more follows.
+        row.advance((4 * nodes + 8).min(row.len()));
+        Some(Self {
+            versions: [version, committed, proven, base],
+            terms: [promised, term],
+            state: [flags, trust, kind],
+            spans,
+            unproven: list(&mut row),
+        })
+    }
+}
+
+/// How many spans all ledgers have in common, and the version up to which they share the last of those.
+fn common_past(ledgers: &[Ledger]) -> (usize, u64) {
+    let is_common =
+        |(at, span): &(usize, &[u64; 3])| ledgers.iter().all(|it| it.spans.get(*at) == Some(span));
+    let common = ledgers[0]
+        .spans
+        .iter()
+        .enumerate()
+        .take_while(is_common)
+        .count();
+    let end = |it: &Ledger| it.spans.get(common).map_or(it.versions[0], |next| next[1]);
+    (common, ledgers.iter().map(end).min().unwrap_or(0))
+}
+
+/// What does not depend on the other nodes.
+fn own_state(host: &Host) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    let (rows, runtime) = (&host.disk.stored, &host.runtime);
+    (
+        host.quorum,
+        host.is_cut,
+        host.has_lock,
+        runtime.unconfirmed.is_some(),
+    )
+        .hash(&mut hasher);
+    (
+        rows.ledger.len(),
+        conflicts(&rows.tree).len(),
+        Object::Lock.read(&rows.tree),
+    )
+        .hash(&mut hasher);
+    let daemon = host.daemon.as_ref().map(|it| {
+        let (core, summary) = (&it.core, it.core.summary());
+        let is_behind = it.shown.root() != rows.tree.root();
+        (
+            it.is_stalled,
+            is_behind,
+            core.mode() as u8,
+            core.is_idle(),
+            summary.is_writable,
+            summary.is_offline,
+        )
+    });
+    daemon.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// All orders of so many nodes.
+fn orders(nodes: usize) -> Vec<Vec<usize>> {
+    (0..nodes).fold(vec![Vec::new()], |orders, node| {
+        let insert = |order: &Vec<usize>, at| [&order[..at], &[node], &order[at..]].concat();
+        let all = orders
+            .iter()
+            .flat_map(|order| (0..=node).map(|at| insert(order, at)));
+        all.collect()
+    })
+}
+
+impl Cluster {
+    /// A number that equal states share.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        let ledgers = Vec::from_iter(
+            self.hosts
+                .iter()
+                .map(|it| Ledger::of(it).unwrap_or_default()),
+        );
+        let (common, shared) = common_past(&ledgers);
+        let spans = ledgers.iter().flat_map(|it| &it.spans[common..]);
+        let terms = ledgers.iter().flat_map(|it| it.terms);
+        let terms = std::collections::BTreeSet::from_iter(terms.chain(spans.map(|it| it[2])));
+        let term = |term: u64| (term > 0).then(|| terms.range(1..term).count());
+        let own = Vec::from_iter(self.hosts.iter().map(own_state));
+        let trees = Vec::from_iter(self.hosts.iter().map(|host| &host.disk.stored.tree));
+        let knowledge = self.oracle.outline(&trees);
+        let in_order = |order: Vec<usize>| {
+            let mut hasher = DefaultHasher::new();
+            let place = |node: usize| order.iter().position(|it| *it == node);
+            let mut sessions = Vec::new();
+            let mut name = |session| {
+                let known = sessions.iter().position(|it| *it == session);
+                sessions.extend(known.is_none().then_some(session));
+                known
+            };
+            for &node in &order {
+                let ledger = &ledgers[node];
+                let versions = ledger.versions.map(|it| it.checked_sub(shared));
+                (own[node], versions, ledger.terms.map(term), ledger.state).hash(&mut hasher);
+                for &[session, start, its_term] in &ledger.spans[common..] {
+                    (name(session), start - shared, term(its_term)).hash(&mut hasher);
+                }
+                for &[session, version] in &ledger.unproven {
+                    (name(session), version.checked_sub(shared)).hash(&mut hasher);
+                }
+                let members = self
+                    .daemon(node)
+                    .into_iter()
+                    .flat_map(|it| it.core.members());
+                let members = members.filter_map(|it| place(node_of(it)));
+                members.fold(0u8, |set, at| set | 1 << at).hash(&mut hasher);
+            }
+            knowledge.hash_in(&order, &mut hasher);
+            let caller = self.caller.as_ref().map(|it| &it.client);
+            caller
+                .map(|it| (place(it.node), it.calls.len(), it.is_at_lock()))
+                .hash(&mut hasher);
+            hasher.finish()
+        };
+        let mut orders = orders(self.hosts.len());
+        orders.retain(|order| match self.shape {
+            Shape::Unequal => order.is_sorted(),
+            _ => order.is_sorted_by_key(|node| own[*node]),
+        });
+        orders.into_iter().map(in_order).min().unwrap_or(0)
+    }
+}

@@ -1,0 +1,25 @@
+//! Runs the commit rules of a small cluster through every sequence of events, up to some length.
+//!
+//! The simulator draws long histories at random, and so can miss a short sequence of ordinary events for good. Here
+//! the network loses nothing and the cluster comes to rest after each event, so all sequences can be tried. A second
+//! pass lets one event interrupt another at each of its steps.
+
+mod client;
+mod cluster;
+mod daemon;
+mod disk;
+mod event;
+mod fold;
+mod objects;
+mod oracle;
+mod quorum;
+mod script;
+mod search;
+
+pub use self::{
+    cluster::Cluster,
+    event::{Action, Event, Sequence, Shape},
+    oracle::Violation,
+    script::random_script,
+    search::{Finding, Outcome, Search},
+};

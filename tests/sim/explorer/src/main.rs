@@ -1,0 +1,95 @@
+//! Explores small clusters. See the library.
+
+use std::{collections::BTreeMap, process::ExitCode};
+
+use clap::{Parser, ValueEnum as _};
+use explorer::{Cluster, Search, Sequence, Shape, Violation, random_script};
+
+/// Run small clusters through every sequence of events
+#[derive(Debug, Parser)]
+struct Arguments {
+    /// The clusters; all if none is given
+    clusters: Vec<Shape>,
+    /// Length of the sequences
+    #[arg(long, default_value_t = 7)]
+    events: usize,
+    /// Let the last event interrupt the one before it at each step, then bring all nodes back
+    #[arg(long)]
+    interrupts: bool,
+    /// Begin all sequences with these events, such as 'stop 1, work 2'
+    #[arg(long, default_value = "", value_name = "EVENTS")]
+    after: Sequence,
+    /// Play only these events, and print what happens
+    #[arg(long, value_name = "EVENTS")]
+    play: Option<Sequence>,
+    /// Print so many random sequences for each cluster, as scripts for 'bench replay'
+    #[arg(long, value_name = "COUNT")]
+    scripts: Option<u64>,
+    /// First seed of the scripts
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// How many sequences to print for each rule that is violated
+    #[arg(long, default_value_t = 5)]
+    show: usize,
+    /// Number of threads
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
+    threads: u8,
+}
+
+/// Returns whether all sequences keep the guarantees.
+fn explore(shape: Shape, arguments: &Arguments) -> Result<bool, Violation> {
+    if let Some(events) = &arguments.play {
+        let mut cluster = Cluster::new(shape)?;
+        cluster.is_loud = true;
+        return cluster.play_all(events).map(|()| true);
+    }
+    if let Some(count) = arguments.scripts {
+        for seed in (arguments.seed..).take(usize::try_from(count).unwrap_or(usize::MAX)) {
+            println!("{}", random_script(shape, arguments.events, seed)?);
+        }
+        return Ok(true);
+    }
+    let start = corosync_os::clock::now();
+    let search = Search {
+        shape,
+        after: arguments.after.clone(),
+        events: arguments.events,
+        interrupts: arguments.interrupts,
+        threads: arguments.threads.into(),
+    };
+    let outcome = search.run()?;
+    let mut counts = BTreeMap::new();
+    for finding in &outcome.findings {
+        let count = counts.entry(finding.violation.rule).or_insert(0);
+        *count += 1;
+        if *count <= arguments.show {
+            println!(
+                "{shape} --play '{}'\n    {}",
+                finding.events, finding.violation
+            );
+        }
+    }
+    println!(
+        "{shape}: {} sequences, {} states, {:.0} s, violations: {counts:?}",
+        outcome.sequences,
+        outcome.states,
+        start.elapsed().as_secs_f64()
+    );
+    Ok(counts.is_empty())
+}
+
+fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    let shapes = match &arguments.clusters[..] {
+        [] => Shape::value_variants(),
+        shapes => shapes,
+    };
+    let mut code = ExitCode::SUCCESS;
+    for shape in shapes {
+        let result = explore(*shape, &arguments);
+        if result.inspect_err(|it| println!("{shape}: {it}")) != Ok(true) {
+            code = ExitCode::FAILURE;
+        }
+    }
+    code
+}

@@ -1,0 +1,298 @@
+//! Judges a cluster by what its callers were told and its readers saw. It knows nothing of elections or merges, and no
+//! event relaxes it.
+//!
+//! Each change of an object builds on the one whose value it replaces. A tree *keeps* a change if it has the value of
+//! that change, or of one that builds on it. Two changes of an object are *rivals* if neither builds on the other.
+
+mod outline;
+
+use std::fmt;
+
+use pmxcfs::memdb::Tree;
+
+use crate::objects::{Object, Value, conflicts};
+
+/// A set of changes, as bits.
+type Changes = u128;
+
+/// A guarantee that does not hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    /// The rule.
+    pub rule: &'static str,
+    /// What was seen.
+    pub text: String,
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.rule, self.text)
+    }
+}
+
+pub(crate) type Verdict = Result<(), Violation>;
+
+pub(crate) fn violation(rule: &'static str, node: usize, text: impl fmt::Display) -> Verdict {
+    let text = format!("n{} {text}", node + 1);
+    Err(Violation { rule, text })
+}
+
+#[derive(Clone, Debug)]
+struct Change {
+    object: Object,
+    value: Value,
+    /// Itself, and those on which it builds.
+    past: Changes,
+    /// `None` for the value with which the cluster began.
+    node: Option<usize>,
+}
+
+/// What a C daemon would have in the place of a node: of two trees, the higher version wins.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Floor {
+    version: u32,
+    changes: Changes,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Oracle {
+    changes: Vec<Change>,
+    /// By node, what it has acknowledged, or shown with write bits.
+    known: Vec<Changes>,
+    floors: Vec<Floor>,
+    /// What some caller or reader has learned of.
+    real: Changes,
+    /// What was acknowledged with a majority of the copies.
+    committed: Changes,
+    /// What a power cut must not undo.
+    durable: Changes,
+    /// Changes that were refused, and locks whose holder's host has gone down.
+    void: Changes,
+    /// Whether all work has seen all earlier work.
+    is_linear: bool,
+}
+
+fn each(set: Changes) -> impl Iterator<Item = usize> {
+    (0..128 - set.leading_zeros() as usize).filter(move |at| set >> at & 1 == 1)
+}
+
+impl Oracle {
+    pub(crate) fn new(nodes: usize) -> Self {
+        Self {
+            changes: Vec::new(),
+            known: vec![0; nodes],
+            floors: vec![Floor::default(); nodes],
+            real: 0,
+            committed: 0,
+            durable: 0,
+            void: 0,
+            is_linear: true,
+        }
+    }
+
+    fn all(&self, is_meant: impl Fn(&Change) -> bool) -> Changes {
+        let meant = self.changes.iter().enumerate().filter(|it| is_meant(it.1));
+        meant.fold(0, |set, (at, _)| set | 1 << at)
+    }
+
+    fn pasts(&self, set: Changes) -> Changes {
+        each(set).fold(0, |past, at| past | self.changes[at].past)
+    }
+
+    fn with_value(&self, object: Object, value: &Value) -> Changes {
+        self.all(|it| it.object == object && it.value == *value)
+    }
+
+    /// The changes whose value an object has in a tree. A file that is still empty counts as absent: the protocol cannot
+    /// create one with its content.
+    fn value_in(&self, object: Object, tree: &Tree) -> Changes {
+        let value = object.read(tree);
+        match self.with_value(object, &value) {
+            0 if value.is_some_and(|it| it.ends_with('=')) => self.with_value(object, &None),
+            changes => changes,
+        }
+    }
+
+    fn values_in(&self, tree: &Tree) -> Changes {
+        let first = self.changes.iter().filter(|it| it.node.is_none());
+        first.fold(0, |set, it| set | self.value_in(it.object, tree))
+    }
+
+    fn known_to(&self, nodes: &[usize]) -> Changes {
+        nodes.iter().fold(0, |set, node| set | self.known[*node])
+    }
+
+    fn push(&mut self, object: Object, value: Value, node: Option<usize>) -> usize {
+        let at = self.changes.len();
+        assert!(at < 128, "a sequence has at most 128 changes");
+        self.changes.push(Change {
+            object,
+            value,
+            past: 1 << at,
+            node,
+        });
+        at
+    }
+
+    /// A caller that sees the tree `seen` asks for a change. Returns its number.
+    pub(crate) fn asks(&mut self, node: usize, object: Object, value: Value, seen: &Tree) -> usize {
+        if self.all(|it| it.object == object) == 0 {
+            let first = self.push(object, object.read(seen), None);
+            self.known.iter_mut().for_each(|it| *it |= 1 << first);
+            self.durable |= 1 << first;
+        }
+        let is_work = |it: &Change| it.node.is_some() && !matches!(it.object, Object::LrmStatus(_));
+        if !matches!(object, Object::LrmStatus(_) | Object::Lock) {
+            let kept = self.pasts(self.values_in(seen));
+            self.is_linear &= self.all(is_work) & !self.void & !kept == 0;
+        }
+        let at = self.push(object, value, Some(node));
+        self.replaces(at, seen);
+        at
+    }
+
+    /// A change builds on what this tree has.
+    fn replaces(&mut self, at: usize, tree: &Tree) {
+        let Change { object, node, .. } = self.changes[at];
+        // All grants of the lock look alike, so a release means the one that the node knows.
+        let alike = self.value_in(object, tree);
+        let known = alike & self.known_to(node.as_slice());
+        let is_release = object == Object::Lock && self.changes[at].value.is_none();
+        self.changes[at].past |= self.pasts(if is_release { known } else { alike });
+    }
+
+    /// A message has led from one tree to the next, while this change is under way.
+    pub(crate) fn delivers(&mut self, at: usize, before: &Tree, after: &Tree) {
+        let has = |tree| self.changes[at].object.read(tree) == self.changes[at].value;
+        if has(after) && !has(before) {
+            self.replaces(at, before);
+        }
+    }
+
+    pub(crate) fn refuses(&mut self, at: usize) {
+        self.void |= 1 << at;
+    }
+
+    /// A call has succeeded, and made this change of an object.
+    pub(crate) fn acknowledges(&mut self, node: usize, at: Option<usize>, has_majority: bool) {
+        let change = at.map_or(0, |at| 1 << at);
+        self.known[node] |= change;
+        self.real |= change;
+        self.committed |= if has_majority { change } else { 0 };
+        self.floors[node].version += 1;
+        self.floors[node].changes |= change;
+    }
+
+    /// Checks a change that has granted a lock or VMID, on a node which has to know what these `members` do.
+    pub(crate) fn grants(&self, node: usize, at: usize, members: &[usize]) -> Verdict {
+        let object = self.changes[at].object;
+        let released = self.pasts(self.with_value(object, &None));
+        let held = self.known_to(members) & self.all(|it| it.object == object) & !(1 << at);
+        match held & !released & !self.void {
+            0 => Ok(()),
+            _ => violation("exclusive", node, format!("grants {object} again")),
+        }
+    }
+
+    pub(crate) fn syncs(&mut self, node: usize) {
+        self.durable |= self.known[node];
+    }
+
+    pub(crate) fn goes_down(&mut self, node: usize, loses_power: bool) {
+        self.void |= self.all(|it| it.object == Object::Lock && it.node == Some(node));
+        if loses_power {
+            self.known[node] &= self.durable;
+            self.floors[node].changes &= self.durable;
+        }
+    }
+
+    /// C daemons on these nodes would have synchronized.
+    pub(crate) fn meet(&mut self, nodes: &[usize]) {
+        let highest = nodes.iter().map(|node| self.floors[*node]).max();
+        for node in nodes {
+            self.floors[*node] = highest.unwrap_or_default();
+        }
+    }
+
+    /// Checks that a tree keeps these changes. One that has a rival may give way to it, if it is a
+    /// lock or a status. Any other must be listed as a conflict, and must not be a majority's.
+    fn keeps(&self, node: usize, tree: &Tree, due: Changes, rule: &'static str) -> Verdict {
+        let kept = self.pasts(self.values_in(tree));
+        for at in each(due & !self.void & !kept) {
+            let change = &self.changes[at];
+            let object = change.object;
+            let others = self.all(|it| it.object == object && it.past >> at & 1 == 0);
+            let has_lost_to_rival = others & !change.past & kept & self.real != 0;
+            let is_listed = || {
+                let paths = conflicts(tree);
+                paths
+                    .iter()
+                    .any(|it| Object::at(it.as_bytes()) == Some(object))
+            };
+            let may_be_missing = match object.is_volatile() {
+                true => has_lost_to_rival,
+                false => self.committed >> at & 1 == 0 && !self.is_linear && is_listed(),
+            };
+            if !may_be_missing {
+                let (shown, due) = (object.read(tree), &change.value);
+                return violation(
+                    rule,
+                    node,
+                    format!("has {shown:?} for {object}, not {due:?}"),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a tree that a node shows with write bits. `members`: those whose changes it must show besides its own.
+    pub(crate) fn shows(&mut self, node: usize, tree: &Tree, members: &[usize]) -> Verdict {
+        self.keeps(node, tree, self.known[node], "never back in time")?;
+        self.keeps(
+            node,
+            tree,
+            self.known_to(members),
+            "write bits come with all changes",
+        )?;
+        if let Some(path) = conflicts(tree).first().filter(|_| self.is_linear) {
+            return violation(
+                "work in turn makes no conflict",
+                node,
+                format!("lists {path}"),
+            );
+        }
+        // Of several changes with one value, the reader sees one that the node knows already, or else the last.
+        let values = self.values_in(tree);
+        for at in each(values) {
+            let alike = values & self.all(|it| it.object == self.changes[at].object);
+            if alike & self.known[node] == 0 && alike >> at == 1 {
+                self.known[node] |= 1 << at;
+                self.real |= 1 << at;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a node with write bits in a cluster that has come to rest.
+    pub(crate) fn rests(
+        &self,
+        node: usize,
+        tree: &Tree,
+        members: &[usize],
+        has_majority: bool,
+    ) -> Verdict {
+        self.keeps(node, tree, self.known_to(members), "no takeover")?;
+        self.keeps(
+            node,
+            tree,
+            if has_majority { self.committed } else { 0 },
+            "kept",
+        )?;
+        self.keeps(
+            node,
+            tree,
+            self.floors[node].changes,
+            "never worse than the highest version",
+        )
+    }
+}
