@@ -9,14 +9,21 @@ echo "seed $SEED; repeat with: SEED=$SEED tests/all.sh --long"
 if [ -e /usr/share/perl5/PVE/Cluster.pm ]; then
     export PMXCFS_PVE_PERL="${PMXCFS_PVE_PERL:-/usr/share/perl5}"
 fi
+# build_release COMMIT: builds its pmxcfs, and prints the path.
+build_release() {
+    mkdir -p "$BIN/released/$1"
+    git archive "$1" | tar -x -C "$BIN/released/$1"
+    (cd "$BIN/released/$1" && cargo build --locked --package pmxcfs --target-dir target)
+    echo "$BIN/released/$1/target/debug/pmxcfs"
+}
+
 if [ -z "${PMXCFS_PEER_BIN:-}" ]; then
     # Without a C daemon, the other implementation is the last release with its protocol.
-    mkdir -p "$BIN/released"
-    git archive fcf0c29 | tar -x -C "$BIN/released"
-    (cd "$BIN/released" && cargo build --locked --package pmxcfs --target-dir target)
-    export PMXCFS_PEER_BIN="$BIN/released/target/debug/pmxcfs"
+    PMXCFS_PEER_BIN=$(build_release fcf0c29)
 fi
-echo "mixed clusters run $PMXCFS_PEER_BIN"
+LAST_RELEASE=$(build_release df551163)
+export PMXCFS_PEER_BIN LAST_RELEASE
+echo "mixed clusters run $PMXCFS_PEER_BIN and $LAST_RELEASE"
 if [ -n "${PMXCFS_PVE_PERL:-}" ]; then
     # The packages as systemd/packages/build.sh selects them, so that both builds share the libraries.
     timed "build: release" cargo build --locked --release --bin pmxcfs \
@@ -32,6 +39,7 @@ END
 lane peers <<'END'
 COROSYNC_BIN=corosync tests/program.sh nodes $NOT_APART
 COROSYNC_BIN=corosync-lite tests/program.sh nodes $NOT_APART
+PMXCFS_PEER_BIN=$LAST_RELEASE COROSYNC_BIN=corosync-lite tests/program.sh nodes mixed::
 END
 # This test compares the costs of two daemons, so it needs a release build and has its own lane.
 cost=idle_node_needs_no_more_memory_than_peer
@@ -59,8 +67,9 @@ cp Cargo.lock tests/fuzz
 lane simulations <<'END'
 # These have no time limits, and get the CPU time that the other lanes leave. Linux shares that by session.
 echo 15 2>/dev/null >/proc/self/autogroup || :
-tests/campaign.sh nice "$BIN/debug/sim" --from $((40000000000 + SEED)) --histories 10000
+tests/campaign.sh nice "$BIN/debug/sim" --from $SEED --histories 10000
 tests/campaign.sh nice "$BIN/debug/sim" --rings --from $SEED --histories 2000
+tests/campaign.sh nice "$BIN/debug/explorer" --events 5
 END
 {
     cat <<'END'
