@@ -19,6 +19,7 @@ mod failed_disk;
 mod failed_sync;
 mod faults;
 mod forget;
+mod forward;
 mod guarantees;
 mod mixed;
 mod once;
