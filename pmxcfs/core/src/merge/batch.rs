@@ -194,6 +194,8 @@ impl Batch {
             let has_merged = |it: &Receipt| it.has_merged(origin.session, origin.version);
             if all.clone().any(has_merged) {
                 Past::Merged
+            } else if change.is_repeatable() {
+                Past::New
             } else if all.any(may_have_had)
                 || has_seen(&lineage)
                 || lineage.may_have_renumbered(own, key)

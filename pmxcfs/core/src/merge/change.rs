@@ -3,6 +3,7 @@
 use bytes::{Buf, BufMut, Bytes};
 use sha2::{Digest as _, Sha256};
 
+use super::paths::{is_lock, is_status};
 use super::record::{self, Version};
 use crate::memdb::{Digest, Op, TreeEntry};
 
@@ -112,6 +113,12 @@ impl OfflineChange {
             }
             _ => None,
         }
+    }
+
+    /// Whether it is applied even if the cluster may have had it, and undone it. Such a change is never listed, and a lock
+    /// or status that comes back does less harm than one that is lost.
+    pub(super) fn is_repeatable(&self) -> bool {
+        is_lock(&self.path) || is_status(&self.path) && self.wanted != Version::Absent
     }
 
     pub(super) fn is_conflict(&self) -> bool {

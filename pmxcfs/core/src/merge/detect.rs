@@ -96,7 +96,7 @@ pub(super) fn changes(
         let is_meant = |it: &OfflineChange| {
             it.origin.is_none_or(|origin| origin.version <= until)
                 && !record::is_part(&it.path)
-                && !is_lock(&it.path)
+                && !it.is_repeatable()
         };
         for change in found
             .iter_mut()

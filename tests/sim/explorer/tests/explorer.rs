@@ -4,7 +4,7 @@ use clap::ValueEnum as _;
 use explorer::{Cluster, Search, Shape, random_script};
 
 /// Each of these once rolled a working node back.
-const EVENINGS: [(Shape, &str); 10] = [
+const EVENINGS: [(Shape, &str); 11] = [
     (
         Shape::Three,
         "stop 1, stop 2, stop 3, start 1, work 1, start 2",
@@ -44,6 +44,10 @@ const EVENINGS: [(Shape, &str); 10] = [
     (
         Shape::Four,
         "stop 3, stop 4, work 1, stop 2, work 1, stop 1, start 2, start 3, start 4, status 3, start 1",
+    ),
+    (
+        Shape::TwoNode,
+        "work 1, stall 1, status 2, cut 1, watchdog 1, status 1, heal",
     ),
 ];
 
