@@ -170,7 +170,7 @@ function comparison({ id, path = id, node, time, timed, reason, text, merge, dig
  */
 function proposal(diff, take) {
   const about =
-    'The two sides have edited different lines, so the file can have both edits. ' +
+    'The edits of the two sides do not clash, so the file can have both. ' +
     'Check that they make sense together.';
   return element(
     'section',

@@ -259,10 +259,11 @@ pub enum ConflictAction {
     },
 }
 
-/// Combine both sides of a conflict, if they have edited different lines
+/// Combine both sides of a conflict, if their edits do not clash
 ///
-/// Shows the result as a unified diff against the cluster's version, and asks before it is written. The
-/// history must have the version that both sides have edited. Check that the lines make sense together.
+/// Files of Proxmox VE are combined by sections and keys, others by lines. Shows the result as a unified diff
+/// against the cluster's version, and asks before it is written. The history must have the version that both
+/// sides have edited. Check that the settings make sense together.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct MergeConflicts {
     /// ID in the list, or path of a file or directory in the tree

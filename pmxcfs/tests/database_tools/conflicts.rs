@@ -222,9 +222,9 @@ fn merge_is_shown_and_applied_only_on_request() {
     let daemon = start(&[]);
     let database = daemon.database();
     let merge = |words: &str| format!("conflicts merge --database {} {words}", database.display());
-    edit_both(&daemon, "f", ["a\nb\n", "A\nb\n", "a\nB\n"]);
+    edit_both(&daemon, "f", ["a\n=\nb\n", "A\n=\nb\n", "a\n=\nB\n"]);
     let shown = succeeds(&daemon, &merge("f --dry-run"));
-    assert!(shown.ends_with(" A\n-b\n+B\n"), "{shown}");
+    assert!(shown.ends_with(" =\n-b\n+B\n"), "{shown}");
     fails(&daemon, &merge("f"), "--yes");
 
     edit_both(&daemon, "same", ["a\n", "b\n", "c\n"]);
@@ -235,12 +235,12 @@ fn merge_is_shown_and_applied_only_on_request() {
     edit_both(&daemon, "firewall/100.fw", ["a\nb\n", "A\nb\n", "a\nB\n"]);
     conflict(&daemon, "write", GUEST, "another guest\n");
     fails(&daemon, &merge("firewall --yes"), "conflict of guest 100");
-    assert_eq!(get(&daemon, "f").unwrap(), "A\nb\n");
+    assert_eq!(get(&daemon, "f").unwrap(), "A\n=\nb\n");
 
     // A later edit in the cluster is kept as well.
-    put(&daemon, "f", "first\nA\nb\n");
+    put(&daemon, "f", "first\nA\n=\nb\n");
     succeeds(&daemon, &merge("f --yes"));
-    assert_eq!(get(&daemon, "f").unwrap(), "first\nA\nB\n");
+    assert_eq!(get(&daemon, "f").unwrap(), "first\nA\n=\nB\n");
     fails(&daemon, &merge("f --yes"), "no conflict 'f'");
 
     let renamed = |version, token| conf(version, token).replace("10.0.0.1\n", "10.0.0.1\n x: y\n");
@@ -252,6 +252,24 @@ fn merge_is_shown_and_applied_only_on_request() {
     );
     succeeds(&daemon, &merge("corosync.conf --yes"));
     assert_eq!(get(&daemon, "corosync.conf").unwrap(), renamed(6, 5000));
+}
+
+#[test]
+fn merge_keeps_edit_out_of_snapshot() {
+    let daemon = start(&[]);
+    let base = "cores: 2\nmemory: 2048\nname: a\n";
+    let snapshot = format!("parent: s\n\n[s]\n{base}snaptime: 1\n");
+    let cluster = base.replace("cores: 2", "cores: 4") + &snapshot;
+    let offline = base.replace("2048", "4096") + "\n[PENDING]\nsockets: 2\n";
+    edit_both(&daemon, GUEST, [base, &cluster, &offline]);
+    let database = daemon.database();
+    let merge = format!("conflicts merge --database {} --yes", database.display());
+    let said = succeeds(&daemon, &format!("{merge} {GUEST}"));
+    let hunks = "@@ -1,4 +1,4 @@ main section\n cores: 4\n-memory: 2048\n+memory: 4096\n name: a\n \
+                 parent: s\n@@ -10,0 +11,3 @@ [PENDING]\n+\n+[PENDING]\n+sockets: 2\n";
+    assert!(said.contains(hunks), "{said}");
+    let wanted = cluster.replacen("2048", "4096", 1) + "\n[PENDING]\nsockets: 2\n";
+    assert_eq!(get(&daemon, GUEST).unwrap(), wanted);
 }
 
 /// Paths and contents of a mount, by way of its database.

@@ -249,7 +249,7 @@ fn local_edits_of_other_implementation_are_merged() {
 fn conflict_has_time_of_edit_and_can_be_merged() {
     let mut cluster = or_skip!(three_nodes());
     let edit = |cluster: &Cluster, id, script| sh(cluster, id, &format!("cd /etc/pve; {script}"));
-    edit(&cluster, 1, "printf 'a: 1\\nb: 1\\n' | tee gone >f");
+    edit(&cluster, 1, "printf 'a: 1\\n-\\nb: 1\\n' | tee gone >f");
     in_local_mode(&mut cluster, 3, |cluster| {
         edit(
             cluster,
@@ -267,7 +267,7 @@ fn conflict_has_time_of_edit_and_can_be_merged() {
     assert_contains(&shown, ", before 20");
     assert_eq!(shown.matches("pmxcfs conflicts merge").count(), 1);
     edit(&cluster, 2, "pmxcfs conflicts merge f --yes");
-    has_everywhere(&cluster, "f", "a:2\nb:3\n");
+    has_everywhere(&cluster, "f", "a:2\n-\nb:3\n");
     assert_eq!(merged(&mut cluster).len(), 1);
     cluster.stop().unwrap();
 }

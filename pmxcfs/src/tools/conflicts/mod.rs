@@ -161,7 +161,7 @@ pub(super) fn run(action: &ConflictAction, out: &mut dyn Write) -> Result<()> {
             for conflict in select(open.clone(), conflicts, |_| Ok(true))? {
                 let id = &conflict.id;
                 let offer = Proposal::new(&conflict, &open, &bases, &mount).map(|_| {
-                    format!("the sides have edited different lines: 'pmxcfs conflicts merge {id}' combines them")
+                    format!("the edits do not clash: 'pmxcfs conflicts merge {id}' combines them")
                 });
                 conflict.show(&mount, offer.ok().as_deref(), out)?;
             }

@@ -94,9 +94,8 @@ impl<'a> Proposal<'a> {
         let base = base.context("the version that both sides have edited is unknown")?;
         let merged = match record.path == CONF {
             true => merge_conf([&base, &cluster, offline], mount)?,
-            false => three_way::merge(&base, &cluster, offline),
+            false => three_way::merge(&record.path, [&base, &cluster, offline])?,
         };
-        let merged = merged.context("both sides have changed the same lines")?;
         ensure!(
             merged != cluster,
             "the cluster has the offline edit already"
@@ -114,7 +113,11 @@ impl<'a> Proposal<'a> {
     pub(super) fn show(&self, out: &mut dyn Write) -> Result<()> {
         let [old, new] =
             ["cluster", "merged"].map(|side| format!("{}\t{side}", printable(self.path)));
-        diff::print((&old, &self.cluster), (&new, &self.merged), out)
+        let (old, new) = ((&*old, &*self.cluster), (&*new, &*self.merged));
+        match [old.1, new.1].map(|text| three_way::section_names(self.path, text)) {
+            [Some(before), Some(after)] => diff::print_by_section(old, new, [&before, &after], out),
+            _ => diff::print(old, new, out),
+        }
     }
 
     /// Returns the line that says what was done.
@@ -132,12 +135,11 @@ impl<'a> Proposal<'a> {
 }
 
 /// Every edit of `corosync.conf` raises its `config_version`, which is no reason for a conflict.
-fn merge_conf(texts: [&[u8]; 3], mount: &Mount<'_>) -> Result<Option<Vec<u8>>> {
+fn merge_conf(texts: [&[u8]; 3], mount: &Mount<'_>) -> Result<Vec<u8>> {
     let version = confwatch::config_version(texts[2]).unwrap_or(0);
     let [base, cluster, offline] = texts.map(|text| confwatch::with_version(text, version));
-    let merged = three_way::merge(&base, &cluster, &offline);
-    let next = merged.map(|text| mount.next_conf(&Version::File(text.into())));
-    next.transpose()
+    let merged = three_way::merge(CONF, [&base, &cluster, &offline])?;
+    mount.next_conf(&Version::File(merged.into()))
 }
 
 /// Merges all of the named conflicts, or none.

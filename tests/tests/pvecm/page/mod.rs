@@ -80,7 +80,7 @@ fn cause_conflicts(nodes: &PveLab) {
     };
     let settings = |id, text: &str| fs::write(nodes.path(id, "settings"), text).unwrap();
     write(1, "base");
-    settings(1, "a: 1\nb: 1\n");
+    settings(1, "a: 1\n\nb: 1\n");
     nodes.host(1).run(
         "cd /etc/pve && mkdir -p site/sub && echo a >site/a && echo b >site/sub/b && echo secret >site/tls.key",
     );
@@ -88,10 +88,10 @@ fn cause_conflicts(nodes: &PveLab) {
         .host(3)
         .run("systemctl stop pve-cluster corosync && pmxcfs -l");
     write(3, "offline");
-    settings(3, "a: 1\nb: 3\n");
+    settings(3, "a: 1\n\nb: 3\n");
     nodes.await_online(&[1, 2]).unwrap();
     write(1, "cluster");
-    settings(1, "a: 2\nb: 1\n");
+    settings(1, "a: 2\n\nb: 1\n");
     nodes
         .host(3)
         .run("kill $(cat /run/pve-cluster.pid) && systemctl start corosync pve-cluster");
@@ -117,7 +117,7 @@ fn page_creates_cluster_and_removes_node() {
         cause_conflicts(&nodes);
         browser.run(&nodes, 1, "recover", &[1]);
         let files = "cd /etc/pve && cat settings motd issue site/a site/sub/b site/tls.key";
-        let wanted = "a: 2\nb: 3\noffline\nlater\na\nb\nsecret\n";
+        let wanted = "a: 2\n\nb: 3\noffline\nlater\na\nb\nsecret\n";
         assert_eq!(nodes.host(2).run(files), wanted);
         // The page leaves secrets to the command line.
         nodes
