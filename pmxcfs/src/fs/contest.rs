@@ -29,6 +29,8 @@ pub(crate) enum Halt {
     Failed(FsError),
     /// Call [`Fs::decide`] for this inode, and ask again.
     Contested(u64),
+    /// Call [`Fs::await_names`] for this directory, and ask again.
+    GoneNames(u64),
 }
 
 /// A file whose readers stay.
@@ -59,6 +61,9 @@ impl Fs {
             return Ok(self.getattr(ino)?);
         }
         let mut known = self.known();
+        if known.wait_for_names(ino).is_some() {
+            return Err(Halt::GoneNames(ino));
+        }
         known.confirm(ino);
         let attr = self.attr_in(&known, ino);
         let Some(it) = known.get(ino).filter(|it| it.is_contested()) else {

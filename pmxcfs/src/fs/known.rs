@@ -27,7 +27,9 @@ use std::{
 };
 
 use super::{
-    FsError, Node, ino_of,
+    FsError, Node,
+    gone::GoneNames,
+    ino_of,
     open::{FileHandle, OpenFile, can_write},
 };
 use crate::{
@@ -140,6 +142,8 @@ pub(super) struct Known {
     kernel: Option<Box<dyn Kernel>>,
     /// Threads whose open was answered with `ESTALE`, and the inode that they had come to.
     sent_back: BTreeMap<u32, u64>,
+    /// By the inode of their directory.
+    pub(super) gone: BTreeMap<u64, GoneNames>,
 }
 
 impl Known {

@@ -20,6 +20,7 @@ mod draft;
 mod error;
 mod files;
 mod flush;
+mod gone;
 mod invalidations;
 mod known;
 mod link;
@@ -44,6 +45,7 @@ pub(crate) use contest::{Contested, Halt};
 pub use error::FsError;
 pub use files::{OpenRequest, Opened};
 pub use flush::{FlushDone, FlushProbe};
+pub(crate) use gone::NAME_LIFETIME;
 pub use invalidations::{InodeBatch, Invalidation, InvalidationQueue, NameBatch};
 pub(crate) use known::Kernel;
 pub use listing::Listed;
@@ -97,6 +99,9 @@ pub struct Fs {
     known: Mutex<known::Known>,
     /// Signalled when the last reader of an old version has closed it.
     closed: Condvar,
+    gone_names: Arc<InvalidationQueue>,
+    /// Signalled when the last of those in a directory has been invalidated.
+    names_dropped: Condvar,
     /// The last tree that the observer has dealt with.
     shown: RwLock<Arc<Tree>>,
     is_standalone: bool,
@@ -139,6 +144,8 @@ impl Fs {
             changing: change::Changing::default(),
             known: Mutex::default(),
             closed: Condvar::new(),
+            gone_names: Arc::default(),
+            names_dropped: Condvar::new(),
             is_standalone: false,
             reserved: draft::ReservedNames::default(),
             memory: Peak::default(),

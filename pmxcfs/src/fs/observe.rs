@@ -4,7 +4,7 @@
 //! | what the kernel has cached | why it does no harm |
 //! |---|---|
 //! | a missing name, the name of a file | it had no lifetime |
-//! | the name of a directory | its attributes are dropped; asking for them fails with `ESTALE`, and the kernel looks up the name again |
+//! | the name of a directory | its attributes are dropped; asking for them fails with `ESTALE`, and the kernel looks up the name again. Calls that do not ask wait until the name is dropped (`gone`) |
 //! | attributes and pages | the attributes are dropped, and the inode is retired or shared (`known`) |
 //!
 //! All of it is done when [`Observer::published`] returns, so [`Observer::when_seen`] has nothing to
@@ -197,6 +197,9 @@ impl Follower<'_> {
         if !own && !all.is_empty() {
             self.queue_name(old);
         }
+        if !own && old.is_dir() && all.iter().any(|ino| self.known.was_named(*ino)) {
+            self.fs.note_gone(self.known, old, self.tree);
+        }
         for ino in all {
             let is_written = written.is_some() && self.known.retired(ino).is_none();
             let retired = Retired {
@@ -281,6 +284,7 @@ impl Follower<'_> {
         for ino in all {
             if new.is_dir() && is_moved && self.known.was_named(ino) {
                 self.known.retire(ino, self.retired(old));
+                self.fs.note_gone(self.known, old, self.tree);
             }
             if !new.is_dir() && !is_written && (is_rewritten || is_moved) {
                 self.known.outdate(ino, self.retired(old));

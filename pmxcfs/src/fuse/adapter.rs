@@ -107,26 +107,29 @@ impl Adapter {
         self.blocking.run(move || reply::empty(reply, call(&fs)));
     }
 
-    /// Answers a call; on a separate thread if it has to wait for the readers of an old version.
+    /// Answers a call; on a separate thread if it has to wait for the readers of an old version, or for an invalidation.
     fn ask<T>(
         &self,
         call: impl Fn(&Fs) -> Result<T, Halt> + Send + 'static,
         answer: impl FnOnce(&Fs, Result<T, FsError>) + Send + 'static,
     ) {
-        let mut ino = match call(&self.fs) {
+        let mut halt = match call(&self.fs) {
             Ok(found) => return answer(&self.fs, Ok(found)),
             Err(Halt::Failed(error)) => return answer(&self.fs, Err(error)),
-            Err(Halt::Contested(ino)) => ino,
+            Err(halt) => halt,
         };
         let (fs, number) = (Arc::clone(&self.fs), self.number.clone());
         self.blocking.run(move || {
             loop {
-                fs.decide(ino, |file| holders::is_held(&number, file));
+                match halt {
+                    Halt::Failed(error) => return answer(&fs, Err(error)),
+                    Halt::Contested(ino) => fs.decide(ino, |file| holders::is_held(&number, file)),
+                    Halt::GoneNames(dir) => fs.await_names(dir),
+                }
                 fs.catch_up();
                 match call(&fs) {
                     Ok(found) => return answer(&fs, Ok(found)),
-                    Err(Halt::Failed(error)) => return answer(&fs, Err(error)),
-                    Err(Halt::Contested(next)) => ino = next,
+                    Err(next) => halt = next,
                 }
             }
         });

@@ -8,7 +8,7 @@
 //!
 //! A thread that waits in the kernel for a request cannot be killed, and keeps the connection open on
 //! which that request waits (`abort`). So in a cluster, where requests wait for long and no new call depends on
-//! these notifications, they are put off until most are unnecessary.
+//! these notifications, they are put off until most are unnecessary. Only the cached name of a directory cannot wait.
 //!
 //! Dropping a name detaches whatever is mounted on or below it, and leaves working directories there
 //! without a path. So only names that are gone are dropped, and never all at once (`inc_epoch`).
@@ -81,10 +81,15 @@ impl Invalidator {
                 }
             }
         })?;
+        let of = Arc::clone(fs);
         if !fs.is_standalone() {
+            started.spawn("pmxcfs-gone", move || {
+                while of.gone_names().next_names().is_some() {
+                    of.drop_gone_names(|dir, name| inval_entry(&kernel, dir, name));
+                }
+            })?;
             return Ok(started);
         }
-        let of = Arc::clone(fs);
         started.spawn("pmxcfs-late", move || {
             while let Some(batch) = late.next_names() {
                 inval_names(&of, &kernel, batch, None);
@@ -98,6 +103,7 @@ impl Invalidator {
         self.fs.attach(None);
         self.invalidations.close();
         self.late.close();
+        self.fs.gone_names().close();
         for thread in self.threads.drain(..) {
             if thread.join().is_err() {
                 tracing::error!("a thread that notifies the kernel panicked");
@@ -119,6 +125,10 @@ fn inval_inode(kernel: &Notifier, ino: u64, stale: Invalidation) {
         Invalidation::Content => 0,
     };
     note(kernel.inval_inode(INodeNo(ino), offset, 0));
+}
+
+fn inval_entry(kernel: &Notifier, dir: u64, name: &[u8]) {
+    note(kernel.inval_entry(INodeNo(dir), OsStr::from_bytes(name)));
 }
 
 fn inval_inodes(fs: &Fs, kernel: &Notifier) {
@@ -159,7 +169,7 @@ fn inval_names(fs: &Fs, kernel: &Notifier, batch: NameBatch, late: Option<&Inval
         };
         match late {
             Some(late) if fs.is_changing(known) => late.name(dir, name, &fs.snapshot()),
-            _ => note(kernel.inval_entry(INodeNo(known), OsStr::from_bytes(&name))),
+            _ => inval_entry(kernel, known, &name),
         }
     }
 }

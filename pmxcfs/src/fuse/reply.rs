@@ -7,7 +7,7 @@ use fuser::{
     ReplyEntry,
 };
 
-use crate::fs::{Attr, Fs, FsError, Kind, Opened};
+use crate::fs::{Attr, Fs, FsError, Kind, NAME_LIFETIME, Opened};
 
 /// How long the kernel caches what may be cached.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +42,7 @@ impl Lifetimes {
     /// In a cluster. When a read lease has run out, the kernel must not answer without the daemon.
     const CLUSTER: Self = Self {
         attributes: SHORT,
-        name: SHORT,
+        name: NAME_LIFETIME,
         missing_name: Duration::ZERO,
         new_name: Duration::ZERO,
     };

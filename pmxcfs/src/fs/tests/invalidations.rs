@@ -120,7 +120,7 @@ fn removed_directory_is_stale_if_its_name_was_cached() {
     for path in ["full/f", "full", "empty"] {
         backend.remote(op::delete(path));
     }
-    assert_eq!(kernel.take(), [full, empty]);
+    assert_eq!(kernel.take(), [ROOT_INO, full, empty]);
     assert_eq!(fs.getattr(full), Err(FsError::Stale));
     assert_eq!(fs.getattr(empty), Err(FsError::NotFound));
 }

@@ -70,6 +70,37 @@ fn next_call_sees_change() {
     }
 }
 
+/// The kernel refuses to write or unlink a directory without asking.
+#[test]
+fn name_of_directory_is_free_at_once() {
+    let mounted = &Mounted::new();
+    let remote = &mounted.backend;
+    remote.remote(mkdir("sub"));
+    for round in 0..40 {
+        let name = &format!("{}d{round}", ["", "sub/"][round % 2]);
+        let (path, file) = (mounted.path(name), &format!("{name}/f"));
+        remote.remote(mkdir(name));
+        // The names of old directories are cached, and of those with files.
+        if round % 8 < 4 {
+            remote.remote(touch(name, 77));
+            assert!(path.is_dir());
+        } else {
+            remote.remote_write(file, b"x");
+            assert!(path.is_dir());
+            remote.remote(delete(file));
+        }
+        match round % 4 < 2 {
+            true => remote.remote(delete(name)),
+            false => remote.remote(rename(name, &format!("{name}.moved"))),
+        };
+        if round % 5 == 0 {
+            remote.remote_write(name, b"theirs");
+            fs::remove_file(&path).unwrap();
+        }
+        fs::write(&path, "file").unwrap();
+    }
+}
+
 /// The kernel holds the lock of the directory all the time, so no name in it can be invalidated.
 #[test]
 fn change_is_seen_while_own_change_waits() {
