@@ -1,6 +1,10 @@
 //! The command line.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{
+    io,
+    net::SocketAddr,
+    path::{self, PathBuf},
+};
 
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, error::ErrorKind};
 use corosync_os::cli::{JSON, json_option, nearest, with_both_spellings};
@@ -284,6 +288,18 @@ impl Cli {
     /// The arguments of `conflicts merge`, if that is the command.
     pub(crate) fn merge(&self) -> Option<&MergeConflicts> {
         self.merge.as_ref()
+    }
+
+    /// The same options for a process that leaves the current directory.
+    pub(super) fn with_absolute_paths(&self) -> io::Result<Self> {
+        Ok(Self {
+            mountpoint: path::absolute(&self.mountpoint)?,
+            database_dir: path::absolute(&self.database_dir)?,
+            runtime_dir: path::absolute(&self.runtime_dir)?,
+            pid_file: self.pid_file.as_ref().map(path::absolute).transpose()?,
+            corosync_conf: path::absolute(&self.corosync_conf)?,
+            ..self.clone()
+        })
     }
 
     /// Path of the PID file.

@@ -85,6 +85,9 @@ pub fn run(cli: &Cli, log: LogControl, mut parent: Parent) -> Result<()> {
     if !geteuid().is_root() {
         bail!("only root can mount the file system: start it with sudo, or as a system service");
     }
+    let cli = &cli
+        .with_absolute_paths()
+        .context("cannot find the current directory")?;
     std::env::set_current_dir("/").context("cannot change to /")?;
     let name = address::node_name()?;
     let gid = address::group_id(&cli.group)?;

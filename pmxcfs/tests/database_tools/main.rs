@@ -183,6 +183,21 @@ fn undo_of(output: &str) -> String {
     }
 }
 
+#[test]
+fn relative_paths_count_from_callers_directory() {
+    require_mounts();
+    let dir = tempfile::tempdir().unwrap();
+    // If they counted from the root, they would lead into this directory too.
+    let below = dir.path().strip_prefix("/").unwrap().display();
+    let script = format!(
+        "p={below}; mkdir -p $p
+         $pmxcfs -l --mountpoint $p/m --database-dir $p/d --runtime-dir ./$p/r --pid-file $p/pid --corosync-conf none
+         trap 'pid=$(cat $p/pid /$p/pid 2>/dev/null || :); kill $pid; tail -f -s 0.02 --pid $pid /dev/null' EXIT
+         echo x >$p/m/f; test -d $p/r; $pmxcfs cat f --database $p/d"
+    );
+    assert_eq!(sh(dir.path(), &script), "x\n");
+}
+
 #[track_caller]
 fn sh(dir: &Path, script: &str) -> String {
     succeeded(script, shell(dir, script))
