@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, error::ErrorKind};
-use corosync_os::cli::{JSON, json_option, nearest, with_both_spellings};
+use corosync_os::cli::{JSON, json_option, nearest, reject_empty, with_both_spellings};
 
 use super::commands::{Command, Listing, MergeConflicts, Reading};
 
@@ -262,7 +262,9 @@ fn of_pvecm(word: &str) -> Stop {
 }
 
 fn read(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap::Error> {
-    let matches = Cli::command().try_get_matches_from(args)?;
+    let mut command = Cli::command();
+    let matches = command.try_get_matches_from_mut(args)?;
+    reject_empty(&command, &matches)?;
     let mut cli = Cli::from_arg_matches(&matches)?;
     cli.is_json = is_json(&matches);
     if let Some((_, matches)) = matches.subcommand() {
@@ -374,6 +376,27 @@ mod tests {
             );
             assert_eq!(format!("{one:?}"), format!("{other:?}"));
         }
+    }
+
+    #[test]
+    fn empty_argument_is_usage_error() {
+        for line in [
+            "history forget --yes ",
+            "history restore  --before 1 --delete --yes",
+            "history restore f  --before 1",
+            "history ",
+            "replace b  --yes",
+            "restore b --from=",
+            "conflicts take cluster a ",
+            "conflicts merge ",
+            "ls ",
+            "watch ",
+            "--group=",
+        ] {
+            let stop = args(&Vec::from_iter(line.split(' '))).unwrap_err();
+            assert!(stop.code == 1 && stop.text.contains("is empty"), "{stop:?}");
+        }
+        assert!(args(&["watch", "a", "--", "echo", ""]).is_ok());
     }
 
     #[test]

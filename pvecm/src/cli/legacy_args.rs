@@ -67,6 +67,14 @@ impl LegacyArgs {
     /// # Errors
     /// A line that names the invalid option.
     pub(super) fn read(command: &Command, given: &[String]) -> Result<Self, String> {
+        // An unset variable leaves one, and after a flag such as `--dry-run` it would mean "false".
+        let is_empty = |word: &String| {
+            let value = option_of(word).and_then(|option| option.split_once('='));
+            value.map_or(word.is_empty(), |(_, value)| value.is_empty())
+        };
+        if given.iter().take_while(|word| *word != "--").any(is_empty) {
+            return Err("An argument is empty; check the variables in the command line".to_owned());
+        }
         let mut words = Self::default();
         let mut given = given.iter().map(String::as_str).peekable();
         while let Some(word) = given.next() {

@@ -27,6 +27,17 @@ fn command_definition_is_valid() {
 }
 
 #[test]
+fn empty_argument_is_usage_error() {
+    let parsed = |line: &str| parse(&Vec::from_iter(line.split(' ').map(str::to_owned)));
+    for line in ["delnode n2 --dry-run ", "add ", "add h --fingerprint="] {
+        let stop = parsed(line).unwrap_err();
+        assert_eq!(stop.code, code::USAGE);
+        assert!(stop.text.contains("is empty"), "{}", stop.text);
+    }
+    assert!(parsed("watch -- echo ").is_ok());
+}
+
+#[test]
 fn options_have_many_spellings() {
     let link: Link = "10.0.0.1".parse().unwrap();
     for line in [

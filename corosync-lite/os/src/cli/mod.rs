@@ -3,12 +3,12 @@
 //! | module | owns |
 //! |---|---|
 //! | [`colour`] | colours on a terminal |
-//! | `options` | the two spellings of the option for JSON; suggestions after a typo |
+//! | `options` | the two spellings of the option for JSON; empty arguments; suggestions after a typo |
 //! | `waiting` | a message when something takes long |
 
 pub mod colour;
 mod options;
 mod waiting;
 
-pub use options::{JSON, json_option, nearest, with_both_spellings};
+pub use options::{JSON, json_option, nearest, reject_empty, with_both_spellings};
 pub use waiting::{PATIENCE, Waiting};

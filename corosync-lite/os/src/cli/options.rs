@@ -1,6 +1,6 @@
-//! The two spellings of the option for JSON, and suggestions after a typo.
+//! The two spellings of the option for JSON, empty arguments, and suggestions after a typo.
 
-use clap::{Arg, ArgAction, Command};
+use clap::{Arg, ArgAction, ArgMatches, Command, Error, error::ErrorKind, parser::ValueSource};
 
 /// Name and ID of the option `--json`.
 pub const JSON: &str = "json";
@@ -42,6 +42,32 @@ pub fn with_both_spellings(command: Command) -> Command {
         _ => command,
     };
     command.mut_subcommands(with_both_spellings)
+}
+
+/// Rejects an empty argument, which is what an unset variable leaves, and could mean "everything". The words after
+/// `--` are for another program.
+///
+/// # Errors
+/// For the first one in `matches`, which `command` has parsed.
+pub fn reject_empty(command: &Command, matches: &ArgMatches) -> Result<(), Error> {
+    let is_empty = |arg: &&Arg| {
+        let id = arg.get_id().as_str();
+        let mut values = matches.try_get_raw(id).ok().flatten().into_iter().flatten();
+        values.any(|value| value.is_empty())
+            && matches.value_source(id) == Some(ValueSource::CommandLine)
+    };
+    let mut own = command.get_arguments().filter(|arg| !arg.is_last_set());
+    if let Some(arg) = own.find(is_empty) {
+        let what = match arg.get_long() {
+            Some(long) => format!("the value of --{long}"),
+            None => "an argument".to_owned(),
+        };
+        let text = format!("{what} is empty; check the variables in the command line\n");
+        return Err(Error::raw(ErrorKind::ValueValidation, text));
+    }
+    let below = matches.subcommand();
+    let below = below.and_then(|(name, matches)| Some((command.find_subcommand(name)?, matches)));
+    below.map_or(Ok(()), |(command, matches)| reject_empty(command, matches))
 }
 
 /// The name that a mistyped word was most likely meant to be; the first of equally near ones.
