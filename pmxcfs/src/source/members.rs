@@ -14,7 +14,7 @@ use tar::{Archive, Entry, EntryType, Header};
 use super::{
     pax::{Extended, number},
     scratch::Scratch,
-    stream::{BLOCK, Format, Stream, UNPACKED_MAX, format, has_data, invalid},
+    stream::{BLOCK, Format, HEAD, Stream, UNPACKED_MAX, format, has_data, invalid},
 };
 use crate::{
     memdb::{
@@ -141,7 +141,7 @@ pub(super) struct Collector<'a> {
 pub(super) fn read(stream: Stream, reader: &mut Collector<'_>) -> io::Result<Option<String>> {
     let (is_in_member, headers) = (Cell::new(false), RefCell::default());
     let mut archive = Archive::new(Watched {
-        stream,
+        stream: without_label(stream)?,
         is_in_member: &is_in_member,
         headers: &headers,
         is_at_end: false,
@@ -165,6 +165,17 @@ pub(super) fn read(stream: Stream, reader: &mut Collector<'_>) -> io::Result<Opt
     // This also makes a decoder verify its checksum.
     let damage = "data follows the end of the archive: it is damaged, or several in one";
     Ok(has_data(&mut rest.stream)?.then(|| damage.to_owned()))
+}
+
+/// The label that GNU tar puts first has blank numbers, which the library rejects.
+fn without_label(mut stream: Stream) -> io::Result<Stream> {
+    let mut first = Vec::new();
+    stream.by_ref().take(BLOCK as u64).read_to_end(&mut first)?;
+    let header = (first.len() == BLOCK).then(|| Header::from_byte_slice(&first));
+    if header.is_some_and(|it| it.entry_type() == VOLUME_LABEL && it.as_old().size == [0; 12]) {
+        first.clear();
+    }
+    Ok(Box::new(Cursor::new(first).chain(stream)))
 }
 
 /// Exports have no mark, but their headers are unlike those of other programs: the checksum has seven
@@ -336,7 +347,7 @@ impl<'a> Collector<'a> {
             (Body::File(data.into()), read as u64)
         } else {
             let mut start = Vec::new();
-            entry.take(BLOCK as u64).read_to_end(&mut start)?;
+            entry.take(HEAD as u64).read_to_end(&mut start)?;
             let name = split(path).1;
             let is_of_database = name.starts_with(DB_FILE.as_bytes())
                 || name.ends_with(b"-wal")

@@ -11,10 +11,11 @@ use ruzstd::decoding::{
 };
 
 use super::{
+    dump_text::plain_start,
     program::{PROGRAMS, Program},
     scratch::Scratch,
 };
-use crate::store::{dump::BYTE_ORDER_MARK, error::too_large, raw::pages::MAGIC};
+use crate::store::{error::too_large, raw::pages::MAGIC};
 
 /// Most bytes that are read of a backup, after decompression: a full tree in hexadecimal, with room
 /// to spare.
@@ -23,6 +24,8 @@ pub(super) const UNPACKED_MAX: u64 = 1 << 30;
 const XZ_MEMORY_KIB: u32 = 130 << 10;
 /// Size of a header in a tar archive.
 pub(super) const BLOCK: usize = 512;
+/// Most bytes that decide on the format: room for a greeting before a dump.
+pub(super) const HEAD: usize = 16 << 10;
 /// That of `zstd --long=31`. Memory is taken only for what a stream really holds.
 const ZSTD_WINDOW_MAX: u64 = 1 << 31;
 /// Most blocks of 128 KiB that are held for the window.
@@ -67,12 +70,15 @@ pub(super) enum Compression {
 pub(super) fn recognize(mut stream: Stream) -> io::Result<(Format, Stream)> {
     let mut start = Vec::new();
     stream.by_ref().take(BLOCK as u64).read_to_end(&mut start)?;
+    if format(&start) == Format::Unknown {
+        let more = (HEAD - BLOCK) as u64;
+        stream.by_ref().take(more).read_to_end(&mut start)?;
+    }
     Ok((format(&start), Box::new(Cursor::new(start).chain(stream))))
 }
 
 pub(super) fn format(start: &[u8]) -> Format {
-    let text = start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(start);
-    let text = text.trim_ascii_start().to_ascii_uppercase();
+    let text = plain_start(start).trim_ascii_start().to_ascii_uppercase();
     let words = [&b"PRAGMA "[..], b"BEGIN", b"CREATE TABLE", b"--", b"/*"];
     match start {
         _ if start.starts_with(MAGIC) => Format::Database,
@@ -101,16 +107,19 @@ pub(super) fn format(start: &[u8]) -> Format {
 /// Whether a file that starts like this is a database of pmxcfs or a dump of one, and not another program's.
 pub(super) fn has_schema(content: &[u8]) -> bool {
     let start = content.get(..SCHEMA_WITHIN).unwrap_or(content);
+    let start = match format(start.get(..HEAD).unwrap_or(start)) {
+        Format::Database => start,
+        Format::Dump => &plain_start(start),
+        _ => return false,
+    };
     let has = |text: &[u8]| start.windows(text.len()).any(|it| it == text);
-    let head = start.get(..BLOCK).unwrap_or(start);
-    matches!(format(head), Format::Database | Format::Dump)
-        && [&b"CREATE TABLE"[..], b"tree", b"inode INTEGER"].map(has) == [true; 3]
+    [&b"CREATE TABLE"[..], b"tree", b"inode INTEGER"].map(has) == [true; 3]
 }
 
 fn is_tar(start: &[u8]) -> bool {
-    if start.len() < BLOCK {
+    let Some(start) = start.get(..BLOCK) else {
         return false;
-    }
+    };
     let header = tar::Header::from_byte_slice(start);
     let mut summed = header.clone();
     summed.set_cksum();

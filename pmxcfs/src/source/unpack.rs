@@ -7,6 +7,7 @@ use std::{
 };
 
 use super::{
+    dump_text,
     members::{self, Collector, Members},
     scratch::Scratch,
     stream::{Format, Stream, UNPACKED_MAX, decompress, invalid, limited, recognize},
@@ -19,6 +20,8 @@ use crate::{
 
 /// Most bytes of a database that is unpacked, or that has to be searched for rows.
 pub(super) const DATABASE_MAX: u64 = 512 << 20;
+pub(crate) const UNKNOWN_FORMAT: &str =
+    "it is neither a database, an SQL dump nor a tar or zip archive";
 /// How often a backup may have been compressed.
 const LAYERS_MAX: usize = 3;
 
@@ -48,7 +51,7 @@ pub(super) fn unpack(
         }
         (Format::Dump, stream) => {
             let database = collector.scratch.new_database()?;
-            let damage = dump::load(stream, &database)?;
+            let damage = dump::load(dump_text::statements(stream)?, &database)?;
             Ok(Unpacked::Database(database, damage))
         }
         (Format::Tar, stream) => {
@@ -68,9 +71,7 @@ pub(super) fn unpack(
         (Format::Other(what), _) => Err(invalid(format!(
             "it is {what}; unpack it first: only tar and zip archives are read"
         ))),
-        (Format::Compressed(_) | Format::Unknown, _) => Err(invalid(
-            "it is neither a database, an SQL dump nor a tar or zip archive".to_owned(),
-        )),
+        (Format::Compressed(_) | Format::Unknown, _) => Err(invalid(UNKNOWN_FORMAT.to_owned())),
     }
 }
 

@@ -68,6 +68,10 @@ fn every_command_reads_every_format() {
         "tar -hc mnt".into(),
         "tar -hc --hard-dereference --exclude '.*' etc/pve".into(),
         "tar -g snapshot -c etc".into(),
+        "tar --format=gnu --label=monday -c etc".into(),
+        format!("{DUMP} | sed 's/$/\\r/' | iconv -t UTF-16"),
+        format!("echo '----- Welcome; n1 -----'; seq 500; {DUMP}"),
+        format!("(echo Welcome; {DUMP}) | iconv -t UTF-16BE | gzip"),
         "tar --format=posix -V label -c etc".into(),
         "find etc/pve -type f -not -name '.*' | tar -cT -".into(),
         "cp -a mnt git; cd git; git init -q; git add .
