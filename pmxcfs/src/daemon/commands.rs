@@ -12,8 +12,9 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Subcommand, ValueEnum, value_parser
 pub enum Command {
     /// Check a database or backup by the rules of the daemon
     ///
-    /// Changes nothing, and works while the daemon runs. Exit code 0: good; 2: the daemon starts with
-    /// it, but something should be repaired; 3: the daemon rejects it, or the file is not a whole
+    /// Changes nothing, and works while the daemon runs. Lists the guests, nodes and keys of this node that a backup
+    /// lacks. Exit code 0: good; 2: the daemon starts with
+    /// it, but something should be repaired, or a restore needs an option; 3: the daemon rejects it, or the file is not a whole
     /// backup of /etc/pve; 255: the check failed.
     Check {
         /// The database.
@@ -52,7 +53,7 @@ pub enum Command {
     /// Takes a database file with the -wal file next to it, a directory that has them, an SQL dump, or a
     /// tar or zip archive of /etc/pve or of the database; also compressed. The backup must be whole.
     /// If an archive has several, or only some files, the command lists them, and --from chooses.
-    /// The replaced files are kept. Stop the daemon first. A member of a
+    /// Warns of the guests, nodes and keys that go; the replaced files are kept. Stop the daemon first. A member of a
     /// running cluster gets the cluster's files again when it starts; 'pmxcfs replace' sets the whole
     /// cluster back.
     Restore {
@@ -436,6 +437,7 @@ pub(crate) struct Reading {
     pub(crate) from: Option<OsString>,
     /// `--any-mode` of `restore-host`.
     pub(crate) any_mode: bool,
+    pub(crate) allows_loss: bool,
 }
 
 impl Reading {
@@ -448,11 +450,14 @@ impl Reading {
         let any_mode = any_mode
             .action(ArgAction::SetTrue)
             .help("Accept files of an archive that would become readable by more users");
+        let allow_loss = Arg::new("allow_loss").long("allow-loss");
+        let allow_loss = allow_loss
+            .action(ArgAction::SetTrue)
+            .help("Accept an archive that has none of the present keys, VMs or containers");
         match command.get_name() {
-            "restore-host" => command.arg(from).arg(any_mode),
-            "backup" | "cat" | "check" | "export" | "import" | "ls" | "replace" | "restore" => {
-                command.arg(from)
-            }
+            "restore-host" => command.args([from, any_mode, allow_loss]),
+            "replace" | "restore" => command.args([from, allow_loss]),
+            "backup" | "cat" | "check" | "export" | "import" | "ls" => command.arg(from),
             _ => command,
         }
     }
@@ -461,6 +466,7 @@ impl Reading {
         Self {
             from: matches.try_get_one("from").ok().flatten().cloned(),
             any_mode: matches!(matches.try_get_one("any_mode"), Ok(Some(true))),
+            allows_loss: matches!(matches.try_get_one("allow_loss"), Ok(Some(true))),
         }
     }
 }

@@ -4,6 +4,7 @@
 //! 2. Whole ones that agree count as one. If they differ, the user has to choose.
 //! 3. Without a whole one, the only candidate is taken if the command can do with it, or if the user has
 //!    named it.
+//! 4. If a host's `etc/pve` is empty, only its own database stands in for that, unless the user names another.
 
 use std::{error::Error, fmt};
 
@@ -37,6 +38,8 @@ pub(super) struct Choice {
     pub(super) taken: Candidate,
     /// Remarks for the user, one line each.
     pub(super) notes: Vec<String>,
+    /// Whether another program has packed its files, and the user has not accepted them as they are.
+    pub(super) may_be_selection: bool,
 }
 
 /// Why nothing was taken.
@@ -63,6 +66,13 @@ pub(super) fn choose(
     // Among those that agree, the first is taken.
     candidates.sort_by_key(|it| (!it.is_database(), !search::is_named(&it.place)));
     let at = match decide(&candidates, request) {
+        Ok(at)
+            if candidates[at].is_aside
+                && request.place.is_none()
+                && request.need != Need::Anything =>
+        {
+            return Err(refusal(ASIDE, &candidates, archive));
+        }
         Ok(at) => at,
         Err(_) if request.need == Need::Anything && candidates.is_empty() => {
             let unknown = |_: &_| Extent::Unknown("it has none of its files".to_owned());
@@ -77,9 +87,20 @@ pub(super) fn choose(
     };
     let mut taken = candidates.remove(at);
     let mut notes = Vec::from_iter(caveat(&taken).filter(|_| request.place.is_none()));
-    if let Form::Files { left_out, .. } = &taken.form {
-        let names = left_out.iter().take(SHOWN_MAX).map(|path| printable(path));
-        notes.extend(names.map(|name| format!("left out: '{name}', since a database has secrets")));
+    notes.extend((taken.is_aside && request.place.is_none()).then(|| ASIDE.to_owned()));
+    let mut may_be_selection = false;
+    if let Form::Files {
+        left_out,
+        extent,
+        is_export,
+        ..
+    } = &taken.form
+    {
+        let note =
+            |(path, why): &(Vec<u8>, _)| format!("left out: '{}', since {why}", printable(path));
+        notes.extend(left_out.iter().take(SHOWN_MAX).map(note));
+        // Naming what is not known to be whole is a choice for all that it lacks.
+        may_be_selection = !is_export && (*extent == Extent::Whole || request.place.is_none());
     }
     for other in candidates {
         let differences = taken.inventory.differences(&other.inventory);
@@ -95,7 +116,11 @@ pub(super) fn choose(
             taken.host_files = other.host_files;
         }
     }
-    Ok(Choice { taken, notes })
+    Ok(Choice {
+        taken,
+        notes,
+        may_be_selection,
+    })
 }
 
 /// Links and large files make no tree.
@@ -105,6 +130,7 @@ fn has_host_files(top: &Candidate) -> bool {
 }
 
 const NO_FILES: &str = "it has neither a database nor files of /etc/pve";
+const ASIDE: &str = "its 'etc/pve' is empty, and a backup in another directory may be old";
 
 /// The index of the candidate to take, or why there is none.
 fn decide(candidates: &[Candidate], request: Request<'_>) -> Result<usize, &'static str> {

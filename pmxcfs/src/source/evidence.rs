@@ -56,6 +56,13 @@ pub(super) fn is_usual(dir: &[u8]) -> bool {
     dir == b"etc/pve" || dir.ends_with(b"/etc/pve")
 }
 
+/// The directories that have the name of the mount point, and nothing in them.
+pub(super) fn empty_mounts(members: &Members) -> impl Iterator<Item = &[u8]> {
+    let is_empty = |dir: &&[u8]| below(members, dir).all(|(_, it)| it.body == Body::Directory);
+    let paths = members.keys().map(Vec::as_slice);
+    paths.filter(|dir| is_usual(dir)).filter(is_empty)
+}
+
 /// Whether a directory was copied from a mount with its virtual files.
 pub(super) fn is_mount(members: &Members, dir: &[u8]) -> bool {
     let mut names = OF_MOUNT.iter();

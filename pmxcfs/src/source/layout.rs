@@ -20,6 +20,10 @@ use crate::{
 
 /// As in the mount.
 const NAME_MAX: usize = 1024;
+/// Besides `.git` and `NAME.git`.
+const REPOSITORIES: [&[u8]; 8] = [
+    b".bzr", b".hg", b".jj", b".pijul", b".svn", b"CVS", b"RCS", b"_darcs",
+];
 
 /// The members in `root`, by their paths in the tree: without virtual files, and with the links of
 /// the mount resolved. These lead to `node`, unless the archive shows where they led.
@@ -55,6 +59,14 @@ pub(super) fn is_stray_database(path: &[u8], member: &Member) -> bool {
     let is_database = member.body.is_file() && name.starts_with(DB_FILE.as_bytes())
         || matches!(&member.body, Body::File(data) if has_schema(data));
     is_database && !member.access.is_shared() && !components(dir).any(|name| name == b"priv")
+}
+
+/// The directory of a version control system that a member is, or is in. That has the content of `priv` too.
+pub(super) fn repository<'a>(path: &'a [u8], member: &Member) -> Option<&'a [u8]> {
+    let slashes = (0..path.len()).filter(|at| path[*at] == b'/');
+    let own = (member.body == Body::Directory).then_some(path);
+    let mut dirs = slashes.map(|at| &path[..at]).chain(own);
+    dirs.find(|dir| dir.ends_with(b".git") || REPOSITORIES.contains(&split(dir).1))
 }
 
 /// The node on which an archive was made.

@@ -42,6 +42,7 @@ use bytes::Bytes;
 pub(crate) use self::{
     choice::{Need, Undecided},
     members::Access,
+    unpack::UNKNOWN_FORMAT,
 };
 use self::{
     inventory::Inventory,
@@ -80,6 +81,8 @@ pub struct Source {
     pub(crate) notes: Vec<String>,
     /// Which part of an archive was taken, if it has others.
     pub(crate) part: Option<String>,
+    /// Whether it has files that another program has packed, and the user has not accepted them as they are.
+    pub(crate) may_be_selection: bool,
     /// Who can read the paths of the tree in an archive.
     pub(crate) access: BTreeMap<Vec<u8>, Access>,
     /// The files of an archive below `etc`, with their modes.
@@ -133,6 +136,12 @@ impl Source {
         found.is_ok_and(|(format, _)| !matches!(format, Format::Database | Format::Unknown))
     }
 
+    /// Whether a file does not start as any backup does. It may still be a database whose first page is damaged.
+    pub(crate) fn is_unknown(path: &Path) -> bool {
+        let found = File::open(path).and_then(|file| recognize(Box::new(file)));
+        found.is_ok_and(|(format, _)| format == Format::Unknown)
+    }
+
     /// Whether a file is an archive or compressed, so that its name says little about what it holds.
     pub(crate) fn is_archive(content: &Bytes) -> bool {
         let found = recognize(Box::new(Cursor::new(content.clone())));
@@ -160,6 +169,7 @@ impl Source {
             taken: None,
             notes: Vec::new(),
             part: None,
+            may_be_selection: false,
             access: BTreeMap::new(),
             host_files: HostFiles::new(),
             scratch,
@@ -207,7 +217,7 @@ impl Source {
         self.taken = Some(taken.name());
         self.part = part(&archive.members, taken.directory());
         (self.damage, self.host_files) = (taken.damage, taken.host_files);
-        self.notes = choice.notes;
+        (self.notes, self.may_be_selection) = (choice.notes, choice.may_be_selection);
         match taken.form {
             Form::Database { file, .. } => self.database = file,
             Form::Files { files, .. } => {

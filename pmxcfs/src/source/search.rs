@@ -1,7 +1,7 @@
 //! Finds all that may be a backup of `/etc/pve` in an archive, and in the archives within it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, Cursor, Read as _},
     path::{Path, PathBuf},
 };
@@ -41,10 +41,11 @@ pub(super) enum Form {
     },
     Files {
         files: Members,
-        /// Databases among the files.
-        left_out: Vec<Vec<u8>>,
+        /// Databases and repositories among the files, each with the reason.
+        left_out: BTreeSet<(Vec<u8>, &'static str)>,
         extent: Extent,
         is_mount: bool,
+        is_export: bool,
     },
     /// A member that cannot be opened, with the cause.
     Unreadable(String),
@@ -56,6 +57,8 @@ pub(super) struct Candidate {
     pub(super) form: Form,
     /// Why some of it is missing in the backup.
     pub(super) damage: Option<String>,
+    /// Whether it lies elsewhere on a host whose `etc/pve` is empty, as an old backup does.
+    pub(super) is_aside: bool,
     pub(super) inventory: Inventory,
     pub(super) host_files: HostFiles,
 }
@@ -66,6 +69,7 @@ impl Candidate {
             place: place.to_vec(),
             form,
             damage: None,
+            is_aside: false,
             inventory,
             host_files: HostFiles::new(),
         }
@@ -160,13 +164,23 @@ pub(super) fn directory(
     let listed = files.len();
     files.retain(|_, member| member.body != Body::Omitted);
     let omitted = listed - files.len();
-    let parts = files.into_iter();
-    let (left_out, files): (Members, Members) =
-        parts.partition(|(path, member)| layout::is_stray_database(path, member));
+    let (mut left_out, is_export) = (BTreeSet::new(), evidence::is_export(&archive.members));
+    files.retain(|path, member| {
+        let unwanted = match layout::repository(path, member).filter(|_| !is_export) {
+            Some(dir) => (dir, "version control has copies of secrets"),
+            None if layout::is_stray_database(path, member) => {
+                (&path[..], "a database has secrets")
+            }
+            None => return true,
+        };
+        left_out.insert((unwanted.0.to_vec(), unwanted.1));
+        false
+    });
     let inventory = Inventory::of_files(&files);
     let form = Form::Files {
         files,
-        left_out: left_out.into_keys().collect(),
+        left_out,
+        is_export,
         extent: extent(&inventory),
         is_mount: evidence::is_mount(&archive.members, dir),
     };
@@ -254,6 +268,13 @@ impl Search<'_, '_> {
             }
         }
         self.add_members(archive, scope, &mut found)?;
+        for mount in evidence::empty_mounts(members) {
+            let host = split(split(mount).0).0;
+            for candidate in &mut found {
+                candidate.is_aside |=
+                    inside(&candidate.place, host).is_some() && !candidate.is_live(host);
+            }
+        }
         Ok(found)
     }
 

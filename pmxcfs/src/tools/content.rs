@@ -5,11 +5,15 @@ use std::{collections::BTreeSet, io::Write, os::unix::ffi::OsStrExt as _};
 use anyhow::{Result, anyhow, bail};
 use corosync_os::text::ShellCommand;
 
-use super::{Database, repair, secrets};
+use super::{
+    Database,
+    loss::{self, Loss},
+    repair, secrets,
+};
 use crate::{
     files::is_standard_stream,
     memdb::{Inode, Tree},
-    source::{Request, Source, Undecided},
+    source::{Request, Source, UNKNOWN_FORMAT, Undecided},
     store::{self, Note, Report, StoreError},
 };
 
@@ -73,6 +77,14 @@ impl Database {
         }
     }
 
+    /// Whether a file that the daemon would reject shows no sign of having been a database.
+    pub(super) fn is_no_database(&self, source: &Source) -> bool {
+        let file = &source.database;
+        !self.is_of_a_daemon()
+            && Source::is_unknown(file)
+            && store::stored_rows(file).is_ok_and(|stored| stored.rows.is_empty())
+    }
+
     /// The next step for a backup that is not whole.
     pub(super) fn salvage_advice(&self) -> String {
         let export = ShellCommand::new("pmxcfs export --database").arg(&self.path);
@@ -99,6 +111,9 @@ impl Database {
                 let stored = store::stored_rows(&source.database)?;
                 let plan = repair::plan(&stored, &[], &repair::known(self), &self.node);
                 let Some(plan) = plan.filter(|plan| !plan.tree.entries().is_empty()) else {
+                    if self.is_no_database(&source) {
+                        bail!("cannot read '{path}': {UNKNOWN_FORMAT}; use another backup");
+                    }
                     bail!("cannot read '{path}': it holds no entries; run 'pmxcfs check'");
                 };
                 loss = loss.or(stored.is_damaged.then(|| "pages are damaged".to_owned()));
@@ -168,6 +183,28 @@ impl Content {
 
     pub(super) fn print_findings(&self, backup: &Database, out: &mut dyn Write) -> Result<()> {
         Ok(writeln!(out, "{}", self.findings(backup).join("\n"))?)
+    }
+
+    /// Prints what `database` loses if this replaces it, and fails if that needs a choice of the user.
+    pub(super) fn compare(
+        &self,
+        database: &Database,
+        allows_loss: bool,
+        out: &mut dyn Write,
+    ) -> Result<()> {
+        let Some(loss) = Loss::of_database(database, &self.tree) else {
+            if let Some(absent) = loss::absent_kinds(&self.source, &self.tree) {
+                writeln!(out, "warning: {absent}")?;
+            }
+            if database.absence().is_none() {
+                let path = database.path.display();
+                writeln!(out, "not compared with '{path}': it cannot be read")?;
+            }
+            return Ok(());
+        };
+        loss.warnings()
+            .try_for_each(|line| writeln!(out, "{line}"))?;
+        loss.check(&self.source, allows_loss)
     }
 
     /// Rejects files that would become more accessible than in the archive: in the tree, the path

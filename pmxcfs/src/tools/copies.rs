@@ -111,6 +111,7 @@ pub(super) fn restore(
     database: &Database,
     backup: &Database,
     any_mode: bool,
+    allows_loss: bool,
     out: &mut dyn Write,
 ) -> Result<()> {
     let (path, from) = (database.path.display(), backup.path.display());
@@ -121,6 +122,9 @@ pub(super) fn restore(
         .check_secrets(any_mode, |_| true)
         .with_context(failed)?;
     content.print_findings(backup, out)?;
+    content
+        .compare(database, allows_loss, out)
+        .with_context(failed)?;
     let kept = repair::put(database, &content.source.database)?;
     if let Some(kept) = kept {
         writeln!(out, "the files as they were are in '{}'", kept.display())?;

@@ -14,7 +14,13 @@ use nix::unistd::geteuid;
 use tar::{Builder, Header};
 
 use super::{Database, OWN_DATABASE, content::Content, mount::HOST_CONF, repair};
-use crate::{clock, confwatch, daemon::settings, files, memdb::printable, merge::paths::CONF};
+use crate::{
+    clock, confwatch,
+    daemon::{Reading, settings},
+    files,
+    memdb::printable,
+    merge::paths::CONF,
+};
 
 /// Has the key of the cluster, and the certificates for a QDevice.
 const COROSYNC: &str = "/etc/corosync";
@@ -79,15 +85,18 @@ fn append(
     archive.append_data(&mut header, path.strip_prefix("/").unwrap_or(path), data)
 }
 
-pub(super) fn restore(backup: &Database, any_mode: bool, out: &mut dyn Write) -> Result<()> {
+pub(super) fn restore(backup: &Database, reading: &Reading, out: &mut dyn Write) -> Result<()> {
     let failed = || format!("cannot restore this host from '{}'", backup.path.display());
     let database = Database::new(None);
     let content = backup.whole_content().with_context(failed)?;
     content
-        .check_secrets(any_mode, |_| true)
+        .check_secrets(reading.any_mode, |_| true)
         .with_context(failed)?;
     content.print_findings(backup, out)?;
     let is_member = check(&content, &database).with_context(failed)?;
+    content
+        .compare(&database, reading.allows_loss, out)
+        .with_context(failed)?;
     let units: &[&str] = match is_member {
         true => &["pve-cluster", "corosync"],
         false => &["pve-cluster"],

@@ -5,11 +5,17 @@ use std::{collections::BTreeMap, ffi::OsStr, fmt, io::Write, path::Path};
 use anyhow::{Context as _, Result, bail};
 use serde_json::{Value, json};
 
-use super::{Database, EXIT_ODD, EXIT_REFUSED, paths::tree_path, secrets, time::utc};
+use super::{
+    Database, EXIT_ODD, EXIT_REFUSED,
+    loss::{self, Loss},
+    paths::tree_path,
+    secrets,
+    time::utc,
+};
 use crate::{
     fs::{dir_mode, file_mode},
     memdb::{Inode, RowRef, Tree, TreeEntry, join, printable},
-    source::{Source, Undecided},
+    source::{Source, UNKNOWN_FORMAT, Undecided},
     store::{self, Refusal, Report, StoreError},
 };
 
@@ -85,17 +91,21 @@ pub(super) fn verdict(database: &Database) -> Result<Verdict> {
             ..Verdict::default()
         });
     }
+    let useless = |why: &str| Verdict {
+        code: EXIT_REFUSED,
+        errors: vec![why.to_owned()],
+        summary: format!("'{path}': cannot be restored; use another backup"),
+        ..Verdict::default()
+    };
     let verdict = match database.check_source(&source) {
         Ok(report) if report.tree.entries().is_empty() && source.is_unpacked() => {
             bail!("cannot check '{path}': it holds no entries")
         }
         // A backup that has failed leaves an empty file, which SQLite takes for a new database.
-        Ok(report) if report.tree.entries().is_empty() && !database.is_of_a_daemon() => Verdict {
-            code: EXIT_REFUSED,
-            errors: vec!["it holds no entries".to_owned()],
-            summary: format!("'{path}': cannot be restored; use another backup"),
-            ..Verdict::default()
-        },
+        Ok(report) if report.tree.entries().is_empty() && !database.is_of_a_daemon() => {
+            useless("it holds no entries")
+        }
+        Err(StoreError::Refused(_)) if database.is_no_database(&source) => useless(UNKNOWN_FORMAT),
         Ok(report) => accepted(database, &source, &report),
         Err(StoreError::Refused(refusal)) => refused(database, &source, &refusal),
         Err(error) => bail!("cannot check '{path}': {}", error.chain()),
@@ -118,6 +128,7 @@ fn accepted(database: &Database, source: &Source, report: &Report) -> Verdict {
     let (entries, guests) = (tree.entry_count() - 1, tree.guests().iter().count());
     let (path, version) = (database.path.display(), tree.root().version);
     let mut errors = Vec::new();
+    let (lacks, choice) = lacks(database, source, tree);
     let (code, verdict) = match secrets::exposure(source, tree, |_| true) {
         Some(exposure) if exposure.is_certain => {
             errors.push(exposure.text);
@@ -127,19 +138,25 @@ fn accepted(database: &Database, source: &Source, report: &Report) -> Verdict {
             warnings.push(exposure.text);
             (EXIT_ODD, "can be restored only with --any-mode")
         }
+        None if choice.is_some() => (EXIT_ODD, "can be restored here only with --allow-loss"),
         None if warnings.is_empty() => (0, "good"),
         None => (
             EXIT_ODD,
             "the daemon starts with it; 'pmxcfs repair' removes the warnings",
         ),
     };
+    warnings.extend(choice);
     // The summary says all about a database that was named.
     let found = source
         .is_unpacked()
         .then(|| source.finding(&database.path, tree));
     Verdict {
         code,
-        findings: found.into_iter().chain(source.notes.clone()).collect(),
+        findings: found
+            .into_iter()
+            .chain(source.notes.clone())
+            .chain(lacks)
+            .collect(),
         errors,
         warnings,
         summary: format!(
@@ -148,6 +165,21 @@ fn accepted(database: &Database, source: &Source, report: &Report) -> Verdict {
         counts: Some((version, entries, guests)),
         ..Verdict::default()
     }
+}
+
+/// What a backup lacks, one line each, and why a restore on this node would need a choice of the user.
+fn lacks(database: &Database, source: &Source, tree: &Tree) -> (Vec<String>, Option<String>) {
+    let mut lines = Vec::from_iter(loss::absent_kinds(source, tree));
+    let loss = (!database.is_own).then(|| Loss::of_database(&Database::new(None), tree));
+    let Some(loss) = loss.flatten() else {
+        let unknown = "it may lack files: this host has no database to compare it with";
+        lines.extend(source.may_be_selection.then(|| unknown.to_owned()));
+        return (lines, None);
+    };
+    let parts = loss.parts.iter();
+    lines.extend(parts.map(|part| format!("compared with this node, it lacks {part}")));
+    let choice = loss.check(source, false).err();
+    (lines, choice.map(|why| why.to_string()))
 }
 
 fn refused(database: &Database, source: &Source, refusal: &Refusal) -> Verdict {

@@ -11,6 +11,7 @@ mod diff;
 mod history;
 mod host;
 mod inspect;
+mod loss;
 mod mount;
 mod output;
 mod paths;
@@ -255,15 +256,16 @@ fn execute(command: &Command, reading: &Reading, out: &mut dyn io::Write) -> Res
             copies::backup(&database, file.as_deref(), extent, out)
         }
         Command::RestoreHost { file } => {
-            host::restore(&backup(Some(file), Need::Whole), reading.any_mode, out)
+            host::restore(&backup(Some(file), Need::Whole), reading, out)
         }
         Command::Restore {
             file,
             any_mode,
             database,
         } => {
+            let database = Database::new(database.path());
             let backup = backup(Some(file), Need::Whole);
-            copies::restore(&Database::new(database.path()), &backup, *any_mode, out)
+            copies::restore(&database, &backup, *any_mode, reading.allows_loss, out)
         }
         Command::Ls {
             path,

@@ -61,9 +61,14 @@ pub(super) fn run(args: &Replace, reading: &Reading, out: &mut dyn Write) -> Res
         // Scripts take all of standard output for the changes.
         false => content.print_findings(&backup, &mut io::stderr())?,
     }
+    let choice = plan.loss.check(&content.source, reading.allows_loss);
+    if let (true, Err(why)) = (args.dry_run, &choice) {
+        plan.notes.push(format!("{why}"));
+    }
     if !plan.show(args.dry_run, out)? {
         return Ok(());
     }
+    choice.with_context(failed)?;
     mount.check_writable().with_context(failed)?;
     if !args.yes {
         confirm(&format!(

@@ -10,7 +10,10 @@ use std::{
 use anyhow::{Context as _, Result, anyhow};
 use corosync_os::text::ShellCommand;
 
-use super::mount::{Mount, USUAL, is_virtual, order};
+use super::{
+    loss::{Holdings, Loss},
+    mount::{Mount, USUAL, is_virtual, order},
+};
 use crate::{
     confwatch::with_version,
     history::forget,
@@ -22,16 +25,6 @@ use crate::{
 };
 
 pub(super) type Files = BTreeMap<Vec<u8>, Version>;
-
-/// Without these, nodes do not trust each other and nobody can log in.
-const KEYS: [&[u8]; 6] = [
-    b"authkey.pub",
-    b"priv/authkey.key",
-    b"priv/authorized_keys",
-    b"priv/pve-root-ca.key",
-    b"pve-root-ca.pem",
-    b"pve-www.key",
-];
 
 /// What may be changed.
 pub(super) struct Scope<'a> {
@@ -56,8 +49,7 @@ pub(super) struct Plan {
     pub(super) notes: Vec<String>,
     /// Whether something stays because it is unknown what it should be.
     pub(super) is_partial: bool,
-    /// Deletions that the cluster may not survive, one line each.
-    warnings: Vec<String>,
+    pub(super) loss: Loss,
     pub(super) moves_guests: bool,
     /// Whether `--with-corosync-conf` has that file replaced.
     replaces_conf: bool,
@@ -108,6 +100,11 @@ fn mounted(mount: &Mount<'_>, dir: &[u8]) -> Result<Files> {
     Ok(files)
 }
 
+/// A path, and whether it is a directory.
+fn with_kind<'a>((path, version): (&'a Vec<u8>, &Version)) -> (&'a Vec<u8>, bool) {
+    (path, *version == Version::Directory)
+}
+
 impl Plan {
     /// `wanted` is the whole tree: a guest may have come from outside of the scope.
     pub(super) fn new(mount: &Mount<'_>, wanted: &Files, scope: &Scope<'_>) -> Result<Self> {
@@ -154,7 +151,6 @@ impl Plan {
         };
         let extra: Vec<_> = current.keys().filter(is_extra).collect();
         if scope.deletes {
-            plan.warn(&extra, guests.len());
             for path in extra {
                 plan.add(
                     path,
@@ -168,36 +164,56 @@ impl Plan {
                 extra.len()
             ));
         }
-        let is_missing =
-            |path: &[u8]| is_needed(path) && is_inside(path) && !mount.at(path).exists();
-        for (path, version) in wanted.iter().filter(|(path, _)| is_missing(path)) {
-            plan.add(
-                path,
-                version,
-                format!("{:7} {}", version.verb(), printable(path)),
-            );
-        }
+        plan.add_needed(mount, wanted, scope);
         if is_inside(CONF) {
             plan.add_conf(mount, wanted.get(CONF).unwrap_or(&Version::Absent), scope)?;
+        }
+        if scope.deletes {
+            let guests = guests.values().map(|path| (path, false));
+            plan.find_loss(mount, current.iter().map(with_kind).chain(guests))?;
         }
         plan.changes
             .sort_by_cached_key(|it| order(&it.path, &it.wanted));
         Ok(plan)
     }
 
-    fn warn(&mut self, deleted: &[&Vec<u8>], all_guests: usize) {
-        let keys = deleted.iter().filter(|path| KEYS.contains(&&path[..]));
-        let keys: Vec<_> = keys.map(|path| printable(path)).collect();
-        if !keys.is_empty() {
-            let keys = keys.join(", ");
-            self.warnings
-                .push(format!("warning: this deletes the cluster's keys: {keys}"));
+    fn add_needed(&mut self, mount: &Mount<'_>, wanted: &Files, scope: &Scope<'_>) {
+        let is_missing = |path: &[u8]| {
+            is_needed(path) && inside(path, scope.path).is_some() && !mount.at(path).exists()
+        };
+        for (path, version) in wanted.iter().filter(|(path, _)| is_missing(path)) {
+            let line = format!("{:7} {}", version.verb(), printable(path));
+            self.add(path, version, line);
         }
-        let guests = deleted.iter().filter_map(|it| GuestPath::parse(it)).count();
-        if 2 * guests > all_guests {
-            let text = format!("warning: this deletes {guests} of the {all_guests} guests");
-            self.warnings.push(text);
+    }
+
+    /// What these changes take from the whole tree. `files`: those in the scope, and the guests.
+    fn find_loss<'a>(
+        &mut self,
+        mount: &Mount<'_>,
+        files: impl Iterator<Item = (&'a Vec<u8>, bool)>,
+    ) -> Result<()> {
+        let private = mounted(mount, b"priv")?;
+        let mut paths = BTreeMap::from_iter(files);
+        paths.extend(private.iter().map(with_kind));
+        let present = Holdings::new(paths.clone());
+        // A guest that is written takes its VMID from where that was.
+        let files = self
+            .changes
+            .iter()
+            .filter(|it| it.wanted != Version::Absent);
+        let written: BTreeSet<_> = files
+            .filter_map(|it| Some(GuestPath::parse(&it.path)?.id))
+            .collect();
+        paths.retain(|path, _| GuestPath::parse(path).is_none_or(|it| !written.contains(&it.id)));
+        for Change { path, wanted, .. } in &self.changes {
+            match wanted {
+                Version::Absent => paths.remove(path),
+                _ => paths.insert(path, *wanted == Version::Directory),
+            };
         }
+        self.loss = Loss::new(&present, &Holdings::new(paths));
+        Ok(())
     }
 
     fn add(&mut self, path: &[u8], wanted: &Version, line: String) {
@@ -258,7 +274,8 @@ impl Plan {
     /// Prints the changes. Returns whether there are any to make.
     pub(super) fn show(&self, is_dry: bool, out: &mut dyn Write) -> Result<bool> {
         let lines = self.changes.iter().map(|it| &it.line).chain(&self.notes);
-        let lines = lines.chain(&self.warnings);
+        let warnings = Vec::from_iter(self.loss.warnings());
+        let lines = lines.chain(&warnings);
         let text: String = lines.flat_map(|line| [line, "\n"]).collect();
         // A closed pipe must not look like success if there is work to do.
         let printed = out.write_all(text.as_bytes()).and_then(|()| out.flush());

@@ -29,7 +29,7 @@ fn replace_finds_the_root_or_refuses() {
     ));
     for line in [
         "\nwarning: this deletes the cluster's keys: priv/pve-root-ca.key\n",
-        "\nwarning: this deletes 5 of the 5 guests\n",
+        "\nwarning: this deletes 5 of the 5 guests: 100, 101, 102, 103, 104\n",
     ] {
         assert!(said.contains(line), "{said}");
     }

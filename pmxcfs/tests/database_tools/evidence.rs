@@ -225,6 +225,60 @@ fn older_copies_in_a_backup_do_not_count() {
 }
 
 #[test]
+fn old_backup_does_not_stand_in_for_empty_mount() {
+    let daemon = node();
+    let wanted = files(&daemon.database());
+    daemon.sh(&format!(
+        "{HOST}; rm host/etc/pve/*; mkdir host/root; cp -a db host/root/old"
+    ));
+    for (script, place) in [
+        ("tar -C host -c etc root", "root"),
+        ("tar -c host/{etc,root}", "host"),
+    ] {
+        pack(&daemon, script);
+        let said = refused(&daemon, "", "its 'etc/pve' is empty");
+        assert!(said.contains(&format!("--from {place}/")), "{said}");
+        import_is_refused(&daemon, "", "its 'etc/pve' is empty");
+        assert_eq!(restored(&daemon, &format!("--from {place}")).0, wanted);
+    }
+    pack(&daemon, "tar -c host");
+    assert!(
+        restored(&daemon, "")
+            .1
+            .contains("'host/var/lib/pve-cluster/config.db'")
+    );
+}
+
+#[test]
+fn version_control_is_left_out() {
+    let daemon = node();
+    let copy =
+        "cp -r mnt w/pve; cd w/pve; git init -q; git add .; mkdir -p ha/.svn; echo x >ha/.svn/y";
+    pack(&daemon, &format!("{copy}; tar -c ."));
+    let (after, said) = restored(&daemon, "");
+    assert_eq!(after, files(&daemon.database()));
+    assert_eq!(said.matches("left out").count(), 2, "{said}");
+    assert!(
+        said.contains("left out: '.git', since version control"),
+        "{said}"
+    );
+    // An export has only what was in the tree.
+    daemon.in_mount("mkdir .git; echo x >.git/HEAD");
+    pack(&daemon, "$pmxcfs export --database db -");
+    assert_eq!(restored(&daemon, "").0, files(&daemon.database()));
+}
+
+#[test]
+fn other_file_is_not_to_be_repaired() {
+    let daemon = node();
+    for script in ["seq 9000", "echo Welcome; tar -cz etc"] {
+        pack(&daemon, script);
+        let said = refused(&daemon, "", "it is neither a database, an SQL dump nor");
+        assert!(!said.contains("repair"), "{said}");
+    }
+}
+
+#[test]
 fn each_offered_choice_works() {
     let daemon = node();
     let old = files(&daemon.database());

@@ -12,6 +12,7 @@ mod common;
 mod conflicts;
 mod evidence;
 mod history;
+mod loss;
 mod shown;
 mod streams;
 mod undo;
