@@ -65,7 +65,8 @@ impl<'a> Chain<'a> {
         chain.is_current = is_known || around.is_some();
         let has_changes = chain.edges().any(|edge| edge.before != edge.after);
         let (floor, anchor) = chain.floor;
-        // Unless the numbers of its versions have been used again, the log can outlive its database.
+        // Loose records predate all edges. If the tree has no recorded change, its database may have been replaced,
+        // and their version numbers can be higher than its own.
         let limit = if has_changes { floor } else { u64::MAX };
         chain.old = old_edges(&log.loose, tree, anchor);
         chain.old.retain(|edge| edge.version <= limit);

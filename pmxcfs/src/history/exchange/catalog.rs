@@ -93,7 +93,8 @@ impl Catalog {
         windows(firsts.chain([0]).collect())
     }
 
-    /// The newest edges with keys that the asking node lacks, and the version below which there are more.
+    /// Answers a request with the edges that the asking node lacks, newest first. If they do not all fit, also
+    /// returns the version below which the next request continues; otherwise 0.
     pub(super) fn give(&self, want: &Want) -> (Bytes, u64) {
         let known: BTreeSet<_> = want.keys.iter().collect();
         let keys = self.keys_in(want.window, want.horizon);
