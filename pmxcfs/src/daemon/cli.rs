@@ -9,7 +9,7 @@ use std::{
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, error::ErrorKind};
 use corosync_os::cli::{JSON, json_option, nearest, reject_empty, with_both_spellings};
 
-use super::commands::{Command, Listing, MergeConflicts, Reading};
+use super::commands::{Command, Forgetting, HistoryAction, Listing, MergeConflicts, Reading};
 
 /// Exit code for invalid options.
 pub const EXIT_USAGE: u8 = 1;
@@ -273,10 +273,17 @@ fn read(args: impl IntoIterator<Item = std::ffi::OsString>) -> Result<Cli, clap:
     let conflicts = matches.subcommand_matches("conflicts");
     let merge = conflicts.and_then(|matches| matches.subcommand_matches("merge"));
     cli.merge = merge.map(MergeConflicts::from_arg_matches).transpose()?;
-    if let Some(Command::History { database, .. }) = &mut cli.command
+    if let Some(Command::History {
+        database, action, ..
+    }) = &mut cli.command
         && let Some(matches) = matches.subcommand_matches("history")
     {
         database.listing = Listing::from_arg_matches(matches)?;
+        if let (Some(HistoryAction::Forget { database, .. }), Some((_, matches))) =
+            (action, matches.subcommand())
+        {
+            database.forgetting = Forgetting::from_arg_matches(matches)?;
+        }
     }
     Ok(cli)
 }

@@ -103,7 +103,7 @@ pub enum Command {
     /// changes all the time, there are the first 20 versions, then one every ten minutes, and the last
     /// one of each series.
     #[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
-    #[command(args = Listing::arguments())]
+    #[command(args = arguments::<Listing>())]
     History {
         /// File or directory
         path: Option<OsString>,
@@ -355,14 +355,17 @@ pub enum HistoryAction {
         #[command(flatten)]
         database: Named,
     },
-    /// Delete all earlier versions of a file or directory, on all nodes
+    /// Delete the earlier versions that contain a secret, or those of a path, on all nodes
     ///
-    /// For a secret that must not be kept: delete the file first. Its temporary files, the copies of
-    /// editors and its resolved conflicts are deleted too. Other files and backups with the same content
-    /// are named. Fails if there are such files, if the path has no versions, or if a node has not confirmed.
-    /// A node that is offline forgets the path when it returns.
+    /// With --stdin, every version that contains the text goes, and the current files and backups that have it are
+    /// named. With a path, its versions go, and those of its temporary files, the copies of editors and its resolved
+    /// conflicts; other files are not searched. Fails if nothing is found, if a current file has the text, or if a
+    /// node has not confirmed. A node that is offline forgets when it returns.
+    #[command(args = arguments::<Forgetting>())]
     Forget {
         /// File or directory
+        #[arg(default_value = "", hide_default_value = true)]
+        #[arg(required_unless_present = "stdin", conflicts_with = "stdin")]
         path: OsString,
         /// Skip the confirmation prompt
         #[arg(long)]
@@ -410,6 +413,19 @@ pub struct Named {
     /// The variants of [`Command`] cannot get new fields.
     #[arg(skip)]
     pub(crate) listing: Listing,
+    #[arg(skip)]
+    pub(crate) forgetting: Forgetting,
+}
+
+/// Options of [`HistoryAction::Forget`].
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub(crate) struct Forgetting {
+    /// Read the secret from standard input, and search all files for it
+    #[arg(long)]
+    pub(crate) stdin: bool,
+    /// Print what would be deleted, without deleting it
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 }
 
 /// Options for the lists of [`Command::History`].
@@ -423,11 +439,10 @@ pub(crate) struct Listing {
     pub(crate) json: bool,
 }
 
-impl Listing {
-    fn arguments() -> Vec<Arg> {
-        let command = Self::augment_args(clap::Command::new("history"));
-        command.get_arguments().cloned().collect()
-    }
+/// The options of `T`, for a variant that cannot get them as fields.
+fn arguments<T: Args>() -> Vec<Arg> {
+    let command = T::augment_args(clap::Command::new("history"));
+    command.get_arguments().cloned().collect()
 }
 
 /// Options of the commands that read a backup; the variants of [`Command`] cannot get new fields.

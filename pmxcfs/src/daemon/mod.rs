@@ -13,7 +13,7 @@ pub use commands::{
     Command, ConflictAction, HistoryAction, Mountpoint, Named, Replace, RestoreTo, Side,
     WatchOptions,
 };
-pub(crate) use commands::{MergeConflicts, Reading};
+pub(crate) use commands::{Forgetting, MergeConflicts, Reading};
 pub use start::run;
 pub use texts::Texts;
 

@@ -14,7 +14,7 @@ use crate::{
     wire::{DecodeError, Reader, length_field},
 };
 
-/// Holds the requests to forget a path.
+/// Holds the requests to forget a path or a text.
 pub(crate) const FORGET_DIR: &[u8] = b"priv/forget";
 /// The maximum number of records in an edge. Its frame has eight bytes for each.
 pub(super) const ENTRIES_MAX: usize = 1 << 17;
@@ -84,7 +84,7 @@ pub(super) enum Reach {
     /// change; otherwise it records a version that was about to be replaced.
     Old = 5,
     /// A request to forget `path`: its versions that were already replaced or removed in version
-    /// `since` must not be kept.
+    /// `since` must not be kept. Nor must any file's, if a log has them as erased.
     Forget = 6,
     /// Records that belong to no known state.
     Aside = 7,
@@ -261,12 +261,6 @@ impl Log {
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {
         let of_edges = self.edges.iter().flat_map(|edge| &edge.entries);
         self.loose.iter().chain(of_edges)
-    }
-
-    /// The paths that the cluster was asked to forget.
-    pub(crate) fn forgotten(&self) -> Vec<Bytes> {
-        let requests = self.edges.iter().filter(|edge| edge.reach == Reach::Forget);
-        requests.map(|edge| edge.path.clone()).collect()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -14,7 +14,7 @@
 //! | `timeline`, `moments` | what each path had in each version, and which version there was at a time |
 //! | `exchange` | fetches the edges that other nodes have |
 //! | `peers`, `input`, `socket` | the connection to them, and requests of readers |
-//! | `forget` | removes a file and its copies from the history of all nodes |
+//! | `forget` | removes a file, or the versions with a text, from the history of all nodes |
 //!
 //! Invariant: only the thread of [`History`] waits for the disk. If that is full or too slow, the
 //! history has gaps, and no change of a file fails or waits. Nothing is synced: what a power failure

@@ -1,6 +1,7 @@
 //! The thread of the history: the only one that waits for its disk.
 
 use std::{
+    borrow::Cow,
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
@@ -12,7 +13,7 @@ use super::{
     changes::{Between, Published},
     edge::{Edge, Log, Reach, path_in},
     exchange::{Catalog, EdgeStore, Exchange, Room},
-    forget::{self, Answer, Answerer, Eraser, Outcome, Remains, Request},
+    forget::{self, Answer, Answerer, Eraser, Order, Outcome, Request, Subject},
     keeper::saved,
     peers::Peers,
     queue::Queue,
@@ -209,7 +210,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Carries out a request to forget a path. Returns the answer, unless the tree has one.
+    /// Carries out a request to forget. Returns the answer, unless the tree has one.
     ///
     /// An answered request is carried out again. This node may have answered it with an older version of
     /// the daemon, or away from the cluster, and may have fetched the versions back since.
@@ -219,8 +220,12 @@ impl Disk {
         answerer: &Answerer,
         database: &Path,
     ) -> Option<Answer> {
+        let Order { subject, is_dry } = &request.order;
         if !answerer.is_awaited(request) {
-            if let Err(error) = self.erase(&request.path, request.version) {
+            if *is_dry {
+                return None;
+            }
+            if let Err(error) = self.erase(subject, request.version) {
                 tracing::warn!("cannot remove a forgotten file from the history: {error}");
             }
             // A failure is ignored, since the other nodes have recorded the request too.
@@ -232,18 +237,23 @@ impl Disk {
         let entries: Vec<_> = log.iter().flat_map(Log::entries).collect();
         // Erase all versions: offline changes are numbered separately, and may be above the version of the request.
         let all = entries.iter().copied().chain(&present);
-        let eraser = Eraser::new(all, &request.path, u64::MAX);
-        let remains = Remains::new(&eraser);
+        let eraser = Eraser::for_subject(all, subject, u64::MAX);
+        let taken = Vec::from_iter(entries.into_iter().filter(|entry| eraser.takes(entry)));
         let mut answer = Answer {
-            records: entries.iter().filter(|entry| eraser.takes(entry)).count(),
-            findings: remains.find(&entries, &present),
+            records: taken.len(),
+            removed: forget::versions_by_file(&taken),
+            findings: eraser.remains(&present),
             ..Answer::new(Outcome::Done)
         };
-        let erased = log.and_then(|_| self.segments.rewrite(|log| eraser.erase_all(log)));
-        if let Err(error) = erased.and_then(|()| self.bar(request)) {
+        let erased = log.and_then(|_| match is_dry {
+            true => Ok(()),
+            false => (self.segments.rewrite(|log| eraser.erase_all(log)))
+                .and_then(|()| self.bar(request)),
+        });
+        if let Err(error) = erased {
             answer.outcome = Outcome::Failed(error.to_string());
         }
-        answer.backups = answerer.backups_with(&remains, database);
+        answer.backups = answerer.backups_with(&eraser, database);
         Some(answer)
     }
 
@@ -269,9 +279,9 @@ impl Disk {
         segments::read(&self.dir)
     }
 
-    /// Removes the versions of a path, and of its copies, that were replaced or removed by this version of the tree.
-    fn erase(&mut self, path: &[u8], version: u64) -> io::Result<()> {
-        let eraser = Eraser::new(self.whole_log()?.entries(), path, version);
+    /// Removes those versions of a subject that were replaced or removed by this version of the tree.
+    fn erase(&mut self, subject: &Subject, version: u64) -> io::Result<()> {
+        let eraser = Eraser::for_subject(self.whole_log()?.entries(), subject, version);
         self.segments.rewrite(|log| eraser.erase_all(log))
     }
 
@@ -283,7 +293,7 @@ impl Disk {
         };
         let (mark, now) = (recorder.mark, clock::unix_seconds_u32());
         let edge = Edge {
-            path: request.path.clone(),
+            path: request.order.subject.path(),
             since: request.version,
             ..Edge::at(Reach::Forget, recorder.tree.root().version, mark, now)
         };
@@ -305,7 +315,22 @@ impl EdgeStore for Disk {
 
     fn store(&mut self, edges: &[Edge]) -> io::Result<()> {
         for edge in edges.iter().filter(|edge| edge.reach == Reach::Forget) {
-            self.erase(&edge.path, edge.since)?;
+            self.erase(&Subject::Path(edge.path.clone()), edge.since)?;
+        }
+        // A node that has not carried out a request can have versions with its text that this one never had.
+        let requests = self
+            .recorder
+            .iter()
+            .flat_map(|it| forget::requests(&it.tree));
+        let mut edges = Cow::from(edges);
+        for Request { order, version, .. } in requests {
+            if let (Subject::Text(_), false) = (&order.subject, order.is_dry) {
+                let eraser = Eraser::for_subject(std::iter::empty(), &order.subject, version);
+                edges
+                    .to_mut()
+                    .iter_mut()
+                    .for_each(|edge| eraser.erase(&mut edge.entries));
+            }
         }
         self.append(edges.iter())?;
         self.segments.flush()

@@ -11,6 +11,7 @@ mod backups;
 mod common;
 mod conflicts;
 mod evidence;
+mod forget;
 mod history;
 mod loss;
 mod shown;

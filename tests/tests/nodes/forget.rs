@@ -1,6 +1,5 @@
 //! `pmxcfs history forget` succeeds only if no node's history has the secret any more.
 
-use std::collections::BTreeSet;
 use std::process::Command;
 
 use rand_core::{RngCore as _, SeedableRng as _};
@@ -26,12 +25,23 @@ fn in_tree(cluster: &Cluster, id: usize, script: &str) -> String {
 }
 
 /// Whether the command has succeeded, and what it said.
-fn forget(cluster: &Cluster, id: usize, path: &str) -> (bool, String) {
+fn run_forget(cluster: &Cluster, id: usize, input: &str, arguments: &str) -> (bool, String) {
     let pmxcfs = binary().unwrap();
-    let script = format!("'{}' history forget --yes '{path}'", pmxcfs.display());
+    let script = format!(
+        "echo {input} | '{}' history forget --yes {arguments}",
+        pmxcfs.display()
+    );
     let output = cluster.lab.host(id).sh(&script).unwrap();
-    println!("n{id}: forget {path}:\n{}", output.text());
+    println!("n{id}: forget {arguments}:\n{}", output.text());
     (output.status.success(), output.text())
+}
+
+fn forget(cluster: &Cluster, id: usize, path: &str) -> (bool, String) {
+    run_forget(cluster, id, "", &format!("'{path}'"))
+}
+
+fn forget_text(cluster: &Cluster, id: usize, text: &str) -> (bool, String) {
+    run_forget(cluster, id, text, "--stdin")
 }
 
 fn has_bytes(cluster: &Cluster, id: usize, secret: &str) -> bool {
@@ -128,21 +138,23 @@ fn request_in_local_mode_reaches_all_nodes_later() {
     assert!(has_bytes(&cluster, 3, "hunter3") && forget(&cluster, 1, "offline").0);
     assert_gone(&cluster, &NODES, "hunter3");
 
-    // A node finds a copy when it returns, and the next run of the command names it.
+    // A node that returns searches for a text too, also in what only it has had.
     in_tree(&cluster, 1, "echo hunter4 >late");
     in_local_mode(&mut cluster, 3, |cluster| {
-        in_tree(cluster, 3, "cp late copy; rm copy");
+        in_tree(cluster, 3, "echo key=$(cat late) >copy; rm copy");
     });
     await_absence(&cluster, 3);
     in_tree(&cluster, 1, "rm late");
-    assert!(!forget(&cluster, 1, "late").0);
+    let (is_done, said) = forget_text(&cluster, 1, "hunter4");
+    assert!(!is_done && said.contains("n3: offline"), "{said}");
+    assert_contains(&said, "removed 1 version of 'late' on n1, n2\n");
+    in_tree(&cluster, 2, "test -d priv/forget; ! grep -r hunter4 priv");
     merged(&mut cluster);
     await_true(SYNC_DEADLINE, "the answer of n3", || {
-        !in_tree(&cluster, 1, "cat priv/forget/*.n3 || true").is_empty()
+        in_tree(&cluster, 1, "cat priv/forget/*.n3 || true").contains("removed 1 copy")
     });
-    let (is_done, said) = forget(&cluster, 1, "late");
-    assert!(!is_done && said.contains("'copy' has or had"), "{said}");
-    assert!(forget(&cluster, 1, "copy").0);
+    assert!(forget_text(&cluster, 2, "hunter4").0);
+    in_tree(&cluster, 1, "test ! -e priv/forget");
     assert_gone(&cluster, &NODES, "hunter4");
     cluster.stop().unwrap();
 }
@@ -174,13 +186,25 @@ fn copies_on_released_node_are_admitted_and_do_not_spread() {
         peer.display()
     );
     let said = in_tree(&cluster, 3, &script);
-    assert_eq!(said, "n1: forgotten\nn2: forgotten\nn3: forgotten\n");
+    assert!(
+        said.starts_with("n1: forgotten\nn2: forgotten\nn3: forgotten\n"),
+        "{said}"
+    );
+
+    // A node that cannot search for a text is named, and does not hand it back.
+    in_tree(&cluster, 3, "echo key=hunter5 >other; rm other");
+    let (is_gone, said) = forget_text(&cluster, 1, "hunter5");
+    assert_eq!(is_gone, !has_bytes(&cluster, 3, "hunter5"), "{said}");
+    assert!(is_gone || said.contains("n3: no answer"), "{said}");
+    assert_gone(&cluster, &[1, 2], "hunter5");
 
     stop(&mut cluster, 3);
     cluster.binaries[2] = binary().unwrap();
     merged(&mut cluster);
     assert!(is_done || forget(&cluster, 1, "token").0);
     assert_gone(&cluster, &NODES, "hunter2");
+    assert!(is_gone || forget_text(&cluster, 1, "hunter5").0);
+    assert_gone(&cluster, &NODES, "hunter5");
     cluster.stop().unwrap();
 }
 
@@ -188,9 +212,9 @@ struct Campaign {
     cluster: Cluster,
     random: Pcg64Mcg,
     off: Option<usize>,
-    /// The file with the secret, and the copies that a user has made of it.
+    /// The file with the secret, and whether a user has made copies of it.
     file: String,
-    copies: BTreeSet<String>,
+    has_copies: bool,
 }
 
 impl Campaign {
@@ -210,9 +234,8 @@ impl Campaign {
     }
 
     fn copy(&mut self, suffix: &str) -> String {
-        let copy = format!("{}{suffix}", self.file);
-        self.copies.insert(copy.clone());
-        copy
+        self.has_copies = true;
+        format!("{}{suffix}", self.file)
     }
 
     /// Something that an administrator may do with the file, which exists before and after.
@@ -269,33 +292,27 @@ impl Campaign {
         }
     }
 
-    /// Forgets a path as a user would: again once all nodes are back, and then each file that is named.
-    /// Returns how many files that were.
-    fn forget_all(&mut self) -> usize {
-        let (mut waiting, mut done) = (vec![self.file.clone()], BTreeSet::new());
-        while let Some(path) = waiting.pop() {
+    /// Forgets as a user would: again once all nodes are back. The path is enough unless there are copies.
+    fn forget_all(&mut self, secret: &str) {
+        loop {
             let id = self.member();
-            let (is_done, said) = forget(&self.cluster, id, &path);
-            let named = said.lines().filter(|line| line.contains(" has or had "));
-            let named: Vec<_> = named.filter_map(|line| line.split('\'').nth(1)).collect();
-            assert_eq!(is_done, named.is_empty() && self.off.is_none(), "{said}");
-            if self.off.is_some() {
-                self.bring_back();
-                waiting.push(path);
+            let (is_done, said) = match self.has_copies {
+                true => forget_text(&self.cluster, id, secret),
+                false => forget(&self.cluster, id, &self.file),
+            };
+            assert_eq!(is_done, self.off.is_none(), "{said}");
+            if is_done {
+                return;
             }
-            for copy in named {
-                assert!(self.copies.contains(copy), "no user has made '{copy}'");
-                waiting.extend(done.insert(copy.to_owned()).then(|| copy.to_owned()));
-            }
+            self.bring_back();
         }
-        done.len()
     }
 
-    fn round(&mut self, number: usize) -> usize {
+    fn round(&mut self, number: usize) {
         let secret = format!("{:016x}{:016x}", self.random.next_u64(), number);
         let dir = [".", "priv", "nodes/n1/priv"][self.below(3)];
         self.file = format!("{dir}/key{number}");
-        self.copies.clear();
+        self.has_copies = false;
         let start = "echo $RANDOM >before; pmxcfs history before | tail -n 1";
         let start = self.run(start);
         let file = self.file.clone();
@@ -305,9 +322,7 @@ impl Campaign {
         let id = self.member();
         assert!(has_bytes(&self.cluster, id, &secret));
 
-        let in_tree = |copy: &String| copy.trim_start_matches("./").to_owned();
-        self.copies = self.copies.iter().map(in_tree).collect();
-        let named = self.forget_all();
+        self.forget_all(&secret);
         assert_gone(&self.cluster, &NODES, &secret);
         // The rest of the history is as good as before.
         let version: u64 = start.split_whitespace().next().unwrap().parse().unwrap();
@@ -315,7 +330,6 @@ impl Campaign {
         self.run(&format!(
             "pmxcfs history restore . --before {version} --dry-run"
         ));
-        named
     }
 }
 
@@ -329,10 +343,10 @@ fn run_campaign(rounds: usize) {
         random: Pcg64Mcg::seed_from_u64(seed),
         off: None,
         file: String::new(),
-        copies: BTreeSet::new(),
+        has_copies: false,
     };
-    let named: usize = (0..rounds).map(|number| campaign.round(number)).sum();
-    println!("{rounds} secrets are gone from all nodes; {named} copies of users were named");
+    (0..rounds).for_each(|number| campaign.round(number));
+    println!("{rounds} secrets are gone from all nodes");
     campaign.cluster.stop().unwrap();
 }
 

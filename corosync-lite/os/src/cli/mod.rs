@@ -3,12 +3,15 @@
 //! | module | owns |
 //! |---|---|
 //! | [`colour`] | colours on a terminal |
+//! | `hidden` | input of secrets |
 //! | `options` | the two spellings of the option for JSON; empty arguments; suggestions after a typo |
 //! | `waiting` | a message when something takes long |
 
 pub mod colour;
+mod hidden;
 mod options;
 mod waiting;
 
+pub use hidden::Hidden;
 pub use options::{JSON, json_option, nearest, reject_empty, with_both_spellings};
 pub use waiting::{PATIENCE, Waiting};

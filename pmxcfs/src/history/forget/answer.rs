@@ -1,4 +1,4 @@
-//! What a node answers to a request to forget a path: see `docs/internals/formats.md`.
+//! What a node answers to a request to forget: see `docs/internals/formats.md`.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,8 @@ const DONE: &str = "done";
 const DONE_WITH_COPIES: &str = "done 2";
 /// The maximum number of findings in an answer, which must fit into a file.
 const FINDINGS_MAX: usize = 200;
+/// The most bytes of its names of files that have lost versions.
+const REMOVED_MAX: usize = 128 << 10;
 
 /// How far a node got.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,24 +21,21 @@ pub(crate) enum Outcome {
     Failed(String),
 }
 
-/// Why another file is reported, in rising order of certainty.
+/// Why a file of the tree is reported. The files that version 0.1.2 reports for their likeness are not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Finding {
-    /// It has many lines in common with a forgotten version.
-    Similar,
-    /// It has, or had, the same content as one.
-    Copy,
-    /// It is an open conflict with an offline version of the path.
+    /// It has the text, or is a working copy of the path.
+    Current,
+    /// It is an open conflict with the text, or with an offline version of the path.
     Conflict,
 }
 
 impl Finding {
-    const ALL: [Self; 3] = [Self::Similar, Self::Copy, Self::Conflict];
+    const ALL: [Self; 2] = [Self::Current, Self::Conflict];
 
     fn word(self) -> &'static str {
         match self {
-            Self::Similar => "similar",
-            Self::Copy => "copy",
+            Self::Current => "current",
             Self::Conflict => "conflict",
         }
     }
@@ -46,8 +45,11 @@ impl Finding {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) outcome: Outcome,
-    /// How many records it had of the path and its copies.
+    /// How many records it has erased.
     pub(crate) records: usize,
+    /// How many versions of each file those were, and how many more files there were.
+    pub(crate) removed: BTreeMap<String, usize>,
+    pub(crate) unlisted: usize,
     /// What still has the content: paths, or the IDs of conflicts.
     pub(crate) findings: BTreeMap<String, Finding>,
     /// How many more findings there were.
@@ -60,6 +62,8 @@ impl Answer {
         Self {
             outcome,
             records: 0,
+            removed: BTreeMap::new(),
+            unlisted: 0,
             findings: BTreeMap::new(),
             omitted: 0,
             backups: Vec::new(),
@@ -74,13 +78,24 @@ impl Answer {
         findings.sort_by_key(|(_, finding)| std::cmp::Reverse(**finding));
         let omitted = findings.len().saturating_sub(FINDINGS_MAX);
         let findings = findings.into_iter().take(FINDINGS_MAX);
+        let mut size = 0;
+        let removed = Vec::from_iter(self.removed.iter().take_while(|(name, _)| {
+            size += name.len();
+            size <= REMOVED_MAX
+        }));
         let head = [
             DONE_WITH_COPIES.to_owned(),
             format!("records {}", self.records),
             format!("omitted {omitted}"),
+            format!("unlisted {}", self.removed.len() - removed.len()),
         ];
         let lines = head
             .into_iter()
+            .chain(
+                removed
+                    .iter()
+                    .map(|(name, count)| format!("removed {count} {name}")),
+            )
             .chain(findings.map(|(name, finding)| format!("{} {name}", finding.word())))
             .chain(self.backups.iter().map(|name| format!("backup {name}")));
         lines.map(|line| line + "\n").collect()
@@ -115,6 +130,12 @@ impl Answer {
             match word {
                 "records" => answer.records = rest.parse().unwrap_or(0),
                 "omitted" => answer.omitted = rest.parse().unwrap_or(0),
+                "unlisted" => answer.unlisted = rest.parse().unwrap_or(0),
+                "removed" => {
+                    let file =
+                        |(count, name): (&str, &str)| Some((name.to_owned(), count.parse().ok()?));
+                    answer.removed.extend(rest.split_once(' ').and_then(file));
+                }
                 "backup" => answer.backups.push(rest.to_owned()),
                 _ => {
                     let finding = Finding::ALL.into_iter().find(|known| known.word() == word);

@@ -1,14 +1,18 @@
-//! Finds the records of a path and of its copies, and removes them. Free of I/O.
+//! Finds the records of a path and of its copies, or those with a text, and removes them. Free of I/O.
 //!
-//! The records of the path are deleted. The records of a copy become gaps that are marked as erased. Without the gap,
-//! the copy's previous version would seem to have lasted longer; without the mark, the content could be fetched back
+//! The records of the path are deleted. Other records become gaps that are marked as erased. Without the gap,
+//! the file's previous version would seem to have lasted longer; without the mark, the content could be fetched back
 //! from other nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::names::{conflict_files, conflict_id, is_covered, is_scratch, original};
+use super::{
+    names::{conflict_files, conflict_id, is_covered, is_scratch, original},
+    needle::Needle,
+    order::{NO_PATH, Subject},
+};
 use crate::{
     history::{
         edge::{Edge, Log, Reach},
@@ -26,14 +30,15 @@ struct Move<'a> {
     content: Option<&'a Bytes>,
 }
 
-/// Removes the content of one path.
+/// Removes the content of one path, or the versions with one text.
 #[derive(Debug)]
 pub(in crate::history) struct Eraser {
     path: Vec<u8>,
+    text: Option<Needle>,
     /// Only versions of a file that were replaced or removed by this version of the tree are erased.
     version: u64,
     /// Every content that the path or one of its copies has had.
-    pub(super) contents: BTreeSet<Bytes>,
+    contents: BTreeSet<Bytes>,
     /// Temporary files and the files of conflicts, which held nothing else.
     copies: BTreeSet<Bytes>,
     /// Names that the content had before or after a move. Their other versions stay.
@@ -41,6 +46,20 @@ pub(in crate::history) struct Eraser {
 }
 
 impl Eraser {
+    pub(in crate::history) fn for_subject<'a>(
+        log: impl Iterator<Item = &'a Entry>,
+        subject: &Subject,
+        version: u64,
+    ) -> Self {
+        match subject {
+            Subject::Path(path) => Self::new(log, path, version),
+            Subject::Text(needle) => Self {
+                text: Some(*needle),
+                ..Self::new(std::iter::empty(), NO_PATH, version)
+            },
+        }
+    }
+
     pub(in crate::history) fn new<'a>(
         log: impl Iterator<Item = &'a Entry>,
         path: &[u8],
@@ -48,6 +67,7 @@ impl Eraser {
     ) -> Self {
         let mut eraser = Self {
             path: path.to_vec(),
+            text: None,
             version,
             contents: BTreeSet::new(),
             copies: BTreeSet::new(),
@@ -120,6 +140,10 @@ impl Eraser {
         is_covered(path, &self.path)
     }
 
+    pub(super) fn has_text(&self, data: &[u8]) -> bool {
+        self.text.is_some_and(|needle| needle.is_in(data))
+    }
+
     /// Whether a file is known to hold nothing but versions of the path.
     pub(super) fn is_copy(&self, path: &[u8]) -> bool {
         self.copies.contains(path)
@@ -138,14 +162,16 @@ impl Eraser {
     pub(in crate::history) fn takes(&self, entry: &Entry) -> bool {
         let path = &entry.record.path;
         let is_copy = |data: &Bytes| {
-            self.copies.contains(path) || self.moved.contains(path) && self.contents.contains(data)
+            self.copies.contains(path)
+                || self.moved.contains(path) && self.contents.contains(data)
+                || self.has_text(data)
         };
         entry.until < self.version
             && (self.is_own(path) || entry.record.event.content().is_some_and(is_copy))
     }
 
     pub(in crate::history) fn erase(&self, entries: &mut Vec<Entry>) {
-        entries.retain(|entry| !(self.takes(entry) && self.is_own(&entry.record.path)));
+        entries.retain(|entry| !(self.is_own(&entry.record.path) && self.takes(entry)));
         for entry in entries.iter_mut().filter(|entry| self.takes(entry)) {
             entry.erase();
         }

@@ -1,19 +1,23 @@
-//! Removes a file and its copies from the history of all nodes.
+//! Removes a file and its copies, or the versions that contain a text, from the history of all nodes.
 //!
 //! A request is a file in the tree, so it also reaches a node that returns later, and daemons without a history ignore
-//! it. Each node answers with a file next to the request, and records an edge that keeps it from fetching the path back
+//! it. Each node answers with a file next to the request, and records an edge that keeps it from fetching the versions back
 //! from other nodes.
 //!
 //! | module | task |
 //! |---|---|
+//! | `order` | what a request asks for |
+//! | `needle` | finds a text by its hashes |
 //! | `names` | recognizes the copies that editors make |
-//! | `eraser` | finds the records of a path and of its copies, and removes them |
-//! | `remains` | finds the other files that have the same content |
+//! | `eraser` | finds the records of a path and of its copies, or those with a text, and removes them |
+//! | `remains` | lists what is removed, and the files that stay |
 //! | `answer` | what a node reports |
 
 mod answer;
 mod eraser;
 mod names;
+mod needle;
+mod order;
 mod remains;
 #[cfg(test)]
 mod tests;
@@ -27,15 +31,15 @@ use std::{
     sync::Weak,
 };
 
-use bytes::Bytes;
-
 pub(crate) use self::{
     answer::{Answer, Finding, Outcome},
     names::is_covered,
+    needle::Needle,
+    order::{Order, Subject},
 };
 pub(super) use self::{
     eraser::{Eraser, Forgotten},
-    remains::Remains,
+    remains::versions_by_file,
 };
 use super::edge::FORGET_DIR;
 use crate::{
@@ -45,7 +49,7 @@ use crate::{
     store,
 };
 
-/// The directory of the requests. A request is a file `ID` that contains the path and a zero byte; each node
+/// The directory of the requests. A request is a file `ID` that contains an [`Order`]; each node
 /// answers in `ID.NODE`.
 pub(crate) const DIR: &[u8] = FORGET_DIR;
 /// Suffix of a request's ID if its sender can read a detailed answer, which version 0.1.1 cannot.
@@ -56,8 +60,7 @@ pub(crate) const DETAILED: &[u8] = b"-2";
 pub(super) struct Request {
     /// Path of the request itself.
     file: Vec<u8>,
-    /// The path to forget.
-    pub(super) path: Bytes,
+    pub(super) order: Order,
     /// Version of the tree in which the request was written.
     pub(super) version: u64,
 }
@@ -81,7 +84,7 @@ pub(super) fn requests(tree: &Tree) -> Vec<Request> {
     let request = |name: &[u8]| {
         let file = join(DIR, name);
         Some(Request {
-            path: Bytes::copy_from_slice(tree.file(&file)?.strip_suffix(b"\0")?),
+            order: Order::parse(&tree.file(&file)?)?,
             version: tree.find(&file)?.version,
             file,
         })
@@ -104,13 +107,13 @@ impl Answerer {
         })
     }
 
-    /// The backups of a database that have the path, or its content under another name.
-    pub(super) fn backups_with(&self, remains: &Remains<'_>, database: &Path) -> Vec<String> {
+    /// The backups of a database that have the path or the text.
+    pub(super) fn backups_with(&self, eraser: &Eraser, database: &Path) -> Vec<String> {
         // A backup that cannot be read may hold anything.
         let may_hold = |backup: &PathBuf| {
             let source = Source::read(backup, &self.node);
             let report = source.and_then(|source| store::check(&source.database));
-            report.map_or(true, |report| remains.is_in(&report.tree))
+            report.map_or(true, |report| eraser.is_in(&report.tree))
         };
         let backups = store::backups(database).unwrap_or_default().into_iter();
         let name = |backup: PathBuf| printable(backup.as_os_str().as_bytes());

@@ -1,6 +1,7 @@
 //! Which records are erased, which files are named, and how nodes answer.
 
 use bytes::Bytes;
+use proptest::{collection::vec, prelude::*};
 
 use super::{names::*, *};
 use crate::{
@@ -53,7 +54,7 @@ fn with_content(entries: &[Entry]) -> Vec<String> {
 /// Forgets `d/key`. Returns the records that are left, and the findings.
 fn forget(log: &[Entry], present: &[Entry]) -> (Vec<String>, Vec<(String, Finding)>) {
     let eraser = Eraser::new(log.iter().chain(present), b"d/key", u64::MAX);
-    let findings = Remains::new(&eraser).find(&Vec::from_iter(log), present);
+    let findings = eraser.remains(present);
     let mut left = log.to_vec();
     eraser.erase(&mut left);
     (with_content(&left), Vec::from_iter(findings))
@@ -116,28 +117,77 @@ fn conflicts_are_erased_or_named() {
 }
 
 #[test]
-fn copies_of_users_are_named_and_kept() {
-    let edited = format!("{SECRET}n: 2\n");
-    let bundle = format!("{}{SECRET}n: 1\n", "some other line\n".repeat(9));
+fn path_raises_no_alarm_for_equal_content() {
     let log = [
-        written("d/key", 1, &format!("{SECRET}n: 1\n")),
-        written("bak", 2, &format!("{SECRET}n: 1\n")),
-        written("bundle", 3, &bundle),
-        written("sedAb3xYz", 4, &edited),
-        moved("sedAb3xYz", 5, "edited"),
-        written("unrelated", 6, "n: 1\nsomething else\n"),
-        written("d/key", 7, ""),
-        written("empty", 8, ""),
+        written("d/key", 1, "lock: create\n"),
+        written("d/key", 2, SECRET),
+        written("clean", 3, "lock: create\n"),
+        written("bak", 4, SECRET),
     ];
-    let (left, findings) = forget(&log, &[written("d/.key.swp", 9, "b0VIM")]);
-    assert_eq!(left.len(), 5, "{left:?}");
-    let wanted = [
-        ("bak", Finding::Copy),
-        ("bundle", Finding::Similar),
-        ("d/.key.swp", Finding::Copy),
-        ("edited", Finding::Similar),
+    let present = [log[2].clone(), written("d/.key.swp", 9, "b0VIM")];
+    let (left, findings) = forget(&log, &present);
+    assert_eq!(left, ["clean@3", "bak@4"]);
+    assert_eq!(findings, [("d/.key.swp".to_owned(), Finding::Current)]);
+}
+
+#[test]
+fn text_is_erased_everywhere_and_not_taken_back() {
+    let subject = Subject::Text(Needle::new(b"correct horse", 0x9e37_79b9_7f4a_7c15));
+    let given = vec![
+        written("a", 1, SECRET),
+        written("a", 1, SECRET),
+        written("a", 2, "correct hors"),
+        written("b", 3, "correct horse"),
+        written("priv/conflicts/0123456789abcdef.data", 4, SECRET),
     ];
-    assert_eq!(findings, wanted.map(|(name, why)| (name.to_owned(), why)));
+    let eraser = Eraser::for_subject(given.iter(), &subject, u64::MAX);
+    let findings = [
+        ("0123456789abcdef", Finding::Conflict),
+        ("b", Finding::Current),
+    ];
+    assert_eq!(
+        eraser.remains(&given[2..]),
+        findings.map(|it| (it.0.to_owned(), it.1)).into()
+    );
+    assert_eq!(versions_by_file(&Vec::from_iter(&given))["a"], 2);
+    let mut own = edge(given.clone());
+    eraser.erase(&mut own.entries);
+    assert_eq!(with_content(&own.entries), ["a@2"]);
+
+    let request = |path, version| Edge {
+        path,
+        ..Edge::at(Reach::Forget, version, 0, 0)
+    };
+    let (mut forgotten, mut given) = (Forgotten::default(), [edge(given)]);
+    forgotten.learn(&[request("older".into(), 1), own, request(subject.path(), 9)]);
+    forgotten.erase(&mut given);
+    assert_eq!(with_content(&given[0].entries), ["a@2"]);
+}
+
+#[test]
+fn earlier_releases_ignore_new_requests() {
+    let text = Subject::Text(Needle::new(b"hunter2", 7));
+    let path = Subject::Path("text 1 1 1 1\n".into());
+    for (subject, is_dry) in [(&path, false), (&path, true), (&text, false), (&text, true)] {
+        let order = Order {
+            subject: subject.clone(),
+            is_dry,
+        };
+        let content = order.encode();
+        assert_eq!(content.ends_with(b"\0"), *subject == path && !is_dry);
+        assert_eq!(Order::parse(&content), Some(order));
+    }
+    for odd in ["", "\n", "path a\n", "text 0 1 1 1\n", "text 5 1 1\n"] {
+        assert_eq!(Order::parse(odd.as_bytes()), None, "{odd}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn needle_agrees_with_plain_search(text in vec(0..3u8, 1..5), data in vec(0..3u8, 0..40), salt: u64) {
+        let is_there = data.windows(text.len()).any(|window| window == text);
+        prop_assert_eq!(Needle::new(&text, salt).is_in(&data), is_there);
+    }
 }
 
 #[test]
@@ -185,16 +235,19 @@ fn answers_suit_both_versions_of_command() {
     let released = Answer::parse("done\n/b 1\n").unwrap();
     assert_eq!(released.outcome, Outcome::PathOnly);
     assert_eq!(released.backups, answer.backups);
-    answer.findings.insert("a b".to_owned(), Finding::Copy);
+    answer.findings.insert("a b".to_owned(), Finding::Conflict);
+    answer.removed.insert("c d".to_owned(), 2);
     assert_eq!(Answer::parse(&answer.detailed()).as_ref(), Some(&answer));
     assert!(
         answer
             .brief()
             .starts_with("the path is forgotten, but 'a b'")
     );
-    let many = (0..500).map(|number| (number.to_string(), Finding::Similar));
+    let many = (0..500).map(|number| (number.to_string(), Finding::Current));
     answer.findings.extend(many);
     let cut = Answer::parse(&answer.detailed()).unwrap();
-    assert_eq!((cut.omitted, cut.findings["a b"]), (301, Finding::Copy));
+    assert_eq!((cut.omitted, cut.findings["a b"]), (301, Finding::Conflict));
+    let by_likeness = Answer::parse("done 2\ncopy a\nsimilar b\n").unwrap();
+    assert!(by_likeness.findings.is_empty());
     assert_eq!(Answer::parse(""), None);
 }

@@ -10,7 +10,7 @@ mod restore;
 
 use std::{ffi::OsStr, io::Write};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
 pub use self::api::PathHistory;
@@ -64,7 +64,18 @@ pub(super) fn run(
             ),
         },
         Some(HistoryAction::Forget { yes, mount, .. }) => {
-            forget::run(&past, &found, &Mount::open(&mount.mountpoint)?, *yes, out)
+            let options = database.forgetting;
+            ensure!(
+                options.stdin || !typed.is_empty(),
+                "cannot forget: the path is empty"
+            );
+            forget::run(
+                &past,
+                &found,
+                &Mount::open(&mount.mountpoint)?,
+                (options, *yes),
+                out,
+            )
         }
     }
 }

@@ -20,8 +20,6 @@ pub(super) struct Past {
     pub(super) tree: Tree,
     /// Whether lists have the versions that are not the cluster's.
     pub(super) lists_all: bool,
-    /// The paths that the cluster was asked to forget.
-    pub(super) forgotten: Vec<Bytes>,
     node: String,
     /// Names of the nodes by ID.
     nodes: BTreeMap<u32, String>,
@@ -73,7 +71,6 @@ impl Past {
             timeline,
             tree,
             lists_all: false,
-            forgotten: log.forgotten(),
             node: database.node.clone(),
             nodes,
             users: RefCell::default(),

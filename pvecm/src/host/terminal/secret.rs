@@ -7,9 +7,9 @@ use std::io::{self, BufReader, IsTerminal as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
+use corosync_os::cli::Hidden;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
 
 use crate::error::{CommandError, CommandResult};
@@ -156,28 +156,6 @@ fn secret_of(line: String, source: &str) -> CommandResult<Secret> {
         )));
     }
     Ok(Secret::new(line))
-}
-
-/// Disables the terminal's echo while it exists.
-struct Hidden {
-    before: Termios,
-}
-
-impl Hidden {
-    fn new() -> Option<Self> {
-        let before = tcgetattr(io::stdin()).ok()?;
-        let mut hidden = before.clone();
-        hidden.local_flags.remove(LocalFlags::ECHO);
-        tcsetattr(io::stdin(), SetArg::TCSAFLUSH, &hidden).ok()?;
-        Some(Self { before })
-    }
-}
-
-impl Drop for Hidden {
-    fn drop(&mut self) {
-        // If this fails, there is nothing else to try.
-        tcsetattr(io::stdin(), SetArg::TCSADRAIN, &self.before).ok();
-    }
 }
 
 #[cfg(test)]
