@@ -144,7 +144,7 @@ fn check(content: &Content, database: &Database) -> Result<bool> {
     match (&conf, name) {
         (Some(_), _) if saved(KEY).is_none() => bail!(
             "it lacks the key of the cluster; use one made by 'pmxcfs backup --full', or see 'All \
-             nodes are lost' in recovery.md"
+             nodes are lost' in backups.md"
         ),
         (Some(conf), _) => confwatch::check(conf, None, &database.node)
             .context("the host needs the name and address of one of the nodes")?,
