@@ -315,12 +315,13 @@ impl VoteGrant<'_> {
             return member::confirm(host, name, votes, self.give).map(drop);
         }
         let _conf_lock = clusterconf::lock(host)?;
-        let mut conf = clusterconf::read(host)?;
-        if !is_ours(&conf) {
+        let old = clusterconf::read(host)?;
+        if !is_ours(&old) {
             return Ok(());
         }
+        let mut conf = old.clone();
         conf.remove_node(name).map_err(CommandError::refused)?;
-        clusterconf::write(host, &conf.text())
+        clusterconf::replace(host, &old, &conf)
     }
 }
 

@@ -74,7 +74,8 @@ pub fn confirm(
     give: &dyn Fn(u32, u32) -> CommandResult,
 ) -> CommandResult<Option<u64>> {
     let _lock = clusterconf::lock(host)?;
-    let mut conf = clusterconf::read(host)?;
+    let old = clusterconf::read(host)?;
+    let mut conf = old.clone();
     let Some(node) = conf.node(name).filter(|node| node.votes == 0) else {
         return Ok(None);
     };
@@ -83,7 +84,7 @@ pub fn confirm(
     }
     let edited = conf.set_votes(name, votes);
     edited.map_err(CommandError::failed)?;
-    clusterconf::write(host, &conf.text())?;
+    clusterconf::replace(host, &old, &conf)?;
     Ok(Some(conf.version()))
 }
 
@@ -94,9 +95,10 @@ pub fn confirm(
 /// If the lock cannot be taken, or the configuration cannot be changed.
 pub fn revoke(host: &Host, name: &str) -> CommandResult<u64> {
     let _lock = clusterconf::lock(host)?;
-    let mut conf = clusterconf::read(host)?;
+    let old = clusterconf::read(host)?;
+    let mut conf = old.clone();
     conf.set_votes(name, 0).map_err(CommandError::failed)?;
     conf.set_probation(name);
-    clusterconf::write(host, &conf.text())?;
+    clusterconf::replace(host, &old, &conf)?;
     Ok(conf.version())
 }

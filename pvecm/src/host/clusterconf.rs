@@ -73,6 +73,13 @@ pub fn write(host: &Host, text: &[u8]) -> CommandResult {
     conf_file::write(&host.paths.cluster_conf(), text)
 }
 
+/// Replaces the configuration `old` with an edit of it. The cluster file system takes any text with the same
+/// version, so it would not notice that another process has made its own edit.
+pub(crate) fn replace(host: &Host, old: &ClusterConf, new: &ClusterConf) -> CommandResult {
+    unchanged(host, old)?;
+    write(host, &new.text())
+}
+
 /// Checks whether Corosync would apply a new configuration.
 ///
 /// # Errors

@@ -211,6 +211,10 @@ fn restore_conf(
         conf_file::write(conf, &step.text())?;
         if number + 1 < way.len() {
             await_taken(step);
+            // An edit that was made during the wait stays.
+            if files::read(conf)? != Some(step.text()) {
+                break;
+            }
         }
     }
     Ok(())
