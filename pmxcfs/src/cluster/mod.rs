@@ -124,7 +124,8 @@ impl Shared {
         // The check may have to resolve names, so it runs without a lock.
         let (name, host) = (&self.options.node_name, &self.options.host_conf);
         let check = |new: &[u8], old: Option<&[u8]>| {
-            confwatch::check_in_force(new, old, name, host).map_err(|error| error.to_string())?;
+            confwatch::check_in_force(new, old, name, host)
+                .map_err(|error| confwatch::explain(&error, new, seen))?;
             self.check_readers(new, old)
         };
         if let Err(ProposeError::InvalidContent(text)) = guard::check_conf(seen, &op, check) {

@@ -144,10 +144,17 @@ pub(super) fn update_host_conf(shared: &Shared, content: &[u8], reload: bool) {
             // Without a previous version, Corosync could not have been running with the file.
             if let Outcome::Written {
                 version,
-                before: 1..,
+                before: before @ 1..,
             } = outcome
             {
-                shared.reload_corosync(if reload {
+                if version == before {
+                    tracing::warn!(
+                        "corosync.conf was changed, but still has config_version {version}; raise it, so that \
+                         a node that is offline notices the change"
+                    );
+                }
+                // Only the version shows whether Corosync has missed a reload.
+                shared.reload_corosync(if reload || version == before {
                     Reload::Always
                 } else {
                     Reload::IfMissed(version)

@@ -54,7 +54,7 @@ mod tests {
         let check = |new: Bytes| {
             check_in_force(&new, None, "n1", host.path()).map_err(|error| error.problem)
         };
-        for new in [4, 5] {
+        for new in [3, 4] {
             let (old, wanted) = (5, 6);
             let problem = Problem::VersionNotGrown {
                 new: new.into(),
@@ -63,7 +63,7 @@ mod tests {
             };
             assert_eq!(check(conf(new, "edited")), Err(problem));
         }
-        assert_eq!(check(conf(5, "old")), Ok(()));
+        assert_eq!(check(conf(5, "edited")), Ok(()));
         assert_eq!(check(conf(6, "edited")), Ok(()));
     }
 

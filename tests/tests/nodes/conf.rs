@@ -16,7 +16,7 @@ use tests::lab::{Host, Lab, available, needs};
 use tests::or_skip;
 use tests::wait::now;
 
-use crate::support::{NODES, holds_on_all, settle, three_nodes};
+use crate::support::{NODES, holds_on_all, settle, sh, stop, three_nodes};
 
 const HOST_FILE: &str = "/etc/corosync/corosync.conf";
 
@@ -61,14 +61,74 @@ fn edited_configuration_applies_to_all_or_none() {
 }
 
 #[test]
+fn edit_with_same_version_is_applied() {
+    let mut cluster = or_skip!(three_nodes());
+    let key = "token_retransmits_before_loss_const";
+    let runs_with = |cluster: &Cluster, nodes: &[usize], value: u32| {
+        for host in nodes.iter().map(|id| cluster.lab.host(*id)) {
+            await_ok(SYNC_DEADLINE, key, || {
+                let shown =
+                    host.sh_ok(&format!("corosync-cmapctl -g runtime.config.totem.{key}"))?;
+                ensure!(shown.trim().ends_with(&format!("= {value}")), "{shown}");
+                Ok(())
+            });
+        }
+    };
+    let edit = |cluster: &Cluster, script: &str| sh(cluster, 1, &format!("cd /etc/pve; {script}"));
+    let log = |cluster: &Cluster| cluster.pmxcfs(1).unwrap().log();
+    stop(&mut cluster, 3);
+    edit(
+        &cluster,
+        &format!("sed -i '/config_version/a {key}: 7' corosync.conf"),
+    );
+    runs_with(&cluster, &[1, 2], 7);
+    assert_contains(&log(&cluster), "still has config_version 1; raise it");
+    cluster.start_pmxcfs(3, &[]).unwrap();
+    runs_with(&cluster, &NODES, 7);
+
+    // As a client that deletes the file and renames its upload; then a script that raises the version afterwards.
+    edit(
+        &cluster,
+        &format!(
+            "sed 's/{key}: 7/{key}: 8/' corosync.conf >upload; rm corosync.conf; cp upload corosync.conf.bak
+             mv upload corosync.conf; sed -i 's/{key}: 8/{key}: 9/' corosync.conf
+             sed -i 's/config_version: 1/config_version: 2/' corosync.conf"
+        ),
+    );
+    runs_with(&cluster, &NODES, 9);
+
+    edit(
+        &cluster,
+        "if cp corosync.conf.bak corosync.conf; then exit 1; fi",
+    );
+    let said = log(&cluster);
+    let (_, advice) = said
+        .split_once("To go back to an older file, run: ")
+        .unwrap();
+    edit(&cluster, advice.lines().next().unwrap());
+    runs_with(&cluster, &NODES, 8);
+
+    edit(
+        &cluster,
+        &format!("sed -i 's/name: n1$/name: first/; s/{key}: 8/{key}: 6/' corosync.conf"),
+    );
+    runs_with(&cluster, &NODES, 6);
+    assert_contains(&edit(&cluster, "cat corosync.conf"), "name: first");
+    settle(&cluster);
+}
+
+#[test]
 fn configuration_stays_in_force_without_its_file() {
     let mut cluster = or_skip!(three_nodes());
     let mut settings = Settings::new(3);
     let path = cluster.path(1, "corosync.conf");
+    settings.config_version += 1;
+    install(&cluster, 1, settings.render().as_bytes()).unwrap();
+    in_force(&cluster, &settings);
     // As vim does.
     fs::rename(&path, cluster.path(1, "corosync.conf~")).unwrap();
     fs::File::create(&path).unwrap();
-    let edited = format!("# the same version\n{}", settings.render());
+    let edited = Settings::new(3).render();
     assert_eq!(
         files::errno(files::rewrite(&path, edited.as_bytes())),
         Errno::EINVAL
@@ -175,7 +235,6 @@ fn bad_ones(settings: &Settings, id: usize) -> Vec<(&'static str, String)> {
             "an unclosed section",
             text.trim_end().trim_end_matches('}').to_owned(),
         ),
-        ("the same version", settings.render() + "# other\n"),
         ("an older version", older.render()),
         ("without its own node", without.render()),
         (

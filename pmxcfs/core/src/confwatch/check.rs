@@ -3,7 +3,7 @@
 //! A mistake in this file stops Corosync on all nodes at once. So the node where it is written
 //! rejects a file with which Corosync would not start, before any other node sees it.
 //! `corosync_client::config` decides that, as at the start of the daemon. This module adds the rules
-//! for replacing a file: the version must increase, and this node must stay in the file.
+//! for replacing a file: the version must not decrease, and this node must stay in the file.
 
 use std::fmt;
 
@@ -14,6 +14,8 @@ use super::version::config_version;
 
 /// Higher versions leave no room for later ones, and overflow in programs that use signed integers.
 const VERSION_MAX: u64 = u64::MAX >> 1;
+/// How many links a node can have.
+const LINKS: u8 = 8;
 
 /// Why a file is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,8 +65,8 @@ pub enum Problem {
         /// A valid version.
         wanted: u64,
     },
-    /// The version is not higher than the active one.
-    #[error("config_version {new} is not above the active version {old}; set it to {wanted}")]
+    /// The version is lower than the active one.
+    #[error("config_version {new} is below the active version {old}; set it to {wanted}")]
     VersionNotGrown {
         /// Version in the new file.
         new: u64,
@@ -155,11 +157,18 @@ fn check_own_node(root: &Section, old: Option<&[u8]>, own: &str) -> Result<(), C
     }
     let lists = |root: &Section| nodes(root).iter().any(|node| is_own(node, own));
     // Corosync also recognizes a node by its addresses. If the active file does not contain this
-    // node's name, later files need not contain it either.
-    let unnamed = old
-        .and_then(|old| Document::parse(old).ok())
-        .is_some_and(|old| !lists(old.root()));
-    if lists(root) || unnamed {
+    // node's name, later files need not contain it either; otherwise its entry may get another name.
+    let stays = |old: Document| {
+        let mut entries = nodes(old.root())
+            .into_iter()
+            .filter(|node| is_own(node, own));
+        entries.all(|before| nodes(root).iter().any(|node| is_renamed(before, node)))
+    };
+    if lists(root)
+        || old
+            .and_then(|old| Document::parse(old).ok())
+            .is_some_and(stays)
+    {
         return Ok(());
     }
     let at = root.named("nodelist").next_back().map(Section::open_place);
@@ -168,7 +177,18 @@ fn check_own_node(root: &Section, old: Option<&[u8]>, own: &str) -> Result<(), C
     Err(ConfError { at, problem })
 }
 
-/// The version that a new file must exceed, whether it is parsed or found by [`config_version`].
+/// Whether an entry has the ID and all addresses of an earlier one.
+fn is_renamed(before: &Section, node: &Section) -> bool {
+    let addresses = (0..LINKS).map(|link| format!("ring{link}_addr"));
+    let mut keys = addresses.chain(["nodeid".to_owned()]);
+    keys.all(|key| {
+        before
+            .value(&key)
+            .is_none_or(|value| node.value(&key) == Some(value))
+    })
+}
+
+/// The version that a new file must reach, whether it is parsed or found by [`config_version`].
 fn version_in_force(old: &[u8]) -> u64 {
     let parsed = Document::parse(old).ok();
     let real = parsed
@@ -210,7 +230,7 @@ fn check_version(root: &Section, text: &[u8], old: u64) -> Result<(), ConfError>
             });
         }
     };
-    if new <= old {
+    if new < old {
         return at(Problem::VersionNotGrown { new, old, wanted });
     }
     // If the active version is already too high, later files must still be possible.
@@ -289,18 +309,19 @@ mod tests {
     }
 
     #[test]
-    fn growing_version_passes() {
+    fn same_or_higher_version_passes() {
         let (old, new) = (at_version(3), at_version(4));
         assert!(passes(&new, Some(&old)));
+        assert!(passes(&format!("{old}# edited\n"), Some(&old)));
         assert!(passes(&new, None));
         assert!(passes(&new, Some("")));
         assert!(passes(&old, Some(&old)), "the same text is not a change");
     }
 
     #[test]
-    fn version_must_grow() {
+    fn version_must_not_decrease() {
         let old = at_version(3);
-        for new in [2, 3] {
+        for new in [1, 2] {
             let text = conf(&format!("config_version: {new}"), &TWO[..1]);
             let problem = Problem::VersionNotGrown {
                 new,
@@ -359,7 +380,6 @@ mod tests {
             "",
             "config_version: x",
             "config_version: 2",
-            "config_version: 3",
             too_high.as_str(),
         ] {
             let new = conf(slip, &TWO[..1]);
@@ -375,7 +395,7 @@ mod tests {
     fn broken_active_text_can_be_corrected() {
         let broken = "totem {\n config_version: 3\n";
         assert!(passes(&at_version(4), Some(broken)));
-        assert!(!passes(&at_version(3), Some(broken)));
+        assert!(!passes(&at_version(2), Some(broken)));
     }
 
     #[test]
@@ -399,7 +419,11 @@ mod tests {
         let new = unnamed("config_version: 4");
         assert!(passes(&new, Some(&unnamed("config_version: 3"))));
         let old = at_version(3);
-        assert_eq!(refused(&new, Some(&old)), (Some(9), missing));
+        assert!(passes(&new, Some(&old)), "its ID and address stay");
+        for (from, to) in [("nodeid: 1", "nodeid: 3"), ("10.0.0.1", "10.0.0.3")] {
+            let other = new.replace(from, to);
+            assert_eq!(refused(&other, Some(&old)), (Some(9), missing.clone()));
+        }
     }
 
     #[test]
@@ -441,9 +465,9 @@ mod tests {
         }
 
         #[test]
-        fn check_passes_only_growing_versions(old in 1u64..50, new in 1u64..50) {
+        fn check_rejects_only_lower_versions(old in 1u64..50, new in 1u64..50) {
             let text = |version, nodes| conf(&format!("config_version: {version}"), nodes);
-            prop_assert_eq!(passes(&text(new, &TWO), Some(&text(old, &TWO[..1]))), new > old);
+            prop_assert_eq!(passes(&text(new, &TWO), Some(&text(old, &TWO[..1]))), new >= old);
         }
     }
 }
