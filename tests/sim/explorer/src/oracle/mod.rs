@@ -134,6 +134,12 @@ impl Oracle {
         at
     }
 
+    /// The changes other than an `lrm_status` that a tree does not keep.
+    fn unseen_work(&self, tree: &Tree) -> Changes {
+        let is_work = |it: &Change| it.node.is_some() && !matches!(it.object, Object::LrmStatus(_));
+        self.all(is_work) & !self.void & !self.pasts(self.values_in(tree))
+    }
+
     /// A caller that sees the tree `seen` asks for a change. Returns its number.
     pub(crate) fn asks(&mut self, node: usize, object: Object, value: Value, seen: &Tree) -> usize {
         if self.all(|it| it.object == object) == 0 {
@@ -141,10 +147,8 @@ impl Oracle {
             self.known.iter_mut().for_each(|it| *it |= 1 << first);
             self.durable |= 1 << first;
         }
-        let is_work = |it: &Change| it.node.is_some() && !matches!(it.object, Object::LrmStatus(_));
         if !matches!(object, Object::LrmStatus(_) | Object::Lock) {
-            let kept = self.pasts(self.values_in(seen));
-            self.is_linear &= self.all(is_work) & !self.void & !kept == 0;
+            self.is_linear &= self.unseen_work(seen) == 0;
         }
         let at = self.push(object, value, Some(node));
         self.replaces(at, seen);
@@ -154,11 +158,11 @@ impl Oracle {
     /// A change builds on what this tree has.
     fn replaces(&mut self, at: usize, tree: &Tree) {
         let Change { object, node, .. } = self.changes[at];
-        // All grants of the lock look alike, so a release means the one that the node knows.
+        // All grants of the lock look alike, and so do all releases. Only a tree with all work has had them all.
         let alike = self.value_in(object, tree);
         let known = alike & self.known_to(node.as_slice());
-        let is_release = object == Object::Lock && self.changes[at].value.is_none();
-        self.changes[at].past |= self.pasts(if is_release { known } else { alike });
+        let has_all = object != Object::Lock || self.unseen_work(tree) & !(1 << at) == 0;
+        self.changes[at].past |= self.pasts(if has_all { alike } else { known });
     }
 
     /// A message has led from one tree to the next, while this change is under way.
@@ -222,7 +226,13 @@ impl Oracle {
             let change = &self.changes[at];
             let object = change.object;
             let others = self.all(|it| it.object == object && it.past >> at & 1 == 0);
-            let has_lost_to_rival = others & !change.past & kept & self.real != 0;
+            // Any of the lock's changes that look alike may be the one that was acknowledged.
+            let real = if object == Object::Lock {
+                Changes::MAX
+            } else {
+                self.real
+            };
+            let has_lost_to_rival = others & !change.past & kept & real != 0;
             let is_listed = || {
                 let paths = conflicts(tree);
                 paths
