@@ -12,6 +12,7 @@
 
 mod datagrams;
 mod outside;
+mod quorum;
 mod recovery;
 
 use std::{
@@ -226,45 +227,6 @@ impl Net {
             host.quorum.push_back(quorum);
         }
         host.is_up
-    }
-
-    /// Sets whether every ring has quorum from its start.
-    pub fn set_always_quorate(&mut self, is_always_quorate: bool) {
-        self.is_always_quorate = is_always_quorate;
-    }
-
-    /// Sets the votes of the hosts.
-    pub fn set_votes(&mut self, votes: Votes) {
-        self.votes = votes;
-    }
-
-    /// Whether a new ring has enough votes. A QDevice gives its vote to a half, unless the other one has it.
-    fn has_votes(&self, members: &BTreeSet<Node>) -> bool {
-        let has_device =
-            |ring: &Ring| ring.quorate && !ring.is_stalled && ring.members.is_disjoint(members);
-        let mut rings = self
-            .hosts
-            .iter()
-            .filter_map(|host| Some(&self.rings[host.ring?]));
-        self.votes
-            .is_majority(members.iter().copied(), self.hosts.len())
-            || self.votes == Votes::QDevice
-                && 2 * members.len() == self.hosts.len()
-                && !rings.any(has_device)
-    }
-
-    /// Gives the ring of a host quorum, as lowering its expected votes does.
-    pub fn force_quorum(&mut self, node: Node) {
-        let Some(at) = self.hosts[node].ring else {
-            return;
-        };
-        let ring = &mut self.rings[at];
-        if !ring.quorate && !ring.is_stalled {
-            (ring.quorate, ring.is_forced) = (true, true);
-            for member in &ring.members {
-                self.hosts[*member].quorum.push_back(ring.quorum());
-            }
-        }
     }
 
     /// Joins a group. Returns `false` while an earlier leave is pending.
