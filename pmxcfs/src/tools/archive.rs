@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use tar::{Builder, EntryType, Header};
 
-use super::{Database, output};
+use super::{Database, output, root_keys};
 use crate::{
     address::group_id,
     clock,
@@ -142,6 +142,7 @@ pub(super) fn import(
         let mut storage = crate::dcdb::offline_storage(&before, storage, getrandom::u64()?)?;
         storage.commit(&changes)?;
         storage.syncer().sync()?;
+        root_keys::warn(&before.file(root_keys::PATH).unwrap_or_default(), &tree);
         writeln!(out, "the database as it was is in '{}'", kept.display())?;
     }
     let (count, path) = (content.tree.entries().len(), database.path.display());

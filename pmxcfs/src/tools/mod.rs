@@ -18,6 +18,7 @@ mod paths;
 mod repair;
 mod replace;
 mod rollback;
+mod root_keys;
 mod secrets;
 mod shown;
 mod streams;

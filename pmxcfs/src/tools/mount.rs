@@ -185,7 +185,9 @@ impl<'a> Mount<'a> {
             fs::create_dir_all(target.parent().unwrap_or(&target))?;
             fs::rename(self.at(&from), &target)?;
         }
-        match (self.read(path)?, version) {
+        let found = self.read(path)?;
+        let warning = super::root_keys::warning(path, found.data(), version.data());
+        match (found, version) {
             (found, version) if found == *version => return Ok(()),
             (Version::Directory, _) => {
                 let left = self.list(path)?;
@@ -203,6 +205,7 @@ impl<'a> Mount<'a> {
             Version::Directory => fs::create_dir_all(&target)?,
             Version::File(data) => write(&target, data)?,
         }
+        warning.inspect(|line| eprintln!("{line}"));
         Ok(())
     }
 

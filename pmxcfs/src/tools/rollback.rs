@@ -53,6 +53,8 @@ pub(super) struct Plan {
     pub(super) moves_guests: bool,
     /// Whether `--with-corosync-conf` has that file replaced.
     replaces_conf: bool,
+    /// A warning of the SSH keys that it lets in.
+    new_keys: Option<String>,
 }
 
 /// Whether a path is left as it is, on either side.
@@ -108,6 +110,16 @@ fn with_kind<'a>((path, version): (&'a Vec<u8>, &Version)) -> (&'a Vec<u8>, bool
 impl Plan {
     /// `wanted` is the whole tree: a guest may have come from outside of the scope.
     pub(super) fn new(mount: &Mount<'_>, wanted: &Files, scope: &Scope<'_>) -> Result<Self> {
+        let mut plan = Self::compare(mount, wanted, scope)?;
+        let mut changes = plan.changes.iter();
+        if let Some(new) = changes.find(|it| it.path == super::root_keys::PATH) {
+            let old = mount.read(&new.path)?;
+            plan.new_keys = super::root_keys::warning(&new.path, old.data(), new.wanted.data());
+        }
+        Ok(plan)
+    }
+
+    fn compare(mount: &Mount<'_>, wanted: &Files, scope: &Scope<'_>) -> Result<Self> {
         let (current, guests) = (mounted(mount, scope.path)?, mount.guests()?);
         let is_inside = |path: &[u8]| inside(path, scope.path).is_some();
         let (mut plan, mut moved) = (Self::default(), BTreeSet::new());
@@ -284,6 +296,10 @@ impl Plan {
         } else if self.changes.is_empty() {
             writeln!(out, "nothing to change")?;
         } else if is_dry {
+            // Otherwise they are named when the file is written.
+            self.new_keys
+                .iter()
+                .try_for_each(|line| writeln!(out, "{line}"))?;
             writeln!(out, "changes: {}; none was made", self.len())?;
         } else {
             printed

@@ -238,6 +238,11 @@ fn from_backup(database: &Database, out: &mut dyn Write) -> Result<Option<std::p
 /// Replaces this database with a copy of a valid one.
 pub(super) fn put(database: &Database, good: &Path) -> Result<Option<std::path::PathBuf>> {
     let path = &database.path;
-    store::install(path, clock::unix_seconds(), |new| store::copy(good, new))
-        .with_context(|| format!("cannot replace '{}'", path.display()))
+    let keys = super::root_keys::stored(database);
+    let kept = store::install(path, clock::unix_seconds(), |new| store::copy(good, new))
+        .with_context(|| format!("cannot replace '{}'", path.display()))?;
+    if let Ok(report) = database.check() {
+        super::root_keys::warn(&keys, &report.tree);
+    }
+    Ok(kept)
 }
