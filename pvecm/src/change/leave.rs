@@ -381,6 +381,8 @@ impl<'a> Change<'a> for Separation<'a> {
                 |it: &mut Self, transaction| {
                     let Node { host, machine } = it.node;
                     machine.services().in_local_mode(host, &mut || {
+                        transaction.save(&ssh::memory_path(host))?;
+                        ssh::remember_cluster(host, it.leave_plan.conf.cluster_name().unwrap_or_default())?;
                         it.leave_plan.forget_jobs(host)?;
                         forget_cluster(host, machine, transaction)
                     })

@@ -9,7 +9,6 @@ use crate::error::{CommandError, CommandResult};
 use crate::host::changes::{Changes, Mode};
 use crate::host::keys::ssh::KeyFiles;
 use crate::host::keys::updatecerts::sync_keys;
-use crate::host::pve::{self, State};
 use crate::host::terminal::output::{notice, show};
 use crate::host::{Host, wait};
 
@@ -64,16 +63,15 @@ fn warn(failure: &CommandError) {
 }
 
 /// Synchronizes if the files or the state of the mount have changed since it was last `done`.
-fn look(host: &Host, done: &mut Option<(KeyFiles, State)>) -> CommandResult {
-    let read = || CommandResult::Ok((KeyFiles::read(host)?, pve::state(&host.paths)));
-    let found = read()?;
-    if !found.0.is_due() {
+fn look(host: &Host, done: &mut Option<KeyFiles>) -> CommandResult {
+    let found = KeyFiles::read(host)?;
+    if !found.is_due() {
         *done = None;
     } else if done.as_ref() != Some(&found) {
         wait::pause(SETTLE);
-        if read()? == found {
+        if KeyFiles::read(host)? == found {
             sync_keys(host)?;
-            *done = (read()? == found).then_some(found);
+            *done = (KeyFiles::read(host)? == found).then_some(found);
         }
     }
     Ok(())
@@ -83,7 +81,7 @@ fn dry_run(host: &Host) -> CommandResult {
     let mut changes = Changes::new(host, Mode::DryRun, false);
     let found = KeyFiles::read(host)?;
     found.follow(&mut changes)?;
-    if found.differ() {
+    if found.can_give() {
         crate::host::keys::ssh::merge(&mut changes)?;
     }
     if changes.found().is_empty() {

@@ -5,12 +5,14 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use corosync_os::text::ShellCommand;
 use nix::unistd::{Gid, Group};
 
 use super::facts::{Access, Facts};
 use super::{Check, Finding};
-use crate::host::keys::ssh::KeyFiles;
-use crate::host::{Host, wait};
+use crate::host::keys::ssh::keys::{fingerprints, named};
+use crate::host::keys::ssh::{KeyFiles, REVOKE, returned_path};
+use crate::host::{Host, files, wait};
 
 const CHECK: &str = "access";
 /// The group of Debian's web servers, and the default of the file system.
@@ -84,6 +86,18 @@ pub(super) fn check(facts: &Facts) -> Vec<Finding> {
         ));
     }
     findings
+}
+
+/// Names the keys that a replacement of root's file was perhaps meant to revoke.
+pub(crate) fn returned_keys(host: &Host) -> Option<Finding> {
+    let path = returned_path(&host.paths);
+    let returned = files::read(&path).ok()??;
+    let own = files::read(&host.paths.ssh("authorized_keys")).ok()??;
+    let keys = named(&returned, &fingerprints(&own))?;
+    Some(Check::new(CHECK, "/root/.ssh/authorized_keys").warn(
+        format!("it was replaced by a file without this node's key, which revokes nothing, so these keys are back: {keys}"),
+        format!("{REVOKE}; to keep them, run {}", ShellCommand::new("rm").arg(path)),
+    ))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@
 //! Invariants: checks are pure functions of the facts; nothing is changed; every wait has a time
 //! limit; what could not be checked is reported as unknown, never as good.
 
-mod access;
+pub(crate) mod access;
 mod backup;
 mod certificates;
 mod cluster;

@@ -18,7 +18,7 @@ use super::files::{self, failed};
 use super::wait::now;
 use super::{Host, pve};
 use crate::error::{CommandError, CommandResult};
-use crate::host::terminal::output::{progress, show};
+use crate::host::terminal::output::{notice, progress, show};
 
 /// What to do with changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,12 +122,23 @@ impl<'a> Changes<'a> {
         }
     }
 
+    /// Reports what a change means for the user, even if progress is not reported.
+    pub(crate) fn notice(&self, text: &str) {
+        if self.mode != Mode::Check {
+            notice(text);
+        }
+    }
+
     /// Records a necessary change. Returns whether the caller must make it now.
     ///
     /// # Errors
     /// If the change must be shown and the output is closed.
     pub fn due(&mut self, what: impl Into<String>) -> CommandResult<bool> {
         let what = what.into();
+        // Nothing was changed, so a later step can find the same.
+        if self.mode != Mode::Apply && self.found.contains(&what) {
+            return Ok(false);
+        }
         if self.mode == Mode::DryRun {
             show(&format!("{what}\n"))?;
         }
@@ -148,6 +159,25 @@ impl<'a> Changes<'a> {
             self.put(path, content, mode)?;
         }
         Ok(())
+    }
+
+    /// Like [`file`](Self::file), for a file that others edit without a lock. Returns false, and changes
+    /// nothing, unless it still has the content `old`.
+    pub(crate) fn swap(
+        &mut self,
+        path: &Path,
+        old: Option<&[u8]>,
+        content: &[u8],
+        mode: u32,
+    ) -> CommandResult<bool> {
+        if old == Some(content) {
+            return self.protected(path, mode).map(|()| true);
+        }
+        if !self.due(format!("write '{}'", path.display()))? {
+            return Ok(true);
+        }
+        self.allowed(path)?;
+        files::replace_unless_changed(path, old, content, mode)
     }
 
     /// Writes a file immediately; only for callers that [`due`](Self::due) told to do so.
@@ -187,12 +217,7 @@ impl<'a> Changes<'a> {
         if path.is_dir() {
             return Ok(());
         }
-        let what = format!("make directory '{}'", path.display());
-        // If nothing is created, a later step finds it missing again.
-        if self.found.contains(&what) {
-            return Ok(());
-        }
-        if self.due(what)? {
+        if self.due(format!("make directory '{}'", path.display()))? {
             self.allowed(path)?;
             let made = fs::DirBuilder::new()
                 .recursive(true)

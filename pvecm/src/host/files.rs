@@ -40,7 +40,26 @@ pub type Owner = (u32, u32);
 /// # Errors
 /// As for [`replace`].
 pub fn replace_as(path: &Path, content: &[u8], mode: u32, owner: Option<Owner>) -> CommandResult {
-    put(path, content, mode, owner)
+    put(path, content, mode, owner, || Ok(()))
+}
+
+/// Like [`replace`], but returns false and keeps the file unless it has the content `old` just before the rename.
+pub(crate) fn replace_unless_changed(
+    path: &Path,
+    old: Option<&[u8]>,
+    content: &[u8],
+    mode: u32,
+) -> CommandResult<bool> {
+    let mut is_same = true;
+    let written = put(path, content, mode, None, || {
+        is_same = read(path).map_err(io::Error::other)?.as_deref() == old;
+        is_same.then_some(()).ok_or(io::ErrorKind::Other.into())
+    });
+    if is_same {
+        written.map(|()| true)
+    } else {
+        Ok(false)
+    }
 }
 
 /// Copies a file of any size; replaces what is at `to` like [`replace`].
@@ -49,10 +68,16 @@ pub fn replace_as(path: &Path, content: &[u8], mode: u32, owner: Option<Owner>) 
 /// As for [`replace`].
 pub fn copy(from: &Path, to: &Path, mode: u32) -> CommandResult {
     let source = File::open(from).map_err(|error| failed("read", from, &error))?;
-    put(to, source, mode, None)
+    put(to, source, mode, None, || Ok(()))
 }
 
-fn put(path: &Path, mut content: impl Read, mode: u32, owner: Option<Owner>) -> CommandResult {
+fn put(
+    path: &Path,
+    mut content: impl Read,
+    mode: u32,
+    owner: Option<Owner>,
+    last_check: impl FnOnce() -> io::Result<()>,
+) -> CommandResult {
     let fill = |file: &mut File| {
         io::copy(&mut content, file)?;
         if let Some((user, group)) = owner {
@@ -60,7 +85,7 @@ fn put(path: &Path, mut content: impl Read, mode: u32, owner: Option<Owner>) -> 
         }
         match file.set_permissions(Permissions::from_mode(mode)) {
             Err(error) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
-            _ => file.sync_all(),
+            _ => file.sync_all().and_then(|()| last_check()),
         }
     };
     // Not `Synced`: a file system that does not sync directories is no error here.
@@ -195,6 +220,19 @@ mod tests {
         assert!(line(endless(), 4096).is_err());
         assert_eq!(read_limited(&b"abc"[..], 3).unwrap(), b"abc");
         assert!(read_limited(&b"abcd"[..], 3).is_err());
+    }
+
+    #[test]
+    fn changed_file_is_not_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a");
+        assert_eq!(replace_unless_changed(&path, None, b"1", SECRET), Ok(true));
+        assert_eq!(
+            replace_unless_changed(&path, Some(b"0"), b"2", SECRET),
+            Ok(false)
+        );
+        assert_eq!(read(&path).unwrap().unwrap(), b"1");
+        assert_eq!(names(dir.path()).unwrap(), ["a"]);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! | `health` | the verdict on the cluster |
 //! | [`remote`] | other nodes, over HTTPS and SSH; join information |
 //! | [`keys`] | certificates, SSH keys, join tokens |
+//! | `public_keys` | lines with SSH keys |
 //! | [`clusterconf`], [`pve`] | the cluster configuration; the cluster file system's state |
 //! | [`replication`] | local mode, conflicts, and what limits the guarantees |
 //! | `marks` | nodes that sleep, or only vote |
@@ -33,6 +34,7 @@ pub mod name;
 pub mod network;
 pub(crate) mod parallel;
 mod paths;
+pub(crate) mod public_keys;
 pub mod pve;
 pub mod remote;
 pub mod replication;

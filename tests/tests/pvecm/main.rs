@@ -20,6 +20,7 @@ mod page;
 mod qdevice;
 mod remedies;
 mod restore;
+mod root_keys;
 mod serve;
 mod state;
 mod support;

@@ -5,8 +5,8 @@ use corosync_os::cli::colour;
 use crate::change::need_root;
 use crate::cli::Doctor;
 use crate::doctor::{
-    Report, add_missing_files, examine, excuse_key_of_proxmox_ve, gather, ha, hazards, root_login,
-    strays, units, watches,
+    Report, access, add_missing_files, examine, excuse_key_of_proxmox_ve, gather, ha, hazards,
+    root_login, strays, units, watches,
 };
 use crate::error::{CommandError, CommandResult, code};
 use crate::host::Host;
@@ -29,6 +29,7 @@ pub fn run(host: &Host, args: Doctor) -> CommandResult {
     }
     findings.extend(ha::check(host, &facts));
     findings.extend(hazards::check(&facts));
+    findings.extend(access::returned_keys(host));
     findings.extend(root_login::check(host, &facts));
     findings.extend(strays::check(host));
     findings.extend(units::check(host, &facts));

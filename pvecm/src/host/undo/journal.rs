@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::CommandResult;
 use crate::host::files::{self, Owner, SECRET, failed};
+use crate::host::public_keys::gained;
 use crate::host::services::Verb;
 use crate::host::{Paths, unix_time};
 
@@ -116,6 +117,19 @@ impl Journal {
         files::replace(&directory.join(JOURNAL), &text, SECRET)
     }
 
+    /// The keys that have left root's file since it was saved. Only the user may let them in again.
+    fn readmitted_keys(&self, directory: &Path) -> Option<String> {
+        let (path, copy) = self.undo.iter().find_map(|undo| match undo {
+            Undo::File { path, copy, .. } if path.ends_with(".ssh/authorized_keys") => {
+                Some((path, copy))
+            }
+            _ => None,
+        })?;
+        // It may be a link into a mount that is gone.
+        let current = files::read(path).ok()??;
+        gained(&current, &files::read(&directory.join(copy)).ok()??)
+    }
+
     /// The services that were stopped when files were changed: these files can only be restored
     /// while the services do not run.
     pub(super) fn stopped(&self) -> Vec<String> {
@@ -178,11 +192,17 @@ pub fn interrupted(directory: &Path) -> CommandResult<Option<InterruptedCommand>
     if !is_of_now {
         when += ", before this system started";
     }
+    let mut steps: Vec<String> = journal.undo.iter().rev().map(Undo::words).collect();
+    let keys = journal.readmitted_keys(directory);
+    steps.extend(
+        keys.iter()
+            .map(|keys| format!("let these SSH keys log in as root again: {keys}")),
+    );
     Ok(Some(InterruptedCommand {
         command: journal.command,
         when,
-        is_stale: !is_recent && journal.undo.iter().any(Undo::replaces),
-        steps: journal.undo.iter().rev().map(Undo::words).collect(),
+        is_stale: keys.is_some() || !is_recent && journal.undo.iter().any(Undo::replaces),
+        steps,
     }))
 }
 

@@ -1,67 +1,166 @@
 //! Merges the authorized keys of all nodes into one file, of which root's own file is a copy or a link.
 //!
-//! Existing lines are kept in order; missing ones are appended. The same key with another type,
-//! comment or position is a duplicate. The same key with other options is not, as it has another
-//! meaning.
+//! Invariant: a file from elsewhere, such as that of a joining node, adds no key that its node had from this
+//! cluster, and none that the cluster has revoked.
 
-use std::collections::BTreeSet;
-
-use super::ROOT_KEYS;
-use super::copy::{BACKUP, KeyFiles, SHARED};
-use super::keys::{Entry, Key, entries, lines};
-use crate::error::CommandResult;
+use super::copy::{KeyFiles, SHARED, Tree, Update};
+use super::edits::{extended, without};
+use super::keys::{Entry, Keys, fingerprints, lines, named};
+use super::ledger::Memory;
+use super::nodes::{keys_of_nodes, with_keys_of_nodes};
+use super::{BACKUP, ROOT_KEYS};
+use crate::error::{CommandError, CommandResult};
 use crate::host::Host;
-use crate::host::changes::Changes;
-use crate::host::corosync::conf_file;
+use crate::host::changes::{Changes, Mode};
 use crate::host::files::{self, PUBLIC, SECRET};
+use crate::host::lock::NodeLock;
+
+/// How often a merge starts, if admins edit the cluster's file at the same time. They take no lock.
+const ATTEMPTS: usize = 3;
 
 /// Merges the keys, and updates the copy or creates the link.
 pub(super) fn merge(changes: &mut Changes<'_>) -> CommandResult {
+    for _ in 0..ATTEMPTS {
+        if try_merge(changes)? {
+            return Ok(());
+        }
+    }
+    Err(CommandError::failed(format!(
+        "'{}' is being modified by another process; run the command again",
+        changes.host().paths.pve(SHARED).display()
+    )))
+}
+
+/// Returns false if the cluster's file was modified since it was read; nothing was changed then.
+fn try_merge(changes: &mut Changes<'_>) -> CommandResult<bool> {
     let host = changes.host();
-    let (own, record) = (own_key(changes)?, own_record(host)?);
-    let shared = host.paths.pve(SHARED);
+    let path = host.paths.pve(SHARED);
     let (local, backup) = (host.paths.ssh("authorized_keys"), host.paths.ssh(BACKUP));
     let found = KeyFiles::read(host)?;
-    let mut add = Vec::new();
-    let present = match files::read(&shared)? {
-        Some(present) if found.is_copy() => found.edited(&present),
-        present => {
-            // A dangling link has no keys.
-            add.extend(files::read(&local)?);
-            present.unwrap_or_default()
-        }
+    let is_following = found.is_copy() && !found.memory.is_joining;
+    let mut foreign = files::read(&backup)?.unwrap_or_default();
+    let present = match &found.shared {
+        Some(present) => present.clone(),
+        None if is_following => found.last_list(),
+        None => Vec::new(),
     };
-    add.extend(files::read(&backup)?);
-
-    let mut needed = own.clone().unwrap_or_default();
-    let mut of_others = BTreeSet::new();
-    for node in members(host).filter(|node| *node != host.name.as_str()) {
-        let text = files::read(&host.paths.node(&node, ROOT_KEYS))?.unwrap_or_default();
-        of_others.extend(entries(&text).map(|entry| entry.key));
-        needed.push(b'\n');
-        needed.extend(text);
+    let edited = match is_following && found.tree != Tree::Offline {
+        true => found.update(&present).own,
+        false => present.clone(),
+    };
+    if !is_following {
+        foreign = extended(found.own.as_deref().unwrap_or_default(), &foreign);
     }
-    let mut gone = BTreeSet::new();
-    if let Some(own) = &own {
-        let present: BTreeSet<Key> = entries(own).map(|entry| entry.key).collect();
-        let recorded = entries(&record).map(|entry| entry.key);
-        gone.extend(recorded.filter(|key| !present.contains(key) && !of_others.contains(key)));
-    }
+    let own = own_key(changes)?;
+    let arrival = Arrival::new(&found, &edited, foreign);
+    let list = with_keys_of_nodes(
+        host,
+        &extended(&edited, &arrival.admitted()),
+        own.as_deref(),
+    )?;
 
-    let merged = merged(&present, &add, &needed, &gone);
-    changes.file(&shared, &merged, SECRET)?;
+    if is_following {
+        found.announce(changes, &list)?;
+    }
+    let swapped = changes.swap(&path, found.shared.as_deref(), &list, SECRET);
+    if swapped != Ok(true) {
+        found.memory.write(changes)?;
+        return swapped;
+    }
     if let Some(own) = own {
         // Written last: until the old key is removed from the shared file, it stays in this one.
         let path = host.paths.node(host.name.as_str(), ROOT_KEYS);
         changes.file(&path, &own, PUBLIC)?;
     }
-    if found.is_copy() {
-        found.store(changes, &merged, &merged)?;
+    arrival.report(changes, &found, &list)?;
+    if is_following && found.tree == Tree::Offline {
+        found.store(changes, &found.update(&list))?;
+    } else if is_following {
+        let mut update = found.update(&present);
+        (update.own, update.seen) = (list.clone(), list);
+        found.store(changes, &update)?;
+    } else if found.is_copy() {
+        found.joined().store(changes, &Update::to(&list))?;
     } else {
         changes.directory(&host.paths.ssh(""), super::root::DIRECTORY)?;
-        changes.link(&local, &shared)?;
+        changes.link(&local, &path)?;
+        if found.tree != Tree::Offline {
+            let ledger = found.ledger.noting(&fingerprints(&list), Keys::new());
+            ledger.publish(changes)?;
+        }
     }
-    changes.absent(&backup)
+    changes.absent(&backup)?;
+    remember(changes, |memory| memory.is_joining = false).map(|()| true)
+}
+
+/// Keys from outside of the cluster.
+struct Arrival {
+    text: Vec<u8>,
+    /// Those that the cluster's file has already.
+    listed: Keys,
+    refused: Keys,
+}
+
+impl Arrival {
+    fn new(found: &KeyFiles, list: &[u8], text: Vec<u8>) -> Self {
+        let listed = fingerprints(list);
+        let name = found.cluster.as_ref().filter(|_| found.memory.is_joining);
+        let of_cluster = name.and_then(|name| found.memory.clusters.get(name));
+        let mut refused = fingerprints(&text);
+        refused.retain(|key| {
+            of_cluster.is_some_and(|keys| keys.contains(key))
+                || found.ledger.has(key) && !listed.contains(key)
+        });
+        Self {
+            text,
+            listed,
+            refused,
+        }
+    }
+
+    fn admitted(&self) -> Vec<u8> {
+        without(&self.text, |it| {
+            self.refused.contains(&it.key.fingerprint())
+        })
+    }
+
+    /// Names the keys that the new `list` has against what either side had.
+    fn report(&self, changes: &Changes<'_>, found: &KeyFiles, list: &[u8]) -> CommandResult {
+        let (came, listed) = (fingerprints(&self.text), fingerprints(list));
+        let mut of_nodes = keys_of_nodes(changes.host())?;
+        if let Some(keys) = named(&self.text, &(&(&came - &listed) - &of_nodes)) {
+            changes.notice(&format!(
+                "these SSH keys of this node are dropped, as the cluster has revoked them: {keys}; to authorize one \
+                 again, add it to /etc/pve/priv/authorized_keys"
+            ));
+        }
+        if !found.memory.is_joining {
+            let restored = &(&(&listed - &self.listed) - &came)
+                & &fingerprints(found.shared.as_deref().unwrap_or_default());
+            if let Some(keys) = named(list, &restored) {
+                changes.notice(&format!(
+                    "warning: the nodes log in to each other with these keys, so they are back: {keys}; 'pvecm \
+                     delnode --purge' revokes that of a node"
+                ));
+            }
+            return Ok(());
+        }
+        if let Some(keys) = named(list, &(&(&listed - &self.listed) - &of_nodes)) {
+            changes.notice(&format!(
+                "this node brings these SSH keys, which log in as root on all nodes: {keys}"
+            ));
+        }
+        of_nodes.extend(came);
+        let mut again = &self.listed - &of_nodes;
+        again.retain(|key| found.memory.ledger.has(key));
+        if let Some(keys) = named(list, &again) {
+            changes.notice(&format!(
+                "warning: the cluster authorizes SSH keys that were revoked on this node: {keys}; {}",
+                super::REVOKE
+            ));
+        }
+        Ok(())
+    }
 }
 
 /// Saves the currently authorized keys before a join, which replaces the files of this node. They
@@ -70,57 +169,49 @@ pub(super) fn merge(changes: &mut Changes<'_>) -> CommandResult {
 /// # Errors
 /// If a file cannot be read or written.
 pub fn carry_over(host: &Host) -> CommandResult {
-    let backup = host.paths.ssh(BACKUP);
-    let old = files::read(&backup)?.unwrap_or_default();
-    let now = files::read(&host.paths.ssh("authorized_keys"))?.unwrap_or_default();
-    let shared = files::read(&host.paths.pve(SHARED))?.unwrap_or_default();
-    let kept = merged(&old, &[now, shared], b"", &BTreeSet::new());
-    if kept.is_empty() || kept == old {
-        return Ok(());
+    let changes = &mut Changes::new(host, Mode::Apply, true);
+    let _lock = lock_copy(host)?;
+    let found = KeyFiles::read(host)?;
+    if found.is_copy() {
+        // It stays as it is from here on.
+        found.follow(changes)?;
+    } else {
+        let backup = host.paths.ssh(BACKUP);
+        let old = files::read(&backup)?.unwrap_or_default();
+        let all = [found.own, found.shared].into_iter().flatten();
+        let kept = all.fold(old.clone(), |kept, text| extended(&kept, &text));
+        if kept != old {
+            files::replace(&backup, &kept, SECRET)?;
+        }
     }
-    files::replace(&backup, &kept, SECRET)
+    remember(changes, |memory| memory.is_joining = true)
 }
 
-/// The new content of the shared file.
-fn merged(present: &[u8], add: &[Vec<u8>], needed: &[u8], gone: &BTreeSet<Key>) -> Vec<u8> {
-    let mut out = Vec::new();
-    let mut seen = BTreeSet::new();
-    let mut others = BTreeSet::new();
-    let mut put = |line: &[u8]| {
-        out.extend(line);
-        out.push(b'\n');
+/// Notes the keys of the cluster that this node leaves. They stay valid here, but it does not bring them back.
+///
+/// # Errors
+/// If a file cannot be read or written.
+pub(crate) fn remember_cluster(host: &Host, name: &str) -> CommandResult {
+    let _lock = lock_copy(host)?;
+    let Some(list) = files::read(&host.paths.pve(SHARED))? else {
+        return Ok(());
     };
-    let mut keys = BTreeSet::new();
-    let foreign = add
-        .iter()
-        .flat_map(|text| lines(text))
-        .map(|line| (line, false));
-    for (line, is_present) in lines(present).map(|line| (line, true)).chain(foreign) {
-        let line = line.trim_ascii_end();
-        match Entry::parse(line) {
-            Some(entry) if gone.contains(&entry.key) => {}
-            Some(entry) => {
-                if seen.insert((entry.options.to_vec(), entry.key.clone())) {
-                    put(line);
-                }
-                keys.insert(entry.key);
-            }
-            // Comments and unrecognized lines: keeps all that exist, and adds new ones once.
-            None => {
-                let is_new = others.insert(line.to_vec());
-                if is_present || (is_new && !line.is_empty()) {
-                    put(line);
-                }
-            }
-        }
-    }
-    for line in lines(needed) {
-        // If a node's key is restricted by options, that is intentional.
-        if Entry::parse(line).is_some_and(|entry| keys.insert(entry.key)) {
-            put(line.trim_ascii_end());
-        }
-    }
-    out
+    remember(&mut Changes::new(host, Mode::Apply, true), |memory| {
+        let keys = memory.clusters.entry(name.to_owned()).or_default();
+        keys.extend(fingerprints(&list));
+    })
+}
+
+/// Keeps out the service that maintains the copy.
+fn lock_copy(host: &Host) -> CommandResult<Option<NodeLock>> {
+    let lock = || NodeLock::take(&super::lock_path(&host.paths));
+    KeyFiles::read(host)?.is_copy().then(lock).transpose()
+}
+
+fn remember(changes: &mut Changes<'_>, edit: impl FnOnce(&mut Memory)) -> CommandResult {
+    let mut memory = Memory::read(&changes.host().paths)?;
+    edit(&mut memory);
+    memory.write(changes)
 }
 
 /// The public key of this node's root, as a line.
@@ -133,65 +224,4 @@ fn own_key(changes: &mut Changes<'_>) -> CommandResult<Option<Vec<u8>>> {
         changes.warn(format!("'{}' holds no public key", path.display()));
     }
     Ok(own)
-}
-
-fn own_record(host: &Host) -> CommandResult<Vec<u8>> {
-    let path = host.paths.node(host.name.as_str(), ROOT_KEYS);
-    Ok(files::read(&path)?.unwrap_or_default())
-}
-
-/// Names of the configured nodes; none if this node is not in a cluster.
-fn members(host: &Host) -> impl Iterator<Item = String> {
-    let conf = conf_file::read(&host.paths.cluster_conf()).ok().flatten();
-    let nodes = conf.map(|conf| conf.nodes()).unwrap_or_default();
-    // The names come from a file edited by hand, and are used in paths.
-    let names = nodes.into_iter().map(|node| node.name);
-    names.filter(|name| name.parse::<crate::cluster::value::NodeName>().is_ok())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::keys::tests::line;
-    use super::*;
-
-    fn merge(present: &str, add: &[&str], needed: &str) -> String {
-        let add: Vec<_> = add.iter().map(|text| text.as_bytes().to_vec()).collect();
-        let (present, needed) = (present.as_bytes(), needed.as_bytes());
-        String::from_utf8(merged(present, &add, needed, &BTreeSet::new())).unwrap()
-    }
-
-    #[test]
-    fn merge_loses_and_duplicates_nothing() {
-        let (a, b) = (line("ssh-rsa", 1, "root@n1"), line("ssh-ed25519", 2, ""));
-        let c = "from=\"10.0.0.0/8\" ".to_owned() + &line("ecdsa-sha2-nistp256", 3, "x");
-        let present = format!("# by hand\n\n{a}\n{c}\nno key at all\n{a}\n");
-        let twice = line("ssh-rsa", 1, "another comment");
-        let added = format!("{b}\n\n# by hand\n# more\n{c}\n{twice}");
-        let merged = merge(&present, &[&added], &a);
-        let expected = format!("# by hand\n\n{a}\n{c}\nno key at all\n{b}\n# more\n");
-        assert_eq!(merged, expected);
-        let again = merge(&merged, &[], &a);
-        assert_eq!(again, merged, "a second time changes nothing");
-    }
-
-    #[test]
-    fn merge_keeps_same_key_with_other_options() {
-        let a = line("ssh-rsa", 1, "x");
-        let limited = format!("restrict {a}");
-        assert_eq!(merge(&limited, &[&a], ""), format!("{limited}\n{a}\n"));
-        assert_eq!(merge(&limited, &[], &a), format!("{limited}\n"));
-    }
-
-    #[test]
-    fn merge_into_empty_file_starts_with_key() {
-        let a = line("ssh-rsa", 1, "x");
-        assert_eq!(merge("", &[], &a), format!("{a}\n"));
-    }
-
-    #[test]
-    fn merge_keeps_non_text_bytes() {
-        let mut present = line("ssh-rsa", 1, "caf").into_bytes();
-        present.extend(b"\xe9\n\xff\n");
-        assert_eq!(merged(&present, &[], b"", &BTreeSet::new()), present);
-    }
 }

@@ -4,14 +4,16 @@
 //! from the record are the edits of this node; they are applied to whatever the cluster has. Without
 //! a record nobody keeps a copy up to date, so root's file is a link, as on Proxmox VE.
 //!
-//! Invariant: a key that is in the record and not in the cluster's file leaves root's file.
+//! Invariants: a key that is in the record and not in the cluster's file leaves root's file. A key that was
+//! revoked on this node stays out of it until the cluster knows.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::keys::{Entry, entries, lines};
+use super::edits::{combined, extended, without};
+use super::keys::{Entry, Keys, fingerprints, named};
+use super::ledger::{Ledger, Memory};
 use super::root::DIRECTORY;
 use crate::error::CommandResult;
 use crate::host::changes::Changes;
@@ -20,26 +22,92 @@ use crate::host::files::{self, SECRET};
 use crate::host::pve::{self, State};
 use crate::host::{Host, Paths};
 
-/// Root's keys from before a join, until they are merged.
-pub(super) const BACKUP: &str = "authorized_keys.org";
 /// The cluster's file, in the tree.
 pub(super) const SHARED: &str = "priv/authorized_keys";
+/// Advice on a key that is authorized against the admin's will.
+pub(crate) const REVOKE: &str =
+    "to revoke a key, delete its line from /etc/pve/priv/authorized_keys";
 
 pub(super) fn record_path(paths: &Paths) -> PathBuf {
     paths.database("authorized_keys.seen")
 }
 
-/// The content of the three files at one time.
+/// The keys that came back when root's file was last replaced, for `doctor`.
+pub(crate) fn returned_path(paths: &Paths) -> PathBuf {
+    paths.database("authorized_keys.returned")
+}
+
+/// How far the mounted tree speaks for the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tree {
+    /// It is not mounted.
+    Absent,
+    /// It may be of an old database.
+    ReadOnly,
+    /// That of a member in local mode: what is written there may end as a conflict.
+    Offline,
+    /// That of a quorate cluster, or of a standalone node.
+    Current,
+}
+
+impl Tree {
+    /// With the name of the cluster, while this node runs as its member.
+    fn find(paths: &Paths) -> (Self, Option<String>) {
+        let state = pve::state(paths);
+        let cluster = pve::members(paths).map(|members| members.cluster.map(|it| it.name));
+        let tree = match state {
+            State::Unmounted => Self::Absent,
+            State::ReadOnly => Self::ReadOnly,
+            State::Writable if cluster == Ok(None) && paths.cluster_conf().exists() => {
+                Self::Offline
+            }
+            State::Writable => Self::Current,
+        };
+        (tree, cluster.ok().flatten())
+    }
+}
+
+/// The content of the files at one time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct KeyFiles {
-    /// The cluster's file; none without the mount, before it is created, and during a join.
-    shared: Option<Vec<u8>>,
+    pub(super) tree: Tree,
+    pub(super) cluster: Option<String>,
+    /// The cluster's file; none without the mount, and before it is created.
+    pub(super) shared: Option<Vec<u8>>,
+    /// The cluster's ledger.
+    pub(super) ledger: Ledger,
     /// Root's file; none if it is missing or the link.
-    own: Option<Vec<u8>>,
+    pub(super) own: Option<Vec<u8>>,
     record: Option<Vec<u8>>,
+    pub(super) memory: Memory,
     is_link: bool,
     /// The public key of this node's root.
-    identity: Vec<u8>,
+    identity: Keys,
+}
+
+/// What root's file and the record are to be.
+#[derive(Debug)]
+pub(super) struct Update {
+    pub(super) own: Vec<u8>,
+    pub(super) seen: Vec<u8>,
+    withdrawn: Keys,
+    /// Keys that were added to root's file here, and revoked by the cluster since.
+    outdated: Keys,
+    /// If root's file was replaced: the keys that it lacked.
+    returned: Option<Keys>,
+}
+
+impl Update {
+    /// Both are the cluster's file.
+    pub(super) fn to(list: &[u8]) -> Self {
+        Self {
+            own: list.to_vec(),
+            seen: list.to_vec(),
+            withdrawn: Keys::new(),
+            outdated: Keys::new(),
+            returned: None,
+        }
+    }
 }
 
 impl KeyFiles {
@@ -50,22 +118,43 @@ impl KeyFiles {
     /// If a file cannot be read.
     pub(crate) fn read(host: &Host) -> CommandResult<Self> {
         let paths = &host.paths;
-        let (own, shared) = (paths.ssh("authorized_keys"), paths.pve(SHARED));
-        let is_link = fs::read_link(&own).is_ok_and(|target| target == shared);
-        // A join replaces the tree, whose file lacks the keys of this node until they are merged.
-        let is_joining = !is_link && paths.ssh(BACKUP).exists();
-        let is_there = pve::state(paths) != State::Unmounted && !is_joining;
+        let (own, path) = (paths.ssh("authorized_keys"), paths.pve(SHARED));
+        let is_link = fs::read_link(&own).is_ok_and(|target| target == path);
+        let before = Tree::find(paths);
+        // The ledger is written after the list, so in this order it has no change that the list lacks.
+        let (ledger, shared) = match before.0 {
+            Tree::Absent => Default::default(),
+            _ => (Ledger::read(paths)?, files::read(&path)?),
+        };
+        // If the daemon was restarted in between, it is unknown whose files those were.
+        let (tree, cluster) = match Tree::find(paths) {
+            (after, _) if (after == Tree::Offline) != (before.0 == Tree::Offline) => {
+                (Tree::Absent, None)
+            }
+            _ => before,
+        };
         Ok(Self {
-            shared: if is_there {
-                files::read(&shared)?
-            } else {
-                None
-            },
+            shared: shared.filter(|_| tree != Tree::Absent),
+            tree,
+            cluster,
+            ledger,
             own: if is_link { None } else { files::read(&own)? },
             record: files::read(&record_path(paths))?,
+            memory: Memory::read(paths)?,
             is_link,
-            identity: files::read(&paths.ssh("id_rsa.pub"))?.unwrap_or_default(),
+            identity: fingerprints(&files::read(&paths.ssh("id_rsa.pub"))?.unwrap_or_default()),
         })
+    }
+
+    /// The file that root's is to follow, except during a join: the new tree lacks the keys of this node until
+    /// they are merged.
+    fn list(&self) -> Option<&[u8]> {
+        let is_paused = self.memory.is_joining && !self.is_link;
+        self.shared.as_deref().filter(|_| !is_paused)
+    }
+
+    fn record(&self) -> &[u8] {
+        self.record.as_deref().unwrap_or_default()
     }
 
     /// Whether root's file is a copy that follows the cluster's.
@@ -75,37 +164,100 @@ impl KeyFiles {
 
     /// Whether root's file and the cluster's are known to differ.
     pub(crate) fn differ(&self) -> bool {
-        self.is_copy() && self.shared.is_some() && self.own != self.shared
+        self.is_copy() && self.list().is_some() && self.own != self.shared
+    }
+
+    /// Whether the cluster can take edits of root's file, and there are some.
+    pub(crate) fn can_give(&self) -> bool {
+        self.tree == Tree::Current && self.differ()
     }
 
     /// Whether [`follow`](Self::follow) has something to do.
     pub(crate) fn is_due(&self) -> bool {
-        !self.is_copy() || self.differ() || (self.shared.is_some() && self.record != self.shared)
+        let is_behind = |list: &[u8]| {
+            let memory = self.memory_after(&Update::to(list));
+            self.record != self.shared
+                || memory != self.memory
+                || self.tree == Tree::Current && memory.ledger != self.ledger
+        };
+        !self.is_copy() || self.differ() || self.list().is_some_and(is_behind)
     }
 
-    /// A text of the cluster's file with the edits of this node.
-    pub(super) fn edited(&self, shared: &[u8]) -> Vec<u8> {
+    /// The cluster's file as far as this node knows it, for a tree that has lost it.
+    pub(super) fn last_list(&self) -> Vec<u8> {
+        let is_changed = |key: &str| self.ledger.is_ahead(&self.memory.ledger, key);
+        without(self.record(), |it| is_changed(&it.key.fingerprint()))
+    }
+
+    /// Applies the edits of this node to a text of the cluster's file.
+    pub(super) fn update(&self, list: &[u8]) -> Update {
         if self.is_link {
-            return shared.to_vec();
+            return Update::to(list);
         }
-        let own = self.own.as_deref().unwrap_or_default();
-        let record = self.record.as_deref().unwrap_or_default();
+        let (own, record) = (self.own.as_deref().unwrap_or_default(), self.record());
+        let (known, had, has) = (&self.memory.ledger, fingerprints(record), fingerprints(own));
+        let is_news = |key: &str| self.ledger.is_ahead(known, key);
+        let is_revoked = |key: &str| known.has(key) && !had.contains(key) && !is_news(key);
+        let is_of_old_tree = |it: &Entry<'_>| is_revoked(&it.key.fingerprint());
+        let seen = without(list, |it| self.tree == Tree::ReadOnly && is_of_old_tree(it));
+        let listed = fingerprints(&seen);
+
         // A file without this node's key was emptied or replaced, as tools for provisioning do. That
         // must not lock everybody else out of all nodes.
-        let is_identity = |entry: Entry<'_>| entries(&self.identity).any(|it| it.key == entry.key);
-        let removes = entries(own).any(is_identity);
-        let (now, before) = (set_of(own), set_of(record));
-        let is_removed = |line: &[u8]| removes && before.contains(line) && !now.contains(line);
-        let mut kept: Vec<&[u8]> = trimmed(shared).filter(|line| !is_removed(line)).collect();
-        let mut present: BTreeSet<&[u8]> = kept.iter().copied().collect();
-        let is_added = |line: &&[u8]| !line.is_empty() && !before.contains(line);
-        let added = trimmed(own).filter(is_added);
-        kept.extend(added.filter(|line| present.insert(line)));
-        if kept.iter().copied().eq(trimmed(shared)) {
-            return shared.to_vec();
+        let is_replaced = has.is_disjoint(&self.identity) && own != record;
+        let mut withdrawn = &self.memory.withdrawn - &has;
+        let ours = if is_replaced {
+            extended(record, own)
+        } else {
+            withdrawn.extend(&had - &has);
+            own.to_vec()
+        };
+        if self.tree == Tree::Offline {
+            // An old database lacks keys that were never revoked.
+            let is_meant = |key: &String| !known.is_ahead(&self.ledger, key);
+            withdrawn.extend((&had - &listed).into_iter().filter(is_meant));
         }
-        let ended = kept.into_iter().flat_map(|line| [line, b"\n"]);
-        ended.flatten().copied().collect()
+        let mut outdated = &(&has - &had) - &listed;
+        outdated.retain(|key| is_news(key) || self.memory.in_flight.contains(key));
+        let gone = &withdrawn | &outdated;
+        let own = combined(record, &seen, &ours);
+        let own = without(&own, |it| gone.contains(&it.key.fingerprint()));
+        Update {
+            returned: is_replaced.then(|| &(&fingerprints(&own) & &had) - &has),
+            own,
+            seen,
+            withdrawn,
+            outdated,
+        }
+    }
+
+    fn memory_after(&self, update: &Update) -> Memory {
+        let listed = fingerprints(&update.seen);
+        let mut memory = self.memory.clone();
+        memory.ledger = memory.ledger.joined(&self.ledger);
+        memory.withdrawn.clone_from(&update.withdrawn);
+        memory.in_flight.clear();
+        if self.tree != Tree::Offline {
+            let mut changed = &fingerprints(self.record()) ^ &listed;
+            // Another node has numbered those already.
+            changed.retain(|key| !self.ledger.is_ahead(&self.memory.ledger, key));
+            memory.ledger = memory.ledger.noting(&listed, changed);
+        }
+        if self.tree == Tree::Current {
+            memory.withdrawn = &memory.withdrawn & &listed;
+        }
+        if let Some(name) = &self.cluster {
+            memory.clusters.insert(name.clone(), listed);
+        }
+        memory
+    }
+
+    /// The files of a node that has joined a cluster: what it knew was about another tree.
+    pub(super) fn joined(mut self) -> Self {
+        self.record = self.record.map(|_| self.shared.clone().unwrap_or_default());
+        self.memory.ledger = self.ledger.clone();
+        self.memory.withdrawn.clear();
+        self
     }
 
     /// Makes root's file a copy, and applies the cluster's changes to it. Needs no quorum.
@@ -114,12 +266,9 @@ impl KeyFiles {
     /// If a file cannot be written, or the keys behind the link are not available.
     pub(crate) fn follow(&self, changes: &mut Changes<'_>) -> CommandResult {
         let paths = &changes.host().paths;
-        match &self.shared {
-            Some(shared) => self.store(changes, &self.edited(shared), shared),
-            None if self.is_link => {
-                let stored = stored(paths)?;
-                self.store(changes, &stored, &stored)
-            }
+        match self.list() {
+            Some(list) => self.store(changes, &self.update(list)),
+            None if self.is_link => self.store(changes, &Update::to(&stored(paths)?)),
             None if self.record.is_none() => {
                 changes.directory(&paths.database(""), DIRECTORY)?;
                 changes.file(&record_path(paths), b"", SECRET)
@@ -128,29 +277,79 @@ impl KeyFiles {
         }
     }
 
-    /// Writes root's file and the record, unless root's file was edited since it was read.
-    pub(super) fn store(
-        &self,
-        changes: &mut Changes<'_>,
-        own: &[u8],
-        seen: &[u8],
-    ) -> CommandResult {
+    /// Notes the keys that are about to be both in root's file and in this text of the cluster's.
+    pub(super) fn announce(&self, changes: &mut Changes<'_>, list: &[u8]) -> CommandResult<Memory> {
+        let mut memory = self.memory.clone();
+        let new = &fingerprints(list) - &fingerprints(self.record());
+        memory.in_flight.extend(new);
+        memory.write(changes).map(|()| memory)
+    }
+
+    /// Writes root's file and the record, unless root's file was edited since it was read. After a kill
+    /// between any two writes, the next call comes to the same result, or drops an added key and says so.
+    pub(super) fn store(&self, changes: &mut Changes<'_>, update: &Update) -> CommandResult {
         let paths = &changes.host().paths;
         let path = paths.ssh("authorized_keys");
         changes.directory(&paths.ssh(""), DIRECTORY)?;
         if self.is_link {
             // First, as an old record would make the copy look edited.
-            changes.file(&record_path(paths), seen, SECRET)?;
+            changes.file(&record_path(paths), &update.seen, SECRET)?;
             if changes.due(format!("replace the link '{}' by a copy", path.display()))? {
-                changes.put(&path, own, SECRET)?;
+                changes.put(&path, &update.own, SECRET)?;
             }
-            return Ok(());
+        } else {
+            let mut memory = self.announce(changes, &update.seen)?;
+            if !changes.swap(&path, self.own.as_deref(), &update.own, SECRET)? {
+                return Ok(());
+            }
+            memory.withdrawn.clone_from(&update.withdrawn);
+            memory.write(changes)?;
+            changes.file(&record_path(paths), &update.seen, SECRET)?;
+            self.report(changes, update)?;
         }
-        if files::read(&path)? != self.own {
-            return Ok(());
+        let memory = self.memory_after(update);
+        memory.write(changes)?;
+        match self.tree == Tree::Current && self.shared.is_some() {
+            true => memory.ledger.publish(changes),
+            false => Ok(()),
         }
-        changes.file(&path, own, SECRET)?;
-        changes.file(&record_path(paths), seen, SECRET)
+    }
+
+    /// Names the keys with which root's file differs from what the admin may expect.
+    fn report(&self, changes: &mut Changes<'_>, update: &Update) -> CommandResult {
+        let host = changes.host();
+        let own = self.own.as_deref().unwrap_or_default();
+        if let Some(keys) = named(own, &update.outdated) {
+            changes.notice(&format!(
+                "warning: keys that were added on this node are dropped, as the cluster may have revoked them \
+                 since: {keys}; to authorize one, add it again"
+            ));
+        }
+        let of_nodes = &super::nodes::keys_of_nodes(host)? | &self.identity;
+        let mut again = &(&fingerprints(&update.seen) - &fingerprints(self.record())) - &of_nodes;
+        again.retain(|key| self.memory.ledger.has(key) && !self.memory.is_joining);
+        if let Some(keys) = named(&update.seen, &again) {
+            changes.notice(&format!("revoked keys are authorized again: {keys}"));
+        }
+        let path = returned_path(&host.paths);
+        let (text, keys) = match &update.returned {
+            Some(keys) => (update.own.clone(), keys - &of_nodes),
+            None => (
+                files::read(&path)?.unwrap_or_default(),
+                fingerprints(&update.own),
+            ),
+        };
+        let Some(names) = named(&text, &keys) else {
+            return changes.absent(&path);
+        };
+        if update.returned.is_some() {
+            changes.notice(&format!(
+                "warning: /root/.ssh/authorized_keys was replaced by a file without this node's key, which revokes \
+                 nothing, so these keys are back: {names}; {REVOKE}"
+            ));
+        }
+        let kept = without(&text, |it| !keys.contains(&it.key.fingerprint()));
+        changes.file(&path, &kept, SECRET)
     }
 }
 
@@ -165,12 +364,4 @@ fn stored(paths: &Paths) -> CommandResult<Vec<u8>> {
         failure.context("root's keys are in /etc/pve, run 'systemctl start pve-cluster'")
     })?;
     Ok(text.into_bytes())
-}
-
-fn trimmed(text: &[u8]) -> impl Iterator<Item = &[u8]> {
-    lines(text).map(<[u8]>::trim_ascii_end)
-}
-
-fn set_of(text: &[u8]) -> BTreeSet<&[u8]> {
-    trimmed(text).collect()
 }

@@ -2,10 +2,12 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | `keys` | keys and the lines that contain them |
 //! | `root` | root's own key and client settings |
 //! | `authorized` | authorized keys: one file for all nodes |
 //! | `copy` | root's copy of that file |
+//! | `edits` | combining versions of it |
+//! | `ledger` | which keys were revoked |
+//! | `nodes` | the keys with which the nodes log in |
 //! | `hosts` | host keys: stored by each node, and the shared file of older clusters |
 //! | `sshd` | the server's settings |
 //! | `purge` | removal of a former node's keys |
@@ -14,29 +16,37 @@
 //! keys of its SSH server, and `ssh_root_keys` the keys that it has added to `authorized_keys`.
 //!
 //! Invariant: after a merge, the cluster's file has all keys that were in the file of any node,
-//! except for nodes that have a new key or were removed.
+//! except for those that were revoked, and those of nodes that have a new key or were removed.
 
 mod authorized;
 mod copy;
+mod edits;
 pub(crate) mod hosts;
-pub(crate) mod keys;
+mod ledger;
+mod nodes;
 mod purge;
 mod root;
 pub(crate) mod sshd;
+#[cfg(test)]
+mod tests;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 
 pub use authorized::carry_over;
-pub(crate) use copy::KeyFiles;
+pub(crate) use authorized::remember_cluster;
+pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
 pub use hosts::unmerge;
 pub use purge::{leftovers, purge};
 pub use sshd::permit_root_login;
 
 use crate::error::CommandResult;
-use crate::host::Host;
 use crate::host::changes::Changes;
+pub(crate) use crate::host::public_keys as keys;
+use crate::host::{Host, Paths};
 
+/// Root's keys from before a join, until they are merged; only where root's file is a link.
+const BACKUP: &str = "authorized_keys.org";
 /// File with the host keys of a node, in its directory.
 const PINS: &str = "ssh_known_hosts";
 /// File with the keys of a node's root, in its directory.
@@ -74,10 +84,21 @@ pub fn local_files(host: &Host) -> Vec<PathBuf> {
     let root = ["id_rsa", "id_rsa.pub", "config", "authorized_keys"];
     let mut files: Vec<_> = root.map(|name| host.paths.ssh(name)).into();
     files.push(copy::record_path(&host.paths));
-    files.push(host.paths.ssh(copy::BACKUP));
+    files.push(memory_path(host));
+    files.push(host.paths.ssh(BACKUP));
     files.push(host.paths.at("etc/ssh/sshd_config"));
     files.push(host.paths.at("etc/ssh/ssh_known_hosts"));
     files
+}
+
+/// Path of the lock of this node for changes of its certificates and keys.
+pub(super) fn lock_path(paths: &Paths) -> PathBuf {
+    paths.at("var/lock/pvecm-updatecerts.lock")
+}
+
+/// The file in which this node remembers where its keys came from.
+pub(crate) fn memory_path(host: &Host) -> PathBuf {
+    ledger::Memory::path(&host.paths)
 }
 
 /// The command line prefix that runs a command as root on another node. It never prompts, waits only

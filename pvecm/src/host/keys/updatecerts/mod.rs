@@ -153,7 +153,7 @@ pub(crate) fn sync_keys(host: &Host) -> CommandResult {
         let _own = NodeLock::take(&node_lock(&host.paths))?;
         ssh::KeyFiles::read(host)?.follow(&mut Changes::new(host, Mode::Apply, true))?;
     }
-    if ssh::KeyFiles::read(host)?.differ() && pve::state(&host.paths) == State::Writable {
+    if ssh::KeyFiles::read(host)?.can_give() {
         merge_keys(host)?;
     }
     Ok(())
@@ -291,7 +291,7 @@ fn take(paths: &Paths, timeout: Duration) -> CommandResult<ClusterLock> {
 /// Path of the lock of this node for changes of its certificates and keys.
 #[must_use]
 pub fn node_lock(paths: &Paths) -> std::path::PathBuf {
-    paths.at("var/lock/pvecm-updatecerts.lock")
+    ssh::lock_path(paths)
 }
 
 fn report(changes: &Changes<'_>) {

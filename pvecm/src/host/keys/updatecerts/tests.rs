@@ -274,6 +274,47 @@ fn copies_follow_changes_on_either_side() {
 }
 
 #[test]
+fn key_in_block_stays_there_and_is_revoked_with_it() {
+    let nodes = nodes();
+    let (hosts, [ann, bob]) = with_copies(&nodes);
+    let roots = copy_of(&hosts[0]);
+    for keys in [ann.clone(), format!("{ann}{bob}"), ann] {
+        let text = format!("{roots}\n# BEGIN\n{keys}# END\n");
+        set_copy(&hosts[0], &text);
+        sync_all(&hosts);
+        do_update(&hosts[1]);
+        assert_eq!(hosts.each_ref().map(copy_of), [text.as_str(); 2]);
+    }
+}
+
+#[test]
+fn revoked_key_can_be_added_again_but_not_brought() {
+    let nodes = nodes();
+    let (hosts, [ann, _]) = with_copies(&nodes);
+    let roots = copy_of(&hosts[0]);
+    for text in [&ann, "", &ann, ""].map(|key| format!("{roots}{key}")) {
+        set_copy(&hosts[0], &text);
+        sync_all(&hosts);
+        assert_eq!(copy_of(&hosts[1]), text);
+    }
+    // Provisioning has put it on a new host.
+    let new = nodes.host("n3");
+    set_copy(&new, &ann);
+    do_update(&new);
+    assert_eq!(nodes.text("priv/authorized_keys"), roots + &own(&new));
+}
+
+#[test]
+fn restricted_key_of_node_stays_restricted() {
+    let (nodes, host) = first_node();
+    do_update(&host);
+    let restricted = format!("restrict {}", own(&host));
+    fs::write(host.paths.pve("priv/authorized_keys"), &restricted).unwrap();
+    do_update(&host);
+    assert_eq!(nodes.text("priv/authorized_keys"), restricted);
+}
+
+#[test]
 fn update_does_not_bring_back_removed_key() {
     let nodes = nodes();
     let (hosts, [ann, _]) = with_copies(&nodes);
@@ -302,6 +343,7 @@ fn copy_keeps_its_keys_without_tree_and_during_join() {
 
     ssh::carry_over(host).unwrap();
     fs::write(&shared, &bob).unwrap();
+    fs::remove_file(shared.with_extension("ledger")).unwrap();
     sync_keys(host).unwrap();
     assert_eq!(copy_of(host), keys);
     do_update(host);
@@ -351,6 +393,7 @@ fn join_keeps_authorized_keys_of_node() {
     ssh::carry_over(&host).unwrap();
     let other = own(&nodes.host("n2"));
     fs::write(&shared, &other).unwrap();
+    fs::remove_file(shared.with_extension("ledger")).unwrap();
     do_update(&host);
     assert_eq!(nodes.text("priv/authorized_keys"), other + &old);
     assert!(!host.paths.ssh("authorized_keys.org").exists());

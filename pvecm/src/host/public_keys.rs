@@ -2,6 +2,8 @@
 //!
 //! Lines are bytes, as comments may use any encoding.
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
@@ -70,6 +72,33 @@ impl<'a> Entry<'a> {
 /// The entries of all lines that contain a key.
 pub fn entries(text: &[u8]) -> impl Iterator<Item = Entry<'_>> {
     lines(text).filter_map(Entry::parse)
+}
+
+/// Fingerprints of keys.
+pub(crate) type Keys = BTreeSet<String>;
+
+/// The keys in a text.
+pub(crate) fn fingerprints(text: &[u8]) -> Keys {
+    entries(text).map(|it| it.key.fingerprint()).collect()
+}
+
+/// Those of `keys` that a text has, with their comments, for a message.
+pub(crate) fn named(text: &[u8], keys: &Keys) -> Option<String> {
+    let mut left = keys.clone();
+    let name = |entry: Entry<'_>| {
+        let key = left.take(&entry.key.fingerprint())?;
+        Some(match String::from_utf8_lossy(entry.comment).trim() {
+            "" => key,
+            comment => format!("{key} ({comment})"),
+        })
+    };
+    let names: Vec<String> = entries(text).filter_map(name).collect();
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+/// The keys that only `after` has, for a message.
+pub(crate) fn gained(before: &[u8], after: &[u8]) -> Option<String> {
+    named(after, &(&fingerprints(after) - &fingerprints(before)))
 }
 
 /// The lines of a text, without their line breaks.

@@ -1,0 +1,260 @@
+//! Revoking one of root's SSH keys is final, whatever happens to the nodes.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use anyhow::ensure;
+use tests::expect::{assert_contains, await_ok};
+use tests::lab::cluster::SYNC_DEADLINE;
+use tests::lab::corosync::Messaging::Lite;
+use tests::lab::services::{LOGS, PveLab};
+use tests::or_skip;
+use tests::rng::Rng;
+
+use crate::joining::{serve, with_token};
+use crate::remedies::{findings, remedy};
+use crate::support::{all_vote, await_text, cluster, step};
+
+const UNIT: &str = include_str!("../../../systemd/pvecm-ssh-keys.service");
+const OWN: &str = "/root/.ssh/authorized_keys";
+const SHARED: &str = "/etc/pve/priv/authorized_keys";
+const SERVICES: &str = "pvecm-ssh-keys corosync pve-cluster";
+/// What an image of a node's disk has.
+const DISK: &str = "/root/.ssh /var/lib/pve-cluster";
+const ALL: [usize; 3] = [1, 2, 3];
+
+/// What happens to a node while keys are edited.
+#[derive(Clone, Copy, Debug)]
+enum Event {
+    ServiceKilled,
+    NoQuorum,
+    LocalMode,
+    Left,
+    Removed,
+    OldImage,
+}
+
+struct Keys {
+    nodes: PveLab,
+    rng: Rng,
+    made: usize,
+    /// The comments of the keys that admins have authorized.
+    valid: BTreeSet<String>,
+}
+
+impl Keys {
+    fn start(seed: u64) -> Option<Self> {
+        let nodes = cluster(&[Lite; 3], 1)?;
+        for id in ALL {
+            nodes.pvecm(id, "updatecerts");
+            nodes.install_unit(id, "pvecm-ssh-keys", UNIT).unwrap();
+            nodes.host(id).run("systemctl start pvecm-ssh-keys");
+        }
+        serve(&nodes, 1);
+        let (rng, valid) = (Rng::new(seed), BTreeSet::new());
+        Some(Self {
+            nodes,
+            rng,
+            made: 0,
+            valid,
+        })
+    }
+
+    /// Appends a key as `ssh-copy-id` does, or puts it into a block as Ansible does.
+    fn add(&mut self, id: usize, file: &str) -> String {
+        self.made += 1;
+        let name = format!("admin{}", self.made);
+        let edit = *self.rng.pick(&[
+            "cat $key.pub >>$file",
+            "{ cat $key.pub $file; } >$file.new && mv $file.new $file",
+            "grep -q END $file && sed -i \"/# END/i $(cat $key.pub)\" $file || \
+             printf '# BEGIN\\n%s\\n# END\\n' \"$(cat $key.pub)\" >>$file",
+        ]);
+        let make = "ssh-keygen -q -t ed25519 -N '' -C ${key##*/} -f $key";
+        self.nodes
+            .host(id)
+            .run(&format!("key=/root/{name} file={file}; {make} && {edit}"));
+        self.valid.insert(name.clone());
+        name
+    }
+
+    fn revoke(&mut self, id: usize, file: &str, name: &str) {
+        let edit = *self.rng.pick(&[
+            "sed -i \"/ $key$/d\" $file",
+            "text=$(grep -v \" $key$\" $file) && echo \"$text\" >$file",
+        ]);
+        self.nodes
+            .host(id)
+            .run(&format!("key={name} file={file}; {edit}"));
+        self.valid.remove(name);
+    }
+
+    fn on(&self, id: usize, file: &str) -> anyhow::Result<BTreeSet<String>> {
+        let text = fs::read_to_string(self.nodes.host(id).path(file))?;
+        let names = text.split_whitespace().filter(|it| it.starts_with("admin"));
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    /// Waits until these nodes have the valid keys, and no edit that the cluster lacks.
+    fn settle(&self, ids: &[usize]) {
+        await_ok(SYNC_DEADLINE, "the valid keys", || {
+            for id in ids {
+                let found = self.on(*id, OWN)?;
+                ensure!(
+                    found == self.valid,
+                    "n{id}: {found:?}, not {:?}",
+                    self.valid
+                );
+                let seen = "/var/lib/pve-cluster/authorized_keys.seen";
+                self.nodes
+                    .host(*id)
+                    .sh_ok(&format!("cmp {OWN} {SHARED} && cmp {OWN} {seen}"))?;
+            }
+            Ok(())
+        });
+    }
+
+    /// The cluster revokes a key of a node during an event, and both sides edit others.
+    fn round(&mut self, id: usize, event: Event) {
+        let (member, others) = (*self.rng.pick(&[1, 5 - id]), [1, 5 - id]);
+        let (file, other_file) = (
+            *self.rng.pick(&[OWN, SHARED]),
+            *self.rng.pick(&[OWN, SHARED]),
+        );
+        let mut doomed = self.add(member, file);
+        let given_up = self.add(member, file);
+        self.settle(&ALL);
+        if let Event::OldImage = event {
+            self.run(id, &format!("systemctl stop {SERVICES}"));
+            doomed = self.add(id, OWN);
+            self.run(
+                id,
+                &format!("tar -cPf /root/image {DISK} && systemctl start {SERVICES}"),
+            );
+            self.nodes.await_online(&ALL).unwrap();
+            self.settle(&ALL);
+        }
+        self.begin(id, event, &others);
+        self.revoke(member, other_file, &doomed);
+        self.settle(&others);
+        match event {
+            Event::LocalMode => self.revoke(id, file, &given_up),
+            Event::Left | Event::Removed => {}
+            _ => self.revoke(id, OWN, &given_up),
+        }
+        if let Event::LocalMode = event {
+            await_ok(SYNC_DEADLINE, "the revocation", || {
+                ensure!(!self.on(id, OWN)?.contains(&given_up), "it is still there");
+                Ok(())
+            });
+        }
+        let new = self.add(id, OWN);
+        let said = self.end(id, event);
+        self.nodes.await_online(&ALL).unwrap();
+        all_vote(&self.nodes, 1);
+        assert!(!self.on(1, SHARED).unwrap().contains(&doomed), "{said}");
+        self.settle(&ALL);
+        if let Event::Left | Event::Removed = event {
+            let line = |words: &str| said.lines().find(|it| it.contains(words)).expect(&said);
+            assert_contains(line("this node brings"), &format!("({new})"));
+            assert_contains(line("are dropped"), &format!("({doomed})"));
+        }
+    }
+
+    fn run(&self, id: usize, script: &str) -> String {
+        self.nodes.host(id).run(script)
+    }
+
+    fn begin(&self, id: usize, event: Event, others: &[usize]) {
+        let script = match event {
+            Event::ServiceKilled => {
+                self.run(id, "kill -KILL $(cat /run/lab/pvecm-ssh-keys.pid)");
+                return;
+            }
+            Event::NoQuorum | Event::Removed => "systemctl stop corosync",
+            Event::LocalMode => "systemctl stop pve-cluster corosync && pmxcfs -l",
+            Event::Left => "pvecm leave --yes",
+            Event::OldImage => &format!(
+                "systemctl stop {SERVICES} && find {DISK} -mindepth 1 -delete && tar -xPf /root/image"
+            ),
+        };
+        self.run(id, script);
+        self.nodes.await_online(others).unwrap();
+        if let Event::Removed = event {
+            self.nodes.pvecm(1, &format!("delnode n{id} --purge"));
+        }
+    }
+
+    /// Returns what the commands have printed.
+    fn end(&self, id: usize, event: Event) -> String {
+        let start = format!("systemctl start {SERVICES}");
+        let script = match event {
+            Event::LocalMode => format!("kill $(cat /run/pve-cluster.pid) && {start}"),
+            Event::Left => format!("pvecm add {}", with_token(&self.nodes, 1, id)),
+            Event::Removed => format!("pvecm readd --yes {}", with_token(&self.nodes, 1, id)),
+            _ => start,
+        };
+        self.run(id, &format!("{script} 2>&1"))
+    }
+
+    /// Provisioning replaces root's file, the admin revokes what it lacks, and restores an earlier version.
+    fn replace_and_restore(&mut self) {
+        let name = self.add(1, SHARED);
+        self.settle(&ALL);
+        let history = self.run(1, &format!("pmxcfs history {SHARED}"));
+        let version = history
+            .lines()
+            .last()
+            .unwrap()
+            .split_whitespace()
+            .next()
+            .unwrap();
+        self.run(2, &format!("sed -i -e '/ root@/d' -e '/ {name}$/d' {OWN}"));
+        let log = format!("{LOGS}/pvecm-ssh-keys.log");
+        await_text(
+            &self.nodes,
+            &[2],
+            &log,
+            &format!("({name}); to revoke a key"),
+        );
+        assert_contains(&remedy(&self.nodes, 2, &format!("({name})")), SHARED);
+        self.revoke(3, SHARED, &name);
+        self.settle(&ALL);
+        let found = format!("{:?}", findings(&self.nodes, 2).unwrap());
+        assert!(!found.contains(&name), "{found}");
+
+        for option in ["--dry-run", ""] {
+            let restore = format!(
+                "pmxcfs history restore {SHARED} --before $(({version} + 1)) {option} 2>&1"
+            );
+            assert_contains(&self.run(1, &restore), &format!("({name})"));
+        }
+        await_text(&self.nodes, &[3], &log, "revoked keys are authorized again");
+    }
+}
+
+#[test]
+fn revoked_key_stays_revoked() {
+    let mut keys = or_skip!(Keys::start(1));
+    for event in [Event::Removed, Event::LocalMode, Event::OldImage] {
+        step(&format!("{event:?}"), || keys.round(3, event));
+    }
+    step("replaced", || keys.replace_and_restore());
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn revoked_key_stays_revoked_in_random_history() {
+    use Event::{Left, LocalMode, NoQuorum, OldImage, Removed, ServiceKilled};
+    let seed = std::env::var("PMXCFS_TEST_SEED").map_or(1, |text| text.parse().unwrap());
+    println!("PMXCFS_TEST_SEED={seed}");
+    let mut keys = or_skip!(Keys::start(seed));
+    let mut events = [ServiceKilled, NoQuorum, LocalMode, Left, Removed, OldImage].repeat(3);
+    while !events.is_empty() {
+        let (id, event) = (
+            2 + keys.rng.index(2),
+            events.swap_remove(keys.rng.index(events.len())),
+        );
+        step(&format!("n{id}: {event:?}"), || keys.round(id, event));
+    }
+}
