@@ -28,8 +28,13 @@ for name in n1 n2 n3; do
 done
 
 log "PermitRootLogin"
+# Any connection starts the server.
+connect='ssh-keyscan -t ed25519 127.0.0.1 | grep ssh-ed25519'
+check "sshd of n1 has its socket from systemd" n1 \
+    "systemctl disable --now ssh && systemctl enable --now ssh.socket && $connect"
 check "create announces it where sshd runs on its default" n1 \
     "pvecm create guest 2>&1 | grep \"adding 'PermitRootLogin yes'\" && $root_login' yes'"
+check "sshd has survived that" n1 "systemctl is-active ssh && $connect"
 join n2 n1 'pvecm add >/tmp/said 2>&1'
 check "the admin's setting stays, and add says what will not work" n2 \
     "$root_login' no' && grep 'hardening.conf.*stays as it is' /tmp/said"
@@ -68,6 +73,8 @@ for name in n3 n2 n1; do
     check "$name leaves" $name 'pvecm leave --yes'
     check "its system is not degraded" $name 'systemctl is-system-running --wait'
     refuse "root cannot log in with a password" $name "$root_login' yes'"
+    [ $name != n1 ] || check "its sshd answers" n1 \
+        "$connect && systemctl disable --now ssh.socket ssh && systemctl enable --now ssh"
     check "its packages are purged" $name 'apt-get -q -y purge pvecm pmxcfs corosync-lite'
     on $name "$inventory" >"$dir/$name/after"
     diff "$dir/$name/before" "$dir/$name/after" >&2 || fail "/etc and /root of $name differ from before"

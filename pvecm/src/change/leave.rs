@@ -397,7 +397,8 @@ impl<'a> Change<'a> for Separation<'a> {
         if ssh::sshd::has_own_lines(host) {
             let what = "'PermitRootLogin yes', which pvecm has added, from the settings of sshd";
             let step = Step::new(format!("remove {what}"), |it: &mut Self, transaction| {
-                ssh::sshd::remove_own_lines(it.node.host, transaction)
+                ssh::sshd::remove_own_lines(it.node.host, transaction);
+                Ok(())
             });
             steps.push(step.reports(format!("removing {what}")));
         }

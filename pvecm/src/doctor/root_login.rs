@@ -19,7 +19,7 @@ pub(crate) fn check(host: &Host, facts: &Facts) -> Option<Finding> {
     let remove = ShellCommand::new("sed -i --follow-symlinks")
         .arg(REMOVAL)
         .arg(FILE);
-    let remedy = format!("{remove}, then 'systemctl reload ssh'");
+    let remedy = format!("{remove}, then 'sshd -t && systemctl restart ssh'");
     let needed = "only a node that joins this one with --use_ssh and a password needs it";
     Some(
         match (overruled, facts.conf().map(|conf| conf.nodes().len())) {

@@ -102,6 +102,10 @@ fn sshd_is_changed_only_on_its_default_and_until_leave() {
     let [main, drop_in] =
         ["sshd_config", "sshd_config.d/hardening.conf"].map(|it| host.path("/etc/ssh").join(it));
     fs::write(&main, DEFAULT).unwrap();
+    // Trouble with the server fails no change.
+    let unit = "[Service]\nExecStart=/bin/sleep 1h\nExecReload=/bin/false\n";
+    nodes.install_unit(1, "ssh", unit).unwrap();
+    host.run("systemctl start ssh");
     for (own, option, in_force, notice) in [
         (
             "PermitRootLogin no\n",
@@ -120,6 +124,10 @@ fn sshd_is_changed_only_on_its_default_and_until_leave() {
             !notice.is_empty(),
             "{said}"
         );
+        assert_eq!(
+            said.contains("has not read its new settings"),
+            in_force == "yes"
+        );
         let setting = host.run("mkdir -p /run/sshd && sshd -T | grep permitrootlogin");
         assert!(setting.trim_end().ends_with(in_force), "{setting}");
         let report = host.run("pvecm doctor || true");
@@ -131,5 +139,20 @@ fn sshd_is_changed_only_on_its_default_and_until_leave() {
         nodes.pvecm(1, "leave --yes");
         let after = [&main, &drop_in].map(|it| fs::read_to_string(it).unwrap());
         assert_eq!(after, [DEFAULT, own]);
+    }
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn sshd_config_that_cannot_be_replaced_fails_no_change() {
+    let nodes = or_skip!(fresh(&[Lite]));
+    let host = nodes.host(1);
+    let file = "/etc/ssh/sshd_config";
+    let own = "# Added by pvecm, for joins with --use_ssh and a password.\nPermitRootLogin yes\n";
+    host.run(&format!("mount --bind {file} {file}"));
+    for (text, command) in [("", "create lab"), (own, "leave --yes")] {
+        fs::write(host.path(file), text).unwrap();
+        let said = host.run(&format!("pvecm {command} 2>&1"));
+        assert_contains(&said, "the settings of sshd stay as they are");
     }
 }

@@ -112,10 +112,10 @@ impl Services for ThisMachine {
         for path in ssh::local_files(host) {
             transaction.save(&path)?;
         }
-        match self.keeps_sshd_config {
-            true => ssh::sshd::name_limits(host)?,
-            false => ssh::permit_root_login(host, transaction).map(drop)?,
-        }
+        ssh::sshd::or_warn(match self.keeps_sshd_config {
+            true => ssh::sshd::name_limits(host),
+            false => ssh::permit_root_login(host, transaction).map(drop),
+        });
         updatecerts::prepare_local(host)
     }
 

@@ -6,7 +6,7 @@
 //! The cluster configuration is restored as a newer version, and only if it is still the one that
 //! the command wrote: later changes by others are kept.
 
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
@@ -259,6 +259,16 @@ impl Undo {
                 sweep(path);
                 let copy = directory.join(copy);
                 let content = fs::read(&copy).map_err(|error| failed("read", &copy, &error))?;
+                // A file that could not be changed cannot be replaced either.
+                let is_same = |found: fs::Metadata| {
+                    found.is_file()
+                        && found.mode() & 0o7777 == *mode
+                        && owner.is_none_or(|it| it == (found.uid(), found.gid()))
+                        && fs::read(path).is_ok_and(|it| it == content)
+                };
+                if path.symlink_metadata().is_ok_and(is_same) {
+                    return Ok(());
+                }
                 if let Some(above) = path.parent() {
                     files::make_directory(above)?;
                 }

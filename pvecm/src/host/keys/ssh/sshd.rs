@@ -2,12 +2,17 @@
 //!
 //! They are in the main file and the files that it includes; Debian's includes a directory at the
 //! top. The first occurrence of a setting counts, in whichever file it is.
+//!
+//! Invariant: trouble with the server fails no change of the cluster, which works without it.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use corosync_os::text::ShellCommand;
+
 use crate::error::CommandResult;
-use crate::host::services::{self, Verb};
+use crate::host::command::program_line;
+use crate::host::services;
 use crate::host::terminal::output::notice;
 use crate::host::undo::transaction::Transaction;
 use crate::host::{Host, files};
@@ -19,6 +24,9 @@ const OWN_LINES: &str =
     "# Added by pvecm, for joins with --use_ssh and a password.\nPermitRootLogin yes\n";
 /// A script for `sed` that removes them; a purge runs it too.
 pub(crate) const REMOVAL: &str = r"/^# Added by pvecm/{N;/\nPermitRootLogin yes$/d}";
+/// A script that has the server `$1` read its settings; a purge runs it too. One that has its socket from systemd does
+/// not survive a reload. Open sessions outlast a restart, but the server would stay down with invalid settings.
+const RELOAD: &str = r#"if systemctl --quiet is-active "${1%.service}.socket"; then sshd -t && systemctl restart "$1"; else systemctl reload-or-restart "$1"; fi"#;
 /// Maximum depth of includes, as in OpenSSH.
 const DEPTH_MAX: u32 = 16;
 
@@ -108,7 +116,7 @@ pub(crate) fn root_login(host: &Host) -> CommandResult<RootLogin> {
 /// decided that. Says what it changes, or what will not work. Returns whether something was changed.
 ///
 /// # Errors
-/// If a file cannot be read or written, or the server cannot be reloaded.
+/// If a file cannot be read or written.
 pub fn permit_root_login(host: &Host, transaction: &mut Transaction) -> CommandResult<bool> {
     if root_login(host)? != RootLogin::Default {
         return name_limits(host).map(|()| false);
@@ -144,13 +152,24 @@ pub(crate) fn has_own_lines(host: &Host) -> bool {
 }
 
 /// Undoes [`permit_root_login`]. If the admin has edited the lines, they are the admin's, and stay.
-pub(crate) fn remove_own_lines(host: &Host, transaction: &mut Transaction) -> CommandResult {
-    let mut text = files::read(&main_file(host))?.unwrap_or_default();
-    let Some(at) = own_lines(&text) else {
-        return Ok(());
-    };
-    text.drain(at..at + OWN_LINES.len());
-    rewrite(host, transaction, &text)
+pub(crate) fn remove_own_lines(host: &Host, transaction: &mut Transaction) {
+    let mut text = files::read(&main_file(host))
+        .ok()
+        .flatten()
+        .unwrap_or_default();
+    if let Some(at) = own_lines(&text) {
+        text.drain(at..at + OWN_LINES.len());
+        or_warn(rewrite(host, transaction, &text));
+    }
+}
+
+/// Reports a failure to read or change the settings.
+pub(crate) fn or_warn(done: CommandResult) {
+    if let Err(failure) = done {
+        notice(&format!(
+            "warning: the settings of sshd stay as they are: {failure}"
+        ));
+    }
 }
 
 /// The offset of [`OWN_LINES`].
@@ -160,16 +179,22 @@ fn own_lines(text: &[u8]) -> Option<usize> {
 }
 
 fn rewrite(host: &Host, transaction: &mut Transaction, text: &[u8]) -> CommandResult {
-    let server = services::ssh_server();
-    if let Some(unit) = server {
-        // Recorded before and after the change: the rollback runs in reverse order, so it reloads
-        // the server after the file is restored.
-        transaction.services(Verb::Reload, &[unit], Verb::Reload)?;
-    }
+    let Some(unit) = services::ssh_server() else {
+        return transaction.rewrite(&main_file(host), text);
+    };
+    let line = |script: &str| Vec::from(["sh", "-c", script, "sh", unit].map(str::to_owned));
+    // The rollback runs in reverse order, so it reloads the server after the file is restored.
+    transaction.undo_with(format!("reload {unit}"), line(&format!("{RELOAD} || true")))?;
     transaction.rewrite(&main_file(host), text)?;
-    server.map_or(Ok(()), |unit| {
-        services::control(Verb::Reload.word(), &[unit])
-    })
+    let reload =
+        program_line(&line(RELOAD)).shown_as(ShellCommand::new("systemctl reload").arg(unit));
+    if let Err(failure) = reload.output() {
+        notice(&format!(
+            "warning: sshd has not read its new settings: {failure}; check them with 'sshd -t', then run \
+             'systemctl restart {unit}'"
+        ));
+    }
+    Ok(())
 }
 
 fn main_file(host: &Host) -> PathBuf {
@@ -411,6 +436,7 @@ mod tests {
     fn purge_script_knows_the_own_lines() {
         let script = include_str!("../../../../../systemd/packages/pvecm/postrm");
         script.assert_contains(REMOVAL);
+        script.assert_contains(RELOAD);
         let host = host(&[("sshd_config", &format!("{DEBIAN}{OWN_LINES}Match all\n"))]);
         let status = std::process::Command::new("sed")
             .args(["-i", REMOVAL])
