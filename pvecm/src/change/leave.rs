@@ -1,6 +1,6 @@
 //! `leave`: separates this node from its cluster without a reinstallation.
 //!
-//! First the other nodes remove it from their configuration, while the whole cluster still has
+//! First it is removed from the cluster's configuration, while the whole cluster still has
 //! quorum. Then this node forgets the cluster; if that fails, it is restored to its previous state.
 
 use std::collections::BTreeMap;
@@ -13,17 +13,15 @@ use corosync_os::text::ShellCommand;
 use super::proxmox_ve::{self, Firewall};
 use super::step::{Change, Node, Step, print_plan, run_on_node};
 use crate::change::qdevice::DepartingNode;
-use crate::change::{self, ha, need_root};
+use crate::change::{self, departure, ha, need_root};
 use crate::cluster::conf::{ClusterConf, NodeEntry};
 use crate::cluster::value::listed;
 use crate::error::CommandResult;
-use crate::host::command::program_line;
 use crate::host::corosync::{conf_file, ring};
 use crate::host::database::{self, FILES};
 use crate::host::files::{self, SECRET, failed};
 use crate::host::keys::updatecerts::UpdateOptions;
 use crate::host::keys::{cert, ssh};
-use crate::host::name::BESIDE;
 use crate::host::pve::{self, State};
 use crate::host::services::{FILE_SYSTEM, MESSAGING};
 use crate::host::system::{Machine, ThisMachine};
@@ -233,91 +231,10 @@ impl LeavePlan {
     fn helper(&self) -> Option<&NodeEntry> {
         self.others.first().filter(|_| self.quorate)
     }
-
-    /// Asks the other nodes to remove this one. Returns whether that is done.
-    fn leave(&self, host: &Host, machine: &dyn Machine) -> CommandResult<bool> {
-        self.request_removal(host.name.as_str(), machine, &|name, command| {
-            let mut line = machine.services().shell_on(host, name)?;
-            line.push(command.to_owned());
-            program_line(&line).output()
-        })
-    }
-
-    /// Asks the nodes one at a time. A connection may break after the removal; the next request
-    /// then finds that this node is already removed.
-    fn request_removal(
-        &self,
-        own: &str,
-        machine: &dyn Machine,
-        run_on: &dyn Fn(&str, &str) -> CommandResult<String>,
-    ) -> CommandResult<bool> {
-        let command = ShellCommand::new("pvecm delnode").arg(own).words("--purge");
-        let unknown = format!("{own} is not a known host");
-        for name in self.others.iter().map(|node| node.name.as_str()) {
-            let mut told = String::new();
-            for _ in 0..2 {
-                machine.checkpoint()?;
-                match remove_on(name, own, run_on) {
-                    Ok(said) => {
-                        progress(said.trim_end());
-                        return Ok(true);
-                    }
-                    Err(failure) if failure.text().contains(&unknown) => return Ok(true),
-                    Err(failure) if failure.text() == told => {}
-                    Err(failure) => {
-                        notice(failure.text());
-                        failure.text().clone_into(&mut told);
-                    }
-                }
-            }
-            if is_removed_on(name, own, run_on) {
-                notice(&format!(
-                    "'{name}' has removed this node, but not everything that belongs to it: run {} there once it \
-                     has quorum",
-                    command
-                ));
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
 }
 
 fn refuse_managed(host: &Host) -> CommandResult {
     ha::refuse_managed(host, &[&host.name], "or migrate it, and run this again")
-}
-
-/// Has another node remove this one. On Proxmox VE this program has another name; if it is not there,
-/// Proxmox VE's own does what it can.
-fn remove_on(
-    name: &str,
-    own: &str,
-    run_on: &dyn Fn(&str, &str) -> CommandResult<String>,
-) -> CommandResult<String> {
-    let words = ShellCommand::new("delnode").arg(own);
-    let command = format!("$(command -v {BESIDE} || echo pvecm) {}", words.as_str());
-    match run_on(name, &format!("{command} --purge")) {
-        Err(failure) if failure.text().contains("Unknown option: purge") => {
-            let said = run_on(name, &command)?;
-            Ok(format!(
-                "{said}on '{name}', remove '/etc/pve/nodes/{own}', and the key of 'root@{own}' from \
-                 '/etc/pve/priv/authorized_keys'"
-            ))
-        }
-        ended => ended,
-    }
-}
-
-/// Whether another node's configuration has no entry for this one. If the other nodes lose quorum
-/// with the removal, its rest fails.
-fn is_removed_on(
-    name: &str,
-    own: &str,
-    run_on: &dyn Fn(&str, &str) -> CommandResult<String>,
-) -> bool {
-    let text = run_on(name, "cat /etc/pve/corosync.conf").unwrap_or_default();
-    let conf = ClusterConf::parse(text.as_bytes());
-    conf.is_ok_and(|conf| !conf.nodes().is_empty() && conf.node(own).is_none())
 }
 
 /// The separation of this node from its cluster.
@@ -348,11 +265,16 @@ impl<'a> Change<'a> for Separation<'a> {
         let ha = ha::Services::running(host);
         let mut steps = Vec::from_iter(ha.stop(self.node));
         if let Some(helper) = self.leave_plan.helper() {
-            let description = format!("have '{}' run {}", helper.name, removal(host));
+            let description = format!(
+                "have '{}' run {}, or else remove itself from corosync.conf",
+                helper.name,
+                removal(host)
+            );
             steps.push(Step::repeatable(description, |it: &mut Self| {
                 // HA may have brought a guest since the plan was made.
                 refuse_managed(it.node.host)?;
-                it.is_out = it.leave_plan.leave(it.node.host, it.node.machine)?;
+                departure::depart(it.node, &it.leave_plan.others)?;
+                it.is_out = true;
                 Ok(())
             }));
         }
@@ -550,10 +472,7 @@ fn keep_aside(transaction: &mut Transaction, from: &Path, to: &Path) -> CommandR
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
-
     use super::*;
-    use crate::error::CommandError;
     use crate::host::test_node::TestNode;
     use crate::test_support::{self, AssertText as _};
 
@@ -566,46 +485,6 @@ mod tests {
             guests: Vec::new(),
             stranded: BTreeMap::new(),
         }
-    }
-
-    #[test]
-    fn leave_succeeds_if_already_removed() {
-        let asked = RefCell::new(Vec::new());
-        let conf = RefCell::new(String::new());
-        let ask = |answers: &[CommandResult<String>]| {
-            asked.take();
-            let run_on = |name: &str, command: &str| {
-                if command.starts_with("cat ") {
-                    return Ok(conf.borrow().clone());
-                }
-                asked.borrow_mut().push(name.to_owned());
-                answers[asked.borrow().len() - 1].clone()
-            };
-            let machine = ThisMachine::unwatched();
-            leave_plan().request_removal("n1", &machine, &run_on)
-        };
-        let fails = |text| Err(CommandError::failed(text));
-        let broken = || fails("ssh: connection lost");
-        let unknown = || fails("ssh: 2: Node/IP: n1 is not a known host of the cluster.");
-        assert!(ask(&[broken(), unknown()]).unwrap());
-        assert_eq!(*asked.borrow(), ["n2", "n2"]);
-        assert!(ask(&[broken(), broken(), unknown()]).unwrap());
-        assert_eq!(*asked.borrow(), ["n2", "n2", "n3"]);
-        assert!(!ask(&[broken(), broken(), broken(), broken()]).unwrap());
-        // Removed, but the command failed without quorum.
-        conf.replace(test_support::text(&test_support::conf([2], "")));
-        assert!(ask(&[broken(), broken()]).unwrap());
-    }
-
-    #[test]
-    fn node_with_only_proxmox_ve_removes_without_purge() {
-        let run_on = |_: &str, command: &str| match command.ends_with(" delnode n1") {
-            true => Ok("Killing node 1\n".to_owned()),
-            false => Err(CommandError::failed("ssh: 255: Unknown option: purge")),
-        };
-        let machine = ThisMachine::unwatched();
-        let is_removed = leave_plan().request_removal("n1", &machine, &run_on);
-        assert_eq!(is_removed, Ok(true));
     }
 
     #[test]

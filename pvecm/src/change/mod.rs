@@ -11,6 +11,7 @@ pub mod catch_up;
 pub mod certs;
 pub mod create;
 pub mod delnode;
+mod departure;
 mod diff;
 mod ha;
 pub mod join;

@@ -190,8 +190,18 @@ pub(super) fn write_and_wait(
 ) -> CommandResult {
     transaction.hold(clusterconf::lock(node.host)?);
     write(node, transaction, before, conf)?;
-    let outdated = || outdated(node.machine, conf, nodes).unwrap_or_else(as_lines);
-    await_applied(node.machine, outdated)
+    await_version_on(node.machine, conf, nodes)
+}
+
+/// Waits until these nodes have applied a configuration.
+pub(super) fn await_version_on(
+    machine: &dyn Machine,
+    conf: &ClusterConf,
+    nodes: &[NodeEntry],
+) -> CommandResult {
+    await_applied(machine, || {
+        outdated(machine, conf, nodes).unwrap_or_else(as_lines)
+    })
 }
 
 /// Waits until no node is `pending` any more.

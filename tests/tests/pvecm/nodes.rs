@@ -181,6 +181,13 @@ fn node_that_leaves_shares_no_key_with_cluster() {
     let verify = "openssl verify -CAfile /etc/pve/pve-root-ca.pem /etc/pve/local/pve-ssl.pem";
     nodes.host(2).run(verify);
     assert!(fs::read(nodes.path(1, keys[0])).unwrap() == before[0]);
+    // There is no SSH server, so it has removed itself.
+    nodes.await_online(&[1]).unwrap();
+    let key = fs::read_to_string(nodes.host(2).path("/root/.ssh/id_rsa.pub")).unwrap();
+    let left = nodes
+        .host(1)
+        .run(&format!("cat {CONF} /root/.ssh/authorized_keys"));
+    assert!(!left.contains("name: n2") && !left.contains(&key), "{left}");
 }
 
 #[test]
@@ -189,7 +196,9 @@ fn failed_leave_restores_node() {
     fails_with(&nodes, 2, "leave", 2, "--yes");
     let plan = nodes.pvecm(2, "leave --dry-run");
     assert_contains(&plan, "would start pve-cluster.service, alone");
-    // The other node cannot be asked for the removal, and the local part fails halfway.
+    // Without quorum it stays in the configuration, and the local part fails halfway.
+    nodes.host(1).run("systemctl stop corosync");
+    nodes.await_writable(2, false).unwrap();
     let broken = "[Service]\nType=notify\nExecStart=/bin/false\n";
     let unit = fs::read_to_string(
         nodes
@@ -206,7 +215,9 @@ fn failed_leave_restores_node() {
     nodes
         .install_unit(2, "pve-cluster", &unit.unwrap())
         .unwrap();
-    nodes.host(2).run("systemctl start pve-cluster corosync");
+    for id in [1, 2] {
+        nodes.host(id).run("systemctl start pve-cluster corosync");
+    }
     nodes.await_online(&[1, 2]).unwrap();
     nodes.await_equal(&[1, 2]).unwrap();
     step("separated by hand", || separate_by_hand(&nodes));

@@ -146,8 +146,20 @@ pub fn check_on<H: Host>(
     let document = Document::parse(new)?;
     let root = document.root();
     check_version(root, new, old.map_or(0, version_in_force))?;
+    if is_leaving(root, old, own_node_name) {
+        return Ok(config::check_change(new, old, any_node)?);
+    }
     check_own_node(root, old, own_node_name)?;
     Ok(config::check_change(new, old, host)?)
+}
+
+/// Whether a node removes itself. It has given up its votes first, which does not happen by accident.
+fn is_leaving(root: &Section, old: Option<&[u8]>, own: &str) -> bool {
+    let has_none = |node: &&Section| is_own(node, own) && node.value("quorum_votes") == Some("0");
+    let (old, rest) = (old.and_then(|old| Document::parse(old).ok()), nodes(root));
+    old.is_some_and(|old| nodes(old.root()).iter().any(has_none))
+        && !rest.is_empty()
+        && !rest.iter().any(|node| is_own(node, own))
 }
 
 fn check_own_node(root: &Section, old: Option<&[u8]>, own: &str) -> Result<(), ConfError> {
@@ -396,6 +408,15 @@ mod tests {
         let broken = "totem {\n config_version: 3\n";
         assert!(passes(&at_version(4), Some(broken)));
         assert!(!passes(&at_version(2), Some(broken)));
+    }
+
+    #[test]
+    fn own_node_without_votes_may_go() {
+        let old = conf("config_version: 3", &[("1", "n1"), ("2", "n2")]);
+        let new = conf("config_version: 4", &[("2", "n2")]);
+        let without_votes = |name| old.replace(name, &format!("{name}\nquorum_votes: 0"));
+        assert!(passes(&new, Some(&without_votes("name: n1"))));
+        assert!(!passes(&new, Some(&without_votes("name: n2"))));
     }
 
     #[test]

@@ -37,6 +37,7 @@ pub use authorized::carry_over;
 pub(crate) use authorized::remember_cluster;
 pub(crate) use copy::{KeyFiles, REVOKE, returned_path};
 pub use hosts::unmerge;
+pub(crate) use purge::purge_own;
 pub use purge::{leftovers, purge};
 pub use sshd::permit_root_login;
 

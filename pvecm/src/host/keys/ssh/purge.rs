@@ -13,7 +13,7 @@ use crate::cluster::value::NodeName;
 use crate::error::CommandResult;
 use crate::host::changes::{Changes, Mode};
 use crate::host::files::{self, SECRET};
-use crate::host::lock::{ClusterLock, SHARED_FILES};
+use crate::host::lock::{ClusterLock, NodeLock, SHARED_FILES};
 use crate::host::{Host, pve};
 
 /// Searches for keys of a former node without changing anything. Returns a line for each.
@@ -34,6 +34,20 @@ pub fn purge(host: &Host, node: &NodeName) -> CommandResult<Vec<String>> {
     if leftovers(host, node)?.is_empty() {
         return Ok(Vec::new());
     }
+    remove(host, node)
+}
+
+/// Removes the keys of this node from the cluster that it is about to leave.
+///
+/// # Errors
+/// As for [`purge`].
+pub(crate) fn purge_own(host: &Host) -> CommandResult<Vec<String>> {
+    // The service that copies the keys would add this node's again with an edit that it has begun.
+    let _own = NodeLock::take(&super::lock_path(&host.paths))?;
+    remove(host, &host.name)
+}
+
+fn remove(host: &Host, node: &NodeName) -> CommandResult<Vec<String>> {
     pve::need_quorum(&host.paths)?;
     let _lock = ClusterLock::take(&host.paths.pve("priv/lock"), SHARED_FILES)?;
     step(&mut Changes::new(host, Mode::Apply, true), node)
@@ -104,7 +118,7 @@ fn keys_of(host: &Host, node: &str) -> CommandResult<BTreeSet<Key>> {
     Ok(entries(&text).map(|entry| entry.key).collect())
 }
 
-/// Root and host keys of all other nodes, including this one.
+/// Root and host keys of all nodes but `node`.
 fn keys_of_others(host: &Host, node: &str) -> CommandResult<(BTreeSet<Key>, BTreeSet<Key>)> {
     let (mut roots, mut servers) = (BTreeSet::new(), BTreeSet::new());
     for other in pve::node_directories(&host.paths) {
@@ -113,8 +127,10 @@ fn keys_of_others(host: &Host, node: &str) -> CommandResult<(BTreeSet<Key>, BTre
             servers.extend(pinned(host, &other)?);
         }
     }
-    let own = files::read(&host.paths.ssh("id_rsa.pub"))?.unwrap_or_default();
-    roots.extend(entries(&own).map(|entry| entry.key));
+    if node != host.name.as_str() {
+        let own = files::read(&host.paths.ssh("id_rsa.pub"))?.unwrap_or_default();
+        roots.extend(entries(&own).map(|entry| entry.key));
+    }
     Ok((roots, servers))
 }
 
